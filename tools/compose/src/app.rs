@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use sched::Spec;
+use sched::spec::is_cap_without_effect;
 
 use crate::depends::Parts;
 use crate::load::{Project, is_true};
@@ -104,8 +105,9 @@ pub(crate) fn refusal(refused: &[crate::Note]) -> Error {
     words.sort_unstable();
     words.dedup();
     let force: Vec<String> = words.iter().map(|word| format!("--force {word}")).collect();
-    let message = format!("it would not mean the same here:\n{}", lines.join("\n"));
-    Error::new(message).help(format!("change the file, or take it as it is: {}", force.join(" ")))
+    let message = format!("this file would behave differently on Quelea:\n{}", lines.join("\n"));
+    Error::new(message)
+        .help(format!("change the file, or accept these differences with {}", force.join(" ")))
 }
 
 /// Validates a document as a spec and returns it as an app.
@@ -120,7 +122,11 @@ pub(crate) fn checked(key: &Key, document: &Document) -> Result<App, Error> {
                 format!("{}{help}: {}", mistake.message, mistake.source.trim())
             })
             .collect();
-        let message = format!("the service `{}` cannot run here: {}", key.name, lines.join("; "));
+        let message = format!(
+            "the service `{}` cannot be converted to a valid spec: {}",
+            key.name,
+            lines.join("; ")
+        );
         return Err(Error::at(&key.at, message));
     }
     let app = document.top.get("app");
@@ -147,7 +153,7 @@ impl Cx<'_> {
             .files
             .read(path, crate::yaml::FILE_BYTES_MAX)
             .map_err(|e| message(e.to_string()))?;
-        String::from_utf8(bytes).map_err(|_| message("it is not text".into()))
+        String::from_utf8(bytes).map_err(|_| message("the file is not UTF-8 text".into()))
     }
 
     /// Translates a service and the others in its pod into one spec.
@@ -193,7 +199,8 @@ impl Cx<'_> {
             return;
         }
         let message = format!(
-            "{} share the volume {volume}, so they are the containers of one pod: they move together, and only one of them can listen on a port",
+            "{} share the volume {volume}, so they run as containers of one pod: they are \
+             scheduled together and cannot listen on the same port",
             members.join(", ")
         );
         self.notes.add(Weight::Differs, "volumes", "", &key.at, message);
@@ -277,10 +284,10 @@ impl Cx<'_> {
         for app in apps {
             if let Some(other) = known.insert(&app.name, app) {
                 let message = format!(
-                    "two services would be called `{}` here; the other is at {}",
+                    "two services would both get the app name `{}`; the other is at {}",
                     app.name, other.at
                 );
-                return Err(Error::at(&app.at, message).help("give one of them another name"));
+                return Err(Error::at(&app.at, message).help("rename one of the two services"));
             }
         }
         Ok(())
@@ -295,7 +302,7 @@ impl Cx<'_> {
                 {
                     let message = format!("the network `{}` is not declared in the file", key.name);
                     return Err(Error::at(&key.at, message)
-                        .help("write it below `networks:` of the whole file"));
+                        .help("declare the network under the top-level `networks:` key"));
                 }
             }
         }
@@ -307,7 +314,8 @@ impl Cx<'_> {
         let at = At::default();
         for (volume, services) in std::mem::take(&mut self.parts.apart) {
             let message = format!(
-                "{} services share files, {volume} among them, which is more than a pod has containers and volumes: each would have a volume of its own",
+                "{} services share volumes such as {volume}, which exceeds the container or \
+                 volume limit of one pod; each service would get a separate volume",
                 services.len()
             );
             let at = self.project.services().iter().find(|(key, _)| services.contains(&key.name));
@@ -317,18 +325,20 @@ impl Cx<'_> {
         let networks = self.project.section("networks");
         if let Some((key, _)) = networks.iter().find(|(_, node)| is_true(node, "internal")) {
             let message = format!(
-                "every app reaches the others and the world, also in `{}`: [allow] closes one",
+                "the network `{}` is not isolated: its services can reach all apps and the \
+                 internet; restrict traffic with [allow]",
                 key.name
             );
             self.notes.add(Weight::Differs, "networks: internal", "", &key.at, message);
         } else if networks.len() > 1 {
-            let message = "every app reaches every other: [allow] closes one";
+            let message = "networks do not isolate services; restrict traffic with [allow]";
             self.notes.add(Weight::Differs, "networks", "", &networks[0].0.at, message);
         }
         for (key, network) in networks {
             let driver = network.get("driver").and_then(Node::scalar).unwrap_or_default();
             if matches!(driver.as_str(), "macvlan" | "ipvlan" | "host") {
-                let message = "pods have addresses of the flock, none in the machine's own network: [[publish]] opens their ports there";
+                let message = "this network driver is not supported: pods get no address on the \
+                               host's network; open their ports with [[publish]]";
                 self.notes.add(
                     Weight::Lacking,
                     &format!("networks: {driver}"),
@@ -342,7 +352,7 @@ impl Cx<'_> {
         if !unset.is_empty() {
             let names: Vec<&str> = unset.iter().map(String::as_str).collect();
             let message = format!(
-                "{} {} not set, and empty",
+                "{} {} not set; using an empty string",
                 names.join(", "),
                 if names.len() == 1 { "is" } else { "are" }
             );
@@ -350,12 +360,18 @@ impl Cx<'_> {
         }
         if let Some(path) = &self.project.ignored_override {
             let file = path.file_name().unwrap_or_default().to_string_lossy();
-            let message = "it lies beside the file and is not read: name it, too, to have it";
+            let message = "this override file is ignored; pass it as a second argument to apply it";
             self.notes.add(Weight::Differs, &file, "", &at, message);
         }
         if !self.needless.is_empty() {
             let keys: Vec<&str> = self.needless.iter().map(String::as_str).collect();
-            self.notes.add(Weight::Needless, &keys.join(", "), "", &at, "not needed here");
+            self.notes.add(
+                Weight::Needless,
+                &keys.join(", "),
+                "",
+                &at,
+                "ignored; not needed on Quelea",
+            );
         }
     }
 
@@ -399,7 +415,8 @@ impl Cx<'_> {
                 | "cache_to" | "no_cache" | "pull" | "platforms" | "provenance" | "sbom" => {}
                 name if name.starts_with("x-") || value.is_null() => {}
                 name => {
-                    let message = "the image is built without it: build it yourself, then `quelea image push`";
+                    let message = "this build option is ignored; if you need it, build the image \
+                                   yourself and run `quelea image push`";
                     self.notes.add(
                         Weight::Lacking,
                         &format!("build.{name}"),
@@ -421,7 +438,8 @@ impl Cx<'_> {
             if let Some(address) =
                 network.get("ipv4_address").or_else(|| network.get("ipv6_address"))
             {
-                let message = "pods get their addresses from the flock: others find them by name";
+                let message =
+                    "static IP addresses are not supported; connect to the service by name";
                 self.notes.add(
                     Weight::Lacking,
                     "networks: ipv4_address",
@@ -437,7 +455,7 @@ impl Cx<'_> {
                 .any(|(k, node)| k.name == key.name && is_true(node, "external"))
             {
                 let message =
-                    "apps of other files are reached by name and namespace: proxy.NAMESPACE";
+                    "external networks are ignored; reach apps of other projects as NAME.NAMESPACE";
                 self.notes.add(Weight::Differs, "networks: external", service, &key.at, message);
             }
         }
@@ -487,7 +505,7 @@ pub(crate) fn sysctl(
             &format!("sysctls: {name}"),
             service,
             &value.at,
-            format!("{error}: it is left out"),
+            format!("{error}; the sysctl is ignored"),
         ),
         None => document.table("sysctls").set(&name, text.trim()),
     }
@@ -499,7 +517,7 @@ fn refused_cap(cap: &str) -> Option<String> {
         format!("app = \"a\"\n[[container]]\nname = \"a\"\nimage = \"a\"\ncaps = [{:?}]\n", cap);
     let mistake = Spec::parse(&text, "").err()?.into_iter().next()?;
     Some(match mistake.help {
-        Some(help) if mistake.message.contains("no effect") => {
+        Some(help) if is_cap_without_effect(cap) => {
             format!("{}; {help}", mistake.message)
         }
         _ => mistake.message,
@@ -527,7 +545,8 @@ pub(crate) fn caps(
         all.iter().filter(|cap| !dropped(cap)).map(|cap| (*cap).to_owned()).collect();
     for (cap, at) in add {
         if cap == "ALL" {
-            let message = "no container gets all: name those that it needs";
+            let message =
+                "adding all capabilities is not supported; list the ones that the container needs";
             notes.add(Weight::Lacking, "capabilities: ALL", service, &at, message);
             table.set("profile", "compat");
             return;
@@ -536,7 +555,7 @@ pub(crate) fn caps(
             None if !caps.contains(&cap) => caps.push(cap),
             None => {}
             Some(message) => {
-                let weight = match message.contains("no effect") {
+                let weight = match is_cap_without_effect(&cap) {
                     true => Weight::Needless,
                     false => Weight::Lacking,
                 };

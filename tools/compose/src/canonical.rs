@@ -62,9 +62,8 @@ fn pairs(node: &mut Node, signs: &[char], none: &Value) -> Result<(), Error> {
 
 /// An entry of a list that has to be a text.
 fn text(item: &Node) -> Result<String, Error> {
-    item.scalar().ok_or_else(|| {
-        Error::at(&item.at, format!("a text is wanted here, and this is {}", item.kind()))
-    })
+    item.scalar()
+        .ok_or_else(|| Error::at(&item.at, format!("expected a string, found {}", item.kind())))
 }
 
 /// `[a, b]` as `{ a: …, b: … }`.
@@ -113,8 +112,8 @@ pub(crate) fn service(service: &mut Node, base: &Base<'_>) -> Result<(), Error> 
             "networks" => names(node, |at| Node::new(at, Value::Null))?,
             "command" | "entrypoint" => {
                 if let Some(text) = node.scalar() {
-                    let words =
-                        words::split(&text).map_err(|message| Error::at(&node.at, message))?;
+                    let words = words::split(&text)
+                        .map_err(|error| Error::at(&node.at, error.to_string()))?;
                     let words = words.into_iter().map(|word| Node::text(&node.at, word)).collect();
                     node.value = Value::List(words);
                 }
@@ -189,9 +188,9 @@ fn volume(item: &mut Node, base: &Base<'_>) -> Result<(), Error> {
     let (first, second) = (parts.next().unwrap_or_default(), parts.next());
     let (options, more) = (parts.next().unwrap_or_default(), parts.next());
     if more.is_some() || first.is_empty() || second == Some("") {
-        let error = Error::at(&at, format!("`{text}` is no volume"));
+        let error = Error::at(&at, format!("`{text}` is not a valid volume mount"));
         return Err(error.help(match first.is_empty() {
-            true => "nothing stands before the colon: is a variable in it not set?",
+            true => "the volume's source before the colon is empty; check for an unset variable",
             false => "volumes are written SOURCE:TARGET or SOURCE:TARGET:ro",
         }));
     }

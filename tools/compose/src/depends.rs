@@ -125,10 +125,9 @@ impl Parts {
             let mut way = Vec::new();
             if self.cycle(&key.name, &mut way, &mut done) {
                 let at = service.get("depends_on").map_or(&key.at, |node| &node.at);
-                let message = format!("`depends_on` goes round in a circle: {}", way.join(" → "));
-                return Err(Error::at(at, message).help(
-                    "take out one of them: what has to be there first does not wait for the others",
-                ));
+                let message = format!("`depends_on` has a cycle: {}", way.join(" → "));
+                return Err(Error::at(at, message)
+                    .help("remove `depends_on` from the service that must start first"));
             }
         }
         Ok(())
@@ -207,7 +206,10 @@ fn pod(services: &[(Key, Node)], name: &str, service: &Node) -> Result<String, E
         })?;
         (pod, service) = (key.name.clone(), node);
     }
-    Err(Error::at(&service.at, format!("`network_mode` of `{name}` leads back to itself")))
+    Err(Error::at(
+        &service.at,
+        format!("`network_mode` of `{name}` refers back to the same service"),
+    ))
 }
 
 fn waits(project: &Project, key: &Key, service: &Node) -> Result<BTreeMap<String, bool>, Error> {
@@ -224,8 +226,10 @@ fn waits(project: &Project, key: &Key, service: &Node) -> Result<BTreeMap<String
                 format!("`{}` depends on `{}`, which is not a service", key.name, other.name),
             );
             return Err(match project.off.get(&other.name) {
-                Some(profiles) => error
-                    .help(format!("it belongs to a profile: --profile {}", profiles.join(" or "))),
+                Some(profiles) => error.help(format!(
+                    "that service is in a disabled profile; enable it with --profile {}",
+                    profiles.join(" or ")
+                )),
                 None => error,
             });
         }
@@ -239,7 +243,7 @@ fn waits(project: &Project, key: &Key, service: &Node) -> Result<BTreeMap<String
                     format!("`{condition}` is not a valid condition of `depends_on`"),
                 );
                 return Err(error.help(
-                    "there are service_started, service_healthy and service_completed_successfully",
+                    "use service_started, service_healthy or service_completed_successfully",
                 ));
             }
         };

@@ -38,13 +38,13 @@ pub(crate) fn deploy(
             "restart_policy" => {}
             "update_config" => update(scope, value)?,
             "rollback_config" => {
-                let note = "an update that fails is undone as it was made";
+                let note = "ignored; a rollback uses the same settings as the update";
                 cx.notes.add(Weight::Needless, "deploy.rollback_config", service, &key.at, note);
             }
             "endpoint_mode" => cx.needless("deploy.endpoint_mode"),
             name if name.starts_with("x-") => {}
             name => {
-                let note = "Compose has no such key in `deploy`: is it mistyped?";
+                let note = "unknown key in `deploy`; check the spelling";
                 cx.notes.change("unknown-keys", &format!("deploy.{name}"), service, &key.at, note);
             }
         }
@@ -74,7 +74,8 @@ fn reservations(
         match key.name.as_str() {
             "cpus" => table.set("cpu", float(value)?),
             "memory" => {
-                let note = "memory is held by its limit; a container without one is placed by what it uses";
+                let note = "memory reservations are ignored; a container is scheduled by its \
+                            memory limit or, without one, by its actual use";
                 cx.notes.add(
                     Weight::Differs,
                     "deploy.resources.reservations.memory",
@@ -86,7 +87,7 @@ fn reservations(
             // `devices::translate` reads it.
             "devices" => {}
             name => {
-                let note = "see `quelea spec --help devices`";
+                let note = "this reservation is not supported; see `quelea spec --help devices`";
                 cx.notes.add(
                     Weight::Lacking,
                     &format!("deploy.resources.reservations.{name}"),
@@ -122,7 +123,8 @@ fn placement(cx: &mut Cx<'_>, scope: &mut Scope<'_>, placement: &Node) {
                 if value.scalar().as_deref() == Some("1") {
                     scope.document.table("place").set("unique", "host");
                 } else {
-                    let note = "only one of them on each node can be asked for: unique = \"host\" in [place]";
+                    let note = "only a limit of one replica per node is supported: unique = \
+                                \"host\" in [place]";
                     cx.notes.add(
                         Weight::Lacking,
                         "deploy.placement.max_replicas_per_node",
@@ -186,13 +188,18 @@ fn update(scope: &mut Scope<'_>, update: &Node) -> Result<(), Error> {
 const READERS: [(&str, &str); 3] = [
     (
         "com.github.jrcs.letsencrypt",
-        "the proxy reads them from Docker, which is not there: give it a configuration of its own",
+        "these labels have no effect, because the proxy reads them from the Docker API; configure \
+         the proxy directly",
     ),
     (
         "ofelia.",
-        "its times are read from Docker, which is not there: write a spec with kind = \"cron\"",
+        "Ofelia schedules have no effect without the Docker API; write a spec with kind = \"cron\"",
     ),
-    ("com.centurylinklabs.watchtower", "`quelea run --pull always` brings a newer image"),
+    (
+        "com.centurylinklabs.watchtower",
+        "Watchtower does not work without the Docker API; update images with `quelea run --pull \
+         always`",
+    ),
 ];
 
 /// Notes the labels whose readers do not work here.

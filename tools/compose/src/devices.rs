@@ -39,7 +39,8 @@ pub(crate) fn translate(
         let path = text.split(':').next().unwrap_or_default();
         let grant = name(path.trim_start_matches("/dev/"));
         let text = format!(
-            "nodes have to grant it in node.toml: [grants] devices = {{ {grant} = [\"{path}\"] }}"
+            "nodes must grant this device in node.toml: [grants] devices = {{ {grant} = \
+             [\"{path}\"] }}"
         );
         requests.notes.add(Weight::Lacking, &format!("devices: {path}"), service, &item.at, text);
         container.table.push("devices", grant);
@@ -74,8 +75,8 @@ pub(crate) fn translate(
 
 /// Says what a counted device needs, and that it is not shared.
 pub(crate) fn note_counted(notes: &mut Notes, kind: &str, of: &str, at: &At) {
-    let text = "a node needs a CDI file of this kind in /etc/cdi; it picks free devices, and \
-                gives each to one pod at a time";
+    let text = "a node needs a CDI file for this device kind in /etc/cdi; the node picks free \
+                devices and assigns each to one pod at a time";
     notes.add(Weight::Differs, &format!("devices: {kind}"), of, at, text);
 }
 
@@ -127,8 +128,8 @@ impl Requests<'_> {
             "" if is_gpu => NVIDIA,
             "amd" => "amd.com/gpu",
             _ => {
-                let text =
-                    "its CDI kind is unknown: add devices = [\"VENDOR/CLASS=1\"] to the spec";
+                let text = "no CDI kind is known for this device driver; add devices = \
+                     [\"VENDOR/CLASS=1\"] to the spec";
                 self.notes.add(Weight::Lacking, "devices: driver", self.service, &request.at, text);
                 return Ok(());
             }

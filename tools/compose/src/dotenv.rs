@@ -5,8 +5,28 @@ use crate::vars::{Fault, Vars};
 /// A variable and its value. `None`: only the name was given, and the caller supplies the value.
 pub(crate) type Entry = (String, Option<String>);
 
-/// A line number and a message.
-pub(crate) type LineError = (usize, String);
+/// A line number and what is wrong there.
+pub(crate) type LineError = (usize, EntryError);
+
+/// Why an entry cannot be read.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum EntryError {
+    #[error("the variable name `{name}` contains whitespace; write lines as NAME=value")]
+    Whitespace { name: String },
+    #[error("`{name}` is not a valid variable name: it contains `{character}`")]
+    Character { name: String, character: char },
+    #[error("the quote before `{start}` is never closed")]
+    UnclosedQuote { start: String },
+    /// `${NAME:?message}` without a value.
+    #[error("the variable {name} is not set{}{message}", separator(.message))]
+    Unset { name: String, message: String },
+    #[error("`{text}` is not a valid variable reference; write `$$` for a literal `$`")]
+    Reference { text: String },
+}
+
+fn separator(message: &str) -> &'static str {
+    if message.is_empty() { "" } else { ": " }
+}
 
 /// Parses `KEY=value` lines. Variables in values resolve from `vars`, then `more`, then earlier
 /// lines.
@@ -31,28 +51,25 @@ pub(crate) fn parse(
             rest = rest.split_once('\n').map_or("", |(_, next)| next);
             continue;
         }
-        let (name, after) = name(rest).map_err(|message| (line, message))?;
+        let (name, after) = name(rest).map_err(|error| (line, error))?;
         rest = after;
         let Some(name) = name else { continue };
         let Some(after) = rest.strip_prefix(['=', ':']) else {
             entries.push((name, None));
             continue;
         };
-        let (value, after) = value(after).map_err(|message| (line, message))?;
+        let (value, after) = value(after).map_err(|error| (line, error))?;
         let above = |name: &str| {
             let of = |(key, value): &Entry| (key == name).then(|| value.clone())?;
             more(name).or_else(|| entries.iter().rev().find_map(of))
         };
         let value = match value {
             Raw::Plain(text) => vars.fill_with(&text, &above).map_err(|fault| {
-                let message = match fault {
-                    Fault::Missing { name, message } if message.is_empty() => {
-                        format!("{name} is not set")
-                    }
-                    Fault::Missing { name, message } => format!("{name} is not set: {message}"),
-                    Fault::Form(form) => format!("`{form}` is not a valid variable; `$$` is a `$`"),
+                let error = match fault {
+                    Fault::Missing { name, message } => EntryError::Unset { name, message },
+                    Fault::Form(text) => EntryError::Reference { text },
                 };
-                (line, message)
+                (line, error)
             })?,
             Raw::Literal(text) => text,
         };
@@ -62,7 +79,7 @@ pub(crate) fn parse(
 }
 
 /// A name without its value; none where only `export` stands.
-fn name(text: &str) -> Result<(Option<String>, &str), String> {
+fn name(text: &str) -> Result<(Option<String>, &str), EntryError> {
     let text = match text.strip_prefix("export") {
         Some(after) if after.starts_with([' ', '\t']) => after.trim_start_matches([' ', '\t']),
         Some(after) if after.is_empty() || after.starts_with('\n') => return Ok((None, after)),
@@ -73,8 +90,8 @@ fn name(text: &str) -> Result<(Option<String>, &str), String> {
     let name = name.trim();
     if let Some(c) = name.chars().find(|c| !c.is_alphanumeric() && !"_.-[]".contains(*c)) {
         return Err(match c {
-            ' ' | '\t' => format!("`{name}` has a blank: lines are NAME=value"),
-            c => format!("`{name}` is no name of a variable: it has a `{c}`"),
+            ' ' | '\t' => EntryError::Whitespace { name: name.to_owned() },
+            character => EntryError::Character { name: name.to_owned(), character },
         });
     }
     Ok((Some(name.to_owned()), rest))
@@ -87,7 +104,7 @@ enum Raw {
 }
 
 /// A value, and what follows it.
-fn value(text: &str) -> Result<(Raw, &str), String> {
+fn value(text: &str) -> Result<(Raw, &str), EntryError> {
     let text = text.trim_start_matches([' ', '\t']);
     let Some(quote) = text.chars().next().filter(|c| matches!(c, '\'' | '"')) else {
         let (line, next) = text.split_once('\n').unwrap_or((text, ""));
@@ -113,7 +130,7 @@ fn value(text: &str) -> Result<(Raw, &str), String> {
         }
     }
     let begin = inner.lines().next().unwrap_or_default();
-    Err(format!("the quote before `{begin}` is never closed"))
+    Err(EntryError::UnclosedQuote { start: begin.to_owned() })
 }
 
 /// Escapes in double quotes. `\$` is no variable.
@@ -195,13 +212,14 @@ mod tests {
     #[test]
     fn mistakes_in_env_files_name_their_line() {
         for (text, line, part) in [
-            ("A=1\nA B=1", 2, "blank"),
-            ("- A=1", 1, "blank"),
+            ("A=1\nA B=1", 2, "whitespace"),
+            ("- A=1", 1, "whitespace"),
             ("A@=1", 1, "`@`"),
             ("\n\nA=\"x", 3, "never closed"),
             ("A=${X:?set it}", 1, "set it"),
         ] {
-            let (at, message) = read(text).unwrap_err();
+            let (at, error) = read(text).unwrap_err();
+            let message = error.to_string();
             assert!(at == line && message.contains(part), "{text}: {at} {message}");
         }
     }

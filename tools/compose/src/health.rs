@@ -41,13 +41,17 @@ pub(crate) fn ready(
             vec!["sh".to_owned(), "-c".to_owned(), rest.join(" ")]
         }
         Some(_) => {
-            let error = Error::at(&check.at, "`test` begins with none of CMD, CMD-SHELL and NONE");
+            let error = Error::at(
+                &check.at,
+                "the healthcheck's `test` must begin with CMD, CMD-SHELL or NONE",
+            );
             return Err(error.help("test: [\"CMD\", \"/check\"]"));
         }
         None => {
             // `disable: false` alone has no effect.
             if check.entries().iter().any(|(key, _)| key.name != "disable") {
-                let note = "the image's own check does not run: write its `test` here";
+                let note =
+                    "the image's HEALTHCHECK is not used; add `test` to the service's healthcheck";
                 cx.notes.add(Weight::Differs, "healthcheck", service, &check.at, note);
             }
             return Ok(());
@@ -89,7 +93,7 @@ pub(crate) fn restart(cx: &mut Cx<'_>, service: &str, node: &Node, table: &mut T
     let note = note.as_deref().map(|note| note.split(':').next().unwrap_or_default());
     if is_bounded && !cx.is_job(service) {
         let at = node.get("restart").or(policy).map_or(&node.at, |node| &node.at);
-        let note = "a program that fails is started again without a bound, later and later";
+        let note = "the retry limit is ignored; restarts continue with backoff";
         cx.notes.add(Weight::Differs, "restart: on-failure:N", service, at, note);
     }
     if cx.is_job(service) {

@@ -10,6 +10,9 @@ mod service;
 
 use std::collections::BTreeMap;
 
+use base64::Engine as _;
+use base64::engine::{GeneralPurpose, general_purpose};
+
 use crate::app::{self, checked};
 use crate::load::is_true;
 use crate::note::{Notes, Weight};
@@ -42,15 +45,16 @@ const OTHERS: [(&str, &str, &str); 11] = [
     (
         "NetworkPolicy",
         "network-policies",
-        "every app reaches every other: write [allow] into the specs of those that it closes",
+        "network policies are not converted, so all traffic is allowed; add [allow] to the specs \
+         of the affected apps",
     ),
     ("IngressRoute", "routes", ROUTES),
     ("IngressRouteUDP", "routes", ROUTES),
     ("Middleware", "routes", ROUTES),
     ("HTTPRoute", "routes", ROUTES),
 ];
-const API: &str = "there is no Kubernetes API to ask: what its rights are for does not work here";
-const ROUTES: &str = "it is not translated: write `host` and `path` in [[publish]]";
+const API: &str = "Quelea has no Kubernetes API; programs that depend on this object will not work";
+const ROUTES: &str = "this route is not converted; set `host` and `path` in [[publish]]";
 
 /// An object with its common metadata.
 pub(crate) struct Object<'a> {
@@ -113,7 +117,8 @@ pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Convers
     documents.iter().for_each(|document| flat(document, &mut nodes));
     if nodes.len() > OBJECTS_MAX {
         return Err(Error::new(format!(
-            "{} objects; at most {OBJECTS_MAX} are translated at once: split the input",
+            "the input has {} objects; at most {OBJECTS_MAX} are translated at once: split the \
+             input",
             nodes.len()
         )));
     }
@@ -156,7 +161,13 @@ pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Convers
     done.append(&mut names);
     if !cx.needless.is_empty() {
         let keys = cx.needless.join(", ");
-        cx.notes.add(Weight::Needless, &keys, "", &Default::default(), "not needed here");
+        cx.notes.add(
+            Weight::Needless,
+            &keys,
+            "",
+            &Default::default(),
+            "ignored; not needed on Quelea",
+        );
     }
     let namespace = objects.first().map_or(default, |object| object.namespace.clone());
     let (notes, refused) = cx.notes.finish(&request.force);
@@ -239,7 +250,7 @@ impl<'a> Cx<'a> {
             }
             kind => {
                 if !NEEDLESS.contains(&kind) && !OTHERS.iter().any(|(other, ..)| *other == kind) {
-                    let note = "nothing here does what such an object does";
+                    let note = "this kind of object is not supported";
                     self.notes.change("kinds", kind, &object.name, &object.node.at, note);
                 }
                 return Ok(None);
@@ -247,7 +258,10 @@ impl<'a> Cx<'a> {
         }
         let template = object.template().and_then(|template| template.get("spec"));
         let pod = template.ok_or_else(|| {
-            Error::at(&object.node.at, format!("{} {} has no pods", object.kind, object.name))
+            Error::at(
+                &object.node.at,
+                format!("{} {} has no pod template", object.kind, object.name),
+            )
         })?;
         pod::pod(self, object, pod, &mut document)?;
         Ok(Some(document))
@@ -271,7 +285,8 @@ impl<'a> Cx<'a> {
             }
         }
         if strategy.get("type").and_then(Node::scalar).as_deref() == Some("OnDelete") {
-            let note = "pods are replaced as soon as the spec changes; `quelea pause` holds that";
+            let note = "OnDelete is not supported: pods are replaced as soon as the spec changes; \
+                        `quelea pause` pauses the rollout";
             self.notes.add(
                 Weight::Differs,
                 "updateStrategy: OnDelete",
@@ -320,13 +335,14 @@ impl<'a> Cx<'a> {
             Some("Replace") => document.top.set("overlap", "replace"),
             Some("Forbid") => {}
             _ => {
-                let note =
-                    "a run that is due while the one before it goes on is left out: `overlap`";
+                let note = "concurrent runs are not supported: a run is skipped while the previous one \
+                     is active; see `quelea spec --help overlap`";
                 self.notes.add(Weight::Differs, "concurrencyPolicy", &object.name, &spec.at, note);
             }
         }
         if is_true(spec, "suspend") {
-            let note = "it runs as soon as it is submitted: `quelea stop` suspends it";
+            let note = "the CronJob would be active as soon as it is deployed; suspend it with \
+                        `quelea stop`";
             self.notes.change("suspended", "suspend", &object.name, &spec.at, note);
         }
         Ok(())
@@ -341,7 +357,7 @@ impl<'a> Cx<'a> {
             value.literal().or(value.is_null().then_some(""))
         };
         let coded = if is_secret { "data" } else { "binaryData" };
-        text(plain).map(Vec::from).or_else(|| base64(text(coded)?))
+        text(plain).map(Vec::from).or_else(|| decode_base64(text(coded)?))
     }
 
     /// The keys of a ConfigMap or a Secret.
@@ -367,26 +383,11 @@ fn storage(spec: &Node) -> Option<String> {
     spec.get("resources")?.get("requests")?.get("storage")?.scalar()
 }
 
-/// RFC 4648, with or without line breaks.
-fn base64(text: &str) -> Option<Vec<u8>> {
-    let (mut bytes, mut bits, mut pending_bits) = (Vec::new(), 0_u32, 0);
-    for c in text.bytes().filter(|c| !c.is_ascii_whitespace() && *c != b'=') {
-        let six = match c {
-            b'A'..=b'Z' => c - b'A',
-            b'a'..=b'z' => c - b'a' + 26,
-            b'0'..=b'9' => c - b'0' + 52,
-            b'+' => 62,
-            b'/' => 63,
-            _ => return None,
-        };
-        (bits, pending_bits) = (bits << 6 | u32::from(six), pending_bits + 6);
-        if pending_bits >= 8 {
-            pending_bits -= 8;
-            bytes.push((bits >> pending_bits) as u8);
-            bits &= (1 << pending_bits) - 1;
-        }
-    }
-    Some(bytes)
+/// RFC 4648, with or without line breaks and padding. Like Kubernetes, it ignores trailing bits.
+fn decode_base64(text: &str) -> Option<Vec<u8>> {
+    let config = general_purpose::NO_PAD.with_decode_allow_trailing_bits(true);
+    let digits: Vec<u8> = text.bytes().filter(|c| !c.is_ascii_whitespace() && *c != b'=').collect();
+    GeneralPurpose::new(&base64::alphabet::STANDARD, config).decode(digits).ok()
 }
 
 /// A table of keys whose value is a scalar, as text.

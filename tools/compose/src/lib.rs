@@ -40,7 +40,8 @@ pub use values::value_bytes_max;
 pub use yaml::{At, FILE_BYTES_MAX};
 
 /// The hint for unexpanded template braces.
-pub(crate) const TEMPLATE: &str = "`{{ }}` belongs to a template: run what fills it in first, as `helm template`, and give its output";
+pub(crate) const TEMPLATE: &str = "`{{ }}` suggests an unrendered template; render it first, for \
+                                   example with `helm template`, and pass the output";
 
 /// The file system operations that a conversion needs.
 pub trait Files {

@@ -56,7 +56,7 @@ struct Scope<'a> {
 }
 
 pub(crate) fn load(files: &dyn Files, request: &Request) -> Result<Project, Error> {
-    let first = request.files.first().ok_or_else(|| Error::new("no Compose file is named"))?;
+    let first = request.files.first().ok_or_else(|| Error::new("no Compose file was given"))?;
     let dir = first.parent().unwrap_or(Path::new("/")).to_owned();
     let home = request.vars.get("HOME").cloned().unwrap_or_default();
     let mut loader = Loader { files, home, read: 0 };
@@ -144,9 +144,11 @@ impl Loader<'_> {
         let fine = crate::app::name(&name);
         if fine.is_empty() {
             let error = Error::new(format!(
-                "`{name}` cannot name a project: letters and digits are needed"
+                "`{name}` is not a valid project name: it needs letters or digits"
             ));
-            return Err(error.help("name it: `--project shop`, or `name: shop` in the file"));
+            return Err(
+                error.help("name the project with `--project shop`, or `name: shop` in the file")
+            );
         }
         Ok(fine)
     }
@@ -163,12 +165,11 @@ impl Loader<'_> {
         let bytes = self.files.read(path, yaml::FILE_BYTES_MAX).map_err(|e| {
             let error = place(format!("cannot read {}: {e}", path.display()));
             match e.kind() {
-                std::io::ErrorKind::FileTooLarge => error.help("split it into several files"),
+                std::io::ErrorKind::FileTooLarge => error.help("split the file into smaller ones"),
                 _ => error,
             }
         })?;
-        String::from_utf8(bytes)
-            .map_err(|_| place(format!("{} is no text in UTF-8", path.display())))
+        String::from_utf8(bytes).map_err(|_| place(format!("{} is not UTF-8 text", path.display())))
     }
 
     /// Variables for `${…}`: the caller's own, then those of `.env`.
@@ -376,9 +377,9 @@ impl Loader<'_> {
     }
 }
 
-pub(crate) fn in_env_file(path: &Path, (line, message): dotenv::LineError) -> Error {
+pub(crate) fn in_env_file(path: &Path, (line, error): dotenv::LineError) -> Error {
     let at = At { file: path.display().to_string().into(), line, column: 1 };
-    Error::at(&at, message)
+    Error::at(&at, error.to_string())
 }
 
 /// Adds included services beside the file's own, and refuses conflicting definitions.
@@ -397,7 +398,7 @@ fn add_included(whole: &mut Node, included: Node) -> Result<(), Error> {
             match old.get(&key.name) {
                 Some(other) if section.name == "services" && !same(other, &node) => {
                     let message = format!(
-                        "the service `{}` is in an included file, too: {}",
+                        "the service `{}` is also defined in an included file, at {}",
                         key.name, node.at
                     );
                     return Err(Error::at(&other.at, message));
@@ -432,9 +433,11 @@ fn same(one: &Node, other: &Node) -> bool {
 /// Refuses a document that is not a Compose file.
 fn check(document: &Node) -> Result<(), Error> {
     if !matches!(document.value, Value::Map(_)) {
-        let error =
-            Error::at(&document.at, format!("this is {}, no Compose file", document.kind()));
-        return Err(error.help("a Compose file has its containers below `services:`"));
+        let error = Error::at(
+            &document.at,
+            format!("not a Compose file: expected a map, found {}", document.kind()),
+        );
+        return Err(error.help("a Compose file lists its containers under `services:`"));
     }
     Ok(())
 }
@@ -458,12 +461,14 @@ fn unfilled(at: &At, fault: Fault) -> Error {
         Fault::Missing { name, message } => {
             let message = if message.is_empty() { String::new() } else { format!(": {message}") };
             let error =
-                Error::at(at, format!("the variable {name} is needed and not set{message}"));
-            error.help(format!("write {name}=… into .env beside the file, or set it for this command: {name}=… quelea run …"))
+                Error::at(at, format!("the variable {name} is required but not set{message}"));
+            error.help(format!(
+                "add {name}=… to the .env file next to the Compose file, or set it for this \
+                 command: {name}=… quelea run …"
+            ))
         }
-        Fault::Form(form) => {
-            Error::at(at, format!("`{form}` is not a valid variable")).help("`$$` stands for a `$`")
-        }
+        Fault::Form(form) => Error::at(at, format!("`{form}` is not a valid variable reference"))
+            .help("write `$$` for a literal `$`"),
     }
 }
 

@@ -10,7 +10,7 @@ use crate::yaml::{At, Node};
 use crate::{Entry, Error, Files, app};
 
 pub(crate) const KERNEL_PATH: &str =
-    "a container keeps its own /proc and /sys: mount the node's elsewhere, as /host/sys";
+    "cannot mount over a container's /proc or /sys; use another path, such as /host/sys";
 
 pub(crate) fn is_kernel_path(target: &str) -> bool {
     ["/proc", "/sys"].iter().any(|top| Path::new(target).starts_with(top))
@@ -130,11 +130,12 @@ impl Reader<'_> {
         let source = text("source").unwrap_or_default();
         let inner = item.get("volume");
         if let Some(subpath) = inner.and_then(|inner| inner.get("subpath")) {
-            let note = "a part of a volume cannot be mounted alone: the whole one is";
+            let note = "subpaths are not supported; the whole volume is mounted";
             notes.add(Weight::Lacking, "volumes: subpath", service, &subpath.at, note);
         }
         if let Some(way) = item.get("bind").and_then(|bind| bind.get("propagation")) {
-            let note = "what is mounted later on the node does not show in the container";
+            let note = "mount propagation is not supported; later mounts on the node are not \
+                        visible in the container";
             notes.add(Weight::Lacking, "volumes: propagation", service, &way.at, note);
         }
         let is_volume = text("type").is_none_or(|kind| kind == "volume");
@@ -143,7 +144,8 @@ impl Reader<'_> {
             let error =
                 Error::at(&at, format!("the volume `{source}` is not declared in the file"));
             return Err(error.help(format!(
-                "write it below `volumes:` of the whole file; a folder beside it is ./{source}"
+                "declare the volume under the top-level `volumes:` key; for a local directory \
+                 write ./{source}"
             )));
         }
         let from = match text("type").as_deref() {
@@ -162,7 +164,7 @@ impl Reader<'_> {
             ),
             Some("volume") | None => Some(self.volume(service, &at, &source, &target, notes)),
             Some(kind) => {
-                let note = format!("volumes of the type {kind} do not exist here");
+                let note = format!("volumes of type {kind} are not supported");
                 notes.add(Weight::Lacking, "volumes", service, &at, note);
                 None
             }
@@ -190,8 +192,7 @@ impl Reader<'_> {
         let declared = self.project.section("volumes").iter().find(|(key, _)| key.name == source);
         let declared = declared.map(|(_, node)| node);
         if declared.is_some_and(|node| is_true(node, "external")) {
-            let note =
-                "it exists outside of the file, and its files do not come along: it begins empty";
+            let note = "the data of an external volume is not copied; the volume would start empty";
             notes.change("external", "volumes: external", source, at, note);
         }
         let options = declared.and_then(|node| node.get("driver_opts"));
@@ -201,7 +202,8 @@ impl Reader<'_> {
             "tmpfs" => return From::Tmpfs { bytes: None, mode: None },
             kind @ ("nfs" | "nfs4" | "cifs") => {
                 let note = format!(
-                    "{source} is the {kind} share {}: mount it on the nodes, then name its folder by kind = \"host\"; as it is, the volume is a new one of the node",
+                    "the volume {source} would become an empty local volume instead of the {kind} \
+                     share {}; mount the share on the nodes and use a volume with kind = \"host\"",
                     option("device")
                 );
                 notes.change("shares", "volumes: driver_opts", "", at, note);
@@ -211,8 +213,10 @@ impl Reader<'_> {
         }
         let driver = declared.and_then(|node| node.get("driver")).and_then(Node::scalar);
         if let Some(driver) = driver.filter(|driver| driver != "local") {
-            let note =
-                format!("{source} is a volume of the node's disk, not of the driver {driver}");
+            let note = format!(
+                "the volume driver {driver} is not supported; {source} would become a local \
+                     volume on the node's disk"
+            );
             notes.change("shares", "volumes: driver", "", at, note);
         }
         From::Volume(app::name(source))
@@ -232,7 +236,8 @@ impl Reader<'_> {
         let last =
             source.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         if last.ends_with(".sock") && (last.starts_with("docker") || last.starts_with("podman")) {
-            let note = "there is no Docker to speak with: what finds or manages containers by its socket does not work here";
+            let note = "the Docker socket is not available; programs that use it to discover or \
+                        manage containers will not work";
             notes.add(Weight::Lacking, "volumes: docker.sock", service, at, note);
             return None;
         }
@@ -241,16 +246,16 @@ impl Reader<'_> {
             return None;
         }
         if ["/etc/localtime", "/etc/timezone"].iter().any(|path| source == Path::new(path)) {
-            let note =
-                "containers have the time zone of their image, UTC mostly: set TZ in `environment`";
+            let note = "the host's time zone is not mounted; containers use that of their image, usually \
+                 UTC; set TZ in `environment`";
             let weight =
                 if target == "/etc/localtime" { Weight::Differs } else { Weight::Needless };
             notes.add(weight, "volumes: /etc/localtime", service, at, note);
             return None;
         }
         if source == Path::new("/") {
-            let note =
-                "a node's whole disk is given to no container: mount the folders that it needs";
+            let note = "mounting the node's root directory is not supported; mount only the directories \
+                 that the container needs";
             notes.add(Weight::Lacking, "volumes: /", service, at, note);
             return None;
         }
@@ -263,7 +268,10 @@ impl Reader<'_> {
                 if bytes <= most as u64 {
                     return Some(From::Files(vec![(source.to_owned(), target.to_owned())]));
                 }
-                let note = format!("{shown} has more than {most} bytes: put it into the image");
+                let note = format!(
+                    "{shown} is too large to mount (more than {most} bytes); add the file to the \
+                     image"
+                );
                 notes.change("large-files", "volumes", service, at, note);
                 None
             }
@@ -280,14 +288,15 @@ impl Reader<'_> {
             },
             Some(Entry::Other) => {
                 let note = format!(
-                    "{shown} is a socket or a device and is left out: a spec can mount it with `kind = \"host\"`, see `quelea spec --help volume`"
+                    "{shown} is a socket or a device and is left out: a spec can mount it with \
+                     `kind = \"host\"`, see `quelea spec --help volume`"
                 );
                 notes.add(Weight::Lacking, "volumes", service, at, note);
                 None
             }
             None if is_file_name(&last) || is_file_name(target) => {
-                let note =
-                    "it is not there, and Docker would make an empty folder of it: it is left out";
+                let note = "the file does not exist and would not be mounted (Docker would create an \
+                     empty directory)";
                 notes.change("missing-files", "volumes", &shown, at, note);
                 None
             }
@@ -297,7 +306,7 @@ impl Reader<'_> {
 
     fn host(&self, at: &At, source: &Path, notes: &mut Notes) -> From {
         let note = format!(
-            "a path of a node, which has to grant it in its node.toml: [grants] host_paths = [{source:?}]"
+            "nodes must grant this host path in node.toml: [grants] host_paths = [{source:?}]"
         );
         notes.add(Weight::Lacking, "volumes", &source.display().to_string(), at, note);
         From::Host(source.to_owned())

@@ -3,9 +3,12 @@
 //!
 //! A route that the ingress cannot serve alike (authentication, rewrites) stays unpublished.
 
+mod error;
 mod traefik;
 
 use std::collections::BTreeMap;
+
+pub(crate) use error::RouteError;
 
 use crate::app::invalid;
 use crate::note::{Notes, Weight};
@@ -36,7 +39,7 @@ impl Route {
         Self { host: host.to_ascii_lowercase(), port, tls, ..Self::default() }
     }
 
-    pub(crate) fn table(&self) -> Result<Table, String> {
+    pub(crate) fn table(&self) -> Result<Table, RouteError> {
         let mut table = Table::default().with("host", self.host.as_str());
         for (key, value) in [("path", self.path.trim_end_matches('/')), ("tls", &self.tls)] {
             if !value.is_empty() {
@@ -47,7 +50,8 @@ impl Route {
         if self.also_http {
             table.set("redirect", false);
         }
-        invalid("publish", Toml::List(vec![table.clone().into()])).map_or(Ok(table), Err)
+        invalid("publish", Toml::List(vec![table.clone().into()]))
+            .map_or(Ok(table), |diagnostic| Err(RouteError::InvalidEntry { diagnostic }))
     }
 }
 
@@ -81,7 +85,9 @@ impl Routes {
                 match tables.collect::<Result<Vec<_>, _>>() {
                     Ok(tables) if tables.is_empty() => {}
                     Ok(tables) => {
-                        let text = "every node serves their host names at ports 80 and 443, without the proxy's own settings; `to` is 80 where the file names no port";
+                        let text = "the built-in ingress serves these host names on ports 80 and \
+                                    443 of every node, without the proxy's own settings; the \
+                                    target port is 80 unless the file names one";
                         if source != "x-ports" {
                             notes.add(Weight::Differs, source, &key.name, &key.at, text);
                         }
@@ -90,7 +96,8 @@ impl Routes {
                     // All or none: an open route could cover the path of a guarded one.
                     Err(cause) => {
                         let text = format!(
-                            "not published: {cause}. To publish it as it is: x-ports: [HOST:PORT/https]"
+                            "not published: {cause}. To publish the service anyway, add x-ports: \
+                             [HOST:PORT/https]"
                         );
                         notes.add(Weight::Lacking, source, &key.name, &key.at, text);
                     }
@@ -135,21 +142,21 @@ fn is_proxy(service: &Node) -> bool {
 }
 
 /// Why the ingress cannot stand in while the project has this service.
-fn obstacle(name: &str, service: &Node) -> Option<String> {
+fn obstacle(name: &str, service: &Node) -> Option<RouteError> {
     let is_web =
         |port: &Node, key| text(port, key).parse().is_ok_and(|port| WEB_PORTS.contains(&port));
     let mut ports = items(service, "ports").iter();
     if !is_proxy(service) {
         return ports
             .any(|port| is_web(port, "published"))
-            .then(|| format!("{name} has port 80 or 443"));
+            .then(|| RouteError::PortTaken { service: name.to_owned() });
     }
     let is_private = |port: &Node| !matches!(text(port, "host_ip").as_str(), "" | "0.0.0.0" | "::");
     let mut flags = items(service, "command").iter().filter_map(Node::scalar);
     let guarded = ports.len() == 0
         || ports.any(|port| is_web(port, "target") && is_private(port))
         || flags.any(|flag| flag.contains(".middlewares"));
-    guarded.then(|| format!("{name} restricts its clients"))
+    guarded.then(|| RouteError::RestrictedProxy { service: name.to_owned() })
 }
 
 /// The lowest exposed port, as Traefik chooses it.
@@ -160,7 +167,7 @@ fn default_port(service: &Node) -> u16 {
 }
 
 /// `HOST[/PATH]:PORT[/https|/http]`.
-fn x_port(item: &Node) -> Result<Route, String> {
+fn x_port(item: &Node) -> Result<Route, RouteError> {
     let text = item.scalar().unwrap_or_default();
     let route = text.rsplit_once(':').and_then(|(outer, inner)| {
         let (port, scheme) = inner.split_once('/').unwrap_or((inner, "https"));
@@ -169,11 +176,11 @@ fn x_port(item: &Node) -> Result<Route, String> {
         (matches!(scheme, "http" | "https") && host.contains(char::is_alphabetic))
             .then(|| Route { path: path.to_owned(), ..route })
     });
-    route.ok_or_else(|| format!("`{text}` names no host and port; other ports belong in `ports`"))
+    route.ok_or(RouteError::XPort { entry: text })
 }
 
 /// `caddy: HOST` with `caddy.reverse_proxy: "{{upstreams PORT}}"`, also as `caddy_0`.
-fn caddy(labels: &Labels) -> Vec<Result<Route, String>> {
+fn caddy(labels: &Labels) -> Vec<Result<Route, RouteError>> {
     let mut routes = Vec::new();
     for (site, hosts) in
         labels.iter().filter(|(key, _)| key.starts_with("caddy") && !key.contains('.'))
@@ -189,11 +196,11 @@ fn caddy(labels: &Labels) -> Vec<Result<Route, String>> {
                         if port.is_empty() { Some(80) } else { port.trim().parse().ok() }
                     });
                 }
-                Some(_) => routes.push(Err(format!("the ingress has no `{key}`"))),
+                Some(_) => routes.push(Err(RouteError::Label { label: key.clone() })),
             }
         }
         routes.extend(hosts.split([',', ' ']).filter(|host| !host.is_empty()).map(|host| {
-            let port = port.ok_or("`reverse_proxy` is not {{upstreams PORT}}")?;
+            let port = port.ok_or(RouteError::CaddyUpstream)?;
             Ok(match host.strip_prefix("http://") {
                 Some(host) => Route::new(host, port, false),
                 None => Route {

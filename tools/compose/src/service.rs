@@ -39,21 +39,27 @@ const ELSEWHERE: [&str; 8] =
     ["build", "depends_on", "env_file", "environment", "image", "links", "profiles", "volumes"];
 /// Compose keys without an equivalent, each with its alternative.
 const LACKING: [(&str, &str); 15] = [
-    ("cpu_rt_period", "real-time shares of the CPU are given to no container"),
-    ("cpu_rt_runtime", "real-time shares of the CPU are given to no container"),
-    ("credential_spec", "it is for Windows"),
-    ("device_cgroup_rules", "name the devices themselves in `devices`"),
-    ("external_links", "name the app with its namespace: db.shop"),
-    ("models", "run the model's server as a service of its own"),
-    ("oom_kill_disable", "a container that exceeds its memory is ended"),
-    ("post_start", "let the program's own entrypoint do it"),
-    ("pre_start", "let the program's own entrypoint do it"),
-    ("pre_stop", "let the program do it on its stop signal"),
-    ("privileged", "no container is: name what it needs in `cap_add` and `devices`"),
-    ("provider", "only containers run here"),
-    ("runtime", "there is only one runtime"),
-    ("use_api_socket", "there is no Docker daemon"),
-    ("volumes_from", "name the other's volumes in `volumes`"),
+    ("cpu_rt_period", "real-time CPU scheduling is not supported"),
+    ("cpu_rt_runtime", "real-time CPU scheduling is not supported"),
+    ("credential_spec", "this Windows-only key is not supported"),
+    ("device_cgroup_rules", "device cgroup rules are not supported; list the devices in `devices`"),
+    (
+        "external_links",
+        "external links are not supported; connect to NAME.NAMESPACE, such as db.shop",
+    ),
+    ("models", "models are not supported; run the model server as a separate service"),
+    (
+        "oom_kill_disable",
+        "the OOM killer cannot be disabled; a container that exceeds its memory limit is killed",
+    ),
+    ("post_start", "start hooks are not supported; run the command in the entrypoint"),
+    ("pre_start", "start hooks are not supported; run the command in the entrypoint"),
+    ("pre_stop", "stop hooks are not supported; handle the stop signal in the program"),
+    ("privileged", "privileged containers are not supported; use `cap_add` and `devices`"),
+    ("provider", "provider services are not supported; only containers can run"),
+    ("runtime", "other container runtimes are not supported; the built-in one is used"),
+    ("use_api_socket", "the Docker API socket is not available"),
+    ("volumes_from", "`volumes_from` is not supported; list the shared volumes in `volumes`"),
 ];
 
 /// The service that is being translated.
@@ -102,7 +108,7 @@ pub(crate) fn replicas(cx: &mut Cx<'_>, scope: &mut Scope<'_>, key: &Key, count:
             scope.document.top.set(word, count);
         }
     } else if count != 1 {
-        let note = "there are as many as of the service whose pod it is in";
+        let note = "ignored: this service shares another service's pod and replica count";
         cx.notes.add(Weight::Differs, &key.name, scope.service, &key.at, note);
     }
 }
@@ -184,9 +190,13 @@ fn other(
             }
         }
         "cpu_period" => {}
-        "cpu_percent" => {
-            cx.notes.add(Weight::Lacking, name, service, &key.at, "it is for Windows: `cpus`")
-        }
+        "cpu_percent" => cx.notes.add(
+            Weight::Lacking,
+            name,
+            service,
+            &key.at,
+            "this Windows-only key is not supported; use `cpus`",
+        ),
         "cpu_shares" => {
             if let Ok(shares) = text.parse::<f64>() {
                 table.set("cpu", Toml::Float((shares / 1024.0 * 1000.0).round().max(1.0) / 1000.0));
@@ -221,22 +231,23 @@ fn other(
         }
         "group_add" => table.set("groups", strings(value)),
         "hostname" => {
-            let note = "programs see the name of their replica, as web-0";
+            let note = "the host name cannot be set; a container's host name is that of its \
+                        replica, such as web-0";
             cx.notes.add(Weight::Differs, name, service, &key.at, note);
         }
         "mem_reservation" => {
-            let note =
-                "memory is held by its limit; a container without one is placed by what it uses";
+            let note = "memory reservations are ignored; a container is scheduled by its memory limit \
+                 or, without one, by its actual use";
             cx.notes.add(Weight::Differs, name, service, &key.at, note);
         }
         "dns" | "dns_search" | "dns_opt" => {
-            let note = "the node's own resolvers are used";
+            let note = "custom DNS settings are ignored; the node's resolvers are used";
             cx.notes.add(Weight::Differs, name, service, &key.at, note);
         }
         _ => match LACKING.iter().find(|(other, _)| *other == name) {
             Some((_, note)) => cx.notes.add(Weight::Lacking, name, service, &key.at, *note),
             None => {
-                let note = "Compose has no such key, and neither has Quelea: is it mistyped?";
+                let note = "unknown service key; check the spelling";
                 cx.notes.change("unknown-keys", name, service, &key.at, note);
             }
         },
@@ -252,7 +263,8 @@ fn oom_score_adj(
 ) -> Result<(), Error> {
     let is_negative = value.scalar().is_some_and(|text| text.parse().is_ok_and(|n: i64| n < 0));
     if is_negative {
-        let note = "it becomes 0, the lowest value here: no pod outranks the node's own processes";
+        let note = "a negative value becomes 0, so that pods are OOM-killed before the node's own \
+                    processes";
         cx.notes.add(Weight::Differs, "oom_score_adj", service, &value.at, note);
     }
     table.set("oom_score_adj", if is_negative { 0 } else { number(value)? });
@@ -312,7 +324,7 @@ fn shown_size(bytes: u64) -> String {
 
 pub(crate) fn milliseconds(node: &Node) -> Result<u64, Error> {
     let text = node.scalar().unwrap_or_default();
-    units::duration_ms(&text).map_err(|note| Error::at(&node.at, note))
+    units::duration_ms(&text).map_err(|error| Error::at(&node.at, error.to_string()))
 }
 
 pub(crate) fn duration(node: &Node) -> Result<String, Error> {
@@ -358,13 +370,14 @@ fn publish(cx: &mut Cx<'_>, service: &str, value: &Node, document: &mut Document
         let Some((to, to_end)) = ports::range(&text("target")) else { continue };
         let published = text("published");
         let Some((port, end)) = ports::range(&published) else {
-            let note = "a port without one of the machine is open to other apps alone: `quelea port-forward` brings it to you";
+            let note = "a port without a host port is reachable only by other apps; use `quelea \
+                        port-forward` to reach it";
             cx.notes.add(Weight::Differs, "ports", service, &item.at, note);
             continue;
         };
         if cx.routes.replaces(service, port) {
             let note =
-                "the ingress has taken this proxy's place at ports 80 and 443: remove the service";
+                "the built-in ingress replaces this proxy on ports 80 and 443; remove the service";
             cx.notes.add(Weight::Differs, "ports: 80, 443", service, &item.at, note);
             continue;
         }
@@ -391,7 +404,8 @@ fn publish(cx: &mut Cx<'_>, service: &str, value: &Node, document: &mut Document
             "::1" | "localhost" => table.set("address", "127.0.0.1"),
             address if address.contains(':') => {
                 let note = format!(
-                    "ports open at IPv4 addresses alone, not at {address}: it would be open at all of them"
+                    "cannot publish on the IPv6 address {address}; the port would be open on all \
+                     IPv4 addresses"
                 );
                 cx.notes.change("ports", "ports", service, &item.at, note);
             }
@@ -406,15 +420,18 @@ fn publish(cx: &mut Cx<'_>, service: &str, value: &Node, document: &mut Document
 fn network_mode(cx: &mut Cx<'_>, service: &str, value: &Node) {
     match value.scalar().unwrap_or_default().as_str() {
         "host" => {
-            let note = "each pod has an address of its own: name in `ports` what the machine is to open; what looks at the machine's own network sees the pod's";
+            let note = "host networking is not supported: the container sees only its pod's \
+                        network; list the ports to publish in `ports`";
             cx.notes.add(Weight::Lacking, "network_mode: host", service, &value.at, note);
         }
         "none" => {
-            let note = "the pod has a network: close it by [allow] with from = [] and to = []";
+            let note = "the pod still has a network; to block all traffic, set from = [] and to = \
+                        [] in [allow]";
             cx.notes.add(Weight::Differs, "network_mode: none", service, &value.at, note);
         }
         text if text.starts_with("container:") && cx.is_lead(service) => {
-            let note = "only services of one file can share a network: network_mode: service:NAME";
+            let note = "only services of the same file can share a network; use network_mode: \
+                        service:NAME";
             cx.notes.add(Weight::Lacking, "network_mode: container", service, &value.at, note);
         }
         _ => {}
@@ -437,15 +454,16 @@ fn security(cx: &mut Cx<'_>, service: &str, value: &Node, table: &mut Table) {
             }
             "seccomp:unconfined" => {
                 table.set("profile", "compat");
-                let note =
-                    "there is always a filter of system calls: profile = \"compat\" has the widest";
+                let note = "seccomp cannot be disabled; using profile = \"compat\", the most permissive \
+                     filter";
                 cx.notes.add(Weight::Differs, "security_opt: seccomp", service, &item.at, note);
             }
             _ if text.starts_with("label:") || text.starts_with("apparmor:") => {
                 cx.needless("security_opt: label, apparmor");
             }
             _ => {
-                let note = "name a filter that nodes have by `seccomp`";
+                let note = "this security option is ignored; for a custom seccomp filter, install \
+                            it on the nodes and set `seccomp` in the spec";
                 cx.notes.add(Weight::Lacking, "security_opt", service, &item.at, note);
             }
         }
@@ -455,8 +473,10 @@ fn security(cx: &mut Cx<'_>, service: &str, value: &Node, table: &mut Table) {
 fn logging(cx: &mut Cx<'_>, service: &str, value: &Node, table: &mut Table) {
     let driver = value.get("driver").and_then(Node::scalar).unwrap_or_default();
     if !matches!(driver.as_str(), "" | "json-file" | "local" | "journald") {
-        let note =
-            format!("logs stay on the node, not with `{driver}`: `quelea logs -f` hands them on");
+        let note = format!(
+            "the log driver `{driver}` is not supported; logs stay on the node, and `quelea \
+                 logs -f` streams them"
+        );
         cx.notes.add(Weight::Differs, "logging", service, &value.at, note);
         return;
     }
@@ -478,7 +498,8 @@ fn hosts(cx: &mut Cx<'_>, service: &str, value: &Node, document: &mut Document) 
         let address = address.scalar().unwrap_or_default();
         if address == "host-gateway" {
             let note = format!(
-                "{} is the machine itself, which a pod reaches by the machine's own name or address",
+                "`host-gateway` is not supported for {}; connect to the node by its own name or \
+                 address",
                 key.name
             );
             cx.notes.add(Weight::Lacking, "extra_hosts", service, &key.at, note);
@@ -512,7 +533,7 @@ fn blkio(cx: &mut Cx<'_>, value: &Node, table: &mut Table) -> Result<(), Error> 
 
 fn namespace(cx: &mut Cx<'_>, service: &str, key: &Key, text: &str, document: &mut Document) {
     if text == "host" {
-        let note = "a pod sees its own processes alone";
+        let note = "host namespaces are not supported; the pod gets its own PID and IPC namespaces";
         cx.notes.add(Weight::Lacking, &format!("{}: host", key.name), service, &key.at, note);
     } else if text.contains(':') && key.name == "pid" {
         document.top.set("share_pid", true);
@@ -529,9 +550,11 @@ fn environment(cx: &mut Cx<'_>, node: &Node) -> Result<Table, Error> {
         let path = PathBuf::from(item.get("path").and_then(Node::scalar).unwrap_or_default());
         if cx.files.stat(&path).is_none() {
             if item.get("required").is_none() || is_true(item, "required") {
-                let error = Error::at(&item.at, format!("there is no file {}", path.display()));
+                let error =
+                    Error::at(&item.at, format!("the env_file {} does not exist", path.display()));
                 return Err(error.help(
-                    "make it, from the example beside it if there is one; an empty one will do",
+                    "create the file, from the project's example file if there is one; it may be \
+                     empty",
                 ));
             }
             continue;
@@ -553,7 +576,7 @@ fn environment(cx: &mut Cx<'_>, node: &Node) -> Result<Table, Error> {
             Some(value) => table.set(&key.name, templated(&value)),
             None => {
                 table.0.retain(|(name, _)| *name != key.name);
-                let note = "no value in the shell and in .env: programs do not get them";
+                let note = "not set in the shell or in .env, so not passed to the container";
                 cx.notes.add(Weight::Needless, "environment", &key.name, &key.at, note);
             }
         }

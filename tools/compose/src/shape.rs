@@ -77,7 +77,7 @@ const TEXTS: [&str; 27] = [
 ];
 
 fn wrong(key: &Key, wanted: &str, node: &Node) -> Error {
-    Error::at(&node.at, format!("`{}` expects {wanted}, and this is {}", key.name, node.kind()))
+    Error::at(&node.at, format!("`{}` expects {wanted}, found {}", key.name, node.kind()))
 }
 
 /// Checks a whole document, whose services are in their long form.
@@ -88,8 +88,9 @@ pub(crate) fn check(document: &Node) -> Result<(), Error> {
             continue;
         }
         if !TOP.contains(&name) {
-            let error = Error::at(&key.at, format!("Compose has no section `{name}`"));
-            return Err(error.help("what is a service stands below `services:`, further in"));
+            let error =
+                Error::at(&key.at, format!("unknown top-level key `{name}` in the Compose file"));
+            return Err(error.help("if this is a service, indent it under `services:`"));
         }
         let is_section =
             matches!(name, "configs" | "networks" | "secrets" | "services" | "volumes");
@@ -122,14 +123,14 @@ fn service(service: &Node) -> Result<(), Error> {
             let wrong_item =
                 list.iter().find(|item| is_table != matches!(item.value, Value::Map(_)));
             if let Some(item) = wrong_item.filter(|item| is_table || item.scalar().is_none()) {
-                return Err(wrong(key, "texts", item));
+                return Err(wrong(key, "strings", item));
             }
         } else if MAPS.contains(&name) {
             if !matches!(node.value, Value::Map(_)) {
                 return Err(wrong(key, "a map", node));
             }
         } else if TEXTS.contains(&name) && node.scalar().is_none() {
-            return Err(wrong(key, "one value", node));
+            return Err(wrong(key, "a single value", node));
         }
     }
     Ok(())

@@ -278,7 +278,7 @@ fn too_many_services_on_one_volume_need_force() {
     let services: String =
         (0..17).map(|n| format!("  s{n}: {{ image: i, volumes: [\"data:/data\"] }}\n")).collect();
     let text = format!("{services}volumes: {{ data: }}\n");
-    assert!(refused(&text).contains("17 services share files"));
+    assert!(refused(&text).contains("17 services share volumes"));
     let files = Memory::new(&[("compose.yaml", &format!("services:\n{text}"))]);
     let force = ["separate-volumes".to_owned()].into();
     let done = convert(&files, &Request { force, ..request(&["compose.yaml"]) }).unwrap();
@@ -350,23 +350,23 @@ configs: { motd: { content: "hi ${SET}" } }
         "what nobody else may read is sealed"
     );
     assert!(done.values.iter().any(|value| value.name == "motd" && value.bytes == b"hi v"));
-    assert!(done.notes_text().contains("(/shop/full): a path of a node"), "{}", done.notes_text());
+    assert!(done.notes_text().contains("(/shop/full): nodes must grant"), "{}", done.notes_text());
 }
 
 #[test]
 fn a_change_of_meaning_needs_force() {
     for (services, word, message) in [
-        ("  a: { image: i, ports: [\"[fd00::1]:80:80\"] }\n", "ports", "open at all of them"),
+        ("  a: { image: i, ports: [\"[fd00::1]:80:80\"] }\n", "ports", "open on all IPv4"),
         (
             "  a: { image: i, volumes: [\"./a.conf:/etc/a.conf\"] }\n",
             "missing-files",
-            "./a.conf): it is not there",
+            "./a.conf): the file does not exist",
         ),
-        ("  a: { image: i, enviroment: {} }\n", "unknown-keys", "mistyped"),
+        ("  a: { image: i, enviroment: {} }\n", "unknown-keys", "unknown service key"),
         (
             "  a: { image: i, volumes: [\"old:/data\"] }\nvolumes: { old: { external: true } }\n",
             "external",
-            "begins empty",
+            "would start empty",
         ),
     ] {
         let error = refused(services);
@@ -391,10 +391,10 @@ fn notes_are_merged_and_sorted_by_weight() {
     assert_eq!(message.lines().count(), 5, "{message}");
     assert!(
         message
-            .starts_with("volumes: docker.sock (a, b, c, d, e, f and 1 more): there is no Docker"),
+            .starts_with("volumes: docker.sock (a, b, c, d, e, f and 1 more): the Docker socket"),
         "{message}"
     );
-    assert!(message.ends_with("annotations, labels: not needed here\n"), "{message}");
+    assert!(message.ends_with("annotations, labels: ignored; not needed on Quelea\n"), "{message}");
 }
 
 #[test]
@@ -402,30 +402,30 @@ fn errors_have_a_position_and_a_hint() {
     for (services, parts) in [
         (
             "  a: { image: i, depends_on: [b] }\n  b: { image: i, depends_on: [a] }\n",
-            &["circle: a → b → a", ":2:"][..],
+            &["cycle: a → b → a", ":2:"][..],
         ),
         ("  a: { image: i, depends_on: [c] }\n", &["`c`, which is not a service"]),
         ("  a:\n    image: ${TAG:?choose one}\n", &["compose.yaml:3:12", "TAG", "choose one"]),
-        ("  a:\n    image: i\n   b: c\n", &["compose.yaml:4:", "not YAML"]),
-        ("  a:\n    image: i\n    image: j\n", &["compose.yaml:4:5", "twice"]),
+        ("  a:\n    image: i\n   b: c\n", &["compose.yaml:4:", "invalid YAML"]),
+        ("  a:\n    image: i\n    image: j\n", &["compose.yaml:4:5", "duplicate key `image`"]),
         ("  a:\n\timage: i\n", &["compose.yaml:3:", "tabs"]),
         ("  a:\n    image: {{ .Values.image }}\n", &["helm template"]),
         ("  a: { image: i, ports: [\"80:x\"] }\n", &["`80:x` is not a valid port"]),
         ("  a: { image: i, mem_limit: lots }\n", &["`lots` is not a valid size"]),
         ("  a: { command: x }\n", &["neither `image` nor `build`"]),
-        ("  a: { image: i, env_file: none.env }\n", &["no file /shop/none.env"]),
+        ("  a: { image: i, env_file: none.env }\n", &["/shop/none.env does not exist"]),
         ("  a: text\n", &["not a map"]),
-        (
-            "  a: { image: i, volumes: { x: /x } }\n",
-            &["`volumes` expects a list, and this is a map"],
-        ),
-        ("  a: { image: i, labels: [{ a: b }] }\n", &["a text is wanted here"]),
+        ("  a: { image: i, volumes: { x: /x } }\n", &["`volumes` expects a list, found a map"]),
+        ("  a: { image: i, labels: [{ a: b }] }\n", &["expected a string, found a map"]),
         ("  a: { image: i, environment: A=b }\n", &["`environment` expects a map"]),
-        ("  a: { image: [i] }\n", &["`image` expects one value"]),
+        ("  a: { image: [i] }\n", &["`image` expects a single value"]),
         ("  a: { image: i, volumes: [\"data:/data\"] }\n", &["`data` is not declared", "./data"]),
         ("  a: { image: i, networks: [back] }\n", &["`back` is not declared"]),
-        ("  a: { image: i }\nrestart: always\n", &["no section `restart`"]),
-        ("  a_b: { image: i }\n  a-b: { image: i }\n", &["two services would be called `a-b`"]),
+        ("  a: { image: i }\nrestart: always\n", &["top-level key `restart`"]),
+        (
+            "  a_b: { image: i }\n  a-b: { image: i }\n",
+            &["two services would both get the app name `a-b`"],
+        ),
     ] {
         let error = refused(services);
         assert!(parts.iter().all(|part| error.contains(part)), "{services}{error}");
@@ -452,8 +452,8 @@ fn anchors_and_sizes_are_bounded() {
     let large = format!("# {}\nservices: {{ a: {{ image: i }} }}", "x".repeat(FILE_BYTES_MAX));
     for (text, message) in [
         (bomb, "more than 200000 values"),
-        (deep, "inside of each other"),
-        (large, "split it into several files"),
+        (deep, "nested more than 64 levels"),
+        (large, "split the file"),
     ] {
         let files = Memory::new(&[("compose.yaml", &text)]);
         let error = convert(&files, &request(&["compose.yaml"])).unwrap_err().to_string();

@@ -10,7 +10,8 @@ use crate::yaml::{At, Node, Value};
 use crate::{Entry, Error, Source, ValueObject};
 
 const NAME_BYTES_MAX: usize = 63;
-const TOO_LARGE: &str = "every node keeps all values in memory: put it into the image or a volume";
+const TOO_LARGE: &str = "every node keeps all secrets and configs in memory; put large files into \
+                         the image or a volume";
 
 /// The size limit of a secret, or of a config.
 #[must_use]
@@ -184,7 +185,7 @@ impl Cx<'_> {
             let value = value_name(&text("name").unwrap_or_else(|| name.to_owned()));
             let word = if is_secret { "secret" } else { "config" };
             let note = format!(
-                "`{value}` has to be there: quelea {word} set {}/{value}",
+                "the {word} `{value}` must exist; create it with: quelea {word} set {}/{value}",
                 self.project.name
             );
             self.notes.add(Weight::Lacking, &format!("{word}s: external"), service, &node.at, note);
@@ -196,7 +197,7 @@ impl Cx<'_> {
                 let error = Error::at(&node.at, format!("cannot read {}: {e}", path.display()));
                 error.help(match e.kind() {
                     std::io::ErrorKind::FileTooLarge => TOO_LARGE,
-                    _ => "make the file; it stays on this machine, and the flock gets its value",
+                    _ => "create the file on this machine; its content is uploaded to the flock",
                 })
             })?;
             (bytes, Source::File(path))
@@ -213,7 +214,10 @@ impl Cx<'_> {
         } else {
             return Err(Error::at(
                 &node.at,
-                format!("`{name}` has neither `file` nor `environment` nor `content`"),
+                format!(
+                    "the secret or config `{name}` has neither `file` nor `environment` nor \
+                     `content`"
+                ),
             ));
         };
         let (namespace, name) = (self.project.name.clone(), name.to_owned());

@@ -1,11 +1,18 @@
 //! A command line as its words, without a shell: `command: nginx -g 'daemon off;'`.
 
+/// A command line that ends inside a quote or after a backslash.
+#[derive(Debug, thiserror::Error)]
+#[error("the command `{line}` has an unclosed quote or a trailing backslash")]
+pub(crate) struct UnclosedQuote {
+    line: String,
+}
+
 /// Splits as Docker Compose does: quotes and backslashes count, and `;`, `&`, `|`, `<` and `>` end
 /// the line.
 ///
 /// # Errors
 /// A quote is never closed.
-pub(crate) fn split(text: &str) -> Result<Vec<String>, String> {
+pub(crate) fn split(text: &str) -> Result<Vec<String>, UnclosedQuote> {
     let (mut words, mut word) = (Vec::new(), None::<String>);
     let (mut quote, mut escaped) = (None, false);
     for c in text.chars() {
@@ -51,7 +58,7 @@ pub(crate) fn split(text: &str) -> Result<Vec<String>, String> {
         }
     }
     if quote.is_some() || escaped {
-        return Err(format!("`{text}`: a quote or a backslash has no end"));
+        return Err(UnclosedQuote { line: text.to_owned() });
     }
     words.extend(word);
     Ok(words)

@@ -195,7 +195,8 @@ pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Node>, Error> {
         }
     }
     Err(Error::new(format!(
-        "{file}: more than {CLOSERS_MAX} brackets stand left of what they close"
+        "{file}: more than {CLOSERS_MAX} closing brackets are not indented enough; indent them \
+         further than their keys"
     )))
 }
 
@@ -257,12 +258,12 @@ impl Builder {
         let at = self.place(error.marker());
         let line = text.lines().nth(at.line - 1).unwrap_or_default();
         let before = text.lines().nth(at.line.saturating_sub(2)).unwrap_or_default();
-        let error = Error::at(&at, format!("this is not YAML: {}", error.info()));
+        let error = Error::at(&at, format!("invalid YAML: {}", error.info()));
         if line.contains("{{") || before.contains("{{") {
             return error.help(crate::TEMPLATE);
         }
         if line.starts_with('\t') || line.trim_start_matches(' ').starts_with('\t') {
-            return error.help("YAML is indented by blanks, not by tabs");
+            return error.help("indent YAML with spaces, not tabs");
         }
         error
     }
@@ -303,11 +304,15 @@ impl Builder {
             }
             Event::Alias(anchor) => {
                 let Some((node, count)) = self.anchors.get(&anchor) else {
-                    return Err(Error::at(&at, "an alias of a value that contains it"));
+                    return Err(Error::at(
+                        &at,
+                        "a YAML alias refers to a value that contains the alias",
+                    ));
                 };
                 self.copies += count;
                 if self.copies > COPIES_MAX {
-                    let message = format!("the file's aliases copy more than {COPIES_MAX} values");
+                    let message =
+                        format!("the file's YAML aliases expand to more than {COPIES_MAX} values");
                     return Err(Error::at(&at, message));
                 }
                 self.node(node.clone(), 0)
@@ -318,7 +323,7 @@ impl Builder {
 
     fn begin(&mut self, at: At, anchor: usize, merge: Merge, is_map: bool) -> Result<(), Error> {
         if self.open.len() >= DEPTH_MAX {
-            let message = format!("more than {DEPTH_MAX} lists and maps inside of each other");
+            let message = format!("lists and maps are nested more than {DEPTH_MAX} levels deep");
             return Err(Error::at(&at, message));
         }
         let (list, map, key) = (Vec::new(), Vec::new(), None);
@@ -346,7 +351,8 @@ impl Builder {
                     Value::Plain(text) | Value::Text(text) => text.clone(),
                     Value::Null => "null".to_owned(),
                     _ => {
-                        let error = Error::at(&node.at, format!("{} is no key", node.kind()));
+                        let error =
+                            Error::at(&node.at, format!("{} cannot be a YAML key", node.kind()));
                         return Err(error.help(crate::TEMPLATE));
                     }
                 };
@@ -356,7 +362,7 @@ impl Builder {
                 let twice = open.map.iter().find(|(k, _)| k.name == key.name && k.name != "<<");
                 if let Some((first, _)) = twice {
                     let message = format!(
-                        "`{}` stands here twice: first in line {}",
+                        "duplicate key `{}`; first defined on line {}",
                         key.name, first.at.line
                     );
                     return Err(Error::at(&key.at, message));
@@ -394,7 +400,7 @@ fn merged(map: Vec<(Key, Node)>) -> Result<Vec<(Key, Node)>, Error> {
             let Value::Map(entries) = other.value else {
                 return Err(Error::at(
                     &other.at,
-                    format!("`<<` expects a map, and this is {}", other.kind()),
+                    format!("`<<` expects a map, found {}", other.kind()),
                 ));
             };
             for (key, node) in entries {

@@ -12,6 +12,20 @@ const KIND: &str = "HorizontalPodAutoscaler";
 /// The target of an autoscaler without metrics, in Kubernetes.
 const CPU_PERCENT_DEFAULT: u64 = 80;
 
+/// Why an entry of `metrics` has no target in `[scale]`.
+#[derive(Debug, thiserror::Error)]
+enum MetricError {
+    #[error("an unsupported metric is ignored; see `quelea spec --help scale` for the targets")]
+    Unsupported,
+    #[error(
+        "a Pods metric needs the pod annotation prometheus.io/port; add it, or set `metric` in \
+         [scale]"
+    )]
+    NoPort,
+    #[error("a memory target needs a memory limit on every container; set `limits.memory`")]
+    NoMemoryLimit,
+}
+
 /// Runs after Ingress objects are translated: `min = 0` depends on a published host name.
 pub(super) fn autoscalers(
     cx: &mut Cx<'_>,
@@ -27,7 +41,9 @@ pub(super) fn autoscalers(
         };
         let problems = match apps.iter_mut().find(is_target) {
             Some((object, document)) => apply(autoscaler.spec(), object, document),
-            None => vec!["its target is in none of the files: add [scale] to that app".into()],
+            None => vec![
+                "the autoscaler's target is not in the input files; add [scale] to that app".into(),
+            ],
         };
         for text in problems {
             cx.notes.add(Weight::Lacking, KIND, &autoscaler.name, &autoscaler.node.at, text);
@@ -44,14 +60,20 @@ fn apply(autoscaler: &Node, object: &Object<'_>, document: &mut Document) -> Vec
     // An invalid document is reported when all apps are checked.
     let Ok(spec) = Spec::parse(&document.text(), "") else { return Vec::new() };
     if spec.kind != Kind::Service {
-        return vec!["only services are autoscaled".into()];
+        return vec![
+            "only long-running replicated apps can be autoscaled, not DaemonSets or jobs".into(),
+        ];
     }
     let has_host = spec.publish.iter().any(|publish| publish.web.is_some());
     let min = count(autoscaler, "minReplicas").unwrap_or(1).max(u64::from(!has_host));
     let max = count(autoscaler, "maxReplicas").unwrap_or(min).max(min).max(1);
     document.top.set("replicas", u64::from(spec.replicas).clamp(min, max));
     if spec.has_data() {
-        return vec!["an app with a volume keeps its count: `quelea scale` changes it".into()];
+        return vec![
+            "an app with a persistent volume is not autoscaled; change its replicas with `quelea \
+             scale`"
+                .into(),
+        ];
     }
     let (mut targets, mut problems) = (Table::default(), Vec::new());
     let metrics = autoscaler.items_at("metrics");
@@ -62,14 +84,16 @@ fn apply(autoscaler: &Node, object: &Object<'_>, document: &mut Document) -> Vec
     for metric in metrics {
         match target(metric, object, &spec) {
             Ok((key, _)) if targets.get(key).is_some() => {
-                problems.push(format!("[scale] has one `{key}`: the first is kept"));
+                problems
+                    .push(format!("[scale] supports only one `{key}` target; the first is used"));
             }
             Ok((key, value)) => targets.set(key, value),
-            Err(problem) => problems.push(problem.into()),
+            Err(problem) => problems.push(problem.to_string()),
         }
     }
     if targets.is_empty() {
-        problems.push("no target is left, so the app keeps its count".into());
+        problems
+            .push("none of the metrics could be converted, so the app is not autoscaled".into());
         return problems;
     }
     let scale = document.table("scale");
@@ -86,21 +110,20 @@ fn target(
     metric: &Node,
     object: &Object<'_>,
     spec: &Spec,
-) -> Result<(&'static str, Toml), &'static str> {
-    const UNKNOWN: &str = "a metric is left out: see `quelea spec --help scale` for the targets";
+) -> Result<(&'static str, Toml), MetricError> {
     if let Some(pods) = metric.get("pods") {
-        let name = pods.text_at("metric.name").ok_or(UNKNOWN)?;
+        let name = pods.text_at("metric.name").ok_or(MetricError::Unsupported)?;
         let milli = pods.text_at("target.averageValue").and_then(|text| units::milli(&text));
         let annotations = texts(object.template().and_then(|t| t.at_path("metadata.annotations")));
-        let port = annotations.get("prometheus.io/port").ok_or(
-            "no annotation prometheus.io/port says where the pods export their metric: \
-             write `metric` in [scale]",
-        )?;
+        let port = annotations.get("prometheus.io/port").ok_or(MetricError::NoPort)?;
         let path = annotations.get("prometheus.io/path").map_or("/metrics", String::as_str);
         let table = Table::default().with("http", format!(":{port}{path}")).with("name", name);
-        return Ok(("metric", table.with("target", Toml::milli(milli.ok_or(UNKNOWN)?)).into()));
+        return Ok((
+            "metric",
+            table.with("target", Toml::milli(milli.ok_or(MetricError::Unsupported)?)).into(),
+        ));
     }
-    let resource = metric.get("resource").ok_or(UNKNOWN)?;
+    let resource = metric.get("resource").ok_or(MetricError::Unsupported)?;
     let utilization = count(resource, "target.averageUtilization")
         .or_else(|| count(resource, "targetAverageUtilization"));
     let average = resource.text_at("target.averageValue");
@@ -109,21 +132,23 @@ fn target(
         Some("cpu") => {
             let milli = average.and_then(|text| units::cpu_milli(&text));
             let percent = utilization.or_else(|| Some(share(milli?, spec.cpu_milli())));
-            Ok(("cpu", format!("{}%", percent.ok_or(UNKNOWN)?).into()))
+            Ok(("cpu", format!("{}%", percent.ok_or(MetricError::Unsupported)?).into()))
         }
         Some("memory") => {
             if spec.containers.iter().any(|c| c.role != Role::Init && c.memory_bytes.is_none()) {
-                return Err("a memory target is a share of the limit: set `limits.memory`");
+                return Err(MetricError::NoMemoryLimit);
             }
             // Kubernetes' utilization is a share of the request, ours of the limit.
             let bytes = match utilization {
                 Some(percent) => memory_request_bytes(object).saturating_mul(percent) / 100,
-                None => average.and_then(|text| units::size(&text).ok()).ok_or(UNKNOWN)?,
+                None => average
+                    .and_then(|text| units::size(&text).ok())
+                    .ok_or(MetricError::Unsupported)?,
             };
             let percent = share(bytes, spec.memory_bytes()).clamp(1, 100);
             Ok(("memory", format!("{percent}%").into()))
         }
-        _ => Err(UNKNOWN),
+        _ => Err(MetricError::Unsupported),
     }
 }
 

@@ -100,7 +100,7 @@ pub(super) fn container(
             "lifecycle" => lifecycle(cx, pod, value),
             _ if NEEDLESS.contains(&name) => cx.needless(name),
             _ => {
-                let note = "nothing here does the same";
+                let note = "this container field is not supported and is ignored";
                 cx.notes.add(Weight::Lacking, name, &pod.object.name, &key.at, note);
             }
         }
@@ -159,7 +159,7 @@ fn probe(
     {
         let path = http.get("path").and_then(Node::scalar).unwrap_or_else(|| "/".into());
         if http.get("scheme").and_then(Node::scalar).as_deref() == Some("HTTPS") {
-            let note = "checks speak no TLS: that the port is open is enough";
+            let note = "HTTPS probes are not supported; using a TCP probe";
             cx.notes.add(Weight::Differs, "httpGet: HTTPS", &pod.object.name, &http.at, note);
             probe.set("tcp", format!(":{port}"));
         } else {
@@ -223,7 +223,8 @@ fn resources(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) {
         }
         let short = app::name(name.rsplit('/').next().unwrap_or_default());
         let note = format!(
-            "nodes have to grant it in node.toml: [grants] devices = {{ {short} = [\"/dev/…\"] }}"
+            "nodes must grant this device in node.toml: [grants] devices = {{ {short} = \
+             [\"/dev/…\"] }}"
         );
         cx.notes.add(Weight::Lacking, name, &pod.object.name, &node.at, note);
         table.push("devices", short);
@@ -246,7 +247,8 @@ fn lifecycle(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node) {
         cx.needless("preStop: sleep");
         return;
     }
-    let note = "let the program do it itself, as it starts and on its stop signal";
+    let note = "lifecycle hooks are not supported; do this work in the entrypoint or in the stop \
+                signal handler";
     cx.notes.add(Weight::Lacking, "lifecycle", &pod.object.name, &node.at, note);
 }
 
@@ -266,7 +268,7 @@ fn security(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) {
         table.set("read_only", true);
     }
     if own.is_some_and(|own| is_true(own, "privileged")) {
-        let note = "no container is: name what it needs in `caps` and `devices`";
+        let note = "privileged containers are not supported; use `caps` and `devices`";
         cx.notes.add(Weight::Lacking, "privileged", &pod.object.name, &node.at, note);
     }
     let groups = all.and_then(|all| all.get("supplementalGroups")).map(Node::items);
@@ -274,7 +276,8 @@ fn security(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) {
         table.push("groups", group);
     }
     if let Some(group) = all.and_then(|all| all.get("fsGroup")) {
-        let note = "a volume has the owner that the image gives it, not to a group of the pod";
+        let note = "fsGroup does not change volume ownership; a volume has the owner that the \
+                    image sets for its path";
         cx.notes.add(Weight::Differs, "fsGroup", &pod.object.name, &group.at, note);
     }
     if let Some(capabilities) = own.and_then(|own| own.get("capabilities")) {
@@ -298,7 +301,8 @@ fn environment(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) -
             };
             let keys = cx.keys(is_secret, namespace, &map);
             if keys.is_empty() {
-                let note = "it is in none of the files, and what it holds is missing";
+                let note = "the ConfigMap or Secret is not in the input files, so its variables \
+                            would be missing";
                 cx.notes.change("missing-files", kind, &map, &from.at, note);
             }
             for key in keys {
@@ -322,7 +326,9 @@ fn environment(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) -
                 "status.podIP" | "status.podIPs" => "{{ pod.ip }}",
                 "spec.nodeName" => "{{ node.name }}",
                 _ => {
-                    let note = format!("{path} is not known to a pod");
+                    let note = format!(
+                        "the field {path} is not available to pods; the variable is not set"
+                    );
                     cx.notes.add(Weight::Lacking, "fieldRef", &pod.object.name, &item.at, note);
                     continue;
                 }
@@ -337,7 +343,7 @@ fn environment(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) -
         {
             variable(cx, pod, &name, (true, &map, &key), &mut env, table);
         } else {
-            let note = "write the value itself";
+            let note = "this source of a variable is not supported; set `value` instead";
             cx.notes.add(Weight::Lacking, "env.valueFrom", &pod.object.name, &item.at, note);
         }
     }
@@ -364,7 +370,10 @@ fn variable(
     let given = cx.given(is_secret, namespace, map, key).unwrap_or_else(|| {
         let word = if is_secret { "secret" } else { "config" };
         let given = values::value_name(&format!("{map}.{key}"));
-        let note = format!("`{given}` has to be there: quelea {word} set {namespace}/{given}");
+        let note = format!(
+            "the {word} `{given}` must exist; create it with: quelea {word} set \
+             {namespace}/{given}"
+        );
         cx.notes.add(
             Weight::Lacking,
             &format!("{word}s"),
@@ -410,7 +419,8 @@ fn mounts(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table, docume
                 {
                     let Some(name) = cx.given(*is_secret, &pod.object.namespace, map, key) else {
                         let note = format!(
-                            "{map} has no key `{key}`, or its value is not base64: the file is left out"
+                            "{map} has no key `{key}`, or its value is not base64: the file is \
+                             left out"
                         );
                         let Object { name, node, .. } = pod.object;
                         cx.notes.add(Weight::Lacking, "volumeMounts", name, &node.at, note);

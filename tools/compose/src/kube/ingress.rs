@@ -1,7 +1,7 @@
 //! Ingress objects as host names of the apps behind their Services.
 
 use super::{Cx, Object, service, texts};
-use crate::routes::Route;
+use crate::routes::{Route, RouteError};
 use crate::write::{Document, Table};
 use crate::yaml::Node;
 use crate::{Source, ValueObject, values};
@@ -30,8 +30,10 @@ pub(super) fn ingresses(
                 routes.into_iter().for_each(|(app, route)| apps[app].1.publish.push(route))
             }
             Err(cause) => {
-                let text =
-                    format!("{cause}, so it would not be published: write `host` in [[publish]]");
+                let text = format!(
+                    "{cause}, so the Ingress would not be published; set `host` in \
+                         [[publish]] instead"
+                );
                 cx.notes.change("routes", "Ingress", &ingress.name, &ingress.node.at, text);
             }
         }
@@ -49,11 +51,11 @@ fn routes(
     ingress: &Object<'_>,
     objects: &[Object<'_>],
     apps: &[(&Object<'_>, Document)],
-) -> Result<Vec<(usize, Table)>, String> {
+) -> Result<Vec<(usize, Table)>, RouteError> {
     let (spec, annotations) = (ingress.spec(), texts(ingress.node.at_path("metadata.annotations")));
     for key in annotations.keys() {
         if !HARMLESS.iter().any(|part| key.contains(part)) {
-            return Err(format!("the annotation {key} has no counterpart"));
+            return Err(RouteError::Annotation { key: key.clone() });
         }
         cx.needless(key);
     }
@@ -64,17 +66,17 @@ fn routes(
     if !["", "nginx", "traefik", "haproxy", "caddy", "cilium", "contour", "public", "external"]
         .contains(&class.as_str())
     {
-        return Err(format!("the class {class} may be private"));
+        return Err(RouteError::Class { class });
     }
     if spec.get("defaultBackend").or_else(|| spec.get("backend")).is_some() {
-        return Err("a default backend has no host name".into());
+        return Err(RouteError::DefaultBackend);
     }
     let mut routes = Vec::new();
     for rule in spec.items_at("rules") {
-        let host = rule.get("host").and_then(Node::scalar).ok_or("a rule has no host name")?;
+        let host = rule.get("host").and_then(Node::scalar).ok_or(RouteError::NoHost)?;
         for path in rule.items_at("http.paths") {
             if text(path, &["pathType"]) == "Exact" {
-                return Err("paths are prefixes here, not `Exact`".into());
+                return Err(RouteError::ExactPath);
             }
             let name = text(path, &["backend.service.name", "backend.serviceName"]);
             let port = text(
@@ -97,8 +99,7 @@ fn routes(
                 let item = service.spec().items_at("ports").iter().find(is_backend_port)?;
                 Some((app, service::target_port(item, &apps[app].1)?))
             });
-            let (app, port) = backend
-                .ok_or_else(|| format!("{name}:{port} does not lead to one app of these files"))?;
+            let (app, port) = backend.ok_or(RouteError::Backend { service: name, port })?;
             let route = Route {
                 path: text(path, &["path"]),
                 tls: tls(cx, ingress, &host),

@@ -26,6 +26,24 @@ const HOSTNAME: &str = "kubernetes.io/hostname";
 /// Priorities up to this magnitude keep their value.
 const PRIORITY_EXACT_MAX: i64 = 100;
 
+/// Why a required affinity is not translated.
+#[derive(Debug, thiserror::Error)]
+enum AffinityError {
+    #[error(
+        "only node affinity with a single term of `matchExpressions` is converted; set `require` \
+         in [place]"
+    )]
+    NodeTerms,
+    #[error("ignored for a DaemonSet, which runs on every node that matches `require`")]
+    Daemon,
+    #[error(
+        "`namespaceSelector` is not supported; name the namespaces in `with` or `apart` in [place]"
+    )]
+    NamespaceSelector,
+    #[error("the term selects no pods in the input files; set `with` or `apart` in [place]")]
+    NoPods,
+}
+
 /// One workload among the objects of a translation.
 struct Workload<'a> {
     object: &'a Object<'a>,
@@ -59,14 +77,14 @@ pub(super) fn translate(
             let terms = required.items().iter();
             terms.filter_map(|term| workload.affinity(cx, key, term, place).err()).collect()
         };
-        let problems: Vec<&str> = match key.name.as_str() {
+        let problems: Vec<AffinityError> = match key.name.as_str() {
             "podAffinity" => pod_affinity("with"),
             "podAntiAffinity" => pod_affinity("apart"),
             _ => node_affinity(required, place).err().into_iter().collect(),
         };
         for problem in problems {
             let name = format!("affinity: {}", key.name);
-            cx.notes.add(Weight::Lacking, &name, &object.name, &key.at, problem);
+            cx.notes.add(Weight::Lacking, &name, &object.name, &key.at, problem.to_string());
         }
     }
     tolerations(cx, pod, place);
@@ -83,10 +101,10 @@ fn node_label(key: &str) -> Option<&str> {
     }
 }
 
-fn node_affinity(required: &Node, place: &mut Table) -> Result<(), &'static str> {
-    const HELP: &str =
-        "only one term of label expressions is translated: write `require` in [place]";
-    let [term] = required.items_at("nodeSelectorTerms") else { return Err(HELP) };
+fn node_affinity(required: &Node, place: &mut Table) -> Result<(), AffinityError> {
+    let [term] = required.items_at("nodeSelectorTerms") else {
+        return Err(AffinityError::NodeTerms);
+    };
     for expression in term.items_at("matchExpressions") {
         let key = expression.text_at("key").unwrap_or_default();
         let Some(label) = node_label(&key) else { continue };
@@ -99,11 +117,11 @@ fn node_affinity(required: &Node, place: &mut Table) -> Result<(), &'static str>
             Some("Lt") => each("<"),
             Some("Exists") => vec![label.to_owned()],
             Some("DoesNotExist") => vec![format!("!{label}")],
-            _ => return Err(HELP),
+            _ => return Err(AffinityError::NodeTerms),
         };
         conditions.into_iter().for_each(|condition| place.push("require", condition));
     }
-    if term.items_at("matchFields").is_empty() { Ok(()) } else { Err(HELP) }
+    if term.items_at("matchFields").is_empty() { Ok(()) } else { Err(AffinityError::NodeTerms) }
 }
 
 fn one_of<'a>(label: &str, values: impl IntoIterator<Item = &'a str>) -> String {
@@ -163,14 +181,14 @@ impl Workload<'_> {
         key: &str,
         term: &Node,
         place: &mut Table,
-    ) -> Result<(), &'static str> {
+    ) -> Result<(), AffinityError> {
         let selected = self.selected(term)?;
         let topology = term.text_at("topologyKey").unwrap_or_else(|| HOSTNAME.into());
         let is_self = matches!(selected[..], [only] if std::ptr::eq(only.node, self.object.node));
         let is_unique = key == "apart" && is_self && topology == HOSTNAME;
         match (self.object.kind == "DaemonSet", is_unique) {
             (true, true) => return Ok(()),
-            (true, false) => return Err("a daemon runs on every node that `require` admits"),
+            (true, false) => return Err(AffinityError::Daemon),
             (false, true) => {
                 place.set("unique", "host");
                 return Ok(());
@@ -189,7 +207,8 @@ impl Workload<'_> {
         if topology == HOSTNAME {
             place.push(key, apps);
         } else {
-            let text = format!("nodes need the label `{topology}`: [labels] in node.toml");
+            let text =
+                format!("nodes need the label `{topology}`; set it under [labels] in node.toml");
             cx.notes.add(Weight::Lacking, "topologyKey", &self.object.name, &term.at, text);
             place.push(key, Table::default().with("apps", apps).with("by", topology));
         }
@@ -197,11 +216,11 @@ impl Workload<'_> {
     }
 
     /// The workloads whose pods a term selects; at least one.
-    fn selected(&self, term: &Node) -> Result<Vec<&Object<'_>>, &'static str> {
+    fn selected(&self, term: &Node) -> Result<Vec<&Object<'_>>, AffinityError> {
         let namespaces = term.strings_at("namespaces");
         let any_namespace = match term.get("namespaceSelector").filter(|node| !node.is_null()) {
             Some(selector) if !selector.entries().is_empty() => {
-                return Err("namespaces have no labels: name them in `with` or `apart` in [place]");
+                return Err(AffinityError::NamespaceSelector);
             }
             selector => selector.is_some(),
         };
@@ -215,7 +234,7 @@ impl Workload<'_> {
         };
         let selected: Vec<&Object<'_>> = self.objects.iter().filter(is_selected).collect();
         if selected.is_empty() {
-            return Err("it selects no pods of these files: write `with` or `apart` in [place]");
+            return Err(AffinityError::NoPods);
         }
         Ok(selected)
     }
@@ -238,13 +257,17 @@ impl Workload<'_> {
             (_, Some(value)) => {
                 let scaled = scaled_priority(value);
                 if scaled != value {
-                    let text = format!("{value} becomes {scaled}: priorities here end at ±1000");
+                    let text = format!(
+                        "{value} becomes {scaled}: Quelea's priorities range from -1000 to 1000"
+                    );
                     note(Weight::Differs, "priority", text);
                 }
                 scaled
             }
             (Some(name), None) => {
-                let text = format!("`{name}` is in none of the files: write `priority` in [place]");
+                let text = format!(
+                    "PriorityClass `{name}` is not in the input files; set `priority` in [place]"
+                );
                 return note(Weight::Lacking, "priorityClassName", text);
             }
             (None, None) => 0,
@@ -252,7 +275,8 @@ impl Workload<'_> {
         let policy = self.pod.text_at("preemptionPolicy");
         let policy = policy.or_else(|| class?.node.text_at("preemptionPolicy"));
         if priority > 0 && policy.as_deref() == Some("Never") {
-            let text = "a pod may always preempt those of a lower priority";
+            let text =
+                "`Never` is not supported; a pod can always preempt pods of a lower priority";
             note(Weight::Differs, "preemptionPolicy", text.into());
         }
         if priority != 0 {

@@ -90,13 +90,14 @@ pub(super) fn pod(
             "hostAliases" => hosts(value, document),
             "hostNetwork" | "hostPID" | "hostIPC" => {
                 if is_true(spec, name) {
-                    let note = "a pod has a network and processes of its own: it does not see the machine's";
+                    let note = "host namespaces are not supported; the pod gets its own network, \
+                                PID and IPC namespaces";
                     cx.notes.add(Weight::Lacking, name, &object.name, &key.at, note);
                 }
             }
             _ if NEEDLESS.contains(&name) => cx.needless(name),
             _ => {
-                let note = "nothing here does the same";
+                let note = "this pod field is not supported and is ignored";
                 cx.notes.add(Weight::Lacking, name, &object.name, &key.at, note);
             }
         }
@@ -141,7 +142,8 @@ fn source(cx: &mut Cx<'_>, object: &Object<'_>, name: &str, node: &Node) -> Sour
             items = keys.into_iter().map(|key| (key.clone(), key)).collect();
         }
         if items.is_empty() && !is_true(value, "optional") {
-            let note = "it is in none of the files, and what it holds is missing";
+            let note =
+                "the ConfigMap or Secret is not in the input files, so its files would be missing";
             cx.notes.change("missing-files", kind, &map, &node.at, note);
         }
         let mode = value.get("defaultMode").and_then(mode);
@@ -160,7 +162,8 @@ fn source(cx: &mut Cx<'_>, object: &Object<'_>, name: &str, node: &Node) -> Sour
     }
     if let Some(path) = text("hostPath", "path").filter(|path| path != "/") {
         let note = format!(
-            "{path} is a path of a node, which has to grant it in its node.toml: [grants] host_paths = [\"{path}\"]"
+            "nodes must grant the host path {path} in node.toml: [grants] host_paths = \
+             [\"{path}\"]"
         );
         cx.notes.add(Weight::Lacking, "hostPath", &object.name, &node.at, note);
         let name = app::name(name);
@@ -174,9 +177,12 @@ fn source(cx: &mut Cx<'_>, object: &Object<'_>, name: &str, node: &Node) -> Sour
     let kind = kind.map_or("volume", |(key, _)| key.name.as_str());
     let note = match kind {
         "projected" | "downwardAPI" | "hostPath" => {
-            "it is left out: give the program what it needs by `env`"
+            "this volume is not supported and is not mounted; pass the data in `env` instead"
         }
-        _ => "it is a volume of the node's disk instead, which begins empty",
+        _ => {
+            "this volume type is not supported; it would become an empty local volume on the \
+             node's disk"
+        }
     };
     if matches!(kind, "projected" | "downwardAPI" | "hostPath") {
         cx.notes.add(Weight::Lacking, &format!("volumes: {kind}"), &object.name, &node.at, note);
@@ -204,12 +210,15 @@ fn hosts(node: &Node, document: &mut Document) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::base64;
+    use super::super::decode_base64;
 
     #[test]
     fn secrets_are_decoded() {
-        assert_eq!(base64("aHVudGVyMg==").as_deref(), Some(&b"hunter2"[..]));
-        assert_eq!(base64("AP8Q\nAA==").as_deref(), Some(&[0, 255, 16, 0][..]));
-        assert_eq!((base64(""), base64("a-b")), (Some(Vec::new()), None));
+        assert_eq!(decode_base64("aHVudGVyMg==").as_deref(), Some(&b"hunter2"[..]));
+        assert_eq!(decode_base64("AP8Q\nAA==").as_deref(), Some(&[0, 255, 16, 0][..]));
+        for lax in ["aGk", "aGl="] {
+            assert_eq!(decode_base64(lax).as_deref(), Some(&b"hi"[..]), "{lax}");
+        }
+        assert_eq!((decode_base64(""), decode_base64("a-b")), (Some(Vec::new()), None));
     }
 }

@@ -17,7 +17,8 @@ pub(super) fn services(
     for service in objects.iter().filter(|object| object.kind == "Service") {
         let targets = selected(service, apps);
         if targets.is_empty() {
-            let note = "it names no pods of these files: see `quelea spec --help external`";
+            let note = "the Service selects no pods in the input files; for backends outside the \
+                        flock see `quelea spec --help external`";
             cx.notes.add(Weight::Lacking, "Service", &service.name, &service.node.at, note);
             continue;
         }
@@ -34,7 +35,8 @@ pub(super) fn services(
                 object.namespace == service.namespace && app::name(&object.name) == name
             })
         {
-            let note = "an app has its name, which leads to that one alone";
+            let note = "a workload has the same name as this Service, so the name resolves only \
+                        to that workload";
             cx.notes.add(Weight::Lacking, "Service", &service.name, &service.node.at, note);
             continue;
         }
@@ -80,9 +82,8 @@ fn publish(cx: &mut Cx<'_>, service: &Object<'_>, document: &mut Document) {
         let to = target_port(item, document).unwrap_or(port);
         if to != port {
             let name = &service.name;
-            let note = format!(
-                "apps are asked at the ports of their programs: {name}:{to}, not {name}:{port}"
-            );
+            let note =
+                format!("Service ports are not mapped; connect to {name}:{to}, not {name}:{port}");
             cx.notes.add(Weight::Lacking, "Service: targetPort", name, &item.at, note);
         }
         let open = match kind.as_str() {

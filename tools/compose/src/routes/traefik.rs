@@ -1,6 +1,6 @@
 //! The HTTP routers of Traefik 2 and 3.
 
-use super::{Labels, Route};
+use super::{Labels, Route, RouteError};
 use crate::scalar::truth;
 
 const ROUTERS: &str = "traefik.http.routers.";
@@ -10,7 +10,7 @@ pub(super) fn routes(
     labels: &Labels,
     project: &Labels,
     default_port: u16,
-) -> Vec<Result<Route, String>> {
+) -> Vec<Result<Route, RouteError>> {
     if labels.get("traefik.enable").is_some_and(|enable| truth(enable) == Some(false)) {
         return Vec::new();
     }
@@ -19,7 +19,7 @@ pub(super) fn routes(
         let Some(prefix) = key.strip_suffix(".rule") else { continue };
         let found = match prefix.starts_with(ROUTERS) {
             true => Router { prefix, labels, project }.routes(default_port),
-            false => Err(format!("`{key}` is no HTTP router")),
+            false => Err(RouteError::NotHttp { label: key.clone() }),
         };
         match found {
             Ok(found) => found.into_iter().for_each(|route| merge(&mut routes, route)),
@@ -27,7 +27,7 @@ pub(super) fn routes(
         }
     }
     if routes.is_empty() && labels.keys().any(|key| key.starts_with("traefik.")) {
-        return vec![Err("no router with a `Host` rule leads to it".into())];
+        return vec![Err(RouteError::NoRouter)];
     }
     routes.into_iter().map(Ok).collect()
 }
@@ -59,14 +59,14 @@ impl Router<'_> {
         names.filter(|name| !name.is_empty()).map(str::to_ascii_lowercase)
     }
 
-    fn routes(&self, default_port: u16) -> Result<Vec<Route>, String> {
+    fn routes(&self, default_port: u16) -> Result<Vec<Route>, RouteError> {
         let mut is_https =
             truth(self.get("tls")) == Some(true) || !self.get("tls.certresolver").is_empty();
         for entrypoint in self.list("entrypoints") {
             match entrypoint.as_str() {
                 "web" | "http" => {}
                 "websecure" | "web-secure" | "https" => is_https = true,
-                _ => return Err(format!("the entry point `{entrypoint}` may be private")),
+                _ => return Err(RouteError::EntryPoint { name: entrypoint }),
             }
         }
         for middleware in self.list("middlewares") {
@@ -81,25 +81,25 @@ impl Router<'_> {
                     return Ok(Vec::new());
                 }
                 Some("redirectscheme" | "compress") => {}
-                _ => return Err(format!("the ingress lacks the middleware `{middleware}`")),
+                _ => return Err(RouteError::Middleware { name: middleware }),
             }
         }
         if !self.get("tls.options").is_empty() {
-            return Err("`tls.options` may ask for client certificates".into());
+            return Err(RouteError::TlsOptions);
         }
         let (port, rule) = (self.port(default_port)?, self.get("rule"));
-        let pairs = hosts_and_paths(rule)
-            .ok_or_else(|| format!("the rule {rule} is more than `Host` and `PathPrefix`"))?;
+        let pairs =
+            hosts_and_paths(rule).ok_or_else(|| RouteError::Rule { rule: rule.to_owned() })?;
         Ok(pairs
             .into_iter()
             .map(|(host, path)| Route { path: path.into(), ..Route::new(host, port, is_https) })
             .collect())
     }
 
-    fn port(&self, default: u16) -> Result<u16, String> {
+    fn port(&self, default: u16) -> Result<u16, RouteError> {
         let service = self.list("service").next();
         if let Some(service) = service.as_ref().filter(|service| service.contains('@')) {
-            return Err(format!("`{service}` is a service of Traefik itself"));
+            return Err(RouteError::InternalService { name: service.clone() });
         }
         let prefix = format!(
             "traefik.http.services.{}",
@@ -110,10 +110,10 @@ impl Router<'_> {
             match (key.split_once(".loadbalancer.").map_or("", |(_, option)| option), value.trim())
             {
                 ("server.port", value) => {
-                    port = value.parse().map_err(|_| format!("`{value}` is not a valid port"))?
+                    port = value.parse().map_err(|_| RouteError::Port { text: value.to_owned() })?
                 }
                 ("server.scheme", "http" | "h2c") | ("passhostheader", "true") => {}
-                _ => return Err(format!("the ingress has no `{key}`")),
+                _ => return Err(RouteError::Label { label: key.clone() }),
             }
         }
         Ok(port)

@@ -70,7 +70,11 @@ fn guarded_routes_stay_unpublished() {
         (&[open, "R.a.tls.options=mtls"], "80:80", "client certificates"),
         (&[open], "127.0.0.1:80:80", "restricts"),
         (&["R.a.rule=Host(`a.com`) && ClientIP(`10.0.0.0/8`)"], "80:80", "ClientIP"),
-        (&["R.a.rule=(Host(`a.com`) || Host(`b.com`)) && PathPrefix(`/x`)"], "80:80", "the rule"),
+        (
+            &["R.a.rule=(Host(`a.com`) || Host(`b.com`)) && PathPrefix(`/x`)"],
+            "80:80",
+            "Traefik rule",
+        ),
         (
             &["caddy=a.com", "caddy.reverse_proxy={{upstreams}}", "caddy.basicauth.u=x"],
             "80:80",

@@ -13,7 +13,7 @@ fn every_way_to_ask_for_a_gpu_becomes_a_count() {
         (reserve("{ capabilities: [gpu] }"), &["nvidia.com/gpu=1"], "`all`"),
         (reserve("{ driver: nvidia, device_ids: ['0', '3'] }"), &["nvidia.com/gpu=2"], "one pod"),
         (reserve("{ driver: cdi, device_ids: [a.com/b=x] }"), &["a.com/b=1"], "one pod"),
-        (reserve("{ capabilities: [tpu] }"), &[], "CDI kind is unknown"),
+        (reserve("{ capabilities: [tpu] }"), &[], "no CDI kind is known"),
         (reserve("{ driver: nvidia, count: 0 }"), &[], ""),
         (format!("runtime: nvidia, {}", reserve("{ count: 3 }")), &["nvidia.com/gpu=3"], "CDI"),
         ("runtime: nvidia".into(), &["nvidia.com/gpu=1"], "`all`"),
@@ -103,7 +103,7 @@ fn kubernetes_placement_becomes_place() {
     assert!(place.unique_host);
     assert_eq!(place.tolerate, ["dedicated=db", "nvidia.com/gpu"]);
     assert_eq!(["web", "cache", "db"].map(|app| done.spec(app).place.priority), [500, -5, 0]);
-    for part in ["selects no pods", "label `rack`", "1000000 becomes 500", "`other` is in none"] {
+    for part in ["selects no pods", "label `rack`", "1000000 becomes 500", "`other` is not in"] {
         assert!(done.notes_text().contains(part), "{part}: {}", done.notes_text());
     }
 }
@@ -142,9 +142,9 @@ spec:
     assert_eq!((scale.cpu_percent, scale.memory_percent), (Some(50), Some(40)));
     let metric = scale.metric.unwrap();
     assert_eq!((metric.port, metric.target_milli, scale.down_after_ms), (9100, 1500, 60_000));
-    assert!(notes.contains("a metric is left out"), "{notes}");
+    assert!(notes.contains("an unsupported metric is ignored"), "{notes}");
 
     let (spec, notes) = translate("", "  metrics: [{ external: {} }]");
     assert_eq!((spec.replicas, spec.scale), (2, None));
-    assert!(notes.contains("keeps its count"), "{notes}");
+    assert!(notes.contains("is not autoscaled"), "{notes}");
 }

@@ -1,0 +1,47 @@
+//! Why a route of a proxy or an Ingress cannot be served by the built-in ingress.
+
+/// The service or Ingress that has the route stays unpublished.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum RouteError {
+    /// The spec parser refuses the `[[publish]]` entry.
+    #[error("the route is invalid: {diagnostic}")]
+    InvalidEntry { diagnostic: String },
+    #[error("the service {service} already publishes port 80 or 443")]
+    PortTaken { service: String },
+    #[error("the proxy {service} restricts its clients in a way that is not converted")]
+    RestrictedProxy { service: String },
+    #[error("the x-ports entry `{entry}` has no host name and port; list other ports in `ports`")]
+    XPort { entry: String },
+    #[error("the proxy label `{label}` is not supported")]
+    Label { label: String },
+    #[error("Caddy's `reverse_proxy` is supported only as {{{{upstreams PORT}}}}")]
+    CaddyUpstream,
+    #[error("`{label}` is not an HTTP router; only those are supported")]
+    NotHttp { label: String },
+    #[error("the service has no Traefik router with a `Host` rule")]
+    NoRouter,
+    #[error("the Traefik entry point `{name}` may be meant for internal traffic only")]
+    EntryPoint { name: String },
+    #[error("the Traefik middleware `{name}` is not supported")]
+    Middleware { name: String },
+    #[error("Traefik's `tls.options` is not supported, and may require client certificates")]
+    TlsOptions,
+    #[error("the Traefik rule {rule} uses more than `Host` and `PathPrefix`")]
+    Rule { rule: String },
+    #[error("`{name}` is an internal service of Traefik")]
+    InternalService { name: String },
+    #[error("`{text}` is not a valid port")]
+    Port { text: String },
+    #[error("the annotation {key} is not supported")]
+    Annotation { key: String },
+    #[error("the ingress class {class} may be meant for internal traffic only")]
+    Class { class: String },
+    #[error("a default backend is not supported")]
+    DefaultBackend,
+    #[error("a rule without `host` is not supported")]
+    NoHost,
+    #[error("`pathType: Exact` is not supported")]
+    ExactPath,
+    #[error("the backend {service}:{port} does not match exactly one workload in the input files")]
+    Backend { service: String, port: String },
+}
