@@ -35,7 +35,7 @@ impl FromStr for Severity {
             "medium" | "moderate" => Self::Medium,
             "high" | "important" => Self::High,
             "critical" => Self::Critical,
-            _ => return Err("severities are none, low, medium, high and critical"),
+            _ => return Err("unknown severity; use none, low, medium, high or critical"),
         })
     }
 }
@@ -64,7 +64,7 @@ pub struct Finding {
 pub fn findings(inventory: &Inventory, database: &Path) -> Result<Vec<Finding>> {
     let mut matcher = Matcher::new(inventory);
     matcher.read(database)?;
-    ensure!(matcher.advisories > 0, "{} holds no OSV advisory", database.display());
+    ensure!(matcher.advisories > 0, "{} contains no OSV advisories", database.display());
     Ok(matcher.finish())
 }
 
@@ -112,7 +112,8 @@ impl<'a> Matcher<'a> {
         let mut documents = serde_json::Deserializer::from_reader(BufReader::new(file)).into_iter();
         documents.try_for_each(|document| self.add(&document?)).with_context(|| {
             format!(
-                "{} is not JSON in the OSV format; unpack a zip first, and give the directory",
+                "{} is not JSON in the OSV format; for a zip archive, unpack it and pass the \
+                 directory",
                 path.display()
             )
         })
