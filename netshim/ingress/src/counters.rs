@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use memmap2::{MmapOptions, MmapRaw};
+use crate::sys::SlotMap;
 
 /// Further apps are served but not counted.
 const SLOTS_MAX: usize = 4096;
@@ -35,8 +35,9 @@ pub struct Slot {
     _spare: [AtomicU64; 9],
 }
 
+/// The mapped file.
 #[derive(Debug)]
-pub struct Counters(MmapRaw);
+pub struct Counters(SlotMap);
 
 impl Counters {
     /// Maps a file of [`FILE_BYTES`].
@@ -44,24 +45,17 @@ impl Counters {
     /// # Errors
     /// That of mmap(2).
     pub fn map(file: &File) -> io::Result<Self> {
-        MmapOptions::new().len(FILE_BYTES).map_raw(file).map(Self)
-    }
-
-    #[allow(unsafe_code)]
-    fn slots(&self) -> &[Slot] {
-        // SAFETY: the mapping is page-aligned, has this length and lives as long as `self`. A slot
-        // holds only atomics, so any content and concurrent writers are sound.
-        unsafe { std::slice::from_raw_parts(self.0.as_ptr().cast(), SLOTS_MAX) }
+        SlotMap::new(file, FILE_BYTES).map(Self)
     }
 
     #[must_use]
     pub fn slot(&self, index: usize) -> Option<&Slot> {
-        self.slots().get(index)
+        self.0.slots().get(index)
     }
 
     /// The slot of `owner`, which is not 0. A new owner takes over a slot that is not `in_use`.
     pub fn assign(&self, owner: u64, in_use: impl Fn(u64) -> bool) -> Option<usize> {
-        let owners = || self.slots().iter().map(|slot| slot.owner.load(Relaxed));
+        let owners = || self.0.slots().iter().map(|slot| slot.owner.load(Relaxed));
         owners().take_while(|other| *other != 0).position(|other| other == owner).or_else(|| {
             let index = owners().position(|other| !in_use(other))?;
             let slot = self.slot(index)?;

@@ -8,7 +8,6 @@
 //!
 //! - [`routes`]: routing by host and path; `path`: how apps read a path; `headers`: header
 //!   rewriting. All are without IO.
-//! - [`certificate`]: PEM chains and keys; [`authority`]: the flock's internal CA.
 //! - [`wire`]: the control protocol; [`control`]: the agent's client for it.
 //! - [`counters`]: traffic per app, in shared memory.
 //! - [`server`]: the process. It outlives the agent, and hands its sockets to the next build.
@@ -16,13 +15,10 @@
 //! An app's service address leads to its ready replicas. `netshim::service` picks one per
 //! connection.
 
-pub mod authority;
 mod body;
-pub mod certificate;
 mod connection;
 pub mod control;
 pub mod counters;
-mod der;
 mod headers;
 mod pages;
 mod path;
@@ -30,7 +26,7 @@ mod proxy_protocol;
 mod request;
 pub mod routes;
 pub mod server;
+mod sys;
 mod tls;
 mod upstream;
 pub mod wire;
-pub mod x509;

@@ -52,7 +52,9 @@ impl Page {
                 (StatusCode::NOT_IMPLEMENTED, "Only the transfer coding `chunked` is supported.")
             }
             Self::NoApp => (StatusCode::NOT_FOUND, "No app answers at this address."),
-            Self::Forbidden => (StatusCode::FORBIDDEN, "This app is not open to your address."),
+            Self::Forbidden => {
+                (StatusCode::FORBIDDEN, "Access from your IP address is not allowed.")
+            }
             Self::NoReplica => (
                 StatusCode::SERVICE_UNAVAILABLE,
                 "This app is not running at the moment. Try again soon.",
@@ -63,7 +65,7 @@ impl Page {
             Self::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "This request is too large."),
             Self::NoCertificate => (StatusCode::FORBIDDEN, "This app needs a client certificate."),
             Self::Misdirected => {
-                (StatusCode::MISDIRECTED_REQUEST, "This name needs a connection of its own.")
+                (StatusCode::MISDIRECTED_REQUEST, "This host name needs a new TLS connection.")
             }
             Self::UploadTimeout => (StatusCode::REQUEST_TIMEOUT, "The request timed out."),
         }

@@ -1,10 +1,10 @@
 //! Routing: by host name, then by the longest matching path prefix.
 
-use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
+use pki::chain::covering;
 use serde::{Deserialize, Serialize};
 
 use crate::pages::Page;
@@ -172,13 +172,6 @@ impl Table {
             ..Route::new(vec![host.to_owned()], path.to_owned(), app.to_owned(), open.to)
         })
     }
-}
-
-/// A name, and the wildcard that covers it.
-pub(crate) fn covering(host: &str) -> impl Iterator<Item = Cow<'_, str>> {
-    let wildcard =
-        host.split_once('.').into_iter().map(|(_, rest)| Cow::Owned(format!("*.{rest}")));
-    [Cow::Borrowed(host)].into_iter().chain(wildcard)
 }
 
 #[cfg(test)]

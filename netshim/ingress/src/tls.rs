@@ -3,18 +3,14 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use rustls::crypto::ring::{Ticketer, default_provider, sign};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use pki::chain::{self, covering};
+use rustls::crypto::ring::{Ticketer, default_provider};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, ProducesTickets, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 use rustls::{RootCertStore, ServerConfig};
 
-use crate::certificate;
-use crate::routes::covering;
 use crate::wire::Setup;
-use crate::x509::KeyPair;
 
 /// The ALPN protocol of TLS-ALPN-01.
 pub(crate) const ACME_TLS: &[u8] = b"acme-tls/1";
@@ -44,7 +40,7 @@ impl Configs {
     /// Unreadable certificates are left out: the agent reports them. Session tickets stay valid.
     pub(crate) fn new(setup: &Setup, previous: &Self) -> Self {
         let certificates = setup.certificates.iter().filter_map(|one| {
-            let key = certificate::read(one.pem.as_bytes()).ok()?;
+            let key = chain::read(one.pem.as_bytes()).ok()?;
             Some(one.hosts.iter().map(move |host| (host.clone(), key.clone())))
         });
         let resolver = Arc::new(Resolver(certificates.flatten().collect()));
@@ -90,9 +86,7 @@ fn config(resolver: Arc<Resolver>, verifier: Arc<dyn ClientCertVerifier>) -> Opt
 /// A client without a certificate passes the handshake: other paths of the host may be public.
 fn verifier(ca: &str) -> Option<Arc<dyn ClientCertVerifier>> {
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(
-        CertificateDer::pem_slice_iter(ca.as_bytes()).map_while(Result::ok),
-    );
+    pki::roots::add(&mut roots, pki::pem::chain(ca.as_bytes()));
     let builder =
         WebPkiClientVerifier::builder_with_provider(roots.into(), default_provider().into());
     builder.allow_unauthenticated().build().ok()
@@ -100,10 +94,7 @@ fn verifier(ca: &str) -> Option<Arc<dyn ClientCertVerifier>> {
 
 fn challenge_config(setup: &Setup) -> Option<Arc<ServerConfig>> {
     let answers = setup.challenges.iter().filter_map(|(host, authorization)| {
-        let pair = KeyPair::generate().ok()?;
-        let key = PrivateKeyDer::from_pem_slice(pair.pem().as_bytes()).ok()?;
-        let chain = vec![pair.challenge(host, authorization).ok()?.into()];
-        Some((host.clone(), Arc::new(CertifiedKey::new(chain, sign::any_ecdsa_type(&key).ok()?))))
+        Some((host.clone(), pki::ecdsa::alpn_challenge(host, authorization).ok()?))
     });
     let resolver = Arc::new(Resolver(answers.collect()));
     let mut config = config(resolver, WebPkiClientVerifier::no_client_auth())?;

@@ -16,7 +16,6 @@ use rustix::net::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::certificate::Certificate;
 use crate::routes::Route;
 
 /// Listening sockets in one message.
@@ -36,6 +35,15 @@ pub struct Command {
     pub retire: bool,
     /// The attached descriptor is the file of [`crate::counters`].
     pub counters: bool,
+}
+
+/// A certificate as sent to the ingress process. No `Debug`: it holds a key.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Certificate {
+    /// The SNI names that it serves, possibly wildcards.
+    pub hosts: Vec<String>,
+    /// The chain, leaf first, and the private key.
+    pub pem: String,
 }
 
 /// The process's complete configuration.
@@ -77,11 +85,13 @@ pub fn send<T: Serialize>(
 ) -> io::Result<()> {
     let bytes = serde_json::to_vec(message)?;
     let len = u32::try_from(bytes.len()).ok().filter(|len| *len <= MESSAGE_BYTES_MAX);
-    let len = len.ok_or_else(|| io::Error::other("a message of more than 64 MiB"))?.to_be_bytes();
+    let len = len
+        .ok_or_else(|| io::Error::other("ingress control message exceeds 64 MiB"))?
+        .to_be_bytes();
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_MAX))];
     let mut ancillary = SendAncillaryBuffer::new(&mut space);
     if !fds.is_empty() && !ancillary.push(SendAncillaryMessage::ScmRights(fds)) {
-        return Err(io::Error::other("too many sockets in one message"));
+        return Err(io::Error::other("ingress control message has too many sockets"));
     }
     // Requests and replies alternate, so the buffer is empty and the four bytes are sent at once.
     sendmsg(socket.as_fd(), &[IoSlice::new(&len)], &mut ancillary, SendFlags::NOSIGNAL)?;
@@ -112,7 +122,7 @@ pub fn receive<T: DeserializeOwned>(socket: &UnixStream) -> io::Result<Option<(T
     }
     let len = u32::from_be_bytes(len);
     if len > MESSAGE_BYTES_MAX {
-        return Err(io::Error::other("a message of more than 64 MiB"));
+        return Err(io::Error::other("ingress control message exceeds 64 MiB"));
     }
     let mut bytes = Vec::new();
     socket.take(len.into()).read_to_end(&mut bytes)?;

@@ -14,12 +14,11 @@ use std::sync::{Arc, atomic};
 use std::thread;
 use std::time::Duration;
 
-use ingress::authority::Authority;
-use ingress::certificate::Certificate;
 use ingress::control::Control;
 use ingress::routes::Route;
 use ingress::server;
-use ingress::wire::Setup;
+use ingress::wire::{Certificate, Setup};
+use pki::authority::Authority;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 
