@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use netshim::names::{Directory, Server, SharedDirectory, directory};
 
-#[path = "../tests/support/mod.rs"]
+#[path = "../tests/it/support.rs"]
 mod support;
 
 use support::{MTU, Net, Options, inside, spawn_inside};

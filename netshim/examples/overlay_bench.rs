@@ -23,7 +23,7 @@ use nix::sys::time::TimeValLike;
 
 #[path = "overlay_bench/peers.rs"]
 mod peers;
-#[path = "../tests/support/mod.rs"]
+#[path = "../tests/it/support.rs"]
 mod support;
 
 use support::{Net, Node, Options, Space, inside, ip, spawn_inside};

@@ -58,29 +58,36 @@ impl fmt::Display for Error {
             Error::Tun { op, device, errno } => {
                 write!(f, "TUN device {device}: {op} failed: {errno}")?;
                 let busy = errno.kind() == io::ErrorKind::ResourceBusy;
-                hint(f, busy, "another agent of this node, or its data thread, holds it")?;
+                hint(f, busy, "the device is in use by another agent of this node")?;
                 hint(f, errno.kind() == DENIED, "run as root")
             }
             Error::Netlink { op, object, errno } => write!(f, "cannot {op} {object}: {errno}"),
             Error::Netns { op, errno } => {
-                write!(f, "network namespace: cannot {op}: {errno}")?;
+                write!(f, "cannot {op} a network namespace: {errno}")?;
                 hint(f, errno.kind() == DENIED, "run as root")
             }
             Error::Bind { addr, errno } => {
                 write!(f, "cannot bind UDP {addr}: {errno}")?;
                 let used = errno.kind() == io::ErrorKind::AddrInUse;
-                hint(f, used, "another agent on this machine? `ss -ulpn` names it")
+                hint(f, used, "is another agent running on this machine? Check with `ss -ulpn`")
             }
-            Error::Thread { op, errno } => write!(f, "data thread: cannot {op}: {errno}"),
-            Error::Config { field, why } => write!(f, "bad overlay configuration: {field} {why}"),
+            Error::Thread { op, errno } => write!(f, "pod network: cannot {op}: {errno}"),
+            Error::Config { field, why } => {
+                write!(f, "invalid pod network configuration: {field} {why}")
+            }
             Error::AddressesExhausted { free_at_us: Some(_) } => {
-                write!(f, "no free pod address: the last ones were released too recently")
+                write!(
+                    f,
+                    "no free pod address on this node: released addresses are not reusable yet"
+                )
             }
             Error::AddressesExhausted { free_at_us: None } => {
-                write!(f, "no free pod address: all of the node's prefix are in use")
+                write!(f, "no free pod address: all addresses of this node's subnet are in use")
             }
-            Error::Full { limit } => write!(f, "table full: {limit}"),
-            Error::Stopped => write!(f, "the overlay's data thread has ended"),
+            Error::Full { limit } => {
+                write!(f, "the pod network is overloaded: limit {limit} reached")
+            }
+            Error::Stopped => write!(f, "the pod network's packet forwarding thread has stopped"),
         }
     }
 }
@@ -122,10 +129,10 @@ mod tests {
         let addr: SocketAddr = "127.0.0.1:1".parse().unwrap();
         let text = Error::Bind { addr, errno: errno(libc::EADDRINUSE) };
         assert!(text.to_string().contains("127.0.0.1:1") && text.to_string().contains("ss -ulpn"));
-        let text = Error::Netns { op: "unshare", errno: errno(libc::EPERM) };
+        let text = Error::Netns { op: "create", errno: errno(libc::EPERM) };
         assert!(text.to_string().contains("root"), "{text}");
         let text =
             Error::Tun { op: "TUNSETIFF", device: "mesh0".into(), errno: errno(libc::EBUSY) };
-        assert!(text.to_string().contains("holds it"), "{text}");
+        assert!(text.to_string().contains("in use by another agent"), "{text}");
     }
 }

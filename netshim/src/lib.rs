@@ -45,7 +45,7 @@
 //! - Splitting and joining large packets are inverse, whatever a peer claims:
 //!   `split_and_join_are_inverse`, `a_peers_metadata_is_validated`.
 //! - A path with a smaller MTU than the pods' carries all their traffic at full speed:
-//!   `each_size_is_found_to_the_byte`, `tests/mtu.rs`.
+//!   `each_size_is_found_to_the_byte`, `tests/it/mtu.rs`.
 //! - Two nodes do not keep one IPv4 prefix: `claims_converge`.
 //! - No call changes the caller's network namespace: `the_caller_stays_in_its_namespace`.
 //! - Every queue, table and rate is bounded; each `*_MAX` constant documents what happens at the
@@ -55,7 +55,6 @@
 //! Ethernet and ARP; per-pod gossip (only node prefixes are known); fragmenting the outer packet;
 //! logging (the caller reads [`Stats`]).
 
-pub mod addr;
 mod conntrack;
 mod counters;
 mod error;
@@ -80,6 +79,8 @@ pub mod sites;
 mod sys;
 mod wire;
 
+#[doc(inline)]
+pub use addr;
 pub use counters::{Count, DropReason, Stats};
 pub use error::Error;
 pub use overlay::Overlay;

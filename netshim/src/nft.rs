@@ -100,7 +100,7 @@ impl PortMapping {
 /// # Errors
 /// [`Error::Netlink`] without privileges or nf_tables. The previous table stays.
 pub fn apply(published: &[PortMapping]) -> Result<(), Error> {
-    table(published).commit().map_err(|errno| failed("write the firewall's table", errno))
+    table(published).commit().map_err(|errno| failed("write nftables table", errno))
 }
 
 /// Removes the table, which need not be there.
@@ -113,11 +113,11 @@ pub fn remove() -> Result<(), Error> {
     // Creating it first makes the deletion succeed if it was missing.
     batch.message(NEW_TABLE, NLM_F_CREATE, &[own()]);
     batch.message(DELETE_TABLE, NLM_F_ACK, &[own()]);
-    batch.commit().map_err(|errno| failed("delete the firewall's table", errno))
+    batch.commit().map_err(|errno| failed("delete nftables table", errno))
 }
 
 fn failed(op: &'static str, errno: io::Error) -> Error {
-    Error::Netlink { op, object: format!("{TABLE} (nf_tables)"), errno }
+    Error::Netlink { op, object: format!("`inet {TABLE}`"), errno }
 }
 
 /// Enables IP forwarding, which pods need for egress. Returns `true` if it was disabled.
@@ -160,7 +160,7 @@ pub fn published() -> Result<Vec<PortMapping>, Error> {
             let port = data(1).zip(data(2)).and_then(|(key, to)| rule::read(key, to));
             found.extend(port.filter(|port| !port.to.0.is_loopback()));
         });
-        read.map_err(|errno| failed("read the firewall's table", errno))?;
+        read.map_err(|errno| failed("read nftables table", errno))?;
     }
     found.sort_unstable();
     Ok(found)
@@ -186,7 +186,7 @@ impl Table {
     /// # Errors
     /// As [`apply`].
     pub fn write(&mut self, published: &[PortMapping]) -> Result<(), Error> {
-        let look = |errno| failed("read the firewall's table", errno);
+        let look = |errno| failed("read nftables table", errno);
         self.fingerprint = None;
         for _ in 0..TRIES_MAX {
             let before = message::generation().map_err(look)?;
@@ -208,7 +208,7 @@ impl Table {
     /// # Errors
     /// [`Error::Netlink`].
     pub fn is_intact(&mut self) -> Result<bool, Error> {
-        let look = |errno| failed("read the firewall's table", errno);
+        let look = |errno| failed("read nftables table", errno);
         let Some(fingerprint) = &mut self.fingerprint else { return Ok(false) };
         let generation = message::generation().map_err(look)?;
         if generation == fingerprint.generation {

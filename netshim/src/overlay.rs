@@ -496,17 +496,17 @@ fn admit(mut peers: Vec<Peer>, list: &RouteInputs) -> (Vec<Peer>, Vec<RejectedPe
     for peer in peers {
         let own = &list.own;
         let why = if peer.public_key == list.public_key {
-            Some("it has our own key")
+            Some("the peer has the same public key as this node")
         } else if keys.contains(&peer.public_key) {
-            Some("another peer has its key")
+            Some("the peer has the same public key as another peer")
         } else if peer.prefix4.is_some_and(|p| own.range4.index_of(p).is_none()) {
-            Some("its IPv4 prefix is not a node's /24 of the flock's range")
+            Some("the peer's IPv4 pod subnet is not a /24 of the flock's pod range")
         } else if !forwarding::is_node_prefix6(peer.prefix6, own.overlay6) {
-            Some("its IPv6 prefix is not a /96 of the flock's")
+            Some("the peer's IPv6 pod subnet is not a /96 of the flock's pod range")
         } else if peer.prefix6 == own.prefix6 || sixes.contains(&peer.prefix6) {
-            Some("its IPv6 prefix is another node's")
+            Some("the peer's IPv6 pod subnet is in use by another node")
         } else if kept.len() >= PEERS_MAX {
-            Some("too many peers")
+            Some("this node has too many peers")
         } else {
             None
         };
@@ -524,7 +524,7 @@ fn admit(mut peers: Vec<Peer>, list: &RouteInputs) -> (Vec<Peer>, Vec<RejectedPe
         {
             refused.push(RejectedPeer {
                 name: peer.name.clone(),
-                why: "its IPv4 prefix is another node's",
+                why: "the peer's IPv4 pod subnet is in use by another node",
             });
             peer.prefix4 = None;
         }

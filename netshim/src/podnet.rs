@@ -20,12 +20,11 @@ use crate::addr::{Prefix4, Prefix6, Range4};
 use crate::forwarding::RESOLVER;
 use crate::sys;
 
+pub use addr::HOST_INTERFACE;
 pub use host_network::{CheckResult, HostNetwork};
 
 /// The name of the interface inside every pod.
 pub const POD_INTERFACE: &str = "eth0";
-/// The name of the interface between a node and the overlay.
-pub const HOST_INTERFACE: &str = "mesh0";
 
 /// The MTU of `mesh0`. With the pods' MTU the kernel would refuse larger datagrams that have the DF
 /// flag; the data thread fragments them instead, and clamps the MSS of TCP.
@@ -104,10 +103,10 @@ fn create_here(config: &PodConfig) -> Result<PodNet, Error> {
         Some(netns) => sys::enter_netns(netns.as_fd()),
         None => sys::unshare_netns(),
     }
-    .map_err(|errno| Error::Netns { op: "unshare", errno })?;
+    .map_err(|errno| Error::Netns { op: "create", errno })?;
     let mut netlink = open_netlink()?;
     let netns =
-        sys::netns_of(netlink.as_fd()).map_err(|errno| Error::Netns { op: "get its fd", errno })?;
+        sys::netns_of(netlink.as_fd()).map_err(|errno| Error::Netns { op: "open", errno })?;
     let mut missing = Vec::new();
     let low_ports = (PORT_START, if config.low_ports { "0" } else { PORT_START_DEFAULT });
     for (path, value) in SYSCTLS.iter().chain([&low_ports]) {
@@ -149,8 +148,7 @@ fn create_here(config: &PodConfig) -> Result<PodNet, Error> {
 /// # Errors
 /// [`Error::Netns`], [`Error::Netlink`].
 pub fn add_resolver(tun: &OwnedFd, ip4: Ipv4Addr) -> Result<(), Error> {
-    let netns =
-        sys::netns_of(tun.as_fd()).map_err(|errno| Error::Netns { op: "get its fd", errno })?;
+    let netns = sys::netns_of(tun.as_fd()).map_err(|errno| Error::Netns { op: "open", errno })?;
     inside(netns, move || {
         accept_loopback(POD_INTERFACE)?;
         route_resolver(&mut open_netlink()?, index_of(POD_INTERFACE)?, ip4)
@@ -167,7 +165,9 @@ pub(crate) fn listen(
     [first, second]: [Ipv4Addr; 2],
     port: u16,
 ) -> Result<([UdpSocket; 2], TcpListener), Error> {
-    let netns = netns.try_clone().map_err(|errno| Error::Netns { op: "use its fd", errno })?;
+    let netns = netns
+        .try_clone()
+        .map_err(|errno| Error::Netns { op: "duplicate the file descriptor of", errno })?;
     inside(netns, move || {
         let udp = |ip: Ipv4Addr| {
             let addr = SocketAddr::from((ip, port));
@@ -191,7 +191,7 @@ fn inside<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     let enter = move || {
-        sys::enter_netns(netns.as_fd()).map_err(|errno| Error::Netns { op: "enter it", errno })?;
+        sys::enter_netns(netns.as_fd()).map_err(|errno| Error::Netns { op: "enter", errno })?;
         work()
     };
     let worker = thread::Builder::new()
@@ -273,7 +273,7 @@ fn repair_host(config: &HostConfig) -> Result<Option<Vec<String>>, Error> {
     let Ok(mesh0) = sys::interface_index(HOST_INTERFACE) else { return Ok(None) };
     let mut netlink = open_netlink()?;
     let (up, mtu) = netlink.link(mesh0).map_err(|errno| Error::Netlink {
-        op: "look at",
+        op: "read the state of interface",
         object: HOST_INTERFACE.into(),
         errno,
     })?;
@@ -282,14 +282,16 @@ fn repair_host(config: &HostConfig) -> Result<Option<Vec<String>>, Error> {
         missing.push(format!("{HOST_INTERFACE} was down"));
     }
     if mtu != u32::from(HOST_MTU) {
-        missing.push(format!("{HOST_INTERFACE} had the MTU {mtu}"));
+        missing.push(format!("{HOST_INTERFACE} had the wrong MTU {mtu}"));
     }
     if accept_loopback(HOST_INTERFACE)? {
         missing.push(format!("{HOST_INTERFACE} had route_localnet = 0"));
     }
     let (wanted, present) = (config.addresses(), addresses(&mut netlink, mesh0)?);
     let lacks = wanted.iter().filter(|(addr, _, _)| !present.iter().any(|(had, _)| had == addr));
-    missing.extend(lacks.map(|(addr, _, _)| format!("{HOST_INTERFACE} lacked its address {addr}")));
+    missing.extend(
+        lacks.map(|(addr, _, _)| format!("{HOST_INTERFACE} was missing its address {addr}")),
+    );
     if !missing.is_empty() {
         // Losing either of these also removes the routes.
         return update_host(config).map(|()| Some(missing));
@@ -307,7 +309,7 @@ fn repair_host(config: &HostConfig) -> Result<Option<Vec<String>>, Error> {
 fn close_host() -> Result<(), Error> {
     let Ok(mesh0) = sys::interface_index(HOST_INTERFACE) else { return Ok(()) };
     open_netlink()?.link_down(mesh0).map_err(|errno| Error::Netlink {
-        op: "take down",
+        op: "bring down interface",
         object: HOST_INTERFACE.into(),
         errno,
     })
@@ -396,7 +398,7 @@ fn open_tun(name: &str, offload: bool, missing: &mut Vec<String>) -> Result<Owne
         let usual = basic | libc::TUN_F_USO4 | libc::TUN_F_USO6;
         // USO came with 6.2.
         if sys::tun_set_offload(tun.as_fd(), usual).is_err() {
-            missing.push("TUN without UDP segmentation offload (needs Linux 6.2)".into());
+            missing.push("TUN devices lack UDP segmentation offload (needs Linux 6.2)".into());
             sys::tun_set_offload(tun.as_fd(), basic).map_err(failed("TUNSETOFFLOAD"))?;
         }
     } else {

@@ -23,7 +23,7 @@ pub fn query(
     name: &str,
 ) -> io::Result<(&'static str, Vec<Ipv4Addr>)> {
     if !dns::is_name(name) {
-        return Err(io::Error::other("it is not a DNS name"));
+        return Err(io::Error::other(format!("{name:?} is not a DNS name")));
     }
     crate::sys::enter_netns(netns)?;
     let ([a, b, c, _], socket) = (pod.octets(), UdpSocket::bind((pod, 0))?);

@@ -222,8 +222,7 @@ impl State {
             self.write_table()?;
             if self.closed.is_none() {
                 let by = by.map(|by| format!(" by {by}")).unwrap_or_default();
-                repaired
-                    .push(format!("the firewall's table `inet {}` was changed{by}", nft::TABLE));
+                repaired.push(format!("nftables table `inet {}` was changed{by}", nft::TABLE));
             }
         } else if listening::on_loopback(&self.ports) != self.own {
             self.write_table()?;

@@ -1,5 +1,4 @@
 //! Whole overlays between network namespaces, on the real kernel. Needs root and `ip`.
-#![allow(unreachable_pub, clippy::unwrap_used)]
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -16,11 +15,9 @@ use netshim::policy::{AllowList, Rules, Sides};
 use netshim::service::Backend;
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 
-#[path = "overlay/host.rs"]
 mod host;
-mod support;
 
-use support::*;
+use crate::support::{self, *};
 
 /// ICMP echoes by an unprivileged ping socket, until one is answered.
 fn ping(from: &OwnedFd, to: IpAddr) -> bool {

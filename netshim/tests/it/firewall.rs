@@ -1,10 +1,6 @@
 //! Tests the host's side of the pod network against other programs that change firewalls, links and
 //! sysctls. Each test has its own network namespaces.
 
-#![allow(clippy::unwrap_used)]
-
-mod support;
-
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -20,7 +16,8 @@ use netshim::nft::{self, PortMapping};
 use netshim::overlay::{Config, Gso};
 use netshim::podnet::{self, CheckResult, HostConfig, HostNetwork, PodConfig};
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, send, socket};
-use support::{MTU, Net, Node, inside, skip};
+
+use crate::support::{self, MTU, Net, Node, inside, skip};
 
 /// A message of a transaction of nf_tables: type, address family, and the table's and chain's names
 /// if it is about these alone.
@@ -169,7 +166,7 @@ fn changes_by_other_programs_are_repaired_and_reported() {
     let watched = WatchedNode::new();
     watched.net.switch.ip("addr add 10.99.0.200/24 dev br0");
     watched.works();
-    let table = "the firewall's table `inet quelea` was changed";
+    let table = "nftables table `inet quelea` was changed";
     watched.assert_repaired(table, flush_ruleset);
     watched.assert_repaired(table, delete_rules);
     watched
@@ -177,7 +174,7 @@ fn changes_by_other_programs_are_repaired_and_reported() {
     watched.assert_repaired("mesh0 was down", || support::ip("link set mesh0 down"));
     // `addr flush` works in rounds, and would delete the address again in the middle of the repair.
     let delete = format!("addr del {} dev mesh0", watched.node().prefix4.gateway());
-    watched.assert_repaired("lacked its address", move || support::ip(&delete));
+    watched.assert_repaired("was missing its address", move || support::ip(&delete));
     watched.assert_repaired("the route to", || support::ip("route flush dev mesh0"));
     watched.assert_repaired("mesh0 was deleted", || support::ip("link del mesh0"));
     // Other programs' tables cause no report.
@@ -203,7 +200,7 @@ fn a_firewall_that_the_kernel_refuses_closes_the_way_to_the_machine() {
     });
     let result = watched.reports.recv_timeout(Duration::from_secs(5)).unwrap();
     let why = result.closed.unwrap();
-    assert!(why.contains("cannot write the firewall's table"), "{why}");
+    assert!(why.contains("cannot write nftables table"), "{why}");
     let gateway = watched.node().prefix4.gateway();
     let service = watched.node().space.run(|| TcpListener::bind("0.0.0.0:2222").unwrap());
     let connect = move || {
@@ -314,7 +311,7 @@ fn thousands_of_published_ports_are_one_transaction() {
     watched.net.switch.run(move || ask(11_000)).unwrap_err();
     drop(taken);
     // After a flush they are there again.
-    watched.assert_repaired("the firewall's table", flush_ruleset);
+    watched.assert_repaired("nftables table", flush_ruleset);
     assert_eq!(watched.node().space.run(|| nft::published().unwrap()), kept);
 }
 

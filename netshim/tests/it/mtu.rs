@@ -1,5 +1,4 @@
 //! Pod traffic over underlays with a small MTU and no ICMP. Needs root and `ip`.
-#![allow(clippy::unwrap_used)]
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -10,9 +9,7 @@ use netshim::nft::PortMapping;
 use netshim::service::{Backend, Service, Table};
 use netshim::{Count, DropReason};
 
-mod support;
-
-use support::*;
+use crate::support::*;
 
 /// Transfers data between two pods over a path of this MTU, and returns the underlay bytes per
 /// payload byte.

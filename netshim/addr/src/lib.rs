@@ -6,6 +6,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+/// The name of the interface between a node and the overlay.
+pub const HOST_INTERFACE: &str = "mesh0";
 /// How many node prefixes the largest IPv4 range holds.
 pub const PREFIX4_COUNT: u16 = 16_384;
 /// The default range of clusters created before the range was configurable: the shared address
@@ -17,20 +19,32 @@ pub const OVERLAY4: Range4 = Range4(Prefix4 { net: 0x6440_0000, len: 10 });
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Range4(Prefix4);
 
+/// Why a prefix cannot be a pod range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RangeError {
+    /// It is shorter than /10 or longer than /16.
+    #[error("the prefix length must be from /10 (15,360 nodes) to /16 (240 nodes)")]
+    Length,
+    /// It has loopback, link-local, multicast or reserved addresses.
+    #[error("the range must consist of unicast host addresses")]
+    NotUnicast,
+}
+
 impl Range4 {
     /// A range of 240 to 15,360 nodes.
     ///
     /// # Errors
-    /// A message that states the requirement that the prefix fails.
-    pub fn new(prefix: Prefix4) -> Result<Self, &'static str> {
+    /// [`RangeError`].
+    pub fn new(prefix: Prefix4) -> Result<Self, RangeError> {
         let first = prefix.network();
         let last = Ipv4Addr::from_bits(prefix.net | !mask4(prefix.len));
         if !(10..=16).contains(&prefix.len) {
-            return Err("must be from /10 (15,360 nodes) to /16 (240 nodes)");
+            return Err(RangeError::Length);
         }
         let odd = |a: Ipv4Addr| a.is_loopback() || a.is_link_local() || a.octets()[0] == 0;
         if odd(first) || odd(last) || first.octets()[0] >= 224 {
-            return Err("must consist of unicast host addresses");
+            return Err(RangeError::NotUnicast);
         }
         Ok(Self(prefix))
     }
@@ -185,16 +199,9 @@ fn mask6(len: u8) -> u128 {
 }
 
 /// A prefix that could not be parsed: not `address/length`, or host bits set.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not a prefix in CIDR notation (expected address/length without host bits)")]
 pub struct BadPrefix(String);
-
-impl fmt::Display for BadPrefix {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} is not a prefix (expected address/length without host bits)", self.0)
-    }
-}
-
-impl std::error::Error for BadPrefix {}
 
 macro_rules! text_form {
     ($prefix:ty, $addr:ty) => {
