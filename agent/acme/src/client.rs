@@ -10,8 +10,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use fetch::registry::Proxy;
-use ingress::x509::{self, KeyPair, Summary};
+use pki::chain::{self, Summary};
+use pki::ecdsa::KeyPair;
+use quelea_http::Proxy;
 use records::IngressSettings;
 use serde_json::{Value, json};
 
@@ -37,7 +38,7 @@ pub(crate) struct Job {
     pub(crate) host: String,
     pub(crate) settings: IngressSettings,
     pub(crate) account: [u8; 32],
-    pub(crate) eab_key: Result<Vec<u8>, String>,
+    pub(crate) eab_key: Result<Vec<u8>, Failure>,
     pub(crate) proxy: Option<Proxy>,
     pub(crate) addresses: BTreeSet<IpAddr>,
     pub(crate) report: Box<dyn Fn(Event) + Send>,
@@ -49,8 +50,8 @@ impl From<String> for Failure {
     }
 }
 
-impl From<x509::KeyError> for Failure {
-    fn from(error: x509::KeyError) -> Self {
+impl From<pki::Error> for Failure {
+    fn from(error: pki::Error) -> Self {
         error.to_string().into()
     }
 }
@@ -84,7 +85,8 @@ fn challenge_types(job: &Job, failures: u32, last: &str) -> Result<Vec<&'static 
     let mut types = if job.host.starts_with("*.") { vec![] } else { vec![HTTP, ALPN] };
     types.extend((!job.settings.dns_hook.is_empty()).then_some(DNS));
     if types.is_empty() {
-        let help = "a wildcard needs the DNS-01 challenge: `quelea ingress set --dns-hook PROGRAM`";
+        let help = "a wildcard needs the DNS-01 challenge for its certificate: run \
+                    `quelea ingress set --dns-hook PROGRAM`";
         return Err(help.to_owned().into());
     }
     let first = types.iter().position(|kind| *kind == last).unwrap_or(0);
@@ -119,13 +121,14 @@ fn order(
         return Err(diagnosis::problem(&order["error"]));
     }
     let chain = session.post(text(&order["certificate"]), None)?.body;
-    let chain = x509::chain_pem(&chain);
+    let chain = pki::pem::chain(&chain);
     let pem = format!("{chain}{}", key.pem());
-    ingress::certificate::check(pem.as_bytes(), std::slice::from_ref(&job.host))
-        .map_err(|error| format!("the CA's response {error}"))?;
+    chain::check(pem.as_bytes(), std::slice::from_ref(&job.host))
+        .map_err(|error| format!("the ACME CA returned an unusable certificate: {error}"))?;
     let summary = Summary::of_pem(&chain).filter(|_| chain.len() <= CHAIN_BYTES_MAX);
-    let summary =
-        summary.ok_or_else(|| format!("the CA's chain exceeds {CHAIN_BYTES_MAX} bytes"))?;
+    let summary = summary.ok_or_else(|| {
+        format!("the certificate chain from the ACME CA exceeds {CHAIN_BYTES_MAX} bytes")
+    })?;
     let certificate = Certificate {
         chain,
         not_before_s: summary.not_before_s,
@@ -174,10 +177,10 @@ fn authorize(
     if authorization["status"] == "valid" {
         return Ok(None);
     }
-    let (kind, challenge) = types
-        .iter()
-        .find_map(|kind| Some((*kind, find(&authorization, kind)?)))
-        .ok_or_else(|| format!("the CA offers none of the challenges {}", types.join(", ")))?;
+    let (kind, challenge) =
+        types.iter().find_map(|kind| Some((*kind, find(&authorization, kind)?))).ok_or_else(
+            || format!("the ACME CA offers no supported challenge type ({})", types.join(", ")),
+        )?;
     let answer = format!("{}.{}", text(&challenge["token"]), session.signer.thumbprint());
     let mut _record = None;
     match kind {
@@ -202,14 +205,14 @@ fn window(job: &Job, certificate: &Certificate) -> Option<(u64, u64)> {
     let base = session.endpoint("renewalInfo").ok()?;
     let url = format!("{}/{}", base.trim_end_matches('/'), ari_id(certificate)?);
     let info = session.get(&url).ok()?.json();
-    let time = |key: &str| x509::rfc3339(text(&info["suggestedWindow"][key]));
+    let time = |key: &str| pki::rfc3339(text(&info["suggestedWindow"][key]));
     Some((time("start")?, time("end")?)).filter(|(start_s, end_s)| start_s < end_s)
 }
 
 /// Signed by the certificate's own key, since the account changes with each key rotation.
 fn revoke(job: &Job, certificate: &Certificate, key: &str) -> Result<(), Failure> {
     let mut session = Session::open(job, &certificate.directory, Signer::from_pem(key)?)?;
-    let leaf = x509::leaf_der(&certificate.chain).unwrap_or_default();
+    let leaf = pki::pem::read_certificate(certificate.chain.as_bytes())?;
     let request = json!({ "certificate": base64url(&leaf), "reason": KEY_COMPROMISE });
     match session.post(&session.endpoint("revokeCert")?, Some(&request)) {
         Err(failure) if failure.kind != "alreadyRevoked" => Err(failure),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use records::sealed::{Bind, Circle, Reader, SealedValue, SealingSecret, seal};
+use records::sealed::{Bind, Circle, Reader, SealError, SealedValue, SealingSecret, seal};
 
 sched::tagged! {
     /// A certificate and its history.
@@ -78,7 +78,7 @@ pub(crate) enum Entry {
 
 impl Entry {
     /// Encodes the entry, with its key sealed for `recipients`.
-    pub(crate) fn encode(&self, host: &str, recipients: &[[u8; 32]]) -> Result<Vec<u8>, String> {
+    pub(crate) fn encode(&self, host: &str, recipients: &[[u8; 32]]) -> Result<Vec<u8>, SealError> {
         let mut body = Body { host: host.to_owned(), ..Body::default() };
         match self {
             Self::Attempt(attempt) => body.attempt = attempt.encode(),
@@ -86,7 +86,7 @@ impl Entry {
                 let readers: Vec<Reader> = recipients.iter().copied().map(Reader).collect();
                 let key = key.as_deref().unwrap_or_default().as_bytes();
                 let sealed = seal(key, Circle::default(), &readers, &bind(host, certificate));
-                body.sealed_key = sealed.map_err(|error| error.to_string())?.0.encode();
+                body.sealed_key = sealed?.0.encode();
                 body.certificate = certificate.encode();
             }
         }
@@ -106,7 +106,7 @@ impl Entry {
         let key = key.map(|key| String::from_utf8_lossy(key.as_bytes()).into_owned());
         let key = key.filter(|key| {
             let pem = format!("{}{key}", certificate.chain);
-            ingress::certificate::check(pem.as_bytes(), std::slice::from_ref(&body.host)).is_ok()
+            pki::chain::check(pem.as_bytes(), std::slice::from_ref(&body.host)).is_ok()
         });
         Some((body.host, Self::Certificate(certificate, key)))
     }
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn the_key_opens_only_for_recipients_and_only_for_its_host() {
-        let authority = ingress::authority::Authority::new(&[7; 32], "test").unwrap();
+        let authority = pki::authority::Authority::new(&[7; 32], "test").unwrap();
         let pem = authority.issue(&["a.test".into()], 1_798_000_000).unwrap();
         let (chain, key) = pem.split_at(pem.find("-----BEGIN PRIVATE").unwrap());
         let certificate = Certificate { chain: chain.into(), ..Certificate::default() };

@@ -1,6 +1,7 @@
 //! The shell around `renewal`: decodes records, runs one task at a time, encodes changes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::io::{self, Read as _, Write as _};
 use std::net::IpAddr;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -10,14 +11,14 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
-use fetch::registry::Proxy;
 use gossip::Record;
-use records::sealed::SealingSecret;
+use quelea_http::Proxy;
+use records::sealed::{SealError, SealingSecret};
 use records::{IngressSettings, Key};
 
 use crate::client::{self, Job};
 use crate::entry::Entry;
-use crate::renewal::{Change, Context, Event, Host, Renewal, Task};
+use crate::renewal::{Change, Context, Event, Failure, Host, Renewal, Task};
 
 /// A task sends one challenge and one result.
 const EVENTS_MAX: usize = 2;
@@ -100,11 +101,11 @@ impl Manager {
     }
 
     /// Runs the work that is due. `eab_key` opens the secret of the external account.
-    pub fn step(
+    pub fn step<E: Display>(
         &mut self,
         now_s: u64,
         view: &View,
-        eab_key: &dyn Fn() -> Result<Vec<u8>, String>,
+        eab_key: &dyn Fn() -> Result<Vec<u8>, E>,
         writes: &mut Vec<Write>,
     ) -> BTreeMap<String, Status> {
         // An empty socket is no error.
@@ -139,7 +140,8 @@ impl Manager {
             }
             renewal.refresh(&cx);
             if let Some(task) = renewal.next_task(&cx, self.task.is_none()) {
-                match self.spawn(view, &host.name, eab_key(), task) {
+                let eab_key = eab_key().map_err(|error| Failure::from(error.to_string()));
+                match self.spawn(view, &host.name, eab_key, task) {
                     Ok(events) => self.task = Some((host.name.clone(), events)),
                     Err(error) => renewal.handle(&cx, Event::Failed(error.to_string().into())),
                 }
@@ -148,7 +150,7 @@ impl Manager {
             for change in renewal.changes(&cx) {
                 match encode(&cx, change) {
                     Ok(write) => writes.push(write),
-                    Err(error) => status.error = Some(format!("cannot seal the key: {error}")),
+                    Err(error) => status.error = Some(format!("cannot store the TLS key: {error}")),
                 }
             }
             self.deadline_s = self.deadline_s.into_iter().chain(renewal.next_deadline(&cx)).min();
@@ -195,7 +197,7 @@ impl Manager {
         &self,
         view: &View,
         host: &str,
-        eab_key: Result<Vec<u8>, String>,
+        eab_key: Result<Vec<u8>, Failure>,
         task: Task,
     ) -> io::Result<Receiver<Event>> {
         let (sender, receiver) = sync_channel(EVENTS_MAX);
@@ -218,7 +220,7 @@ impl Manager {
     }
 }
 
-fn encode(cx: &Context<'_>, change: Change) -> Result<Write, String> {
+fn encode(cx: &Context<'_>, change: Change) -> Result<Write, SealError> {
     let (slot, body) = match change {
         Change::Delete { slot } => (slot, None),
         Change::Put { slot, entry, recipients } => {
@@ -232,7 +234,7 @@ fn status(renewal: &Renewal, cx: &Context<'_>) -> Status {
     let me = cx.me;
     let error = match renewal.attempt().filter(|attempt| !attempt.error.is_empty()) {
         _ if !cx.host.peers.iter().any(|peer| peer.name == me) => Some(format!(
-            "{me} gets no certificate key: the labels that make it an ingress are not signed; set them by `quelea label {me} KEY=VALUE`"
+            "node {me} cannot receive TLS private keys: the labels that make it an ingress node are not signed; set them with `quelea label {me} KEY=VALUE`"
         )),
         Some(attempt) if attempt.running => Some(format!("{}; retrying now", attempt.error)),
         Some(attempt) => {

@@ -108,7 +108,8 @@ pub(crate) enum Event {
     Revocation(u64, Result<(), Failure>),
 }
 
-#[derive(Debug, Default)]
+/// A failed task. Its message is gossiped in the [`Attempt`].
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Failure {
     pub(crate) message: String,
     /// The ACME problem type without its prefix; empty for other errors.

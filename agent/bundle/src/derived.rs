@@ -6,10 +6,10 @@ use std::path::Path;
 
 use gossip::Record;
 use identity::{
-    Error, FlockInfo, OPERATOR_SUFFIX, hex, info_json, make_private_dir, name_is_valid, random,
-    read, write_keyring, write_public, write_secret,
+    Error, FlockInfo, hex, info_json, make_private_dir, name_is_valid, random, read, write_keyring,
+    write_public, write_secret,
 };
-use rcgen::ExtendedKeyUsagePurpose;
+use pki::ed25519::key_pem;
 use records::{Key, KeyRecord};
 
 use super::{Bundle, key_record, new_key};
@@ -39,10 +39,9 @@ impl Bundle {
         }
         refuse_existing(dir)?;
         let key = new_key()?;
-        let names = vec![format!("{name}{OPERATOR_SUFFIX}")];
-        let cert = self.issue(names, &key, ExtendedKeyUsagePurpose::ClientAuth)?;
+        let cert = self.issue_to_operator(name, &key)?;
         make_private_dir(dir)?;
-        write_secret(&dir.join("operator.key"), key.serialize_pem().as_bytes())?;
+        write_secret(&dir.join("operator.key"), key_pem(&key).as_bytes())?;
         write_public(&dir.join("operator.pem"), cert.as_bytes())?;
         write_public(&dir.join("ca.pem"), &read(&self.dir.join("ca.pem"))?)?;
         let granted = key_record(&key).with_rights_of(granted);

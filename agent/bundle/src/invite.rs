@@ -7,7 +7,7 @@ use identity::invite::{Invite, node_key};
 use identity::{Error, name_is_valid, random};
 use records::{Key, KeyRecord};
 
-use super::{Bundle, key_of, key_record};
+use super::{Bundle, key_record};
 
 /// The secrets in an invite's join command.
 pub struct InviteBundle {
@@ -37,8 +37,8 @@ impl Bundle {
         let (mut half, mut other) = ([0; 32], [0; 32]);
         random(&mut half)?;
         random(&mut other)?;
-        let key = key_of(&node_key(&half, &other))?;
-        let cert = self.issue_to_node(name, &key)?.der().to_vec();
+        let key = node_key(&half, &other);
+        let cert = self.issue_to_node(name, &key)?;
         let keys = self.keys()?;
         let record: Record =
             self.certify(Key::NodeKey(name), Some(&KeyRecord { labels, ..key_record(&key) }))?;

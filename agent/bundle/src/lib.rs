@@ -12,19 +12,17 @@ mod trust_tests;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use addr::Range4;
 use gossip::{Proof, Record};
 use identity::{
     Error, FlockInfo, NODE_SUFFIX, OPERATOR_SUFFIX, derive, hex, info_json, make_private_dir,
-    name_is_valid, overlay_key, pkcs8, random, range, read, read_gossip_key, read_info,
-    read_keyring, read_text, rotation, sign, signing_key, write_keyring, write_public,
-    write_secret,
+    name_is_valid, overlay_key, random, range, read, read_cert, read_gossip_key, read_info,
+    read_keyring, rotation, sign, signing_key, write_keyring, write_public, write_secret,
 };
-use netshim::addr::Range4;
-use rcgen::{
-    BasicConstraints, Certificate, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, PKCS_ED25519,
-};
-use records::sealed::{SealingSecret, ed25519_seed};
+use pki::ed25519::{self, key_pem};
+use pki::flock::{self, Role};
+use pki::pem;
+use records::sealed::SealingSecret;
 use records::{AUTHORITY, Key, KeyRecord};
 
 pub use invite::InviteBundle;
@@ -59,14 +57,9 @@ impl Bundle {
         }
         make_private_dir(dir)?;
         let ca_key = new_key()?;
-        let mut ca = CertificateParams::new(Vec::<String>::new()).map_err(certificate)?;
-        ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        ca.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        ca.distinguished_name = distinguished_name(&format!("quelea flock {name}"));
-        never_expire(&mut ca);
-        let ca_cert = ca.self_signed(&ca_key).map_err(certificate)?;
-        write_secret(&dir.join("ca.key"), ca_key.serialize_pem().as_bytes())?;
-        write_public(&dir.join("ca.pem"), ca_cert.pem().as_bytes())?;
+        let ca_cert = flock::authority(name, &ca_key)?;
+        write_secret(&dir.join("ca.key"), key_pem(&ca_key).as_bytes())?;
+        write_public(&dir.join("ca.pem"), ca_cert.as_bytes())?;
         let mut gossip_key = [0; 32];
         random(&mut gossip_key)?;
         write_secret(&dir.join("gossip.key"), hex::encode(&gossip_key).as_bytes())?;
@@ -77,9 +70,8 @@ impl Bundle {
         let info = FlockInfo { id, name, pods, unknown: Default::default() };
         let bundle = Self { dir: dir.into(), info };
         let operator_key = new_key()?;
-        let names = vec![format!("{operator}{OPERATOR_SUFFIX}")];
-        let cert = bundle.issue(names, &operator_key, ExtendedKeyUsagePurpose::ClientAuth)?;
-        write_secret(&dir.join("operator.key"), operator_key.serialize_pem().as_bytes())?;
+        let cert = bundle.issue_to_operator(operator, &operator_key)?;
+        write_secret(&dir.join("operator.key"), key_pem(&operator_key).as_bytes())?;
         write_public(&dir.join("operator.pem"), cert.as_bytes())?;
         let record = key_record(&operator_key).with_rights_of(&KeyRecord::default());
         bundle.certify(Key::OperatorKey(operator), Some(&record))?;
@@ -175,8 +167,8 @@ impl Bundle {
         }
         make_private_dir(dir)?;
         let key = new_key()?;
-        let cert = self.issue_to_node(name, &key)?.pem();
-        write_secret(&dir.join("node.key"), key.serialize_pem().as_bytes())?;
+        let cert = pem::certificate(&self.issue_to_node(name, &key)?);
+        write_secret(&dir.join("node.key"), key_pem(&key).as_bytes())?;
         write_public(&dir.join("node.pem"), cert.as_bytes())?;
         write_public(&dir.join("ca.pem"), &read(&self.dir.join("ca.pem"))?)?;
         write_secret(&dir.join("gossip.key"), &read(&self.dir.join("gossip.key"))?)?;
@@ -187,9 +179,9 @@ impl Bundle {
             // use.
             let keys = self.keys()?;
             let keys = match &next {
-                Some(next) => keys.with_next(next).map_err(|reason| Error::Credential {
+                Some(next) => keys.with_next(next).map_err(|error| Error::Credential {
                     path: self.dir.join(rotation::NEXT_FILE),
-                    reason,
+                    reason: error.to_string(),
                 })?,
                 None => keys,
             };
@@ -207,94 +199,47 @@ impl Bundle {
         write_public(&dir.join("flock.json"), &info_json(&self.info))
     }
 
-    /// A node's certificate is for both server and client use: it serves the API and fetches blobs.
-    fn issue_to_node(&self, name: &str, key: &KeyPair) -> Result<Certificate, Error> {
+    /// A node's certificate, in DER.
+    fn issue_to_node(&self, name: &str, seed: &[u8; 32]) -> Result<Vec<u8>, Error> {
         // All nodes share the second name, because Prometheus verifies one server name per job.
-        let names = vec![format!("{name}{NODE_SUFFIX}"), NODE_SUFFIX[1..].to_owned()];
-        self.issue_certificate(names, key, ExtendedKeyUsagePurpose::ServerAuth)
+        let names = [format!("{name}{NODE_SUFFIX}"), NODE_SUFFIX[1..].to_owned()];
+        self.issue(Role::Node, &names, seed)
     }
 
-    fn issue(
-        &self,
-        names: Vec<String>,
-        key: &KeyPair,
-        usage: ExtendedKeyUsagePurpose,
-    ) -> Result<String, Error> {
-        Ok(self.issue_certificate(names, key, usage)?.pem())
+    /// An operator's certificate, in PEM.
+    fn issue_to_operator(&self, name: &str, seed: &[u8; 32]) -> Result<String, Error> {
+        let names = [format!("{name}{OPERATOR_SUFFIX}")];
+        Ok(pem::certificate(&self.issue(Role::Operator, &names, seed)?))
     }
 
-    fn issue_certificate(
-        &self,
-        names: Vec<String>,
-        key: &KeyPair,
-        usage: ExtendedKeyUsagePurpose,
-    ) -> Result<Certificate, Error> {
-        let ca_key = KeyPair::from_pem(&read_text(&self.authority()?)?).map_err(certificate)?;
-        let ca_pem = read_text(&self.dir.join("ca.pem"))?;
-        let issuer = Issuer::from_ca_cert_pem(&ca_pem, ca_key).map_err(certificate)?;
-        let common_name = names.first().cloned().unwrap_or_default();
-        let mut params = CertificateParams::new(names).map_err(certificate)?;
-        params.distinguished_name = distinguished_name(&common_name);
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = match usage {
-            ExtendedKeyUsagePurpose::ServerAuth => {
-                vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
-            }
-            other => vec![other],
-        };
-        // Strict verifiers require it, such as Python's since 3.13.
-        params.use_authority_key_identifier_extension = true;
-        never_expire(&mut params);
-        params.signed_by(key, &issuer).map_err(certificate)
+    fn issue(&self, role: Role, names: &[String], seed: &[u8; 32]) -> Result<Vec<u8>, Error> {
+        let ca_key = signing_key(&self.authority()?)?;
+        Ok(flock::issue(&read_cert(&self.dir.join("ca.pem"))?, ca_key, role, names, seed)?)
     }
 }
 
 /// The key record of a new key: its signing, sealing and overlay public keys.
-fn key_record(key: &KeyPair) -> KeyRecord {
-    let der = key.serialize_der();
-    let sealing = SealingSecret::from_pkcs8(&der);
+fn key_record(seed: &[u8; 32]) -> KeyRecord {
     KeyRecord {
-        overlay: overlay_key(&der).map(|key| key.public_key().0.to_vec()).unwrap_or_default(),
-        public: key.public_key_raw().to_vec(),
-        // All keys made here are Ed25519, so the sealing key always exists.
-        sealing: sealing.map(|secret| secret.public().to_vec()).unwrap_or_default(),
+        overlay: ed25519::x25519_public_key(&overlay_key(seed)).to_vec(),
+        public: ed25519::public_key(seed).to_vec(),
+        sealing: SealingSecret::from_seed(seed).public().to_vec(),
         ..KeyRecord::default()
     }
 }
 
-fn certificate(error: rcgen::Error) -> Error {
-    Error::Certificate { reason: error.to_string() }
-}
-
-/// A new Ed25519 key.
-fn new_key() -> Result<KeyPair, Error> {
-    let made = KeyPair::generate_for(&PKCS_ED25519).map_err(certificate)?;
-    let reason = || Error::Certificate { reason: "a new key is no Ed25519 key".into() };
-    let seed = ed25519_seed(made.serialized_der()).ok_or_else(reason)?;
-    key_of(seed)
-}
-
-fn key_of(seed: &[u8; 32]) -> Result<KeyPair, Error> {
-    KeyPair::try_from(pkcs8(seed)).map_err(certificate)
-}
-
-/// Nodes may boot without a clock, so certificates are revoked rather than expired.
-fn never_expire(params: &mut CertificateParams) {
-    params.not_before = rcgen::date_time_ymd(1970, 1, 1);
-    params.not_after = rcgen::date_time_ymd(4096, 1, 1);
-}
-
-fn distinguished_name(common_name: &str) -> rcgen::DistinguishedName {
-    let mut name = rcgen::DistinguishedName::new();
-    name.push(rcgen::DnType::CommonName, common_name);
-    name
+/// The seed of a new Ed25519 key.
+fn new_key() -> Result<[u8; 32], Error> {
+    let mut seed = [0; 32];
+    random(&mut seed)?;
+    Ok(seed)
 }
 
 #[cfg(test)]
 mod tests {
     use std::fs;
 
-    use identity::Credentials;
+    use identity::{Credentials, read_text};
 
     use super::*;
 
@@ -313,6 +258,8 @@ mod tests {
         }
         assert!(trust.operator("alice").is_some() && trust.node("n1").is_some());
         assert_ne!(node.derive("a"), node.derive("b"));
+        let overlay = ed25519::x25519_public_key(&node.overlay_key().unwrap());
+        assert_eq!(trust.node("n1").unwrap().overlay, overlay);
         let mode = |name: &str| {
             use std::os::unix::fs::PermissionsExt as _;
 
@@ -355,6 +302,21 @@ mod tests {
         });
         assert_eq!(opens, [true, false]);
         fs::remove_dir_all(dir).unwrap();
+    }
+
+    /// The keys are from the key record that release 5157855 issued for a node with this seed.
+    #[test]
+    fn keys_derive_from_a_seed_as_in_the_releases() {
+        let seed = "5254c1acad7a8e9a39af05116188b3717effbbb402b837618907af387613160d";
+        let record = key_record(&hex::decode_array(seed).unwrap());
+        assert_eq!(
+            [record.public, record.overlay, record.sealing].map(|key| hex::encode(&key)),
+            [
+                "0d83205719906383c8cf64a83fcc6ef5562377960768757618abf61ac06f26ba",
+                "f6b184b62aabd57ec9dac9d16c4d30efed161895f628b04dae194ad7792c7218",
+                "1fa598c95605ce68a2b0ff17b99b134eb513b875bb6a03415a90e2b69594fc71",
+            ]
+        );
     }
 
     #[test]

@@ -68,10 +68,10 @@ impl Invite {
         let mut nonce = [0; NONCE_LEN];
         random(&mut nonce)?;
         let secrets = ring.derive(PURPOSE);
-        let secret = secrets.first().ok_or_else(|| malformed("the flock has no key"))?;
+        let secret = secrets.first().ok_or_else(|| malformed("the flock has no gossip key"))?;
         key(secret)?
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut text)
-            .map_err(|_| malformed("it cannot be sealed"))?;
+            .map_err(|_| malformed("cannot encrypt the token"))?;
         Ok(base64::encode_url(&[&[VERSION][..], &nonce, &text].concat()))
     }
 
@@ -82,12 +82,16 @@ impl Invite {
     pub fn open(ticket: &str, ring: &Ring) -> Result<Self, Error> {
         let bytes = Some(ticket).filter(|text| text.len() <= TICKET_BYTES_MAX);
         let bytes = bytes.and_then(base64::decode_url);
-        let bytes = bytes.ok_or_else(|| malformed("the line was not copied whole"))?;
-        let (version, rest) = bytes.split_first().ok_or_else(|| malformed("it is empty"))?;
+        let bytes = bytes.ok_or_else(|| {
+            malformed("the token is incomplete; copy the whole join command again")
+        })?;
+        let (version, rest) = bytes.split_first().ok_or_else(|| malformed("the token is empty"))?;
         if *version != VERSION {
-            return Err(malformed("it is from another version of quelea"));
+            return Err(malformed("the token was created by another version of quelea"));
         }
-        let (nonce, sealed) = rest.split_first_chunk().ok_or_else(|| malformed("it is cut off"))?;
+        let (nonce, sealed) = rest.split_first_chunk().ok_or_else(|| {
+            malformed("the token is truncated; copy the whole join command again")
+        })?;
         let opened = ring.derive(PURPOSE).into_iter().find_map(|secret| {
             let mut sealed = sealed.to_vec();
             let nonce = Nonce::assume_unique_for_key(*nonce);
@@ -95,7 +99,7 @@ impl Invite {
             postcard::from_bytes(text.ok()?).ok()
         });
         opened.ok_or_else(|| {
-            malformed("it was altered, is for another flock, or the flock's gossip key has been rotated since")
+            malformed("the token was altered, is for another flock, or predates a rotation of the flock's gossip key; create a new one with `quelea invite`")
         })
     }
 }

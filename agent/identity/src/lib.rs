@@ -29,13 +29,12 @@ pub mod tls;
 
 use std::path::{Path, PathBuf};
 
+use addr::Range4;
 use gossip::Record;
-use netshim::addr::Range4;
-use netshim::keys::SecretKey;
-use records::sealed::{SealingSecret, ed25519_seed};
+use records::sealed::SealingSecret;
 use ring::rand::SecureRandom as _;
 use ring::signature::Ed25519KeyPair;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
+use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 
 pub use error::Error;
@@ -72,7 +71,7 @@ pub struct FlockInfo {
 
 /// The range of flocks that were created before it was configurable.
 fn default_pods() -> String {
-    netshim::addr::OVERLAY4.to_string()
+    addr::OVERLAY4.to_string()
 }
 
 impl FlockInfo {
@@ -94,7 +93,7 @@ impl FlockInfo {
     pub fn id_bytes(&self) -> Result<[u8; 16], Error> {
         hex::decode_array(&self.id).ok_or_else(|| Error::Credential {
             path: "flock.json".into(),
-            reason: "`id` is not 32 hex digits".into(),
+            reason: "invalid `id`: expected 32 hex digits".into(),
         })
     }
 }
@@ -150,15 +149,12 @@ impl Credentials {
         sealing_secret(&self.dir.join("node.key"))
     }
 
-    /// This node's key in the overlay. Its public half is in the node's key record.
+    /// This node's X25519 key in the overlay. Its public half is in the node's key record.
     ///
     /// # Errors
     /// `node.key` cannot be read.
-    pub fn overlay_key(&self) -> Result<SecretKey, Error> {
-        let path = self.dir.join("node.key");
-        let bad = |reason: String| Error::Credential { path: path.clone(), reason };
-        let key = PrivateKeyDer::from_pem_slice(&read(&path)?).map_err(|e| bad(e.to_string()))?;
-        overlay_key(key.secret_der()).ok_or_else(|| bad("is not an Ed25519 key".into()))
+    pub fn overlay_key(&self) -> Result<[u8; 32], Error> {
+        Ok(overlay_key(&read_with(&self.dir.join("node.key"), pki::ed25519::read_seed)?))
     }
 
     /// Derives a key from the gossip key, with `purpose` as the HKDF label (RFC 5869).
@@ -172,58 +168,46 @@ fn certified_name(dir: &Path) -> Result<String, Error> {
     let path = dir.join("node.pem");
     let names = crate::tls::dns_names(&read_cert(&path)?)?;
     let name = names.iter().find_map(|name| name.strip_suffix(NODE_SUFFIX));
-    let none = || Error::Credential { path: path.clone(), reason: "names no node".into() };
+    let none = || Error::Credential {
+        path: path.clone(),
+        reason: "the certificate has no node name".into(),
+    };
     name.map(str::to_owned).ok_or_else(none)
 }
 
-pub(crate) fn read_cert(path: &Path) -> Result<CertificateDer<'static>, Error> {
-    CertificateDer::from_pem_slice(&read(path)?)
-        .map_err(|e| Error::Credential { path: path.into(), reason: e.to_string() })
+/// Reads a PEM file with one of the parsers of `pki`.
+fn read_with<T>(path: &Path, parse: fn(&[u8]) -> Result<T, pki::Error>) -> Result<T, Error> {
+    parse(&read(path)?).map_err(|error| Error::Pem { path: path.into(), error })
+}
+
+/// The first certificate in a PEM file.
+pub fn read_cert(path: &Path) -> Result<CertificateDer<'static>, Error> {
+    read_with(path, pki::pem::read_certificate)
 }
 
 /// Derives the sealing secret from an Ed25519 key in a PEM file.
 pub fn sealing_secret(path: &Path) -> Result<SealingSecret, Error> {
-    let bad = |reason: String| Error::Credential { path: path.into(), reason };
-    let key = PrivateKeyDer::from_pem_slice(&read(path)?).map_err(|e| bad(e.to_string()))?;
-    SealingSecret::from_pkcs8(key.secret_der()).ok_or_else(|| bad("is not an Ed25519 key".into()))
+    Ok(SealingSecret::from_seed(&read_with(path, pki::ed25519::read_seed)?))
 }
 
 /// An Ed25519 key from a PEM file.
 pub fn signing_key(path: &Path) -> Result<Ed25519KeyPair, Error> {
-    let bad = |reason: String| Error::Credential { path: path.into(), reason };
-    let key = PrivateKeyDer::from_pem_slice(&read(path)?).map_err(|e| bad(e.to_string()))?;
-    Ed25519KeyPair::from_pkcs8_maybe_unchecked(key.secret_der())
-        .map_err(|e| bad(format!("is not an Ed25519 key: {e}")))
+    read_with(path, pki::ed25519::read_pair)
 }
 
+/// Signs a statement, such as a record's.
 pub fn sign(key: &Ed25519KeyPair, statement: &[u8]) -> [u8; 64] {
     let mut proof = [0; 64];
     proof.copy_from_slice(key.sign(statement).as_ref());
     proof
 }
 
-/// The 16 bytes before an Ed25519 seed in PKCS #8 version 1 (RFC 8410). OpenSSL 3.0 cannot read
-/// version 2.
-const PKCS8_ED25519: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
-
-/// Encodes an Ed25519 key as PKCS #8.
-#[must_use]
-pub fn pkcs8(seed: &[u8; 32]) -> Vec<u8> {
-    [PKCS8_ED25519, seed].concat()
+/// Derives a node's X25519 key in the overlay from the seed of its Ed25519 key.
+pub fn overlay_key(seed: &[u8; 32]) -> [u8; 32] {
+    derive(seed, "overlay key")
 }
 
-/// A PEM file (RFC 7468) of `PRIVATE KEY` or `CERTIFICATE`.
-#[must_use]
-pub fn pem(label: &str, der: &[u8]) -> String {
-    const LINE_BYTES: usize = 48;
-    let lines: Vec<String> = der.chunks(LINE_BYTES).map(base64::encode).collect();
-    format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
-}
-
-pub fn overlay_key(der: &[u8]) -> Option<SecretKey> {
-    ed25519_seed(der).map(|seed| SecretKey::from_bytes(derive(seed, "overlay key")))
-}
-
+/// The key records in a directory's [`KEYRING_FILE`]; none if it does not exist.
 pub fn read_keyring(dir: &Path) -> Result<Vec<Record>, Error> {
     let path = dir.join(KEYRING_FILE);
     if !path.exists() {
@@ -233,7 +217,7 @@ pub fn read_keyring(dir: &Path) -> Result<Vec<Record>, Error> {
         let record = hex::decode(line).and_then(|bytes| Record::decode(&bytes));
         record.ok_or_else(|| Error::Credential {
             path: path.clone(),
-            reason: format!("line {} is not a key record", number + 1),
+            reason: format!("line {} is not a valid public key record", number + 1),
         })
     };
     read_text(&path)?.lines().enumerate().map(line).collect()
@@ -262,7 +246,10 @@ pub fn derive(secret: &[u8; 32], purpose: &str) -> [u8; 32] {
 pub fn read_gossip_key(dir: &Path) -> Result<[u8; 32], Error> {
     let path = dir.join("gossip.key");
     let key = hex::decode_array(read_text(&path)?.trim());
-    key.ok_or_else(|| Error::Credential { path, reason: "is not 64 hex digits".into() })
+    key.ok_or_else(|| Error::Credential {
+        path,
+        reason: "invalid key: expected 64 hex digits".into(),
+    })
 }
 
 pub fn random(bytes: &mut [u8]) -> Result<(), Error> {

@@ -40,10 +40,10 @@ impl OperatorKey {
         let path = bundle.join("operator.pem");
         let cert = crate::read_cert(&path)?;
         let names = crate::tls::dns_names(&cert)?;
-        let name = names
-            .iter()
-            .find_map(|name| name.strip_suffix(OPERATOR_SUFFIX))
-            .ok_or_else(|| Error::Credential { path, reason: "names no operator".into() })?;
+        let name =
+            names.iter().find_map(|name| name.strip_suffix(OPERATOR_SUFFIX)).ok_or_else(|| {
+                Error::Credential { path, reason: "the certificate has no operator name".into() }
+            })?;
         Ok(Self { pair, name: name.to_owned(), path: key })
     }
 
@@ -137,7 +137,7 @@ impl SignedOrder {
         UnparsedPublicKey::new(&ED25519, key)
             .verify(&[domain, &self.payload].concat(), &self.signature)
             .map_err(|_| Error::Untrusted {
-                reason: format!("the signature is not {name}'s: what was signed was altered"),
+                reason: format!("the request does not match the signature of operator {name}; it was altered after signing"),
             })?;
         Ok((&self.payload, name))
     }
@@ -147,20 +147,20 @@ impl SignedOrder {
         let mut bytes = vec![VERSION];
         bytes.extend(
             postcard::to_stdvec(self)
-                .map_err(|e| Error::Malformed { what: "order", reason: e.to_string() })?,
+                .map_err(|e| Error::Malformed { what: "signed request", reason: e.to_string() })?,
         );
         Ok(bytes)
     }
 
     /// Decodes the output of [`SignedOrder::to_bytes`], without verifying it.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, Error> {
-        let malformed = |reason: String| Error::Malformed { what: "order", reason };
+        let malformed = |reason: String| Error::Malformed { what: "signed request", reason };
         match bytes.split_first() {
             Some((&VERSION, rest)) => {
                 postcard::from_bytes(rest).map_err(|e| malformed(e.to_string()))
             }
-            Some((version, _)) => Err(malformed(format!("version {version} is unknown"))),
-            None => Err(malformed("no bytes".into())),
+            Some((version, _)) => Err(malformed(format!("unsupported format version {version}"))),
+            None => Err(malformed("the request is empty".into())),
         }
     }
 }

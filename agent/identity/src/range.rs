@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use netshim::addr::{Prefix4, Range4};
+use addr::{Prefix4, Range4};
 
 use crate::Error;
 
@@ -29,7 +29,7 @@ const CANDIDATES: [&str; 10] = [
 pub fn parse(text: &str) -> Result<Range4, Error> {
     let bad = |reason: String| Error::Pods { range: text.to_owned(), reason };
     let prefix: Prefix4 = text.parse().map_err(|error| bad(format!("{error}")))?;
-    Range4::new(prefix).map_err(|reason| bad(reason.into()))
+    Range4::new(prefix).map_err(|error| bad(error.to_string()))
 }
 
 /// The first candidate that no route of this machine uses.
@@ -51,17 +51,14 @@ pub fn choose_avoiding(others: &str) -> Result<Range4, Error> {
     let routes = [routes(&own), routes(others)].concat();
     let free = |range: &Range4| !routes.iter().any(|route| route.overlaps(range.prefix()));
     let mut candidates = CANDIDATES.iter().filter_map(|text| parse(text).ok());
-    candidates.find(free).ok_or_else(|| Error::Pods {
-        range: "any".into(),
-        reason: "routes of these machines overlap all private ranges: choose one that the nodes do not need with --pods".into(),
-    })
+    candidates.find(free).ok_or(Error::NoFreeRange)
 }
 
 /// This machine's routes that conflict with the range, except the overlay's own.
 #[must_use]
 pub fn conflicting_routes(range: Range4) -> Vec<String> {
     let text = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
-    let lines = text.lines().filter(|line| !line.starts_with(netshim::podnet::HOST_INTERFACE));
+    let lines = text.lines().filter(|line| !line.starts_with(addr::HOST_INTERFACE));
     let routes = lines.filter_map(route).filter(|route| route.overlaps(range.prefix()));
     // A wider route loses to the overlay's longer prefix.
     routes.filter(|route| route.len() >= range.prefix().len()).map(|r| r.to_string()).collect()

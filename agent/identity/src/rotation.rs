@@ -41,6 +41,46 @@ const FILE_BYTES_MAX: usize = 256 * 1024;
 /// The version of the file that this build knows.
 const VERSION: u32 = 1;
 
+/// Why a ring's file cannot be read. It never quotes a line, which may contain a key.
+#[derive(Debug, thiserror::Error)]
+enum ParseError {
+    #[error("the file is larger than {FILE_BYTES_MAX} bytes")]
+    TooLarge,
+    #[error("cannot parse line {0}")]
+    Line(usize),
+    #[error("the file needs file version {0}, but this build supports only version {VERSION}")]
+    Version(u32),
+    #[error("expected one or two gossip keys with different ids, one of them marked `used`")]
+    Keys,
+}
+
+/// Why a step of a rotation cannot be applied. The ring is unchanged.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum StepError {
+    /// The step belongs to another rotation than the next.
+    #[error("key rotation {epoch} does not follow {last}, the last one completed on this node")]
+    OutOfOrder { epoch: u64, last: u64 },
+    /// The new key cannot be decoded.
+    #[error("invalid gossip key: expected 64 hex digits")]
+    InvalidKey,
+    /// The ring has a different key under this id.
+    #[error("another key {0} is already installed for gossip on this node")]
+    Conflict(u8),
+    /// The ring is full.
+    #[error("another rotation of the gossip key is in progress")]
+    InProgress,
+    /// The step that adds this key was skipped.
+    #[error("gossip key {0} has not been accepted by this node yet")]
+    NotAccepted(u8),
+    /// The step that switches to the new key was skipped.
+    #[error("cannot drop the old gossip key: key {used} is in use on this node, not key {id}")]
+    InUse { used: u8, id: u8 },
+    /// The list of evicted nodes is too long, or has an invalid name.
+    #[error("invalid list of evicted nodes: expected at most {EVICTED_MAX} valid node names")]
+    Evicted,
+}
+
 /// One key. Without `Debug` on purpose.
 #[derive(Clone, PartialEq, Eq)]
 struct Key {
@@ -115,7 +155,8 @@ impl Ring {
             Err(error) => return Err(Error::io("read", path, error)),
         };
         let ring = Self::parse(&text);
-        ring.map(Some).map_err(|reason| Error::Credential { path: path.into(), reason })
+        ring.map(Some)
+            .map_err(|error| Error::Credential { path: path.into(), reason: error.to_string() })
     }
 
     /// The ring that is furthest in its rotations.
@@ -123,15 +164,14 @@ impl Ring {
         rings.into_iter().flatten().max_by_key(|ring| (ring.epoch, ring.used, ring.keys.len()))
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
+    fn parse(text: &str) -> Result<Self, ParseError> {
         if text.len() > FILE_BYTES_MAX {
-            return Err(format!("is longer than {FILE_BYTES_MAX} bytes"));
+            return Err(ParseError::TooLarge);
         }
         let mut ring = Self::first([0; 32]);
         (ring.keys, ring.used) = (Vec::new(), 0);
         for (number, line) in text.lines().enumerate() {
-            // The line may contain a key, so the error does not quote it.
-            let malformed = || format!("line {} is not understood", number + 1);
+            let malformed = || ParseError::Line(number + 1);
             let words: Vec<&str> = line.split_whitespace().collect();
             match words.as_slice() {
                 [] => {}
@@ -152,9 +192,7 @@ impl Ring {
                 ["needs", version] => {
                     let version: u32 = version.parse().map_err(|_| malformed())?;
                     if version > VERSION {
-                        return Err(format!(
-                            "needs file version {version}, but this build supports only version {VERSION}"
-                        ));
+                        return Err(ParseError::Version(version));
                     }
                 }
                 ["epoch" | "evicted" | "key" | "needs", ..] => return Err(malformed()),
@@ -163,7 +201,7 @@ impl Ring {
         }
         let ids: BTreeSet<u8> = ring.keys.iter().map(|key| key.id).collect();
         if ids.len() != ring.keys.len() || ring.keys.len() > KEYS_MAX || !ids.contains(&ring.used) {
-            return Err("does not hold one or two different keys, one of them used".into());
+            return Err(ParseError::Keys);
         }
         Ok(ring)
     }
@@ -225,7 +263,7 @@ impl Ring {
     ///
     /// # Errors
     /// `next` does not follow this ring.
-    pub fn with_next(&self, next: &Self) -> Result<Self, String> {
+    pub fn with_next(&self, next: &Self) -> Result<Self, StepError> {
         next.steps().map_or_else(|| Ok(self.clone()), |[accept, ..]| self.after(&accept))
     }
 
@@ -281,7 +319,7 @@ impl Ring {
     }
 
     /// Applies a step, or says why it cannot be applied. Repeating a step changes nothing.
-    pub fn after(&self, step: &Step) -> Result<Self, String> {
+    pub fn after(&self, step: &Step) -> Result<Self, StepError> {
         let (epoch, id) = match step {
             Step::Accept { epoch, id, .. }
             | Step::Use { epoch, id }
@@ -289,36 +327,33 @@ impl Ring {
         };
         let done = self.epoch == epoch && self.used == id;
         if !done && epoch != self.epoch + 1 {
-            return Err(format!(
-                "rotation {epoch} does not follow {}, which is the last one here",
-                self.epoch
-            ));
+            return Err(StepError::OutOfOrder { epoch, last: self.epoch });
         }
         let mut ring = self.clone();
         match step {
             _ if done => {}
             Step::Accept { key, .. } => {
-                let secret = hex::decode_array(key).ok_or("the key is not 64 hex digits")?;
+                let secret = hex::decode_array(key).ok_or(StepError::InvalidKey)?;
                 let new = Key { id, secret };
                 match ring.keys.iter().find(|key| key.id == id) {
                     Some(held) if *held == new => {}
-                    Some(_) => return Err(format!("another key {id} is already installed")),
+                    Some(_) => return Err(StepError::Conflict(id)),
                     None if ring.keys.len() >= KEYS_MAX => {
-                        return Err("another rotation is under way".into());
+                        return Err(StepError::InProgress);
                     }
                     None => ring.keys.push(new),
                 }
             }
             Step::Use { .. } | Step::Drop { .. } if !ring.keys.iter().any(|k| k.id == id) => {
-                return Err(format!("key {id} has not been accepted here"));
+                return Err(StepError::NotAccepted(id));
             }
             Step::Use { .. } => ring.used = id,
             Step::Drop { .. } if ring.used != id => {
-                return Err(format!("key {} is in use here, not {id}", ring.used));
+                return Err(StepError::InUse { used: ring.used, id });
             }
             Step::Drop { evicted, .. } => {
                 if evicted.len() > EVICTED_MAX || !evicted.iter().all(|name| name_is_valid(name)) {
-                    return Err(format!("at most {EVICTED_MAX} names of nodes can be evicted"));
+                    return Err(StepError::Evicted);
                 }
                 ring.keys.retain(|key| key.id == id);
                 ring.epoch = epoch;
@@ -368,7 +403,7 @@ impl Rotation {
     ///
     /// # Errors
     /// The rotation does not follow this ring.
-    pub fn issued(&self, bundle: &Ring, nodes: &BTreeSet<String>) -> Result<Ring, String> {
+    pub fn issued(&self, bundle: &Ring, nodes: &BTreeSet<String>) -> Result<Ring, StepError> {
         let mut steps = self.steps.iter().take(self.done(nodes) + 1);
         steps.try_fold(bundle.clone(), |ring, step| ring.after(step))
     }

@@ -9,7 +9,7 @@ use rustls::crypto::ring::{cipher_suite, kx_group, sign::any_eddsa_type};
 use rustls::crypto::{
     CryptoProvider, GetRandomFailed, KeyProvider, SecureRandom, WebPkiSupportedAlgorithms,
 };
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::SigningKey;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SignatureScheme};
@@ -45,25 +45,19 @@ pub(crate) fn dns_names(cert: &CertificateDer<'_>) -> Result<Vec<String>, Error>
     Ok(cert.valid_dns_names().map(str::to_owned).collect())
 }
 
-/// The bytes before an Ed25519 key in a SubjectPublicKeyInfo (RFC 8410, section 4).
-const ED25519_KEY: [u8; 12] = [48, 42, 48, 5, 6, 3, 43, 101, 112, 3, 33, 0];
-
 /// The `curl --pinnedpubkey` argument for a node with this Ed25519 key.
 #[must_use]
 pub fn curl_pin(public: &[u8; 32]) -> String {
-    let info = [&ED25519_KEY[..], public].concat();
+    let info = pki::ed25519::public_key_info(public);
     let digest = ring::digest::digest(&ring::digest::SHA256, &info);
     format!("sha256//{}", crate::base64::encode(digest.as_ref()))
 }
 
 /// The Ed25519 key of a certificate.
 pub fn public_key(cert: &CertificateDer<'_>) -> Result<[u8; 32], Error> {
-    let bad = |reason: String| Error::Certificate { reason };
-    let parsed = webpki::EndEntityCert::try_from(cert).map_err(|e| bad(e.to_string()))?;
-    let info = parsed.subject_public_key_info();
-    let key = info.strip_prefix(&ED25519_KEY);
-    let key = key.and_then(|key| key.try_into().ok());
-    key.ok_or_else(|| bad("its key is not Ed25519".into()))
+    let parsed = webpki::EndEntityCert::try_from(cert)
+        .map_err(|e| Error::Certificate { reason: e.to_string() })?;
+    Ok(pki::ed25519::read_public_key_info(&parsed.subject_public_key_info())?)
 }
 
 /// The public key of the flock's authority, from a bundle or a node's credentials.
@@ -155,9 +149,7 @@ impl KeyProvider for RingProvider {
 }
 
 fn roots(dir: &Path) -> Result<Arc<RootCertStore>, Error> {
-    let path = dir.join("ca.pem");
-    let cert = CertificateDer::from_pem_slice(&crate::read(&path)?)
-        .map_err(|e| Error::Credential { path, reason: e.to_string() })?;
+    let cert = crate::read_cert(&dir.join("ca.pem"))?;
     let mut roots = RootCertStore::empty();
     roots.add(cert)?;
     Ok(Arc::new(roots))
@@ -166,12 +158,8 @@ fn roots(dir: &Path) -> Result<Arc<RootCertStore>, Error> {
 type Identity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 fn identity(dir: &Path, who: &str) -> Result<Identity, Error> {
-    let path = dir.join(format!("{who}.pem"));
-    let cert = CertificateDer::from_pem_slice(&crate::read(&path)?)
-        .map_err(|e| Error::Credential { path, reason: e.to_string() })?;
-    let path = dir.join(format!("{who}.key"));
-    let key = PrivateKeyDer::from_pem_slice(&crate::read(&path)?)
-        .map_err(|e| Error::Credential { path, reason: e.to_string() })?;
+    let cert = crate::read_cert(&dir.join(format!("{who}.pem")))?;
+    let key = crate::read_with(&dir.join(format!("{who}.key")), pki::pem::read_key)?;
     Ok((vec![cert], key))
 }
 

@@ -60,7 +60,9 @@ pub fn write(dir: &Path, files: &BTreeMap<String, String>) -> Result<(), Error> 
         }
         let content =
             files.get(name).filter(|text| text.len() <= FILE_BYTES_MAX).ok_or_else(|| {
-                let reason = format!("{name} is missing or has more than {FILE_BYTES_MAX} bytes");
+                let reason = format!(
+                    "credential file {name} is missing or larger than {FILE_BYTES_MAX} bytes"
+                );
                 Error::Malformed { what: "adoption", reason }
             })?;
         if secret {

@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use client::opener::Opener;
+use client::opener::{Opener, SecretError};
 use gossip::Record;
-use ingress::authority::{Authority, RENEW_S, VALID_S};
-use ingress::certificate;
-use ingress::x509::KeyError;
+use pki::authority::{Authority, RENEW_S, VALID_S};
+use pki::chain::{self, ChainError};
 
 /// The source of a certificate.
 #[derive(Clone, PartialEq)]
@@ -17,7 +16,31 @@ pub enum Issuer {
     /// The flock's internal CA.
     Internal,
     /// A secret with certificate and key, or why it is missing.
-    Secret(Result<Secret, String>),
+    Secret(Result<Secret, MissingSecret>),
+}
+
+/// Why a node does not have a secret. `name` is `NAMESPACE/NAME`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MissingSecret {
+    /// The map has no such record.
+    #[error("secret {name} not found; create it with `quelea secret set {name}`")]
+    NotFound { name: String },
+    /// Some of its chunks have not arrived.
+    #[error("secret {name} has not been fully replicated to this node yet")]
+    Incomplete { name: String },
+}
+
+/// Why a host gets no new certificate.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    Missing(#[from] MissingSecret),
+    #[error(transparent)]
+    Open(#[from] SecretError),
+    #[error("cannot use secret {secret} for TLS: {error}")]
+    Chain { secret: String, error: ChainError },
+    #[error(transparent)]
+    Issue(#[from] pki::Error),
 }
 
 /// A sealed value and the means to open it.
@@ -76,12 +99,12 @@ impl Certificates {
         let new = match (issuer, known) {
             (Issuer::Acme, _) => Ok(acme.certificate),
             (Issuer::Internal, Some((_, (_, until_s)))) if fresh(until_s) => Ok(None),
-            (Issuer::Internal, _) => self.issue(host, now_s).map(Some).map_err(|e| e.to_string()),
+            (Issuer::Internal, _) => self.issue(host, now_s).map(Some),
             (Issuer::Secret(_), Some(_)) => Ok(None),
             (Issuer::Secret(Ok(secret)), None) => self.load(host, secret).map(Some),
-            (Issuer::Secret(Err(why)), None) => Err(why.clone()),
+            (Issuer::Secret(Err(why)), None) => Err(why.clone().into()),
         };
-        let error = new.as_ref().err().cloned().or(acme.error);
+        let error = new.as_ref().err().map(Error::to_string).or(acme.error);
         if let Ok(Some(bundle)) = new {
             self.current.insert(host.to_owned(), (issuer.clone(), bundle));
         }
@@ -89,26 +112,27 @@ impl Certificates {
         let expired = bundle.and_then(|(_, until_s)| now_s.checked_sub(*until_s)).map(|age_s| {
             let days = age_s / 86_400;
             match issuer {
-                Issuer::Secret(Ok(Secret { name, .. })) => format!("the certificate expired {days} days ago: give a new one by `quelea secret set {name}`"),
-                _ => format!("the certificate expired {days} days ago by this node's clock"),
+                Issuer::Secret(Ok(Secret { name, .. })) => format!("the certificate expired {days} days ago: replace it with `quelea secret set {name}`"),
+                _ => format!("the certificate expired {days} days ago, according to this node's clock"),
             }
         });
         (bundle, error.or(expired))
     }
 
-    pub(crate) fn open(&self, secret: &Secret) -> Result<Vec<u8>, String> {
+    pub(crate) fn open(&self, secret: &Secret) -> Result<Vec<u8>, Error> {
         let value = self.opener.open_record(&secret.record, &secret.pages, &secret.holders)?;
         Ok(value.to_vec())
     }
 
-    fn load(&self, host: &str, secret: &Secret) -> Result<Bundle, String> {
+    fn load(&self, host: &str, secret: &Secret) -> Result<Bundle, Error> {
         let pem = self.open(secret)?;
-        let until_s = certificate::check(&pem, &[host.to_owned()]);
-        let until_s = until_s.map_err(|bad| format!("the secret {} {bad}", secret.name))?;
+        let until_s = chain::check(&pem, &[host.to_owned()]);
+        let until_s =
+            until_s.map_err(|error| Error::Chain { secret: secret.name.clone(), error })?;
         Ok((String::from_utf8_lossy(&pem).into_owned(), until_s))
     }
 
-    fn issue(&mut self, host: &str, now_s: u64) -> Result<Bundle, KeyError> {
+    fn issue(&mut self, host: &str, now_s: u64) -> Result<Bundle, Error> {
         let authority = match self.authority.take() {
             Some(authority) => authority,
             None => Authority::new(&self.secret, &self.flock)?,

@@ -20,14 +20,12 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use client::opener::Opener;
 use client::types::HttpTraffic;
-use ingress::authority::Authority;
-use ingress::certificate::Certificate;
 use ingress::routes::Route;
-use ingress::wire::Setup;
-use ingress::x509::KeyError;
+use ingress::wire::{Certificate, Setup};
+use pki::authority::Authority;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-pub use certificates::{Issuer, Secret};
+pub use certificates::{Issuer, MissingSecret, Secret};
 pub use role::main;
 
 use certificates::Certificates;
@@ -62,7 +60,7 @@ pub struct Plan {
     pub issuers: BTreeMap<String, Issuer>,
     pub acme: Arc<acme::View>,
     /// The key of the ACME external account.
-    pub eab: Option<Result<Secret, String>>,
+    pub eab: Option<Result<Secret, MissingSecret>>,
 }
 
 /// The observed state of the ingress.
@@ -149,7 +147,7 @@ fn now_s() -> u64 {
 ///
 /// # Errors
 /// No random numbers.
-pub fn authority(secret: &[u8; 32], flock: &str) -> Result<String, KeyError> {
+pub fn authority(secret: &[u8; 32], flock: &str) -> Result<String, pki::Error> {
     Authority::new(secret, flock)?.certificate()
 }
 
@@ -225,7 +223,7 @@ impl Supervisor {
     fn certify(&mut self, plan: &Plan, state: &mut State) -> Setup {
         let (now_s, mut setup, mut writes) = (now_s(), Setup::default(), Vec::new());
         let eab_key = || match &plan.eab {
-            Some(secret) => self.certificates.open(secret.as_ref()?),
+            Some(secret) => self.certificates.open(secret.as_ref().map_err(Clone::clone)?),
             None => Ok(Vec::new()),
         };
         let mut statuses = self.acme.step(now_s, &plan.acme, &eab_key, &mut writes);

@@ -146,8 +146,8 @@ fn bind_error(port: u16, error: &io::Error) -> String {
     };
     match in_use(&[mapping]).first() {
         Some(one) if error.kind() == io::ErrorKind::AddrInUse => {
-            format!("{port}/tcp is used by {} of this machine", one.by)
+            format!("{port}/tcp is used by {} on this machine", one.by)
         }
-        _ => format!("{port}/tcp cannot be opened: {error}"),
+        _ => format!("cannot listen on {port}/tcp: {error}"),
     }
 }

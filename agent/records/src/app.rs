@@ -94,13 +94,13 @@ impl fmt::Display for SubmissionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let max = SUBMISSION_BYTES_MAX;
         match self {
-            Self::Malformed(reason) => write!(f, "the submission is not understood: {reason}"),
+            Self::Malformed(reason) => write!(f, "cannot decode the submitted app: {reason}"),
             Self::TooLarge { bytes } => write!(
                 f,
-                "the spec with the records of its images has {bytes} bytes, {max} are allowed (of the text {DOCUMENT_BYTES_MAX}): split the app, or use images of fewer layers"
+                "the app spec and its image metadata have {bytes} bytes; the limit is {max} ({DOCUMENT_BYTES_MAX} for the spec alone): split the app, or use images with fewer layers"
             ),
             Self::Images(count) => {
-                write!(f, "the spec names {count} images, {IMAGES_MAX} are allowed")
+                write!(f, "the app spec names {count} images; the limit is {IMAGES_MAX}")
             }
         }
     }

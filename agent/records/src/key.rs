@@ -34,6 +34,7 @@
 use std::collections::BTreeMap;
 
 use crate::key_record::{KeyRecord, Verb};
+use crate::label::LabelError;
 use crate::registry::RegistryRoute;
 
 /// The writer name of key records, which `ca.key` signs.
@@ -62,14 +63,14 @@ sched::tagged! {
 /// Checks the number and lengths of a node's labels.
 ///
 /// # Errors
-/// A message for the user.
-pub fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), String> {
+/// [`LabelError::TooMany`], [`LabelError::Length`].
+pub fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), LabelError> {
     if labels.len() > LABELS_MAX {
-        return Err(format!("{} labels, {LABELS_MAX} are allowed", labels.len()));
+        return Err(LabelError::TooMany(labels.len()));
     }
     let odd = |text: &&String| !(1..=LABEL_BYTES_MAX).contains(&text.len());
     match labels.iter().flat_map(|(key, value)| [key, value]).find(odd) {
-        Some(text) => Err(format!("label {text:?} must have 1 to {LABEL_BYTES_MAX} bytes")),
+        Some(text) => Err(LabelError::Length(text.clone())),
         None => Ok(()),
     }
 }
@@ -225,12 +226,24 @@ impl<'a> Key<'a> {
     }
 }
 
+/// Why the body of an operator's record is refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum BodyError {
+    /// This version cannot decode it.
+    #[error(transparent)]
+    Decode(#[from] sched::Error),
+    /// Its labels exceed a limit.
+    #[error(transparent)]
+    Labels(#[from] LabelError),
+}
+
 impl Key<'_> {
     /// Checks that this version can decode a body from an operator or the CA.
     ///
     /// # Errors
-    /// A message for the user.
-    pub fn check(&self, body: &[u8]) -> Result<(), String> {
+    /// [`BodyError`].
+    pub fn check(&self, body: &[u8]) -> Result<(), BodyError> {
         let checked = match self {
             Key::NodeKey(_) | Key::OperatorKey(_) => KeyRecord::decode(body).map(drop),
             Key::Registry(_) => RegistryRoute::decode(body).map(drop),
@@ -238,13 +251,10 @@ impl Key<'_> {
             Key::Monitor => crate::MonitorSettings::decode(body).map(drop),
             Key::Sites => crate::SiteSettings::decode(body).map(drop),
             Key::Ingress => crate::IngressSettings::decode(body).map(drop),
-            Key::Labels(_) => {
-                let labels = NodeLabels::decode(body).map_err(|error| error.to_string())?.labels;
-                return check_labels(&labels);
-            }
+            Key::Labels(_) => return Ok(check_labels(&NodeLabels::decode(body)?.labels)?),
             _ => Ok(()),
         };
-        checked.map_err(|error| error.to_string())
+        Ok(checked?)
     }
 
     /// The audit log's verb and object for writing or deleting this key; `None` for nodes' records.

@@ -5,11 +5,43 @@ use std::net::IpAddr;
 
 use sched::spec::Expr;
 
+use crate::key::{LABEL_BYTES_MAX, LABELS_MAX};
+
+/// Why a node label is refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum LabelError {
+    /// The text lacks the key, the value or the `=`.
+    #[error("label {0:?} is not KEY=VALUE")]
+    Syntax(String),
+    /// The text is a list with commas.
+    #[error("{0:?} contains several labels; pass them separately: KEY=VALUE KEY=VALUE")]
+    Several(String),
+    /// No expression could name the label.
+    #[error(
+        "invalid label {key:?} = {value:?}: a key has letters, digits, - _ . and /; a value has no \
+         spaces or quotes around it and none of = < > [ ] ,"
+    )]
+    Characters { key: String, value: String },
+    /// A setting of `node.toml` stands in the table of labels.
+    #[error(
+        "`{key} = {value:?}` looks like a setting, but comes after the [labels] header and would \
+         be a label: move the line above it"
+    )]
+    MisplacedSetting { key: String, value: String },
+    /// There are more than [`LABELS_MAX`].
+    #[error("too many node labels: {0}; the limit is {LABELS_MAX}")]
+    TooMany(usize),
+    /// A key or value is empty or longer than [`LABEL_BYTES_MAX`].
+    #[error("label key or value {0:?} must have 1 to {LABEL_BYTES_MAX} bytes")]
+    Length(String),
+}
+
 /// Whether expressions such as `disk == ssd` can name a label.
 ///
 /// # Errors
-/// A message for the user.
-pub fn check_named(key: &str, value: &str) -> Result<(), String> {
+/// [`LabelError::Characters`].
+pub fn check_named(key: &str, value: &str) -> Result<(), LabelError> {
     let labels = BTreeMap::from([(key.to_owned(), value.to_owned())]);
     let named = Expr::parse(&format!("{key} == \"{value}\"")).is_ok_and(|expr| expr.holds(&labels));
     let control = key.chars().chain(value.chars()).any(char::is_control);
@@ -17,9 +49,7 @@ pub fn check_named(key: &str, value: &str) -> Result<(), String> {
     if named && plain {
         return Ok(());
     }
-    Err(format!(
-        "no expression can name the label {key:?} = {value:?}: a key has letters, digits, - _ . and /, and a value no blanks or quotes around it and none of = < > [ ] ,"
-    ))
+    Err(LabelError::Characters { key: key.into(), value: value.into() })
 }
 
 /// Detects a setting that was written below the labels' table header and so became a label. Its
@@ -27,7 +57,7 @@ pub fn check_named(key: &str, value: &str) -> Result<(), String> {
 ///
 /// # Errors
 /// The label looks like a misplaced setting.
-pub fn check_not_misplaced_setting(key: &str, value: &str) -> Result<(), String> {
+pub fn check_not_misplaced_setting(key: &str, value: &str) -> Result<(), LabelError> {
     let is_setting = match key {
         "state" if value.starts_with("format:") => true,
         "state" => value.starts_with('/') || ["auto", "memory", "disk"].contains(&value),
@@ -39,25 +69,21 @@ pub fn check_not_misplaced_setting(key: &str, value: &str) -> Result<(), String>
     };
     match is_setting {
         false => Ok(()),
-        true => Err(format!(
-            "`{key} = {value:?}` stands below the header of the labels, and is one of them: move the line above it"
-        )),
+        true => Err(LabelError::MisplacedSetting { key: key.into(), value: value.into() }),
     }
 }
 
 /// Parses `KEY=VALUE`, trimming both parts.
 ///
 /// # Errors
-/// A message for the user.
-pub fn parse_label(text: &str) -> Result<(String, String), String> {
+/// [`LabelError`].
+pub fn parse_label(text: &str) -> Result<(String, String), LabelError> {
     let pair = text.split_once('=').map(|(key, value)| (key.trim(), value.trim()));
     let (key, value) = pair
         .filter(|(key, value)| !key.is_empty() && !value.is_empty())
-        .ok_or_else(|| format!("label {text:?} is not KEY=VALUE"))?;
+        .ok_or_else(|| LabelError::Syntax(text.into()))?;
     if value.split(',').skip(1).any(|more| more.contains('=')) {
-        return Err(format!(
-            "{text:?} holds several labels: give each by itself, KEY=VALUE KEY=VALUE"
-        ));
+        return Err(LabelError::Several(text.into()));
     }
     check_named(key, value)?;
     Ok((key.to_owned(), value.to_owned()))
@@ -81,7 +107,7 @@ mod tests {
             ("address", "10.0.0.11"),
             ("discover", "off"),
         ] {
-            let told = check_not_misplaced_setting(key, value).unwrap_err();
+            let told = check_not_misplaced_setting(key, value).unwrap_err().to_string();
             assert!(told.contains("move the line above it"), "{told}");
         }
         for (key, value) in [("state", "bavaria"), ("address", "street 7"), ("rack", "off")] {
@@ -102,14 +128,14 @@ mod tests {
         for (text, part) in [
             ("disk", "KEY=VALUE"),
             ("=ssd", "KEY=VALUE"),
-            ("disk=ssd,gpu=yes", "each by itself"),
+            ("disk=ssd,gpu=yes", "pass them separately"),
             ("a b=c", "a key has letters"),
             ("a=b=c", "none of ="),
             ("disk=[ssd]", "none of ="),
-            ("disk=a\nb", "no expression"),
-            ("disk=\"ssd\"", "no expression"),
+            ("disk=a\nb", "invalid label"),
+            ("disk=\"ssd\"", "invalid label"),
         ] {
-            let error = parse_label(text).unwrap_err();
+            let error = parse_label(text).unwrap_err().to_string();
             assert!(error.contains(part), "{text}: {error}");
         }
     }

@@ -40,12 +40,12 @@ pub use codec::ClaimCodec;
 pub use config::{CONFIG_BYTES_MAX, ConfigObject, is_self_describing};
 pub use ingress::IngressSettings;
 pub use key::{
-    AUTHORITY, IMPORT_PAGES, Key, LABEL_BYTES_MAX, LABELS_MAX, NodeLabels, OPERATOR_KINDS,
-    SEATS_MAX, Writer, check_labels,
+    AUTHORITY, BodyError, IMPORT_PAGES, Key, LABEL_BYTES_MAX, LABELS_MAX, NodeLabels,
+    OPERATOR_KINDS, SEATS_MAX, Writer, check_labels,
 };
 pub use key_record::{Grants, KeyRecord, Verb};
 pub use keyring::{Keyring, Sign, Signatures};
-pub use label::{check_named, check_not_misplaced_setting, parse_label, trimmed};
+pub use label::{LabelError, check_named, check_not_misplaced_setting, parse_label, trimmed};
 pub use monitor::MonitorSettings;
 pub use sites::{Contact, PEER_SITES_MAX, PeerSite, SiteSettings};
 

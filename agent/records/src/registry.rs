@@ -11,7 +11,7 @@ pub const LOGIN: &str = "registry.";
 
 sched::tagged! {
     /// The route for images with a name prefix: the body of `m/<prefix>`.
-    pub struct RegistryRoute("how a registry is reached", max gossip::BODY_MAX_BYTES) {
+    pub struct RegistryRoute("registry settings", max gossip::BODY_MAX_BYTES) {
         /// `https://HOST[:PORT][/FOLDER]`, tried in order before the registry itself.
         1 => mirrors: Vec<String>,
         /// Use only the mirrors.

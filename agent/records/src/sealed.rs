@@ -82,7 +82,7 @@ impl Bind<'_> {
 
 impl fmt::Display for Bind<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{} of generation {}", self.namespace, self.name, self.generation)
+        write!(f, "{}/{} (revision {})", self.namespace, self.name, self.generation)
     }
 }
 
@@ -101,26 +101,11 @@ impl SealingSecret {
         Self(secret)
     }
 
-    /// Derives it from an Ed25519 key in PKCS #8 (RFC 8410); `None` for any other input.
-    #[must_use]
-    pub fn from_pkcs8(der: &[u8]) -> Option<Self> {
-        ed25519_seed(der).map(Self::from_seed)
-    }
-
     /// The public key, for the key record.
     #[must_use]
     pub fn public(&self) -> [u8; 32] {
         hpke::public(&self.0)
     }
-}
-
-/// Extracts the seed of an Ed25519 key in PKCS #8 (RFC 8410); `None` for any other input.
-#[must_use]
-pub fn ed25519_seed(der: &[u8]) -> Option<&[u8; 32]> {
-    // SEQUENCE (of up to 127 bytes), INTEGER version; then the algorithm and the seed.
-    let [0x30, _, 0x02, 0x01, 0 | 1, rest @ ..] = der else { return None };
-    let key = rest.strip_prefix(b"\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20")?;
-    key.first_chunk()
 }
 
 /// The X25519 public key of a recipient.
@@ -212,7 +197,7 @@ impl fmt::Display for Circle {
 sched::tagged! {
     /// A data key, wrapped for some readers. It is part of a [`SealedValue`], a page, or a reader's
     /// reply to a new node.
-    pub struct WrappedKeys("wrapped keys", max crate::chunks::BODY_MAX_BYTES) {
+    pub struct WrappedKeys("keys of an encrypted secret", max crate::chunks::BODY_MAX_BYTES) {
         /// X25519 public key, made for these readers.
         1 => ephemeral: Vec<u8>,
         /// For each reader the first 8 bytes of its public key and 48 of the wrapped key.
@@ -257,7 +242,7 @@ pub struct FirstFormatKeys {
 
 sched::tagged! {
     /// The circle and wrapped keys of a value in the second format.
-    pub struct Envelope("envelope of a sealed value", max crate::chunks::BODY_MAX_BYTES) {
+    pub struct Envelope("header of an encrypted secret", max crate::chunks::BODY_MAX_BYTES) {
         /// The circle's nodes by name. A version that skips an unknown rule admits fewer nodes, so
         /// a rule that excludes nodes must use a mandatory tag.
         1 => nodes: Vec<String>,
@@ -288,7 +273,7 @@ impl Envelope {
 
 sched::tagged! {
     /// A sealed value as stored in the map. The enclosing record names its signer.
-    pub struct SealedValue("sealed value", max crate::chunks::BODY_MAX_BYTES) {
+    pub struct SealedValue("encrypted secret", max crate::chunks::BODY_MAX_BYTES) {
         /// First format: the nodes that may read it.
         1 => circle: Circle,
         /// First format: the wrapped keys that fit in this record.

@@ -10,13 +10,15 @@ use crate::renewal::Failure;
 pub(super) fn problem(problem: &Value) -> Failure {
     let kind = text(&problem["type"]).rsplit(':').next().unwrap_or_default();
     let cause = match kind {
-        "rateLimited" => "the CA's rate limit is reached",
+        "rateLimited" => "the ACME CA's rate limit is reached",
         "externalAccountRequired" => {
             "the CA needs an external account (`quelea ingress set --eab-kid ID --eab-secret NAME`)"
         }
-        "rejectedIdentifier" => "the CA does not issue for this name (`tls = \"internal\"` does)",
+        "rejectedIdentifier" => {
+            "the CA does not issue certificates for this host name; use `tls = \"internal\"`"
+        }
         "caa" => "a CAA record in DNS forbids this CA",
-        _ => "the CA refuses",
+        _ => "the ACME CA rejected the request",
     };
     let message = format!("{cause}: {}", text(&problem["detail"]));
     Failure { message, kind: kind.to_owned(), retry_after_s: None }
@@ -32,14 +34,14 @@ pub(super) fn challenge(job: &Job, challenge: &Value) -> Failure {
     let cause = match address.or_else(|| address_in(detail)) {
         _ if failure.kind == "caa" => return failure,
         _ if challenge["type"] == DNS => {
-            "the CA does not find the DNS hook's TXT record".to_owned()
+            "the ACME CA cannot find the TXT record that the DNS hook created".to_owned()
         }
         _ if unresolved => format!("{host} has no address in DNS: point it at an ingress node"),
         Some(ip) if !job.addresses.contains(&ip) => format!(
-            "DNS of {host} leads to {ip}, which is no node of this flock and does not forward port {port} to one"
+            "{host} resolves to {ip}, which is not a node of this flock and does not forward port {port} to one"
         ),
-        Some(ip) => format!("the CA does not reach the ingress at {ip}, port {port}"),
-        None => format!("the CA does not reach the ingress at {host}, port {port}"),
+        Some(ip) => format!("the CA cannot reach the ingress at {ip}, port {port}"),
+        None => format!("the CA cannot reach the ingress at {host}, port {port}"),
     };
     failure.message = format!("{cause} ({detail})");
     failure

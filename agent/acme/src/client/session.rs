@@ -1,16 +1,14 @@
 //! Signed requests to one ACME directory (RFC 8555, section 6).
 
+use std::fmt::Display;
 use std::time::{Duration, Instant, SystemTime};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use fetch::registry::{Url, Wire};
-use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Bytes;
 use hyper::{HeaderMap, Method, StatusCode, header};
-use ingress::x509::{self, KeyError};
-use ring::rand::SystemRandom;
-use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
+use pki::ecdsa::JwsKey;
+use quelea_http::{Client, Url, read_body};
 use ring::{digest, hmac};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
@@ -19,7 +17,6 @@ use super::{Job, diagnosis};
 use crate::renewal::Failure;
 
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
-const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Any nonce may be rejected (section 6.5).
 const NONCE_RETRIES_MAX: u32 = 10;
 const POLL_FIRST: Duration = Duration::from_millis(50);
@@ -39,20 +36,20 @@ pub(super) fn sha256(text: &str) -> Vec<u8> {
 }
 
 /// An ES256 key.
-pub(super) struct Signer(EcdsaKeyPair);
+pub(super) struct Signer(JwsKey);
 
 impl Signer {
-    pub(super) fn from_seed(seed: &[u8; 32]) -> Result<Self, KeyError> {
-        x509::derive_key(seed, &ECDSA_P256_SHA256_FIXED_SIGNING).map(Self)
+    pub(super) fn from_seed(seed: &[u8; 32]) -> Result<Self, pki::Error> {
+        JwsKey::from_seed(seed).map(Self)
     }
 
-    pub(super) fn from_pem(pem: &str) -> Result<Self, KeyError> {
-        x509::parse_key(pem, &ECDSA_P256_SHA256_FIXED_SIGNING).map(Self)
+    pub(super) fn from_pem(pem: &str) -> Result<Self, pki::Error> {
+        JwsKey::from_pem(pem).map(Self)
     }
 
     /// Members are in lexical order, as thumbprints need them (RFC 7638).
     fn jwk(&self) -> Value {
-        let (x, y) = self.0.public_key().as_ref()[1..].split_at(32);
+        let (x, y) = self.0.coordinates();
         json!({ "crv": "P-256", "kty": "EC", "x": base64url(x), "y": base64url(y) })
     }
 
@@ -65,8 +62,8 @@ impl Signer {
 fn jws(
     protected: &Value,
     payload: Option<&Value>,
-    sign: &dyn Fn(&[u8]) -> Result<String, KeyError>,
-) -> Result<Value, KeyError> {
+    sign: &dyn Fn(&[u8]) -> Result<String, pki::Error>,
+) -> Result<Value, pki::Error> {
     let encode = |value: &Value| base64url(value.to_string().as_bytes());
     let (protected, payload) = (encode(protected), payload.map(encode).unwrap_or_default());
     let signature = sign(format!("{protected}.{payload}").as_bytes())?;
@@ -98,7 +95,7 @@ impl Response {
 pub(super) struct Session<'a> {
     job: &'a Job,
     runtime: Runtime,
-    wire: Wire,
+    http: Client,
     directory: Value,
     pub(super) signer: Signer,
     /// The account's URL, once registered.
@@ -109,18 +106,18 @@ pub(super) struct Session<'a> {
 impl<'a> Session<'a> {
     pub(super) fn open(job: &'a Job, directory: &str, signer: Signer) -> Result<Self, Failure> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| error.to_string())?;
-        let wire = Wire::new(job.proxy.clone(), false, job.settings.roots.clone())
+        let runtime = runtime.map_err(|error| format!("cannot start the ACME client: {error}"))?;
+        let http = Client::new(job.proxy.clone(), false, job.settings.roots.clone())
             .with_trust_command("quelea ingress set --acme-ca FILE");
         let mut session =
-            Self { job, runtime, wire, directory: Value::Null, signer, account: None, nonce: None };
+            Self { job, runtime, http, directory: Value::Null, signer, account: None, nonce: None };
         let response = session.get(directory)?;
         if let Ok(date) = httpdate::parse_http_date(response.header("date")) {
             let skew = date.elapsed().unwrap_or_else(|ahead| ahead.duration());
             if skew > SKEW_MAX {
                 let (node, hours) = (&job.node, (skew.as_secs() + 1800) / 3600);
                 let error =
-                    format!("the clock of {node} is {hours} hours off the CA's: set it by NTP");
+                    format!("the clock of {node} is {hours} hours off the ACME CA's; enable NTP");
                 return Err(error.into());
             }
         }
@@ -174,9 +171,8 @@ impl<'a> Session<'a> {
                 Some(account) => protected["kid"] = account.as_str().into(),
                 None => protected["jwk"] = self.signer.jwk(),
             }
-            let body = jws(&protected, payload, &|bytes| {
-                Ok(base64url(self.signer.0.sign(&SystemRandom::new(), bytes)?.as_ref()))
-            })?;
+            let body =
+                jws(&protected, payload, &|bytes| Ok(base64url(&self.signer.0.sign(bytes)?)))?;
             match self.send(Method::POST, url, body.to_string().into()) {
                 Err(failure) if failure.kind == "badNonce" && retries < NONCE_RETRIES_MAX => {}
                 result => return result,
@@ -198,29 +194,28 @@ impl<'a> Session<'a> {
             let asked = Duration::from_secs(response.retry_after_s().unwrap_or(0));
             pause = asked.max(pause * 2).min(POLL_MAX);
         }
-        Err(format!("the CA has not decided within {PENDING_MAX:?}").into())
+        Err(format!("the ACME order is still pending after {PENDING_MAX:?}").into())
     }
 
     fn send(&mut self, method: Method, url: &str, body: Bytes) -> Result<Response, Failure> {
         let url =
-            Url::parse(url).map_err(|error| format!("invalid response of the CA: {error}"))?;
+            Url::parse(url).map_err(|error| format!("invalid URL of the ACME CA: {error}"))?;
         let headers = [(header::CONTENT_TYPE, "application/jose+json".to_owned())];
-        let response = self.runtime.block_on(async {
-            let (head, body) = self.wire.send(method, &url, &headers, &body).await?.into_parts();
-            let body = Limited::new(body, RESPONSE_BYTES_MAX).collect();
-            let body = tokio::time::timeout(BODY_TIMEOUT, body).await.map_err(|e| e.to_string())?;
-            let body = body.map_err(|error| error.to_string())?.to_bytes();
-            Ok(Response { status: head.status, headers: head.headers, body })
-        });
         let node = &self.job.node;
-        let response = response.map_err(|e: String| format!("{node} cannot reach the CA: {e}"))?;
+        let unreachable = |error: &dyn Display| format!("{node} cannot reach the CA: {error}");
+        let response = self.runtime.block_on(self.http.send(method, &url, &headers, &body));
+        let (head, body) = response.map_err(|error| unreachable(&error))?.into_parts();
+        let body = self.runtime.block_on(async { read_body(body, RESPONSE_BYTES_MAX).await });
+        let body = body.map_err(|error| unreachable(&error))?;
+        let response = Response { status: head.status, headers: head.headers, body };
         self.nonce = Some(response.header("replay-nonce").to_owned()).filter(|n| !n.is_empty());
         if response.status.is_success() {
             return Ok(response);
         }
         let mut failure = diagnosis::problem(&response.json());
         if failure.kind.is_empty() {
-            failure.message = format!("{}{} answers {}", url.host(), url.path(), response.status);
+            failure.message =
+                format!("ACME CA {}{} returned {}", url.host(), url.path(), response.status);
         }
         let limited =
             failure.kind == "rateLimited" || response.status == StatusCode::TOO_MANY_REQUESTS;

@@ -55,7 +55,7 @@ fn job(directory: &str) -> Job {
 }
 
 fn certificate(job: &Job) -> Certificate {
-    let authority = ingress::authority::Authority::new(&[7; 32], "test").unwrap();
+    let authority = pki::authority::Authority::new(&[7; 32], "test").unwrap();
     let chain = authority.issue(std::slice::from_ref(&job.host), 1_798_000_000).unwrap();
     Certificate { chain, directory: job.settings.directory.clone(), ..Certificate::default() }
 }
@@ -70,7 +70,7 @@ fn a_rate_limit_carries_its_time() {
         _ => ("200 OK".into(), Value::Null),
     });
     let failure = order(&job, 0, None).unwrap_err();
-    assert_eq!(failure.message, "the CA's rate limit is reached: too many");
+    assert_eq!(failure.message, "the ACME CA's rate limit is reached: too many");
     assert_eq!(failure.retry_after_s, Some(7200));
 }
 
@@ -120,8 +120,8 @@ fn challenge_types_take_turns() {
 fn failed_challenges_name_their_cause() {
     for (kind, address, cause) in [
         ("dns", "", "shop.test has no address in DNS"),
-        ("unauthorized", "203.0.113.9", "DNS of shop.test leads to 203.0.113.9, which is no node"),
-        ("connection", "192.0.2.1", "the CA does not reach the ingress at 192.0.2.1, port 80"),
+        ("unauthorized", "203.0.113.9", "shop.test resolves to 203.0.113.9, which is not a node"),
+        ("connection", "192.0.2.1", "the CA cannot reach the ingress at 192.0.2.1, port 80"),
         ("caa", "203.0.113.9", "a CAA record"),
     ] {
         let challenge = json!({

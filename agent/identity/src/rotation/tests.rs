@@ -27,7 +27,10 @@ fn three_idempotent_steps_rotate_the_key() {
     assert!(ring.has_evicted("n3") && !ring.has_evicted("n1"));
     // A node that missed this rotation must do it before the next.
     let third = ring.next([]).unwrap();
-    assert!(first.after(&steps(&third)[0]).err().unwrap().contains("does not follow 0"));
+    assert_eq!(
+        first.after(&steps(&third)[0]).err(),
+        Some(StepError::OutOfOrder { epoch: 2, last: 0 })
+    );
 }
 
 #[test]
@@ -131,18 +134,18 @@ fn node_reinstalled_at_any_step_stays_connected_and_gets_the_new_key() {
 fn steps_out_of_order_are_refused() {
     let first = Ring::first([7; 32]);
     let [accept, use_it, drop_old] = steps(&first.next([]).unwrap());
-    assert!(first.after(&use_it).err().unwrap().contains("has not been accepted"));
-    assert!(first.after(&drop_old).err().unwrap().contains("has not been accepted"));
+    assert_eq!(first.after(&use_it).err(), Some(StepError::NotAccepted(2)));
+    assert_eq!(first.after(&drop_old).err(), Some(StepError::NotAccepted(2)));
     let accepted = first.after(&accept).unwrap();
-    assert!(accepted.after(&drop_old).err().unwrap().contains("key 1 is in use here"));
+    assert_eq!(accepted.after(&drop_old).err(), Some(StepError::InUse { used: 1, id: 2 }));
     // Another operator's rotation at the same time.
     let [other, ..] = steps(&first.next([]).unwrap());
-    assert!(accepted.after(&other).err().unwrap().contains("another key 2"));
+    assert_eq!(accepted.after(&other).err(), Some(StepError::Conflict(2)));
     let bad = Step::Accept { epoch: 1, id: 2, key: "ab".into() };
-    assert!(first.after(&bad).err().unwrap().contains("64 hex digits"));
+    assert_eq!(first.after(&bad).err(), Some(StepError::InvalidKey));
     let malformed = Step::Drop { epoch: 1, id: 2, evicted: ["../n3".to_owned()].into() };
     let used = accepted.after(&use_it).unwrap();
-    assert!(used.after(&malformed).err().unwrap().contains("names"));
+    assert_eq!(used.after(&malformed).err(), Some(StepError::Evicted));
 }
 
 #[test]
@@ -172,7 +175,7 @@ fn a_damaged_file_is_refused_without_showing_its_keys() {
         format!("key 1 {hex} used often\n"),
     ] {
         let reason = Ring::parse(&bad).err().unwrap_or_else(|| panic!("{bad:?} was read"));
-        assert!(!reason.contains(&hex), "{reason}");
+        assert!(!reason.to_string().contains(&hex), "{reason}");
     }
     assert!(Ring::parse(&format!("epoch 3\n\nkey 1 {hex} used\nevicted n3\n")).is_ok());
 }
@@ -216,7 +219,7 @@ proptest! {
             }
             Err(reason) => {
                 for word in lines.iter().flat_map(|line| line.split(' ')).filter(|w| w.len() > 40) {
-                    prop_assert!(!reason.contains(word), "{}", reason);
+                    prop_assert!(!reason.to_string().contains(word), "{}", reason);
                 }
             }
         }

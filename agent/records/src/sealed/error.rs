@@ -1,16 +1,22 @@
 //! Errors of sealing and opening values.
 
-use std::fmt;
-
 use super::VALUE_BYTES_MAX;
 
 /// An error about a sealed value. Nothing was written, and the error contains no secret data.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SealError {
     /// The value is longer than [`VALUE_BYTES_MAX`].
+    #[error(
+        "the secret has {bytes} bytes; the limit is {VALUE_BYTES_MAX}: split it, or put the \
+         non-secret parts into the image or a volume"
+    )]
     TooLong { bytes: usize },
     /// The rules of the circle do not fit beside the value.
+    #[error(
+        "the secret ({value_bytes} bytes) and its list of nodes need {bytes} bytes, more than the \
+         limit: select the nodes by a label instead of by name"
+    )]
     TooWide {
         /// The size that the record would have.
         bytes: usize,
@@ -18,18 +24,35 @@ pub enum SealError {
         value_bytes: usize,
     },
     /// No node or operator of this name has a sealing key.
+    #[error(
+        "cannot encrypt the secret for {who}: no node or operator of that name has an encryption \
+         key; check the spelling, and whether it was evicted"
+    )]
     NoKey { who: String },
     /// A reader's public key is invalid.
+    #[error(
+        "a node or operator has the invalid public encryption key {}; issue new credentials for it",
+        crate::hex::encode(.key)
+    )]
     BadKey { key: [u8; 32] },
     /// No node belongs to the circle.
+    #[error(
+        "no node could read the secret: none matches {circle:?}. Only labels signed by the \
+         flock's CA are matched"
+    )]
     Empty { circle: String },
     /// The value is not sealed for this key.
+    #[error(
+        "cannot decrypt secret {what} with this key: it is encrypted for {circle}. A node that \
+         joined later gets the key from one of those nodes; otherwise set the secret again"
+    )]
     NotAReader {
         /// Namespace, name and generation.
         what: String,
         circle: String,
     },
     /// The signed circle does not admit a node.
+    #[error("node {node} may not read secret {what}: it is encrypted only for {circle}")]
     NotAdmitted {
         node: String,
         /// Namespace, name and generation.
@@ -37,56 +60,15 @@ pub enum SealError {
         circle: String,
     },
     /// The record was altered, or sealed under another binding.
+    #[error(
+        "cannot decrypt secret {what}: the data was altered, or was encrypted under another name \
+         or revision. Set the secret again"
+    )]
     Altered {
         /// Namespace, name and generation.
         what: String,
     },
     /// The system gave no random bytes.
+    #[error("cannot encrypt the secret: cannot get random numbers from the kernel")]
     Random,
 }
-
-impl fmt::Display for SealError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TooLong { bytes } => write!(
-                f,
-                "the value has {bytes} bytes, {VALUE_BYTES_MAX} are allowed: split it, or put the non-secret parts into the image or a volume"
-            ),
-            Self::TooWide { bytes, value_bytes } => write!(
-                f,
-                "the value ({value_bytes} bytes) and its list of readers need {bytes} bytes, more than the limit: name the nodes by a label instead of one by one"
-            ),
-            Self::NoKey { who } => write!(
-                f,
-                "nothing can be sealed for {who}: the flock has no sealing key of that name. Is it misspelt, or was it evicted?"
-            ),
-            Self::BadKey { key } => {
-                let key = crate::hex::encode(key);
-                write!(
-                    f,
-                    "a key record has the invalid sealing key {key}: reissue that node's or operator's key"
-                )
-            }
-            Self::Empty { circle } => write!(
-                f,
-                "no node may read the value: none matches {circle:?}. Labels count only as the authority has certified them"
-            ),
-            Self::NotAReader { what, circle } => write!(
-                f,
-                "{what} is not sealed for this key: it is for {circle}. A node that joined later gets the key from another reader, or an operator seals the value again"
-            ),
-            Self::NotAdmitted { node, what, circle } => {
-                write!(f, "{node} may not read {what}: it is sealed for {circle}")
-            }
-            Self::Altered { what } => write!(
-                f,
-                "{what} does not open: its record was altered, or was sealed under another name or generation. Seal it again"
-            ),
-            Self::Random => {
-                f.write_str("the system gave no random bytes for a new key: nothing was sealed")
-            }
-        }
-    }
-}
-
-impl std::error::Error for SealError {}

@@ -62,8 +62,7 @@ fn a_value_opens_for_its_readers_and_nobody_else() {
     let error = refusal(sealed.open(&[], &secret(3), &BIND));
     assert!(matches!(error, SealError::NotAReader { .. }));
     assert!(
-        error.to_string().contains("shop/db of generation 7")
-            && error.to_string().contains("row=3")
+        error.to_string().contains("shop/db (revision 7)") && error.to_string().contains("row=3")
     );
 }
 
@@ -128,7 +127,7 @@ fn readers_without_room_in_the_record_are_on_pages() {
 #[test]
 fn oversized_value_and_circle_are_refused() {
     let error = seal(&vec![0; VALUE_BYTES_MAX + 1], row("3"), &[], &BIND).unwrap_err();
-    assert!(error.to_string().contains("1048577 bytes, 1048576 are allowed"), "{error}");
+    assert!(error.to_string().contains("1048577 bytes; the limit is 1048576"), "{error}");
     let names = (0..1000).map(|n| Rule::Node(format!("node-{n:020}"))).collect();
     let error = seal(b"x", Circle(names), &[], &BIND).unwrap_err();
     assert!(matches!(error, SealError::TooWide { .. }));
@@ -181,23 +180,6 @@ fn a_newcomer_gets_the_key_only_if_the_circle_admits_it() {
     assert_eq!(error, SealError::NoKey { who: "n2".into() });
 }
 
-#[test]
-fn the_sealing_key_follows_from_the_signing_key() {
-    use ring::signature::Ed25519KeyPair;
-
-    let seed = [9; 32];
-    let head = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
-    let der = [&head[..], &seed].concat();
-    assert!(Ed25519KeyPair::from_pkcs8_maybe_unchecked(&der).is_ok(), "the test's own key");
-    let derived = SealingSecret::from_pkcs8(&der).expect("an Ed25519 key").public();
-    assert_eq!(derived, SealingSecret::from_seed(&seed).public());
-    let made = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).unwrap();
-    assert!(SealingSecret::from_pkcs8(made.as_ref()).is_some(), "with its public half");
-    for bad in [&der[..47], &der[1..], b""] {
-        assert!(SealingSecret::from_pkcs8(bad).is_none());
-    }
-}
-
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
@@ -224,7 +206,6 @@ proptest! {
         if let Ok(sealed) = SealedValue::decode(&noise) {
             prop_assert!(sealed.open(&[], &secret(0), &BIND).is_err());
         }
-        let _ = SealingSecret::from_pkcs8(&noise);
         let (sealed, _) = seal(b"hunter2", row("3"), &readers(0..1), &BIND).unwrap();
         let mut bytes = sealed.encode();
         let at = at.index(bytes.len());
