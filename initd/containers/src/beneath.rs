@@ -22,7 +22,7 @@ const LINKS_MAX: usize = 40;
 /// first such directory.
 ///
 /// # Errors
-/// [`Error::LeadsOut`] names the escaping link; [`Error::Sys`] names what cannot be opened.
+/// [`Error::LinkEscapes`] names the escaping link; [`Error::Sys`] names what cannot be opened.
 pub fn open(path: &Path, granted: &[PathBuf]) -> Result<OwnedFd> {
     walk(path, granted, false)
 }
@@ -225,7 +225,7 @@ impl Walk<'_> {
     fn leads_out(&self) -> Error {
         let (link, to) = self.link.clone().unwrap_or_else(|| (self.path.into(), "..".into()));
         let granted = self.first.and_then(|at| self.borders.get(at)).map(|(_, dir)| dir.clone());
-        Error::LeadsOut { link, to, granted: granted.unwrap_or_default() }
+        Error::LinkEscapes { link, to, granted: granted.unwrap_or_default() }
     }
 }
 
@@ -295,7 +295,7 @@ mod tests {
             "short/../../beside",
         ] {
             let refused = opened(&dir, path, &grants);
-            assert!(matches!(refused, Err(Error::LeadsOut { .. })), "{path}: {refused:?}");
+            assert!(matches!(refused, Err(Error::LinkEscapes { .. })), "{path}: {refused:?}");
         }
         let granted = [dir.join("grant")];
         make(&dir.join("grant/new/one"), &granted).expect("made");

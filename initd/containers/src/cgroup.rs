@@ -107,7 +107,7 @@ impl Cgroups {
     /// [`Error::Spec`] for an invalid name, [`Error::Sys`] with the path.
     pub fn node(&self, name: &str) -> Result<NodeCgroup> {
         if !is_name(name) {
-            return Err(Error::Spec { field: "cgroup".into(), why: "not a name" });
+            return Err(Error::Spec { field: "cgroup".into(), why: "invalid cgroup name" });
         }
         let path = self.root.join(name);
         for dir in [&path, &path.join("pods"), &path.join("shims")] {
@@ -133,6 +133,35 @@ impl Cgroups {
         node.leave_former();
         Ok(node)
     }
+}
+
+/// What a machine lacks to enforce the limits of pods.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum MissingSupport {
+    /// cgroup v2 is not mounted, or not writable.
+    #[error("no cgroup v2: pods run without resource limits, and are stopped by signals")]
+    NoCgroupV2,
+    /// Some of [`WANTED`] are not available.
+    #[error(
+        "cgroup v2 at {} lacks the controllers {}: these limits are not enforced",
+        root.display(), controllers.join(", ")
+    )]
+    Controllers { root: PathBuf, controllers: Vec<&'static str> },
+}
+
+/// What is missing, given the result of [`Cgroups::probe`].
+#[must_use]
+pub fn missing_support(cgroups: Option<&Cgroups>) -> Option<MissingSupport> {
+    let Some(cgroups) = cgroups else { return Some(MissingSupport::NoCgroupV2) };
+    let (root, controllers) = (cgroups.root.clone(), cgroups.missing());
+    (!controllers.is_empty()).then_some(MissingSupport::Controllers { root, controllers })
+}
+
+/// The name of a node's cgroup: nodes of several flocks may share a machine.
+#[must_use]
+pub fn node_name(flock_id: &str, node: &str) -> String {
+    let id = flock_id.get(..8).unwrap_or(flock_id);
+    format!("quelea-{id}-{node}")
 }
 
 /// The mount point of a mountinfo line, when it is one of cgroup2.
@@ -311,7 +340,7 @@ impl NodeCgroup {
     /// [`Error::Spec`] for an invalid id, [`Error::Sys`] if processes remain after two seconds.
     pub fn remove_pod(&self, id: &str) -> Result<()> {
         if !is_name(id) {
-            return Err(Error::Spec { field: "id".into(), why: "not a name" });
+            return Err(Error::Spec { field: "id".into(), why: "invalid cgroup name" });
         }
         clear(&self.shim(id))?;
         clear(&self.pod(id))?;

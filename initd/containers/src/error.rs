@@ -49,8 +49,8 @@ pub enum Error {
         /// The limit's current value.
         limit: String,
     },
-    /// A link in a directory that containers may write in leads out of it. Nothing was opened.
-    LeadsOut {
+    /// A link in a directory that containers may write in points outside it. Nothing was opened.
+    LinkEscapes {
         link: PathBuf,
         to: PathBuf,
         /// The directory that the node's owner has granted.
@@ -105,36 +105,39 @@ impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Sys { op, what, errno } => {
-                write!(f, "{op} {what}: {}", std::io::Error::from_raw_os_error(*errno))
+                write!(f, "{op} {what} failed: {}", std::io::Error::from_raw_os_error(*errno))
             }
-            Self::Spec { field, why } => write!(f, "pod spec: {field}: {why}"),
-            Self::Format { what, why } => write!(f, "{what}: {why}"),
+            Self::Spec { field, why } => write!(f, "invalid pod spec: {field}: {why}"),
+            Self::Format { what, why } => write!(f, "invalid {what}: {why}"),
             Self::NoSuchUser { user, file } => {
                 let (kind, name) =
                     user.strip_prefix(':').map_or(("user", &**user), |name| ("group", name));
                 write!(f, "{kind} \"{name}\" is not in the image's {}", file.display())
             }
             Self::NotGranted { what, name } if name.is_empty() => {
-                write!(f, "{what}: not granted on this node")
+                write!(f, "{what}: not granted on this node; see [grants] in node.toml")
             }
             Self::NotGranted { what, name } => {
-                write!(f, "{what} \"{name}\": not granted on this node")
+                write!(f, "{what} \"{name}\": not granted on this node; see [grants] in node.toml")
             }
             Self::Namespaces { kind, limit } => write!(
                 f,
-                "the kernel refuses further {kind} namespaces: user.max_{kind}_namespaces is {limit}; raise it by `sysctl -w \
-                 user.max_{kind}_namespaces=NUMBER`, and in /etc/sysctl.d for the next boot"
+                "cannot create another {kind} namespace: user.max_{kind}_namespaces is {limit}; \
+                 raise the limit with `sysctl -w user.max_{kind}_namespaces=NUMBER`, and in \
+                 /etc/sysctl.d for the next boot"
             ),
-            Self::LeadsOut { link, to, granted } => write!(
+            Self::LinkEscapes { link, to, granted } => write!(
                 f,
-                "{} is a link to {}, which leads out of {}, the directory that the node grants; name the target itself and have \
-                 the node grant it: [grants] host_paths in node.toml",
+                "{} is a link to {}, which is outside the allowed host path {}; mount the link's \
+                 target instead, and add it to [grants] host_paths in node.toml",
                 link.display(),
                 to.display(),
                 granted.display()
             ),
-            Self::Full { what, max } => write!(f, "{what}: full ({max})"),
-            Self::Gone { dir } => write!(f, "no shim answers for {}", dir.display()),
+            Self::Full { what, max } => write!(f, "{what} is full (limit: {max})"),
+            Self::Gone { dir } => {
+                write!(f, "the pod supervisor for {} is not running", dir.display())
+            }
         }
     }
 }
@@ -154,6 +157,9 @@ mod tests {
         let text = Error::namespace("clone", "user")(Errno::NOSPC).to_string();
         assert!(text.contains("user.max_user_namespaces is ") && text.contains("sysctl"), "{text}");
         let other = Error::namespace("clone", "user")(Errno::PERM);
-        assert_eq!(other.to_string(), "clone user namespace: Operation not permitted (os error 1)");
+        assert_eq!(
+            other.to_string(),
+            "clone user namespace failed: Operation not permitted (os error 1)"
+        );
     }
 }

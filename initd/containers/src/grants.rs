@@ -48,7 +48,7 @@ impl Grants {
             .map(|g| {
                 let inside = g.path.strip_prefix("/dev").ok().and_then(Path::to_str);
                 let inside = inside.ok_or_else(|| Error::Spec {
-                    field: format!("grant of device {name}"),
+                    field: format!("[grants] devices.{name}"),
                     why: "not a path below /dev",
                 })?;
                 Ok(Device {
@@ -82,7 +82,7 @@ impl Grants {
         if !program.is_absolute() || !plain || !paths.iter().any(|p| program.starts_with(p)) {
             return Err(Error::Spec {
                 field: format!("containers[{container}].argv"),
-                why: "a host program is named by its absolute path, in what was granted",
+                why: "a host program must be an absolute path inside the allowed host paths",
             });
         }
         Ok(ContainerSpec::host(container, paths, argv.iter().cloned()))
@@ -160,7 +160,8 @@ mod tests {
                 "host program \"tools\": not granted on this node",
             ),
         ] {
-            assert_eq!(error.expect_err(want).to_string(), want);
+            let expected = format!("{want}; see [grants] in node.toml");
+            assert_eq!(error.expect_err(want).to_string(), expected);
         }
     }
 

@@ -433,7 +433,7 @@ impl PodSpec {
         }
         let (version, body) = bytes.split_first().ok_or(bad("empty"))?;
         if *version != SPEC_VERSION {
-            return Err(bad("of another version"));
+            return Err(bad("unsupported format version"));
         }
         let spec: Self = postcard::from_bytes(body).map_err(|_| bad("malformed"))?;
         spec.check()?;

@@ -65,20 +65,56 @@ pub enum Progress {
     Bad(Fault),
 }
 
-/// Why a check has failed.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// Why a check has failed. An `output` is `: LAST LINE` of the command, or empty.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    /// The connection was refused.
+    #[error("connection refused")]
     Refused,
-    /// A description of the unexpected response.
-    Answer(String),
+    /// Another socket error; `op` is `connect`, `send` or `read`.
+    #[error("{op}: {errno}")]
+    Socket { op: &'static str, errno: Errno },
+    #[error("no response within {} s", seconds(*timeout_ms))]
+    Timeout { timeout_ms: u32 },
+    #[error("the connection was closed without a response")]
+    Closed,
+    #[error("the response is longer than {ANSWER_BYTES_MAX} bytes")]
+    TooLong,
+    #[error("the response is not HTTP")]
+    NotHttp,
+    /// The reason phrase is empty or begins with a space.
+    #[error("HTTP status {code}{phrase}")]
+    HttpStatus { code: u16, phrase: String },
+    #[error("the response is not HTTP/2, which gRPC needs")]
+    NotHttp2,
+    /// A `ServingStatus` other than `SERVING`.
+    #[error("gRPC health status {status}, expected 1 (SERVING)")]
+    GrpcStatus { status: u64 },
+    #[error("the gRPC health response has no status")]
+    GrpcNoStatus,
+    #[error("gRPC error: no such service")]
+    GrpcNoService,
+    #[error("the gRPC server refused the health check call")]
+    GrpcReset,
+    /// The command's launch failed.
+    #[error("{reason}")]
+    NotStarted { reason: String },
+    #[error("the command did not finish within {} s{output}", seconds(*timeout_ms))]
+    ExecTimeout { timeout_ms: u32, output: String },
+    #[error("the command exited with code {code}{output}")]
+    Exited { code: i32, output: String },
+    #[error("the command was killed by signal {signal}{output}")]
+    Killed { signal: i32, output: String },
+}
+
+fn seconds(ms: u32) -> f64 {
+    f64::from(ms) / 1e3
 }
 
 impl Fault {
-    fn new(step: &str, errno: Errno) -> Self {
+    fn new(op: &'static str, errno: Errno) -> Self {
         match errno {
             Errno::CONNREFUSED => Self::Refused,
-            other => Self::Answer(format!("{step}: {}", std::io::Error::from(other))),
+            errno => Self::Socket { op, errno },
         }
     }
 }
@@ -148,10 +184,7 @@ impl TcpCheck {
         let mut chunk = [0u8; CHUNK_BYTES];
         loop {
             match rustix::io::read(&self.socket, &mut chunk) {
-                Ok(0) => {
-                    let text = "the connection was closed without an answer".to_owned();
-                    return Progress::Bad(Fault::Answer(text));
-                }
+                Ok(0) => return Progress::Bad(Fault::Closed),
                 Ok(n) => self.answer.extend_from_slice(chunk.get(..n).unwrap_or_default()),
                 Err(Errno::AGAIN) => return Progress::Pending,
                 Err(Errno::INTR) => continue,
@@ -164,11 +197,11 @@ impl TcpCheck {
             if let Some(verdict) = verdict {
                 return match verdict {
                     Ok(()) => Progress::Good,
-                    Err(why) => Progress::Bad(Fault::Answer(why)),
+                    Err(fault) => Progress::Bad(fault),
                 };
             }
             if self.answer.len() > ANSWER_BYTES_MAX {
-                return Progress::Bad(Fault::Answer("the answer is too long".to_owned()));
+                return Progress::Bad(Fault::TooLong);
             }
         }
     }
@@ -203,7 +236,7 @@ impl AsFd for TcpCheck {
 }
 
 /// `None`: not enough bytes yet.
-fn http(mut answer: &[u8]) -> Option<Result<(), String>> {
+fn http(mut answer: &[u8]) -> Option<Result<(), Fault>> {
     loop {
         return Some(match status(answer)? {
             // An interim response precedes the final one (RFC 9110, 15.2), except for 101.
@@ -213,8 +246,8 @@ fn http(mut answer: &[u8]) -> Option<Result<(), String>> {
                 continue;
             }
             Some(200..=399) => Ok(()),
-            Some(code) => Err(format!("HTTP status {code}{}", phrase(answer))),
-            None => Err("the answer is not HTTP".to_owned()),
+            Some(code) => Err(Fault::HttpStatus { code, phrase: phrase(answer) }),
+            None => Err(Fault::NotHttp),
         });
     }
 }
@@ -263,7 +296,8 @@ mod tests {
         assert_eq!(says(""), None, "the answer is still to come");
         assert_eq!(http(early.get(..40).unwrap_or_default().as_bytes()), None);
         let missing = says("HTTP/1.1 404 Not Found\r\n\r\n");
-        assert_eq!(missing, Some(Err("HTTP status 404 Not Found".into())));
+        let missing = missing.and_then(Result::err).expect("a fault");
+        assert_eq!(missing.to_string(), "HTTP status 404 Not Found");
         assert_eq!(
             http(b"HTTP/1.1 101 Switching Protocols\r\n\r\n").map(|r| r.is_ok()),
             Some(false)
@@ -303,8 +337,8 @@ mod tests {
             finish(TcpCheck::start(&[], port, CheckRequest::Http { path: "/h" }).expect("start"))
         };
         assert_eq!(ask(), Progress::Good);
-        assert_eq!(ask(), Progress::Bad(Fault::Answer("HTTP status 500 No".into())));
-        assert_eq!(ask(), Progress::Bad(Fault::Answer("the answer is not HTTP".into())));
+        assert_eq!(ask(), Progress::Bad(Fault::HttpStatus { code: 500, phrase: " No".into() }));
+        assert_eq!(ask(), Progress::Bad(Fault::NotHttp));
         t.join().expect("server");
         // The port is closed now.
         let refused = TcpCheck::start(&[], port, CheckRequest::Connection).map(finish);

@@ -41,12 +41,19 @@ pub(super) fn open_root<'a>(
         Root::Mounted { path, idmap } => (path, *idmap),
         Root::Fresh { size_bytes } => {
             let outside = userns.map_or(0, |(_, map)| map.outside);
-            let root = mounts::tmpfs(outside, *size_bytes, 0o755)
-                .map_err(|e| Failure::new(Step::Rootfs, e, "a fresh tmpfs"))?;
+            let root = mounts::tmpfs(outside, *size_bytes, 0o755).map_err(|e| {
+                Failure::new(Step::Rootfs, e, "cannot create a tmpfs as the root file system")
+            })?;
             return Ok((root, userns));
         }
     };
-    let fail = |e, what| Failure::new(Step::Rootfs, e, format!("{what} {}", path.display()));
+    let fail = |e, what| {
+        Failure::new(
+            Step::Rootfs,
+            e,
+            format!("cannot mount the root file system {} ({what})", path.display()),
+        )
+    };
     let root = mounts::tree(path).map_err(|e| fail(e, "open_tree"))?;
     if let (Some((fd, _)), RootIdmap::Here) = (userns, idmap)
         && let Err(e) = sys::mount_setattr(root.as_fd(), false, 0, Some(fd))
@@ -83,13 +90,14 @@ pub(super) fn attachments(
     let _ids = AsPodRoot::new(outside);
     let mut list: Vec<Attach> = Vec::new();
     let ours = |made: rustix::io::Result<OwnedFd>, target: &str, step| {
-        let tree =
-            made.map_err(|e| Failure::new(step, e, format!("making the mount of /{target}")))?;
+        let tree = made
+            .map_err(|e| Failure::new(step, e, format!("cannot create the mount for /{target}")))?;
         Ok(Attach { tree, target: cstring(OsStr::new(target))?, step, follow: false })
     };
     for target in ["proc", "sys", "dev"] {
-        mounts::ensure(root.as_fd(), target, true)
-            .map_err(|e| Failure::new(Step::Rootfs, e, format!("making /{target} in the root")))?;
+        mounts::ensure(root.as_fd(), target, true).map_err(|e| {
+            Failure::new(Step::Rootfs, e, format!("cannot create /{target} in the container"))
+        })?;
     }
     list.push(ours(mounts::sysfs(), "sys", Step::Sys)?);
     let dev = mounts::dev(outside, &nodes).and_then(|dev| {
@@ -130,7 +138,7 @@ pub(super) fn attachments(
         let (tree, directory) = what.make(context, owner, &spec.name, conditions)?;
         let (base, rest) = enclosing(root, &list, target);
         mounts::ensure(base, rest, directory).map_err(|e| {
-            Failure::new(Step::Mount, e, format!("making the mount point /{target}"))
+            Failure::new(Step::Mount, e, format!("cannot create the mount point /{target}"))
         })?;
         let target = cstring(OsStr::new(target))?;
         list.push(Attach { tree, target, step: Step::Mount, follow: true });
@@ -141,7 +149,7 @@ pub(super) fn attachments(
         match mounts::write(base, rest, file.text.as_bytes()) {
             // A read-only volume at that path provides its own file.
             Ok(()) | Err(Errno::ROFS) => {}
-            Err(e) => return Err(Failure::new(Step::Mount, e, format!("writing /{target}"))),
+            Err(e) => return Err(Failure::new(Step::Mount, e, format!("cannot write /{target}"))),
         }
     }
     Ok(list)
@@ -151,14 +159,21 @@ pub(super) fn attachments(
 fn device_nodes(context: &Context<'_>, spec: &ContainerSpec) -> Result<Vec<mounts::Node>, Failure> {
     let node = |d: &crate::pod::Device| {
         let fail = |e, why: &str| {
-            Failure::new(Step::Dev, e, format!("device {}: {why}", d.source.display()))
+            Failure::new(
+                Step::Dev,
+                e,
+                format!("cannot add the device {}: {why}", d.source.display()),
+            )
         };
         let rule = devices::rule_of(d).map_err(|e| {
             let errno = Errno::from_raw_os_error(e.errno().unwrap_or(libc::ENODEV));
             fail(errno, &std::io::Error::from(errno).to_string())
         })?;
         if d.read_only && !context.device_filter {
-            return Err(fail(Errno::OPNOTSUPP, "read-only, which this machine cannot enforce"));
+            return Err(fail(
+                Errno::OPNOTSUPP,
+                "this node cannot enforce read-only access to devices",
+            ));
         }
         let block = rule.kind == devices::Kind::Block;
         Ok(mounts::Node {
@@ -212,15 +227,20 @@ impl MountSource<'_> {
         match self {
             Self::Tmpfs(t) => mounts::tmpfs(owner.outside, t.size_bytes, t.mode)
                 .map(|tree| (tree, true))
-                .map_err(|e| Failure::new(Step::Mount, e, format!("tmpfs for {}", t.target))),
+                .map_err(|e| {
+                    Failure::new(Step::Mount, e, format!("cannot create a tmpfs for {}", t.target))
+                }),
             Self::Own { root, own } => {
-                let fail = |e| Failure::new(Step::Mount, e, format!("the image's volume {own}"));
+                let fail = |e| {
+                    Failure::new(Step::Mount, e, format!("cannot mount the image's volume {own}"))
+                };
                 let tree = mounts::part(root, own).map_err(fail)?;
                 sys::mount_setattr(tree.as_fd(), false, NODEV | NOSUID, None).map_err(fail)?;
                 Ok((tree, true))
             }
             Self::Volume(v) => {
-                let fail = |e| Failure::new(Step::Mount, e, format!("volume {}", v.volume));
+                let fail =
+                    |e| Failure::new(Step::Mount, e, format!("cannot mount volume {}", v.volume));
                 let volumes = context.volumes.ok_or_else(|| fail(Errno::NOENT))?;
                 let tree = volumes.tree(&v.volume).map_err(fail)?;
                 if v.read_only {
@@ -230,12 +250,12 @@ impl MountSource<'_> {
             }
             Self::Bind { bind: b, granted } => {
                 let fail = |e| {
-                    let text = format!("bind of {} to {}", b.source.display(), b.target);
+                    let text = format!("cannot bind-mount {} at {}", b.source.display(), b.target);
                     Failure::new(Step::Mount, e, text)
                 };
                 let source = beneath::open(&b.source, granted).map_err(|e| {
                     let errno = e.errno().map_or(Errno::XDEV, Errno::from_raw_os_error);
-                    Failure::new(Step::Mount, errno, format!("mounting {}: {e}", b.target))
+                    Failure::new(Step::Mount, errno, format!("cannot mount {}: {e}", b.target))
                 })?;
                 let tree = mounts::whole(&source).map_err(fail)?;
                 if let Some(fd) = owner.userns.filter(|_| b.idmap)

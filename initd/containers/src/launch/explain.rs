@@ -6,28 +6,33 @@ use std::os::fd::OwnedFd;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
-use super::Step;
 use super::mounts::{RESOLVE, openat2};
 use super::plan::LaunchErrorContext;
+use super::{ExecFault, Failure, Step};
 
 /// How much of a program file is read.
 const HEAD_BYTES: usize = 4096;
 
 /// What was being done, on what, and what the errno means there.
-pub(super) fn text(plan: &LaunchErrorContext, step: Step, index: usize, errno: Errno) -> String {
+pub(super) fn failure(
+    plan: &LaunchErrorContext,
+    step: Step,
+    index: usize,
+    errno: Errno,
+) -> Failure {
     let errno_text = std::io::Error::from(errno);
-    match step {
-        Step::Exec => exec(plan, index, errno),
+    let text = match step {
+        Step::Exec => return exec(plan, index, errno),
         Step::Workdir => {
             let dir = plan.workdir.as_ref().map_or_else(|| "/".into(), |w| w.to_string_lossy());
             match errno {
                 // A missing directory is created, so these errors mean a dangling or escaping link.
                 Errno::EXIST | Errno::LOOP | Errno::XDEV | Errno::NOENT => format!(
-                    "working directory {dir} leads through a link out of the image or to nowhere ({errno_text}); \
-                     no link is followed out of it"
+                    "working directory {dir} goes through a symbolic link that is broken or points \
+                     outside the image: {errno_text}"
                 ),
-                Errno::NOTDIR => format!("working directory {dir} is no directory in the image"),
-                _ => format!("working directory {dir}: {errno_text}"),
+                Errno::NOTDIR => format!("working directory {dir} is not a directory in the image"),
+                _ => format!("working directory {dir} is not accessible: {errno_text}"),
             }
         }
         Step::Rlimit => {
@@ -36,30 +41,40 @@ pub(super) fn text(plan: &LaunchErrorContext, step: Step, index: usize, errno: E
             let name = abi::rlimit::name(resource).unwrap_or_default();
             let hard = if hard == u64::MAX { "unlimited".to_owned() } else { hard.to_string() };
             let hint = match errno {
-                Errno::PERM => "; the node's agent may not raise it: it lacks CAP_SYS_RESOURCE",
+                Errno::PERM => "; the node's agent lacks CAP_SYS_RESOURCE to raise the limit",
                 _ => "",
             };
-            format!("setting the limit {name} to {hard}: {errno_text}{hint}")
+            format!("cannot set the rlimit {name} to {hard}: {errno_text}{hint}")
         }
-        Step::Ids => format!("becoming {}:{}: {errno_text}", plan.uid, plan.gid),
+        Step::Ids => {
+            format!("cannot switch to user and group {}:{}: {errno_text}", plan.uid, plan.gid)
+        }
         Step::Mount | Step::Dev | Step::Sys => {
             let target = plan.targets.get(index).map(|t| t.to_string_lossy());
-            let hint = if errno == Errno::LOOP { " (a link in the image)" } else { "" };
-            format!("mounting /{}: {errno_text}{hint}", target.unwrap_or_default())
+            let hint = if errno == Errno::LOOP {
+                " (the path is a symbolic link in the image)"
+            } else {
+                ""
+            };
+            format!("cannot mount /{}: {errno_text}{hint}", target.unwrap_or_default())
         }
-        step => format!("{step:?} ({index}): {errno_text}"),
-    }
+        step => format!("container setup failed at step {step:?} ({index}): {errno_text}"),
+    };
+    Failure::new(step, errno, text)
 }
 
-fn exec(plan: &LaunchErrorContext, index: usize, errno: Errno) -> String {
+fn exec(plan: &LaunchErrorContext, index: usize, errno: Errno) -> Failure {
     let name = &plan.program;
-    match errno {
+    let refined = |fault: ExecFault, text: String| Failure::new(Step::Exec, fault.errno(), text);
+    let text = match errno {
         Errno::NOENT if !name.contains('/') => {
             format!("no program \"{name}\" in PATH of the image")
         }
         Errno::NOENT => match plan.root.as_ref().and_then(|root| head(root, name)) {
             None => format!("no program \"{name}\" in the image"),
-            Some(bytes) => missing_interpreter(name, &bytes),
+            Some(bytes) => {
+                return refined(ExecFault::MissingInterpreter, missing_interpreter(name, &bytes));
+            }
         },
         Errno::ACCESS => format!("\"{name}\" is not executable by uid {}", plan.uid),
         Errno::NOEXEC => {
@@ -69,22 +84,26 @@ fn exec(plan: &LaunchErrorContext, index: usize, errno: Errno) -> String {
                 .and_then(|root| head(root, &place.unwrap_or_default()))
                 .and_then(|b| foreign(&b))
             {
-                Some(machine) => format!(
-                    "\"{name}\" is built for {machine}, this node is {}",
-                    std::env::consts::ARCH
-                ),
+                Some(machine) => {
+                    let own = std::env::consts::ARCH;
+                    let text = format!("\"{name}\" is built for {machine}, but this node is {own}");
+                    return refined(ExecFault::WrongArchitecture, text);
+                }
                 None => {
-                    format!("\"{name}\" is neither a program of this machine nor a script with #!")
+                    format!("\"{name}\" is neither a program for this CPU nor a #! script")
                 }
             }
         }
         Errno::TOOBIG => {
-            format!("\"{name}\": arguments and environment are larger than the kernel takes")
+            format!("arguments and environment of \"{name}\" are larger than the kernel allows")
         }
-        Errno::NOTDIR => format!("\"{name}\": part of the path is not a directory"),
-        Errno::LOOP => format!("\"{name}\": too many links or interpreters"),
-        e => format!("\"{name}\": {}", std::io::Error::from(e)),
-    }
+        Errno::NOTDIR => format!("cannot execute \"{name}\": part of the path is not a directory"),
+        Errno::LOOP => {
+            format!("cannot execute \"{name}\": too many symbolic links or interpreters")
+        }
+        e => format!("cannot execute \"{name}\": {}", std::io::Error::from(e)),
+    };
+    Failure::new(Step::Exec, errno, text)
 }
 
 /// The beginning of a file in the container's root.
@@ -110,7 +129,8 @@ pub(super) fn without_calls(root: &OwnedFd, programs: &[CString]) -> Option<Stri
     let (program, bytes) = found?;
     let machine = foreign(&bytes).filter(|machine| machine == "i386")?;
     Some(format!(
-        "{program:?} is built for {machine}, whose system calls containers do not have: set seccomp = \"i386\", or use an image for amd64"
+        "{program:?} is built for {machine}, whose system calls are blocked by default; set \
+         seccomp = \"i386\", or use an amd64 image"
     ))
 }
 
@@ -126,7 +146,7 @@ fn missing_interpreter(name: &str, bytes: &[u8]) -> String {
     }
     match elf_interpreter(bytes) {
         Some(i) => format!("\"{name}\" needs the loader {i}, which is not in the image"),
-        None => format!("\"{name}\": something that it needs is not in the image"),
+        None => format!("the interpreter or dynamic loader of \"{name}\" is not in the image"),
     }
 }
 
@@ -170,7 +190,7 @@ fn foreign(bytes: &[u8]) -> Option<String> {
         62 => "x86_64",
         183 => "aarch64",
         243 => "riscv",
-        other => return Some(format!("machine number {other}")),
+        other => return Some(format!("ELF machine type {other}")),
     };
     (name != std::env::consts::ARCH).then(|| name.to_owned())
 }

@@ -8,6 +8,7 @@ mod attach;
 mod child;
 mod empty;
 mod explain;
+mod fault;
 mod hooks;
 mod mounts;
 mod paths;
@@ -23,6 +24,7 @@ use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use empty::EmptyNamespace;
+pub use fault::ExecFault;
 pub(crate) use hooks::Hooks;
 pub(crate) use pause::PauseProcess;
 pub(crate) use plan::{Context, JoinTarget, LaunchErrorContext, Plan, Stdio};
@@ -149,7 +151,8 @@ pub(crate) fn start(
     plan: &Plan<'_>,
     cgroup: Option<BorrowedFd<'_>>,
 ) -> Result<ChildProcess, Failure> {
-    let clone_failed = |e| Failure::new(Step::Clone, e, "clone3");
+    let clone_failed =
+        |e| Failure::new(Step::Clone, e, "cannot create the container process (clone3)");
     let (errors, errors_child) = plan::pipe().map_err(clone_failed)?;
     let report = if plan.has_init() { Some(plan::pipe().map_err(clone_failed)?) } else { None };
     let pipes = child::Pipes {
@@ -174,8 +177,8 @@ pub(crate) fn failure(plan: &LaunchErrorContext, report: &[u8]) -> Failure {
         report.get(1),
         report.get(2..6).and_then(|b| b.try_into().ok()).map(i32::from_le_bytes),
     ) else {
-        return Failure::new(Step::Clone, Errno::IO, "the child ended without a word");
+        return Failure::new(Step::Clone, Errno::IO, "the container process exited during setup");
     };
     let errno = Errno::from_raw_os_error(errno);
-    Failure::new(*step, errno, explain::text(plan, *step, usize::from(*index), errno))
+    explain::failure(plan, *step, usize::from(*index), errno)
 }

@@ -19,7 +19,7 @@ pub(crate) struct PauseProcess {
 
 impl PauseProcess {
     pub(crate) fn start(userns: Option<BorrowedFd<'_>>) -> Result<Self, Failure> {
-        let fail = |e| Failure::new(Step::Clone, e, "PID namespace of the pod");
+        let fail = |e| Failure::new(Step::Clone, e, "cannot create the pod's shared PID namespace");
         // A child that cannot drop its privileges exits at once, which the next launch notices.
         let cloned = sys::clone(libc::CLONE_NEWPID as u64, None, || run(userns));
         let (_, pidfd) = cloned.map_err(fail)?;

@@ -148,8 +148,9 @@ pub(super) fn raise(fd: OwnedFd) -> rustix::io::Result<OwnedFd> {
 }
 
 pub(super) fn cstring(s: &OsStr) -> Result<CString, Failure> {
-    CString::new(s.as_bytes())
-        .map_err(|_| Failure::new(Step::Spec, Errno::INVAL, "a NUL byte in a path"))
+    CString::new(s.as_bytes()).map_err(|_| {
+        Failure::new(Step::Spec, Errno::INVAL, "a path in the container's spec contains a NUL byte")
+    })
 }
 
 impl<'a> Plan<'a> {
@@ -168,11 +169,13 @@ impl<'a> Plan<'a> {
         let outside = owner.outside;
         let attach = attachments(context, spec, &root, owner, &mut conditions)?;
         let hooks = context.hooks.map(|all| LaunchHooks::new(all, outside, spec.read_only));
-        let hooks =
-            hooks.transpose().map_err(|e| Failure::new(Step::Hook, e, "preparing hooks"))?;
+        let hooks = hooks
+            .transpose()
+            .map_err(|e| Failure::new(Step::Hook, e, "cannot prepare the OCI hooks"))?;
         if spec.read_only && hooks.is_none() {
-            sys::mount_setattr(root.as_fd(), false, RDONLY, None)
-                .map_err(|e| Failure::new(Step::Rootfs, e, "making the root read-only"))?;
+            sys::mount_setattr(root.as_fd(), false, RDONLY, None).map_err(|e| {
+                Failure::new(Step::Rootfs, e, "cannot make the root file system read-only")
+            })?;
         }
         if spec.oom_score_adj < 0 && sys::permitted_caps().is_ok_and(|c| c & CAP_SYS_RESOURCE == 0)
         {
@@ -229,7 +232,9 @@ impl<'a> Plan<'a> {
             rustix::fs::OFlags::PATH | rustix::fs::OFlags::CLOEXEC,
             rustix::fs::Mode::empty(),
         )
-        .map_err(|e| Failure::new(Step::Rootfs, e, "opening the container's root"))?;
+        .map_err(|e| {
+            Failure::new(Step::Rootfs, e, "cannot open the container's root file system")
+        })?;
         let name = if exec.user.is_empty() { &spec.user } else { &exec.user };
         let user = user::resolve(root.as_fd(), name, &spec.groups).map_err(|e| user_failure(&e))?;
         if let Some(fd) = stdio.first().and_then(Option::as_ref).filter(|_| terminal) {
@@ -270,12 +275,14 @@ impl<'a> Plan<'a> {
             (&space, matches!(spec.seccomp, Seccomp::Unconfined | Seccomp::I386))
             && let Some(why) = explain::without_calls(root, &programs)
         {
-            return Err(Failure::new(Step::Exec, Errno::NOEXEC, why));
+            return Err(Failure::new(Step::Exec, super::ExecFault::WrongArchitecture.errno(), why));
         }
         let stdio = {
             let [i, o, e] = stdio;
             let up = |fd: Option<OwnedFd>| {
-                fd.map(raise).transpose().map_err(|e| Failure::new(Step::Stdio, e, "dup"))
+                fd.map(raise).transpose().map_err(|e| {
+                    Failure::new(Step::Stdio, e, "cannot set up stdin, stdout and stderr")
+                })
             };
             [up(i)?, up(o)?, up(e)?]
         };
@@ -394,7 +401,7 @@ fn within<T>(
 fn own_pids() -> Result<OwnedFd, Failure> {
     let flags = rustix::fs::OFlags::RDONLY | rustix::fs::OFlags::CLOEXEC;
     rustix::fs::open("/proc/self/ns/pid", flags, rustix::fs::Mode::empty())
-        .map_err(|e| Failure::new(Step::Setns, e, "/proc/self/ns/pid"))
+        .map_err(|e| Failure::new(Step::Setns, e, "cannot open /proc/self/ns/pid"))
 }
 
 /// A random PID for each start. Otherwise a restarted server would find its own PID in a stale PID
@@ -412,13 +419,13 @@ fn random_pid() -> Option<CString> {
 fn host_proc() -> Result<OwnedFd, Failure> {
     let flags = rustix::fs::OFlags::PATH | rustix::fs::OFlags::CLOEXEC;
     rustix::fs::open("/proc", flags, rustix::fs::Mode::empty())
-        .map_err(|e| Failure::new(Step::Proc, e, "/proc"))
+        .map_err(|e| Failure::new(Step::Proc, e, "cannot mount /proc"))
 }
 
 /// A terminal in the container's own `/dev/pts`: our end, and the program's three descriptors of
 /// the other.
 fn new_terminal(attach: &[Attach]) -> Result<(Option<OwnedFd>, Stdio), Failure> {
-    let fail = |e| Failure::new(Step::Stdio, e, "a new terminal");
+    let fail = |e| Failure::new(Step::Stdio, e, "cannot create a terminal");
     let pts =
         attach.iter().find(|a| a.target.as_c_str() == PTS).ok_or_else(|| fail(Errno::NODEV))?;
     let (ours, theirs) = sys::terminal(pts.tree.as_fd()).map_err(fail)?;
@@ -441,7 +448,7 @@ fn user_failure(e: &Error) -> Failure {
 
 /// The PID that a pidfd refers to.
 fn pid_of(pidfd: BorrowedFd<'_>) -> Result<u32, Failure> {
-    let gone = || Failure::new(Step::Setns, Errno::SRCH, "the container has just ended");
+    let gone = || Failure::new(Step::Setns, Errno::SRCH, "the container has exited");
     sys::pid_of(pidfd).ok_or_else(gone)
 }
 

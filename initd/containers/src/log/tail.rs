@@ -83,7 +83,7 @@ impl Tail {
 
     fn nowhere(dir: &Path, container: &str) -> Result<Self> {
         if !is_name(container) {
-            return Err(Error::Spec { field: "container".into(), why: "not a name" });
+            return Err(Error::Spec { field: "container".into(), why: "invalid container name" });
         }
         let path = dir.join(format!("{container}.log"));
         Ok(Self { path, part: None, offset: 0, missed: 0 })
@@ -198,7 +198,8 @@ impl Tail {
 /// The notice for a gap, without its timestamp.
 fn gap(bytes: u64) -> String {
     format!(
-        " stderr F [{bytes} bytes of this log were gone before they could be read; `log` in the spec keeps more]\n"
+        " stderr F [{bytes} bytes of this log were rotated away before they were read; \
+                 raise the `log` limits in the spec to keep more]\n"
     )
 }
 

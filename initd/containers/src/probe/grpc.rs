@@ -6,6 +6,8 @@
 //! sends a DATA frame, and one that fails or does not know the service sends only headers. For
 //! frames see RFC 9113, section 4.1.
 
+use super::Fault;
+
 /// RFC 9113, 3.4.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const DATA: u8 = 0;
@@ -77,7 +79,7 @@ fn varint(out: &mut Vec<u8>, mut n: u64) {
 }
 
 /// Evaluates the response so far. Returns `None` if more is needed.
-pub(super) fn answer(bytes: &[u8]) -> Option<Result<(), String>> {
+pub(super) fn answer(bytes: &[u8]) -> Option<Result<(), Fault>> {
     let mut rest = bytes;
     let mut first = true;
     let mut body: Vec<u8> = Vec::new();
@@ -86,13 +88,13 @@ pub(super) fn answer(bytes: &[u8]) -> Option<Result<(), String>> {
             Some(head) => head,
             // An HTTP/1 server does not start with a SETTINGS frame.
             None if first && rest.starts_with(b"HTTP") => {
-                return Some(Err("not HTTP/2".to_owned()));
+                return Some(Err(Fault::NotHttp2));
             }
             None => return None,
         };
         let [a, b, c, kind, flags, s0, s1, s2, s3] = *head;
         if first && kind != SETTINGS {
-            return Some(Err("not HTTP/2".to_owned()));
+            return Some(Err(Fault::NotHttp2));
         }
         first = false;
         let length = usize::try_from(u32::from_be_bytes([0, a, b, c])).ok()?;
@@ -105,14 +107,14 @@ pub(super) fn answer(bytes: &[u8]) -> Option<Result<(), String>> {
                 body.extend_from_slice(unpadded(payload, flags));
                 match status(&body) {
                     Some(SERVING) => return Some(Ok(())),
-                    Some(other) => return Some(Err(format!("gRPC health status {other}"))),
-                    None if end => return Some(Err("a gRPC answer without a status".to_owned())),
+                    Some(status) => return Some(Err(Fault::GrpcStatus { status })),
+                    None if end => return Some(Err(Fault::GrpcNoStatus)),
                     None => {}
                 }
             }
-            (HEADERS, 1) if end => return Some(Err("gRPC error: no such service".to_owned())),
+            (HEADERS, 1) if end => return Some(Err(Fault::GrpcNoService)),
             (RST_STREAM, 1) | (GOAWAY, _) => {
-                return Some(Err("gRPC: the server refused the call".to_owned()));
+                return Some(Err(Fault::GrpcReset));
             }
             _ => {}
         }
@@ -176,7 +178,7 @@ mod tests {
         assert!(no(&[SETTINGS_FRAME, (HEADERS, END_HEADERS | END_STREAM, 1, &[0x88])]));
         assert!(no(&[SETTINGS_FRAME, (GOAWAY, 0, 0, &[0; 8])]));
         assert!(no(&[HEAD]));
-        assert_eq!(answer(b"HTTP/1.1"), Some(Err("not HTTP/2".into())));
+        assert_eq!(answer(b"HTTP/1.1"), Some(Err(Fault::NotHttp2)));
         // In pieces, padded, and split over two frames.
         let padded = (DATA, PADDED, 1, [2, 0, 0, 0, 0, 2, 8, 1, 0, 0].as_slice());
         let whole = reply(&[SETTINGS_FRAME, HEAD, padded]);

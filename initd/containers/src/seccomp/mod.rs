@@ -177,11 +177,36 @@ impl Emitter {
     }
 }
 
+/// Why a profile cannot be compiled, or a program is not accepted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.reason())]
+pub enum FilterError {
+    TooManyRanges,
+    TooLong,
+    NoArchitectureCheck,
+    NoFinalReturn,
+    ForbiddenInstruction,
+}
+
+impl FilterError {
+    pub(crate) fn reason(self) -> &'static str {
+        match self {
+            Self::TooManyRanges => "the seccomp filter has more than 255 ranges of system calls",
+            Self::TooLong => "the seccomp filter has more than 544 instructions",
+            Self::NoArchitectureCheck => "the seccomp filter must first check the CPU architecture",
+            Self::NoFinalReturn => "the seccomp filter must end with a return instruction",
+            Self::ForbiddenInstruction => {
+                "the seccomp filter has an unsupported instruction, jump or return value"
+            }
+        }
+    }
+}
+
 /// Compiles a profile.
 ///
 /// # Errors
 /// Verdicts change more than 255 times from one number to the next.
-pub const fn compile(profile: &Profile) -> Result<Program, &'static str> {
+pub const fn compile(profile: &Profile) -> Result<Program, FilterError> {
     // Runs of equal verdicts.
     let mut ranges = [Range { from: 0, verdict: Verdict::Enosys }; RANGES_MAX];
     let mut n = 0;
@@ -189,7 +214,7 @@ pub const fn compile(profile: &Profile) -> Result<Program, &'static str> {
     while nr < profile.len() {
         if n == 0 || ranges[n - 1].verdict as u8 != profile[nr] as u8 {
             if n == RANGES_MAX - 1 {
-                return Err("more than 255 ranges");
+                return Err(FilterError::TooManyRanges);
             }
             ranges[n] = Range { from: nr as u32, verdict: profile[nr] };
             n += 1;
@@ -253,20 +278,20 @@ pub const fn compile(profile: &Profile) -> Result<Program, &'static str> {
 ///
 /// # Errors
 /// The violated rule.
-pub fn verify(program: &[Insn]) -> Result<(), &'static str> {
+pub fn verify(program: &[Insn]) -> Result<(), FilterError> {
     let head = [
         Insn { code: LD_W_ABS, jt: 0, jf: 0, k: OFF_ARCH },
         Insn { code: JEQ, jt: 1, jf: 0, k: ARCH },
         Insn { code: RET, jt: 0, jf: 0, k: RET_ENOSYS },
     ];
     if program.len() > INSNS_MAX {
-        return Err("more than 544 instructions");
+        return Err(FilterError::TooLong);
     }
     if !program.starts_with(&head) {
-        return Err("does not begin by refusing other architectures");
+        return Err(FilterError::NoArchitectureCheck);
     }
     if program.last().is_none_or(|i| i.code != RET) {
-        return Err("does not end with a verdict");
+        return Err(FilterError::NoFinalReturn);
     }
     for (at, i) in program.iter().enumerate() {
         let left = program.len() - at - 1;
@@ -279,7 +304,7 @@ pub fn verify(program: &[Insn]) -> Result<(), &'static str> {
             _ => false,
         };
         if !ok {
-            return Err("an instruction, a jump or a verdict that is not allowed");
+            return Err(FilterError::ForbiddenInstruction);
         }
     }
     Ok(())

@@ -54,18 +54,22 @@ pub enum ProfileError {
 impl fmt::Display for ProfileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::TooLong => write!(f, "longer than 64 KiB"),
+            Self::TooLong => write!(f, "the seccomp profile is larger than 64 KiB"),
             Self::Word { line, word } => {
-                write!(f, "line {line}: \"{word}\" is not one of base, allow, deny, absent")
+                write!(f, "line {line}: unknown rule \"{word}\"; use base, allow, deny or absent")
             }
             Self::Base { line } => {
-                write!(f, "line {line}: base comes first, once, and is default, compat or none")
+                write!(f, "line {line}: `base` must be the first rule: default, compat or none")
             }
             Self::Call { line, name } => {
                 write!(f, "line {line}: \"{name}\" is not a system call on this machine")
             }
-            Self::Needs(call) => write!(f, "{call} must be allowed, or nothing starts"),
-            Self::TooScattered => write!(f, "more rules than a filter has room for"),
+            Self::Needs(call) => {
+                write!(f, "system call {call} must be allowed to start a container")
+            }
+            Self::TooScattered => {
+                write!(f, "the seccomp profile has too many rules for one filter")
+            }
         }
     }
 }

@@ -9,7 +9,7 @@ use super::core::{Input, ProbeKind};
 use super::listeners;
 use super::shell::{Owner, Shell};
 use super::wire::{Exit, Reply};
-use crate::launch::{Failure, Step};
+use crate::launch::{ExecFault, Failure, Step};
 use crate::pod::{Check, ContainerSpec, Probe};
 use crate::probe::{CheckRequest, Fault, Progress, TcpCheck};
 
@@ -180,7 +180,7 @@ impl Shell {
         let check = self.spec.containers.get(i).and_then(|c| Some(&probe(c, probe_kind)?.check));
         let fault = self.containers.get(i).and_then(|c| c.checks.faults.get(probe_kind as usize));
         let (Some(check), Some(Some(fault))) = (check, fault) else {
-            return format!("its `{kind}` probe failed");
+            return format!("`{kind}` probe failed");
         };
         let got = match fault {
             Fault::Refused => {
@@ -189,9 +189,9 @@ impl Shell {
                 });
                 format!("connection refused: {}", advice.unwrap_or_default())
             }
-            Fault::Answer(text) => plain(text),
+            other => plain(&other.to_string()),
         };
-        format!("its `{kind}` probe ({}): {got}", name(check))
+        format!("`{kind}` probe ({}) failed: {got}", name(check))
     }
 
     /// Reports why a container is not ready, unless the reason is unchanged.
@@ -222,14 +222,14 @@ impl Shell {
         self.check_wrote(i, probe_kind);
         let probe = self.spec.containers.get(i).and_then(|c| probe(c, probe_kind));
         let Some(probe) = probe else { return };
-        let s = f64::from(probe.timeout_ms) / 1e3;
-        let late = match &probe.check {
+        let timeout_ms = probe.timeout_ms;
+        let fault = match &probe.check {
             Check::Exec { .. } => {
-                format!("it did not finish within {s} s{}", self.wrote(i, probe_kind))
+                Fault::ExecTimeout { timeout_ms, output: self.wrote(i, probe_kind) }
             }
-            _ => format!("no answer within {s} s"),
+            _ => Fault::Timeout { timeout_ms },
         };
-        self.note_check(i, probe_kind, Some(Fault::Answer(late)));
+        self.note_check(i, probe_kind, Some(fault));
         self.cancel_check(i, probe_kind);
     }
 
@@ -280,11 +280,11 @@ impl Shell {
             _ if ok => None,
             (Some(failure), ..) => Some(not_started(failure)),
             (None, Some(code), _) => {
-                Some(Fault::Answer(format!("exited with code {code}{}", self.wrote(i, probe_kind))))
+                Some(Fault::Exited { code, output: self.wrote(i, probe_kind) })
             }
             (None, None, signal) => {
-                let (signal, wrote) = (signal.unwrap_or(0), self.wrote(i, probe_kind));
-                Some(Fault::Answer(format!("was killed by signal {signal}{wrote}")))
+                let (signal, output) = (signal.unwrap_or(0), self.wrote(i, probe_kind));
+                Some(Fault::Killed { signal, output })
             }
         };
         self.note_check(i, probe_kind, fault);
@@ -293,13 +293,14 @@ impl Shell {
 }
 
 fn not_started(Failure { step, errno, text }: &Failure) -> Fault {
-    Fault::Answer(match step {
-        Step::Exec if text.contains("no program") => {
-            format!("{text}; name one that the image has, or use `http` or `tcp`")
+    let reason = match step {
+        Step::Exec if ExecFault::of(*step, *errno, text) == Some(ExecFault::NotFound) => {
+            format!("{text}; use a command that the image has, or an `http` or `tcp` probe")
         }
         Step::Exec | Step::User | Step::Workdir => text.clone(),
         _ => format!("{text}: {}", std::io::Error::from_raw_os_error(*errno)),
-    })
+    };
+    Fault::NotStarted { reason }
 }
 
 #[cfg(test)]

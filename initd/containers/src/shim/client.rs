@@ -78,7 +78,7 @@ impl Shim {
     ) -> Result<Self> {
         spec.check()?;
         if spec.host_network == fds.netns.is_some() {
-            let why = "either a network namespace or the node's own network";
+            let why = "a pod must have either its own network namespace or the host network";
             return Err(Error::Spec { field: "host_network".into(), why });
         }
         let lock = lock(&spec.dir)?;
@@ -88,7 +88,7 @@ impl Shim {
         let mut rest = bytes.as_slice();
         while !rest.is_empty() {
             let n = rustix::io::write(&memfd, rest)
-                .map_err(|e| Error::sys("write spec of", &spec.id, e))?;
+                .map_err(|e| Error::sys("write the spec of pod", &spec.id, e))?;
             rest = rest.get(n..).unwrap_or_default();
         }
         let (ours, theirs) = pair()?;
@@ -109,8 +109,9 @@ impl Shim {
         pass.extend([fds.netns, fds.tun, fds.userns.map(|(fd, _)| fd)].into_iter().flatten());
         // The socket buffers the request, so the shim never waits for it.
         shim.send(&request, &pass)?;
-        rustix::io::ioctl_fionbio(&shim.socket, true)
-            .map_err(|e| Error::sys("ioctl FIONBIO on socket of", &spec.id, e))?;
+        rustix::io::ioctl_fionbio(&shim.socket, true).map_err(|e| {
+            Error::sys("set non-blocking mode on the supervisor socket of pod", &spec.id, e)
+        })?;
         shim.child = Some(process(theirs)?);
         Ok(shim)
     }
@@ -133,8 +134,9 @@ impl Shim {
                 r => break r?,
             }
         };
-        rustix::io::ioctl_fionbio(&socket, true)
-            .map_err(|e| Error::sys("ioctl FIONBIO on socket of", dir.display(), e))?;
+        rustix::io::ioctl_fionbio(&socket, true).map_err(|e| {
+            Error::sys("set non-blocking mode on the supervisor socket of pod", dir.display(), e)
+        })?;
         let mut shim = Self {
             socket,
             dir: dir.to_path_buf(),
@@ -203,7 +205,13 @@ impl Shim {
             let mut fds = [PollFd::new(&self.socket, PollFlags::IN)];
             match rustix::event::poll(&mut fds, Some(&timeout)) {
                 Ok(_) | Err(Errno::INTR) => {}
-                Err(e) => return Err(Error::sys("poll socket of", self.dir.display(), e)),
+                Err(e) => {
+                    return Err(Error::sys(
+                        "poll the supervisor socket of pod",
+                        self.dir.display(),
+                        e,
+                    ));
+                }
             }
         }
     }
@@ -342,8 +350,10 @@ impl Shim {
             Err(Errno::PIPE | Errno::CONNRESET | Errno::NOTCONN) => {
                 Err(Error::Gone { dir: self.dir.clone() })
             }
-            Err(Errno::AGAIN) => Err(Error::Full { what: "socket of a shim", max: 1 }),
-            Err(e) => Err(Error::sys("send to shim of", self.dir.display(), e)),
+            Err(Errno::AGAIN) => {
+                Err(Error::Full { what: "the pod supervisor's request queue", max: 1 })
+            }
+            Err(e) => Err(Error::sys("send to the supervisor of pod", self.dir.display(), e)),
         }
     }
 
@@ -355,7 +365,13 @@ impl Shim {
                 Err(Errno::AGAIN) => return Ok(None),
                 Err(Errno::INTR) => continue,
                 Err(Errno::CONNRESET) => return Ok(Some(Event::Gone)),
-                Err(e) => return Err(Error::sys("receive from shim of", self.dir.display(), e)),
+                Err(e) => {
+                    return Err(Error::sys(
+                        "receive from the supervisor of pod",
+                        self.dir.display(),
+                        e,
+                    ));
+                }
             };
             let Some(bytes) = buffer.get(..n).filter(|b| !b.is_empty()) else {
                 return Ok(Some(Event::Gone));
@@ -388,18 +404,19 @@ impl std::os::fd::AsRawFd for Shim {
 pub fn last_status(dir: &Path) -> Result<PodStatus> {
     let path = dir.join(STATUS_NAME);
     let bytes = std::fs::read(&path).map_err(|e| Error::io("read", path.display(), &e))?;
-    wire::decode(&bytes)?.ok_or(Error::Format { what: "pod status", why: "of another version" })
+    wire::decode(&bytes)?
+        .ok_or(Error::Format { what: "pod status", why: "unsupported format version" })
 }
 
 fn connect(dir: &Path) -> Result<OwnedFd> {
     let kind = net::SocketType::SEQPACKET;
     let socket = net::socket_with(net::AddressFamily::UNIX, kind, net::SocketFlags::CLOEXEC, None)
-        .map_err(|e| Error::sys("socket for", dir.display(), e))?;
+        .map_err(|e| Error::sys("create a socket for pod", dir.display(), e))?;
     let (_dir, address) = socket_address(dir)?;
     match net::connect(&socket, &address) {
         Ok(()) => Ok(socket),
         Err(Errno::CONNREFUSED | Errno::NOENT) => Err(Error::Gone { dir: dir.to_path_buf() }),
-        Err(e) => Err(Error::sys("connect to shim of", dir.display(), e)),
+        Err(e) => Err(Error::sys("connect to the supervisor of pod", dir.display(), e)),
     }
 }
 
@@ -416,7 +433,7 @@ fn lock(dir: &Path) -> Result<OwnedFd> {
             Err(Errno::WOULDBLOCK) if Instant::now() < deadline => {
                 std::thread::sleep(Duration::from_millis(1));
             }
-            Err(e) => return Err(fail("lock (another shim has it)")(e)),
+            Err(e) => return Err(fail("lock the pod directory (in use by another supervisor)")(e)),
         }
     }
 }
@@ -433,7 +450,7 @@ fn has_shim(dir: &Path) -> bool {
 pub(super) fn pair() -> Result<(OwnedFd, OwnedFd)> {
     let (unix, kind) = (net::AddressFamily::UNIX, net::SocketType::SEQPACKET);
     net::socketpair(unix, kind, net::SocketFlags::CLOEXEC, None)
-        .map_err(|e| Error::sys("socketpair", "shim", e))
+        .map_err(|e| Error::sys("socketpair", "for the pod supervisor", e))
 }
 
 /// The address of a directory's socket. A path in `sun_path` has at most 107 bytes, so it is named

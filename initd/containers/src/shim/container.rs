@@ -31,7 +31,7 @@ pub(super) struct Process {
 }
 
 /// In the log of a program that is started once more.
-const PID_1_NOTE: &[u8] = b"[started again as process 1 of its container]\n";
+const PID_1_NOTE: &[u8] = b"[restarted as PID 1 of the container]\n";
 
 #[derive(Default)]
 pub(super) struct Container {
@@ -74,7 +74,7 @@ impl Shell {
         let gone = || Failure::new(Step::Spec, Errno::INVAL, "no such container");
         let spec = self.spec.containers.get(i).ok_or_else(gone)?;
         let c = self.containers.get_mut(i).ok_or_else(gone)?;
-        let hooks_failed = |e| Failure::new(Step::Hook, e, "preparing hooks");
+        let hooks_failed = |e| Failure::new(Step::Hook, e, "cannot prepare the OCI hooks");
         if c.hook_queue.runner.is_some() {
             c.hook_queue.launch_deferred = true;
             return Ok(());
@@ -83,7 +83,9 @@ impl Shell {
             let hooks = Hooks::new(&self.spec, self.resources.dir.as_fd(), spec);
             c.hook_queue.hooks = Some(hooks.map_err(hooks_failed)?);
         }
-        let log_failed = |e| Failure::new(Step::Log, e, format!("logs/{}.log", spec.name));
+        let log_failed = |e| {
+            Failure::new(Step::Log, e, format!("cannot open the log file logs/{}.log", spec.name))
+        };
         if c.log.is_none() {
             let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
             let dir = rustix::fs::openat(&self.resources.dir, "logs", flags, Mode::empty())
@@ -95,7 +97,13 @@ impl Shell {
             log.open().map_err(log_failed)?;
         }
         let (output, input, stdio) = streams(spec.stdin).map_err(log_failed)?;
-        let cgroup_failed = |e| Failure::new(Step::Cgroup, e, format!("cgroup of {}", spec.name));
+        let cgroup_failed = |e| {
+            Failure::new(
+                Step::Cgroup,
+                e,
+                format!("cannot set up the cgroup of container {}", spec.name),
+            )
+        };
         if c.cgroup_spent {
             renew_cgroup(&self.spec, spec, self.resources.device_filter).map_err(|e| {
                 cgroup_failed(e.errno().map_or(Errno::IO, Errno::from_raw_os_error))
@@ -174,7 +182,7 @@ impl Shell {
     pub(super) fn kill(&mut self, i: usize) -> Option<Input> {
         let c = self.containers.get_mut(i)?;
         if std::mem::take(&mut c.hook_queue.launch_deferred) {
-            let text = "stopped while the hooks of its previous run were running";
+            let text = "the container was stopped while OCI hooks of its previous run were running";
             self.note_failure(i, Failure::new(Step::Hook, Errno::CANCELED, text));
             return Some(Input::LaunchFailed(i));
         }

@@ -50,7 +50,8 @@ impl Shell {
             .ok_or_else(|| none(Errno::SRCH, "the container is not running"))?;
         let n = self.next_exec;
         let dir = c.and_then(|c| c.cgroup.as_ref()).map(|p| p.join(format!("exec-{n}")));
-        let cgroup_failed = |e| Failure::new(Step::Cgroup, e, "cgroup of the program");
+        let cgroup_failed =
+            |e| Failure::new(Step::Cgroup, e, "cannot create a cgroup for the command");
         let cgroup = match &dir {
             Some(dir) => {
                 rustix::fs::mkdir(dir, Mode::from_raw_mode(0o755)).map_err(cgroup_failed)?;
@@ -95,9 +96,10 @@ impl Shell {
         let i = self.spec.containers.iter().position(|c| c.name == container);
         let process = i.and_then(|i| self.containers.get(i)).and_then(|c| c.process.as_ref());
         let pts = process.and_then(|p| p.pts.as_ref()).ok_or_else(|| {
-            Failure::new(Step::Spec, Errno::SRCH, "no such container, or it is not running")
+            Failure::new(Step::Spec, Errno::SRCH, "the container does not exist or is not running")
         })?;
-        sys::terminal(pts.as_fd()).map_err(|e| Failure::new(Step::Stdio, e, "a new terminal"))
+        sys::terminal(pts.as_fd())
+            .map_err(|e| Failure::new(Step::Stdio, e, "cannot create a terminal"))
     }
 
     pub(super) fn kill_joined(&mut self, k: usize) {

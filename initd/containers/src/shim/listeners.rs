@@ -45,16 +45,17 @@ fn parse(line: &str) -> Option<SocketAddr> {
 pub(super) fn advice(port: u16, listeners: &[SocketAddr], host_network: bool) -> String {
     if let Some(own) = listeners.iter().find(|l| l.port() == port && l.ip().is_loopback()) {
         return format!(
-            "it listens on {own} alone, which nobody else reaches: make it listen on 0.0.0.0 or ::"
+            "the container listens only on {own}, which is unreachable from outside the pod; \
+             listen on 0.0.0.0 or :: instead"
         );
     }
     let others: BTreeSet<u16> = listeners.iter().map(SocketAddr::port).collect();
     let named: Vec<String> = others.iter().take(NAMED_MAX).map(u16::to_string).collect();
     match named.as_slice() {
         _ if host_network || others.contains(&port) => format!("nothing listens on port {port}"),
-        [] => format!("nothing listens on port {port}, nor on any other of the pod"),
+        [] => format!("nothing listens on port {port} or on any other port of the pod"),
         _ => format!(
-            "nothing listens on port {port}, but on {}: name the port on which it serves",
+            "nothing listens on port {port}; the pod listens on {}: check the probe's port",
             named.join(", ")
         ),
     }
@@ -89,10 +90,10 @@ mod tests {
             let all: Vec<_> = listeners.iter().map(|l| l.parse().expect("address")).collect();
             advice(8080, &all, host)
         };
-        assert!(say(&["127.0.0.1:8080"], false).contains("127.0.0.1:8080 alone"));
-        assert!(say(&["[::1]:8080", "0.0.0.0:1"], true).contains("[::1]:8080 alone"));
-        assert!(say(&["0.0.0.0:3000", "[::]:3000"], false).contains("but on 3000: name"));
-        assert!(say(&[], false).ends_with("nor on any other of the pod"));
+        assert!(say(&["127.0.0.1:8080"], false).contains("only on 127.0.0.1:8080"));
+        assert!(say(&["[::1]:8080", "0.0.0.0:1"], true).contains("only on [::1]:8080"));
+        assert!(say(&["0.0.0.0:3000", "[::]:3000"], false).contains("listens on 3000: check"));
+        assert!(say(&[], false).ends_with("or on any other port of the pod"));
         assert_eq!(say(&["0.0.0.0:22"], true), "nothing listens on port 8080");
     }
 }

@@ -227,7 +227,13 @@ impl Shell {
             }
             let again = || {
                 let fd = theirs.try_clone();
-                fd.map_err(|_| Failure::new(Step::Stdio, Errno::MFILE, "dup of the terminal"))
+                fd.map_err(|_| {
+                    Failure::new(
+                        Step::Stdio,
+                        Errno::MFILE,
+                        "cannot duplicate the terminal's file descriptor",
+                    )
+                })
             };
             let stdio = [Some(again()?), Some(again()?), Some(again()?)];
             self.join(owner, spec, stdio, true).map(|_| ours)

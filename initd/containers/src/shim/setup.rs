@@ -69,13 +69,19 @@ pub(super) fn shim(spawner: OwnedFd, empty: Option<EmptyNamespace>) -> Result<Sh
 fn receive(spawner: &OwnedFd, empty: Option<EmptyNamespace>) -> Result<(PodSpec, PodResources)> {
     let mut buffer = [0u8; 256];
     let (n, fds) = recv_with_fds(spawner.as_fd(), &mut buffer)
-        .map_err(|e| Error::sys("receive from", "spawner", e))?;
+        .map_err(|e| Error::sys("receive from", "the agent", e))?;
     let bytes = buffer.get(..n).unwrap_or_default();
     let Some(Request::Launch { netns, tun, userns }) = wire::decode::<Request>(bytes)? else {
-        return Err(Error::Format { what: "first message", why: "not a launch of this version" });
+        return Err(Error::Format {
+            what: "request to the pod supervisor",
+            why: "expected a launch request of this version",
+        });
     };
     let mut fds = fds.into_iter();
-    let missing = || Error::Format { what: "first message", why: "a descriptor is missing" };
+    let missing = || Error::Format {
+        what: "request to the pod supervisor",
+        why: "a file descriptor is missing",
+    };
     let mut next = |there: bool| {
         if there { fds.next().map(Some).ok_or_else(missing) } else { Ok(None) }
     };
@@ -106,7 +112,7 @@ fn receive(spawner: &OwnedFd, empty: Option<EmptyNamespace>) -> Result<(PodSpec,
 
 /// Creates the template for containers' mount namespaces.
 pub(super) fn empty_namespace() -> Result<EmptyNamespace> {
-    EmptyNamespace::make().map_err(|e| Error::sys("make", "an empty mount namespace", e))
+    EmptyNamespace::make().map_err(|e| Error::sys("create", "an empty mount namespace", e))
 }
 
 fn read_spec(fd: &OwnedFd) -> Result<Vec<u8>> {
@@ -156,7 +162,7 @@ fn enter(mut spec: PodSpec, mut resources: PodResources) -> Result<PodSetup> {
             .map_err(|e| Error::sys("setns", "network namespace", e))?,
         None if spec.host_network && spec.sysctls.is_empty() => {}
         None => {
-            let why = "a pod without a network namespace that did not ask for the node's";
+            let why = "a pod without a network namespace must use the host network and no sysctls";
             return Err(Error::Spec { field: "host_network".into(), why });
         }
     }
@@ -177,7 +183,7 @@ fn enter(mut spec: PodSpec, mut resources: PodResources) -> Result<PodSetup> {
     if !spec.volumes.is_empty() {
         let outside = resources.userns.as_ref().map_or(0, |(_, map)| map.outside);
         let made = Volumes::make(&spec.volumes, outside, &spec.dir);
-        resources.volumes = Some(made.map_err(|e| Error::sys("make", "volumes of the pod", e))?);
+        resources.volumes = Some(made.map_err(|e| Error::sys("create", "the pod's volumes", e))?);
     }
     match rustix::fs::mkdirat(&resources.dir, "logs", Mode::from_raw_mode(0o750)) {
         Ok(()) | Err(Errno::EXIST) => {}

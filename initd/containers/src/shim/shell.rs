@@ -237,7 +237,7 @@ impl Shell {
             }
             Output::DeadlineExceeded(i) => {
                 let ms = self.spec.containers.get(i).and_then(|c| c.deadline_ms).unwrap_or(0);
-                let text = format!("it did not finish within its deadline of {} s", ms / 1000);
+                let text = format!("the container exceeded its deadline of {} s", ms / 1000);
                 let container = self.name(i);
                 self.broadcast(&Reply::Unhealthy { container, text });
             }

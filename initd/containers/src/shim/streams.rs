@@ -99,14 +99,17 @@ impl Shell {
 
     fn try_attach(&mut self, client: u64, container: &str) -> Result<(), (Errno, &'static str)> {
         if self.attached.len() >= ATTACHED_MAX {
-            return Err((Errno::AGAIN, "16 clients are attached to this pod's containers already"));
+            return Err((
+                Errno::AGAIN,
+                "cannot attach: the limit of 16 attached clients per pod is reached",
+            ));
         }
         let found = self.spec.containers.iter().position(|c| c.name == container);
         let i = found.ok_or((Errno::NOENT, "no such container in the pod"))?;
         let stdin = self.spec.containers.get(i).map_or(Stdin::Null, |c| c.stdin);
         let gone = (Errno::SRCH, "the container is not running");
         let c = self.containers.get(i).filter(|c| c.process.is_some()).ok_or(gone)?;
-        let full = |_| (Errno::MFILE, "no descriptors left");
+        let full = |_| (Errno::MFILE, "cannot attach: out of file descriptors");
         let terminal = stdin == Stdin::Terminal;
         let input = if terminal { &c.output[0] } else { &c.input };
         let input = input.as_ref().map(OwnedFd::try_clone).transpose();
@@ -156,7 +159,7 @@ impl Shell {
     }
 
     fn dial_failed(&mut self, client: u64, connect: u64, port: u16, e: Errno) {
-        let text = format!("connect to port {port} of the pod: {}", std::io::Error::from(e));
+        let text = format!("cannot connect to port {port} of the pod: {}", std::io::Error::from(e));
         self.send_to(client, Reply::ConnectFailed { connect, errno: e.raw_os_error(), text });
     }
 

@@ -304,15 +304,16 @@ pub struct ExecSpec {
 
 /// Version byte and postcard.
 pub(crate) fn encode<T: Serialize>(message: &T) -> Result<Vec<u8>> {
-    let too_big = Error::Format { what: "shim message", why: "larger than 64 KiB" };
+    let too_big = Error::Format { what: "pod supervisor message", why: "larger than 64 KiB" };
     let bytes = postcard::to_extend(message, vec![WIRE_VERSION]).map_err(|_| too_big.clone())?;
     if bytes.len() > MESSAGE_BYTES_MAX { Err(too_big) } else { Ok(bytes) }
 }
 
 /// `Ok(None)` for a message that this version does not know.
 pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<Option<T>> {
-    let (version, body) =
-        bytes.split_first().ok_or(Error::Format { what: "shim message", why: "empty" })?;
+    let (version, body) = bytes
+        .split_first()
+        .ok_or(Error::Format { what: "pod supervisor message", why: "empty" })?;
     if *version != WIRE_VERSION {
         return Ok(None);
     }

@@ -90,7 +90,7 @@ impl Zygote {
         if let Some(process) = &self.process {
             match process.request_fork(&spec.id, &socket, cgroup.as_ref()) {
                 Ok(Ok(pidfd)) => return Ok(pidfd),
-                Ok(Err(e)) => return Err(Error::sys("clone the shim of", &spec.id, e)),
+                Ok(Err(e)) => return Err(Error::sys("fork the supervisor of pod", &spec.id, e)),
                 Err(_) => self.process = None,
             }
         }
@@ -118,7 +118,7 @@ impl Process {
         socket: &OwnedFd,
         cgroup: Option<&OwnedFd>,
     ) -> Result<std::result::Result<OwnedFd, Errno>> {
-        let fail = |e| Error::sys("ask the zygote for the shim of", id, e);
+        let fail = |e| Error::sys("request a supervisor process for pod", id, e);
         let ask = wire::encode(&Fork { id: id.to_owned(), cgroup: cgroup.is_some() })?;
         let mut pass = vec![socket.as_fd()];
         pass.extend(cgroup.map(|c| c.as_fd()));
@@ -158,8 +158,10 @@ fn execute(
     socket: &OwnedFd,
     cgroup: Option<&OwnedFd>,
 ) -> Result<OwnedFd> {
-    let path = CString::new(exe.as_os_str().as_bytes())
-        .map_err(|_| Error::Spec { field: "shim program".into(), why: "a NUL byte" })?;
+    let path = CString::new(exe.as_os_str().as_bytes()).map_err(|_| Error::Spec {
+        field: "path of the pod supervisor".into(),
+        why: "contains a NUL byte",
+    })?;
     let null = rustix::fs::open("/dev/null", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())
         .map_err(|e| Error::sys("open", "/dev/null", e))?;
     let argv = Strings::new(words.map(str::to_owned));

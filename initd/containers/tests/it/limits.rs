@@ -3,15 +3,14 @@
 //!
 //! `QUELEA_TEST_DISK` names a disk that may be overwritten, for the limits on disks.
 
-mod common;
-
 use std::path::PathBuf;
 
-use common::{Bed, LONG, eventually, finish, probe, root_or_skip};
 use containers::cgroup::{Cgroups, Usage, usage};
 use containers::pod::{ContainerSpec, Device, HugePages, IoLimit, Kind, PodSpec, Resources};
 use containers::shim::{Condition, Event};
 use skip::KnownGap;
+
+use crate::common::{Bed, LONG, eventually, finish, probe, root_or_skip};
 
 /// A bed, on a machine with these controllers; otherwise says what is missing.
 fn bed(name: &str, controllers: &[&str]) -> Option<Bed> {

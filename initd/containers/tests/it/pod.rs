@@ -1,19 +1,18 @@
 //! Tests with real pods.
 
-mod common;
-#[path = "pod/exec.rs"]
 mod exec;
-#[path = "pod/probes.rs"]
 mod probes;
 
 use std::io::{Read as _, Write as _};
 use std::os::fd::AsFd as _;
 
-use common::{Bed, LONG, eventually, finish, root_or_skip};
+use containers::launch::ExecFault;
 use containers::pod::{
     Backoff, Check, ContainerSpec, Kind, LogPolicy, PodSpec, Probe, Restart, Rlimit, Stop,
 };
 use containers::shim::{ContainerState, Event, ExecSpec, PodFds, PodPhase, Remark, Shim, Zygote};
+
+use crate::common::{self, Bed, LONG, eventually, finish, root_or_skip};
 
 fn until(shim: &mut Shim, what: &str, ok: impl FnMut(&Event) -> bool) -> Vec<Event> {
     let mut ok = ok;
@@ -109,6 +108,37 @@ fn environment_working_directory_user_and_host_name() {
     assert!(log.contains("Gid:\t34\t34\t34\t34"), "{log}");
     assert!(log.contains("Groups:\t29 \n"), "{log}");
     assert!(log.ends_with("web-0\n"), "{log}");
+}
+
+#[test]
+fn the_errno_of_a_failed_launch_names_its_cause() {
+    if !root_or_skip("the_errno_of_a_failed_launch_names_its_cause") {
+        return;
+    }
+    let bed = Bed::new("cause");
+    let mut foreign = std::fs::read(common::probe()).expect("probe");
+    foreign.truncate(4096);
+    foreign[18] = 243; // RISC-V
+    for (name, bytes) in [("script", b"#!/bin/zsh\n".as_slice()), ("foreign", &foreign)] {
+        let path = bed.root().join("bin").join(name);
+        std::fs::write(&path, bytes).expect("file");
+        set_mode(&path, 0o755);
+    }
+    for (program, expected) in [
+        ("/bin/absent", ExecFault::NotFound),
+        ("/bin/script", ExecFault::MissingInterpreter),
+        ("/bin/foreign", ExecFault::WrongArchitecture),
+    ] {
+        let container = ContainerSpec { argv: vec![program.into()], ..bed.container(&[]) };
+        let mut shim = bed.spawn(&bed.pod(vec![container]));
+        let events = until(&mut shim, program, |e| matches!(e, Event::Failed { .. }));
+        finish(shim);
+        let fault = events.iter().find_map(|e| match e {
+            Event::Failed { step, errno, .. } => ExecFault::of(*step, *errno, ""),
+            _ => None,
+        });
+        assert_eq!(fault, Some(expected), "{events:?}");
+    }
 }
 
 #[test]

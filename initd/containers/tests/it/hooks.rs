@@ -1,12 +1,11 @@
 //! OCI hooks around real containers. The hooks on the host are shell scripts.
 
-mod common;
-
 use std::os::unix::fs::PermissionsExt as _;
 
-use common::{Bed, LONG, eventually, finish, root_or_skip, running};
 use containers::pod::{Backoff, ContainerSpec, Hook, HookStage, Restart};
 use containers::shim::Event;
+
+use crate::common::{self, Bed, LONG, eventually, finish, root_or_skip, running};
 
 /// Sets `$state`, and finds `$root` as device hooks do: through the bundle's `config.json`.
 const PRELUDE: &str = r#"set -e; read -r state

@@ -1,14 +1,13 @@
 //! Nothing is left after many starts and stops.
 
-mod common;
-
 use std::os::fd::AsFd as _;
 use std::path::Path;
 
-use common::{Bed, LONG, eventually, finish, part, root_or_skip};
 use containers::pod::{Backoff, ContainerSpec, Kind, Restart, Volume, VolumeMount};
 use containers::shim::{Event, ExecSpec};
 use containers::userns;
+
+use crate::common::{self, Bed, LONG, eventually, finish, part, root_or_skip};
 
 /// The resources that can leak, as seen from this process.
 #[derive(Debug, PartialEq, Eq)]
@@ -200,7 +199,7 @@ fn pods_leave_nothing() {
     pods("leaks", part(300));
 }
 
-/// `cargo test -p containers --test leaks -- --ignored --nocapture`: some minutes.
+/// `cargo test -p containers --test it leaks:: -- --ignored --nocapture`: some minutes.
 #[test]
 #[ignore = "takes minutes"]
 fn ten_thousand_pods_leave_nothing() {

@@ -1,14 +1,13 @@
 //! Runs the same escape attempts here and under crun and runc. Whatever they block must be blocked
 //! here too.
 
-mod common;
-
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 
-use common::{Bed, root_or_skip};
 use containers::pod::{Caps, ContainerSpec};
 use containers::seccomp::{names, table};
+
+use crate::common::{self, Bed, root_or_skip};
 
 type Results = BTreeMap<String, String>;
 

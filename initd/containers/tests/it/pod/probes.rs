@@ -40,15 +40,15 @@ fn a_container_that_is_not_ready_says_what_its_probe_got() {
     let exec = |words: &[&str]| Check::Exec { argv: words.iter().map(|w| (*w).into()).collect() };
     let http = |port| Check::Http { port, path: "/h".into() };
     let cases = [
-        ("status", http(8080), "(http :8080/h): HTTP status 404 X"),
-        ("port", http(8081), "nothing listens on port 8081, but on 8080"),
-        ("missing", exec(&["curl", "-f"]), "(curl -f): no program \"curl\""),
+        ("status", http(8080), "(http :8080/h) failed: HTTP status 404 X"),
+        ("port", http(8081), "nothing listens on port 8081; the pod listens on 8080"),
+        ("missing", exec(&["curl", "-f"]), "(curl -f) failed: no program \"curl\""),
         (
             "words",
             exec(&["/bin/probe", "x"]),
             "exited with code 2: initd-probe: no such command: x",
         ),
-        ("late", exec(&["/bin/probe", "sleep", "9000"]), "it did not finish within 0.1 s"),
+        ("late", exec(&["/bin/probe", "sleep", "9000"]), "the command did not finish within 0.1 s"),
     ];
     let container = |(name, check, _): &(&str, Check, &str)| ContainerSpec {
         name: (*name).into(),
@@ -82,8 +82,11 @@ fn liveness_by_exec_and_tcp_starts_a_container_again() {
     bed.netns = Some(common::netns());
     let argv = vec!["/bin/probe".into(), "exit".into(), "1".into()];
     let checks = [
-        (Check::Exec { argv }, "its `live` probe (/bin/probe exit 1): exited with code 1"),
-        (Check::Tcp { port: 9 }, "its `live` probe (tcp :9): connection refused"),
+        (
+            Check::Exec { argv },
+            "`live` probe (/bin/probe exit 1) failed: the command exited with code 1",
+        ),
+        (Check::Tcp { port: 9 }, "`live` probe (tcp :9) failed: connection refused"),
     ];
     for (check, seen) in checks {
         let c = ContainerSpec {

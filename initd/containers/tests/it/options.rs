@@ -1,12 +1,9 @@
 //! Tests of optional pod features and of container streams.
 
-mod common;
-
 use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::path::PathBuf;
 
-use common::{Bed, LONG, eventually, finish, root_or_skip, running};
 use containers::grants::{DeviceGrant, Grants};
 use containers::pod::{
     Bind, Check, ContainerSpec, Device, Kind, PodSpec, Probe, Root, Seccomp, Stdin, Volume,
@@ -14,6 +11,8 @@ use containers::pod::{
 };
 use containers::seccomp;
 use containers::shim::{Condition, ContainerState, Event, PodFds, Shim};
+
+use crate::common::{self, Bed, LONG, eventually, finish, root_or_skip, running};
 
 fn until(shim: &mut Shim, what: &str, mut ok: impl FnMut(&Event) -> bool) -> Event {
     let mut events = shim.wait(LONG, |e| ok(e)).expect("events");

@@ -1,14 +1,13 @@
 //! Programs that misbehave, and agents that are killed at a bad time.
 
-mod common;
-
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use common::{Bed, LONG, eventually, finish, probe, root_or_skip, running};
 use containers::pod::{ContainerSpec, LogPolicy, Overflow, Root, RootIdmap, Stop, Tmpfs};
 use containers::shim::{ContainerState, Event, Shim};
+
+use crate::common::{Bed, LONG, eventually, finish, probe, root_or_skip, running};
 
 #[test]
 fn an_environment_over_the_limit_and_a_missing_loader_say_so() {
@@ -19,7 +18,7 @@ fn an_environment_over_the_limit_and_a_missing_loader_say_so() {
     // One string may have 128 KiB (MAX_ARG_STRLEN).
     let env = vec![("BIG".to_owned(), "x".repeat(200 << 10))];
     let text = bed.failure(ContainerSpec { env, ..bed.container(&["true"]) });
-    assert!(text.contains("larger than the kernel takes"), "{text}");
+    assert!(text.contains("larger than the kernel allows"), "{text}");
     // A dynamic program in an image without its loader.
     let source = bed.dir.join("x.c");
     std::fs::write(&source, "int main(void) { return 0; }\n").expect("source");

@@ -1,5 +1,5 @@
 //! A pod in a temporary directory, cleaned up whatever happens.
-#![allow(dead_code, unreachable_pub)]
+#![allow(unreachable_pub, reason = "only this test binary uses it")]
 
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::PathBuf;

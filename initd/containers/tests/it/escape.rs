@@ -1,15 +1,14 @@
 //! Escape attempts from a container. Each must fail with the errno of the layer that blocks it.
 
-mod common;
-
 use std::collections::BTreeMap;
 use std::os::fd::AsFd as _;
 use std::os::linux::net::SocketAddrExt as _;
 
-use common::{Bed, LONG, escape_bed as bed, finish, root_or_skip};
 use containers::pod::{Caps, ContainerSpec, Root, RootIdmap, Seccomp};
 use containers::seccomp::table::Verdict;
 use containers::shim::{Event, ExecSpec, Exit};
+
+use crate::common::{self, Bed, LONG, escape_bed as bed, finish, root_or_skip};
 
 const EPERM: &str = "1";
 const ENOENT: &str = "2";

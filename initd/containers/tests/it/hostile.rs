@@ -1,12 +1,11 @@
 //! Images, volumes and specs that try to abuse the launch itself.
 
-mod common;
-
 use std::os::fd::AsFd as _;
 
-use common::{Bed, LONG, escape_bed as bed, finish, part, root_or_skip};
 use containers::pod::{Bind, ContainerSpec, Root, RootIdmap, Tmpfs};
 use containers::shim::{Event, ExecSpec};
+
+use crate::common::{self, Bed, LONG, escape_bed as bed, finish, part, root_or_skip};
 
 #[test]
 fn an_image_with_links_at_mount_points_is_refused_or_stays_inside() {
