@@ -147,7 +147,7 @@ fn a_connected_agent_is_drained_before_it_exits() {
     let told = node.lines("told");
     let drain = told.iter().position(|line| line == "drain 3000 off").expect("drain");
     assert_eq!(told[drain - 1], "phase draining SIGTERM");
-    assert!(node.console("the agent was too slow").is_none());
+    assert!(node.console("timed out waiting for the agent").is_none());
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn a_drain_is_cut_off_at_its_timeout() {
     kill_process(node.init(), Signal::TERM).expect("signal");
     assert_eq!(node.end(), Some(0));
     assert!(start.elapsed() >= std::time::Duration::from_millis(3000), "{:?}", start.elapsed());
-    assert!(node.console("drain: the agent was too slow").is_some());
+    assert!(node.console("drain: timed out waiting for the agent").is_some());
 }
 
 #[test]
@@ -180,7 +180,10 @@ fn a_message_sent_before_a_stop_is_handled_first() {
     kill_process(init, Signal::TERM).expect("signal");
     kill_process(init, Signal::CONT).expect("signal");
     assert_eq!(node.end(), Some(0));
-    assert!(node.console("drain: the agent was too slow").is_some(), "it was asked to drain");
+    assert!(
+        node.console("drain: timed out waiting for the agent").is_some(),
+        "it was asked to drain"
+    );
 }
 
 #[test]
@@ -190,9 +193,9 @@ fn the_agent_ends_the_node_and_a_kernel_is_refused_in_a_namespace() {
     }
     let mut node = Node::start("powers", &["stub-agent", "powers"]);
     assert_eq!(node.end(), Some(0));
-    assert!(node.console("draining: the agent asks for it").is_some());
+    assert!(node.console("draining: requested by the agent").is_some());
     let node = Node::start("stages", &["stub-agent", "stages"]);
-    let refused = "refused kexec is not available here".to_owned();
+    let refused = "refused kexec is not available on this node".to_owned();
     eventually("a refusal", || node.lines("told").contains(&refused));
 }
 
@@ -203,8 +206,8 @@ fn a_crash_looping_agent_is_started_in_maintenance_mode() {
     }
     // The directory is the last fixed argument, so PID 1's additions follow it.
     let node = Node::start("crashes", &["stub-agent", "crashes"]);
-    let expected =
-        "--maintenance --reason the agent crashed 5 times in 60 s; last time it ended: code 7";
+    let expected = "--maintenance --reason the agent crashed 5 times in 60 s; last time it \
+                    exited with code 7";
     eventually("maintenance", || node.lines("arguments").len() >= 6);
     assert_eq!(node.lines("arguments"), ["", "", "", "", "", expected]);
     let line = node.console("maintenance: the agent crashed 5 times").expect("the reason");
@@ -221,7 +224,7 @@ fn a_silent_agent_is_killed_and_started_again() {
     let start = std::time::Instant::now();
     eventually("the second", || node.lines("agents").len() >= 2);
     assert!(start.elapsed() >= std::time::Duration::from_secs(8), "{:?}", start.elapsed());
-    assert!(node.console("the agent is silent: killed").is_some());
+    assert!(node.console("the agent stopped responding and was killed").is_some());
 }
 
 #[test]

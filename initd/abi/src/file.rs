@@ -16,7 +16,7 @@ pub fn read_whole(input: impl Read, bytes_max: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     input.take((bytes_max as u64).saturating_add(1)).read_to_end(&mut bytes)?;
     if bytes.len() > bytes_max {
-        let message = format!("it has more than {bytes_max} bytes");
+        let message = format!("the file is larger than {bytes_max} bytes");
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
     }
     Ok(bytes)
@@ -127,7 +127,7 @@ mod tests {
         for error in [read_whole(&b"12345"[..], 4), read_whole(io::repeat(0), 4)] {
             let error = error.unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
-            assert_eq!(error.to_string(), "it has more than 4 bytes");
+            assert_eq!(error.to_string(), "the file is larger than 4 bytes");
         }
     }
 }

@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use super::link::{ToAgent, ToInit};
 use super::supervisor::{AgentAction, AgentMode, Supervisor, SupervisorConfig};
 use crate::machine::Power;
+use crate::machine::kexec::LoadError;
 use crate::machine::phase::{Action, Event, Machine, Phase};
 
 /// The time between SIGTERM and SIGKILL, in which shims stop their pods.
@@ -36,7 +37,7 @@ pub(crate) enum Input {
     /// A shutdown request and its source.
     Stop(Power, &'static str),
     /// The result of loading a kernel.
-    Loaded(Result<(), String>),
+    Loaded(Result<(), LoadError>),
     /// The fault of this phase has cleared.
     Recovered(Phase),
     /// No process but PID 1 is left.
@@ -197,11 +198,11 @@ impl Core {
     fn timer(&mut self, now_ms: u64, out: &mut Vec<Output>) {
         let due = |at: &mut Option<u64>| at.take_if(|at| *at <= now_ms).is_some();
         if due(&mut self.trial_until_ms) && !self.phase().is_way_down() {
-            out.push(Output::Log("trial: this kernel was not kept in time".into()));
-            self.shutdown(now_ms, Power::Reboot, "the kernel on trial was not kept", out);
+            out.push(Output::Log("trial: the agent did not confirm the new kernel in time".into()));
+            self.shutdown(now_ms, Power::Reboot, "the new kernel was not confirmed in time", out);
         }
         if due(&mut self.drain_until_ms) {
-            out.push(Output::Log("drain: the agent was too slow".into()));
+            out.push(Output::Log("drain: timed out waiting for the agent to stop all pods".into()));
             self.end_agent(now_ms, out);
         }
         if due(&mut self.force_at_ms) {
@@ -210,7 +211,7 @@ impl Core {
         let knew = self.supervisor.is_hung();
         let order = self.supervisor.timer(now_ms);
         if self.supervisor.is_hung() && !knew {
-            out.push(Output::Log("the agent is silent: killed".into()));
+            out.push(Output::Log("the agent stopped responding and was killed".into()));
             self.feed(now_ms, Event::AgentDown, out);
         }
         self.obey(order, out);
@@ -253,14 +254,14 @@ impl Core {
                     self.end_agent(now_ms, out);
                 }
             }
-            ToInit::Power(power) => self.shutdown(now_ms, power, "the agent asks for it", out),
+            ToInit::Power(power) => self.shutdown(now_ms, power, "requested by the agent", out),
             ToInit::Kexec(dir) => {
                 let refused = if !self.settings.kexec {
-                    "kexec is not available here"
+                    "kexec is not available on this node"
                 } else if self.loading {
-                    "a kernel is being loaded"
+                    "another kernel is already being loaded"
                 } else if self.phase().is_way_down() {
-                    "the machine is going down"
+                    "the machine is shutting down"
                 } else {
                     self.loading = true;
                     out.push(Output::LoadKernel(dir));
@@ -270,7 +271,7 @@ impl Core {
             }
             ToInit::Kept => {
                 if self.trial_until_ms.take().is_some() {
-                    out.push(Output::Log("trial: this kernel is kept".into()));
+                    out.push(Output::Log("trial: the agent confirmed the new kernel".into()));
                 }
             }
             ToInit::Retry => {
@@ -280,15 +281,16 @@ impl Core {
         }
     }
 
-    fn loaded(&mut self, now_ms: u64, result: Result<(), String>, out: &mut Vec<Output>) {
+    fn loaded(&mut self, now_ms: u64, result: Result<(), LoadError>, out: &mut Vec<Output>) {
         self.loading = false;
         match result {
             Ok(()) if !self.phase().is_way_down() => {
                 self.shutdown(now_ms, Power::Kexec, "a new kernel is loaded", out);
             }
             Ok(()) => {}
-            Err(reason) => {
-                out.push(Output::Log(format!("kexec: refused: {reason}")));
+            Err(error) => {
+                let reason = error.to_string();
+                out.push(Output::Log(format!("kexec: cannot load the new kernel: {reason}")));
                 out.push(Output::Send(ToAgent::Refused { reason }));
             }
         }

@@ -69,7 +69,7 @@ pub enum ToAgent {
     Refused { reason: String },
 }
 
-const FOREIGN: &str = "a packet of PID 1's link";
+const FOREIGN: &str = "message between the agent and PID 1";
 
 fn bad(why: &'static str) -> Error {
     Error::Format { what: FOREIGN, why }
@@ -86,11 +86,11 @@ fn reason_line(text: &str) -> String {
 /// Splits a packet into its first word and the rest.
 fn words(packet: &[u8]) -> Result<(&str, &str)> {
     if packet.len() > PACKET_BYTES_MAX {
-        return Err(bad("longer than PACKET_BYTES_MAX"));
+        return Err(bad("the message is too long"));
     }
     let text = std::str::from_utf8(packet).map_err(|_| bad("not UTF-8"))?;
     if text.chars().any(char::is_control) {
-        return Err(bad("a control character"));
+        return Err(bad("the message contains a control character"));
     }
     Ok(text.split_once(' ').unwrap_or((text, "")))
 }
@@ -113,12 +113,12 @@ impl ToInit {
             "kept" => alone(rest, Self::Kept),
             "retry" => alone(rest, Self::Retry),
             "power" => match Power::by_word(rest) {
-                Some(Power::Kexec) | None => Err(bad("power is off, reboot or halt")),
+                Some(Power::Kexec) | None => Err(bad("expected off, reboot or halt after `power`")),
                 Some(power) => Ok(Self::Power(power)),
             },
             "kexec" if Path::new(rest).is_absolute() => Ok(Self::Kexec(rest.into())),
             "kexec" => Err(bad("kexec needs an absolute path")),
-            _ => Err(bad("an unknown word")),
+            _ => Err(bad("unknown message type")),
         }
     }
 }
@@ -147,17 +147,19 @@ impl ToAgent {
         match word {
             "phase" => {
                 let (name, reason) = rest.split_once(' ').unwrap_or((rest, ""));
-                let phase = Phase::by_name(name).ok_or_else(|| bad("an unknown phase"))?;
+                let phase = Phase::by_name(name).ok_or_else(|| bad("unknown boot phase"))?;
                 Ok(Self::Phase { phase, reason: reason_line(reason) })
             }
             "drain" => {
                 let (ms, power) = rest.split_once(' ').ok_or_else(|| bad("drain MS POWER"))?;
-                let within_ms = ms.parse().map_err(|_| bad("drain needs milliseconds"))?;
-                let power = Power::by_word(power).ok_or_else(|| bad("an unknown power word"))?;
+                let within_ms = ms
+                    .parse()
+                    .map_err(|_| bad("expected a timeout in milliseconds after `drain`"))?;
+                let power = Power::by_word(power).ok_or_else(|| bad("unknown power action"))?;
                 Ok(Self::Drain { within_ms, power })
             }
             "refused" => Ok(Self::Refused { reason: reason_line(rest) }),
-            _ => Err(bad("an unknown word")),
+            _ => Err(bad("unknown message type")),
         }
     }
 }
@@ -179,14 +181,14 @@ impl fmt::Display for ToAgent {
 fn put(fd: &OwnedFd, message: &dyn fmt::Display) -> Result<bool> {
     let text = message.to_string();
     if text.len() > PACKET_BYTES_MAX {
-        return Err(bad("longer than PACKET_BYTES_MAX"));
+        return Err(bad("the message is too long"));
     }
     loop {
         match send(fd, text.as_bytes(), SendFlags::NOSIGNAL | SendFlags::DONTWAIT) {
             Ok(_) => return Ok(true),
             Err(Errno::INTR) => {}
             Err(Errno::AGAIN | Errno::NOBUFS) => return Ok(false),
-            Err(e) => return Err(Error::sys("send", "PID 1's link", e)),
+            Err(e) => return Err(Error::sys("send", "the socket between the agent and PID 1", e)),
         }
     }
 }
@@ -205,11 +207,11 @@ fn get<T>(fd: &OwnedFd, parse: fn(&[u8]) -> Result<T>) -> Result<ReadResult<T>> 
         return match recv(fd, &mut packet[..], RecvFlags::DONTWAIT | RecvFlags::TRUNC) {
             // No message is empty, so a length of zero means that the peer has closed.
             Ok((_, 0)) | Err(Errno::CONNRESET) => Ok(ReadResult::Closed),
-            Ok((_, len)) if len > PACKET_BYTES_MAX => Err(bad("longer than PACKET_BYTES_MAX")),
+            Ok((_, len)) if len > PACKET_BYTES_MAX => Err(bad("the message is too long")),
             Ok((_, len)) => parse(packet.get(..len).unwrap_or_default()).map(ReadResult::Message),
             Err(Errno::INTR) => continue,
             Err(Errno::AGAIN) => Ok(ReadResult::Nothing),
-            Err(e) => Err(Error::sys("recv", "PID 1's link", e)),
+            Err(e) => Err(Error::sys("recv", "the socket between the agent and PID 1", e)),
         };
     }
 }
@@ -232,11 +234,11 @@ impl AgentEnd {
             .to_str()
             .and_then(|v| v.parse().ok())
             .filter(|n| *n > 2)
-            .ok_or_else(|| bad("QUELEA_INIT is not a descriptor's number"))?;
+            .ok_or_else(|| bad("QUELEA_INIT is not a file descriptor number"))?;
         if TAKEN.swap(true, Ordering::Relaxed) {
             return Ok(None);
         }
-        let no = |_| bad("QUELEA_INIT names no packet socket");
+        let no = |_| bad("the file descriptor in QUELEA_INIT is not a packet socket");
         let fd = sys::inherited_fd(number).map_err(no)?;
         if rustix::net::sockopt::socket_type(&fd).map_err(no)? != SocketType::SEQPACKET {
             // The descriptor belongs to other code, so it must stay open.
@@ -266,7 +268,9 @@ impl AgentEnd {
         match get(&self.0, ToAgent::parse)? {
             ReadResult::Message(message) => Ok(Some(message)),
             ReadResult::Nothing => Ok(None),
-            ReadResult::Closed => Err(Error::sys("recv", "PID 1's link", Errno::PIPE)),
+            ReadResult::Closed => {
+                Err(Error::sys("recv", "the socket between the agent and PID 1", Errno::PIPE))
+            }
         }
     }
 }
@@ -300,7 +304,9 @@ impl InitEnd {
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
         let (ours, theirs) =
             rustix::net::socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, flags, None)
-                .map_err(|e| Error::sys("socketpair", "PID 1's link", e))?;
+                .map_err(|e| {
+                    Error::sys("socketpair", "the socket between the agent and PID 1", e)
+                })?;
         Ok((Self { fd: ours, dropped: 0 }, AgentEnd(theirs)))
     }
 
@@ -320,7 +326,9 @@ impl InitEnd {
         match get(&self.fd, ToInit::parse)? {
             ReadResult::Message(message) => Ok(Some(message)),
             ReadResult::Nothing => Ok(None),
-            ReadResult::Closed => Err(Error::sys("recv", "the agent's link", Errno::PIPE)),
+            ReadResult::Closed => {
+                Err(Error::sys("recv", "the socket between PID 1 and the agent", Errno::PIPE))
+            }
         }
     }
 }

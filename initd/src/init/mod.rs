@@ -61,7 +61,7 @@ pub fn end_signals() -> crate::Result<OwnedFd> {
 #[must_use]
 pub fn main(config: &Config) -> i32 {
     if std::process::id() != 1 {
-        log(format_args!("this role is for PID 1, and this is {}", std::process::id()));
+        log(format_args!("init must run as PID 1, but this process is PID {}", std::process::id()));
         return 1;
     }
     let booted = match config.mode {
@@ -73,7 +73,7 @@ pub fn main(config: &Config) -> i32 {
         }
         Mode::Namespace => {
             if let Err(e) = mount_proc() {
-                log(format_args!("mount /proc: {}", std::io::Error::from(e)));
+                log(format_args!("cannot mount /proc: {}", std::io::Error::from(e)));
                 return 1;
             }
             None

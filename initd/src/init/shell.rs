@@ -13,6 +13,7 @@ use super::core::{Core, Input, Output, Settings};
 use super::link::{self, InitEnd, ToAgent};
 use super::supervisor::{AgentMode, SupervisorConfig};
 use super::{Config, Mode, log};
+use crate::machine::kexec::LoadError;
 use crate::machine::phase::{DRAIN_US, Event, Machine, Phase};
 use crate::machine::{self, BootState, Power};
 use crate::sys;
@@ -214,7 +215,10 @@ impl<'a> Shell<'a> {
         match configured_mode(path) {
             Ok(wanted) => wanted,
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
-                self.log(format_args!("no {}: waiting for an operator", path.display()));
+                self.log(format_args!(
+                    "{} not found: waiting for an operator to configure this node",
+                    path.display()
+                ));
                 // In a namespace the owner supplies the configuration, so there is no adoption.
                 if self.booted.is_some() {
                     SupervisorConfig::Stranger
@@ -277,7 +281,7 @@ fn perform(shell: &mut Shell<'_>, output: Output) -> Option<Input> {
         }
         Output::LoadKernel(dir) => {
             let Some(booted) = &mut shell.booted else {
-                return Some(Input::Loaded(Err("not running on a machine".into())));
+                return Some(Input::Loaded(Err(LoadError::NotAMachine)));
             };
             return booted.load_kernel(&dir).err().map(|why| Input::Loaded(Err(why)));
         }
@@ -348,9 +352,9 @@ fn asks_for_maintenance(text: &str) -> bool {
 
 fn describe(status: i32) -> String {
     if libc::WIFEXITED(status) {
-        format!("ended: code {}", libc::WEXITSTATUS(status))
+        format!("exited with code {}", libc::WEXITSTATUS(status))
     } else {
-        format!("ended: signal {}", libc::WTERMSIG(status))
+        format!("was killed by signal {}", libc::WTERMSIG(status))
     }
 }
 

@@ -245,7 +245,7 @@ impl Supervisor {
             }
             SupervisorConfig::Maintenance => {
                 self.mode = AgentMode::Maintenance;
-                self.reason = "the configuration asks for maintenance".into();
+                self.reason = "the node configuration sets maintenance mode".into();
                 self.retry_at_ms = None;
             }
             SupervisorConfig::Full
@@ -378,7 +378,7 @@ mod tests {
         let (mut now, mut waits) = (0, Vec::new());
         for pid in 10..15 {
             assert_eq!(up(&mut k, now, pid), AgentMode::Full);
-            k.ended(now, "ended: code 1");
+            k.ended(now, "exited with code 1");
             let at = k.deadline().expect("again");
             assert_eq!(k.timer(at - 1), None);
             waits.push(at - now);
@@ -386,21 +386,24 @@ mod tests {
         }
         assert_eq!(waits, [100, 200, 400, 800, 1600]);
         assert_eq!(up(&mut k, now, 20), AgentMode::Maintenance);
-        assert_eq!(k.reason(), "the agent crashed 5 times in 60 s; last time it ended: code 1");
+        assert_eq!(
+            k.reason(),
+            "the agent crashed 5 times in 60 s; last time it exited with code 1"
+        );
         // Crashes in maintenance mode only lengthen the backoff.
-        k.ended(now, "ended: code 2");
+        k.ended(now, "exited with code 2");
         now = k.deadline().expect("again");
         assert_eq!(up(&mut k, now, 21), AgentMode::Maintenance);
         let at = k.deadline().expect("retry");
         assert!((290_000..=RETRY_MS).contains(&(at - now)));
         assert_eq!(k.timer(at), Some(AgentAction::Signal(21, libc::SIGTERM)));
-        k.ended(at + 5, "ended: code 0");
+        k.ended(at + 5, "exited with code 0");
         let at = k.deadline().expect("at once");
         assert_eq!(up(&mut k, at, 22), AgentMode::Full);
         // One early crash is now enough.
-        k.ended(at + 10, "ended: signal 11");
+        k.ended(at + 10, "was killed by signal 11");
         assert_eq!(k.mode(), AgentMode::Maintenance);
-        assert_eq!(k.reason(), "the agent crashed again after a retry: it ended: signal 11");
+        assert_eq!(k.reason(), "the agent crashed again after a retry: it was killed by signal 11");
     }
 
     #[test]
@@ -429,7 +432,7 @@ mod tests {
         assert_eq!(k.retry(now), Some(AgentAction::Signal(20, libc::SIGTERM)));
         assert_eq!(k.retry(now), None, "once");
         assert_eq!(k.timer(now + 5_000), Some(AgentAction::Signal(20, libc::SIGKILL)));
-        k.ended(now + 5_001, "ended: signal 9");
+        k.ended(now + 5_001, "was killed by signal 9");
         assert_eq!(up(&mut k, now + 5_101, 21), AgentMode::Full);
         assert_eq!(k.retry(now), None, "it is the full one");
     }
@@ -460,7 +463,7 @@ mod tests {
             k.timer(at + STALL_GRACE_MS + 1000),
             Some(AgentAction::Signal(7, libc::SIGKILL))
         );
-        k.ended(at + 9000, "ended: signal 9");
+        k.ended(at + 9000, "was killed by signal 9");
         assert!(k.is_healthy(at + 9000));
         assert_eq!(k.reason(), "the agent hung and was killed");
     }
@@ -503,7 +506,7 @@ mod tests {
         );
         k.spawned(0, 8);
         // Crashes before adoption only lengthen the backoff.
-        k.ended(1, "ended: code 1");
+        k.ended(1, "exited with code 1");
         assert_eq!(k.timer(101), Some(AgentAction::ReadConfig));
         assert_eq!(
             k.config_read(101, SupervisorConfig::Stranger),
@@ -511,7 +514,7 @@ mod tests {
         );
         k.spawned(101, 9);
         assert_eq!(k.retry(500), Some(AgentAction::Signal(9, libc::SIGTERM)));
-        k.ended(510, "ended: code 0");
+        k.ended(510, "exited with code 0");
         let at = k.deadline().expect("at once");
         assert_eq!(up(&mut k, at, 10), AgentMode::Full);
         assert_eq!(k.reason(), "");

@@ -2,7 +2,7 @@
 
 use super::cmdline::{Cmdline, Ip};
 use super::console::log;
-use super::disk::{self, Outcome, Wish};
+use super::disk::{self, Outcome};
 use super::helpers::Helper;
 use super::phase::{self, Action, Event, Machine, Phase};
 use super::watchdog::Watchdog;
@@ -10,6 +10,7 @@ use super::{
     BOOT_FILE, BootState, NODE_CONFIG, coldplug, identity, monotonic_ms, mounts, netd, netlink,
     pstore, read, state, uevent, uptime_us,
 };
+use abi::boot::Wish;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::time::{ClockId, clock_gettime};
 use std::{
@@ -69,7 +70,7 @@ struct Boot {
     netd_stdout: Option<ChildStdout>,
     /// The pipe for the disk helper's report line and its timeout, or why it did not start. `None`
     /// keeps state in memory.
-    disk: Option<std::result::Result<(ChildStdout, Duration), String>>,
+    disk: Option<std::result::Result<(ChildStdout, Duration), disk::Error>>,
     hostname: Option<String>,
     watchdog: Watchdog,
     /// Lines of [`BOOT_FILE`].
@@ -97,7 +98,7 @@ impl Boot {
                 self.watchdog = Watchdog::open(self.cmdline.watchdog);
                 self.watchdog.tend(monotonic_ms(), true);
                 if failed > 0 {
-                    self.fault(phase, format!("{failed} modules could not be loaded"));
+                    self.fault(phase, format!("{failed} kernel modules could not be loaded"));
                 }
                 failed == 0
             }
@@ -185,9 +186,8 @@ impl Boot {
             }
             None => {
                 let (s, mode) = (self.cmdline.net_wait_s, &self.cmdline.ip);
-                let what =
-                    if *mode == Ip::Dhcp { "a carrier and a DHCP answer" } else { "a carrier" };
-                log!("net: no address after {s} s; still waiting for {what}, going on without");
+                let what = if *mode == Ip::Dhcp { "a link and a DHCP lease" } else { "a link" };
+                log!("net: no address after {s} s; continuing the boot while waiting for {what}");
                 self.faults.push(format!("{}: no address after {s} s", Phase::NetUp.name()));
                 false
             }
@@ -202,7 +202,7 @@ impl Boot {
                 let line = read_line(stdout, limit, &mut self.watchdog);
                 disk::handle_report(line.as_deref())
             }
-            Some(Err(why)) => Outcome::Fault(why),
+            Some(Err(why)) => Outcome::Fault(why.to_string()),
         };
         let mut faults = Vec::new();
         if let Outcome::Disk(name) = &outcome {
@@ -214,7 +214,7 @@ impl Boot {
         if let Outcome::Fault(why) = outcome {
             faults.push(why);
         }
-        log!("state: in memory only: it is lost at the next boot");
+        log!("state: in memory only: the node's data will be lost at the next boot");
         if let Err(e) = mounts::mount_state_in_memory() {
             faults.push(e.to_string());
         }

@@ -3,7 +3,7 @@
 use super::button::Button;
 use super::cmdline::{Cmdline, Ip};
 use super::helpers::Helper;
-use super::kexec::{LOAD_MS_MAX, Loader};
+use super::kexec::{LoadError, Loader};
 use super::phase::{Machine, Phase};
 use super::watchdog::Watchdog;
 use super::{Power, monotonic_ms, netd::NET_FILE, power};
@@ -92,8 +92,7 @@ impl BootState {
         if let Some(late) = self.loading.take_if(|l| l.until_ms <= now_ms) {
             // Its exit is ignored from now on.
             let _ = i32::try_from(late.pid).map(|pid| crate::sys::kill(pid, libc::SIGKILL));
-            let why = format!("loading the kernel took longer than {LOAD_MS_MAX} ms");
-            inputs.push_back(Input::Loaded(Err(why)));
+            inputs.push_back(Input::Loaded(Err(LoadError::Timeout)));
         }
         if self.address_at_ms.is_some_and(|at| at <= now_ms) {
             if Path::new(NET_FILE).exists() {
@@ -105,7 +104,7 @@ impl BootState {
             }
         }
         if self.button.as_ref().is_some_and(Button::pressed) {
-            inputs.push_back(Input::Stop(Power::Off, "the power button"));
+            inputs.push_back(Input::Stop(Power::Off, "the power button was pressed"));
         }
     }
 
@@ -122,7 +121,7 @@ impl BootState {
 
     /// Starts loading the kernel in a directory. [`Input::Loaded`] follows when the loader is
     /// reaped.
-    pub(crate) fn load_kernel(&mut self, dir: &Path) -> Result<(), String> {
+    pub(crate) fn load_kernel(&mut self, dir: &Path) -> Result<(), LoadError> {
         self.loading = Some(Loader::start(dir)?);
         Ok(())
     }

@@ -23,15 +23,15 @@
 //!
 //! Bonds and VLANs are not supported: the switch must send untagged frames on a single port.
 
-use super::disk::Wish;
+use abi::boot::{InvalidWish, TRIAL_S, Wish};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use self::ArgumentError::Expected;
 
 /// Further labels are ignored with a warning.
 pub const LABELS_MAX: usize = 32;
 /// The longest wait for an address or a disk. A larger value is ignored with a warning.
 pub const WAIT_S_MAX: u32 = 3600;
-/// The allowed length of a kernel trial. Other values are ignored with a warning.
-pub const TRIAL_S: std::ops::RangeInclusive<u64> = 10..=3600;
 
 /// Further seed nodes are ignored with a warning.
 pub const SEEDS_MAX: usize = 16;
@@ -82,6 +82,20 @@ pub enum WatchdogMode {
     /// kernel hangs.
     Soft,
     Off,
+}
+
+/// Why an argument is ignored.
+#[derive(Debug, Clone, Copy, thiserror::Error)]
+enum ArgumentError {
+    #[error("unknown kernel argument")]
+    Unknown,
+    /// The value does not have this form.
+    #[error("invalid value: expected {0}")]
+    Expected(&'static str),
+    #[error("too many {what}: at most {max} are allowed")]
+    TooMany { what: &'static str, max: usize },
+    #[error(transparent)]
+    State(#[from] InvalidWish),
 }
 
 /// The parsed arguments.
@@ -152,22 +166,26 @@ impl Cmdline {
         line
     }
 
-    fn take(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
+    fn take(&mut self, key: &str, value: &str) -> Result<(), ArgumentError> {
         match key {
             "ip" => (self.ip, self.device) = parse_ip(value)?,
-            "join" => extend(&mut self.seeds, value, SEEDS_MAX, "not IP:PORT", |one| {
+            "join" => extend(&mut self.seeds, value, SEEDS_MAX, "a list of IP:PORT", |one| {
                 one.parse().ok().filter(seed_is_valid)
             })?,
             "discover" => {
                 if !["on", "auto", "off"].contains(&value) {
-                    return Err("discovery is on, auto or off");
+                    return Err(Expected("on, auto or off"));
                 }
                 self.discover = Some(value.to_owned());
             }
-            "dns" => extend(&mut self.dns, value, abi::resolv::SERVERS_MAX, "not an IP", |one| {
-                Some(SocketAddr::new(one.parse().ok()?, DNS_PORT)).filter(seed_is_valid)
-            })?,
-            "ntp" => extend(&mut self.ntp, value, NTP_MAX, "not IP or IP:PORT", |one| {
+            "dns" => extend(
+                &mut self.dns,
+                value,
+                abi::resolv::SERVERS_MAX,
+                "a list of IP addresses",
+                |one| Some(SocketAddr::new(one.parse().ok()?, DNS_PORT)).filter(seed_is_valid),
+            )?,
+            "ntp" => extend(&mut self.ntp, value, NTP_MAX, "a list of IP or IP:PORT", |one| {
                 let bare = |ip: IpAddr| SocketAddr::new(ip, NTP_PORT);
                 one.parse().ok().or_else(|| one.parse().ok().map(bare)).filter(seed_is_valid)
             })?,
@@ -176,7 +194,7 @@ impl Cmdline {
             "state.wait" => self.state_wait_s = Some(parse_wait(value)?),
             "hostname" => {
                 if !hostname_is_valid(value) {
-                    return Err("a host name has 1 to 63 of a-z 0-9 -");
+                    return Err(Expected("a host name of 1 to 63 characters from a-z, 0-9 and -"));
                 }
                 self.hostname = Some(value.to_owned());
             }
@@ -185,32 +203,32 @@ impl Cmdline {
                     "auto" => WatchdogMode::Auto,
                     "soft" => WatchdogMode::Soft,
                     "off" => WatchdogMode::Off,
-                    _ => return Err("a watchdog is auto, soft or off"),
+                    _ => return Err(Expected("auto, soft or off")),
                 };
             }
             "trial" => {
-                let trial: u64 = value.parse().map_err(|_| "not a number of seconds")?;
+                let trial: u64 = value.parse().map_err(|_| Expected("a number of seconds"))?;
                 if !TRIAL_S.contains(&trial) {
-                    return Err("a trial lasts 10 seconds to an hour");
+                    return Err(Expected("10 to 3600 seconds"));
                 }
                 self.trial_s = Some(trial);
             }
             "image" => {}
             "adopt" => {
                 if !["on", "off"].contains(&value) {
-                    return Err("adoption is on or off");
+                    return Err(Expected("on or off"));
                 }
             }
             "label" => {
                 if !label_is_valid(value) {
-                    return Err("a label is KEY=VALUE");
+                    return Err(Expected("a label as KEY=VALUE"));
                 }
                 if self.labels.len() >= LABELS_MAX {
-                    return Err("too many labels");
+                    return Err(ArgumentError::TooMany { what: "labels", max: LABELS_MAX });
                 }
                 self.labels.push(value.to_owned());
             }
-            _ => return Err("unknown argument"),
+            _ => return Err(ArgumentError::Unknown),
         }
         Ok(())
     }
@@ -244,59 +262,62 @@ fn extend(
     max: usize,
     form: &'static str,
     parse: impl Fn(&str) -> Option<SocketAddr>,
-) -> Result<(), &'static str> {
+) -> Result<(), ArgumentError> {
     let mut longer = list.clone();
     for one in value.split(',') {
-        let at = parse(one).ok_or(form)?;
+        let at = parse(one).ok_or(Expected(form))?;
         if !longer.contains(&at) {
             longer.push(at);
         }
     }
     if longer.len() > max {
-        return Err("too many addresses");
+        return Err(ArgumentError::TooMany { what: "addresses", max });
     }
     *list = longer;
     Ok(())
 }
 
-fn parse_wait(value: &str) -> Result<u32, &'static str> {
-    let wait: u32 = value.parse().map_err(|_| "not a number of seconds")?;
-    if wait > WAIT_S_MAX { Err("longer than an hour") } else { Ok(wait) }
+fn parse_wait(value: &str) -> Result<u32, ArgumentError> {
+    let wait: u32 = value.parse().map_err(|_| Expected("a number of seconds"))?;
+    if wait > WAIT_S_MAX { Err(Expected("at most 3600 seconds")) } else { Ok(wait) }
 }
 
-fn parse_ip(value: &str) -> Result<(Ip, Option<Device>), &'static str> {
+fn parse_ip(value: &str) -> Result<(Ip, Option<Device>), ArgumentError> {
     let mut parts = value.split(',');
     let given = match parts.next() {
         Some("off") if value == "off" => return Ok((Ip::Off, None)),
         Some("dhcp") => None,
         Some(address) => Some(parse_address(address)?),
-        None => return Err("empty"),
+        None => return Err(Expected("dhcp, off or ADDRESS/PREFIX")),
     };
     let (mut gateway, mut device) = (None, None);
     for part in parts {
         match part.split_once('=') {
             Some(("gw", v)) if given.is_some() => {
-                gateway = Some(v.parse().map_err(|_| "gw is not an IPv4 address")?);
+                gateway = Some(v.parse().map_err(|_| Expected("an IPv4 address after gw="))?);
             }
             Some(("dev", v)) => {
-                device = Some(parse_device(v).ok_or("dev is neither a device nor a MAC")?);
+                device = Some(
+                    parse_device(v)
+                        .ok_or(Expected("an interface name or a MAC address after dev="))?,
+                );
             }
-            _ => return Err("after dhcp only dev= may follow, after an address gw= and dev="),
+            _ => return Err(Expected("dhcp[,dev=NAME] or ADDRESS/PREFIX[,gw=ADDRESS][,dev=NAME]")),
         }
     }
     let ip = given.map_or(Ip::Dhcp, |(address, prefix)| Ip::Static { address, prefix, gateway });
     Ok((ip, device))
 }
 
-fn parse_address(text: &str) -> Result<(Ipv4Addr, u8), &'static str> {
-    let (address, prefix) = text.split_once('/').ok_or("neither dhcp, off nor ADDRESS/PREFIX")?;
-    let address: Ipv4Addr = address.parse().map_err(|_| "not an IPv4 address")?;
-    let prefix: u8 = prefix.parse().map_err(|_| "not a prefix length")?;
+fn parse_address(text: &str) -> Result<(Ipv4Addr, u8), ArgumentError> {
+    let (address, prefix) = text.split_once('/').ok_or(Expected("dhcp, off or ADDRESS/PREFIX"))?;
+    let address: Ipv4Addr = address.parse().map_err(|_| Expected("an IPv4 address"))?;
+    let prefix: u8 = prefix.parse().map_err(|_| Expected("a prefix length of 1 to 32"))?;
     if !(1..=32).contains(&prefix) {
-        return Err("a prefix length is 1 to 32");
+        return Err(Expected("a prefix length of 1 to 32"));
     }
     if address.is_unspecified() || address.is_multicast() || address.is_broadcast() {
-        return Err("not an address of a machine");
+        return Err(Expected("a unicast IP address"));
     }
     Ok((address, prefix))
 }

@@ -71,7 +71,10 @@ impl Coldplug {
     /// Loads network drivers first, so that DHCP can run while the rest is loaded.
     pub(super) fn run_network(&mut self) -> Report {
         if self.index.is_empty() {
-            log!("coldplug: {} has no modules.dep: nothing to load", self.dir.display());
+            log!(
+                "coldplug: {} has no modules.dep: no kernel modules are loaded",
+                self.dir.display()
+            );
         }
         let start = Instant::now();
         let mut report = Report::default();

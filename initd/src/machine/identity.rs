@@ -39,8 +39,8 @@ pub(super) fn boot_lines(cmdline: &Cmdline) -> String {
             (None, _) => Some(uuid),
             (Some(why), mac) => {
                 let instead =
-                    mac.map_or("this machine has no identity", |_| "a hardware address instead");
-                log!("identity: SMBIOS UUID {uuid} refused ({why}); {instead}");
+                    mac.map_or("this machine has no stable ID", |_| "using a MAC address instead");
+                log!("identity: SMBIOS UUID {uuid} ignored ({why}); {instead}");
                 mac.map(|mac| from_mac(&mac))
             }
         },
@@ -65,9 +65,9 @@ fn rejection_reason(uuid: &str) -> Option<&'static str> {
     let mut bytes = digits.chunks(2);
     let first = digits.get(..2);
     if bytes.all(|byte| Some(byte) == first) {
-        return Some("one byte repeated");
+        return Some("all its bytes are equal");
     }
-    PLACEHOLDERS.contains(&uuid).then_some("a maker's placeholder")
+    PLACEHOLDERS.contains(&uuid).then_some("a known vendor placeholder")
 }
 
 /// A version 8 UUID (RFC 9562 §5.8) that ends with the MAC address.

@@ -4,10 +4,12 @@
 //! must not block.
 
 use std::fs::File;
-use std::io::Read as _;
+use std::io::{self, Read as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{ChildStdout, Command, Stdio};
+
+use rustix::io::Errno;
 
 use super::{monotonic_ms, sys};
 
@@ -19,6 +21,48 @@ const CMDLINE_BYTES_MAX: usize = 2047;
 pub(super) const LOAD_MS_MAX: u64 = 120_000;
 /// The loader's error message is truncated to this length.
 const REASON_BYTES_MAX: u64 = 512;
+
+/// Why no kernel was loaded, as PID 1 sees it. The machine keeps its current kernel.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum LoadError {
+    #[error("kexec is only available where Quelea boots the machine as PID 1")]
+    NotAMachine,
+    #[error("cannot start the kernel loader {LOADER}: {0}")]
+    Start(Errno),
+    #[error("the kernel loader {LOADER} crashed with wait status {status:#x}")]
+    Crashed { status: i32 },
+    #[error("loading the kernel took longer than {LOAD_MS_MAX} ms")]
+    Timeout,
+    /// The loader has printed a [`KernelError`] and exited.
+    #[error("{output}")]
+    Rejected { output: String },
+}
+
+/// Why the loader process rejects a staged kernel.
+#[derive(Debug, thiserror::Error)]
+enum KernelError {
+    #[error("{LOADER} needs the directory of a kernel as its argument")]
+    NoDirectory,
+    #[error("cannot read {path}: {error}")]
+    Read { path: PathBuf, error: io::Error },
+    #[error("{path} is empty or not a file")]
+    Empty { path: PathBuf },
+    #[error("the kernel command line in {path} is longer than {CMDLINE_BYTES_MAX} bytes")]
+    CmdlineTooLong { path: PathBuf },
+    #[error("the kernel command line in {path} has more than one line")]
+    CmdlineLines { path: PathBuf },
+    #[error("kexec_file_load of the kernel in {dir} failed: {errno}{}", hint(*errno))]
+    Load { dir: PathBuf, errno: Errno },
+}
+
+fn hint(errno: Errno) -> &'static str {
+    match errno {
+        Errno::NOEXEC => " (not a kernel image for this machine)",
+        Errno::PERM => " (forbidden by lockdown or kexec_load_disabled)",
+        Errno::NOSYS => " (the running kernel does not support kexec)",
+        _ => "",
+    }
+}
 
 #[derive(Debug)]
 struct StagedKernel {
@@ -36,33 +80,37 @@ pub(super) struct Loader {
 }
 
 impl Loader {
-    pub(super) fn start(dir: &Path) -> Result<Self, String> {
+    pub(super) fn start(dir: &Path) -> Result<Self, LoadError> {
         let mut child = Command::new("/proc/self/exe")
             .arg0(LOADER)
             .arg(dir)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn()
-            .map_err(|e| format!("start {LOADER}: {e}"))?;
-        let stdout = child.stdout.take().ok_or("no pipe")?;
+            .map_err(|e| LoadError::Start(Errno::from_io_error(&e).unwrap_or(Errno::IO)))?;
+        let stdout = child.stdout.take().ok_or(LoadError::Start(Errno::PIPE))?;
         Ok(Self { pid: child.id(), until_ms: monotonic_ms() + LOAD_MS_MAX, stdout })
     }
 
     /// The result of the load, given the reaped loader's wait status.
-    pub(super) fn result(self, status: i32) -> Result<(), String> {
+    pub(super) fn result(self, status: i32) -> Result<(), LoadError> {
         if status == 0 {
             return Ok(());
         }
-        let mut reason = String::new();
+        let mut output = String::new();
         // The writer has exited, so this does not block.
-        let _ = self.stdout.take(REASON_BYTES_MAX).read_to_string(&mut reason);
-        Err(if reason.is_empty() { format!("{LOADER} crashed: {status:#x}") } else { reason })
+        let _ = self.stdout.take(REASON_BYTES_MAX).read_to_string(&mut output);
+        Err(if output.is_empty() {
+            LoadError::Crashed { status }
+        } else {
+            LoadError::Rejected { output }
+        })
     }
 }
 
 /// The loader's entry point. Returns 0 on success, else prints the reason and returns 1.
 pub(super) fn main(dir: Option<&Path>) -> i32 {
-    let loaded = dir.ok_or_else(|| "no directory".to_owned()).and_then(load);
+    let loaded = dir.ok_or(KernelError::NoDirectory).and_then(load);
     match loaded {
         Ok(()) => 0,
         Err(why) => {
@@ -72,27 +120,20 @@ pub(super) fn main(dir: Option<&Path>) -> i32 {
     }
 }
 
-fn load(dir: &Path) -> Result<(), String> {
+fn load(dir: &Path) -> Result<(), KernelError> {
     let staged = check(dir)?;
-    sys::kexec_file_load(&staged.kernel, &staged.initrd, &staged.cmdline).map_err(|e| {
-        let hint = match e {
-            rustix::io::Errno::NOEXEC => " (no kernel for this machine)",
-            rustix::io::Errno::PERM => " (forbidden by lockdown or kexec_load_disabled)",
-            rustix::io::Errno::NOSYS => " (this kernel has no kexec)",
-            _ => "",
-        };
-        format!("kexec_file_load {}: {e}{hint}", dir.display())
-    })
+    sys::kexec_file_load(&staged.kernel, &staged.initrd, &staged.cmdline)
+        .map_err(|errno| KernelError::Load { dir: dir.to_owned(), errno })
 }
 
-fn check(dir: &Path) -> Result<StagedKernel, String> {
-    let open = |name: &str| -> Result<(File, PathBuf), String> {
+fn check(dir: &Path) -> Result<StagedKernel, KernelError> {
+    let open = |name: &str| -> Result<(File, PathBuf), KernelError> {
         let path = dir.join(name);
-        let log = |e: std::io::Error| format!("open {}: {e}", path.display());
-        let file = File::open(&path).map_err(log)?;
-        let meta = file.metadata().map_err(log)?;
+        let failed = |error| KernelError::Read { path: path.clone(), error };
+        let file = File::open(&path).map_err(failed)?;
+        let meta = file.metadata().map_err(failed)?;
         if !meta.is_file() || meta.len() == 0 {
-            return Err(format!("{} is empty or not a file", path.display()));
+            return Err(KernelError::Empty { path });
         }
         Ok((file, path))
     };
@@ -103,13 +144,13 @@ fn check(dir: &Path) -> Result<StagedKernel, String> {
     let limit = CMDLINE_BYTES_MAX as u64 + 2;
     file.take(limit)
         .read_to_string(&mut cmdline)
-        .map_err(|e| format!("read {}: {e}", path.display()))?;
+        .map_err(|error| KernelError::Read { path: path.clone(), error })?;
     let line = cmdline.trim();
     if line.len() > CMDLINE_BYTES_MAX {
-        return Err(format!("{} is longer than {CMDLINE_BYTES_MAX} bytes", path.display()));
+        return Err(KernelError::CmdlineTooLong { path });
     }
     if line.chars().any(char::is_control) {
-        return Err(format!("{} has more than one line", path.display()));
+        return Err(KernelError::CmdlineLines { path });
     }
     Ok(StagedKernel { kernel, initrd, cmdline: line.to_owned() })
 }
@@ -123,7 +164,7 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("quelea-kexec-{}", std::process::id()));
         std::fs::create_dir_all(&dir).expect("dir");
         let put = |name: &str, text: &str| std::fs::write(dir.join(name), text).expect("write");
-        let why = || check(&dir).map(|_| ()).expect_err("refused");
+        let why = || check(&dir).map(|_| ()).expect_err("refused").to_string();
         assert!(why().contains("/kernel: No such file"), "{}", why());
         put("kernel", "MZ");
         put("initrd", "");

@@ -32,7 +32,7 @@ mod dhcp;
 pub mod disk;
 mod helpers;
 mod identity;
-mod kexec;
+pub(crate) mod kexec;
 mod missing;
 mod modules;
 mod mounts;

@@ -111,7 +111,7 @@ pub(super) fn mount_all() -> Vec<String> {
             // A test's or a debugger's init has already mounted it.
             Err(Errno::BUSY) => {}
             Err(_) if mount.optional => {}
-            Err(e) => faults.push(format!("mount {} on {}: {e}", mount.kind, mount.target)),
+            Err(e) => faults.push(format!("cannot mount {} on {}: {e}", mount.kind, mount.target)),
         }
     }
     for (link, target) in [

@@ -141,7 +141,7 @@ impl Netd {
                     changed = true;
                 }
                 Some(Change::Lost) if nic.lease.is_some() => {
-                    nic.lose("lease ended");
+                    nic.lose("DHCP lease ended");
                     changed = true;
                 }
                 Some(Change::Lost) | None => {}
@@ -189,9 +189,9 @@ impl Netd {
             self.reported_no_device = true;
             let missing = Coldplug::open().missing_network();
             let seen = if missing.is_empty() {
-                "none on the PCI bus either".into()
+                "no network card was found on the PCI bus".into()
             } else {
-                format!("without a driver: {}", missing.join(", "))
+                format!("PCI devices without a driver: {}", missing.join(", "))
             };
             log!("net: no network device; {seen}");
         }
@@ -288,7 +288,7 @@ impl Netd {
             replace(Path::new(NET_FILE), &text)
         };
         if let Err(e) = done {
-            log!("net: write {NET_FILE}: {e}");
+            log!("net: cannot write {NET_FILE}: {e}");
         }
         self.published = text;
     }
@@ -303,7 +303,7 @@ impl Netd {
         if !self.clock.has_servers() && !self.told_no_time {
             self.told_no_time = true;
             log!(
-                "clock: no time server (DHCP option 42, quelea.ntp=): nothing corrects this clock"
+                "clock: no time server (DHCP option 42, quelea.ntp=): the clock is not synchronized"
             );
         }
         let waits = self.clock.has_servers() && !self.clock.is_synced();

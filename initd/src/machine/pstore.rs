@@ -22,7 +22,7 @@ pub(super) fn harvest(state: &Path, now_s: u64) {
     let kept = state.join("pstore");
     match take(Path::new(STORE), &kept, now_s) {
         Ok(0) => {}
-        Ok(n) => log!("pstore: {n} records of a kernel crash, in {}/{now_s}", kept.display()),
+        Ok(n) => log!("pstore: {n} records of a kernel crash saved in {}/{now_s}", kept.display()),
         Err(e) => log!("pstore: {e}"),
     }
 }

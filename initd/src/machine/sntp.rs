@@ -85,14 +85,14 @@ pub(super) enum Refusal {
 impl Refusal {
     pub(super) fn reason(self) -> &'static str {
         match self {
-            Self::Unsolicited => "not an answer to what was asked",
-            Self::Malformed => "not a server's answer",
-            Self::Unsynchronised => "it has no time itself",
-            Self::Denied => "the server denies access",
-            Self::Rate => "asked too often",
-            Self::Distance => "the server's root distance is too large",
-            Self::Delay => "late, or its times contradict each other",
-            Self::Implausible => "a time before this image was made or decades after",
+            Self::Unsolicited => "the NTP response does not match the request",
+            Self::Malformed => "the packet is not a valid NTP server response",
+            Self::Unsynchronised => "the NTP server is not synchronized",
+            Self::Denied => "the NTP server denies access",
+            Self::Rate => "the NTP server is rate-limiting this client",
+            Self::Distance => "the NTP server's root distance is too large",
+            Self::Delay => "the NTP response is late or has inconsistent timestamps",
+            Self::Implausible => "the time is before the boot image was built, or decades later",
         }
     }
 }

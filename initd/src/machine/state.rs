@@ -24,14 +24,17 @@ const ENTROPY_MS: u64 = 5_000;
 /// Runs the phase and returns a sentence for each failure.
 pub(super) fn settle(cmdline: &Cmdline, from_network: Option<&str>) -> Vec<String> {
     hostname(cmdline, from_network);
-    clock_floor(&read(IMAGE_FILE), "this image was made");
+    clock_floor(&read(IMAGE_FILE), "the boot image's build time");
     // A time server knows better than the boot server.
     if read(netd::CLOCK_FILE).is_empty() {
         clock_floor(&read(SERVED_FILE), "the boot server's time");
     }
     let mut faults = Vec::new();
     if !entropy() {
-        faults.push(format!("no randomness after {ENTROPY_MS} ms; keys will wait for it"));
+        faults.push(format!(
+            "the kernel's random number generator is not ready after {ENTROPY_MS} ms; \
+             key generation will wait"
+        ));
     }
     faults
 }
@@ -45,7 +48,7 @@ fn hostname(cmdline: &Cmdline, from_network: Option<&str>) {
         .find(|name| hostname_is_valid(name))
         .map_or_else(fallback_hostname, str::to_owned);
     if let Err(e) = rustix::system::sethostname(name.as_bytes()) {
-        log!("state: host name {name}: {e}");
+        log!("state: cannot set the host name {name}: {e}");
     }
 }
 
@@ -62,9 +65,9 @@ fn clock_floor(file: &str, what: &str) {
     let Some(floor_s) = floor(file) else { return };
     let now = clock_gettime(ClockId::Realtime);
     if now.tv_sec < floor_s {
-        log!("state: the clock stands {} s before {what}; set to that", floor_s - now.tv_sec);
+        log!("state: the clock is {} s behind {what}; setting it forward", floor_s - now.tv_sec);
         if let Err(e) = clock_settime(ClockId::Realtime, Timespec { tv_sec: floor_s, tv_nsec: 0 }) {
-            log!("state: set the clock: {e}");
+            log!("state: cannot set the system clock: {e}");
         }
     }
 }

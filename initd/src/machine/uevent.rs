@@ -39,7 +39,7 @@ pub(crate) fn main() -> i32 {
     let socket = match open() {
         Ok(socket) => socket,
         Err(e) => {
-            log!("hotplug: listen to the kernel: {e}");
+            log!("hotplug: cannot listen for kernel device events: {e}");
             return 1;
         }
     };
@@ -67,7 +67,7 @@ pub(crate) fn main() -> i32 {
 
 fn log_report(why: &str, report: &Report) {
     if report.loaded + report.failed > 0 {
-        log!("hotplug: {why}: {} modules, {} failed", report.loaded, report.failed);
+        log!("hotplug: {why}: {} modules loaded, {} failed", report.loaded, report.failed);
     }
 }
 

@@ -52,7 +52,7 @@ impl Watchdog {
         }
         let Some(path) = there.or_else(|| DEVICES.into_iter().find(|p| Path::new(p).exists()))
         else {
-            log!("watchdog: no device: a machine that hangs stays so until somebody looks");
+            log!("watchdog: no device found; this machine will not reboot by itself if it hangs");
             return Self::none();
         };
         match Self::at(Path::new(path)) {
@@ -60,11 +60,11 @@ impl Watchdog {
                 let identity = read("/sys/class/watchdog/watchdog0/identity");
                 let name = if identity.is_empty() { path } else { identity.trim() };
                 let ms = watchdog.every_ms;
-                log!("watchdog: {name}, petted every {ms} ms");
+                log!("watchdog: using {name}, with a keepalive every {ms} ms");
                 watchdog
             }
             Err(e) => {
-                log!("watchdog: open {path}: {e}");
+                log!("watchdog: cannot open {path}: {e}");
                 Self::none()
             }
         }
@@ -97,7 +97,7 @@ impl Watchdog {
         if self.starved == fresh {
             self.starved = !fresh;
             if self.starved {
-                log!("watchdog: not petted while the agent hangs");
+                log!("watchdog: no keepalives are sent while the agent is unresponsive");
             }
         }
     }

@@ -58,7 +58,7 @@ fn shutdown_drains_signals_kills_and_unmounts() {
         [Output::Signal(7, libc::SIGTERM)]
     );
     assert_eq!(play(&mut c, 901, Input::Received(ToInit::Drained)), [], "once");
-    let ended = play(&mut c, 950, Input::AgentEnded("ended: code 0".into()));
+    let ended = play(&mut c, 950, Input::AgentEnded("exited with code 0".into()));
     assert_eq!(ended[1..], [report(Phase::Killing, why), Output::SignalAll { force: false }]);
     assert_eq!(
         play(&mut c, 960, Input::AllExited),
@@ -87,7 +87,7 @@ fn shutdown_completes_with_an_unresponsive_agent() {
         seen.extend(out.into_iter().map(|o| (at, o)));
         let killed = seen.iter().any(|(_, o)| *o == Output::Signal(7, libc::SIGKILL));
         if killed && c.agent() == Some(7) && c.phase() == Phase::Draining {
-            play(&mut c, at + 1, Input::AgentEnded("ended: signal 9".into()));
+            play(&mut c, at + 1, Input::AgentEnded("was killed by signal 9".into()));
         }
     }
     let at = |wanted: &Output| seen.iter().find(|(_, o)| o == wanted).map(|(at, _)| *at);
@@ -106,7 +106,7 @@ fn an_agent_that_cannot_drain_is_terminated() {
     assert_eq!(play(&mut c, 1005, Input::Timer), [Output::Signal(7, libc::SIGKILL)]);
     // The agent is down, so there is nothing to drain.
     let mut c = running(SETTINGS);
-    play(&mut c, 1, Input::AgentEnded("ended: code 1".into()));
+    play(&mut c, 1, Input::AgentEnded("exited with code 1".into()));
     let out = play(&mut c, 5, Input::Stop(Power::Off, "test"));
     assert!(out.contains(&Output::SignalAll { force: false }), "{out:?}");
     // The agent is starting.
@@ -132,12 +132,12 @@ fn a_second_shutdown_request_skips_the_drain() {
 #[test]
 fn crashes_lead_to_degraded_then_maintenance_until_ready() {
     let mut c = running(SETTINGS);
-    let out = play(&mut c, 10, Input::AgentEnded("ended: code 1".into()));
+    let out = play(&mut c, 10, Input::AgentEnded("exited with code 1".into()));
     assert_eq!(
         out,
         [
-            Output::Log("the agent ended: code 1".into()),
-            report(Phase::Degraded, "the agent ended: code 1")
+            Output::Log("the agent exited with code 1".into()),
+            report(Phase::Degraded, "the agent exited with code 1")
         ]
     );
     let at = c.next_deadline().expect("again");
@@ -147,7 +147,7 @@ fn crashes_lead_to_degraded_then_maintenance_until_ready() {
     assert_eq!(play(&mut c, at + 1, Input::Received(ToInit::Ready)), [report(Phase::Running, "")]);
     let mut out = Vec::new();
     for pid in 9..13 {
-        out = play(&mut c, at + 2, Input::AgentEnded("ended: code 1".into()));
+        out = play(&mut c, at + 2, Input::AgentEnded("exited with code 1".into()));
         let again = c.next_deadline().expect("again");
         play(&mut c, again, Input::Timer);
         let spawn = play(&mut c, again, Input::ConfigRead(SupervisorConfig::Full));
@@ -155,7 +155,7 @@ fn crashes_lead_to_degraded_then_maintenance_until_ready() {
         assert!(matches!(spawn.first(), Some(Output::Spawn(f, _)) if *f == mode), "{spawn:?}");
         play(&mut c, again, Input::Spawned(pid));
     }
-    let why = "the agent crashed 5 times in 60 s; last time it ended: code 1";
+    let why = "the agent crashed 5 times in 60 s; last time it exited with code 1";
     assert!(out.contains(&report(Phase::Maintenance, why)), "{out:?}");
     let retry = play(&mut c, 9_000, Input::Received(ToInit::Retry));
     assert_eq!(retry, [Output::Signal(12, libc::SIGTERM)]);
@@ -171,7 +171,7 @@ fn the_watchdog_kills_a_silent_agent_with_a_line() {
     assert_eq!(
         out,
         [
-            Output::Log("the agent is silent: killed".into()),
+            Output::Log("the agent stopped responding and was killed".into()),
             report(Phase::Degraded, "the agent hung and was killed"),
             Output::Signal(7, libc::SIGKILL)
         ]
@@ -185,8 +185,9 @@ fn a_kernel_is_loaded_first_and_a_refusal_changes_nothing() {
     let kexec = || Input::Received(ToInit::Kexec("/k".into()));
     assert_eq!(play(&mut c, 1, kexec()), [Output::LoadKernel("/k".into())]);
     let refused = |why: &str| Output::Send(ToAgent::Refused { reason: why.into() });
-    assert_eq!(play(&mut c, 2, kexec()), [refused("a kernel is being loaded")]);
-    let out = play(&mut c, 3, Input::Loaded(Err("no cmdline".into())));
+    assert_eq!(play(&mut c, 2, kexec()), [refused("another kernel is already being loaded")]);
+    let out =
+        play(&mut c, 3, Input::Loaded(Err(LoadError::Rejected { output: "no cmdline".into() })));
     assert_eq!(out[1..], [refused("no cmdline")]);
     assert_eq!(c.phase(), Phase::Running);
     play(&mut c, 4, kexec());
@@ -195,9 +196,9 @@ fn a_kernel_is_loaded_first_and_a_refusal_changes_nothing() {
     let Some(Output::Send(ToAgent::Drain { power: Power::Kexec, .. })) = out.get(1) else {
         panic!("{out:?}")
     };
-    assert_eq!(play(&mut c, 6, kexec()), [refused("the machine is going down")]);
+    assert_eq!(play(&mut c, 6, kexec()), [refused("the machine is shutting down")]);
     let mut c = running(Settings { kexec: false, ..SETTINGS });
-    assert_eq!(play(&mut c, 1, kexec()), [refused("kexec is not available here")]);
+    assert_eq!(play(&mut c, 1, kexec()), [refused("kexec is not available on this node")]);
 }
 
 #[test]
@@ -206,7 +207,10 @@ fn a_trial_kernel_is_confirmed_or_rolled_back() {
     let mut c = running(on_trial);
     assert_eq!(c.next_deadline(), Some(60_000));
     let out = play(&mut c, 60_000, Input::Timer);
-    assert!(out.contains(&report(Phase::Draining, "the kernel on trial was not kept")), "{out:?}");
+    assert!(
+        out.contains(&report(Phase::Draining, "the new kernel was not confirmed in time")),
+        "{out:?}"
+    );
     let mut c = running(on_trial);
     play(&mut c, 1_000, Input::Received(ToInit::Kept));
     // The remaining deadlines concern the agent.
@@ -261,7 +265,7 @@ proptest! {
                 5 => Input::Received(ToInit::Ready),
                 6 => Input::Received(ToInit::Drained),
                 7 => Input::Received(ToInit::Retry),
-                8 => Input::Loaded(Err("x".into())),
+                8 => Input::Loaded(Err(LoadError::Timeout)),
                 9 => Input::Received(ToInit::Kexec("/k".into())),
                 10 => Input::AllExited,
                 _ => Input::Timer,

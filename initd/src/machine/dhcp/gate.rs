@@ -108,7 +108,7 @@ impl Gate {
         let others: Vec<String> = self.offers.keys().map(ToString::to_string).collect();
         if !others.is_empty() {
             self.note(format!(
-                "servers {server} and {} answer: taking {server}",
+                "got DHCP offers from {server} and {}; using {server}",
                 others.join(", ")
             ));
         }
@@ -151,16 +151,16 @@ impl Gate {
             return Verdict::Drop;
         }
         match message.message_type {
-            DhcpMessageType::Offer if self.request == Request::Offer => match lacks(message) {
+            DhcpMessageType::Offer if self.request == Request::Offer => match validate(message) {
                 Ok(server) => Verdict::Gather(server),
                 Err(what) => {
                     let server = message.server_identifier.unwrap_or(message.server_ip);
-                    self.note(format!("offer of {server} ignored: {what}"));
+                    self.note(format!("ignored a DHCP offer from {server} with {what}"));
                     Verdict::Drop
                 }
             },
             DhcpMessageType::Ack => {
-                let Ok(server) = lacks(message) else { return Verdict::Drop };
+                let Ok(server) = validate(message) else { return Verdict::Drop };
                 if !self.is_requested(server, Some(message.your_ip)) {
                     return Verdict::Drop;
                 }
@@ -172,7 +172,7 @@ impl Gate {
                 if !self.is_requested(server, None) {
                     return Verdict::Drop;
                 }
-                self.note(format!("server {server} refuses: asking again later"));
+                self.note(format!("got a NAK from DHCP server {server}; retrying later"));
                 self.refused = true;
                 Verdict::Pass
             }
@@ -196,19 +196,34 @@ enum Verdict {
     Gather(Ipv4Addr),
 }
 
-/// The server identifier, or the required option that the offer or lease lacks.
-fn lacks(message: &DhcpRepr<'_>) -> Result<Ipv4Addr, &'static str> {
+/// Why an offer or a lease is unusable.
+#[derive(Debug, Clone, Copy, thiserror::Error)]
+enum Defect {
+    #[error("no server identifier (DHCP option 54)")]
+    ServerIdentifier,
+    #[error("no address that a host can use")]
+    Address,
+    #[error("no subnet mask (DHCP option 1)")]
+    MissingMask,
+    #[error("an invalid subnet mask (DHCP option 1)")]
+    InvalidMask,
+    #[error("no lease time (DHCP option 51)")]
+    LeaseTime,
+}
+
+/// Checks an offer or a lease, and returns its server identifier.
+fn validate(message: &DhcpRepr<'_>) -> Result<Ipv4Addr, Defect> {
     let machine = |ip: &Ipv4Addr| !ip.is_unspecified() && !ip.is_multicast() && !ip.is_broadcast();
-    let server = message.server_identifier.filter(machine).ok_or("no server identifier")?;
+    let server = message.server_identifier.filter(machine).ok_or(Defect::ServerIdentifier)?;
     if !machine(&message.your_ip) || message.your_ip.is_loopback() {
-        return Err("no address");
+        return Err(Defect::Address);
     }
-    let mask = message.subnet_mask.ok_or("no subnet mask")?;
+    let mask = message.subnet_mask.ok_or(Defect::MissingMask)?;
     if IpAddress::Ipv4(mask).prefix_len().is_none_or(|len| len == 0) {
-        return Err("an invalid subnet mask");
+        return Err(Defect::InvalidMask);
     }
     if message.lease_duration.is_none_or(|seconds| seconds == 0) {
-        return Err("no lease time");
+        return Err(Defect::LeaseTime);
     }
     Ok(server)
 }

@@ -268,7 +268,7 @@ fn a_nak_restarts_with_exponential_backoff() {
     assert!(changes.iter().all(|c| *c == Change::Lost), "{changes:?}");
     // At 0, 1, 3, 7, 15, 31, 63 and 127 seconds, and a little for gathering offers.
     assert_eq!(discovers(&server), 8, "{:?}", server.requests);
-    assert_eq!(client.take_notes(), ["server 10.0.0.1 refuses: asking again later"]);
+    assert_eq!(client.take_notes(), ["got a NAK from DHCP server 10.0.0.1; retrying later"]);
     server.fault = Fault::None;
     let changes = run(&mut client, &mut server, &mut now, 260_000_000);
     assert!(granted(&changes).is_some(), "{changes:?}");
@@ -292,7 +292,7 @@ fn the_lowest_server_identifier_wins() {
         assert_eq!(servers.named, Some(server), "the request names its server");
         let notes = client.take_notes();
         assert_eq!(notes.len(), 1, "{notes:?}");
-        assert!(notes[0].ends_with(&format!("taking {server}")), "{notes:?}");
+        assert!(notes[0].ends_with(&format!("using {server}")), "{notes:?}");
     }
 }
 
@@ -311,18 +311,18 @@ fn a_nak_from_another_server_is_ignored() {
 #[test]
 fn offers_that_lack_something_are_ignored_with_a_reason() {
     for (fault, why) in [
-        (Fault::NoIdentifier, "no server identifier"),
-        (Fault::NoAddress, "no address"),
-        (Fault::NoMask, "no subnet mask"),
-        (Fault::CrookedMask, "an invalid subnet mask"),
-        (Fault::NoLease, "no lease time"),
-        (Fault::LeaseOfNothing, "no lease time"),
+        (Fault::NoIdentifier, "no server identifier (DHCP option 54)"),
+        (Fault::NoAddress, "no address that a host can use"),
+        (Fault::NoMask, "no subnet mask (DHCP option 1)"),
+        (Fault::CrookedMask, "an invalid subnet mask (DHCP option 1)"),
+        (Fault::NoLease, "no lease time (DHCP option 51)"),
+        (Fault::LeaseOfNothing, "no lease time (DHCP option 51)"),
     ] {
         let (mut server, mut client, mut now) = (Server::with(fault), client(), 0);
         let changes = run(&mut client, &mut server, &mut now, 9_000_000);
         assert!(granted(&changes).is_none(), "{fault:?}: {changes:?}");
         assert_eq!(server.requests.len(), discovers(&server), "{fault:?}: nothing is requested");
-        assert_eq!(client.take_notes(), [format!("offer of 10.0.0.1 ignored: {why}")]);
+        assert_eq!(client.take_notes(), [format!("ignored a DHCP offer from 10.0.0.1 with {why}")]);
         server.fault = Fault::None;
         let changes = run(&mut client, &mut server, &mut now, 13_000_000);
         assert!(granted(&changes).is_some(), "{fault:?}: {changes:?}");

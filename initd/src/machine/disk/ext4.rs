@@ -57,8 +57,31 @@ pub enum SuperblockProbe {
     /// A foreign file system with this label.
     Other(String),
     Ours(Superblock),
-    /// A state disk that must not be mounted, with the reason.
-    Broken(String),
+    /// A state disk that must not be mounted.
+    Broken(Damage),
+}
+
+/// Why a state disk must not be mounted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Damage {
+    #[error("the ext4 superblock is damaged: no magic number")]
+    Magic,
+    #[error("the ext4 superblock is damaged: wrong checksum")]
+    Checksum,
+    #[error("the ext4 superblock is damaged: invalid block size of 2^{exponent} bytes")]
+    BlockSize { exponent: u32 },
+    #[error(
+        "the ext4 superblock is missing, but a backup exists; run fsck.ext4 on another machine"
+    )]
+    OnlyBackup,
+    #[error("the file system ({bytes} bytes) is larger than the device ({device_bytes} bytes)")]
+    Truncated { bytes: u64, device_bytes: u64 },
+    #[error("the ext4 file system has no journal on the same disk")]
+    NoJournal,
+    #[error("the kernel has found errors in the file system; run fsck.ext4 on another machine")]
+    Errors,
+    #[error("the file system was not cleanly unmounted and its journal is empty; run fsck.ext4")]
+    Unclean,
 }
 
 /// Parses the [`BYTES`] at [`OFFSET`] of a device of `device_bytes`.
@@ -76,43 +99,36 @@ pub(super) fn parse(block: &[u8], device_bytes: u64) -> SuperblockProbe {
     }
 }
 
-fn whole(read: &Reader<'_>, has_magic: bool, device_bytes: u64) -> Result<Superblock, String> {
+fn whole(read: &Reader<'_>, has_magic: bool, device_bytes: u64) -> Result<Superblock, Damage> {
     if !has_magic {
-        return Err("the superblock is damaged: no magic".into());
+        return Err(Damage::Magic);
     }
     let (compat, incompat) = (read.u32(AT_COMPAT), read.u32(AT_INCOMPAT));
     let summed = read.u32(AT_RO_COMPAT) & RO_COMPAT_METADATA_CSUM != 0;
     if summed && read.u32(AT_CHECKSUM) != checksum(read.0) {
-        return Err("the superblock is damaged: wrong checksum".into());
+        return Err(Damage::Checksum);
     }
     let log = read.u32(AT_LOG_BLOCK_SIZE);
     if log > 6 {
-        return Err(format!(
-            "the superblock is damaged: blocks of 2^{} bytes",
-            log.saturating_add(10)
-        ));
+        return Err(Damage::BlockSize { exponent: log.saturating_add(10) });
     }
     let block_bytes = 1024 << log;
     let high = if incompat & INCOMPAT_64BIT == 0 { 0 } else { read.u32(AT_BLOCKS_HI) };
     let blocks = u64::from(high) << 32 | u64::from(read.u32(AT_BLOCKS_LO));
     let bytes = blocks.saturating_mul(u64::from(block_bytes));
     if blocks == 0 || bytes > device_bytes {
-        return Err(format!(
-            "its file system of {bytes} bytes is larger than the {device_bytes} of its device"
-        ));
+        return Err(Damage::Truncated { bytes, device_bytes });
     }
     if incompat & INCOMPAT_JOURNAL_DEV != 0 || compat & COMPAT_HAS_JOURNAL == 0 {
-        return Err("it has no journal of its own".into());
+        return Err(Damage::NoJournal);
     }
     let state = read.u16(AT_STATE);
     if state & STATE_ERRORS != 0 || read.u32(AT_ERROR_COUNT) != 0 {
-        return Err(
-            "the kernel has found errors in it: it needs fsck.ext4 on another machine".into()
-        );
+        return Err(Damage::Errors);
     }
     let replay = incompat & INCOMPAT_RECOVER != 0;
     if state & STATE_CLEAN == 0 && !replay {
-        return Err("it was not unmounted and has nothing to replay: it needs fsck.ext4".into());
+        return Err(Damage::Unclean);
     }
     let quota = read.u32(AT_RO_COMPAT) & RO_COMPAT_PROJECT_QUOTA == RO_COMPAT_PROJECT_QUOTA;
     Ok(Superblock { bytes, block_bytes, label: LABEL.into(), quota, replay })

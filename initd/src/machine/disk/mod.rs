@@ -17,11 +17,12 @@ mod ext4;
 mod scan;
 mod template;
 
-pub use choose::{Candidate, Content, Decision, FORMAT_BYTES_MIN, Selector, Wish, choose};
-pub use ext4::{LABEL, Superblock, SuperblockProbe};
+pub use choose::{Candidate, Content, Decision, FormatRefusal, Refusal, choose};
+pub use ext4::{Damage, LABEL, Superblock, SuperblockProbe};
 
 use super::console::log;
 use super::{mounts, sys};
+use abi::boot::{Selector, Wish};
 use rustix::fd::OwnedFd;
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::{MountFlags, UnmountFlags};
@@ -61,6 +62,35 @@ pub(super) enum Outcome {
     Fault(String),
 }
 
+/// Why the state disk is not mounted.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error("cannot start {DISK}, the process that mounts the state disk: {0}")]
+    Start(std::io::Error),
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// `op` is a verb: `format`, `mount`.
+    #[error("cannot {op} state disk {name}: {error}")]
+    Io { op: &'static str, name: String, error: std::io::Error },
+    #[error("disk {name} no longer has the label {LABEL}")]
+    Changed { name: String },
+    #[error(
+        "cannot mount state disk {name}: {error}; the disk uses quotas, and this kernel lacks the \
+         quota_v2 module"
+    )]
+    NoQuotaModule { name: String, error: std::io::Error },
+    #[error("state disk {name} could only be mounted read-only")]
+    MountedReadOnly { name: String },
+    #[error("state disk {name} is full ({mib} MiB)")]
+    Full { name: String, mib: u64 },
+}
+
+impl Error {
+    fn io(op: &'static str, name: &str, error: impl Into<std::io::Error>) -> Self {
+        Self::Io { op, name: name.to_owned(), error: error.into() }
+    }
+}
+
 /// The policy from the command line, else from the file, else [`Wish::Auto`].
 pub(super) fn wish(cmdline: Option<&Wish>) -> Wish {
     if let Some(wish) = cmdline {
@@ -71,13 +101,13 @@ pub(super) fn wish(cmdline: Option<&Wish>) -> Wish {
         return Wish::default();
     }
     Wish::parse(text.trim()).unwrap_or_else(|why| {
-        log!("state: ignored {FILE}: {why}");
+        log!("state: ignored the invalid file {FILE}: {why}");
         Wish::default()
     })
 }
 
-/// Starts the helper. Pass its first line to [`arrived`].
-pub(super) fn start(wish: &Wish, wait_s: Option<u32>) -> Result<(ChildStdout, Duration), String> {
+/// Starts the helper. Pass its first line to [`handle_report`].
+pub(super) fn start(wish: &Wish, wait_s: Option<u32>) -> Result<(ChildStdout, Duration), Error> {
     let wait_s = wait_s.unwrap_or(if wish.expects() { WAIT_S } else { AUTO_WAIT_S });
     let mut child = Command::new("/proc/self/exe")
         .arg0(DISK)
@@ -86,17 +116,18 @@ pub(super) fn start(wish: &Wish, wait_s: Option<u32>) -> Result<(ChildStdout, Du
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn()
-        .map_err(|e| format!("start {DISK}: {e}"))?;
+        .map_err(Error::Start)?;
     let wait_ms = u64::from(wait_s) * 1000;
     let limit = Duration::from_millis(wait_ms + SETTLED_MS + MOUNT_MS_MAX);
-    Ok((child.stdout.take().ok_or("no pipe")?, limit))
+    let no_pipe = || Error::Start(std::io::ErrorKind::BrokenPipe.into());
+    Ok((child.stdout.take().ok_or_else(no_pipe)?, limit))
 }
 
 /// Handles the helper's report, or `None` after a timeout, and moves the disk to the state
 /// directory.
 pub(super) fn handle_report(line: Option<&str>) -> Outcome {
     let Some(line) = line else {
-        return Outcome::Fault("the disk does not answer".into());
+        return Outcome::Fault("timed out while looking for the state disk or mounting it".into());
     };
     match line.split_once(' ').unwrap_or((line, "")) {
         ("disk", name) => match mounts::move_to_state(STAGE) {
@@ -147,7 +178,7 @@ pub(super) fn main<'a>(mut args: impl Iterator<Item = &'a OsStr>) -> i32 {
 }
 
 /// Finds the device to mount, and formats it if the policy says so.
-fn find_device(wish: &Wish, wait: Duration) -> Result<Option<String>, String> {
+fn find_device(wish: &Wish, wait: Duration) -> Result<Option<String>, Error> {
     let start = Instant::now();
     let (mut names, mut changed) = (Vec::new(), start);
     let mut logged = false;
@@ -171,9 +202,9 @@ fn find_device(wish: &Wish, wait: Duration) -> Result<Option<String>, String> {
             Decision::Memory => return Ok(None),
             Decision::Wait => std::thread::sleep(Duration::from_millis(LOOK_EVERY_MS)),
             Decision::Mount(name) => return Ok(Some(name)),
-            Decision::Refuse(why) => return Err(why),
+            Decision::Refuse(why) => return Err(why.into()),
             Decision::Format(name) => {
-                format(&name).map_err(|e| format!("format {name}: {e}"))?;
+                format(&name).map_err(|e| Error::io("format", &name, e))?;
                 return Ok(Some(name));
             }
         }
@@ -189,12 +220,15 @@ fn scan_is_complete(left: Duration, logged: &mut bool) -> bool {
     }
     let whom = searching.join(", ");
     if left.is_zero() {
-        log!("state: no disk has come of {whom}");
+        log!("state: timed out waiting for disks on the controllers {whom}");
         return true;
     }
     if !std::mem::replace(logged, true) {
         let s = left.as_secs_f64().ceil();
-        log!("state: waiting up to {s} s for disks of {whom} (quelea.state=memory does not)");
+        log!(
+            "state: waiting up to {s} s for disks on the controllers {whom}; quelea.state=memory \
+             skips this wait"
+        );
     }
     false
 }
@@ -211,7 +245,7 @@ fn format(name: &str) -> std::io::Result<()> {
         id[8] = id[8] & 0x3f | 0x80;
     }
     template::write(&device, supports_quotas(), uuid, seed)?;
-    log!("state: {name} was blank and is formatted now");
+    log!("state: formatted the blank disk {name}");
     Ok(())
 }
 
@@ -228,17 +262,19 @@ fn random() -> std::io::Result<[u8; 16]> {
 
 /// Mounts the device at [`STAGE`]. The returned descriptor of its root stays valid when PID 1 moves
 /// the mount.
-fn mount(name: &str) -> Result<(Superblock, OwnedFd), String> {
+fn mount(name: &str) -> Result<(Superblock, OwnedFd), Error> {
     let device = Path::new("/dev").join(name);
-    let bytes = device_bytes(&device).map_err(|e| format!("{name}: {e}"))?;
+    let bytes = device_bytes(&device).map_err(|e| Error::io("read", name, e))?;
     // The superblock is read again, as the disk may just have been formatted.
     let superblock = match scan::content(&device, bytes) {
         Content::Ext(SuperblockProbe::Ours(superblock)) => superblock,
-        Content::Ext(SuperblockProbe::Broken(why)) => return Err(format!("{name}: {why}")),
-        _ => return Err(format!("{name} is no longer a state disk")),
+        Content::Ext(SuperblockProbe::Broken(damage)) => {
+            return Err(Refusal::Damaged { name: name.to_owned(), damage }.into());
+        }
+        _ => return Err(Error::Changed { name: name.to_owned() }),
     };
     if superblock.replay {
-        log!("state: {name} was not unmounted; its journal is replayed");
+        log!("state: disk {name} was not cleanly unmounted; replaying its journal");
     }
     let _ = std::fs::create_dir_all(STAGE);
     let flags = MountFlags::NOATIME | MountFlags::NODEV | MountFlags::NOSUID;
@@ -246,33 +282,35 @@ fn mount(name: &str) -> Result<(Superblock, OwnedFd), String> {
     let options =
         if superblock.quota { c"errors=remount-ro,prjquota" } else { c"errors=remount-ro" };
     rustix::mount::mount(&device, STAGE, "ext4", flags, options).map_err(|e| {
-        let lacks = superblock.quota && !supports_quotas();
-        let hint = if lacks { "; it has quotas, and this kernel lacks quota_v2" } else { "" };
-        format!("mount {name}: {e}{hint}")
+        if superblock.quota && !supports_quotas() {
+            Error::NoQuotaModule { name: name.to_owned(), error: e.into() }
+        } else {
+            Error::io("mount", name, e)
+        }
     })?;
-    let refuse = |why: String| {
+    let refuse = |why: Error| {
         let _ = rustix::mount::unmount(STAGE, UnmountFlags::NOFOLLOW);
         Err(why)
     };
     match rustix::fs::statvfs(STAGE) {
         Ok(stat) if stat.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY) => {
-            return refuse(format!("{name} could only be mounted read-only"));
+            return refuse(Error::MountedReadOnly { name: name.to_owned() });
         }
         Ok(stat) if usable_bytes(&stat) < FREE_BYTES_MIN => {
             let mib = stat.f_blocks.saturating_mul(stat.f_frsize) >> 20;
             let room = device_bytes(&device).unwrap_or(0).saturating_sub(superblock.bytes);
             if room < GROW_BYTES_MIN {
-                return refuse(format!("{name} is full: nothing is free of {mib} MiB"));
+                return refuse(Error::Full { name: name.to_owned(), mib });
             }
         }
         Ok(_) => {}
-        Err(e) => return refuse(format!("{name}: {e}")),
+        Err(e) => return refuse(Error::io("read the free space of", name, e)),
     }
     let _ = rustix::fs::chmod(STAGE, Mode::from_raw_mode(0o700));
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     match rustix::fs::open(STAGE, flags, Mode::empty()) {
         Ok(root) => Ok((superblock, root)),
-        Err(e) => Err(format!("open {STAGE}: {e}")),
+        Err(e) => Err(Error::io("open", name, e)),
     }
 }
 
@@ -298,8 +336,8 @@ fn grow(name: &str, superblock: &Superblock, root: OwnedFd) {
     let grown = sys::ext4_resize(&root, bytes / u64::from(superblock.block_bytes));
     let (from, to, ms) = (superblock.bytes >> 20, bytes >> 20, start.elapsed().as_millis());
     match grown {
-        Ok(()) => log!("state: {name} grown from {from} to {to} MiB in {ms} ms"),
-        Err(e) => log!("state: grow {name} from {from} to {to} MiB: {e}"),
+        Ok(()) => log!("state: file system on {name} grown from {from} to {to} MiB in {ms} ms"),
+        Err(e) => log!("state: cannot grow the file system on {name} from {from} to {to} MiB: {e}"),
     }
 }
 

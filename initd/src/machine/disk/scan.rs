@@ -1,7 +1,7 @@
 //! Lists block devices and probes their content.
 
 use super::choose::{Candidate, Content};
-use super::ext4::{self, SuperblockProbe};
+use super::ext4::{self, Damage, SuperblockProbe};
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -138,13 +138,12 @@ pub(super) fn classify(
         matches!(ext4::parse(b, u64::MAX), SuperblockProbe::Ours(_) | SuperblockProbe::Broken(_))
     };
     if backups.iter().any(is_ours) {
-        let why = "its superblock is gone and a backup is there: it needs fsck.ext4 elsewhere";
-        return Content::Ext(SuperblockProbe::Broken(why.into()));
+        return Content::Ext(SuperblockProbe::Broken(Damage::OnlyBackup));
     }
     if first.iter().chain(last).all(|byte| *byte == 0) {
         Content::Blank
     } else {
-        Content::Other("bytes that are not zero and that we do not know".into())
+        Content::Other("data in an unknown format".into())
     }
 }
 
@@ -164,7 +163,7 @@ const SIGNATURES: &[(usize, &[u8], &str)] = &[
     (82, b"FAT32   ", "a FAT file system"),
     (54, b"FAT1", "a FAT file system"),
     (32769, b"CD001", "an ISO 9660 file system"),
-    (0, b"hsqs", "a squashfs"),
+    (0, b"hsqs", "a squashfs file system"),
     (1024, b"\xe2\xe1\xf5\xe0", "an EROFS"),
     (0x400, b"\x10\x20\xf5\xf2", "an F2FS"),
     (510, b"\x55\xaa", "an MBR"),
@@ -180,5 +179,5 @@ fn signature(first: &[u8], last: &[u8]) -> Option<&'static str> {
         let from = last.len().saturating_sub(*back);
         last.get(from..).is_some_and(|sector| sector.starts_with(b"EFI PART"))
     });
-    at_start.map(|(_, _, what)| *what).or(gpt.then_some("the backup of a GPT"))
+    at_start.map(|(_, _, what)| *what).or(gpt.then_some("a backup GPT partition table"))
 }

@@ -34,8 +34,12 @@ pub(super) fn write(
     uuid: [u8; 16],
     hash_seed: [u8; 16],
 ) -> io::Result<()> {
-    let bad =
-        || io::Error::new(io::ErrorKind::InvalidData, "the template of a state disk is damaged");
+    let bad = || {
+        io::Error::new(
+            io::ErrorKind::InvalidData,
+            "the built-in file system image for formatting disks is corrupt",
+        )
+    };
     let template = if quota { WITH_QUOTA } else { TEMPLATE };
     let (blocks, mut runs) = template.split_first_chunk().ok_or_else(bad)?;
     let used = u64::from(u32::from_le_bytes(*blocks)) * BLOCK_BYTES;

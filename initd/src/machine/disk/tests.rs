@@ -1,6 +1,7 @@
 //! Tests against images made by the real tools.
 
 use super::*;
+use abi::boot::FORMAT_BYTES_MIN;
 use proptest::prelude::*;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
@@ -54,7 +55,7 @@ impl Image {
     fn words(&self) -> String {
         match self.content() {
             Content::Other(what) => what,
-            Content::Ext(SuperblockProbe::Broken(why)) => why,
+            Content::Ext(SuperblockProbe::Broken(why)) => why.to_string(),
             other => panic!("{other:?}"),
         }
     }
@@ -78,7 +79,7 @@ fn a_blank_disk_is_blank_and_one_byte_at_either_end_is_not() {
     image.put(2 << 20, b"old");
     assert_eq!(image.content(), Content::Blank);
     image.put((4 << 20) - 1, b"x");
-    assert_eq!(image.words(), "bytes that are not zero and that we do not know");
+    assert_eq!(image.words(), "data in an unknown format");
     let image = Image::new("blank-tiny", 0);
     image.file.set_len(512).expect("size");
     assert_eq!(image.content(), Content::Blank);
@@ -107,7 +108,7 @@ fn foreign_file_systems_and_partition_tables_are_recognised() {
         assert_eq!(image.words(), what);
         if label == "gpt" {
             image.put(0, &[0; 1 << 20]);
-            assert_eq!(image.words(), "the backup of a GPT");
+            assert_eq!(image.words(), "a backup GPT partition table");
         }
     }
 }
@@ -131,7 +132,11 @@ fn a_state_disk_is_recognised_even_if_damaged() {
     assert_eq!((superblock.bytes, superblock.replay), (256 << 20, false));
 
     image.file.set_len(200 << 20).expect("cut");
-    assert!(image.words().contains("larger than the 209715200 of its device"), "{}", image.words());
+    assert!(
+        image.words().contains("larger than the device (209715200 bytes)"),
+        "{}",
+        image.words()
+    );
     image.file.set_len(256 << 20).expect("size");
 
     let mut block = [0; ext4::BYTES];
@@ -144,7 +149,7 @@ fn a_state_disk_is_recognised_even_if_damaged() {
     assert!(image.words().contains("no magic"), "{}", image.words());
     // With the start overwritten the disk looks blank, but the backup superblock gives it away.
     image.put(0, &[0; 1 << 20]);
-    assert!(image.words().contains("a backup is there"), "{}", image.words());
+    assert!(image.words().contains("a backup exists"), "{}", image.words());
 }
 
 #[test]
@@ -233,7 +238,7 @@ impl Loop {
     }
 
     fn mount(&self) -> Result<(Superblock, OwnedFd), String> {
-        mount(&self.name)
+        mount(&self.name).map_err(|error| error.to_string())
     }
 }
 
@@ -360,7 +365,7 @@ fn full_damaged_and_read_only_disks_are_refused_with_their_names() {
         drop((file, root));
         unmount();
         let why = device.mount().expect_err("full");
-        assert!(why.starts_with(&format!("{} is full", device.name)), "{why}");
+        assert!(why.starts_with(&format!("state disk {} is full", device.name)), "{why}");
         drop(device);
 
         // The group descriptors are gone but the superblock is intact, which only the kernel
@@ -374,13 +379,13 @@ fn full_damaged_and_read_only_disks_are_refused_with_their_names() {
         image.put(u64::from(block.max(2048)), &[0; 1024]);
         let device = Loop::new(&image, &[]);
         let why = device.mount().expect_err("damaged");
-        assert!(why.starts_with(&format!("mount {}: ", device.name)), "{why}");
+        assert!(why.starts_with(&format!("cannot mount state disk {}: ", device.name)), "{why}");
         drop(device);
 
         let image = Image::ours("read-only", 64);
         let device = Loop::new(&image, &["--read-only"]);
         let why = refused(&Wish::Auto, &[device.candidate()]);
-        assert_eq!(why, format!("{} is read-only", device.name));
+        assert_eq!(why, format!("state disk {} is read-only", device.name));
     });
 }
 
@@ -409,7 +414,7 @@ fn good() -> Content {
 
 fn refused(wish: &Wish, devices: &[Candidate]) -> String {
     match choose(wish, devices, true) {
-        Decision::Refuse(why) => why,
+        Decision::Refuse(why) => why.to_string(),
         other => panic!("{other:?}"),
     }
 }
@@ -423,13 +428,16 @@ fn the_labelled_disk_is_taken_and_only_if_it_is_good() {
     }
     assert_eq!(choose(&Wish::Memory, &devices, true), Decision::Memory);
     let read_only = Candidate { read_only: true, ..ours.clone() };
-    assert_eq!(refused(&Wish::Auto, &[read_only]), "vdb is read-only");
+    assert_eq!(refused(&Wish::Auto, &[read_only]), "state disk vdb is read-only");
     let parts = Candidate { partitions: 2, ..ours.clone() };
     assert!(refused(&Wish::Auto, &[parts]).contains("2 partitions"));
-    let broken = disk("vda", Content::Ext(SuperblockProbe::Broken("it is damaged".into())));
-    assert_eq!(refused(&Wish::Auto, std::slice::from_ref(&broken)), "vda: it is damaged");
+    let broken = disk("vda", Content::Ext(SuperblockProbe::Broken(Damage::Checksum)));
+    assert_eq!(
+        refused(&Wish::Auto, std::slice::from_ref(&broken)),
+        "state disk vda: the ext4 superblock is damaged: wrong checksum"
+    );
     let two = refused(&Wish::Format(Selector::Only(0)), &[broken, ours]);
-    assert_eq!(two, "vda, vdb are all labelled quelea-state: none is used");
+    assert_eq!(two, "disks vda, vdb are all labelled quelea-state, so none is used");
 }
 
 #[test]
@@ -438,8 +446,11 @@ fn an_expected_disk_is_waited_for_and_an_unexpected_one_is_not() {
     assert_eq!(choose(&Wish::Auto, &devices, true), Decision::Memory);
     assert_eq!(choose(&Wish::Auto, &devices, false), Decision::Wait);
     assert_eq!(choose(&Wish::Disk, &devices, false), Decision::Wait);
-    assert_eq!(refused(&Wish::Disk, &devices), "no disk is labelled quelea-state: vda holds a GPT");
-    assert!(refused(&Wish::Disk, &[]).ends_with("there is no disk at all"));
+    assert_eq!(
+        refused(&Wish::Disk, &devices),
+        "no disk is labelled quelea-state: disk vda holds a GPT"
+    );
+    assert!(refused(&Wish::Disk, &[]).ends_with("the machine has no disks"));
 }
 
 #[test]
@@ -453,14 +464,18 @@ fn only_a_blank_disk_that_was_meant_is_formatted() {
         assert_eq!(choose(&format(text), &devices, false), Decision::Wait, "{text}");
         assert_eq!(choose(&format(text), &devices, true), Decision::Format("vdb".into()), "{text}");
     }
-    assert!(refused(&format("format:vda"), &devices).contains("vda: vda holds a GPT"));
+    assert!(refused(&format("format:vda"), &devices).contains("not blank: disk vda holds a GPT"));
     let why = refused(&format("format:vdc"), &devices);
     assert!(why.contains("vdc holds an ext file system labelled \"data\""), "{why}");
     assert!(refused(&format("format:vdz"), &devices).contains("no disk is named vdz"));
     assert!(refused(&format("format:min:2G"), &devices).contains("no blank disk of 2048 MiB"));
     let second = Candidate { name: "vdd".into(), ..blank.clone() };
     let why = refused(&format("format:auto"), &[blank.clone(), second.clone()]);
-    assert_eq!(why, "nothing was formatted: vdb, vdd are all blank: name one");
+    assert_eq!(
+        why,
+        "nothing was formatted: disks vdb, vdd are all blank: name one with \
+         quelea.state=format:NAME"
+    );
     let why = refused(&format("format:serial:S-vdb"), &[blank.clone(), second]);
     assert!(why.contains("more than one disk has the serial number"), "{why}");
     for unfit in [
@@ -537,7 +552,7 @@ proptest! {
                 2 => good(),
                 3 => Content::Ext(SuperblockProbe::Other("x".into())),
                 4 => Content::Other("a GPT".into()),
-                _ => Content::Ext(SuperblockProbe::Broken("x".into())),
+                _ => Content::Ext(SuperblockProbe::Broken(Damage::Magic)),
             };
             let name = format!("vd{n}");
             Candidate { read_only: *ro, whole: *whole, partitions: *parts, ..disk(&name, content) }

@@ -86,7 +86,7 @@ impl Clock {
     fn log_refusal(&mut self, server: SocketAddr, why: Refusal) {
         if why != Refusal::Unsolicited && self.told != Some((server, why)) {
             self.told = Some((server, why));
-            log!("clock: answer of {server} not believed: {}", why.reason());
+            log!("clock: ignored a response from NTP server {server}: {}", why.reason());
         }
     }
 
@@ -102,7 +102,8 @@ impl Clock {
             Adjustment::Unconfirmed { offset_us } => {
                 let ms = offset_us / 1000;
                 log!(
-                    "clock: {server} says it is off by {ms} ms; asking once more before it is set"
+                    "clock: NTP server {server} reports an offset of {ms} ms; querying again \
+                     before setting the clock"
                 );
                 return;
             }
@@ -110,7 +111,7 @@ impl Clock {
         match done {
             Ok(synchronised) => {
                 if first && matches!(deed, Adjustment::Slew { .. }) {
-                    log!("clock: follows {server}, off by {} ms", offset_us / 1000);
+                    log!("clock: synchronizing with {server}, offset {} ms", offset_us / 1000);
                 }
                 let text = format!(
                     "server={server}\noffset_us={offset_us}\nsynchronised={}\n",
@@ -118,7 +119,7 @@ impl Clock {
                 );
                 let _ = super::replace(std::path::Path::new(CLOCK_FILE), &text);
             }
-            Err(e) => log!("clock: set the clock: {e}"),
+            Err(e) => log!("clock: cannot set the system clock: {e}"),
         }
     }
 }

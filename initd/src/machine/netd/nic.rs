@@ -47,11 +47,11 @@ impl Nic {
         let ack = std::fs::read(self.lease_file()).ok();
         if let Some((client, lease)) = ack.and_then(|ack| Client::resume(mac, seed(), now_us, &ack))
         {
-            log!("net: {} resumes its infinite lease", self.link.name);
+            log!("net: {} resumes its infinite DHCP lease", self.link.name);
             self.client = Some(client);
             return Some(lease);
         }
-        log!("net: {} asking for an address", self.link.name);
+        log!("net: {} requesting an address by DHCP", self.link.name);
         self.client = Some(Client::new(mac, seed(), now_us));
         None
     }
@@ -68,7 +68,7 @@ impl Nic {
         match (&self.client, &self.lease) {
             (Some(client), Some(lease)) if lease.is_infinite() => {
                 if let Err(e) = abi::file::replace(&path, client.ack()) {
-                    log!("net: write {}: {e}", path.display());
+                    log!("net: cannot write {}: {e}", path.display());
                 }
             }
             _ => drop(std::fs::remove_file(path)),
