@@ -51,6 +51,14 @@ pub struct Device {
     edits: Arc<Edits>,
 }
 
+/// A device that the inventory does not have.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("device {name} is not available on this node")]
+pub struct UnknownDevice {
+    /// The qualified name.
+    pub name: String,
+}
+
 /// A spec file and the position of its directory in the search list.
 struct SpecFile {
     path: PathBuf,
@@ -58,7 +66,7 @@ struct SpecFile {
     text: io::Result<String>,
 }
 
-/// What a path on the host leads to.
+/// The file at a path on the host.
 struct HostFile {
     /// The path without symbolic links.
     real_path: PathBuf,
@@ -105,11 +113,11 @@ impl Inventory {
     /// common edits of a spec appear once, before its first device.
     ///
     /// # Errors
-    /// A message that names the first device that the inventory does not have.
-    pub fn resolve(&self, qualified_names: &[String]) -> Result<Vec<Arc<Edits>>, String> {
+    /// The first device that the inventory does not have.
+    pub fn resolve(&self, qualified_names: &[String]) -> Result<Vec<Arc<Edits>>, UnknownDevice> {
         let mut list: Vec<Arc<Edits>> = Vec::new();
         for name in qualified_names {
-            let missing = || format!("device {name} is not available on this node");
+            let missing = || UnknownDevice { name: name.clone() };
             let device = self.find(name).ok_or_else(missing)?;
             for edits in [&device.common, &device.edits] {
                 if !list.iter().any(|other| Arc::ptr_eq(other, edits)) {
@@ -125,11 +133,15 @@ impl Inventory {
         let mut kinds: BTreeMap<String, Vec<Entry>> = BTreeMap::new();
         for (index, file) in files.iter().enumerate() {
             let is_json = file.path.extension().is_some_and(|extension| extension == "json");
-            let text = file.text.as_ref().map_err(|error| format!("cannot read it: {error}"));
-            let spec = match text.and_then(|text| spec::parse(text, is_json)) {
-                Ok(spec) => spec,
-                Err(reason) => {
-                    inventory.problems.push(format!("{}: {reason}", file.path.display()));
+            let path = file.path.display();
+            let spec = match file.text.as_ref().map(|text| spec::parse(text, is_json)) {
+                Ok(Ok(spec)) => spec,
+                Ok(Err(error)) => {
+                    inventory.problems.push(format!("{path}: CDI spec ignored: {error}"));
+                    continue;
+                }
+                Err(error) => {
+                    inventory.problems.push(format!("{path}: cannot read CDI specs: {error}"));
                     continue;
                 }
             };
@@ -152,8 +164,8 @@ impl Inventory {
                     missing_file(&entry.common, host).or(missing_file(&entry.edits, host));
                 if let Some(reason) = missing {
                     inventory.problems.push(format!(
-                        "{}: {kind}={} is not offered: {reason}; load the driver, or generate the \
-                         spec again",
+                        "{}: device {kind}={} is not available to pods: {reason}; load the \
+                         driver, or regenerate the CDI spec",
                         files[entry.file].path.display(),
                         entry.name,
                     ));
@@ -186,7 +198,8 @@ impl Inventory {
             let rival = &files[index];
             if rival.priority == own.priority && index > entry.file {
                 self.problems.push(format!(
-                    "{}: {kind}={} is not offered: {} defines it too; remove one of the files",
+                    "{}: device {kind}={} is not available to pods: it is also defined in {}; \
+                     remove one of the files",
                     own.path.display(),
                     entry.name,
                     rival.path.display(),
@@ -273,14 +286,15 @@ fn read_directory(directory: &Path, priority: usize, files: &mut Vec<SpecFile>) 
         add(path, read_file(path));
     }
     if paths.len() > FILES_MAX {
-        add(directory, Err(io::Error::other(format!("it has more than {FILES_MAX} specs"))));
+        let error = format!("the directory has more than {FILES_MAX} CDI spec files");
+        add(directory, Err(io::Error::other(error)));
     }
 }
 
 fn read_file(path: &Path) -> io::Result<String> {
     // Opening a FIFO would block.
     if !fs::metadata(path)?.is_file() {
-        return Err(io::Error::other("it is not a regular file"));
+        return Err(io::Error::other("not a regular file"));
     }
     abi::file::read_text(path, FILE_BYTES_MAX)
 }

@@ -1,48 +1,22 @@
-//! `[grants]` in node.toml: the host resources that a node's owner offers to pods, and the features
-//! that the node advertises.
-//!
-//! ```toml
-//! [grants]
-//! devices = { kvm = ["/dev/kvm"], gpu0 = ["/dev/nvidia0", "/dev/nvidiactl"] }
-//! # Programs that `exec` may run, and their libraries; read-only.
-//! host_tools = ["/usr/sbin/smartd", "/usr/lib/", "/lib64/"]
-//! # Custom filters; see `containers::seccomp::own`.
-//! seccomp = { db = "/etc/quelea/seccomp/db" }
-//! ```
+//! Checks `[grants]` of node.toml ([`GrantsFile`]) against the machine, and finds the features that
+//! the node advertises.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use containers::cgroup::Cgroups;
 use containers::grants::{DeviceGrant, Grants};
 use containers::seccomp::own;
+use events::Condition;
 use sched::spec::{Demand, Features};
-use serde::{Deserialize, Serialize};
+use setup::grants::{GRANTS_MAX, GrantsFile};
 
 /// The name under which all of `host_tools` is granted.
 pub const HOST_TOOLS: &str = "host_tools";
-/// The limit on entries of each kind.
-pub const GRANTS_MAX: usize = 64;
 /// The huge page sizes that specs may request, with the kernel's directory for each.
 const HUGE_PAGES: [(&str, u64, &str); 2] = [
     ("2Mi", 2 << 20, "/sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages"),
     ("1Gi", 1 << 30, "/sys/kernel/mm/hugepages/hugepages-1048576kB/nr_hugepages"),
 ];
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct GrantsFile {
-    /// Absolute paths of host programs and their libraries. A directory includes everything below
-    /// it.
-    pub host_tools: Vec<PathBuf>,
-    /// Absolute host paths that pods may mount: directories, files, sockets and devices. A
-    /// directory includes everything below it, and may hold volume copies.
-    pub host_paths: Vec<PathBuf>,
-    /// Name → device nodes, or directories of them.
-    pub devices: BTreeMap<String, Vec<PathBuf>>,
-    /// Name → file of a system call filter.
-    pub seccomp: BTreeMap<String, PathBuf>,
-}
 
 /// The grants after checking them against the machine.
 #[derive(Debug, Default)]
@@ -51,39 +25,15 @@ pub struct HostGrants {
     pub grants: Grants,
     /// For the node's record.
     pub features: Features,
-    /// One line for each grant that is unavailable. Pods that need it are placed elsewhere.
-    pub conditions: Vec<String>,
+    /// The grants that are unavailable. Pods that need them are placed elsewhere.
+    pub conditions: Vec<Condition>,
 }
 
-impl GrantsFile {
-    /// Validates the table without looking at the machine.
-    ///
-    /// # Errors
-    /// A message for the first error.
-    pub fn check(&self) -> Result<(), String> {
-        let lists = [self.devices.len(), self.host_tools.len(), self.host_paths.len()];
-        if lists.into_iter().chain([self.seccomp.len()]).any(|len| len > GRANTS_MAX) {
-            return Err(format!("[grants]: more than {GRANTS_MAX} entries of one kind"));
-        }
-        for (name, paths) in &self.devices {
-            if let Some(path) = paths.iter().find(|p| !p.starts_with("/dev") || !plain(p)) {
-                let path = path.display();
-                return Err(format!("[grants] devices.{name}: {path} is not a path below /dev"));
-            }
-        }
-        if let Some(path) = self.host_tools.iter().find(|p| !p.is_absolute() || !plain(p)) {
-            return Err(format!("[grants] host_tools: {} is not an absolute path", path.display()));
-        }
-        if let Some(path) = self.host_paths.iter().find(|p| !p.is_absolute() || !plain(p)) {
-            return Err(format!("[grants] host_paths: {} is not an absolute path", path.display()));
-        }
-        Ok(())
-    }
-
+impl HostGrants {
     /// Checks the grants against the machine and compiles the filters.
     #[must_use]
-    pub fn open(&self, cgroups: Option<&Cgroups>) -> HostGrants {
-        let mut opened = HostGrants::default();
+    pub fn open(file: &GrantsFile, cgroups: Option<&Cgroups>) -> Self {
+        let mut opened = Self::default();
         for controller in cgroups.iter().flat_map(|c| &c.controllers) {
             opened.features.insert(format!("cgroup.{controller}"), 1);
         }
@@ -99,64 +49,64 @@ impl GrantsFile {
                 opened.features.insert(feature, bytes.saturating_mul(count));
             }
         }
-        self.host_paths(&mut opened);
-        self.devices(&mut opened);
-        self.host_tools(&mut opened);
-        self.filters(&mut opened);
+        opened.add_host_paths(file);
+        opened.add_devices(file);
+        opened.add_host_tools(file);
+        opened.add_filters(file);
         opened
     }
 
-    fn host_paths(&self, opened: &mut HostGrants) {
-        for path in &self.host_paths {
+    fn add_host_paths(&mut self, file: &GrantsFile) {
+        for path in &file.host_paths {
             if !path.exists() {
-                opened.conditions.push(format!("the granted path {} is missing", path.display()));
+                self.conditions
+                    .push(Condition::HostPathMissing { path: path.display().to_string() });
                 continue;
             }
             let mut text = path.display().to_string();
             if path.is_dir() {
                 text = format!("{}/", text.trim_end_matches('/'));
-                opened.grants.directories.push(path.clone());
+                self.grants.directories.push(path.clone());
             } else if is_device(path) && path.starts_with("/dev") {
                 // No name of a device has a slash, so only a host volume can ask for this one.
                 let grant = DeviceGrant { path: path.clone(), read_only: false };
-                opened.grants.devices.insert(text.clone(), vec![grant]);
+                self.grants.devices.insert(text.clone(), vec![grant]);
             }
-            opened.features.insert(Demand::HostPath(text).feature(), 1);
+            self.features.insert(Demand::HostPath(text).feature(), 1);
         }
     }
 
-    fn devices(&self, opened: &mut HostGrants) {
-        for (name, paths) in &self.devices {
+    fn add_devices(&mut self, file: &GrantsFile) {
+        for (name, paths) in &file.devices {
             if let Some(missing) = paths.iter().find(|p| !p.exists()) {
-                let missing = missing.display();
-                opened
-                    .conditions
-                    .push(format!("the granted device {name} is missing: no {missing}"));
+                let (device, path) = (name.clone(), missing.display().to_string());
+                self.conditions.push(Condition::DeviceMissing { device, path });
                 continue;
             }
             let nodes: Vec<Vec<PathBuf>> = paths.iter().map(|path| device_nodes(path)).collect();
             let is_unfit = |nodes: &Vec<PathBuf>| !(1..=GRANTS_MAX).contains(&nodes.len());
             if let Some((other, _)) = paths.iter().zip(&nodes).find(|(_, nodes)| is_unfit(nodes)) {
-                let other = other.display();
-                opened.conditions.push(format!(
-                    "the granted device {name}: {other} is not a device, or a directory below /dev with 1 to {GRANTS_MAX} of them"
-                ));
+                let (device, path) = (name.clone(), other.display().to_string());
+                self.conditions.push(Condition::DeviceInvalid {
+                    device,
+                    path,
+                    max: GRANTS_MAX as u64,
+                });
                 continue;
             }
             let grant = |path: PathBuf| DeviceGrant { path, read_only: false };
             let grants = nodes.into_iter().flatten().map(grant).collect();
-            opened.grants.devices.insert(name.clone(), grants);
-            opened.features.insert(Demand::Device(name.clone()).feature(), 1);
+            self.grants.devices.insert(name.clone(), grants);
+            self.features.insert(Demand::Device(name.clone()).feature(), 1);
         }
     }
 
-    fn host_tools(&self, opened: &mut HostGrants) {
+    fn add_host_tools(&mut self, file: &GrantsFile) {
         let mut there = Vec::new();
-        for path in &self.host_tools {
+        for path in &file.host_tools {
             let Ok(metadata) = std::fs::metadata(path) else {
-                opened
-                    .conditions
-                    .push(format!("the granted host tool {} is missing", path.display()));
+                self.conditions
+                    .push(Condition::HostToolMissing { path: path.display().to_string() });
                 continue;
             };
             let mut text = path.display().to_string();
@@ -164,27 +114,28 @@ impl GrantsFile {
             if metadata.is_dir() {
                 text.push('/');
             }
-            opened.features.insert(Demand::HostTool(text).feature(), 1);
+            self.features.insert(Demand::HostTool(text).feature(), 1);
             there.push(path.clone());
         }
         if !there.is_empty() {
-            opened.grants.host_paths.insert(HOST_TOOLS.to_owned(), there);
+            self.grants.host_paths.insert(HOST_TOOLS.to_owned(), there);
         }
     }
 
-    fn filters(&self, opened: &mut HostGrants) {
-        for (name, path) in &self.seccomp {
+    fn add_filters(&mut self, file: &GrantsFile) {
+        for (name, path) in &file.seccomp {
             let compiled = std::fs::read_to_string(path)
                 .map_err(|e| e.to_string())
                 .and_then(|text| own::compile(&text).map_err(|e| e.to_string()));
             match compiled {
                 Ok(program) => {
-                    opened.grants.seccomp.insert(name.clone(), program);
-                    opened.features.insert(Demand::Seccomp(name.clone()).feature(), 1);
+                    self.grants.seccomp.insert(name.clone(), program);
+                    self.features.insert(Demand::Seccomp(name.clone()).feature(), 1);
                 }
-                Err(why) => opened
-                    .conditions
-                    .push(format!("the system call filter {name} at {}: {why}", path.display())),
+                Err(error) => {
+                    let (profile, path) = (name.clone(), path.display().to_string());
+                    self.conditions.push(Condition::SeccompProfileInvalid { profile, path, error });
+                }
             }
         }
     }
@@ -217,11 +168,6 @@ fn is_device(path: &Path) -> bool {
     kind.is_ok_and(|kind| kind.is_char_device() || kind.is_block_device())
 }
 
-/// Whether the path is free of `..`.
-fn plain(path: &Path) -> bool {
-    path.components().all(|c| c != std::path::Component::ParentDir)
-}
-
 /// Whether this process, and so the shims of pods, may raise limits of processes
 /// (CAP_SYS_RESOURCE).
 pub fn may_raise_limits() -> bool {
@@ -249,7 +195,7 @@ mod tests {
             "devices = {{ nil = [\"/dev/null\"], gone = [\"/dev/nothing-here\"], folder = [\"/dev\"] }}\nhost_tools = [\"/usr/bin\", \"/bin/nothing-here\", \"/etc/hostname\"]\nhost_paths = [\"/usr\", \"/nothing-here\"]\nseccomp = {{ good = \"{0}/good\", bad = \"{0}/bad\" }}",
             dir.display()
         );
-        let opened = file(&text).open(None);
+        let opened = HostGrants::open(&file(&text), None);
         let met = |d: Demand| d.met(&opened.features);
         assert!(met(Demand::Device("nil".into())) && !met(Demand::Device("gone".into())));
         assert!(!met(Demand::Device("folder".into())));
@@ -262,31 +208,20 @@ mod tests {
         assert_eq!(directories(&opened.features), [PathBuf::from("/usr")]);
         assert!(met(Demand::Seccomp("good".into())) && !met(Demand::Seccomp("bad".into())));
         assert!(met(Demand::Cpus(1)) && !met(Demand::Controller("memory")));
-        let told = opened.conditions.join("\n");
-        for part in [
-            "gone is missing",
-            "/dev is not a device",
-            "/bin/nothing-here is missing",
-            "filter bad",
-            "line 2",
-        ] {
-            assert!(told.contains(part), "{part}: {told}");
-        }
-        assert_eq!(opened.conditions.len(), 5, "{told}");
+        let [
+            Condition::HostPathMissing { path },
+            Condition::DeviceInvalid { path: folder, .. },
+            Condition::DeviceMissing { device, .. },
+            Condition::HostToolMissing { path: tool },
+            Condition::SeccompProfileInvalid { profile, error, .. },
+        ] = &opened.conditions[..]
+        else {
+            panic!("{:?}", opened.conditions)
+        };
+        let expected = ["/nothing-here", "/dev", "gone", "/bin/nothing-here", "bad"];
+        assert_eq!([path, folder, device, tool, profile], expected);
+        assert!(error.contains("line 2"), "{error}");
         std::fs::remove_dir_all(dir).unwrap();
-    }
-
-    #[test]
-    fn mistakes_are_refused() {
-        for (text, part) in [
-            ("devices = { x = [\"/etc/passwd\"] }", "below /dev"),
-            ("devices = { x = [\"/dev/../etc\"] }", "below /dev"),
-            ("host_tools = [\"bin\"]", "absolute"),
-            ("host_paths = [\"srv\"]", "absolute"),
-        ] {
-            assert!(file(text).check().unwrap_err().contains(part), "{text}");
-        }
-        assert!(toml::from_str::<GrantsFile>("tools = []").is_err());
     }
 
     /// What a node grants after the line that `why` suggests was added to its node.toml.
@@ -294,7 +229,7 @@ mod tests {
         let advice = demand.fix();
         let granted = file(advice.split_once("[grants] ").unwrap().1);
         granted.check().unwrap();
-        granted.open(None)
+        HostGrants::open(&granted, None)
     }
 
     #[test]
@@ -318,7 +253,7 @@ mod tests {
         assert!(!Demand::HostPath(path("localtime/below")).met(&link.features));
         assert_eq!(directories(&link.features), [] as [PathBuf; 0]);
         let filter = after_advice(&Demand::Seccomp("mine".into()));
-        assert!(filter.conditions[0].contains("/etc/quelea/seccomp/mine"));
+        assert!(filter.conditions[0].to_string().contains("/etc/quelea/seccomp/mine"));
         std::fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -25,6 +25,7 @@ pub mod values;
 pub mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 
 use sched::PodObservation;
 
@@ -78,7 +79,7 @@ pub enum Input {
     /// The result of fetching an image.
     Fetched {
         digest: String,
-        result: Result<(), String>,
+        result: Result<(), Failure>,
     },
     /// The result of creating the root file systems, the network and the shim.
     Prepared {
@@ -134,6 +135,18 @@ pub struct Failure {
     pub reason: String,
     /// Whether trying again on this node may help.
     pub retryable: bool,
+}
+
+impl Failure {
+    /// A failure that another attempt on this node may avoid.
+    pub fn retryable(error: impl Display) -> Self {
+        Self { reason: error.to_string(), retryable: true }
+    }
+
+    /// A failure that every attempt on this node would repeat.
+    pub fn permanent(error: impl Display) -> Self {
+        Self { reason: error.to_string(), retryable: false }
+    }
 }
 
 /// An action for the agent to execute.
@@ -354,7 +367,7 @@ impl Pods {
         out.push(Action::Observe { claim, observed: PodObservation::Running { ip, ready } });
     }
 
-    fn fetched(&mut self, digest: &str, result: Result<(), String>, out: &mut Vec<Action>) {
+    fn fetched(&mut self, digest: &str, result: Result<(), Failure>, out: &mut Vec<Action>) {
         self.fetching.remove(digest);
         if result.is_ok() {
             self.here.insert(digest.to_owned());
@@ -369,9 +382,9 @@ impl Pods {
         for claim in waiting {
             let Some(pod) = self.pods.get_mut(&claim) else { continue };
             match &result {
-                Err(reason) => {
+                Err(failure) => {
                     // Nothing was created yet, so only the directory needs removing.
-                    pod.failure = Some(Failure { reason: reason.clone(), retryable: true });
+                    pod.failure = Some(failure.clone());
                     pod.phase = TEARING_DOWN;
                     out.push(Action::Teardown { claim });
                 }
@@ -452,7 +465,7 @@ impl Pods {
         if matches!(pod.phase, Phase::Up | Phase::Draining { .. } | Phase::Stopping { .. }) {
             if pod.stop.is_none() && pod.failure.is_none() && pod.over.is_none() {
                 let reason = match pod.last_end.as_str() {
-                    "" => "the pod ended without a reason from its shim".to_owned(),
+                    "" => "the pod's supervisor process exited unexpectedly".to_owned(),
                     end => format!("the pod ended: {end}"),
                 };
                 // A pod that has run is never recreated under the same claim.

@@ -12,11 +12,11 @@ use netshim::ipam::PodAddr;
 use sched::spec;
 use serde::{Deserialize, Serialize};
 
-pub mod container;
+mod container;
 
 use storage::volumes;
 
-use crate::cdi::Inventory;
+use crate::cdi::{Inventory, UnknownDevice};
 use crate::grants::HOST_TOOLS;
 use crate::values::{self, Environment, Value};
 
@@ -24,6 +24,48 @@ use crate::values::{self, Environment, Value};
 pub const INFO_TARGET: &str = "/run/quelea";
 /// Docker's default `PATH`, for images that set none.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// Why no pod can be built from a plan.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("devices are assigned to container {container}, which is not in the pod's spec")]
+    UnknownContainer { container: String },
+    #[error("container {container}: {error}")]
+    Container { container: String, error: ContainerError },
+}
+
+/// Why one container cannot be built.
+#[derive(Debug, thiserror::Error)]
+pub enum ContainerError {
+    #[error(transparent)]
+    Device(#[from] UnknownDevice),
+    #[error("neither the spec nor the image {image} has a command to run; set `command`")]
+    NoCommand { image: String },
+    #[error("the spec sets neither `image` nor `exec`")]
+    NoProgram,
+    /// The program of `exec` is not granted.
+    #[error("{0} (`exec` needs [grants] host_tools)")]
+    HostTool(containers::Error),
+    /// A device or a seccomp profile is not granted.
+    #[error(transparent)]
+    Grant(containers::Error),
+    #[error("{device} is a device: mount it below /dev, not at {target}")]
+    DeviceOutsideDev { device: PathBuf, target: String },
+    #[error("env.{name}: {error}")]
+    Template { name: String, error: spec::ValueError },
+    #[error("unknown Linux capability {name}")]
+    UnknownCapability { name: String },
+    #[error("unknown resource limit (rlimit) {name}")]
+    UnknownRlimit { name: String },
+    #[error("unknown stop signal {name}")]
+    UnknownSignal { name: String },
+}
+
+impl ContainerError {
+    fn of(self, container: &str) -> Error {
+        Error::Container { container: container.to_owned(), error: self }
+    }
+}
 
 /// The record by which a restarted agent recognises a pod: `kept.json` in the pod's directory.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -98,19 +140,19 @@ impl Plan {
     /// container's name to qualified device names such as `nvidia.com/gpu=0`.
     ///
     /// # Errors
-    /// A message that names a container or a device that does not exist. The plan is unchanged.
+    /// A container or a device does not exist. The plan is unchanged.
     pub fn assign_devices(
         &mut self,
         inventory: &Inventory,
         assigned: &BTreeMap<String, Vec<String>>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         let mut edits = BTreeMap::new();
         for (container, devices) in assigned {
             if !self.claim.spec.containers.iter().any(|c| c.name == *container) {
-                return Err(format!("devices are assigned to the unknown container {container}"));
+                return Err(Error::UnknownContainer { container: container.clone() });
             }
             let resolved = inventory.resolve(devices);
-            let resolved = resolved.map_err(|e| format!("container {container}: {e}"))?;
+            let resolved = resolved.map_err(|e| ContainerError::from(e).of(container))?;
             edits.insert(container.clone(), resolved);
         }
         if edits != self.grants.assigned {
@@ -219,12 +261,12 @@ impl Plan {
     /// order.
     ///
     /// # Errors
-    /// A message that names the container and the problem.
+    /// The first container that cannot be built.
     pub fn pod_spec(
         &self,
         roots: &[Option<(Image, PathBuf)>],
         given: &Environment,
-    ) -> Result<PodSpec, String> {
+    ) -> Result<PodSpec, Error> {
         let mut pod = PodSpec::new(self.claim.id.clone(), self.dir.clone());
         pod.hostname = self.hostname();
         if let Some((cgroup, shim_cgroup)) = &self.cgroups {
@@ -248,8 +290,7 @@ impl Plan {
         pod.volumes = self.claim.spec.volumes.iter().filter(fresh).map(volume).collect();
         for (container, root) in self.claim.spec.containers.iter().zip(roots) {
             let spec_of_container = self.container(container, root.as_ref());
-            let mut spec_of_container =
-                spec_of_container.map_err(|e| format!("container {}: {e}", container.name))?;
+            let mut spec_of_container = spec_of_container.map_err(|e| e.of(&container.name))?;
             for (name, value) in given.of(&container.name) {
                 spec_of_container.env.retain(|(other, _)| other != name);
                 spec_of_container.env.push((name.to_owned(), value.to_owned()));
@@ -266,25 +307,23 @@ impl Plan {
         &self,
         from: &spec::Container,
         root: Option<&(Image, PathBuf)>,
-    ) -> Result<ContainerSpec, String> {
+    ) -> Result<ContainerSpec, ContainerError> {
         let from = &container::filled(from, |name| self.lookup(name));
         let image = root.map(|(image, _)| image);
         let mut container = match (root, &from.exec) {
             (Some((image, root)), _) => {
                 let argv = container::argv(from, image);
                 if argv.is_empty() {
-                    return Err(format!(
-                        "neither the spec nor the image {} says what to run; set `command`",
-                        image.record.reference
-                    ));
+                    let image = image.record.reference.clone();
+                    return Err(ContainerError::NoCommand { image });
                 }
                 ContainerSpec::new(from.name.clone(), root, argv)
             }
             (None, Some(argv)) => self
                 .grants
                 .host_workload(&from.name, [HOST_TOOLS], argv)
-                .map_err(|e| format!("{e}; see [grants] host_tools in node.toml"))?,
-            (None, None) => return Err("it has neither an image nor `exec`".into()),
+                .map_err(ContainerError::HostTool)?,
+            (None, None) => return Err(ContainerError::NoProgram),
         };
         container::fill(&mut container, from, image, &self.grants, &self.disk)?;
         container.env = self.env(from, image)?;
@@ -299,10 +338,8 @@ impl Plan {
                     container.devices.push(Device { name, source: bind.source, read_only });
                 }
                 None if is_device => {
-                    let (source, target) = (bind.source.display(), &bind.target);
-                    return Err(format!(
-                        "{source} is a device: mount it below /dev, not at {target}"
-                    ));
+                    let (device, target) = (bind.source, bind.target);
+                    return Err(ContainerError::DeviceOutsideDev { device, target });
                 }
                 None => container.binds.push(bind),
             }
@@ -319,7 +356,7 @@ impl Plan {
         &self,
         from: &spec::Container,
         image: Option<&Image>,
-    ) -> Result<Vec<(String, String)>, String> {
+    ) -> Result<Vec<(String, String)>, ContainerError> {
         let mut env = BTreeMap::from([("PATH".to_owned(), DEFAULT_PATH.to_owned())]);
         for pair in image.iter().flat_map(|image| &image.config.env) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -327,7 +364,7 @@ impl Plan {
         }
         for (name, value) in &from.env {
             let value = spec::template::render(value, |name| self.lookup(name))
-                .map_err(|e| format!("env.{name}: {e}"))?;
+                .map_err(|error| ContainerError::Template { name: name.clone(), error })?;
             env.insert(name.clone(), value);
         }
         let ours = [

@@ -215,7 +215,7 @@ fn inputs() -> impl Strategy<Value = Input> {
         Just(start(&["a"])),
         Just(stop()),
         Just(Input::Fetched { digest: "a".into(), result: Ok(()) }),
-        Just(Input::Fetched { digest: "a".into(), result: Err("f".into()) }),
+        Just(Input::Fetched { digest: "a".into(), result: Err(failure.clone()) }),
         Just(prepared()),
         Just(Input::Prepared { claim: claim(), result: Err(failure.clone()) }),
         Just(Input::Stop { claim: claim(), grace_ms: 100, drain_ms: 900 }),

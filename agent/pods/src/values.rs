@@ -13,7 +13,6 @@
 //! here prints them.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::fs;
 use std::io::Write as _;
 use std::net::SocketAddr;
@@ -35,6 +34,29 @@ const POD_BYTES_MAX: u64 = 64 << 20;
 /// The limit on a variable's name and value: `MAX_ARG_STRLEN` of execve(2), less `=` and the NUL.
 const VARIABLE_BYTES_MAX: usize = (128 << 10) - 2;
 
+/// Why the secrets and configs of a pod were not delivered.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Decrypt(#[from] client::opener::SecretError),
+    #[error("cannot mount a tmpfs for secrets and configs at {path}: {error}")]
+    Mount { path: PathBuf, error: std::io::Error },
+    #[error("cannot write {path}: {error}")]
+    Write { path: PathBuf, error: std::io::Error },
+    #[error(
+        "{kind} {name} is not text, so it cannot be used as the environment variable {variable}; \
+         mount it as a file"
+    )]
+    NotText { kind: &'static str, name: String, variable: String },
+    #[error(
+        "{kind} {name} has {bytes} bytes, too many for the environment variable {variable} (Linux \
+         allows up to 128 KiB); mount it as a file"
+    )]
+    TooLarge { kind: &'static str, name: String, variable: String, bytes: usize },
+    #[error("unknown reload signal {name}")]
+    UnknownSignal { name: String },
+}
+
 /// A secret or config for one container, as stored in the replicated map.
 #[derive(Clone, Debug)]
 pub struct Value {
@@ -51,6 +73,10 @@ pub struct Value {
 impl Value {
     fn is_secret(&self) -> bool {
         matches!(Key::parse(&self.record.key), Some(Key::Sealed(..)))
+    }
+
+    fn kind(&self) -> &'static str {
+        if self.is_secret() { "secret" } else { "config" }
     }
 
     fn folder(&self) -> &'static str {
@@ -112,38 +138,31 @@ impl Environment {
 /// pod's root if the files are not idmapped, else 0.
 ///
 /// # Errors
-/// A message that names the value, the cause and the remedy.
+/// The first value that cannot be decrypted, written or used as a variable.
 pub fn write(
     opener: &Opener,
     pod: &Path,
     values: &[Value],
     owner: u32,
-) -> Result<Environment, String> {
+) -> Result<Environment, Error> {
     let mut environment = Environment::default();
     if values.is_empty() {
         return Ok(environment);
     }
     mount_memory(&root(pod), owner)?;
     for value in values {
-        let (bytes, path) = (open(opener, value)?, value.file(pod));
-        put(&path, &value.given, owner, &bytes)
-            .map_err(|e| format!("cannot write {}: {e}", path.display()))?;
-        let Some(name) = &value.given.env else { continue };
-        let text = std::str::from_utf8(&bytes).ok().filter(|text| !text.contains('\0'));
-        let text = text.ok_or_else(|| {
-            format!(
-                "{} is not text, so it cannot be the variable {name}: give it as a file",
-                value.record.key
-            )
-        })?;
-        if name.len() + text.len() > VARIABLE_BYTES_MAX {
-            return Err(format!(
-                "{} has {} bytes, and Linux takes variables of up to 128 KiB: give it as a file instead of as {name}",
-                value.record.key,
-                text.len()
-            ));
+        let bytes = opener.open_record(&value.record, &value.pages, &value.holders)?;
+        let path = value.file(pod);
+        put(&path, &value.given, owner, &bytes).map_err(|error| Error::Write { path, error })?;
+        let Some(variable) = value.given.env.clone() else { continue };
+        let (kind, name) = (value.kind(), value.given.name.clone());
+        let Some(text) = std::str::from_utf8(&bytes).ok().filter(|t| !t.contains('\0')) else {
+            return Err(Error::NotText { kind, name, variable });
+        };
+        if variable.len() + text.len() > VARIABLE_BYTES_MAX {
+            return Err(Error::TooLarge { kind, name, variable, bytes: text.len() });
         }
-        let variable = (name.clone(), Zeroizing::new(text.to_owned()));
+        let variable = (variable, Zeroizing::new(text.to_owned()));
         environment.0.entry(value.container.clone()).or_default().push(variable);
     }
     Ok(environment)
@@ -154,23 +173,19 @@ pub fn write(
 ///
 /// # Errors
 /// As [`write()`].
-pub fn replace(opener: &Opener, pod: &Path, values: &[Value]) -> Result<(), String> {
+pub fn replace(opener: &Opener, pod: &Path, values: &[Value]) -> Result<(), Error> {
     // The owner is read from the existing directory, so it stays as it was at the start.
     let Ok(there) = fs::metadata(root(pod)) else { return Ok(()) };
     write(opener, pod, values, there.uid()).map(drop)
 }
 
-fn open(opener: &Opener, value: &Value) -> Result<Zeroizing<Vec<u8>>, String> {
-    opener.open_record(&value.record, &value.pages, &value.holders)
-}
-
 /// Makes the pod's memory file system, if it is not there yet.
-fn mount_memory(root: &Path, owner: u32) -> Result<(), String> {
-    let error = |e: &dyn fmt::Display| format!("cannot make {}: {e}", root.display());
+fn mount_memory(root: &Path, owner: u32) -> Result<(), Error> {
+    let failed = |error| Error::Mount { path: root.to_owned(), error };
     if root.exists() {
         return Ok(());
     }
-    fs::create_dir_all(root).map_err(|e| error(&e))?;
+    fs::create_dir_all(root).map_err(failed)?;
     // There is no `noexec`, because a config may be an executable script.
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     let made = |options: String| {
@@ -181,7 +196,7 @@ fn mount_memory(root: &Path, owner: u32) -> Result<(), String> {
     let mounted = made(format!("{options},noswap")).or_else(|_| made(options));
     mounted.map_err(|e| {
         let _ = fs::remove_dir(root);
-        error(&e)
+        failed(e.into())
     })
 }
 

@@ -4,6 +4,7 @@
 //! Jobs run one at a time, in order, and answer with a [`JobResult`].
 
 use std::fs;
+use std::io;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::str::FromStr as _;
@@ -14,6 +15,7 @@ use client::opener::Opener;
 use containers::cgroup::NodeCgroup;
 use containers::shim::{PodFds, Shim, Zygote};
 use containers::userns::{self, IdMap};
+use events::Condition;
 use imagefs::{Digest, Image, ImageRecord, Mounts, Store, Upper};
 use netshim::listening::InUse;
 use netshim::podnet::{self, HostNetwork, PodConfig};
@@ -27,7 +29,6 @@ use crate::ended;
 use crate::logs;
 use crate::peers::Text;
 use crate::plan::Plan;
-use crate::plan::container::signal_number;
 use crate::values::{self, Value};
 
 /// MTU of pods: the underlay's 1,500 less the overlay's headers, rounded down.
@@ -86,8 +87,8 @@ pub enum JobResult {
         claim: String,
         /// The shim of the started pod.
         result: Result<Shim, Failure>,
-        /// One line for each feature that the machine lacks.
-        conditions: Vec<String>,
+        /// The features that the machine lacks.
+        conditions: Vec<Condition>,
     },
     /// [`Job::Teardown`].
     TornDown {
@@ -99,12 +100,12 @@ pub enum JobResult {
     ValuesWritten {
         claim: String,
         /// The containers to notify and their reload signals, or the write error.
-        signals: Result<Vec<(String, i32)>, String>,
+        signals: Result<Vec<(String, i32)>, values::Error>,
     },
     /// [`Job::Survey`].
-    Surveyed(Result<Survey, String>),
+    Surveyed(imagefs::Result<Survey>),
     /// [`Job::Collect`]: the bytes freed.
-    Collected(Result<u64, String>),
+    Collected(imagefs::Result<u64>),
     /// The disk usage of the containers' writable layers. A separate thread sends this, not a job.
     Measured(storage::disk::UsageScan),
     /// [`Job::WritePeerFiles`].
@@ -113,7 +114,7 @@ pub enum JobResult {
         failed: Vec<String>,
     },
     /// [`Job::Publish`]: the ports that host programs use.
-    Published(Result<Vec<InUse>, String>),
+    Published(Result<Vec<InUse>, netshim::Error>),
 }
 
 /// The result of [`Job::Survey`].
@@ -124,6 +125,49 @@ pub struct Survey {
     pub images: Vec<(ImageRecord, u64)>,
     /// Bytes of the file system that they are on.
     pub disk_bytes: u64,
+}
+
+/// Why a pod could not be created. Another attempt may succeed.
+#[derive(Debug, thiserror::Error)]
+enum PrepareError {
+    /// `op` is a verb: `create`, `write`.
+    #[error("cannot {op} {path}: {error}")]
+    File { op: &'static str, path: PathBuf, error: io::Error },
+    #[error("cannot create the pod's user namespace: no host UID range has the number {slot}")]
+    IdRange { slot: u32 },
+    #[error("cannot create the pod's user namespace: {0}")]
+    UserNamespace(containers::Error),
+    #[error("cannot read image {digest}: {error}")]
+    Image { digest: String, error: imagefs::Error },
+    #[error("image {digest} is no longer in this node's image store")]
+    ImageRemoved { digest: String },
+    #[error("container {container}: cannot create the writable layer: {shortage}")]
+    DiskFull { container: String, shortage: reserve::Shortage },
+    #[error("container {container}: cannot mount the root file system: {error}")]
+    Root { container: String, error: imagefs::Error },
+    #[error("cannot create the pod's network namespace: {0}")]
+    NetworkNamespace(containers::Error),
+    #[error("cannot set up the pod network: {0}")]
+    Network(netshim::Error),
+    #[error("cannot duplicate the descriptor of the pod's TUN device: {0}")]
+    Tun(io::Error),
+    #[error("cannot add the pod to the overlay network: {0}")]
+    Overlay(netshim::Error),
+    #[error("cannot start the pod supervisor: {0}")]
+    Shim(containers::Error),
+}
+
+impl PrepareError {
+    fn file(op: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self + use<> {
+        let path = path.to_owned();
+        move |error| Self::File { op, path, error }
+    }
+}
+
+impl From<PrepareError> for Failure {
+    fn from(error: PrepareError) -> Self {
+        Self::retryable(error)
+    }
 }
 
 /// Files of a pod's directory that its containers may write.
@@ -179,10 +223,9 @@ impl Worker {
                 let signals = self.update_values(&dir, &values);
                 Some(JobResult::ValuesWritten { claim, signals })
             }
-            Job::Survey => Some(JobResult::Surveyed(self.survey().map_err(|e| e.to_string()))),
+            Job::Survey => Some(JobResult::Surveyed(self.survey())),
             Job::Collect { digests, keep } => {
-                let result = self.collect(&digests, &keep);
-                Some(JobResult::Collected(result.map_err(|e| e.to_string())))
+                Some(JobResult::Collected(self.collect(&digests, &keep)))
             }
             Job::Used { digests } => {
                 for digest in digests.iter().filter_map(|d| Digest::from_str(d).ok()) {
@@ -195,9 +238,7 @@ impl Worker {
             Job::WritePeerFiles { files } => {
                 Some(JobResult::PeerFilesWritten { failed: write_peer_files(&files) })
             }
-            Job::Publish(ports) => Some(JobResult::Published(
-                self.host.publish(&ports).map_err(|error| error.to_string()),
-            )),
+            Job::Publish(ports) => Some(JobResult::Published(self.host.publish(&ports))),
         }
     }
 
@@ -205,21 +246,20 @@ impl Worker {
         &mut self,
         (plan, peers): (&Plan, &[u8]),
         overlay: &Overlay,
-        conditions: &mut Vec<String>,
+        conditions: &mut Vec<Condition>,
     ) -> Result<Shim, Failure> {
-        let retryable = |reason: String| Failure { reason, retryable: true };
-        self.write_files(plan, peers).map_err(retryable)?;
+        self.write_files(plan, peers)?;
         failpoint::hit("files");
-        let map = IdMap::slot(plan.slot)
-            .ok_or_else(|| retryable(format!("no user namespace has the slot {}", plan.slot)))?;
-        let userns = userns::create(map).map_err(|e| retryable(format!("user namespace: {e}")))?;
+        let map = IdMap::slot(plan.slot).ok_or(PrepareError::IdRange { slot: plan.slot })?;
+        let userns = userns::create(map).map_err(PrepareError::UserNamespace)?;
         // If the pod's directory cannot be idmapped, its files belong to the pod's host ids
         // instead.
         let mapped = userns::maps(&plan.dir, userns.as_fd());
         let owner = if mapped { 0 } else { map.outside };
         for name in OWN_FILES {
-            std::os::unix::fs::chown(plan.dir.join(name), Some(owner), Some(owner))
-                .map_err(|e| retryable(format!("cannot give {name} to the pod: {e}")))?;
+            let path = plan.dir.join(name);
+            std::os::unix::fs::chown(&path, Some(owner), Some(owner))
+                .map_err(PrepareError::file("change the owner of", &path))?;
         }
         failpoint::hit("userns");
         let mut roots: Vec<Option<(Image, PathBuf)>> = Vec::new();
@@ -228,13 +268,13 @@ impl Worker {
                 roots.push(None);
                 continue;
             }
-            let image = self.image(Plan::digest_of(&container.image)).map_err(retryable)?;
+            let image = self.image(Plan::digest_of(&container.image))?;
             let dir = plan.container_dir(&container.name);
-            let upper = self.upper(plan, at, container).map_err(retryable)?;
+            let upper = self.upper(plan, at, container)?;
             let root = self
                 .mounts
                 .assemble(&self.store, &image, &dir, upper, Some(userns.as_fd()))
-                .map_err(|e| retryable(format!("container {}: {e}", container.name)))?;
+                .map_err(|error| PrepareError::Root { container: container.name.clone(), error })?;
             roots.push(Some((image, root.path)));
             failpoint::hit("root");
         }
@@ -243,21 +283,22 @@ impl Worker {
         if plan.claim.spec.has_data() {
             let owner = Owner::of(&plan.claim.record);
             volumes::begin(&owner.places(&plan.disk), plan.epoch, &plan.claim.spec)
-                .map_err(retryable)?;
+                .map_err(Failure::retryable)?;
         }
         let made = volumes::make(&plan.data_dir(), &plan.claim.spec, &paths, map, &self.bounding);
-        conditions.extend(made.map_err(retryable)?);
-        let given =
-            values::write(&self.opener, &plan.dir, &plan.values, owner).map_err(retryable)?;
+        if !made.map_err(Failure::retryable)? {
+            conditions.push(Condition::VolumeSizeNotEnforced { cause: self.bounding.to_string() });
+        }
+        let given = values::write(&self.opener, &plan.dir, &plan.values, owner)
+            .map_err(Failure::retryable)?;
         failpoint::hit("values");
-        let mut spec =
-            plan.pod_spec(&roots, &given).map_err(|reason| Failure { reason, retryable: false })?;
+        let mut spec = plan.pod_spec(&roots, &given).map_err(Failure::permanent)?;
         volumes::complete(&mut spec.volumes, &plan.claim.spec, &paths, map);
         for bind in spec.containers.iter_mut().flat_map(|container| &mut container.binds) {
             bind.idmap &= mapped || !bind.source.starts_with(&plan.dir);
         }
         let netns = plan.owns_network().then(|| userns::network(userns.as_fd())).transpose();
-        let netns = netns.map_err(|e| retryable(format!("pod network: {e}")))?;
+        let netns = netns.map_err(PrepareError::NetworkNamespace)?;
         let net = podnet::create(&PodConfig {
             netns: netns.map(Arc::new),
             ip4: plan.addr.ip4,
@@ -267,13 +308,12 @@ impl Worker {
             low_ports: plan.low_ports(),
             resolver: true,
         })
-        .map_err(|e| retryable(format!("pod network: {e}")))?;
+        .map_err(PrepareError::Network)?;
         failpoint::hit("network");
-        conditions.extend(net.missing);
-        let tun = net.tun.try_clone().map_err(|e| retryable(format!("pod network: {e}")))?;
-        overlay
-            .add_pod(plan.addr.ip4, plan.addr.ip6, tun)
-            .map_err(|e| retryable(format!("overlay: {e}")))?;
+        let missing = net.missing.iter().map(ToString::to_string);
+        conditions.extend(missing.map(|error| Condition::PodNetworkFeatureMissing { error }));
+        let tun = net.tun.try_clone().map_err(PrepareError::Tun)?;
+        overlay.add_pod(plan.addr.ip4, plan.addr.ip6, tun).map_err(PrepareError::Overlay)?;
         failpoint::hit("overlay");
         let fds = PodFds {
             netns: Some(net.netns.as_fd()),
@@ -282,16 +322,22 @@ impl Worker {
         };
         let shim = self.zygote.spawn(&spec, fds);
         failpoint::hit("shim");
-        shim.map_err(|e| retryable(format!("shim: {e}")))
+        Ok(shim.map_err(PrepareError::Shim)?)
     }
 
-    fn update_values(&self, dir: &Path, values: &[Value]) -> Result<Vec<(String, i32)>, String> {
+    fn update_values(
+        &self,
+        dir: &Path,
+        values: &[Value],
+    ) -> Result<Vec<(String, i32)>, values::Error> {
         values::replace(&self.opener, dir, values)?;
         let with_signal =
             values.iter().filter_map(|value| Some((value, value.given.reload.as_ref()?)));
         let mut signals = Vec::new();
         for (value, signal) in with_signal {
-            let signal = (value.container.clone(), signal_number(signal)?);
+            let unknown = || values::Error::UnknownSignal { name: signal.clone() };
+            let number = abi::signal::number(signal).ok_or_else(unknown)?;
+            let signal = (value.container.clone(), number);
             if !signals.contains(&signal) {
                 signals.push(signal);
             }
@@ -306,15 +352,18 @@ impl Worker {
         plan: &Plan,
         at: usize,
         container: &sched::spec::Container,
-    ) -> Result<Upper, String> {
+    ) -> Result<Upper, PrepareError> {
         let disk = disk::file_system(&self.upper)
-            .map_err(|e| format!("cannot look at {}: {e}", self.upper.display()))?;
+            .map_err(io::Error::from)
+            .map_err(PrepareError::file("read the file system size of", &self.upper))?;
         let size_bytes = disk::allowed_bytes(container.disk_bytes, disk.bytes);
         if disk.in_memory {
             return Ok(Upper::Tmpfs { size_bytes });
         }
-        reserve::check(&self.upper, 0)
-            .map_err(|lacks| format!("container {}: no room to write: {lacks}", container.name))?;
+        reserve::check(&self.upper, 0).map_err(|shortage| PrepareError::DiskFull {
+            container: container.name.clone(),
+            shortage,
+        })?;
         let dir = self.upper.join(&plan.claim.id).join(&container.name);
         let bounded = self.bounding == QuotaMode::Quota;
         let quota = bounded.then(|| disk::layer_quota(plan.slot, at, size_bytes));
@@ -341,40 +390,36 @@ impl Worker {
         Ok(self.store.gc(keep)?.freed_bytes)
     }
 
-    fn image(&self, digest: &str) -> Result<Image, String> {
-        let parsed = Digest::from_str(digest).map_err(|e| format!("image {digest}: {e}"))?;
-        match self.store.get(&parsed) {
+    fn image(&self, digest: &str) -> Result<Image, PrepareError> {
+        match Digest::from_str(digest).and_then(|parsed| self.store.get(&parsed)) {
             Ok(Some(image)) => Ok(image),
-            Ok(None) => Err(format!("image {digest} is not in this node's store any more")),
-            Err(error) => Err(format!("image {digest}: {error}")),
+            Ok(None) => Err(PrepareError::ImageRemoved { digest: digest.to_owned() }),
+            Err(error) => Err(PrepareError::Image { digest: digest.to_owned(), error }),
         }
     }
 
-    fn write_files(&self, plan: &Plan, peers: &[u8]) -> Result<(), String> {
-        let make = |dir: &Path| {
-            fs::create_dir_all(dir).map_err(|e| format!("cannot create {}: {e}", dir.display()))
-        };
+    fn write_files(&self, plan: &Plan, peers: &[u8]) -> Result<(), PrepareError> {
+        let make = |dir: &Path| fs::create_dir_all(dir).map_err(PrepareError::file("create", dir));
         make(&plan.dir)?;
         failpoint::hit("directory");
         make(&plan.info_dir())?;
         // The checkpoint comes first, so that a later agent can identify any leftovers.
         let checkpoint = serde_json::to_vec(&plan.checkpoint())
-            .map_err(|e| format!("{CHECKPOINT_NAME}: {e}"))?;
+            .map_err(io::Error::from)
+            .map_err(PrepareError::file("write", &plan.dir.join(CHECKPOINT_NAME)))?;
         let write = |name: &str, bytes: &[u8]| {
             let path = plan.dir.join(name);
-            abi::file::replace(&path, bytes)
-                .map_err(|e| format!("cannot write {}: {e}", path.display()))
+            abi::file::replace(&path, bytes).map_err(PrepareError::file("write", &path))
         };
         write(CHECKPOINT_NAME, &checkpoint)?;
         if let Err(error) = logs::place(&plan.disk, &plan.dir) {
-            tracing::warn!(%error, "logs of this pod end with the node's power: its state cannot be written");
+            tracing::warn!(%error, "cannot store pod logs on disk; they will be lost at a reboot");
         }
         let [hostname, resolv_conf] = OWN_FILES;
         write(hostname, format!("{}\n", plan.hostname()).as_bytes())?;
         write(resolv_conf, plan.resolv_conf().as_bytes())?;
         let path = plan.info_dir().join(PEERS_NAME);
-        abi::file::replace(&path, peers)
-            .map_err(|e| format!("cannot write {}: {e}", path.display()))?;
+        abi::file::replace(&path, peers).map_err(PrepareError::file("write", &path))?;
         for container in &plan.claim.spec.containers {
             make(&plan.container_dir(&container.name))?;
             make(&self.upper.join(&plan.claim.id))?;
@@ -395,33 +440,33 @@ impl Worker {
         if let Some((overlay, ip4)) = network
             && let Err(error) = overlay.remove_pod(ip4)
         {
-            left.push(format!("overlay: {error}"));
+            left.push(format!("cannot remove the pod from the overlay network: {error}"));
         }
         // Kills what a vanished shim left behind.
         if let Some(cgroup) = &self.cgroup
             && let Err(error) = cgroup.remove_pod(claim)
         {
-            left.push(format!("cgroup: {error}"));
+            left.push(format!("cannot remove the pod's cgroup: {error}"));
         }
         failpoint::hit("killed");
         let containers = dir.join("containers");
         for entry in fs::read_dir(&containers).into_iter().flatten().flatten() {
             if let Err(error) = self.mounts.release(&entry.path()) {
-                left.push(format!("{}: {error}", entry.path().display()));
+                left.push(format!("cannot unmount {}: {error}", entry.path().display()));
             }
         }
         if let Err(error) = values::remove(dir) {
-            left.push(format!("secrets and configs: {error}"));
+            left.push(format!("cannot unmount the pod's secrets and configs: {error}"));
         }
         failpoint::hit("unmounted");
         if let Err(error) = ended::keep(dir) {
-            left.push(format!("logs: {error}"));
+            left.push(format!("cannot keep the pod's logs: {error}"));
         }
         if left.is_empty() {
             for dir in [dir, &self.upper.join(claim)] {
                 match fs::remove_dir_all(dir) {
-                    Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                        left.push(format!("{}: {error}", dir.display()));
+                    Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                        left.push(format!("cannot remove {}: {error}", dir.display()));
                     }
                     _ => {}
                 }
@@ -437,8 +482,8 @@ fn write_peer_files(files: &[(String, PathBuf, Text)]) -> Vec<String> {
     for (claim, path, text) in files {
         if let Err(error) = abi::file::replace(path, text) {
             // Its pod may have been torn down meanwhile.
-            if error.kind() != std::io::ErrorKind::NotFound {
-                tracing::warn!(path = %path.display(), %error, "cannot write");
+            if error.kind() != io::ErrorKind::NotFound {
+                tracing::warn!(path = %path.display(), %error, "cannot write a pod's peer list");
             }
             failed.push(claim.clone());
         }

@@ -101,7 +101,7 @@ fn containers_get_exactly_their_assigned_devices(dir: &Path) {
         (container.to_owned(), qualified.collect())
     };
     assert_eq!(
-        plan.assign_devices(&inventory, &[assign("one", &["7"])].into()).unwrap_err(),
+        plan.assign_devices(&inventory, &[assign("one", &["7"])].into()).unwrap_err().to_string(),
         "container one: device example.test/gpu=7 is not available on this node"
     );
     let assigned = [assign("two", &["0", "2"]), assign("one", &["1"])].into();

@@ -19,19 +19,34 @@ pub(super) struct Spec {
     pub(super) devices: Vec<(String, Edits)>,
 }
 
-/// # Errors
-/// A message that names the line or the field.
-pub(super) fn parse(text: &str, is_json: bool) -> Result<Spec, String> {
+/// Why a spec file is skipped.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error("invalid JSON: {0}")]
+    Json(#[from] serde_json::Error),
+    #[error("invalid YAML: {0}")]
+    Yaml(#[from] yaml::Error),
+    #[error("`devices` must list 1 to {DEVICES_MAX} devices")]
+    DeviceCount,
+    #[error("`{field}` is missing")]
+    MissingField { field: String },
+    #[error("`{field}` ({text:?}) {rule}")]
+    InvalidText { field: String, text: String, rule: &'static str },
+    #[error("`{field}` {rule}")]
+    InvalidField { field: String, rule: &'static str },
+}
+
+pub(super) fn parse(text: &str, is_json: bool) -> Result<Spec, Error> {
     // JSON is valid YAML, and its own parser knows all of its escapes.
     let value = if is_json || text.trim_start().starts_with("{\"") {
-        serde_json::from_slice(text.as_bytes()).map_err(|e| format!("invalid JSON: {e}"))?
+        serde_json::from_slice(text.as_bytes())?
     } else {
-        yaml::parse(text).map_err(|e| format!("invalid YAML: {e}"))?
+        yaml::parse(text)?
     };
     let top = Field { value: &value, path: String::new() };
     let version = top.get("cdiVersion");
     if !matches!(version.text()?.trim_start_matches('v').split('.').next(), Some("0" | "1")) {
-        return Err(version.error("is not supported; versions 0.x and 1.x are"));
+        return Err(version.error("is not supported; expected CDI version 0.x or 1.x"));
     }
     let kind = top.get("kind");
     let parts = kind.text()?.split_once('/');
@@ -40,7 +55,7 @@ pub(super) fn parse(text: &str, is_json: bool) -> Result<Spec, String> {
     }
     let list = top.get("devices").items()?;
     if list.is_empty() || list.len() > DEVICES_MAX {
-        return Err(format!("`devices` must list 1 to {DEVICES_MAX} devices"));
+        return Err(Error::DeviceCount);
     }
     let mut devices: Vec<(String, Edits)> = Vec::new();
     for device in list {
@@ -59,7 +74,7 @@ fn is_name(text: &str, extra: &str) -> bool {
     (1..=253).contains(&text.len()) && text.chars().all(is_allowed)
 }
 
-fn edits(field: &Field<'_>) -> Result<Edits, String> {
+fn edits(field: &Field<'_>) -> Result<Edits, Error> {
     let mut edits = Edits::default();
     let keys = match field.value {
         Value::Null => return Ok(edits),
@@ -68,7 +83,7 @@ fn edits(field: &Field<'_>) -> Result<Edits, String> {
     };
     for key in keys {
         let list = field.get(key);
-        let add: fn(&Field<'_>, &mut Edits) -> Result<(), String> = match key.as_str() {
+        let add: fn(&Field<'_>, &mut Edits) -> Result<(), Error> = match key.as_str() {
             "env" => add_variable,
             "deviceNodes" => add_node,
             "mounts" => add_mount,
@@ -83,7 +98,7 @@ fn edits(field: &Field<'_>) -> Result<Edits, String> {
     Ok(edits)
 }
 
-fn add_variable(field: &Field<'_>, edits: &mut Edits) -> Result<(), String> {
+fn add_variable(field: &Field<'_>, edits: &mut Edits) -> Result<(), Error> {
     let pair = field.text()?.split_once('=').filter(|(name, _)| !name.is_empty());
     let (name, value) = pair.ok_or_else(|| field.error("must have the form `NAME=value`"))?;
     edits.env.push((name.to_owned(), value.to_owned()));
@@ -93,7 +108,7 @@ fn add_variable(field: &Field<'_>, edits: &mut Edits) -> Result<(), String> {
 /// The type and numbers come from the host's node at each launch, because dynamic major numbers
 /// change with a reboot. Mode and owner are not needed: in the container the node has mode 0666, so
 /// any user can open it, and the cgroup limits the access.
-fn add_node(field: &Field<'_>, edits: &mut Edits) -> Result<(), String> {
+fn add_node(field: &Field<'_>, edits: &mut Edits) -> Result<(), Error> {
     let (path, host_path) = (field.get("path"), field.get("hostPath"));
     let target = path.container_path()?;
     let name = target.strip_prefix("/dev/").ok_or_else(|| path.error("must be below /dev"))?;
@@ -111,7 +126,7 @@ fn add_node(field: &Field<'_>, edits: &mut Edits) -> Result<(), String> {
 }
 
 /// Every mount is private, `nosuid` and `nodev`, and binds are recursive, whatever the options say.
-fn add_mount(field: &Field<'_>, edits: &mut Edits) -> Result<(), String> {
+fn add_mount(field: &Field<'_>, edits: &mut Edits) -> Result<(), Error> {
     let (path, kind) = (field.get("containerPath"), field.get("type"));
     let target = path.container_path()?;
     let options = field.get("options").texts()?;
@@ -136,7 +151,7 @@ fn add_mount(field: &Field<'_>, edits: &mut Edits) -> Result<(), String> {
             let (size_bytes, mode) = size.zip(mode).ok_or_else(invalid)?;
             edits.tmpfs.push(Tmpfs { target, size_bytes, mode });
         }
-        _ => return Err(kind.error("is not supported; `bind` and `tmpfs` are")),
+        _ => return Err(kind.error("is not a supported mount type; use `bind` or `tmpfs`")),
     }
     Ok(())
 }
@@ -149,7 +164,7 @@ fn tmpfs_size(text: &str) -> Option<u64> {
     digits.parse::<u64>().ok()?.checked_mul(1 << (10 * power)).filter(|bytes| *bytes > 0)
 }
 
-fn add_hook(field: &Field<'_>, edits: &mut Edits) -> Result<(), String> {
+fn add_hook(field: &Field<'_>, edits: &mut Edits) -> Result<(), Error> {
     let name = field.get("hookName");
     let stage = match name.text()? {
         // The deprecated name for the same point of a launch.
@@ -171,7 +186,7 @@ fn add_hook(field: &Field<'_>, edits: &mut Edits) -> Result<(), String> {
 
 /// CDI ignores group 0. A group beyond the pod's id range cannot be joined, and is not needed to
 /// open the nodes.
-fn add_group(field: &Field<'_>, edits: &mut Edits) -> Result<(), String> {
+fn add_group(field: &Field<'_>, edits: &mut Edits) -> Result<(), Error> {
     edits.groups.extend(Some(field.number()?).filter(|gid| (1..IdMap::RANGE).contains(gid)));
     Ok(())
 }
@@ -188,15 +203,16 @@ impl<'a> Field<'a> {
         Self { value: &self.value[key], path: format!("{}{dot}{key}", self.path) }
     }
 
-    fn error(&self, reason: &str) -> String {
+    fn error(&self, rule: &'static str) -> Error {
+        let field = self.path.clone();
         match self.value {
-            Value::Null => format!("`{}` is missing", self.path),
-            Value::String(text) => format!("`{}` ({text:?}) {reason}", self.path),
-            _ => format!("`{}` {reason}", self.path),
+            Value::Null => Error::MissingField { field },
+            Value::String(text) => Error::InvalidText { field, text: text.clone(), rule },
+            _ => Error::InvalidField { field, rule },
         }
     }
 
-    fn items(&self) -> Result<Vec<Self>, String> {
+    fn items(&self) -> Result<Vec<Self>, Error> {
         let item = |(i, value)| Self { value, path: format!("{}[{i}]", self.path) };
         match self.value {
             Value::Null => Ok(Vec::new()),
@@ -205,32 +221,32 @@ impl<'a> Field<'a> {
         }
     }
 
-    fn text(&self) -> Result<&'a str, String> {
+    fn text(&self) -> Result<&'a str, Error> {
         let text = self.value.as_str().filter(|text| !text.contains('\0'));
-        text.ok_or_else(|| self.error("must be a string without NUL"))
+        text.ok_or_else(|| self.error("must be a string without NUL bytes"))
     }
 
-    fn text_or(&self, default: &'a str) -> Result<&'a str, String> {
+    fn text_or(&self, default: &'a str) -> Result<&'a str, Error> {
         if self.value.is_null() { Ok(default) } else { self.text() }
     }
 
-    fn texts(&self) -> Result<Vec<String>, String> {
+    fn texts(&self) -> Result<Vec<String>, Error> {
         self.items()?.iter().map(|item| item.text().map(str::to_owned)).collect()
     }
 
     /// The YAML reader leaves numbers as strings.
-    fn number(&self) -> Result<u32, String> {
+    fn number(&self) -> Result<u32, Error> {
         let number = self.value.as_u64().or_else(|| self.value.as_str()?.parse().ok());
         number.and_then(|n| n.try_into().ok()).ok_or_else(|| self.error("must be a whole number"))
     }
 
-    fn host_path(&self) -> Result<&'a str, String> {
+    fn host_path(&self) -> Result<&'a str, Error> {
         let text = self.text()?;
         if text.starts_with('/') { Ok(text) } else { Err(self.error("must be an absolute path")) }
     }
 
     /// A path in the container, normalised.
-    fn container_path(&self) -> Result<String, String> {
+    fn container_path(&self) -> Result<String, Error> {
         let parts = self.host_path()?.split('/').filter(|part| !matches!(*part, "" | "."));
         let path: String = parts.flat_map(|part| ["/", part]).collect();
         if path.is_empty() || path.split('/').any(|part| part == "..") {

@@ -100,7 +100,7 @@ fn a_gpu_with_several_names_is_counted_once() {
     assert_eq!(names(&inventory), ["0", "1"]);
     assert_eq!(inventory.find("nvidia.com/gpu=GPU-bbbb").unwrap().name, "1");
     let error = inventory.resolve(&["nvidia.com/gpu=all".into()]).unwrap_err();
-    assert_eq!(error, "device nvidia.com/gpu=all is not available on this node");
+    assert_eq!(error.to_string(), "device nvidia.com/gpu=all is not available on this node");
 }
 
 #[test]
@@ -140,8 +140,8 @@ fn devices_with_missing_files_are_left_out() {
     assert_eq!(names(&inventory), ["1"]);
     assert_eq!(
         inventory.problems,
-        ["/etc/nvidia.yaml: nvidia.com/gpu=0 is not offered: /dev/nvidia0 does not exist; load \
-          the driver, or generate the spec again"]
+        ["/etc/nvidia.yaml: device nvidia.com/gpu=0 is not available to pods: /dev/nvidia0 does \
+          not exist; load the driver, or regenerate the CDI spec"]
     );
     for path in ["/dev/nvidiactl", "/usr/lib/libcuda.so.1.2", "/usr/bin/nvidia-cdi-hook"] {
         let inventory = build(&files, &[path]);
@@ -161,10 +161,8 @@ fn the_later_directory_wins_and_a_conflict_within_one_is_reported() {
     assert!(inventory.kinds.is_empty());
     assert_eq!(
         inventory.problems,
-        [
-            "/etc/a.json: a.test/gpu=0 is not offered: /etc/b.json defines it too; remove one of the \
-          files"
-        ]
+        ["/etc/a.json: device a.test/gpu=0 is not available to pods: it is also defined in \
+             /etc/b.json; remove one of the files"]
     );
 }
 
@@ -195,7 +193,7 @@ fn a_bad_file_is_explained_and_does_not_affect_the_others() {
     for (text, expected) in [
         ("".to_owned(), "`cdiVersion` is missing"),
         ("{\"a\": ".into(), "invalid JSON: EOF while parsing"),
-        ("a: 1\nb".into(), "invalid YAML: line 2: expected `key: value`"),
+        ("a: 1\n  b: 2".into(), "invalid YAML: line 2: "),
         ("cdiVersion: 2.0.0".into(), "`cdiVersion` (\"2.0.0\") is not supported"),
         ("cdiVersion: 0.5.0\nkind: gpu".into(), "`kind` (\"gpu\") must have the form"),
         ("cdiVersion: 0.5.0\nkind: a/b".into(), "`devices` must list 1 to 1024 devices"),

@@ -1,332 +1,156 @@
-//! The part of YAML that CDI specs use. A complete parser does not fit the agent's size limit.
+//! Reads the YAML of a CDI spec into a JSON value.
 //!
-//! It reads one document of block and flow collections with plain, quoted and block scalars, and
-//! comments. Anchors, aliases, tags and complex keys are errors. Every scalar except null becomes a
-//! string, because `name: 0` names a device.
+//! It reads one document. Anchors, aliases, tags and complex keys are errors, so the value is never
+//! much larger than its file. Every scalar except null becomes a string, because `name: 0` names a
+//! device.
 
+use saphyr_parser::{Event, Parser, ScalarStyle};
 use serde_json::{Map, Value};
 
-/// Deeper nesting is an error; it bounds the recursion.
+/// Deeper nesting is an error; it bounds the recursion of whatever walks or drops the value.
 const DEPTH_MAX: usize = 32;
+/// How many closing brackets of a file are indented for the parser, which then starts again.
+const CLOSERS_MAX: usize = 100;
+/// By how many columns.
+const CLOSER_INDENT: usize = 80;
 
-type Result<T> = std::result::Result<T, &'static str>;
-
-/// # Errors
-/// A message with the line number.
-pub(super) fn parse(text: &str) -> std::result::Result<Value, String> {
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
-    let mut reader = Reader { text: &text, at: 0, line_start: 0 };
-    reader.document().map_err(|reason| {
-        let line = text.bytes().take(reader.at).filter(|byte| *byte == b'\n').count() + 1;
-        format!("line {line}: {reason}")
-    })
+/// Why a text was rejected, and where.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("line {line}: {cause}")]
+pub(super) struct Error {
+    line: usize,
+    cause: Cause,
 }
 
-#[derive(Clone, Copy)]
-struct Reader<'a> {
-    text: &'a str,
-    at: usize,
-    line_start: usize,
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Cause {
+    #[error(transparent)]
+    Syntax(SyntaxError),
+    #[error("duplicate key {0:?}")]
+    DuplicateKey(String),
+    #[error("a mapping key must be a string")]
+    ComplexKey,
+    #[error("YAML anchors, aliases and tags are not supported")]
+    Reference,
+    #[error("lists and mappings are nested more than {DEPTH_MAX} levels deep")]
+    TooDeep,
+    #[error("a CDI spec file must contain only one YAML document")]
+    SecondDocument,
 }
 
-impl<'a> Reader<'a> {
-    fn rest(&self) -> &'a str {
-        self.text.get(self.at..).unwrap_or_default()
-    }
+/// The parser's error, shown without its position.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", .0.info())]
+struct SyntaxError(saphyr_parser::ScanError);
 
-    fn peek(&self) -> Option<char> {
-        self.rest().chars().next()
-    }
-
-    fn next(&mut self) -> Option<char> {
-        let c = self.peek()?;
-        self.at += c.len_utf8();
-        if c == '\n' {
-            self.line_start = self.at;
-        }
-        Some(c)
-    }
-
-    fn eat(&mut self, c: char) -> bool {
-        self.peek() == Some(c) && self.next().is_some()
-    }
-
-    fn take_while(&mut self, wanted: fn(char) -> bool) -> &'a str {
-        let (rest, start) = (self.rest(), self.at);
-        while self.peek().is_some_and(wanted) {
-            self.next();
-        }
-        rest.get(..self.at - start).unwrap_or_default()
-    }
-
-    fn column(&self) -> usize {
-        self.at - self.line_start
-    }
-
-    /// Whether `token` comes next, followed by white space or the end.
-    fn at_token(&self, token: &str) -> bool {
-        let after = self.rest().strip_prefix(token);
-        after.is_some_and(|after| after.chars().next().is_none_or(is_space))
-    }
-
-    fn at_end(&self) -> bool {
-        self.peek().is_none()
-            || self.column() == 0 && (self.at_token("---") || self.at_token("..."))
-    }
-
-    /// Skips white space and comments. Returns whether it has passed a line break.
-    fn skip(&mut self) -> bool {
-        let line = self.line_start;
-        self.take_while(is_space);
-        while self.peek() == Some('#') {
-            self.take_while(|c| c != '\n');
-            self.take_while(is_space);
-        }
-        line != self.line_start
-    }
-
-    /// Skips `marker` if a document marker comes next.
-    fn skip_marker(&mut self, marker: &str) {
-        self.skip();
-        if self.at_token(marker) {
-            self.at += marker.len();
-            self.skip();
+/// Parses one document; an empty one is `Null`.
+pub(super) fn parse(text: &str) -> Result<Value, Error> {
+    let mut text = text.trim_start_matches('\u{feff}').to_owned();
+    for _ in 0..CLOSERS_MAX {
+        match read(&text) {
+            Err(error) if indent_closer(&mut text, &error) => {}
+            result => return result,
         }
     }
+    read(&text)
+}
 
-    fn document(&mut self) -> Result<Value> {
-        self.skip_marker("---");
-        let value = self.block(0, 0)?;
-        self.skip_marker("...");
-        self.skip_marker("---");
-        match self.peek() {
-            None => Ok(value),
-            Some(_) => Err("unexpected text: wrong indentation, or a second document"),
-        }
+/// Indents the line of a syntax error if it begins with a closing bracket. YAML wants that right of
+/// its key, but the Go library that other CDI readers use does not.
+fn indent_closer(text: &mut String, error: &Error) -> bool {
+    let before = text.split_inclusive('\n').take(error.line.saturating_sub(1));
+    let start: usize = before.map(str::len).sum();
+    let (line, indent) = (text.get(start..).unwrap_or_default(), " ".repeat(CLOSER_INDENT));
+    let is_misplaced = matches!(error.cause, Cause::Syntax(_))
+        && line.trim_start_matches(' ').starts_with([']', '}'])
+        && !line.starts_with(&indent);
+    if is_misplaced {
+        text.insert_str(start, &indent);
     }
+    is_misplaced
+}
 
-    /// A node that starts at the next token, if that is indented by at least `indent`.
-    fn block(&mut self, indent: usize, depth: usize) -> Result<Value> {
-        self.skip();
-        if self.at_end() || self.column() < indent {
-            return Ok(Value::Null);
-        }
-        if depth > DEPTH_MAX {
-            return Err("nested too deeply");
-        }
-        let column = self.column();
-        let continues = |reader: &mut Self| {
-            reader.skip();
-            !reader.at_end() && reader.column() == column
-        };
-        if self.at_token("-") {
-            let mut items = Vec::new();
-            while continues(self) && self.at_token("-") {
-                self.next();
-                items.push(self.block(column + 1, depth + 1)?);
+fn read(text: &str) -> Result<Value, Error> {
+    let mut builder = Builder::default();
+    for event in Parser::new_from_str(text) {
+        let (event, span) = event.map_err(|error| Error {
+            line: error.marker().line(),
+            cause: Cause::Syntax(SyntaxError(error)),
+        })?;
+        builder.take(event).map_err(|cause| Error { line: span.start.line(), cause })?;
+    }
+    Ok(builder.document.unwrap_or_default())
+}
+
+/// A collection whose end has not been read yet.
+enum Collection {
+    List(Vec<Value>),
+    /// With the key that waits for its value.
+    Mapping(Map<String, Value>, Option<String>),
+}
+
+#[derive(Default)]
+struct Builder {
+    /// The outermost first.
+    open: Vec<Collection>,
+    document: Option<Value>,
+}
+
+impl Builder {
+    fn take(&mut self, event: Event<'_>) -> Result<(), Cause> {
+        // The parser numbers anchors from 1.
+        match event {
+            Event::Scalar(text, style, 0, None) => {
+                let is_key = matches!(self.open.last(), Some(Collection::Mapping(_, None)));
+                let is_null = style == ScalarStyle::Plain
+                    && matches!(&*text, "" | "~" | "null" | "Null" | "NULL");
+                self.add(if is_null && !is_key { Value::Null } else { text.into_owned().into() })
             }
-            return Ok(Value::Array(items));
-        }
-        if { *self }.key().is_none() {
-            return self.inline(indent, depth);
-        }
-        let mut map = Map::new();
-        while continues(self) {
-            let key = self.key().ok_or("expected `key: value`")?;
-            if map.contains_key(&key) {
-                return Err("duplicate key");
-            }
-            let value = if !self.skip() {
-                self.inline(column + 1, depth + 1)?
-            } else if self.at_token("-") {
-                // A list may be indented as far as its key.
-                self.block(column, depth + 1)?
-            } else {
-                self.block(column + 1, depth + 1)?
-            };
-            map.insert(key, value);
-        }
-        Ok(Value::Object(map))
-    }
-
-    /// Reads a key and its colon.
-    fn key(&mut self) -> Option<String> {
-        let key = match self.peek()? {
-            quote @ ('"' | '\'') => self.quoted(quote).ok()?,
-            '[' | '{' | '&' | '*' | '!' | '?' => return None,
-            _ => self.plain_line(false).to_owned(),
-        };
-        self.take_while(|c| c == ' ');
-        (self.at_token(":") && self.eat(':')).then_some(key)
-    }
-
-    /// A scalar or a flow collection whose further lines are indented by at least `indent`.
-    fn inline(&mut self, indent: usize, depth: usize) -> Result<Value> {
-        let value = match self.peek() {
-            Some(style @ ('|' | '>')) => return self.block_scalar(style, indent),
-            _ => self.flow(Some(indent), depth)?,
-        };
-        let mut after = *self;
-        if after.skip() || after.at_end() {
-            Ok(value)
-        } else {
-            Err("unexpected text after a value")
+            Event::SequenceStart(0, None) => self.begin(Collection::List(Vec::new())),
+            Event::MappingStart(0, None) => self.begin(Collection::Mapping(Map::new(), None)),
+            Event::SequenceEnd | Event::MappingEnd => match self.open.pop() {
+                Some(Collection::List(items)) => self.add(Value::Array(items)),
+                Some(Collection::Mapping(map, _)) => self.add(Value::Object(map)),
+                None => Ok(()),
+            },
+            Event::Alias(_)
+            | Event::Scalar(..)
+            | Event::SequenceStart(..)
+            | Event::MappingStart(..) => Err(Cause::Reference),
+            _ => Ok(()),
         }
     }
 
-    /// `indent` is `None` inside brackets, where indentation has no meaning.
-    fn flow(&mut self, indent: Option<usize>, depth: usize) -> Result<Value> {
-        match self.peek() {
-            Some('[' | '{') if depth > DEPTH_MAX => Err("nested too deeply"),
-            Some(open @ ('[' | '{')) => self.flow_collection(open, depth),
-            Some(quote @ ('"' | '\'')) => self.quoted(quote).map(Value::String),
-            Some('&' | '*' | '!') => Err("anchors, aliases and tags are not supported"),
-            _ if self.at_token("?") || self.at_token("-") => Err("unexpected `?` or `-`"),
-            _ => Ok(self.plain(indent)),
+    fn begin(&mut self, collection: Collection) -> Result<(), Cause> {
+        if self.open.len() >= DEPTH_MAX {
+            return Err(Cause::TooDeep);
         }
+        if self.document.is_some() {
+            return Err(Cause::SecondDocument);
+        }
+        self.open.push(collection);
+        Ok(())
     }
 
-    fn flow_collection(&mut self, open: char, depth: usize) -> Result<Value> {
-        let close = if open == '[' { ']' } else { '}' };
-        let (mut items, mut map) = (Vec::new(), Map::new());
-        self.next();
-        self.skip();
-        while !self.eat(close) {
-            let item = self.flow(None, depth + 1)?;
-            self.skip();
-            match item {
-                _ if open == '[' => items.push(item),
-                Value::String(key) if self.eat(':') => {
-                    self.skip();
-                    if map.insert(key, self.flow(None, depth + 1)?).is_some() {
-                        return Err("duplicate key");
-                    }
-                    self.skip();
+    /// Adds a complete value to the innermost collection.
+    fn add(&mut self, value: Value) -> Result<(), Cause> {
+        match self.open.last_mut() {
+            Some(Collection::List(items)) => items.push(value),
+            Some(Collection::Mapping(map, pending)) => match (pending.take(), value) {
+                (Some(key), value) => drop(map.insert(key, value)),
+                (None, Value::String(key)) if map.contains_key(&key) => {
+                    return Err(Cause::DuplicateKey(key));
                 }
-                _ => return Err("expected `key: value`"),
-            }
-            if !self.eat(',') && self.peek() != Some(close) {
-                return Err("expected a comma or a closing bracket");
-            }
-            self.skip();
+                (None, Value::String(key)) => *pending = Some(key),
+                (None, _) => return Err(Cause::ComplexKey),
+            },
+            // A `---` at the end of the file begins an empty document.
+            None if value.is_null() => {}
+            None if self.document.is_some() => return Err(Cause::SecondDocument),
+            None => self.document = Some(value),
         }
-        Ok(if open == '[' { Value::Array(items) } else { Value::Object(map) })
+        Ok(())
     }
-
-    /// Generators fold long values at spaces, so a plain scalar may continue on further lines.
-    fn plain(&mut self, indent: Option<usize>) -> Value {
-        let mut text = self.plain_line(indent.is_none()).to_owned();
-        loop {
-            let mut next = *self;
-            let breaks = next.take_while(is_space).matches('\n').count();
-            let is_indented = next.column() >= indent.unwrap_or(0);
-            if breaks == 0 || !is_indented || next.at_end() || next.peek() == Some('#') {
-                break;
-            }
-            let line = next.plain_line(indent.is_none());
-            if line.is_empty() {
-                break;
-            }
-            text.extend([&fold(breaks), line]);
-            *self = next;
-        }
-        if matches!(&*text, "" | "~" | "null" | "Null" | "NULL") {
-            Value::Null
-        } else {
-            text.into()
-        }
-    }
-
-    /// Stops before a line break, a comment or a key's colon, and in brackets before `,[]{}`.
-    fn plain_line(&mut self, in_brackets: bool) -> &'a str {
-        let (rest, start) = (self.rest(), self.at);
-        while let Some(c) = self.peek() {
-            let is_comment =
-                is_space(c) && self.rest().get(1..).is_some_and(|r| r.starts_with('#'));
-            if c == '\n' || is_comment || self.at_token(":") || in_brackets && ",[]{}".contains(c) {
-                break;
-            }
-            self.next();
-        }
-        rest.get(..self.at - start).unwrap_or_default().trim_end_matches(is_space)
-    }
-
-    fn quoted(&mut self, quote: char) -> Result<String> {
-        let mut text = String::new();
-        self.next();
-        loop {
-            let space = self.take_while(is_space);
-            match space.matches('\n').count() {
-                0 => text.push_str(space),
-                breaks => text.push_str(&fold(breaks)),
-            }
-            match self.next().ok_or("a quote is not closed")? {
-                '\'' if quote == '\'' && self.eat('\'') => text.push('\''),
-                c if c == quote => return Ok(text),
-                '\\' if quote == '"' && self.eat('\n') => {
-                    self.take_while(|c| c == ' ' || c == '\t');
-                }
-                '\\' if quote == '"' => text.push(self.escape().ok_or("unsupported escape")?),
-                c => text.push(c),
-            }
-        }
-    }
-
-    fn escape(&mut self) -> Option<char> {
-        let digits = match self.next()? {
-            c @ ('"' | '\\' | '/' | ' ') => return Some(c),
-            'n' => return Some('\n'),
-            'r' => return Some('\r'),
-            't' => return Some('\t'),
-            'x' => 2,
-            'u' => 4,
-            'U' => 8,
-            _ => return None,
-        };
-        let code = (0..digits).try_fold(0, |code, _| Some(code << 4 | self.next()?.to_digit(16)?));
-        char::from_u32(code?)
-    }
-
-    /// A `|` or `>` scalar. Of the header's indicators only `-` is supported.
-    fn block_scalar(&mut self, style: char, indent: usize) -> Result<Value> {
-        self.next();
-        let strip = self.eat('-');
-        let header = self.take_while(|c| c != '\n').trim_start();
-        if !header.is_empty() && !header.starts_with('#') {
-            return Err("unsupported block scalar header");
-        }
-        let (mut text, mut margin) = (String::new(), None);
-        let mut was_indented = false;
-        loop {
-            let mut next = *self;
-            let breaks = next.take_while(is_space).matches('\n').count();
-            if next.at_end() || next.column() < margin.unwrap_or(indent) {
-                break;
-            }
-            let extra = next.column() - margin.unwrap_or(next.column());
-            text += &match margin {
-                None => "\n".repeat(breaks.saturating_sub(1)),
-                Some(_) if style == '>' && extra == 0 && !was_indented => fold(breaks),
-                Some(_) => "\n".repeat(breaks),
-            };
-            (margin, was_indented) = (Some(next.column() - extra), extra > 0);
-            text.extend([&" ".repeat(extra), next.take_while(|c| c != '\n')]);
-            *self = next;
-        }
-        if !strip && margin.is_some() {
-            text.push('\n');
-        }
-        Ok(text.into())
-    }
-}
-
-fn is_space(c: char) -> bool {
-    matches!(c, ' ' | '\t' | '\n')
-}
-
-/// One line break inside a scalar stands for a space; each further one stands for itself.
-fn fold(breaks: usize) -> String {
-    if breaks == 1 { " ".to_owned() } else { "\n".repeat(breaks.saturating_sub(1)) }
 }
 
 #[cfg(test)]
@@ -353,6 +177,11 @@ mod tests {
                 json!({"a": ["ro", "b,c", {"d": "e"}], "f": {}}),
             ),
             ("{\n \"a\":\"b\"\n}", json!({"a": "b"})),
+            (
+                "a:\n  b: [\n    x\n  ]\nc: {\n  d: e\n}",
+                json!({"a": {"b": ["x"]}, "c": {"d": "e"}}),
+            ),
+            ("\u{feff}null: 'null'\n---\n", json!({"null": "null"})),
             ("'a b': 'it''s'\nc: \"\\u00e9\\n\\\"\"", json!({"a b": "it's", "c": "é\n\""})),
             ("- one\n  two\n- \"one\n  two\\\n  \\ three\"", json!(["one two", "one two three"])),
             (
@@ -367,17 +196,22 @@ mod tests {
     #[test]
     fn errors_name_the_line() {
         for (text, expected) in [
-            ("a: 1\na: 2", "line 2: duplicate key"),
-            ("a: 1\nb: &x 2", "line 2: anchors"),
-            ("a:\n    b: 1\n  c: 2", "line 3: unexpected text"),
-            ("a: 1\n  b: 2", "line 2: unexpected text"),
-            ("a: 1\n---\nb: 2", "line 3: unexpected text"),
-            ("a: [1, 2", "line 1: expected a comma"),
-            ("a: \"x", "line 1: a quote is not closed"),
-            (&"[".repeat(1000), "line 1: nested too deeply"),
-            (&"- ".repeat(1000), "line 1: nested too deeply"),
+            ("a: 1\na: 2", "line 2: duplicate key \"a\""),
+            ("a: 1\nb: &x 2", "line 2: YAML anchors"),
+            ("a: 1\nb: &x [2]", "line 2: YAML anchors"),
+            ("a: !x 1", "line 1: YAML anchors, aliases and tags"),
+            ("a: 1\nb: *x", "line 2: "),
+            ("[a]: 1", "line 1: a mapping key must be a string"),
+            ("a:\n    b: 1\n  c: 2", "line 3: "),
+            ("a: 1\n  b: 2", "line 2: "),
+            ("a: 1\n---\nb: 2", "line 3: a CDI spec file must contain only one"),
+            ("a: [1, 2", "line "),
+            ("a: \"x", "line 1: "),
+            (&"[".repeat(1000), "line 1: "),
+            (&format!("{}{}", "[".repeat(33), "]".repeat(33)), "line 1: lists and mappings are"),
+            (&"- ".repeat(1000), "line 1: lists and mappings are nested more than 32"),
         ] {
-            let error = parse(text).unwrap_err();
+            let error = parse(text).unwrap_err().to_string();
             assert!(error.starts_with(expected), "{text}: {error}");
         }
     }

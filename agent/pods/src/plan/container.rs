@@ -10,6 +10,8 @@ use containers::pod::{
 use imagefs::Image;
 use sched::spec;
 
+use super::ContainerError;
+
 /// The `oom_score_adj` of a container without a memory limit. When the machine runs out of memory,
 /// it is killed before any that stay within their limits (proc_pid_oom_score_adj(5)).
 const OOM_SCORE_UNLIMITED: i16 = 1000;
@@ -21,7 +23,7 @@ pub(super) fn fill(
     image: Option<&Image>,
     grants: &Grants,
     disk: &Path,
-) -> Result<(), String> {
+) -> Result<(), ContainerError> {
     let of_image = |of: fn(&Image) -> &String| image.map(of).cloned().unwrap_or_default();
     container.kind = match from.role {
         spec::Role::Main => Kind::Main,
@@ -43,7 +45,7 @@ pub(super) fn fill(
     container.tmpfs = from.tmpfs.iter().map(tmpfs).collect();
     container.volumes = from.mounts.iter().map(volume).collect();
     for name in from.granted_devices() {
-        container.devices.extend(grants.devices(name).map_err(|e| e.to_string())?);
+        container.devices.extend(grants.devices(name).map_err(ContainerError::Grant)?);
     }
     let limits = from.rlimits.iter().map(|(name, limit)| rlimit(name, *limit));
     container.rlimits = limits.collect::<Result<_, _>>()?;
@@ -128,7 +130,7 @@ pub(super) fn argv(from: &spec::Container, image: &Image) -> Vec<String> {
     }
 }
 
-pub(super) fn caps(from: &spec::Container) -> Result<Caps, String> {
+pub(super) fn caps(from: &spec::Container) -> Result<Caps, ContainerError> {
     let Some(names) = &from.caps else {
         return Ok(match from.profile {
             spec::Profile::Strict => Caps::STRICT,
@@ -136,17 +138,18 @@ pub(super) fn caps(from: &spec::Container) -> Result<Caps, String> {
         });
     };
     names.iter().try_fold(Caps::NONE, |caps, name| {
-        Caps::named(name).map(|cap| caps.with(cap)).ok_or(format!("no capability named {name}"))
+        let unknown = || ContainerError::UnknownCapability { name: name.clone() };
+        Caps::named(name).map(|cap| caps.with(cap)).ok_or_else(unknown)
     })
 }
 
-fn seccomp(from: &spec::Container, grants: &Grants) -> Result<Seccomp, String> {
+fn seccomp(from: &spec::Container, grants: &Grants) -> Result<Seccomp, ContainerError> {
     let name = match (from.seccomp.as_deref(), from.profile) {
         (Some(name), _) => name,
         (None, spec::Profile::Strict) => "default",
         (None, spec::Profile::Compat) => "compat",
     };
-    grants.filter(name).map_err(|e| e.to_string())
+    grants.filter(name).map_err(ContainerError::Grant)
 }
 
 fn resources(from: &spec::Container, disk: &Path) -> Resources {
@@ -180,9 +183,9 @@ fn tmpfs(from: &spec::Tmpfs) -> Tmpfs {
     Tmpfs { target: from.path.clone(), size_bytes: from.size_bytes, mode: from.mode }
 }
 
-fn rlimit(name: &str, limit: spec::Rlimit) -> Result<Rlimit, String> {
+fn rlimit(name: &str, limit: spec::Rlimit) -> Result<Rlimit, ContainerError> {
     Rlimit::named(name, limit.soft, limit.hard)
-        .ok_or_else(|| format!("no process limit named {name}"))
+        .ok_or_else(|| ContainerError::UnknownRlimit { name: name.to_owned() })
 }
 
 /// The spec's bounds keep these values within 32 bits.
@@ -210,16 +213,12 @@ fn probe(from: &spec::Probe) -> Probe {
 }
 
 /// The spec's signal, else the image's, else SIGTERM.
-fn stop(from: &spec::Stop, of_image: &str) -> Result<Stop, String> {
+fn stop(from: &spec::Stop, of_image: &str) -> Result<Stop, ContainerError> {
     let named = from.signal.as_deref().unwrap_or(of_image);
-    let signal = signal_number(if named.is_empty() { "TERM" } else { named })?;
+    let signal = abi::signal::number(if named.is_empty() { "TERM" } else { named })
+        .ok_or_else(|| ContainerError::UnknownSignal { name: named.to_owned() })?;
     let grace_ms = u32::try_from(from.grace_ms).unwrap_or(u32::MAX);
     Ok(Stop { signal, grace_ms })
-}
-
-/// `TERM`, `SIGTERM`, `SIGRTMIN+3` or `15`.
-pub fn signal_number(text: &str) -> Result<i32, String> {
-    abi::signal::number(text).ok_or_else(|| format!("no signal named {text}"))
 }
 
 #[cfg(test)]
@@ -256,12 +255,12 @@ mod tests {
     fn the_stop_signal_is_the_specs_else_the_images() {
         let signal = |spec: Option<&str>, image: &str| {
             let from = spec::Stop { signal: spec.map(str::to_owned), grace_ms: 10 };
-            stop(&from, image).map(|stop| stop.signal)
+            stop(&from, image).map(|stop| stop.signal).ok()
         };
-        assert_eq!(signal(None, ""), Ok(15));
-        assert_eq!(signal(None, "SIGQUIT"), Ok(3));
-        assert_eq!(signal(Some("INT"), "SIGQUIT"), Ok(2));
-        assert_eq!(signal(None, "SIGRTMIN+3"), Ok(37), "what images of systemd say");
-        assert!(signal(None, "SIGNOPE").is_err());
+        assert_eq!(signal(None, ""), Some(15));
+        assert_eq!(signal(None, "SIGQUIT"), Some(3));
+        assert_eq!(signal(Some("INT"), "SIGQUIT"), Some(2));
+        assert_eq!(signal(None, "SIGRTMIN+3"), Some(37), "what images of systemd say");
+        assert!(signal(None, "SIGNOPE").is_none());
     }
 }
