@@ -74,7 +74,10 @@ pub fn read(dir: &Path, after_ms: u64, max: usize) -> Result<Vec<Change>, Error>
                     at_ms: before.map_or(0, |last| last.at_ms),
                     node: before.map(|last| last.node.clone()).unwrap_or_default(),
                     verb: UNREADABLE.into(),
-                    what: format!("lines torn by a power cut or of a later build: {}", gap.len()),
+                    what: format!(
+                        "unreadable lines (cut off by a power loss or written by a newer version): {}",
+                        gap.len()
+                    ),
                     ..Change::default()
                 }
             }

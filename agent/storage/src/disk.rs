@@ -132,11 +132,14 @@ pub fn bounding(layers: &Path) -> QuotaMode {
         Ok(if seen?.bytes == PROBE_BYTES {
             QuotaMode::Quota
         } else {
-            QuotaMode::Polling("its project quotas count and do not refuse".into())
+            QuotaMode::Polling(
+                "project quotas are not enforced; mount the file system with `prjquota`".into(),
+            )
         })
     };
-    tried()
-        .unwrap_or_else(|error| QuotaMode::Polling(format!("it has no project quotas ({error})")))
+    tried().unwrap_or_else(|error| {
+        QuotaMode::Polling(format!("the file system has no project quotas ({error})"))
+    })
 }
 
 /// The quota of a pod's container: `slot` is unique among the pods of a node, `at` its place in the
@@ -206,12 +209,12 @@ impl fmt::Display for Over {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Bytes { held, allowed } => {
-                write!(f, "its layer holds {} of ", show_size(*held))?;
+                write!(f, "the writable layer uses {} of ", show_size(*held))?;
                 write!(f, "{} allowed (`disk`)", show_size(*allowed))
             }
-            Self::Entries => write!(f, "its layer has more than {ENTRIES_MAX} files"),
+            Self::Entries => write!(f, "the writable layer has more than {ENTRIES_MAX} files"),
             Self::Depth => {
-                write!(f, "its layer has directories nested deeper than {DEPTH_MAX}")
+                write!(f, "the writable layer has directories nested deeper than {DEPTH_MAX}")
             }
         }
     }
@@ -326,7 +329,7 @@ impl UsageMonitor {
                 }
                 Err(Errno::NOENT) => {}
                 Err(error) => {
-                    tracing::warn!(path = %layer.dir.display(), %error, "cannot measure a layer");
+                    tracing::warn!(path = %layer.dir.display(), %error, "cannot measure a container's disk usage");
                 }
             }
         }
@@ -343,7 +346,8 @@ impl UsageMonitor {
                 if held > bytes {
                     let (held, may) = (show_size(held), show_size(bytes));
                     let name = &volume.name;
-                    let text = format!("volume {name} holds {held} of its {may}; raise `size`");
+                    let text =
+                        format!("volume {name} uses {held}, over its size of {may}; raise `size`");
                     volumes.push((layer.claim.clone(), text));
                 }
             }
@@ -372,7 +376,7 @@ fn full(layer: &Layer) -> Option<String> {
     }
     let (name, size) = (&layer.container, show_size(own.bytes));
     Some(format!(
-        "container {name}: its layer is full ({size}): what it writes fails; remove files in it, or raise `disk`"
+        "container {name}: the writable layer is full ({size}) and writes fail; delete files or raise `disk`"
     ))
 }
 
@@ -384,11 +388,11 @@ fn full_volume(volume: &Volume) -> Option<String> {
         let size = show_size(own.bytes);
         if volume.bytes.is_none() {
             return format!(
-                "volume {name} has {size} and its disk has no more: what is written to it fails; `quelea volume ls` and `quelea image ls` say what is there"
+                "volume {name} cannot grow beyond {size}: the node's disk is full and writes fail; see `quelea volume ls` and `quelea image ls`"
             );
         }
         format!(
-            "volume {name} is full ({size}): what is written to it fails; remove files in it, or raise `size`"
+            "volume {name} is full ({size}) and writes fail; delete files or raise `size`"
         )
     })
 }
@@ -402,7 +406,7 @@ fn pids_limit_hit(layer: &Layer) -> Option<String> {
     let most = std::fs::read_to_string(cgroup.join("pids.max")).ok()?;
     let (name, most) = (&layer.container, most.trim());
     Some(format!(
-        "container {name} was refused processes beyond its {most} (`pids`); raise `pids`, or make it start fewer"
+        "container {name} hit its limit of {most} processes (`pids`); raise `pids` or start fewer processes"
     ))
 }
 
@@ -507,10 +511,10 @@ mod tests {
         let held = |bytes, entries, deep| LayerUsage { bytes, entries, deep };
         assert_eq!(held(1 << 20, ENTRIES_MAX, false).over(1 << 20), None);
         let over = held(1_288_490_188, 3, false).over(1 << 30).unwrap();
-        assert_eq!(over.to_string(), "its layer holds 1.2Gi of 1Gi allowed (`disk`)");
+        assert_eq!(over.to_string(), "the writable layer uses 1.2Gi of 1Gi allowed (`disk`)");
         assert_eq!(held(1, ENTRIES_MAX + 1, false).over(1), Some(Over::Entries));
         assert_eq!(held(1, 1, true).over(1), Some(Over::Depth));
-        assert!(held(2, ENTRIES_MAX + 1, true).over(1).unwrap().to_string().contains("holds 2B"));
+        assert!(held(2, ENTRIES_MAX + 1, true).over(1).unwrap().to_string().contains("uses 2B"));
     }
 
     #[test]

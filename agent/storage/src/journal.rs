@@ -113,7 +113,7 @@ impl Journal {
         // If the thread has exited, the agent is exiting too.
         if let Err(TrySendError::Full(_)) = self.notes.try_send(Box::new(note)) {
             tracing::error!(
-                "the disk is so slow that the history or the audit log lacks something"
+                "the disk is too slow: dropped an entry of the app history or the audit log"
             );
         }
     }
@@ -134,7 +134,7 @@ fn write(notes: &Receiver<Box<Note>>, mut history: History, mut log: Log, mut ev
             Err(RecvTimeoutError::Disconnected) => return,
         };
         if let Err(error) = written {
-            tracing::error!(%error, "the history, the audit log or the events lack something");
+            tracing::error!(%error, "cannot write to the app history, the audit log or the event log");
         }
         if flush_at.is_some_and(|at| at <= Instant::now()) {
             log.flush();
@@ -155,7 +155,13 @@ mod tests {
         let dir = scratch::temp_dir("events");
         let (about, message) = ("pod/a.0".to_owned(), "it fell".to_owned());
         let event = |cursor| NodeEvent {
-            event: Event { cursor, at_ms: 7, about: about.clone(), message: message.clone() },
+            event: Event {
+                cursor,
+                at_ms: 7,
+                about: about.clone(),
+                message: message.clone(),
+                ..Event::default()
+            },
             namespace: Some("shop".into()),
         };
         let journal = Journal::start(&dir).unwrap();

@@ -37,16 +37,25 @@ impl fmt::Display for Shortage {
         let Room { bytes, free_bytes, .. } = self.room;
         write!(
             f,
-            "this node's disk of {} has {} free and keeps {} in reserve",
+            "not enough disk space: the node's disk of {} has {} free and keeps {} in reserve",
             show_size(bytes),
             show_size(free_bytes),
             show_size(Limits::reserve_of(bytes)),
         )?;
         if self.wanted_bytes > 0 {
-            write!(f, ", {} more do not fit", show_size(self.wanted_bytes))?;
+            write!(f, ", but {} is needed", show_size(self.wanted_bytes))?;
         }
-        f.write_str("; stop apps or remove images (`quelea image rm`) that it has, or give it a larger disk")
+        f.write_str("; stop apps or remove images (`quelea image rm`), or enlarge the disk")
     }
+}
+
+impl std::error::Error for Shortage {}
+
+/// A disk with less than its reserve free.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskFull {
+    pub disk_bytes: u64,
+    pub reserve_bytes: u64,
 }
 
 /// Checks that a write at `path` leaves the reserve free. If statfs fails it passes, and the write
@@ -63,16 +72,11 @@ pub fn check(path: &Path, wanted_bytes: u64) -> Result<(), Shortage> {
 /// The node condition for a disk with less than its reserve free. Once `reported`, it lasts until a
 /// quarter more than the reserve is free; this hysteresis keeps the node's record from flapping.
 #[must_use]
-pub fn condition(room: &Room, reported: bool) -> Option<String> {
+pub fn condition(room: &Room, reported: bool) -> Option<DiskFull> {
     let reserve = Limits::reserve_of(room.bytes);
     let needed = if reported { reserve + reserve / 4 } else { reserve };
-    (room.free_bytes < needed).then(|| {
-        format!(
-            "its disk of {} is full, less than {} are free: `quelea volume ls` and `quelea image ls` say what is there",
-            show_size(room.bytes),
-            show_size(reserve)
-        )
-    })
+    let full = DiskFull { disk_bytes: room.bytes, reserve_bytes: reserve };
+    (room.free_bytes < needed).then_some(full)
 }
 
 #[cfg(test)]
@@ -92,16 +96,16 @@ mod tests {
         assert_eq!(shortage(128 * MIB, 0, u64::MAX).bytes(), u64::MAX);
         assert_eq!(shortage(0, 0, 0).bytes(), 0);
         let reported = shortage(128 * MIB, 20 * MIB, 30 * MIB).to_string();
-        let words = "disk of 128Mi has 20Mi free and keeps 16Mi in reserve, 30Mi more do not fit; stop apps or remove images";
+        let words = "disk of 128Mi has 20Mi free and keeps 16Mi in reserve, but 30Mi is needed; stop apps or remove images";
         assert!(reported.contains(words), "{reported}");
-        assert!(!shortage(128 * MIB, MIB, 0).to_string().contains("more do not"));
+        assert!(!shortage(128 * MIB, MIB, 0).to_string().contains("is needed"));
     }
 
     #[test]
     fn the_full_disk_condition_has_hysteresis() {
         let room = |free_bytes| Room { bytes: 128 * MIB, free_bytes, in_memory: false };
-        let reported = condition(&room(15 * MIB), false).unwrap();
-        assert!(reported.contains("disk of 128Mi is full, less than 16Mi are free"), "{reported}");
+        let full = DiskFull { disk_bytes: 128 * MIB, reserve_bytes: 16 * MIB };
+        assert_eq!(condition(&room(15 * MIB), false), Some(full));
         assert_eq!(condition(&room(17 * MIB), false), None);
         assert!(condition(&room(17 * MIB), true).is_some(), "it does not come and go");
         assert_eq!(condition(&room(20 * MIB), true), None);

@@ -17,6 +17,7 @@ use self::retention::History;
 use crate::disk::{self, QuotaMode};
 
 mod directory;
+mod error;
 mod fill;
 mod import;
 pub mod mark;
@@ -28,6 +29,7 @@ mod snapshot;
 mod wire;
 
 pub use directory::{copy_to, restore_from};
+pub use error::{Error, RecoveryError};
 use fill::Roots;
 pub use import::import;
 pub use snapshot::Snapshot;
@@ -56,11 +58,11 @@ impl Owner {
     ///
     /// # Errors
     /// A name is invalid.
-    pub fn named(namespace: String, app: String, slot: u32) -> Result<Self, String> {
+    pub fn named(namespace: String, app: String, slot: u32) -> Result<Self, Error> {
         if name_is_valid(&namespace) && name_is_valid(&app) {
             return Ok(Self { namespace, app, slot });
         }
-        Err(format!("{namespace:?} and {app:?} name no app: a-z, 0-9 and - are in such names"))
+        Err(Error::InvalidName { namespace, app })
     }
 
     /// The key by which the scheduler identifies the files.
@@ -118,7 +120,7 @@ pub fn list_retained(state: &Path) -> Vec<Data> {
 
 fn data(owner: Owner, dir: PathBuf) -> Data {
     let unreadable = |error: std::io::Error| Mark {
-        state: State::Superseded { reason: format!("its mark cannot be read: {error}") },
+        state: State::Superseded { reason: format!("cannot read the volume metadata: {error}") },
         ..Mark::default()
     };
     let mark = mark::read(&Real, &dir).map_or_else(unreadable, Option::unwrap_or_default);
@@ -150,13 +152,13 @@ fn below(root: &Path) -> Vec<(Owner, PathBuf)> {
 
 /// Runs at the agent's start: finishes moves that a power cut interrupted and removes stale
 /// snapshots and imports. Returns the errors.
-pub fn recover(state: &Path) -> Vec<String> {
+pub fn recover(state: &Path) -> Vec<RecoveryError> {
     let mut errors = Vec::new();
     snapshot::forget_all(state);
     import::forget_all(state);
     for (owner, _) in below(&state.join(DIR).join(mark::ARRIVING)) {
-        if let Err(error) = mark::settle(&Real, &owner.places(state), identity::wall_ms()) {
-            errors.push(format!("files of {owner} that came from another node: {error}"));
+        if let Err(source) = mark::settle(&Real, &owner.places(state), identity::wall_ms()) {
+            errors.push(RecoveryError { owner, source });
         }
     }
     errors
@@ -229,11 +231,11 @@ pub fn expect(
     (epoch, from, mut history): (u64, &str, History),
     spec: &Spec,
     bounding: &QuotaMode,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     let has = |name: &String| spec.volumes.iter().any(|volume| volume.name == *name);
     history.copied.retain(|name, _| name.is_empty() || has(name));
     let dir = places.arriving();
-    let error = |e: std::io::Error| format!("{}: {e}", dir.display());
+    let error = |error| Error::Directory { dir: dir.clone(), error };
     let expected = Mark { epoch, history, ..promised(spec) };
     mark::expect(&Real, places, from, expected, identity::wall_ms()).map_err(error)?;
     sweep(state).map_err(error)?;
@@ -253,7 +255,7 @@ fn promised(spec: &Spec) -> Mark {
 
 /// Sets a volume's quota to its size or to a share of the free space. False if its size cannot be
 /// enforced.
-fn bound(path: &Path, volume: &spec::Volume, bounding: &QuotaMode) -> Result<bool, String> {
+fn bound(path: &Path, volume: &spec::Volume, bounding: &QuotaMode) -> Result<bool, Error> {
     if *bounding != QuotaMode::Quota {
         return Ok(volume.bound().is_none());
     }
@@ -261,7 +263,7 @@ fn bound(path: &Path, volume: &spec::Volume, bounding: &QuotaMode) -> Result<boo
         Some(bytes) => imagefs::quota::renew(path, disk::volume_quota(path, bytes)),
         None => disk::open::bound(path, 1),
     };
-    set.map(|()| true).map_err(|e| format!("volume {}: {e}", volume.name))
+    set.map(|()| true).map_err(|error| Error::Quota { volume: volume.name.clone(), error })
 }
 
 /// Binds of a container for the volumes that are kept in `dir`, and for directories of the host.
@@ -291,22 +293,12 @@ pub fn is_persistent(spec: &Spec, volume: &str) -> bool {
 ///
 /// # Errors
 /// The files have moved to another node, or the disk fails.
-pub fn begin(places: &Places, epoch: u64, spec: &Spec) -> Result<(), String> {
+pub fn begin(places: &Places, epoch: u64, spec: &Spec) -> Result<(), Error> {
     let (dir, now_ms) = (places.home(), identity::wall_ms());
-    let error = |e: std::io::Error| {
-        let hint = match e.kind() {
-            std::io::ErrorKind::ReadOnlyFilesystem => {
-                "; the kernel makes a disk that fails read-only: see its log, and have what can move leave by `quelea drain`"
-            }
-            std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => {
-                "; `quelea volume ls` shows what is kept there, `quelea volume rm` gives it back"
-            }
-            _ => "",
-        };
-        format!("files in {}: {e}{hint}", dir.display())
-    };
+    let error = |error| Error::Directory { dir, error };
     match mark::begin(&Real, places, Mark { epoch, ..promised(spec) }, now_ms).map_err(error)? {
-        Some(to) => Err(slots::moved_message(&to)),
+        Some(to) if to.is_empty() => Err(Error::NewerVersion),
+        Some(to) => Err(Error::Moved { to }),
         None => Ok(()),
     }
 }
@@ -328,7 +320,7 @@ pub fn complete(
     }
 }
 
-/// Creates missing volumes (see `fill`). Returns a node condition if a size cannot be enforced.
+/// Creates missing volumes (see `fill`). Returns whether all their sizes are enforced.
 ///
 /// # Errors
 /// A volume cannot be created.
@@ -338,18 +330,16 @@ pub fn make(
     roots: &[Option<PathBuf>],
     ids: IdMap,
     bounding: &QuotaMode,
-) -> Result<Option<String>, String> {
-    let (roots, mut condition) = (Roots { paths: roots, ids }, None);
+) -> Result<bool, Error> {
+    let (roots, mut enforced) = (Roots { paths: roots, ids }, true);
     for volume in spec.volumes.iter().filter(|volume| volume.kind == VolumeKind::Local) {
         let path = dir.join(&volume.name);
         if !path.exists() {
             fill::make(dir, volume, spec, roots, bounding)?;
         }
-        if !bound(&path, volume, bounding)? {
-            condition = Some(format!("volumes are not held to their size: {bounding}"));
-        }
+        enforced &= bound(&path, volume, bounding)?;
     }
-    Ok(condition)
+    Ok(enforced)
 }
 
 #[cfg(test)]
@@ -385,8 +375,8 @@ mod tests {
         let dir = slot_dir(&state, "shop", "db", 2);
         let polling = QuotaMode::Polling("a test".into());
         for _ in 0..2 {
-            let condition = make(&dir, &spec, &[Some(root.clone())], map, &polling).unwrap();
-            assert!(condition.unwrap().contains("a test"));
+            let enforced = make(&dir, &spec, &[Some(root.clone())], map, &polling).unwrap();
+            assert!(!enforced);
         }
         let metadata = fs::metadata(dir.join("data")).unwrap();
         assert_eq!((metadata.uid(), metadata.gid()), (999, 70), "as the image has it");

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imagefs::ImageRecord;
-use records::Submission;
+use records::{Submission, SubmissionError};
 use sched::Spec;
-use sched::spec::{EpochOverride, Expr};
+use sched::spec::{Diagnostic, EpochOverride, Expr, ValueError};
 
 /// An app as an operator submitted it.
 #[derive(Clone, Debug)]
@@ -17,6 +17,30 @@ pub struct App {
     pub images: BTreeMap<String, ImageRecord>,
     /// The rollback target and its images; `None` too if this build cannot read it.
     pub fallback: Option<(Arc<Spec>, BTreeMap<String, ImageRecord>)>,
+}
+
+/// Why this build cannot read an app's record.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum AppError {
+    /// The submission or one of its image records cannot be decoded.
+    #[error(transparent)]
+    Submission(#[from] SubmissionError),
+    /// The record's key and its submission name different apps.
+    #[error("the submission is for {found}, not {expected}")]
+    WrongApp { expected: String, found: String },
+    /// The spec has mistakes; the first is shown.
+    #[error("{}", .0.first().map(ToString::to_string).unwrap_or_default())]
+    Spec(Vec<Diagnostic>),
+    /// The submission and its spec name different apps.
+    #[error("the spec is for {found}, but was submitted as {expected}")]
+    WrongSpec { expected: String, found: String },
+    /// A placement condition or the time zone rule of the submission is invalid.
+    #[error(transparent)]
+    Value(#[from] ValueError),
+    /// The submission has no record of an image that the spec uses.
+    #[error("image {image} is not pinned to a digest in the submission")]
+    Unpinned { image: String },
 }
 
 /// An image reference pinned to the digest in the submission.
@@ -30,9 +54,9 @@ pub fn pinned(reference: &str, digest: &str) -> String {
 /// Reads what an operator submitted for an app.
 ///
 /// # Errors
-/// A message about the first part that this build cannot read.
-pub fn read(namespace: &str, app: &str, body: &[u8]) -> Result<App, String> {
-    let submission = Submission::from_body(body).map_err(|error| error.to_string())?;
+/// The first part that this build cannot read.
+pub fn read(namespace: &str, app: &str, body: &[u8]) -> Result<App, AppError> {
+    let submission = Submission::from_body(body)?;
     let (submission, spec, images) = decode(namespace, app, submission)?;
     let fallback = submission.fallback().ok().flatten().and_then(|old| {
         let (_, spec, images) = decode(namespace, app, old).ok()?;
@@ -45,16 +69,16 @@ fn decode(
     namespace: &str,
     app: &str,
     submission: Submission,
-) -> Result<(Submission, Spec, BTreeMap<String, ImageRecord>), String> {
+) -> Result<(Submission, Spec, BTreeMap<String, ImageRecord>), AppError> {
+    let expected = || format!("{namespace}/{app}");
     if submission.namespace != namespace || submission.app != app {
-        let named = format!("{}/{}", submission.namespace, submission.app);
-        return Err(format!("it is for {named}, not {namespace}/{app}"));
+        let found = format!("{}/{}", submission.namespace, submission.app);
+        return Err(AppError::WrongApp { expected: expected(), found });
     }
-    let mut spec = submission
-        .spec()
-        .map_err(|diagnostics| diagnostics.first().map(ToString::to_string).unwrap_or_default())?;
+    let mut spec = submission.spec().map_err(AppError::Spec)?;
     if spec.namespace != namespace || spec.app != app {
-        return Err("its spec names another app than its envelope".into());
+        let found = format!("{}/{}", spec.namespace, spec.app);
+        return Err(AppError::WrongSpec { expected: expected(), found });
     }
     for condition in &submission.require {
         spec.place.require.push(Expr::parse(condition)?);
@@ -74,11 +98,11 @@ fn decode(
         schedule.rule.clone_from(&submission.zone_rule);
         schedule.times()?;
     }
-    let images = submission.image_records().map_err(|error| error.to_string())?;
+    let images = submission.image_records()?;
     for container in spec.containers.iter_mut().filter(|c| c.exec.is_none()) {
         let image = images
             .get(&container.image)
-            .ok_or_else(|| format!("the image {} is not pinned to a digest", container.image))?;
+            .ok_or_else(|| AppError::Unpinned { image: container.image.clone() })?;
         container.image = pinned(&container.image, &image.manifest_digest.to_string());
     }
     spec.containers.pack();
@@ -122,7 +146,7 @@ mod tests {
     }
 
     fn refused(submission: &Submission) -> String {
-        read("shop", "web", &submission.encode()).unwrap_err()
+        read("shop", "web", &submission.encode()).unwrap_err().to_string()
     }
 
     #[test]
@@ -168,11 +192,12 @@ mod tests {
     #[test]
     fn a_body_that_contradicts_its_key_is_refused() {
         let good = submission("nginx:1");
-        assert!(read("shop", "db", &good.encode()).unwrap_err().contains("for shop/web, not"));
+        let misplaced = read("shop", "db", &good.encode()).unwrap_err();
+        assert_eq!(misplaced.to_string(), "the submission is for shop/web, not shop/db");
         let unpinned = Submission { images: BTreeMap::new(), ..good.clone() };
         assert!(refused(&unpinned).contains("nginx:1 is not pinned"));
         let other = Submission { document: good.document.replace("web", "db"), ..good.clone() };
-        assert!(refused(&other).contains("another app than its envelope"));
+        assert!(refused(&other).contains("for shop/db, but was submitted as shop/web"));
         let condition = Submission { require: vec!["rack ==".into()], ..good };
         assert!(!refused(&condition).is_empty());
     }

@@ -26,7 +26,7 @@ use sched::MemberState;
 use sched::quota::Quota;
 use shutdown::Shutdown;
 
-pub use app::{App, pinned, read};
+pub use app::{App, AppError, pinned, read};
 
 /// After a stall this long, other nodes may have replaced this node's pods. A merely busy machine
 /// stalls for less; a node that was declared dead sooner learns that from its peers.
@@ -45,7 +45,7 @@ pub trait Shell {
     /// A record other than an app has changed or was deleted.
     fn record(&mut self, record: &Record);
     /// An app has a new version, was deleted (`None`), or cannot be read (`Err`).
-    fn app(&mut self, record: &Record, app: Result<Option<App>, String>);
+    fn app(&mut self, record: &Record, app: Result<Option<App>, AppError>);
     /// A record became void or expired. Unlike a deletion, this stops no pod.
     fn dropped(&mut self, key: &str);
     /// The scheduler wants this pod to run here.

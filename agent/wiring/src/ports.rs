@@ -55,7 +55,7 @@ pub fn allocate<'a>(
         if let Some(owner) = owners.conflict(publish) {
             let (name, (namespace, other)) = (claim.contested(owner.publish), owner.app);
             let reason =
-                format!("{name} is published by {namespace}/{other}, which has claimed it longer");
+                format!("{name} is published by {namespace}/{other}, which requested it first");
             allocation.conflicts.entry(app.clone()).or_default().push(reason);
             continue;
         }
@@ -148,6 +148,16 @@ pub struct Firewall {
     backoff_us: Option<u64>,
 }
 
+/// The kernel has refused an update; the previous rules stay.
+#[derive(Debug, PartialEq, Eq)]
+pub struct FirewallFailure<E> {
+    /// The number of ports in the update.
+    pub ports: usize,
+    pub error: E,
+    /// The time until the next attempt.
+    pub retry_s: u64,
+}
+
 impl Firewall {
     /// Whether an update is running. [`Self::request`] has to wait for its [`Self::complete`].
     pub fn is_busy(&self) -> bool {
@@ -171,8 +181,12 @@ impl Firewall {
     }
 
     /// Takes the result of an update: the ports that were skipped because host programs occupy
-    /// them, or the kernel's refusal of the whole update. Returns a message for a refusal.
-    pub fn complete(&mut self, now_us: u64, result: Result<Vec<InUse>, String>) -> Option<String> {
+    /// them, or the kernel's refusal of the whole update.
+    pub fn complete<E>(
+        &mut self,
+        now_us: u64,
+        result: Result<Vec<InUse>, E>,
+    ) -> Option<FirewallFailure<E>> {
         self.busy = false;
         match result {
             Ok(in_use) => {
@@ -187,10 +201,7 @@ impl Firewall {
                 (self.backoff_us, self.retry_at_us) = (Some(pause_us), Some(now_us + pause_us));
                 let ports: usize =
                     self.requested.iter().flatten().map(|(port, _)| port.ports().count()).sum();
-                Some(format!(
-                    "{ports} published ports are not led to their apps, those of before are: {error}; tried again every {} s",
-                    pause_us / 1_000_000
-                ))
+                Some(FirewallFailure { ports, error, retry_s: pause_us / 1_000_000 })
             }
         }
     }
@@ -207,7 +218,7 @@ impl Firewall {
             let protocol = if one.tcp { "tcp" } else { "udp" };
             let of = self.applied.iter().filter(|(port, _)| port.has(one));
             for (_, app) in of {
-                let why = format!("{}/{protocol} is used by {} of this machine", one.port, one.by);
+                let why = format!("{}/{protocol} is used by {} on the host", one.port, one.by);
                 taken.entry(app.clone()).or_default().push(why);
             }
         }

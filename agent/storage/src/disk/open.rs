@@ -34,7 +34,7 @@ pub(super) fn redistribute<'a>(volumes: impl Iterator<Item = &'a Volume>) {
         if quota::is_bounded(&volume.dir)
             && let Err(error) = bound(&volume.dir, open.len() as u64)
         {
-            tracing::warn!(path = %volume.dir.display(), %error, "cannot bound a volume");
+            tracing::warn!(path = %volume.dir.display(), %error, "cannot set the size limit of a volume");
         }
     }
 }

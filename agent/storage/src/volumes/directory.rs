@@ -85,7 +85,7 @@ impl UntrustedDisk {
         let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
         let file = options.custom_flags(flags.bits().cast_signed()).open(path)?;
         let plain = file.metadata()?.is_file();
-        plain.then_some(file).ok_or_else(|| io::Error::other("it is no file"))
+        plain.then_some(file).ok_or_else(|| io::Error::other("not a regular file"))
     }
 }
 
@@ -153,7 +153,8 @@ pub(super) fn copy_by(mut sender: Sender, from: &Path, to: &Path) -> io::Result<
         let sent = scope
             .spawn(move || sender.pass(from, true, &mut |piece: Vec<u8>| writer.write_all(&piece)));
         let received = receive(to, BufReader::new(reader));
-        let sent = sent.join().map_err(|_| io::Error::other("the reader of the files failed"))?;
+        let sent =
+            sent.join().map_err(|_| io::Error::other("the thread that reads the volume failed"))?;
         // Report the side that failed first; the other only sees a closed pipe.
         match (received, sent) {
             (Ok(_), Ok(passed)) => Ok(passed.bytes),

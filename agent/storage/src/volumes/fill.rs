@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 use containers::beneath;
 use containers::userns::IdMap;
 use rustix::fs::{Mode, OFlags, ResolveFlags, Stat};
-use sched::spec::units::show_size;
 use sched::spec::{Spec, Volume};
 
+use super::Error;
 use super::directory::copy_by;
 use super::mark::{Disk as _, Real};
 use super::send::Sender;
@@ -84,9 +84,9 @@ pub(super) fn make(
     spec: &Spec,
     roots: Roots<'_>,
     bounding: &QuotaMode,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     let name = &volume.name;
-    let error = |e: io::Error| format!("volume {name}: cannot make it in {}: {e}", home.display());
+    let error = |error| Error::Create { volume: name.clone(), dir: home.to_owned(), error };
     let new = home.join(NEW);
     match fs::remove_dir_all(&new) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(error(e)),
@@ -107,9 +107,8 @@ pub(super) fn make(
     if let Some(template) = template.filter(|template| volume.fill && !template.empty) {
         let from = beneath::path_of(&template.dir);
         fits(home, volume, &from)?;
-        copy_by(Sender::of_image(name, roots.ids), &from, &new).map_err(|e| {
-            format!("volume {name}: the image's files cannot be copied into it: {e}")
-        })?;
+        copy_by(Sender::of_image(name, roots.ids), &from, &new)
+            .map_err(|error| Error::Fill { volume: name.clone(), error })?;
         Real.sync_all(&new).map_err(error)?;
         failpoint::hit("filled");
     }
@@ -119,18 +118,16 @@ pub(super) fn make(
 }
 
 /// Whether the image's files fit the volume, and the disk beside its reserve.
-fn fits(home: &Path, volume: &Volume, from: &Path) -> Result<(), String> {
-    let name = &volume.name;
-    let bytes = disk::measure(from)
-        .map_err(|e| format!("volume {name}: cannot look at the image's files for it: {e}"))?
+fn fits(home: &Path, volume: &Volume, from: &Path) -> Result<(), Error> {
+    let name = || volume.name.clone();
+    let image_bytes = disk::measure(from)
+        .map_err(|errno| Error::Fill { volume: name(), error: errno.into() })?
         .bytes;
-    if let Some(size) = volume.bound().filter(|size| bytes > *size) {
-        let (have, size) = (show_size(bytes), show_size(size));
-        return Err(format!(
-            "volume {name}: the image has {have} there, and `size` is {size}: raise `size`, or let it begin empty with `fill = false`"
-        ));
+    if let Some(size_bytes) = volume.bound().filter(|size| image_bytes > *size) {
+        return Err(Error::TooSmall { volume: name(), image_bytes, size_bytes });
     }
-    reserve::check(home, bytes).map_err(|shortage| format!("volume {name}: {shortage}"))
+    reserve::check(home, image_bytes)
+        .map_err(|shortage| Error::NoSpace { volume: name(), shortage })
 }
 
 #[cfg(test)]
@@ -154,7 +151,7 @@ mod tests {
         (state, root, spec)
     }
 
-    fn make(state: &Path, root: &Path, spec: &Spec) -> Result<PathBuf, String> {
+    fn make(state: &Path, root: &Path, spec: &Spec) -> Result<PathBuf, Error> {
         let home = volumes::slot_dir(state, "default", "site", 0);
         let polling = QuotaMode::Polling("a test".into());
         let ids = IdMap::slot(1).unwrap();
@@ -215,7 +212,7 @@ mod tests {
     fn files_of_the_image_that_do_not_fit_make_no_volume() {
         let (state, root, spec) = scene("fill-room", "/srv/www", "64Ki");
         fs::write(root.join("srv/www/big"), vec![1; 100_000]).unwrap();
-        let refused = make(&state, &root, &spec).unwrap_err();
+        let refused = make(&state, &root, &spec).unwrap_err().to_string();
         assert!(refused.contains("volume data: the image has") && refused.contains("raise `size`"));
         assert!(volumes::list(&state)[0].volumes.is_empty(), "the next try begins anew");
         fs::remove_dir_all(state).unwrap();

@@ -256,7 +256,8 @@ pub fn begin(
             return Ok(Some(String::new()));
         }
         Some(_) => {
-            let state = State::Superseded { reason: "an operator gave them up".into() };
+            let state =
+                State::Superseded { reason: "abandoned with `quelea volume abandon`".into() };
             set_aside(disk, places, state, now_ms)?;
         }
         None => {}
@@ -338,7 +339,10 @@ pub fn take(
     }
     match read(disk, &home)? {
         Some(mark) if live(&mark) => Ok(mark),
-        _ => Err(io::Error::new(io::ErrorKind::NotFound, "no such files have arrived")),
+        _ => Err(io::Error::new(
+            io::ErrorKind::NotFound,
+            "this node has not received the requested version of the volumes",
+        )),
     }
 }
 
@@ -349,7 +353,7 @@ pub fn settle(disk: &dyn Disk, places: &Places, since_ms: u64) -> io::Result<()>
         return Ok(());
     }
     if disk.is_dir(&home) {
-        let reason = "others took their place".to_owned();
+        let reason = "replaced by another copy of the volumes".to_owned();
         set_aside(disk, places, State::Superseded { reason }, since_ms)?;
     }
     rename_synced(disk, &arriving, &home)
@@ -390,14 +394,22 @@ pub fn restore(
     };
     let Some(kept) = kept else {
         let home = places.home();
-        let none = || io::Error::new(io::ErrorKind::NotFound, "it has none");
+        let none = || {
+            io::Error::new(
+                io::ErrorKind::NotFound,
+                "this node has no volumes or copies of the requested replica",
+            )
+        };
         let mark = live(read(disk, &home)?.ok_or_else(none)?);
         return write(disk, &home, &mark).map(|()| mark);
     };
     let all = places.all_retained(disk);
     let found = all.into_iter().find(|(path, _)| path.file_name().is_some_and(|name| name == kept));
     let (path, mark) = found.ok_or_else(|| {
-        io::Error::new(io::ErrorKind::NotFound, format!("it has kept none with the number {kept}"))
+        io::Error::new(
+            io::ErrorKind::NotFound,
+            format!("this node has no retained copy number {kept}; see `quelea volume ls`"),
+        )
     })?;
     // Stage them like an incoming transfer.
     let arriving = places.arriving();
@@ -432,7 +444,12 @@ pub fn keep_copy(
     let arriving = places.arriving();
     let whole = State::Arrived { from: from.to_owned() };
     let arrived = read_mark(disk, &arriving)?.filter(|m| m.epoch == epoch && m.state == whole);
-    let none = || io::Error::new(io::ErrorKind::NotFound, "no such files have arrived");
+    let none = || {
+        io::Error::new(
+            io::ErrorKind::NotFound,
+            "this node has not received the requested version of the volumes",
+        )
+    };
     let state = State::Copy { from: from.to_owned(), taken };
     let own = Mark { state, since_ms, ..arrived.ok_or_else(none)? };
     retain(disk, places, &arriving, &own, keep)

@@ -81,7 +81,7 @@ fn apply_stream(
             }
             Frame::Data { offset, bytes } => {
                 let Some(OpenFile { entry, fd }) = &file else {
-                    return Err(malformed("bytes of no file"));
+                    return Err(malformed("invalid volume stream: data without a file header"));
                 };
                 received += bytes.len() as u64;
                 write_at(fd, offset, bytes).map_err(|error| with_path(&entry.path, error))?;
@@ -108,9 +108,11 @@ fn open_parent<'a>(root: &OwnedFd, path: &'a [u8]) -> io::Result<(OwnedFd, &'a P
     // Top-level dot files belong to the node.
     let plain = |part| matches!(part, Component::Normal(_));
     if path.as_os_str().as_bytes().first() == Some(&b'.') || !path.components().all(plain) {
-        return Err(malformed("a path that no volume has"));
+        return Err(malformed("invalid volume stream: path is outside the volumes"));
     }
-    let name = path.file_name().ok_or_else(|| malformed("a path without a name"))?;
+    let name = path
+        .file_name()
+        .ok_or_else(|| malformed("invalid volume stream: path has no file name"))?;
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     let parent = parent.unwrap_or(Path::new("."));
     let dir = rustix::fs::openat2(root, parent, DIRECTORY, Mode::empty(), BENEATH)?;

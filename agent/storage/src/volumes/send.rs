@@ -167,7 +167,10 @@ impl Pass<'_> {
 
     fn directory(&mut self, dir: BorrowedFd<'_>, path: &[u8], depth: usize) -> io::Result<()> {
         if depth > DEPTH_MAX {
-            return Err(with_path(path, "directories are nested too deep to be copied"));
+            return Err(with_path(
+                path,
+                "cannot copy the volume: directories are nested too deeply",
+            ));
         }
         let mut names = Vec::new();
         for entry in Dir::read_from(dir)? {
@@ -206,7 +209,9 @@ impl Pass<'_> {
         let name = Path::new(std::ffi::OsStr::from_bytes(name));
         let stat = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
         if self.now.len() >= ENTRIES_MAX {
-            return Err(io::Error::other(format!("there are more than {ENTRIES_MAX} files")));
+            return Err(io::Error::other(format!(
+                "cannot copy a volume with more than {ENTRIES_MAX} files"
+            )));
         }
         let open = |flags| rustix::fs::openat(dir, name, flags | OFlags::NONBLOCK, Mode::empty());
         match FileType::from_raw_mode(stat.st_mode) {

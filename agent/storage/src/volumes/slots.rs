@@ -3,12 +3,14 @@
 //! simulator, carry out its orders.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 
 use sched::Sched;
 use sched::record::ClaimRecord;
 use sched::spec::schedule;
 
 use super::Owner;
+pub use super::error::SlotError;
 use super::mark::{Mark, State};
 use super::retention::{History, LastCopy};
 
@@ -23,7 +25,7 @@ const HANDOVER_RETRY_US: u64 = 5_000_000;
 const COPY_RETRY_US: u64 = 300_000_000;
 const SWEEP_INTERVAL_US: u64 = 3_600_000_000;
 /// Concurrent incoming transfers.
-const ARRIVING_MAX: usize = 16;
+pub(super) const ARRIVING_MAX: usize = 16;
 
 /// An operation on a slot's files.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,8 +79,21 @@ pub enum Due {
     Order(Order),
     /// A drain requires the files to move.
     Move(Owner),
-    /// A scheduled copy, or the volume and the reason that it cannot be copied.
-    Copy(Owner, Result<Copy, (String, String)>),
+    /// A scheduled copy.
+    Copy(Owner, Copy),
+    /// A copy is due, but no node can take it.
+    NoCopyTarget {
+        owner: Owner,
+        volume: String,
+        error: SlotError,
+    },
+}
+
+/// A move or copy that has ended.
+#[derive(Debug, PartialEq, Eq)]
+pub struct EndedMove {
+    /// The pod that was stopped for it and has kept the slot occupied.
+    pub claim: Option<String>,
 }
 
 /// The node state that decisions depend on.
@@ -193,8 +208,8 @@ pub fn missed_copies(files: &Files, view: &impl View) -> Vec<(Owner, String)> {
             let reason = match local.copy_failures.get(name) {
                 Some((_, reason)) if local.history.is_due(name, every_ms, now_ms) => reason,
                 _ if !local.history.is_overdue(name, every_ms, now_ms) => return None,
-                _ if view.pod(&local.owner)? => "its copy is overdue",
-                _ => "its copy is overdue, because the pod is not ready",
+                _ if view.pod(&local.owner)? => "the scheduled backup copy is overdue",
+                _ => "the scheduled backup copy is overdue because the pod is not ready",
             };
             Some(format!("volume {name}: {reason}"))
         });
@@ -215,7 +230,7 @@ impl Moves {
 
     /// Messages for operators, by slot: the transfer status or divergence, and the last error.
     #[must_use]
-    pub fn words(
+    pub fn statuses(
         &self,
         name: &str,
         files: &Files,
@@ -224,7 +239,7 @@ impl Moves {
         let live = files.iter().filter(|(_, local)| local.moved.is_none());
         let diverged = live.filter_map(|(hash, local)| {
             let node = newer_than(name, local, view)?;
-            Some((*hash, format!("diverged: the slot goes on with newer files on {node}")))
+            Some((*hash, format!("diverged: the pod now uses newer data on {node}")))
         });
         let leaving = self.leaving.iter().map(|(hash, l)| (*hash, l.status.clone()));
         let failed = self.failed.iter().map(|(hash, (_, why))| (*hash, why.clone()));
@@ -242,18 +257,19 @@ impl Moves {
     ///
     /// # Errors
     /// The slot's pod runs here, or its files are being moved.
-    pub fn restore(&self, owner: &Owner, view: &impl View) -> Result<u64, String> {
+    pub fn restore(&self, owner: &Owner, view: &impl View) -> Result<u64, SlotError> {
         if view.pod(owner).is_some() {
-            return Err(format!(
-                "{owner} runs here with the files that it has: `quelea stop {}/{}` first",
-                owner.namespace, owner.app
-            ));
+            return Err(SlotError::PodRunning { owner: owner.clone() });
         }
-        if self.leaving.contains_key(&owner.hash()) {
-            return Err(format!("the files of {owner} are on their way to another node"));
-        }
+        self.check_idle(owner)?;
         let (namespace, app) = place(owner);
         Ok(view.sched().newest_files(namespace, app, owner.slot).saturating_add(1))
+    }
+
+    fn check_idle(&self, owner: &Owner) -> Result<(), SlotError> {
+        self.leaving.get(&owner.hash()).map_or(Ok(()), |leaving| {
+            Err(SlotError::Busy { owner: owner.clone(), status: leaving.status.clone() })
+        })
     }
 }
 
@@ -262,17 +278,17 @@ impl Slots<'_> {
     ///
     /// # Errors
     /// They are on their way to another node.
-    pub fn files_for(&mut self, claim: &sched::Claim) -> Result<u64, String> {
+    pub fn files_for(&mut self, claim: &sched::Claim) -> Result<u64, SlotError> {
         let owner = Owner::of(&claim.record);
         let hash = owner.hash();
         if self.moves.leaving.get(&hash).is_some_and(|leaving| !leaving.to.is_empty()) {
-            return Err("its files are being moved to another node: it starts there".into());
+            return Err(SlotError::Moving { owner });
         }
         let chosen = claim.spec.files.get(&owner.slot).map_or(0, |chosen| chosen.epoch);
         let (epoch, bytes) = (chosen.max(1), claim.spec.volume_bytes());
         match self.files.get_mut(&hash) {
             Some(LocalVolume { moved: Some((to, there)), .. }) if *there >= epoch => {
-                return Err(moved_message(to));
+                return Err(SlotError::moved(&owner, to));
             }
             Some(own) if own.moved.is_none() && own.epoch >= chosen => {
                 own.bytes = bytes;
@@ -290,17 +306,13 @@ impl Slots<'_> {
     ///
     /// # Errors
     /// Something still uses them, or will.
-    pub fn give_up(&mut self, owner: &Owner, view: &impl View) -> Result<(), String> {
+    pub fn give_up(&mut self, owner: &Owner, view: &impl View) -> Result<(), SlotError> {
         let Owner { namespace, app, slot } = owner;
         if view.pod(owner).is_some() {
-            return Err(format!(
-                "{app}.{slot} still runs here: `quelea stop {namespace}/{app}` first"
-            ));
+            return Err(SlotError::PodRunning { owner: owner.clone() });
         }
         if view.sched().spec_of(namespace, app).is_some_and(|spec| *slot < spec.replicas) {
-            return Err(format!(
-                "{namespace}/{app} still wants its slot {slot}: delete the app by `quelea rm {namespace}/{app}`, or give it fewer replicas"
-            ));
+            return Err(SlotError::StillWanted { owner: owner.clone() });
         }
         self.files.remove(&owner.hash());
         Ok(())
@@ -309,31 +321,25 @@ impl Slots<'_> {
     /// Queues a move for an operator or a drain, and returns the target node.
     ///
     /// # Errors
-    /// There are none here, they are on their way already, or nobody can take them.
+    /// There are none here, they are being moved already, or no node can take them.
     pub fn order_move(
         &mut self,
         owner: &Owner,
         to: Option<&str>,
         view: &impl View,
-    ) -> Result<String, String> {
-        let name = self.name;
-        let hash = owner.hash();
-        let local =
-            self.files.get(&hash).ok_or_else(|| format!("{name} has no files of {owner}"))?;
+    ) -> Result<String, SlotError> {
+        let Some(local) = self.files.get(&owner.hash()) else {
+            return Err(SlotError::NoVolumes { node: self.name.into(), owner: owner.clone() });
+        };
         if let Some((there, _)) = &local.moved {
-            if there.is_empty() {
-                return Err(moved_message(there));
-            }
-            return Err(format!("the files of {owner} were moved from {name} to {there}"));
+            return Err(SlotError::moved(owner, there));
         }
-        if let Some(leaving) = self.moves.leaving.get(&hash) {
-            return Err(format!("the files of {owner} are on their way: {}", leaving.status));
-        }
+        self.moves.check_idle(owner)?;
         if self.moves.leaving.len() >= MOVES_MAX {
-            return Err(format!("{MOVES_MAX} moves wait on {name}, no more"));
+            return Err(SlotError::QueueFull { node: self.name.into() });
         }
         let to = view.sched().new_home(place(owner), owner.slot, to)?;
-        self.leave(owner, "waits for others".into());
+        self.leave(owner, "queued for a move".into());
         Ok(to)
     }
 
@@ -346,19 +352,17 @@ impl Slots<'_> {
     ///
     /// # Errors
     /// Why there can be no copy, and what to do.
-    pub fn order_copy(&mut self, owner: &Owner, to: &str) -> Result<(), String> {
+    pub fn order_copy(&mut self, owner: &Owner, to: &str) -> Result<(), SlotError> {
         let name = self.name;
         let hash = owner.hash();
         if self.files.get(&hash).is_none_or(|local| local.moved.is_some()) {
-            return Err(format!("{name} has no files of {owner} that count"));
+            return Err(SlotError::NoVolumes { node: name.to_owned(), owner: owner.clone() });
         }
         if to == name {
-            return Err(format!("the files of {owner} are on {name} already: name another node"));
+            return Err(SlotError::SameNode { node: name.to_owned(), owner: owner.clone() });
         }
-        if let Some(leaving) = self.moves.leaving.get(&hash) {
-            return Err(format!("the files of {owner} are under way: {}", leaving.status));
-        }
-        self.leave(owner, format!("is copied to {to}"));
+        self.moves.check_idle(owner)?;
+        self.leave(owner, format!("copying to {to}"));
         Ok(())
     }
 
@@ -370,18 +374,20 @@ impl Slots<'_> {
     /// Starts a queued move. Validates the target again, and returns it with the new epoch.
     ///
     /// # Errors
-    /// Nobody can take them any more, or they are gone.
+    /// No node can take them any more, or they are gone.
     pub fn begin_move(
         &mut self,
         owner: &Owner,
         to: &str,
         view: &impl View,
-    ) -> Result<(String, u64), String> {
+    ) -> Result<(String, u64), SlotError> {
         let to = view.sched().new_home(place(owner), owner.slot, Some(to))?;
         // Count from the local epoch: a higher one claimed by another node is not trusted.
-        let local = self.files.get(&owner.hash()).ok_or("its files are gone")?;
+        let local = self.files.get(&owner.hash());
+        let local = local.ok_or_else(|| SlotError::Gone { owner: owner.clone() })?;
         let epoch = local.epoch.saturating_add(1);
-        let leaving = self.moves.leaving.get_mut(&owner.hash()).ok_or("its move was cancelled")?;
+        let leaving = self.moves.leaving.get_mut(&owner.hash());
+        let leaving = leaving.ok_or_else(|| SlotError::Cancelled { owner: owner.clone() })?;
         leaving.to.clone_from(&to);
         Ok((to, epoch))
     }
@@ -392,7 +398,7 @@ impl Slots<'_> {
     }
 
     /// Sets the progress message of a transfer.
-    pub fn say(&mut self, owner: &Owner, status: String) {
+    pub fn set_status(&mut self, owner: &Owner, status: String) {
         if let Some(leaving) = self.moves.leaving.get_mut(&owner.hash()) {
             leaving.status = status;
         }
@@ -412,47 +418,46 @@ impl Slots<'_> {
         }
     }
 
-    /// Ends a move or copy. Returns its final message and the claim that held the slot; `None` if
-    /// there was no transfer.
+    /// Ends a move or copy; `None` if there was none. A `failure` delays the next attempt, and is
+    /// shown until then.
     pub fn end_move(
         &mut self,
         owner: &Owner,
-        result: Result<String, String>,
+        failure: Option<String>,
         now_us: u64,
-    ) -> Option<(String, Option<String>)> {
+    ) -> Option<EndedMove> {
         let leaving = self.moves.leaving.remove(&owner.hash())?;
-        let status = result.unwrap_or_else(|reason| {
-            self.moves.failed.insert(owner.hash(), (now_us + MOVE_RETRY_US, reason.clone()));
-            format!("its files stay here: {reason}")
-        });
-        Some((status, leaving.claim))
+        if let Some(reason) = failure {
+            self.defer_move(owner, reason, now_us);
+        }
+        Some(EndedMove { claim: leaving.claim })
     }
 
     /// Registers an incoming move or copy.
     ///
     /// # Errors
-    /// It does not have the newest, or the slot runs here.
+    /// The sender does not have the newest files, or the slot runs here.
     pub fn expect(
         &mut self,
         owner: &Owner,
         (from, epoch): (&str, u64),
         copy: bool,
         view: &impl View,
-    ) -> Result<(), String> {
-        let its = view.sched().files_from(from, place(owner), owner.slot)?;
-        if epoch != if copy { its } else { its + 1 } {
-            return Err(format!("{from} has files {its} of {owner}, it cannot hand over {epoch}"));
+    ) -> Result<(), SlotError> {
+        let has = view.sched().files_from(from, place(owner), owner.slot)?;
+        if epoch != if copy { has } else { has + 1 } {
+            let (from, owner) = (from.to_owned(), owner.clone());
+            return Err(SlotError::WrongEpoch { from, owner, has, offered: epoch });
         }
         if view.pod(owner).is_some() {
-            return Err(format!("{owner} runs on {} itself", self.name));
+            return Err(SlotError::RunsOnTarget { node: self.name.into(), owner: owner.clone() });
         }
         let hash = owner.hash();
         if self.moves.arriving.len() >= ARRIVING_MAX && !self.moves.arriving.contains_key(&hash) {
             let gone = self.moves.arriving.iter().find(|(_, (from, _))| !view.is_live(from));
             let gone = gone.map(|(hash, _)| *hash);
-            self.moves
-                .arriving
-                .remove(&gone.ok_or_else(|| format!("{ARRIVING_MAX} others arrive, no more"))?);
+            let gone = gone.ok_or_else(|| SlotError::TooManyIncoming { node: self.name.into() })?;
+            self.moves.arriving.remove(&gone);
         }
         self.moves.arriving.insert(hash, (from.to_owned(), epoch));
         Ok(())
@@ -471,13 +476,13 @@ impl Slots<'_> {
         true
     }
 
-    /// Records a copy's result. Returns the warning that its pod shows until a copy succeeds; empty
-    /// on success.
+    /// Records a copy's result. Returns the cause of a failure with the time of the last good copy;
+    /// empty on success.
     pub fn copied(
         &mut self,
         owner: &Owner,
         volume: &str,
-        result: Result<LastCopy, String>,
+        result: Result<LastCopy, impl Display>,
         now_us: u64,
     ) -> String {
         let Some(local) = self.files.get_mut(&owner.hash()) else { return String::new() };
@@ -488,12 +493,12 @@ impl Slots<'_> {
                 String::new()
             }
             Err(reason) => {
-                local.copy_failures.insert(volume.to_owned(), (now_us, reason.clone()));
+                local.copy_failures.insert(volume.to_owned(), (now_us, reason.to_string()));
                 let last = local.history.copied.get(volume).map_or(String::new(), |last| {
                     let at = schedule::text(schedule::minute(last.at_ms));
-                    format!("; the last one is of {at}, on {}", last.to)
+                    format!("; the last successful copy was made at {at} to {}", last.to)
                 });
-                format!("volume {volume} is not copied: {reason}{last}")
+                format!("{reason}{last}")
             }
         }
     }
@@ -535,8 +540,11 @@ impl Slots<'_> {
                     keep: wanted.keep,
                     by_hand: false,
                 };
-                let copy = to.map(copy).map_err(|reason| (volume.name.clone(), reason));
-                return Some(Due::Copy(local.owner.clone(), copy));
+                let (owner, volume) = (local.owner.clone(), volume.name.clone());
+                return Some(match to {
+                    Ok(to) => Due::Copy(owner, copy(to)),
+                    Err(error) => Due::NoCopyTarget { owner, volume, error: error.into() },
+                });
             }
         }
         None
@@ -560,7 +568,8 @@ impl Slots<'_> {
             return None;
         }
         self.files.remove(&owner.hash());
-        let what = Action::Supersede { reason: "another node began the slot at the same time" };
+        let what =
+            Action::Supersede { reason: "another node started the same replica at the same time" };
         Some(Order { owner, what })
     }
 
@@ -581,7 +590,7 @@ impl Slots<'_> {
             return None;
         }
         self.files.remove(&owner.hash());
-        let what = Action::Supersede { reason: "the slot went on with newer ones elsewhere" };
+        let what = Action::Supersede { reason: "the replica now uses newer data on another node" };
         Some(Order { owner: owner.clone(), what })
     }
 
@@ -669,15 +678,6 @@ impl Slots<'_> {
         }
         gone.into_iter().map(|(_, owner)| owner).collect()
     }
-}
-
-/// The error for starting a slot whose files have moved away.
-#[must_use]
-pub fn moved_message(to: &str) -> String {
-    if to.is_empty() {
-        return "its files here are in a state that only a later build knows: upgrade this node, or go on with them as they are by `quelea volume restore APP.SLOT --from NODE`, or without them by `quelea volume abandon APP.SLOT`".into();
-    }
-    format!("its files were moved to {to}: it starts there")
 }
 
 fn place(owner: &Owner) -> (&str, &str) {

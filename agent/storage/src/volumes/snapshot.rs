@@ -35,7 +35,9 @@ impl<'a> FreezeGuard<'a> {
         let began = Instant::now();
         while !cgroup::is_frozen(pod) {
             if began.elapsed() > FREEZE_TIMEOUT {
-                return Err(io::Error::other("its processes do not stand still"));
+                return Err(io::Error::other(
+                    "timed out pausing the pod's processes for a snapshot",
+                ));
             }
             std::thread::sleep(Duration::from_millis(1));
         }
@@ -46,7 +48,7 @@ impl<'a> FreezeGuard<'a> {
 impl Drop for FreezeGuard<'_> {
     fn drop(&mut self) {
         if let Err(error) = cgroup::freeze(self.0, false) {
-            tracing::error!(%error, "a pod stands still");
+            tracing::error!(%error, "cannot resume a pod after a snapshot");
         }
     }
 }
@@ -89,7 +91,7 @@ impl Snapshot {
 impl Drop for Snapshot {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.dir) {
-            tracing::warn!(path = %self.dir.display(), %error, "a snapshot remains");
+            tracing::warn!(path = %self.dir.display(), %error, "cannot delete a volume snapshot");
         }
     }
 }

@@ -79,7 +79,7 @@ pub(super) fn put(out: &mut Vec<u8>, frame: &Frame<'_>) -> io::Result<()> {
     }
     let len = out.len() - at - 4;
     if len > FRAME_BYTES_MAX {
-        return Err(io::Error::other("a file has more attributes than can be sent"));
+        return Err(io::Error::other("a file's extended attributes are too large to transfer"));
     }
     // Fits: see above.
     out[at..at + 4].copy_from_slice(&(len as u32).to_be_bytes());
@@ -101,11 +101,11 @@ impl<R: Read> Frames<R> {
         self.from.read_exact(&mut len)?;
         let len = u32::from_be_bytes(len) as usize;
         if len > FRAME_BYTES_MAX {
-            return Err(malformed("a frame is too long"));
+            return Err(malformed("invalid volume stream: frame is too long"));
         }
         self.frame.resize(len, 0);
         self.from.read_exact(&mut self.frame)?;
-        let unknown = || malformed("a frame is not understood");
+        let unknown = || malformed("invalid volume stream: malformed frame");
         match self.frame.split_first().ok_or_else(unknown)? {
             (&CONTROL, control) => {
                 postcard::from_bytes(control).map(Frame::Control).map_err(|_| unknown())

@@ -56,14 +56,14 @@ pub enum Cause {
     Reserve,
 }
 
-impl Cause {
-    pub fn words(self) -> &'static str {
-        match self {
-            Self::Removed => "it was removed from the flock",
-            Self::Age => "it was unused for longer than images.unused_hours",
-            Self::Room => "all images took more room than images.max_mib",
-            Self::Reserve => "its room was needed: the disk's reserve would have been touched",
-        }
+impl std::fmt::Display for Cause {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Removed => "the image was removed from the flock",
+            Self::Age => "the image was unused for longer than images.unused_hours",
+            Self::Room => "the total size of images exceeded images.max_mib",
+            Self::Reserve => "the node is low on disk space",
+        })
     }
 }
 
@@ -179,12 +179,8 @@ mod tests {
             image("new", 2, Hold::Unneeded, &[("n", 20)]),
             image("used", 0, Hold::Needed, &[("u", 10)]),
         ];
-        let lacks = |lacks_bytes| {
-            let gone = choose(3, &images, Bounds { lacks_bytes, ..BOUNDS });
-            gone.into_iter().map(|(name, cause)| (name, cause.words())).collect::<Vec<_>>()
-        };
-        let words = Cause::Reserve.words();
-        assert_eq!(lacks(30), [("old".into(), words)]);
+        let lacks = |lacks_bytes| choose(3, &images, Bounds { lacks_bytes, ..BOUNDS });
+        assert_eq!(lacks(30), [("old".to_owned(), Cause::Reserve)].into());
         assert_eq!(lacks(31).len(), 2);
         assert_eq!(lacks(u64::MAX).len(), 2, "what is needed stays");
     }

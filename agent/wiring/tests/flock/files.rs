@@ -57,10 +57,10 @@ fn a_slot_follows_its_files() {
     let to = f.up().into_iter().find(|node| *node != first).unwrap();
     let sched = &f.nodes[&first].sched;
     assert_eq!(sched.new_home(("default", "db"), 0, Some(&to)), Ok(to.clone()));
-    assert!(
-        sched.new_home(("default", "db"), 0, Some(&first)).unwrap_err().contains("it is there")
-    );
-    assert!(sched.new_home(("default", "db"), 0, Some("n9")).unwrap_err().contains("no node n9"));
+    let refusal =
+        |to: &str| sched.new_home(("default", "db"), 0, Some(to)).unwrap_err().to_string();
+    assert!(refusal(&first).contains("volume is already there"));
+    assert!(refusal("n9").contains("node n9 not found"));
     let starts = f.starts.len();
     let claim = f.nodes[&first].pods.keys().next().unwrap().clone();
     // The old copy stays listed, so that a node that missed the new one does not treat the slot as
@@ -78,7 +78,7 @@ fn a_slot_follows_its_files() {
     assert_eq!(home(&f), None);
     let why = f.why("db").to_string();
     assert!(
-        why.contains(&format!("its files are on {to}")) && why.contains("restore db.0"),
+        why.contains(&format!("the volume is on {to}")) && why.contains("restore db.0"),
         "{why}"
     );
 }
@@ -119,7 +119,7 @@ fn files_that_an_operator_gave_up_start_nothing() {
     choose(&mut f, 3, &first);
     f.run(5 * S);
     assert_eq!(home(&f), None);
-    assert!(f.why("db").to_string().contains(&format!("chose the files on {first}")));
+    assert!(f.why("db").to_string().contains(&format!("chose the volume on {first}")));
     has(&mut f, &first, Some(3), false);
     f.run(3 * S);
     assert_eq!(home(&f), Some(first));
@@ -136,7 +136,10 @@ fn of_two_equal_files_neither_is_chosen_by_chance() {
     f.run(30 * S);
     assert_eq!(home(&f), None);
     let why = f.why("db").to_string();
-    assert!(why.contains("n0, n1 have files of it, and nothing says which are newer"), "{why}");
+    assert!(
+        why.contains("n0, n1 each have a copy of the volume, and it is unknown which is newer"),
+        "{why}"
+    );
     choose(&mut f, 5, "n1");
     has(&mut f, "n1", Some(5), false);
     f.run(3 * S);
@@ -182,7 +185,7 @@ fn why_names_the_node_with_the_files_before_all_else() {
     f.kill(&first);
     f.run(10 * S);
     let why = f.why("db").to_string();
-    assert!(why.contains(&format!("its files are on {first}")), "{why}");
+    assert!(why.contains(&format!("the volume is on {first}")), "{why}");
 }
 
 /// A stolen node claims the newest files. No node takes them, and the claim goes with its key.
@@ -206,7 +209,7 @@ fn files_that_a_stolen_node_claims_are_handed_to_nobody() {
 
         // Files change hands: at no moment may the stolen node step in.
         let from = |f: &Flock, from: &str| f.nodes[third].sched.files_from(from, place.0, place.1);
-        let refused = from(&f, thief).unwrap_err();
+        let refused = from(&f, thief).unwrap_err().to_string();
         assert!(refused.contains("volume restore default/db.0") || claimed > 1 << 19, "{refused}");
         moved(&mut f, &first, 1, second);
         f.run(S);
@@ -252,7 +255,7 @@ fn volumes_go_where_the_disk_has_room() {
     assert_eq!(home(&f).as_deref(), Some("n1"));
     // Reserved space is not available to other slots, but the slot itself restarts there.
     room(&mut f, "n1", 0);
-    let refused = f.nodes["n1"].sched.new_home(("default", "db"), 0, None).unwrap_err();
+    let refused = f.nodes["n1"].sched.new_home(("default", "db"), 0, None).unwrap_err().to_string();
     assert!(refused.contains("disk"), "{refused}");
     let record = f.nodes["n1"].record.clone();
     f.kill("n1");

@@ -664,7 +664,7 @@ impl Shell for Turn<'_> {
     // The harness passes specs to the scheduler directly, and has no addresses and no shutdown.
     fn heard(&mut self, _: &gossip::Event) {}
     fn record(&mut self, _: &gossip::Record) {}
-    fn app(&mut self, _: &gossip::Record, _: Result<Option<wiring::App>, String>) {}
+    fn app(&mut self, _: &gossip::Record, _: Result<Option<wiring::App>, wiring::AppError>) {}
     fn dropped(&mut self, _: &str) {}
     fn feed_ipam(&mut self, _: ipam::Input<'_>) {}
     fn addresses(&mut self, _: ipam::Output) {}

@@ -235,7 +235,7 @@ fn a_slot_with_a_local_volume_stays_with_its_files() {
     assert_eq!(places(&f).len(), 2);
     let up = f.up()[0].clone();
     let why = f.nodes[&up].sched.why("default", "db").to_string();
-    assert!(why.contains(&format!("its files are on {home}")), "{why}");
+    assert!(why.contains(&format!("the volume is on {home}")), "{why}");
     let record = f.nodes[&home].record.clone();
     f.boot(&home, record, &[]);
     f.run(10 * S);
@@ -294,10 +294,10 @@ fn a_hard_spread_stays_pending_and_says_why() {
     assert_eq!((why.ready, why.desired, why.slots.len()), (2, 4, 2));
     assert!(text.contains("slot 2 pending: 0 of 3 nodes"), "{text}");
     assert!(
-        text.contains("2 rejected rack skew (max_skew 1; emptiest of them r0 has 1)"),
+        text.contains("2 rejected rack skew (max_skew 1; r0 has the fewest pods: 1)"),
         "{text}"
     );
-    assert!(text.contains("1 rejected memory (need 128Mi; best n2, 100Mi)"), "{text}");
+    assert!(text.contains("1 rejected memory (need 128Mi; best node n2 has 100Mi free)"), "{text}");
     assert!(text.contains("fix: `max_skew = 2` for rack → 2 nodes"), "{text}");
     // Room appears: both are placed, the skew holds.
     let mut record = f.nodes["n2"].record.clone();
@@ -496,7 +496,7 @@ fn a_newcomer_that_met_nobody_starts_nothing() {
     f.submit(&app("hello", "replicas = 1", ""), false);
     f.run(10 * S);
     f.whole("hello", 0);
-    assert!(f.why("hello").held.contains("has not met its flock"), "{}", f.why("hello"));
+    assert!(f.why("hello").held.contains("has not reached any other node"), "{}", f.why("hello"));
 }
 
 #[test]

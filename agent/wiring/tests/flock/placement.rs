@@ -174,7 +174,7 @@ fn the_later_of_two_submissions_waits_for_the_quota() {
     flock.run(10 * S);
     assert_eq!((count(&flock, "a"), count(&flock, "b")), (3, 0));
     let why = flock.why("b").to_string();
-    assert!(why.contains("it needs pods 3, and other apps have 3 of 5"), "{why}");
+    assert!(why.contains("the app needs pods 3, and other apps have 3 of 5"), "{why}");
     flock.submit(&app("a", "replicas = 2", ""), false);
     flock.run(5 * S);
     assert_eq!((count(&flock, "a"), count(&flock, "b")), (2, 3));
@@ -308,7 +308,7 @@ fn a_rebalance_moves_few_pods_to_a_new_node_without_a_gap() {
     assert!(flock.nodes["n2"].pods.is_empty(), "nothing moves by itself");
     let plan = |flock: &mut Flock| flock.nodes.get_mut("n0").unwrap().sched.rebalance_plan();
     let moves = plan(&mut flock);
-    assert_eq!(moves[0].reason, format!("{} has 3 of its replicas, n2 has 0", moves[0].from));
+    assert_eq!(moves[0].reason, format!("{} has 3 replicas of the app, n2 has 0", moves[0].from));
     assert!(moves.len() <= 6, "{moves:?}");
     flock.watch_ready = Some(("web".into(), 6));
     for step in &moves {
@@ -329,7 +329,7 @@ fn the_forecast_says_what_each_death_would_leave_waiting() {
     let forecast = |f: &mut Flock| f.nodes.get_mut("n0").unwrap().sched.failover_forecast();
     let first = forecast(&mut flock).remove(0);
     assert_eq!(first.replaced, 1);
-    assert_eq!(first.waiting["no other node has a place for them"].len(), 1);
+    assert_eq!(first.waiting["the pods fit on no other node"].len(), 1);
     flock.kill("n2");
     flock.run(10 * S);
     let waits =

@@ -52,7 +52,10 @@ fn an_update_that_never_gets_ready_is_undone_and_something_always_serves() {
         assert_eq!(images(&f), vec!["i:1"; replicas as usize]);
         for node in f.up() {
             let status = f.nodes[&node].sched.status("default", APP).unwrap();
-            assert!(status.undone && status.fault.contains("is not ready in time"), "{status:?}");
+            assert!(
+                status.undone && status.fault.contains("did not become ready in time"),
+                "{status:?}"
+            );
             assert_eq!((status.ready, status.desired), (replicas, replicas), "{node}");
         }
         let bad = f.starts.len();

@@ -56,7 +56,12 @@ fn a_refused_record_is_told_and_written_once_there_is_room() {
     let coordinator = f.why("hello").coordinator;
     for node in ["n1", &coordinator] {
         let why = f.nodes[node].sched.why("default", "hello").to_string();
-        assert!(why.contains("other nodes cannot see this pod: a/n1/0 refused: n1 holds"), "{why}");
+        assert!(
+            why.contains(
+                "other nodes cannot see this pod: record a/n1/0 refused: n1 has reached its quota"
+            ),
+            "{why}"
+        );
     }
     f.full.clear();
     f.run(60 * S);

@@ -136,7 +136,7 @@ fn a_run_that_goes_on_is_not_disturbed() {
     f.run(3 * MINUTE + 30 * S);
     assert_eq!(["skip", "queue", "replace"].map(|app| begun(&f, app)), [1, 1, 3]);
     assert_eq!(under_way(&f, "replace"), 1);
-    assert!(f.why("skip").to_string().contains("was left out"), "{}", f.why("skip"));
+    assert!(f.why("skip").to_string().contains("was skipped"), "{}", f.why("skip"));
     // Another version of it is for the next run.
     f.submit(&app("skip", EACH_MINUTE, "env = { V = 2 }"), false);
     f.run(5 * S);
@@ -248,7 +248,11 @@ fn an_app_waits_until_another_is_ready() {
     f.submit(&app("seed", "kind = \"job\"\nbefore = [\"db\"]", ""), false);
     f.run(10 * S);
     assert_eq!((under_way(&f, "web"), under_way(&f, "seed")), (0, 0));
-    assert!(held(&f, "web").contains("there is no app db"), "{}", held(&f, "web"));
+    assert!(
+        held(&f, "web").contains("dependency db (`before`) does not exist"),
+        "{}",
+        held(&f, "web")
+    );
     f.submit(&app("db", "replicas = 2", ""), false);
     f.run(10 * S);
     f.whole("web", 1);
@@ -269,10 +273,10 @@ fn an_update_waits_for_its_jobs() {
     f.submit(&app("web", "replicas = 2\nbefore = [\"migrate\"]", ""), false);
     f.run(10 * S);
     assert_eq!(under_way(&f, "web"), 0);
-    assert!(held(&f).contains("there is no app migrate"), "{}", held(&f));
+    assert!(held(&f).contains("dependency migrate (`before`) does not exist"), "{}", held(&f));
     f.submit(&app("migrate", "kind = \"job\"", ""), false);
     f.run(10 * S);
-    assert!(held(&f).contains("0 of 1 parts of the job migrate"), "{}", held(&f));
+    assert!(held(&f).contains("0 of 1 pods of the job migrate"), "{}", held(&f));
     end(&mut f, "migrate", true);
     f.run(15 * S);
     f.whole("web", 2);
