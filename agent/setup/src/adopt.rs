@@ -32,17 +32,17 @@ impl AdoptionTarget {
     #[must_use]
     pub fn words(&self, in_memory: bool) -> String {
         match &self.disk {
-            Some(dir) => format!("kept on its disk in {}", dir.display()),
+            Some(dir) => format!("configuration saved on the node's disk in {}", dir.display()),
             None if in_memory => format!(
-                "kept in {}, which is in memory: it lasts until the next boot",
+                "configuration saved in {}, which is in memory and is lost at the next boot",
                 self.dir.display()
             ),
-            None => format!("kept in {}", self.dir.display()),
+            None => format!("configuration saved in {}", self.dir.display()),
         }
     }
 }
 
-/// Validates an adoption and writes it. `flock`, if request, is the only flock that the credentials
+/// Validates an adoption and writes it. `flock`, if given, is the only flock that the credentials
 /// may belong to. `disk`: the state directory survives a reboot.
 ///
 /// # Errors
@@ -61,7 +61,7 @@ pub fn adopt(
     let name = Some(request.name.clone());
     let adopted = NodeFile { join, name, maintenance: false, labels, ..file.clone() };
     let text = adopted.to_text().map_err(|e| bad(e.to_string()))?;
-    NodeFile::parse(&text).map_err(bad)?;
+    NodeFile::parse(&text).map_err(|e| bad(e.to_string()))?;
     // Write to a scratch directory and load it as the agent will, before replacing anything.
     let trial = file.run.join("adopting");
     write_all(&trial, &request.files, &text)?;
@@ -75,12 +75,12 @@ pub fn adopt(
     removed.map_err(|e| Error::io("remove", &trial, e))?;
     if credentials.node != request.name {
         return Err(bad(format!(
-            "the credentials are those of {}, not {}",
+            "the credentials are for node {}, not {}",
             credentials.node, request.name
         )));
     }
     if flock.is_some_and(|id| id != credentials.info.id) {
-        return Err(bad("the credentials are of another flock".into()));
+        return Err(bad("the credentials belong to another flock".into()));
     }
     let stored = disk.then(|| file.state.join(ADOPTED_DIR));
     if let Some(dir) = &stored {
@@ -104,7 +104,8 @@ pub fn install(file: &NodeFile, file_path: &Path) -> Result<bool, Error> {
         return Ok(false);
     }
     let text = identity::read_text(&node_toml)?;
-    NodeFile::parse(&text).map_err(|reason| Error::Config { path: node_toml.clone(), reason })?;
+    NodeFile::parse(&text)
+        .map_err(|e| Error::Config { path: node_toml.clone(), reason: e.to_string() })?;
     write_to(&file.credentials, file_path, &identity::transfer::files_of(&stored)?, &text)?;
     Ok(true)
 }
@@ -165,7 +166,7 @@ mod tests {
 
         let wrong = Adopt { name: "n8".into(), ..request.clone() };
         let error = adopt(&wrong, &file, &path, Some(id), true).unwrap_err().to_string();
-        assert!(error.contains("those of n7, not n8"), "{error}");
+        assert!(error.contains("for node n7, not n8"), "{error}");
         let mut rotated = request.clone();
         rotated.files.insert(identity::rotation::FILE.into(), "no ring".into());
         let error = adopt(&rotated, &file, &path, Some(id), true).unwrap_err().to_string();

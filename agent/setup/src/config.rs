@@ -6,17 +6,22 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use fetch::registry::Proxy;
 use identity::Error;
 use identity::name_is_valid;
+use quelea_http::Proxy;
 use records::{LABELS_MAX, check_labels, check_named, check_not_misplaced_setting, trimmed};
 use sched::spec::explained;
 use serde::{Deserialize, Serialize};
 
 use crate::boot_facts::{Boot, Net};
+use crate::grants::GrantsFile;
 use crate::join;
 use crate::units;
 use crate::unknown_keys;
+
+mod error;
+
+pub use error::{ConfigError, TiebreakerError};
 
 /// UDP port of gossip and control.
 pub const GOSSIP_PORT: u16 = 7400;
@@ -70,7 +75,7 @@ pub struct NodeFile {
     pub registry: Registry,
     /// Devices, host tools and filters that pods may have.
     #[serde(default)]
-    pub grants: pods::grants::GrantsFile,
+    pub grants: GrantsFile,
     /// The original TOML, including keys of newer builds: see [`unknown_keys`].
     #[serde(skip)]
     pub before: toml::Table,
@@ -94,7 +99,7 @@ impl Default for NodeFile {
             ports: Ports::default(),
             images: Images::default(),
             registry: Registry::default(),
-            grants: pods::grants::GrantsFile::default(),
+            grants: GrantsFile::default(),
             before: toml::Table::new(),
         }
     }
@@ -127,7 +132,7 @@ pub struct NodeConfig {
     pub images: Images,
     pub registry: Registry,
     /// Host resources that pods may use.
-    pub grants: pods::grants::GrantsFile,
+    pub grants: GrantsFile,
 }
 
 /// Whether a node sends and answers multicast beacons, which only its flock can decrypt.
@@ -162,13 +167,13 @@ pub enum Tiebreaker {
 }
 
 impl TryFrom<String> for Tiebreaker {
-    type Error = String;
+    type Error = TiebreakerError;
 
-    fn try_from(text: String) -> Result<Self, String> {
+    fn try_from(text: String) -> Result<Self, TiebreakerError> {
         match text.parse::<IpAddr>() {
             _ if text == "gateway" => Ok(Self::Gateway),
             Ok(ip) if !ip.is_loopback() && !ip.is_unspecified() => Ok(Self::Address(ip)),
-            _ => Err(format!("`{text}` is neither \"gateway\" nor the address of another machine")),
+            _ => Err(TiebreakerError { text }),
         }
     }
 }
@@ -209,14 +214,12 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// The settings for the registry client. `localhost` goes through the proxy too: it differs on
-    /// each node, so it can only mean the proxy's host.
+    /// The proxy with its exceptions, if one is set.
     #[must_use]
-    pub fn settings(&self) -> fetch::registry::Settings {
+    pub fn proxy(&self) -> Option<Proxy> {
         // `NodeFile::parse` has already rejected an invalid proxy.
-        let proxy = self.proxy.as_deref().and_then(|proxy| Proxy::parse(proxy).ok());
-        let proxy = proxy.map(|proxy| proxy.without(&self.no_proxy.join(",")));
-        fetch::registry::Settings { proxy, proxy_loopback: true, ..Default::default() }
+        let proxy = Proxy::parse(self.proxy.as_deref()?).ok()?;
+        Some(proxy.without(&self.no_proxy.join(",")))
     }
 }
 
@@ -286,26 +289,27 @@ impl NodeFile {
     /// Reads and checks `node.toml`.
     pub fn open(path: &Path) -> Result<Self, Error> {
         let text = identity::read_text(path)?;
-        Self::parse(&text).map_err(|reason| Error::Config { path: path.into(), reason })
+        Self::parse(&text).map_err(|e| Error::Config { path: path.into(), reason: e.to_string() })
     }
 
     /// Reads and checks a configuration text; the error names line and column where it can.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, ConfigError> {
+        let invalid = |e: toml::de::Error| ConfigError::Toml { report: explained(text, &e) };
         let by_machine = text.starts_with(unknown_keys::WRITTEN);
         let read = if by_machine { unknown_keys::read(text) } else { toml::from_str(text) };
-        let mut config: Self = read.map_err(|e| explained(text, &e))?;
-        config.before = toml::from_str(text).map_err(|error| error.to_string())?;
+        let mut config: Self = read.map_err(invalid)?;
+        config.before = toml::from_str(text).map_err(invalid)?;
         if let Some(name) = config.name.as_ref().filter(|name| !name_is_valid(name)) {
-            return Err(Error::Name { name: name.clone() }.to_string());
+            return Err(ConfigError::Name { name: name.clone() });
         }
         if config.address.is_some_and(|address| address.is_unspecified()) {
-            return Err("`address` must be one that peers can reach, not 0.0.0.0 or ::".into());
+            return Err(ConfigError::WildcardAddress);
         }
         join::fill(&mut config.join, config.ports.gossip);
         config.labels = trimmed(&config.labels);
         check_labels(&config.labels)?;
         if let Some(proxy) = &config.registry.proxy {
-            Proxy::parse(proxy).map_err(|why| format!("[registry] proxy: {why}"))?;
+            Proxy::parse(proxy).map_err(ConfigError::Proxy)?;
         }
         // Specs name classes in lower case.
         if let Some(class) = &mut config.capacity.disk_class {
@@ -314,7 +318,7 @@ impl NodeFile {
         if let Some(cpu) = config.capacity.cpu
             && !(cpu > 0.0 && cpu <= 4096.0)
         {
-            return Err(format!("capacity.cpu = {cpu}: a number of CPUs above 0 is needed"));
+            return Err(ConfigError::Cpu { cpu });
         }
         config.grants.check()?;
         Ok(config)
@@ -394,14 +398,14 @@ impl NodeConfig {
         let label = |(key, value): (&String, &String)| {
             check_named(key, value).and_then(|()| check_not_misplaced_setting(key, value)).err()
         };
-        let labels = self.labels.iter().filter_map(label);
+        let labels = self.labels.iter().filter_map(label).map(|error| error.to_string());
         let class = self.capacity.disk_class.as_deref();
         let class = class.filter(|class| !name_is_valid(class)).map(|class| {
-            format!("no volume can ask for disk_class = {class:?}: it has a-z, 0-9 and -")
+            format!("invalid disk_class {class:?} in node.toml: use only a-z, 0-9 and -, or no volume can request it")
         });
         let devices = self.grants.devices.keys().filter(|name| !name_is_valid(name));
         let devices = devices.map(|name| {
-            format!("no spec can ask for the granted device {name:?}: a name has a-z, 0-9 and -")
+            format!("invalid device name {name:?} in [grants]: use only a-z, 0-9 and -, or no app can request it")
         });
         labels.chain(class).chain(devices).collect()
     }
@@ -510,11 +514,11 @@ mod tests {
         assert_eq!((cpu, memory_mib, pods), (Some(7.5), Some(30_720), Some(100)));
         assert_eq!((images.unused_hours, images.max_mib), (168, Some(20_000)));
         for (text, message) in [
-            ("maintenance = \"perhaps\"", "neither true nor false"),
+            ("maintenance = \"perhaps\"", "expected true or false"),
             ("[capacity]\nmemory_mib = \"much\"", "`much` is not a valid size"),
             ("[capacity]\ncpu = \"two\"", "`7500m`"),
         ] {
-            let error = NodeFile::parse(text).unwrap_err();
+            let error = NodeFile::parse(text).unwrap_err().to_string();
             assert!(error.contains(message), "{error}");
         }
     }
@@ -574,7 +578,7 @@ mod tests {
     #[test]
     fn unknown_keys_are_refused_unless_an_adoption_wrote_the_file() {
         let text = "name = \"n1\"\naddress = \"10.0.0.1\"\ncolour = \"red\"\n[capacity]\ncpu = 2.0\ngpu = 1\n[power]\nmeter = 3\n";
-        let refused = NodeFile::parse(text).unwrap_err();
+        let refused = NodeFile::parse(text).unwrap_err().to_string();
         assert!(refused.contains("line 6") && refused.contains("gpu"), "{refused}");
         let file = NodeFile::parse(&(unknown_keys::WRITTEN.to_owned() + text)).unwrap();
         assert_eq!((file.name.as_deref(), file.capacity.cpu), (Some("n1"), Some(2.0)));
@@ -584,7 +588,10 @@ mod tests {
         assert_eq!(again.before["capacity"]["gpu"].as_integer(), Some(1));
         assert_eq!(again.before["power"]["meter"].as_integer(), Some(3));
         let bad = format!("{}{text}[images]\nunused_hours = \"x\"", unknown_keys::WRITTEN);
-        assert!(NodeFile::parse(&bad).unwrap_err().contains("line 11"), "damage is none");
+        assert!(
+            NodeFile::parse(&bad).unwrap_err().to_string().contains("line 11"),
+            "damage is none"
+        );
     }
 
     #[test]
@@ -600,8 +607,8 @@ mod tests {
     #[test]
     fn a_proxy_url_is_accepted() {
         let text = "[registry]\nproxy = \"http://10.0.0.2:3128\"\nno_proxy = [\"registry.lan\"]";
-        let settings = NodeFile::parse(text).unwrap().registry.settings();
-        assert_eq!(settings.proxy.unwrap().to_string(), "10.0.0.2:3128");
+        let proxy = NodeFile::parse(text).unwrap().registry.proxy();
+        assert_eq!(proxy.unwrap().to_string(), "10.0.0.2:3128");
     }
 
     #[test]
@@ -625,19 +632,19 @@ mod tests {
         let cases = [
             ("name = \"n1\"\naddress = \"10.0.0.1\"\njoined = []", "line 3"),
             ("discover = \"yes\"", "expected one of `auto`, `on`, `off`"),
-            ("```toml", "Markdown around the file: delete it"),
-            ("name = n1", "text stands in quotes"),
+            ("```toml", "Markdown code fence, not TOML: delete"),
+            ("name = n1", "TOML strings must be quoted"),
             ("join = [\"n2.lan\"]", "write 10.0.0.12 or 10.0.0.12:7400"),
             (
                 "[registry]\nproxy = \"socks5://10.0.0.2:1080\"",
-                "[registry] proxy: a proxy is asked by HTTP",
+                "[registry] proxy: socks5 proxies are not supported",
             ),
-            ("name = \"N 1\"\naddress = \"10.0.0.1\"", "cannot be a name"),
+            ("name = \"N 1\"\naddress = \"10.0.0.1\"", "invalid node name"),
             ("name = \"n1\"\naddress = \"0.0.0.0\"", "peers can reach"),
             ("name = \"n1\"\naddress = \"10.0.0.1\"\n[capacity]\ncpu = -1.0", "capacity.cpu"),
         ];
         for (text, expected) in cases {
-            let error = NodeFile::parse(text).unwrap_err();
+            let error = NodeFile::parse(text).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
     }

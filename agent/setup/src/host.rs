@@ -50,15 +50,39 @@ const LINUX_MIN: (u32, u32) = (6, 1);
 
 /// An error message with upgrade instructions if this machine's kernel is too old.
 #[must_use]
-pub fn old_kernel() -> Option<String> {
+pub fn old_kernel() -> Option<OldKernel> {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let system = std::fs::read_to_string("/etc/os-release").unwrap_or_default();
     too_old(release.trim(), &system)
 }
 
+/// A kernel that is too old to run images.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OldKernel {
+    /// Its `uname -r`.
+    pub release: String,
+    /// How to get a newer one on this distribution.
+    pub fix: String,
+}
+
+impl OldKernel {
+    /// The problem without its fix.
+    #[must_use]
+    pub fn problem(&self) -> String {
+        let (major, minor) = LINUX_MIN;
+        format!("Linux {} cannot run images, which need {major}.{minor} or newer", self.release)
+    }
+}
+
+impl std::fmt::Display for OldKernel {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}: {}", self.problem(), self.fix)
+    }
+}
+
 /// Like [`old_kernel`], for a machine with this `uname -r` and /etc/os-release.
 #[must_use]
-pub fn too_old(release: &str, system: &str) -> Option<String> {
+pub fn too_old(release: &str, system: &str) -> Option<OldKernel> {
     let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(str::parse);
     let (Some(Ok(major)), Some(Ok(minor))) = (numbers.next(), numbers.next()) else { return None };
     if (major, minor) >= LINUX_MIN {
@@ -68,15 +92,16 @@ pub fn too_old(release: &str, system: &str) -> Option<String> {
         let value = system.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
         value.unwrap_or_default().trim_matches('"').to_owned()
     };
-    let newer = match (field("ID").as_str(), field("VERSION_CODENAME").as_str()) {
+    let fix = match (field("ID").as_str(), field("VERSION_CODENAME").as_str()) {
         ("debian", codename @ "bullseye") => {
-            format!("`apt-get install -t {codename}-backports linux-image-amd64` and reboot")
+            format!("run `apt-get install -t {codename}-backports linux-image-amd64` and reboot")
         }
-        ("ubuntu", "jammy") => "`apt-get install linux-generic-hwe-22.04` and reboot".to_owned(),
-        _ => "install a newer one: Debian 12 and Ubuntu 24.04 have it".to_owned(),
+        ("ubuntu", "jammy") => {
+            "run `apt-get install linux-generic-hwe-22.04` and reboot".to_owned()
+        }
+        _ => "install a newer kernel, such as that of Debian 12 or Ubuntu 24.04".to_owned(),
     };
-    let (major, minor) = LINUX_MIN;
-    Some(format!("Linux {release} cannot run images, which takes {major}.{minor}: {newer}"))
+    Some(OldKernel { release: release.to_owned(), fix })
 }
 
 /// Resident memory of this process, in bytes; 0 if unknown.
@@ -148,10 +173,10 @@ mod tests {
             assert_eq!(too_old(release, ""), None, "{release}");
         }
         let bullseye = "ID=debian\nVERSION_CODENAME=bullseye\n";
-        let message = too_old("5.10.0-28-amd64", bullseye).unwrap();
+        let message = too_old("5.10.0-28-amd64", bullseye).unwrap().to_string();
         assert!(message.contains("-t bullseye-backports") && message.contains("6.1"), "{message}");
         let jammy = "VERSION_CODENAME=jammy\nID=ubuntu\n";
-        assert!(too_old("5.15.0-91-generic", jammy).unwrap().contains("hwe-22.04"));
-        assert!(too_old("6.0.9", "ID=\"alpine\"").unwrap().contains("Debian 12"));
+        assert!(too_old("5.15.0-91-generic", jammy).unwrap().fix.contains("hwe-22.04"));
+        assert!(too_old("6.0.9", "ID=\"alpine\"").unwrap().fix.contains("Debian 12"));
     }
 }

@@ -18,7 +18,7 @@ pub(crate) fn read<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<SocketAddr
             })
             .map_err(|_| {
                 serde::de::Error::custom(format!(
-                    "`join`: {text:?} is no address: write 10.0.0.12 or 10.0.0.12:7400"
+                    "invalid address {text:?} in `join`: write 10.0.0.12 or 10.0.0.12:7400"
                 ))
             })
     };

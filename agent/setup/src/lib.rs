@@ -5,6 +5,7 @@
 pub mod adopt;
 pub mod boot_facts;
 pub mod config;
+pub mod grants;
 pub mod host;
 mod join;
 pub mod service;

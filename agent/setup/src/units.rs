@@ -16,7 +16,7 @@ impl Visitor<'_> for Text {
     type Value = String;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a number or a text in quotes")
+        f.write_str("a number or a quoted string")
     }
 
     fn visit_str<E>(self, text: &str) -> Result<String, E> {
@@ -40,9 +40,9 @@ impl Visitor<'_> for Text {
     }
 }
 
-fn read<'de, D: Deserializer<'de>, T>(
+fn read<'de, D: Deserializer<'de>, T, E: fmt::Display>(
     value: D,
-    read: impl Fn(&str) -> Result<T, String>,
+    read: impl Fn(&str) -> Result<T, E>,
 ) -> Result<T, D::Error> {
     let text = value.deserialize_any(Text)?;
     read(&text).map_err(D::Error::custom)
@@ -68,17 +68,21 @@ pub(crate) fn cpus<'de, D: Deserializer<'de>>(value: D) -> Result<Option<f64>, D
         // The cast is exact below 2^53.
         let cpus = units::cpu_milli(text).map(|milli| milli as f64 / 1000.0);
         cpus.map(Some).ok_or_else(|| {
-            format!("capacity.cpu: `{text}` is no number of CPUs; write `7.5` or `7500m`")
+            format!(
+                "invalid capacity.cpu `{text}`: expected a number of CPUs, such as `7.5` or `7500m`"
+            )
         })
     })
 }
 
 pub(crate) fn count<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u32>, D::Error> {
-    read(value, |text| text.parse().map(Some).map_err(|_| format!("`{text}` is no whole number")))
+    read(value, |text| {
+        text.parse().map(Some).map_err(|_| format!("`{text}` is not a whole number"))
+    })
 }
 
 pub(crate) fn truth<'de, D: Deserializer<'de>>(value: D) -> Result<bool, D::Error> {
     read(value, |text| {
-        units::truth(text).ok_or_else(|| format!("`{text}` is neither true nor false"))
+        units::truth(text).ok_or_else(|| format!("invalid value `{text}`: expected true or false"))
     })
 }

@@ -20,6 +20,7 @@ pub fn read<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
             Ok(read) => return Ok(read),
             Err(error) => error,
         };
+        // serde reports an unknown key by this text alone; `toml` has no error kinds.
         let unknown = error.span().filter(|_| error.message().starts_with("unknown field"));
         if !unknown.is_some_and(|key| remove(document.get_mut(), key.start)) {
             error.set_input(Some(text));

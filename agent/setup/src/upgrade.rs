@@ -11,9 +11,9 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
+use abi::boot::TRIAL_S;
 use identity::Error;
 use identity::{OperatorKey, SignedOrder};
-use initd::machine::cmdline::TRIAL_S;
 use ring::digest::{Context, SHA256, digest};
 use serde::{Deserialize, Serialize};
 
@@ -67,18 +67,23 @@ impl Order {
     fn check(&self) -> Result<(), Error> {
         for (name, part) in [("kernel", self.kernel), ("initramfs", self.initramfs)] {
             if part.size_bytes == 0 || part.size_bytes > FILE_BYTES_MAX {
-                return Err(bad(format!("the {name} has {} bytes", part.size_bytes)));
+                return Err(bad(format!(
+                    "the {name} has {} bytes; expected 1 to {FILE_BYTES_MAX}",
+                    part.size_bytes
+                )));
             }
         }
         let cmdline = self.cmdline.as_deref().unwrap_or_default();
         if cmdline.len() > CMDLINE_BYTES_MAX || cmdline.chars().any(char::is_control) {
             return Err(bad(format!(
-                "a kernel command line is one line of at most {CMDLINE_BYTES_MAX} bytes"
+                "the kernel command line must be one line of at most {CMDLINE_BYTES_MAX} bytes"
             )));
         }
         if self.trial_s > 0 && !TRIAL_S.contains(&self.trial_s.into()) {
             let (least, most) = (TRIAL_S.start(), TRIAL_S.end());
-            return Err(bad(format!("a trial takes {least} to {most} s, or 0 for none")));
+            return Err(bad(format!(
+                "the trial period must be {least} to {most} s, or 0 for no trial"
+            )));
         }
         Ok(())
     }
@@ -103,7 +108,10 @@ impl Order {
         let order: Self = postcard::from_bytes(payload).map_err(|e| bad(e.to_string()))?;
         order.check()?;
         if order.node != node {
-            return Err(bad(format!("it was signed for {}, and this is {node}", order.node)));
+            return Err(bad(format!(
+                "the upgrade was signed for node {}, but was sent to {node}",
+                order.node
+            )));
         }
         Ok((order, name))
     }
@@ -206,7 +214,9 @@ impl UpgradeReceiver {
                     if let Ok(length) = <[u8; 4]>::try_from(length.as_slice()) {
                         let length = u32::from_be_bytes(length) as usize;
                         if length > ORDER_BYTES_MAX {
-                            return Err(bad(format!("an order of {length} bytes")));
+                            return Err(bad(format!(
+                                "the signed upgrade request has {length} bytes; the limit is {ORDER_BYTES_MAX}"
+                            )));
                         }
                         self.state = State::Order { length, bytes: Vec::new() };
                     }
@@ -275,7 +285,7 @@ impl UpgradeReceiver {
             && let Some((_, _, hash, _)) = self.file.take()
         {
             if hash.finish().as_ref() != part.sha256 {
-                return Err(bad(format!("the {name} is not the one that was signed")));
+                return Err(bad(format!("the uploaded {name} does not match its signed checksum")));
             }
             self.done += 1;
         }
@@ -295,7 +305,10 @@ impl UpgradeReceiver {
         let path = self.dir.join("cmdline");
         let line = order.full_cmdline(&self.running);
         if line.len() > CMDLINE_BYTES_MAX {
-            return Err(bad(format!("the kernel command line has {} bytes", line.len())));
+            return Err(bad(format!(
+                "the kernel command line has {} bytes; the limit is {CMDLINE_BYTES_MAX}",
+                line.len()
+            )));
         }
         fs::write(&path, line).map_err(|e| Error::io("write", &path, e))?;
         staging.complete = true;
@@ -398,7 +411,7 @@ mod tests {
         assert!(matches!(staging.write(&stream(&other, &order())), Err(Error::Untrusted { .. })));
         let elsewhere = Order { node: "n2".into(), ..order() };
         let error = fixture.staging().write(&stream(&fixture, &elsewhere)).unwrap_err().to_string();
-        assert!(error.contains("signed for n2"), "{error}");
+        assert!(error.contains("signed for node n2"), "{error}");
         for (order, words) in [
             (Order { trial_s: 9999, ..order() }, "trial"),
             (Order { cmdline: Some("a\nb".into()), ..order() }, "one line"),

@@ -8,9 +8,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use containers::log::{self, Line, Tail};
-use fetch::registry::Wire;
+use quelea_http::Client;
 
 use crate::sink::Sink;
+
+mod send;
 
 /// Per source and round, so that a noisy container starves no other.
 const BATCH_BYTES: usize = 32 << 10;
@@ -100,7 +102,7 @@ impl Forwarder {
     }
 
     /// Sends one batch of each source. Returns the sources that may have more.
-    pub async fn round(&mut self, wire: &Wire, sources: Vec<Source>) -> io::Result<Vec<Source>> {
+    pub async fn round(&mut self, http: &Client, sources: Vec<Source>) -> io::Result<Vec<Source>> {
         let mut busy = Vec::new();
         for source in sources {
             let cursor = self.cursors.entry(source.key()).or_default();
@@ -121,7 +123,7 @@ impl Forwarder {
             let lines: Vec<Line<'_>> =
                 reader.unsent.split(|byte| *byte == b'\n').filter_map(log::parse).collect();
             let sent =
-                if lines.is_empty() { Ok(()) } else { self.sink.send(wire, &source, &lines).await };
+                if lines.is_empty() { Ok(()) } else { self.sink.send(http, &source, &lines).await };
             if sent.as_ref().err().is_none_or(|error| error.kind() == io::ErrorKind::InvalidData) {
                 for line in lines {
                     *cursor =
@@ -166,7 +168,7 @@ mod tests {
             container: "c".into(),
             dir: dir.clone(),
         };
-        let (sources, wire) = (vec![source], Wire::new(None, false, String::new()));
+        let (sources, http) = (vec![source], Client::new(None, false, String::new()));
         let line = |second: u8, text: &str| {
             format!("2026-01-01T00:00:0{second}.000000000Z stdout F {text}\n")
         };
@@ -178,12 +180,12 @@ mod tests {
         let start = || Forwarder::new(url.parse().unwrap(), "2026-01-01T00:00:02Z", &dir);
 
         let mut first = Some(start());
-        assert!(first.as_mut().unwrap().round(&wire, sources.clone()).await.is_err());
+        assert!(first.as_mut().unwrap().round(&http, sources.clone()).await.is_err());
         let listener = socket.listen(1).unwrap().into_std().unwrap();
         listener.set_nonblocking(false).unwrap();
         for expected in ["a", "b"] {
             let mut forwarder = first.take().unwrap_or_else(start);
-            forwarder.round(&wire, sources.clone()).await.unwrap();
+            forwarder.round(&http, sources.clone()).await.unwrap();
             forwarder.checkpoint(&sources).unwrap();
             drop(forwarder);
             let mut received = String::new();

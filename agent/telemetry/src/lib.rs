@@ -2,6 +2,7 @@
 
 pub mod alerts;
 pub mod exposition;
+#[cfg(feature = "forwarder")]
 pub mod forwarder;
 pub mod ring;
 pub mod sink;

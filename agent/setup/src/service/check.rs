@@ -108,30 +108,32 @@ fn system(facts: &Facts, check: &mut Check) {
         let bits = if matches!(&*facts.arch, "i386" | "i586" | "i686" | "armv6l" | "armv7l") {
             "32-bit systems are not supported"
         } else {
-            "run a `quelea` that was built for it"
+            "use a `quelea` built for that architecture"
         };
         check.fault(
-            format!("its architecture is {:?}, but this `quelead` is built for {own}", facts.arch),
+            format!(
+                "the host's architecture is {:?}, but this `quelead` is built for {own}",
+                facts.arch
+            ),
             bits,
         );
     }
     if facts.first_process != "systemd" {
         check.fault(
-            format!("its PID 1 is {:?}, not systemd", facts.first_process),
-            "run `quelead init` there instead, see docs/racks.md",
+            format!("the host's PID 1 is {:?}, not systemd", facts.first_process),
+            "boot the host with `quelead init` instead; see docs/racks.md",
         );
     }
 }
 
 fn kernel(facts: &Facts, check: &mut Check) {
     if let Some(old) = host::too_old(&facts.kernel, &facts.os_release) {
-        let (found, mend) = old.split_once(": ").unwrap_or((&old, ""));
-        check.fault(found, mend);
+        check.fault(old.problem(), old.fix);
     }
     if !facts.has_tun {
         check.fault(
             "/dev/net/tun is missing, and the pod network needs it",
-            "`modprobe tun`; in a container or VPS, the provider has to allow it",
+            "run `modprobe tun`; in a container or VPS, the provider must allow TUN devices",
         );
     }
 }
@@ -168,11 +170,11 @@ fn disk(facts: &Facts, check: &mut Check) {
         if free >= mib {
             continue;
         }
-        let found = format!("{dir} has {free} MiB free, and a node needs {mib}");
+        let found = format!("{dir} has {free} MiB free, but a node needs {mib} MiB");
         if facts.active {
             check.warn(
                 found,
-                "`quelea image ls` there, `apt-get clean`, `journalctl --vacuum-size=100M`",
+                "check `quelea image ls` on that node; run `apt-get clean` and `journalctl --vacuum-size=100M`",
             );
         } else {
             check.fault(found, "free some space");
@@ -185,13 +187,13 @@ fn clock(facts: &Facts, clock_s: i64, check: &mut Check) {
     if ahead.abs() > CLOCK_SKEW_MAX_S {
         let way = if ahead > 0 { "ahead of" } else { "behind" };
         check.fault(
-            format!("its clock is {} s {way} this machine's", ahead.abs()),
+            format!("the host's clock is {} s {way} the local clock", ahead.abs()),
             "correct the wrong clock, for example with `timedatectl set-ntp true`",
         );
     } else if !facts.keeps_time {
         check.warn(
             "no time synchronisation service is running",
-            "`apt-get install systemd-timesyncd`, `timedatectl set-ntp true`",
+            "run `apt-get install systemd-timesyncd` and `timedatectl set-ntp true`",
         );
     }
 }
@@ -206,7 +208,7 @@ fn ports(facts: &Facts, check: &mut Check) {
         let holder = words.next().unwrap_or("another program");
         check.fault(
             format!("{port} is taken by {holder}, and a node needs {PORTS}"),
-            "stop it, or move it to another port",
+            "stop that program, or move it to another port",
         );
     }
 }
@@ -217,8 +219,8 @@ fn firewall(facts: &Facts, check: &mut Check) {
     }
     if facts.drops_forwarded {
         check.warn(
-            "its firewall drops forwarded packets, as Docker configures it: the agent will exempt pods and their published ports",
-            "`iptables -I FORWARD -i mesh0 …` with a rule of your own keeps the agent from adding any",
+            "the host's firewall drops forwarded packets (Docker sets this up); the agent will add rules that allow pods and their published ports",
+            "to prevent that, add your own rule with `iptables -I FORWARD -i mesh0 …`",
         );
     }
 }
@@ -226,9 +228,9 @@ fn firewall(facts: &Facts, check: &mut Check) {
 fn mtu(facts: &Facts, check: &mut Check) {
     if let Some(mtu) = facts.mtu.filter(|mtu| *mtu < MTU_MIN) {
         check.fault(
-            format!("its MTU is {mtu}, and nodes need {MTU_MIN}"),
+            format!("the host's MTU is {mtu}, but nodes need at least {MTU_MIN}"),
             format!(
-                "`ip link set dev LINK mtu {MTU_MIN}`, and the same in the network's configuration"
+                "run `ip link set dev LINK mtu {MTU_MIN}`, and set the same MTU in the network configuration"
             ),
         );
     }
@@ -237,14 +239,14 @@ fn mtu(facts: &Facts, check: &mut Check) {
 fn namespaces(facts: &Facts, check: &mut Check) {
     if facts.user_namespaces == Some(0) {
         check.fault(
-            "user.max_user_namespaces is 0, and each pod has a user namespace",
-            "`sysctl -w user.max_user_namespaces=65536`, and remove the setting from /etc/sysctl.d",
+            "user.max_user_namespaces is 0, but each pod needs a user namespace",
+            "run `sysctl -w user.max_user_namespaces=65536`, and remove the setting from /etc/sysctl.d",
         );
     }
     if facts.apparmor_limits {
         check.warn(
-            "AppArmor keeps programs in pods from making user namespaces of their own, as browsers do for their sandbox",
-            "if pods need that: `echo kernel.apparmor_restrict_unprivileged_userns=0 >/etc/sysctl.d/70-userns.conf`, `sysctl --system`",
+            "AppArmor prevents programs in pods from creating user namespaces, as browsers do for their sandbox",
+            "if pods need user namespaces, run `echo kernel.apparmor_restrict_unprivileged_userns=0 >/etc/sysctl.d/70-userns.conf` and `sysctl --system`",
         );
     }
 }
@@ -252,8 +254,8 @@ fn namespaces(facts: &Facts, check: &mut Check) {
 fn resolver(facts: &Facts, check: &mut Check) {
     if facts.resolvers.is_empty() {
         check.warn(
-            "/etc/resolv.conf names no server: pods cannot resolve external names, and registries work only by address",
-            "`echo nameserver ADDRESS >>/etc/resolv.conf`",
+            "/etc/resolv.conf has no nameserver: pods cannot resolve external names, and registries work only by address",
+            "run `echo nameserver ADDRESS >>/etc/resolv.conf`",
         );
     }
 }
@@ -264,8 +266,8 @@ pub fn installation(facts: &Facts) -> Finding {
     let (level, found, mend) = match (&facts.flock, &facts.node) {
         (_, Some(Err(error))) => (
             Level::Fault,
-            format!("/etc/quelea/node.toml cannot be read: {}", error.trim()),
-            "fix it, then `systemctl restart quelea`",
+            format!("/etc/quelea/node.toml cannot be read: {}", error.to_string().trim()),
+            "fix the file, then run `systemctl restart quelea`",
         ),
         (Some(flock), Some(Ok(node))) => {
             let node = node.name.as_deref().unwrap_or("a node");
@@ -273,19 +275,20 @@ pub fn installation(facts: &Facts) -> Finding {
             if facts.active {
                 (Level::Ok, found, "")
             } else {
-                let found = format!("it is {found}, and its service does not run");
+                let found =
+                    format!("the host is set up as {found}, but quelea.service is not running");
                 (
                     Level::Warning,
                     found,
-                    "`journalctl -u quelea -n 20`, `systemctl enable --now quelea`",
+                    "check `journalctl -u quelea -n 20`, then run `systemctl enable --now quelea`",
                 )
             }
         }
-        (None, None) if !facts.has_state => (Level::Ok, "none yet".into(), ""),
+        (None, None) if !facts.has_state => (Level::Ok, "not installed".into(), ""),
         _ => (
             Level::Warning,
             "the installation is incomplete".into(),
-            "repeat the command that began it, or undo it with `quelea remove HOST`",
+            "repeat the install command, or uninstall with `quelea remove HOST`",
         ),
     };
     Finding { check: "node", level, found, mend: mend.into() }
@@ -333,7 +336,7 @@ free_kib=9000000 /var/lib
 
         let cases = [
             ("arch=i686\n", Fault, "32-bit"),
-            ("arch=aarch64\n", Fault, "built for it"),
+            ("arch=aarch64\n", Fault, "built for that architecture"),
             ("tun=no\n", Fault, "`modprobe tun`"),
             ("controllers=cpu io pids\n", Warning, "`cgroup_enable=memory`"),
             ("free_kib=204800 /var/lib\n", Fault, "free some space"),
@@ -356,7 +359,7 @@ free_kib=9000000 /var/lib
         }
         let no_server = FINE.replace("resolver=10.0.0.1\n", "");
         let found = findings(&Facts::parse(&no_server), 1000);
-        assert!(found.iter().any(|found| found.found.contains("names no server")));
+        assert!(found.iter().any(|found| found.found.contains("has no nameserver")));
     }
 
     #[test]
@@ -366,7 +369,7 @@ free_kib=9000000 /var/lib
             let found = installation(&Facts::parse(text));
             (found.level, found.words())
         };
-        assert_eq!(report(""), (Level::Ok, "none yet".into()));
+        assert_eq!(report(""), (Level::Ok, "not installed".into()));
         let runs = report(&format!("{flock}service=active\n"));
         assert_eq!(runs, (Level::Ok, "n1 of the flock \"lab\"".into()));
         assert!(report(flock).1.contains("systemctl enable --now quelea"));

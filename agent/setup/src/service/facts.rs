@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use identity::FlockInfo;
 
 use super::libc::{self, GlibcVersion};
-use crate::config::NodeFile;
+use crate::config::{ConfigError, NodeFile};
 
 /// The properties of a machine that matter to an installation.
 #[derive(Clone, Debug, Default)]
@@ -57,7 +57,7 @@ pub struct Facts {
     /// The flock that the installed credentials belong to.
     pub flock: Option<FlockInfo>,
     /// The parsed node.toml, or the parse error.
-    pub node: Option<Result<NodeFile, String>>,
+    pub node: Option<Result<NodeFile, ConfigError>>,
     /// Whether /var/lib/quelea has any files.
     pub has_state: bool,
     /// Whether the service is running.
@@ -128,6 +128,6 @@ impl Facts {
     /// The name of the operating system, such as `Debian GNU/Linux 13 (trixie)`.
     pub fn system(&self) -> &str {
         let name = self.os_release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
-        name.map_or("an unnamed system", |name| name.trim_matches('"'))
+        name.map_or("unknown operating system", |name| name.trim_matches('"'))
     }
 }

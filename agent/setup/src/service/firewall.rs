@@ -91,7 +91,7 @@ fn is_external(interface: &str) -> bool {
 /// Names ports together with their purpose.
 fn describe(ports: &[Port]) -> String {
     let purposes = [
-        (false, "nodes need (gateways of sites also UDP 7403)"),
+        (false, "nodes need (site gateways also need UDP 7403)"),
         (true, "the ingress needs for HTTPS and its certificates"),
     ];
     let parts = purposes.into_iter().filter_map(|(is_public, purpose)| {
@@ -123,9 +123,9 @@ pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
     }
     if facts.drops_incoming {
         problems.push((
-            "nftables or iptables drops incoming packets by default, and its rules are not checked"
+            "nftables or iptables drops incoming packets by default, and this check cannot evaluate those rules"
                 .into(),
-            format!("make sure that they accept {}", describe(&PORTS)),
+            format!("make sure that the firewall accepts {}", describe(&PORTS)),
         ));
     }
     problems
@@ -139,9 +139,9 @@ pub(super) fn summary(facts: &Facts) -> String {
     let mut all = all.chain(zones.iter().flat_map(|zones| PORTS.map(|port| zones.incoming(port))));
     let limited = all.find_map(|access| match access {
         Access::OpenFrom(sources) => Some(format!(
-            "the flock's ports are open only from {sources}: all nodes and operators must be there"
+            "the flock's ports are open only from {sources}: all nodes and operators must connect from those addresses"
         )),
         _ => None,
     });
-    limited.unwrap_or_else(|| "none that blocks nodes or pods".into())
+    limited.unwrap_or_else(|| "no firewall blocks nodes or pods".into())
 }

@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::check::{Level, findings};
 use super::facts::Facts;
 use super::libc::GlibcVersion;
-use crate::config::{GOSSIP_PORT, NodeFile};
+use crate::config::{ConfigError, GOSSIP_PORT, NodeFile};
 
 /// The most seeds written to `join`; more would not help.
 const SEEDS_MAX: usize = 8;
@@ -108,17 +108,18 @@ pub fn missing_glibc(facts: &Facts, plan: &Plan, required: Option<GlibcVersion>)
 
 /// Why the remains of another installation block this one.
 fn leftovers(facts: &Facts, is_member: bool) -> Option<String> {
-    const REMOVE: &str = "`quelea remove --force --purge HOST` (its volumes are lost)";
+    const REMOVE: &str = "`quelea remove --force --purge HOST` (this deletes the node's volumes)";
     match (&facts.flock, &facts.node) {
         (Some(flock), _) if !is_member => Some(format!(
-            "it has the credentials of another flock, {:?} ({}): select that flock with --name or --flock, or uninstall the node: {REMOVE}",
+            "the host has the credentials of another flock, {:?} ({}): select that flock with --name or --flock, or uninstall the node: {REMOVE}",
             flock.name, flock.id
         )),
-        (_, Some(Err(error))) => {
-            Some(format!("its /etc/quelea/node.toml cannot be read: {}: fix it", error.trim()))
-        }
+        (_, Some(Err(error))) => Some(format!(
+            "/etc/quelea/node.toml cannot be read: {}; fix the file",
+            error.to_string().trim()
+        )),
         (None, _) if facts.has_state => Some(format!(
-            "/var/lib/quelea holds the files of a node whose credentials are gone: move them away, or {REMOVE}"
+            "/var/lib/quelea holds the files of a node whose credentials are gone: move the files away, or run {REMOVE}"
         )),
         _ => None,
     }
@@ -145,7 +146,7 @@ pub fn node_toml(
     address: IpAddr,
     others: &[IpAddr],
     labels: &BTreeMap<String, String>,
-) -> Result<String, String> {
+) -> Result<String, ConfigError> {
     #[derive(Serialize)]
     struct File<'a> {
         name: &'a str,
@@ -157,7 +158,7 @@ pub fn node_toml(
     let seeds = others.iter().filter(|other| **other != address).take(SEEDS_MAX);
     let join = seeds.map(|seed| SocketAddr::new(*seed, GOSSIP_PORT)).collect();
     let file = File { name, address, join, labels };
-    let text = toml::to_string(&file).map_err(|error| error.to_string())?;
+    let text = toml::to_string(&file).map_err(ConfigError::Encode)?;
     NodeFile::parse(&text)?;
     Ok(text)
 }

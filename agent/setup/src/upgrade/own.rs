@@ -62,7 +62,7 @@ impl Archive {
                 self.read += meta.len();
                 if self.files > FILES_MAX || self.read > BYTES_MAX {
                     return Err(super::bad(format!(
-                        "at {} the node's configuration exceeds {FILES_MAX} files or {BYTES_MAX} bytes",
+                        "cannot add {} to the initramfs: the node's configuration exceeds {FILES_MAX} files or {BYTES_MAX} bytes",
                         path.display()
                     )));
                 }

@@ -113,7 +113,7 @@ struct Once(Mutex<Option<LinkSocket>>);
 impl Transport for Once {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let socket = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
-        Ok(Box::new(socket.context("the link is already open")?))
+        Ok(Box::new(socket.context("the link to the other site is already open")?))
     }
 }
 
@@ -167,6 +167,9 @@ impl Socket for LinkSocket {
         }
         // chitchat picks at random between a message and a tick. This lets the tick go first.
         tokio::task::yield_now().await;
-        Ok((member(!self.leads).1, self.received.take().context("the link has ended")?))
+        Ok((
+            member(!self.leads).1,
+            self.received.take().context("the link to the other site was closed")?,
+        ))
     }
 }

@@ -89,7 +89,7 @@ impl Zones {
         let (mut found, mut commands) = (Vec::new(), Vec::new());
         let ports = blocked(|port| self.incoming(port));
         if ports.iter().any(|port| self.incoming(*port) == Access::Denied) {
-            commands.push("remove the rich rules that deny them".to_owned());
+            commands.push("remove the rich rules that deny these ports".to_owned());
         }
         if !ports.is_empty() {
             let zone = (!main.name.is_empty()).then(|| format!("--zone={}", main.name));
@@ -100,7 +100,7 @@ impl Zones {
         }
         let of_pods = self.0.iter().find(|zone| zone.interfaces.iter().any(|name| name == "mesh0"));
         if !matches!(&*of_pods.unwrap_or(main).target, "ACCEPT" | "") {
-            found.push("the traffic of pods to the outside".into());
+            found.push("outbound traffic from pods".into());
             commands
                 .push("`firewall-cmd --permanent --zone=trusted --change-interface=mesh0`".into());
         }

@@ -103,7 +103,7 @@ impl Status {
                 commands.chain(to_pods).map(|p| format!("`ufw allow {keyword}{p}`")).collect();
             let first = match is_denied {
                 true => {
-                    "delete the rules that deny or limit them (`ufw status numbered`, `ufw delete NUMBER`), then "
+                    "delete the rules that deny or limit these ports (`ufw status numbered`, `ufw delete NUMBER`), then "
                 }
                 false => "",
             };

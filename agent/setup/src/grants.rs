@@ -1,0 +1,104 @@
+//! `[grants]` in node.toml: the host resources that a node's owner offers to pods.
+//!
+//! ```toml
+//! [grants]
+//! devices = { kvm = ["/dev/kvm"], gpu0 = ["/dev/nvidia0", "/dev/nvidiactl"] }
+//! # Programs that `exec` may run, and their libraries; read-only.
+//! host_tools = ["/usr/sbin/smartd", "/usr/lib/", "/lib64/"]
+//! # Custom system call filters.
+//! seccomp = { db = "/etc/quelea/seccomp/db" }
+//! ```
+
+use std::collections::BTreeMap;
+use std::path::{Component, Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+/// The limit on entries of each kind.
+pub const GRANTS_MAX: usize = 64;
+
+/// The table as written.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct GrantsFile {
+    /// Absolute paths of host programs and their libraries. A directory includes everything below
+    /// it.
+    pub host_tools: Vec<PathBuf>,
+    /// Absolute host paths that pods may mount: directories, files, sockets and devices. A
+    /// directory includes everything below it, and may hold volume copies.
+    pub host_paths: Vec<PathBuf>,
+    /// Name → device nodes, or directories of them.
+    pub devices: BTreeMap<String, Vec<PathBuf>>,
+    /// Name → file of a system call filter.
+    pub seccomp: BTreeMap<String, PathBuf>,
+}
+
+/// A mistake in the table.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum GrantsError {
+    /// A key has more than [`GRANTS_MAX`] entries.
+    #[error("[grants] {key}: more than {} entries", GRANTS_MAX)]
+    TooMany { key: &'static str },
+    /// A device's path leads out of /dev.
+    #[error("[grants] devices.{name}: {} is not a path below /dev", .path.display())]
+    NotBelowDev { name: String, path: PathBuf },
+    /// A path is relative or contains `..`.
+    #[error("[grants] {key}: {} is not an absolute path without `..`", .path.display())]
+    NotAbsolute { key: &'static str, path: PathBuf },
+}
+
+impl GrantsFile {
+    /// Validates the table without looking at the machine.
+    ///
+    /// # Errors
+    /// The first mistake.
+    pub fn check(&self) -> Result<(), GrantsError> {
+        let lengths = [
+            ("devices", self.devices.len()),
+            ("host_tools", self.host_tools.len()),
+            ("host_paths", self.host_paths.len()),
+            ("seccomp", self.seccomp.len()),
+        ];
+        if let Some((key, _)) = lengths.into_iter().find(|(_, len)| *len > GRANTS_MAX) {
+            return Err(GrantsError::TooMany { key });
+        }
+        for (name, paths) in &self.devices {
+            if let Some(path) = paths.iter().find(|path| !is_below(path, "/dev")) {
+                return Err(GrantsError::NotBelowDev { name: name.clone(), path: path.clone() });
+            }
+        }
+        for (key, paths) in [("host_tools", &self.host_tools), ("host_paths", &self.host_paths)] {
+            if let Some(path) = paths.iter().find(|path| !is_below(path, "/")) {
+                return Err(GrantsError::NotAbsolute { key, path: path.clone() });
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_below(path: &Path, dir: &str) -> bool {
+    path.starts_with(dir) && path.components().all(|part| part != Component::ParentDir)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mistakes_are_refused() {
+        let check = |text: &str| toml::from_str::<GrantsFile>(text).unwrap().check();
+        let many = format!("host_tools = {:?}", ["/bin/sh"; GRANTS_MAX + 1]);
+        for (text, part) in [
+            ("devices = { x = [\"/etc/passwd\"] }", "below /dev"),
+            ("devices = { x = [\"/dev/../etc\"] }", "below /dev"),
+            ("host_tools = [\"bin\"]", "host_tools: bin is not an absolute path"),
+            ("host_paths = [\"/srv/../etc\"]", "host_paths: /srv/../etc is not an absolute path"),
+            (many.as_str(), "host_tools: more than 64"),
+        ] {
+            assert!(check(text).unwrap_err().to_string().contains(part), "{text}");
+        }
+        assert_eq!(check("host_paths = [\"/\"]\ndevices = { kvm = [\"/dev/kvm\"] }"), Ok(()));
+        assert!(toml::from_str::<GrantsFile>("tools = []").is_err());
+    }
+}
