@@ -56,7 +56,7 @@ impl BootDir {
     pub fn open(dir: &Path) -> Result<Self> {
         let bad = |what: String| Error::BootDir { path: dir.into(), what };
         let text = std::fs::read_to_string(dir.join(MANIFEST))
-            .map_err(|error| bad(format!("no boot directory: {MANIFEST}: {error}")))?;
+            .map_err(|error| bad(format!("cannot read {MANIFEST}: {error}")))?;
         let manifest: Manifest =
             toml::from_str(&text).map_err(|error| bad(format!("{MANIFEST}: {error}")))?;
         let mut files =
@@ -91,17 +91,30 @@ pub fn join(one: &str, other: &str) -> String {
     format!("{} {}", one.trim(), other.trim()).trim().to_owned()
 }
 
-fn read(dir: &Path, name: &str, manifest: &Manifest) -> std::result::Result<Bytes, String> {
+/// Why a file of a boot directory cannot be served.
+#[derive(Debug, thiserror::Error)]
+enum FileError {
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error("the file has {size_bytes} bytes; the limit is {}", FILE_BYTES_MAX)]
+    TooLarge { size_bytes: u64 },
+    #[error("the file has changed since it was built (SHA-256 mismatch)")]
+    Changed,
+    #[error("the file is not listed in {}", MANIFEST)]
+    Unlisted,
+}
+
+fn read(dir: &Path, name: &str, manifest: &Manifest) -> Result<Bytes, FileError> {
     let path = dir.join(name);
-    let size = std::fs::metadata(&path).map_err(|e| e.to_string())?.len();
+    let size = std::fs::metadata(&path)?.len();
     if size > FILE_BYTES_MAX {
-        return Err(format!("{size} bytes are too many"));
+        return Err(FileError::TooLarge { size_bytes: size });
     }
-    let bytes = std::fs::read(&path).map_err(|e| e.to_string())?;
+    let bytes = std::fs::read(&path)?;
     match manifest.sha256.get(name) {
         Some(sum) if *sum == hex(&Sha256::digest(&bytes)) => Ok(bytes.into()),
-        Some(_) => Err("is not the file that was built (sha256)".into()),
-        None => Err(format!("is not in {MANIFEST}")),
+        Some(_) => Err(FileError::Changed),
+        None => Err(FileError::Unlisted),
     }
 }
 

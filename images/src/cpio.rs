@@ -78,7 +78,7 @@ impl Archive {
     /// [`Error::Cpio`] when `path` is not clean or `target` is empty or too long.
     pub fn symlink(&mut self, path: &str, target: &str) -> Result<&mut Self> {
         if target.is_empty() || target.len() > PATH_MAX || target.contains('\0') {
-            return Err(Error::Cpio { path: path.into(), what: "bad link target" });
+            return Err(Error::Cpio { path: path.into(), what: "invalid symlink target" });
         }
         self.insert(path, 0o777, Kind::Symlink(target.into()))
     }
@@ -123,10 +123,10 @@ impl Archive {
         let bad = |what| Error::Cpio { path: path.into(), what };
         let clean = path.trim_start_matches('/');
         if clean.is_empty() || clean.len() > PATH_MAX || clean.contains('\0') {
-            return Err(bad("empty, too long or with a NUL"));
+            return Err(bad("path is empty, too long or contains a NUL byte"));
         }
         if clean.split('/').any(|part| part.is_empty() || part == "." || part == "..") {
-            return Err(bad("has an empty, `.` or `..` part"));
+            return Err(bad("path has an empty, `.` or `..` component"));
         }
         // The kernel unpacks in order and does not make parents.
         for (at, _) in clean.match_indices('/') {

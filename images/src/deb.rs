@@ -36,7 +36,10 @@ fn download(name: &str, staging: &Path) -> Result<PathBuf> {
         .map_err(Error::io("list", staging))?
         .filter_map(|entry| Some(entry.ok()?.path()))
         .find(|path| path.extension().is_some_and(|e| e == "deb"))
-        .ok_or_else(|| Error::BadKernel { path: staging.into(), what: "apt left no .deb" })?;
+        .ok_or_else(|| Error::BadKernel {
+            path: staging.into(),
+            what: "apt did not download a .deb file",
+        })?;
     let root = staging.join("root");
     run(Command::new("dpkg-deb").arg("-x").arg(&deb).arg(&root))?;
     Ok(root)
@@ -77,7 +80,7 @@ pub(crate) fn run(command: &mut Command) -> Result<String> {
     let out = command
         .stdin(std::process::Stdio::null())
         .output()
-        .map_err(|e| fail(format!("did not start: {e}"), &[]))?;
+        .map_err(|e| fail(format!("cannot start the program: {e}"), &[]))?;
     if out.status.success() {
         Ok(String::from_utf8_lossy(&out.stdout).into_owned())
     } else {

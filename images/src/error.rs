@@ -75,6 +75,8 @@ pub enum Error {
         what: &'static str,
         source: io::Error,
     },
+    /// A machine's credentials cannot be issued or read. The cause names the machine.
+    Credentials { source: io::Error },
     /// A bzImage that cannot be turned into a vmlinux.
     BzImage { what: &'static str },
 }
@@ -89,28 +91,32 @@ impl Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Io { op, path, source } => write!(f, "{op} {}: {source}", path.display()),
+            Self::Io { op, path, source } => write!(f, "cannot {op} {}: {source}", path.display()),
             Self::Tool { command, status, stderr } => {
-                write!(f, "`{command}`: {status}: {}", stderr.trim())
+                write!(f, "`{command}` failed: {status}: {}", stderr.trim())
             }
             Self::NoKernel { package, cache } => write!(
                 f,
-                "no kernel package {package}: apt does not offer it and {} holds no copy",
+                "kernel package {package} not found: apt does not offer it, and it is not cached in {}",
                 cache.display()
             ),
-            Self::BadKernel { path, what } => write!(f, "kernel in {}: {what}", path.display()),
-            Self::BadModule { path, what } => write!(f, "module {}: {what}", path.display()),
+            Self::BadKernel { path, what } => {
+                write!(f, "invalid kernel package in {}: {what}", path.display())
+            }
+            Self::BadModule { path, what } => {
+                write!(f, "invalid kernel module {}: {what}", path.display())
+            }
             Self::NoModule { module, needed_by } => {
                 write!(f, "module {module}, needed by {needed_by}, is not in this kernel")
             }
             Self::Incomplete { module, needs } => {
-                write!(f, "image is incomplete: {module} needs {needs}")
+                write!(f, "boot image is incomplete: module {module} needs {needs}")
             }
-            Self::Cpio { path, what } => write!(f, "cpio entry {path}: {what}"),
-            Self::Pe { what } => write!(f, "unified kernel image: {what}"),
+            Self::Cpio { path, what } => write!(f, "invalid cpio entry {path}: {what}"),
+            Self::Pe { what } => write!(f, "cannot build the unified kernel image: {what}"),
             Self::BootDir { path, what } => write!(
                 f,
-                "{}: {what}; make a boot directory with `quelea boot build --out {}`",
+                "invalid boot directory {}: {what}; make a boot directory with `quelea boot build --out {}`",
                 path.display(),
                 path.display()
             ),
@@ -118,7 +124,7 @@ impl fmt::Display for Error {
             Self::Port { protocol, port, holder: Some(who), .. } => {
                 write!(
                     f,
-                    "{protocol} port {port} is taken by {who}: stop it, or serve from another machine"
+                    "{protocol} port {port} is taken by {who}: stop that program, or serve from another machine"
                 )
             }
             Self::Port { protocol, port, source, .. }
@@ -129,8 +135,9 @@ impl fmt::Display for Error {
             Self::Port { protocol, port, source, .. } => {
                 write!(f, "{protocol} port {port} cannot be bound: {source}")
             }
-            Self::Serve { what, source } => write!(f, "{what} ended: {source}"),
-            Self::BzImage { what } => write!(f, "bzImage: {what}"),
+            Self::Serve { what, source } => write!(f, "the {what} server stopped: {source}"),
+            Self::Credentials { source } => write!(f, "{source}"),
+            Self::BzImage { what } => write!(f, "cannot unpack the kernel's bzImage: {what}"),
         }
     }
 }

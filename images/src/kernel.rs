@@ -110,17 +110,17 @@ impl Kernel {
             let first = found.next()?;
             found.next().is_none().then_some(first)
         };
-        let vmlinuz =
-            only(root.join("boot"), "vmlinuz-").ok_or_else(|| bad("no single vmlinuz"))?;
+        let vmlinuz = only(root.join("boot"), "vmlinuz-")
+            .ok_or_else(|| bad("expected exactly one vmlinuz"))?;
         // bookworm has /lib, trixie /usr/lib.
         let modules = ["lib/modules", "usr/lib/modules"]
             .into_iter()
             .find_map(|dir| only(root.join(dir), ""))
-            .ok_or_else(|| bad("no single module directory"))?;
+            .ok_or_else(|| bad("expected exactly one module directory"))?;
         let release = modules
             .file_name()
             .and_then(|name| name.to_str())
-            .ok_or_else(|| bad("release is not UTF-8"))?
+            .ok_or_else(|| bad("the kernel release name is not UTF-8"))?
             .to_owned();
         Ok(Self { release, vmlinuz, modules })
     }

@@ -29,7 +29,10 @@ impl ModInfo {
     /// As [`unpacked`]; [`Error::BadModule`] when there is no module inside.
     pub fn of_file(path: &Path) -> Result<Self> {
         let elf = unpacked(path)?;
-        let none = || Error::BadModule { path: path.into(), what: "no .modinfo in an ELF64" };
+        let none = || Error::BadModule {
+            path: path.into(),
+            what: "not an ELF64 file with a .modinfo section",
+        };
         Ok(Self::parse(elf_section(&elf, b".modinfo").ok_or_else(none)?))
     }
 
@@ -79,7 +82,7 @@ pub fn unpacked(path: &Path) -> Result<Vec<u8>> {
         .read_to_end(&mut elf)
         .map_err(Error::io("decompress", path))?;
     if elf.len() as u64 > MODULE_BYTES_MAX {
-        let what = "larger than MODULE_BYTES_MAX";
+        let what = "the decompressed module is too large";
         return Err(Error::BadModule { path: path.into(), what });
     }
     Ok(elf)

@@ -92,11 +92,15 @@ impl Tree {
         let mut todo: Vec<(String, String)> = Vec::new();
         for want in wants {
             match want {
-                Want::Module(name) => todo.push((canonical(name), "the set".into())),
+                Want::Module(name) => {
+                    todo.push((canonical(name), "the selected module set".into()))
+                }
                 Want::Dir(dir) => {
                     let prefix = format!("kernel/{dir}/");
                     let inside = self.files.iter().filter(|(_, path)| path.starts_with(&prefix));
-                    todo.extend(inside.map(|(name, _)| (name.clone(), "the set".into())));
+                    todo.extend(
+                        inside.map(|(name, _)| (name.clone(), "the selected module set".into())),
+                    );
                 }
             }
         }

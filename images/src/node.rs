@@ -15,7 +15,7 @@ pub fn node_archive(files: &[(String, Vec<u8>)]) -> Result<Archive> {
     if files.len() > NODE_FILES_MAX {
         return Err(Error::Cpio {
             path: "etc/quelea".into(),
-            what: "more than NODE_FILES_MAX files",
+            what: "the node's configuration has too many files",
         });
     }
     archive.dir("etc/quelea", 0o700)?;

@@ -48,10 +48,10 @@ pub fn append(program: &[u8], sections: &[(&str, u64)]) -> Result<Layout> {
     let headers = parse(program)?;
     let end = headers.table + (headers.sections + sections.len()) * SECTION_HEADER_BYTES;
     if sections.len() > SECTIONS_MAX {
-        return Err(bad("more than SECTIONS_MAX new sections"));
+        return Err(bad("too many sections to add to the EFI stub"));
     }
     if end > headers.headers_bytes {
-        return Err(bad("no room for another section header"));
+        return Err(bad("the EFI stub has no room for another section header"));
     }
     let (mut address, mut raw) = (0u64, headers.headers_bytes as u64);
     for index in 0..headers.sections {
@@ -63,14 +63,16 @@ pub fn append(program: &[u8], sections: &[(&str, u64)]) -> Result<Layout> {
         }
     }
     let own = usize::try_from(raw).ok().and_then(|n| program.get(..n));
-    let mut head = own.ok_or_else(|| bad("a section ends beyond the file"))?.to_vec();
+    let mut head = own
+        .ok_or_else(|| bad("a section of the EFI stub extends past the end of the file"))?
+        .to_vec();
     raw = raw.next_multiple_of(headers.file_alignment.into());
     head.resize(raw as usize, 0);
     let mut padding = Vec::with_capacity(sections.len());
     let page = u64::from(PAGE.max(headers.section_alignment));
     for (index, (name, bytes)) in sections.iter().enumerate() {
         if name.len() > 8 || name.is_empty() {
-            return Err(bad("a section's name must have 1 to 8 bytes"));
+            return Err(bad("a PE section name must have 1 to 8 bytes"));
         }
         address = address.next_multiple_of(page);
         let padded = bytes.next_multiple_of(headers.file_alignment.into());
@@ -78,7 +80,7 @@ pub fn append(program: &[u8], sections: &[(&str, u64)]) -> Result<Layout> {
             || address + padded > IMAGE_BYTES_MAX
             || raw + padded > IMAGE_BYTES_MAX
         {
-            return Err(bad("larger than IMAGE_BYTES_MAX"));
+            return Err(bad("the EFI image would be too large"));
         }
         let at = headers.table + (headers.sections + index) * SECTION_HEADER_BYTES;
         head[at..at + SECTION_HEADER_BYTES].fill(0);
@@ -92,8 +94,8 @@ pub fn append(program: &[u8], sections: &[(&str, u64)]) -> Result<Layout> {
         raw += padded;
         padding.push((padded - bytes) as usize);
     }
-    let count =
-        u16::try_from(headers.sections + sections.len()).map_err(|_| bad("too many sections"))?;
+    let count = u16::try_from(headers.sections + sections.len())
+        .map_err(|_| bad("the EFI image has too many sections"))?;
     head[headers.coff + 2..headers.coff + 4].copy_from_slice(&count.to_le_bytes());
     // Symbols: none. SizeOfImage: all of it. CheckSum: not computed.
     let whole = address.next_multiple_of(headers.section_alignment.into());
@@ -110,15 +112,15 @@ pub fn append(program: &[u8], sections: &[(&str, u64)]) -> Result<Layout> {
 
 fn parse(program: &[u8]) -> Result<Headers> {
     if program.get(..2) != Some(b"MZ") {
-        return Err(bad("no MZ signature"));
+        return Err(bad("the EFI stub has no MZ signature"));
     }
     let pe = u32_at(program, 0x3c)? as usize;
     if pe.checked_add(4).and_then(|end| program.get(pe..end)) != Some(b"PE\0\0") {
-        return Err(bad("no PE signature"));
+        return Err(bad("the EFI stub has no PE signature"));
     }
     let (coff, optional) = (pe + 4, pe + 24);
     if u16_at(program, coff)? != 0x8664 || u16_at(program, optional)? != 0x20b {
-        return Err(bad("not for x86-64"));
+        return Err(bad("the EFI stub is not for x86-64"));
     }
     let optional_bytes = usize::from(u16_at(program, coff + 16)?);
     let headers = Headers {
@@ -131,14 +133,14 @@ fn parse(program: &[u8]) -> Result<Headers> {
         headers_bytes: u32_at(program, optional + 60)? as usize,
     };
     if !headers.section_alignment.is_power_of_two() || !headers.file_alignment.is_power_of_two() {
-        return Err(bad("an alignment is no power of two"));
+        return Err(bad("an alignment in the EFI stub is not a power of two"));
     }
     // IMAGE_DIRECTORY_ENTRY_SECURITY: adding sections would break the signature.
     if u32_at(program, optional + 108)? > 4 && u32_at(program, optional + 112 + 4 * 8 + 4)? != 0 {
-        return Err(bad("is signed"));
+        return Err(bad("the EFI stub is signed; use an unsigned stub"));
     }
     if optional_bytes < 112 || headers.headers_bytes > program.len() {
-        return Err(bad("headers end beyond the file"));
+        return Err(bad("the headers of the EFI stub extend past the end of the file"));
     }
     Ok(headers)
 }
@@ -148,14 +150,18 @@ fn bad(what: &'static str) -> Error {
 }
 
 fn u16_at(bytes: &[u8], at: usize) -> Result<u16> {
-    let two =
-        at.checked_add(2).and_then(|end| bytes.get(at..end)).ok_or_else(|| bad("too short"))?;
+    let two = at
+        .checked_add(2)
+        .and_then(|end| bytes.get(at..end))
+        .ok_or_else(|| bad("the EFI stub is truncated"))?;
     Ok(u16::from_le_bytes([two[0], two[1]]))
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> Result<u32> {
-    let four =
-        at.checked_add(4).and_then(|end| bytes.get(at..end)).ok_or_else(|| bad("too short"))?;
+    let four = at
+        .checked_add(4)
+        .and_then(|end| bytes.get(at..end))
+        .ok_or_else(|| bad("the EFI stub is truncated"))?;
     Ok(u32::from_le_bytes([four[0], four[1], four[2], four[3]]))
 }
 
@@ -215,21 +221,27 @@ pub(crate) mod tests {
             Err(Error::Pe { what }) => what,
             other => panic!("{other:?}"),
         };
-        assert_eq!(refused(b"ELF", &[]), "no MZ signature");
+        assert_eq!(refused(b"ELF", &[]), "the EFI stub has no MZ signature");
         let mut p = program();
         p[0x44] = 0x4c;
-        assert_eq!(refused(&p, &[]), "not for x86-64");
+        assert_eq!(refused(&p, &[]), "the EFI stub is not for x86-64");
         let mut p = program();
         put(&mut p, 0x58 + 108, 16);
         put(&mut p, 0x58 + 112 + 36, 1);
-        assert_eq!(refused(&p, &[]), "is signed");
+        assert_eq!(refused(&p, &[]), "the EFI stub is signed; use an unsigned stub");
         assert_eq!(
             refused(&program(), &[(".toolong1", 1)]),
-            "a section's name must have 1 to 8 bytes"
+            "a PE section name must have 1 to 8 bytes"
         );
-        assert_eq!(refused(&program(), &[(".a", 1 << 32)]), "larger than IMAGE_BYTES_MAX");
-        assert_eq!(refused(&program(), &[(".a", 1); 12]), "no room for another section header");
-        assert_eq!(refused(&program(), &[(".a", 1); 17]), "more than SECTIONS_MAX new sections");
+        assert_eq!(refused(&program(), &[(".a", 1 << 32)]), "the EFI image would be too large");
+        assert_eq!(
+            refused(&program(), &[(".a", 1); 12]),
+            "the EFI stub has no room for another section header"
+        );
+        assert_eq!(
+            refused(&program(), &[(".a", 1); 17]),
+            "too many sections to add to the EFI stub"
+        );
     }
 
     proptest::proptest! {

@@ -36,10 +36,7 @@ pub fn public(cache: &Path) -> Result<String> {
 /// so a private key in the same file must stay out of it.
 #[must_use]
 pub fn certificates(pem: &str) -> String {
-    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
-    const END: &str = "-----END CERTIFICATE-----";
-    let bodies = pem.split(BEGIN).skip(1).filter_map(|rest| Some(rest.split_once(END)?.0));
-    bodies.map(|body| format!("{BEGIN}\n{}\n{END}\n", body.trim())).collect()
+    pki::pem::chain(pem.as_bytes())
 }
 
 #[cfg(test)]

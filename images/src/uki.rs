@@ -37,7 +37,7 @@ impl Uki {
     pub fn new(parts: &Parts) -> Result<Self> {
         if parts.cmdline.len() > CMDLINE_BYTES_MAX || parts.cmdline.contains(['\0', '\n']) {
             return Err(crate::Error::Pe {
-                what: "the command line is too long or has a NUL or a newline",
+                what: "the kernel command line is too long or contains a NUL or a newline",
             });
         }
         let osrel = format!(

@@ -17,38 +17,38 @@ const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 pub fn extract(bz: &[u8]) -> Result<Vec<u8>> {
     let bad = |what| Error::BzImage { what };
     let u32_at = |at: usize| {
-        let bytes = bz.get(at..at + 4).ok_or_else(|| bad("too short"))?;
+        let bytes = bz.get(at..at + 4).ok_or_else(|| bad("the file is truncated"))?;
         Ok(u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]) as usize)
     };
     if bz.get(0x202..0x206) != Some(b"HdrS") {
-        return Err(bad("no HdrS signature"));
+        return Err(bad("the HdrS boot signature is missing"));
     }
     let setup_sectors = match bz.get(0x1f1) {
         Some(0) => 4,
         Some(n) => usize::from(*n),
-        None => return Err(bad("too short")),
+        None => return Err(bad("the file is truncated")),
     };
     let start = (setup_sectors + 1) * 512 + u32_at(0x248)?;
     let payload = start
         .checked_add(u32_at(0x24c)?)
         .and_then(|end| bz.get(start..end))
-        .ok_or_else(|| bad("payload is outside the file"))?;
+        .ok_or_else(|| bad("the compressed kernel extends past the end of the file"))?;
     if payload.get(..4) != Some(&ZSTD_MAGIC) {
-        return Err(bad("payload is not zstd"));
+        return Err(bad("the kernel is not compressed with zstd"));
     }
     let mut source = payload;
     let decoder = ruzstd::decoding::StreamingDecoder::new(&mut source)
-        .map_err(|_| bad("payload has no zstd header"))?;
+        .map_err(|_| bad("the compressed kernel has no zstd header"))?;
     let mut elf = Vec::new();
     decoder
         .take(VMLINUX_BYTES_MAX + 1)
         .read_to_end(&mut elf)
-        .map_err(|_| bad("payload does not decompress"))?;
+        .map_err(|_| bad("the compressed kernel is corrupt"))?;
     if elf.len() as u64 > VMLINUX_BYTES_MAX {
-        return Err(bad("larger than VMLINUX_BYTES_MAX"));
+        return Err(bad("the decompressed kernel is too large"));
     }
     if elf.get(..4) != Some(b"\x7fELF") {
-        return Err(bad("payload is not an ELF file"));
+        return Err(bad("the decompressed kernel is not an ELF file"));
     }
     Ok(elf)
 }

@@ -203,7 +203,7 @@ impl Core {
             return (true, Vec::new());
         }
         let detail = format!(
-            "not answered: {user} uses {address}; switch that machine off, or change `address` in rack.toml"
+            "DHCP request not answered: {user} already uses {address}; switch that machine off, or change `address` in rack.toml"
         );
         let event = Event::new("error", mac).machine(&self.name_of(mac)).detail(&detail);
         (false, self.deduplicate(now, event))
@@ -226,16 +226,18 @@ impl Core {
             return (None, Vec::new());
         }
         let Some(machine) = self.machine(mac) else {
-            let event = Event::new("unknown", mac).detail("not in rack.toml: not answered");
+            let event = Event::new("unknown", mac)
+                .detail("MAC address is not in rack.toml: DHCP request not answered");
             return (None, self.deduplicate(now, event));
         };
         if self.is_full_for(mac) {
-            let event = Event::new("unknown", mac).detail("too many machines seen: not answered");
+            let event = Event::new("unknown", mac)
+                .detail("too many machines seen: DHCP request not answered");
             return (None, vec![event]);
         }
         let is_exhausted = |pool: &Pool| pool.choose(now, mac, request.wanted).is_none();
         if request.kind == Kind::Discover && self.config.pool.as_ref().is_some_and(is_exhausted) {
-            let detail = "not answered: no address is free; widen --dhcp, or stop the server and delete retired machines from its lease file";
+            let detail = "DHCP request not answered: no address is free; widen --dhcp, or stop the server and delete retired machines from its lease file";
             let event = Event::new("error", mac).machine(&machine.name).detail(detail);
             return (None, self.deduplicate(now, event));
         }
@@ -273,25 +275,33 @@ impl Core {
             Client::Other => return (None, None, Vec::new()),
             Client::Pxe(0) => {
                 let file = "undionly.kpxe".to_owned();
-                (file, "PXEClient", asks("pxe", "BIOS asks by PXE: iPXE by TFTP".into()))
+                (file, "PXEClient", asks("pxe", "BIOS PXE request: offering iPXE over TFTP".into()))
             }
             Client::Pxe(7 | 9) => {
                 let file = "snponly.efi".to_owned();
-                (file, "PXEClient", asks("pxe", "UEFI asks by PXE: iPXE by TFTP".into()))
+                (file, "PXEClient", asks("pxe", "UEFI PXE request: offering iPXE over TFTP".into()))
             }
             Client::Ipxe => {
                 let token = self.open(now, mac, new_token);
                 let file = self.url(mac, token, "boot.ipxe");
-                (file, "PXEClient", asks("ipxe", "iPXE asks: its script by HTTP".into()))
+                (
+                    file,
+                    "PXEClient",
+                    asks("ipxe", "iPXE request: offering the boot script over HTTP".into()),
+                )
             }
             Client::Http(16) => {
                 let token = self.open(now, mac, new_token);
                 let file = self.url(mac, token, "uki.efi");
-                (file, "HTTPClient", asks("http-boot", "UEFI asks by HTTP boot: its image".into()))
+                (
+                    file,
+                    "HTTPClient",
+                    asks("http-boot", "UEFI HTTP boot request: offering the boot image".into()),
+                )
             }
             Client::Pxe(arch) | Client::Http(arch) => {
                 let event =
-                    asks("pxe", format!("there is nothing to boot for architecture {arch}"));
+                    asks("pxe", format!("no boot image for PXE client architecture {arch}"));
                 return (None, None, self.deduplicate(now, event));
             }
         };
@@ -413,7 +423,7 @@ impl Core {
             Some(Target::Machine { mac: of, token, file }) => {
                 self.own(now, peer, mac, of, token, file, request, new_token)
             }
-            None => (Answer::Refuse(404, "there is no such file".into()), Vec::new()),
+            None => (Answer::Refuse(404, "file not found".into()), Vec::new()),
         }
     }
 
@@ -431,7 +441,7 @@ impl Core {
         new_token: &mut dyn FnMut() -> Token,
     ) -> (Answer, Vec<Event>) {
         let Some(machine) = self.machine(mac) else {
-            return (Answer::Refuse(404, "there is no such machine".into()), Vec::new());
+            return (Answer::Refuse(404, "machine not found".into()), Vec::new());
         };
         let event = |what: &'static str, detail: &str| {
             vec![Event::new(what, mac).machine(&machine.name).address(peer.into()).detail(detail)]
@@ -443,13 +453,15 @@ impl Core {
         };
         if guarded && peer_mac != Some(mac) {
             return refuse(&match peer_mac {
-                Some(other) => format!("asked for by {other}"),
-                None => "asked for from beyond this link".to_owned(),
+                Some(other) => format!("requested by another machine ({other})"),
+                None => "requested from outside the local network".to_owned(),
             });
         }
         let window = self.config.window;
         let Some(seen) = self.seen.get_mut(&mac).filter(|seen| now - seen.opened <= window) else {
-            return refuse("its window is over; boot the machine again");
+            return refuse(
+                "the time to download the configuration has expired; reboot the machine",
+            );
         };
         let uki = file == "uki.efi";
         let fits = match seen.stage {
@@ -462,7 +474,7 @@ impl Core {
             None => false,
         };
         if !fits {
-            return refuse("was given already, or the address is not the one it was told");
+            return refuse("the one-time URL was already used or is invalid");
         }
         if file == "boot.ipxe" {
             let next = new_token();
@@ -470,7 +482,7 @@ impl Core {
                 seen.stage = Some(Stage::Scripted(next));
             }
             let text = self.script(mac, next, &machine);
-            return (Answer::Text(text), event("script", "has its script"));
+            return (Answer::Text(text), event("script", "received its boot script"));
         }
         let first = !matches!(seen.stage, Some(Stage::Taken(..)));
         if !request.head {
@@ -482,9 +494,9 @@ impl Core {
         let events = if first && !request.head {
             let (done, named) = self.progress();
             let detail = match (&machine.maintenance, guarded) {
-                (Some(reason), _) => format!("has a configuration for maintenance: {reason}"),
-                (None, true) => "has its configuration and keys".into(),
-                (None, false) => "has its configuration".into(),
+                (Some(reason), _) => format!("received a maintenance-mode configuration: {reason}"),
+                (None, true) => "received its configuration and keys".into(),
+                (None, false) => "received its configuration".into(),
             };
             let mut events = event("configured", &detail);
             events.iter_mut().for_each(|e| e.progress = Some((done, named)));

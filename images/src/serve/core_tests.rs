@@ -345,7 +345,7 @@ fn a_fixed_address_that_another_machine_uses_is_reported() {
     let candidate = world.core.address_to_probe(s(0), &discover).unwrap();
     assert_eq!(candidate, (ip(200), Mac(raw(2))));
     let (again, events) = world.core.conflict(s(0), candidate, Mac(raw(7)));
-    assert!(!again && events[0].detail.contains("52:54:00:00:00:07 uses 10.0.0.200"));
+    assert!(!again && events[0].detail.contains("52:54:00:00:00:07 already uses 10.0.0.200"));
     let unoffered = message(raw(2), &[(53, &[3]), (50, &[10, 0, 0, 200])]);
     assert_eq!(option(&world.dhcp(s(0), false, &unoffered).unwrap(), 53), Some(vec![6]));
     // Once the other machine is gone, rack.toml wins over the record.

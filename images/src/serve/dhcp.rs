@@ -27,21 +27,27 @@ impl fmt::Debug for Mac {
     }
 }
 
-impl FromStr for Mac {
-    type Err = String;
+/// A text that is not six bytes in hex.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("invalid MAC address {text:?}: expected six bytes, such as 52:54:00:12:34:56")]
+pub struct MacError {
+    pub text: String,
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for Mac {
+    type Err = MacError;
+
+    fn from_str(text: &str) -> Result<Self, MacError> {
+        let invalid = || MacError { text: text.to_owned() };
         let mut mac = [0; 6];
         let mut parts = text.split([':', '-']);
         for byte in &mut mac {
             let part = parts.next().filter(|part| part.len() == 2);
-            *byte = part
-                .and_then(|part| u8::from_str_radix(part, 16).ok())
-                .ok_or_else(|| format!("{text:?} is no hardware address like 52:54:00:12:34:56"))?;
+            *byte = part.and_then(|part| u8::from_str_radix(part, 16).ok()).ok_or_else(invalid)?;
         }
         match parts.next() {
             None => Ok(Self(mac)),
-            Some(_) => Err(format!("{text:?} is longer than a hardware address")),
+            Some(_) => Err(invalid()),
         }
     }
 }
@@ -97,22 +103,39 @@ pub struct Request {
     pub is_node: bool,
 }
 
+/// Why a datagram is not a client's DHCP message. The server ignores such datagrams.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RequestError {
+    /// It is shorter than the fixed fields.
+    TooShort,
+    /// It is longer than [`MESSAGE_BYTES_MAX`].
+    TooLong,
+    /// It is a reply, or not from an Ethernet client.
+    NotRequest,
+    /// The magic cookie is missing, as in BOOTP.
+    NoCookie,
+    /// The message type is missing, or one that only servers send.
+    MessageType,
+    /// The client's hardware address is zero or multicast.
+    InvalidMac,
+}
+
 impl Request {
     /// Reads a client's message.
     ///
     /// # Errors
     /// The message is malformed or not a request.
-    pub fn parse(bytes: &[u8]) -> Result<Self, &'static str> {
-        let fixed = bytes.get(..FIXED_BYTES).ok_or("shorter than a DHCP message")?;
+    pub fn parse(bytes: &[u8]) -> Result<Self, RequestError> {
+        let fixed = bytes.get(..FIXED_BYTES).ok_or(RequestError::TooShort)?;
         if bytes.len() > MESSAGE_BYTES_MAX {
-            return Err("longer than MESSAGE_BYTES_MAX");
+            return Err(RequestError::TooLong);
         }
         // BOOTREQUEST, Ethernet, addresses of six bytes.
         if fixed[..3] != [1, 1, 6] {
-            return Err("no request of an Ethernet client");
+            return Err(RequestError::NotRequest);
         }
         if bytes.get(FIXED_BYTES..FIXED_BYTES + 4) != Some(&COOKIE) {
-            return Err("no DHCP cookie");
+            return Err(RequestError::NoCookie);
         }
         let options = Options::parse(&bytes[FIXED_BYTES + 4..]);
         let kind = match options.get(53) {
@@ -121,11 +144,11 @@ impl Request {
             Some([4]) => Kind::Decline,
             Some([7]) => Kind::Release,
             Some([8]) => Kind::Inform,
-            _ => return Err("no kind of message that a client sends"),
+            _ => return Err(RequestError::MessageType),
         };
         let mac = Mac([fixed[28], fixed[29], fixed[30], fixed[31], fixed[32], fixed[33]]);
         if mac.0[0] & 1 == 1 || mac.0 == [0; 6] {
-            return Err("the hardware address is nobody's");
+            return Err(RequestError::InvalidMac);
         }
         let address = |code: u8| {
             let four: [u8; 4] = options.get(code)?.try_into().ok()?;
@@ -336,18 +359,18 @@ pub(super) mod tests {
     fn malformed_requests_are_refused() {
         let refused = |bytes: &[u8]| Request::parse(bytes).unwrap_err();
         let good = message(MAC, &[(53, &[1])]);
-        assert_eq!(refused(&good[..200]), "shorter than a DHCP message");
-        assert_eq!(refused(&vec![1; 2000]), "longer than MESSAGE_BYTES_MAX");
+        assert_eq!(refused(&good[..200]), RequestError::TooShort);
+        assert_eq!(refused(&vec![1; 2000]), RequestError::TooLong);
         let mut reply = good.clone();
         reply[0] = 2;
-        assert_eq!(refused(&reply), "no request of an Ethernet client");
+        assert_eq!(refused(&reply), RequestError::NotRequest);
         let mut bootp = good.clone();
         bootp[236] = 0;
-        assert_eq!(refused(&bootp), "no DHCP cookie");
-        assert_eq!(refused(&message(MAC, &[])), "no kind of message that a client sends");
-        assert_eq!(refused(&message(MAC, &[(53, &[2])])), "no kind of message that a client sends");
-        assert_eq!(refused(&message([0xff; 6], &[(53, &[1])])), "the hardware address is nobody's");
-        assert_eq!(refused(&message([0; 6], &[(53, &[1])])), "the hardware address is nobody's");
+        assert_eq!(refused(&bootp), RequestError::NoCookie);
+        assert_eq!(refused(&message(MAC, &[])), RequestError::MessageType);
+        assert_eq!(refused(&message(MAC, &[(53, &[2])])), RequestError::MessageType);
+        assert_eq!(refused(&message([0xff; 6], &[(53, &[1])])), RequestError::InvalidMac);
+        assert_eq!(refused(&message([0; 6], &[(53, &[1])])), RequestError::InvalidMac);
     }
 
     /// Checked with an independent parser.

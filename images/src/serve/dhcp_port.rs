@@ -127,8 +127,8 @@ impl Responder<'_> {
             return;
         }
         let (what, detail) = match (self.shared.save_leases)(&leases) {
-            Ok(()) => ("lease", "keeps this address".to_owned()),
-            Err(error) => ("error", format!("its lease is not stored: {error}")),
+            Ok(()) => ("lease", "permanent lease saved".to_owned()),
+            Err(error) => ("error", format!("cannot save the DHCP lease: {error}")),
         };
         for (address, mac) in leases.iter().filter(|new| self.saved.binary_search(new).is_err()) {
             let name = self.shared.core.borrow().name_of(*mac);

@@ -65,21 +65,33 @@ pub struct Pool {
     lent: BTreeMap<Ipv4Addr, (Option<Mac>, Duration)>,
 }
 
+/// An address range that cannot be served.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum PoolError {
+    /// The text is not two IPv4 addresses with a dash between them.
+    #[error("{text:?} is not an address range such as 10.0.0.100-10.0.0.199")]
+    Form { text: String },
+    /// The range is reversed or too large.
+    #[error("{text:?} must have 1 to {} addresses, with the lower address first", POOL_MAX)]
+    Size { text: String },
+}
+
 impl Pool {
     /// `10.0.0.100-10.0.0.199`.
     ///
     /// # Errors
-    /// When it is no range, or has more than [`POOL_MAX`] addresses.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    /// The text is not a range, or has more than [`POOL_MAX`] addresses.
+    pub fn parse(text: &str) -> Result<Self, PoolError> {
         let (first, last) = text
             .split_once('-')
             .and_then(|(a, b)| {
                 Some((a.trim().parse::<Ipv4Addr>().ok()?, b.trim().parse::<Ipv4Addr>().ok()?))
             })
-            .ok_or_else(|| format!("{text:?} is no range such as 10.0.0.100-10.0.0.199"))?;
+            .ok_or_else(|| PoolError::Form { text: text.to_owned() })?;
         let (first, last) = (u32::from(first), u32::from(last));
         if first > last || (last - first) as usize >= POOL_MAX {
-            return Err(format!("{text:?} must have 1 to {POOL_MAX} addresses, the lower first"));
+            return Err(PoolError::Size { text: text.to_owned() });
         }
         Ok(Self { first, last, reserved: BTreeMap::new(), lent: BTreeMap::new() })
     }

@@ -67,8 +67,8 @@ pub trait Keys {
     /// A node's credential files: issued at the first call for that machine, then always the same.
     ///
     /// # Errors
-    /// A message for the operator.
-    fn files(&self, mac: Mac, name: &str) -> std::result::Result<Vec<(String, Vec<u8>)>, String>;
+    /// They cannot be issued or read.
+    fn files(&self, mac: Mac, name: &str) -> std::io::Result<Vec<(String, Vec<u8>)>>;
 }
 
 /// Stores all infinite leases durably, in place of the earlier ones.
@@ -155,7 +155,7 @@ impl ServerState {
         answer
     }
 
-    fn keys(&self, mac: Mac, name: &str) -> std::result::Result<Vec<(String, Vec<u8>)>, String> {
+    fn keys(&self, mac: Mac, name: &str) -> std::io::Result<Vec<(String, Vec<u8>)>> {
         match &self.keys {
             Some(keys) => keys.files(mac, name),
             None => Ok(Vec::new()),
@@ -163,7 +163,7 @@ impl ServerState {
     }
 
     /// A public file.
-    fn file(&self, name: &str) -> std::result::Result<Vec<Bytes>, String> {
+    fn file(&self, name: &str) -> Result<Vec<Bytes>> {
         let one = match name {
             "vmlinuz" => &self.dir.vmlinuz,
             "initramfs.cpio" => &self.dir.initramfs,
@@ -172,7 +172,7 @@ impl ServerState {
             _ => {
                 let mut cached = self.public_uki.borrow_mut();
                 if cached.is_none() {
-                    let uki = Uki::new(&self.dir.parts("", None)).map_err(|e| e.to_string())?;
+                    let uki = Uki::new(&self.dir.parts("", None))?;
                     *cached = Some(uki.segments);
                 }
                 return Ok(cached.clone().unwrap_or_default());
@@ -236,8 +236,13 @@ async fn answer_tftp(shared: &Rc<ServerState>, port: &mut Port) -> std::io::Erro
                         (session.name().to_owned(), transfer(&shared, session, first, from).await);
                     shared.sessions.borrow_mut().remove(&from);
                     match end {
-                        Ok(()) => emit_tftp(&shared, from, "tftp", &format!("has {name}")),
-                        Err(why) => emit_tftp(&shared, from, "tftp", &format!("{name}: {why}")),
+                        Ok(()) => emit_tftp(&shared, from, "tftp", &format!("downloaded {name}")),
+                        Err(why) => emit_tftp(
+                            &shared,
+                            from,
+                            "tftp",
+                            &format!("download of {name} failed: {why}"),
+                        ),
                     }
                 });
             }
@@ -251,25 +256,24 @@ async fn transfer(
     mut session: tftp::Session,
     first: Vec<u8>,
     to: SocketAddrV4,
-) -> std::result::Result<(), String> {
-    let failed = |error: std::io::Error| error.to_string();
-    let mut port = shared.opener.open(to).await.map_err(|e| e.to_string())?;
+) -> std::io::Result<()> {
+    let mut port = shared.opener.open(to).await.map_err(std::io::Error::other)?;
     let mut buffer = [0; tftp::PACKET_BYTES_MAX];
     let mut step = tftp::Step::Send(first);
     loop {
         match step {
             tftp::Step::Send(packet) => {
-                port.send(&packet, to).await.map_err(failed)?;
+                port.send(&packet, to).await?;
             }
             tftp::Step::Wait => {}
             tftp::Step::Done => return Ok(()),
-            tftp::Step::Failed(why) => return Err(why),
+            tftp::Step::Failed(why) => return Err(std::io::Error::other(why)),
         }
         let wait = session.deadline().saturating_sub(shared.now());
         let answer = port.receive(&mut buffer, &shared.neighbours);
         step = match tokio::time::timeout(wait, answer).await {
             Ok(Ok((len, _))) => session.input(shared.now(), &buffer[..len]),
-            Ok(Err(error)) => return Err(error.to_string()),
+            Ok(Err(error)) => return Err(error),
             Err(_) => session.timeout(shared.now()),
         };
     }

@@ -30,19 +30,25 @@ impl Interface {
         let list = || {
             let names: Vec<String> =
                 all.iter().map(|i| format!("{} ({}/{})", i.name, i.address, i.prefix)).collect();
-            if names.is_empty() { "there is none".into() } else { names.join(", ") }
+            if names.is_empty() { "none".into() } else { names.join(", ") }
         };
         let what = match name {
             Some(name) => match all.iter().find(|i| i.name == name) {
                 Some(found) => return Ok(found.clone()),
                 None if Path::new("/sys/class/net").join(name).exists() => format!(
-                    "{name} has no IPv4 address or is down; give it one: ip addr add 10.0.0.1/24 dev {name}; ip link set {name} up"
+                    "{name} has no IPv4 address or is down; to configure it, run: ip addr add 10.0.0.1/24 dev {name}; ip link set {name} up"
                 ),
-                None => format!("there is no interface {name}; with an address: {}", list()),
+                None => format!(
+                    "network interface {name} not found; interfaces with an address: {}",
+                    list()
+                ),
             },
             None => match all.as_slice() {
                 [only] => return Ok(only.clone()),
-                _ => format!("which interface? give --interface; with an address: {}", list()),
+                _ => format!(
+                    "choose a network interface with --interface; interfaces with an address: {}",
+                    list()
+                ),
             },
         };
         Err(Error::Interface { what })
@@ -53,7 +59,7 @@ impl Interface {
 fn interfaces() -> Result<Vec<Interface>> {
     use nix::net::if_::InterfaceFlags;
     let failed = |errno: nix::Error| Error::Io {
-        op: "list interfaces",
+        op: "list the interfaces in",
         path: "/proc/net".into(),
         source: errno.into(),
     };
@@ -202,6 +208,6 @@ mod tests {
     #[test]
     fn an_interface_that_is_not_there_is_named() {
         let error = Interface::find(Some("nosuch0")).unwrap_err().to_string();
-        assert!(error.contains("no interface nosuch0"), "{error}");
+        assert!(error.contains("interface nosuch0 not found"), "{error}");
     }
 }

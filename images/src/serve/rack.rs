@@ -26,7 +26,7 @@
 //! ```
 
 use super::dhcp::Mac;
-use initd::machine::disk::Wish;
+use abi::boot::Wish;
 use records::{check_named, check_not_misplaced_setting, trimmed};
 use sched::spec::explained;
 use serde::Deserialize;
@@ -34,6 +34,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
 };
+
+mod error;
+
+pub use error::{MachineError, RackError};
 
 /// Machines in one file. More are refused.
 pub const MACHINES_MAX: usize = 4096;
@@ -121,39 +125,40 @@ impl Rack {
     ///
     /// # Errors
     /// The text is invalid; the message names the line or the machine.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, RackError> {
         if text.trim().is_empty() {
-            return Err("the file is empty".into());
+            return Err(RackError::Empty);
         }
-        let file: File = toml::from_str(text).map_err(|e| explained(text, &e))?;
+        let file: File =
+            toml::from_str(text).map_err(|e| RackError::Toml { report: explained(text, &e) })?;
         if file.machine.len() > MACHINES_MAX {
-            return Err(format!("{} machines, {MACHINES_MAX} are allowed", file.machine.len()));
+            return Err(RackError::TooManyMachines { count: file.machine.len() });
         }
         let mut rack = Self { dhcp: file.dhcp, defaults: file.defaults, ..Self::default() };
-        join(&rack.defaults.join).map_err(|error| format!("[defaults] {error}"))?;
+        join(&rack.defaults.join).map_err(RackError::Defaults)?;
         let (mut names, mut addresses) = (BTreeSet::new(), BTreeSet::new());
         for entry in file.machine {
-            let of = |error: String| format!("machine {:?}: {error}", entry.mac);
+            let of = |error| RackError::Machine { mac: entry.mac.clone(), error };
             let pattern = pattern(&entry.mac).map_err(of)?;
             let machine = rack.machine(&entry).map_err(of)?;
             if !names.insert(machine.name.clone()) {
-                return Err(of(format!("another machine is named {:?}", machine.name)));
+                return Err(of(MachineError::DuplicateName { name: machine.name }));
             }
-            if machine.address.is_some_and(|address| !addresses.insert(address)) {
-                return Err(of("another machine has that address".into()));
+            if let Some(address) = machine.address.filter(|address| !addresses.insert(*address)) {
+                return Err(of(MachineError::DuplicateAddress { address }));
             }
             let whole: Option<Vec<u8>> = pattern.iter().copied().collect();
             match whole.and_then(|bytes| <[u8; 6]>::try_from(bytes).ok()) {
                 Some(mac) => {
                     if rack.exact.insert(Mac(mac), machine).is_some() {
-                        return Err(of("is there twice".into()));
+                        return Err(of(MachineError::DuplicateMac));
                     }
                 }
                 None if !machine.name.contains("{mac") => {
-                    return Err(of("many machines need many names: use {mac6} in `name`".into()));
+                    return Err(of(MachineError::SharedName));
                 }
                 None if machine.address.is_some() => {
-                    return Err(of("many machines cannot have one `address`".into()));
+                    return Err(of(MachineError::SharedAddress));
                 }
                 None => rack.globs.push((pattern, machine)),
             }
@@ -161,15 +166,15 @@ impl Rack {
         Ok(rack)
     }
 
-    fn machine(&self, entry: &Entry) -> Result<Machine, String> {
+    fn machine(&self, entry: &Entry) -> Result<Machine, MachineError> {
         let mut labels = trimmed(&self.defaults.labels);
         labels.extend(trimmed(&entry.labels));
         if labels.len() > LABELS_MAX {
-            return Err(format!("{} labels, {LABELS_MAX} are allowed", labels.len()));
+            return Err(MachineError::TooManyLabels { count: labels.len() });
         }
         let long = |text: &&String| text.is_empty() || text.len() > WORD_BYTES_MAX;
         if let Some(text) = labels.iter().flat_map(|(k, v)| [k, v]).find(long) {
-            return Err(format!("label {text:?} must have 1 to {WORD_BYTES_MAX} bytes"));
+            return Err(MachineError::LabelLength { text: text.clone() });
         }
         for (key, value) in &labels {
             check_named(key, value)?;
@@ -177,16 +182,14 @@ impl Rack {
         }
         let sample = expand(&entry.name, Mac([0; 6]));
         if !name_is_valid(&sample) {
-            return Err(format!(
-                "{:?} cannot be a name: 1 to {WORD_BYTES_MAX} of a-z, 0-9 and -, no - at the ends",
-                entry.name
-            ));
+            return Err(MachineError::Name { name: entry.name.clone() });
         }
         let state = entry.state.as_ref().or(self.defaults.state.as_ref());
         if let Some(state) = state {
             // The machine itself could only warn on its console, and would keep its files in
             // memory.
-            Wish::parse(state).map_err(|why| format!("state = {state:?}: {why}"))?;
+            Wish::parse(state)
+                .map_err(|error| MachineError::State { state: state.clone(), error })?;
         }
         let cmdline = [
             self.defaults.cmdline.trim(),
@@ -195,7 +198,7 @@ impl Rack {
         ]
         .join(" ");
         if cmdline.contains(|c: char| c.is_control() || c == '$') {
-            return Err("`cmdline` and `state` must be one line without $".into());
+            return Err(MachineError::Cmdline);
         }
         let asked = if entry.join.is_empty() { &self.defaults.join } else { &entry.join };
         Ok(Machine {
@@ -247,7 +250,7 @@ impl Rack {
         template: &str,
         mac: Mac,
         maintenance: Option<&str>,
-    ) -> Result<Machine, String> {
+    ) -> Result<Machine, MachineError> {
         let entry = Entry {
             mac: mac.to_string(),
             name: template.into(),
@@ -310,32 +313,29 @@ fn expand(template: &str, mac: Mac) -> String {
     template.replace("{mac}", &hex).replace("{mac6}", &hex[6..]).replace("{mac4}", &hex[8..])
 }
 
-fn pattern(text: &str) -> Result<[Option<u8>; 6], String> {
+fn pattern(text: &str) -> Result<[Option<u8>; 6], MachineError> {
     let parts: Vec<&str> = text.split([':', '-']).collect();
-    let parts = <[&str; 6]>::try_from(parts).map_err(|_| {
-        "six bytes are needed, such as 52:54:00:12:34:56 or 52:54:00:13:*:*".to_owned()
-    })?;
+    let parts = <[&str; 6]>::try_from(parts).map_err(|_| MachineError::MacLength)?;
     let mut out = [None; 6];
     for (slot, part) in out.iter_mut().zip(parts) {
+        let invalid = || MachineError::MacByte { part: part.to_owned() };
         *slot = match part {
             "*" => None,
-            part if part.len() == 2 => Some(
-                u8::from_str_radix(part, 16).map_err(|_| format!("{part:?} is no byte in hex"))?,
-            ),
-            part => return Err(format!("{part:?} is neither a byte in hex nor *")),
+            part if part.len() == 2 => Some(u8::from_str_radix(part, 16).map_err(|_| invalid())?),
+            _ => return Err(invalid()),
         };
     }
     Ok(out)
 }
 
-fn join(texts: &[String]) -> Result<Vec<SocketAddr>, String> {
+fn join(texts: &[String]) -> Result<Vec<SocketAddr>, MachineError> {
     if texts.len() > JOIN_MAX {
-        return Err(format!("`join` has {} entries, {JOIN_MAX} are allowed", texts.len()));
+        return Err(MachineError::TooManySeeds { count: texts.len() });
     }
     let one = |text: &String| {
         text.parse()
             .or_else(|_| text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, GOSSIP_PORT)))
-            .map_err(|_| format!("`join`: {text:?} is no address (10.0.0.11 or 10.0.0.11:7400)"))
+            .map_err(|_| MachineError::Seed { text: text.clone() })
     };
     texts.iter().map(one).collect()
 }
@@ -406,12 +406,12 @@ mod tests {
         let machine = |text: &str| format!("[[machine]]\n{text}");
         let cases = [
             ("macs = 1".to_owned(), "unknown field `macs`"),
-            ("```toml\n".to_owned(), "Markdown around the file: delete it"),
-            (machine("mac\u{a0}= 1"), "no ordinary blank"),
-            (machine("mac = \"52:54:00:12:34\"\nname = \"a\""), "six bytes are needed"),
-            (machine("mac = \"52:54:00:12:34:xx\"\nname = \"a\""), "\"xx\" is no byte in hex"),
+            ("```toml\n".to_owned(), "Markdown code fence, not TOML: delete"),
+            (machine("mac\u{a0}= 1"), "a non-ASCII space"),
+            (machine("mac = \"52:54:00:12:34\"\nname = \"a\""), "must have six bytes"),
+            (machine("mac = \"52:54:00:12:34:xx\"\nname = \"a\""), "invalid byte \"xx\""),
             (machine("mac = \"52:54:00:12:34:*\"\nname = \"a\""), "use {mac6}"),
-            (machine("mac = \"52:54:00:12:34:56\"\nname = \"A_1\""), "cannot be a name"),
+            (machine("mac = \"52:54:00:12:34:56\"\nname = \"A_1\""), "invalid node name"),
             (
                 machine("mac = \"52:54:00:12:34:56\"\nname = \"a\"\njoin = [\"here\"]"),
                 "`join`: \"here\"",
@@ -422,11 +422,11 @@ mod tests {
             ),
             (
                 machine("mac = \"52:54:00:12:34:56\"\nname = \"a\"\nstate = \"formated:auto\""),
-                "state = \"formated:auto\": a state is auto",
+                "state = \"formated:auto\": invalid state location",
             ),
             (
                 machine("mac = \"52:54:00:12:34:56\"\nname = \"a\"\nlabels = { \"a b\" = \"c\" }"),
-                "no expression can name",
+                "invalid label \"a b\"",
             ),
             (
                 machine("mac = \"52:54:00:12:34:56\"\nname = \"a\"\nlabels = { x = \"\" }"),
@@ -435,7 +435,7 @@ mod tests {
             (
                 machine("mac = \"52:54:00:12:34:56\"\nname = \"a\"\n")
                     + &machine("mac = \"52-54-00-12-34-56\"\nname = \"b\""),
-                "is there twice",
+                "is listed twice",
             ),
             (
                 machine("mac = \"52:54:00:12:34:56\"\nname = \"a\"\n")
@@ -444,7 +444,7 @@ mod tests {
             ),
         ];
         for (text, expected) in cases {
-            let error = Rack::parse(&text).unwrap_err();
+            let error = Rack::parse(&text).unwrap_err().to_string();
             assert!(error.contains(expected), "{text}: {error}");
         }
     }

@@ -86,7 +86,7 @@ fn boot_dir() -> BootDir {
 struct FixedKeys;
 
 impl Keys for FixedKeys {
-    fn files(&self, _: Mac, name: &str) -> std::result::Result<Vec<(String, Vec<u8>)>, String> {
+    fn files(&self, _: Mac, name: &str) -> std::io::Result<Vec<(String, Vec<u8>)>> {
         Ok(vec![("node.key".into(), format!("secret of {name}").into_bytes())])
     }
 }
@@ -228,7 +228,7 @@ fn a_machine_gets_its_files_and_no_other_gets_its_keys() {
     let running = TestServer::start(&cable, None);
     let client = Cable::inside(&cable.client, || {
         assert_eq!(tftp_get("undionly.kpxe", 3).unwrap(), vec![3; 5000]);
-        assert!(tftp_get("/etc/shadow", 0).unwrap_err().contains("there is no"));
+        assert!(tftp_get("/etc/shadow", 0).unwrap_err().contains("not found"));
         let bios = b"PXEClient:Arch:00000:UNDI:002001";
         let script = discover(2, bios);
         let (status, text) = get(&script, "");

@@ -38,7 +38,7 @@ pub enum Step {
     /// The client has all of it.
     Done,
     /// It ended early, with the reason.
-    Failed(String),
+    Failed(TransferError),
 }
 
 /// The transfer of one file to one client.
@@ -66,19 +66,19 @@ pub fn start(now: Duration, packet: &[u8], find: impl Fn(&str) -> Option<Bytes>)
         .map(|rest| rest.split(|b| *b == 0).map(|w| std::str::from_utf8(w).ok()).collect())
         .unwrap_or_default();
     let Some([name, mode, options @ ..]) = words.as_deref() else {
-        return refuse(4, "cannot be read");
+        return refuse(4, "malformed request");
     };
     if opcode == 2 {
-        return refuse(2, "nothing can be written here");
+        return refuse(2, "uploads are not supported");
     }
     if !mode.eq_ignore_ascii_case("octet") {
-        return refuse(4, "only octet mode");
+        return refuse(4, "only octet mode is supported");
     }
     let clean = name.trim_start_matches('/');
     let Some(file) = find(clean).filter(|_| name.len() <= NAME_BYTES_MAX) else {
         let shown: String =
             clean.chars().filter(|c| !c.is_control()).take(NAME_BYTES_MAX).collect();
-        return refuse(1, &format!("there is no {shown:?}"));
+        return refuse(1, &format!("file {shown:?} not found"));
     };
     let mut session = Session {
         name: clean.to_owned(),
@@ -99,6 +99,17 @@ pub fn start(now: Duration, packet: &[u8], find: impl Fn(&str) -> Option<Bytes>)
     }
     let packet = session.send(now);
     Start::Serve(session, packet)
+}
+
+/// Why a download ended early.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TransferError {
+    /// The client sent an error packet with this text.
+    #[error("the TFTP client aborted the transfer: {text}")]
+    Aborted { text: String },
+    /// A packet was sent [`SENDS_MAX`] times.
+    #[error("the TFTP client did not respond after {} attempts", SENDS_MAX)]
+    Timeout,
 }
 
 impl Session {
@@ -135,7 +146,7 @@ impl Session {
                     .filter(|c| !c.is_control())
                     .take(100)
                     .collect();
-                Step::Failed(format!("the client ended it: {text}"))
+                Step::Failed(TransferError::Aborted { text })
             }
             // A late acknowledgement must not send a block twice (RFC 1123, 4.2.3.1).
             _ => Step::Wait,
@@ -147,7 +158,7 @@ impl Session {
         if now < self.deadline {
             Step::Wait
         } else if self.sends >= SENDS_MAX {
-            Step::Failed(format!("no answer to {SENDS_MAX} packets"))
+            Step::Failed(TransferError::Timeout)
         } else {
             Step::Send(self.send(now))
         }
@@ -284,11 +295,14 @@ mod tests {
         {
             assert_eq!(refused(&request(&[name, "octet"])).0, 1, "{name}");
         }
-        assert_eq!(refused(&request(&["snponly.efi", "netascii"])).1, "only octet mode");
+        assert_eq!(
+            refused(&request(&["snponly.efi", "netascii"])).1,
+            "only octet mode is supported"
+        );
         let mut write = request(&["snponly.efi", "octet"]);
         write[1] = 2;
-        assert_eq!(refused(&write).1, "nothing can be written here");
-        assert_eq!(refused(b"\0\x01\xff\xff\0").1, "cannot be read");
+        assert_eq!(refused(&write).1, "uploads are not supported");
+        assert_eq!(refused(b"\0\x01\xff\xff\0").1, "malformed request");
         assert_eq!(start(ZERO, b"\0\x04\0\x01", find), Start::Ignore);
         assert_eq!(start(ZERO, b"", find), Start::Ignore);
     }

@@ -6,7 +6,7 @@ use super::{
     dhcp::Mac,
     http::{self, Range, range},
 };
-use crate::{Uki, node_archive, uki};
+use crate::{Error, Uki, node_archive, uki};
 use bytes::Bytes;
 use hyper::{
     Method, Response, StatusCode,
@@ -69,7 +69,11 @@ pub(super) fn answer<B>(
 ) -> Response<Parts> {
     let head = request.method() == Method::HEAD;
     if !head && request.method() != Method::GET {
-        return text(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD\n".into(), head);
+        return text(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "only GET and HEAD are supported\n".into(),
+            head,
+        );
     }
     let wanted = request.headers().get(header::RANGE).and_then(|value| value.to_str().ok());
     let resumes = matches!(range(wanted, u64::MAX), Range::Part(from, _) if from > 0);
@@ -82,11 +86,14 @@ pub(super) fn answer<B>(
         Answer::Text(body) => return text(StatusCode::OK, body, head),
         Answer::File(name) => match shared.file(name) {
             Ok(parts) => (kind_of(name), parts),
-            Err(why) => return text(StatusCode::INTERNAL_SERVER_ERROR, why + "\n", head),
+            Err(error) => {
+                return text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n"), head);
+            }
         },
         Answer::Node(given) => match node(shared, &given) {
             Ok(parts) => (kind_of(if given.uki { "uki.efi" } else { "node.cpio" }), parts),
-            Err(why) => {
+            Err(error) => {
+                let why = error.to_string();
                 shared.emit_error(given.mac, &given.machine.name, &why);
                 return text(StatusCode::INTERNAL_SERVER_ERROR, why + "\n", head);
             }
@@ -96,7 +103,7 @@ pub(super) fn answer<B>(
 }
 
 /// A machine's own archive, or the image with it inside.
-fn node(shared: &ServerState, given: &super::core::ConfigHandout) -> Result<Vec<Bytes>, String> {
+fn node(shared: &ServerState, given: &super::core::ConfigHandout) -> crate::Result<Vec<Bytes>> {
     let now_s = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     let mut files = vec![
         // Without a time server this is all that corrects a clock with a flat battery.
@@ -105,16 +112,17 @@ fn node(shared: &ServerState, given: &super::core::ConfigHandout) -> Result<Vec<
         ("hostname".to_owned(), format!("{}\n", given.machine.name).into_bytes()),
     ];
     if given.credentials {
-        files.extend(shared.keys(given.mac, &given.machine.name)?);
+        let keys = shared.keys(given.mac, &given.machine.name);
+        files.extend(keys.map_err(|source| Error::Credentials { source })?);
     }
-    let archive = node_archive(&files).map_err(|error| error.to_string())?;
+    let archive = node_archive(&files)?;
     let archive = Bytes::from(archive.to_bytes());
     if !given.uki {
         return Ok(vec![archive]);
     }
     let cmdline = given.cmdline.clone();
     let parts = uki::Parts { cmdline, ..shared.dir.parts("", Some(archive)) };
-    Uki::new(&parts).map(|uki| uki.segments).map_err(|error| error.to_string())
+    Uki::new(&parts).map(|uki| uki.segments)
 }
 
 fn kind_of(name: &str) -> &'static str {

@@ -182,7 +182,7 @@ fn uki_is_what_objcopy_and_objdump_see() {
     );
     std::fs::write(dir.join("vmlinuz"), b"other").unwrap();
     let error = images::BootDir::open(&dir).unwrap_err().to_string();
-    assert!(error.contains("vmlinuz: is not the file that was built"), "{error}");
+    assert!(error.contains("vmlinuz: the file has changed since it was built"), "{error}");
     let error = images::BootDir::open(Path::new("/nonexistent")).unwrap_err().to_string();
     assert!(error.contains("quelea boot build --out"), "{error}");
     for dir in [dir, again.0] {

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use initd::machine::cmdline::Cmdline;
 
-const PAGE: &str = include_str!("../../docs/kernel-arguments.md");
-const PARSER: &str = include_str!("../../initd/src/machine/cmdline.rs");
+const PAGE: &str = include_str!("../../../docs/kernel-arguments.md");
+const PARSER: &str = include_str!("../../../initd/src/machine/cmdline.rs");
 
 /// The cells of each argument's row: name, default, meaning, example.
 fn rows() -> impl Iterator<Item = Vec<&'static str>> {
