@@ -14,7 +14,7 @@ use crc32fast::hash as crc32;
 
 use crate::api::Persist;
 use crate::core::PersistedState;
-use crate::error::Error;
+use crate::error::{Corruption, Error};
 use crate::map::Record;
 use crate::member::MemberInfo;
 use crate::message::GENERATION_MAX;
@@ -101,7 +101,7 @@ impl Disk {
         let path = dir.join("log");
         let len = files.len(&path).map_err(|e| failed("stat", &path, &e))?;
         if len.is_some_and(|len| len > LOG_MAX_BYTES) {
-            let reason = "the log is too large";
+            let reason = Corruption::TooLarge;
             return Err(Error::Corrupt { path, offset_bytes: LOG_MAX_BYTES, reason });
         }
         let reader = files.read(&path).map_err(|e| failed("open", &path, &e))?;
@@ -292,7 +292,11 @@ fn read_generation(files: &dyn Files, dir: &Path) -> Result<u64, Error> {
     let (mut bytes, unreadable) = (Vec::new(), |e| failed("read", &path, &e));
     let Some(file) = files.read(&path).map_err(unreadable)? else { return Ok(0) };
     file.take(64).read_to_end(&mut bytes).map_err(unreadable)?;
-    read_counter(&bytes).ok_or(Error::Corrupt { path, offset_bytes: 0, reason: "checksum" })
+    read_counter(&bytes).ok_or(Error::Corrupt {
+        path,
+        offset_bytes: 0,
+        reason: Corruption::Checksum,
+    })
 }
 
 /// Parses a generation file; `None` if it is corrupt or its counter cannot be incremented.

@@ -127,7 +127,7 @@ impl Driver {
         }
         if public.ip().is_unspecified() {
             let errno = libc::EADDRNOTAVAIL;
-            return Err(Error::Socket { operation: "advertise a wildcard", addr, errno });
+            return Err(Error::Socket { operation: "advertise a wildcard address", addr, errno });
         }
         let mut cfg = cfg;
         let group = match cfg.gossip.discover {

@@ -56,7 +56,7 @@ pub enum Error {
         path: PathBuf,
         /// Offset of the first bad byte range.
         offset_bytes: u64,
-        reason: &'static str,
+        reason: Corruption,
     },
     /// Another process has locked the log's directory.
     InUse { path: PathBuf },
@@ -71,6 +71,37 @@ pub enum Error {
     Random,
 }
 
+/// What is wrong with a file of the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Corruption {
+    /// Durable bytes do not match their checksum.
+    Checksum,
+    /// The first entry is not a header.
+    NoHeader,
+    /// An entry has a valid checksum but cannot be decoded.
+    MalformedEntry,
+    /// The header has a format version that this build does not know.
+    NewerVersion,
+    /// The header names another node.
+    OtherNode,
+    /// The file is larger than any log can be.
+    TooLarge,
+}
+
+impl fmt::Display for Corruption {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Checksum => "checksum mismatch",
+            Self::NoHeader => "the cluster state log has no header",
+            Self::MalformedEntry => "malformed entry in the cluster state log",
+            Self::NewerVersion => "the cluster state log needs a later version of Quelea",
+            Self::OtherNode => "the cluster state log was written by a node with another name",
+            Self::TooLarge => "the cluster state log is too large",
+        })
+    }
+}
+
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -78,39 +109,44 @@ impl fmt::Display for Error {
                 write!(f, "node name {name:?} is not 1 to 63 characters of a-z, 0-9 and -")
             }
             Error::Key { key } => {
-                write!(f, "map key {key:?} is not 1 to 255 printable ASCII characters")
+                write!(f, "record key {key:?} is not 1 to 255 printable ASCII characters")
             }
             Error::Body { key, len_bytes } => {
                 let max = crate::BODY_MAX_BYTES;
-                write!(f, "body of {key} has {len_bytes} bytes, the limit is {max}")
+                write!(f, "record {key} has {len_bytes} bytes; the limit is {max}")
             }
             Error::Stale { key, found: Some(rev) } => {
-                write!(f, "{key} was changed meanwhile and is now at revision {}", rev.rev)
+                write!(f, "record {key} was changed meanwhile and is now at revision {}", rev.rev)
             }
-            Error::Stale { key, found: None } => write!(f, "{key} does not exist"),
-            Error::Exhausted { key } => write!(f, "the revision counter of {key} is exhausted"),
+            Error::Stale { key, found: None } => write!(f, "record {key} does not exist"),
+            Error::Exhausted { key } => {
+                write!(f, "the revision counter of record {key} is exhausted")
+            }
             Error::Quota { key, writer } => {
-                write!(f, "{key} refused: {writer} holds as many records or bytes as allowed")
+                write!(
+                    f,
+                    "record {key} refused: {writer} has reached its quota of records or bytes"
+                )
             }
             Error::Untrusted { key, writer } => {
-                write!(f, "{key} refused: {writer} may not write it, or has not signed it")
+                write!(f, "record {key} refused: {writer} may not write it, or has not signed it")
             }
             Error::Payload { to, len_bytes } => {
                 let max = crate::UNICAST_MAX_BYTES;
-                write!(f, "message of {len_bytes} bytes to {to}, the limit is {max}")
+                write!(f, "message to node {to} has {len_bytes} bytes; the limit is {max}")
             }
-            Error::NoSuchMember { name } => write!(f, "no member is named {name}"),
+            Error::NoSuchMember { name } => write!(f, "the flock has no node named {name}"),
             Error::WrongState { name, operation } => {
-                write!(f, "cannot {operation} {name} in its current state")
+                write!(f, "cannot {operation} node {name} in its current state")
             }
             Error::HasKey { name } => write!(
                 f,
-                "{name} cannot be forgotten while its key is valid: evict it, and every node forgets it"
+                "node {name} cannot be forgotten while its key is valid: evict the node, which also removes it from the flock"
             ),
             Error::KeyRing { id, operation } => write!(f, "cannot {operation} gossip key {id}"),
             Error::File { operation, path, errno } => {
                 let cause = std::io::Error::from_raw_os_error(*errno);
-                write!(f, "{operation} {}: {cause}", path.display())
+                write!(f, "cannot {operation} {}: {cause}", path.display())
             }
             Error::Corrupt { path, offset_bytes, reason } => write!(
                 f,
@@ -120,15 +156,15 @@ impl fmt::Display for Error {
             ),
             Error::InUse { path } => write!(
                 f,
-                "{} is in use by another process: end that one first, or give this node another \
+                "{} is in use by another process: stop that process, or give this node another \
                  directory",
                 path.display()
             ),
             Error::Socket { operation, addr, errno } => {
                 let cause = std::io::Error::from_raw_os_error(*errno);
-                write!(f, "{operation} on UDP {addr}: {cause}")
+                write!(f, "cannot {operation} on UDP {addr}: {cause}")
             }
-            Error::Random => write!(f, "the operating system gave no random bytes"),
+            Error::Random => write!(f, "cannot get random bytes from the operating system"),
         }
     }
 }

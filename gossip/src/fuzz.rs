@@ -1,7 +1,7 @@
 //! Fuzz targets: plain functions over bytes, one per input boundary. They panic if an invariant
 //! breaks.
 //!
-//! `fuzz/` wraps each for libFuzzer, and `tests/corpus.rs` replays the corpus.
+//! `fuzz/` wraps each for libFuzzer, and `tests/it/corpus.rs` replays the corpus.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -28,19 +28,19 @@
 //! Invariants, and the tests that hold them:
 //! - A member's address, generation, incarnation, leave and unicasts count only with its own
 //!   signature. Others can only suspect it and declare it dead. Deleting a key voids everything
-//!   that it signed (`tests/compromised.rs`).
+//!   that it signed (`tests/it/compromised.rs`).
 //! - A frame changes nothing and gets no reply unless it is encrypted with a key of the ring, bound
-//!   to this boot of this node, and not a replay (`tests/hostile.rs`). The one exception is a
+//!   to this boot of this node, and not a replay (`tests/it/hostile.rs`). The one exception is a
 //!   *hello* replayed to a node that has restarted since. It gets one reply, no longer than itself
 //!   and bound to the original sender.
 //! - The same updates in any order, with any duplicates, give the same member list and map
 //!   (`swim::tests`, `map::tests`).
 //! - A node never declares a member dead that its own probe reached, nor on a single report. No
 //!   live member is declared dead at 10 % loss, across a one-way partition, or after a local stall
-//!   (`tests/faults.rs`).
+//!   (`tests/it/faults.rs`).
 //! - A nonce is never reused: the boot id is random, and a sender stops before its counter wraps.
 //! - A record reported by [`Event::Durable`] is on disk. The event loop never waits for the disk,
-//!   and a corrupt log is never mistaken for an empty one (`disk::tests`, `tests/driver.rs`).
+//!   and a corrupt log is never mistaken for an empty one (`disk::tests`, `tests/it/driver.rs`).
 //! - Every table, queue and packet is bounded. Excess is dropped and counted, and anti-entropy
 //!   recovers it.
 //!
@@ -76,7 +76,7 @@ pub use config::{
     SEEDS_MAX, Timing, UNICAST_MAX_BYTES,
 };
 pub use core::{Gossip, PersistedState, Stats};
-pub use error::Error;
+pub use error::{Corruption, Error};
 pub use frame::{KEYS_MAX, KeyRing, SecretKey};
 pub use map::{BodyParts, Codec, Record, Rev};
 pub use member::{Identity, Member, MemberInfo, MemberProof, State};

@@ -133,7 +133,7 @@ impl<R: BufRead> Gzip<R> {
         let [a, b, method, flags, ..] = fixed;
         // 8 is deflate; the upper flags are reserved.
         if [a, b] != GZIP || method != 8 || flags & 0xe0 != 0 {
-            return Err(invalid("no gzip member where one has to begin"));
+            return Err(invalid("invalid gzip header"));
         }
         if flags & EXTRA != 0 {
             let mut length = [0; 2];
@@ -144,7 +144,7 @@ impl<R: BufRead> Gzip<R> {
             let mut text = Vec::new();
             (&mut self.inner).take(TEXT_BYTES_MAX).read_until(0, &mut text)?;
             if text.last() != Some(&0) {
-                return Err(invalid("a name without an end in a gzip header"));
+                return Err(invalid("unterminated file name in a gzip header"));
             }
         }
         if flags & HEADER_CRC != 0 {
@@ -161,7 +161,7 @@ impl<R: BufRead> Gzip<R> {
         let [_, _, _, _, a, b, c, d] = trailer;
         // The length modulo 2^32.
         if u64::from(u32::from_le_bytes([a, b, c, d])) != self.inflate.total_out() & 0xffff_ffff {
-            return Err(invalid("a gzip member has another length than it says"));
+            return Err(invalid("gzip data does not match the length in its trailer"));
         }
         self.in_member = false;
         Ok(())

@@ -502,7 +502,10 @@ impl Writer {
     }
 
     fn finish(mut self) -> Vec<u8> {
-        assert!(self.bytes.len() <= self.size, "a record longer than its declared size");
+        assert!(
+            self.bytes.len() <= self.size,
+            "an EROFS index record is longer than its declared size"
+        );
         self.bytes.resize(self.size, 0);
         self.bytes
     }

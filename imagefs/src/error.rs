@@ -182,60 +182,73 @@ impl IntoErrno for std::io::Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Error::Io { op, path, errno } => write!(f, "{op} {}: {errno}", path.display()),
+            Error::Io { op, path, errno } => write!(f, "cannot {op} {}: {errno}", path.display()),
             Error::Mount { step, path, errno, log } => {
-                write!(f, "mount {}: {step}: {errno}", path.display())?;
+                write!(f, "cannot mount {}: {step}: {errno}", path.display())?;
                 if log.is_empty() { Ok(()) } else { write!(f, " (kernel: {log})") }
             }
             Error::DigestMismatch { kind, expected, found } => {
-                write!(f, "{kind} {expected}: the bytes hash to {found}")
+                write!(f, "{kind} {expected}: digest mismatch, the bytes hash to {found}")
             }
             Error::SizeMismatch { kind, digest, expected, found } => {
-                write!(f, "{kind} {digest}: {expected} bytes announced, {found} found")
+                write!(
+                    f,
+                    "{kind} {digest}: size mismatch, expected {expected} bytes, found {found}"
+                )
             }
             Error::Tar { offset, path, fault } => {
-                write!(f, "layer tar, header at byte {offset}, member {path:?}: {fault}")
+                write!(f, "invalid layer tar, header at byte {offset}, member {path:?}: {fault}")
             }
-            Error::Scanner { path, detail } => write!(f, "parse {}: {detail}", path.display()),
-            Error::Compression { what, detail } => write!(f, "decompress {what}: {detail}"),
+            Error::Scanner { path, detail } => {
+                write!(f, "cannot parse layer {}: {detail}", path.display())
+            }
+            Error::Compression { what, detail } => write!(f, "cannot decompress {what}: {detail}"),
             Error::TooBig { what, limit, found } => {
                 write!(f, "{what}: {found} is over the limit of {limit}")
             }
             Error::NoSpace { path, free, reserve } => write!(
                 f,
-                "store {}: {free} bytes free, {reserve} must stay free; remove images or make room",
+                "image store {} is full: {free} bytes free, {reserve} must stay free; remove images or free disk space",
                 path.display()
             ),
-            Error::Json { what, detail } => write!(f, "{what}: {detail}"),
+            Error::Json { what, detail } => write!(f, "invalid {what}: {detail}"),
             Error::MediaType { found } => write!(f, "media type {found:?} is not supported"),
             Error::NotAnImage { path, why } => write!(f, "{}: not an image: {why}", path.display()),
             Error::NoPlatform { wanted, have } => {
-                write!(f, "no image for {wanted}; there is {}", have.join(", "))
+                write!(f, "no image for {wanted}; available platforms: {}", have.join(", "))
             }
             Error::WhichImage { wanted: Some(w), have } => {
-                write!(f, "no image named {w:?} here; there is {}", have.join(", "))
+                write!(
+                    f,
+                    "no image named {w:?} in the archive or directory; available: {}",
+                    have.join(", ")
+                )
             }
             Error::WhichImage { wanted: None, have } => {
-                write!(f, "several images here, name one of {}", have.join(", "))
+                write!(
+                    f,
+                    "the archive or directory has several images; choose one of {}",
+                    have.join(", ")
+                )
             }
             Error::MissingBlob { kind, digest, path } => {
                 write!(f, "{kind} {digest} is not in {}", path.display())
             }
-            Error::Inconsistent { manifest, why } => write!(f, "image {manifest}: {why}"),
+            Error::Inconsistent { manifest, why } => write!(f, "invalid image {manifest}: {why}"),
             Error::BadReference { reference, why } => {
-                write!(f, "image reference {reference:?}: {why}")
+                write!(f, "invalid image reference {reference:?}: {why}")
             }
             Error::BadDigest { text } => {
-                write!(f, "digest {text:?}: want sha256: and 64 lower-case hex digits")
+                write!(f, "invalid digest {text:?}: expected sha256: and 64 lower-case hex digits")
             }
             Error::Busy { path } => {
-                write!(f, "{}: a root filesystem is already assembled here", path.display())
+                write!(f, "{}: a root filesystem is already mounted at this path", path.display())
             }
             Error::StoreInUse { path } => {
-                write!(f, "store {}: another process has it open", path.display())
+                write!(f, "image store {} is in use by another process", path.display())
             }
             Error::Kernel { feature, hint } => {
-                write!(f, "this kernel does not have {feature}: {hint}")
+                write!(f, "the kernel does not support {feature}: {hint}")
             }
             Error::Unmapped { id } => {
                 write!(f, "the user namespace does not map id {id}, which the image needs")

@@ -1,6 +1,6 @@
 //! The bodies of the fuzz targets, one per input boundary. They panic if an invariant breaks.
 //!
-//! `tests/corpus.rs` replays the corpus in `fuzz/`.
+//! `tests/it/corpus.rs` replays the corpus in `fuzz/`.
 
 use std::io::{BufReader, Read};
 

@@ -135,7 +135,7 @@ impl Store {
             let limit = self.limits().image_bytes_max;
             if total > limit {
                 return Err(Error::TooBig {
-                    what: "uncompressed image, bytes",
+                    what: "uncompressed size of the image in bytes",
                     limit,
                     found: total,
                 });
@@ -239,7 +239,7 @@ impl Store {
             writer.write(buffer.get(..n).unwrap_or_default())?;
             let found = writer.stored();
             if found > ceiling {
-                let what = "layer, bytes after decompression (too high a ratio)";
+                let what = "decompressed size of a layer in bytes (compression ratio too high)";
                 return Err(Error::TooBig { what, limit: ceiling, found });
             }
             let done_bytes = decoder.get_ref().map_or(0, |r| r.get_ref().read);
@@ -329,15 +329,19 @@ fn blob_name(digest: &Digest) -> String {
 }
 
 fn locate(source: &mut Source, wanted: Option<&str>) -> Result<SourceImage> {
-    if let Some(index) = source.read("index.json", "index.json, bytes", MANIFEST_BYTES_MAX)? {
+    if let Some(index) =
+        source.read("index.json", "size of index.json in bytes", MANIFEST_BYTES_MAX)?
+    {
         return locate_oci(source, &index, wanted);
     }
-    if let Some(list) = source.read("manifest.json", "manifest.json, bytes", MANIFEST_BYTES_MAX)? {
+    if let Some(list) =
+        source.read("manifest.json", "size of manifest.json in bytes", MANIFEST_BYTES_MAX)?
+    {
         return locate_docker(source, &list, wanted);
     }
     Err(Error::NotAnImage {
         path: source.path().into(),
-        why: "neither index.json (OCI layout) nor manifest.json (docker save) in it",
+        why: "found neither index.json (OCI layout) nor manifest.json (docker save)",
     })
 }
 
@@ -355,7 +359,7 @@ fn locate_oci(source: &mut Source, index: &[u8], wanted: Option<&str>) -> Result
     let Document::Index(index) = Document::parse(index, media::INDEX)? else {
         return Err(Error::NotAnImage {
             path: source.path().into(),
-            why: "index.json is no index",
+            why: "index.json is not an OCI image index",
         });
     };
     let all = oci::images(index.manifests);
@@ -382,13 +386,15 @@ fn locate_oci(source: &mut Source, index: &[u8], wanted: Option<&str>) -> Result
         None => {
             names.first().and_then(|n| full_name(source, n)).ok_or_else(|| Error::BadReference {
                 reference: names.first().cloned().unwrap_or_default(),
-                why: "the image has no usable name of its own; give one",
+                why: "the image has no usable name; pass one with --tag",
             })?
         }
     };
     let (digest, bytes) = choose(source, candidates, 0)?;
     let Document::Manifest(m) = Document::parse(&bytes, "")? else {
-        return Err(Error::MediaType { found: "index in place of a manifest".into() });
+        return Err(Error::MediaType {
+            found: "found an image index where a manifest is expected".into(),
+        });
     };
     let (digest, bytes) = match original(source, &all, &digest, &m)? {
         Some(original) => original,
@@ -416,7 +422,7 @@ fn original(
     let named = all.iter().find(|d| d.digest == *exported);
     let named = named.and_then(|d| d.annotations.get(oci::ORIGINAL)?.parse::<Digest>().ok());
     let Some(digest) = named else { return Ok(None) };
-    let what = "manifest, bytes";
+    let what = "size of the manifest in bytes";
     // Other tools copy the annotation alone.
     let Some(bytes) = source.read(&blob_name(&digest), what, MANIFEST_BYTES_MAX)? else {
         return Ok(None);
@@ -439,7 +445,7 @@ fn choose(
     let candidates = if depth < INDEX_DEPTH_MAX { candidates } else { Vec::new() };
     // The first is for every CPU: the image may run on other machines than this one.
     let chosen = oci::pick(candidates, &source.architecture)?.into_iter().next();
-    let why = "its index names no image";
+    let why = "index.json lists no image";
     let d = chosen.ok_or_else(|| Error::NotAnImage { path: source.path().into(), why })?;
     let bytes = source.read_blob(BlobKind::Manifest, &d.digest, d.size, MANIFEST_BYTES_MAX)?;
     match Document::parse(&bytes, &d.media_type)? {
@@ -478,18 +484,20 @@ fn locate_docker(source: &mut Source, list: &[u8], wanted: Option<&str>) -> Resu
         Some(w) => w.to_string(),
         None => tags(&image).iter().find_map(full).ok_or_else(|| Error::BadReference {
             reference: String::new(),
-            why: "the archive has no usable name of its own; give one",
+            why: "the archive has no usable name; pass one with --tag",
         })?,
     };
     if image.layers.len() > oci::LAYERS_MAX {
         return Err(Error::TooBig {
-            what: "layers of an image",
+            what: "number of layers in the image",
             limit: oci::LAYERS_MAX as u64,
             found: image.layers.len() as u64,
         });
     }
-    let Some(config_bytes) = source.read(&image.config, "config, bytes", CONFIG_BYTES_MAX)? else {
-        let why = "the config that manifest.json names is not in it";
+    let Some(config_bytes) =
+        source.read(&image.config, "size of the image config in bytes", CONFIG_BYTES_MAX)?
+    else {
+        let why = "the image config named in manifest.json is missing";
         return Err(Error::NotAnImage { path: source.path().into(), why });
     };
     let (digest, layers) = (Digest::of(&config_bytes), image.layers.len());
@@ -529,7 +537,7 @@ impl Source {
         let name = blob_name(digest);
         let digest = *digest;
         let path = self.path().join(&name);
-        let Some(bytes) = self.read(&name, "manifest or config, bytes", max)? else {
+        let Some(bytes) = self.read(&name, "size of the manifest or config in bytes", max)? else {
             return Err(Error::MissingBlob { kind, digest, path });
         };
         if bytes.len() as u64 != size {

@@ -25,7 +25,7 @@ const TAG_BYTES_MAX: usize = 128;
 pub fn reference(text: &str) -> Result<String> {
     let bad = |why| Err(Error::BadReference { reference: text.chars().take(200).collect(), why });
     if text.is_empty() {
-        return bad("it is empty");
+        return bad("the image name is empty");
     }
     // Host names are case-insensitive.
     let lowered = match text.split_once('/') {
@@ -38,7 +38,7 @@ pub fn reference(text: &str) -> Result<String> {
         None => (text, None),
     };
     if digest.is_some_and(|d| d.parse::<Digest>().is_err()) {
-        return bad("what follows @ must be sha256: and 64 hex digits");
+        return bad("the digest after @ must be sha256: and 64 hex digits");
     }
     // A colon before the last slash is a port.
     let name_at = rest.rfind('/').map_or(0, |i| i + 1);
@@ -47,7 +47,7 @@ pub fn reference(text: &str) -> Result<String> {
         None => (rest, None),
     };
     if path.len() > NAME_BYTES_MAX {
-        return bad("a name has up to 255 characters, its tag and digest not counted");
+        return bad("the image name may have at most 255 characters, excluding tag and digest");
     }
     let ok = |c: char, also: &str| c.is_ascii_alphanumeric() || also.contains(c);
     if let Some(tag) = tag
@@ -56,7 +56,9 @@ pub fn reference(text: &str) -> Result<String> {
             || tag.starts_with(['.', '-'])
             || !tag.chars().all(|c| ok(c, "._-")))
     {
-        return bad("a tag has up to 128 letters, digits, . _ - and does not start with . or -");
+        return bad(
+            "the tag may have at most 128 letters, digits, . _ - and must not start with . or -",
+        );
     }
     for (i, part) in path.split('/').enumerate() {
         if i == 0 && path.contains('/') && is_ipv6(part) {
@@ -68,7 +70,9 @@ pub fn reference(text: &str) -> Result<String> {
             .all(|c| ok(c, "._-") && !c.is_ascii_uppercase() || port.contains(c) && c == ':');
         let ends = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
         if !chars || !ends(part.chars().next()) || !ends(part.chars().next_back()) {
-            return bad("a name has lower-case letters and digits, with . _ - inside");
+            return bad(
+                "the image name may have only lower-case letters and digits, separated by . _ -",
+            );
         }
     }
     let short = familiar(text);

@@ -318,7 +318,7 @@ impl Document {
         let own = peek.media_type.as_deref().unwrap_or("");
         // A document that is an index to one reader and a manifest to another is CVE-2021-41190.
         if !own.is_empty() && !media_type.is_empty() && own != media_type {
-            return Err(Error::MediaType { found: format!("{own} in a {media_type}") });
+            return Err(Error::MediaType { found: format!("{own} (served as {media_type})") });
         }
         let kind = if media_type.is_empty() { own } else { media_type };
         let index = match kind {
@@ -399,7 +399,7 @@ impl Manifest {
         }
         if self.layers.len() > LAYERS_MAX {
             return Err(Error::TooBig {
-                what: "layers of an image",
+                what: "number of layers in the image",
                 limit: LAYERS_MAX as u64,
                 found: self.layers.len() as u64,
             });
@@ -427,12 +427,12 @@ impl Config {
         let c: Config =
             serde_json::from_slice(bytes).map_err(|e| Error::json("image config", &e))?;
         if c.rootfs.kind != "layers" {
-            let detail = format!("its rootfs is of the type {:?}, not layers", c.rootfs.kind);
+            let detail = format!("rootfs.type is {:?}, expected \"layers\"", c.rootfs.kind);
             return Err(Error::Json { what: "image config".into(), detail });
         }
         if c.rootfs.diff_ids.len() > LAYERS_MAX {
             return Err(Error::TooBig {
-                what: "layers of an image",
+                what: "number of layers in the image",
                 limit: LAYERS_MAX as u64,
                 found: c.rootfs.diff_ids.len() as u64,
             });
@@ -546,7 +546,7 @@ mod tests {
             Config::parse(config.to_string().as_bytes())
         };
         assert!(parse("layers").is_ok());
-        assert!(parse("other").unwrap_err().to_string().contains("not layers"));
+        assert!(parse("other").unwrap_err().to_string().contains("expected \"layers\""));
     }
 
     #[test]

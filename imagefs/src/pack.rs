@@ -152,12 +152,12 @@ fn put(blobs: &Path, bytes: &[u8]) -> Result<Digest> {
 
 fn add_to_index(out: &Path, name: &str, entry: Descriptor) -> Result<()> {
     let path = out.join("index.json");
-    let old = disk::read_file(&path, "index.json, bytes", MANIFEST_BYTES_MAX)?;
+    let old = disk::read_file(&path, "size of index.json in bytes", MANIFEST_BYTES_MAX)?;
     let mut manifests = match old.as_deref().map(|b| Document::parse(b, media::INDEX)) {
         None => Vec::new(),
         Some(Ok(Document::Index(i))) => i.manifests,
         Some(Ok(Document::Manifest(_))) => {
-            return Err(Error::NotAnImage { path, why: "index.json is no index" });
+            return Err(Error::NotAnImage { path, why: "index.json is not an OCI image index" });
         }
         Some(Err(e)) => return Err(e),
     };
@@ -275,7 +275,7 @@ impl<W: Write> Packer<'_, W> {
         if self.count > MEMBERS_MAX {
             let found = self.count as u64;
             return Err(Error::TooBig {
-                what: "files in an image",
+                what: "number of files in the image",
                 limit: MEMBERS_MAX as u64,
                 found,
             });

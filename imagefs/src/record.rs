@@ -284,7 +284,7 @@ impl ImageRecord {
                     record
                 })
             }
-            _ => return Err(bad("unknown version".into())),
+            _ => return Err(bad("unknown image record version".into())),
         };
         let record: ImageRecord = read.map_err(|e| bad(e.to_string()))?;
         if record.layers.len() > LAYERS_MAX {
@@ -292,7 +292,7 @@ impl ImageRecord {
         }
         reference(&record.reference)?;
         if record.origin.len() > ORIGIN_BYTES_MAX {
-            return Err(bad("too long an origin".into()));
+            return Err(bad("the origin registry name is too long".into()));
         }
         Ok(record)
     }
@@ -409,7 +409,9 @@ impl ImageRecord {
     ) -> Result<ImageRecord> {
         let manifest_digest = Digest::of(manifest);
         let Document::Manifest(m) = Document::parse(manifest, "")? else {
-            return Err(Error::MediaType { found: "an index in place of a manifest".into() });
+            return Err(Error::MediaType {
+                found: "found an image index where a manifest is expected".into(),
+            });
         };
         let found = Config::parse_for(&manifest_digest, config, m.layers.len(), architectures)?;
         let (says, platform) = (ImageHints::of(&found.config), found.platform());

@@ -10,8 +10,8 @@
 //! but the verified tar.
 
 mod channel;
+mod sys;
 
-use std::cell::RefCell;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Result};
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -22,7 +22,7 @@ use std::time::Duration;
 use crate::decompress::{Decoder, invalid, peek};
 use crate::scan;
 use crate::sys::SharedMemory;
-use channel::{Channel, MEMORY_BYTES, SLOT_BYTES, Side, stalled};
+use channel::{Channel, MEMORY_BYTES, Side, stalled};
 
 /// Returns the command for a child that runs [`sandbox_main`].
 pub(crate) type SandboxCommand = fn() -> Command;
@@ -50,65 +50,10 @@ pub fn sandbox_main(args: &[String], confine: impl FnOnce() -> Result<()>) -> Re
         [] => io::copy(&mut Decoder::new(BufReader::new(input))?, &mut output).map(drop),
         [flag] if flag == SHARED_MEMORY => {
             let map = || SharedMemory::map(&input, MEMORY_BYTES);
-            decompress(Channel::new(Side::Child, map()?, output), map()?, map()?)
+            sys::decompress(Channel::new(Side::Child, map()?, output), map()?, map()?)
         }
         [job, size] => scan::serve(job, &input, size.parse().map_err(invalid)?, output),
-        _ => Err(invalid("unexpected arguments")),
-    }
-}
-
-/// The child's side of a [`Decompressor`]. It inflates from one ring straight into the other.
-#[allow(unsafe_code, reason = "borrows slots of the shared memory")]
-fn decompress(channel: Channel, input: SharedMemory, mut output: SharedMemory) -> Result<()> {
-    let channel = RefCell::new(channel);
-    let mut decoder = Decoder::new(ChannelReader { channel: &channel, memory: input })?;
-    loop {
-        while !channel.borrow().can_send() {
-            wait_for_parent(&mut channel.borrow_mut())?;
-        }
-        // SAFETY: the parent leaves a free slot alone until it is committed.
-        let slot = unsafe { output.slice(channel.borrow().next_slot(), SLOT_BYTES) };
-        match decoder.read(slot)? {
-            0 => return Ok(()),
-            length => channel.borrow_mut().commit(length)?,
-        }
-    }
-}
-
-fn wait_for_parent(channel: &mut Channel) -> Result<()> {
-    if channel.wait()? { Ok(()) } else { Err(io::ErrorKind::BrokenPipe.into()) }
-}
-
-struct ChannelReader<'a> {
-    channel: &'a RefCell<Channel>,
-    /// A mapping of its own, so that a slot stays borrowed while the channel is used.
-    memory: SharedMemory,
-}
-
-impl BufRead for ChannelReader<'_> {
-    #[allow(unsafe_code, reason = "borrows a slot of the shared memory")]
-    fn fill_buf(&mut self) -> Result<&[u8]> {
-        let mut channel = self.channel.borrow_mut();
-        loop {
-            match channel.unread() {
-                // SAFETY: the parent leaves a filled slot alone until it is consumed.
-                Some((offset, length)) => return Ok(unsafe { self.memory.slice(offset, length) }),
-                None => wait_for_parent(&mut channel)?,
-            }
-        }
-    }
-
-    fn consume(&mut self, length: usize) {
-        // If the socket has failed, so will the next commit or wait.
-        let _ = self.channel.borrow_mut().consume(length);
-    }
-}
-
-impl Read for ChannelReader<'_> {
-    fn read(&mut self, out: &mut [u8]) -> Result<usize> {
-        let length = self.fill_buf()?.read(out)?;
-        self.consume(length);
-        Ok(length)
+        _ => Err(invalid("unexpected arguments for the layer sandbox")),
     }
 }
 

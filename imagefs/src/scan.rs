@@ -114,7 +114,11 @@ impl Tar<'_> {
             open = depth + usize::from(is_dir);
             sink(Entry { depth, name, id, node })
         })?;
-        if open == 0 { Err(self.failure("no root directory")) } else { Ok(()) }
+        if open == 0 {
+            Err(self.failure("the layer scanner reported no root directory"))
+        } else {
+            Ok(())
+        }
     }
 
     /// Passes each member of an image archive to `sink`. Its data lies within the file.
@@ -139,7 +143,7 @@ impl Tar<'_> {
                 }
                 DATA | INHERIT => sink(tag, payload),
                 FAULT => Err(self.decode::<TarError>(payload)?.into()),
-                _ => Err(self.failure("unknown frame")),
+                _ => Err(self.failure("unknown frame from the layer scanner")),
             }
         };
         let Some(command) = self.sandbox else { return self.scan(job, &mut handle) };
@@ -156,7 +160,8 @@ impl Tar<'_> {
     }
 
     fn decode<T: DeserializeOwned>(&self, payload: &[u8]) -> Result<T> {
-        postcard::from_bytes(payload).map_err(|_| self.failure("malformed frame"))
+        postcard::from_bytes(payload)
+            .map_err(|_| self.failure("malformed frame from the layer scanner"))
     }
 
     fn failure(&self, detail: impl ToString) -> Error {
@@ -253,7 +258,7 @@ fn read_frame(output: &mut impl io::BufRead, payload: &mut Vec<u8>) -> io::Resul
     let [tag, length @ ..] = head;
     let length = u32::from_le_bytes(length) as usize;
     if length > FRAME_BYTES_MAX {
-        return Err(invalid("oversized frame"));
+        return Err(invalid("oversized frame from the layer scanner"));
     }
     payload.resize(length, 0);
     output.read_exact(payload)?;
@@ -263,7 +268,7 @@ fn read_frame(output: &mut impl io::BufRead, payload: &mut Vec<u8>) -> io::Resul
 /// Runs a job in the sandbox process and writes its frames to `output`.
 pub(crate) fn serve(job: &str, file: &File, size_bytes: u64, output: File) -> io::Result<()> {
     let job = [Job::Index, Job::Entries, Job::Members].into_iter().find(|j| j.argument() == job);
-    let job = job.ok_or_else(|| invalid("unknown job"))?;
+    let job = job.ok_or_else(|| invalid("unknown job for the layer scanner"))?;
     let mut output = BufWriter::new(output);
     let tar = Tar { file, path: Path::new("standard input"), size_bytes, sandbox: None };
     let scanned = tar.scan(job, &mut |tag, payload| {

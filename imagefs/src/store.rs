@@ -261,8 +261,8 @@ impl Store {
 
     fn read_blob(&self, kind: BlobKind, digest: &Digest) -> Result<Option<Vec<u8>>> {
         let (what, max) = match kind {
-            BlobKind::Manifest => ("manifest, bytes", MANIFEST_BYTES_MAX),
-            _ => ("config, bytes", CONFIG_BYTES_MAX),
+            BlobKind::Manifest => ("size of the manifest in bytes", MANIFEST_BYTES_MAX),
+            _ => ("size of the image config in bytes", CONFIG_BYTES_MAX),
         };
         let Some(bytes) = disk::read_file(&self.blob_path(digest), what, max)? else {
             return Ok(None);
@@ -320,7 +320,9 @@ impl Store {
     }
 
     fn read_ref(&self, path: &Path) -> Result<Option<ImageRecord>> {
-        let Some(bytes) = disk::read_file(path, "reference, bytes", REF_BYTES_MAX)? else {
+        let Some(bytes) =
+            disk::read_file(path, "length of the image reference in bytes", REF_BYTES_MAX)?
+        else {
             return Ok(None);
         };
         let bad = |e| Error::json(path.display().to_string(), &e);
@@ -412,7 +414,10 @@ impl Store {
         };
         if !record.agrees(&image.record) {
             let manifest = record.manifest_digest;
-            return Err(Error::Inconsistent { manifest, why: "the record differs from it" });
+            return Err(Error::Inconsistent {
+                manifest,
+                why: "the image record does not match the manifest",
+            });
         }
         image.record.origin.clone_from(&record.origin);
         self.write_ref(&image.record)?;
@@ -495,16 +500,19 @@ fn platform(config: &Config) -> Platform {
 fn parse_manifest(bytes: &[u8]) -> Result<Manifest> {
     match Document::parse(bytes, "")? {
         Document::Manifest(m) => Ok(m),
-        Document::Index(_) => {
-            Err(Error::MediaType { found: "an image index where a manifest is needed".into() })
-        }
+        Document::Index(_) => Err(Error::MediaType {
+            found: "found an image index where a manifest is expected".into(),
+        }),
     }
 }
 
 fn parse_config(manifest: &Digest, m: &Manifest, bytes: &[u8]) -> Result<Config> {
     let manifest = *manifest;
     if m.config.size != bytes.len() as u64 {
-        return Err(Error::Inconsistent { manifest, why: "the config's size differs" });
+        return Err(Error::Inconsistent {
+            manifest,
+            why: "the size of the image config does not match the manifest",
+        });
     }
     let config = Config::parse(bytes)?;
     if config.rootfs.diff_ids.len() != m.layers.len() {

@@ -7,11 +7,11 @@
 mod curve_figures;
 #[path = "hostile.rs"]
 mod hostile_figures;
-#[path = "../../tests/peers/mod.rs"]
+#[path = "../../tests/it/peers/mod.rs"]
 mod peers;
 #[path = "peers.rs"]
 mod peers_figures;
-#[path = "../../tests/world/mod.rs"]
+#[path = "../../tests/it/world/mod.rs"]
 mod world;
 
 use std::collections::BTreeSet;

@@ -21,7 +21,7 @@ mod flock;
 mod node;
 mod scenario;
 mod simulation;
-#[path = "../../tests/world/mod.rs"]
+#[path = "../../tests/it/world/mod.rs"]
 mod world;
 
 use flock::Flock;

@@ -10,7 +10,7 @@ use super::failed;
 use super::files::LogReader;
 use super::log::{VERSION, durable_beyond, kind, read_entry};
 use crate::core::PersistedState;
-use crate::error::Error;
+use crate::error::{Corruption, Error};
 use crate::map::{Record, key_hash};
 use crate::member::MemberInfo;
 use crate::message::{RecordView, Update, read_record};
@@ -65,7 +65,7 @@ impl Records {
         let len = len.map_err(|e| failed("read", &self.path, &e))?;
         self.at = offset + len.unwrap_or(0);
         let record = len.and_then(|_| read_record(&mut Reader::new(content.get(1..)?)));
-        record.ok_or_else(|| corrupt(&self.path, offset, "checksum"))
+        record.ok_or_else(|| corrupt(&self.path, offset, Corruption::Checksum))
     }
 }
 
@@ -102,7 +102,7 @@ pub(super) fn load(
     let (mut state, mut content, mut keep) = (Replay::default(), Vec::new(), 0);
     while let Some(len) = read_entry(&mut log, &mut content).map_err(unreadable)? {
         if keep == 0 && content.first() != Some(&kind::HEADER) {
-            return Err(corrupt(path, 0, "no header"));
+            return Err(corrupt(path, 0, Corruption::NoHeader));
         }
         state.apply(keep, &content, name).map_err(|reason| corrupt(path, keep, reason))?;
         keep += len;
@@ -110,7 +110,7 @@ pub(super) fn load(
     let mut rest = Vec::new();
     log.seek(SeekFrom::Start(keep)).and_then(|_| log.read_to_end(&mut rest)).map_err(unreadable)?;
     if durable_beyond(&rest, keep) {
-        return Err(corrupt(path, keep, "checksum"));
+        return Err(corrupt(path, keep, Corruption::Checksum));
     }
     let Replay { offsets, roster, saved_ms, durable, unknown } = state;
     let mut offsets: Vec<u64> = offsets.into_values().collect();
@@ -126,7 +126,7 @@ pub(crate) fn load_bytes(bytes: &[u8], name: &str) -> Result<PersistedState, Err
     load(Box::new(Cursor::new(bytes.to_vec())), name, Path::new("log"))?.restored.collect()
 }
 
-fn corrupt(path: &Path, offset_bytes: u64, reason: &'static str) -> Error {
+fn corrupt(path: &Path, offset_bytes: u64, reason: Corruption) -> Error {
     Error::Corrupt { path: path.to_owned(), offset_bytes, reason }
 }
 
@@ -141,16 +141,16 @@ struct Replay {
 }
 
 impl Replay {
-    fn apply(&mut self, offset: u64, content: &[u8], name: &str) -> Result<(), &'static str> {
-        const BAD: &str = "malformed entry";
+    fn apply(&mut self, offset: u64, content: &[u8], name: &str) -> Result<(), Corruption> {
+        const BAD: Corruption = Corruption::MalformedEntry;
         let mut r = Reader::new(content);
         match r.u8().ok_or(BAD)? {
             kind::HEADER => {
                 if r.varint().ok_or(BAD)? > VERSION {
-                    return Err("it needs a later version of Quelea");
+                    return Err(Corruption::NewerVersion);
                 }
                 if r.text() != Some(name) {
-                    return Err("written by a node of another name");
+                    return Err(Corruption::OtherNode);
                 }
                 self.saved_ms = r.varint().ok_or(BAD)?;
             }

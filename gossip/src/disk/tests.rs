@@ -189,7 +189,7 @@ fn directory_is_locked_against_a_second_process() {
     disk.snapshot(9, restored.records.iter().cloned(), &[]).unwrap();
     let error = open_whole(RealFiles, &dir.0).expect_err("somebody has it");
     assert!(matches!(error, Error::InUse { .. }), "{error}");
-    assert!(error.to_string().contains("is in use by another process: end that one first"));
+    assert!(error.to_string().contains("is in use by another process: stop that process"));
     drop(disk);
     assert_eq!(open_whole(RealFiles, &dir.0).unwrap().2, 3, "the refused one has counted nothing");
 }

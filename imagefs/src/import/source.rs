@@ -148,7 +148,7 @@ impl Archive {
             stored += out.write_sparse(buffer.get(..n).unwrap_or_default())?;
             for (limit, found) in [(ceiling, stored), (limits.image_bytes_max, total)] {
                 if found > limit {
-                    let what = "archive, bytes after decompression";
+                    let what = "decompressed size of the archive in bytes";
                     return Err(Error::TooBig { what, limit, found });
                 }
             }
@@ -185,7 +185,7 @@ impl Archive {
             Err(Error::Tar { offset: 0, fault: TarFault::Checksum, .. }) => {
                 "neither a directory nor a tar (plain, gzip or zstd)"
             }
-            Err(Error::Tar { fault: TarFault::Truncated, .. }) => "the tar is cut short",
+            Err(Error::Tar { fault: TarFault::Truncated, .. }) => "the tar archive is truncated",
             Err(other) => return Err(other),
         };
         Err(Error::NotAnImage { path: path.into(), why })

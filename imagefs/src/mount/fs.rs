@@ -114,8 +114,8 @@ pub(super) fn idmapped_clone(path: &Path, userns: BorrowedFd<'_>) -> Result<Owne
     let tree = open_tree(CWD, path, flags).map_err(|e| fail("open_tree", e))?;
     sys::idmap(tree.as_fd(), userns).map_err(|e| match e {
         Errno::INVAL => Error::Kernel {
-            feature: "idmapped mounts of the file system that images are on",
-            hint: "keep the node's `state` on ext4, XFS or Btrfs; memory can have them since Linux 6.3",
+            feature: "idmapped mounts on the file system that holds the images",
+            hint: "keep the node's `state` on ext4, XFS or Btrfs; tmpfs supports idmapped mounts since Linux 6.3",
         },
         e => fail("mount_setattr idmap", e),
     })?;

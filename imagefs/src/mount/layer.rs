@@ -59,7 +59,7 @@ fn mount_files(files: &LayerFiles, at: &Path, direct: bool) -> Result<()> {
 fn mount_loop(files: &LayerFiles, at: &Path) -> Result<LayerBackend> {
     let attach = |path: &Path| {
         let file = File::open(path).map_err(|e| Error::io("open", path, e))?;
-        attach_loop(&file).map_err(|e| Error::io("attach loop device", path, e))
+        attach_loop(&file).map_err(|e| Error::io("attach a loop device to", path, e))
     };
     // The open devices keep themselves alive until the mount does.
     let (_index, index) = attach(&files.index)?;

@@ -71,7 +71,7 @@ pub(super) fn assemble(
         _ => None,
     };
     if let Some(from) = from {
-        base::copy_attributes(from, &top).map_err(|e| Error::io("set attributes", &u, e))?;
+        base::copy_attributes(from, &top).map_err(|e| Error::io("set the attributes of", &u, e))?;
     }
     let rootfs = holder.rootfs();
     disk::make_dir(&rootfs)?;
@@ -91,12 +91,13 @@ pub(super) fn assemble(
             base::copy_attributes(from, &to.as_fd())
         };
         let partial_guard = || rootfs.join(String::from_utf8_lossy(path).as_ref());
-        set(from).map_err(|e| Error::io("set attributes", partial_guard(), e))?;
+        set(from).map_err(|e| Error::io("set the attributes of", partial_guard(), e))?;
     }
     for one in &through {
         let partial_guard = || rootfs.join(String::from_utf8_lossy(&one.link).as_ref());
-        one.mend(&root, &lowers)
-            .map_err(|e| Error::io("put layers' files behind the link", partial_guard(), e))?;
+        one.mend(&root, &lowers).map_err(|e| {
+            Error::io("recreate the layers' files under the target of symlink", partial_guard(), e)
+        })?;
     }
     base::complete(&root, &rootfs, owner)
 }

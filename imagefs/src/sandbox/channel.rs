@@ -143,7 +143,11 @@ fn is_closed(error: &std::io::Error) -> bool {
 
 /// The socket blocks, so `EAGAIN` means that its timeout has passed.
 pub(super) fn stalled(error: std::io::Error) -> std::io::Error {
-    if error.kind() == ErrorKind::WouldBlock { invalid("the sandbox process hangs") } else { error }
+    if error.kind() == ErrorKind::WouldBlock {
+        invalid("timed out waiting for the sandbox process that reads the layer")
+    } else {
+        error
+    }
 }
 
 #[cfg(test)]

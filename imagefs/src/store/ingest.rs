@@ -47,9 +47,11 @@ enum Body {
 impl Ingest {
     pub(super) fn start(store: &Store, blob: BlobRef) -> Result<Ingest> {
         let (what, limit) = match blob.kind {
-            BlobKind::Manifest => ("manifest, bytes", MANIFEST_BYTES_MAX),
-            BlobKind::Config => ("config, bytes", CONFIG_BYTES_MAX),
-            BlobKind::Layer => ("uncompressed layer, bytes", store.shared.limits.image_bytes_max),
+            BlobKind::Manifest => ("size of the manifest in bytes", MANIFEST_BYTES_MAX),
+            BlobKind::Config => ("size of the image config in bytes", CONFIG_BYTES_MAX),
+            BlobKind::Layer => {
+                ("uncompressed size of a layer in bytes", store.shared.limits.image_bytes_max)
+            }
         };
         if blob.size_bytes > limit {
             return Err(Error::TooBig { what, limit, found: blob.size_bytes });

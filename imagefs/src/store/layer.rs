@@ -168,7 +168,11 @@ impl LayerWriter {
         let limit = self.store.shared.limits.image_bytes_max;
         let found = self.size + bytes.len() as u64;
         if found > limit {
-            return Err(Error::TooBig { what: "uncompressed layer, bytes", limit, found });
+            return Err(Error::TooBig {
+                what: "uncompressed size of a layer in bytes",
+                limit,
+                found,
+            });
         }
         if found >= self.next_space_check {
             self.store.check_space(bytes.len() as u64)?;
@@ -230,7 +234,7 @@ impl LayerWriter {
 impl Store {
     fn layer_meta(&self, diff_id: &Digest) -> Result<Option<Meta>> {
         let path = self.layer_dir(diff_id).join(META);
-        let bytes = disk::read_file(&path, "layer meta, bytes", META_BYTES_MAX)?;
+        let bytes = disk::read_file(&path, "size of a layer's metadata in bytes", META_BYTES_MAX)?;
         Ok(bytes.and_then(|b| Meta::decode(&b)))
     }
 

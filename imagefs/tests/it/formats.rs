@@ -413,7 +413,10 @@ fn limits() {
     let limits = Limits { image_bytes_max: 5 << 20, ..Limits::default() };
     let store = Store::open_with(s.join("store"), limits).unwrap();
     let e = store.import(&s.join("l"), None, &mut |_| {}).unwrap_err();
-    assert!(matches!(e, Error::TooBig { what: "uncompressed image, bytes", .. }), "{e}");
+    assert!(
+        matches!(e, Error::TooBig { what: "uncompressed size of the image in bytes", .. }),
+        "{e}"
+    );
 }
 
 #[test]

@@ -4,6 +4,7 @@
 // Helpers outside #[test] functions unwrap as well: a panic is the report.
 #![allow(clippy::unwrap_used)]
 
+mod corpus;
 mod formats;
 mod kit;
 mod mounts;

@@ -1,5 +1,5 @@
 //! A flock on virtual time: one thread, one seed, no sockets.
-#![allow(dead_code, unreachable_pub)] // Each test file uses its own part of this module.
+#![allow(dead_code, unreachable_pub)] // The examples use parts of this module.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};

@@ -1,10 +1,8 @@
 //! Path MTU discovery: large datagrams are used where they pass, and given up quickly where they do
 //! not.
 
-mod world;
-
+use crate::world::{S, World};
 use gossip::{PACKET_MAX_BYTES, PACKET_SAFE_BYTES};
-use world::{S, World};
 
 const RECORDS: usize = 60;
 

@@ -1,13 +1,11 @@
 //! A compromised node has the gossip key and its own signing key. It can speak only for itself, and
 //! only until its key is revoked.
 
-mod world;
-
 use std::sync::Arc;
 
+use crate::world::{self, MS, S, World, addr, keys, name};
 use gossip::rig::{CompromisedNode, Forgery, LAST_GENERATION, Signer};
 use gossip::{Event, Input, Member, PersistedState, Record, State};
-use world::{MS, S, World, addr, keys, name};
 
 /// The compromised node's name. It is not a node of the world; the tests send its frames.
 const COMPROMISED: &str = "stolen";

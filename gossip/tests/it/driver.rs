@@ -218,7 +218,7 @@ fn invalid_configuration_is_refused_with_a_reason() {
     let mut cfg = flock.config(0, false);
     cfg.bind = taken.local_addr().expect("has one");
     let error = Driver::open(cfg, 0).expect_err("in use").to_string();
-    assert!(error.starts_with("bind on UDP 127.0.0.1"), "{error}");
+    assert!(error.starts_with("cannot bind on UDP 127.0.0.1"), "{error}");
 }
 
 /// A small tmpfs in this thread's own mount namespace.
@@ -325,7 +325,8 @@ fn a_read_only_disk_and_one_in_use_are_refused_by_name() {
     let mut cfg = flock.config(0, true);
     cfg.dir = Some(flock.dir.join("ro/gossip"));
     let error = Driver::open(cfg, 0).expect_err("nothing can be remembered").to_string();
-    assert!(error.starts_with("create directory ") && error.contains("Read-only"), "{error}");
+    assert!(error.starts_with("cannot create directory "), "{error}");
+    assert!(error.contains("Read-only"), "{error}");
 }
 
 /// A send error counts as packet loss.

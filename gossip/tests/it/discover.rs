@@ -1,13 +1,11 @@
 //! Multicast discovery: nodes without seeds find each other, and other senders get no reply.
 
-mod world;
-
 use std::net::SocketAddr;
 
+use crate::world::{self, S, World, addr, name};
 use gossip::{Config, Event, Gossip, Identity, Input, KeyRing, Output, Profile, SecretKey};
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
-use world::{S, World, addr, name};
 
 fn group() -> SocketAddr {
     SocketAddr::from(([239, 255, 74, 0], 7400))

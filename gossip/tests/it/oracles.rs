@@ -1,18 +1,15 @@
 //! Differential tests: one scenario must give the same final membership as foca, and the same map
 //! as chitchat.
 
-mod peers;
-mod world;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::peers::chitchat::{self, ChitchatWorld};
+use crate::peers::foca::FocaWorld;
+use crate::world::{self, S, World};
 use gossip::Input;
-use peers::chitchat::{self, ChitchatWorld};
-use peers::foca::FocaWorld;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
-use world::{S, World};
 
 /// A step of a membership scenario.
 #[derive(Debug, Clone, Copy)]

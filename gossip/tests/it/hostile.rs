@@ -1,14 +1,12 @@
 //! Forged, replayed and misaddressed packets get no reply and change nothing.
 
-mod world;
-
 use std::collections::BTreeSet;
 
+use crate::world::{MS, S, World, addr, keys, name};
 use gossip::fuzz::Target;
 use gossip::{Config, Gossip, Identity, Input, KeyRing, Output, Profile, SecretKey};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
-use world::{MS, S, World, addr, keys, name};
 
 /// Delivers recorded datagrams, asserts that the state is unchanged, and returns the number of
 /// outputs.

@@ -1,9 +1,7 @@
 //! Held tombstones are collected, yet no absence brings a deleted record back or loses a live one.
 
-mod world;
-
+use crate::world::{S, World, name};
 use gossip::{Config, Input, PersistedState};
-use world::{S, World, name};
 
 const DAY_MS: i64 = 24 * 3600 * 1000;
 /// Long enough for every live member to count as caught up.

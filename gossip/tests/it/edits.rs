@@ -1,9 +1,7 @@
 //! Concurrent writes to one key: only the writer that lost gets `Event::Superseded`.
 
-mod world;
-
+use crate::world::{S, World};
 use gossip::{Event, Record};
-use world::{S, World};
 
 fn flock(seed: u64) -> World {
     let mut world = World::new(seed);

@@ -1,9 +1,7 @@
 //! Faults on virtual time: no live member is declared dead, and no acknowledged write is lost.
 
-mod world;
-
+use crate::world::{self, MS, S, World, addr, name};
 use gossip::{Event, Expect, Input, Limits, MemberInfo, PersistedState, Record, State};
-use world::{MS, S, World, addr, name};
 
 fn joined(seed: u64, count: usize) -> World {
     let mut world = World::new(seed);

@@ -1,9 +1,7 @@
 //! Normal operation on virtual time: joins, failures, leaves and replication.
 
-mod world;
-
+use crate::world::{self, MS, S, World, name};
 use gossip::{Event, Input, State};
-use world::{MS, S, World, name};
 
 fn joined(seed: u64, count: usize) -> World {
     let mut world = World::new(seed);

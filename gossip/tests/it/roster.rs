@@ -1,9 +1,7 @@
 //! Members from before a restart, known from a node's own log or from its peers' logs.
 
-mod world;
-
+use crate::world::{MS, S, World, addr};
 use gossip::{Event, MemberInfo, PersistedState, State};
-use world::{MS, S, World, addr};
 
 fn joined(seed: u64, count: usize) -> World {
     let mut world = World::new(seed);
