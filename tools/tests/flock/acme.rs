@@ -113,7 +113,7 @@ fn a_node_without_ingress_explains_each_failure_and_gets_the_key_with_its_label(
     explains(&flock, "n2", "shop.example.com has no address in DNS");
     pebble.point(SHOP, "10.77.0.254").unwrap();
     flock.ok(&["ingress", "renew", SHOP]);
-    explains(&flock, "n2", "leads to 10.77.0.254, which is no node of this flock");
+    explains(&flock, "n2", "resolves to 10.77.0.254, which is not a node of this flock");
     pebble.point(SHOP, "10.77.0.1").unwrap();
     flock.ok(&["ingress", "renew", SHOP]);
     serve(&pebble, SHOP, &[1], 1);

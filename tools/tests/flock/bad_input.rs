@@ -23,7 +23,7 @@ fn specs_images_and_names_that_are_wrong() {
         .file("image.toml", &hello_spec(1, "").replace("image = \"hello\"", "image = \"nope\""));
     refused(
         &flock.say(&["run", &spec]),
-        &["image nope is not there", "looked in", "hello:latest", "quelea image import"],
+        &["image nope not found", "by node", "hello:latest", "quelea image import"],
     );
     assert_eq!(flock.json(&["ps"])["apps"].as_array().unwrap().len(), 0, "nothing half-done");
 

@@ -101,8 +101,8 @@ fn probes_gate_restart_and_wait() {
     // A failed liveness probe restarts the container in the same pod, with the reason.
     let probe = "live = { exec = [\"/bin/cat\", \"/none\"], every = \"100ms\", fail = 2, start_grace = \"300ms\" }\nbackoff = { first = \"10ms\", max = \"50ms\" }";
     start(&flock, "sick", &app("sick", &shell("c", script, probe)));
-    let said = flock.reason("sick", &["given up"]);
-    assert!(said.contains("container c was given up"), "{said}");
+    let said = flock.reason("sick", &["stopped as unhealthy"]);
+    assert!(said.contains("container c ") && said.contains("stopped as unhealthy"), "{said}");
     let claim = flock.pods("n1", "sick")[0]["claim"].clone();
     eventually("restarts are counted", || {
         flock.pods("n1", "sick").first().is_some_and(|p| p["restarts"].as_u64() > Some(1))
@@ -113,7 +113,7 @@ fn probes_gate_restart_and_wait() {
     // A start probe delays the other probes, and gives up after every × fail.
     let probe = "start = { tcp = \":9\", every = \"100ms\", fail = 3 }";
     start(&flock, "slow", &app("slow", &shell("c", script, probe)));
-    flock.reason("slow", &["given up", "`start` probe", "refused"]);
+    flock.reason("slow", &["stopped as unhealthy", "`start` probe", "refused"]);
     flock.ok(&["stop", "slow"]);
 
     // A pod that has ended for good is not restarted under its identity.
@@ -218,7 +218,7 @@ fn a_container_that_fills_its_layer_is_ended_and_the_disk_given_back() {
         ended.is_some()
     });
     let ended = ended.unwrap();
-    let words = ["container c was ended: its layer holds", "Mi of 8Mi allowed (`disk`)"];
+    let words = ["container c was stopped: the writable layer uses", "Mi of 8Mi allowed (`disk`)"];
     for word in words {
         assert!(ended["reason"].as_str().unwrap().contains(word), "{ended}");
         assert!(flock.ok(&["why", "fills"]).contains(word), "{}", flock.ok(&["why", "fills"]));

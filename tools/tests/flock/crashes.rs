@@ -118,7 +118,7 @@ fn interrupted_fetch_is_resumed() {
         if image == "hello" {
             ready(&flock, app);
             let why = flock.ok(&["--node", "n1", "why", app]);
-            assert!(why.contains("ended while it fetched its image"), "{why}");
+            assert!(why.contains("stopped while pulling the pod's image"), "{why}");
         } else {
             flock.reason(app, &["neither the spec nor the image"]);
         }
@@ -143,7 +143,7 @@ fn launches(flock: &Flock, steps: &[&str], words: &str) {
         assert!(told || words.is_empty(), "{step}: {events}");
         if words.is_empty() {
             let pods = flock.pods("n1", step);
-            assert!(pods[0]["restarts"] == 0 && !why.contains("ended while"), "{pods:?} {why}");
+            assert!(pods[0]["restarts"] == 0 && !why.contains("stopped while"), "{pods:?} {why}");
         }
         flock.ok(&["--node", "n1", "stop", step]);
         nothing_is_left(flock, step);
@@ -153,13 +153,13 @@ fn launches(flock: &Flock, steps: &[&str], words: &str) {
 #[test]
 fn launch_interrupted_before_its_mounts_is_cleaned_up() {
     let flock = Flock::up("early", 2);
-    launches(&flock, &["files", "userns"], "ended while it started it");
+    launches(&flock, &["files", "userns"], "stopped while starting the pod");
 }
 
 #[test]
 fn launch_interrupted_before_its_shim_is_cleaned_up() {
     let flock = Flock::up("late", 2);
-    launches(&flock, &["root", "network", "overlay"], "ended while it started it");
+    launches(&flock, &["root", "network", "overlay"], "stopped while starting the pod");
 }
 
 #[test]

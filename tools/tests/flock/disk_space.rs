@@ -107,7 +107,7 @@ fn images_and_layers_stop_before_the_reserve() {
     let spec = flock.file("late.toml", &on_n3("late"));
     flock.ok(&["run", "--detach", &spec]);
     // The image would use the reserve.
-    let kept = ["this node's disk of", "and keeps", "in reserve", "more do not fit"];
+    let kept = ["the node's disk of", "and keeps", "in reserve", "is needed"];
     assert_reported(&flock, "late", &kept);
     assert_reported(&flock, "late", &["image hello:latest", "quelea image rm"]);
     // A direct upload is refused with the same reason.
@@ -125,7 +125,11 @@ fn images_and_layers_stop_before_the_reserve() {
     disk.leave(-4 * MIB);
     let spec = flock.file("later.toml", &on_n3("later"));
     flock.ok(&["run", "--detach", &spec]);
-    assert_reported(&flock, "later", &["container hello: no room to write", "in reserve"]);
+    assert_reported(
+        &flock,
+        "later",
+        &["container hello: cannot create the writable layer", "in reserve"],
+    );
     disk.empty();
     ready(&flock, "later");
 }
@@ -153,5 +157,5 @@ fn unused_image_is_evicted() {
     ready(&flock, "late");
     assert_eq!(holders(&tools()), 2);
     let events = flock.ok(&["--node", "n3", "events"]);
-    assert!(events.contains("the disk's reserve would have been touched"), "{events}");
+    assert!(events.contains("the node is low on disk space"), "{events}");
 }

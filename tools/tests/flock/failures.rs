@@ -55,10 +55,18 @@ fn programs_that_cannot_be_started_say_why() {
         ("arch", container("/bin/foreign", ""), &["built for aarch64", "place.require"]),
         ("script", container("/bin/script", ""), &["interpreter /usr/bin/perl6", "static"]),
         ("loader", container("/bin/unloaded", ""), &["the loader /lib/nowhere", "static"]),
-        ("plain", container("/bin/plain", ""), &["neither a program", "script with #!"]),
+        ("plain", container("/bin/plain", ""), &["neither a program", "#! script"]),
         ("user", container("/bin/sh", user), &["nobody-here", "set `user`"]),
-        ("link", container("/bin/sh", "workdir = \"/out\""), &["/out leads through a link out"]),
-        ("file", container("/bin/sh", "workdir = \"/bin/sh\""), &["no directory", "set `workdir`"]),
+        (
+            "link",
+            container("/bin/sh", "workdir = \"/out\""),
+            &["/out goes through a symbolic link"],
+        ),
+        (
+            "file",
+            container("/bin/sh", "workdir = \"/bin/sh\""),
+            &["not a directory", "set `workdir`"],
+        ),
     ] {
         start(&flock, name, &text);
         assert_reported(&flock, name, words);
@@ -83,11 +91,7 @@ fn programs_that_end_badly_say_how() {
         &["exited with code 0", "left processes behind", "in the foreground"],
     );
     start(&flock, "chatty", &shell("while :; do echo $PATH; done", "log = { rate = \"1Ki\" }"));
-    assert_reported(
-        &flock,
-        "chatty",
-        &["part of its output is not in its log", "raise `log.rate`"],
-    );
+    assert_reported(&flock, "chatty", &["some log output was dropped", "raise `log.rate`"]);
     assert_dropped_bytes_are_shown(&flock);
     for app in ["code", "killed", "forks", "chatty"] {
         flock.ok(&["stop", app]);
@@ -120,7 +124,11 @@ fn container_that_ignores_its_stop_signal_is_killed() {
     // A failed probe must kill it too. Its trap is set by then.
     let probe = "live = { exec = [\"/bin/cat\", \"/none\"], every = \"100ms\", fail = 2, start_grace = \"2s\" }";
     start(&flock, "sick", &shell(script, &format!("stop = {{ grace = \"200ms\" }}\n{probe}")));
-    let words = ["was given up", "did not end within 0.2 s of SIGTERM (15)", "set `stop`"];
+    let words = [
+        "stopped as unhealthy",
+        "did not exit within 0.2 s of SIGTERM (15)",
+        "grace period in `stop`",
+    ];
     assert_reported(&flock, "sick", &words);
     flock.ok(&["stop", "sick"]);
 
@@ -133,12 +141,12 @@ fn container_that_ignores_its_stop_signal_is_killed() {
     for command in [&["ps", "deaf"][..], &["ps", "deaf", "-o", "json"], &["why", "deaf"]] {
         eventually(&format!("{command:?} says what is waited for"), || {
             let said = flock.ok(command);
-            said.contains("stopping") && said.contains("was told to end") && said.contains("killed")
+            said.contains("stopping") && said.contains("grace period") && said.contains("killed")
         });
     }
     eventually("it is gone", || flock.pods("n1", "deaf").is_empty());
     let events = flock.ok(&["events"]);
-    let words = "container c did not end within 6.0 s of SIGTERM (15) and is killed";
+    let words = "container c did not exit within 6.0 s of SIGTERM (15) and is killed";
     assert!(events.contains(words), "{events}");
 }
 
@@ -170,7 +178,7 @@ fn an_environment_over_the_limit_says_where_it_stands() {
     let text = format!("app = \"env\"\n{}", container("/bin/sh", &large));
     let said = flock.say(&["run", &flock.file("env.toml", &text)]);
     assert_eq!(said.code, 1, "{said:?}");
-    for word in ["at most 65536 are allowed", "put it into the image"] {
+    for word in ["at most 65536 are allowed", "or the image"] {
         assert!(said.err.contains(word), "{said:?}");
     }
 

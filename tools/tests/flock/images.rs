@@ -68,11 +68,11 @@ fn an_image_goes_when_nothing_needs_it_and_comes_back() {
         });
         assert!(image(&flock, node, "hello:latest").is_none());
         eventually(&format!("{node} tells of it"), || {
-            flock.ok(&["--node", node, "events"]).contains("it was removed from the flock")
+            flock.ok(&["--node", node, "events"]).contains("the image was removed from the flock")
         });
     }
     let said = flock.say(&["run", &spec]);
-    assert!(said.err.contains("image hello is not there"), "{said:?}");
+    assert!(said.err.contains("image hello not found"), "{said:?}");
     flock.import_hello();
     flock.ok(&["--node", "n1", "run", &spec]);
     flock.ok(&["--node", "n1", "stop", "hello"]);
@@ -187,7 +187,7 @@ fn an_image_is_exported_as_it_came_and_a_changed_disk_is_told() {
     assert_eq!(config("again:1"), config("hello"));
     let digest = |name| flock.json(&["image", "inspect", name])["image"]["manifest_digest"].clone();
     assert_eq!(digest("again:1"), digest("hello"), "a spec may name it by that");
-    assert!(flock.ok(&["image", "verify", "hello"]).starts_with("n1: whole"));
+    assert!(flock.ok(&["image", "verify", "hello"]).starts_with("n1: image is intact"));
     let missing = flock.say(&["image", "export", "nothere", "--out", &tar]);
     assert!(missing.code == 1 && missing.err.contains("nothere"), "{missing:?}");
 
@@ -202,7 +202,7 @@ fn an_image_is_exported_as_it_came_and_a_changed_disk_is_told() {
     file.write_all_at(&[byte[0] ^ 1], 70_000).unwrap();
     let said = flock.say(&["image", "verify", "hello"]);
     assert!(
-        said.code == 1 && said.out.contains("n1: its disk has changed layer sha256:"),
+        said.code == 1 && said.out.contains("n1: image data is corrupt on disk (layer sha256:"),
         "{said:?}"
     );
     let said = flock.say(&["image", "export", "hello", "--out", &tar]);

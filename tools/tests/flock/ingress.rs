@@ -91,10 +91,10 @@ fn own_and_client_certificates_work_and_each_mistake_is_named() {
     flock.ok(&["run", &spec(&flock, "tls = \"secret:tls\"\nclient_ca = \"config:staff\"")]);
     why("443/tcp is used by");
     drop(squatter);
-    why("no secret default/tls");
+    why("secret default/tls not found");
     set(&cat([&staff, &staff_key]));
     why("is for staff.test, not for shop.test");
-    let authority = ingress::authority::Authority::new(&[1; 32], "old").unwrap();
+    let authority = pki::authority::Authority::new(&[1; 32], "old").unwrap();
     set(&authority.issue(&["shop.test".into()], 1_600_000_000).unwrap());
     why("the certificate expired");
     set(&cat([&cert, &key]));
@@ -109,6 +109,6 @@ fn own_and_client_certificates_work_and_each_mistake_is_named() {
     assert!(get(&["--cert", &guest, "--key", &guest_key]).starts_with("curl: "));
 
     set(&cat([&cert, &guest_key]));
-    why("a key that does not fit");
+    why("the private key does not match");
     assert!(get(&as_staff).starts_with("HTTP/2 200"), "the last good certificate stays");
 }

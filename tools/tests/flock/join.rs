@@ -42,26 +42,27 @@ fn a_machine_joins_by_an_invite_is_upgraded_and_leaves_without_a_trace() {
     let api = format!("https://{}:7402", address(1));
     let said = machines.on(2, &format!("curl -sk {api}/v1/nodes {api}/join/x"));
     assert!(
-        said.contains("only an invite is taken") && said.contains("not copied whole"),
+        said.contains("a client certificate of this flock is required")
+            && said.contains("copy the whole join command"),
         "{said}"
     );
 
     // The line gets `quelead` from n1. Used twice on one machine it changes nothing.
     let line = machines.ok(&["invite", "n2", "--label", "rack=a2"]);
     let said = machines.on(2, &line);
-    assert!(said.contains("this machine is the node n2; it hears n1"), "{said}");
+    assert!(said.contains("this machine joined as node n2; connected to n1"), "{said}");
     let agent = machines.on(2, "systemctl show -P MainPID quelea");
-    assert!(machines.on(2, &line).contains("it hears n1"));
+    assert!(machines.on(2, &line).contains("connected to n1"));
     assert_eq!(machines.on(2, "systemctl show -P MainPID quelea"), agent);
     let node: Value = serde_json::from_str(&machines.ok(&["node", "n2", "-o", "json"])).unwrap();
     assert_eq!(node["labels"]["rack"], "a2");
     // The invite admits no second machine, and no machine that is already a node.
     let (script, _) = line.split_once(" | ").unwrap();
     let said = machines.on(1, script);
-    assert!(said.contains("works once: `quelea invite n2` makes another line"), "{said}");
+    assert!(said.contains("was already used; create a new one with `quelea invite n2`"), "{said}");
     let other = machines.ok(&["invite", "n3", "--installed"]);
     let said = machines.on(1, &format!("{{ {}; }} 2>&1", other.trim()));
-    assert!(said.contains("this machine is the node n1 of the flock"), "{said}");
+    assert!(said.contains("this machine is already node n1 of the flock"), "{said}");
 
     // `up` records its SSH address, here with another port.
     machines.on(2, "dropbear -R -s -p 2222");
@@ -99,7 +100,7 @@ fn a_machine_joins_by_an_invite_is_upgraded_and_leaves_without_a_trace() {
     let upgraded = machines.quelea_from(&quelea, &["upgrade", "--all"]);
     assert_eq!(upgraded.code, 1);
     assert!(upgraded.err.contains("was rolled back"), "{}", upgraded.err);
-    assert!(upgraded.err.contains("not begun: n2"), "{}", upgraded.err);
+    assert!(upgraded.err.contains("not upgraded: n2"), "{}", upgraded.err);
     assert_eq!([build(1), build(2)], ["another\n", "another\n"]);
     eventually("the same pods are ready", || pods() == before);
 

@@ -51,11 +51,14 @@ fn key_rotates_without_downtime_and_locks_out_an_evicted_node() {
     assert!(all_alive(&flock, 4));
     for node in ["n1", "n2", "n3", "n4"] {
         let events = flock.ok(&["--node", node, "events", "-o", "json"]);
-        assert!(events.contains("gossip key 2 is used; accepted: 2"), "{events}");
-        let fell = |message: &str| message == "dead" || message == "suspect";
+        assert!(
+            events.contains("gossip is now encrypted with key 2; accepted keys: 2"),
+            "{events}"
+        );
+        let fell = |reason: &str| reason == "NodeDead" || reason == "NodeSuspect";
         for event in events.lines() {
             let event: serde_json::Value = serde_json::from_str(event).unwrap();
-            assert!(!fell(event["message"].as_str().unwrap()), "{events}");
+            assert!(!fell(event["reason"].as_str().unwrap()), "{events}");
         }
     }
     assert_eq!(crate::support::pids_with(&flock.name).len(), pids);

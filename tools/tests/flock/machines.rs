@@ -88,7 +88,7 @@ fn a_cordon_keeps_pods_a_drain_moves_them_and_both_outlive_the_agent() {
     flock.ok(&["cordon", "n1"]);
     flock.ok(&["cordon", "n2"]);
     let said = flock.say(&["drain", "n3", "--timeout", "1"]);
-    let why = "running, has to leave and cannot on n3: 0 of 3 nodes";
+    let why = "running, blocks the drain on n3: 0 of 3 nodes";
     assert!(said.err.contains(why) && flock.ok(&["why", "hello"]).contains(why), "{said:?}");
     assert!(said.code == 1 && said.err.contains("default/hello."), "{said:?}");
     assert!(said.err.contains("quelea uncordon n3"), "{said:?}");
@@ -112,8 +112,8 @@ fn graceful_agent_exit_leaves_its_pods_running() {
     let events = flock.ok(&["--node", "n1", "events", "-o", "json"]);
     let about: Vec<&str> =
         events.lines().skip(cursor).filter(|line| line.contains("node/n2")).collect();
-    assert!(about.iter().any(|line| line.contains("\"left\"")), "{about:?}");
-    let bad = |line: &&&str| line.contains("\"suspect\"") || line.contains("\"dead\"");
+    assert!(about.iter().any(|line| line.contains("\"NodeLeft\"")), "{about:?}");
+    let bad = |line: &&&str| line.contains("NodeSuspect") || line.contains("NodeDead");
     assert_eq!(about.iter().find(bad), None, "{about:?}");
 }
 
@@ -191,7 +191,7 @@ fn a_machine_in_maintenance_is_adopted() {
     let said = flock.say(&["adopt", "n2", "--name", "n7", "--label", "rack"]);
     assert!(said.code == 1 && said.err.contains("is not KEY=VALUE"), "{said:?}");
     let said = flock.ok(&["--node", "n1", "adopt", "n2", "--name", "n7", "--label", "rack=r9"]);
-    assert!(said.contains("n7 is up; kept in"), "{said}");
+    assert!(said.contains("n7 is up; configuration saved in"), "{said}");
     let n7 = node(&flock, "n1", "n7");
     assert_eq!(
         (&n7["labels"]["rack"], &n7["label_from"]["rack"]),
@@ -339,7 +339,7 @@ fn paused_node_keeps_its_pods_after_a_short_outage() {
     eprintln!("settled {:?} after it went on", resumed.elapsed());
     assert_eq!(count_on(&flock.pods("n1", "hello"), "n3"), 2, "the originals stay");
     let events = flock.ok(&["--node", "n3", "events"]);
-    assert!(events.contains("count as not ready until"), "{events}");
+    assert!(events.contains("are marked not ready until"), "{events}");
 }
 
 #[test]

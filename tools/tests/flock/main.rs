@@ -36,6 +36,7 @@ mod sites;
 mod support;
 mod systemd;
 mod trust;
+mod tutorial;
 mod up;
 mod values;
 mod volumes;

@@ -76,7 +76,10 @@ fn prometheus_scrapes_all_nodes_and_history_outlives_a_power_cut() {
         sh("curl -fk --connect-to ::10.77.0.2: https://a.test").code == 0 && has_requests()
     });
     let why = flock.ok(&["why", "hello", "--at", "40s"]);
-    assert!(why.contains("default/hello.1") && why.contains("slot 0 placed"), "{why}");
+    assert!(
+        why.contains("default/hello.1") && why.contains("replica 0 of default/hello placed"),
+        "{why}"
+    );
     flock.ok(&["dev", "kill", "n2"]);
     flock.ok(&["dev", "start", "n2"]);
     eventually("they are still there", has_requests);
@@ -110,7 +113,7 @@ fn logs_and_alerts_reach_a_receiver_that_comes_late() {
     );
     assert!(flock.say(&["net", "lookup", "hello.1", "nobody.quelea"]).err.contains("NXDOMAIN"));
     eventually("the failure is an event", || {
-        flock.ok(&["events"]).contains("sending alerts fails")
+        flock.ok(&["events"]).contains("sending alerts failed")
     });
     flock.ok(&["rm", "hello"]);
 

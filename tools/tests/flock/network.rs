@@ -68,7 +68,7 @@ fn network_policy_admits_only_the_named_peers() {
     }
     let trace = flock.ok(&["net", "trace", "shop/other", "shop/db"]);
     assert!(trace.contains("is dropped"), "{trace}");
-    assert!(trace.contains("drops it: `from` in [allow] of shop/db does not name"), "{trace}");
+    assert!(trace.contains("drops it: `from` in [allow] of shop/db does not match"), "{trace}");
     let trace = flock.json(&["net", "trace", "shop/web", "shop/db.1"]);
     assert_eq!(trace["passes"], true, "{trace}");
 
@@ -80,7 +80,7 @@ fn network_policy_admits_only_the_named_peers() {
     });
     assert!(get(&flock, "shop/web.0", "http://db:8080/").starts_with("hello from db."));
     let trace = flock.ok(&["net", "trace", "shop/other", "shop/web"]);
-    assert!(trace.contains("config object shop/network names nobody"), "{trace}");
+    assert!(trace.contains("config object shop/network is empty"), "{trace}");
     let bad = flock.file("bad.toml", "form = []\n");
     let refused = flock.say(&["config", "set", "shop/network", "--from-file", &bad]);
     assert!(refused.err.contains("did you mean `from`"), "{}", refused.err);

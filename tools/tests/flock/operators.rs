@@ -45,7 +45,7 @@ fn operators_come_go_and_do_what_they_are_granted() {
     assert_eq!(ask(Method::GET, "/v1/pods/ci/hello.0/logs"), Ok(()));
     assert_eq!(ask(Method::GET, "/v1/pods/shop/hello.0/logs").unwrap_err().0, 403);
     let (status, why) = ask(Method::POST, "/v1/images").unwrap_err();
-    assert!(status == 403 && why.contains("needs the grant `image`"), "{why}");
+    assert!(status == 403 && why.contains("without the grant `image`"), "{why}");
     assert_eq!(ask(Method::POST, "/v1/pods/shop/hello.0/exec").unwrap_err().0, 403);
     // Allowed, but the request has no body.
     assert_eq!(ask(Method::POST, "/v1/pods/ci/hello.0/exec").unwrap_err().0, 400);
@@ -76,7 +76,7 @@ fn operators_come_go_and_do_what_they_are_granted() {
     });
     assert_eq!(ask(Method::GET, "/v1/status").unwrap_err().0, 403);
     let gone = flock.say(&["--flock", ci, "stop", "ci/hello"]);
-    assert!(gone.err.contains("operator ci"), "{}", gone.err);
+    assert!(gone.err.contains("ci is not an operator"), "{}", gone.err);
     let me = flock.say(&["operator", "rm", "dev"]);
     assert!(me.err.contains("cannot remove yourself (dev)"), "{}", me.err);
 }

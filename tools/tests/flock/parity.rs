@@ -68,11 +68,11 @@ fn programs_that_complete_or_crash() {
         &[],
     );
     assert!(
-        said.code == 1 && said.err.contains("exited with code 3; it said last: why"),
+        said.code == 1 && said.err.contains("exited with code 3; last output: why"),
         "{said:?}"
     );
     assert_eq!(flock.ok(&["logs", "falls.0"]), "first\nwhy\n");
-    assert!(flock.ok(&["ps", "falls"]).contains("it said last: why"));
+    assert!(flock.ok(&["ps", "falls"]).contains("last output: why"));
     // Healthy replicas stay when their replacement crashes at once.
     let good = "trap 'exit 0' TERM; while :; do sleep 0.1; done";
     assert_eq!(flock.run(&spec("web", good, "replicas = 2", ""), &[]).code, 0);

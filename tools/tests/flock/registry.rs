@@ -146,7 +146,7 @@ fn a_private_image_comes_by_the_login_of_its_namespace_and_is_for_no_other() {
     let path = flock.dir.join("thief.toml");
     std::fs::write(&path, spec).unwrap();
     let thief = flock.say(&["run", &path.display().to_string()]);
-    assert!(thief.code == 1 && thief.err.contains("namespace shop alone"), "{thief:?}");
+    assert!(thief.code == 1 && thief.err.contains("a login of the namespace shop"), "{thief:?}");
 
     flock.ok(&["registry", "logout", &prefix, "--namespace", "shop"]);
     assert!(!flock.ok(&["registry", "ls"]).contains("ann"));
@@ -289,7 +289,7 @@ fn a_pushed_image_runs_under_its_name() {
         assert!(whole.starts_with("HTTP/1.1 201"), "{whole}");
         assert!(ask(port, &head, "", b"").starts_with("HTTP/1.1 200"));
         let lie = ask(port, &format!("PUT {}?digest={digest}", upload()), "", b"other bytes");
-        assert!(lie.starts_with("HTTP/1.1 400") && lie.contains("hash to"), "{lie}");
+        assert!(lie.starts_with("HTTP/1.1 400") && lie.contains("digest mismatch"), "{lie}");
     }
     let kind = "Content-Type: application/vnd.oci.image.manifest.v1+json\r\n";
     let named = ask(port, "PUT /v2/team/web/manifests/1", kind, &manifest);

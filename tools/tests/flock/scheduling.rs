@@ -36,7 +36,7 @@ fn one_of_two_nodes_takes_over_once_it_reaches_its_gateway() {
     flock.ok(&["run", &flock.file("one.toml", &unique)]);
     let status = flock.ok(&["--node", "n1", "status"]);
     assert!(
-        status.contains("if n2 dies: 0 replicas") && status.contains("no tiebreaker"),
+        status.contains("if n2 dies: 0 replicas") && status.contains("cannot reach a tiebreaker"),
         "{status}"
     );
 
@@ -85,7 +85,9 @@ fn no_device_is_given_twice_across_restarts_of_agent_and_machine() {
     assert!(flock.ok(&["nodes", "-o", "wide"]).contains("example.com/gpu 8/8"));
     assert!(flock.ok(&["top"]).contains("example.com/gpu 8/8"));
     assert!(
-        flock.ok(&["why", "train"]).contains("rejected example.com/gpu (need 1; best n1, 0 free)")
+        flock
+            .ok(&["why", "train"])
+            .contains("rejected example.com/gpu (need 1; best node n1 has 0 free)")
     );
 
     let agent = format!("quelead agent --config {}", flock.run_dir().display());
@@ -93,7 +95,7 @@ fn no_device_is_given_twice_across_restarts_of_agent_and_machine() {
     kill(Pid::from_raw(killed), SIGKILL).unwrap();
     eventually("the next agent has tried to place the other four", || {
         let said = flock.say(&["events"]);
-        pids_with(&agent) != [killed] && said.out.matches("coordinates it").count() > 1
+        pids_with(&agent) != [killed] && said.out.matches("CoordinatorElected").count() > 1
     });
     each_has_its_own();
 
@@ -115,7 +117,7 @@ fn a_quota_holds_the_later_app_until_it_is_raised() {
     };
     for (args, words) in [
         (&["set", "shop"][..], "name a limit"),
-        (&["set", "shop", "--memory", "16"], "name a unit"),
+        (&["set", "shop", "--memory", "16"], "needs a unit"),
         (&["set", "shop", "--device", "gpu"], "KIND=N"),
         (&["set", "Shop", "--pods", "1"], "not a namespace"),
         (&["rm", "shop"], "has no quota"),
@@ -149,7 +151,7 @@ fn a_rebalance_fills_a_node_whose_taint_was_removed() {
     let planned = || flock.json(&["rebalance", "--dry-run"]).as_array().unwrap().len();
     eventually("two moves are planned", || planned() == 2);
     let said = flock.say(&["rebalance"]);
-    assert!(said.code == 1 && said.out.contains("has 4 of its replicas"), "{said:?}");
+    assert!(said.code == 1 && said.out.contains("has 4 replicas of the app"), "{said:?}");
     assert_eq!(ready_on(&flock, "hello"), ["n1"; 4]);
     flock.ok(&["rebalance", "--yes"]);
     eventually("both nodes have two", || ready_on(&flock, "hello") == ["n1", "n1", "n2", "n2"]);

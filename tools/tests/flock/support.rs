@@ -1,5 +1,6 @@
 //! A dev flock for one test, removed on drop.
 
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
@@ -27,23 +28,22 @@ impl From<Output> for CommandOutput {
     }
 }
 
-/// A flock and a directory.
-pub(crate) struct Flock {
-    pub(crate) name: String,
-    pub(crate) dir: PathBuf,
+/// The test kit's flock, with calls that panic on failure.
+pub(crate) struct Flock(testkit::Flock);
+
+impl Deref for Flock {
+    type Target = testkit::Flock;
+
+    fn deref(&self) -> &testkit::Flock {
+        &self.0
+    }
 }
 
 impl Flock {
     /// A name and a directory; nothing runs yet.
     pub(crate) fn named(test: &str) -> Self {
-        for program in ["quelead", "hello"] {
-            let path = beside(program);
-            assert!(path.exists(), "{} is missing: cargo build --workspace", path.display());
-        }
         let name = format!("t-{test}-{}", std::process::id());
-        let dir = std::env::temp_dir().join(&name);
-        std::fs::create_dir_all(&dir).unwrap();
-        Self { name, dir }
+        Self(testkit::Flock::named(Path::new(QUELEA).parent().unwrap(), &name).unwrap())
     }
 
     /// A flock that is up, with the image `hello` imported on n1.
@@ -55,16 +55,7 @@ impl Flock {
     }
 
     pub(crate) fn import_hello(&self) {
-        let root = self.dir.join("root");
-        std::fs::create_dir_all(&root).unwrap();
-        std::fs::copy(beside("hello"), root.join("hello")).unwrap();
-        let (root, out) =
-            (root.display().to_string(), self.dir.join("hello.oci").display().to_string());
-        let entrypoint = ["--entrypoint", "/hello"];
-        self.ok(
-            &[&["image", "pack", &root, "--out", &out, "--tag", "hello"], &entrypoint[..]].concat()
-        );
-        self.ok(&["--node", "n1", "image", "import", &out]);
+        self.0.import_hello().unwrap();
     }
 
     /// An image `tools` with programs of this machine and what they are linked with, `sh` among
@@ -135,18 +126,6 @@ impl Flock {
         last
     }
 
-    pub(crate) fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(QUELEA);
-        command
-            .args(args)
-            .env("QUELEA_DEV", &self.name)
-            // Tests never contact public registries.
-            .env("QUELEA_PULL", "never")
-            .env_remove("QUELEA_NODE")
-            .env_remove("QUELEA_FLOCK");
-        command
-    }
-
     /// Runs `quelea`.
     pub(crate) fn say(&self, args: &[&str]) -> CommandOutput {
         self.command(args).output().unwrap().into()
@@ -160,7 +139,7 @@ impl Flock {
     }
 
     pub(crate) fn json(&self, args: &[&str]) -> Value {
-        serde_json::from_str(&self.ok(&[args, &["-o", "json"]].concat())).unwrap()
+        self.0.json(args).unwrap()
     }
 
     /// Writes a file into the test's directory and returns its path. A spec without `update` gets a
@@ -177,18 +156,6 @@ impl Flock {
     pub(crate) fn pods(&self, node: &str, app: &str) -> Vec<Value> {
         let ps = self.json(&["--node", node, "ps", app]);
         ps["pods"].as_array().unwrap().clone()
-    }
-
-    pub(crate) fn run_dir(&self) -> PathBuf {
-        Path::new("/run/quelea-dev").join(&self.name)
-    }
-}
-
-impl Drop for Flock {
-    fn drop(&mut self) {
-        let _ = self.command(&["dev", "stop"]).output();
-        let _ = std::fs::remove_dir_all(&self.dir);
-        let _ = std::fs::remove_file(format!("/run/lock/quelea-{}.lock", self.name));
     }
 }
 
@@ -210,7 +177,9 @@ pub(crate) fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
         assert!(start.elapsed() < Duration::from_secs(30), "not so after 30 s: {what}");
-        std::thread::sleep(Duration::from_millis(50));
+        // Most conditions start a process, which long waits would spend a core on.
+        let pause = start.elapsed() / 10;
+        std::thread::sleep(pause.clamp(Duration::from_millis(50), Duration::from_millis(250)));
     }
 }
 

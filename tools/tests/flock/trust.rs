@@ -35,9 +35,9 @@ pub(crate) fn https(dir: &Path, who: &str, node: &str) -> Endpoint {
     Endpoint::Https { addr, node: node.into(), tls: identity::tls::client(dir, who).unwrap() }
 }
 
-pub(crate) fn status_of(error: &identity::Error) -> u16 {
+pub(crate) fn status_of(error: &client::Error) -> u16 {
     match error {
-        identity::Error::Refused { status, .. } => *status,
+        client::Error::Refused { status, .. } => *status,
         other => panic!("not an answer of the node: {other}"),
     }
 }

@@ -23,7 +23,7 @@ pub(crate) fn run(program: &str, args: &str) -> String {
 }
 
 pub(crate) fn address(number: usize) -> String {
-    format!("10.45.0.{}", 10 + number)
+    format!("10.0.0.{}", 10 + number)
 }
 
 pub(crate) fn root(number: usize) -> String {
@@ -36,7 +36,7 @@ impl Machines {
         run("ip", "link set lo up");
         // By default its MAC address changes with its ports, and the machines' ARP caches go stale.
         run("ip", "link add machines address 02:00:00:00:00:fe type bridge");
-        run("ip", "address add 10.45.0.1/24 dev machines");
+        run("ip", "address add 10.0.0.1/24 dev machines");
         run("ip", "link set machines up");
         let machines = Self { flock: Flock::named(test), running: Vec::new() };
         let dir = machines.flock.dir.display();
@@ -57,9 +57,9 @@ impl Machines {
         self.flock.dir.join("bin/ssh")
     }
 
-    /// The machines' disks, beside those of dev flocks.
+    /// The machines' disks, beside those of the test's dev flock, which `dev stop` removes.
     pub(crate) fn disks(&self) -> PathBuf {
-        Path::new("/var/lib/quelea-dev").join(&self.flock.name)
+        self.flock.state_dir().with_extension("machines")
     }
 
     fn cgroup(&self, number: usize) -> PathBuf {
@@ -109,19 +109,19 @@ impl Machines {
         child
     }
 
-    fn command(&self, program: &Path, args: &[&str]) -> CommandOutput {
+    /// A command on the operator's host, which finds `quelea` and the machines' `ssh` in its PATH.
+    pub(crate) fn command(&self, program: &str) -> Command {
+        let [ssh, quelea] = [&self.ssh(), self.flock.program()].map(|file| file.with_file_name(""));
         let path = std::env::var("PATH").unwrap();
-        let path = format!("{}:{path}", self.ssh().parent().unwrap().display());
-        let mut command = match program.ends_with("ssh") {
-            true => Command::new(program),
-            false => self.flock.command(&[]),
-        };
-        command.args(args).env("PATH", path).env("HOME", &self.flock.dir);
-        command.env_remove("XDG_CONFIG_HOME").stdin(Stdio::null()).output().unwrap().into()
+        let mut command = Command::new(program);
+        self.flock.of(&mut command).env("HOME", &self.flock.dir).env_remove("XDG_CONFIG_HOME");
+        command.env("PATH", format!("{}:{}:{path}", ssh.display(), quelea.display()));
+        command.stdin(Stdio::null());
+        command
     }
 
     pub(crate) fn quelea(&self, args: &[&str]) -> CommandOutput {
-        self.command(Path::new("quelea"), args)
+        self.command(crate::support::QUELEA).args(args).output().unwrap().into()
     }
 
     pub(crate) fn ok(&self, args: &[&str]) -> String {
@@ -132,19 +132,13 @@ impl Machines {
 
     /// Imports the image `hello`.
     pub(crate) fn import_hello(&self) {
-        let (files, image) = (self.flock.dir.join("files"), self.flock.dir.join("hello.oci"));
-        std::fs::create_dir(&files).unwrap();
-        let hello = Path::new(crate::support::QUELEA).with_file_name("hello");
-        std::fs::copy(hello, files.join("hello")).unwrap();
-        let (files, image) = (files.display().to_string(), image.display().to_string());
-        let pack = ["image", "pack", &files, "--out", &image, "--tag", "hello"];
-        self.ok(&[&pack[..], &["--entrypoint", "/hello"]].concat());
-        self.ok(&["image", "import", &image]);
+        self.ok(&["image", "import", &self.flock.pack_hello("hello").unwrap()]);
     }
 
     /// Runs a command on a machine and returns its output.
     pub(crate) fn on(&self, number: usize, command: &str) -> String {
-        self.command(&self.ssh(), &[&root(number), command]).out
+        CommandOutput::from(self.command("ssh").args([&root(number), command]).output().unwrap())
+            .out
     }
 }
 
@@ -218,9 +212,9 @@ fn machines_with_sshd_become_a_flock_by_one_command() {
     }
 
     // If one machine is unreachable, no other is changed.
-    let said = machines.quelea(&["up", &root(1), "ssh://root@10.45.0.12:2222"]);
+    let said = machines.quelea(&["up", &root(1), "ssh://root@10.0.0.12:2222"]);
     assert!(said.code == 1 && said.err.contains("no machine was changed"), "{}", said.err);
-    assert!(said.err.contains("does sshd run there"), "{}", said.err);
+    assert!(said.err.contains("check that sshd is running"), "{}", said.err);
     assert_eq!(machines.on(1, "ls -d /etc/quelea /usr/bin/quelead 2>/dev/null"), "");
 
     machines.ok(&["up", &root(1), &root(2), "--label", "rack=a1"]);

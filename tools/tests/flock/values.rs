@@ -224,13 +224,13 @@ fn files_of_a_local_volume_outlive_pods() {
     let listed = flock.ok(&["volume", "ls"]);
     assert!(listed.contains("db.0") && listed.contains("db.1"), "{listed}");
     let used = flock.say(&["volume", "rm", "db"]);
-    assert!(used.code != 0 && used.err.contains("still runs here"), "{used:?}");
+    assert!(used.code != 0 && used.err.contains("is still running on this node"), "{used:?}");
     flock.ok(&["rm", "db"]);
     flock.ok(&["run", &file, "--timeout", "30"]);
     assert_eq!(sh("db.1", "cat /data/mine"), "db.1\n", "an app deleted by mistake has its files");
     flock.ok(&["rm", "db"]);
     flock.ok(&["volume", "rm", "db"]);
-    assert!(flock.ok(&["volume", "ls"]).contains("deleted, kept for a while"));
+    assert!(flock.ok(&["volume", "ls"]).contains("deleted; the data is kept for a grace period"));
     flock.ok(&["volume", "rm", "db", "--now"]);
     assert!(!flock.ok(&["volume", "ls"]).contains("db"));
 }

@@ -43,16 +43,16 @@ fn files_move_with_their_pod() {
     eventually("it writes", || counted(&flock, "n1") > 20);
     let other = ["n1", "n2", "n3"].into_iter().find(|node| *node != first).unwrap();
     let refused = flock.say(&["volume", "move", "db.0", "--to", "n9"]);
-    assert!(refused.code != 0 && refused.err.contains("no node n9"), "{refused:?}");
+    assert!(refused.code != 0 && refused.err.contains("node n9 not found"), "{refused:?}");
     let refused = flock.say(&["volume", "move", "db.0", "--to", &first]);
-    assert!(refused.code != 0 && refused.err.contains("it is there"), "{refused:?}");
+    assert!(refused.code != 0 && refused.err.contains("volume is already there"), "{refused:?}");
 
     let before = counted(&flock, "n1");
     flock.ok(&["volume", "move", "db.0", "--to", other]);
     assert_eq!(home(&flock, "n1").unwrap(), other);
     eventually("it goes on", || counted(&flock, "n1") > before + 20);
     let listed = flock.ok(&["volume", "ls"]);
-    assert!(listed.contains(&format!("an old copy: they were moved to {other}")), "{listed}");
+    assert!(listed.contains(&format!("old copy; the volumes were moved to {other}")), "{listed}");
 
     // A drain moves the volumes too, and reports when it is done.
     flock.ok(&["drain", other, "--timeout", "60"]);
@@ -72,7 +72,7 @@ fn replica_waits_for_a_lost_volume_until_an_operator_decides() {
     let asked = ["n1", "n2", "n3"].into_iter().find(|node| *node != first).unwrap();
     flock.ok(&["dev", "kill", &first]);
     let why = || flock.ok(&["--node", asked, "why", "db"]);
-    eventually("why says whose files it waits for", || why().contains("its files are on"));
+    eventually("why says whose files it waits for", || why().contains("the volume is on"));
     std::thread::sleep(std::time::Duration::from_secs(3));
     assert_eq!(home(&flock, asked), None, "never empty elsewhere: {}", why());
     assert!(why().contains("quelea volume abandon db.0"), "{}", why());
@@ -116,7 +116,10 @@ fn copy_is_consistent_and_can_be_restored() {
 
     let copy = ["volume", "copy", "db.0", "--to", to];
     let refused = flock.say(&copy);
-    assert!(refused.code != 0 && refused.err.contains("make no copy"), "{refused:?}");
+    assert!(
+        refused.code != 0 && refused.err.contains("cannot make a consistent copy"),
+        "{refused:?}"
+    );
     let failing = ["--volume", "dump", "--", "/bin/sh", "-c", "exit 3"];
     let refused = flock.say(&[&copy[..], &failing].concat());
     assert!(refused.code != 0 && refused.err.contains("nothing was copied"), "{refused:?}");
@@ -127,7 +130,8 @@ fn copy_is_consistent_and_can_be_restored() {
     for _ in 0..5 {
         flock.ok(&[&copy[..], &script].concat());
     }
-    let copies = flock.ok(&["volume", "ls"]).matches(&format!("a copy of what {from} has")).count();
+    let copies =
+        flock.ok(&["volume", "ls"]).matches(&format!("copy of the volumes on {from}")).count();
     assert_eq!(copies, 3, "the newest three");
     assert!(counted(&flock, "n1") > 20, "it ran on");
 
@@ -189,7 +193,7 @@ fn copies_are_made_on_a_schedule_and_say_their_age() {
         own["copied"]["dump"]["to"] == other && own["copied"]["list"]["at_ms"].is_u64()
     });
     let listed = flock.ok(&["volume", "ls"]);
-    assert!(listed.contains(&format!("a copy of what {on} has")), "{listed}");
+    assert!(listed.contains(&format!("copy of the volumes on {on}")), "{listed}");
     assert!(listed.contains("s ago, "), "{listed}");
     let all = backup.join("default/db.0/list");
     let copy = std::fs::read_dir(&all).unwrap().flatten().next().unwrap().path();

@@ -44,7 +44,12 @@ fn a_namespace_takes_only_images_signed_by_its_keys() {
     };
     assert_eq!((set("ours"), set("ours.pub")), (1, 0));
     assert!(plan("shop/web").err.contains("no signature") && plan("web").code == 0);
-    assert!(flock.say(&["run", "hello", "--name", "shop/web"]).err.contains("from no registry"));
+    assert!(
+        flock
+            .say(&["run", "hello", "--name", "shop/web"])
+            .err
+            .contains("not pulled from a registry")
+    );
 
     let sign = |key: &str, message: &str| {
         BASE64_STANDARD.encode(openssl(&format!(
@@ -110,7 +115,7 @@ fn a_vulnerable_image_is_refused_from_a_registry_and_from_a_node() {
     for refused in [from_registry, run("old", &osv, "medium")] {
         assert!(refused.code == 1 && refused.err.contains("TEST-1"), "{refused:?}");
     }
-    assert!(run("old", &flock.file("empty.json", "[]"), "none").err.contains("no OSV advisory"));
+    assert!(run("old", &flock.file("empty.json", "[]"), "none").err.contains("no OSV advisories"));
     assert_eq!(flock.json(&["ls"]), json!([]));
     assert_eq!(run("old", &osv, "high").code, 0);
     assert_eq!(flock.json(&["image", "scan", "old"])["packages"][0]["name"], "pad");
