@@ -24,6 +24,7 @@ pub(crate) const HELP: &str = "sim: whole flocks on virtual time
   --replay        --seeds (default 20) flocks that delete and make anew while one is forty days away; then everything old again
   --threads N     runs at once (default: all CPUs)
   --regressions   run the seeds that once found a bug instead
+  --self-test     check that injected bugs are found, that quotas hold and that ended pods leave no records
   --twice         run every seed twice and compare the traces
   --json          print one JSON line at the end
   --verbose       print what happens (use with --seeds 1)";
@@ -49,6 +50,7 @@ pub(crate) struct Args {
     pub(crate) threads: usize,
     pub(crate) twice: bool,
     pub(crate) regressions: bool,
+    pub(crate) self_test: bool,
     pub(crate) json: bool,
     pub(crate) gossip: bool,
     pub(crate) wide_s: Option<u64>,
@@ -73,6 +75,7 @@ pub(crate) fn parse(mut parser: lexopt::Parser) -> Result<Option<Args>, lexopt::
         threads,
         twice: false,
         regressions: false,
+        self_test: false,
         json: false,
         gossip: false,
         wide_s: None,
@@ -117,6 +120,7 @@ pub(crate) fn parse(mut parser: lexopt::Parser) -> Result<Option<Args>, lexopt::
             "--churn" => args.churn = true,
             "--replay" => args.replay = true,
             "--regressions" => args.regressions = true,
+            "--self-test" => args.self_test = true,
             "--twice" => args.twice = true,
             "--json" => args.json = true,
             "--verbose" => options.verbose = true,

@@ -84,7 +84,10 @@ pub fn whole(flock: &[NodeSnapshot<'_>], acked: &BTreeMap<String, u64>) -> Resul
         let whole = chunks::whole(record, |key| first.node.gossip.record(key));
         let whole = whole.ok_or_else(|| format!("{} lacks a chunk", record.key))?;
         let app = whole.body.as_deref().map(|body| wiring::read(namespace, name, body));
-        let app = app.transpose()?.filter(|app| !app.submission.stopped);
+        let app = app
+            .transpose()
+            .map_err(|error| error.to_string())?
+            .filter(|app| !app.submission.stopped);
         // The version that a failed update was rolled back to.
         let undone = |seen: &NodeSnapshot<'_>| {
             seen.node.sched.status(namespace, name).is_some_and(|status| status.undone)

@@ -9,6 +9,7 @@ use args::{Args, HELP};
 use sim::{Options, Report, Summary};
 
 mod args;
+mod self_test;
 
 /// A sixth of a run is allocation; this one makes a run 3 to 4 % shorter.
 #[global_allocator]
@@ -119,6 +120,10 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
+    if args.self_test {
+        self_test::run();
+        return ExitCode::SUCCESS;
+    }
     if let Some(days) = args.year_days {
         let report = sim::year::run(args.start, days);
         println!("{}", serde_json::to_string(&report).unwrap_or_default());

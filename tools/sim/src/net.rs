@@ -67,6 +67,7 @@ impl Net {
         rng: &mut Xoshiro256PlusPlus,
         mut arrive: impl FnMut(u64, Vec<u8>),
     ) {
+        assert!(bytes.len() <= gossip::PACKET_MAX_BYTES, "a datagram of {} bytes", bytes.len());
         if !self.reaches(from, to) {
             return;
         }

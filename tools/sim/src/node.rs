@@ -535,7 +535,7 @@ impl Shell for Turn<'_> {
         self.image_record(key, None);
     }
 
-    fn app(&mut self, _: &gossip::Record, app: Result<Option<wiring::App>, String>) {
+    fn app(&mut self, _: &gossip::Record, app: Result<Option<wiring::App>, wiring::AppError>) {
         app.expect("what simulated operators submit is understood");
     }
 

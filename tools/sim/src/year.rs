@@ -484,18 +484,3 @@ impl Real {
         }
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Two days of what a year does: nothing is refused, and nothing is left of what has ended.
-    #[test]
-    fn days_of_ended_pods_leave_nothing_in_the_map() {
-        let report = run(1, 2);
-        assert!(report.ended > 20_000 && report.ended_real > 100, "{report:?}");
-        assert_eq!((report.refused, report.equal), (0, true), "{report:?}");
-        assert_eq!(report.running.0, report.running.1 as usize, "{report:?}");
-        assert!(report.most.records <= report.tenth.records + SLACK, "{report:?}");
-    }
-}

@@ -271,7 +271,8 @@ impl World {
     }
 
     pub(super) fn sched_event(&mut self, node: usize, event: &sched::Event) {
-        use sched::Event;
+        use sched::msg::Refusal;
+        use sched::{Event, Hold, MoveReason};
 
         if self.options.verbose {
             println!("{:>8} {}: {event:?}", self.now / 1000, self.machines[node].name);
@@ -280,24 +281,23 @@ impl World {
             Event::TookOver { .. } => "sched took over",
             Event::Duplicate { .. } => "sched duplicate stopped",
             Event::Undone { .. } => "sched update undone",
-            Event::Refused { reason, .. } if reason.contains("later term") => {
-                "sched refused stale term"
-            }
+            Event::Refused { reason: Refusal::StaleTerm { .. }, .. } => "sched refused stale term",
             Event::Refused { .. } => "sched refused",
-            Event::Moving { reason, .. } if reason.contains("drains") => "sched moved drain",
-            Event::Moving { reason, .. } if reason.contains("generation") => "sched moved update",
+            Event::Moving { reason: MoveReason::Drain, .. } => "sched moved drain",
+            Event::Moving { reason: MoveReason::Update, .. } => "sched moved update",
             Event::Moving { .. } => "sched moved failed",
-            Event::Held { reason } if reason.contains("smaller side") => "sched held minority",
-            Event::Held { reason } if reason.contains("within seconds") => "sched held mass loss",
-            Event::Held { reason } if reason.contains("was lost") => "sched held recent loss",
-            Event::Held { reason } if reason.contains("came back") => "sched held rejoin",
+            Event::Held { reason: Some(Hold::Minority { .. }) } => "sched held minority",
+            Event::Held { reason: Some(Hold::MassLoss { .. }) } => "sched held mass loss",
+            Event::Held { reason: Some(Hold::RecentLoss) } => "sched held recent loss",
+            Event::Held { reason: Some(Hold::Rejoin) } => "sched held rejoin",
             Event::Preempted { .. } => return self.preemptions += 1,
             Event::Disobeyed { .. } => "sched disobeyed",
-            Event::Malformed { from, error } if is_later(from) && error.contains("message") => {
+            Event::Malformed { from, key: None, .. } if is_later(from) => {
                 "sched message of a later build"
             }
-            Event::Malformed { from, error } => {
-                let text = format!("{} got from {from}: {error}", self.machines[node].name);
+            Event::Malformed { from, key, error } => {
+                let (name, what) = (&self.machines[node].name, key.as_deref().unwrap_or("message"));
+                let text = format!("{name} got from {from}: {what}: {error}");
                 return self.violate(text);
             }
             _ => return,

@@ -77,12 +77,13 @@ impl World {
         let reached = self.net.reaches(asked, at) && self.net.reaches(at, asked);
         let m = &mut self.machines[at];
         let node = m.node.as_mut().filter(|_| reached && !m.paused).ok_or("it does not answer")?;
-        self.keys.bundle = rotation.issued(&self.keys.bundle, &nodes)?;
-        m.ring = m.ring.after(&step)?;
+        self.keys.bundle =
+            rotation.issued(&self.keys.bundle, &nodes).map_err(|error| error.to_string())?;
+        m.ring = m.ring.after(&step).map_err(|error| error.to_string())?;
         if let Step::Accept { epoch, id, .. } = step
             && self.options.broken == Some(InjectedBug::Rotation)
         {
-            m.ring = m.ring.after(&Step::Use { epoch, id })?;
+            m.ring = m.ring.after(&Step::Use { epoch, id }).map_err(|error| error.to_string())?;
         }
         *node.gossip.keys_mut() = m.ring.key_ring().map_err(|error| error.to_string())?;
         rotation.told(&name);

@@ -10,8 +10,6 @@
 //! a naive model: the older app has the address, the port or the host name, the kernel has exactly
 //! those rules, and every app that lost has a reason.
 
-#![allow(clippy::unwrap_used, reason = "a failure is a failed test")]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
@@ -136,7 +134,7 @@ impl Node {
         if !refuse {
             self.kernel = rules.iter().flat_map(|rule| rule.without(&in_use)).collect();
         }
-        self.firewall.complete(now_us, if refuse { Err("refused".into()) } else { Ok(in_use) });
+        self.firewall.complete(now_us, if refuse { Err("refused") } else { Ok(in_use) });
         self.stale = true;
     }
 

@@ -1,7 +1,6 @@
-//! Two machines, and contention for resources, on whole simulated nodes.
+//! Flocks of two machines, on whole simulated nodes.
 
-use sim::node::InjectedBug;
-use sim::world::{Tiebreaker, cable_cut, contention, pair_failover};
+use sim::world::{Tiebreaker, cable_cut, pair_failover};
 
 #[test]
 fn one_of_two_machines_takes_over_within_five_seconds() {
@@ -31,23 +30,4 @@ fn a_cut_cable_doubles_only_replicas_that_may_run_twice() {
 #[test]
 fn a_machine_that_lost_the_gateway_too_starts_nothing() {
     assert_eq!(cable_cut(0, [true, false]).unwrap().most_replicas, 9);
-}
-
-#[test]
-fn priorities_and_quotas_hold_under_faults() {
-    // In 149 an app refills empty slots below its running ones.
-    let seeds = [0, 1, 2, 3, 149];
-    let runs = seeds.map(|seed| contention(seed, None));
-    for (seed, run) in seeds.iter().zip(&runs) {
-        assert!(run.violations.is_empty(), "seed {seed}: {:?}", run.violations);
-    }
-    assert!(runs.iter().any(|run| run.preemptions > 0) && runs.iter().any(|run| run.quota_held));
-}
-
-#[test]
-fn ignored_quotas_and_devices_given_twice_are_found() {
-    for (bug, words) in [(InjectedBug::Quota, "over its quota"), (InjectedBug::Devices, "twice")] {
-        let mut violations = (0..8).flat_map(|seed| contention(seed, Some(bug)).violations);
-        assert!(violations.any(|violation| violation.contains(words)), "{bug:?}");
-    }
 }

@@ -12,7 +12,6 @@ use sim::check;
 use sim::disk::Disk;
 use sim::kernel::Kernel;
 use sim::marks::{Marks, REQUIRED};
-use sim::node::InjectedBug;
 use sim::options::{Fault, KINDS, SeedParameters};
 use sim::{Options, Summary};
 
@@ -211,23 +210,4 @@ fn loss_of_a_durable_record_is_detected() {
     // A record that was never whole on the disk.
     let other = LogImage::new("n1", &durable, &[put(8)]);
     assert!(recover(&other.bytes).is_err());
-}
-
-/// Each injected bug fails a check.
-#[test]
-fn broken_code_is_found() {
-    let found = |options: Options, expected: &str| {
-        let run = |seed| sim::run(&Options { seed, ..options.clone() }).violations;
-        let found = (0..20).find_map(|seed| run(seed).pop()).unwrap_or_default();
-        assert!(found.contains(expected), "{:?}: {found:?}", options.broken);
-    };
-    let broken = |broken| Options { broken: Some(broken), ..Options::new(0) };
-    let many = Options { nodes_min: 20, safety_s: 5, ..broken(InjectedBug::Addresses) };
-    found(many, "have the address");
-    found(Options { nodes_max: 6, ..broken(InjectedBug::Shutdown) }, "ends with");
-    found(
-        Options { nodes_max: 5, safety_s: 600, ..broken(InjectedBug::Images) },
-        "which has a name and",
-    );
-    found(Options { nodes_max: 6, ..broken(InjectedBug::Rotation) }, "does not accept the key");
 }

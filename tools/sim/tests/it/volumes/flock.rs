@@ -292,7 +292,9 @@ impl Flock {
             Ok(to) => self.order(node, Order { owner, what: Action::Move { to } }),
             Err(reason) => {
                 self.log(|| format!("no move: {reason}"));
-                self.decide(node, |slots, seen| slots.defer_move(&owner, reason, seen.now_us));
+                self.decide(node, |slots, seen| {
+                    slots.defer_move(&owner, reason.to_string(), seen.now_us)
+                });
             }
         }
     }
@@ -310,7 +312,7 @@ impl Flock {
             match due {
                 Due::Order(order) => self.order(node, order),
                 Due::Move(_) => self.order_move(node),
-                Due::Copy(_, Ok(copy)) => {
+                Due::Copy(_, copy) => {
                     let ordered = self.decide(node, |slots, _| slots.order_copy(&owner, &copy.to));
                     match ordered {
                         Ok(()) => self
@@ -320,7 +322,7 @@ impl Flock {
                         }
                     }
                 }
-                Due::Copy(_, Err((_, reason))) => self.log(|| format!("no copy: {reason}")),
+                Due::NoCopyTarget { error, .. } => self.log(|| format!("no copy: {error}")),
             }
         }
     }
@@ -379,7 +381,8 @@ impl Flock {
         let epoch = match self.decide(node, |slots, _| slots.files_for(&claim)) {
             Ok(epoch) => epoch,
             Err(reason) => {
-                let observed = PodObservation::Failed { reason, retryable: true };
+                let observed =
+                    PodObservation::Failed { reason: reason.to_string(), retryable: true };
                 return self.tell_pod(MS, node, id, observed);
             }
         };
@@ -398,7 +401,7 @@ impl Flock {
             return;
         }
         if let Ok(Some(to)) = begun {
-            let reason = slots::moved_message(&to);
+            let reason = slots::SlotError::moved(&self.owner, &to).to_string();
             return self.tell_pod(MS, node, id, PodObservation::Failed { reason, retryable: true });
         }
         let writers = self.machines.iter().filter(|machine| !machine.pods.is_empty()).count();

@@ -6,7 +6,7 @@ use std::path::Path;
 use storage::volumes::mark::model::Model;
 use storage::volumes::mark::{self, Disk as _, Mark, State};
 use storage::volumes::retention::{CopySource, History, LastCopy};
-use storage::volumes::slots::{Action, Copy, View as _};
+use storage::volumes::slots::{Action, Copy, EndedMove, View as _};
 
 use super::InjectedBug;
 use super::flock::{Ev, Flock, S, name};
@@ -132,7 +132,8 @@ impl Flock {
             return Err(format!("{} does not answer", name(to)));
         }
         let (owner, now_ms, own) = (self.owner.clone(), self.now_ms(), name(node));
-        self.decide(to, |slots, seen| slots.expect(&owner, (&own, epoch), copy, seen))?;
+        self.decide(to, |slots, seen| slots.expect(&owner, (&own, epoch), copy, seen))
+            .map_err(|error| error.to_string())?;
         let home = mark::read(&self.machines[node].disk, &self.places.home());
         let history = home.map_err(|e| e.to_string())?.unwrap_or_default().history;
         let history = if copy { history } else { history.arrive(now_ms) };
@@ -143,7 +144,9 @@ impl Flock {
 
     fn begin_move(&mut self, node: usize, to: &str) -> Result<(), String> {
         let owner = self.owner.clone();
-        let (to, epoch) = self.decide(node, |slots, seen| slots.begin_move(&owner, to, seen))?;
+        let (to, epoch) = self
+            .decide(node, |slots, seen| slots.begin_move(&owner, to, seen))
+            .map_err(|error| error.to_string())?;
         let to = self.index(&to);
         self.expect(node, to, epoch, false)?;
         let step = Step::Pass { to, epoch };
@@ -220,9 +223,10 @@ impl Flock {
 
     fn end_move(&mut self, node: usize, result: Result<String, String>) {
         let owner = self.owner.clone();
-        let ended = self.decide(node, |slots, seen| slots.end_move(&owner, result, seen.now_us()));
-        let Some((said, claim)) = ended else { return };
-        self.log(|| format!("{}: {said}", name(node)));
+        let failure = result.clone().err();
+        let ended = self.decide(node, |slots, seen| slots.end_move(&owner, failure, seen.now_us()));
+        let Some(EndedMove { claim }) = ended else { return };
+        self.log(|| format!("{}: {result:?}", name(node)));
         if let Some(claim) = claim.filter(|claim| !self.machines[node].pods.contains_key(claim)) {
             let observed = sched::PodObservation::Gone;
             self.step(node, sched::Input::Pod { claim: &claim, observed });

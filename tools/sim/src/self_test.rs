@@ -1,0 +1,56 @@
+//! `sim --self-test`: tests that take minutes in an unoptimised build, and seconds in this one.
+
+use sim::node::InjectedBug;
+use sim::world::contention;
+use sim::{Options, year};
+
+/// Runs them all, and panics if one fails.
+pub(crate) fn run() {
+    injected_bugs_are_found();
+    priorities_and_quotas_hold_under_faults();
+    ignored_quotas_and_devices_given_twice_are_found();
+    days_of_ended_pods_leave_nothing_in_the_map();
+    println!("the self-test passed");
+}
+
+fn injected_bugs_are_found() {
+    let found = |options: Options, expected: &str| {
+        let run = |seed| sim::run(&Options { seed, ..options.clone() }).violations;
+        let found = (0..20).find_map(|seed| run(seed).pop()).unwrap_or_default();
+        assert!(found.contains(expected), "{:?}: {found:?}", options.broken);
+    };
+    let broken = |broken| Options { broken: Some(broken), ..Options::new(0) };
+    let many = Options { nodes_min: 20, safety_s: 5, ..broken(InjectedBug::Addresses) };
+    found(many, "have the address");
+    found(Options { nodes_max: 6, ..broken(InjectedBug::Shutdown) }, "ends with");
+    found(
+        Options { nodes_max: 5, safety_s: 600, ..broken(InjectedBug::Images) },
+        "which has a name and",
+    );
+    found(Options { nodes_max: 6, ..broken(InjectedBug::Rotation) }, "does not accept the key");
+}
+
+fn priorities_and_quotas_hold_under_faults() {
+    // In 149 an app refills empty slots below its running ones.
+    let seeds = [0, 1, 2, 3, 149];
+    let runs = seeds.map(|seed| contention(seed, None));
+    for (seed, run) in seeds.iter().zip(&runs) {
+        assert!(run.violations.is_empty(), "seed {seed}: {:?}", run.violations);
+    }
+    assert!(runs.iter().any(|run| run.preemptions > 0) && runs.iter().any(|run| run.quota_held));
+}
+
+fn ignored_quotas_and_devices_given_twice_are_found() {
+    for (bug, words) in [(InjectedBug::Quota, "over its quota"), (InjectedBug::Devices, "twice")] {
+        let mut violations = (0..8).flat_map(|seed| contention(seed, Some(bug)).violations);
+        assert!(violations.any(|violation| violation.contains(words)), "{bug:?}");
+    }
+}
+
+fn days_of_ended_pods_leave_nothing_in_the_map() {
+    let report = year::run(1, 2);
+    assert!(report.ended > 20_000 && report.ended_real > 100, "{report:?}");
+    assert_eq!((report.refused, report.equal), (0, true), "{report:?}");
+    assert_eq!(report.running.0, report.running.1 as usize, "{report:?}");
+    assert!(report.most.records <= report.tenth.records + year::SLACK, "{report:?}");
+}

@@ -1,0 +1,9 @@
+//! Tests of the simulator, and of shipped code on virtual time.
+
+#![allow(clippy::unwrap_used, reason = "a failure is a failed test")]
+
+mod conflicts;
+mod net;
+mod scheduling;
+mod seeds;
+mod volumes;
