@@ -1,4 +1,4 @@
-//! Records the `config.json` that podman generates for each case of `agent/tests/compat`, so that
+//! Records the `config.json` that podman generates for each case of `agent/tests/it/compat`, so that
 //! the comparison needs no podman.
 //!
 //! As root, with podman installed: `cargo run -p quelea --example record_podman`. Podman is given a
@@ -15,7 +15,7 @@ use imagefs::PackOptions;
 use serde_json::{Map, Value, json};
 
 #[allow(dead_code, unreachable_pub)]
-#[path = "../../agent/tests/compat/cases.rs"]
+#[path = "../../agent/tests/it/compat/cases.rs"]
 mod cases;
 
 const RUNTIME: &str = r#"#!/bin/sh
@@ -55,7 +55,7 @@ fn main() -> Result<()> {
         "{{\"podman\":{},\n\"base\":{base},\n\"cases\":{{\n{lines}\n}}}}\n",
         json!(version.trim())
     );
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../agent/tests/compat/podman.json");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../agent/tests/it/compat/podman.json");
     fs::write(&path, text)?;
     podman(&dir, &["rmi", "--all", "--force"])?;
     fs::remove_dir_all(&dir)?;

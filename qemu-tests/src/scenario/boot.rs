@@ -105,8 +105,10 @@ pub(super) fn given_address(env: &Env, name: &str) -> Result<Outcome> {
     let vm = &mut cluster.vms[0];
     let (_, line) = vm.line("net: up ", SECONDS_20)?;
     ensure!(line.contains("address=10.77.0.10/24 via=static"), "{line}");
-    vm.line("watchdog: no device: a machine that hangs stays so", SECONDS_20)?;
-    for warning in ["ignored quelea.colour=red: unknown argument", "ignored quelea.net.wait=soon"] {
+    vm.line("watchdog: no device found", SECONDS_20)?;
+    for warning in
+        ["ignored quelea.colour=red: unknown kernel argument", "ignored quelea.net.wait=soon"]
+    {
         vm.line(warning, SECONDS_20)?;
     }
     vm.line("quelea-guest: ready phase=maintenance", SECONDS_20)?;
@@ -122,7 +124,7 @@ pub(super) fn dhcp_trouble(env: &Env, name: &str) -> Result<Outcome> {
     vm.line("net: no address after 3 s", SECONDS_20)?;
     vm.line("quelea-guest: ready", SECONDS_20)?;
     cluster.fabric.dhcp(DhcpBehaviour::Nak);
-    vm.line("net: eth0 server 10.77.0.1 refuses: asking again later", SECONDS_20)?;
+    vm.line("net: eth0 got a NAK from DHCP server 10.77.0.1; retrying later", SECONDS_20)?;
     let refused_at = pace::eventually(Duration::from_secs(30), "a refusal", || {
         let (heard, refused) = cluster.fabric.dhcp_counts();
         ensure!(refused > 0, "{heard} messages, none refused");
@@ -144,6 +146,6 @@ pub(super) fn wrong_clock(env: &Env, name: &str) -> Result<Outcome> {
         Cluster::builder(env, name).qemu(&["-rtc", "base=1999-12-31T23:59:59"]).start()?;
     let vm = &mut cluster.vms[0];
     first_line(vm)?;
-    vm.line("s before this image was made; set to that", SECONDS_20)?;
+    vm.line("s behind the boot image's build time; setting it forward", SECONDS_20)?;
     Ok(passed(env, cluster, Vec::new()))
 }

@@ -113,7 +113,7 @@ pub(super) fn files_and_secrets(env: &Env, test: &str) -> Result<Outcome> {
 
     eventually(seconds(30), "why says whose files it waits for", || {
         let why = ctls[0].run(&["/usr/bin/quelea", "why", "db"])?;
-        ensure!(why.contains("its files are on n2"), "{why}");
+        ensure!(why.contains("the volume is on n2"), "{why}");
         Ok(())
     })?;
     std::thread::sleep(seconds(5));

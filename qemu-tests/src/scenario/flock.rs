@@ -162,7 +162,7 @@ pub(super) fn orderly_shutdown(env: &Env, test: &str) -> Result<Outcome> {
     let off = vm.ended(seconds(20))?;
     let lines = vm.serial();
     let at = |text: &str| lines.iter().position(|l| l.contains(text));
-    let (agent, end) = (at("the agent ended: "), at("power-off: now"));
+    let (agent, end) = (at("the agent exited with code "), at("power-off: now"));
     ensure!(agent.is_some() && end > agent, "not in order:\n{}", vm.tail());
     let figures =
         vec![Figure::lower("qemu_flock", "poweroff_s", off.as_secs_f64(), "s", Some(5.0))];

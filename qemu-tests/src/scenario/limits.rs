@@ -68,7 +68,7 @@ fn out_of_memory(ctl: &mut Ctl) -> Result<()> {
         let pods = pods(ctl, "hog")?;
         let reason = pods.first().and_then(|p| p["reason"].as_str()).unwrap_or_default();
         ensure!(names_memory(reason), "{pods:?}");
-        check_reported(ctl, "hog", &["it used all of its memory (OOM)", "raise `memory`"])
+        check_reported(ctl, "hog", &["out of memory (OOM)", "raise `memory`"])
     })?;
     eventually(seconds(10), "its last words", || {
         let log = ctl.run(&["/usr/bin/quelea", "logs", "hog.0"])?;
@@ -134,11 +134,7 @@ fn fork_bomb(ctl: &mut Ctl) -> Result<()> {
     ensure!(children.len() < 16, "{} children of 16", children.len());
     ensure!(status["alive"] == 1, "the node did notice: {status}");
     eventually(seconds(20), "processes that were refused", || {
-        check_reported(
-            ctl,
-            "bomb",
-            &["was refused processes beyond its 16 (`pids`)", "raise `pids`"],
-        )
+        check_reported(ctl, "bomb", &["hit its limit of 16 processes (`pids`)", "raise `pids`"])
     })?;
     let pods = pods(ctl, "bomb")?;
     ensure!(pods[0]["restarts"] == 0 && pods[0]["ready"] == true, "it should go on: {pods:?}");

@@ -192,8 +192,8 @@ pub(super) fn through_a_node(env: &Env, test: &str) -> Result<Outcome> {
         .start()?;
     let (first, _) = cluster.vms[0].line("is PID 1", seconds(30))?;
     pace::booted(first);
-    cluster.vms[0].line("the agent runs", seconds(40))?;
-    cluster.vms[2].line("nobody can adopt this machine", seconds(40))?;
+    cluster.vms[0].line("the agent has started", seconds(40))?;
+    cluster.vms[2].line("adoption is disabled", seconds(40))?;
     let mut ctl = cluster.vms[2].ctl()?;
 
     // The one command, and the flock as the operator sees it.
@@ -215,7 +215,11 @@ pub(super) fn through_a_node(env: &Env, test: &str) -> Result<Outcome> {
     };
     eventually(seconds(30), "the node serves", || {
         let told = events(&mut ctl)?;
-        ensure!(told.contains("boots machines through eth0"), "{told}: {}", ctl.read(LOG)?);
+        ensure!(
+            told.contains("started serving network boot on interface eth0"),
+            "{told}: {}",
+            ctl.read(LOG)?
+        );
         Ok(())
     })?;
 
@@ -245,7 +249,7 @@ pub(super) fn through_a_node(env: &Env, test: &str) -> Result<Outcome> {
     ctl.kill(server, 2)?;
     eventually(seconds(15), "the node's ports are closed", || {
         let told = events(&mut ctl)?;
-        ensure!(told.contains("boots no more machines"), "{told}");
+        ensure!(told.contains("stopped serving network boot"), "{told}");
         Ok(())
     })?;
     let figures = vec![Figure::lower(
@@ -287,14 +291,14 @@ fn check_log(log: &str, firmware: Firmware) -> Result<()> {
     let wanted: &[&str] = match firmware {
         Firmware::Bios => &["\"event\":\"ipxe\"", "\"event\":\"script\"", "\"detail\":\"vmlinuz\""],
         Firmware::BiosUndi => &[
-            "\"detail\":\"has undionly.kpxe\"",
+            "\"detail\":\"downloaded undionly.kpxe\"",
             "\"event\":\"ipxe\"",
             "\"event\":\"script\"",
             "\"detail\":\"vmlinuz\"",
         ],
         Firmware::UefiPxe => &[
             "\"event\":\"pxe\"",
-            "\"detail\":\"has snponly.efi\"",
+            "\"detail\":\"downloaded snponly.efi\"",
             "\"event\":\"ipxe\"",
             "\"event\":\"script\"",
         ],

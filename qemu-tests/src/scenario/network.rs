@@ -38,7 +38,7 @@ pub(super) fn two_dhcp_servers(env: &Env, name: &str) -> Result<Outcome> {
     cluster.fabric.dhcp(DhcpBehaviour::TwoServers);
     cluster.fabric.change_dhcp(|dhcp| dhcp.seeds = "10.77.0.9:7400 10.77.0.8:7400".into());
     let vm = &mut cluster.vms[0];
-    vm.line("net: eth0 servers 10.77.0.1 and 10.77.0.2 answer: taking 10.77.0.1", SECONDS_30)?;
+    vm.line("DHCP offers from 10.77.0.1 and 10.77.0.2; using 10.77.0.1", SECONDS_30)?;
     let (_, line) = vm.line("net: up ", SECONDS_30)?;
     ensure!(line.contains("address=10.77.0.10/24 via=dhcp:10.77.0.1"), "{line}");
     vm.line(READY, SECONDS_30)?;
@@ -56,7 +56,7 @@ pub(super) fn two_dhcp_servers(env: &Env, name: &str) -> Result<Outcome> {
     let boot = ctl.read("/run/quelea/boot")?;
     ensure!(boot.contains("label=row=7\n"), "{boot}");
     ensure!(boot.contains("uuid=7175656c-6561-8000-8000-5254"), "not from the MAC:\n{boot}");
-    vm.line("refused (a maker's placeholder); a hardware address instead", SECONDS_30)?;
+    vm.line("ignored (a known vendor placeholder); using a MAC address instead", SECONDS_30)?;
     Ok(passed(env, cluster, Vec::new()))
 }
 
@@ -64,9 +64,13 @@ pub(super) fn late_link(env: &Env, name: &str) -> Result<Outcome> {
     let mut cluster = Cluster::builder(env, name).args("quelea.net.wait=3").start()?;
     let vm = &mut cluster.vms[0];
     vm.link(false)?;
-    vm.line("net: no address after 3 s; still waiting for a carrier", SECONDS_30)?;
+    vm.line("net: no address after 3 s; continuing the boot while waiting for a link", SECONDS_30)?;
     vm.line(READY, SECONDS_30)?;
-    ensure!(!vm.has_printed("asking for an address"), "asked without a carrier:\n{}", vm.tail());
+    ensure!(
+        !vm.has_printed("requesting an address by DHCP"),
+        "asked without a carrier:\n{}",
+        vm.tail()
+    );
     let before = vm.age();
     vm.link(true)?;
     vm.line("net: eth0 carrier up", SECONDS_30)?;
@@ -81,7 +85,7 @@ pub(super) fn mends(env: &Env, test: &str) -> Result<Outcome> {
     let mut cluster = flock!(env, test, 1).args("quelea.net.wait=3").start()?;
     let vm = &mut cluster.vms[0];
     vm.link(false)?;
-    vm.line("net: no address after 3 s; still waiting for a carrier", SECONDS_30)?;
+    vm.line("net: no address after 3 s; continuing the boot while waiting for a link", SECONDS_30)?;
     let mut ctl = vm.ctl()?;
     let fault = "\nfault=net-up: no address after 3 s\n";
     crate::pace::eventually(SECONDS_30, "the fault in the file", || {
@@ -147,7 +151,8 @@ pub(super) fn lease_lost(env: &Env, name: &str) -> Result<Outcome> {
     let (up, _) = vm.line("net: up device=eth0 address=10.77.0.10/24", SECONDS_30)?;
     vm.line(READY, SECONDS_30)?;
     cluster.fabric.dhcp(DhcpBehaviour::Silent);
-    let (lost, _) = vm.line("net: eth0 lease ended: address 10.77.0.10 removed", SECONDS_30)?;
+    let (lost, _) =
+        vm.line("net: eth0 DHCP lease ended: address 10.77.0.10 removed", SECONDS_30)?;
     let kept = lost.saturating_sub(up);
     ensure!(kept >= Duration::from_secs(11), "kept for {kept:?} of 12 s");
     let mut ctl = vm.ctl()?;
@@ -227,7 +232,7 @@ pub(super) fn sntp(env: &Env, name: &str) -> Result<Outcome> {
 
     let mut cluster = an_hour_late(env, name, ServerBehaviour::LastCentury)?;
     let vm = &mut cluster.vms[0];
-    vm.line("clock: answer of 10.77.0.1:123 not believed: a time before this image", SECONDS_30)?;
+    vm.line("NTP server 10.77.0.1:123: the time is before the boot image", SECONDS_30)?;
     vm.line(READY, SECONDS_30)?;
     cluster.fabric.time(SERVER, ServerBehaviour::WithoutEcho);
     crate::pace::eventually(SECONDS_30, "a question", || {
@@ -236,10 +241,10 @@ pub(super) fn sntp(env: &Env, name: &str) -> Result<Outcome> {
     })?;
     ensure!(!vm.has_printed("clock: stepped"), "{}", vm.tail());
     cluster.fabric.time(SERVER, ServerBehaviour::Unsynchronised);
-    vm.line("not believed: it has no time itself", Duration::from_secs(90))?;
+    vm.line("the NTP server is not synchronized", Duration::from_secs(90))?;
     // Now that the machine runs, one answer is not enough.
     cluster.fabric.time(SERVER, ServerBehaviour::Truth);
-    vm.line("asking once more before it is set", Duration::from_secs(90))?;
+    vm.line("querying again before setting the clock", Duration::from_secs(90))?;
     vm.line("clock: stepped by 3", SECONDS_30)?;
     let off = clock_error(&mut vm.ctl()?)?;
     ensure!(off.abs() < 2.0, "off by {off:.1} s after the step");
@@ -274,8 +279,10 @@ pub(super) fn module_missing(env: &Env, name: &str) -> Result<Outcome> {
     let (_, line) =
         vm.line("coldplug: no driver in this image for network device at ", SECONDS_30)?;
     ensure!(line.contains("(pci:v00008086d000010D3"), "{line}");
-    let (_, line) =
-        vm.line("net: no network device; without a driver: network device at ", SECONDS_30)?;
+    let (_, line) = vm.line(
+        "net: no network device; PCI devices without a driver: network device at ",
+        SECONDS_30,
+    )?;
     ensure!(line.contains("(pci:v00008086d000010D3"), "{line}");
     vm.line(READY, SECONDS_30)?;
     Ok(passed(env, cluster, Vec::new()))

@@ -84,15 +84,18 @@ pub(super) fn watchdog_resets_hung_agent(env: &Env, test: &str) -> Result<Outcom
     let mark = cluster.vms[0].mark();
     ctls[0].kill(hung, SIGSTOP)?;
     let (from, start) = (cluster.vms[0].age(), std::time::Instant::now());
-    let (killed, _) =
-        cluster.vms[0].line_after(mark, "the agent is silent: killed", seconds(30))?;
+    let (killed, _) = cluster.vms[0].line_after(
+        mark,
+        "the agent stopped responding and was killed",
+        seconds(30),
+    )?;
     let ctl = &mut ctls[0];
     eventually(seconds(20), "another agent", || {
         ensure!(agent(ctl)? != hung, "it is still the same");
         query(ctl, &["status"])
     })?;
     let again = start.elapsed().as_secs_f64();
-    ensure!(!cluster.vms[0].has_printed("watchdog: not petted"), "{}", cluster.vms[0].tail());
+    ensure!(!cluster.vms[0].has_printed("watchdog: no keepalives"), "{}", cluster.vms[0].tail());
 
     // PID 1 itself stands still: the hardware resets the machine.
     let mark = cluster.vms[0].mark();
@@ -187,7 +190,7 @@ pub(super) fn kexec_upgrade_rolls_back(env: &Env, test: &str) -> Result<Outcome>
         bail!("the good one: {}{}\n{}", done.out, done.err, cluster.vms[1].tail());
     }
     let vm = &mut cluster.vms[1];
-    vm.line_after(mark, "trial: this kernel is kept", seconds(5))?;
+    vm.line_after(mark, "trial: the agent confirmed the new kernel", seconds(5))?;
     let off = vm.line_after(mark, "draining: a new kernel is loaded", seconds(5))?.0;
     let on = vm.line_after(mark, "is PID 1 on Linux", seconds(5))?.0;
     let up = vm.line_after(mark, "net: up ", seconds(5))?.0;
@@ -202,7 +205,7 @@ pub(super) fn kexec_upgrade_rolls_back(env: &Env, test: &str) -> Result<Outcome>
         &[
             "draining: a new kernel is loaded",
             "is PID 1 on Linux",
-            "trial: this kernel was not kept in time",
+            "trial: the agent did not confirm the new kernel in time",
             "reboot: now",
             "is PID 1 on Linux",
             "net: up ",
@@ -230,7 +233,7 @@ pub(super) fn duplicate_smbios_uuid(env: &Env, test: &str) -> Result<Outcome> {
     let mut cluster = builder.start()?;
     up(&mut cluster)?;
     for (n, other) in [(0, "n2"), (1, "n1")] {
-        cluster.vms[n].line(&format!("uuid {uuid} is also that of {other}"), seconds(20))?;
+        cluster.vms[n].line(&format!("UUID {uuid} is also used by node {other}"), seconds(20))?;
     }
     Ok(passed(env, cluster, Vec::new()))
 }

@@ -54,7 +54,7 @@ pub(super) fn first_boot_grow_persist(env: &Env, test: &str) -> Result<Outcome> 
     let mut boots = Vec::new();
     for (n, (_, device)) in BUSES.iter().enumerate() {
         let vm = &mut cluster.vms[n];
-        vm.line(&format!("state: {device} was blank and is formatted now"), seconds(5))?;
+        vm.line(&format!("state: formatted the blank disk {device}"), seconds(5))?;
         ensure!(state_of(&mut ctls[n])? == "disk", "{}", vm.tail());
         boots.push(query(&mut ctls[n], &["status"])?["boot"].as_u64().context("boot")?);
     }
@@ -74,11 +74,14 @@ pub(super) fn first_boot_grow_persist(env: &Env, test: &str) -> Result<Outcome> 
     for (n, (_, device)) in BUSES.iter().enumerate() {
         let vm = &mut cluster.vms[n];
         vm.line(
-            &format!("state: {device} was not unmounted; its journal is replayed"),
+            &format!("state: disk {device} was not cleanly unmounted; replaying its journal"),
             seconds(5),
         )?;
-        vm.line(&format!("state: {device} grown from {SMALL} to {LARGE} MiB"), seconds(20))?;
-        ensure!(!vm.has_printed("is formatted now"), "{device} was formatted again");
+        vm.line(
+            &format!("state: file system on {device} grown from {SMALL} to {LARGE} MiB"),
+            seconds(20),
+        )?;
+        ensure!(!vm.has_printed("formatted the blank disk"), "{device} was formatted again");
         ensure!(state_mib(&mut ctls[n], device)? == LARGE, "{device} is not larger");
         let boot = query(&mut ctls[n], &["status"])?["boot"].as_u64().context("boot")?;
         ensure!(boot > boots[n], "boot counter {boot} after {}", boots[n]);
@@ -123,7 +126,7 @@ fn layer_is_bounded(ctls: &mut [Ctl]) -> Result<()> {
     let kib: u64 = filled.context("how much")?.parse()?;
     ensure!((3 << 10..=4 << 10).contains(&kib), "{kib} KiB of 4 MiB");
     eventually(seconds(25), "that it is full", || {
-        limits::check_reported(ctl, "fill", &["its layer is full (4Mi)", "raise `disk`"])
+        limits::check_reported(ctl, "fill", &["the writable layer is full (4Mi)", "raise `disk`"])
     })?;
     let pods = pods(ctl, "fill")?;
     ensure!(pods[0]["restarts"] == 0 && pods[0]["ready"] == true, "it should go on: {pods:?}");
@@ -172,13 +175,13 @@ const BAD: &[BadDisk] = &[
         args: FORMAT,
         disks: || vec![Disk::virtio(SMALL).filled(someones)],
         line: "nothing was formatted: no blank disk of 128 MiB or more: \
-               vda holds an ext file system labelled \"accounts\"",
+               disk vda holds an ext file system labelled \"accounts\"",
     },
     BadDisk {
         what: "damaged",
         args: FORMAT,
         disks: || vec![Disk::virtio(SMALL).filled(corrupt)],
-        line: "state: vda: ",
+        line: "state: state disk vda: ",
     },
     BadDisk {
         what: "read-only",
@@ -190,13 +193,13 @@ const BAD: &[BadDisk] = &[
         what: "full",
         args: "quelea.state=disk",
         disks: || vec![Disk::virtio(SMALL).filled(full)],
-        line: "vda is full: nothing is free of",
+        line: "state disk vda is full (",
     },
     BadDisk {
         what: "two with our label",
         args: FORMAT,
         disks: || vec![Disk::virtio(SMALL).filled(ours), Disk::virtio(SMALL).filled(ours)],
-        line: "vda, vdb are all labelled quelea-state: none is used",
+        line: "vda, vdb are all labelled quelea-state, so none is used",
     },
 ];
 
@@ -245,14 +248,14 @@ pub(super) fn comes_late(env: &Env, test: &str) -> Result<Outcome> {
     });
     let mut cluster = builder.start()?;
     let [first, other] = cluster.vms.as_mut_slice() else { anyhow::bail!("two machines") };
-    first.line("s for disks of host", seconds(30))?;
+    first.line("s for disks on the controllers host", seconds(30))?;
     let device = serde_json::json!({ "driver": "scsi-hd", "drive": "disk0", "bus": "scsi.0" });
     first.qmp()?.command("device_add", device)?;
     first.line("state: on sda", seconds(30))?;
     first.line("quelea-guest: ready", seconds(10))?;
     ensure!(state_of(&mut first.ctl()?)? == "disk", "{}", first.tail());
-    other.line("state: waiting up to 5 s for disks of host", seconds(30))?;
-    other.line("state: no disk has come of host", seconds(30))?;
+    other.line("state: waiting up to 5 s for disks on the controllers host", seconds(30))?;
+    other.line("state: timed out waiting for disks on the controllers host", seconds(30))?;
     other.line("state: in memory only", seconds(10))?;
     other.line("quelea-guest: ready", seconds(10))?;
     let boot = other.ctl()?.read("/run/quelea/boot")?;

@@ -57,7 +57,7 @@ pub(super) fn is_adopted(env: &Env, test: &str) -> Result<Outcome> {
     one_view(&mut [&mut ctl], 1, seconds(30))?;
     let digits = [fingerprint(&mut cluster.vms[1])?, fingerprint(&mut cluster.vms[2])?];
     ensure!(digits[0] != digits[1], "one key for two machines");
-    cluster.vms[3].line("nobody can adopt this machine", seconds(30))?;
+    cluster.vms[3].line("adoption is disabled", seconds(30))?;
 
     // Both are found by a node, with what their consoles show; the third is silent.
     eventually(seconds(30), "strangers", || {
@@ -77,13 +77,13 @@ pub(super) fn is_adopted(env: &Env, test: &str) -> Result<Outcome> {
     let (done, said) = adopt(&mut ctl, 1, &digits[1], "n7")?;
     ensure!(!done && said.contains("compare with its console"), "{said}");
     let (done, said) = adopt(&mut ctl, 3, &digits[0], "n7")?;
-    ensure!(!done && said.contains("did not answer here"), "{said}");
+    ensure!(!done && said.contains("has not discovered an unadopted machine"), "{said}");
     one_view(&mut [&mut ctl], 1, seconds(5))?;
 
     let (done, said) = adopt(&mut ctl, 1, &digits[0], "n7")?;
-    ensure!(done && said.contains("kept on its disk"), "{said}\n{}", cluster.vms[1].tail());
+    ensure!(done && said.contains("saved on the node's disk"), "{said}\n{}", cluster.vms[1].tail());
     let (done, said) = adopt(&mut ctl, 2, &digits[1], "n8")?;
-    ensure!(done && said.contains("until the next boot"), "{said}\n{}", cluster.vms[2].tail());
+    ensure!(done && said.contains("lost at the next boot"), "{said}\n{}", cluster.vms[2].tail());
     let node = query(&mut ctl, &["node", "n7"])?;
     ensure!(node["labels"]["rack"] == "r9" && node["boot_state"] == "disk", "{node}");
     // An adopted machine cannot be adopted again.
@@ -94,7 +94,7 @@ pub(super) fn is_adopted(env: &Env, test: &str) -> Result<Outcome> {
 
     // The adoption survives a reboot.
     cluster.power_cycle(1)?;
-    cluster.vms[1].line("its configuration is on its disk", seconds(60))?;
+    cluster.vms[1].line("using the configuration on its disk", seconds(60))?;
     cluster.vms[1].line(" joined: ", seconds(60))?;
     ensure!(!cluster.vms[1].has_printed(ADOPT_PROMPT), "it offers itself again");
     eventually(seconds(60), "n7 is back", || {

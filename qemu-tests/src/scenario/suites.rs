@@ -13,13 +13,17 @@ use images::cpio::Archive;
 use super::{Outcome, passed};
 use crate::{Cluster, Env, disk::Disk, env::GUEST, figures::Figure};
 
-/// How long one program of tests may take on an idle machine.
+/// How long one module of tests may take on an idle machine.
 const SUITE_MS: u64 = 240_000;
 
 /// Where the programs are in the guest: a clone may lie below a directory that it covers.
 const SUITE: &str = "usr/lib/suite";
 
-/// Test programs of `containers`, and which of their tests; all when none is named.
+/// The name of the integration test binary of `containers`.
+const TESTS: &str = "it";
+
+/// Its modules, and which of their tests run; all when none is named. Each module gets a process of
+/// its own, because some count descriptors or change resource limits.
 pub(super) const SUITES: &[(&str, &[&str])] = &[
     ("escape", &[]),
     ("hostile", &[]),
@@ -34,12 +38,6 @@ pub(super) const SUITES: &[(&str, &[&str])] = &[
 /// may write to a disk, and have three spare 2 MiB pages.
 const ARGS: &str = "QUELEA_ALONE=1 QUELEA_TEST_PERCENT=16 QUELEA_TEST_DISK=/dev/vda hugepages=7";
 
-/// A test program that cargo has built.
-struct Program {
-    name: String,
-    bytes: Vec<u8>,
-}
-
 /// A program without debug information, because emulated machines have little memory.
 fn stripped(path: &Path) -> Result<Vec<u8>> {
     let out = std::env::temp_dir().join(format!("quelea-stripped-{}", std::process::id()));
@@ -53,19 +51,15 @@ fn stripped(path: &Path) -> Result<Vec<u8>> {
     bytes.with_context(|| format!("read {}", path.display()))
 }
 
-/// Builds test programs of `containers` and the binaries that they start. Profile and features are
-/// those of `cargo test --workspace`, so that its build is reused.
-fn build<'t>(tests: impl Iterator<Item = &'t str>, files: &mut Archive) -> Result<Vec<Program>> {
+/// Adds the integration test binary of `containers` and the programs that it starts. Profile,
+/// features and compiler are those of `cargo xtask test`, so that its build is reused.
+fn build(files: &mut Archive) -> Result<()> {
     let mut command = crate::env::cargo();
     command.args(["test", "--quiet", "--no-run", "--message-format=json", "--workspace"]);
-    let mut wanted = 0;
-    for test in tests {
-        command.args(["--test", test]);
-        wanted += 1;
-    }
+    command.args(["--test", TESTS]).env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver");
     let out = command.output().context("start cargo")?;
     ensure!(out.status.success(), "cargo test: {}", String::from_utf8_lossy(&out.stderr));
-    let mut programs = Vec::new();
+    let mut has_tests = false;
     for line in String::from_utf8_lossy(&out.stdout).lines() {
         let Ok(message) = serde_json::from_str::<serde_json::Value>(line) else { continue };
         let Some(path) = message["executable"].as_str() else { continue };
@@ -74,25 +68,18 @@ fn build<'t>(tests: impl Iterator<Item = &'t str>, files: &mut Archive) -> Resul
             continue;
         }
         let name = message["target"]["name"].as_str().context("target")?;
-        let bytes = stripped(Path::new(path))?;
-        if message["target"]["kind"][0] == "test" {
-            programs.push(Program { name: name.into(), bytes });
-        } else {
-            files.file(&format!("{SUITE}/{name}"), 0o755, bytes)?;
-        }
+        has_tests |= name == TESTS;
+        files.file(&format!("{SUITE}/{name}"), 0o755, stripped(Path::new(path))?)?;
     }
-    ensure!(programs.len() == wanted, "cargo built {} of {wanted} programs", programs.len());
-    Ok(programs)
+    ensure!(has_tests, "cargo did not build the tests of containers");
+    Ok(())
 }
 
 /// The tests of `containers`: every way out of a container, leaks, limits. Here nothing of them may
 /// be skipped.
 pub(super) fn escape_suite_real_cgroups(env: &Env, test: &str) -> Result<Outcome> {
     let mut files = Archive::new();
-    let programs = build(SUITES.iter().map(|(name, _)| *name), &mut files)?;
-    for program in &programs {
-        files.file(&format!("{SUITE}/{}", program.name), 0o755, program.bytes.clone())?;
-    }
+    build(&mut files)?;
     files.symlink("usr/bin/ip", &format!("/{GUEST}"))?;
     let builder = Cluster::builder(env, test).memory_mib(384).args(ARGS).extra(files);
     // Two processors, for those that may use one only.
@@ -101,9 +88,11 @@ pub(super) fn escape_suite_real_cgroups(env: &Env, test: &str) -> Result<Outcome
     let mut ctl = cluster.vms[0].ctl()?;
     let (mut count, mut times) = (0, Vec::new());
     for (name, tests) in SUITES {
-        let path = format!("/{SUITE}/{name}");
+        let path = format!("/{SUITE}/{TESTS}");
+        let starts = if tests.is_empty() { &[""] } else { *tests };
+        let filters = Vec::from_iter(starts.iter().map(|start| format!("{name}::{start}")));
         let mut argv = vec![path.as_str(), "--test-threads=1", "--nocapture"];
-        argv.extend(*tests);
+        argv.extend(filters.iter().map(String::as_str));
         let begun = Instant::now();
         let answer = ctl.exec_for(&argv, SUITE_MS)?;
         times.push((name, begun.elapsed()));

@@ -187,7 +187,7 @@ impl Load {
         let events: Vec<Vec<Event>> =
             self.each(|n| format!("{}?since={}", routes::events(), since[n]))?;
         let bad = |e: &&Event| {
-            e.about.starts_with("node/") && ["suspect", "dead"].contains(&e.message.as_str())
+            e.about.starts_with("node/") && ["NodeSuspect", "NodeDead"].contains(&e.reason.as_str())
         };
         Ok(events.iter().flatten().filter(bad).count())
     }

@@ -1,16 +1,19 @@
 //! `cargo xtask demo`: shows the main features on a flock of three nodes on this machine. Each step
 //! checks its result, and the first failure ends the demo.
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+mod flock;
+mod leaks;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use serde::Deserialize;
 
-use crate::flock::{self, Flock};
+use self::flock::Flock;
+use self::leaks::{Resources, no_zombies};
 use crate::run::{self, Binaries};
 
 /// How long the replicas may take to become ready.
@@ -107,13 +110,12 @@ pub(crate) fn demo(keep: bool, json: bool) -> Result<()> {
     let mut steps = Steps::new();
     steps.next("build");
     let built = run::build_plain()?;
-    // An earlier run may have been killed.
-    run::output(flock::named(&mut Command::new(built.quelea())).args(["dev", "stop"]))?;
+    let mut flock = Flock::new(&built.dir)?;
     let before = Resources::snapshot()?;
 
     steps.next("three nodes in three racks");
     let start = Instant::now();
-    let flock = Flock::start(built.quelea(), keep)?;
+    flock.start(keep)?;
     figures.push(Figure::new("dev_up", start.elapsed().as_secs_f64(), "s", 2.0));
     for node in ["n1", "n2", "n3"] {
         flock.show(&["--node", node, "nodes"])?;
@@ -123,8 +125,7 @@ pub(crate) fn demo(keep: bool, json: bool) -> Result<()> {
     println!("map roots: {}", roots.into_iter().collect::<Result<Vec<_>>>()?.join(" "));
 
     steps.next("an image: packed, imported on n1 only");
-    let layout = pack(&flock, &built)?;
-    flock.show(&["--node", "n1", "image", "import", &layout.display().to_string()])?;
+    flock.show(&["--node", "n1", "image", "import", &flock.pack_hello("hello")?])?;
 
     steps.next("six replicas, submitted to n1");
     let spec = run::root().join("images/examples/hello.toml");
@@ -252,28 +253,6 @@ fn print_next_steps(built: &Binaries) {
     );
 }
 
-fn pack(flock: &Flock, built: &Binaries) -> Result<PathBuf> {
-    let dir = run::root().join("target/demo");
-    let _ = std::fs::remove_dir_all(&dir);
-    let rootfs = dir.join("root");
-    std::fs::create_dir_all(&rootfs)?;
-    std::fs::copy(built.dir.join("hello"), rootfs.join("hello"))?;
-    let layout = dir.join("hello.oci");
-    let (rootfs, out) = (rootfs.display().to_string(), layout.display().to_string());
-    flock.show(&[
-        "image",
-        "pack",
-        &rootfs,
-        "--out",
-        &out,
-        "--tag",
-        "hello",
-        "--entrypoint",
-        "/hello",
-    ])?;
-    Ok(layout)
-}
-
 fn ready_pods(flock: &Flock, node: &str) -> Result<Vec<Pod>> {
     let ps: Ps = flock.json(&["--node", node, "ps", "hello"])?;
     let pods: Vec<Pod> = ps.pods.into_iter().filter(|p| p.node_alive && p.ready).collect();
@@ -302,21 +281,21 @@ fn cross_request(flock: &Flock, pods: &[Pod]) -> Result<()> {
     let args = ["exec", &from.name, "--", "/hello", "get", &url];
     println!("{} runs on {}, {} on {}", from.name, from.node, to.name, to.node);
     println!("$ quelea {}", args.join(" "));
-    let answer = run::output(&mut flock.quelea(&args))?;
+    let answer = flock.quelea(&args)?;
     print!("{answer}");
     let expected = format!("hello from {} on {}", to.name, to.node);
     ensure!(answer.starts_with(&expected), "expected {expected:?}");
     Ok(())
 }
 
-/// Each node's port 80 leads to the web app, which counts in its database.
+/// Calls the web app on port 80 of each node; it counts the visits in its database.
 fn visits(flock: &Flock, built: &Binaries) -> Result<()> {
     for spec in ["db.toml", "visits.toml"] {
         let path = run::root().join("images/examples").join(spec);
         flock.show(&["--node", "n1", "run", &path.display().to_string()])?;
     }
     // The supervisor's namespace is on the nodes' network, but outside the flock.
-    let pid = std::fs::read_to_string("/run/quelea-dev/demo/supervisor.pid")?;
+    let pid = flock.supervisor()?;
     for node in 1..=3 {
         let url = format!("http://10.77.0.{node}/visits");
         println!("$ hello get {url}");
@@ -378,7 +357,7 @@ fn all_to_all(flock: &Flock, pods: &[Pod]) -> Result<()> {
 /// Makes a replica call all peers that it knows.
 fn call_peers(flock: &Flock, pod: &Pod) -> Result<Vec<PeerCall>> {
     let url = "http://127.0.0.1:8080/peers";
-    let text = run::output(&mut flock.quelea(&["exec", &pod.name, "--", "/hello", "get", url]))?;
+    let text = flock.quelea(&["exec", &pod.name, "--", "/hello", "get", url])?;
     serde_json::from_str(&text).context("unexpected response from hello")
 }
 
@@ -398,118 +377,4 @@ fn kill_and_wait(flock: &Flock, wanted: usize) -> Result<Duration> {
         }
         std::thread::sleep(Duration::from_millis(20));
     }
-}
-
-/// A snapshot of the resources that a flock could leak.
-struct Resources {
-    processes: BTreeSet<String>,
-    namespaces: BTreeSet<String>,
-    mounts: BTreeSet<String>,
-    links: BTreeSet<String>,
-    cgroups: BTreeSet<String>,
-    files: BTreeSet<String>,
-}
-
-impl Resources {
-    fn snapshot() -> Result<Self> {
-        let links = run::output(
-            Command::new("ip").args(["-o", "link"]).env("PATH", "/usr/sbin:/sbin:/usr/bin:/bin"),
-        )?;
-        let link_name = |line: &str| line.split(": ").nth(1).map(str::to_owned);
-        Ok(Self {
-            processes: processes()?,
-            namespaces: namespaces()?,
-            mounts: std::fs::read_to_string("/proc/self/mounts")?
-                .lines()
-                .map(str::to_owned)
-                .collect(),
-            links: links.lines().filter_map(link_name).collect(),
-            cgroups: find_cgroups(Path::new("/sys/fs/cgroup"), 0),
-            files: ["/run/quelea-dev/demo", "/var/lib/quelea-dev/demo"]
-                .into_iter()
-                .filter(|path| Path::new(path).exists())
-                .map(str::to_owned)
-                .collect(),
-        })
-    }
-
-    fn compare(&self, after: &Self) -> Result<()> {
-        let pairs = [
-            ("processes", &self.processes, &after.processes),
-            ("network namespaces", &self.namespaces, &after.namespaces),
-            ("mounts", &self.mounts, &after.mounts),
-            ("links", &self.links, &after.links),
-            ("cgroups", &self.cgroups, &after.cgroups),
-            ("files", &self.files, &after.files),
-        ];
-        for (what, before, after) in pairs {
-            let left: Vec<&String> = after.difference(before).collect();
-            ensure!(left.is_empty(), "{what} left behind: {left:?}");
-        }
-        Ok(())
-    }
-}
-
-/// Checks that the agents reap their dead children within one turn's time.
-fn no_zombies() -> Result<()> {
-    let start = Instant::now();
-    loop {
-        let left = zombies()?;
-        if left.is_empty() {
-            return Ok(());
-        }
-        ensure!(start.elapsed() < Duration::from_secs(5), "agents left zombies: {left:?}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
-
-/// Returns the PIDs of zombie children of this flock's agents.
-fn zombies() -> Result<Vec<String>> {
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir("/proc")?.flatten() {
-        let stat = std::fs::read_to_string(entry.path().join("stat")).unwrap_or_default();
-        // `PID (COMM) STATE PPID ...`, and COMM may hold anything.
-        let mut fields = stat.rsplit(") ").next().unwrap_or_default().split(' ');
-        let (Some("Z"), Some(parent)) = (fields.next(), fields.next()) else { continue };
-        let words = std::fs::read(format!("/proc/{parent}/cmdline")).unwrap_or_default();
-        if String::from_utf8_lossy(&words).contains("/run/quelea-dev/demo/") {
-            found.push(entry.file_name().to_string_lossy().into_owned());
-        }
-    }
-    Ok(found)
-}
-
-/// PIDs and names of our processes.
-fn processes() -> Result<BTreeSet<String>> {
-    let mut found = BTreeSet::new();
-    for entry in std::fs::read_dir("/proc")?.flatten() {
-        let name = std::fs::read_to_string(entry.path().join("comm")).unwrap_or_default();
-        if ["quelead", "quelea-shim", "hello"].contains(&name.trim()) {
-            found.insert(format!("{} {}", entry.file_name().to_string_lossy(), name.trim()));
-        }
-    }
-    Ok(found)
-}
-
-/// Network namespaces that a process is in.
-fn namespaces() -> Result<BTreeSet<String>> {
-    let entries = std::fs::read_dir("/proc")?.flatten();
-    let links = entries.filter_map(|e| std::fs::read_link(e.path().join("ns/net")).ok());
-    Ok(links.map(|link| link.display().to_string()).collect())
-}
-
-fn find_cgroups(dir: &Path, depth: u32) -> BTreeSet<String> {
-    let mut found = BTreeSet::new();
-    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
-        if !entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            continue;
-        }
-        let path = entry.path();
-        if entry.file_name().to_string_lossy().starts_with("quelea-") {
-            found.insert(path.display().to_string());
-        } else if depth < 3 {
-            found.extend(find_cgroups(&path, depth + 1));
-        }
-    }
-    found
 }

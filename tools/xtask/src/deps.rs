@@ -79,6 +79,16 @@ fn metadata() -> Result<Metadata> {
     Ok(serde_json::from_str(&run::output(&mut run::cargo(&args))?)?)
 }
 
+/// Returns each workspace crate's directory in the repository, and its name.
+pub(crate) fn members() -> Result<Vec<(PathBuf, String)>> {
+    let Metadata { packages, workspace_root, .. } = metadata()?;
+    let member = |package: Package| {
+        let dir = package.manifest_path.parent()?.strip_prefix(&workspace_root).ok()?;
+        package.source.is_none().then(|| (dir.to_owned(), package.name))
+    };
+    Ok(packages.into_iter().filter_map(member).collect())
+}
+
 /// Returns the third-party notices: the name and licence of each crate, and each text once.
 pub(crate) fn notices() -> Result<String> {
     const TEXTS: [&str; 4] = ["LICEN", "COPYING", "COPYRIGHT", "NOTICE"];
@@ -113,6 +123,11 @@ pub(crate) fn check() -> Result<()> {
     let violations = layers::violations(&imports(&metadata));
     if !violations.is_empty() {
         bail!("the top-level folders are not layered:\n{}", violations.join("\n"));
+    }
+    let id = |name| metadata.packages.iter().find(|p| p.name == name).map(|p| p.id.as_str());
+    let command_line = closure(&metadata, Vec::from_iter(id("quelea")));
+    if id("quelead").is_some_and(|agent| command_line.contains(agent)) {
+        bail!("quelea must not depend on quelead; see `cargo tree -p quelea -i quelead`");
     }
     let shipped = shipped(&metadata);
     let mut wrong = Vec::new();
@@ -150,10 +165,14 @@ fn imports(metadata: &Metadata) -> Vec<Import> {
 
 /// Returns the workspace crates with their normal and build dependencies.
 fn shipped(metadata: &Metadata) -> BTreeSet<String> {
+    closure(metadata, metadata.workspace_members.iter().map(String::as_str).collect())
+}
+
+/// Returns the ids of these crates and of their normal and build dependencies.
+fn closure<'a>(metadata: &'a Metadata, mut todo: Vec<&'a str>) -> BTreeSet<String> {
     let nodes: BTreeMap<&str, &Node> =
         metadata.resolve.nodes.iter().map(|node| (node.id.as_str(), node)).collect();
     let mut found = BTreeSet::new();
-    let mut todo: Vec<&str> = metadata.workspace_members.iter().map(String::as_str).collect();
     while let Some(id) = todo.pop() {
         if !found.insert(id.to_owned()) {
             continue;

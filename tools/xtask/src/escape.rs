@@ -16,7 +16,7 @@ const PACKAGES: &[(&str, &str)] = &[
     ("/usr/include/seccomp.h", "libseccomp-dev"),
 ];
 
-/// The test binaries of `containers`: escapes, peers, the seccomp oracle, limits, leaks and broken
+/// The test modules of `containers`: escapes, peers, the seccomp oracle, limits, leaks and broken
 /// programs.
 const TESTS: &[&str] =
     &["items", "escape", "hostile", "isolation", "seccomp", "limits", "leaks", "bad"];
@@ -38,16 +38,14 @@ pub(crate) struct Options {
 /// Runs the tests, then the scenario.
 pub(crate) fn escape(options: &Options) -> Result<()> {
     run::install(PACKAGES)?;
-    let mut here = run::cargo(&["test", "--locked", "-p", "containers"]);
-    for test in TESTS {
-        here.args(["--test", test]);
+    let tests = || run::cargo(&["test", "--locked", "-p", "containers", "--test", "it", "--"]);
+    // One at a time, because they count leaks in their process and on this machine.
+    for module in TESTS {
+        let args = [&format!("{module}::"), "--test-threads=1"];
+        run::check(tests().args(args).env("QUELEA_NO_SKIP", "1"))?;
     }
-    // One at a time, because they count leaks in this process and on this machine.
-    here.args(["--", "--test-threads=1"]).env("QUELEA_NO_SKIP", "1");
-    run::check(&mut here)?;
     if options.ten_thousand {
-        let args = ["test", "--locked", "-p", "containers", "--test", "leaks", "--", "--ignored"];
-        run::check(run::cargo(&args).arg("--nocapture"))?;
+        run::check(tests().args(["leaks::", "--ignored", "--nocapture"]))?;
     }
     if options.here {
         return Ok(());

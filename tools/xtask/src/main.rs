@@ -1,11 +1,12 @@
 //! `cargo xtask`: the tasks of a developer's clone. It runs only commands that a user could type.
 
 mod bench;
+mod check;
 mod demo;
 mod deps;
 mod escape;
-mod flock;
 mod layers;
+mod nextest;
 mod package;
 mod qemu;
 mod release;
@@ -40,6 +41,8 @@ enum Task {
         #[arg(long)]
         json: bool,
     },
+    /// Check format and lints, and run the quick tests of the crates that you changed
+    Check(check::Options),
     /// Run all CI stages
     Test {
         /// Run only these stages; see --list
@@ -93,6 +96,7 @@ fn main() -> Result<()> {
     match Cli::parse().task {
         Task::Build => run::build().map(drop),
         Task::Demo { keep, json } => demo::demo(keep, json),
+        Task::Check(options) => check::check(&options),
         Task::Test { list: true, .. } => {
             test::list();
             Ok(())

@@ -1,38 +1,52 @@
 //! Checks this build against each release's stored data and scripted interface, in
 //! `tools/released/COMMIT`, and upgrades a running flock from the latest release.
 
+use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, ensure};
 
 use crate::run;
 
-/// Each script succeeds if nothing is broken, and otherwise prints what is.
-const SCRIPTS: [&str; 2] = ["open.sh", "program.sh"];
-
+/// Runs all scripts side by side: each has its own namespaces, and they mostly wait.
 pub(crate) fn stage() -> Result<()> {
-    let built = run::build_plain()?.dir;
-    let upgrade = latest()?.join("upgrade.sh");
-    // The scripts mostly wait, so the release is built meanwhile.
-    let building = thread::spawn(|| previous::quelead(previous::Profile::Test));
-    let mut failed = Vec::new();
-    let mut check = |script: &Path, args: &[&Path]| -> Result<()> {
-        println!("{}", script.display());
-        // With RECORD set, a script would overwrite the expected results instead of comparing.
-        let status = Command::new(script).args(args).env_remove("RECORD").status();
-        if !status.with_context(|| format!("cannot run {}", script.display()))?.success() {
-            failed.push(script.display().to_string());
+    let (built, latest) = (run::build_plain()?.dir, latest()?);
+    let (built, latest) = (built.as_path(), &latest);
+    let releases = releases()?;
+    let errors: Vec<String> = thread::scope(|scope| {
+        let mut scripts = Vec::new();
+        for release in &releases {
+            scripts.push(scope.spawn(move || script(&release.join("program.sh"), &[built])));
+            scripts.push(scope.spawn(move || {
+                script(&release.join("open.sh"), &[built])?;
+                if release != latest {
+                    return Ok(());
+                }
+                // Not beside `open.sh`: both start the stored flock, which has one set of cgroups.
+                let released = previous::quelead(previous::Profile::Test)?;
+                script(&release.join("upgrade.sh"), &[built, &released])
+            }));
         }
-        Ok(())
-    };
-    for release in releases()? {
-        SCRIPTS.iter().try_for_each(|name| check(&release.join(name), &[&built]))?;
-    }
-    let released = building.join().map_err(|_| anyhow!("the release's build panicked"))??;
-    check(&upgrade, &[&built, &released])?;
-    ensure!(failed.is_empty(), "this build is incompatible with a release: {}", failed.join(", "));
+        let results = scripts
+            .into_iter()
+            .map(|script| script.join().unwrap_or_else(|panic| resume_unwind(panic)));
+        results.filter_map(|result| Some(format!("{:#}", result.err()?))).collect()
+    });
+    ensure!(errors.is_empty(), "this build is incompatible with a release: {}", errors.join("; "));
+    Ok(())
+}
+
+/// Runs a script, which succeeds if nothing is broken and otherwise prints what is.
+fn script(path: &Path, args: &[&Path]) -> Result<()> {
+    let name = path.display();
+    // With RECORD set, a script would overwrite the expected results instead of comparing.
+    let output = Command::new(path).args(args).env_remove("RECORD").output();
+    let output = output.with_context(|| format!("cannot run {name}"))?;
+    let [out, err] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    print!("{name}\n{err}{out}");
+    ensure!(output.status.success(), "{name} failed");
     Ok(())
 }
 

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
+pub(crate) use testkit::output;
 
 mod images;
 
@@ -53,21 +54,6 @@ pub(crate) fn check(command: &mut Command) -> Result<()> {
     Ok(())
 }
 
-/// Runs a program and returns its output; on failure the error includes it.
-pub(crate) fn output(command: &mut Command) -> Result<String> {
-    let output =
-        command.stdin(Stdio::null()).output().with_context(|| format!("cannot run {command:?}"))?;
-    if !output.status.success() {
-        bail!(
-            "{command:?} failed ({}):\n{}{}",
-            output.status,
-            String::from_utf8_lossy(&output.stdout),
-            String::from_utf8_lossy(&output.stderr)
-        );
-    }
-    String::from_utf8(output.stdout).context("the output is not UTF-8")
-}
-
 /// The directory of the built binaries.
 pub(crate) struct Binaries {
     pub(crate) dir: PathBuf,
@@ -80,9 +66,16 @@ impl Binaries {
     }
 }
 
+/// A line of cargo's JSON output.
 #[derive(Deserialize)]
 struct Message {
     executable: Option<PathBuf>,
+    message: Option<Diagnostic>,
+}
+
+#[derive(Deserialize)]
+struct Diagnostic {
+    level: String,
 }
 
 /// Flags added to those of `.cargo/config.toml` for release builds, which save 0.8 MB. Unwind
@@ -135,20 +128,31 @@ pub(crate) fn build_quick() -> Result<Binaries> {
     build_as("fast")
 }
 
-/// Builds the binaries with the tests' profile and features, so that nothing is built twice.
+/// Builds unoptimised binaries as quickly as possible, or uses those that were built with the
+/// tests.
 pub(crate) fn build_plain() -> Result<Binaries> {
-    TESTED.get().map_or_else(|| build_as("dev"), |dir| Ok(Binaries { dir: dir.clone() }))
+    TESTED.get().map_or_else(|| build_as("plain"), |dir| Ok(Binaries { dir: dir.clone() }))
 }
 
 /// The directory of the binaries that were built with the tests.
 static TESTED: OnceLock<PathBuf> = OnceLock::new();
 
-/// Builds all tests. [`build_plain`] then returns their binaries.
-pub(crate) fn build_tests() -> Result<()> {
-    let args = ["test", "--workspace", "--locked", "--no-run"];
-    check(&mut cargo(&args))?;
-    let _ = TESTED.set(built(cargo(&args).arg("--quiet"))?.dir);
-    Ok(())
+/// Makes a cargo command compile the workspace with clippy, which also generates code. Tests and
+/// lints then take one compiler pass instead of two.
+pub(crate) fn with_lints(cargo: &mut Command) -> &mut Command {
+    cargo.env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver")
+}
+
+/// Builds all tests and returns the number of warnings, which it prints. [`build_plain`] then
+/// returns the tests' binaries.
+pub(crate) fn build_tests() -> Result<usize> {
+    let args = ["test", "--workspace", "--locked", "--no-run", "--quiet"];
+    check(with_lints(&mut cargo(&args)))?;
+    // The second call only repeats the messages of the first.
+    let messages = messages(with_lints(&mut cargo(&args)))?;
+    let _ = TESTED.set(binaries(&messages)?.dir);
+    let diagnostics = messages.iter().filter_map(|message| message.message.as_ref());
+    Ok(diagnostics.filter(|diagnostic| diagnostic.level == "warning").count())
 }
 
 fn build_as(profile: &str) -> Result<Binaries> {
@@ -167,13 +171,18 @@ fn build_as(profile: &str) -> Result<Binaries> {
 
 /// Runs a build that includes `quelead` and returns the directory of its binaries.
 pub(crate) fn built(build: &mut Command) -> Result<Binaries> {
+    binaries(&messages(build)?)
+}
+
+fn messages(build: &mut Command) -> Result<Vec<Message>> {
     let text = output(build.args(["--message-format", "json"]))?;
-    let executables: Vec<PathBuf> = text
-        .lines()
-        .filter_map(|line| serde_json::from_str::<Message>(line).ok()?.executable)
-        .collect();
-    let quelead = executables.iter().find(|path| path.ends_with("quelead"));
-    let dir = quelead.and_then(|path| path.parent()).context("cargo built no quelead")?;
+    Ok(text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect())
+}
+
+fn binaries(messages: &[Message]) -> Result<Binaries> {
+    let mut executables = messages.iter().filter_map(|message| message.executable.as_deref());
+    let quelead = executables.find(|path| path.ends_with("quelead"));
+    let dir = quelead.and_then(Path::parent).context("cargo built no quelead")?;
     Ok(Binaries { dir: dir.to_owned() })
 }
 
@@ -250,6 +259,7 @@ pub(crate) fn compat(only: &str) -> Result<()> {
         return images::images(name.trim_start_matches('/'));
     }
     install(&[("crun", "crun"), ("runc", "runc"), ("busybox", "busybox-static")])?;
-    let args = ["test", "--locked", "-p", "quelead", "--test", "compat", "--", "--nocapture"];
+    let args =
+        ["test", "--locked", "-p", "quelead", "--test", "it", "--", "compat::", "--nocapture"];
     check(cargo(&args).env("QUELEA_COMPAT", only).env("QUELEA_NO_SKIP", "1"))
 }

@@ -36,6 +36,7 @@ struct Summary {
 /// Runs all sets. Fails on a violation, an unreached coverage mark or a set that is too small.
 /// The output goes to `log`, since other stages may be running.
 pub(crate) fn sets(log: &mut String) -> Result<()> {
+    run_set(&["--self-test"], log)?;
     run_set(&["--regressions"], log)?;
     run_set(DENSE, log)?;
     let line = run_set(LONG, log)?;

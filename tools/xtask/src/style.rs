@@ -19,6 +19,7 @@ const COMMENT_COLUMNS_MAX: usize = 100;
 const FIELDS_MAX: usize = 15;
 const METHODS_MAX: usize = 60;
 const AGENT_SOURCES: &str = "agent/src";
+const XTASK: &str = "tools/xtask";
 /// The only production code that may spell out an API path.
 const ROUTE_TABLE: &str = "agent/client/src/routes";
 /// Directories whose code is not production code, at any depth.
@@ -44,13 +45,24 @@ struct Report {
 
 /// Checks every Rust file of the repository.
 pub(crate) fn check() -> Result<()> {
-    let mut files = BTreeMap::new();
-    read_sources(&run::root(), Path::new(""), &mut files)?;
-    let report = report(&files)?;
+    let report = report_on_repository()?;
     println!("{}", serde_json::to_string_pretty(&report)?);
     let count: usize = report.violations.values().map(Vec::len).sum();
     ensure!(count == 0, "{count} style violations");
     Ok(())
+}
+
+/// Like [`check`], but reports only violations.
+pub(crate) fn check_quietly() -> Result<()> {
+    let violations = report_on_repository()?.violations;
+    ensure!(violations.is_empty(), "{}", serde_json::to_string_pretty(&violations)?);
+    Ok(())
+}
+
+fn report_on_repository() -> Result<Report> {
+    let mut files = BTreeMap::new();
+    read_sources(&run::root(), Path::new(""), &mut files)?;
+    report(&files)
 }
 
 fn read_sources(root: &Path, dir: &Path, files: &mut BTreeMap<PathBuf, String>) -> Result<()> {
@@ -114,6 +126,9 @@ fn report(files: &BTreeMap<PathBuf, String>) -> Result<Report> {
                 Fact::Methods(name, count) if is_agent(*line) => {
                     methods.entry(name).or_insert((path, *line, 0)).2 += count;
                 }
+                Fact::StringError if is_production(*line) && !path.starts_with(XTASK) => {
+                    flag("string_error", path, *line, "return an error type, not a string");
+                }
                 Fact::ApiPath(text) if is_production(*line) && !module.starts_with(ROUTE_TABLE) => {
                     flag("api_path_literal", path, *line, text);
                 }
@@ -155,6 +170,8 @@ enum Fact {
     /// The functions of one inherent `impl` block.
     Methods(String, usize),
     ApiPath(String),
+    /// `Result<_, String>` or `Result<_, &str>`.
+    StringError,
 }
 
 /// The parts of one file's syntax tree that the rules need.
@@ -173,6 +190,14 @@ fn is_test_only(attributes: &[Attribute]) -> bool {
         let condition = list.tokens.to_string().replace(' ', "");
         list.path.is_ident("cfg") && (condition == "test" || condition.starts_with("all(test,"))
     })
+}
+
+fn is_string(of: &syn::Type) -> bool {
+    match of {
+        syn::Type::Reference(reference) => is_string(&reference.elem),
+        syn::Type::Path(path) => path.path.is_ident("String") || path.path.is_ident("str"),
+        _ => false,
+    }
 }
 
 impl Scan {
@@ -259,6 +284,17 @@ impl<'ast> Visit<'ast> for Scan {
         visit::visit_item_impl(self, item);
     }
 
+    fn visit_path_segment(&mut self, segment: &'ast syn::PathSegment) {
+        if let syn::PathArguments::AngleBracketed(arguments) = &segment.arguments
+            && segment.ident == "Result"
+            && let Some(syn::GenericArgument::Type(error)) = arguments.args.iter().nth(1)
+            && is_string(error)
+        {
+            self.add(segment.ident.span(), Fact::StringError);
+        }
+        visit::visit_path_segment(self, segment);
+    }
+
     fn visit_macro(&mut self, call: &'ast syn::Macro) {
         self.scan_tokens(call.tokens.clone());
     }
@@ -295,12 +331,15 @@ mod tests {
             ("gossip/tests/a.rs", &format!("{comment}\n#[test] fn who_asks() {{}} {call}")),
             ("agent/client/src/routes.rs", call),
             ("tools/src/lib.rs", call),
+            ("sched/src/a.rs", "type A = Result<u8, String>; type B = Result<String, Error>;"),
+            ("sched/src/b.rs", "fn a() -> Option<Result<(), &'static str>> {}"),
         ]);
         let counts: Vec<_> = report.violations.iter().map(|(rule, at)| (*rule, at.len())).collect();
         let expected = [
             ("api_path_literal", 1),
             ("long_comment", 1),
             ("participle_type", 2),
+            ("string_error", 2),
             ("test_name", 1),
             ("too_many_fields", 1),
             ("too_many_methods", 1),

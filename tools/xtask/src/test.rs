@@ -6,14 +6,13 @@ use std::process::Command;
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail, ensure};
 
 use crate::bench::dashboard;
-use crate::{qemu, run};
+use crate::{check, nextest, qemu, run};
 
-/// Cargo's settings for what is built once: whatever makes the next build quicker slows this one.
-const ONE_OFF_BUILD: [(&str, &str); 2] =
-    [("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_DEBUG", "false")];
+/// A full run builds everything once, and what makes the next build quicker slows this one.
+const INCREMENTAL: &str = "CARGO_INCREMENTAL";
 
 /// What the tests run, each with its Debian package.
 const PROGRAMS: &[(&str, &str)] = &[
@@ -56,11 +55,13 @@ const PROGRAMS: &[(&str, &str)] = &[
     ("dropbear", "dropbear-bin"),
     ("sudo", "sudo"),
     ("ssh", "openssh-client"),
+    // The tutorial's database.
+    ("/usr/lib/postgresql", "postgresql"),
     ("/usr/include/seccomp.h", "libseccomp-dev"),
 ];
 
 /// These stages need only cargo, so they run while apt does.
-const STATIC_STAGES: [&str; 5] = ["fmt", "style", "clippy", "deps", "doc"];
+const STATIC_STAGES: [&str; 4] = ["fmt", "style", "deps", "clippy"];
 
 struct Stage {
     name: &'static str,
@@ -69,15 +70,14 @@ struct Stage {
 }
 
 const STAGES: &[Stage] = &[
-    Stage { name: "fmt", what: "the code is formatted", run: fmt },
+    Stage { name: "fmt", what: "the code is formatted", run: check::fmt },
     Stage { name: "style", what: "the naming and size rules hold", run: crate::style::check },
-    Stage { name: "clippy", what: "no lint warnings", run: clippy },
     Stage {
         name: "deps",
         what: "the folders form layers; licences and sources of shipped crates",
         run: crate::deps::check,
     },
-    Stage { name: "doc", what: "the documentation builds without broken links", run: doc },
+    Stage { name: "clippy", what: "the code and its tests build without warnings", run: clippy },
     Stage { name: "unit", what: "all tests, including those that need root", run: unit },
     Stage { name: "spec", what: "the commands of SPECIFICATION.md exist", run: crate::spec::stage },
     Stage { name: "demo", what: "the demo, with its checks", run: demo },
@@ -108,17 +108,19 @@ pub(crate) fn check_names(wanted: &[String]) -> Result<()> {
 /// Runs the stages named, or all.
 pub(crate) fn test(wanted: &[String]) -> Result<()> {
     check_names(wanted)?;
-    if wanted.is_empty() && ONE_OFF_BUILD.iter().any(|(name, _)| env::var_os(name).is_none()) {
-        // Through the environment they also reach the builds that tests start.
+    if wanted.is_empty() && env::var_os(INCREMENTAL).is_none() {
+        // Through the environment the setting also reaches the builds that tests start.
         return Err(Command::new(env::current_exe()?)
             .arg("test")
-            .envs(ONE_OFF_BUILD)
+            .env(INCREMENTAL, "0")
             .exec()
             .into());
     }
     let began = Instant::now();
     let is_wanted = |name: &str| wanted.is_empty() || wanted.iter().any(|wanted| wanted == name);
+    let needs_programs = |stage: &Stage| !STATIC_STAGES.contains(&stage.name);
     let mut programs = PROGRAMS.to_vec();
+    programs.retain(|_| STAGES.iter().any(|stage| is_wanted(stage.name) && needs_programs(stage)));
     for (stage, more) in [("dashboard", dashboard::PROGRAMS), ("qemu", qemu::PACKAGES)] {
         programs.extend(more.iter().filter(|_| is_wanted(stage)));
     }
@@ -127,7 +129,7 @@ pub(crate) fn test(wanted: &[String]) -> Result<()> {
     let mut lines = Vec::new();
     let mut background = None;
     for stage in STAGES.iter().filter(|stage| is_wanted(stage.name)) {
-        installation.take_if(|_| !STATIC_STAGES.contains(&stage.name)).map_or(Ok(()), join)?;
+        installation.take_if(|_| needs_programs(stage)).map_or(Ok(()), join)?;
         // From here on the stages often wait. `qemu` waits for its build at cargo's lock.
         if stage.name == "unit" && is_wanted("qemu") && is_wanted("sim") {
             background = Some(thread::spawn(|| {
@@ -163,34 +165,17 @@ pub(crate) fn test(wanted: &[String]) -> Result<()> {
     Ok(())
 }
 
-fn fmt() -> Result<()> {
-    run::check(&mut run::cargo(&["fmt", "--all", "--check"]))
-}
-
 fn clippy() -> Result<()> {
-    let args =
-        ["clippy", "--workspace", "--all-targets", "--locked", "--quiet", "--", "-D", "warnings"];
-    run::check(&mut run::cargo(&args))
-}
-
-fn doc() -> Result<()> {
-    let mut doc = run::cargo(&["doc", "--workspace", "--no-deps", "--locked", "--quiet"]);
-    run::check(doc.env("RUSTDOCFLAGS", "-D warnings"))
+    let warnings = run::build_tests()?;
+    ensure!(warnings == 0, "clippy has warnings; they are printed above");
+    Ok(())
 }
 
 fn unit() -> Result<()> {
-    if !run::is_there("cargo-nextest") {
-        println!("installing cargo-nextest, which runs the tests");
-        // It only starts processes; optimising it would take several minutes.
-        let mut install =
-            run::cargo(&["install", "cargo-nextest", "--locked", "--quiet", "--debug"]);
-        install.args(["--no-default-features", "--features", "default-no-update"]);
-        run::check(install.envs(ONE_OFF_BUILD))?;
-    }
     run::build_tests()?;
-    let args = ["nextest", "run", "--workspace", "--locked", "--no-fail-fast"];
+    let mut nextest = nextest::command(&["run", "--workspace"])?;
     // A skipped test fails, except for the reasons that `initd/skip` lists.
-    run::check(run::cargo(&args).env("QUELEA_NO_SKIP", "1"))
+    run::check(run::with_lints(&mut nextest).env("QUELEA_NO_SKIP", "1"))
 }
 
 /// The simulator's output and result.

@@ -151,7 +151,7 @@ fn add_tree(archive: &mut Archive, dir: &Path, inside: &str) -> Result<()> {
 }
 
 fn start_router(vm: &mut Vm) -> Result<Ctl> {
-    vm.line("nobody can adopt this machine", seconds(40))?;
+    vm.line("adoption is disabled", seconds(40))?;
     let mut ctl = vm.ctl()?;
     ctl.run(&[BUSYBOX, "ip", "addr", "add", "10.78.0.1/24", "dev", "eth0"])?;
     ctl.write("/proc/sys/net/ipv4/ip_forward", "1")?;
@@ -164,7 +164,7 @@ fn start_router(vm: &mut Vm) -> Result<Ctl> {
 
 /// Starts the servers. Every name but the shop's resolves to this machine.
 fn start_outside(vm: &mut Vm) -> Result<Ctl> {
-    vm.line("nobody can adopt this machine", seconds(40))?;
+    vm.line("adoption is disabled", seconds(40))?;
     let mut ctl = vm.ctl()?;
     let dns =
         format!("-dns01=:53 -defaultIPv4={OUTSIDE} -defaultIPv6= -http01= -https01= -tlsalpn01=");
@@ -251,7 +251,7 @@ fn boot(cluster: &mut Cluster, host: &mut Ctl) -> Result<i32> {
 fn relay_hands_out_the_nodes_servers(host: &mut Ctl) -> Result<()> {
     let server = serve(host, &["--on", &format!("blank@{NODE}")])?;
     let said = host.read(LOG)?;
-    ensure!(said.contains("keep theirs for good; 1 in "), "{said}");
+    ensure!(said.contains("those of nodes never expire; 1 in "), "{said}");
     stop(host, server)
 }
 
@@ -264,5 +264,5 @@ fn upgrade_without_a_server(vm: &mut Vm, host: &mut Ctl) -> Result<()> {
         host.exec_for(&[&OPERATOR[..], &line.split(' ').collect::<Vec<_>>()].concat(), 180_000)?;
     ensure!(done.code == 0, "{}{}\n{}", done.out, done.err, vm.tail());
     let up = format!("net: up device=eth0 address={NODE}/24");
-    vm.in_order(mark, &["is PID 1", "resumes its infinite lease", &up], seconds(5))
+    vm.in_order(mark, &["is PID 1", "resumes its infinite DHCP lease", &up], seconds(5))
 }

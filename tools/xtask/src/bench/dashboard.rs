@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
+use testkit::Flock;
 
-use super::dev::Flock;
 use super::{Better, Figure, Report};
 use crate::run;
 

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
+use testkit::Flock;
 
-use super::dev::Flock;
 use super::{Better, Figure, Options, Report};
 use crate::run;
 

@@ -5,8 +5,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
+use testkit::Flock;
 
-use super::dev::Flock;
 use super::{Better, Figure, Options, Report};
 use crate::run;
 

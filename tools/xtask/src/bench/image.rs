@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
+use testkit::Flock;
 
-use super::dev::Flock;
 use super::{Better, Figure, Options, Report, known, meant};
 use crate::run;
 
@@ -318,7 +318,7 @@ impl Bench {
             let path = flock.path("base.toml");
             std::fs::write(&path, spec)?;
             let start = Instant::now();
-            flock.quelea(&["--node", "n1", "run", &path])?;
+            flock.quelea(&["--node", "n1", "run", "--pull", "missing", &path])?;
             ours.push(start.elapsed().as_secs_f64());
             asked.push(registry.most_asked()?);
             resident.push(resident_mib(&flock)?);

@@ -8,7 +8,6 @@
 
 mod container;
 pub(crate) mod dashboard;
-mod dev;
 mod exec;
 mod gossip;
 mod idle;

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
+use testkit::Flock;
 
-use super::dev::Flock;
 use super::{Better, Figure, Options, Report};
 use crate::run;
 

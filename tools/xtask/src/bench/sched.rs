@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use serde_json::Value;
+use testkit::Flock;
 
-use super::dev::Flock;
 use super::idle::cpu_ns;
 use super::{Better, Figure, Options, Report, known, meant};
 use crate::run;

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use serde_json::Value;
+use testkit::Flock;
 
 use self::wan::Wan;
-use super::dev::Flock;
 use super::{Better, Figure, Options, Report};
 use crate::run;
 

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow};
 use pebble::Pebble;
 use serde_json::Value;
+use testkit::Flock;
 
 use self::usage::Usage;
-use super::dev::Flock;
 use super::{Better, Figure, Options, Report};
 use crate::run;
 

@@ -6,8 +6,8 @@ use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use testkit::Flock;
 
-use super::dev::Flock;
 use super::{Better, Figure, Options, Report};
 use crate::run;
 

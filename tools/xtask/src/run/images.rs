@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::json;
+use testkit::Flock;
 
 use crate::run;
 
@@ -23,33 +24,6 @@ const AT_ONCE: usize = 4;
 /// The seconds that an app may take to become ready, and then the time it may take to serve.
 const READY_S: &str = "240";
 const SERVES: Duration = Duration::from_secs(120);
-const DEV: &str = "stand-ins";
-
-/// A dev flock of one node, removed on drop.
-struct Flock(PathBuf);
-
-impl Flock {
-    fn start(quelea: PathBuf) -> Result<Self> {
-        let flock = Self(quelea);
-        run::check(&mut flock.quelea(&["dev", "--nodes", "1", "--detach"]))?;
-        Ok(flock)
-    }
-
-    fn quelea(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(&self.0);
-        command.env("QUELEA_DEV", DEV).env("QUELEA_PULL", "never");
-        command.env_remove("QUELEA_NODE").env_remove("QUELEA_FLOCK").args(args);
-        command
-    }
-}
-
-impl Drop for Flock {
-    fn drop(&mut self) {
-        if let Err(error) = run::output(&mut self.quelea(&["dev", "stop"])) {
-            eprintln!("{error:#}");
-        }
-    }
-}
 
 /// Runs the images with this prefix and prints a line of JSON for each.
 ///
@@ -63,13 +37,13 @@ pub(super) fn images(only: &str) -> Result<()> {
     }
     run::install(&[("mmdebstrap", "mmdebstrap")])?;
     let built = run::build_plain()?;
-    let dir = run::root().join("target").join(DEV);
+    let dir = run::root().join("target/stand-ins");
     let layer = layer(&dir)?;
-    let flock = Flock::start(built.quelea())?;
+    let flock = Flock::start(&built.dir, 1)?;
     for (at, image) in wanted.iter().enumerate() {
         // The node has the shared layer after the first image.
         let file = pack(&dir, image, &layer, at == 0)?;
-        run::output(flock.quelea(&["image", "import"]).arg(&file))?;
+        run::output(flock.command(&["image", "import"]).arg(&file))?;
         fs::remove_file(file)?;
     }
     let queue = Mutex::new(wanted.iter());
@@ -105,13 +79,13 @@ pub(super) fn images(only: &str) -> Result<()> {
 
 fn try_one(flock: &Flock, image: &StandIn) -> Result<()> {
     let name = image.name;
-    let said = run::output(&mut flock.quelea(&["run", name, "--timeout", READY_S]))?;
+    let said = run::output(&mut flock.command(&["run", name, "--timeout", READY_S]))?;
     if image.serves.is_empty() {
         return Ok(());
     }
     let begun = Instant::now();
     loop {
-        let asked = run::output(&mut flock.quelea(&[
+        let asked = run::output(&mut flock.command(&[
             "exec",
             &format!("{name}.0"),
             "--",
@@ -123,14 +97,14 @@ fn try_one(flock: &Flock, image: &StandIn) -> Result<()> {
             Ok(_) => break,
             Err(error) if begun.elapsed() > SERVES => {
                 let logs =
-                    run::output(&mut flock.quelea(&["logs", &format!("{name}.0"), "--tail", "5"]));
+                    run::output(&mut flock.command(&["logs", &format!("{name}.0"), "--tail", "5"]));
                 let logs = logs.unwrap_or_default();
                 return Err(error.context(format!("it does not serve\n{said}{logs}")));
             }
             Err(_) => std::thread::sleep(Duration::from_secs(1)),
         }
     }
-    run::output(&mut flock.quelea(&["rm", name])).map(drop)
+    run::output(&mut flock.command(&["rm", name])).map(drop)
 }
 
 /// Builds the shared layer: Debian with all programs and the results of the images' `RUN` lines.

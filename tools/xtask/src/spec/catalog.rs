@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Parser as _;
 use serde_json::Value;
 
-use crate::{Cli, Task, bench, run};
+use crate::{Cli, Task, bench, nextest, run};
 
 /// Read as text, because building the harness for its `--list` takes a minute.
 const SCENARIO_TABLE: &str = "qemu-tests/src/scenario/mod.rs";
@@ -34,8 +34,8 @@ pub(super) fn split(command: &str) -> (Vec<(&str, &str)>, Vec<&str>) {
 impl Catalog {
     /// Builds the tests, unless that has been done.
     pub(super) fn load() -> Result<Self> {
-        let list = ["nextest", "list", "--workspace", "--locked", "--message-format", "json"];
-        let list: Value = serde_json::from_str(&run::output(&mut run::cargo(&list))?)?;
+        let mut list = nextest::command(&["list", "--workspace", "--message-format", "json"])?;
+        let list: Value = serde_json::from_str(&run::output(run::with_lints(&mut list))?)?;
         let mut tests = Vec::new();
         for suite in list["rust-suites"].as_object().context("no list of tests")?.values() {
             let text = |key: &str| suite[key].as_str().unwrap_or_default().to_owned();

@@ -5,9 +5,9 @@ use std::process::Command;
 
 use anyhow::{Result, anyhow, ensure};
 use serde_json::Value;
+use testkit::Flock;
 
 use super::super::Report;
-use super::super::dev::Flock;
 use super::figure;
 use crate::run;
 

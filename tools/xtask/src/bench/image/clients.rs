@@ -4,9 +4,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result};
+use testkit::Flock;
 
 use super::super::Report;
-use super::super::dev::Flock;
 use super::figure;
 
 pub(super) fn run(built: &Path, report: &mut Report) -> Result<()> {

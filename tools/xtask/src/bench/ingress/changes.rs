@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
 use pebble::Pebble;
+use testkit::Flock;
 
 use super::super::Report;
-use super::super::dev::Flock;
 use super::proxies::ingress_processes;
 use super::{HOST, lower, until};
 use crate::run;

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use pebble::{Daemon, in_netns};
+use testkit::Flock;
 
-use super::super::dev::Flock;
 use super::super::{Better, Figure, Report};
 use super::proxies::{self, Proxy, node};
 use super::{HOST, lower, until};

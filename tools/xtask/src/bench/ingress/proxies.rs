@@ -6,8 +6,8 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use pebble::{Daemon, in_netns, self_signed};
+use testkit::Flock;
 
-use super::super::dev::Flock;
 use super::{HOST, until};
 use crate::run;
 

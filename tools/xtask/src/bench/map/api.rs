@@ -2,8 +2,8 @@
 
 use anyhow::{Context as _, Result};
 use serde::Deserialize;
+use testkit::Flock;
 
-use crate::bench::dev::Flock;
 use crate::bench::{Better, Figure, Options, Report};
 use crate::run;
 

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
+use testkit::Flock;
 
-use crate::bench::dev::Flock;
 use crate::bench::{Better, Figure, Options, Report};
 use crate::run;
 

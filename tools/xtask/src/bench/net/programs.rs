@@ -6,8 +6,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use testkit::Flock;
 
-use super::super::dev::Flock;
 use super::super::{Better, Figure, Report};
 use super::Load;
 use crate::run;

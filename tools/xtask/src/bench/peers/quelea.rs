@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use serde_json::Value;
+use testkit::Flock;
 
-use super::super::dev::Flock;
 use super::{Cluster, NODES, Setup, curl, items, json, node_index};
 
 struct Quelea {

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
+use testkit::Flock;
 
 use super::super::Report;
-use super::super::dev::Flock;
 use super::super::idle::field_kb;
 use super::{deploy_hello, figure};
 use crate::run;

@@ -10,8 +10,8 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use testkit::Flock;
 
-use crate::bench::dev::Flock;
 use crate::run;
 
 /// The rate in each direction. It is low enough that the link, not the CPU, is the bottleneck.
