@@ -140,7 +140,7 @@ pub(crate) fn run<N: Handler>(
         let timeout = due_us.map(|at| Duration::from_micros(at.saturating_sub(node.now_us())));
         match poll.poll(&mut ready, timeout) {
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
-            result => result.context("epoll_wait failed")?,
+            result => result.context("the agent cannot wait for events: epoll_wait failed")?,
         }
         let began = thread_cpu();
         for event in &ready {

@@ -140,8 +140,10 @@ fn own_address(node: SocketAddr) -> Result<IpAddr> {
 
 fn become_node(admission: Admission, half: &[u8; 32], address: IpAddr) -> Result<()> {
     let Admission { half: other, mut given } = admission;
-    let other =
-        hex::decode_array(&other).context("the inviting node's response has no valid key share")?;
+    let other = hex::decode_array(&other).context(
+        "cannot create this node's key: the inviting node sent invalid key material; create a new \
+         invite with `quelea invite`",
+    )?;
     let seed = invite::node_key(half, &other);
     given.files.insert("node.key".into(), pki::ed25519::key_pem(&seed));
     let file = NodeFile { address: Some(address), ..NodeFile::default() };

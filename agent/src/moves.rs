@@ -88,7 +88,10 @@ impl Mover {
                         let _ = runtime.block_on(self.core.command(MoveRejected { owner, to }));
                     }
                     Err(error) => {
-                        tracing::warn!(%owner, to, %error, "volume move is not confirmed yet");
+                        tracing::warn!(
+                            %owner, to, %error,
+                            "the target node has not yet confirmed that it has the moved volumes"
+                        );
                     }
                 }
             }
@@ -110,7 +113,7 @@ impl Mover {
                 let state = State::Superseded { reason: reason.to_owned() };
                 let places = owner.places(&self.state);
                 if let Err(error) = mark::set_aside(&Real, &places, state, host::wall_ms()) {
-                    tracing::warn!(%owner, %error, "cannot archive a duplicate volume");
+                    tracing::warn!(%owner, %error, "cannot archive an outdated copy of a volume");
                 }
             }
             Action::Sweep => {
@@ -180,7 +183,7 @@ impl Mover {
         let notified = self.notify_owner(owner, &to, epoch).await;
         let handover_error = match notified {
             Ok(true) => None,
-            Ok(false) => Some(format!("{to} reports that it does not have the volumes")),
+            Ok(false) => Some(format!("node {to} reports that it lacks the moved volumes")),
             Err(error) => Some(error.to_string()),
         };
         let (pod, downtime_ms) = (owner.to_string(), millis(still.elapsed()));
@@ -389,7 +392,7 @@ pub(crate) fn send_pass(
     quiescent: bool,
     give: &mpsc::Sender<io::Result<Bytes>>,
 ) -> io::Result<PassSummary> {
-    let gone = |_| io::Error::other("the receiver closed the connection");
+    let gone = |_| io::Error::other("the node receiving the volumes closed the connection");
     let mut each = |piece: Vec<u8>| give.blocking_send(Ok(piece.into())).map_err(gone);
     // The receiver must not mistake an aborted stream for a complete one.
     let abort =

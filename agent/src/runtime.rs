@@ -97,7 +97,7 @@ pub fn run(config_path: &Path, maintenance: Option<&str>) -> anyhow::Result<Exit
     };
     if config.name != credentials.node {
         anyhow::bail!(
-            "{} names this node {}, but the credentials in {} belong to node {}",
+            "{} sets the node name to {}, but the credentials in {} belong to node {}",
             config_path.display(),
             config.name,
             config.credentials.display(),

@@ -119,7 +119,7 @@ pub async fn read(from: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Option
         };
         let length = usize::try_from(from.read_u32().await?).unwrap_or(usize::MAX);
         if length > FRAME_BYTES_MAX {
-            return Err(invalid("exec stream frame exceeds the size limit"));
+            return Err(invalid("exec protocol error: a frame exceeds the size limit"));
         }
         let mut bytes = vec![0; length];
         from.read_exact(&mut bytes).await?;

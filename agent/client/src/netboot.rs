@@ -158,7 +158,7 @@ impl Frame {
         let invalid = || {
             std::io::Error::new(
                 std::io::ErrorKind::InvalidData,
-                "invalid frame in the network boot tunnel",
+                "protocol error: invalid frame on the network boot connection to the node",
             )
         };
         let length = usize::from(from.read_u16().await?);

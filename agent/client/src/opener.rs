@@ -33,7 +33,7 @@ pub enum SecretError {
     #[error("cannot decode secret {secret}: {error}")]
     MalformedSecret { secret: String, error: sched::Error },
     /// The record is of another kind.
-    #[error("record {key} is not a secret")]
+    #[error("cannot decrypt {key}: that entry of the cluster state is not a secret")]
     NotASecret { key: String },
     /// Decryption failed, or the secret's reader rules exclude the node.
     #[error(transparent)]

@@ -120,7 +120,7 @@ routes! {
         Submit, submit(): POST "/v1/records",
             Operator, ByHandler, "a signed record" => "SubmitResponse";
         /// Reports what a submission would change. Needs `deploy` in its namespace.
-        Plan, plan(): POST "/v1/plan", Operator, Never, "a submission" => "the plan";
+        Plan, plan(): POST "/v1/plan", Operator, Never, "an app spec" => "the planned changes";
     }
     "Pods" {
         /// Lists the pods of the flock.
@@ -138,14 +138,14 @@ routes! {
             Read, Never, "" => "[TerminatedPod]";
         /// Runs a program in a container of this node.
         Exec, exec(namespace, pod): POST "/v1/pods/{namespace}/{pod}/exec",
-            Grant(Verb::Exec), Entry("exec", "pod/{namespace}/{pod}"), "Exec" => "an upgrade";
+            Grant(Verb::Exec), Entry("exec", "pod/{namespace}/{pod}"), "Exec" => "HTTP 101 upgrade";
         /// Attaches to the streams of a container of this node.
         Attach, attach(namespace, pod): POST "/v1/pods/{namespace}/{pod}/attach",
             Grant(Verb::Exec), Entry("attach", "pod/{namespace}/{pod}"),
-            "?container" => "an upgrade";
+            "?container" => "HTTP 101 upgrade";
         /// Connects to a TCP port of a pod of this node.
         Forward, forward(namespace, pod, port): POST "/v1/pods/{namespace}/{pod}/forward/{port}",
-            Grant(Verb::Exec), Entry("forward", "pod/{namespace}/{pod}"), "" => "an upgrade";
+            Grant(Verb::Exec), Entry("forward", "pod/{namespace}/{pod}"), "" => "HTTP 101 upgrade";
     }
     "Images" {
         /// Lists images.
@@ -217,12 +217,14 @@ routes! {
         /// Lists namespaces with their quotas and reservations.
         Namespaces, namespaces(): GET "/v1/namespaces", Operator, Never, "" => "the namespaces";
         /// Forecasts what each node's death would do to its pods.
-        Failover, failover(): GET "/v1/failover", Read, Never, "" => "the forecast";
+        Failover, failover(): GET "/v1/failover", Read, Never,
+            "" => "the effect of each node's failure";
         /// Lists the moves that would balance the flock.
-        Rebalance, rebalance(): GET "/v1/rebalance", Read, Never, "" => "the moves";
+        Rebalance, rebalance(): GET "/v1/rebalance", Read, Never, "" => "the proposed pod moves";
         /// Has a pod of this node replaced on another node.
         MovePod, move_pod(): POST "/v1/node/move",
-            Grant(Verb::Node), Entry("rebalance", "node/{self}"), "a move" => "the move";
+            Grant(Verb::Node), Entry("rebalance", "node/{self}"),
+            "the pod to move" => "the accepted pod move";
     }
     "Nodes" {
         /// Lists nodes.
@@ -250,12 +252,13 @@ routes! {
             Grant(Verb::Node), Entry("upgrade", "node/{self}"),
             "a signed boot image" => "UpgradeResponse";
         /// Returns the state of this node's gossip keys, without secrets.
-        Keys, keys(): GET "/v1/keys", Read, Never, "" => "the key status";
+        Keys, keys(): GET "/v1/keys", Read, Never, "" => "the gossip keys' status";
         /// Takes one step of a gossip key rotation on this node.
         RotateKeys, rotate_keys(): POST "/v1/keys",
-            Grant(Verb::Node), Entry("rotate", "keys/{self}"), "the step" => "the key status";
+            Grant(Verb::Node), Entry("rotate", "keys/{self}"),
+            "the key rotation step" => "the gossip keys' status";
         /// Tunnels to another node. The caller's TLS ends there, where its grants are checked.
-        Relay, relay(node): POST "/v1/relay/{node}", Operator, Never, "" => "an upgrade";
+        Relay, relay(node): POST "/v1/relay/{node}", Operator, Never, "" => "HTTP 101 upgrade";
     }
     "Network" {
         /// Lists this node's overlay peers.
@@ -296,18 +299,19 @@ routes! {
         Strangers, strangers(): GET "/v1/node/strangers", Read, Never, "" => "[Card]";
         /// Tunnels to such a machine.
         RelayToStranger, relay_to_stranger(address): POST "/v1/node/strangers/{address}",
-            Grant(Verb::Node), Entry("strangers", "node/{self}"), "" => "an upgrade";
+            Grant(Verb::Node), Entry("strangers", "node/{self}"), "" => "HTTP 101 upgrade";
         /// Tunnels the DHCP, TFTP and HTTP ports of one of this node's interfaces.
         Netboot, netboot(): POST "/v1/node/netboot",
-            Grant(Verb::Node), Entry("netboot", "node/{self}"), "?interface ?http" => "an upgrade";
+            Grant(Verb::Node), Entry("netboot", "node/{self}"),
+            "?interface ?http" => "HTTP 101 upgrade";
         /// Accepts a TCP connection that the netboot tunnel announced.
         NetbootConnection, netboot_connection(number): POST "/v1/node/netboot/{number}",
-            Grant(Verb::Node), Entry("netboot", "node/{self}"), "" => "an upgrade";
+            Grant(Verb::Node), Entry("netboot", "node/{self}"), "" => "HTTP 101 upgrade";
         /// Returns the shell script that installs `quelead` and joins.
         JoinScript, join_script(ticket): GET "/join/{ticket}", Invite, Never, "" => "text";
         /// Downloads this node's `quelead`.
         JoinBinary, join_binary(ticket): GET "/join/{ticket}/quelead",
-            Invite, Never, "" => "the program";
+            Invite, Never, "" => "the quelead binary";
         /// Redeems an invite, once.
         Join, join(ticket): POST "/join/{ticket}", Invite, Never, "" => "Admission";
         /// Describes a machine that belongs to no flock.
@@ -319,7 +323,7 @@ routes! {
     "Between nodes" {
         /// Returns a secret's key, wrapped for the calling node.
         SecretKey, secret_key(namespace, name): GET "/v1/shares/{namespace}/{name}",
-            Member, Never, "" => "the wrapped key";
+            Member, Never, "" => "the secret's key, encrypted for the caller";
         /// Announces a move or a copy of a slot's volumes.
         ExpectFiles, expect_files(namespace, app, slot):
             POST "/v1/files/{namespace}/{app}/{slot}/expect",

@@ -48,7 +48,8 @@ Event, EventReason, Type;
         = "cannot decode the status record of node {node}: {error}";
     /// A node is faulty or compromised. Its further records are ignored.
     NodeQuotaExceeded: Warning { node: String }
-        = "node {node} exceeds its quota in the cluster state; its new records are ignored";
+        = "node {node} has written more to the cluster state than one node may, so its further \
+           entries are ignored; check whether that node is faulty or compromised";
     /// Nodes briefly disagree about an app's coordinator, or the sender is faulty.
     SchedulingMessagesDropped: Warning { node: String, app: String, dropped: u64 }
         = "dropped {dropped} scheduling messages for {app} from node {node}, which is not the \
@@ -221,7 +222,7 @@ Event, EventReason, Type;
     ImageFetchFailed: Warning { digest: String, error: String } = "image fetch failed: {error}";
     /// A later build may have written the record. Upgrade this node, or import the image again.
     ImageRecordInvalid: Warning { image: String, error: String }
-        = "cannot decode the record of image {image}: {error}";
+        = "cannot decode the record of image {image} in the cluster state: {error}";
     /// Garbage collection removed an unused image.
     ImageRemoved: Normal { digest: String, cause: String }
         = "image {digest} removed from this node: {cause}";
@@ -280,7 +281,8 @@ Event, EventReason, Type;
     NodeUncordoned: Normal {} = "node uncordoned by an operator";
     /// A cordon or drain outlasts restarts, until `quelea uncordon`.
     AvailabilityRestored: Normal { availability: String }
-        = "the node's {availability} from before the agent restart is still in effect";
+        = "this node takes no new pods: its {availability} from before the agent restart is still \
+           in effect; end it with `quelea uncordon`";
     /// An operator asked PID 1 to power off, reboot, halt or change the kernel.
     PowerRequested: Normal { action: &'static str } = "an operator requested a machine {action}";
     /// The machine keeps running.

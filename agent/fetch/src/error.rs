@@ -27,7 +27,7 @@ pub enum FetchError {
     #[error("image {image}: cannot pull {} {} on any node: {}", .blob.kind, .blob.digest, .tried.join("; "))]
     Pullers { image: String, blob: BlobRef, tried: Vec<String> },
     /// The download could not be started, or its thread failed.
-    #[error("image {image}: cannot run the download: {kind}")]
+    #[error("image {image}: the download thread failed: {kind}")]
     Thread { image: String, kind: std::io::ErrorKind },
     /// The complete image could not be added to the store.
     #[error("image {image}: {error}")]

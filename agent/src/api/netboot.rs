@@ -102,8 +102,10 @@ pub(super) async fn take(
     Path(number): Path<u32>,
     mut request: Request,
 ) -> Result<Response, ApiError> {
-    let gone =
-        || ApiError(ErrorCode::NotFound, format!("network boot connection {number} is closed"));
+    let gone = || {
+        let text = format!("the booting machine's network boot connection {number} is closed");
+        ApiError(ErrorCode::NotFound, text)
+    };
     let mut guest = shared.netboot.pending().remove(&number).ok_or_else(gone)?;
     let answer = upgraded(&request, PROTOCOL);
     let upgrade = hyper::upgrade::on(&mut request);

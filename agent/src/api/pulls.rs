@@ -35,7 +35,10 @@ pub(super) async fn pull(
     let unknown = || {
         ApiError(
             ErrorCode::NotFound,
-            format!("no app that this node knows uses image {manifest} with blob {digest}"),
+            format!(
+                "refusing to pull the blob: no app that this node knows uses image {manifest} \
+                 with blob {digest}"
+            ),
         )
     };
     let (record, known) = record.ok_or_else(unknown)?;

@@ -45,7 +45,7 @@ fn note(state: &mark::State) -> String {
         mark::State::Arriving { from } | mark::State::Arrived { from } => {
             format!("being received from {from}")
         }
-        mark::State::Superseded { reason } => format!("superseded copy, kept on disk: {reason}"),
+        mark::State::Superseded { reason } => format!("outdated copy, kept on disk: {reason}"),
         mark::State::Copy { from, .. } => format!("copy of the volumes on {from}"),
         mark::State::Deleted => "deleted; the data is kept for a grace period".into(),
         mark::State::Unknown(state) => {

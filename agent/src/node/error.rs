@@ -20,7 +20,10 @@ pub(crate) enum Error {
         (.signed_ms - .node_ms) / 1000
     )]
     ClockAhead { key: String, node: String, node_ms: u64, signed_ms: u64 },
-    #[error("{key} is incomplete on this node: submit its chunks before the record itself")]
+    #[error(
+        "cannot store {key}: it is uploaded in several parts, and some have not reached this \
+         node; submit it again"
+    )]
     ChunksMissing { key: String },
     #[error("{key} has a newer version: it was changed concurrently; review it and submit again")]
     StaleRevision { key: String },
@@ -29,7 +32,7 @@ pub(crate) enum Error {
          write it; see `quelea operator ls`"
     )]
     Untrusted { key: String, writer: String },
-    #[error("{key} is not a record that operators can write")]
+    #[error("{key} is not a record that operators can write to the cluster state")]
     NotWritable { key: String },
     #[error("cannot store {key}: {error}")]
     LogFailed { key: String, error: Box<gossip::Error> },
@@ -88,7 +91,7 @@ pub(crate) enum Error {
     // Images.
     #[error(transparent)]
     InvalidImage(Box<imagefs::Error>),
-    #[error("the image record describes {actual}, not {expected}")]
+    #[error("image name mismatch: the submitted image record describes {actual}, not {expected}")]
     ImageNameMismatch { expected: String, actual: String },
     #[error("no image {reference} in this flock; see `quelea image ls`")]
     ImageNameNotFound { reference: String },
@@ -135,7 +138,7 @@ pub(crate) enum Error {
     InvalidInvite { node: String, error: Box<identity::Error> },
     #[error("the invite has a format that this node does not support; upgrade the node")]
     InviteUnsupported,
-    #[error("the key record in the invite is invalid: {error}")]
+    #[error("the invite cannot be used: the node key that it authorizes is invalid: {error}")]
     InviteKeyInvalid { error: String },
     #[error(
         "the invite for {name} expired {minutes} min ago by the clock of {node}; create a new one \
@@ -187,7 +190,7 @@ pub(crate) enum Error {
     PodIdNotFound { pod: String, claim: String, node: String },
     #[error("{pod} is not running yet; see `quelea ps`")]
     PodNotRunning { pod: String },
-    #[error("{node} has no movable pod with the id {claim}; make a new rebalance plan")]
+    #[error("{node} has no movable pod with the id {claim}; run `quelea rebalance` again")]
     PodNotMovable { node: String, claim: String },
     #[error("{pod} has no container {container}; its containers are: {}", .known.join(", "))]
     ContainerNotFound { pod: String, container: String, known: Vec<String> },

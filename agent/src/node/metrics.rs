@@ -174,7 +174,11 @@ pub(crate) fn counters(
         "Gossip datagrams refused as unauthenticated or replayed.",
     );
     add("gossip_sent_frames_total", frames, "Gossip frames sent.");
-    add("gossip_health_score", health.into(), "Local health score (Lifeguard), 0 (healthy) to 8.");
+    add(
+        "gossip_health_score",
+        health.into(),
+        "How much this node struggles with gossip probes, from 0 (healthy) to 8.",
+    );
     add("gossip_records", records as u64, "Records in the cluster state, including tombstones.");
     add("gossip_received_datagrams_total", received, "Gossip datagrams received.");
     add("gossip_sent_datagrams_total", sent, "Gossip datagrams sent.");

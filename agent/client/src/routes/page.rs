@@ -14,7 +14,7 @@ root. `quelea` uses nothing else. Any node answers for the whole flock; a route 
 
 Bodies are JSON unless a row says otherwise. Both sides ignore unknown fields, so versions can mix.
 An error has a 4xx or 5xx status and a [Failure](#failure) as its body. `?name` is a query
-parameter. \"An upgrade\" is status 101, after which the connection carries another protocol.
+parameter. After an \"HTTP 101 upgrade\" the connection carries another protocol.
 
 | access | callers |
 |---|---|
