@@ -115,7 +115,7 @@ impl Disk {
         // After a failed fsync in an earlier process, these pages may be marked clean without being
         // on disk. Another fsync would not write them, so they are rewritten.
         let tail = restored.records.bytes(durable, keep).map_err(|e| failed("read", &path, &e))?;
-        log.rewrite(durable, &tail).map_err(|e| failed("rewrite the end of", &path, &e))?;
+        log.rewrite(durable, &tail).map_err(|e| failed("repair the log file", &path, &e))?;
         log.sync().map_err(|e| failed("fsync", &path, &e))?;
         let disk = Disk {
             files,

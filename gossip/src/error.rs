@@ -109,27 +109,32 @@ impl fmt::Display for Error {
                 write!(f, "node name {name:?} is not 1 to 63 characters of a-z, 0-9 and -")
             }
             Error::Key { key } => {
-                write!(f, "record key {key:?} is not 1 to 255 printable ASCII characters")
+                write!(f, "cluster state key {key:?} is not 1 to 255 printable ASCII characters")
             }
             Error::Body { key, len_bytes } => {
                 let max = crate::BODY_MAX_BYTES;
-                write!(f, "record {key} has {len_bytes} bytes; the limit is {max}")
+                write!(f, "cluster state record {key} has {len_bytes} bytes; the limit is {max}")
             }
             Error::Stale { key, found: Some(rev) } => {
                 write!(f, "record {key} was changed meanwhile and is now at revision {}", rev.rev)
             }
             Error::Stale { key, found: None } => write!(f, "record {key} does not exist"),
             Error::Exhausted { key } => {
-                write!(f, "the revision counter of record {key} is exhausted")
+                write!(f, "cannot update record {key}: its revision number has reached the maximum")
             }
             Error::Quota { key, writer } => {
                 write!(
                     f,
-                    "record {key} refused: {writer} has reached its quota of records or bytes"
+                    "record {key} refused: {writer} has reached its quota of storage in the \
+                     cluster state"
                 )
             }
             Error::Untrusted { key, writer } => {
-                write!(f, "record {key} refused: {writer} may not write it, or has not signed it")
+                write!(
+                    f,
+                    "cluster state record {key} refused: {writer} may not write it, or has not \
+                     signed it"
+                )
             }
             Error::Payload { to, len_bytes } => {
                 let max = crate::UNICAST_MAX_BYTES;

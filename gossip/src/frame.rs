@@ -150,7 +150,7 @@ impl KeyRing {
             .primary
             .aead
             .seal_in_place_separate_tag(nonce, aad, body)
-            .expect("ring fails only for inputs of many gigabytes");
+            .expect("internal error: cannot encrypt a gossip packet");
         frame.extend_from_slice(tag.as_ref());
     }
 
@@ -187,7 +187,7 @@ impl KeyRing {
 impl Key {
     fn new(key: &SecretKey) -> Key {
         let unbound = aead::UnboundKey::new(&aead::AES_256_GCM, &key.bytes)
-            .expect("AES-256 takes exactly the 32 bytes that SecretKey holds");
+            .expect("internal error: the gossip encryption key is not 32 bytes long");
         Key { id: key.id, aead: aead::LessSafeKey::new(unbound) }
     }
 }

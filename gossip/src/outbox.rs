@@ -82,7 +82,7 @@ impl Outbox {
         write: impl FnOnce(&mut Vec<u8>) -> usize,
     ) -> Option<usize> {
         let len = message(&mut self.bytes, tag, write)?;
-        assert!(len + 3 <= ROOM_BYTES, "a message of type {tag} outgrew the packet");
+        assert!(len + 3 <= ROOM_BYTES, "internal error: gossip message type {tag} is too long");
         self.items.push((dest, self.bytes.len()));
         Some(len)
     }
@@ -244,7 +244,7 @@ pub(crate) fn message(
     }
     // The length takes two bytes; nothing longer than a packet gets here.
     let [low, high] = [(len as u8 & 0x7f) | 0x80, (len >> 7) as u8];
-    assert!(len < 0x80 << 7, "a message of {len} bytes");
+    assert!(len < 0x80 << 7, "internal error: a gossip message of {len} bytes is too long");
     out.insert(content, high);
     if let Some(byte) = out.get_mut(start + 1) {
         *byte = low;

@@ -116,7 +116,7 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
 
 /// Writes a length byte and the text; the caller has checked that it is at most 255 bytes long.
 pub(crate) fn put_text(out: &mut Vec<u8>, text: &str) {
-    assert!(text.len() <= 255, "names and keys are bounded before they get here");
+    assert!(text.len() <= 255, "internal error: a node name or record key exceeds 255 bytes");
     out.push(text.len() as u8);
     out.extend_from_slice(text.as_bytes());
 }

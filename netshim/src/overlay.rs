@@ -154,7 +154,7 @@ impl Overlay {
         let local_addr = udp.local_addr().map_err(bind_error)?;
         let thread_error = |op| move |errno| Error::Thread { op, errno };
         let poll = Poll::new().map_err(thread_error("create an epoll instance"))?;
-        let waker = Arc::new(thread::waker(&poll).map_err(thread_error("create a waker"))?);
+        let waker = Arc::new(thread::waker(&poll).map_err(thread_error("create an eventfd"))?);
         let (commands, inbox) = crossbeam_channel::bounded(COMMANDS_MAX);
         let (graveyard, closed) = crossbeam_channel::bounded(COMMANDS_MAX);
         let counters = Arc::new(Counters::default());
@@ -188,7 +188,7 @@ impl Overlay {
             shared: shared.clone(),
             start: Instant::now(),
         })
-        .map_err(thread_error("watch the socket"))?;
+        .map_err(thread_error("add the overlay's UDP socket to epoll"))?;
         let thread = std::thread::Builder::new()
             .name("overlay".into())
             .spawn(move || data.run())
@@ -238,7 +238,7 @@ impl Overlay {
         if Pods::id(addr).is_none() {
             return Err(Error::Config {
                 field: "pod address",
-                why: "must end in the same byte, 2 to 254, in both families",
+                why: "must end in the same byte, 2 to 254, in IPv4 and IPv6",
             });
         }
         let offload = podnet::adopt(&tun)?;
@@ -426,16 +426,16 @@ pub(crate) fn batch_segments(mtu: u16) -> u32 {
 fn check(config: &Config) -> Result<OwnPrefixes, Error> {
     let refuse = |field, why| Err(Error::Config { field, why });
     if !(LINK_MTU_MIN..=MTU_MAX).contains(&config.mtu) {
-        return refuse("mtu", "must be from 1280 to 9900");
+        return refuse("mtu", "must be from 1280 to 9900 bytes");
     }
     if config.prefix4.is_some_and(|p| config.range4.index_of(p).is_none()) {
-        return refuse("prefix4", "must be a node's /24 of range4");
+        return refuse("prefix4", "must be a /24 subnet of the IPv4 pod range");
     }
     if config.overlay6.len() != 48 {
-        return refuse("overlay6", "must be a /48");
+        return refuse("overlay6", "must be an IPv6 range with the prefix length /48");
     }
     if !forwarding::is_node_prefix6(config.prefix6, config.overlay6) {
-        return refuse("prefix6", "must be a /96 of overlay6");
+        return refuse("prefix6", "must be a /96 subnet of the IPv6 pod range");
     }
     Ok(OwnPrefixes {
         range4: config.range4,

@@ -118,7 +118,7 @@ fn create_here(config: &PodConfig) -> Result<PodNet, Error> {
     }
     let lo = index_of("lo")?;
     netlink.link_up(lo, LinkSettings::default()).map_err(|errno| Error::Netlink {
-        op: "bring up",
+        op: "bring up network interface",
         object: "lo".into(),
         errno,
     })?;
@@ -285,7 +285,7 @@ fn repair_host(config: &HostConfig) -> Result<Option<Vec<String>>, Error> {
         missing.push(format!("{HOST_INTERFACE} had the wrong MTU {mtu}"));
     }
     if accept_loopback(HOST_INTERFACE)? {
-        missing.push(format!("{HOST_INTERFACE} had route_localnet = 0"));
+        missing.push(format!("the sysctl route_localnet of {HOST_INTERFACE} was turned off"));
     }
     let (wanted, present) = (config.addresses(), addresses(&mut netlink, mesh0)?);
     let lacks = wanted.iter().filter(|(addr, _, _)| !present.iter().any(|(had, _)| had == addr));
@@ -333,7 +333,7 @@ impl HostConfig {
 
 fn addresses(netlink: &mut Rtnetlink, index: u32) -> Result<Vec<(IpAddr, u8)>, Error> {
     netlink.addresses(index).map_err(|errno| Error::Netlink {
-        op: "list the addresses of",
+        op: "list the addresses of network interface",
         object: HOST_INTERFACE.into(),
         errno,
     })
@@ -417,7 +417,7 @@ pub(crate) fn adopt(tun: &OwnedFd) -> Result<bool, Error> {
     let info = sys::tun_info(tun.as_fd()).map_err(failed("(unknown)", "TUNGETIFF"))?;
     if !info.is_tun {
         let errno = std::io::ErrorKind::InvalidInput.into();
-        return Err(Error::Tun { op: "use as a TUN", device: info.name, errno });
+        return Err(Error::Tun { op: "checking the device type", device: info.name, errno });
     }
     sys::set_nonblocking(tun.as_fd()).map_err(failed(&info.name, "set O_NONBLOCK"))?;
     if info.vnet_hdr {
@@ -433,7 +433,7 @@ fn have_ipv6() -> bool {
 
 fn open_netlink() -> Result<Rtnetlink, Error> {
     sys::netlink_socket(libc::NETLINK_ROUTE).map(Rtnetlink::new).map_err(|errno| Error::Netlink {
-        op: "open a socket for",
+        op: "open a netlink socket of the type",
         object: "rtnetlink".into(),
         errno,
     })
@@ -460,7 +460,7 @@ fn link_up(
         gso_max_segments: Some(crate::overlay::batch_segments(segment_bytes)),
     };
     netlink.link_up(index, settings).map_err(|errno| Error::Netlink {
-        op: "bring up",
+        op: "bring up network interface",
         object: format!("{name} with MTU {mtu}"),
         errno,
     })

@@ -239,7 +239,7 @@ pub fn derive(secret: &[u8; 32], purpose: &str) -> [u8; 32] {
         // `fill` fails only for a length other than HKDF_SHA256's 32 bytes.
         let _ = okm.fill(&mut key);
     }
-    assert_ne!(key, [0; 32], "HKDF of one block cannot fail");
+    assert_ne!(key, [0; 32], "internal error: key derivation (HKDF) failed");
     key
 }
 

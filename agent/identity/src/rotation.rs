@@ -46,9 +46,9 @@ const VERSION: u32 = 1;
 enum ParseError {
     #[error("the file is larger than {FILE_BYTES_MAX} bytes")]
     TooLarge,
-    #[error("cannot parse line {0}")]
+    #[error("cannot parse line {0} of the gossip key file")]
     Line(usize),
-    #[error("the file needs file version {0}, but this build supports only version {VERSION}")]
+    #[error("the gossip key file has format {0}, but this Quelea reads only format {VERSION}")]
     Version(u32),
     #[error("expected one or two gossip keys with different ids, one of them marked `used`")]
     Keys,
@@ -59,13 +59,13 @@ enum ParseError {
 #[non_exhaustive]
 pub enum StepError {
     /// The step belongs to another rotation than the next.
-    #[error("key rotation {epoch} does not follow {last}, the last one completed on this node")]
+    #[error("gossip key rotation {epoch} is out of order: this node's last rotation is {last}")]
     OutOfOrder { epoch: u64, last: u64 },
     /// The new key cannot be decoded.
     #[error("invalid gossip key: expected 64 hex digits")]
     InvalidKey,
     /// The ring has a different key under this id.
-    #[error("another key {0} is already installed for gossip on this node")]
+    #[error("cannot add the gossip key: this node already has a different key with the id {0}")]
     Conflict(u8),
     /// The ring is full.
     #[error("another rotation of the gossip key is in progress")]

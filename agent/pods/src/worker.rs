@@ -133,7 +133,7 @@ enum PrepareError {
     /// `op` is a verb: `create`, `write`.
     #[error("cannot {op} {path}: {error}")]
     File { op: &'static str, path: PathBuf, error: io::Error },
-    #[error("cannot create the pod's user namespace: no host UID range has the number {slot}")]
+    #[error("cannot create the pod's user namespace: host UID range {slot} does not exist")]
     IdRange { slot: u32 },
     #[error("cannot create the pod's user namespace: {0}")]
     UserNamespace(containers::Error),
@@ -259,7 +259,7 @@ impl Worker {
         for name in OWN_FILES {
             let path = plan.dir.join(name);
             std::os::unix::fs::chown(&path, Some(owner), Some(owner))
-                .map_err(PrepareError::file("change the owner of", &path))?;
+                .map_err(PrepareError::file("change the owner of the pod's file", &path))?;
         }
         failpoint::hit("userns");
         let mut roots: Vec<Option<(Image, PathBuf)>> = Vec::new();
@@ -355,7 +355,7 @@ impl Worker {
     ) -> Result<Upper, PrepareError> {
         let disk = disk::file_system(&self.upper)
             .map_err(io::Error::from)
-            .map_err(PrepareError::file("read the file system size of", &self.upper))?;
+            .map_err(PrepareError::file("read the size of the disk at", &self.upper))?;
         let size_bytes = disk::allowed_bytes(container.disk_bytes, disk.bytes);
         if disk.in_memory {
             return Ok(Upper::Tmpfs { size_bytes });

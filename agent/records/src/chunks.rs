@@ -31,7 +31,7 @@ const MAGIC: &[u8] = b"\0quelea chunks\0";
 sched::tagged! {
     /// The stand-in for an oversized body. Its encoding is frozen, because a new field would
     /// invalidate its signature.
-    pub struct Index("index of chunks", max gossip::BODY_MAX_BYTES) {
+    pub struct Index("index of a large cluster state record", max gossip::BODY_MAX_BYTES) {
         2 => bytes: u32,
         /// SHA-256 of the whole body.
         3 => digest: Vec<u8>,
@@ -41,7 +41,7 @@ sched::tagged! {
 sched::tagged! {
     /// The body of a chunk. Tags 1 and 2 are skipped because wrapped keys, also stored below a
     /// secret, use them.
-    pub struct Chunk("chunk of a record", max gossip::BODY_MAX_BYTES) {
+    pub struct Chunk("part of a large cluster state record", max gossip::BODY_MAX_BYTES) {
         3 => bytes: Vec<u8>,
         /// SHA-256 of the whole body.
         4 => digest: Vec<u8>,

@@ -76,7 +76,7 @@ impl Bind<'_> {
     /// An unambiguous encoding: postcard prefixes each string with its length.
     fn bytes(&self) -> Vec<u8> {
         let fields = (DOMAIN, self.namespace, self.name, self.generation);
-        postcard::to_stdvec(&fields).expect("plain data into a Vec cannot fail")
+        postcard::to_stdvec(&fields).expect("internal error: cannot encode a secret")
     }
 }
 
@@ -97,7 +97,7 @@ impl SealingSecret {
         let mut secret = Zeroizing::new([0; 32]);
         let (prk, purpose) = (salt.extract(seed), [&b"x25519"[..]]);
         let derived = prk.expand(&purpose, ring::hkdf::HKDF_SHA256);
-        derived.and_then(|okm| okm.fill(&mut *secret)).expect("32 bytes are one block of SHA-256");
+        derived.and_then(|okm| okm.fill(&mut *secret)).expect("internal error: HKDF failed");
         Self(secret)
     }
 
@@ -293,7 +293,7 @@ pub struct DataKey(Zeroizing<hpke::Key>);
 impl DataKey {
     /// It encrypts one message, so the nonce may be fixed.
     fn cipher(&self) -> (LessSafeKey, Nonce) {
-        let key = UnboundKey::new(&AES_256_GCM, &*self.0).expect("AES-256 takes 32 bytes");
+        let key = UnboundKey::new(&AES_256_GCM, &*self.0).expect("internal error: invalid AES key");
         (LessSafeKey::new(key), Nonce::assume_unique_for_key([0; 12]))
     }
 }
@@ -378,7 +378,7 @@ impl SealedValue {
         } else {
             postcard::to_stdvec(&(bind.bytes(), &self.envelope))
         };
-        associated_data.expect("plain data into a Vec cannot fail")
+        associated_data.expect("internal error: cannot encode a secret")
     }
 
     /// The nodes that may read it; empty if this version cannot decode the envelope.

@@ -263,7 +263,7 @@ impl UpgradeReceiver {
 
     fn file_bytes(&mut self, bytes: &mut &[u8]) -> Result<(), Error> {
         let (Some(part), Some(name)) = (self.part(), NAMES.get(self.done)) else {
-            return Err(bad("unexpected data after the initramfs"));
+            return Err(bad("the uploaded upgrade has unexpected data after the initramfs"));
         };
         let path = self.dir.join(name);
         if self.file.is_none() {

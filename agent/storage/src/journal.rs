@@ -65,7 +65,7 @@ impl Journal {
             .name("journal".into())
             .stack_size(256 * 1024)
             .spawn(move || write(&notes, history, log, events))
-            .map_err(|error| Error::io("start a thread for", dir, error))?;
+            .map_err(|error| Error::io("start the log writer thread for directory", dir, error))?;
         Ok(Self { notes: sender, dir: dir.into() })
     }
 

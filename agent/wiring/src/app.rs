@@ -27,7 +27,7 @@ pub enum AppError {
     #[error(transparent)]
     Submission(#[from] SubmissionError),
     /// The record's key and its submission name different apps.
-    #[error("the submission is for {found}, not {expected}")]
+    #[error("app name mismatch: the submission is for {found}, not {expected}")]
     WrongApp { expected: String, found: String },
     /// The spec has mistakes; the first is shown.
     #[error("{}", .0.first().map(ToString::to_string).unwrap_or_default())]
@@ -39,7 +39,7 @@ pub enum AppError {
     #[error(transparent)]
     Value(#[from] ValueError),
     /// The submission has no record of an image that the spec uses.
-    #[error("image {image} is not pinned to a digest in the submission")]
+    #[error("image {image} is not pinned to a digest in the submitted app; deploy the app again")]
     Unpinned { image: String },
 }
 
@@ -193,7 +193,7 @@ mod tests {
     fn a_body_that_contradicts_its_key_is_refused() {
         let good = submission("nginx:1");
         let misplaced = read("shop", "db", &good.encode()).unwrap_err();
-        assert_eq!(misplaced.to_string(), "the submission is for shop/web, not shop/db");
+        assert!(misplaced.to_string().ends_with("the submission is for shop/web, not shop/db"));
         let unpinned = Submission { images: BTreeMap::new(), ..good.clone() };
         assert!(refused(&unpinned).contains("nginx:1 is not pinned"));
         let other = Submission { document: good.document.replace("web", "db"), ..good.clone() };

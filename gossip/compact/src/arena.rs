@@ -18,7 +18,10 @@ impl<T> Item<'_, T> {
     fn class(&self) -> usize {
         match self {
             Self::Packed(bytes) => {
-                assert!((1..=PACKED_BYTES_MAX).contains(&bytes.len()), "callers check the length");
+                assert!(
+                    (1..=PACKED_BYTES_MAX).contains(&bytes.len()),
+                    "internal error: a cluster state entry is empty or too long"
+                );
                 bytes.len()
             }
             Self::Whole(_) => 0,
@@ -32,7 +35,7 @@ pub struct Handle(u32);
 
 impl Handle {
     fn new(class: usize, index: usize) -> Self {
-        assert!(index < 1 << INDEX_BITS, "quotas keep records and claims far below 16 million");
+        assert!(index < 1 << INDEX_BITS, "internal error: too many entries in the cluster state");
         Self((class as u32) << INDEX_BITS | index as u32)
     }
 

@@ -32,7 +32,7 @@ impl Gossip {
         }
         // A member that is declared dead may still be reachable.
         if member.state == State::Left {
-            return Err(Error::WrongState { name: to.to_owned(), operation: "send to" });
+            return Err(Error::WrongState { name: to.to_owned(), operation: "send a message to" });
         }
         self.with_swim(step, |swim, ctx| swim.unicast(nid, &payload, relayed, ctx));
         Ok(())

@@ -74,14 +74,14 @@ impl Worker {
     pub(crate) fn spawn(disk: Disk) -> Result<Worker, Error> {
         let path = disk.dir.clone();
         let failed = |operation, e: &std::io::Error| super::failed(operation, &path, e);
-        let (wake, done) = pipe::new().map_err(|e| failed("create a pipe for", &e))?;
+        let (wake, done) = pipe::new().map_err(|e| failed("create a pipe for directory", &e))?;
         let (jobs, inbox) = mpsc::channel();
         let progress = Arc::new(Progress::default());
         let theirs = progress.clone();
         let thread = std::thread::Builder::new()
             .name("gossip-disk".to_owned())
             .spawn(move || run(disk, &inbox, &theirs, wake))
-            .map_err(|e| failed("start the writer thread for", &e))?;
+            .map_err(|e| failed("start the thread that writes to directory", &e))?;
         let (jobs, thread) = (Some(jobs), Some(thread));
         Ok(Worker {
             jobs,

@@ -31,7 +31,7 @@ const IS_SPLIT: u8 = 8;
 /// Otherwise it equals the revision: signed revisions start at the wall clock.
 const HAS_AT_MS: u8 = 16;
 
-const CHECKED: &str = "the round trip was checked when it was packed";
+const CHECKED: &str = "internal error: cannot decode a cluster state record held in memory";
 
 /// Splits bodies for packing. The layer above knows their format.
 pub trait Codec: fmt::Debug + Sync {

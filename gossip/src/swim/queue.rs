@@ -133,7 +133,10 @@ impl Queue {
                     }
                     PackOutcome::Skipped => {
                         level.pop();
-                        assert!(skipped.replace(item).is_none(), "one name at most is passed over");
+                        assert!(
+                            skipped.replace(item).is_none(),
+                            "internal error: more than one queued gossip update was skipped"
+                        );
                     }
                 }
             }

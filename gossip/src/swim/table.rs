@@ -65,7 +65,7 @@ impl Table {
     }
 
     pub(crate) fn me(&self) -> &Member {
-        &self.get(self.me).expect("inserted by new, and remove refuses it").member
+        &self.get(self.me).expect("internal error: this node is not in its member list").member
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -248,7 +248,7 @@ impl Table {
     }
 
     pub(crate) fn remove(&mut self, nid: Nid) -> Option<Entry> {
-        assert!(nid != self.me, "this node is always a member");
+        assert!(nid != self.me, "internal error: a node cannot remove itself from its member list");
         self.unlist(nid);
         self.toggle(nid);
         let at = self.find(nid).ok()?;

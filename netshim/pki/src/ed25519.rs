@@ -21,7 +21,7 @@ pub fn key_pem(seed: &[u8; 32]) -> String {
         let key = OctetStringRef::new(seed)?.to_der()?;
         PrivateKeyInfoRef::new(ALGORITHM, OctetStringRef::new(&key)?).to_der()
     };
-    pem::private_key(&encode().expect("32 bytes are within DER's length limit"))
+    pem::private_key(&encode().expect("internal error: cannot encode an Ed25519 key"))
 }
 
 /// The seed of a private key in PEM, in either version of PKCS #8.
@@ -48,7 +48,7 @@ pub fn read_pair(text: &[u8]) -> Result<Ed25519KeyPair, Error> {
 }
 
 pub(crate) fn pair(seed: &[u8; 32]) -> Ed25519KeyPair {
-    Ed25519KeyPair::from_seed_unchecked(seed).expect("any 32 bytes are a seed")
+    Ed25519KeyPair::from_seed_unchecked(seed).expect("internal error: invalid Ed25519 key seed")
 }
 
 /// The public key of a seed.
@@ -72,7 +72,7 @@ pub fn public_key_info(public: &[u8; 32]) -> Vec<u8> {
         let subject_public_key = BitStringRef::from_bytes(public)?;
         SubjectPublicKeyInfoRef { algorithm: ALGORITHM, subject_public_key }.to_der()
     };
-    encode().expect("32 bytes are within DER's length limit")
+    encode().expect("internal error: cannot encode an Ed25519 key")
 }
 
 /// The public key in a `SubjectPublicKeyInfo`.

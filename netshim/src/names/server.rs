@@ -94,7 +94,7 @@ impl Server {
         let (udp, tcp) = podnet::listen(&net.netns, [ip4, RESOLVER], NAMES_PORT)?;
         let thread_error = |op| move |errno| Error::Thread { op, errno };
         let poll = Poll::new().map_err(thread_error("create an epoll instance"))?;
-        let waker = Waker::new(poll.registry(), WAKE).map_err(thread_error("create a waker"))?;
+        let waker = Waker::new(poll.registry(), WAKE).map_err(thread_error("create an eventfd"))?;
         let (waker, stop) = (Arc::new(waker), Arc::new(AtomicUsize::new(0)));
         let stats = Arc::new(Counts::default());
         let (mut udp, mut tcp) = (udp.map(UdpSocket::from_std), TcpListener::from_std(tcp));

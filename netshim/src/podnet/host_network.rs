@@ -228,7 +228,7 @@ impl State {
             self.write_table()?;
         }
         if nft::forward()? {
-            repaired.push("net.ipv4.ip_forward was 0".into());
+            repaired.push("IP forwarding was off (net.ipv4.ip_forward was 0)".into());
         }
         Ok(())
     }

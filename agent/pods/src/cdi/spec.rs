@@ -91,7 +91,7 @@ fn edits(field: &Field<'_>) -> Result<Edits, Error> {
             "additionalGids" => add_group,
             _ if list.value.is_null() => continue,
             // `netDevices` and `intelRdt`, for example: the device would not work without them.
-            _ => return Err(list.error("is not supported")),
+            _ => return Err(list.error("is not supported in CDI specs by Quelea")),
         };
         list.items()?.iter().try_for_each(|item| add(item, &mut edits))?;
     }
@@ -147,7 +147,7 @@ fn add_mount(field: &Field<'_>, edits: &mut Edits) -> Result<(), Error> {
         "tmpfs" => {
             let size = option("size=").map_or(Some(TMPFS_DEFAULT_BYTES), tmpfs_size);
             let mode = option("mode=").map_or(Some(0o1777), |m| u32::from_str_radix(m, 8).ok());
-            let invalid = || field.get("options").error("has an invalid size or mode");
+            let invalid = || field.get("options").error("has an invalid tmpfs size or mode");
             let (size_bytes, mode) = size.zip(mode).ok_or_else(invalid)?;
             edits.tmpfs.push(Tmpfs { target, size_bytes, mode });
         }

@@ -80,7 +80,7 @@ impl Model {
     fn op(&self, op: Option<Op>) -> io::Result<()> {
         let mut inner = self.0.borrow_mut();
         if inner.cut.is_some_and(|cut| inner.ops >= cut) {
-            return Err(io::Error::other("no power"));
+            return Err(io::Error::other("the simulated disk has lost power"));
         }
         inner.ops += 1;
         if let Some(op) = op {
