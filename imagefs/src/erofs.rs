@@ -504,7 +504,7 @@ impl Writer {
     fn finish(mut self) -> Vec<u8> {
         assert!(
             self.bytes.len() <= self.size,
-            "an EROFS index record is longer than its declared size"
+            "internal error: an image layer's EROFS metadata is larger than calculated"
         );
         self.bytes.resize(self.size, 0);
         self.bytes

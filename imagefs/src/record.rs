@@ -284,15 +284,15 @@ impl ImageRecord {
                     record
                 })
             }
-            _ => return Err(bad("unknown image record version".into())),
+            _ => return Err(bad("the image metadata is corrupt or needs a newer Quelea".into())),
         };
         let record: ImageRecord = read.map_err(|e| bad(e.to_string()))?;
         if record.layers.len() > LAYERS_MAX {
-            return Err(bad("too many layers".into()));
+            return Err(bad("the image has too many layers".into()));
         }
         reference(&record.reference)?;
         if record.origin.len() > ORIGIN_BYTES_MAX {
-            return Err(bad("the origin registry name is too long".into()));
+            return Err(bad("the name of the image's registry is too long".into()));
         }
         Ok(record)
     }

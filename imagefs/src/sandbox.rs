@@ -53,7 +53,7 @@ pub fn sandbox_main(args: &[String], confine: impl FnOnce() -> Result<()>) -> Re
             sys::decompress(Channel::new(Side::Child, map()?, output), map()?, map()?)
         }
         [job, size] => scan::serve(job, &input, size.parse().map_err(invalid)?, output),
-        _ => Err(invalid("unexpected arguments for the layer sandbox")),
+        _ => Err(invalid("internal error: the layer parser was started with unexpected arguments")),
     }
 }
 

@@ -109,13 +109,13 @@ impl Tar<'_> {
                 _ => (1..=open).contains(&depth) && depth <= ENTRY_DEPTH_MAX && is_component(&name),
             };
             if !valid {
-                return Err(self.failure("invalid directory entry"));
+                return Err(self.failure("the layer has an invalid directory entry"));
             }
             open = depth + usize::from(is_dir);
             sink(Entry { depth, name, id, node })
         })?;
         if open == 0 {
-            Err(self.failure("the layer scanner reported no root directory"))
+            Err(self.failure("internal error: no root directory was found in the image layer"))
         } else {
             Ok(())
         }
@@ -143,7 +143,7 @@ impl Tar<'_> {
                 }
                 DATA | INHERIT => sink(tag, payload),
                 FAULT => Err(self.decode::<TarError>(payload)?.into()),
-                _ => Err(self.failure("unknown frame from the layer scanner")),
+                _ => Err(self.failure("internal error: the layer parser sent an unknown message")),
             }
         };
         let Some(command) = self.sandbox else { return self.scan(job, &mut handle) };
@@ -161,7 +161,7 @@ impl Tar<'_> {
 
     fn decode<T: DeserializeOwned>(&self, payload: &[u8]) -> Result<T> {
         postcard::from_bytes(payload)
-            .map_err(|_| self.failure("malformed frame from the layer scanner"))
+            .map_err(|_| self.failure("internal error: the layer parser sent a malformed message"))
     }
 
     fn failure(&self, detail: impl ToString) -> Error {
@@ -258,7 +258,7 @@ fn read_frame(output: &mut impl io::BufRead, payload: &mut Vec<u8>) -> io::Resul
     let [tag, length @ ..] = head;
     let length = u32::from_le_bytes(length) as usize;
     if length > FRAME_BYTES_MAX {
-        return Err(invalid("oversized frame from the layer scanner"));
+        return Err(invalid("internal error: the layer parser sent an oversized message"));
     }
     payload.resize(length, 0);
     output.read_exact(payload)?;
@@ -268,7 +268,7 @@ fn read_frame(output: &mut impl io::BufRead, payload: &mut Vec<u8>) -> io::Resul
 /// Runs a job in the sandbox process and writes its frames to `output`.
 pub(crate) fn serve(job: &str, file: &File, size_bytes: u64, output: File) -> io::Result<()> {
     let job = [Job::Index, Job::Entries, Job::Members].into_iter().find(|j| j.argument() == job);
-    let job = job.ok_or_else(|| invalid("unknown job for the layer scanner"))?;
+    let job = job.ok_or_else(|| invalid("internal error: unknown layer parser request"))?;
     let mut output = BufWriter::new(output);
     let tar = Tar { file, path: Path::new("standard input"), size_bytes, sandbox: None };
     let scanned = tar.scan(job, &mut |tag, payload| {

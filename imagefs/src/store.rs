@@ -416,7 +416,7 @@ impl Store {
             let manifest = record.manifest_digest;
             return Err(Error::Inconsistent {
                 manifest,
-                why: "the image record does not match the manifest",
+                why: "the stored image metadata does not match the manifest",
             });
         }
         image.record.origin.clone_from(&record.origin);

@@ -169,7 +169,7 @@ impl Archive {
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        self.write(&mut out).expect("writing to a Vec cannot fail");
+        self.write(&mut out).expect("internal error: cannot write the initramfs to memory");
         out
     }
 }

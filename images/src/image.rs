@@ -158,7 +158,7 @@ impl Initramfs {
         // A plain segment must start at a multiple of four; the kernel skips zeros before it.
         bytes.resize(bytes.len().next_multiple_of(512), 0);
         if !self.set.strips_modules() {
-            modules.write(&mut bytes).expect("writing to a Vec cannot fail");
+            modules.write(&mut bytes).expect("internal error: cannot buffer the initramfs");
         }
         Ok(bytes)
     }

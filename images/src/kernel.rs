@@ -111,12 +111,12 @@ impl Kernel {
             found.next().is_none().then_some(first)
         };
         let vmlinuz = only(root.join("boot"), "vmlinuz-")
-            .ok_or_else(|| bad("expected exactly one vmlinuz"))?;
+            .ok_or_else(|| bad("the package must contain exactly one vmlinuz"))?;
         // bookworm has /lib, trixie /usr/lib.
         let modules = ["lib/modules", "usr/lib/modules"]
             .into_iter()
             .find_map(|dir| only(root.join(dir), ""))
-            .ok_or_else(|| bad("expected exactly one module directory"))?;
+            .ok_or_else(|| bad("the package must contain exactly one module directory"))?;
         let release = modules
             .file_name()
             .and_then(|name| name.to_str())

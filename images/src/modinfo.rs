@@ -31,7 +31,7 @@ impl ModInfo {
         let elf = unpacked(path)?;
         let none = || Error::BadModule {
             path: path.into(),
-            what: "not an ELF64 file with a .modinfo section",
+            what: "not a 64-bit Linux kernel module (no ELF .modinfo section)",
         };
         Ok(Self::parse(elf_section(&elf, b".modinfo").ok_or_else(none)?))
     }

@@ -51,7 +51,7 @@ pub fn append(program: &[u8], sections: &[(&str, u64)]) -> Result<Layout> {
         return Err(bad("too many sections to add to the EFI stub"));
     }
     if end > headers.headers_bytes {
-        return Err(bad("the EFI stub has no room for another section header"));
+        return Err(bad("the EFI stub has no room for another section header; use another stub"));
     }
     let (mut address, mut raw) = (0u64, headers.headers_bytes as u64);
     for index in 0..headers.sections {
@@ -64,7 +64,7 @@ pub fn append(program: &[u8], sections: &[(&str, u64)]) -> Result<Layout> {
     }
     let own = usize::try_from(raw).ok().and_then(|n| program.get(..n));
     let mut head = own
-        .ok_or_else(|| bad("a section of the EFI stub extends past the end of the file"))?
+        .ok_or_else(|| bad("the EFI stub is truncated: a section ends past the end of the file"))?
         .to_vec();
     raw = raw.next_multiple_of(headers.file_alignment.into());
     head.resize(raw as usize, 0);
@@ -72,7 +72,7 @@ pub fn append(program: &[u8], sections: &[(&str, u64)]) -> Result<Layout> {
     let page = u64::from(PAGE.max(headers.section_alignment));
     for (index, (name, bytes)) in sections.iter().enumerate() {
         if name.len() > 8 || name.is_empty() {
-            return Err(bad("a PE section name must have 1 to 8 bytes"));
+            return Err(bad("internal error: an EFI section name is not 1 to 8 bytes long"));
         }
         address = address.next_multiple_of(page);
         let padded = bytes.next_multiple_of(headers.file_alignment.into());
@@ -112,11 +112,11 @@ pub fn append(program: &[u8], sections: &[(&str, u64)]) -> Result<Layout> {
 
 fn parse(program: &[u8]) -> Result<Headers> {
     if program.get(..2) != Some(b"MZ") {
-        return Err(bad("the EFI stub has no MZ signature"));
+        return Err(bad("the EFI stub is not an EFI program (no MZ signature)"));
     }
     let pe = u32_at(program, 0x3c)? as usize;
     if pe.checked_add(4).and_then(|end| program.get(pe..end)) != Some(b"PE\0\0") {
-        return Err(bad("the EFI stub has no PE signature"));
+        return Err(bad("the EFI stub is not an EFI program (no PE signature)"));
     }
     let (coff, optional) = (pe + 4, pe + 24);
     if u16_at(program, coff)? != 0x8664 || u16_at(program, optional)? != 0x20b {
@@ -133,7 +133,7 @@ fn parse(program: &[u8]) -> Result<Headers> {
         headers_bytes: u32_at(program, optional + 60)? as usize,
     };
     if !headers.section_alignment.is_power_of_two() || !headers.file_alignment.is_power_of_two() {
-        return Err(bad("an alignment in the EFI stub is not a power of two"));
+        return Err(bad("the EFI stub is corrupt: an alignment is not a power of two"));
     }
     // IMAGE_DIRECTORY_ENTRY_SECURITY: adding sections would break the signature.
     if u32_at(program, optional + 108)? > 4 && u32_at(program, optional + 112 + 4 * 8 + 4)? != 0 {
@@ -221,7 +221,7 @@ pub(crate) mod tests {
             Err(Error::Pe { what }) => what,
             other => panic!("{other:?}"),
         };
-        assert_eq!(refused(b"ELF", &[]), "the EFI stub has no MZ signature");
+        assert_eq!(refused(b"ELF", &[]), "the EFI stub is not an EFI program (no MZ signature)");
         let mut p = program();
         p[0x44] = 0x4c;
         assert_eq!(refused(&p, &[]), "the EFI stub is not for x86-64");
@@ -231,12 +231,12 @@ pub(crate) mod tests {
         assert_eq!(refused(&p, &[]), "the EFI stub is signed; use an unsigned stub");
         assert_eq!(
             refused(&program(), &[(".toolong1", 1)]),
-            "a PE section name must have 1 to 8 bytes"
+            "internal error: an EFI section name is not 1 to 8 bytes long"
         );
         assert_eq!(refused(&program(), &[(".a", 1 << 32)]), "the EFI image would be too large");
         assert_eq!(
             refused(&program(), &[(".a", 1); 12]),
-            "the EFI stub has no room for another section header"
+            "the EFI stub has no room for another section header; use another stub"
         );
         assert_eq!(
             refused(&program(), &[(".a", 1); 17]),

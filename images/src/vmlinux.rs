@@ -21,7 +21,7 @@ pub fn extract(bz: &[u8]) -> Result<Vec<u8>> {
         Ok(u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]) as usize)
     };
     if bz.get(0x202..0x206) != Some(b"HdrS") {
-        return Err(bad("the HdrS boot signature is missing"));
+        return Err(bad("the file is not an x86 Linux kernel (no bzImage boot signature)"));
     }
     let setup_sectors = match bz.get(0x1f1) {
         Some(0) => 4,

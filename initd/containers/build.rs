@@ -6,7 +6,9 @@ use std::process::Command;
 
 fn main() {
     println!("cargo::rerun-if-changed=pid1/main.rs");
-    let var = |name: &str| std::env::var(name).unwrap_or_else(|_| panic!("cargo sets {name}"));
+    let var = |name: &str| {
+        std::env::var(name).unwrap_or_else(|_| panic!("{name} is not set; build with cargo"))
+    };
     let out = PathBuf::from(var("OUT_DIR")).join("pid1");
     let mut rustc = Command::new(var("RUSTC"));
     rustc
@@ -23,6 +25,6 @@ fn main() {
     if let Ok(linker) = std::env::var("RUSTC_LINKER") {
         rustc.arg("-C").arg(format!("linker={linker}"));
     }
-    let done = rustc.status().expect("rustc of this cargo");
+    let done = rustc.status().expect("cannot run rustc to build pid1/main.rs");
     assert!(done.success(), "pid1/main.rs does not build: {done}");
 }

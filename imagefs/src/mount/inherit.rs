@@ -84,7 +84,7 @@ fn open(root: &File, path: &[u8], flags: OFlags) -> Result<File, Errno> {
 }
 
 fn look_up(lower: &Lower, path: &[u8]) -> Result<Lookup> {
-    let io = |e| Error::io("open a path in layer", String::from_utf8_lossy(path).as_ref(), e);
+    let io = |e| Error::io("open the layer's path", String::from_utf8_lossy(path).as_ref(), e);
     match open(&lower.root, path, OFlags::RDONLY | OFlags::DIRECTORY) {
         Ok(_) if lower.inherit.contains(path) => Ok(Lookup::Undeclared),
         Ok(dir) => Ok(Lookup::Declared(Box::new(dir))),
@@ -111,7 +111,7 @@ fn look_up(lower: &Lower, path: &[u8]) -> Result<Lookup> {
 /// Whether a directory above an absent path is opaque in this layer.
 fn hides_above(lower: &Lower, path: &[u8]) -> Result<Lookup> {
     let io =
-        |e| Error::io("read the overlay attribute of", String::from_utf8_lossy(path).as_ref(), e);
+        |e| Error::io("read the overlayfs xattrs of", String::from_utf8_lossy(path).as_ref(), e);
     let above = std::iter::once(&b""[..]).chain(prefixes(path).map(|(_, p)| p));
     for part in above {
         let dir = match open(&lower.root, part, OFlags::RDONLY | OFlags::DIRECTORY) {

@@ -71,7 +71,8 @@ pub(super) fn assemble(
         _ => None,
     };
     if let Some(from) = from {
-        base::copy_attributes(from, &top).map_err(|e| Error::io("set the attributes of", &u, e))?;
+        base::copy_attributes(from, &top)
+            .map_err(|e| Error::io("set the owner and mode of", &u, e))?;
     }
     let rootfs = holder.rootfs();
     disk::make_dir(&rootfs)?;
@@ -91,12 +92,12 @@ pub(super) fn assemble(
             base::copy_attributes(from, &to.as_fd())
         };
         let partial_guard = || rootfs.join(String::from_utf8_lossy(path).as_ref());
-        set(from).map_err(|e| Error::io("set the attributes of", partial_guard(), e))?;
+        set(from).map_err(|e| Error::io("set the owner and mode of", partial_guard(), e))?;
     }
     for one in &through {
         let partial_guard = || rootfs.join(String::from_utf8_lossy(&one.link).as_ref());
         one.mend(&root, &lowers).map_err(|e| {
-            Error::io("recreate the layers' files under the target of symlink", partial_guard(), e)
+            Error::io("put the image's files in the target of the symlink", partial_guard(), e)
         })?;
     }
     base::complete(&root, &rootfs, owner)
@@ -189,7 +190,7 @@ fn make_upper(holder: &Holder, upper: &Upper) -> Result<PathBuf> {
             disk::remove_tree(dir)?;
             std::fs::create_dir_all(dir).map_err(|e| Error::io("mkdir", dir, e))?;
             if let Some(quota) = quota {
-                quota::set(dir, *quota).map_err(|e| Error::io("set the quota of", dir, e))?;
+                quota::set(dir, *quota).map_err(|e| Error::io("set the disk quota of", dir, e))?;
             }
             Ok(dir.clone())
         }

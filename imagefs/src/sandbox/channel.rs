@@ -122,7 +122,7 @@ impl Channel {
             length if length as usize <= SLOT_BYTES && self.filled.len() < SLOTS => {
                 self.filled.push_back(length as usize);
             }
-            _ => return Err(invalid("invalid notification from the sandbox process")),
+            _ => return Err(invalid("internal error: the layer parser sent an invalid message")),
         }
         Ok(true)
     }

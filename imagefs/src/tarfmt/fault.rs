@@ -65,14 +65,14 @@ impl fmt::Display for TarFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let s = match self {
             TarFault::Checksum => "bad header checksum",
-            TarFault::Number => "bad number in header",
+            TarFault::Number => "bad number in a tar header",
             TarFault::Truncated => "truncated",
             TarFault::Trailing => "data after the end of the archive",
             TarFault::Type(t) => {
-                return write!(f, "member type {:?} is not supported", char::from(*t));
+                return write!(f, "tar entry type {:?} is not supported", char::from(*t));
             }
-            TarFault::Pax => "malformed PAX record",
-            TarFault::Extension => "extension header too long or without a member",
+            TarFault::Pax => "malformed PAX record in a tar header",
+            TarFault::Extension => "a tar extension header is too long, or no file follows it",
             TarFault::EmptyName => "empty file name",
             TarFault::DotDot => "path contains ..",
             TarFault::Nul => "name contains a NUL byte",
@@ -84,9 +84,9 @@ impl fmt::Display for TarFault {
             TarFault::HardlinkSelf => "hard link to itself",
             TarFault::HardlinkDir => "hard link to a directory",
             TarFault::RawWhiteout => "character device 0:0 is reserved for overlay whiteouts",
-            TarFault::WhiteoutName => "whiteout entry without a file name",
-            TarFault::UnexpectedData => "non-zero size on an entry type that has no data",
-            TarFault::Root => "the root entry is not a directory",
+            TarFault::WhiteoutName => "a whiteout (deleted-file marker) names no file",
+            TarFault::UnexpectedData => "a tar entry that cannot hold data has a non-zero size",
+            TarFault::Root => "the layer's root is not a directory",
             TarFault::XattrSize => "extended attributes too large",
             TarFault::XattrName => "extended attribute not supported",
             TarFault::TooMany => "too many entries in the layer",

@@ -232,7 +232,7 @@ impl Core {
         };
         if self.is_full_for(mac) {
             let event = Event::new("unknown", mac)
-                .detail("too many machines seen: DHCP request not answered");
+                .detail("the boot server is tracking too many machines: DHCP request not answered");
             return (None, vec![event]);
         }
         let is_exhausted = |pool: &Pool| pool.choose(now, mac, request.wanted).is_none();

@@ -127,7 +127,7 @@ impl Responder<'_> {
             return;
         }
         let (what, detail) = match (self.shared.save_leases)(&leases) {
-            Ok(()) => ("lease", "permanent lease saved".to_owned()),
+            Ok(()) => ("lease", "permanent DHCP lease saved".to_owned()),
             Err(error) => ("error", format!("cannot save the DHCP lease: {error}")),
         };
         for (address, mac) in leases.iter().filter(|new| self.saved.binary_search(new).is_err()) {

@@ -66,13 +66,13 @@ pub fn start(now: Duration, packet: &[u8], find: impl Fn(&str) -> Option<Bytes>)
         .map(|rest| rest.split(|b| *b == 0).map(|w| std::str::from_utf8(w).ok()).collect())
         .unwrap_or_default();
     let Some([name, mode, options @ ..]) = words.as_deref() else {
-        return refuse(4, "malformed request");
+        return refuse(4, "malformed TFTP request");
     };
     if opcode == 2 {
         return refuse(2, "uploads are not supported");
     }
     if !mode.eq_ignore_ascii_case("octet") {
-        return refuse(4, "only octet mode is supported");
+        return refuse(4, "only octet mode (binary TFTP) is supported");
     }
     let clean = name.trim_start_matches('/');
     let Some(file) = find(clean).filter(|_| name.len() <= NAME_BYTES_MAX) else {
@@ -297,12 +297,12 @@ mod tests {
         }
         assert_eq!(
             refused(&request(&["snponly.efi", "netascii"])).1,
-            "only octet mode is supported"
+            "only octet mode (binary TFTP) is supported"
         );
         let mut write = request(&["snponly.efi", "octet"]);
         write[1] = 2;
         assert_eq!(refused(&write).1, "uploads are not supported");
-        assert_eq!(refused(b"\0\x01\xff\xff\0").1, "malformed request");
+        assert_eq!(refused(b"\0\x01\xff\xff\0").1, "malformed TFTP request");
         assert_eq!(start(ZERO, b"\0\x04\0\x01", find), Start::Ignore);
         assert_eq!(start(ZERO, b"", find), Start::Ignore);
     }

@@ -93,7 +93,7 @@ impl Cgroups {
         for process in processes.lines() {
             match write(&holder.join("cgroup.procs"), process) {
                 Ok(()) | Err(Errno::SRCH) => {}
-                Err(e) => return Err(Error::sys("move a process to", holder.display(), e)),
+                Err(e) => return Err(Error::sys("move a process to cgroup", holder.display(), e)),
             }
         }
         let controllers = controllers.split_whitespace().map(str::to_owned).collect();

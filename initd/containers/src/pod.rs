@@ -416,7 +416,7 @@ impl PodSpec {
     /// # Errors
     /// [`Error::Spec`] when it is larger than [`SPEC_BYTES_MAX`].
     pub fn encode(&self) -> Result<Vec<u8>> {
-        let too_big = Error::Spec { field: "pod".into(), why: "larger than 1 MiB" };
+        let too_big = Error::Spec { field: "pod".into(), why: "the spec is larger than 1 MiB" };
         let bytes = postcard::to_extend(self, vec![SPEC_VERSION]).map_err(|_| too_big.clone())?;
         if bytes.len() > SPEC_BYTES_MAX { Err(too_big) } else { Ok(bytes) }
     }
@@ -429,11 +429,11 @@ impl PodSpec {
     pub fn decode(bytes: &[u8]) -> Result<Self> {
         let bad = |why| Error::Format { what: "pod spec", why };
         if bytes.len() > SPEC_BYTES_MAX {
-            return Err(bad("larger than 1 MiB"));
+            return Err(bad("the spec is larger than 1 MiB"));
         }
         let (version, body) = bytes.split_first().ok_or(bad("empty"))?;
         if *version != SPEC_VERSION {
-            return Err(bad("unsupported format version"));
+            return Err(bad("written by an incompatible Quelea version"));
         }
         let spec: Self = postcard::from_bytes(body).map_err(|_| bad("malformed"))?;
         spec.check()?;

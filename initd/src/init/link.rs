@@ -151,7 +151,9 @@ impl ToAgent {
                 Ok(Self::Phase { phase, reason: reason_line(reason) })
             }
             "drain" => {
-                let (ms, power) = rest.split_once(' ').ok_or_else(|| bad("drain MS POWER"))?;
+                let (ms, power) = rest
+                    .split_once(' ')
+                    .ok_or_else(|| bad("expected a timeout and a power action after `drain`"))?;
                 let within_ms = ms
                     .parse()
                     .map_err(|_| bad("expected a timeout in milliseconds after `drain`"))?;
@@ -238,7 +240,7 @@ impl AgentEnd {
         if TAKEN.swap(true, Ordering::Relaxed) {
             return Ok(None);
         }
-        let no = |_| bad("the file descriptor in QUELEA_INIT is not a packet socket");
+        let no = |_| bad("the file descriptor in QUELEA_INIT is not a socket to PID 1");
         let fd = sys::inherited_fd(number).map_err(no)?;
         if rustix::net::sockopt::socket_type(&fd).map_err(no)? != SocketType::SEQPACKET {
             // The descriptor belongs to other code, so it must stay open.

@@ -176,7 +176,7 @@ impl Boot {
         let wait = Duration::from_secs(u64::from(self.cmdline.net_wait_s));
         match read_line(stdout, wait, &mut self.watchdog) {
             Some(line) if line == "off" => {
-                log!("net: off, as configured");
+                log!("net: off, as configured on the kernel command line");
                 lo.is_ok()
             }
             Some(line) => {

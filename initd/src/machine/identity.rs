@@ -65,7 +65,7 @@ fn rejection_reason(uuid: &str) -> Option<&'static str> {
     let mut bytes = digits.chunks(2);
     let first = digits.get(..2);
     if bytes.all(|byte| Some(byte) == first) {
-        return Some("all its bytes are equal");
+        return Some("the UUID is one repeated byte");
     }
     PLACEHOLDERS.contains(&uuid).then_some("a known vendor placeholder")
 }

@@ -165,7 +165,7 @@ impl Netd {
             self.nics.keys().copied().filter(|n| links.iter().all(|l| l.index != *n)).collect();
         for index in &gone {
             if let Some(mut nic) = self.nics.remove(index) {
-                nic.lose("device gone");
+                nic.lose("was unplugged");
             }
         }
         for link in &links {

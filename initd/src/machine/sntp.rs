@@ -90,7 +90,7 @@ impl Refusal {
             Self::Unsynchronised => "the NTP server is not synchronized",
             Self::Denied => "the NTP server denies access",
             Self::Rate => "the NTP server is rate-limiting this client",
-            Self::Distance => "the NTP server's root distance is too large",
+            Self::Distance => "the NTP server is too inaccurate (root distance too large)",
             Self::Delay => "the NTP response is late or has inconsistent timestamps",
             Self::Implausible => "the time is before the boot image was built, or decades later",
         }

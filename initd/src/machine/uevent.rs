@@ -49,7 +49,7 @@ pub(crate) fn main() -> i32 {
         let mut aliases = BTreeSet::new();
         let whole = gather(&socket, &mut aliases);
         if !whole {
-            log_report("lost events", &Coldplug::open().run_quietly());
+            log_report("rescan after missed device events", &Coldplug::open().run_quietly());
         } else if !aliases.is_empty() {
             let mut coldplug = Coldplug::open();
             let mut sum = Report::default();

@@ -40,7 +40,7 @@ impl Watchdog {
     /// Opens the available device and logs which it is.
     pub(super) fn open(mode: WatchdogMode) -> Self {
         if mode == WatchdogMode::Off {
-            log!("watchdog: off, as configured");
+            log!("watchdog: off, as configured on the kernel command line");
             return Self::none();
         }
         let there = DEVICES.into_iter().find(|path| Path::new(path).exists());

@@ -75,7 +75,7 @@ pub enum MachineError {
     #[error("state = {state:?}: {error}")]
     State { state: String, error: InvalidWish },
     /// The kernel arguments would break the iPXE script.
-    #[error("`cmdline` and `state` must be one line without $")]
+    #[error("`cmdline` and `state` must be one line without $ characters")]
     Cmdline,
     /// `join` has more than [`JOIN_MAX`] entries.
     #[error("`join` has {count} entries; the limit is {}", JOIN_MAX)]

@@ -168,7 +168,7 @@ pub fn restrict(cgroup: &Path, rules: &[Rule]) -> Result<()> {
         .map_err(|e| Error::sys("open", cgroup.display(), e))?;
     load(rules)
         .and_then(|program| attach(dir.as_fd(), &program))
-        .map_err(|e| Error::sys("attach device filter to", cgroup.display(), e))
+        .map_err(|e| Error::sys("attach the device filter to cgroup", cgroup.display(), e))
 }
 
 fn load(rules: &[Rule]) -> rustix::io::Result<OwnedFd> {

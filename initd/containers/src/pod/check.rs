@@ -113,10 +113,10 @@ impl ContainerSpec {
             ));
         }
         if !(1..=64).contains(&self.stop.signal) {
-            return Err(("stop.signal", "must be a signal number from 1 to 64"));
+            return Err(("stop.signal", "the stop signal must be a number from 1 to 64"));
         }
         if self.log.files == 0 || self.log.file_bytes < 4096 {
-            return Err(("log", "must allow at least one log file of at least 4096 bytes"));
+            return Err(("log", "the log limits must allow one file of 4096 bytes or more"));
         }
         if let Seccomp::Own { program, .. } = &self.seccomp
             && let Err(why) = seccomp::verify(program)
@@ -203,14 +203,14 @@ impl Resources {
             [("resources.cpu_weight", self.cpu_weight), ("resources.io_weight", self.io_weight)];
         for (field, weight) in weights {
             if weight.is_some_and(|w| !(1..=10_000).contains(&w)) {
-                return Err((field, "the weight must be 1 to 10000"));
+                return Err((field, "the CPU or I/O weight must be 1 to 10000"));
             }
         }
         let lists =
             [("resources.cpus", &self.cpus), ("resources.memory_nodes", &self.memory_nodes)];
         for (field, list) in lists {
             if list.as_deref().is_some_and(|l| !is_cpu_list(l)) {
-                return Err((field, "expected a list like 0-3,8 of numbers below 8192"));
+                return Err((field, "expected CPU or NUMA node numbers below 8192, such as 0-3,8"));
             }
         }
         if self.io.len() > super::resources::IO_LIMITS_MAX {

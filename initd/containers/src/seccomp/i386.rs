@@ -62,7 +62,8 @@ const NAMES: &str = "
 
 /// Both tables of system calls.
 pub static FILTER: LazyLock<Vec<Insn>> = LazyLock::new(|| {
-    let program = compile(&translated()).expect("a fixed profile, which a test compiles");
+    let program = compile(&translated())
+        .expect("internal error: the built-in i386 seccomp profile does not compile");
     // Without its check for the native architecture.
     let body = &program.insns()[3..];
     let head = [

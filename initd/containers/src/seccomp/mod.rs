@@ -54,7 +54,7 @@ const COMPAT_PROGRAM: Program = built_in(true);
 const fn built_in(compat: bool) -> Program {
     match compile(&table::profile(compat)) {
         Ok(program) => program,
-        Err(_) => panic!("a built-in profile does not fit"),
+        Err(_) => panic!("internal error: a built-in seccomp profile is too large for one filter"),
     }
 }
 
@@ -91,7 +91,7 @@ const ARCH: u32 = 0xc000_003e;
 const ARCH: u32 = 0xc000_00b7;
 // The low half of an argument lies first only there.
 #[cfg(not(target_endian = "little"))]
-compile_error!("the filter reads the low halves of arguments in little-endian order");
+compile_error!("the seccomp filter supports only little-endian CPUs");
 
 /// Flags of `clone` that make a namespace. CLONE_NEWTIME overlaps the exit signal and is only known
 /// to `clone3`.
@@ -128,7 +128,7 @@ struct Emitter {
 
 impl Emitter {
     const fn push(&mut self, code: u16, jt: u8, jf: u8, k: u32) {
-        assert!(self.program.len < INSNS_MAX, "INSNS_MAX is too small");
+        assert!(self.program.len < INSNS_MAX, "internal error: the seccomp filter is too long");
         self.program.insns[self.program.len] = Insn { code, jt, jf, k };
         self.program.len += 1;
     }
@@ -154,7 +154,7 @@ impl Emitter {
         }
         let mid = lo + (hi - lo) / 2;
         let left = 2 * (mid - lo) - 1;
-        assert!(left <= 255, "a jump is one byte");
+        assert!(left <= 255, "internal error: a seccomp filter jump exceeds 255 instructions");
         self.push(JGE, left as u8, 0, ranges[mid].from);
         self.tree(ranges, lo, mid);
         self.tree(ranges, mid, hi);

@@ -405,7 +405,7 @@ pub fn last_status(dir: &Path) -> Result<PodStatus> {
     let path = dir.join(STATUS_NAME);
     let bytes = std::fs::read(&path).map_err(|e| Error::io("read", path.display(), &e))?;
     wire::decode(&bytes)?
-        .ok_or(Error::Format { what: "pod status", why: "unsupported format version" })
+        .ok_or(Error::Format { what: "pod status", why: "written by another Quelea version" })
 }
 
 fn connect(dir: &Path) -> Result<OwnedFd> {

@@ -74,13 +74,13 @@ fn receive(spawner: &OwnedFd, empty: Option<EmptyNamespace>) -> Result<(PodSpec,
     let Some(Request::Launch { netns, tun, userns }) = wire::decode::<Request>(bytes)? else {
         return Err(Error::Format {
             what: "request to the pod supervisor",
-            why: "expected a launch request of this version",
+            why: "not a launch request; the agent may run a different Quelea version",
         });
     };
     let mut fds = fds.into_iter();
     let missing = || Error::Format {
         what: "request to the pod supervisor",
-        why: "a file descriptor is missing",
+        why: "the agent passed too few file descriptors",
     };
     let mut next = |there: bool| {
         if there { fds.next().map(Some).ok_or_else(missing) } else { Ok(None) }
@@ -120,7 +120,7 @@ fn read_spec(fd: &OwnedFd) -> Result<Vec<u8>> {
     let size = rustix::fs::fstat(fd).map_err(fail)?.st_size;
     let size = usize::try_from(size).unwrap_or(usize::MAX);
     if size > SPEC_BYTES_MAX {
-        return Err(Error::Format { what: "pod spec", why: "larger than 1 MiB" });
+        return Err(Error::Format { what: "pod spec", why: "the spec is larger than 1 MiB" });
     }
     let mut bytes = vec![0; size];
     let mut done = 0;

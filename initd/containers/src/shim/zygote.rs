@@ -160,7 +160,7 @@ fn execute(
 ) -> Result<OwnedFd> {
     let path = CString::new(exe.as_os_str().as_bytes()).map_err(|_| Error::Spec {
         field: "path of the pod supervisor".into(),
-        why: "contains a NUL byte",
+        why: "the path contains a NUL byte",
     })?;
     let null = rustix::fs::open("/dev/null", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())
         .map_err(|e| Error::sys("open", "/dev/null", e))?;

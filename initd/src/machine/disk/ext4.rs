@@ -76,7 +76,7 @@ pub enum Damage {
     OnlyBackup,
     #[error("the file system ({bytes} bytes) is larger than the device ({device_bytes} bytes)")]
     Truncated { bytes: u64, device_bytes: u64 },
-    #[error("the ext4 file system has no journal on the same disk")]
+    #[error("the ext4 file system has no journal on the same disk, which Quelea requires")]
     NoJournal,
     #[error("the kernel has found errors in the file system; run fsck.ext4 on another machine")]
     Errors,
