@@ -85,7 +85,7 @@ pub enum MemberState {
 
 /// An input of [`Sched::step`](crate::Sched::step).
 #[derive(Clone, Debug)]
-#[allow(clippy::large_enum_variant, reason = "passed to one step, never stored")]
+#[allow(clippy::large_enum_variant, reason = "inputs are never stored, so size is harmless")]
 pub enum Input<'a> {
     /// A member changed. This node itself is always alive and need not be fed.
     Member { name: &'a str, state: MemberState },
@@ -236,7 +236,7 @@ impl Claim {
 
 /// An action for the caller.
 #[derive(Clone, Debug)]
-#[allow(clippy::large_enum_variant, reason = "a few at a time, taken apart at once")]
+#[allow(clippy::large_enum_variant, reason = "outputs are short-lived, so size is harmless")]
 pub enum Output {
     /// Write a record of this node, or a rollout record.
     Put {

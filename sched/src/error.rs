@@ -11,7 +11,7 @@ pub enum Error {
         what: &'static str,
     },
     /// A field is there but does not hold what its tag says.
-    #[error("cannot decode field {tag} of the {what}")]
+    #[error("the {what} is malformed: cannot decode field {tag}")]
     Field { what: &'static str, tag: u16 },
     /// A field of a later build that no reader may skip.
     #[error("{what} has the required field {tag} from a newer version; upgrade this node")]
@@ -25,18 +25,24 @@ pub enum Error {
         max: usize,
     },
     /// A version this build does not know.
-    #[error("{what} has the unsupported format version {found}")]
+    #[error(
+        "{what} has the unsupported format version {found}; check that all nodes run \
+             compatible Quelea versions"
+    )]
     Version { what: &'static str, found: u8 },
     /// A node wrote a record that belongs to another node.
-    #[error("record was written by {writer}, which does not own it")]
+    #[error("node {writer} tried to write a scheduler record that belongs to another node")]
     WrongWriter { writer: String },
     /// The key of a claim does not end with a seat number.
-    #[error("pod record key ends with {text:?} instead of a number")]
+    #[error("malformed pod record: its key ends with {text:?} instead of a number")]
     InvalidSeat { text: String },
     /// The body of a claim names another node or seat than its key.
-    #[error("pod record does not match its key: the body names record {seat} of node {node}")]
+    #[error(
+        "malformed pod record: it claims to be record {seat} of node {node}, but is stored \
+             under another key"
+    )]
     WrongSeat { node: String, seat: u32 },
     /// The id of a claim is not one that its node can have made.
-    #[error("pod ID {id:?} does not belong to node {node}")]
+    #[error("malformed pod record: pod ID {id:?} does not belong to node {node}")]
     ForeignId { node: String, id: String },
 }

@@ -250,7 +250,10 @@ impl Message {
     pub fn encode(&self) -> Result<Vec<u8>, Error> {
         let mut bytes = vec![VERSION];
         // Serialising plain owned data into a Vec has no failing case.
-        bytes.extend(postcard::to_allocvec(self).expect("plain data into a Vec cannot fail"));
+        bytes.extend(postcard::to_allocvec(self).expect(
+            "internal error: cannot encode a \
+                 scheduler message",
+        ));
         if bytes.len() > MESSAGE_MAX {
             return Err(Error::TooLarge { what: "message", size: bytes.len(), max: MESSAGE_MAX });
         }

@@ -86,9 +86,9 @@ impl fmt::Display for ScaleReason {
             Self::Metric => "to meet the metric target",
             Self::Requests => "to meet the requests target",
             Self::SiteLost => "a site is unreachable",
-            Self::SitesReachable => "all sites reachable",
-            Self::Idle => "no requests",
-            Self::Request => "a request arrived",
+            Self::SitesReachable => "all sites are reachable",
+            Self::Idle => "the app gets no requests",
+            Self::Request => "a request arrived for the idle app",
         })
     }
 }

@@ -192,7 +192,10 @@ impl Planner<'_> {
                     let found = subjects[*app].destination(self.view, *at, Some(to));
                     if found.is_some_and(|(_, there, here)| there <= here) {
                         let (high, low) = (high / 10_000, low / 10_000);
-                        let reason = format!("{from} is {high}% reserved, {to} {low}%");
+                        let reason = format!(
+                            "pods reserve {high}% of node {from}, but only \
+                 {low}% of node {to}"
+                        );
                         self.commit(&mut subjects[*app], *at, to.clone(), reason);
                         return true;
                     }

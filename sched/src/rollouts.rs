@@ -21,7 +21,10 @@ impl Rollouts {
 
     pub(crate) fn insert(&mut self, node: &str, record: &RolloutRecord) {
         // Without tags it is faster to read than the map's body, and has no size limit.
-        let bytes = postcard::to_allocvec(record).expect("plain data into a Vec cannot fail");
+        let bytes = postcard::to_allocvec(record).expect(
+            "internal error: cannot encode a rollout \
+                 record",
+        );
         match self.search(node) {
             Ok(at) => self.0[at].1 = bytes[..].into(),
             Err(at) => compact::insert_tight(&mut self.0, at, (node.into(), bytes[..].into())),
@@ -38,5 +41,5 @@ impl Rollouts {
 }
 
 fn decode(bytes: &[u8]) -> RolloutRecord {
-    postcard::from_bytes(bytes).expect("this build encoded it")
+    postcard::from_bytes(bytes).expect("internal error: cannot decode a rollout record")
 }

@@ -31,7 +31,10 @@ impl Writer {
             return self.field(tag, bytes);
         }
         // Serialising plain owned data into a Vec has no failing case: no IO, no unsized sequences.
-        let bytes = postcard::to_allocvec(value).expect("plain data into a Vec cannot fail");
+        let bytes = postcard::to_allocvec(value).expect(
+            "internal error: cannot encode a record \
+                 field",
+        );
         self.field(tag, &bytes);
     }
 

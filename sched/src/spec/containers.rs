@@ -42,7 +42,10 @@ impl Containers {
     }
 
     fn unpack(&self) -> Vec<Container> {
-        postcard::from_bytes(&self.packed).expect("the round trip was checked when it was packed")
+        postcard::from_bytes(&self.packed).expect(
+            "internal error: cannot decode a spec's \
+                 containers",
+        )
     }
 }
 
@@ -63,7 +66,7 @@ impl Deref for Containers {
 impl DerefMut for Containers {
     fn deref_mut(&mut self) -> &mut Vec<Container> {
         *self = self.decoded.take().unwrap_or_else(|| self.unpack()).into();
-        self.decoded.get_mut().expect("it was just set")
+        self.decoded.get_mut().expect("internal error: a spec's containers were not decoded")
     }
 }
 

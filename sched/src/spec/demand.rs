@@ -121,7 +121,10 @@ impl Demand {
             Self::HostTool(path) => {
                 let line =
                     format!(r#"[grants] host_tools = [{path:?}, "/lib", "/lib64", "/usr/lib"]"#);
-                format!("for the program and its libraries, {}", in_node_toml(&line))
+                format!(
+                    "to let pods use the host program and its libraries, {}",
+                    in_node_toml(&line)
+                )
             }
             Self::Seccomp(name) => {
                 let line =
@@ -169,10 +172,11 @@ impl fmt::Display for Demand {
             Self::HostTool(path) => write!(f, "the permission to run {path} of the host"),
             Self::Seccomp(name) => write!(f, "a system call filter named {name}"),
             Self::Rlimit(name) => write!(f, "permission to raise the rlimit {name} this high"),
-            Self::HostPath(path) => write!(f, "a grant for the path {path} of the host"),
+            Self::HostPath(path) => write!(f, "the permission to mount {path} of the host"),
             Self::DiskClass(class) => write!(f, "a disk for volumes of the class {class}"),
             Self::Scheduling(_) => f.write_str(
-                "a Quelea version with `with`, `apart`, `priority`, [scale] and counted devices",
+                "a Quelea version that supports affinity, priorities, autoscaling and \
+                 device counts",
             ),
         }
     }

@@ -11,7 +11,7 @@ use super::AppKey;
 use crate::packed::{self, ClaimId};
 use crate::record::ClaimRecord;
 
-const ENCODES: &str = "plain data into a Vec cannot fail";
+const ENCODES: &str = "internal error: cannot encode a pod record";
 
 /// A claim's record, borrowed or unpacked for the caller.
 #[derive(Debug)]

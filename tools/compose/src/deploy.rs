@@ -38,7 +38,8 @@ pub(crate) fn deploy(
             "restart_policy" => {}
             "update_config" => update(scope, value)?,
             "rollback_config" => {
-                let note = "ignored; a rollback uses the same settings as the update";
+                let note = "separate rollback settings are ignored; a rollback uses the same \
+                 settings as the update";
                 cx.notes.add(Weight::Needless, "deploy.rollback_config", service, &key.at, note);
             }
             "endpoint_mode" => cx.needless("deploy.endpoint_mode"),
@@ -87,7 +88,8 @@ fn reservations(
             // `devices::translate` reads it.
             "devices" => {}
             name => {
-                let note = "this reservation is not supported; see `quelea spec --help devices`";
+                let note = "this resource reservation is not supported; see `quelea spec --help \
+                 devices`";
                 cx.notes.add(
                     Weight::Lacking,
                     &format!("deploy.resources.reservations.{name}"),

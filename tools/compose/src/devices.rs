@@ -88,7 +88,10 @@ impl Requests<'_> {
     }
 
     fn add_all(&mut self, kind: &str, at: &At) {
-        let text = format!("`all` becomes one device: raise the count in \"{kind}=1\" for more");
+        let text = format!(
+            "the device count `all` becomes one device: for more, raise the count \
+                 in \"{kind}=1\" in the spec"
+        );
         self.notes.add(Weight::Differs, "devices: all", self.service, at, text);
         self.add(kind, 1);
     }

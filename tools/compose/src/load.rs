@@ -306,7 +306,13 @@ impl Loader<'_> {
     ) -> Result<Node, Error> {
         let Some(extends) = service.remove("extends") else { return Ok(service) };
         let named = extends.scalar().or_else(|| extends.get("service")?.scalar());
-        let named = named.ok_or_else(|| Error::at(&extends.at, "`extends` names no `service`"))?;
+        let named = named.ok_or_else(|| {
+            Error::at(
+                &extends.at,
+                "`extends` is missing its \
+                 `service` key",
+            )
+        })?;
         let file = extends.get("file").and_then(Node::scalar);
         let file = file.map_or(path.to_owned(), |file| absolute(scope.dir, &file, &self.home));
         if above.contains(&(file.clone(), named.clone())) {
@@ -355,7 +361,10 @@ impl Loader<'_> {
             let paths: Vec<PathBuf> =
                 paths.iter().map(|path| absolute(scope.dir, path, &self.home)).collect();
             let Some(first) = paths.first() else {
-                return Err(Error::at(&entry.at, "an entry of `include` names no `path`"));
+                return Err(Error::at(
+                    &entry.at,
+                    "an entry of `include` is missing its `path` key",
+                ));
             };
             if above.contains(first) {
                 return Err(Error::at(&entry.at, format!("{} includes itself", first.display())));

@@ -96,8 +96,8 @@ impl Routes {
                     // All or none: an open route could cover the path of a guarded one.
                     Err(cause) => {
                         let text = format!(
-                            "not published: {cause}. To publish the service anyway, add x-ports: \
-                             [HOST:PORT/https]"
+                            "the service is not published: {cause}. To publish the service \
+                 anyway, add x-ports: [HOST:PORT/https]"
                         );
                         notes.add(Weight::Lacking, source, &key.name, &key.at, text);
                     }

@@ -263,8 +263,8 @@ fn oom_score_adj(
 ) -> Result<(), Error> {
     let is_negative = value.scalar().is_some_and(|text| text.parse().is_ok_and(|n: i64| n < 0));
     if is_negative {
-        let note = "a negative value becomes 0, so that pods are OOM-killed before the node's own \
-                    processes";
+        let note = "a negative `oom_score_adj` becomes 0, so that pods are OOM-killed before the \
+                 node's own processes";
         cx.notes.add(Weight::Differs, "oom_score_adj", service, &value.at, note);
     }
     table.set("oom_score_adj", if is_negative { 0 } else { number(value)? });
@@ -576,7 +576,8 @@ fn environment(cx: &mut Cx<'_>, node: &Node) -> Result<Table, Error> {
             Some(value) => table.set(&key.name, templated(&value)),
             None => {
                 table.0.retain(|(name, _)| *name != key.name);
-                let note = "not set in the shell or in .env, so not passed to the container";
+                let note = "the variable is not set in the shell or in .env, so it is not passed \
+                 to the container";
                 cx.notes.add(Weight::Needless, "environment", &key.name, &key.at, note);
             }
         }

@@ -4,7 +4,7 @@ use super::{Place, Section, key};
 
 pub const SPEC: Section = Section {
     name: "the spec",
-    what: "The top-level keys, above all tables.",
+    what: "The top-level keys of a spec; write them before the first [table] header.",
     place: Place::Top,
     keys: &[
         key(
@@ -74,8 +74,8 @@ pub const SPEC: Section = Section {
         ),
         key(
             "catch_up",
-            "How late a missed run may still begin, up to a day. Of several missed runs only the \
-             last begins. Default: 1h.",
+            "Cron apps: how late a missed run may still begin, up to a day. Of several missed \
+             runs only the last begins. Default: 1h.",
             "catch_up = \"12h\"",
         ),
         key(
@@ -153,8 +153,16 @@ pub const SPEC: Section = Section {
              other backends.",
             "container = [{ name = \"web\", image = \"nginx:1\" }]",
         ),
-        key("scale", "Autoscaling: see [scale].", "scale = { max = 10 }"),
-        key("place", "Placement: see [place].", "place = { unique = \"host\" }"),
+        key(
+            "scale",
+            "Horizontal autoscaling; its keys are listed under [scale].",
+            "scale = { max = 10 }",
+        ),
+        key(
+            "place",
+            "Which nodes the pods may run on; the keys are listed under [place].",
+            "place = { unique = \"host\" }",
+        ),
         key(
             "update",
             "How a new version replaces the old one: see [update].",

@@ -79,7 +79,8 @@ pub const CONTAINER: Section = Section {
         ),
         key(
             "stdin",
-            "What `quelea attach` writes to: `none`, a `pipe`, or a `terminal`. Default: `none`.",
+            "The container's standard input, for `quelea attach`: `none`, a `pipe`, or a \
+             `terminal`. Default: `none`.",
             "stdin = \"terminal\"",
         ),
         key(
@@ -90,17 +91,21 @@ pub const CONTAINER: Section = Section {
              `always`.",
             "restart = \"on-failure\"",
         ),
-        key("backoff", "The delay before a restart: see backoff.", "backoff = { first = \"1s\" }"),
+        key(
+            "backoff",
+            "The delay before a restart. `quelea spec --help backoff` lists the keys.",
+            "backoff = { first = \"1s\" }",
+        ),
         key(
             "stop",
-            "The stop signal and grace period: see stop.",
+            "The stop signal and grace period. `quelea spec --help stop` lists the keys.",
             "stop = { signal = \"QUIT\", grace = \"30s\" }",
         ),
         key("ports", "Named ports that the container listens on.", "ports = { http = 80 }"),
         key(
             "ready",
-            "Readiness probe: see ready. It connects to the pod's address, as clients do, so a \
-             server that listens only on 127.0.0.1 is not ready.",
+            "Readiness probe: one of `http`, `tcp`, `grpc` or `exec`. It connects to the pod's \
+             address, as clients do, so a server that listens only on 127.0.0.1 is not ready.",
             "ready = { http = \":80/healthz\" }",
         ),
         key(
@@ -111,18 +116,20 @@ pub const CONTAINER: Section = Section {
         ),
         key(
             "live",
-            "Liveness probe: a container that fails it is restarted. See ready for the keys.",
+            "Liveness probe: a container that fails it is restarted. Takes the same keys as \
+             `ready`.",
             "live = { tcp = \":80\", fail = 5 }",
         ),
         key(
             "start",
-            "Startup probe: `ready` and `live` wait until it has passed. See ready for the keys.",
+            "Startup probe: `ready` and `live` wait until it has passed. Takes the same keys as \
+             `ready`.",
             "start = { tcp = \":80\", every = \"5s\" }",
         ),
         key(
             "primary",
             "A probe that passes on the primary replica, for `role` in [service]. It runs every \
-             second, and a failure stops nothing. See ready for the keys.",
+             second, and a failure stops nothing. Takes the same keys as `ready`.",
             "primary = { http = \":8008/primary\" }",
         ),
         key(
@@ -156,7 +163,11 @@ pub const CONTAINER: Section = Section {
              node's setting.",
             "disk = \"1Gi\"",
         ),
-        key("io", "Disk bandwidth: see io.", "io = { read = \"50Mi\" }"),
+        key(
+            "io",
+            "Disk bandwidth limits. `quelea spec --help io` lists the keys.",
+            "io = { read = \"50Mi\" }",
+        ),
         key(
             "cpuset",
             "The CPUs that the container may run on, in the kernel's cpuset list format.",
@@ -180,16 +191,25 @@ pub const CONTAINER: Section = Section {
              stay writable. Default: false.",
             "read_only = true",
         ),
-        key("tmpfs", "Directories held in memory: see tmpfs.", "tmpfs = [{ path = \"/tmp\" }]"),
-        key("mounts", "The pod's volumes to mount in this container: see mounts.", "mounts = []"),
+        key(
+            "tmpfs",
+            "Directories held in memory. `quelea spec --help tmpfs` lists the keys.",
+            "tmpfs = [{ path = \"/tmp\" }]",
+        ),
+        key(
+            "mounts",
+            "The pod's volumes to mount in this container. `quelea spec --help mounts` \
+                 lists the keys.",
+            "mounts = []",
+        ),
         key(
             "secrets",
-            "The secrets to mount: see secrets.",
+            "The secrets to mount. `quelea spec --help secrets` lists the keys.",
             "secrets = [{ name = \"db-password\" }]",
         ),
         key(
             "configs",
-            "The config objects to mount: see secrets for the keys.",
+            "The config objects to mount. Takes the same keys as `secrets`.",
             "configs = [{ name = \"nginx\", path = \"/etc/nginx/nginx.conf\" }]",
         ),
         key(
@@ -202,8 +222,9 @@ pub const CONTAINER: Section = Section {
         ),
         key(
             "profile",
-            "`strict`: eight capabilities. `compat`: SETPCAP, SETFCAP, SYS_CHROOT and chroot(2) \
-             as well, as some images expect. Default: `strict`.",
+            "The security profile. `strict`: a minimal set of eight Linux capabilities. `compat`: \
+             SETPCAP, SETFCAP, SYS_CHROOT and chroot(2) as well, as some images expect. Default: \
+             `strict`.",
             "profile = \"compat\"",
         ),
         key(
@@ -217,7 +238,11 @@ pub const CONTAINER: Section = Section {
              programs), or the name of a filter installed on the nodes. Default: the profile's.",
             "seccomp = \"compat\"",
         ),
-        key("log", "Log retention: see log.", "log = { size = \"16Mi\" }"),
+        key(
+            "log",
+            "Log retention. `quelea spec --help log` lists the keys.",
+            "log = { size = \"16Mi\" }",
+        ),
     ],
     later: &["files"],
 };
@@ -240,7 +265,8 @@ pub const BACKOFF: Section = Section {
         ),
         key(
             "reset",
-            "After a run of this length the delay starts over at `first`. Default: 1m.",
+            "Once a container has run this long, its restart delay is reset to `first`. Default: \
+             1m.",
             "backoff = { reset = \"10m\" }",
         ),
     ],
@@ -339,8 +365,8 @@ pub const IO: Section = Section {
     keys: &[
         key("read", "Read limit, in bytes per second.", "io = { read = \"50Mi\" }"),
         key("write", "Write limit, in bytes per second.", "io = { write = \"20Mi\" }"),
-        key("read_ops", "Read operations per second.", "io = { read_ops = 500 }"),
-        key("write_ops", "Write operations per second.", "io = { write_ops = 500 }"),
+        key("read_ops", "Limit on disk read operations per second.", "io = { read_ops = 500 }"),
+        key("write_ops", "Limit on disk write operations per second.", "io = { write_ops = 500 }"),
         key(
             "weight",
             "The container's IO weight relative to others, 1 to 10000. Default: 100.",

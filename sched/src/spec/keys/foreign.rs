@@ -31,7 +31,7 @@ pub(super) const ELSEWHERE: &[(&str, &str)] = &[
     ("cap_drop", "caps = [\"CHOWN\"], the container's full list of capabilities; [] drops all"),
     ("privileged", "privileged containers are not supported; use `caps` and `devices`"),
     ("security_opt", "seccomp = \"compat\", profile = \"compat\""),
-    ("securityContext", "`user`, `caps`, `read_only` and `seccomp`"),
+    ("securityContext", "use the container keys `user`, `caps`, `read_only` and `seccomp`"),
     ("ulimits", "rlimits = { nofile = 65536 }"),
     (
         "mem_limit",

@@ -94,8 +94,9 @@ pub const SERVICE: Section = Section {
         ),
         key(
             "role",
-            "`primary`: only the replica whose probe `primary` passes; without one, connections \
-             are refused. `any`: all that are ready. Default: `any`.",
+            "Which replicas get connections. `primary`: only the replica whose probe `primary` \
+             passes; without one, connections are refused. `any`: all that are ready. Default: \
+             `any`.",
             "role = \"any\"",
         ),
         key(

@@ -15,8 +15,8 @@ pub const PLACE: Section = Section {
         ),
         key(
             "spread",
-            "The node labels (topology keys) to spread pods over: see spread. Default: row, then \
-             rack, both soft.",
+            "The node labels (topology keys) to spread pods over; `quelea spec --help spread` \
+             lists the keys. Default: row, then rack, both soft.",
             "spread = [{ by = \"rack\" }]",
         ),
         key(
@@ -28,7 +28,7 @@ pub const PLACE: Section = Section {
             "with",
             "Pod affinity: a pod runs only on a node that runs a pod of these apps, for each of \
              up to 8 entries. An entry is an app (`NAME`, `NAMESPACE/NAME`), a selector as in \
-             [allow], or a table: see with. Not for daemons.",
+             [allow], or a table with the keys `apps` and `by`. Not for daemons.",
             "with = [\"cache\"]",
         ),
         key(
@@ -115,7 +115,8 @@ pub const SCALE: Section = Section {
         ),
         key(
             "metric",
-            "A target for a metric that the pods export: see metric.",
+            "A target for a metric that the pods export. `quelea spec --help metric` lists the \
+             keys.",
             "metric = { http = \":9100/metrics\", name = \"queue_length\", target = 30 }",
         ),
         key(
@@ -125,8 +126,9 @@ pub const SCALE: Section = Section {
         ),
         key(
             "spill_over",
-            "By site, the replicas that are added to `min` while that site is unreachable: see \
-             sites.md. It counts as a target.",
+            "Failover capacity: for each other site (cluster), the replicas to add to `min` while \
+             that site is unreachable; see sites.md. With it, the default CPU target does not \
+             apply.",
             "spill_over = { oslo = 2 }",
         ),
     ],
@@ -211,14 +213,14 @@ pub const UPDATE: Section = Section {
         ),
         key(
             "on_failure",
-            "`undo`: roll back to the previous version. `pause`: stop the rollout. Default: \
-             `undo`.",
+            "What to do when an update fails. `undo`: roll back to the previous version. `pause`: \
+             stop the rollout. Default: `undo`.",
             "on_failure = \"pause\"",
         ),
         key(
             "canary",
-            "Canary pods that serve for `bake` before the others follow. Default: one, for \
-             `watch`.",
+            "Canary pods, which must serve for the time `bake` before the other pods are updated. \
+             Default: one pod, for the time `watch`.",
             "canary = { replicas = 2, bake = \"5m\" }",
         ),
     ],
@@ -228,7 +230,7 @@ pub const UPDATE: Section = Section {
 /// `canary` in `[update]`.
 pub const CANARY: Section = Section {
     name: "canary",
-    what: "The first pods of a new version.",
+    what: "Canary pods: the first pods of a new version, observed before the rollout continues.",
     place: Place::Table("[update.canary]", ""),
     keys: &[
         key("replicas", "Number of canary pods, from 1. Default: 1.", "replicas = 2"),

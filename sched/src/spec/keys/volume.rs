@@ -5,7 +5,7 @@ use super::{Place, Section, key};
 /// `[[volume]]`.
 pub const VOLUME: Section = Section {
     name: "[[volume]]",
-    what: "Files that containers of a pod share. At most 16.",
+    what: "A volume that the pod's containers can mount. A pod has at most 16.",
     place: Place::Table("[[volume]]", "name = \"data\"\nsize = \"1Gi\""),
     keys: &[
         key("name", "The volume's name: a-z, 0-9 and -. Required.", "name = \"data\""),
@@ -48,7 +48,7 @@ pub const VOLUME: Section = Section {
         ),
         key(
             "copy",
-            "Scheduled copies of a `local` volume: see `copy`.",
+            "Scheduled copies of a `local` volume. `quelea spec --help copy` lists the keys.",
             "kind = \"local\"\ncopy = { every = \"24h\" }",
         ),
     ],

@@ -359,7 +359,10 @@ fn mounts(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Vec<Mount> {
 
 pub(super) fn too_many(cx: &mut Cx<'_>, key: &str, tables: &[Table<'_, '_>]) {
     if let Some(extra) = tables.get(MOUNTS_MAX) {
-        cx.error(extra.span.clone(), format!("`{key}` has more than {MOUNTS_MAX} entries"));
+        cx.error(
+            extra.span.clone(),
+            format!("the list `{key}` has more than {MOUNTS_MAX} entries"),
+        );
     }
 }
 

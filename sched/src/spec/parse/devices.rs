@@ -60,7 +60,10 @@ pub(super) fn check_container(cx: &mut Cx<'_>, table: &Table<'_, '_>, container:
         && let Some((kind, _)) = container.counted_devices().next()
     {
         let span = table.get("devices").map_or(table.span.clone(), Spanned::span);
-        let message = format!("a container with `exec` cannot have counted devices (`{kind}`)");
+        let message = format!(
+            "a container with `exec` cannot request CDI devices such as GPUs \
+                 (`{kind}`)"
+        );
         let help = "run an image, or use a name that nodes grant in node.toml: [grants] devices";
         cx.error_help(span, message, help);
     }

@@ -49,7 +49,7 @@ fn published_at(text: &str) -> Result<Option<Ipv4Addr>, ValueError> {
         Ok(IpAddr::V6(ip)) if !ip.is_loopback() => {
             "leave `address` out to listen on all addresses of the nodes"
         }
-        Err(_) if bare != "localhost" => "write one like `203.0.113.7`",
+        Err(_) if bare != "localhost" => "write an IPv4 address like `203.0.113.7`",
         _ => "write `127.0.0.1` to accept connections only from the node itself",
     };
     Err(ValueError::Address { text: text.to_owned(), help })

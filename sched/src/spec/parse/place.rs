@@ -230,8 +230,8 @@ pub(super) fn update(cx: &mut Cx<'_>, top: &Table<'_, '_>, place: &Place) -> Upd
         cx.error(table.span.clone(), message);
     }
     if none(update.max_unavailable) && place.unique_host {
-        let message =
-            "`unique = \"host\"` with `max_unavailable = 0` can only update onto spare nodes";
+        let message = "`unique = \"host\"` with `max_unavailable = 0` blocks updates unless a \
+             node without a pod of the app is available";
         cx.error_help(table.span.clone(), message, "set max_unavailable = 1");
     }
     update

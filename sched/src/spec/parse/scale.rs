@@ -108,12 +108,17 @@ fn check_measurable(cx: &mut Cx<'_>, table: &Table<'_, '_>, scale: &Scale, spec:
         return;
     }
     for (key, is_used, why) in [
-        ("requests", scale.requests_milli.is_some(), "`requests` in [scale] are counted"),
-        ("latency", scale.latency_ms.is_some(), "`latency` in [scale] is measured"),
-        ("min", scale.min == 0, "with `min = 0` the app is woken by a request"),
+        (
+            "requests",
+            scale.requests_milli.is_some(),
+            "scaling on `requests` needs a published \
+                 host name",
+        ),
+        ("latency", scale.latency_ms.is_some(), "scaling on `latency` needs a published host name"),
+        ("min", scale.min == 0, "scaling to zero (`min = 0`) needs a published host name"),
     ] {
         if is_used {
-            let message = format!("{why} at the ingress, but the app publishes no host name");
+            let message = format!("{why}: the autoscaler sees requests only at the ingress");
             let help = "add [[publish]] with host = \"shop.example.com\" and to = 8080";
             cx.error_help(span(key), message, help);
         }
@@ -138,7 +143,7 @@ fn endpoint(text: &str) -> Result<(u16, String), ValueError> {
     match probe::network("http", text)? {
         Check::Http { port, path } if text.contains('/') => Ok((port, path)),
         Check::Http { port, .. } => Ok((port, "/metrics".to_owned())),
-        _ => unreachable!("the kind `http` gives an HTTP check"),
+        _ => unreachable!("internal error: the metric endpoint was not parsed as HTTP"),
     }
 }
 

@@ -109,8 +109,8 @@ fn bare_text(text: &str, start: usize, end: usize, at: usize) -> Option<Cause> {
     let line = |value: &str| key.map_or(value.to_owned(), |key| format!("{key} = {value}"));
     let quoted = in_quotes(word.trim_matches('`'));
     let help = match word.to_ascii_lowercase().as_str() {
-        "yes" | "on" | "true" => format!("{}; as text {quoted}", line("true")),
-        "no" | "off" | "false" => format!("{}; as text {quoted}", line("false")),
+        "yes" | "on" | "true" => format!("{}; or, for a string, {quoted}", line("true")),
+        "no" | "off" | "false" => format!("{}; or, for a string, {quoted}", line("false")),
         "null" | "nil" | "~" => "TOML has no null; leave the line out".to_owned(),
         _ => line(&quoted),
     };

@@ -343,7 +343,8 @@ fn environment(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) -
         {
             variable(cx, pod, &name, (true, &map, &key), &mut env, table);
         } else {
-            let note = "this source of a variable is not supported; set `value` instead";
+            let note = "this `valueFrom` source of an environment variable is not supported; set \
+                 `value` instead";
             cx.notes.add(Weight::Lacking, "env.valueFrom", &pod.object.name, &item.at, note);
         }
     }

@@ -34,13 +34,18 @@ enum AffinityError {
          in [place]"
     )]
     NodeTerms,
-    #[error("ignored for a DaemonSet, which runs on every node that matches `require`")]
+    #[error(
+        "pod affinity is ignored for a DaemonSet, which runs on every node that matches \
+             `require`"
+    )]
     Daemon,
     #[error(
         "`namespaceSelector` is not supported; name the namespaces in `with` or `apart` in [place]"
     )]
     NamespaceSelector,
-    #[error("the term selects no pods in the input files; set `with` or `apart` in [place]")]
+    #[error(
+        "the affinity term selects no pods in the input files; set `with` or `apart` in [place]"
+    )]
     NoPods,
 }
 
@@ -258,7 +263,8 @@ impl Workload<'_> {
                 let scaled = scaled_priority(value);
                 if scaled != value {
                     let text = format!(
-                        "{value} becomes {scaled}: Quelea's priorities range from -1000 to 1000"
+                        "priority {value} becomes {scaled}: Quelea's priorities range from -1000 \
+                 to 1000"
                     );
                     note(Weight::Differs, "priority", text);
                 }
@@ -275,8 +281,8 @@ impl Workload<'_> {
         let policy = self.pod.text_at("preemptionPolicy");
         let policy = policy.or_else(|| class?.node.text_at("preemptionPolicy"));
         if priority > 0 && policy.as_deref() == Some("Never") {
-            let text =
-                "`Never` is not supported; a pod can always preempt pods of a lower priority";
+            let text = "`preemptionPolicy: Never` is not supported; a pod can always preempt \
+                 pods of a lower priority";
             note(Weight::Differs, "preemptionPolicy", text.into());
         }
         if priority != 0 {

@@ -16,7 +16,7 @@ pub(crate) enum RouteError {
     Label { label: String },
     #[error("Caddy's `reverse_proxy` is supported only as {{{{upstreams PORT}}}}")]
     CaddyUpstream,
-    #[error("`{label}` is not an HTTP router; only those are supported")]
+    #[error("the Traefik label `{label}` is not an HTTP router; only HTTP routers are converted")]
     NotHttp { label: String },
     #[error("the service has no Traefik router with a `Host` rule")]
     NoRouter,
@@ -28,7 +28,7 @@ pub(crate) enum RouteError {
     TlsOptions,
     #[error("the Traefik rule {rule} uses more than `Host` and `PathPrefix`")]
     Rule { rule: String },
-    #[error("`{name}` is an internal service of Traefik")]
+    #[error("`{name}` is an internal service of Traefik, so its route cannot be converted")]
     InternalService { name: String },
     #[error("`{text}` is not a valid port")]
     Port { text: String },
@@ -36,9 +36,9 @@ pub(crate) enum RouteError {
     Annotation { key: String },
     #[error("the ingress class {class} may be meant for internal traffic only")]
     Class { class: String },
-    #[error("a default backend is not supported")]
+    #[error("an Ingress with a default backend is not supported")]
     DefaultBackend,
-    #[error("a rule without `host` is not supported")]
+    #[error("an Ingress rule without `host` is not supported")]
     NoHost,
     #[error("`pathType: Exact` is not supported")]
     ExactPath,

@@ -146,7 +146,7 @@ fn host(text: &str) -> Result<String, InvalidHost> {
             && !label.ends_with('-')
     };
     if rest.len() > 253 || !rest.split('.').all(label) {
-        return refused("write one like `shop.example.com`");
+        return refused("write a host name like `shop.example.com`");
     }
     Ok(name)
 }
