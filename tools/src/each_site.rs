@@ -53,7 +53,10 @@ fn selected(cli: &mut Cli) -> Result<Vec<String>> {
         return Ok(replicas.into_iter().map(|(site, _)| site).collect());
     }
     if let Some(name) = typed.iter().find(|name| !replicas.iter().any(|(site, _)| site == *name)) {
-        bail!("`{KEY}` in {} has no {name}: add it there, or leave it out of --site", apps.what);
+        bail!(
+            "`{KEY}` in {} has no {name}: add that site to the spec, or leave it out of --site",
+            apps.what
+        );
     }
     Ok(typed)
 }
@@ -89,7 +92,8 @@ fn run_at(mut cli: Cli, names: &[String]) -> Result<ExitCode> {
     let is_alone = sites.len() == 1 && names != [known::ALL];
     ensure!(
         is_alone || repeats(&mut cli.command),
-        "this command, or reading standard input, is not supported with several sites: name one site"
+        "this command cannot run at several sites at once (nor can any that reads standard \
+         input): name one site"
     );
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (codes, mut code) = (Codes::new(&cli), ExitCode::SUCCESS);

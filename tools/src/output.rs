@@ -93,7 +93,8 @@ pub fn list<T: Serialize>(
     Ok(())
 }
 
-/// Prints the result of a command that changed `name`: `answer` as JSON, or `message` as text.
+/// Prints the result of a command that changed `name`: `answer` as JSON, or the sentence
+/// `message` as text.
 ///
 /// # Errors
 /// `answer` cannot be serialized.
@@ -106,7 +107,7 @@ pub fn print_result(
     match format {
         Format::Json => json(answer)?,
         Format::Name => println!("{name}"),
-        Format::Table | Format::Wide => println!("{name} {message}"),
+        Format::Table | Format::Wide => println!("{message}"),
     }
     Ok(())
 }

@@ -69,7 +69,8 @@ fn print_build(built: &BuildReport, args: &Build, format: Format) -> Result<()> 
     output::list(format, &rows, COLUMNS, |r| r.name.clone())?;
     if format != Format::Name {
         println!(
-            "{} set, Linux {}: {} modules ({}) including their dependencies; quelead {}",
+            "built the boot image with the {} module set for Linux {}: {} kernel modules ({}) \
+             including their dependencies; quelead {}",
             built.set,
             built.release,
             built.modules,
@@ -78,7 +79,7 @@ fn print_build(built: &BuildReport, args: &Build, format: Format) -> Result<()> 
         );
         println!("nodes trust {} root certificates", built.root_certificates);
         println!("kernel arguments: {}", built.cmdline);
-        println!("written to {}; next: quelea boot serve {0}", args.out.display());
+        println!("the boot files are in {}; next: quelea boot serve {0}", args.out.display());
     }
     Ok(())
 }
@@ -135,7 +136,7 @@ fn banner(ready: &Ready<'_>, on: Option<&str>, format: Format) {
     let manifest = &dir.manifest;
     let of = on.map(|node| format!(" of {node}")).unwrap_or_default();
     println!(
-        "serving the {} set, Linux {}, on {}{of} {}/{}",
+        "serving the boot image ({} module set, Linux {}) on interface {}{of} {}/{}",
         manifest.set, manifest.release, interface.name, interface.address, interface.prefix
     );
     network.iter().for_each(|line| println!("{line}"));
@@ -145,8 +146,8 @@ fn banner(ready: &Ready<'_>, on: Option<&str>, format: Format) {
         UnlistedPolicy::Auto => "unlisted machines become nodes too",
     };
     match rack.named() {
-        1 => println!("1 machine is listed; {others}"),
-        named => println!("{named} machines are listed; {others}"),
+        1 => println!("1 machine is listed in rack.toml; {others}"),
+        named => println!("{named} machines are listed in rack.toml; {others}"),
     }
     if config.credentials {
         println!(

@@ -71,8 +71,11 @@ pub(super) async fn run(context: &Context, format: Format, action: &Ingress) -> 
         Ingress::Renew { host } => {
             let host = host.to_ascii_lowercase();
             ingress::renew(context, &host).await?;
-            let message = "will get a new certificate, subject to the CA's rate limit; see `quelea ingress ls`";
-            print_result(format, &host, message, &serde_json::json!({ "host": host }))
+            let message = format!(
+                "{host} will get a new certificate, subject to the CA's rate limit; see \
+                 `quelea ingress ls`"
+            );
+            print_result(format, &host, &message, &serde_json::json!({ "host": host }))
         }
     }
 }

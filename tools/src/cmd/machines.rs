@@ -35,7 +35,7 @@ pub(super) fn remove(global: &Global, args: cli::Remove) -> Result<()> {
     let data =
         if outcome.keeps_data { "; /var/lib/quelea stays, `--purge` deletes it" } else { "" };
     let answer = json!({ "name": name, "host": host, "purged": purge });
-    print_result(global.output, name, &format!("is removed from {host}{data}"), &answer)
+    print_result(global.output, name, &format!("{name} is removed from {host}{data}"), &answer)
 }
 
 /// `quelea invite`.

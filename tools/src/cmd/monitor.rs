@@ -44,7 +44,8 @@ pub(super) async fn dashboard(
 
 /// Opens the link through a private file: a command line would show the token to all local users.
 fn open_browser(link: &str) -> Result<()> {
-    let dir = std::env::var_os("XDG_RUNTIME_DIR").context("no desktop session")?;
+    let dir = std::env::var_os("XDG_RUNTIME_DIR")
+        .context("cannot open a browser: $XDG_RUNTIME_DIR is not set")?;
     let page = std::path::Path::new(&dir).join("quelea-dashboard.html");
     std::fs::write(&page, format!("<meta http-equiv=refresh content='0;url={link}'>"))?;
     let mut open = Command::new("xdg-open");

@@ -78,20 +78,22 @@ pub(super) async fn show(context: &Context, format: Format, name: &str) -> Resul
 pub(super) async fn wish(context: &Context, format: Format, name: &str, wish: &str) -> Result<()> {
     let answer = node::set_wish(context, name, wish).await?;
     let message = match wish {
-        "" => "is uncordoned and takes new pods again",
-        _ => "is cordoned and takes no new pods; undo with `quelea uncordon`",
+        "" => format!("node {name} is uncordoned and takes new pods again"),
+        _ => format!("node {name} is cordoned and takes no new pods; undo with `quelea uncordon`"),
     };
-    print_result(format, name, message, &answer)
+    print_result(format, name, &message, &answer)
 }
 
 /// `quelea drain`.
 pub(super) async fn drain(context: &Context, format: Format, args: &cli::Drain) -> Result<()> {
     if args.detach {
         let answer = node::set_wish(context, &args.target, DRAIN).await?;
-        return print_result(format, &args.target, "is being drained", &answer);
+        let message = format!("node {} is being drained", args.target);
+        return print_result(format, &args.target, &message, &answer);
     }
     let answer = node::drain(context, &args.target, args.timeout).await?;
-    print_result(format, &args.target, "is drained; undo with `quelea uncordon`", &answer)
+    let message = format!("node {} is drained; undo with `quelea uncordon`", args.target);
+    print_result(format, &args.target, &message, &answer)
 }
 
 /// `quelea reboot`, `quelea poweroff`.
@@ -104,15 +106,15 @@ pub(super) async fn power(
     let (answer, before) = node::power(context, &args.target, power).await?;
     if !args.wait {
         let message = match power {
-            Power::Reboot => "will drain and reboot",
-            Power::Off => "will drain and power off",
+            Power::Reboot => format!("node {} will drain and reboot", args.target),
+            Power::Off => format!("node {} will drain and power off", args.target),
         };
-        return print_result(format, &args.target, message, &answer);
+        return print_result(format, &args.target, &message, &answer);
     }
     let node = node::wait_for_power(context, &before, power, args.timeout).await?;
     let message = match power {
-        Power::Reboot => format!("is back, with kernel {}", node.kernel),
-        Power::Off => format!("is off ({})", node.state),
+        Power::Reboot => format!("node {} is back, with kernel {}", args.target, node.kernel),
+        Power::Off => format!("node {} is off ({})", args.target, node.state),
     };
     print_result(format, &args.target, &message, &node)
 }
@@ -159,18 +161,21 @@ pub(super) async fn console(context: &Context, format: Format, name: &str) -> Re
 
 /// `quelea retry`.
 pub(super) async fn retry(context: &Context, format: Format, name: &str) -> Result<()> {
-    print_result(format, name, "is restarting its agent", &node::retry(context, name).await?)
+    let message = format!("node {name} is restarting its agent");
+    print_result(format, name, &message, &node::retry(context, name).await?)
 }
 
 /// `quelea forget`.
 pub(super) async fn forget(context: &Context, format: Format, name: &str) -> Result<()> {
     match node::forget(context, name).await? {
         Some(node) => {
-            print_result(format, name, "is forgotten; it needs new credentials to rejoin", &node)
+            let message = format!("node {name} is forgotten; it needs new credentials to rejoin");
+            print_result(format, name, &message, &node)
         }
         None => {
-            let message = "never joined; its invite or credentials are now revoked";
-            print_result(format, name, message, &serde_json::json!({ "name": name }))
+            let message =
+                format!("node {name} never joined; its invite or credentials are now revoked");
+            print_result(format, name, &message, &serde_json::json!({ "name": name }))
         }
     }
 }
@@ -198,8 +203,8 @@ pub(super) async fn taint(
 fn print_labels(format: Format, name: &str, labels: &Labels) -> Result<()> {
     let pairs: Vec<String> = labels.iter().map(|(k, v)| format!("{k}={v}")).collect();
     let message = match pairs.as_slice() {
-        [] => "has no labels from operators".to_owned(),
-        pairs => format!("has {} from operators", pairs.join(", ")),
+        [] => format!("node {name} has no labels set by operators"),
+        pairs => format!("labels: node {name} has {} from operators", pairs.join(", ")),
     };
     print_result(format, name, &message, labels)
 }
@@ -212,7 +217,7 @@ pub(super) async fn rebalance(
 ) -> Result<()> {
     let moves = rebalance::plan(context).await?;
     if moves.is_empty() && matches!(format, Format::Table | Format::Wide) {
-        println!("no move would balance the flock better");
+        println!("nothing to rebalance: no move of a replica would even out the load on the nodes");
         return Ok(());
     }
     output::list(format, &moves, MOVES, |m| output::name(&m.namespace, &m.pod))?;
@@ -243,6 +248,7 @@ pub(super) async fn adopt(global: &Global, args: &cli::Adopt) -> Result<()> {
         }
         None => adopt::in_maintenance(&Context::find(&target)?, &args.target, &new).await?,
     };
-    let message = format!("is {}; {}", if is_up { "up" } else { "adopted" }, answer.kept);
+    let state = if is_up { "up" } else { "adopted" };
+    let message = format!("node {} is {state}; {}", args.name, answer.kept);
     print_result(global.output, &args.name, &message, &answer)
 }

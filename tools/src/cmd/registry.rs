@@ -48,20 +48,24 @@ pub(super) async fn run(context: &Context, format: Format, action: &Registry) ->
             let user = given.split_once(':').map_or("", |(user, _)| user);
             let answer = json!({ "prefix": prefix, "user": user, "readers": nodes });
             let user = if user == IDENTITY { "the owner of an identity token" } else { user };
-            let message =
-                format!("is now accessed as {user}; the login is readable on {}", nodes.join(", "));
+            let message = format!(
+                "logged in to the registry {prefix} as {user}; these nodes can read the login: {}",
+                nodes.join(", ")
+            );
             print_result(format, &prefix, &message, &answer)
         }
         Registry::Logout { prefix, namespace } => {
             let prefix = normalize(prefix)?;
             registry::log_out(context, &prefix, namespace).await?;
-            print_result(format, &prefix, "is logged out", &json!({ "prefix": prefix }))
+            let message = format!("logged out of the registry {prefix}");
+            print_result(format, &prefix, &message, &json!({ "prefix": prefix }))
         }
         Registry::Set { prefix, mirrors, only_mirrors, ca } => {
             let prefix = normalize(prefix)?;
             registry::set(context, &prefix, mirrors, *only_mirrors, ca.as_deref()).await?;
             let answer = json!({ "prefix": prefix, "mirrors": mirrors });
-            print_result(format, &prefix, "has new settings", &answer)
+            let message = format!("saved the settings of the registry {prefix}");
+            print_result(format, &prefix, &message, &answer)
         }
         // Handled by the caller, because it runs until interrupted.
         Registry::Serve { .. } => Ok(()),
@@ -69,7 +73,8 @@ pub(super) async fn run(context: &Context, format: Format, action: &Registry) ->
             let prefix = normalize(prefix)?;
             registry::unset(context, &prefix).await?;
             let answer = json!({ "prefix": prefix });
-            print_result(format, &prefix, "has the default settings again", &answer)
+            let message = format!("the registry {prefix} has the default settings again");
+            print_result(format, &prefix, &message, &answer)
         }
     }
 }

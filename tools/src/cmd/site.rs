@@ -96,7 +96,8 @@ pub(super) async fn list(context: &Context, format: Format) -> Result<()> {
     eprintln!("this site is {}; its gateways are {}", all.name, gateways.join(", "));
     for site in all.sites.iter().filter(|site| !site.up) {
         eprintln!(
-            "{0} is down: check that {0} has joined {1}, and that UDP port {2} is open between the gateways",
+            "the link to site {0} is down: check that {0} has joined {1}, and that \
+             UDP port {2} is open between the gateways",
             site.name,
             all.name,
             sites::PORT

@@ -164,7 +164,7 @@ impl Server {
         let due = self.last_cleanup.get().is_none_or(|at| at.elapsed() > POLL_INTERVAL);
         if due && let Err(error) = remove_evicted_names(&self.context).await {
             self.context
-                .note(format!("quelea: cannot remove the names of evicted images: {error:#}"));
+                .note(format!("quelea: cannot untag images that no node stores: {error:#}"));
         }
         self.last_cleanup.set(if due { Some(Instant::now()) } else { self.last_cleanup.get() });
         let digest = image.manifest_digest;

@@ -68,7 +68,10 @@ pub async fn restore(context: &Context, dir: &Path, timeout: Option<Duration>) -
     restore_kind(context, "k/", &keys, &apps, &mut summary).await?;
     for (digest, image) in images(&records)? {
         send(context, &backup, &image).await.with_context(|| {
-            format!("image {} ({digest}); run the restore again to continue", image.reference)
+            format!(
+                "cannot restore the image {} ({digest}); run the restore again to continue",
+                image.reference
+            )
         })?;
         summary.images += 1;
     }
@@ -171,17 +174,22 @@ fn is_up(app: &App, late: bool) -> bool {
 /// failed.
 fn obstacle(name: &str, restored: &Apps, apps: &BTreeMap<String, &App>) -> Option<String> {
     restored.dependencies_of([name].into_iter()).into_iter().find_map(|dependency| {
-        let state = match apps.get(&dependency) {
+        let message = match apps.get(&dependency) {
             None if restored.get(&dependency).is_none() => {
-                "is not in the backup: deploy it with `quelea run`".into()
+                format!(
+                    "{name} waits for {dependency}, which is not in the backup: deploy it with \
+                     `quelea run`"
+                )
             }
-            Some(app) if app.stopped => format!("is stopped: run `quelea start {dependency}`"),
-            Some(app) if app.phase == "failed" => {
-                format!("has failed: see `quelea why {dependency}`")
-            }
+            Some(app) if app.stopped => format!(
+                "{name} waits for {dependency}, which is stopped: run `quelea start {dependency}`"
+            ),
+            Some(app) if app.phase == "failed" => format!(
+                "{name} waits for {dependency}, which has failed: see `quelea why {dependency}`"
+            ),
             _ => return None,
         };
-        Some(format!("{name} waits for {dependency}, which {state}"))
+        Some(message)
     })
 }
 

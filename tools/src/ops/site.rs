@@ -54,7 +54,7 @@ async fn store(context: &Context, last: Option<&Record>, settings: &SiteSettings
     let body = settings.encode();
     ensure!(
         body.len() <= gossip::BODY_MAX_BYTES,
-        "the tokens of all sites together exceed {} bytes: leave a site first",
+        "too many sites are joined (their tokens exceed {} bytes): run `quelea site leave` first",
         gossip::BODY_MAX_BYTES
     );
     if last.and_then(|last| last.body.as_deref()) != Some(&body) {
@@ -164,7 +164,7 @@ fn add(settings: &mut SiteSettings, own_authority: [u8; 32], mut peer: PeerSite)
         None => {
             ensure!(
                 settings.peers.len() < PEER_SITES_MAX,
-                "a site can join at most {PEER_SITES_MAX} others: leave one first"
+                "a site can join at most {PEER_SITES_MAX} others: run `quelea site leave` first"
             );
             peer.number = settings.last_number % NUMBER_MAX + 1;
             while known.iter().any(|site| site.number == peer.number) {

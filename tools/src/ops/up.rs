@@ -262,7 +262,7 @@ fn inspect_hosts(
             continue;
         };
         if let Some(other) = machines.iter().find(|machine| machine.host.address == address) {
-            reasons.push(format!("{name}: is the same machine as {}", other.ssh.host));
+            reasons.push(format!("{name} is the same machine as {}", other.ssh.host));
             continue;
         }
         match plan(&facts) {

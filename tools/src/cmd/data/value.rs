@@ -42,7 +42,8 @@ pub(crate) async fn secret(context: &Context, format: Format, action: &Secret) -
             let value = read(source, VALUE_BYTES_MAX)?;
             let nodes = values::set_secret(context, name, &value, to).await?;
             let answer = json!({ "name": name, "readers": nodes });
-            print_result(format, name, &format!("is encrypted for {}", nodes.join(", ")), &answer)
+            let message = format!("secret {name} is encrypted for the nodes {}", nodes.join(", "));
+            print_result(format, name, &message, &answer)
         }
         Secret::Get { name } => get(context, Kind::Secret, name).await,
         Secret::Rm { name } => remove(context, format, Kind::Secret, name).await,
@@ -58,7 +59,7 @@ pub(crate) async fn config(context: &Context, format: Format, action: &Config) -
         Config::Set { name, source } => {
             let value = read(source, CONFIG_BYTES_MAX)?;
             values::set_config(context, name, &value).await?;
-            let message = format!("has a new version of {} bytes", value.len());
+            let message = format!("config {name} is saved ({} bytes)", value.len());
             print_result(format, name, &message, &json!({ "name": name, "bytes": value.len() }))
         }
         Config::Get { name } => get(context, Kind::Config, name).await,
@@ -82,7 +83,7 @@ async fn get(context: &Context, kind: Kind, name: &str) -> Result<()> {
 
 async fn remove(context: &Context, format: Format, kind: Kind, name: &str) -> Result<()> {
     values::remove(context, kind, name).await?;
-    print_result(format, name, "is deleted", &json!({ "name": name }))
+    print_result(format, name, &format!("{name} is deleted"), &json!({ "name": name }))
 }
 
 impl From<&cli::Source> for Source {

@@ -48,8 +48,8 @@ pub(crate) async fn run(context: &Context, typed: &Global, action: &VolumeAction
             let (from, answer) = volumes::move_files(context, name, to.clone(), *detach).await?;
             let to = answer.to.as_deref().unwrap_or_default();
             let message = match detach {
-                true => format!("is moving from {from} to {to}"),
-                false => format!("is on {to}"),
+                true => format!("replica {name} is moving from node {from} to {to}"),
+                false => format!("replica {name} is now on node {to}"),
             };
             print_result(format, name, &message, &answer)
         }
@@ -60,11 +60,13 @@ pub(crate) async fn run(context: &Context, typed: &Global, action: &VolumeAction
         }
         VolumeAction::Restore { name, from, path: Some(path), max_age: None, .. } => {
             let answer = volumes::restore_directory(context, name, from, path).await?;
-            print_result(format, name, &format!("is restored from {path} on {from}"), &answer)
+            let message = format!("replica {name} is restored from {path} on node {from}");
+            print_result(format, name, &message, &answer)
         }
         VolumeAction::Restore { path: Some(_), .. } => {
             bail!(
-                "--max-age applies only to copies on nodes: a copy in a directory has its time in its name"
+                "--max-age cannot be combined with --path: choose the copy by the time in its \
+                 directory name"
             )
         }
         VolumeAction::Restore { name, from, kept, path: None, max_age } => {
@@ -72,7 +74,9 @@ pub(crate) async fn run(context: &Context, typed: &Global, action: &VolumeAction
             let (copy, answer) =
                 volumes::restore(context, name, from, kept.clone(), max_age).await?;
             let written = output::time(copy.written_ms);
-            let message = format!("is restored on {from}, with data last written {written}");
+            let message = format!(
+                "replica {name} is restored on node {from}, with data last written {written}"
+            );
             print_result(format, name, &message, &answer)
         }
         VolumeAction::Abandon { name } => abandon(context, format, name).await,
@@ -85,7 +89,8 @@ async fn remove(context: &Context, format: Format, target: &str, now: bool) -> R
         false => "; `quelea volume restore` can bring them back until `retain` ends",
     };
     let mut print = |volume: &Volume| {
-        let message = format!("had its volumes on {} deleted{undo}", volume.node);
+        let message =
+            format!("deleted the volumes of {} on node {}{undo}", name(volume), volume.node);
         print_result(format, &name(volume), &message, volume)
     };
     volumes::remove(context, target, now, &mut print).await
@@ -114,12 +119,13 @@ async fn copy(
         return print_result(
             typed.output,
             target,
-            &format!("has a volume copy on {}", wanted.to),
+            &format!("copied the volumes of {target} to {}", wanted.to),
             &wanted,
         );
     };
     let message = format!(
-        "has a volume copy on {node} in {site}; restore it with `quelea --site {site} volume restore {target} --from {node}`"
+        "copied the volumes of {target} to node {node} of site {site}; restore them with \
+         `quelea --site {site} volume restore {target} --from {node}`"
     );
     let to = format!("{}{site}/{node}", destination::PREFIX);
     print_result(typed.output, target, &message, &CopyFiles { to, ..wanted })
@@ -129,8 +135,11 @@ async fn abandon(context: &Context, format: Format, target: &str) -> Result<()> 
     let (files, copy) = volumes::abandon(context, target).await?;
     let nodes: Vec<&str> = files.nodes.keys().map(String::as_str).collect();
     let mut message = match nodes.as_slice() {
-        [] => "starts with new volumes; it had none".to_owned(),
-        nodes => format!("starts with new volumes; the old ones are kept on {}", nodes.join(", ")),
+        [] => format!("replica {target} starts with new volumes; it had none"),
+        nodes => format!(
+            "replica {target} starts with new volumes; the old ones are kept on {}",
+            nodes.join(", ")
+        ),
     };
     if let Some(copy) = &copy {
         message.push_str(&format!(". {}", volumes::restore_hint(copy)));

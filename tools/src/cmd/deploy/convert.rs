@@ -41,8 +41,10 @@ fn to_json(converted: &Conversion) -> serde_json::Value {
 /// Formats all specs as one file, headed by the commands to run first.
 fn text(files: &[PathBuf], converted: &Conversion) -> String {
     let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
-    let mut out =
-        format!("# From {}. `quelea run` takes this file as one change.\n", names.join(" and "));
+    let mut out = format!(
+        "# Converted from {}. Deploy all its apps with `quelea run FILE`.\n",
+        names.join(" and ")
+    );
     let builds = converted.builds.iter().map(|build| {
         let words: Vec<String> =
             build.args.iter().chain([&build.context]).map(|word| quoted(word)).collect();
@@ -51,7 +53,7 @@ fn text(files: &[PathBuf], converted: &Conversion) -> String {
     let values = converted.values.iter().map(command);
     let first: Vec<String> = builds.chain(values).collect();
     if !first.is_empty() {
-        out.push_str("#\n# Before that:\n");
+        out.push_str("#\n# Run these commands first:\n");
         for line in first.iter().flat_map(|command| command.lines()) {
             out.push_str(&format!("#   {line}\n"));
         }
@@ -137,9 +139,9 @@ mod tests {
             }],
             notes: Vec::new(),
         };
-        let expected = r#"# From compose.yaml. `quelea run` takes this file as one change.
+        let expected = r#"# Converted from compose.yaml. Deploy all its apps with `quelea run FILE`.
 #
-# Before that:
+# Run these commands first:
 #   docker build --tag shop-web /x/web && quelea image push shop-web
 #   quelea config set shop/a.conf --from-file '/x/my a.conf'
 #   : "${PW?}" && printf %s "$PW" | quelea secret set shop/pw

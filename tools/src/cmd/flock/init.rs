@@ -39,7 +39,8 @@ pub(crate) fn flock(
 pub(crate) fn node(global: &Global, name: &str, labels: &[String], out: &Path) -> Result<()> {
     init::node(global.flock.as_deref(), name, labels, out)?;
     let message = format!(
-        "has its credentials in {}; copy them to /etc/quelea (mode 0700) on the node, next to its node.toml",
+        "the credentials of node {name} are in {}; copy them to /etc/quelea (mode 0700) on the \
+         node, next to its node.toml",
         out.display()
     );
     print_result(global.output, name, &message, &json!({ "name": name, "dir": out }))

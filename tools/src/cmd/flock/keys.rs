@@ -38,10 +38,12 @@ pub(crate) async fn rotate(context: &Context, format: Format, args: &Rotate) -> 
     };
     let mut progress = |step: Progress| {
         report(match step {
-            Progress::Resumed => "resuming the interrupted rotation".into(),
-            Progress::Accepted { key, nodes } => format!("key {key} is accepted by {nodes} nodes"),
-            Progress::Used { key, nodes } => format!("key {key} is used by {nodes} nodes"),
-            Progress::Dropped { nodes } => format!("the old key is dropped by {nodes} nodes"),
+            Progress::Resumed => "resuming the interrupted key rotation".into(),
+            Progress::Accepted { key, nodes } => {
+                format!("the new gossip key {key} is accepted by {nodes} nodes")
+            }
+            Progress::Used { key, nodes } => format!("gossip key {key} is used by {nodes} nodes"),
+            Progress::Dropped { nodes } => format!("{nodes} nodes dropped the old gossip key"),
         });
     };
     let status = keys::rotate(context, &args.evict, &args.without, &mut progress).await?;

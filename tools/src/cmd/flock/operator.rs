@@ -22,18 +22,25 @@ pub(crate) async fn run(context: &Context, format: Format, action: &Operator) ->
         }
         Operator::Add { name, out, granted } => {
             let view = operator::add(context, name, out, &granted.record()).await?;
-            let message =
-                format!("is now an operator ({}); their bundle is {}", view.may, out.display());
+            let message = format!(
+                "{name} is now an operator ({}); their credentials bundle is {}",
+                view.may,
+                out.display()
+            );
             print_result(format, name, &message, &view)
         }
         Operator::Grant { name, granted } => {
             let (view, resigned) = operator::grant(context, name, &granted.record()).await?;
-            let message = format!("may now do: {}{}", view.may, resigned_suffix(resigned));
+            let message = format!(
+                "operator {name} now has these permissions: {}{}",
+                view.may,
+                resigned_suffix(resigned)
+            );
             print_result(format, name, &message, &view)
         }
         Operator::Rm { name } => {
             let resigned = operator::remove(context, name).await?;
-            let message = format!("is no longer an operator{}", resigned_suffix(resigned));
+            let message = format!("{name} is no longer an operator{}", resigned_suffix(resigned));
             print_result(format, name, &message, &json!({ "name": name, "signed_anew": resigned }))
         }
     }
@@ -42,7 +49,7 @@ pub(crate) async fn run(context: &Context, format: Format, action: &Operator) ->
 fn resigned_suffix(records: usize) -> String {
     match records {
         0 => String::new(),
-        1 => "; 1 record of theirs is now signed by you".into(),
-        _ => format!("; {records} records of theirs are now signed by you"),
+        1 => "; 1 record of theirs is now signed by you, so it stays valid".into(),
+        _ => format!("; {records} records of theirs are now signed by you, so they stay valid"),
     }
 }

@@ -96,9 +96,12 @@ pub(crate) async fn why(context: &Context, format: Format, app: &str, at: &str) 
         return output::json(&state);
     }
     let (namespace, name) = split_namespace(app);
-    println!("{namespace}/{name} in the minute from {}:", output::time(state.at_s * 1000));
+    println!(
+        "resource usage of {namespace}/{name} in the minute starting at {}:",
+        output::time(state.at_s * 1000)
+    );
     print(state.usage);
-    println!("\n{} events within five minutes", state.events.len());
+    println!("\n{} events within five minutes of that time", state.events.len());
     for event in &state.events {
         println!("{}  {}  {}", output::time(event.at_ms), event.about, event.message);
     }

@@ -33,7 +33,7 @@ fn for_stdout(line: Vec<u8>) -> Vec<u8> {
     static COLOURS: std::sync::LazyLock<Option<Regex>> = std::sync::LazyLock::new(|| {
         std::io::stdout()
             .is_terminal()
-            .then(|| Regex::new(r"\x1b\[[0-9;]*m|\r").expect("a fixed pattern"))
+            .then(|| Regex::new(r"\x1b\[[0-9;]*m|\r").expect("internal error: invalid regex"))
     });
     let Some(colours) = &*COLOURS else { return line };
     client::printable::printable(&colours.replace_all(&String::from_utf8_lossy(&line), ""))

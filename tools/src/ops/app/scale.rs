@@ -26,7 +26,7 @@ pub async fn scale(
         .spec()
         .map_err(|_| anyhow::anyhow!("this version of quelea cannot read the spec of {name}"))?;
     if let Some(instead) = instead_of_replicas(&spec) {
-        bail!("{name} {instead}: edit the spec that `quelea spec {name}` prints");
+        bail!("cannot scale {name}: {instead}; edit the spec that `quelea spec {name}` prints");
     }
     let document = with_replicas(&now.document, replicas)?;
     submit_and_wait(context, options, Submission { document, origin: 0, ..now }).await
@@ -36,13 +36,16 @@ pub async fn scale(
 fn instead_of_replicas(spec: &Spec) -> Option<&'static str> {
     match spec.kind {
         _ if spec.containers.is_empty() => {
-            Some("is only a service address and has no pods; `[service]` selects its backends")
+            Some("the app is only a service address, with no pods of its own")
         }
-        _ if spec.scale.is_some() => Some("is autoscaled between `min` and `max` of `[scale]`"),
+        _ if spec.scale.is_some() => {
+            Some("the app is autoscaled between `min` and `max` of `[scale]`")
+        }
         Kind::Service => None,
-        Kind::Daemon => Some("is a daemon, with one pod on each node that matches `[place]`"),
+        Kind::Daemon => Some("the app is a daemon, with one pod per node that matches `[place]`"),
         Kind::Job | Kind::Cron => Some(
-            "is a job: `completions` sets the number of runs and `parallelism` the number of pods at once",
+            "the app is a job: `completions` sets the number of runs and `parallelism` the \
+             number of pods at once",
         ),
     }
 }
@@ -55,7 +58,7 @@ fn with_replicas(document: &str, replicas: u32) -> Result<String> {
         Some(value) => (value.span(), replicas.to_string()),
         None => {
             // `app` precedes all tables, so the line after it is at the top level too.
-            let app = table.get("app").context("the stored spec has no `app`")?.span();
+            let app = table.get("app").context("the stored spec has no `app` key")?.span();
             let rest = document.get(app.end..).unwrap_or_default();
             let line = rest.split_inclusive('\n').next().unwrap_or_default();
             let end = if line.ends_with("\r\n") { "\r\n" } else { "\n" };

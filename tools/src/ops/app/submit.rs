@@ -183,6 +183,6 @@ pub(in crate::ops) mod tests {
             images: [("web:1".into(), image(&[("linux/amd64", "a")]).encode())].into(),
             ..Submission::default()
         };
-        assert!(!others_changed(&alone, &with("b")), "a platform more is none that changed");
+        assert!(!others_changed(&alone, &with("b")), "a new platform must not count as a change");
     }
 }

@@ -222,7 +222,9 @@ impl Wait<'_> {
                 self.reported_watch = true;
                 let watch = match status.on_trial {
                     true => "for the `watch` period before the update is complete".to_owned(),
-                    false => format!("for {} s (`watch`)", self.first.watch.as_secs_f64()),
+                    false => {
+                        format!("for {} s (the `watch` period)", self.first.watch.as_secs_f64())
+                    }
                 };
                 context.note(format!("{name}: all replicas are ready; watching them {watch}"));
             }

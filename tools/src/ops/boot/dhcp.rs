@@ -129,7 +129,7 @@ impl Network<'_> {
         };
         let (router, router_source) = self.router(one("router", &flags.router, &file.router))?;
         let is_reachable = |ip: &Ipv4Addr| router.is_some() || is_on_link(self.interface, *ip);
-        let own = || "as on the serving machine".to_owned();
+        let own = || "copied from the boot server's own settings".to_owned();
         let (dns, dns_source) = match Setting::of("dns", flags.dns.as_deref(), file.dns.as_deref())
         {
             Some(given) => (given.addresses(DNS_MAX)?, given.source),
@@ -155,7 +155,7 @@ impl Network<'_> {
                 &dns_source,
                 "nodes cannot resolve the host names of registries or ACME servers",
             ),
-            line("ntp", &ntp, &ntp_source, "the clocks of nodes drift"),
+            line("ntp", &ntp, &ntp_source, "the nodes' clocks will drift"),
         ];
         let beyond = dns.iter().chain(&ntp).filter(|ip| !is_reachable(ip));
         lines.extend(beyond.map(|ip| format!("  nodes cannot reach {ip} without a router")));

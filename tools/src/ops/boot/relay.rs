@@ -63,7 +63,7 @@ pub(super) async fn open(
         Port::Relay(relay_socket(socket, inbox, &frames, None))
     });
     let (Some(dhcp), Some(late), Some(files)) = (ports.next(), ports.next(), ports.next()) else {
-        bail!("the network boot relay needs three ports")
+        bail!("internal error: the network boot relay has fewer than three ports")
     };
     drop(ports);
     let (accepted, connections) = mpsc::channel(QUEUE_MAX);

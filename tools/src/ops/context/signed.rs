@@ -169,5 +169,5 @@ async fn send(endpoint: &Endpoint, records: &[Record]) -> Result<SubmitResponse>
     for record in records {
         accepted = Some(node.json(Method::POST, &routes::submit(), record.encode().into()).await?);
     }
-    accepted.context("no record to submit to the node")
+    accepted.context("internal error: there is no change to submit to the node")
 }

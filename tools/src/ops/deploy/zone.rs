@@ -31,7 +31,10 @@ fn rule_in(dir: &Path, zone: &str) -> Result<String> {
     let rule =
         footer(&bytes).with_context(|| format!("{} is not a time zone file", path.display()))?;
     if rule.is_empty() {
-        bail!("the time zone `{zone}` has no recurring rule; use a neighbouring zone or UTC");
+        bail!(
+            "the time zone `{zone}` has no recurring rule for its future UTC offsets, which cron \
+             schedules need; use a neighbouring zone or UTC"
+        );
     }
     Ok(rule.to_owned())
 }

@@ -18,27 +18,30 @@ pub fn check(reporter: &dyn Reporter) -> Result<()> {
     }
     let mut missing = Vec::new();
     if !Path::new("/dev/net/tun").exists() {
-        missing.push("the device /dev/net/tun: run `modprobe tun`".to_owned());
+        missing.push("/dev/net/tun is missing: run `modprobe tun`".to_owned());
     }
     if find_program("ip").is_none() {
-        missing.push("the program `ip`: run `apt-get install iproute2`".to_owned());
+        missing.push("the program `ip` is missing: run `apt-get install iproute2`".to_owned());
     }
     let filesystems = std::fs::read_to_string("/proc/filesystems").unwrap_or_default();
     for name in ["overlay", "erofs"] {
         let built_in = filesystems.lines().any(|line| line.split_whitespace().last() == Some(name));
         if !built_in && !load_module(name) {
             missing.push(format!(
-                "the file system {name}: run `modprobe {name}`, or use a kernel that has it"
+                "the {name} file system is missing: run `modprobe {name}`, or use a kernel that \
+                 has it"
             ));
         }
     }
     for namespace in ["net", "mnt", "pid", "user", "uts", "ipc", "cgroup"] {
         if !Path::new("/proc/self/ns").join(namespace).exists() {
-            missing.push(format!("{namespace} namespaces: use a kernel that supports them"));
+            missing.push(format!(
+                "{namespace} namespaces are missing: use a kernel that supports them"
+            ));
         }
     }
     if !missing.is_empty() {
-        bail!("cannot start a dev flock; this machine lacks\n  {}", missing.join("\n  "));
+        bail!("cannot start a dev flock on this machine:\n  {}", missing.join("\n  "));
     }
     if let Some(condition) = missing_support(Cgroups::probe().as_ref()) {
         reporter.note(&format!("note: {condition}"));

@@ -57,7 +57,7 @@ pub async fn connect(site: &KnownSite, options: Target) -> Result<(Target, Conte
     let Sites { name, .. } = context.endpoint.get(&routes::sites()).await?;
     ensure!(
         name == site.name,
-        "{} is not a node of {}: pass one with --node NAME@ADDRESS",
+        "{} is not a node of the site {}: pass one with --node NAME@ADDRESS",
         context.endpoint,
         site.name
     );
@@ -73,7 +73,7 @@ pub(super) fn remember(context: &Context, bundle: &Path, settings: &SiteSettings
     let (path, json) = (bundle.join(FILE), serde_json::to_vec_pretty(&file).unwrap_or_default());
     if let Err(error) = abi::file::replace(&path, &json) {
         context.note(format!(
-            "--site will not find {}: cannot write {}: {error}",
+            "`--site {}` will not work on this machine: cannot write {}: {error}",
             file.name,
             path.display()
         ));
@@ -116,7 +116,7 @@ pub fn find(names: &[String], target: &Target) -> Result<Vec<KnownSite>> {
     let mut known: Vec<KnownSite> = bundles.into_iter().filter_map(named).collect();
     known.sort_by(|a, b| a.name.cmp(&b.name));
 
-    let hint = "`quelea --flock BUNDLE site token` records a bundle's site";
+    let hint = "run `quelea --flock BUNDLE site token` once to make a site known to --site";
     let mut names = names.to_vec();
     if names.iter().any(|name| name == ALL) {
         names = known.iter().map(|site| site.name.clone()).collect();

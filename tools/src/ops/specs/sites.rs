@@ -26,7 +26,10 @@ pub fn counts(document: &str) -> Result<Option<Counts>> {
     let is_inline = document.get(value.span()).is_some_and(|text| text.starts_with('{'));
     let table = value.get_ref().as_table().filter(|table| is_inline && !table.is_empty());
     let mut entries: Vec<_> = table.context(form.clone())?.iter().collect();
-    ensure!(!top.contains_key("replicas"), "`{KEY}` sets the replicas: remove `replicas`");
+    ensure!(
+        !top.contains_key("replicas"),
+        "`{KEY}` already sets the number of replicas per site: remove `replicas` from the spec"
+    );
     entries.sort_by_key(|(site, _)| site.span().start);
     let mut replicas = Vec::new();
     for (site, count) in entries {
@@ -67,7 +70,8 @@ fn spill_over(document: &str) -> Result<Option<(bool, Range<usize>)>> {
     })?;
     ensure!(
         !is_on || !top.get_ref().contains_key("scale"),
-        "this app has [scale]: write `{SPILL_OVER} = {{ berlin = 3, oslo = 2 }}` in that table"
+        "this app has [scale], so `{SPILL_OVER}` belongs there: write \
+         `{SPILL_OVER} = {{ berlin = 3, oslo = 2 }}` in that table"
     );
     Ok(Some((is_on, key.span().start..value.span().end)))
 }

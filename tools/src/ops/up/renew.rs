@@ -66,8 +66,9 @@ pub fn all(target: &Target) -> Result<Nodes> {
     })?;
     for machine in &mut machines {
         let known = hosts.nodes.iter().find(|host| host.ssh == machine.ssh.host);
-        machine.host =
-            known.context("an inspected machine is not in the flock's list of hosts")?.clone();
+        machine.host = known
+            .context("internal error: a machine to upgrade is not in the flock's list of hosts")?
+            .clone();
     }
     let (packaged, machines): (Vec<Machine>, Vec<Machine>) =
         machines.into_iter().partition(|machine| machine.facts.packaged);
