@@ -17,7 +17,7 @@ pub struct Failover {
     pub node: String,
     /// Pods that would start on other nodes.
     pub replaced: u32,
-    /// Pods that would wait, as `namespace/pod`, by reason.
+    /// Pods that would wait, as `namespace/pod`, by reason. The reasons are JSON keys and stay.
     pub waiting: BTreeMap<String, Vec<String>>,
 }
 
@@ -68,15 +68,12 @@ impl Sched {
         for (key, pods) in by_app {
             let Some(spec) = self.view.catalog.get(&key).map(|e| e.spec.clone()) else { continue };
             let obstacle = match quorum {
-                _ if spec.has_data() => Some("their volumes are on that node"),
-                Quorum::Minority => Some("the remaining nodes would not be a majority"),
-                Quorum::Tie => Some(
-                    "the remaining nodes would not be a majority and cannot reach a tiebreaker",
-                ),
-                Quorum::Tiebreaker if !spec.tolerates_duplicates() => Some(
-                    "the pods must not run twice, and the remaining nodes would not be a \
-                         majority",
-                ),
+                _ if spec.has_data() => Some("their volumes are on it"),
+                Quorum::Minority => Some("the other nodes are no majority"),
+                Quorum::Tie => Some("the other nodes are no majority and reach no tiebreaker"),
+                Quorum::Tiebreaker if !spec.tolerates_duplicates() => {
+                    Some("they must not run twice, and the other nodes are no majority")
+                }
                 Quorum::Majority | Quorum::Tiebreaker => None,
             };
             let slots: Vec<u32> = pods.iter().map(|pod| pod.slot).collect();
@@ -88,7 +85,7 @@ impl Sched {
             let targets = if obstacle.is_none() { placement.pick_many(&slots) } else { Vec::new() };
             failover.replaced += targets.len() as u32;
             for pod in pods.iter().skip(targets.len()) {
-                let reason = obstacle.unwrap_or("the pods fit on no other node").to_owned();
+                let reason = obstacle.unwrap_or("no other node has a place for them").to_owned();
                 let name = format!("{}/{}", pod.namespace, pod.pod_name());
                 failover.waiting.entry(reason).or_default().push(name);
             }

@@ -113,8 +113,8 @@ async fn import_archive(context: &Context, file: File, target: &str) -> Result<I
     let key = records::Key::ImageName(&image.reference).to_string();
     let last = context.record(&key).await?;
     let record = identity::hex::decode(&image.record);
-    let record = record
-        .with_context(|| format!("{} returned invalid image metadata", context.endpoint))?;
+    let record =
+        record.with_context(|| format!("{} returned invalid image metadata", context.endpoint))?;
     context.submit(&operator.record(&key, last.as_ref(), Some(record))).await?;
     Ok(image)
 }
@@ -166,8 +166,8 @@ pub async fn inspect(context: &Context, name: &str) -> Result<(ImageRecord, Vec<
     let path = format!("{}?reference={}", routes::resolve_image(), escape(name));
     let image: Image = context.endpoint.get(&path).await?;
     let record = identity::hex::decode(&image.record);
-    let record = record
-        .with_context(|| format!("{} returned invalid image metadata", context.endpoint))?;
+    let record =
+        record.with_context(|| format!("{} returned invalid image metadata", context.endpoint))?;
     let record = ImageRecord::decode(&record)?;
     Ok((ImageRecord { reference: image.reference, ..record }, image.nodes))
 }

@@ -36,7 +36,7 @@ fn one_of_two_nodes_takes_over_once_it_reaches_its_gateway() {
     flock.ok(&["run", &flock.file("one.toml", &unique)]);
     let status = flock.ok(&["--node", "n1", "status"]);
     assert!(
-        status.contains("if n2 dies: 0 replicas") && status.contains("cannot reach a tiebreaker"),
+        status.contains("if n2 dies: 0 replicas") && status.contains("no tiebreaker"),
         "{status}"
     );
 

@@ -329,7 +329,7 @@ fn the_forecast_says_what_each_death_would_leave_waiting() {
     let forecast = |f: &mut Flock| f.nodes.get_mut("n0").unwrap().sched.failover_forecast();
     let first = forecast(&mut flock).remove(0);
     assert_eq!(first.replaced, 1);
-    assert_eq!(first.waiting["the pods fit on no other node"].len(), 1);
+    assert_eq!(first.waiting["no other node has a place for them"].len(), 1);
     flock.kill("n2");
     flock.run(10 * S);
     let waits =

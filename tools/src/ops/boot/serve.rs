@@ -117,9 +117,7 @@ pub fn serve(
                 runtime.block_on(network.options(&args.dhcp_settings, &rack.dhcp))?;
             let (first, last) = pool.ends();
             lines.insert(0, format!("DHCP server of this network: {first} to {last}"));
-            lines.push(format!(
-                "  DHCP leases: those of nodes never expire; {stored} in {leases}"
-            ));
+            lines.push(format!("  DHCP leases: those of nodes never expire; {stored} in {leases}"));
             (Some(pool), options, lines)
         }
         None => {
