@@ -238,7 +238,7 @@ impl Overlay {
         if Pods::id(addr).is_none() {
             return Err(Error::Config {
                 field: "pod address",
-                why: "must end in the same byte, 2 to 254, in IPv4 and IPv6",
+                why: "a pod's IPv4 and IPv6 addresses must end in the same byte, from 2 to 254",
             });
         }
         let offload = podnet::adopt(&tun)?;

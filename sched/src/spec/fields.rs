@@ -363,8 +363,9 @@ impl<'a, 'i> Table<'a, 'i> {
             if let Some(here) = elsewhere(word).filter(|_| is_foreign) {
                 let message =
                     format!("`{word}` is below {header}, so TOML makes it an entry of that table");
-                let help =
-                    format!("in Quelea: {here}; to keep it as an entry, write the name in quotes");
+                let help = format!(
+                    "in Quelea: {here}; if `{word}` does belong in {header}, put it in quotes"
+                );
                 cx.refuse(name.span(), message, help);
                 return true;
             }

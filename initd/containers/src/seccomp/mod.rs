@@ -191,7 +191,9 @@ pub enum FilterError {
 impl FilterError {
     pub(crate) fn reason(self) -> &'static str {
         match self {
-            Self::TooManyRanges => "the seccomp filter has more than 255 ranges of system calls",
+            Self::TooManyRanges => {
+                "the seccomp profile is too complex (over 255 ranges of system calls)"
+            }
             Self::TooLong => "the seccomp filter has more than 544 instructions",
             Self::NoArchitectureCheck => "the seccomp filter must first check the CPU architecture",
             Self::NoFinalReturn => "the seccomp filter must end with a return instruction",

@@ -22,7 +22,10 @@ pub(super) fn replicas(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> u32 
         Kind::Daemon | Kind::Cron => "",
     };
     let others = [
-        ("replicas", "a daemon runs once on every node, a job has `completions`"),
+        (
+            "replicas",
+            "`replicas` is for services: a daemon runs on every node, a job has `completions`",
+        ),
         ("completions", "`completions` needs kind = \"job\""),
         ("parallelism", "`parallelism` needs kind = \"job\""),
         ("retries", "`retries` needs kind = \"job\" or \"cron\""),
