@@ -114,12 +114,12 @@ routes! {
         Watch, watch(): GET "/v1/watch", Operator, Never, "?namespace ?app ?since" => "News";
         /// Lists the service addresses that are in use: all, or those in the /24 of `near`.
         Addresses, addresses(): GET "/v1/addresses", Operator, Never, "?near" => "[string]";
-        /// Lists signed records whose keys begin with `prefix` and sort behind `after`.
+        /// Lists signed cluster state entries whose keys begin with `prefix` and follow `after`.
         Records, records(): GET "/v1/records", Operator, Never, "?prefix ?after" => "Records";
-        /// Stores a signed record. The signer's grants decide whether it is accepted.
+        /// Stores a change that `quelea` created and signed, if the signer's permissions allow it.
         Submit, submit(): POST "/v1/records",
             Operator, ByHandler, "a signed record" => "SubmitResponse";
-        /// Reports what a submission would change. Needs `deploy` in its namespace.
+        /// Reports what deploying an app spec would change. Needs `deploy` in its namespace.
         Plan, plan(): POST "/v1/plan", Operator, Never, "an app spec" => "the planned changes";
     }
     "Pods" {
@@ -150,7 +150,7 @@ routes! {
     "Images" {
         /// Lists images.
         Images, images(): GET "/v1/images", Operator, Never, "" => "[Image]";
-        /// Imports an image into this node's store. It gets its name by a signed record.
+        /// Imports an image into this node's store. `quelea` names it in a second request.
         ImportImage, import_image(): POST "/v1/images",
             Grant(Verb::Image), Entry("import", "node/{self}"),
             "?reference ?file a tar of an OCI layout or of `docker save`" => "Image";
@@ -177,39 +177,39 @@ routes! {
     "Volumes" {
         /// Lists the volumes on this node.
         Volumes, volumes(): GET "/v1/volumes", Operator, Never, "" => "[Volume]";
-        /// Lists the nodes that have a slot's volumes.
+        /// Lists the nodes that have a replica's volumes.
         Volume, volume(namespace, app, slot): GET "/v1/volumes/{namespace}/{app}/{slot}",
             Read, Never, "" => "FilesOf";
-        /// Deletes a slot's volumes on this node. With `now`, no copy is kept.
+        /// Deletes a replica's volumes on this node. With `now`, no copy is kept.
         DeleteVolume, delete_volume(namespace, app, slot):
             DELETE "/v1/volumes/{namespace}/{app}/{slot}",
             Grant(Verb::Deploy), Entry("delete", "volume/{namespace}/{app}.{slot}"), "?now" => "";
-        /// Starts moving a slot's volumes from this node to another.
+        /// Starts moving a replica's volumes from this node to another.
         MoveVolume, move_volume(namespace, app, slot):
             POST "/v1/volumes/{namespace}/{app}/{slot}/move",
             Grant(Verb::Deploy), Entry("move", "volume/{namespace}/{app}.{slot}"),
             "MoveFiles" => "MoveFiles";
-        /// Starts copying a slot's volumes to a node or a host directory.
+        /// Starts copying a replica's volumes to a node or a host directory.
         CopyVolume, copy_volume(namespace, app, slot):
             POST "/v1/volumes/{namespace}/{app}/{slot}/copy",
             Grant(Verb::Deploy), Entry("copy", "volume/{namespace}/{app}.{slot}"),
             "CopyFiles" => "";
-        /// Streams a consistent copy of a slot's volumes, for another site.
+        /// Streams a consistent copy of a replica's volumes, for another site.
         ExportVolume, export_volume(namespace, app, slot):
             POST "/v1/volumes/{namespace}/{app}/{slot}/export",
             Grant(Verb::Deploy), Entry("export", "volume/{namespace}/{app}.{slot}"),
             "CopyFiles" => "a stream of files";
-        /// Keeps such a stream as a copy on this node.
+        /// Stores volumes that another site exported as a copy on this node.
         ImportVolume, import_volume(namespace, app, slot):
             PUT "/v1/volumes/{namespace}/{app}/{slot}/import",
             Grant(Verb::Deploy), Entry("import", "volume/{namespace}/{app}.{slot}"),
             "?from ?volume ?bytes a stream of files" => "";
-        /// Restores a slot's volumes from a copy on this node.
+        /// Restores a replica's volumes from a copy on this node.
         RestoreVolume, restore_volume(namespace, app, slot):
             POST "/v1/volumes/{namespace}/{app}/{slot}/restore",
             Grant(Verb::Deploy), Entry("restore", "volume/{namespace}/{app}.{slot}"),
             "RestoreFiles" => "RestoreFiles";
-        /// Lists the slots whose volumes would be lost with a node.
+        /// Lists the replicas whose volumes would be lost with a node.
         NodeVolumes, node_volumes(name): GET "/v1/nodes/{name}/files",
             Read, Never, "" => "[FilesOf]";
     }
@@ -239,7 +239,7 @@ routes! {
         /// Drains this machine, then powers it off, reboots or halts it.
         Power, power(): POST "/v1/node/power",
             Grant(Verb::Node), ByHandler, "PowerOrder" => "PowerOrder";
-        /// Ends this node's maintenance.
+        /// Ends this node's maintenance mode, so that it runs pods again.
         Retry, retry(): POST "/v1/node/retry",
             Grant(Verb::Node), Entry("retry", "node/{self}"), "" => "Availability";
         /// Returns the tail of this machine's kernel log.
@@ -253,7 +253,7 @@ routes! {
             "a signed boot image" => "UpgradeResponse";
         /// Returns the state of this node's gossip keys, without secrets.
         Keys, keys(): GET "/v1/keys", Read, Never, "" => "the gossip keys' status";
-        /// Takes one step of a gossip key rotation on this node.
+        /// Internal to `quelea keys rotate`: takes one step of the key rotation on this node.
         RotateKeys, rotate_keys(): POST "/v1/keys",
             Grant(Verb::Node), Entry("rotate", "keys/{self}"),
             "the key rotation step" => "the gossip keys' status";
@@ -285,7 +285,7 @@ routes! {
         AuditLog, audit_log(): GET "/v1/audit", Operator, Never, "?after" => "[Change]";
         /// Returns the resource usage of this node and its pods.
         Usage, usage(): GET "/v1/usage", Operator, Never, "" => "Usage";
-        /// Returns this node's samples of the last day.
+        /// Returns this node's resource usage samples of the last day.
         History, history(): GET "/v1/history",
             Operator, Never, "?since ?until ?step ?prefix" => "[Series]";
         /// Returns this node's metrics.
@@ -297,14 +297,14 @@ routes! {
     "Adding machines" {
         /// Searches this node's links for machines that belong to no flock.
         Strangers, strangers(): GET "/v1/node/strangers", Read, Never, "" => "[Card]";
-        /// Tunnels to such a machine.
+        /// Opens a tunnel through this node to a machine that has not joined a flock yet.
         RelayToStranger, relay_to_stranger(address): POST "/v1/node/strangers/{address}",
             Grant(Verb::Node), Entry("strangers", "node/{self}"), "" => "HTTP 101 upgrade";
         /// Tunnels the DHCP, TFTP and HTTP ports of one of this node's interfaces.
         Netboot, netboot(): POST "/v1/node/netboot",
             Grant(Verb::Node), Entry("netboot", "node/{self}"),
             "?interface ?http" => "HTTP 101 upgrade";
-        /// Accepts a TCP connection that the netboot tunnel announced.
+        /// Internal to `quelea boot serve`: accepts a TCP connection from a booting machine.
         NetbootConnection, netboot_connection(number): POST "/v1/node/netboot/{number}",
             Grant(Verb::Node), Entry("netboot", "node/{self}"), "" => "HTTP 101 upgrade";
         /// Returns the shell script that installs `quelead` and joins.
@@ -312,33 +312,33 @@ routes! {
         /// Downloads this node's `quelead`.
         JoinBinary, join_binary(ticket): GET "/join/{ticket}/quelead",
             Invite, Never, "" => "the quelead binary";
-        /// Redeems an invite, once.
+        /// Joins the calling machine to the flock with a single-use invite.
         Join, join(ticket): POST "/join/{ticket}", Invite, Never, "" => "Admission";
         /// Describes a machine that belongs to no flock.
         StrangerCard, stranger_card(): GET "/v1/stranger", Unadopted, Never, "" => "Card";
-        /// Makes that machine a node.
+        /// Makes a machine that has not joined a flock yet a node of the caller's flock.
         AdoptStranger, adopt_stranger(): POST "/v1/adopt",
             Unadopted, Never, "Adopt" => "AdoptAnswer";
     }
     "Between nodes" {
-        /// Returns a secret's key, wrapped for the calling node.
+        /// Internal, between nodes: returns a secret's key, encrypted for the calling node.
         SecretKey, secret_key(namespace, name): GET "/v1/shares/{namespace}/{name}",
             Member, Never, "" => "the secret's key, encrypted for the caller";
-        /// Announces a move or a copy of a slot's volumes.
+        /// Internal, between nodes: announces a move or a copy of a replica's volumes.
         ExpectFiles, expect_files(namespace, app, slot):
             POST "/v1/files/{namespace}/{app}/{slot}/expect",
             Member, Never, "?epoch ?bytes ?copy the volumes' history" => "";
-        /// Sends one pass over the files.
+        /// Internal, between nodes: sends one round of the files of a volume move or copy.
         SendFiles, send_files(namespace, app, slot): PUT "/v1/files/{namespace}/{app}/{slot}/pass",
             Member, Never, "?epoch a stream of files" => "";
-        /// Sends the final pass; the files are on disk when it returns.
+        /// Internal, between nodes: sends a volume's last files, and returns once they are on disk.
         SendLastFiles, send_last_files(namespace, app, slot):
             PUT "/v1/files/{namespace}/{app}/{slot}/last",
             Member, Never, "?epoch a stream of files" => "";
-        /// Makes the receiver the owner of the volumes.
+        /// Internal, between nodes: makes the receiving node the owner of a replica's volumes.
         TakeFiles, take_files(namespace, app, slot): POST "/v1/files/{namespace}/{app}/{slot}/take",
             Member, Never, "?epoch" => "";
-        /// Has the receiver keep the volumes as a copy.
+        /// Internal, between nodes: has the receiving node keep a replica's volumes as a copy.
         KeepFiles, keep_files(namespace, app, slot): POST "/v1/files/{namespace}/{app}/{slot}/keep",
             Member, Never, "?epoch ?keep ?volume ?by_hand ?bytes" => "";
     }

@@ -46,11 +46,13 @@ Condition, ConditionReason, Impact;
     /// PID 1 found a fault while booting. Clears when the machine boots without it.
     BootFault: Failure { error: String } = "boot: {error}";
     /// A CDI device spec is invalid or names a missing file. Clears when the spec is corrected.
-    DeviceSpecInvalid: Failure { error: String } = "invalid CDI device spec: {error}";
+    DeviceSpecInvalid: Failure { error: String }
+        = "invalid CDI device spec: {error}; correct the spec file";
     /// The multicast socket cannot be bound; seeds in `join` still work. Clears when a restarted
     /// agent can bind it.
     DiscoveryUnavailable: Limitation { error: String }
-        = "multicast discovery of other nodes is disabled: {error}";
+        = "multicast discovery of other nodes is disabled: {error}; the addresses in the `join` \
+           setting still work";
     /// Almost no space is left on the state disk. Clears when space is freed.
     DiskFull: Limitation { size_bytes: u64, reserve_bytes: u64 }
         = "the node's disk is full: less than {reserve} of {total} is free; see `quelea volume \
@@ -58,17 +60,20 @@ Condition, ConditionReason, Impact;
     /// UDP port 7403 is in use, or no process can be started. Clears when a retry succeeds or
     /// another node is elected.
     GatewayFailed: Failure { error: String }
-        = "this node cannot serve as a gateway to other sites: {error}";
+        = "this node cannot serve as a gateway to other sites: {error}; this is retried until it \
+           succeeds or another node is elected";
     /// A node in maintenance cannot open its gossip log. Check the disk. Clears when a restarted
     /// agent can open the log.
     GossipLogUnavailable: Failure { error: String }
-        = "cannot open the gossip log: {error}; cluster state is kept in memory only";
+        = "cannot open the gossip log: {error}; cluster state is kept in memory only; check the \
+           disk, then restart the agent";
     /// Cluster state does not reach the disk. Check the disk. Clears when a new log is written.
     GossipLogFailed: Failure { error: String }
-        = "cannot write cluster state to the gossip log on disk: {error}";
+        = "cannot write cluster state to the gossip log on disk: {error}; check the disk";
     /// The kernel refuses the firewall rules, forwarding or `mesh0`. Clears when a repair succeeds.
     HostNetworkFailed: Failure { error: String }
-        = "pods cannot reach this host or external addresses: {error}";
+        = "pods cannot reach this host or external addresses: {error}; the agent keeps trying to \
+           repair the host's network configuration";
     /// A disk was cloned, or two machines boot one image. Clears 60 s after the other machine was
     /// last seen.
     NodeNameConflict: Failure { node: String, address: String }
@@ -88,7 +93,8 @@ Condition, ConditionReason, Impact;
     PortConflict: Limitation { conflicts: String } = "{conflicts}";
     /// Images or volumes have used the disk's reserve, so no images are fetched. Clears when space
     /// is freed.
-    DiskPressure: Limitation { error: String } = "low disk space: {error}";
+    DiskPressure: Limitation { error: String }
+        = "low disk space: {error}; no images are fetched until space is freed";
     /// The node exceeds its quota of records, or a record is too large. Clears when the records
     /// are written.
     RecordsRejected: Failure { records: u32 }
@@ -96,7 +102,8 @@ Condition, ConditionReason, Impact;
            events`";
     /// A machine was cloned, or its vendor set no unique UUID. Clears when only one is alive.
     DuplicateMachineUuid: Failure { uuid: String, nodes: String }
-        = "machine UUID {uuid} is also used by node {nodes}";
+        = "machine UUID {uuid} is also used by node {nodes}; if a machine was cloned, give it its \
+           own UUID";
     /// No live node matches the `nodes` or `address` of a published port. It is shown only by
     /// `quelea status`, and clears when a node matches.
     PortUnpublished: Limitation { app: String, error: String } = "{app}: {error}";
@@ -105,18 +112,22 @@ Condition, ConditionReason, Impact;
 "Conditions that last until the agent restarts" {
     /// The machine has no cgroup v2 hierarchy. Mount one at `/sys/fs/cgroup`.
     CgroupsUnavailable: Limitation {}
-        = "no cgroup v2: pods run without resource limits and are stopped by signals";
+        = "no cgroup v2: pods run without resource limits and are stopped by signals; mount cgroup \
+           v2 at /sys/fs/cgroup, then restart the agent";
     /// Controllers are disabled in the kernel, or not delegated to the agent. Enable them.
     CgroupControllersMissing: Limitation { path: String, controllers: String }
-        = "cgroup v2 at {path} lacks the controllers {controllers}: their limits are not enforced";
+        = "cgroup v2 at {path} lacks the controllers {controllers}: their limits are not enforced; \
+           enable or delegate the controllers, then restart the agent";
     /// The kernel is older than the oldest supported one. Upgrade it.
-    KernelTooOld: Limitation { error: String } = "unsupported kernel: {error}";
+    KernelTooOld: Limitation { error: String }
+        = "unsupported kernel: {error}; upgrade the kernel";
     /// The kernel cannot mount image layers from files, or `images.unpack_layers` is set.
     ImageLayersUnpacked: Limitation {}
         = "images are unpacked into directories, which is slower and needs twice the disk space; \
            Linux 6.12 or later mounts them directly";
     /// No spec can refer to a label, disk class or device of `node.toml`. Correct its name.
-    InvalidNodeSetting: Limitation { error: String } = "invalid setting in node.toml: {error}";
+    InvalidNodeSetting: Limitation { error: String }
+        = "invalid setting in node.toml: {error}; correct it, then restart the agent";
     /// Pods that need the path are placed elsewhere. Create it, or remove the grant.
     HostPathMissing: Limitation { path: String }
         = "the granted path {path} is missing on this node; see [grants] in node.toml";
@@ -125,66 +136,87 @@ Condition, ConditionReason, Impact;
         = "the granted host tool {path} is missing on this node; see [grants] in node.toml";
     /// Pods that need the device are placed elsewhere. Load its driver, or remove the grant.
     DeviceMissing: Limitation { device: String, path: String }
-        = "the granted device {device} is missing: {path} does not exist";
+        = "the granted device {device} is missing: {path} does not exist; load its driver or \
+           remove it from [grants] in node.toml, then restart the agent";
     /// Pods that need the device are placed elsewhere. Correct the grant in `node.toml`.
     DeviceInvalid: Limitation { device: String, path: String, max: u64 }
         = "the granted device {device} is invalid: {path} is not a device file, or a directory \
-           under /dev with 1 to {max} device files";
+           under /dev with 1 to {max} device files; correct [grants] in node.toml, then restart \
+           the agent";
     /// Pods that need the profile are placed elsewhere. Correct the file.
     SeccompProfileInvalid: Limitation { profile: String, path: String, error: String }
-        = "cannot load the seccomp profile {profile} from {path}: {error}";
+        = "cannot load the seccomp profile {profile} from {path}: {error}; pods that need it are \
+           placed elsewhere; correct the file, then restart the agent";
     /// The clean-up at start failed. Unmount the leftovers, or reboot.
     MountCleanupFailed: Limitation { error: String }
-        = "cannot unmount the file systems of terminated pods: {error}";
+        = "cannot unmount the file systems of terminated pods: {error}; unmount them by hand, or \
+           reboot";
     /// The clean-up at start failed; the files still take disk space.
     LayerCleanupFailed: Limitation { error: String }
-        = "cannot delete the writable layers of terminated pods: {error}";
+        = "cannot delete the writable layers of terminated pods: {error}; their files still take \
+           disk space";
     /// A volume operation that a crash interrupted cannot be completed. Check the disk.
-    VolumeRecoveryFailed: Limitation { error: String } = "volume recovery failed: {error}";
+    VolumeRecoveryFailed: Limitation { error: String }
+        = "volume recovery failed: {error}; an interrupted volume operation is unfinished; check \
+           the disk, then restart the agent";
     /// The state disk has no enforced project quotas, so a volume can exceed its `size`.
     VolumeSizeNotEnforced: Limitation { cause: String }
-        = "volume size limits are not enforced: {cause}";
+        = "volume size limits are not enforced: {cause}; a volume can grow beyond its `size`";
     /// The state directory is not writable. History, events and audit log are lost at a reboot.
     JournalUnavailable: Failure { error: String }
-        = "app history and the audit log are not saved to disk: {error}";
+        = "app history and the audit log are not saved to disk: {error}; make the state directory \
+           writable, then restart the agent";
     /// The node has no addresses for pods, because every subnet of the pod range has a node.
     PodSubnetsExhausted: Limitation { range: String, subnets: u64 }
         = "all {subnets} node subnets of the pod range {range} are allocated; remove dead nodes \
            with `quelea forget`";
     /// The node may get another pod subnet after a restart. Check the disk.
     PodSubnetNotSaved: Limitation { path: String, error: String }
-        = "cannot save the node's pod subnet to {path}: {error}";
+        = "cannot save the node's pod subnet to {path}: {error}; the node may get another subnet \
+           after a restart; check the disk";
     /// The firewall cannot be installed, so pods get no route to the host. Load the kernel modules.
     EgressUnavailable: Failure { error: String }
         = "pods cannot reach addresses outside the flock, and this host cannot reach pods: \
            {error}; check that the kernel has nf_tables with ct, fib, masq, nat and reject";
     /// The host's side of the pod network cannot be set up. No pod runs on the node.
-    PodNetworkFailed: Failure { error: String } = "cannot set up the pod network: {error}";
+    PodNetworkFailed: Failure { error: String }
+        = "cannot set up the pod network: {error}; no pod runs on this node; fix the cause, then \
+           restart the agent";
     /// The kernel lacks IPv6 or a sysctl. Pods run without it.
     PodNetworkFeatureMissing: Limitation { error: String }
-        = "a pod network feature is unavailable: {error}";
+        = "a pod network feature is unavailable: {error}; pods run without it";
     /// A network of the host overlaps the pod range. Remove the route, or use another range.
     PodRangeRouteConflict: Limitation { route: String, range: String }
         = "the host route {route} overlaps the pod range {range}: pods with addresses in that \
-           route are unreachable from this node";
+           route are unreachable from this node; remove the route, or use another pod range";
     /// A thread cannot be started. Changes that other programs make are not repaired.
     FirewallWatchFailed: Limitation { error: String }
-        = "cannot start monitoring the host firewall: {error}";
+        = "cannot start monitoring the host firewall: {error}; changes by other programs are not \
+           repaired; restart the agent";
     /// The overlay network may have an outdated list of nodes.
     OverlayUpdateFailed: Limitation { error: String }
-        = "cannot update the peers of the overlay network: {error}";
+        = "cannot update the peers of the overlay network: {error}; pods may not reach some nodes; \
+           restart the agent";
     /// The overlay network may have outdated service backends.
     ServiceUpdateFailed: Limitation { error: String }
-        = "cannot update the service routing table: {error}";
+        = "cannot update the service routing table: {error}; connections may go to outdated \
+           backends; restart the agent";
     /// The overlay network may enforce outdated `[allow]` rules.
-    NetworkPolicyFailed: Limitation { error: String } = "cannot apply network policies: {error}";
+    NetworkPolicyFailed: Limitation { error: String }
+        = "cannot apply network policies: {error}; outdated `[allow]` rules may be in force; \
+           restart the agent";
     /// Pods on the node cannot resolve names.
-    DnsFailed: Failure { error: String } = "cannot start the DNS server for pods: {error}";
+    DnsFailed: Failure { error: String }
+        = "cannot start the DNS server for pods: {error}; pods on this node cannot resolve names; \
+           fix the cause, then restart the agent";
     /// The node serves no host names.
-    IngressFailed: Failure { error: String } = "cannot start the ingress: {error}";
+    IngressFailed: Failure { error: String }
+        = "cannot start the ingress: {error}; this node serves no host names; fix the cause, then \
+           restart the agent";
     /// The image store cannot be read, so unused images are not removed. Check the disk.
     ImageScanFailed: Limitation { error: String }
-        = "cannot list the image store for garbage collection: {error}";
+        = "cannot list the image store for garbage collection: {error}; unused images are not \
+           removed; check the disk, then restart the agent";
     /// No pod starts or is torn down on the node.
     WorkerStopped: Limitation {}
         = "the agent's worker thread has stopped, so pods cannot start; restart the agent";

@@ -42,10 +42,12 @@ Event, EventReason, Type;
     /// This node admitted a new machine.
     NodeAdmitted: Normal { node: String } = "node {node} joined the flock with an invite";
     /// An operator revoked a node's key. It needs new credentials to join again.
-    NodeEvicted: Warning { node: String } = "node {node} was evicted: its key was revoked";
+    NodeEvicted: Warning { node: String }
+        = "node {node} was evicted: its key was revoked; it needs new credentials to join again";
     /// The other node may run a later build. Upgrade this one.
     NodeRecordInvalid: Warning { node: String, error: String }
-        = "cannot decode the status record of node {node}: {error}";
+        = "cannot decode the status record of node {node}: {error}; if that node runs a newer \
+           Quelea, upgrade this one";
     /// A node is faulty or compromised. Its further records are ignored.
     NodeQuotaExceeded: Warning { node: String }
         = "node {node} has written more to the cluster state than one node may, so its further \
@@ -53,27 +55,35 @@ Event, EventReason, Type;
     /// Nodes briefly disagree about an app's coordinator, or the sender is faulty.
     SchedulingMessagesDropped: Warning { node: String, app: String, dropped: u64 }
         = "dropped {dropped} scheduling messages for {app} from node {node}, which is not the \
-           app's coordinator";
+           app's coordinator; no action is needed unless this continues, which points to a fault \
+           on that node";
     /// The sender may run a later build. The message or record is ignored.
     SchedulingDataInvalid: Warning { node: String, key: Option<String>, error: String }
-        = "cannot decode scheduling data from node {node}{record}: {error}",
+        = "cannot decode scheduling data from node {node}{record}: {error}; the data is ignored; \
+           if that node runs a newer Quelea, upgrade this one",
           record = optional(" in record ", key.as_ref());
     /// Pods on the two nodes cannot reach each other.
     OverlayPeerRejected: Warning { node: String, error: String }
-        = "cannot add node {node} to the overlay network: {error}";
+        = "cannot add node {node} to the overlay network: {error}; pods on that node and on this \
+           one cannot reach each other";
     /// A failed log was replaced; the condition `GossipLogFailed` is cleared.
     GossipLogRestored: Normal {} = "cluster state is being written to the gossip log again";
     /// A step of a key rotation.
     GossipKeyChanged: Normal { key: u32, accepted: String }
         = "gossip is now encrypted with key {key}; accepted keys: {accepted}";
     /// A record is outdated, too large or wrongly signed.
-    RecordRejected: Warning { error: String } = "a cluster state update was rejected: {error}";
+    RecordRejected: Warning { error: String }
+        = "a cluster state update was rejected: {error}; this node ignores the update; if this \
+           repeats, check the node or operator that sends it";
     /// Two writers changed one record at once. Check that the result is the one you want.
     RecordOverwritten: Warning { key: String, writer: String }
-        = "the update of {key} on this node was overwritten by a concurrent update from {writer}";
+        = "the update of {key} on this node was overwritten by a concurrent update from {writer}; \
+           check that the result is the one you want, and repeat your change if not";
     /// A record of this node was rejected and is retried; see the condition `RecordsRejected`.
     RecordWriteFailed: Warning { key: String, error: String }
-        = "cannot write {key} to the cluster state: {error}";
+        = "cannot write {key} to the cluster state: {error}; the write is retried automatically, \
+           and other nodes miss this update until it succeeds; `quelea nodes` shows whether the \
+           problem persists";
     /// A retry succeeded.
     RecordWritten: Normal { key: String } = "{key} was written to the cluster state after a retry";
 }
@@ -91,7 +101,8 @@ Event, EventReason, Type;
     /// The replica is offered to another node. `quelea why` explains one that stays pending.
     ReplicaRefused: Warning {
         app: String, replica: u32, node: String, cause: &'static str, detail: String,
-    } = "replica {replica} of {app} refused by node {node}: {detail}";
+    } = "replica {replica} of {app} refused by node {node}: {detail}; another node is tried \
+           automatically; if the replica stays pending, see `quelea why`";
     /// A pod is replaced because of an update, a drain, a failure, affinity or a rebalance.
     ReplicaMoving: Normal {
         app: String, replica: u32, node: String, cause: &'static str, detail: String,
@@ -101,10 +112,12 @@ Event, EventReason, Type;
         = "stopping the duplicate pod of replica {replica} of {app} on node {node}";
     /// A pod of this node makes room for an app of higher priority.
     ReplicaPreempted: Warning { app: String, replica: u32, by: String }
-        = "replica {replica} of {app} is preempted by {by}";
+        = "replica {replica} of {app} is preempted by {by}; that app has a higher priority, and \
+           the replica runs again when a node has room";
     /// Apps that were submitted earlier use the namespace's quota. Raise it, or scale down.
     ReplicaOverQuota: Warning { app: String, replica: u32 }
-        = "stopping replica {replica} of {app}: it exceeds the quota of its namespace";
+        = "stopping replica {replica} of {app}: it exceeds the quota of its namespace; raise the \
+           quota, or scale down";
     /// The autoscaler changed the number of replicas.
     AppScaled: Normal { app: String, from: u32, to: u32, cause: &'static str, detail: String }
         = "{app} scaled from {from} to {to} replicas: {detail}";
@@ -117,13 +130,15 @@ Event, EventReason, Type;
     AppDeleted: Normal { app: String, operator: String } = "app {app} was deleted by {operator}";
     /// This build cannot read the spec. Upgrade the node.
     SpecIgnored: Warning { app: String, operator: String, error: String }
-        = "ignoring the spec of {app} submitted by {operator}: {error}";
+        = "ignoring the spec of {app} submitted by {operator}: {error}; if a newer Quelea wrote \
+           the spec, upgrade this node";
     /// The app's signer was removed. Its pods keep running; submit it again as a current operator.
     SpecSignerRevoked: Warning { app: String }
-        = "the spec of {app} is no longer valid: its signer is no longer an operator of the flock";
+        = "the spec of {app} is no longer valid: its signer is no longer an operator of the flock; \
+           its pods keep running; submit the spec again as a current operator";
     /// No pods start for a while after nodes were lost, or while this node is in a minority.
     SchedulingPaused: Warning { cause: &'static str, detail: String }
-        = "scheduling of new pods is paused: {detail}";
+        = "scheduling of new pods is paused: {detail}; it resumes by itself when the cause ends";
     /// The cause of `SchedulingPaused` has ended.
     SchedulingResumed: Normal {} = "scheduling of new pods has resumed";
 }
@@ -150,27 +165,29 @@ Event, EventReason, Type;
         = "container {container} is not ready: {error}";
     /// A liveness or startup probe failed. The restart policy applies.
     ContainerUnhealthy: Warning { container: String, error: String }
-        = "stopping the unhealthy container {container}: {error}";
+        = "stopping the unhealthy container {container}: {error}; its restart policy applies";
     /// A container ignored its stop signal for the whole grace period.
     ContainerStopTimeout: Warning { container: String, signal: Signal, grace_ms: u32 }
         = "container {container} {timeout}", timeout = stop_timeout(*signal, *grace_ms);
     /// A container's writable layer, volume or process limit is used up. Raise the limit.
-    ResourceLimitReached: Warning { container: String, usage: String } = "limit reached: {usage}";
+    ResourceLimitReached: Warning { container: String, usage: String }
+        = "limit reached: {usage}; raise the limit if the container needs more";
     /// Lines are missing from `quelea logs`.
     ContainerLogDropped: Warning { container: String }
         = "container {container}: some log output was dropped because it exceeds `log.rate` or \
            the disk is full; raise `log.rate` or log less";
     /// The file system under the images does not support idmapped mounts.
     RootfsNotIdmapped: Warning { container: String, error: String }
-        = "container {container} runs without a user namespace: cannot idmap its root file \
-           system: {error}";
+        = "container {container} runs without a user namespace: cannot idmap its root file system: \
+           {error}; to isolate it, keep images on a file system that supports idmapped mounts";
     /// The file system of a mount does not support idmapped mounts.
     MountNotIdmapped: Warning { container: String, path: String, error: String }
         = "container {container}: cannot idmap the mount {path}, so its files appear to belong to \
-           the user `nobody`: {error}";
+           the user `nobody`: {error}; use a file system that supports idmapped mounts";
     /// The agent lacks a privilege. The container runs without the setting.
     SettingNotPermitted: Warning { container: String, setting: String, error: String }
-        = "container {container}: cannot apply {setting}: {error}";
+        = "container {container}: cannot apply {setting}: {error}; the container runs without this \
+           setting";
     /// The spec or the machine rules out a user namespace.
     UserNamespaceDisabled: Normal {}
         = "the pod runs without a user namespace: root in its containers is root on the host";
@@ -184,7 +201,8 @@ Event, EventReason, Type;
         = "replacing the crashing pod to apply a new version of the secret or config {value}";
     /// The pod keeps the previous version. Restart the app to apply the new one.
     ValueUpdateFailed: Warning { error: String }
-        = "cannot update a secret or config in the running pod: {error}";
+        = "cannot update a secret or config in the running pod: {error}; the pod keeps the \
+           previous version; restart the app to apply the new one";
     /// The agent stopped during a pod's start. The pod is replaced.
     PodStartInterrupted: Warning { node: String, stage: &'static str }
         = "the agent on node {node} stopped while {stage}; the pod is cleaned up and replaced";
@@ -194,22 +212,28 @@ Event, EventReason, Type;
            up and replaced";
     /// The agent may miss changes of the pod's containers. Restart the agent.
     PodWatchFailed: Warning { error: String }
-        = "cannot watch the socket of the pod supervisor: {error}";
+        = "cannot watch the socket of the pod supervisor: {error}; the agent may miss changes of \
+           the pod's containers; restart the agent";
     /// The pod's supervisor is faulty, or of an incompatible build. The pod is replaced.
     PodSupervisorUnreadable: Warning { error: String }
-        = "cannot read a message from the pod supervisor: {error}";
+        = "cannot read a message from the pod supervisor: {error}; the pod is replaced \
+           automatically";
     /// A pod that outlived its agent has no working network. Restart the app.
     PodAddressOutsideSubnet: Warning { address: String }
-        = "the pod's address {address} is outside this node's pod subnet";
+        = "the pod's address {address} is outside this node's pod subnet; the pod has no working \
+           network; restart the app";
     /// A pod that outlived its agent has no working network. Restart the app.
     PodNetworkDeviceMissing: Warning {}
-        = "the pod has no network after the agent restart: its TUN device is missing";
+        = "the pod has no network after the agent restart: its TUN device is missing; restart the \
+           app";
     /// A pod that outlived its agent has no working network. Restart the app.
     PodNetworkRestoreFailed: Warning { error: String }
-        = "cannot reconnect the pod to the overlay network after the agent restart: {error}";
+        = "cannot reconnect the pod to the overlay network after the agent restart: {error}; the \
+           pod has no working network; restart the app";
     /// A mount, directory or cgroup remains. The next agent removes it.
     PodCleanupIncomplete: Warning { error: String }
-        = "clean-up of the terminated pod is incomplete: {error}";
+        = "clean-up of the terminated pod is incomplete: {error}; the leftovers are removed when \
+           the agent next starts";
 }
 
 "Images: `image/NAME`, `image/DIGEST`, `images`" {
@@ -219,10 +243,12 @@ Event, EventReason, Type;
     ImageFetched: Normal { digest: String, bytes: u64, source: String }
         = "image {digest}: {bytes} bytes fetched from {source}";
     /// Pods that need the image wait, and the fetch is retried.
-    ImageFetchFailed: Warning { digest: String, error: String } = "image fetch failed: {error}";
+    ImageFetchFailed: Warning { digest: String, error: String }
+        = "image fetch failed: {error}; the fetch is retried, and pods that need the image wait";
     /// A later build may have written the record. Upgrade this node, or import the image again.
     ImageRecordInvalid: Warning { image: String, error: String }
-        = "cannot decode the record of image {image} in the cluster state: {error}";
+        = "cannot decode the record of image {image} in the cluster state: {error}; upgrade this \
+           node, or import the image again";
     /// Garbage collection removed an unused image.
     ImageRemoved: Normal { digest: String, cause: String }
         = "image {digest} removed from this node: {cause}";
@@ -233,7 +259,9 @@ Event, EventReason, Type;
     LayerCacheFreed: Normal { bytes: u64 }
         = "image garbage collection: {bytes} bytes freed from layers cached for other nodes";
     /// The next collection tries again. Check the disk.
-    ImageCollectionFailed: Warning { error: String } = "cannot remove unused images: {error}";
+    ImageCollectionFailed: Warning { error: String }
+        = "cannot remove unused images: {error}; the next garbage collection tries again; check \
+           the disk";
 }
 
 "Volumes: `volume/NAMESPACE/APP.REPLICA`" {
@@ -251,7 +279,7 @@ Event, EventReason, Type;
         = "cannot move the volumes of {pod}; they stay on this node: {error}";
     /// A drain found no node for the volumes. It tries again.
     VolumeMoveBlocked: Warning { pod: String, error: String }
-        = "cannot move the volumes of {pod} off the draining node: {error}";
+        = "cannot move the volumes of {pod} off the draining node: {error}; the drain keeps trying";
     /// A move or restore ended, on the receiving node.
     VolumeReceived: Normal { pod: String, node: String }
         = "node {node} now has the volumes of {pod}";
@@ -269,7 +297,9 @@ Event, EventReason, Type;
     /// The first link to the site is up.
     SiteReachable: Normal { site: String } = "site {site} is reachable";
     /// The last link is down. Clients of the site's apps go to other sites or are refused.
-    SiteUnreachable: Warning { site: String } = "site {site} is unreachable from every gateway";
+    SiteUnreachable: Warning { site: String }
+        = "site {site} is unreachable from every gateway; clients of its apps go to other sites or \
+           are refused; check the network between the sites";
 }
 
 "The node itself: `machine`, `agent`, `network`, `monitor`" {
@@ -287,7 +317,7 @@ Event, EventReason, Type;
     PowerRequested: Normal { action: &'static str } = "an operator requested a machine {action}";
     /// The machine keeps running.
     PowerRequestRefused: Warning { error: String }
-        = "init (PID 1) refused the power or upgrade request: {error}";
+        = "init (PID 1) refused the power or upgrade request: {error}; the machine keeps running";
     /// PID 1 has begun to shut the machine down.
     ShutdownStarted: Normal { action: &'static str, within_ms: u64 }
         = "draining the node for {action} in at most {within_ms} ms";
@@ -316,10 +346,13 @@ Event, EventReason, Type;
     /// The agent got SIGTERM.
     AgentStopping: Normal {} = "agent stopping; pods keep running";
     /// The machine was paused or is overloaded.
-    AgentStalled: Warning { stall_ms: u64 } = "the agent was stalled for {stall_ms} ms";
+    AgentStalled: Warning { stall_ms: u64 }
+        = "the agent was stalled for {stall_ms} ms; if this repeats, check whether the machine is \
+           overloaded or being paused";
     /// The disk is slow, or the machine is overloaded.
     GossipSlow: Warning { took_ms: u64, count: u64 }
-        = "processing gossip took {took_ms} ms ({count} slow rounds since the agent started)";
+        = "processing gossip took {took_ms} ms ({count} slow rounds since the agent started); if \
+           this repeats, check for a slow disk or an overloaded machine";
     /// The node was paused or declared dead. This ends when it has heard from the flock.
     NodeFenced: Warning { cause: &'static str }
         = "this node was {cause}; its pods are marked not ready until it learns which of them \
@@ -333,12 +366,15 @@ Event, EventReason, Type;
            addresses";
     /// The node allocates a pod subnet again.
     PodSubnetFileInvalid: Warning { path: String }
-        = "ignoring the saved pod subnet: cannot parse {path}";
+        = "ignoring the saved pod subnet: cannot parse {path}; the node allocates a subnet again, \
+           and no action is needed";
     /// Another program changed the firewall, forwarding or `mesh0`.
     HostNetworkRepaired: Warning { change: String }
-        = "repaired the host network configuration: {change}";
+        = "repaired the host network configuration: {change}; if this repeats, find the program \
+           that changes it";
     /// Usage history, alerts or log forwarding fails, and is retried.
-    MonitorTaskFailed: Warning { task: String, error: String } = "{task} failed: {error}";
+    MonitorTaskFailed: Warning { task: String, error: String }
+        = "{task} failed: {error}; it is retried automatically";
     /// A retry succeeded.
     MonitorTaskRecovered: Normal { task: String } = "{task} works again";
 }

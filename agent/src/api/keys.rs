@@ -25,7 +25,9 @@ pub(super) async fn step(State(shared): State<ServerState>, body: Body) -> Answe
     let step: Step = serde_json::from_slice(&bytes).map_err(|_| {
         ApiError(
             ErrorCode::InvalidRequest,
-            "invalid request body: expected a key rotation step".into(),
+            "invalid request body: expected a key rotation step, which `quelea keys rotate` \
+             creates; use that command"
+                .into(),
         )
     })?;
     let _one = STEP.lock().await;

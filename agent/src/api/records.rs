@@ -59,7 +59,12 @@ pub(super) async fn submit(
 ) -> Result<Response, ApiError> {
     let bytes = small_body(body).await?;
     let record = gossip::Record::decode(&bytes).ok_or_else(|| {
-        ApiError(ErrorCode::InvalidRequest, "invalid request body: expected a signed record".into())
+        ApiError(
+            ErrorCode::InvalidRequest,
+            "invalid request body: expected a signed record, the binary form of a change that \
+             the `quelea` CLI creates and signs; make the change with `quelea`"
+                .into(),
+        )
     })?;
     let (action, taken) = shared.core.command(Submit { record }).await?;
     let (accepted, durable) = taken?;

@@ -76,7 +76,8 @@ fn pod_notes_are_joined_until_cleared() {
     let failed = events::Event::VolumeCopyFailed { pod, volume, error: "x".into() };
     rig.node.pods.note(&claim, "copy data".into(), Some(failed), &mut rig.node.out);
     rig.until("both are shown", |rig| {
-        let both = "volume data is not copied: x; limit reached: 91 % of its memory is used";
+        let both = "volume data is not copied: x; limit reached: 91 % of its memory is used; \
+                    raise the limit if the container needs more";
         rig.pods()[0].reason == both
     });
     measured(&mut rig, note("91 % of its memory is used"));

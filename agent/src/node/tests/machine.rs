@@ -147,7 +147,8 @@ fn a_duplicate_machine_identity_is_reported() {
     assert_eq!(rig.status().conditions, ["boot: netup: eth1 has no link"]);
     rig.peer("n2", &[]).record.uuid = uuid.into();
     rig.publish_peer("n2");
-    let words = format!("machine UUID {uuid} is also used by node n2");
+    let advice = "if a machine was cloned, give it its own UUID";
+    let words = format!("machine UUID {uuid} is also used by node n2; {advice}");
     rig.until("it is told", |rig| rig.status().conditions.contains(&words));
     rig.peers.get_mut("n2").unwrap().record.uuid.clear();
     rig.publish_peer("n2");
