@@ -169,6 +169,37 @@ impl fmt::Display for Why {
     }
 }
 
+/// The next step for a rejection, when no single change to the spec would place the pod.
+fn general_advice(reject: &Reject) -> &'static str {
+    match reject {
+        Reject::Dead => "bring the dead nodes back (`quelea nodes` lists them), or add nodes",
+        Reject::Suspect | Reject::NoRecord => {
+            "wait for the nodes to respond; the scheduler retries by itself, and `quelea nodes` \
+             shows their state"
+        }
+        Reject::Draining | Reject::Cordoned => "run `quelea uncordon NODE`, or add nodes",
+        Reject::Tiebreaker => "add a node, or raise `pods` under [capacity] in a node's node.toml",
+        Reject::Require(_) => "change `require` in [place], or add a node whose labels match it",
+        Reject::Taint => "add the taint to `tolerate` in [place], or add an untainted node",
+        Reject::Lacks(_) => "add a node that has the missing feature",
+        Reject::Data => "make the volume's node available; `quelea volume ls` shows which it is",
+        Reject::Disk => "free disk space, or lower the volume's `size`",
+        Reject::Unique => "add nodes, lower `replicas`, or remove `unique` from [place]",
+        Reject::Affinity(_) => "relax `place.with` or `place.apart`, or add nodes",
+        Reject::Devices(_) => "free a device, or add a node that has one",
+        Reject::Cpu => "lower the containers' `cpu`, stop other apps, or add nodes",
+        Reject::Memory => "lower the containers' `memory`, stop other apps, or add nodes",
+        Reject::Pods => {
+            "stop other apps, add nodes, or raise `pods` under [capacity] in a node's node.toml"
+        }
+        Reject::Skew(_) => "raise `max_skew` in `place.spread`, or make that spread `soft`",
+        Reject::Avoided => {
+            "the scheduler retries by itself; `quelea events --reason ReplicaRefused` on the \
+             coordinator shows each refusal"
+        }
+    }
+}
+
 impl Sched {
     /// Why an app is not as wanted, as seen from this node.
     #[must_use]
@@ -531,6 +562,10 @@ impl Sched {
             }
             (0, _) if rejected.contains_key(&Reject::Cordoned) => {
                 "uncordon a node with `quelea uncordon NODE`, or add nodes".into()
+            }
+            (0, _) if advice.is_empty() => {
+                // The last reason is that of the nodes which passed the most checks.
+                rejected.keys().next_back().map_or("", general_advice).to_owned()
             }
             (0, _) => advice,
             (1, text) => format!("{text} → 1 node"),

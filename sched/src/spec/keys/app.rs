@@ -14,29 +14,29 @@ pub const SPEC: Section = Section {
         ),
         key(
             "kind",
-            "`service`: `replicas` pods, kept running. `daemon`: one pod on every node. `job`: \
-             `completions` pods that run to completion. `cron`: one such pod at each time of \
-             `schedule`. Default: `service`.",
+            "The type of app. A `service` keeps a number of replicas running. A `daemon` runs one \
+             pod on every node. A `job` runs pods to completion. A `cron` app runs one pod to \
+             completion on a schedule. Default: `service`.",
             "kind = \"daemon\"",
         ),
         key(
             "replicas",
-            "How many pods a service has, 0 to 10000; with [scale], the count to start with. \
-             Default: 1, or `min` of [scale] if that is more.",
+            "The number of pods of a service, 0 to 10000. With autoscaling, this is only the \
+             initial number. Default: 1, or `scale.min` if that is higher.",
             "replicas = 3",
         ),
         key(
             "completions",
-            "Jobs: how many pods have to succeed, 1 to 10000; each finds its index in \
-             `$QUELEA_SLOT`. A pod runs at least once: again after a failure, or when its node is \
-             lost. Default: 1.",
+            "The number of pods of a job that must succeed, 1 to 10000. Each pod finds its index \
+             in `$QUELEA_SLOT`. A pod may run more than once: it runs again if it fails or its \
+             node is lost. Default: 1.",
             "completions = 10",
         ),
         key("parallelism", "Jobs: how many pods run at a time. Default: all.", "parallelism = 2"),
         key(
             "retries",
-            "Jobs and cron apps: how often a failed container is restarted, with `backoff`. \
-             Default: 3.",
+            "How many times a failed container of a job or cron app is restarted. The container's \
+             `backoff` key sets the delay. Default: 3.",
             "retries = 0",
         ),
         key(
@@ -53,11 +53,11 @@ pub const SPEC: Section = Section {
         ),
         key(
             "schedule",
-            "Cron apps: minute, hour, day of the month, month and day of the week, as in crontab. \
-             If neither day field is a plain `*`, a match in either is enough, as in POSIX and \
-             Kubernetes: `0 0 */2 * 1` is each odd day and each Monday (Debian's cron needs both \
-             there). A run's `$QUELEA_SLOT` is the minute at which it was due, counted since 1970. \
-             Required for cron apps.",
+            "When a cron app runs, in crontab format: minute, hour, day of the month, month, day \
+             of the week. If neither day field is a plain `*`, the app runs when either matches, \
+             as in Kubernetes. For example, `0 0 */2 * 1` runs on odd days and on Mondays \
+             (Debian's cron requires both). In each run, `$QUELEA_SLOT` holds the scheduled time \
+             in minutes since 1970. Required for cron apps.",
             "schedule = \"30 3 * * *\"",
         ),
         key(
@@ -68,28 +68,29 @@ pub const SPEC: Section = Section {
         ),
         key(
             "overlap",
-            "What to do with a run that is due while the previous one still runs. `skip` it, \
-             `queue` it, or `replace` the previous one. Default: `skip`.",
+            "What happens if a cron run is due while the previous one is still running. `skip` \
+             drops the new run, `queue` makes it wait, and `replace` stops the previous run. \
+             Default: `skip`.",
             "overlap = \"queue\"",
         ),
         key(
             "catch_up",
-            "Cron apps: how late a missed run may still begin, up to a day. Of several missed \
-             runs only the last begins. Default: 1h.",
+            "How late a missed cron run may still start, up to a day. If several runs were missed, \
+             only the latest starts. Default: 1h.",
             "catch_up = \"12h\"",
         ),
         key(
             "splay",
-            "Cron apps: the largest delay of a run, up to a day. Each app gets its own fixed \
-             share of it, so that apps with the same schedule do not all start at once. Default: \
-             0s.",
+            "Delays the runs of a cron app by up to this time, so that apps with the same schedule \
+             do not all start at once. Each app always gets the same delay. At most one day. \
+             Default: 0s.",
             "splay = \"10m\"",
         ),
         key(
             "before",
-            "Dependencies in the same namespace. A new version of this app begins only when their \
-             latest versions are ready or, for jobs, have succeeded. Until then the old version \
-             serves.",
+            "The apps that this app depends on, in the same namespace. A new version of this app \
+             starts only after their latest versions are ready (for jobs, have succeeded). Until \
+             then, the old version keeps serving.",
             "before = [\"db\", \"migrate\"]",
         ),
         key(
@@ -100,8 +101,9 @@ pub const SPEC: Section = Section {
         ),
         key(
             "limits",
-            "`required`: a node that cannot enforce cpu, memory and pids refuses the pod. \
-             `preferred`: it runs the pod and reports a condition. Default: `preferred`.",
+            "What a node does if it cannot enforce the CPU, memory and process limits. With \
+             `required`, it refuses the pod. With `preferred`, it runs the pod and reports the \
+             problem. Default: `preferred`.",
             "limits = \"required\"",
         ),
         key(
@@ -133,8 +135,8 @@ pub const SPEC: Section = Section {
         ),
         key(
             "service",
-            "The backends of the app's address: see [service]. Default: its ready replicas, round \
-             robin.",
+            "How connections to the app's service address are routed; the keys are listed under \
+             [service]. Default: round robin over the app's ready replicas.",
             "service = { sticky = true }",
         ),
         key(
@@ -149,8 +151,8 @@ pub const SPEC: Section = Section {
         ),
         key(
             "container",
-            "The containers: see [[container]]. At least one, at most 16; none if [service] names \
-             other backends.",
+            "The pod's containers, 1 to 16; their keys are listed under [[container]]. Leave them \
+             out if `service.apps` or `service.external` is set.",
             "container = [{ name = \"web\", image = \"nginx:1\" }]",
         ),
         key(

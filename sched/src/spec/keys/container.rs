@@ -22,36 +22,38 @@ pub const CONTAINER: Section = Section {
         ),
         key(
             "exec",
-            "A program of the host and its arguments, run instead of an image. The node must \
-             permit the program.",
+            "Runs a program installed on the node instead of an image. List the program and its \
+             arguments. The node must allow the program in its node.toml.",
             "exec = [\"/usr/bin/rsync\", \"--daemon\"]",
         ),
         key(
             "role",
-            "`main`: the pod's workload. `init`: runs to completion before the next container \
-             starts. `sidecar`: starts before the main containers and stops after them. Default: \
-             `main`.",
+            "The container's role. A `main` container is the pod's workload. An `init` container \
+             runs to completion before the next one starts. A `sidecar` starts before the main \
+             containers and stops after them. Default: `main`.",
             "role = \"main\"",
         ),
         key(
             "command",
-            "Overrides the image's entrypoint and default arguments. No shell is implied; for \
-             one, write [\"sh\", \"-c\", \"...\"]. If empty, `args` are the whole command.",
+            "Overrides the image's entrypoint and default arguments. It is not run in a shell; to \
+             use one, write [\"sh\", \"-c\", \"...\"]. If this list is empty, the `args` key gives \
+             the whole command.",
             "command = [\"nginx\", \"-g\", \"daemon off;\"]",
         ),
         key(
             "args",
-            "Overrides the image's default arguments. `{{ pod.ip }}` and the other placeholders \
-             of `env` are replaced here, in `command` and in probes; all other braces are kept.",
+            "Overrides the image's default arguments. Placeholders such as `{{ pod.ip }}` (listed \
+             under the `env` key) work here, in `command` and in probes. Other braces are left \
+             unchanged.",
             "args = [\"--verbose\"]",
         ),
         key(
             "env",
-            "Environment variables; they override the image's. `{{ pod.ip }}` is replaced, as are \
-             pod.name, pod.slot, node.name, node.row, node.rack, node.power, app.name, \
-             app.namespace, app.generation; `{{{{` is a literal `{{`. Below a header \
-             [container.env], quote a variable that has the name of a spec key: `\"memory\" = \
-             \"1G\"`.",
+            "Environment variables, which override the image's. Values may contain placeholders \
+             such as `{{ pod.ip }}`. The others are pod.name, pod.slot, node.name, node.row, \
+             node.rack, node.power, app.name, app.namespace and app.generation. Write `{{{{` for a \
+             literal `{{`. Under a [container.env] header, quote any variable name that is also a \
+             spec key: `\"memory\" = \"1G\"`.",
             "env = { LISTEN = \"{{ pod.ip }}:80\", DEBUG = 1 }",
         ),
         key(
@@ -72,9 +74,9 @@ pub const CONTAINER: Section = Section {
         ),
         key(
             "init",
-            "Run a small init as PID 1. It reaps orphans and forwards signals, also to the \
-             children of a shell without `exec` once the shell has exited. false: the program is \
-             PID 1. Default: true, except for programs that have to be PID 1.",
+            "Runs a small init process as PID 1, which reaps orphans and forwards signals. If a \
+             wrapper shell exits, its children get the signals too. Set to false to make your \
+             program PID 1. Default: true, except for programs that must be PID 1.",
             "init = false",
         ),
         key(
@@ -110,8 +112,9 @@ pub const CONTAINER: Section = Section {
         ),
         key(
             "ready_after",
-            "How long a container without `ready` and `start` must run before it counts as ready, \
-             so that a container that crashes at once does not replace a working pod. Default: 1s.",
+            "How long a container with no readiness or startup probe must run before it counts as \
+             ready. This keeps a container that crashes at once from replacing a working pod. \
+             Default: 1s.",
             "ready_after = \"10s\"",
         ),
         key(
@@ -122,14 +125,15 @@ pub const CONTAINER: Section = Section {
         ),
         key(
             "start",
-            "Startup probe: `ready` and `live` wait until it has passed. Takes the same keys as \
-             `ready`.",
+            "Startup probe: the readiness and liveness probes begin only after it has passed. \
+             Takes the same keys as the `ready` probe.",
             "start = { tcp = \":80\", every = \"5s\" }",
         ),
         key(
             "primary",
-            "A probe that passes on the primary replica, for `role` in [service]. It runs every \
-             second, and a failure stops nothing. Takes the same keys as `ready`.",
+            "A probe that identifies the primary replica, which gets all connections if \
+             `service.role` is `primary`. It runs every second. Failing it does not stop the \
+             container. Takes the same keys as the `ready` probe.",
             "primary = { http = \":8008/primary\" }",
         ),
         key(
@@ -141,8 +145,9 @@ pub const CONTAINER: Section = Section {
         key("cpu_max", "CPU limit, even on an idle node. Default: no limit.", "cpu_max = 2"),
         key(
             "memory",
-            "Memory limit, from 1Mi; the container is killed beyond it. Default: no limit; it is \
-             placed by its actual use, and killed first when its node runs out of memory.",
+            "The memory limit, at least 1Mi. A container that exceeds it is killed. By default \
+             there is no limit: the container is scheduled by its actual use, and is killed first \
+             if its node runs out of memory.",
             "memory = \"256Mi\"",
         ),
         key(
@@ -152,8 +157,8 @@ pub const CONTAINER: Section = Section {
         ),
         key(
             "oom_score_adj",
-            "0 to 1000: when the node runs out of memory, containers with a higher value are \
-             killed first. Default: 0 with `memory`, else 1000.",
+            "When the node runs out of memory, containers with a higher value (0 to 1000) are \
+             killed first. Default: 0 if the container has a memory limit, otherwise 1000.",
             "oom_score_adj = 500",
         ),
         key("pids", "The maximum number of processes and threads. Default: 1024.", "pids = 200"),
@@ -214,17 +219,18 @@ pub const CONTAINER: Section = Section {
         ),
         key(
             "devices",
-            "Devices, by the names under which nodes grant them, or counted: `VENDOR/CLASS=N` \
-             asks for N devices of a CDI kind (default 1; N is a count, not an index), each \
-             assigned to one pod at a time. A pod has at most 64 counted devices of 4 kinds; a \
-             container with `exec` has none.",
+            "The devices that the container needs. Give a device name from the nodes' node.toml, \
+             or `VENDOR/CLASS=N` to request N devices of a Container Device Interface (CDI) kind, \
+             such as GPUs. N is a count, not an index, and defaults to 1. Each CDI device serves \
+             one pod at a time. A pod can request up to 64 of them, of up to 4 kinds. A container \
+             that runs a host program (`exec`) cannot request any.",
             "devices = [\"kvm\", \"nvidia.com/gpu=1\"]",
         ),
         key(
             "profile",
-            "The security profile. `strict`: a minimal set of eight Linux capabilities. `compat`: \
-             SETPCAP, SETFCAP, SYS_CHROOT and chroot(2) as well, as some images expect. Default: \
-             `strict`.",
+            "The security profile. `strict` grants a minimal set of eight Linux capabilities. \
+             `compat` also allows SETPCAP, SETFCAP, SYS_CHROOT and chroot(2), which some images \
+             need. Default: `strict`.",
             "profile = \"compat\"",
         ),
         key(
@@ -234,8 +240,9 @@ pub const CONTAINER: Section = Section {
         ),
         key(
             "seccomp",
-            "The seccomp filter: `default`, `compat`, `i386` (the default, also for 32-bit x86 \
-             programs), or the name of a filter installed on the nodes. Default: the profile's.",
+            "The seccomp filter: `default`, `compat`, `i386`, or the name of a filter installed on \
+             the nodes. `i386` is the `default` filter extended to 32-bit x86 programs. If unset, \
+             the `profile` key selects the filter.",
             "seccomp = \"compat\"",
         ),
         key(
@@ -316,7 +323,8 @@ const PROBE: &[Key] = &[
     ),
     key(
         "every",
-        "Time between two checks, from 100ms. Default: 2s; for `start` and `primary` 1s.",
+        "The time between checks, at least 100ms. Default: 2s, or 1s for the `start` and `primary` \
+         probes.",
         "ready = { tcp = \":80\", every = \"5s\" }",
     ),
     key(
@@ -326,12 +334,14 @@ const PROBE: &[Key] = &[
     ),
     key(
         "fail",
-        "Consecutive failures before the probe counts as failed. Default: 3; for `start` 60.",
+        "How many checks in a row must fail before the probe fails. Default: 3, or 60 for a \
+         startup probe.",
         "ready = { tcp = \":80\", fail = 5 }",
     ),
     key(
         "pass",
-        "Consecutive successes before a failed probe passes again; for `ready` only. Default: 1.",
+        "How many checks in a row must succeed before a failed probe passes again. Only readiness \
+         probes take this key. Default: 1.",
         "ready = { tcp = \":80\", pass = 2 }",
     ),
     key(
@@ -431,8 +441,9 @@ const GIVEN: &[Key] = &[
     ),
     key(
         "path",
-        "The file to mount the value at; it keeps the version that the container started with. \
-         Default: /run/secrets/NAME (or /run/configs/NAME), which is updated at once.",
+        "The path of the file in the container. A file at a custom path keeps the value that the \
+         container started with. The default file, /run/secrets/NAME or /run/configs/NAME, is \
+         updated as soon as the value changes.",
         "secrets = [{ name = \"tls-key\", path = \"/etc/ssl/key.pem\" }]",
     ),
     key(

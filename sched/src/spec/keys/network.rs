@@ -5,15 +5,15 @@ use super::{Place, Section, key};
 /// `[[publish]]`.
 pub const PUBLISH: Section = Section {
     name: "[[publish]]",
-    what: "Forwards a port of the nodes or, with `host`, HTTP requests for a host name to the app's \
-         ready replicas, wherever they run: see https.md.",
+    what: "Exposes the app outside the cluster. An entry forwards a node port, or HTTP requests \
+         for a host name, to the app's ready replicas on any node. See https.md.",
     place: Place::Table("[[publish]]", "port = 80"),
     keys: &[
         key("port", "The public port. Required without `host`.", "port = 443"),
         key(
             "end_port",
-            "The last port of a range that begins with `port`. An app publishes at most 16,384 \
-             ports. Default: `port` alone.",
+            "Publishes a range of ports, from the `port` key up to this port. An app can publish \
+             at most 16,384 ports. Default: a single port.",
             "end_port = 499",
         ),
         key(
@@ -30,14 +30,15 @@ pub const PUBLISH: Section = Section {
         ),
         key(
             "address",
-            "Open the port only at this IPv4 address of those nodes. With `127.0.0.1`, only each \
-             node itself reaches the port. Default: all, as with `0.0.0.0`.",
+            "The IPv4 address on which the nodes listen. With `127.0.0.1`, the port is reachable \
+             only from the node itself. Default: all addresses (`0.0.0.0`).",
             "address = \"203.0.113.7\"",
         ),
         key(
             "host",
-            "One or more host names, served at ports 443 and 80 of the nodes. `*.example.com` \
-             matches one more label. `to` is the replicas' port.",
+            "One or more host names to serve on ports 443 and 80 of the nodes. `*.example.com` \
+             matches one level of subdomains. Set the `to` key to the port that the containers \
+             listen on.",
             "host = [\"shop.example.com\", \"www.example.com\"]\nto = 8080",
         ),
         key(
@@ -48,10 +49,11 @@ pub const PUBLISH: Section = Section {
         ),
         key(
             "tls",
-            "Where the certificate of `host` comes from. `acme`: Let's Encrypt, or the CA of \
-             `quelea ingress set`. `internal`: the flock's own CA. `secret:NAME`: a secret that \
-             holds certificates and key in PEM. `none`: HTTP only. Default: `acme`; `internal` for \
-             private names such as `*.localhost`, and in `quelea dev`.",
+            "Where the host name's TLS certificate comes from. `acme` uses Let's Encrypt, or the \
+             CA configured with `quelea ingress set`. `internal` uses the cluster's own CA. \
+             `secret:NAME` reads PEM certificates and a key from a secret. `none` serves HTTP \
+             only. The default is `acme`, but `internal` for private names such as `*.localhost` \
+             and in `quelea dev`.",
             "host = \"shop.example.com\"\nto = 8080\ntls = \"secret:shop-tls\"",
         ),
         key(
@@ -61,8 +63,9 @@ pub const PUBLISH: Section = Section {
         ),
         key(
             "client_ca",
-            "Clients need a certificate of the CA in this config object (PEM); the app gets it in \
-             the header `Client-Cert`. Default: none.",
+            "Requires a client certificate (mutual TLS). Name the config object that holds the CA \
+             certificate in PEM format. The app receives the client's certificate in the \
+             `Client-Cert` header. Default: no client certificate is required.",
             "host = \"admin.example.com\"\nto = 8080\nclient_ca = \"config:staff-ca\"",
         ),
         key(
@@ -77,8 +80,8 @@ pub const PUBLISH: Section = Section {
 /// `[service]`.
 pub const SERVICE: Section = Section {
     name: "[service]",
-    what: "The backends of the app's address. An app with `apps` or `external` has no containers: \
-         it is only a name and an address for those backends.",
+    what: "How connections to the app's service address are routed. If the `apps` or `external` \
+         key is set, the app has no containers and only forwards connections to those backends.",
     place: Place::Table("[service]", ""),
     keys: &[
         key(
@@ -88,15 +91,16 @@ pub const SERVICE: Section = Section {
         ),
         key(
             "external",
-            "IPv4 addresses outside of the flock, each with a port if it differs from the one \
-             that the client uses. They are not health-checked.",
+            "Sends connections to these IPv4 addresses outside the cluster. Add `:PORT` if the \
+             backend's port differs from the one that clients connect to. These backends are not \
+             health-checked.",
             "external = [\"10.0.0.5:3306\"]",
         ),
         key(
             "role",
-            "Which replicas get connections. `primary`: only the replica whose probe `primary` \
-             passes; without one, connections are refused. `any`: all that are ready. Default: \
-             `any`.",
+            "Which replicas get connections. With `any`, all ready replicas do. With `primary`, \
+             only the replica that passes its `primary` probe does; if none passes, connections \
+             are refused. Default: `any`.",
             "role = \"any\"",
         ),
         key(
@@ -117,16 +121,18 @@ pub const SERVICE: Section = Section {
 /// `[allow]`.
 pub const ALLOW: Section = Section {
     name: "[allow]",
-    what: "Network policy of the app's pods, enforced on both nodes. The same two keys in a \
-         namespace's config object `network` are the default for its apps.",
+    what: "The network policy of the app's pods, enforced on the sending and the receiving node. \
+         To set a default for a namespace, put the same `from` and `to` keys in a config object \
+         named `network`.",
     place: Place::Table("[allow]", ""),
     keys: &[
         key(
             "from",
-            "Allowed clients: apps of the namespace by label or by `app`, apps of another \
-             namespace with `and namespace == NAME`, or addresses outside of the flock. `site == \
-             NAME` opens the app to another site: see sites.md. A final ` on 80,443` limits the \
-             ports. `[]`: none. Default: all but other sites.",
+            "The clients that may connect. Each entry selects apps by name (`app == web`) or \
+             label, or gives addresses outside the cluster. Add `and namespace == NAME` for apps \
+             of another namespace. `site == NAME` admits another cluster (see sites.md). End an \
+             entry with ` on 80,443` to limit the ports. An empty list admits nobody. Default: \
+             everyone except other clusters.",
             "from = [\"app == web on 5432\", \"tier == front and namespace == shop\"]",
         ),
         key(

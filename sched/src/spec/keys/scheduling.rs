@@ -21,26 +21,28 @@ pub const PLACE: Section = Section {
         ),
         key(
             "unique",
-            "`host`: at most one pod of the app on a node. Default: `none`.",
+            "Set to `host` to run at most one pod of the app on each node. Default: `none`.",
             "unique = \"host\"",
         ),
         key(
             "with",
-            "Pod affinity: a pod runs only on a node that runs a pod of these apps, for each of \
-             up to 8 entries. An entry is an app (`NAME`, `NAMESPACE/NAME`), a selector as in \
-             [allow], or a table with the keys `apps` and `by`. Not for daemons.",
+            "Pod affinity: the pod runs only on a node that already runs a matching pod for every \
+             entry. Each of up to 8 entries is an app name (`NAME` or `NAMESPACE/NAME`), a label \
+             selector, or a table with the keys `apps` and `by`. Daemons cannot use this key.",
             "with = [\"cache\"]",
         ),
         key(
             "apart",
-            "Pod anti-affinity: a pod runs only on a node that runs no pod of these apps. Written \
-             like `with`; an entry may select the app itself. Not for daemons.",
+            "Pod anti-affinity: the pod avoids nodes that run a pod of these apps. Entries have \
+             the same format as in `place.with`, and may select the app itself. Daemons cannot use \
+             this key.",
             "apart = [\"tier == db\"]",
         ),
         key(
             "tolerate",
-            "Taints that the pods tolerate: `KEY` with any value, `KEY=VALUE`, or `*` for all. A \
-             taint is a node label `taint/KEY = VALUE`; no other pod is placed on that node.",
+            "The taints that the pods tolerate: `KEY` (any value), `KEY=VALUE`, or `*` (all \
+             taints). A taint is a node label `taint/KEY = VALUE`. Only pods that tolerate it are \
+             placed on that node.",
             "tolerate = [\"gpu\", \"dedicated=db\"]",
         ),
         key(
@@ -56,7 +58,8 @@ pub const PLACE: Section = Section {
 /// An entry of `with` in `[place]`.
 pub const WITH: Section = Section {
     name: "`with`",
-    what: "An entry of `with` or `apart` that applies to a group of nodes, such as a rack.",
+    what: "The table form of a pod affinity (`place.with`) or anti-affinity (`place.apart`) rule. \
+         Use it to apply the rule to a group of nodes, such as a rack.",
     place: Place::Table("[place]", ""),
     keys: &[
         key(
@@ -79,27 +82,27 @@ pub const APART: Section = Section { name: "`apart`", ..WITH };
 /// `[scale]`.
 pub const SCALE: Section = Section {
     name: "[scale]",
-    what: "Autoscaling of a service without `local` volumes. Of several targets, the one that needs \
-         the most replicas decides.",
+    what: "Autoscaling for a service that has no `local` volumes. If several targets are set, the \
+         one that needs the most replicas wins.",
     place: Place::Table("[scale]", "max = 10"),
     keys: &[
         key(
             "min",
-            "Minimum number of replicas. 0 needs a published `host`: a request wakes the app. \
-             Default: 1.",
+            "The minimum number of replicas. Scaling to 0 requires a published host name, because \
+             an HTTP request is what wakes the app. Default: 1.",
             "min = 2",
         ),
         key("max", "Maximum number of replicas, 1 to 10000. Required.", "max = 10"),
         key(
             "cpu",
-            "Target CPU use, as a percentage of the pod's `cpu`. Default: 70% if no target is \
-             named.",
+            "Target CPU use, as a percentage of the pod's CPU request. Default: 70% if no other \
+             target is set.",
             "cpu = \"70%\"",
         ),
         key(
             "memory",
-            "Target memory use, as a percentage of the pod's limit. Its containers then need \
-             `memory`.",
+            "Target memory use, as a percentage of the pod's memory limit. The containers must \
+             have memory limits.",
             "memory = \"80%\"",
         ),
         key(
@@ -126,9 +129,9 @@ pub const SCALE: Section = Section {
         ),
         key(
             "spill_over",
-            "Failover capacity: for each other site (cluster), the replicas to add to `min` while \
-             that site is unreachable; see sites.md. With it, the default CPU target does not \
-             apply.",
+            "Extra replicas for failover. While a listed site (another cluster) is unreachable, \
+             its number is added to the minimum replica count. Setting this key turns off the \
+             default CPU target. See sites.md.",
             "spill_over = { oslo = 2 }",
         ),
     ],
@@ -202,8 +205,9 @@ pub const UPDATE: Section = Section {
         ),
         key(
             "watch",
-            "How long the first new pods must serve before the others follow, and all pods before \
-             the update is done. Default: 10s.",
+            "How long an update observes new pods. The first new pods must serve this long before \
+             the rest are updated. Then all pods must serve this long before the update is \
+             complete. Default: 10s.",
             "watch = \"1m\"",
         ),
         key(
@@ -219,8 +223,8 @@ pub const UPDATE: Section = Section {
         ),
         key(
             "canary",
-            "Canary pods, which must serve for the time `bake` before the other pods are updated. \
-             Default: one pod, for the time `watch`.",
+            "Updates a few canary pods first, and waits for `canary.bake` before updating the \
+             rest. Default: one pod, observed for the time set in `update.watch`.",
             "canary = { replicas = 2, bake = \"5m\" }",
         ),
     ],
@@ -237,7 +241,7 @@ pub const CANARY: Section = Section {
         key(
             "bake",
             "How long the canary pods must serve before the rollout continues, up to a day. \
-             Default: `watch`.",
+             Default: the value of `update.watch`.",
             "bake = \"5m\"",
         ),
     ],
@@ -258,18 +262,20 @@ pub const PARTITION: Section = Section {
         ),
         key(
             "duplicates",
-            "When the flock is split into equal halves, replicas without `local` volumes may \
-             start on both sides until it heals. false: they never do. Default: true.",
+            "Whether a replica may run on both sides while the network splits the cluster into \
+             equal halves. Replicas with `local` volumes never do. Default: true.",
             "duplicates = false",
         ),
         key(
             "minority",
-            "`keep`: pods on the smaller side of a partition keep running.",
+            "What happens to pods on the smaller side of a network partition. With `keep`, they \
+             keep running.",
             "minority = \"keep\"",
         ),
         key(
             "reconcile",
-            "`oldest`: if a replica runs twice after a partition, the older pod is kept.",
+            "Which pod is kept if a replica is running twice after a network partition heals. With \
+             `oldest`, the older pod is kept.",
             "reconcile = \"oldest\"",
         ),
     ],

@@ -11,27 +11,29 @@ pub const VOLUME: Section = Section {
         key("name", "The volume's name: a-z, 0-9 and -. Required.", "name = \"data\""),
         key(
             "kind",
-            "`empty`: held in memory, deleted with the pod. `local`: on the node's disk; it \
-             outlives the pod, and the replica stays on that node. `host`: a `path` of the node. \
-             Default: `empty`.",
+            "The type of volume. An `empty` volume is held in memory and deleted with the pod. A \
+             `local` volume is on the node's disk and outlives the pod, so the replica stays on \
+             that node. A `host` volume mounts the node's path given in the `path` key. Default: \
+             `empty`.",
             "kind = \"local\"",
         ),
         key(
             "size",
-            "The volume's size limit. Default: for `local`, the disk's space beyond the reserve; \
-             for `empty`, half of the node's memory. Required without `kind`.",
+            "The volume's size limit. Required if `kind` is not set. By default, a `local` volume \
+             may fill the disk except for the node's reserved space, and an `empty` volume may use \
+             half of the node's memory.",
             "size = \"10Gi\"",
         ),
         key(
             "path",
-            "A directory, file, socket or device of the host; its node has to grant it in \
-             node.toml: [grants] host_paths.",
+            "The directory, file, socket or device that a `host` volume mounts. The node must \
+             allow it with `host_paths` under [grants] in its node.toml.",
             "kind = \"host\"\npath = \"/srv/media\"",
         ),
         key(
             "class",
-            "The disk class that a `local` volume needs; nodes set theirs in node.toml: \
-             [capacity] disk_class. Default: any.",
+            "The disk class that a `local` volume needs. Each node declares its class with \
+             `disk_class` under [capacity] in its node.toml. Default: any class.",
             "kind = \"local\"\nclass = \"ssd\"",
         ),
         key(
@@ -58,8 +60,9 @@ pub const VOLUME: Section = Section {
 /// `copy` of a volume.
 pub const COPY: Section = Section {
     name: "`copy`",
-    what: "Copies of a volume, made while its pod runs. They are consistent: either of files that \
-         `run` has finished writing, or a snapshot where the disk can share blocks (btrfs, XFS).",
+    what: "Scheduled backups of a volume, taken while its pod runs. To get a consistent backup, \
+         set the `run` key to a command that writes a dump first, or use a disk that supports \
+         snapshots (btrfs, XFS).",
     place: Place::Table("[[volume]]", "name = \"data\"\nsize = \"1Gi\"\nkind = \"local\""),
     keys: &[
         key(
@@ -69,14 +72,15 @@ pub const COPY: Section = Section {
         ),
         key(
             "to",
-            "Where copies are stored: a node, or a host directory that nodes grant \
-             (`host_paths`), such as a network file system. Default: the best other node.",
+            "Where copies are stored: a node name, or a host directory such as a network mount. \
+             Nodes must allow that directory with `host_paths` in node.toml. Default: another \
+             node, chosen automatically.",
             "copy = { every = \"24h\", to = \"/mnt/backup\" }",
         ),
         key(
             "run",
-            "A program and its arguments, run before each copy in the first container that has \
-             the volume; nothing is copied if it fails.",
+            "A command to run before each copy, such as a database dump. It runs in the first \
+             container that mounts the volume. If it fails, no copy is made.",
             "copy = { every = \"24h\", run = [\"pg_dumpall\", \"-f\", \"/dump/all.sql\"] }",
         ),
         key(

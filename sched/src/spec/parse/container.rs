@@ -227,7 +227,7 @@ fn exit_codes(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Vec<u8> {
     };
     let codes = items.and_then(|list| list.iter().map(code).collect::<Option<Vec<u8>>>());
     codes.unwrap_or_else(|| {
-        let help = "no_retry = [2, 78]; 128 + N means killed by signal N";
+        let help = "write no_retry = [2, 78]; for a container killed by signal N, list 128 + N";
         cx.error_help(value.span(), "`no_retry` expects a list of exit codes, 1 to 255", help);
         Vec::new()
     })

@@ -24,13 +24,14 @@ pub(super) fn replicas(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> u32 
     let others = [
         (
             "replicas",
-            "`replicas` is for services: a daemon runs on every node, a job has `completions`",
+            "remove `replicas`, which is for services only; to set the number of pods of a job, \
+             use `completions`",
         ),
-        ("completions", "`completions` needs kind = \"job\""),
-        ("parallelism", "`parallelism` needs kind = \"job\""),
-        ("retries", "`retries` needs kind = \"job\" or \"cron\""),
-        ("no_retry", "`no_retry` needs kind = \"job\" or \"cron\""),
-        ("deadline", "`deadline` needs kind = \"job\" or \"cron\""),
+        ("completions", "remove `completions`, or set kind = \"job\""),
+        ("parallelism", "remove `parallelism`, or set kind = \"job\""),
+        ("retries", "remove `retries`, or set kind = \"job\" or \"cron\""),
+        ("no_retry", "remove `no_retry`, or set kind = \"job\" or \"cron\""),
+        ("deadline", "remove `deadline`, or set kind = \"job\" or \"cron\""),
     ];
     for (key, help) in others {
         let fits = key == own
@@ -51,7 +52,7 @@ pub(super) fn before(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> Vec<St
     if kind == Kind::Cron
         && let Some(value) = top.get("before")
     {
-        let help = "the runs of a cron app start only by `schedule`";
+        let help = "remove `before`: a cron app starts only on its schedule";
         cx.error_help(value.span(), "a cron app cannot have `before`", help);
     }
     let mut apps = Vec::new();
@@ -61,7 +62,8 @@ pub(super) fn before(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> Vec<St
             cx.error_help(
                 app.span,
                 message,
-                "`before` lists apps of the same namespace, without the namespace prefix",
+                "write only the app's name, without a namespace: `before` lists apps of the same \
+                 namespace",
             );
         } else if apps.len() >= BEFORE_MAX {
             cx.error(app.span, format!("`before` can list at most {BEFORE_MAX} apps"));
@@ -89,13 +91,13 @@ pub(super) fn schedule(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> Opti
         for key in ["schedule", "zone", "overlap", "catch_up", "splay"] {
             if let Some(value) = top.get(key) {
                 let message = format!("a {} cannot have `{key}`", name(kind));
-                cx.error_help(value.span(), message, "this key needs kind = \"cron\"");
+                cx.error_help(value.span(), message, "remove this key, or set kind = \"cron\"");
             }
         }
         return None;
     }
     if top.get("schedule").is_none() {
-        let help = "schedule = \"30 3 * * *\" runs the app every day at 03:30";
+        let help = "add a schedule, such as schedule = \"30 3 * * *\" for every day at 03:30";
         cx.error_help(top.span.clone(), "a cron app needs a `schedule`", help);
     }
     let zone = zone.unwrap_or_else(|| "UTC".to_owned());

@@ -251,8 +251,8 @@ fn app_name(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Option<(String, String)> {
     let At { value, span } = top.string(cx, "app")?;
     let (namespace, app) = value.split_once('/').unwrap_or(("default", &value));
     if !name(namespace) || !name(app) {
-        let help = "namespace and name each have 1 to 63 characters of a-z, 0-9 and -, and cannot \
-                    start or end with -";
+        let help = "use 1 to 63 characters of a-z, 0-9 and - for the namespace and for the name; \
+                    neither can start or end with -";
         cx.error_help(
             span,
             format!("`{value}` is not a valid app name; write `web` or `shop/web`"),

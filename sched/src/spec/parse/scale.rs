@@ -22,7 +22,7 @@ const TARGETS: [&str; 6] = ["cpu", "memory", "requests", "latency", "metric", "s
 pub(super) fn read(cx: &mut Cx<'_>, top: &Table<'_, '_>, spec: &mut Spec) {
     let Some(table) = top.table(cx, "scale", &keys::SCALE) else { return };
     if spec.kind != Kind::Service {
-        let help = "a daemon runs once on every node, a job has `completions`";
+        let help = "remove the [scale] table, or set kind = \"service\"";
         cx.error_help(table.span.clone(), "only a service can have [scale]", help);
         return;
     }

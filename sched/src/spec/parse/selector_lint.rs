@@ -171,7 +171,7 @@ fn identity(key: &str, value: &str) -> Option<Finding> {
             format!("write ports after `on`: `{key} == {}`", value.replacen(':', " on ", 1))
         }
         _ if name(&value.to_lowercase()) => format!("write `{key} == {}`", value.to_lowercase()),
-        _ => "app and namespace names consist of a-z, 0-9 and -".to_owned(),
+        _ => "use only a-z, 0-9 and - in app and namespace names".to_owned(),
     };
     Some((format!("`{value}` is not a valid {key} name"), help))
 }

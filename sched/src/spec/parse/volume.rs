@@ -65,8 +65,8 @@ fn volume(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Volume> {
             // Other tools keep a volume's files by default. A silent default that loses them would
             // be noticed too late.
             let message = "[[volume]] has neither `kind` nor `size`";
-            let help = "kind = \"local\" keeps its files on the node's disk, kind = \"empty\" \
-                        holds them in memory until the pod ends";
+            let help = "add kind = \"local\" to keep the files on the node's disk, or kind = \
+                        \"empty\" to hold them in memory until the pod ends";
             cx.error_help(table.span.clone(), message, help);
         }
         size(cx, table, "size", VOLUME_MIN..=VOLUME_MAX).unwrap_or(0)
