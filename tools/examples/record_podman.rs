@@ -1,5 +1,5 @@
-//! Records the `config.json` that podman generates for each case of `agent/tests/it/compat`, so that
-//! the comparison needs no podman.
+//! Records the `config.json` that podman generates for each case of `agent/tests/it/compat`, so
+//! that the comparison needs no podman.
 //!
 //! As root, with podman installed: `cargo run -p quelea --example record_podman`. Podman is given a
 //! runtime that copies the file and starts nothing.

@@ -99,6 +99,7 @@ fn report(files: &BTreeMap<PathBuf, String>) -> Result<Report> {
     for (path, text, scan) in &scans {
         let module = path.with_extension("");
         let is_test_file = path.iter().any(|part| TEST_DIRS.iter().any(|dir| part == *dir))
+            || module.to_string_lossy().ends_with("_tests")
             || test_modules.iter().any(|test| module.starts_with(test));
         let is_production =
             |line| !is_test_file && !scan.test_lines.iter().any(|lines| lines.contains(&line));

@@ -48,7 +48,7 @@ fn unknown_lines_are_ignored_and_preserved() {
         assert!(std::fs::read_to_string(&path).unwrap().contains("\nexpires 1 2030-01-01\n"));
     }
     for (line, said) in
-        [("needs 1", None), ("needs 2", Some("version 2")), ("key 2", Some("line 4"))]
+        [("needs 1", None), ("needs 2", Some("format 2")), ("key 2", Some("line 4"))]
     {
         std::fs::write(&path, format!("{later}{line}\n")).unwrap();
         let read = Ring::read(&path);
