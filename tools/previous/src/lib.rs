@@ -60,6 +60,9 @@ pub fn quelead(profile: Profile) -> Result<PathBuf> {
     cargo.arg(tree.join("Cargo.toml")).args(selection).args(["--bin", "quelead"]);
     cargo.env("CARGO_BUILD_BUILD_DIR", &target).env("CARGO_TARGET_DIR", dir.join("out"));
     cargo.env("RUSTC_WORKSPACE_WRAPPER", &wrapper).env("CARGO_INCREMENTAL", "0");
+    // As in this clone's profile. With another setting, cargo would compile every dependency again.
+    let debug = "CARGO_PROFILE_DEV_DEBUG";
+    cargo.env(debug, std::env::var_os(debug).unwrap_or_else(|| "false".into()));
     forget_package(&mut cargo);
     run(&mut cargo)?;
     let triple = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
