@@ -14,7 +14,7 @@ use crc32fast::hash as crc32;
 
 use crate::api::Persist;
 use crate::core::PersistedState;
-use crate::error::Error;
+use crate::error::{Corruption, Error};
 use crate::map::Record;
 use crate::member::MemberInfo;
 use crate::message::GENERATION_MAX;
@@ -101,7 +101,7 @@ impl Disk {
         let path = dir.join("log");
         let len = files.len(&path).map_err(|e| failed("stat", &path, &e))?;
         if len.is_some_and(|len| len > LOG_MAX_BYTES) {
-            let reason = "the log is too large";
+            let reason = Corruption::TooLarge;
             return Err(Error::Corrupt { path, offset_bytes: LOG_MAX_BYTES, reason });
         }
         let reader = files.read(&path).map_err(|e| failed("open", &path, &e))?;
@@ -115,7 +115,7 @@ impl Disk {
         // After a failed fsync in an earlier process, these pages may be marked clean without being
         // on disk. Another fsync would not write them, so they are rewritten.
         let tail = restored.records.bytes(durable, keep).map_err(|e| failed("read", &path, &e))?;
-        log.rewrite(durable, &tail).map_err(|e| failed("rewrite the end of", &path, &e))?;
+        log.rewrite(durable, &tail).map_err(|e| failed("repair the log file", &path, &e))?;
         log.sync().map_err(|e| failed("fsync", &path, &e))?;
         let disk = Disk {
             files,
@@ -292,7 +292,11 @@ fn read_generation(files: &dyn Files, dir: &Path) -> Result<u64, Error> {
     let (mut bytes, unreadable) = (Vec::new(), |e| failed("read", &path, &e));
     let Some(file) = files.read(&path).map_err(unreadable)? else { return Ok(0) };
     file.take(64).read_to_end(&mut bytes).map_err(unreadable)?;
-    read_counter(&bytes).ok_or(Error::Corrupt { path, offset_bytes: 0, reason: "checksum" })
+    read_counter(&bytes).ok_or(Error::Corrupt {
+        path,
+        offset_bytes: 0,
+        reason: Corruption::Checksum,
+    })
 }
 
 /// Parses a generation file; `None` if it is corrupt or its counter cannot be incremented.

@@ -17,7 +17,7 @@ pub struct Failover {
     pub node: String,
     /// Pods that would start on other nodes.
     pub replaced: u32,
-    /// Pods that would wait, as `namespace/pod`, by reason.
+    /// Pods that would wait, as `namespace/pod`, by reason. The reasons are JSON keys and stay.
     pub waiting: BTreeMap<String, Vec<String>>,
 }
 

@@ -122,7 +122,7 @@ impl Channel {
             length if length as usize <= SLOT_BYTES && self.filled.len() < SLOTS => {
                 self.filled.push_back(length as usize);
             }
-            _ => return Err(invalid("invalid notification from the sandbox process")),
+            _ => return Err(invalid("internal error: the layer parser sent an invalid message")),
         }
         Ok(true)
     }
@@ -143,7 +143,11 @@ fn is_closed(error: &std::io::Error) -> bool {
 
 /// The socket blocks, so `EAGAIN` means that its timeout has passed.
 pub(super) fn stalled(error: std::io::Error) -> std::io::Error {
-    if error.kind() == ErrorKind::WouldBlock { invalid("the sandbox process hangs") } else { error }
+    if error.kind() == ErrorKind::WouldBlock {
+        invalid("timed out waiting for the sandbox process that reads the layer")
+    } else {
+        error
+    }
 }
 
 #[cfg(test)]

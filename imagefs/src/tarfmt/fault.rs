@@ -65,32 +65,32 @@ impl fmt::Display for TarFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let s = match self {
             TarFault::Checksum => "bad header checksum",
-            TarFault::Number => "bad number in header",
+            TarFault::Number => "bad number in a tar header",
             TarFault::Truncated => "truncated",
-            TarFault::Trailing => "bytes after the end",
+            TarFault::Trailing => "data after the end of the archive",
             TarFault::Type(t) => {
-                return write!(f, "member type {:?} is not supported", char::from(*t));
+                return write!(f, "tar entry type {:?} is not supported", char::from(*t));
             }
-            TarFault::Pax => "malformed PAX record",
-            TarFault::Extension => "extension header too long or without a member",
-            TarFault::EmptyName => "empty name",
+            TarFault::Pax => "malformed PAX record in a tar header",
+            TarFault::Extension => "a tar extension header is too long, or no file follows it",
+            TarFault::EmptyName => "empty file name",
             TarFault::DotDot => "path contains ..",
             TarFault::Nul => "name contains a NUL byte",
             TarFault::NameTooLong => "name longer than 255 bytes",
             TarFault::TooDeep => "path too deep",
             TarFault::LinkLength => "link target empty or longer than 4095 bytes",
-            TarFault::ThroughNonDir => "path runs through something that is no directory",
-            TarFault::HardlinkMissing => "hard link to nothing in this layer",
+            TarFault::ThroughNonDir => "a parent of the path is not a directory",
+            TarFault::HardlinkMissing => "hard link target is not in this layer",
             TarFault::HardlinkSelf => "hard link to itself",
             TarFault::HardlinkDir => "hard link to a directory",
-            TarFault::RawWhiteout => "character device 0:0",
-            TarFault::WhiteoutName => "whiteout of nothing",
-            TarFault::UnexpectedData => "data in a member that has none",
-            TarFault::Root => "the root is no directory",
+            TarFault::RawWhiteout => "character device 0:0 is reserved for overlay whiteouts",
+            TarFault::WhiteoutName => "a whiteout (deleted-file marker) names no file",
+            TarFault::UnexpectedData => "a tar entry that cannot hold data has a non-zero size",
+            TarFault::Root => "the layer's root is not a directory",
             TarFault::XattrSize => "extended attributes too large",
             TarFault::XattrName => "extended attribute not supported",
-            TarFault::TooMany => "too many members",
-            TarFault::TooLarge => "too large",
+            TarFault::TooMany => "too many entries in the layer",
+            TarFault::TooLarge => "the layer or one of its files is too large",
         };
         f.write_str(s)
     }

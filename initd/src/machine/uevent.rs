@@ -39,7 +39,7 @@ pub(crate) fn main() -> i32 {
     let socket = match open() {
         Ok(socket) => socket,
         Err(e) => {
-            log!("hotplug: listen to the kernel: {e}");
+            log!("hotplug: cannot listen for kernel device events: {e}");
             return 1;
         }
     };
@@ -49,7 +49,7 @@ pub(crate) fn main() -> i32 {
         let mut aliases = BTreeSet::new();
         let whole = gather(&socket, &mut aliases);
         if !whole {
-            log_report("lost events", &Coldplug::open().run_quietly());
+            log_report("rescan after missed device events", &Coldplug::open().run_quietly());
         } else if !aliases.is_empty() {
             let mut coldplug = Coldplug::open();
             let mut sum = Report::default();
@@ -67,7 +67,7 @@ pub(crate) fn main() -> i32 {
 
 fn log_report(why: &str, report: &Report) {
     if report.loaded + report.failed > 0 {
-        log!("hotplug: {why}: {} modules, {} failed", report.loaded, report.failed);
+        log!("hotplug: {why}: {} modules loaded, {} failed", report.loaded, report.failed);
     }
 }
 

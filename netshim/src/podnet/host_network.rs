@@ -222,14 +222,13 @@ impl State {
             self.write_table()?;
             if self.closed.is_none() {
                 let by = by.map(|by| format!(" by {by}")).unwrap_or_default();
-                repaired
-                    .push(format!("the firewall's table `inet {}` was changed{by}", nft::TABLE));
+                repaired.push(format!("nftables table `inet {}` was changed{by}", nft::TABLE));
             }
         } else if listening::on_loopback(&self.ports) != self.own {
             self.write_table()?;
         }
         if nft::forward()? {
-            repaired.push("net.ipv4.ip_forward was 0".into());
+            repaired.push("IP forwarding was off (net.ipv4.ip_forward was 0)".into());
         }
         Ok(())
     }

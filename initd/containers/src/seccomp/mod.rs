@@ -54,7 +54,7 @@ const COMPAT_PROGRAM: Program = built_in(true);
 const fn built_in(compat: bool) -> Program {
     match compile(&table::profile(compat)) {
         Ok(program) => program,
-        Err(_) => panic!("a built-in profile does not fit"),
+        Err(_) => panic!("internal error: a built-in seccomp profile is too large for one filter"),
     }
 }
 
@@ -91,7 +91,7 @@ const ARCH: u32 = 0xc000_003e;
 const ARCH: u32 = 0xc000_00b7;
 // The low half of an argument lies first only there.
 #[cfg(not(target_endian = "little"))]
-compile_error!("the filter reads the low halves of arguments in little-endian order");
+compile_error!("the seccomp filter supports only little-endian CPUs");
 
 /// Flags of `clone` that make a namespace. CLONE_NEWTIME overlaps the exit signal and is only known
 /// to `clone3`.
@@ -128,7 +128,7 @@ struct Emitter {
 
 impl Emitter {
     const fn push(&mut self, code: u16, jt: u8, jf: u8, k: u32) {
-        assert!(self.program.len < INSNS_MAX, "INSNS_MAX is too small");
+        assert!(self.program.len < INSNS_MAX, "internal error: the seccomp filter is too long");
         self.program.insns[self.program.len] = Insn { code, jt, jf, k };
         self.program.len += 1;
     }
@@ -154,7 +154,7 @@ impl Emitter {
         }
         let mid = lo + (hi - lo) / 2;
         let left = 2 * (mid - lo) - 1;
-        assert!(left <= 255, "a jump is one byte");
+        assert!(left <= 255, "internal error: a seccomp filter jump exceeds 255 instructions");
         self.push(JGE, left as u8, 0, ranges[mid].from);
         self.tree(ranges, lo, mid);
         self.tree(ranges, mid, hi);
@@ -177,11 +177,38 @@ impl Emitter {
     }
 }
 
+/// Why a profile cannot be compiled, or a program is not accepted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.reason())]
+pub enum FilterError {
+    TooManyRanges,
+    TooLong,
+    NoArchitectureCheck,
+    NoFinalReturn,
+    ForbiddenInstruction,
+}
+
+impl FilterError {
+    pub(crate) fn reason(self) -> &'static str {
+        match self {
+            Self::TooManyRanges => {
+                "the seccomp profile is too complex (over 255 ranges of system calls)"
+            }
+            Self::TooLong => "the seccomp filter has more than 544 instructions",
+            Self::NoArchitectureCheck => "the seccomp filter must first check the CPU architecture",
+            Self::NoFinalReturn => "the seccomp filter must end with a return instruction",
+            Self::ForbiddenInstruction => {
+                "the seccomp filter has an unsupported instruction, jump or return value"
+            }
+        }
+    }
+}
+
 /// Compiles a profile.
 ///
 /// # Errors
 /// Verdicts change more than 255 times from one number to the next.
-pub const fn compile(profile: &Profile) -> Result<Program, &'static str> {
+pub const fn compile(profile: &Profile) -> Result<Program, FilterError> {
     // Runs of equal verdicts.
     let mut ranges = [Range { from: 0, verdict: Verdict::Enosys }; RANGES_MAX];
     let mut n = 0;
@@ -189,7 +216,7 @@ pub const fn compile(profile: &Profile) -> Result<Program, &'static str> {
     while nr < profile.len() {
         if n == 0 || ranges[n - 1].verdict as u8 != profile[nr] as u8 {
             if n == RANGES_MAX - 1 {
-                return Err("more than 255 ranges");
+                return Err(FilterError::TooManyRanges);
             }
             ranges[n] = Range { from: nr as u32, verdict: profile[nr] };
             n += 1;
@@ -253,20 +280,20 @@ pub const fn compile(profile: &Profile) -> Result<Program, &'static str> {
 ///
 /// # Errors
 /// The violated rule.
-pub fn verify(program: &[Insn]) -> Result<(), &'static str> {
+pub fn verify(program: &[Insn]) -> Result<(), FilterError> {
     let head = [
         Insn { code: LD_W_ABS, jt: 0, jf: 0, k: OFF_ARCH },
         Insn { code: JEQ, jt: 1, jf: 0, k: ARCH },
         Insn { code: RET, jt: 0, jf: 0, k: RET_ENOSYS },
     ];
     if program.len() > INSNS_MAX {
-        return Err("more than 544 instructions");
+        return Err(FilterError::TooLong);
     }
     if !program.starts_with(&head) {
-        return Err("does not begin by refusing other architectures");
+        return Err(FilterError::NoArchitectureCheck);
     }
     if program.last().is_none_or(|i| i.code != RET) {
-        return Err("does not end with a verdict");
+        return Err(FilterError::NoFinalReturn);
     }
     for (at, i) in program.iter().enumerate() {
         let left = program.len() - at - 1;
@@ -279,7 +306,7 @@ pub fn verify(program: &[Insn]) -> Result<(), &'static str> {
             _ => false,
         };
         if !ok {
-            return Err("an instruction, a jump or a verdict that is not allowed");
+            return Err(FilterError::ForbiddenInstruction);
         }
     }
     Ok(())

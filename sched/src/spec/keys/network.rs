@@ -5,44 +5,55 @@ use super::{Place, Section, key};
 /// `[[publish]]`.
 pub const PUBLISH: Section = Section {
     name: "[[publish]]",
-    what: "A port of the nodes that leads to the app's ready replicas, wherever they run; or, with `host`, HTTP requests for a name: see https.md.",
+    what: "Exposes the app outside the cluster. An entry forwards a node port, or HTTP requests \
+         for a host name, to the app's ready replicas on any node. See https.md.",
     place: Place::Table("[[publish]]", "port = 80"),
     keys: &[
         key("port", "The public port. Required without `host`.", "port = 443"),
         key(
             "end_port",
-            "The last of a range that begins with `port`. An app publishes at most 16,384 ports. Default: `port` alone.",
+            "Publishes a range of ports, from the `port` key up to this port. An app can publish \
+             at most 16,384 ports. Default: a single port.",
             "end_port = 499",
         ),
         key(
             "to",
-            "The replicas' port; of a range the first, and the others follow. Default: `port`.",
+            "The target port on the replicas; for a range, its first port. Default: `port`.",
             "to = 8443",
         ),
         key("protocol", "`tcp` or `udp`. Default: `tcp`.", "protocol = \"udp\""),
         key(
             "nodes",
-            "Conditions on the labels of the nodes that open it, all of which must hold. Default: all nodes.",
+            "Open the port only on nodes whose labels match all of these conditions. Default: all \
+             nodes.",
             "nodes = [\"ingress\"]",
         ),
         key(
             "address",
-            "Open it only at this IPv4 address of those nodes. With `127.0.0.1`, only each node itself reaches the port. Default: all, as with `0.0.0.0`.",
+            "The IPv4 address on which the nodes listen. With `127.0.0.1`, the port is reachable \
+             only from the node itself. Default: all addresses (`0.0.0.0`).",
             "address = \"203.0.113.7\"",
         ),
         key(
             "host",
-            "One or more host names, served at ports 443 and 80 of the nodes. `*.example.com` matches one more label. `to` is the replicas' port.",
+            "One or more host names to serve on ports 443 and 80 of the nodes. `*.example.com` \
+             matches one level of subdomains. Set the `to` key to the port that the containers \
+             listen on.",
             "host = [\"shop.example.com\", \"www.example.com\"]\nto = 8080",
         ),
         key(
             "path",
-            "Serve only this path prefix of `host`. Among several apps the longest matching prefix wins. Default: `/`.",
+            "Serve only this path prefix of `host`. Among several apps the longest matching \
+             prefix wins. Default: `/`.",
             "host = \"shop.example.com\"\npath = \"/api\"\nto = 8080",
         ),
         key(
             "tls",
-            "Where the certificate of `host` comes from. `acme`: Let's Encrypt, or the CA of `quelea ingress set`. `internal`: the flock's own authority. `secret:NAME`: a secret that holds certificates and key in PEM. `none`: HTTP alone. Default: `acme`; `internal` for private names such as `*.localhost`, and in `quelea dev`.",
+            "Where the host name's TLS certificate comes from. `acme` uses Let's Encrypt, or the \
+             CA configured with `quelea ingress set`. `internal` uses the cluster's own CA. \
+             `secret:NAME` reads PEM certificates and a key from a secret. `none` serves HTTP \
+             only. The default is `acme`, but `internal` for private names such as `*.localhost` \
+             and in `quelea dev`.",
             "host = \"shop.example.com\"\nto = 8080\ntls = \"secret:shop-tls\"",
         ),
         key(
@@ -52,7 +63,9 @@ pub const PUBLISH: Section = Section {
         ),
         key(
             "client_ca",
-            "Clients need a certificate of the CA in this config object (PEM); the app gets it in the header `Client-Cert`. Default: none.",
+            "Requires a client certificate (mutual TLS). Name the config object that holds the CA \
+             certificate in PEM format. The app receives the client's certificate in the \
+             `Client-Cert` header. Default: no client certificate is required.",
             "host = \"admin.example.com\"\nto = 8080\nclient_ca = \"config:staff-ca\"",
         ),
         key(
@@ -67,32 +80,38 @@ pub const PUBLISH: Section = Section {
 /// `[service]`.
 pub const SERVICE: Section = Section {
     name: "[service]",
-    what: "The backends of the app's address. An app with `apps` or `external` has no containers: it is only a name and an address for those backends.",
+    what: "How connections to the app's service address are routed. If the `apps` or `external` \
+         key is set, the app has no containers and only forwards connections to those backends.",
     place: Place::Table("[service]", ""),
     keys: &[
         key(
             "apps",
-            "The ready replicas of these apps, written as in [allow].",
+            "Send connections to the ready replicas of these apps; selectors as in [allow].",
             "apps = [\"app == db\", \"tier == cache and namespace == shop\"]",
         ),
         key(
             "external",
-            "IPv4 addresses outside of the flock, each with a port if it differs from the one that the client uses. They are not health-checked.",
+            "Sends connections to these IPv4 addresses outside the cluster. Add `:PORT` if the \
+             backend's port differs from the one that clients connect to. These backends are not \
+             health-checked.",
             "external = [\"10.0.0.5:3306\"]",
         ),
         key(
             "role",
-            "`primary`: only the replica whose probe `primary` passes; without one, connections are refused. `any`: all that are ready. Default: `any`.",
+            "Which replicas get connections. With `any`, all ready replicas do. With `primary`, \
+             only the replica that passes its `primary` probe does; if none passes, connections \
+             are refused. Default: `any`.",
             "role = \"any\"",
         ),
         key(
             "near",
-            "Replicas on the client's node come first, then those of its rack. Default: false.",
+            "Prefer replicas on the client's node, then those in its rack. Default: false.",
             "near = true",
         ),
         key(
             "sticky",
-            "All connections from one client address go to the same replica while that is ready. Default: false.",
+            "All connections from one client address go to the same replica while that is ready. \
+             Default: false.",
             "sticky = true",
         ),
     ],
@@ -102,17 +121,23 @@ pub const SERVICE: Section = Section {
 /// `[allow]`.
 pub const ALLOW: Section = Section {
     name: "[allow]",
-    what: "Network policy of the app's pods, enforced on both nodes. The same two keys in a namespace's config object `network` are the default for its apps.",
+    what: "The network policy of the app's pods, enforced on the sending and the receiving node. \
+         To set a default for a namespace, put the same `from` and `to` keys in a config object \
+         named `network`.",
     place: Place::Table("[allow]", ""),
     keys: &[
         key(
             "from",
-            "Allowed clients: apps of the namespace by label or by `app`, apps of another namespace with `and namespace == NAME`, or addresses outside of the flock. `site == NAME` opens the app to another site: see sites.md. A final ` on 80,443` limits the ports. `[]`: none. Default: all but other sites.",
+            "The clients that may connect. Each entry selects apps by name (`app == web`) or \
+             label, or gives addresses outside the cluster. Add `and namespace == NAME` for apps \
+             of another namespace. `site == NAME` admits another cluster (see sites.md). End an \
+             entry with ` on 80,443` to limit the ports. An empty list admits nobody. Default: \
+             everyone except other clusters.",
             "from = [\"app == web on 5432\", \"tier == front and namespace == shop\"]",
         ),
         key(
             "to",
-            "Allowed destinations, written the same way. Default: all.",
+            "Allowed destinations, in the same syntax as `from`. Default: all.",
             "to = [\"app == db\", \"192.0.2.0/24\"]",
         ),
     ],

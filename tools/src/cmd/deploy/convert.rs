@@ -6,15 +6,15 @@ use anyhow::{Result, ensure};
 use compose::{Conversion, Source, ValueObject};
 use serde_json::json;
 
-use super::specs::foreign;
-use crate::cli::{Convert, Format};
-use crate::output;
+use crate::cli::Convert;
+use crate::ops::specs::foreign;
+use crate::output::{self, Format};
 
 /// Prints the specs on standard output and the conversion notes on standard error.
 pub(crate) fn convert(format: Format, args: &Convert) -> Result<()> {
     let files: Vec<PathBuf> = args.files.iter().flat_map(|file| foreign::files(file)).collect();
     ensure!(!files.is_empty(), "there is no Compose file in {}", args.files[0].display());
-    let converted = foreign::convert(&files, &args.translation)?;
+    let converted = foreign::convert(&files, &(&args.translation).into())?;
     match format {
         Format::Json => output::json(&to_json(&converted))?,
         Format::Name => {
@@ -22,7 +22,7 @@ pub(crate) fn convert(format: Format, args: &Convert) -> Result<()> {
         }
         Format::Table | Format::Wide => print!("{}", text(&files, &converted)),
     }
-    foreign::print_notes(&converted);
+    foreign::report_notes(&converted, &output::Stderr);
     Ok(())
 }
 
@@ -41,8 +41,10 @@ fn to_json(converted: &Conversion) -> serde_json::Value {
 /// Formats all specs as one file, headed by the commands to run first.
 fn text(files: &[PathBuf], converted: &Conversion) -> String {
     let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
-    let mut out =
-        format!("# From {}. `quelea run` takes this file as one change.\n", names.join(" and "));
+    let mut out = format!(
+        "# Converted from {}. Deploy all its apps with `quelea run FILE`.\n",
+        names.join(" and ")
+    );
     let builds = converted.builds.iter().map(|build| {
         let words: Vec<String> =
             build.args.iter().chain([&build.context]).map(|word| quoted(word)).collect();
@@ -51,7 +53,7 @@ fn text(files: &[PathBuf], converted: &Conversion) -> String {
     let values = converted.values.iter().map(command);
     let first: Vec<String> = builds.chain(values).collect();
     if !first.is_empty() {
-        out.push_str("#\n# Before that:\n");
+        out.push_str("#\n# Run these commands first:\n");
         for line in first.iter().flat_map(|command| command.lines()) {
             out.push_str(&format!("#   {line}\n"));
         }
@@ -137,9 +139,9 @@ mod tests {
             }],
             notes: Vec::new(),
         };
-        let expected = r#"# From compose.yaml. `quelea run` takes this file as one change.
+        let expected = r#"# Converted from compose.yaml. Deploy all its apps with `quelea run FILE`.
 #
-# Before that:
+# Run these commands first:
 #   docker build --tag shop-web /x/web && quelea image push shop-web
 #   quelea config set shop/a.conf --from-file '/x/my a.conf'
 #   : "${PW?}" && printf %s "$PW" | quelea secret set shop/pw
