@@ -136,7 +136,8 @@ async fn card(State(state): State<Arc<Adoption>>) -> Json<Card> {
 async fn adopt(State(state): State<Arc<Adoption>>, body: Body) -> Answer<AdoptAnswer> {
     let given: Adopt = json_body(body).await?;
     if state.taken.load(Ordering::Relaxed) {
-        return Err(ApiError(ErrorCode::Conflict, "this machine has just been adopted".into()));
+        let message = "this machine has just been adopted by another request; see `quelea nodes`";
+        return Err(ApiError(ErrorCode::Conflict, message.into()));
     }
     let disk = Boot::read(&state.file.run).state == "disk";
     // There is no await between the check and the store, so requests cannot interleave.

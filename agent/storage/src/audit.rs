@@ -75,7 +75,8 @@ pub fn read(dir: &Path, after_ms: u64, max: usize) -> Result<Vec<Change>, Error>
                     node: before.map(|last| last.node.clone()).unwrap_or_default(),
                     verb: UNREADABLE.into(),
                     what: format!(
-                        "unreadable lines (cut off by a power loss or written by a newer version): {}",
+                        "audit log entries that cannot be read (cut off by a power loss, or \
+                         written by a newer version): {}",
                         gap.len()
                     ),
                     ..Change::default()

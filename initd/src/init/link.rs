@@ -69,7 +69,7 @@ pub enum ToAgent {
     Refused { reason: String },
 }
 
-const FOREIGN: &str = "message between the agent and PID 1";
+const FOREIGN: &str = "internal message between the agent and the node's init process";
 
 fn bad(why: &'static str) -> Error {
     Error::Format { what: FOREIGN, why }

@@ -97,7 +97,10 @@ impl Watchdog {
         if self.starved == fresh {
             self.starved = !fresh;
             if self.starved {
-                log!("watchdog: no keepalives are sent while the agent is unresponsive");
+                log!(
+                    "watchdog: no keepalives, because the agent has stopped responding; the \
+                     machine resets unless it recovers"
+                );
             }
         }
     }

@@ -10,6 +10,7 @@ use toml::de::{DeTable, DeValue};
 use super::bounds::Bounds;
 use super::diag::nearest;
 use super::keys::{JOB_KEYS, SPEC, Section, elsewhere, right_place};
+use super::shape::ValueType;
 use super::{Diagnostic, ENTRIES_MAX, ValueError, shape, units};
 
 /// Errors reported for one spec; more would be noise.
@@ -147,7 +148,7 @@ impl<'a, 'i> Table<'a, 'i> {
         cx: &mut Cx<'_>,
         key: &str,
         value: &Spanned<DeValue<'_>>,
-        want: &str,
+        want: ValueType<'_>,
     ) {
         let found = kind(value.get_ref());
         let message = format!("`{key}` in {} expects {want}, not {found}", self.name);
@@ -164,7 +165,7 @@ impl<'a, 'i> Table<'a, 'i> {
         match value.get_ref().as_str() {
             Some(s) => Some(At { value: s.to_owned(), span: value.span() }),
             None => {
-                self.wrong(cx, key, value, "a string");
+                self.wrong(cx, key, value, ValueType::String);
                 None
             }
         }
@@ -175,7 +176,7 @@ impl<'a, 'i> Table<'a, 'i> {
         let text = |value: &DeValue<'_>| units::truth(value.as_str()?);
         let truth = value.get_ref().as_bool().or_else(|| text(value.get_ref()));
         if truth.is_none() {
-            self.wrong(cx, key, value, "true or false");
+            self.wrong(cx, key, value, ValueType::Bool);
         }
         truth
     }
@@ -193,7 +194,7 @@ impl<'a, 'i> Table<'a, 'i> {
         let (min, max): (i128, i128) = (min.into(), max.into());
         let value = self.get(key)?;
         let Some(n) = whole(value.get_ref()) else {
-            self.wrong(cx, key, value, "a whole number");
+            self.wrong(cx, key, value, ValueType::Integer);
             return None;
         };
         if n < min || n > max {
@@ -271,7 +272,7 @@ impl<'a, 'i> Table<'a, 'i> {
     pub(super) fn strings(&self, cx: &mut Cx<'_>, key: &str) -> Option<Vec<At<String>>> {
         let value = self.get(key)?;
         let Some(array) = value.get_ref().as_array() else {
-            self.wrong(cx, key, value, "a list of strings");
+            self.wrong(cx, key, value, ValueType::StringList);
             return None;
         };
         if self.too_many(cx, key, value, array.len()) {
@@ -281,7 +282,7 @@ impl<'a, 'i> Table<'a, 'i> {
         for item in array.iter() {
             match item.get_ref().as_str() {
                 Some(s) => list.push(At { value: s.to_owned(), span: item.span() }),
-                None => self.wrong(cx, key, item, "strings"),
+                None => self.wrong(cx, key, item, ValueType::StringItem),
             }
         }
         Some(list)
@@ -318,7 +319,7 @@ impl<'a, 'i> Table<'a, 'i> {
         let mut map = BTreeMap::new();
         let Some(value) = self.get(key) else { return map };
         let Some(table) = value.get_ref().as_table() else {
-            self.wrong(cx, key, value, "a table like { name = … }");
+            self.wrong(cx, key, value, ValueType::Map);
             return map;
         };
         if self.too_many(cx, key, value, table.len()) {
@@ -397,7 +398,7 @@ impl<'a, 'i> Table<'a, 'i> {
         match value.get_ref().as_table() {
             Some(table) => Some(Table::new(cx, section, value.span(), table)),
             None => {
-                self.wrong(cx, key, value, "a table");
+                self.wrong(cx, key, value, ValueType::Table);
                 None
             }
         }
@@ -413,15 +414,14 @@ impl<'a, 'i> Table<'a, 'i> {
         let value = self.get(key)?;
         let Some(array) = value.get_ref().as_array() else {
             let parent = if self.section.name == "[[container]]" { "container." } else { "" };
-            let want = format!("a list of tables, such as `[[{parent}{key}]]`");
-            self.wrong(cx, key, value, &want);
+            self.wrong(cx, key, value, ValueType::TableList(&format!("{parent}{key}")));
             return None;
         };
         let mut list = Vec::new();
         for item in array.iter() {
             match item.get_ref().as_table() {
                 Some(table) => list.push(Table::new(cx, section, item.span(), table)),
-                None => self.wrong(cx, key, item, "tables"),
+                None => self.wrong(cx, key, item, ValueType::TableItem),
             }
         }
         Some(list)

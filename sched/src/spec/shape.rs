@@ -1,5 +1,7 @@
 //! Hints that rewrite a value in the style of Docker or Compose into the form that a spec expects.
 
+use std::fmt;
+
 use toml::de::{DeTable, DeValue};
 use toml::value::Datetime;
 
@@ -11,13 +13,48 @@ use super::units::{show_duration, show_size};
 /// Keys whose list is a program and its arguments.
 const ARGV: [&str; 4] = ["command", "exec", "run", "args"];
 
+/// The type that a key expects of its value, or of an item of its list.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ValueType<'a> {
+    String,
+    Bool,
+    Integer,
+    StringList,
+    StringItem,
+    Map,
+    Table,
+    /// With the name in the header of such a table.
+    TableList(&'a str),
+    TableItem,
+    MixedList,
+    MixedItem,
+}
+
+impl fmt::Display for ValueType<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::String => "a string",
+            Self::Bool => "true or false",
+            Self::Integer => "a whole number",
+            Self::StringList => "a list of strings",
+            Self::StringItem => "strings",
+            Self::Map => "a table like { name = … }",
+            Self::Table => "a table",
+            Self::TableList(name) => return write!(f, "a list of tables, such as `[[{name}]]`"),
+            Self::TableItem => "tables",
+            Self::MixedList => "a list of strings or tables",
+            Self::MixedItem => "strings or tables",
+        })
+    }
+}
+
 /// For a value of the wrong type: the line that was probably meant if it parses, else the key's
-/// example. `want` describes the expected type.
+/// example.
 pub(super) fn help(
     section: &Section,
     key: &str,
     value: &DeValue<'_>,
-    want: &str,
+    want: ValueType<'_>,
 ) -> Option<String> {
     let line = rewritten(key, value, want);
     let known = section.keys.iter().find(|known| known.name == key)?;
@@ -65,18 +102,18 @@ pub(super) fn takes(section: &Section, key: &str, value: &DeValue<'_>, text: &st
         text.is_some_and(|text| Spec::read_submitted(&text, LEVEL).is_ok())
     };
     let want = match key {
-        _ if !value.is_str() => "",
-        "command" | "args" => "a list of strings",
-        "mounts" | "tmpfs" => "a list of tables",
-        "ports" => "a table like",
-        _ => "",
+        _ if !value.is_str() => None,
+        "command" | "args" => Some(ValueType::StringList),
+        "mounts" | "tmpfs" => Some(ValueType::TableList(key)),
+        "ports" => Some(ValueType::Map),
+        _ => None,
     };
-    parses(text) || !want.is_empty() && rewritten(key, value, want).is_some()
+    parses(text) || want.and_then(|want| rewritten(key, value, want)).is_some()
 }
 
-fn rewritten(key: &str, value: &DeValue<'_>, want: &str) -> Option<String> {
+fn rewritten(key: &str, value: &DeValue<'_>, want: ValueType<'_>) -> Option<String> {
     let first = match value {
-        DeValue::Datetime(time) if want == "a string" => {
+        DeValue::Datetime(time) if want == ValueType::String => {
             return Some(format!("{key} = \"{}\"", duration(time)?));
         }
         DeValue::Array(list) if key == "cpuset" => {
@@ -87,19 +124,18 @@ fn rewritten(key: &str, value: &DeValue<'_>, want: &str) -> Option<String> {
         other => other,
     };
     let text = scalar(first)?;
-    if want == "a whole number" {
-        return published(key, &text);
+    match want {
+        ValueType::Integer => published(key, &text),
+        ValueType::StringList | ValueType::MixedList => {
+            Some(format!("{key} = {}", list(key, &text)))
+        }
+        ValueType::TableList(_) | ValueType::TableItem => {
+            Some(format!("{key} = [{}]", table(key, &text)?))
+        }
+        ValueType::Map => map(key, &text),
+        ValueType::String if !value.is_array() => Some(format!("{key} = {:?}", as_text(key, text))),
+        _ => None,
     }
-    if want.starts_with("a list of strings") {
-        return Some(format!("{key} = {}", list(key, &text)));
-    }
-    if want.starts_with("a list of tables") || want == "tables" {
-        return Some(format!("{key} = [{}]", table(key, &text)?));
-    }
-    if want.starts_with("a table like") {
-        return map(key, &text);
-    }
-    (want == "a string" && !value.is_array()).then(|| format!("{key} = {:?}", as_text(key, text)))
 }
 
 /// The string form of a number, for keys that expect more than its digits.

@@ -145,7 +145,8 @@ impl Context {
         let dir = self.bundle.as_deref().with_context(|| {
             format!("no flock bundle found in {LOCAL_BUNDLE}: pass one with --flock DIR or $QUELEA_FLOCK")
         })?;
-        Bundle::open(dir).with_context(|| format!("{} is not a flock bundle", dir.display()))
+        Bundle::open(dir)
+            .with_context(|| format!("{} is not a directory with a flock's keys", dir.display()))
     }
 
     /// Returns the public key of the flock's CA.

@@ -201,7 +201,10 @@ fn find_flock(args: &Options, target: &Target) -> Result<(PathBuf, Option<Bundle
         }
         (None, Some(dir)) => {
             Bundle::open(dir).with_context(|| {
-                format!("{} is not a flock bundle; create a new flock with --name", dir.display())
+                format!(
+                    "{} is not a directory with a flock's keys; create a new flock with --name",
+                    dir.display()
+                )
             })?;
             dir.clone()
         }

@@ -6,6 +6,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::{DAY_MS, duration, label, name, required, selector_lint};
 use crate::spec::fields::{At, Cx, Table};
+use crate::spec::shape::ValueType;
 use crate::spec::{
     AFFINITIES_MAX, Affinity, Amount, Canary, Expr, Kind, OnFailure, PRIORITY_MAX, Partition,
     PeerSelector, Place, REPLICAS_MAX, Spread, TAINT_PREFIX, Update, ValueError, keys, units,
@@ -71,7 +72,7 @@ fn unique_host(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> bool {
 fn affinities(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &str) -> Vec<Affinity> {
     let Some(value) = table.get(key) else { return Vec::new() };
     let Some(items) = value.get_ref().as_array() else {
-        table.wrong(cx, key, value, "a list of strings or tables");
+        table.wrong(cx, key, value, ValueType::MixedList);
         return Vec::new();
     };
     if items.len() > AFFINITIES_MAX {
@@ -99,7 +100,7 @@ fn affinities(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &str) -> Vec<Affinity
                 (required(cx, &entry, "apps"), by.filter(|by| by != "host"))
             }
             _ => {
-                table.wrong(cx, key, item, "strings or tables");
+                table.wrong(cx, key, item, ValueType::MixedItem);
                 continue;
             }
         };

@@ -207,7 +207,10 @@ fn keys(args: &Options, target: &Target) -> Result<Option<Box<dyn Keys>>> {
         );
     };
     let bundle = Bundle::open(flock).with_context(|| {
-        format!("{} is not a flock bundle; create one with `quelea init flock`", flock.display())
+        format!(
+            "{} is not a directory with a flock's keys; create one with `quelea init flock`",
+            flock.display()
+        )
     })?;
     Ok(Some(Box::new(CredentialStore { bundle, dir: state_dir(args), lock: RefCell::new(()) })))
 }

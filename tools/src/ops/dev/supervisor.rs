@@ -200,7 +200,9 @@ pub fn stop(reporter: &dyn Reporter) -> Result<()> {
         .with_context(|| {
             format!("{} does not contain the PID of the dev flock's supervisor", pid_path.display())
         })?;
-    kill(Pid::from_raw(pid), Signal::SIGTERM).context("cannot stop the dev flock's supervisor")?;
+    kill(Pid::from_raw(pid), Signal::SIGTERM).with_context(|| {
+        format!("cannot stop the `quelea dev` process (PID {pid}); try as root")
+    })?;
     let start = Instant::now();
     while lock().is_err() {
         if start.elapsed() > STOP_TIMEOUT {
@@ -462,7 +464,8 @@ impl Supervisor {
 
 /// Copies the bundle, so that issuing credentials and cleaning up do not touch the original.
 fn copy_bundle(from: &Path, to: &Path) -> Result<Bundle> {
-    Bundle::open(from).with_context(|| format!("{} is not a flock bundle", from.display()))?;
+    Bundle::open(from)
+        .with_context(|| format!("{} is not a directory with a flock's keys", from.display()))?;
     make_dir(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;

@@ -21,7 +21,10 @@ pub fn node(dir: Option<&Path>, name: &str, labels: &[String], out: &Path) -> Re
         dir.context("no flock selected: pass its bundle with --flock DIR or $QUELEA_FLOCK")?;
     Bundle::open(dir)
         .with_context(|| {
-            format!("{} is not a flock bundle; create one with `quelea init flock`", dir.display())
+            format!(
+                "{} is not a directory with a flock's keys; create one with `quelea init flock`",
+                dir.display()
+            )
         })?
         .issue_node_with(name, labels, out)?;
     Ok(())

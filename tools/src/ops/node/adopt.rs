@@ -124,9 +124,8 @@ pub async fn unconfigured(
     let context = flock(target)?;
     let bundle = match (&context, &target.flock) {
         (Some(context), _) => context.bundle()?,
-        (None, Some(dir)) => {
-            Bundle::open(dir).with_context(|| format!("{} is not a flock bundle", dir.display()))?
-        }
+        (None, Some(dir)) => Bundle::open(dir)
+            .with_context(|| format!("{} is not a directory with a flock's keys", dir.display()))?,
         (None, None) => bail!(
             "no flock selected: pass its bundle with --flock DIR and, if it is running, one of its nodes with --node"
         ),
