@@ -55,6 +55,8 @@ pub enum Input<'a> {
     /// Probes a member now, whatever its state. [`Event::Reachable`] or [`Event::Unreachable`]
     /// follows within about one ack timeout.
     Probe { name: &'a str },
+    /// Asks for [`Event::Synced`] once all changes so far, also those of other nodes, are on disk.
+    Sync { ticket: u64 },
     /// Adds seed addresses and contacts them at once.
     Join(Vec<SocketAddr>),
     /// Leaves gracefully. [`Event::Left`] follows once the leave has been broadcast.
@@ -85,6 +87,11 @@ pub enum Output {
     },
     /// A change to write to the log. A diskless node ignores it.
     Persist(Persist),
+    /// Make the log durable up to here, then emit [`Event::Synced`].
+    Sync {
+        /// As in [`Input::Sync`].
+        ticket: u64,
+    },
     /// A notification for the layers above.
     Event(Event),
 }
@@ -173,6 +180,8 @@ pub enum Event {
     /// A locally written record is on disk, so the write may be acknowledged. Emitted by the driver
     /// once per version: at once on a diskless node, never while the log is failing.
     Durable { key: String, version: Rev },
+    /// The answer to [`Input::Sync`]. Like [`Event::Durable`], it comes from the driver.
+    Synced { ticket: u64 },
     /// The driver replaced a failed log with a complete snapshot.
     LogRestored,
     /// A live member declared this node dead, so it was unresponsive without noticing (a paused

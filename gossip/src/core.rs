@@ -158,6 +158,7 @@ impl Gossip {
                 let result = self.probe(name, &mut step);
                 refuse(result, &mut step);
             }
+            Input::Sync { ticket } => step.out.push(Output::Sync { ticket }),
             Input::Join(seeds) => {
                 self.with_swim(&mut step, |swim, ctx| swim.join(&seeds, ctx));
             }

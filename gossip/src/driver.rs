@@ -17,7 +17,6 @@ use crate::config::{Config, PACKET_MAX_BYTES, PACKET_SAFE_BYTES};
 use crate::core::{Gossip, PersistedState};
 use crate::disk::{Disk, Worker};
 use crate::error::Error;
-use crate::map::Rev;
 use crate::member::Identity;
 
 /// Datagrams read per call. If more are waiting, the next call is due at once.
@@ -90,8 +89,8 @@ pub struct Driver {
     dont_fragment: bool,
     too_long: Vec<(SocketAddr, usize)>,
     disk: Option<Worker>,
-    /// Local records awaiting an fsync, with their tickets.
-    unsynced: VecDeque<(u64, String, Rev)>,
+    /// Events that await an fsync, with its ticket.
+    unsynced: VecDeque<(u64, Event)>,
     rng: Xoshiro256PlusPlus,
     out: Vec<Output>,
     /// The socket was not drained, and edge-triggered polling will not report it again.
@@ -325,9 +324,11 @@ impl Driver {
             match output {
                 Output::Send { to, bytes } => self.send(to, &bytes),
                 Output::Event(event) => events.push(event),
+                Output::Sync { ticket } => local.push(Event::Synced { ticket }),
                 Output::Persist(what) => {
                     if let Persist::Record { record, local: true } = &what {
-                        local.push((record.key.to_string(), record.version()));
+                        let (key, version) = (record.key.to_string(), record.version());
+                        local.push(Event::Durable { key, version });
                     }
                     if let Some(disk) = &mut self.disk {
                         disk.append(what);
@@ -361,14 +362,13 @@ impl Driver {
 
     fn store(
         &mut self,
-        local: Vec<(String, Rev)>,
+        local: Vec<Event>,
         now_us: u64,
         wall_ms: u64,
         events: &mut Vec<Event>,
     ) -> Result<(), Error> {
         let Some(disk) = &mut self.disk else {
-            let durable = |(key, version)| Event::Durable { key, version };
-            events.extend(local.into_iter().map(durable));
+            events.extend(local);
             return Ok(());
         };
         if now_us.saturating_sub(self.touched_us) >= TOUCH_US {
@@ -378,12 +378,12 @@ impl Driver {
         if !local.is_empty() || self.sync_at_us.is_some_and(|at| at <= now_us) {
             self.sync_at_us = None;
             let ticket = disk.sync();
-            self.unsynced.extend(local.into_iter().map(|(key, rev)| (ticket, key, rev)));
+            self.unsynced.extend(local.into_iter().map(|event| (ticket, event)));
         }
         // Asking costs a system call.
         let durable = if self.unsynced.is_empty() { 0 } else { disk.durable() };
-        while let Some((_, key, version)) = self.unsynced.pop_front_if(|p| p.0 <= durable) {
-            events.push(Event::Durable { key, version });
+        while let Some((_, event)) = self.unsynced.pop_front_if(|p| p.0 <= durable) {
+            events.push(event);
         }
         while self.unsynced.len() > UNSYNCED_MAX {
             // The disk is stuck, and the oldest writer has long timed out.

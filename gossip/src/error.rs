@@ -116,11 +116,22 @@ impl fmt::Display for Error {
                 write!(f, "cluster state record {key} has {len_bytes} bytes; the limit is {max}")
             }
             Error::Stale { key, found: Some(rev) } => {
-                write!(f, "record {key} was changed meanwhile and is now at revision {}", rev.rev)
+                write!(
+                    f,
+                    "write conflict: cluster state record {key} was changed meanwhile and is \
+                     now at revision {}; try again",
+                    rev.rev
+                )
             }
-            Error::Stale { key, found: None } => write!(f, "record {key} does not exist"),
+            Error::Stale { key, found: None } => {
+                write!(f, "cluster state record {key} does not exist")
+            }
             Error::Exhausted { key } => {
-                write!(f, "cannot update record {key}: its revision number has reached the maximum")
+                write!(
+                    f,
+                    "cannot update record {key} in the cluster state: its revision number has \
+                     reached the maximum"
+                )
             }
             Error::Quota { key, writer } => {
                 write!(
@@ -142,13 +153,24 @@ impl fmt::Display for Error {
             }
             Error::NoSuchMember { name } => write!(f, "the flock has no node named {name}"),
             Error::WrongState { name, operation } => {
-                write!(f, "cannot {operation} node {name} in its current state")
+                write!(
+                    f,
+                    "cannot {operation} node {name} in its current state; `quelea nodes` \
+                     shows whether the node is up"
+                )
             }
             Error::HasKey { name } => write!(
                 f,
-                "node {name} cannot be forgotten while its key is valid: evict the node, which also removes it from the flock"
+                "node {name} cannot be forgotten while its key is valid: evict the node with \
+                 `quelea keys rotate --evict {name}`, which revokes the key and removes the \
+                 node from the flock"
             ),
-            Error::KeyRing { id, operation } => write!(f, "cannot {operation} gossip key {id}"),
+            Error::KeyRing { id, operation } => write!(
+                f,
+                "cannot {operation} gossip key {id} (an encryption key for traffic between \
+                 nodes): the key is unknown, already present or in use, or the key ring is \
+                 full"
+            ),
             Error::File { operation, path, errno } => {
                 let cause = std::io::Error::from_raw_os_error(*errno);
                 write!(f, "cannot {operation} {}: {cause}", path.display())

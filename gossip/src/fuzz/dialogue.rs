@@ -183,6 +183,7 @@ impl Session {
             match output {
                 Output::Send { bytes, .. } => self.receive(&bytes),
                 Output::Persist(what) => self.disk.apply(what),
+                Output::Sync { .. } => {}
                 Output::Event(_) => {}
             }
         }

@@ -164,6 +164,9 @@ fn flock_rejoins_from_its_logs_after_a_full_outage() {
     flock.until(LONG, |f| (0..3).all(|n| f.body(n, "i/app").is_some()));
     let durable = |e: &Event| matches!(e, Event::Durable { key, .. } if key == "i/app");
     flock.until(LONG, |f| f.events[1].iter().any(durable));
+    // A node that only received the record can wait for its own disk too.
+    flock.input(2, Input::Sync { ticket: 7 });
+    flock.until(LONG, |f| f.events[2].contains(&Event::Synced { ticket: 7 }));
     let ports: Vec<SocketAddr> = (0..3).filter_map(|n| flock.addr(n)).collect();
     for node in &mut flock.nodes {
         node.as_mut().expect("up").flush().expect("durable");
