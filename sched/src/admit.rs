@@ -8,10 +8,11 @@ use crate::api::{Output, PodObservation};
 use crate::app::App;
 use crate::msg::{Free, Offer, Refusal};
 use crate::place::{Misfit, fits};
-use crate::record::{ClaimRecord, ClaimState, NodeRecord, claim_key, data_hash, node_key};
+use crate::record::{ClaimRecord, ClaimState, Intent, NodeRecord, claim_key, data_hash, node_key};
 use crate::spec::{Kind, Spec, schedule};
 use crate::turn::{Turn, backoff_ms};
 use crate::view::{Amounts, AppKey, View};
+use crate::volume::Owner;
 
 mod fence;
 mod leave;
@@ -134,6 +135,8 @@ pub(crate) struct Admit {
     /// When pods are next checked against affinity rules.
     pub(crate) review_at: Option<u64>,
     reaches_tiebreaker: bool,
+    /// The named volumes that this node is creating.
+    intents: BTreeMap<u64, Intent>,
 }
 
 impl Admit {
@@ -165,9 +168,17 @@ impl Admit {
         }
     }
 
+    pub(crate) fn set_intents(&mut self, turn: &mut Turn<'_>, intents: BTreeMap<u64, Intent>) {
+        if self.intents != intents {
+            self.intents = intents;
+            self.write_node(turn);
+        }
+    }
+
     fn write_node(&mut self, turn: &mut Turn<'_>) {
         let Some(record) = &mut self.record else { return };
         record.drain = self.drain;
+        record.creating.clone_from(&self.intents);
         record.reaches_tiebreaker = self.reaches_tiebreaker;
         record.devices =
             self.devices.iter().map(|(kind, names)| (kind.clone(), names.len() as u32)).collect();
@@ -227,8 +238,11 @@ impl Admit {
         match self.local_pods.values_mut().find(|m| m.record.seat == seat) {
             None if body.is_some() => {
                 let record = body.and_then(|body| ClaimRecord::decode(body).ok());
-                if !record.is_some_and(|record| self.keep_completed(turn, seat, record)) {
-                    turn.out.push(Output::Delete { key: claim_key(turn.me(), seat) });
+                let id = record.as_ref().map(|record| record.id.clone()).unwrap_or_default();
+                match record.is_some_and(|record| self.keep_completed(turn, seat, record)) {
+                    // It came from a peer after this node lost its disk, so the view lacks it.
+                    true => self.publish(turn, &id),
+                    false => turn.out.push(Output::Delete { key: claim_key(turn.me(), seat) }),
                 }
             }
             None => {}
@@ -359,6 +373,21 @@ impl Admit {
         chosen.is_some_and(|chosen| have.is_some_and(|have| have.epoch < chosen.epoch))
     }
 
+    /// Stops the pods that may no longer use a named volume: an operator gave up the copy on this
+    /// node, or no longer shares the volume with their namespace.
+    pub(crate) fn obey_volume(&mut self, turn: &mut Turn<'_>, owner: &Owner) {
+        let Some(signed) = turn.view.volumes.records.get(owner) else { return };
+        let have = self.record.as_ref().and_then(|record| record.files(owner.hash()));
+        let is_outdated = have.is_some_and(|have| have.epoch < signed.epoch);
+        let must_stop = |r: &ClaimRecord| {
+            r.holds() && r.uses(owner) && (is_outdated || !signed.admits(owner, &r.namespace))
+        };
+        let pods = self.local_pods.iter().filter(|(_, pod)| must_stop(&pod.record));
+        for id in pods.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
+            self.stop(turn, &id);
+        }
+    }
+
     /// Applies what follows from the spec without a coordinator: stops pods of stopped apps and
     /// surplus slots.
     pub(crate) fn obey(&mut self, turn: &mut Turn<'_>, key: &AppKey, app: &App) {
@@ -408,7 +437,8 @@ impl Admit {
     fn publish(&mut self, turn: &mut Turn<'_>, id: &str) {
         let Some(local_pod) = self.local_pods.get_mut(id) else { return };
         local_pod.record.fenced = self.fence_at.is_some();
-        local_pod.record.seq += 1;
+        // A completed claim that was read back from the map may have any number.
+        local_pod.record.seq = local_pod.record.seq.saturating_add(1);
         local_pod.rewrite_at = None;
         let body = local_pod.record.encode();
         let (me, seat) = (turn.me().to_owned(), local_pod.record.seat);

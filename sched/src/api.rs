@@ -11,6 +11,7 @@ use crate::quota::Quota;
 use crate::reason::{MoveReason, ScaleReason, UpdateFault};
 use crate::record::{ClaimRecord, NodeRecord};
 use crate::spec::Spec;
+use crate::volume::{Owner, VolumeRecord};
 
 /// Timing and bounds. The defaults are for one LAN.
 #[derive(Clone, Debug)]
@@ -157,10 +158,19 @@ pub enum Input<'a> {
     Devices(BTreeMap<String, Vec<String>>),
     /// A namespace's quota with the revision of its record; `None`: it has none.
     Quota { namespace: &'a str, quota: Option<(u64, Quota)> },
+    /// A named volume's record, whose signature was checked by the caller; `None`: it became void.
+    Volume { owner: &'a Owner, record: Option<VolumeRecord> },
+    /// Asks the flock whether this node may create a named volume; the answer is in
+    /// [`Sched::creation`](crate::Sched::creation). With `abandon` it replaces an existing one.
+    CreateVolume { owner: &'a Owner, abandon: bool },
+    /// This node will not create the volume after all, and has made no directory for it.
+    EndCreation { owner: &'a Owner },
     /// This node's measurement of an app that has `[scale]`.
     Load { namespace: &'a str, app: &'a str, load: Load },
     /// The joined sites that no gateway reaches.
     LostSites(BTreeSet<String>),
+    /// The answer to [`Output::SyncLog`].
+    LogSynced { ticket: u64 },
     /// A tiebreaker address answered [`Output::ProbeTiebreaker`].
     TiebreakerReplied,
     /// [`Sched::next_deadline`](crate::Sched::next_deadline) came.
@@ -260,6 +270,10 @@ pub enum Output {
     },
     /// Ping the tiebreaker addresses; report a reply by [`Input::TiebreakerReplied`].
     ProbeTiebreaker,
+    /// Make all records that were fed so far durable; report by [`Input::LogSynced`].
+    SyncLog {
+        ticket: u64,
+    },
     /// Start a pod; report by [`Input::Pod`]. May come again for the same claim after
     /// [`PodObservation::Failed`].
     Start(Claim),

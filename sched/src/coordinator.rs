@@ -194,14 +194,15 @@ impl Turn<'_> {
             slots = gather(self, key, app, coordination);
         }
         let tie_broken = self.tie_broken.filter(|_| spec.tolerates_duplicates());
-        if held && tie_broken.is_none() && !(self.long_held && spec.has_data()) {
+        let starts_at_home = self.long_held && spec.is_pinned() && spec.kind == Kind::Service;
+        if held && tie_broken.is_none() && !starts_at_home {
             coordination.yielding_since = None;
             return Some(slots);
         }
         let due = |s: &Slot| match s.best() {
             None => !s.offered,
             // Its node moves it, with its files.
-            Some(best) => !best.current || (best.draining && !spec.has_data()),
+            Some(best) => !best.current || (best.draining && !spec.is_pinned()),
         };
         if !slots.range(app.slots()).any(|(_, s)| due(s)) {
             coordination.yielding_since = None;
@@ -225,7 +226,7 @@ impl Turn<'_> {
             slots.retain(|slot, _| known.contains(slot));
         } else if held && tie_broken.is_none() {
             slots.retain(|slot, _| {
-                self.view.homes(key, spec, *slot).is_some_and(|homes| !homes.is_empty())
+                self.view.homes(spec, *slot).is_some_and(|homes| !homes.is_empty())
             });
         }
         self.fill(key, app, coordination, &slots, &mut tally);
@@ -393,7 +394,8 @@ impl Turn<'_> {
             let goes = matches!(r.state, ClaimState::Stopping | ClaimState::Failed);
             let wanted = app.has_slot(r.slot) && app.is_current(r) && !goes;
             let stays = self.view.is_live(r) && !self.view.must_leave(r);
-            (wanted && stays).then(|| (!r.ready, id.clone(), r.slot))
+            let done = is_done(self.view, app, r);
+            (wanted && (stays || done)).then(|| (!r.ready, id.clone(), r.slot, done))
         };
         let mut unanswered_stops: Vec<_> = due.filter_map(|(id, _)| may_stay(id)).collect();
         if unanswered_stops.is_empty() {
@@ -403,8 +405,10 @@ impl Turn<'_> {
         unanswered_stops.sort();
         let slots = gather(self, key, app, coordination);
         let mut kept = BTreeSet::new();
-        for (_, id, number) in unanswered_stops {
-            let alone = slots.get(&number).is_some_and(|s| s.live.is_empty() && !s.offered);
+        for (_, id, number, done) in unanswered_stops {
+            // Nodes refuse every offer of a completed slot, so there is no answer to wait for.
+            let alone =
+                slots.get(&number).is_some_and(|s| s.live.is_empty() && (done || !s.offered));
             if alone && kept.insert(number) {
                 coordination.stops.remove(&id);
             }

@@ -5,19 +5,22 @@
 #[non_exhaustive]
 pub enum Error {
     /// A record body or message ended inside a field.
-    #[error("{what} is truncated or malformed")]
+    #[error("internal error: the scheduler rejected a truncated or malformed {what}")]
     Truncated {
         /// What was decoded: `node record`, `offer`, ...
         what: &'static str,
     },
     /// A field is there but does not hold what its tag says.
-    #[error("the {what} is malformed: cannot decode field {tag}")]
+    #[error("internal error: the scheduler rejected a malformed {what} (field {tag})")]
     Field { what: &'static str, tag: u16 },
     /// A field of a later build that no reader may skip.
-    #[error("{what} has the required field {tag} from a newer version; upgrade this node")]
+    #[error(
+        "cannot read a {what} from a newer Quelea version (unknown field {tag}); upgrade this \
+         node (see `quelea upgrade --help`)"
+    )]
     Critical { what: &'static str, tag: u16 },
     /// More bytes or fields than the named bound allows.
-    #[error("{what} is too large: size {size} exceeds the limit of {max}")]
+    #[error("internal error: the scheduler rejected a {what} of size {size}; the limit is {max}")]
     TooLarge {
         /// What was decoded or encoded.
         what: &'static str,
@@ -26,23 +29,26 @@ pub enum Error {
     },
     /// A version this build does not know.
     #[error(
-        "{what} has the unsupported format version {found}; check that all nodes run \
-             compatible Quelea versions"
+        "the scheduler cannot read a {what} in format version {found}; bring all nodes to the \
+         same Quelea version (see `quelea upgrade --help`)"
     )]
     Version { what: &'static str, found: u8 },
     /// A node wrote a record that belongs to another node.
-    #[error("node {writer} tried to write a scheduler record that belongs to another node")]
+    #[error(
+        "ignored a status update that node {writer} sent on behalf of another node; {writer} may \
+         be faulty or compromised"
+    )]
     WrongWriter { writer: String },
     /// The key of a claim does not end with a seat number.
-    #[error("malformed pod record: its key ends with {text:?} instead of a number")]
+    #[error("internal error: ignored a pod status whose key ends with {text:?}, not a number")]
     InvalidSeat { text: String },
     /// The body of a claim names another node or seat than its key.
     #[error(
-        "malformed pod record: it claims to be record {seat} of node {node}, but is stored \
-             under another key"
+        "internal error: ignored a pod status (entry {seat} of node {node}) that is stored under \
+         the wrong key"
     )]
     WrongSeat { node: String, seat: u32 },
     /// The id of a claim is not one that its node can have made.
-    #[error("malformed pod record: pod ID {id:?} does not belong to node {node}")]
+    #[error("internal error: ignored the status of pod {id:?}, which is not a pod of node {node}")]
     ForeignId { node: String, id: String },
 }

@@ -68,7 +68,7 @@ impl Sched {
         for (key, pods) in by_app {
             let Some(spec) = self.view.catalog.get(&key).map(|e| e.spec.clone()) else { continue };
             let obstacle = match quorum {
-                _ if spec.has_data() => Some("their volumes are on it"),
+                _ if spec.is_pinned() => Some("their volumes are on it"),
                 Quorum::Minority => Some("the other nodes are no majority"),
                 Quorum::Tie => Some("the other nodes are no majority and reach no tiebreaker"),
                 Quorum::Tiebreaker if !spec.tolerates_duplicates() => {

@@ -12,6 +12,7 @@ use rand::{Rng, SeedableRng};
 
 use crate::msg::{MESSAGE_MAX, Message};
 use crate::record::{self, BODY_MAX, ClaimRecord, NodeRecord, RolloutRecord};
+use crate::volume::VolumeRecord;
 use crate::{Claim, Config, Input, MemberState, Output, PodObservation, Sched, Spec};
 
 /// Bytes of one diagnostic, its line of the text included.
@@ -28,6 +29,11 @@ pub fn spec(bytes: &[u8]) {
             );
             assert_eq!(Spec::read_stored(text).as_ref(), Ok(&spec), "stored as it was accepted");
             let _ = (spec.cpu_milli(), spec.memory_bytes(), spec.grace_ms(), spec.ports());
+            let _ = (spec.template(), spec.demands());
+            for mount in spec.containers.iter().flat_map(|container| &container.mounts) {
+                let mut segments = mount.subpath.iter().flat_map(|subpath| subpath.split('/'));
+                assert!(segments.all(|segment| !matches!(segment, "" | "." | "..")));
+            }
         }
         Err(mistakes) => {
             assert!(!mistakes.is_empty(), "refused without a word");
@@ -56,6 +62,10 @@ pub fn record(bytes: &[u8]) {
     if let Ok(rollout) = RolloutRecord::decode(bytes) {
         let written = rollout.encode();
         assert_eq!(RolloutRecord::decode(&written), Ok(rollout));
+    }
+    if let Ok(volume) = VolumeRecord::decode(bytes) {
+        let written = volume.encode();
+        assert_eq!(VolumeRecord::decode(&written), Ok(volume));
     }
     if let Ok(message) = Message::decode(bytes)
         && let Ok(written) = message.encode()
@@ -170,7 +180,8 @@ impl Flock {
                     self.carry(InFlight::Unreachable { to: node, name });
                 }
             }
-            Output::Stop { .. } | Output::Event(_) | Output::ProbeTiebreaker => {}
+            Output::Stop { .. } | Output::SyncLog { .. } => {}
+            Output::Event(_) | Output::ProbeTiebreaker => {}
         }
     }
 

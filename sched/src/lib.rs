@@ -53,7 +53,6 @@ mod changes;
 mod contact;
 mod coordinator;
 pub mod error;
-mod files;
 mod forecast;
 #[doc(hidden)]
 pub mod fuzz;
@@ -76,13 +75,13 @@ pub mod tags;
 mod tiebreaker;
 mod turn;
 mod view;
+pub mod volume;
 pub mod why;
 
 pub use api::{
     Claim, Config, Event, Input, LOCAL_TRIES_MAX, MemberState, Output, PodObservation, SMALL_FLOCK,
 };
 pub use error::Error;
-pub use files::VolumeError;
 pub use forecast::Failover;
 pub use guard::Hold;
 pub use plan::Plan;
@@ -91,4 +90,5 @@ pub use record::{ClaimRecord, ClaimState, NodeRecord, RolloutRecord};
 pub use sched::{AppStatus, NamespaceStatus, Sched};
 pub use spec::Spec;
 pub use view::ClaimRef;
+pub use volume::{Owner, VolumeError};
 pub use why::Why;

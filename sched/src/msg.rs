@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Error;
 use crate::autoscale::Load;
-use crate::record::ClaimRecord;
+use crate::record::{ClaimRecord, Intent};
 
 /// Bytes of one message: it travels in one datagram.
 pub const MESSAGE_MAX: usize = 1_100;
@@ -127,6 +127,16 @@ pub enum Message {
         namespace: String,
         app: String,
         load: Load,
+    },
+    /// Node to all nodes: may it create this named volume?
+    VolumePoll {
+        namespace: String,
+        name: String,
+        intent: Intent,
+    },
+    /// The answer if it may; there is no other.
+    VolumeVote {
+        nonce: u64,
     },
 }
 
@@ -286,6 +296,7 @@ pub fn brief(record: &ClaimRecord) -> Vec<u8> {
     shorten(&mut record.reason, REASON_MAX);
     shorten(&mut record.note, REASON_MAX);
     record.devices.clear();
+    record.volumes.clear();
     record.encode()
 }
 

@@ -115,6 +115,8 @@ struct Constraints<'a> {
     devices: BTreeMap<String, u32>,
     /// The nodes with the slot's files, if it is bound to them.
     homes: Option<BTreeSet<&'a str>>,
+    /// Its local volumes are yet to be created on the node, or moved there.
+    needs_disk: bool,
 }
 
 impl Constraints<'_> {
@@ -145,7 +147,7 @@ impl Constraints<'_> {
     /// The constraints that no eviction would lift.
     fn permits(&self, name: &str, node: &Node) -> Result<(), Reject> {
         let Placement { view, spec, tally, .. } = self.placement;
-        if self.homes.is_none() && !node.record.as_ref().is_some_and(|r| has_room(spec, r)) {
+        if self.needs_disk && !node.record.as_ref().is_some_and(|r| has_room(spec, r)) {
             return Err(Reject::Disk);
         }
         if self.homes.is_some() && !self.is_home(name) {
@@ -191,7 +193,8 @@ impl Placement<'_> {
             demands: self.spec.demands(),
             needs: Amounts::of_spec(self.spec),
             devices: self.spec.devices(),
-            homes: self.view.homes(self.key, self.spec, self.slot).filter(|_| !self.moves),
+            homes: self.view.homes(self.spec, self.slot).filter(|_| !self.moves),
+            needs_disk: self.moves || self.view.local_homes(self.spec, self.slot).is_none(),
         }
     }
 

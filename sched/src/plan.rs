@@ -11,6 +11,7 @@ use crate::record::ClaimState;
 use crate::sched::Sched;
 use crate::spec::{Kind, Spec, schedule};
 use crate::view::{Amounts, AppKey};
+use crate::volume::NewVolume;
 use crate::why::SlotWhy;
 
 /// What a spec would change.
@@ -46,6 +47,7 @@ impl Sched {
         app.apply_submission(u64::MAX, Some(Arc::new(spec.clone())), running, false);
         let quota = self.restriction_of(&key, &app).unwrap_or_default();
         let spec = app.wanted().map_or(spec, |scaled| scaled);
+        let (spec, home) = &self.with_volumes_created(spec);
         let mut plan = Plan { quota, ..Plan::default() };
         let (mut staying, mut ending) = (Vec::new(), Vec::new());
         let (is_cron, is_daemon) = (spec.kind == Kind::Cron, spec.kind == Kind::Daemon);
@@ -101,7 +103,7 @@ impl Sched {
             tally.vacate(&self.view, spec, node);
         }
         let ask = Amounts::of_spec(spec);
-        let avoid = |_: &str| false;
+        let avoid = |node: &str| home.as_ref().is_some_and(|home| home != node);
         let missing = (0..spec.replicas).filter(|slot| !staying.iter().any(|s| s.0 == *slot));
         for slot in missing.collect::<Vec<_>>() {
             let placement = Placement {
@@ -135,6 +137,25 @@ impl Sched {
             plan.start.clear();
         }
         plan
+    }
+
+    /// The spec without the named volumes that its deployment would create, and their node.
+    fn with_volumes_created(&self, spec: &Spec) -> (Spec, Option<String>) {
+        let new = spec
+            .named_volumes()
+            .filter(|(owner, volume)| !volume.external && self.view.volumes.live(owner).is_none());
+        let new = new.map(|(owner, volume)| NewVolume {
+            owner,
+            size_bytes: volume.size_bytes,
+            class: volume.class.clone(),
+            replace: false,
+        });
+        let new: Vec<NewVolume> = new.collect();
+        let placed = self.place_volumes(std::slice::from_ref(spec), &new, None).unwrap_or_default();
+        let is_placed = |owner| placed.iter().any(|placement| placement.owner == owner);
+        let mut rest = spec.clone();
+        rest.volumes.retain(|volume| !volume.owner(&spec.namespace).is_some_and(is_placed));
+        (rest, placed.into_iter().next().map(|placement| placement.node))
     }
 
     /// Whether a daemon's pod has to leave a node. A taint only keeps new pods away.

@@ -110,6 +110,11 @@ tagged! {
         61 => condition_reasons: Vec<String>,
         /// Why this node cannot publish an app, by `namespace/app`; the agent bounds its size.
         62 => port_conflicts: BTreeMap<String, String>,
+        /// The named volumes that it is about to create, by [`data_hash`].
+        63 => creating: BTreeMap<u64, Intent>,
+        /// The entries of `data` on which no pod may start for now: a move or a restore needs them
+        /// unchanged.
+        64 => frozen: Vec<u64>,
     }
 }
 
@@ -183,6 +188,9 @@ tagged! {
         /// It replaces a pod of a lost node, and gives way if that pod returns: see
         /// [`PROVISIONAL_MS`].
         35 => provisional: bool,
+        /// If it mounts a named volume: the [`data_hash`] of all its volume data. Messages leave
+        /// them out.
+        36 => volumes: Vec<u64>,
     }
 }
 
@@ -190,6 +198,14 @@ tagged! {
 #[must_use]
 pub fn data_hash(namespace: &str, app: &str, slot: u32) -> u64 {
     hash::stable(&[b"data", namespace.as_bytes(), app.as_bytes(), &slot.to_le_bytes()])
+}
+
+/// A node's announcement that it is creating a named volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Intent {
+    pub epoch: u64,
+    /// Random, so that an announcement that was withdrawn does not count for a later one.
+    pub nonce: u64,
 }
 
 /// The files of a slot on one node.

@@ -17,6 +17,7 @@ use crate::spec::Spec;
 use crate::tiebreaker::Tiebreaker;
 use crate::turn::Turn;
 use crate::view::{AppKey, View};
+use crate::volume::creation::Polls;
 
 /// Answers that arrive within this time are handled together.
 const COALESCE_ANSWERS_US: u64 = 1_000;
@@ -42,6 +43,7 @@ pub struct Sched {
     quotas: quotas::Quotas,
     tiebreaker: Tiebreaker,
     roll_call: Option<RollCall>,
+    pub(crate) polls: Polls,
     daemons_dirty: bool,
     is_replaying: bool,
     /// When to forget deleted apps that have nothing left.
@@ -144,6 +146,7 @@ mod records;
 mod retire;
 mod settle;
 mod unwritten;
+mod volumes;
 
 pub use quotas::NamespaceStatus;
 
@@ -165,6 +168,7 @@ impl Sched {
             quotas: quotas::Quotas::default(),
             tiebreaker: Tiebreaker::default(),
             roll_call: None,
+            polls: Polls::default(),
             daemons_dirty: false,
             is_replaying: false,
             retire_at: None,
@@ -257,6 +261,9 @@ impl Sched {
                 }
                 let mut turn = turn!(self, now_us, wall_ms, rng, out);
                 self.admit.recover(&mut turn);
+                for owner in turn.view.volumes.records.keys().cloned().collect::<Vec<_>>() {
+                    self.admit.obey_volume(&mut turn, &owner);
+                }
                 self.settle_again(now_us);
                 self.stepped_down.extend(self.apps.keys().cloned());
                 self.daemons_dirty = true;
@@ -291,6 +298,16 @@ impl Sched {
                     turn.send(coordinator, Message::Load { namespace, app, load });
                 }
             }
+            Input::Volume { owner, record } => {
+                self.set_volume((now_us, wall_ms), owner, record, rng, out);
+            }
+            Input::CreateVolume { owner, abandon } => {
+                let epoch = if abandon { self.next_epoch(owner) } else { self.signed_epoch(owner) };
+                let mut turn = turn!(self, now_us, wall_ms, rng, out);
+                self.polls.begin(&mut turn, owner, epoch.max(1));
+            }
+            Input::EndCreation { owner } => self.polls.end(owner),
+            Input::LogSynced { ticket } => self.polls.log_synced(ticket),
             Input::LostSites(sites) => self.view.lost_sites = sites,
             Input::TiebreakerReplied => self.tiebreaker.replied(now_us),
             Input::Timer => {}
@@ -344,6 +361,7 @@ impl Sched {
         self.admit.set_reaches_tiebreaker(&mut turn, self.tiebreaker.is_reachable());
         self.fence(now_us, wall_ms, rng, out);
         self.review_quotas(now_us, wall_ms, rng, out);
+        self.advance_polls((now_us, wall_ms), rng, out);
         let mut reconciles = 0..if self.is_replaying { 0 } else { RECONCILES_MAX };
         for _ in 0..LOCAL_MAX {
             self.report_changes(now_us, wall_ms, rng, out);
@@ -389,7 +407,7 @@ impl Sched {
     }
 
     fn deadline(&self) -> Option<u64> {
-        let timers = [self.admit.next_deadline(), self.held_until];
+        let timers = [self.admit.next_deadline(), self.held_until, self.polls.next_deadline()];
         let probes = [self.contact.next_deadline(), self.tiebreaker.next_deadline()];
         let rewrites = self.unwritten.values().map(|u| u.at);
         timers
@@ -444,6 +462,13 @@ impl Sched {
     /// A failing quorum check, as the coordinator published it in its rollout record.
     pub(crate) fn trouble(app: &App) -> String {
         app.rollout().map(|r| r.held).unwrap_or_default()
+    }
+
+    /// Whether at most half of the flock is alive, as seen from here. The other nodes may then know
+    /// newer records.
+    #[must_use]
+    pub fn lacks_majority(&self) -> bool {
+        self.view.live() * 2 <= self.view.voters()
     }
 
     #[must_use]

@@ -17,6 +17,7 @@ use crate::changes::Changes;
 use crate::packed::ClaimId;
 use crate::record::{ClaimRecord, NodeRecord};
 use crate::spec::{Spec, TAINT_PREFIX};
+use crate::volume::index::Index;
 
 /// Nodes remembered. Beyond it new names are ignored: gossip has refused them before.
 pub(crate) const NODES_MAX: usize = 20_000;
@@ -79,6 +80,8 @@ pub(crate) struct Node {
     /// Since when it is live, or (no member) since when there are records of it, as seen here.
     pub(crate) since_us: u64,
     pub(crate) record: Option<Arc<NodeRecord>>,
+    /// The [`View::intents_seen`] when its record last announced that it is creating a volume.
+    pub(crate) intent_number: u64,
     /// Its labels include a taint. Few nodes have one, and placement asks each.
     pub(crate) is_tainted: bool,
     /// Held by its claims.
@@ -165,6 +168,9 @@ pub(crate) struct View {
     gone_order: VecDeque<(ClaimId, u64)>,
     pub(crate) changes: Changes,
     pub(crate) catalog: Catalog,
+    pub(crate) volumes: Index,
+    /// Counts the announcements of new volumes.
+    pub(crate) intents_seen: u64,
     pub(crate) lost_sites: BTreeSet<String>,
     live: usize,
     roster: usize,
@@ -184,6 +190,8 @@ impl View {
             gone_order: VecDeque::new(),
             changes: Changes::default(),
             catalog: Catalog::default(),
+            volumes: Index::default(),
+            intents_seen: 0,
             lost_sites: BTreeSet::new(),
             live: 1,
             roster: 1,
@@ -285,6 +293,11 @@ impl View {
             let was = node.in_maintenance();
             let mut labels = record.iter().flat_map(|record| record.labels.keys());
             node.is_tainted = labels.any(|label| label.starts_with(TAINT_PREFIX));
+            let known = |data| node.record.as_ref().and_then(|old| old.creating.get(data));
+            if record.iter().flat_map(|new| &new.creating).any(|(data, i)| known(data) != Some(i)) {
+                self.intents_seen += 1;
+                node.intent_number = self.intents_seen;
+            }
             node.record = record.map(Arc::new);
             if node.in_maintenance() != was {
                 // Its pods are not ready any more, or again.

@@ -10,12 +10,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::app::App;
 use crate::place::{Misfit, Placement, Reject, Rejections, Tally, fits};
-use crate::record::{ClaimRecord, ClaimState, Files};
+use crate::record::{ClaimRecord, ClaimState};
 use crate::sched::Sched;
 use crate::spec::units::{show_cpu, show_size};
 use crate::spec::{Container, Kind, MEMORY_AT_FIRST, Spec};
 use crate::status::{counts, reject_text};
 use crate::view::{AppKey, ClaimView};
+use crate::volume::Owner;
+
+mod volumes;
 
 /// The answer to `quelea why`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -79,6 +82,9 @@ pub struct SlotWhy {
     /// No live node has its current volumes.
     #[serde(default)]
     pub awaits_volumes: bool,
+    /// A named volume of it, `[NAMESPACE/]NAME`, whose current copy is on no live node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub awaits_named_volume: Option<String>,
 }
 
 /// Nodes rejected for one reason.
@@ -157,7 +163,7 @@ impl fmt::Display for Why {
             write!(f, "\n{name} {slot}")?;
         }
         if self.more > 0 {
-            write!(f, "\n… and {} more replicas", self.more)?;
+            write!(f, "\n… and {} more replicas that need attention", self.more)?;
         }
         if !self.past.is_empty() {
             write!(f, "\n  last failure of this generation: {}", self.past)?;
@@ -186,7 +192,7 @@ fn general_advice(reject: &Reject) -> &'static str {
         Reject::Disk => "free disk space, or lower the volume's `size`",
         Reject::Unique => "add nodes, lower `replicas`, or remove `unique` from [place]",
         Reject::Affinity(_) => "relax `place.with` or `place.apart`, or add nodes",
-        Reject::Devices(_) => "free a device, or add a node that has one",
+        Reject::Devices(_) => "stop a pod that uses the device, or add a node that has one",
         Reject::Cpu => "lower the containers' `cpu`, stop other apps, or add nodes",
         Reject::Memory => "lower the containers' `memory`, stop other apps, or add nodes",
         Reject::Pods => {
@@ -226,6 +232,9 @@ impl Sched {
         };
         why.notes = claims.filter(|r| tells(r)).take(SLOTS_MAX).map(|r| line(&r)).collect();
         let Some(spec) = app.wanted() else { return why };
+        if let Some(held) = self.outdated_coordinator(spec, &why.coordinator) {
+            why.held = held;
+        }
         let missing = if spec.kind == Kind::Daemon {
             self.missing_daemons(&key, app, spec)
         } else {
@@ -260,7 +269,7 @@ impl Sched {
         let mut list = Vec::new();
         for slot in app.slots() {
             match best.get(&slot).map(|c| &c.record) {
-                Some(r) if self.is_drained(&r.node) && r.holds() && spec.has_data() => {
+                Some(r) if self.is_drained(&r.node) && r.holds() && spec.is_pinned() => {
                     let node = r.node.clone();
                     let state = format!("{}, moving with its volumes", r.state.as_str());
                     let fix = "wait for the volumes to move; `quelea volume ls` shows the progress"
@@ -334,12 +343,14 @@ impl Sched {
             })
             .collect();
         list.sort_by_key(|r| std::cmp::Reverse(r.nodes));
-        let awaits_volumes = feasible.is_empty() && self.is_without_home(key, spec, slot);
-        let fix = match feasible.is_empty() {
+        let (fix, lost) = match self.volume_wait(spec, slot) {
+            _ if !feasible.is_empty() => (String::new(), None),
             // Without its files it starts on no node, whatever else they lack.
-            true if awaits_volumes => self.wait_for_files(key, spec, slot),
-            true => self.fix(&placement, &rejected),
-            false => String::new(),
+            Some(wait) => (wait.fix, wait.lost),
+            None => {
+                let fix = self.move_advice(spec);
+                (fix.unwrap_or_else(|| self.fix(&placement, &rejected)), None)
+            }
         };
         SlotWhy {
             slot,
@@ -348,66 +359,9 @@ impl Sched {
             feasible: feasible.len() as u32,
             rejected: list,
             fix,
-            awaits_volumes,
+            awaits_volumes: lost.as_ref().is_some_and(|owner| !owner.is_named()),
+            awaits_named_volume: lost.filter(Owner::is_named).map(|owner| owner.to_string()),
             ..SlotWhy::default()
-        }
-    }
-
-    /// Whether a slot has files, and no live node from whose copy it may start.
-    fn is_without_home(&self, key: &AppKey, spec: &Spec, slot: u32) -> bool {
-        let lives = |home: &&str| self.view.nodes.get(*home).is_some_and(|node| node.live());
-        self.view.homes(key, spec, slot).is_some_and(|homes| !homes.iter().any(lives))
-    }
-
-    /// Names the node whose disk a slot waits for, and the ways out. Released clients look for
-    /// the words `quelea volume restore POD `.
-    fn wait_for_files(&self, key: &AppKey, spec: &Spec, slot: u32) -> String {
-        let pod = format!(
-            "{}.{slot}",
-            if key.namespace() == "default" { key.app().to_owned() } else { key.to_string() }
-        );
-        let signed = spec.files.get(&slot).map_or(0, |chosen| chosen.epoch);
-        let mut files: Vec<(&str, Files)> = self.view.files(key, slot, signed).collect();
-        files.sort_by_key(|(_, files)| std::cmp::Reverse(files.epoch));
-        let newest = files.first().map_or(0, |(_, files)| files.epoch);
-        let chosen = spec.files.get(&slot).filter(|chosen| newest < chosen.epoch);
-        if let Some(chosen) = chosen {
-            return format!(
-                "an operator chose the volume on {}, but that node has not reported it yet; \
-                 `quelea volume abandon {pod}` starts the pod with an empty volume",
-                chosen.node
-            );
-        }
-        let (last, older): (Vec<_>, Vec<_>) =
-            files.into_iter().partition(|(_, f)| f.epoch == newest);
-        let names = |files: &[(&str, Files)]| -> String {
-            files.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", ")
-        };
-        let nodes = names(&last);
-        match last.as_slice() {
-            [(node, files)] if files.old_copy => format!(
-                "the volume was moved away from {node}, and its new node is not known yet. If \
-                 that node is lost, `quelea volume restore {pod} --from {node}` restores the copy \
-                 that {node} kept"
-            ),
-            [(node, _)] => {
-                // Scheduled copies are not listed: nodes do not announce them.
-                let older = match older.as_slice() {
-                    [] => String::new(),
-                    older => format!(" (older copies are on {})", names(older)),
-                };
-                format!(
-                    "the volume is on {node}, so the pod waits for that node. If {node} will not \
-                     come back, `quelea volume ls` lists the copies on other nodes{older}, `quelea \
-                     volume restore {pod} --from NODE` restores one, and `quelea volume abandon \
-                     {pod}` starts the pod with an empty volume"
-                )
-            }
-            _ => format!(
-                "{nodes} each have a copy of the volume, and it is unknown which is newer: \
-                 `quelea volume ls` shows when each was last written; choose one with `quelea \
-                 volume restore {pod} --from NODE`"
-            ),
         }
     }
 
@@ -491,7 +445,7 @@ impl Sched {
             match reject {
                 Reject::Require(at) => {
                     let expr = changed.place.require.remove(*at);
-                    attempt(&changed, format!("without `require = \"{expr}\"`"));
+                    attempt(&changed, format!("remove `{expr}` from `place.require`"));
                 }
                 Reject::Lacks(at) => {
                     let demand = spec.demands().into_iter().nth(*at);
@@ -504,11 +458,12 @@ impl Sched {
                 }
                 Reject::Taint => {
                     changed.place.tolerate.push("*".into());
-                    attempt(&changed, "`tolerate` the taint in `[place]`".into());
+                    attempt(&changed, "add the taint to `tolerate` in [place]".into());
                 }
                 Reject::Devices(_) => {
-                    advice = "free a device or add one: `quelea nodes -o wide` shows what each \
-                              node found in /etc/cdi and /var/run/cdi"
+                    advice = "free a device or add one: `quelea nodes -o wide` shows the CDI \
+                              devices (such as GPUs) that each node found in /etc/cdi and \
+                              /var/run/cdi"
                         .into();
                 }
                 Reject::Affinity(_) => {
@@ -536,7 +491,11 @@ impl Sched {
                         && let Some(c) = changed.containers.first_mut()
                     {
                         c.memory_bytes = Some(first);
-                        let text = format!("`memory = \"{}\"` for {}", show_size(first), c.name);
+                        let text = format!(
+                            "set `memory = \"{}\"` in container {}",
+                            show_size(first),
+                            c.name
+                        );
                         attempt(&changed, text);
                     }
                 }
@@ -549,7 +508,8 @@ impl Sched {
                         && let Some(c) = changed.containers.first_mut()
                     {
                         c.cpu_milli = first;
-                        let text = format!("`cpu = {}` for {}", show_cpu(first), c.name);
+                        let text =
+                            format!("set `cpu = {}` in container {}", show_cpu(first), c.name);
                         attempt(&changed, text);
                     }
                 }
@@ -565,7 +525,8 @@ impl Sched {
             }
             (0, _) if advice.is_empty() => {
                 // The last reason is that of the nodes which passed the most checks.
-                rejected.keys().next_back().map_or("", general_advice).to_owned()
+                let on_home = rejected.keys().rfind(|reject| **reject != Reject::Data);
+                on_home.or(rejected.keys().next_back()).map_or("", general_advice).to_owned()
             }
             (0, _) => advice,
             (1, text) => format!("{text} → 1 node"),
@@ -607,7 +568,7 @@ impl Sched {
         }
         let short = spec.devices().into_iter().find(|(kind, need)| node.free_devices(kind) < *need);
         if let Some((kind, need)) = short {
-            format!("need {need} of {kind}; the node has {} free", node.free_devices(&kind))
+            format!("need {need} {kind} devices; the node has {} free", node.free_devices(&kind))
         } else if free.cpu_milli < spec.cpu_milli() {
             format!(
                 "need cpu {}; the node has {} free",

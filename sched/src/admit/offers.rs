@@ -154,7 +154,7 @@ impl Admit {
         }
         let record = self.record.as_ref().ok_or(Refusal::Recovering)?;
         let key = AppKey::new(&offer.namespace, &offer.app);
-        let homes = turn.view.homes(&key, spec, offer.slot);
+        let homes = turn.view.homes(spec, offer.slot);
         let is_home = homes.as_ref().is_some_and(|homes| homes.contains(turn.me()));
         if self.drain && !is_home {
             return Err(Refusal::Draining);
@@ -173,17 +173,17 @@ impl Admit {
         if taken(turn, app, offer) {
             return Err(Refusal::Taken);
         }
-        if spec.has_data() {
-            if homes.is_some() && !is_home {
-                return Err(Refusal::Data);
-            }
-            if homes.is_none() && !has_room(spec, record) {
-                return Err(Refusal::Disk);
-            }
-            // The last pod of the slot still writes.
-            if self.local_pods.values().any(|m| of_app(&m) && m.record.slot == offer.slot) {
-                return Err(Refusal::Taken);
-            }
+        if homes.is_some() && !is_home {
+            return Err(Refusal::Data);
+        }
+        if turn.view.local_homes(spec, offer.slot).is_none() && !has_room(spec, record) {
+            return Err(Refusal::Disk);
+        }
+        // The last pod of the slot still writes.
+        let has_pod =
+            || self.local_pods.values().any(|m| of_app(&m) && m.record.slot == offer.slot);
+        if spec.is_exclusive() && has_pod() {
+            return Err(Refusal::Taken);
         }
         if homes.is_none() && affinity::is_repelled(turn.view, &key, spec, turn.me()) {
             return Err(Refusal::Affinity);
@@ -244,6 +244,10 @@ impl Admit {
             devices: self.assign_devices(spec),
             quota_revision,
             provisional,
+            volumes: match spec.has_named_volumes() {
+                true => spec.owners(slot).map(|owner| owner.hash()).collect(),
+                false => Vec::new(),
+            },
             ..ClaimRecord::default()
         };
         self.local_pods.insert(

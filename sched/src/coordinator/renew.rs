@@ -56,7 +56,7 @@ impl Turn<'_> {
             let [old] = slot.live.as_slice() else { continue };
             let stays = coordination.kept.contains_key(&old.id);
             // A draining node moves pods with volumes itself.
-            let leaves = old.draining && !spec.has_data();
+            let leaves = old.draining && !spec.is_pinned();
             if (old.current && !leaves) || slot.offered || stays {
                 continue;
             }

@@ -50,7 +50,7 @@ pub(crate) fn victims<'a>(
     let mut victims = Vec::new();
     for pod in pods.filter(|pod| pod.holds()) {
         let key = AppKey::of(pod);
-        let evictable = view.catalog.get(&key).filter(|e| !pod.daemon && !e.spec.has_data());
+        let evictable = view.catalog.get(&key).filter(|e| !pod.daemon && !e.spec.is_pinned());
         if pod.state == ClaimState::Stopping {
             free.add(Amounts::of(pod), &pod.device_counts);
         } else if let Some(theirs) = evictable.map(|entry| view.catalog.priority(&entry.spec))

@@ -87,6 +87,11 @@ impl Tally {
         }
     }
 
+    /// Counts all pods as gone. They must all have been left out as leaving.
+    pub(crate) fn vacate_all(&mut self) {
+        self.occupied.clear();
+    }
+
     pub(crate) fn on(&self, node: &str) -> u32 {
         self.counted.get(node).copied().unwrap_or(0)
     }

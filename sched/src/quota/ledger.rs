@@ -181,12 +181,14 @@ impl Ledger {
     /// `revision` is that of the quota's record.
     pub(crate) fn new<'a>(
         view: &'a View,
+        namespace: &str,
         apps: impl Iterator<Item = (&'a AppKey, &'a App)>,
         quota: &Quota,
         revision: u64,
     ) -> Self {
         let mut accounts: Vec<_> = apps.filter_map(|(k, app)| Account::new(view, k, app)).collect();
-        let mut ledger = Self::default();
+        let reserved = Usage { disk_bytes: view.volumes.bytes_of(namespace), ..Usage::default() };
+        let mut ledger = Self { upper_bound: reserved.clone(), reserved, ..Self::default() };
         if accounts.iter().all(|account| ledger.add_uncontended(account, quota)) {
             accounts.iter().for_each(|account| ledger.reserved.add(&account.peak(), 1));
             return ledger;

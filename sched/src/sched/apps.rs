@@ -85,6 +85,7 @@ impl Sched {
 
     /// The spec that applies to an app may have changed.
     pub(super) fn catalog(&mut self, now_us: u64, key: &AppKey) {
+        self.index_mounts(key);
         let Some((key, app)) = self.apps.get_key_value(key) else { return };
         let (key, spec) = (&key.clone(), app.wanted());
         let known = self.view.catalog.get(key).map(|entry| Arc::as_ptr(&entry.spec));

@@ -8,6 +8,7 @@ use crate::msg::Message;
 use crate::record::{ClaimRecord, owns_id};
 use crate::turn::Turn;
 use crate::view::{AppKey, Node};
+use crate::volume::Owner;
 
 /// A pod that has to stay is told to stop again after this, microseconds.
 const KEPT_US: u64 = 500_000;
@@ -125,6 +126,14 @@ impl Sched {
                     self.wake_active(now_us);
                 }
             }
+            Message::VolumePoll { namespace, name, intent } => {
+                let owner = Owner::named(&namespace, &name);
+                if self.is_informed(now_us) {
+                    let mut turn = turn!(self, now_us, wall_ms, rng, out);
+                    self.polls.vote(&mut turn, from, &owner, intent);
+                }
+            }
+            Message::VolumeVote { nonce } => self.polls.agreed(from, nonce),
             Message::Load { namespace, app, load } => {
                 self.load(now_us, from, &AppKey::new(&namespace, &app), load);
             }

@@ -12,6 +12,7 @@ use crate::quota::ledger::{Ledger, Restriction};
 use crate::quota::{Quota, Usage};
 use crate::turn::Turn;
 use crate::view::AppKey;
+use crate::volume::{NewVolume, VolumeError};
 
 /// A ledger that depends on claims is computed anew at this interval, microseconds.
 const REVIEW_US: u64 = 1_000_000;
@@ -61,7 +62,7 @@ impl Sched {
         self.drop_ledger(now_us, namespace);
     }
 
-    fn drop_ledger(&mut self, now_us: u64, namespace: &str) {
+    pub(super) fn drop_ledger(&mut self, now_us: u64, namespace: &str) {
         self.quotas.ledgers.remove(namespace);
         if self.view.catalog.quotas.contains_key(namespace) {
             self.quotas.review_at.get_or_insert(now_us + REVIEW_US);
@@ -84,7 +85,7 @@ impl Sched {
     fn compute_ledger(&self, namespace: &str) -> Ledger {
         let unlimited = (0, Quota::default());
         let (revision, quota) = self.view.catalog.quotas.get(namespace).unwrap_or(&unlimited);
-        Ledger::new(&self.view, self.apps_of(namespace), quota, *revision)
+        Ledger::new(&self.view, namespace, self.apps_of(namespace), quota, *revision)
     }
 
     fn ledger(&mut self, namespace: &str) -> Option<&Ledger> {
@@ -104,8 +105,35 @@ impl Sched {
     pub(crate) fn restriction_of(&self, key: &AppKey, app: &App) -> Option<String> {
         let (revision, quota) = self.view.catalog.quotas.get(key.namespace())?;
         let others = self.apps_of(key.namespace()).filter(|(other, _)| *other != key);
-        let mut ledger = Ledger::new(&self.view, others.chain([(key, app)]), quota, *revision);
+        let apps = others.chain([(key, app)]);
+        let mut ledger = Ledger::new(&self.view, key.namespace(), apps, quota, *revision);
         ledger.restrictions.remove(key).map(|restriction| restriction.reason)
+    }
+
+    /// Checks that the disk quotas allow these named volumes, new or resized, to have these sizes.
+    ///
+    /// # Errors
+    /// The first volume that does not fit.
+    pub fn check_volume_quota(&self, volumes: &[NewVolume]) -> Result<(), VolumeError> {
+        let mut used = BTreeMap::new();
+        for NewVolume { owner, size_bytes, .. } in volumes {
+            let quota = self.view.catalog.quotas.get(&owner.namespace);
+            let Some(limit) = quota.and_then(|(_, quota)| quota.disk_bytes) else { continue };
+            let (owner, size_bytes) = (owner.clone(), *size_bytes);
+            if size_bytes == 0 {
+                return Err(VolumeError::SizeRequired { owner });
+            }
+            let reserved = || self.compute_ledger(&owner.namespace).reserved.disk_bytes;
+            let used = used.entry(owner.namespace.clone()).or_insert_with(reserved);
+            let before = self.view.volumes.live(&owner).map_or(0, |record| record.size_bytes);
+            let others = used.saturating_sub(before);
+            let free_bytes = limit.saturating_sub(others);
+            if size_bytes > free_bytes.max(before) {
+                return Err(VolumeError::OverQuota { owner, size_bytes, free_bytes });
+            }
+            *used = others.saturating_add(size_bytes);
+        }
+        Ok(())
     }
 
     pub(super) fn review_quotas(

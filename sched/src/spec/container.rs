@@ -277,6 +277,10 @@ pub struct Mount {
     pub path: String,
     /// This container cannot write to it.
     pub read_only: bool,
+    /// A relative path in the volume to mount instead of its root, without `.` or `..` parts. A
+    /// missing one is created as a directory.
+    #[serde(default)]
+    pub subpath: Option<String>,
 }
 
 /// A secret or a config object in a container.
@@ -346,7 +350,7 @@ impl Default for Log {
     }
 }
 
-/// Files shared by containers of one pod.
+/// Files that the containers of a pod can mount.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
     /// `[a-z0-9-]{1,63}`, unique in the pod.
@@ -356,15 +360,21 @@ pub struct Volume {
     pub size_bytes: u64,
     /// Host volumes: the directory.
     pub path: Option<String>,
-    /// Local volumes: the required disk class.
+    /// Local and named volumes: the required disk class.
     pub class: Option<String>,
-    /// Local volumes: how long the files are kept after deletion.
+    /// Local and named volumes: how long the files are kept after deletion.
     pub retain_ms: Option<u64>,
-    /// Local volumes: scheduled copies.
+    /// Local and named volumes: scheduled copies.
     pub copy: Option<Copies>,
-    /// Local volumes: a new one starts with the image's files at its mount path.
+    /// Local and named volumes: a new one starts with the image's files at its mount path.
     #[serde(default = "yes")]
     pub fill: bool,
+    /// Named volumes: `NAME` or `NAMESPACE/NAME` in the flock; `None` is `name`.
+    #[serde(default)]
+    pub source: Option<String>,
+    /// Named volumes: it must exist already; a deployment does not create it.
+    #[serde(default)]
+    pub external: bool,
 }
 
 impl Volume {
@@ -401,4 +411,9 @@ pub enum VolumeKind {
     Local,
     /// A directory of the host that the node grants.
     Host,
+    /// An object of a namespace that outlives its apps. Any pod may mount it, and then runs on its
+    /// node.
+    Named,
+    /// Starts empty, lives on the node's disk, and is deleted with the pod.
+    Scratch,
 }

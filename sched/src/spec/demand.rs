@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::units::show_size;
-use super::{Container, Spec};
+use super::{Container, Spec, VolumeKind};
 
 /// A node's features: name → amount.
 pub type Features = BTreeMap<String, u64>;
@@ -16,10 +16,17 @@ pub type Features = BTreeMap<String, u64>;
 /// devices. An older build would ignore these keys, so it must not run such a spec.
 pub const SCHEDULING_LEVEL: u64 = 1;
 
+/// The level of volume features of this build. 1: named and scratch volumes, `subpath` and
+/// `fs_group`.
+pub const VOLUMES_LEVEL: u64 = 1;
+
 /// The features that every node of this build has, whatever its machine and configuration.
 #[must_use]
 pub fn built_in_features() -> Features {
-    Features::from([(Demand::Scheduling(SCHEDULING_LEVEL).feature(), SCHEDULING_LEVEL)])
+    Features::from([
+        (Demand::Scheduling(SCHEDULING_LEVEL).feature(), SCHEDULING_LEVEL),
+        (Demand::Volumes(VOLUMES_LEVEL).feature(), VOLUMES_LEVEL),
+    ])
 }
 
 /// One thing that a node must have.
@@ -49,6 +56,8 @@ pub enum Demand {
     DiskClass(String),
     /// A build that knows this level of scheduling features; see [`SCHEDULING_LEVEL`].
     Scheduling(u64),
+    /// A build that knows this level of volume features; see [`VOLUMES_LEVEL`].
+    Volumes(u64),
 }
 
 impl Demand {
@@ -66,6 +75,7 @@ impl Demand {
             Self::HostPath(path) => format!("path.{path}"),
             Self::DiskClass(class) => format!("disk.{class}"),
             Self::Scheduling(_) => "scheduling".to_owned(),
+            Self::Volumes(_) => "volumes".to_owned(),
         }
     }
 
@@ -76,7 +86,7 @@ impl Demand {
         let have = |name: &str| features.get(name).copied().unwrap_or(0);
         match self {
             Self::Cpus(n) => have("cpus") >= *n,
-            Self::Scheduling(level) => have("scheduling") >= *level,
+            Self::Scheduling(level) | Self::Volumes(level) => have(&self.feature()) >= *level,
             Self::Hugepages { bytes, .. } => have(&self.feature()) >= *bytes,
             Self::HostTool(path) | Self::HostPath(path) => {
                 let name = self.feature();
@@ -104,7 +114,9 @@ impl Demand {
                      the spec"
                 )
             }
-            Self::Scheduling(_) => "upgrade the nodes: `quelea upgrade --all`".to_owned(),
+            Self::Scheduling(_) | Self::Volumes(_) => {
+                "upgrade the nodes: `quelea upgrade --all`".to_owned()
+            }
             Self::Cpus(_) => "set `cpuset` to CPUs that the nodes have".to_owned(),
             Self::Hugepages { page, .. } => {
                 format!(
@@ -174,6 +186,10 @@ impl fmt::Display for Demand {
             Self::Rlimit(name) => write!(f, "permission to raise the rlimit {name} this high"),
             Self::HostPath(path) => write!(f, "the permission to mount {path} of the host"),
             Self::DiskClass(class) => write!(f, "a disk for volumes of the class {class}"),
+            Self::Volumes(_) => f.write_str(
+                "a Quelea version that supports named and scratch volumes, `subpath` and \
+                 `fs_group`",
+            ),
             Self::Scheduling(_) => f.write_str(
                 "a Quelea version that supports affinity, priorities, autoscaling and \
                  device counts",
@@ -188,7 +204,11 @@ impl Spec {
     pub fn demands(&self) -> Vec<Demand> {
         let mut list: Vec<Demand> =
             self.containers.peek().iter().flat_map(container_demands).collect();
+        list.extend(self.fs_group.map(|_| Demand::Volumes(1)));
         for volume in &self.volumes {
+            if matches!(volume.kind, VolumeKind::Named | VolumeKind::Scratch) {
+                list.push(Demand::Volumes(1));
+            }
             list.extend(volume.path.clone().map(Demand::HostPath));
             list.extend(volume.class.clone().map(Demand::DiskClass));
             let to = volume.copy.as_ref().and_then(|copy| copy.to.clone());
@@ -239,6 +259,9 @@ fn container_demands(c: &Container) -> Vec<Demand> {
     for (page, bytes) in &c.hugepages {
         list.push(Demand::Controller("hugetlb"));
         list.push(Demand::Hugepages { page: page.clone(), bytes: *bytes });
+    }
+    if c.mounts.iter().any(|mount| mount.subpath.is_some()) {
+        list.push(Demand::Volumes(1));
     }
     list.extend(c.granted_devices().map(|name| Demand::Device(name.to_owned())));
     let raised = INITIAL_RLIMITS

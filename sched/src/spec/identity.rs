@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::{Check, Container, Probe, Restart, Spec, Stop, Volume};
+use super::{Check, Container, Mount, Probe, Restart, Spec, Stop, Volume};
 use crate::hash;
 
 /// The original fields of a container. Their order is part of the hash.
@@ -66,6 +66,12 @@ fn split_probe(probe: &Probe) -> (BaseProbe<'_>, (u32, u64)) {
     (BaseProbe { check, every_ms, timeout_ms, fail }, (pass, start_grace_ms))
 }
 
+/// Splits a mount into its original fields and its subpath.
+fn split_mount(mount: &Mount) -> ((&str, &str, bool), Option<&str>) {
+    let Mount { volume, path, read_only, subpath } = mount;
+    ((volume, path, *read_only), subpath.as_deref())
+}
+
 /// Returns the original fields and appends the later ones.
 fn split_container<'a>(
     index: usize,
@@ -84,6 +90,7 @@ fn split_container<'a>(
         init_stays: _,
     } = container;
     let (ready, ready_extension) = ready.as_ref().map(split_probe).unzip();
+    let (mounts, subpaths): (Vec<_>, Vec<_>) = mounts.iter().map(split_mount).unzip();
     let later = [
         ("retries", unless_default(retries)),
         ("no_retry", unless_default(no_retry)),
@@ -102,7 +109,7 @@ fn split_container<'a>(
         ("hugepages", unless_default(hugepages)),
         ("rlimits", unless_default(rlimits)),
         ("tmpfs", unless_default(tmpfs)),
-        ("mounts", unless_default(mounts)),
+        ("mounts", unless_default(&mounts)),
         ("secrets", unless_default(secrets)),
         ("configs", unless_default(configs)),
         ("devices", unless_default(devices)),
@@ -115,6 +122,7 @@ fn split_container<'a>(
         ("groups", unless_default(groups)),
         ("log", unless_default(log)),
         ("oom_score_adj", unless_default(oom_score_adj)),
+        ("subpaths", subpaths.iter().any(Option::is_some).then(|| encode(&subpaths))),
     ];
     extensions.extend(later.into_iter().filter_map(|(name, value)| Some((index, name, value?))));
     BaseContainer {
@@ -138,10 +146,20 @@ fn split_container<'a>(
     }
 }
 
-fn add_volume(volume: &Volume, extensions: &mut Extensions) {
-    // The excluded fields matter when a volume is placed, created, copied or deleted, not to a
-    // running pod.
-    let Volume { name, kind, size_bytes, path, class: _, retain_ms: _, copy: _, fill: _ } = volume;
+fn add_volume(volume: &Volume, namespace: &str, extensions: &mut Extensions) {
+    #[rustfmt::skip]
+    let Volume {
+        name, kind, size_bytes, path,
+        // Hashed below as the volume that it resolves to, however it is spelled.
+        source: _,
+        // These matter when a volume is placed, created, copied or deleted, not to a running pod.
+        class: _, retain_ms: _, copy: _, fill: _, external: _,
+    } = volume;
+    if let Some(owner) = volume.owner(namespace) {
+        // A named volume is resized under its running pods.
+        extensions.push((POD, "named volume", encode(&(name, &owner.namespace, &owner.app))));
+        return;
+    }
     extensions.push((POD, "volume", encode(&(name, kind, size_bytes))));
     if let Some(path) = path {
         extensions.push((POD, "volume path", path.clone().into_bytes()));
@@ -154,9 +172,9 @@ impl Spec {
     pub fn template(&self) -> u64 {
         #[rustfmt::skip]
         let Spec {
-            containers, volumes, share_pid, hosts, sysctls, restarted_ms,
-            // These name the app.
-            namespace: _, app: _, labels: _, version: _,
+            containers, volumes, fs_group, share_pid, hosts, sysctls, restarted_ms,
+            // These name the app. The namespace also resolves the names of volumes.
+            namespace, app: _, labels: _, version: _,
             // These decide how many pods run, where and when.
             kind: _, replicas: _, scale: _, parallelism: _, schedule: _, before: _, place: _,
             limits_required: _, files: _, update: _, partition: _, drain_ms: _,
@@ -167,7 +185,7 @@ impl Spec {
         let base: Vec<BaseContainer<'_>> = (containers.iter().enumerate())
             .map(|(index, container)| split_container(index, container, &mut extensions))
             .collect();
-        volumes.iter().for_each(|volume| add_volume(volume, &mut extensions));
+        volumes.iter().for_each(|volume| add_volume(volume, namespace, &mut extensions));
         if *share_pid {
             extensions.push((POD, "share_pid", Vec::new()));
         }
@@ -178,6 +196,7 @@ impl Spec {
         if *restarted_ms != 0 {
             extensions.push((POD, "restarted", restarted_ms.to_le_bytes().to_vec()));
         }
+        extensions.extend(unless_default(fs_group).map(|value| (POD, "fs_group", value)));
         if extensions.is_empty() {
             return hash::stable(&[b"template", &encode(&base)]);
         }

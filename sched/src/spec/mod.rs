@@ -43,7 +43,7 @@ pub use container::{
     VolumeKind,
 };
 pub use containers::Containers;
-pub use demand::{Demand, Features, SCHEDULING_LEVEL, built_in_features};
+pub use demand::{Demand, Features, SCHEDULING_LEVEL, VOLUMES_LEVEL, built_in_features};
 pub use diag::Diagnostic;
 pub use expr::Expr;
 pub use network::{Allow, PUBLISH_MAX, PeerSelector, Publish, Serve, Tls, Web};
@@ -97,6 +97,10 @@ pub struct Spec {
     /// Its containers see and may signal each other's processes.
     #[serde(default)]
     pub share_pid: bool,
+    /// The group that owns its writable volumes and that every container is a member of, as
+    /// Kubernetes' `fsGroup`.
+    #[serde(default)]
+    pub fs_group: Option<u32>,
     /// Kernel parameters of the pod's network and IPC namespaces.
     pub sysctls: BTreeMap<String, String>,
     /// Extra entries of `/etc/hosts`.
@@ -292,7 +296,7 @@ impl Spec {
 
     /// Extra pods allowed during a rollout. Two pods on the same files would corrupt them.
     pub(crate) fn surge(&self) -> u32 {
-        if self.has_data() || self.kind.is_work() {
+        if self.is_exclusive() || self.kind.is_work() {
             0
         } else {
             self.update.max_surge.of(self.replicas)
@@ -304,7 +308,7 @@ impl Spec {
         if self.kind.is_work() {
             return self.replicas;
         }
-        self.update.max_unavailable.of(self.replicas).max(u32::from(self.has_data()))
+        self.update.max_unavailable.of(self.replicas).max(u32::from(self.is_exclusive()))
     }
 
     /// Parses an operator's file with the current defaults. `file_name` appears only in

@@ -101,6 +101,22 @@ pub enum ValueError {
     Seccomp(String),
     #[error("`{0}` is not a valid disk class: use a-z, 0-9 and -")]
     DiskClass(String),
+    #[error(
+        "`{0}` is not a valid volume name; write `data` or `shop/data`, with a-z, 0-9 and - in \
+         each part"
+    )]
+    Source(String),
+    #[error(
+        "`{0}` is a path, not a volume name; to mount a directory of the node, use `kind = \
+         \"host\"` with `path`"
+    )]
+    SourceIsPath(String),
+    #[error("`{0}` is absolute; write a path relative to the volume's root, such as `logs/web`")]
+    SubpathAbsolute(String),
+    #[error("`{0}` contains `..` and could leave the volume; write the path without `..`")]
+    SubpathParent(String),
+    #[error("the path must have at most 4095 bytes, 255 in each segment, and no NUL character")]
+    SubpathBytes,
     #[error("the backup target `{0}` is neither a node name nor an absolute path")]
     CopyTarget(String),
     #[error("`{0}` is not a valid port; write `:80`")]
@@ -118,13 +134,13 @@ pub enum ValueError {
     RelativePrefix(String),
     #[error("invalid URL path; write one like \"/api\", without `%`, `?`, `#` and `*`")]
     PrefixCharacters,
-    #[error("the URL path has an empty segment, `.` or `..`")]
+    #[error("the URL path must not contain `//`, or a `.` or `..` segment")]
     PrefixSegment,
     #[error("client certificates need TLS, but `tls` is \"none\"")]
     ClientCaWithoutTls,
     #[error(
-        "expected \"config:NAME\"; store the CA with `quelea config set NAMESPACE/NAME \
-         --from-file ca.pem`"
+        "expected \"config:NAME\", the config object that holds the CA for client certificates; \
+         store the CA with `quelea config set NAMESPACE/NAME --from-file ca.pem`"
     )]
     ClientCa,
 }

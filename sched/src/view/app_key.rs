@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::record::ClaimRecord;
+use crate::spec::Spec;
 
 /// It sorts before every character of a name, so keys sort by namespace first.
 const SEPARATOR: &str = "\0";
@@ -19,6 +20,10 @@ impl AppKey {
 
     pub(crate) fn of(record: &ClaimRecord) -> Self {
         Self::new(&record.namespace, &record.app)
+    }
+
+    pub(crate) fn of_spec(spec: &Spec) -> Self {
+        Self::new(&spec.namespace, &spec.app)
     }
 
     pub(crate) fn namespace(&self) -> &str {

@@ -5,3 +5,4 @@ mod record;
 mod replay;
 mod scheduling_keys;
 mod spec;
+mod volume_keys;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use sched::record::BODY_MAX;
+use sched::volume::VolumeRecord;
 use sched::{ClaimRecord, ClaimState, Error, NodeRecord, RolloutRecord};
 
 /// A field of a future build: the last tag that may be skipped, four bytes.
@@ -101,9 +102,23 @@ proptest! {
             primary: unique_host, serving: daemon, fenced: daemon, version: longs[1],
             moving: ready, move_to: "m".into(), devices: vec!["a.com/gpu=0".into()],
             device_counts: [("a.com/gpu".into(), numbers[0])].into(), quota_revision: longs[2],
-            provisional: ready,
+            provisional: ready, volumes: longs[..2].to_vec(),
         };
         prop_assert_eq!(ClaimRecord::decode(&record.encode()), Ok(record));
+    }
+
+    #[test]
+    fn volumes_round_trip(
+        (node, class, other) in (text(), text(), text()),
+        longs in any::<[u64; 3]>(),
+        retain_ms in any::<Option<u64>>(),
+        deleted in any::<bool>(),
+    ) {
+        let record = VolumeRecord {
+            node, retain_ms, deleted, class: Some(class), shared_with: vec![other],
+            epoch: longs[0], size_bytes: longs[1], created_ms: longs[2], ..VolumeRecord::default()
+        };
+        prop_assert_eq!(VolumeRecord::decode(&record.encode()), Ok(record));
     }
 
     #[test]

@@ -301,7 +301,8 @@ fn a_pod_of_several_containers_reads_as_written() {
     assert_eq!(c.rlimits["memlock"], Rlimit { soft: u64::MAX, hard: u64::MAX });
     let tmp = Tmpfs { path: "/tmp".into(), size_bytes: 64 << 20, mode: 0o1777 };
     assert_eq!((&c.tmpfs[0], c.tmpfs[1].mode), (&tmp, 0o700));
-    let mount = Mount { volume: "data".into(), path: "/srv/data".into(), read_only: true };
+    let mount =
+        Mount { volume: "data".into(), path: "/srv/data".into(), read_only: true, subpath: None };
     assert_eq!(c.mounts, [mount]);
     assert_eq!(c.devices, ["gpu0", "kvm"]);
     assert_eq!((c.profile, c.seccomp.as_deref(), c.init), (Profile::Compat, Some("web"), false));

@@ -60,7 +60,7 @@ impl Namespace {
     }
 
     fn ledger(&self) -> Ledger {
-        Ledger::new(&self.view, self.apps.iter(), &self.quota, REVISION)
+        Ledger::new(&self.view, "default", self.apps.iter(), &self.quota, REVISION)
     }
 
     /// The slots that an app may fill, and those that it has to stop.

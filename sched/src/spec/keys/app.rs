@@ -112,6 +112,14 @@ pub const SPEC: Section = Section {
             "share_pid = true",
         ),
         key(
+            "fs_group",
+            "A group ID, 0 to 65535, that owns the pod's writable volumes, except `host` volumes. \
+             Every container is a member, so containers with different users can write to the \
+             same files. The group can also read secrets and configs that have no `owner`. \
+             Default: the owners stay as they are.",
+            "fs_group = 2000",
+        ),
+        key(
             "sysctls",
             "Kernel parameters of the pod's own network and IPC namespaces.",
             "sysctls = { \"net.core.somaxconn\" = 4096 }",
@@ -146,7 +154,7 @@ pub const SPEC: Section = Section {
         ),
         key(
             "volume",
-            "Volumes that the pod's containers share, or that outlive the pod: see [[volume]].",
+            "Volumes that containers or apps share, or that outlive the pod: see [[volume]].",
             "volume = [{ name = \"cache\", size = \"64Mi\" }]",
         ),
         key(

@@ -15,9 +15,9 @@ pub const CONTAINER: Section = Section {
         ),
         key(
             "image",
-            "The image, such as `nginx:1` or `ghcr.io/org/app:v2`. It is looked up in the flock \
-             first, then in its registry. `@sha256:DIGEST` pins it. Required unless `exec` is \
-             given.",
+            "The image, such as `nginx:1` or `ghcr.io/org/app:v2`. Nodes look for the image in \
+             the cluster first, then in its registry. Add `@sha256:DIGEST` to pin the image. \
+             Required unless `exec` is given.",
             "image = \"nginx:1\"",
         ),
         key(
@@ -428,6 +428,12 @@ pub const MOUNTS: Section = Section {
             "read_only",
             "Mount the volume read-only in this container. Default: false.",
             "mounts = [{ volume = \"data\", path = \"/data\", read_only = true }]",
+        ),
+        key(
+            "subpath",
+            "A directory or file in the volume to mount instead of its root: a relative path \
+             without `..`. A missing one is created as a directory. Default: the whole volume.",
+            "mounts = [{ volume = \"data\", path = \"/var/log/web\", subpath = \"logs/web\" }]",
         ),
     ],
     later: &[],

@@ -39,8 +39,8 @@ impl Section {
             Place::Table("[service]", _) if matches!(key.name, "apps" | "external") => {
                 format!("{top}\n[service]\n{example}\n")
             }
-            // A directory of the host has no size.
-            Place::Table("[[volume]]", _) if key.name == "path" => {
+            // Host and external volumes have no size.
+            Place::Table("[[volume]]", _) if matches!(key.name, "path" | "external") => {
                 format!(
                     "{top}\n[[container]]\n{container}\n[[volume]]\nname = \"data\"\n{example}\n"
                 )

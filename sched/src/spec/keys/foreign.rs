@@ -4,10 +4,23 @@
 pub(super) const ELSEWHERE: &[(&str, &str)] = &[
     (
         "volumes",
-        "declare [[volume]] with `name` and `kind = \"local\"`, and mount it: mounts = [{ volume \
+        "declare [[volume]] with `name` and `kind = \"named\"`, and mount it: mounts = [{ volume \
          = \"data\", path = \"/data\" }]",
     ),
     ("volumeMounts", "mounts = [{ volume = \"data\", path = \"/data\" }]"),
+    ("volumes_from", "declare the same [[volume]] with kind = \"named\" in both apps"),
+    ("mountPath", "path = \"/data\" in `mounts`"),
+    ("subPath", "subpath = \"logs\" in `mounts`"),
+    ("readOnly", "read_only = true in `mounts`"),
+    ("fsGroup", "fs_group = 2000 above all tables"),
+    ("emptyDir", "[[volume]] with kind = \"scratch\" on disk, or kind = \"empty\" in memory"),
+    ("sizeLimit", "size = \"1Gi\" in [[volume]]"),
+    ("hostPath", "[[volume]] with kind = \"host\" and path = \"/srv/media\""),
+    ("persistentVolumeClaim", "[[volume]] with kind = \"named\""),
+    ("claimName", "source = \"data\" in a [[volume]] with kind = \"named\""),
+    ("volumeClaimTemplates", "[[volume]] with kind = \"local\": one volume per replica"),
+    ("storageClassName", "class = \"ssd\" in [[volume]]"),
+    ("accessModes", "not needed; any number of pods can mount a `named` volume, on its node"),
     (
         "healthcheck",
         "ready = { exec = [\"/check\"] } for readiness, live = { exec = [\"/check\"] } for \
@@ -31,14 +44,18 @@ pub(super) const ELSEWHERE: &[(&str, &str)] = &[
     ("cap_drop", "caps = [\"CHOWN\"], the container's full list of capabilities; [] drops all"),
     ("privileged", "privileged containers are not supported; use `caps` and `devices`"),
     ("security_opt", "seccomp = \"compat\", profile = \"compat\""),
-    ("securityContext", "use the container keys `user`, `caps`, `read_only` and `seccomp`"),
+    (
+        "securityContext",
+        "use the container keys `user`, `caps`, `read_only` and `seccomp`, and `fs_group` above \
+         all tables",
+    ),
     ("ulimits", "rlimits = { nofile = 65536 }"),
     (
         "mem_limit",
         "memory = \"256Mi\"; Compose's `512M` is `512Mi` or `512m` here: `M` and `G` are powers \
          of ten, as in Kubernetes",
     ),
-    ("memswap_limit", "memory = \"256Mi\"; containers do not swap beyond it"),
+    ("memswap_limit", "memory = \"256Mi\"; there is no separate swap limit"),
     ("nocopy", "fill = false in [[volume]]"),
     ("shm_size", "tmpfs = [{ path = \"/dev/shm\", size = \"1Gi\" }]"),
     ("cpus", "cpu = 0.5 as the request, cpu_max = 2 as the limit"),

@@ -21,7 +21,7 @@ pub const PUBLISH: Section = Section {
             "The target port on the replicas; for a range, its first port. Default: `port`.",
             "to = 8443",
         ),
-        key("protocol", "`tcp` or `udp`. Default: `tcp`.", "protocol = \"udp\""),
+        key("protocol", "The protocol: `tcp` or `udp`. Default: `tcp`.", "protocol = \"udp\""),
         key(
             "nodes",
             "Open the port only on nodes whose labels match all of these conditions. Default: all \

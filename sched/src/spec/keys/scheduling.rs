@@ -47,8 +47,8 @@ pub const PLACE: Section = Section {
         ),
         key(
             "priority",
-            "-1000 to 1000. A pod that fits nowhere may preempt pods of a lower priority. \
-             Default: 0.",
+            "The pods' scheduling priority, -1000 to 1000. A pod that fits nowhere may preempt \
+             pods of a lower priority. Default: 0.",
             "priority = 100",
         ),
     ],
@@ -129,9 +129,9 @@ pub const SCALE: Section = Section {
         ),
         key(
             "spill_over",
-            "Extra replicas for failover. While a listed site (another cluster) is unreachable, \
-             its number is added to the minimum replica count. Setting this key turns off the \
-             default CPU target. See sites.md.",
+            "Extra replicas for failover. Give a number for each site (another cluster). While a \
+             site is unreachable, the minimum replica count here rises by that number. Setting \
+             this key turns off the default CPU target. See sites.md.",
             "spill_over = { oslo = 2 }",
         ),
     ],
@@ -149,7 +149,8 @@ pub const METRIC: Section = Section {
     keys: &[
         key(
             "http",
-            "`:PORT/PATH` on the pod; the path defaults to `/metrics`. Required.",
+            "Where to scrape the metric, as `:PORT/PATH`; the path defaults to `/metrics`. \
+             Required.",
             "http = \":9100/metrics\"",
         ),
         key("name", "The metric's name, without labels. Required.", "name = \"queue_length\""),
@@ -200,7 +201,9 @@ pub const UPDATE: Section = Section {
         key(
             "max_surge",
             "Extra replicas allowed during the update. Default: 10%, but 0 if a container has a \
-             device or writes to a host directory: then the old pod stops first.",
+             device or writes to a host directory or a `named` volume: then the old pod stops \
+             first. Above 0, an old and a new pod write to a `named` volume at the same time, \
+             which can destroy a database.",
             "max_surge = \"25%\"",
         ),
         key(
@@ -263,7 +266,7 @@ pub const PARTITION: Section = Section {
         key(
             "duplicates",
             "Whether a replica may run on both sides while the network splits the cluster into \
-             equal halves. Replicas with `local` volumes never do. Default: true.",
+             equal halves. Replicas with `local` or `named` volumes never do. Default: true.",
             "duplicates = false",
         ),
         key(

@@ -8,20 +8,41 @@ pub const VOLUME: Section = Section {
     what: "A volume that the pod's containers can mount. A pod has at most 16.",
     place: Place::Table("[[volume]]", "name = \"data\"\nsize = \"1Gi\""),
     keys: &[
-        key("name", "The volume's name: a-z, 0-9 and -. Required.", "name = \"data\""),
+        key(
+            "name",
+            "The name that `mounts` refer to: a-z, 0-9 and -. Required.",
+            "name = \"data\"",
+        ),
         key(
             "kind",
-            "The type of volume. An `empty` volume is held in memory and deleted with the pod. A \
-             `local` volume is on the node's disk and outlives the pod, so the replica stays on \
-             that node. A `host` volume mounts the node's path given in the `path` key. Default: \
-             `empty`.",
-            "kind = \"local\"",
+            "The type of volume. A `named` volume belongs to the namespace and outlives the app. \
+             All replicas and all apps that mount it see the same files, and run on its node. \
+             Daemons cannot mount one. A `local` volume belongs to one replica of a service and \
+             outlives its pods, so the replica stays on that node. A `scratch` volume is on the \
+             node's disk and an `empty` one in memory; both are deleted with the pod. A `host` \
+             volume mounts the node's path given in the `path` key. Default: `empty`.",
+            "kind = \"named\"",
+        ),
+        key(
+            "source",
+            "The volume that a `named` entry refers to, as `quelea volume ls` lists it: `NAME` or \
+             `NAMESPACE/NAME`. A volume of another namespace must be shared with the app's \
+             namespace. Default: the value of `name`.",
+            "kind = \"named\"\nsource = \"shop-uploads\"",
+        ),
+        key(
+            "external",
+            "The `named` volume must exist already, and the spec cannot set its `size`, `class` \
+             or `retain`. Default: false, so `quelea run` creates the volume if it is missing.",
+            "kind = \"named\"\nexternal = true",
         ),
         key(
             "size",
-            "The volume's size limit. Required if `kind` is not set. By default, a `local` volume \
-             may fill the disk except for the node's reserved space, and an `empty` volume may use \
-             half of the node's memory.",
+            "The volume's size limit. Required if `kind` is not set. By default, a `named` or \
+             `local` volume may fill the disk except for the node's reserved space, a `scratch` \
+             volume has the limit of a container's writable layer, and an `empty` volume may use \
+             half of the node's memory. Raising the size of a `named` volume restarts no pod; to \
+             shrink one, use `quelea volume resize`.",
             "size = \"10Gi\"",
         ),
         key(
@@ -32,25 +53,27 @@ pub const VOLUME: Section = Section {
         ),
         key(
             "class",
-            "The disk class that a `local` volume needs. Each node declares its class with \
-             `disk_class` under [capacity] in its node.toml. Default: any class.",
+            "The disk class that a `named` or `local` volume needs. Each node declares its class \
+             with `disk_class` under [capacity] in its node.toml. Default: any class.",
             "kind = \"local\"\nclass = \"ssd\"",
         ),
         key(
             "fill",
-            "Initialize a new `local` volume with the image's files at the mount path, including \
-             owners and modes. false: it starts empty, as with `nocopy` in Compose. Default: true.",
+            "Initialize a new `named` or `local` volume with the image's files at the mount path, \
+             including owners and modes. A mount with `subpath` does not. false: it starts empty, \
+             as with `nocopy` in Compose. Default: true.",
             "kind = \"local\"\nfill = false",
         ),
         key(
             "retain",
-            "How long the files of a `local` volume are kept after it is deleted, 0s to 8760h. \
-             Default: 168h.",
+            "How long the files of a `named` or `local` volume are kept after it is deleted, 0s \
+             to 8760h. Default: 168h.",
             "kind = \"local\"\nretain = \"720h\"",
         ),
         key(
             "copy",
-            "Scheduled copies of a `local` volume. `quelea spec --help copy` lists the keys.",
+            "Scheduled copies of a `named` or `local` volume. `quelea spec --help copy` lists the \
+             keys.",
             "kind = \"local\"\ncopy = { every = \"24h\" }",
         ),
     ],

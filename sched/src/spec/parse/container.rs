@@ -350,11 +350,29 @@ fn mounts(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Vec<Mount> {
             Some(_) => at.read(cx, "path", path),
             None => None,
         };
+        let subpath = at.read(cx, "subpath", subpath).flatten();
         if let (Some(volume), Some(path)) = (volume, path) {
-            list.push(Mount { volume: volume.value, path, read_only });
+            list.push(Mount { volume: volume.value, path, read_only, subpath });
         }
     }
     list
+}
+
+/// A path in a volume, without `.` and empty segments; `None` for the volume's root.
+fn subpath(text: &str) -> Result<Option<String>, ValueError> {
+    /// The kernel's `NAME_MAX`.
+    const SEGMENT_MAX: usize = 255;
+    let segments: Vec<&str> = text.split('/').filter(|part| !matches!(*part, "" | ".")).collect();
+    let is_long = text.len() >= super::STRING_MAX || segments.iter().any(|s| s.len() > SEGMENT_MAX);
+    if is_long || text.contains('\0') {
+        Err(ValueError::SubpathBytes)
+    } else if segments.contains(&"..") {
+        Err(ValueError::SubpathParent(text.to_owned()))
+    } else if text.starts_with('/') {
+        Err(ValueError::SubpathAbsolute(text.to_owned()))
+    } else {
+        Ok((!segments.is_empty()).then(|| segments.join("/")))
+    }
 }
 
 pub(super) fn too_many(cx: &mut Cx<'_>, key: &str, tables: &[Table<'_, '_>]) {

@@ -76,8 +76,8 @@ pub(super) fn check_pod(cx: &mut Cx<'_>, top: &Table<'_, '_>, spec: &Spec) {
     if kinds > DEVICE_KINDS_MAX || total > DEVICES_MAX {
         let span = top.get("container").map_or(0..0, Spanned::span);
         let message = format!(
-            "a pod has at most {DEVICES_MAX} counted devices of {DEVICE_KINDS_MAX} kinds; \
-             its containers ask for {total} of {kinds}"
+            "a pod has at most {DEVICES_MAX} CDI devices (such as GPUs) of {DEVICE_KINDS_MAX} \
+             kinds; its containers ask for {total} of {kinds} kinds"
         );
         cx.error_help(span, message, "spread the work over more replicas or apps");
     }

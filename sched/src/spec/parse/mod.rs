@@ -3,6 +3,7 @@
 mod container;
 mod devices;
 mod limits;
+mod named_volume;
 mod network;
 mod place;
 mod probe;
@@ -27,14 +28,14 @@ use super::bounds::Bounds;
 use super::defaults::LEVEL;
 use super::diag::Diagnostic;
 use super::fields::{At, Cx, Origin, Table};
-use super::{
-    Allow, Kind, REPLICAS_MAX, Spec, ValueError, VolumeKind, keys, shape, template, units,
-};
+use super::{Allow, Kind, REPLICAS_MAX, Spec, ValueError, keys, shape, template, units};
 
 /// Bytes of a path.
 const STRING_MAX: usize = 4096;
 const VOLUME_MIN: u64 = 4096;
 const VOLUME_MAX: u64 = 1 << 46;
+/// The highest ID that a pod's user namespace maps.
+const GROUP_MAX: u32 = 65_535;
 const DAY_MS: u64 = 86_400_000;
 /// The default of `drain`.
 const DRAIN_MS: u64 = 5_000;
@@ -126,15 +127,10 @@ fn document(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
     let drain_ms = duration(cx, &top, "drain", 0, DAY_MS).unwrap_or(DRAIN_MS);
     let publish = network::publish(cx, &top);
     let allow = network::allow(cx, &top, !publish.is_empty(), &labels);
-    let volumes = volume::volumes(cx, &top);
-    if kind.is_work()
-        && volumes.iter().any(|v| v.kind == VolumeKind::Local)
-        && let Some(value) = top.get("volume")
-    {
-        // Each run would leave files of its own behind.
-        let help = "store persistent data in a service that has the volume";
-        cx.error_help(value.span(), "jobs and cron apps cannot have `local` volumes", help);
-    }
+    let is_named = name.is_some();
+    let (namespace, app) = name.unwrap_or_default();
+    let volumes = volume::volumes(cx, &top, &namespace, kind);
+    let fs_group = top.number(cx, "fs_group", 0, GROUP_MAX);
     let (serve, for_others) = network::serve(cx, &top, kind);
     let containers =
         if for_others { Vec::new() } else { container::containers(cx, &top, kind, &volumes) };
@@ -148,8 +144,6 @@ fn document(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
     let place = place::place(cx, &top, kind);
     let update = place::update(cx, &top, &place);
     let partition = place::partition(cx, &top);
-    let is_named = name.is_some();
-    let (namespace, app) = name.unwrap_or_default();
     let mut spec = Spec {
         namespace,
         app,
@@ -163,6 +157,7 @@ fn document(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
         volumes,
         limits_required,
         share_pid,
+        fs_group,
         sysctls,
         hosts,
         drain_ms,
@@ -180,6 +175,8 @@ fn document(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
     devices::check_pod(cx, &top, &spec);
     if !for_others {
         scale::read(cx, &top, &mut spec);
+        named_volume::limit_surge(cx, &top, &mut spec);
+        named_volume::check_placement(cx, &top, &spec);
     }
     is_named.then_some(spec)
 }

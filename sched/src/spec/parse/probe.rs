@@ -45,7 +45,9 @@ pub(super) fn probe(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &'static str) -
         && pass != 1
         && let Some(value) = probe.get("pass")
     {
-        let message = format!("the probe {name} cannot have `pass`: one success is enough");
+        let message = format!(
+            "the probe {name} cannot have `pass`: only a readiness probe has a success threshold"
+        );
         cx.error(value.span(), message);
     }
     Some(Probe { check: check?, every_ms, timeout_ms, fail, pass, start_grace_ms })

@@ -29,7 +29,7 @@ pub(super) fn read(cx: &mut Cx<'_>, top: &Table<'_, '_>, spec: &mut Spec) {
     if spec.has_data() {
         let message =
             "an app with a `local` volume cannot have [scale]: each replica has its own data";
-        let help = "set `replicas`, or move the volume to a separate app";
+        let help = "set `replicas`, or let the replicas share one volume: kind = \"named\"";
         cx.error_help(table.span.clone(), message, help);
         return;
     }

@@ -96,7 +96,7 @@ pub(super) fn nodes(cx: &mut Cx<'_>, at: &At<String>, expr: &Expr) {
     if let Some(help) = finding {
         cx.refuse(
             at.span.clone(),
-            format!("`{key}` would be read as the name of a node label"),
+            format!("`{key}` would select only nodes that have a label named `{key}`"),
             help,
         );
     }
@@ -104,7 +104,7 @@ pub(super) fn nodes(cx: &mut Cx<'_>, at: &At<String>, expr: &Expr) {
 
 /// Recognises a bare word that cannot have been meant as an app's label.
 fn word(key: &str) -> Option<Finding> {
-    let label = format!("`{key}` would be read as the name of an app label");
+    let label = format!("`{key}` would select only apps that have a label named `{key}`");
     if ALL.contains(&key) {
         let help = "leave the list out to allow all traffic; `namespace` selects every app, and \
                     0.0.0.0/0 every address outside the flock";
@@ -150,7 +150,7 @@ fn is_host(key: &str) -> bool {
 /// Recognises `shop/web`. The prefix of a real label is a domain: `example.com/tier`.
 fn app_of_namespace(key: &str) -> Option<Finding> {
     let (namespace, app) = key.split_once('/').filter(|(n, a)| name(n) && name(a))?;
-    let message = format!("`{key}` would be read as the name of an app label");
+    let message = format!("`{key}` would select only apps that have a label named `{key}`");
     Some((message, format!("select that app with `app == {app} and namespace == {namespace}`")))
 }
 

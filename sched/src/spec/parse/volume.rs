@@ -1,11 +1,13 @@
 //! `[[volume]]`.
 
+use std::ops::Range;
+
 use super::{
     DAY_MS, VOLUME_MAX, VOLUME_MIN, duration, name, path, refuse_command_line, required, size,
     strings,
 };
 use crate::spec::fields::{Cx, Table};
-use crate::spec::{Copies, VOLUMES_MAX, ValueError, Volume, VolumeKind, keys, template};
+use crate::spec::{Copies, Kind, VOLUMES_MAX, ValueError, Volume, VolumeKind, keys, template};
 
 /// The bound of `retain` and `every`.
 const YEAR_MS: u64 = 365 * DAY_MS;
@@ -14,7 +16,20 @@ const KEEP: u32 = 3;
 const KEEP_MAX: u32 = 100;
 const EVERY_MIN_MS: u64 = 10_000;
 
-pub(super) fn volumes(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Vec<Volume> {
+const KINDS: [(&str, VolumeKind); 5] = [
+    ("named", VolumeKind::Named),
+    ("local", VolumeKind::Local),
+    ("scratch", VolumeKind::Scratch),
+    ("empty", VolumeKind::Empty),
+    ("host", VolumeKind::Host),
+];
+
+pub(super) fn volumes(
+    cx: &mut Cx<'_>,
+    top: &Table<'_, '_>,
+    namespace: &str,
+    app_kind: Kind,
+) -> Vec<Volume> {
     let tables = top.tables(cx, "volume", &keys::VOLUME).unwrap_or_default();
     if let Some(extra) = tables.get(VOLUMES_MAX) {
         cx.error(extra.span.clone(), format!("a pod has at most {VOLUMES_MAX} volumes"));
@@ -23,34 +38,107 @@ pub(super) fn volumes(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Vec<Volume> {
     for table in &tables {
         let Some(volume) = volume(cx, table) else { continue };
         if list.iter().any(|v| v.name == volume.name) {
-            let span = table.get("name").map_or(table.span.clone(), toml::Spanned::span);
-            cx.error(span, format!("two volumes are named `{}`", volume.name));
+            cx.error(span(table, "name"), format!("two volumes are named `{}`", volume.name));
             continue;
         }
+        if let Some(owner) = volume.owner(namespace)
+            && let Some(other) = list.iter().find(|v| v.owner(namespace).as_ref() == Some(&owner))
+        {
+            let message =
+                format!("`{}` and `{}` both refer to volume {owner}", other.name, volume.name);
+            let help = format!(
+                "keep one [[volume]] and mount `{}` twice; `subpath` selects a directory in it",
+                other.name
+            );
+            cx.error_help(span(table, "source"), message, help);
+        }
+        check_app_kind(cx, table, volume.kind, app_kind);
         list.push(volume);
     }
     list
 }
 
+/// The position of a key's value, or else of its table.
+fn span(table: &Table<'_, '_>, key: &str) -> Range<usize> {
+    table.get(key).map_or(table.span.clone(), toml::Spanned::span)
+}
+
+fn check_app_kind(cx: &mut Cx<'_>, table: &Table<'_, '_>, kind: VolumeKind, app_kind: Kind) {
+    let (message, help) = match (kind, app_kind) {
+        // Each run would leave files of its own behind.
+        (VolumeKind::Local, Kind::Job | Kind::Cron) => (
+            "jobs and cron apps cannot have `local` volumes",
+            "use kind = \"named\" for files that outlive a run, or kind = \"scratch\" for \
+             temporary files",
+        ),
+        (VolumeKind::Named, Kind::Daemon) => (
+            "a daemon cannot mount a `named` volume: it runs on every node, and the volume is on \
+             one",
+            "make the app a service, or use kind = \"host\" for a directory on each node",
+        ),
+        _ => return,
+    };
+    cx.error_help(span(table, "kind"), message, help);
+}
+
+/// For another tool's word, returns the kind that was meant, so that its keys are not reported too.
+fn kind(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> VolumeKind {
+    let word = table.get("kind").and_then(|value| value.get_ref().as_str()).unwrap_or_default();
+    let (kind, help) = match word.to_ascii_lowercase().as_str() {
+        "shared" | "persistent" | "volume" | "pvc" | "persistentvolumeclaim" => (
+            VolumeKind::Named,
+            "use kind = \"named\" for a volume that outlives the app and that apps can share",
+        ),
+        "emptydir" | "ephemeral" | "temporary" => (
+            VolumeKind::Scratch,
+            "use kind = \"scratch\" for temporary files on disk, or kind = \"empty\" in memory",
+        ),
+        "tmpfs" | "memory" => (VolumeKind::Empty, "use kind = \"empty\" for files in memory"),
+        "bind" | "hostpath" => {
+            (VolumeKind::Host, "use kind = \"host\" with `path` for a directory of the node")
+        }
+        _ => return table.word(cx, "kind", &KINDS, &["replicated"]).unwrap_or_default(),
+    };
+    cx.error_help(span(table, "kind"), format!("`kind` in [[volume]] cannot be `{word}`"), help);
+    kind
+}
+
+/// Reports keys that belong to another kind of volume.
+fn check_keys(cx: &mut Cx<'_>, table: &Table<'_, '_>, kind: VolumeKind) {
+    let is_named = kind == VolumeKind::Named;
+    let groups: [(&[&str], bool, &str); 3] = [
+        (&["path"], kind == VolumeKind::Host, "`kind = \"host\"`"),
+        (&["source", "external"], is_named, "`kind = \"named\"`"),
+        (
+            &["class", "retain", "copy", "fill"],
+            is_named || kind == VolumeKind::Local,
+            "`kind = \"local\"` or `kind = \"named\"`",
+        ),
+    ];
+    for (keys, _, kinds) in groups.into_iter().filter(|(_, fits, _)| !fits) {
+        for key in keys.iter().filter(|key| table.get(key).is_some()) {
+            let message =
+                format!("`{key}` is for a volume with {kinds}; set that kind, or remove `{key}`");
+            cx.error(span(table, key), message);
+        }
+    }
+}
+
+/// Reports settings that only the volume's creator can apply.
+fn check_external(cx: &mut Cx<'_>, table: &Table<'_, '_>) {
+    for key in ["size", "class", "retain"].into_iter().filter(|key| table.get(key).is_some()) {
+        let message =
+            format!("`{key}` has no effect on an `external` volume: this spec does not manage it");
+        let help = format!("remove `{key}` and pass it to `quelea volume create` instead");
+        cx.refuse(span(table, key), message, help);
+    }
+}
+
 /// Returns the volume even if it has errors, so that its mounts are not also reported as unknown.
 fn volume(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Volume> {
     let named = required(cx, table, "name");
-    let kinds =
-        [("empty", VolumeKind::Empty), ("local", VolumeKind::Local), ("host", VolumeKind::Host)];
-    let kind = table.word(cx, "kind", &kinds, &["replicated"]).unwrap_or_default();
-    let of = [
-        ("path", VolumeKind::Host, "host"),
-        ("class", VolumeKind::Local, "local"),
-        ("retain", VolumeKind::Local, "local"),
-        ("copy", VolumeKind::Local, "local"),
-        ("fill", VolumeKind::Local, "local"),
-    ];
-    for (key, _, word) in of.into_iter().filter(|(_, of, _)| *of != kind) {
-        if let Some(value) = table.get(key) {
-            let message = format!("`{key}` is for a volume with `kind = \"{word}\"`");
-            cx.error(value.span(), message);
-        }
-    }
+    let kind = kind(cx, table);
+    check_keys(cx, table, kind);
     let size_bytes = if kind == VolumeKind::Host {
         if let Some(value) = table.get("size") {
             cx.error(
@@ -65,8 +153,9 @@ fn volume(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Volume> {
             // Other tools keep a volume's files by default. A silent default that loses them would
             // be noticed too late.
             let message = "[[volume]] has neither `kind` nor `size`";
-            let help = "add kind = \"local\" to keep the files on the node's disk, or kind = \
-                        \"empty\" to hold them in memory until the pod ends";
+            let help = "to keep the files, add kind = \"named\" (one volume that apps can share) \
+                        or kind = \"local\" (one per replica); for files that end with the pod, \
+                        add kind = \"scratch\" (on disk) or kind = \"empty\" (in memory)";
             cx.error_help(table.span.clone(), message, help);
         }
         size(cx, table, "size", VOLUME_MIN..=VOLUME_MAX).unwrap_or(0)
@@ -78,6 +167,11 @@ fn volume(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Volume> {
     });
     let retain_ms = duration(cx, table, "retain", 0, YEAR_MS);
     let copy = table.table(cx, "copy", &keys::COPY).and_then(|copy| copies(cx, &copy));
+    let source = table.read(cx, "source", source);
+    let external = table.boolean(cx, "external").unwrap_or(false);
+    if external && kind == VolumeKind::Named {
+        check_external(cx, table);
+    }
     let named = named?;
     if !name(&named.value) {
         cx.error(
@@ -88,7 +182,18 @@ fn volume(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Volume> {
     }
     let name = named.value;
     let fill = table.boolean(cx, "fill").unwrap_or(true);
-    Some(Volume { name, kind, size_bytes, path, class, retain_ms, copy, fill })
+    Some(Volume { name, kind, size_bytes, path, class, retain_ms, copy, fill, source, external })
+}
+
+/// `NAME` or `NAMESPACE/NAME`.
+fn source(text: &str) -> Result<String, ValueError> {
+    if text.splitn(2, '/').all(name) {
+        Ok(text.to_owned())
+    } else if text.starts_with(['/', '.', '~']) {
+        Err(ValueError::SourceIsPath(text.to_owned()))
+    } else {
+        Err(ValueError::Source(text.to_owned()))
+    }
 }
 
 fn copies(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Copies> {
@@ -107,7 +212,8 @@ fn copies(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Copies> {
     if run.iter().any(|word| template::fill(word, |_| Some(String::new())) != *word)
         && let Some(value) = table.get("run")
     {
-        let message = "`{{ }}` is replaced in `command`, `args`, `env` and probes, not in `run`";
+        let message = "placeholders like `{{ pod.ip }}` work in `command`, `args`, `env` and \
+                       probes, not in `run` of a volume's `copy`";
         let help = "use a shell to read the container's environment variables: run = [\"sh\", \
                     \"-c\", \"dump $QUELEA_POD_IP\"]";
         cx.refuse(value.span(), message, help);

@@ -1,0 +1,60 @@
+//! Why a volume cannot be created, placed or moved.
+
+use super::Owner;
+use crate::spec::units::show_size;
+
+/// Why a volume cannot be created, placed or moved. Nothing was changed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum VolumeError {
+    /// The app (`ns/app`) has no running spec to place its local volumes by.
+    #[error("app {app} is stopped or deleted; run the app before moving its volumes")]
+    AppStopped { app: String },
+    /// The target that an operator named is not on the roster.
+    #[error("node {node} not found; see `quelea nodes`")]
+    UnknownNode { node: String },
+    /// Placement rejects every target. Each rejection names nodes and their reason.
+    #[error("no other node can take {what} ({})", .rejections.join("; "))]
+    NoTarget { what: String, rejections: Vec<String> },
+    /// No node can hold a new volume.
+    #[error("no node can hold new volume {owner} ({})", .rejections.join("; "))]
+    NoNode { owner: Owner, rejections: Vec<String> },
+    /// The sender does not announce a current copy.
+    #[error("node {node} is not known to have a current volume of {owner}; see `quelea volume ls`")]
+    NoCurrentCopy { node: String, owner: Owner },
+    /// An earlier owner names another successor than the sender.
+    #[error(
+        "nodes disagree on whether {from} or {other} has the current volume of {owner}; choose \
+         one with `quelea volume restore {owner} --from NODE`"
+    )]
+    Conflict { from: String, other: String, owner: Owner },
+    /// The name is taken.
+    #[error("volume {owner} already exists on node {node}; see `quelea volume inspect {owner}`")]
+    Exists { owner: Owner, node: String },
+    /// Another node announced the same volume at the same time. A retry usually finds it.
+    #[error(
+        "node {node} is creating volume {owner} at the same time; retry. If {node} is gone for \
+         good, `quelea volume abandon {owner}` creates the volume elsewhere"
+    )]
+    Contended { owner: Owner, node: String },
+    /// Too few nodes confirmed that the name is free.
+    #[error(
+        "cannot create volume {owner}: only {agreed} of {voters} nodes confirmed that the name is \
+         unused, and a majority must; check `quelea nodes`, then retry"
+    )]
+    NoMajority { owner: Owner, agreed: usize, voters: usize },
+    /// The node is creating as many volumes as it may.
+    #[error("cannot create volume {owner}: node {node} is busy creating other volumes; retry")]
+    Busy { owner: Owner, node: String },
+    /// A namespace with a disk quota counts volumes by their sizes.
+    #[error("volume {owner} needs a size, because its namespace has a disk quota")]
+    SizeRequired { owner: Owner },
+    /// The size does not fit the namespace's disk quota.
+    #[error(
+        "volume {owner} needs {}, but the disk quota of its namespace has only {} left; see \
+         `quelea quota ls`",
+        show_size(*.size_bytes),
+        show_size(*.free_bytes)
+    )]
+    OverQuota { owner: Owner, size_bytes: u64, free_bytes: u64 },
+}
