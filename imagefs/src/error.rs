@@ -188,7 +188,11 @@ impl fmt::Display for Error {
                 if log.is_empty() { Ok(()) } else { write!(f, " (kernel: {log})") }
             }
             Error::DigestMismatch { kind, expected, found } => {
-                write!(f, "{kind} {expected}: digest mismatch, the bytes hash to {found}")
+                write!(
+                    f,
+                    "{kind} {expected}: digest mismatch, the bytes hash to {found}; this copy \
+                     of the image is corrupt"
+                )
             }
             Error::SizeMismatch { kind, digest, expected, found } => {
                 write!(
@@ -212,7 +216,11 @@ impl fmt::Display for Error {
                 path.display()
             ),
             Error::Json { what, detail } => write!(f, "invalid {what}: {detail}"),
-            Error::MediaType { found } => write!(f, "media type {found:?} is not supported"),
+            Error::MediaType { found } => write!(
+                f,
+                "media type {found:?} is not supported; use an OCI or Docker (schema 2) \
+                 container image"
+            ),
             Error::NotAnImage { path, why } => write!(f, "{}: not an image: {why}", path.display()),
             Error::NoPlatform { wanted, have } => {
                 write!(f, "no image for {wanted}; available platforms: {}", have.join(", "))
@@ -232,7 +240,7 @@ impl fmt::Display for Error {
                 )
             }
             Error::MissingBlob { kind, digest, path } => {
-                write!(f, "{kind} {digest} is not in {}", path.display())
+                write!(f, "the image is incomplete: {kind} {digest} is not in {}", path.display())
             }
             Error::Inconsistent { manifest, why } => write!(f, "invalid image {manifest}: {why}"),
             Error::BadReference { reference, why } => {
@@ -251,7 +259,11 @@ impl fmt::Display for Error {
                 write!(f, "the kernel does not support {feature}: {hint}")
             }
             Error::Unmapped { id } => {
-                write!(f, "the user namespace does not map id {id}, which the image needs")
+                write!(
+                    f,
+                    "internal error: the pod's user namespace does not map id {id}, which the \
+                     image needs"
+                )
             }
         }
     }

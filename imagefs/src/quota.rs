@@ -43,6 +43,18 @@ pub fn renew(dir: &Path, quota: Quota) -> Result<()> {
     }
 }
 
+/// Puts an empty directory into the project of `other`, if that has one. Its files then count there
+/// and can be renamed into `other`.
+///
+/// # Errors
+/// As [`set`].
+pub fn join(dir: &Path, other: &Path) -> Result<()> {
+    match project(other) {
+        0 => Ok(()),
+        project => sys::set_project(open(dir)?.as_fd(), project),
+    }
+}
+
 /// Whether a directory has a project id.
 #[must_use]
 pub fn is_bounded(dir: &Path) -> bool {

@@ -272,7 +272,7 @@ impl ImageRecord {
     }
 
     fn read(bytes: &[u8], is_first: bool) -> Result<ImageRecord> {
-        let bad = |detail: String| Error::Json { what: "image record".into(), detail };
+        let bad = |detail: String| Error::Json { what: "stored image metadata".into(), detail };
         let read = match bytes.split_first() {
             Some((1, body)) => postcard::take_from_bytes::<RecordV1>(body).map(|(r, _)| r.into()),
             Some((&RECORD_VERSION, body)) => {

@@ -192,7 +192,7 @@ impl Store {
     fn note_boot(&self) -> Result<()> {
         let path = self.shared.root.join("state");
         let boot = std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-        match disk::read_file(&path, "store state", 1024)? {
+        match disk::read_file(&path, "size of the image store's `state` file in bytes", 1024)? {
             Some(old) if old == boot => return Ok(()),
             Some(_) => {
                 let layers = disk::names(&self.shared.root.join("layers"))?;

@@ -110,7 +110,11 @@ impl fmt::Display for Error {
                 write!(f, "module {module}, needed by {needed_by}, is not in this kernel")
             }
             Self::Incomplete { module, needs } => {
-                write!(f, "boot image is incomplete: module {module} needs {needs}")
+                write!(
+                    f,
+                    "boot image is incomplete: kernel module {module} needs {needs}, which is \
+                     missing"
+                )
             }
             Self::Cpio { path, what } => write!(f, "invalid cpio entry {path}: {what}"),
             Self::Pe { what } => write!(f, "cannot build the unified kernel image: {what}"),
@@ -130,7 +134,11 @@ impl fmt::Display for Error {
             Self::Port { protocol, port, source, .. }
                 if source.kind() == io::ErrorKind::PermissionDenied =>
             {
-                write!(f, "{protocol} port {port}: {source}; serving needs root")
+                write!(
+                    f,
+                    "{protocol} port {port}: {source}; serving needs root: run `quelea boot \
+                     serve` with sudo"
+                )
             }
             Self::Port { protocol, port, source, .. } => {
                 write!(f, "{protocol} port {port} cannot be bound: {source}")

@@ -78,16 +78,25 @@ impl fmt::Display for Error {
             Error::AddressesExhausted { free_at_us: Some(_) } => {
                 write!(
                     f,
-                    "no free pod address on this node: released addresses are not reusable yet"
+                    "no free pod address on this node: the addresses of recently stopped pods \
+                     become reusable after a short delay"
                 )
             }
             Error::AddressesExhausted { free_at_us: None } => {
                 write!(f, "no free pod address: all addresses of this node's subnet are in use")
             }
             Error::Full { limit } => {
-                write!(f, "the pod network is overloaded: limit {limit} reached")
+                write!(
+                    f,
+                    "the pod network is overloaded: its queue of configuration changes is \
+                    full ({limit})"
+                )
             }
-            Error::Stopped => write!(f, "the pod network's packet forwarding thread has stopped"),
+            Error::Stopped => write!(
+                f,
+                "the pod network's packet forwarding thread has stopped; \
+                restart the agent on this node"
+            ),
         }
     }
 }

@@ -496,9 +496,9 @@ fn admit(mut peers: Vec<Peer>, list: &RouteInputs) -> (Vec<Peer>, Vec<RejectedPe
     for peer in peers {
         let own = &list.own;
         let why = if peer.public_key == list.public_key {
-            Some("the peer has the same public key as this node")
+            Some("that node has the same key as this node; each node needs its own credentials")
         } else if keys.contains(&peer.public_key) {
-            Some("the peer has the same public key as another peer")
+            Some("that node has the same key as another node; each node needs its own credentials")
         } else if peer.prefix4.is_some_and(|p| own.range4.index_of(p).is_none()) {
             Some("the peer's IPv4 pod subnet is not a /24 of the flock's pod range")
         } else if !forwarding::is_node_prefix6(peer.prefix6, own.overlay6) {
@@ -506,7 +506,7 @@ fn admit(mut peers: Vec<Peer>, list: &RouteInputs) -> (Vec<Peer>, Vec<RejectedPe
         } else if peer.prefix6 == own.prefix6 || sixes.contains(&peer.prefix6) {
             Some("the peer's IPv6 pod subnet is in use by another node")
         } else if kept.len() >= PEERS_MAX {
-            Some("this node has too many peers")
+            Some("this node has reached the limit of nodes in its pod network")
         } else {
             None
         };

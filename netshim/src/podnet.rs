@@ -398,7 +398,11 @@ fn open_tun(name: &str, offload: bool, missing: &mut Vec<String>) -> Result<Owne
         let usual = basic | libc::TUN_F_USO4 | libc::TUN_F_USO6;
         // USO came with 6.2.
         if sys::tun_set_offload(tun.as_fd(), usual).is_err() {
-            missing.push("TUN devices lack UDP segmentation offload (needs Linux 6.2)".into());
+            missing.push(
+                "UDP traffic of pods is slower: TUN devices lack UDP segmentation offload \
+                (needs Linux 6.2)"
+                    .into(),
+            );
             sys::tun_set_offload(tun.as_fd(), basic).map_err(failed("TUNSETOFFLOAD"))?;
         }
     } else {

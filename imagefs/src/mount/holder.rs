@@ -94,10 +94,14 @@ pub(super) fn read_all(dir: &Path) -> Result<Vec<Holder>> {
     let mut out = Vec::new();
     for name in disk::names(dir)? {
         let path = dir.join(&name);
-        let holder = disk::read_file(&path, "size of a mount record in bytes", HOLDER_BYTES_MAX)?
-            .and_then(|b| Holder::parse(&b))
-            // Ignore a record whose file name does not match its contents.
-            .filter(|h| h.path(dir) == path);
+        let holder = disk::read_file(
+            &path,
+            "size in bytes of the file that tracks an image's mount",
+            HOLDER_BYTES_MAX,
+        )?
+        .and_then(|b| Holder::parse(&b))
+        // Ignore a record whose file name does not match its contents.
+        .filter(|h| h.path(dir) == path);
         match holder {
             Some(h) => out.push(h),
             None => {

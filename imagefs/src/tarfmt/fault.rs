@@ -80,10 +80,16 @@ impl fmt::Display for TarFault {
             TarFault::TooDeep => "path too deep",
             TarFault::LinkLength => "link target empty or longer than 4095 bytes",
             TarFault::ThroughNonDir => "a parent of the path is not a directory",
-            TarFault::HardlinkMissing => "hard link target is not in this layer",
+            TarFault::HardlinkMissing => {
+                "hard link target is not in this layer; rebuild the image with a copy of the \
+                 file instead"
+            }
             TarFault::HardlinkSelf => "hard link to itself",
             TarFault::HardlinkDir => "hard link to a directory",
-            TarFault::RawWhiteout => "character device 0:0 is reserved for overlay whiteouts",
+            TarFault::RawWhiteout => {
+                "character device 0:0 is reserved for overlay whiteouts; remove this file \
+                 from the image"
+            }
             TarFault::WhiteoutName => "a whiteout (deleted-file marker) names no file",
             TarFault::UnexpectedData => "a tar entry that cannot hold data has a non-zero size",
             TarFault::Root => "the layer's root is not a directory",

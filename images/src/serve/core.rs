@@ -453,8 +453,13 @@ impl Core {
         };
         if guarded && peer_mac != Some(mac) {
             return refuse(&match peer_mac {
-                Some(other) => format!("requested by another machine ({other})"),
-                None => "requested from outside the local network".to_owned(),
+                Some(other) => format!(
+                    "requested by another machine ({other}); a machine may download only its \
+                     own boot files"
+                ),
+                None => "requested from outside the local network; node keys are sent only within \
+                     the boot server's subnet"
+                    .to_owned(),
             });
         }
         let window = self.config.window;
@@ -474,7 +479,10 @@ impl Core {
             None => false,
         };
         if !fits {
-            return refuse("the one-time URL was already used or is invalid");
+            return refuse(
+                "the one-time URL was already used or is invalid; reboot the machine to get a \
+                 new one",
+            );
         }
         if file == "boot.ipxe" {
             let next = new_token();

@@ -29,7 +29,7 @@ use crate::error::{Error, Result};
 use crate::seccomp::Insn;
 
 /// Version byte of an encoded [`PodSpec`].
-pub const SPEC_VERSION: u8 = 6;
+pub const SPEC_VERSION: u8 = 7;
 /// Largest encoded spec. Larger ones are refused by the encoder and by the decoder.
 pub const SPEC_BYTES_MAX: usize = 1 << 20;
 /// Most containers in a pod.
@@ -377,8 +377,10 @@ impl ContainerSpec {
         let bind = |source: PathBuf| Bind {
             target: source.to_string_lossy().into_owned(),
             source,
+            subpath: None,
             read_only: true,
             idmap: true,
+            managed: false,
         };
         Self {
             root: Root::Fresh { size_bytes: HOST_ROOT_BYTES },

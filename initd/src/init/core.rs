@@ -198,7 +198,11 @@ impl Core {
     fn timer(&mut self, now_ms: u64, out: &mut Vec<Output>) {
         let due = |at: &mut Option<u64>| at.take_if(|at| *at <= now_ms).is_some();
         if due(&mut self.trial_until_ms) && !self.phase().is_way_down() {
-            out.push(Output::Log("trial: the agent did not confirm the new kernel in time".into()));
+            out.push(Output::Log(
+                "trial: the agent did not confirm the new kernel in time after the upgrade; \
+                 rebooting the machine"
+                    .into(),
+            ));
             self.shutdown(now_ms, Power::Reboot, "the new kernel was not confirmed in time", out);
         }
         if due(&mut self.drain_until_ms) {
@@ -271,7 +275,11 @@ impl Core {
             }
             ToInit::Kept => {
                 if self.trial_until_ms.take().is_some() {
-                    out.push(Output::Log("trial: the agent confirmed the new kernel".into()));
+                    out.push(Output::Log(
+                        "trial: the agent confirmed the new kernel; the upgrade will not be \
+                         rolled back"
+                            .into(),
+                    ));
                 }
             }
             ToInit::Retry => {

@@ -232,15 +232,17 @@ impl AgentEnd {
     /// [`Error::Format`] if [`ENV`] does not name such a socket.
     pub fn from_env() -> Result<Option<Self>> {
         let Some(value) = std::env::var_os(ENV) else { return Ok(None) };
-        let number: RawFd = value
-            .to_str()
-            .and_then(|v| v.parse().ok())
-            .filter(|n| *n > 2)
-            .ok_or_else(|| bad("QUELEA_INIT is not a file descriptor number"))?;
+        let number: RawFd =
+            value.to_str().and_then(|v| v.parse().ok()).filter(|n| *n > 2).ok_or_else(|| {
+                bad("QUELEA_INIT is not a file descriptor number; unset this environment variable")
+            })?;
         if TAKEN.swap(true, Ordering::Relaxed) {
             return Ok(None);
         }
-        let no = |_| bad("the file descriptor in QUELEA_INIT is not a socket to PID 1");
+        let no = |_| {
+            bad("the file descriptor in QUELEA_INIT is not a socket to PID 1; unset this \
+             environment variable")
+        };
         let fd = sys::inherited_fd(number).map_err(no)?;
         if rustix::net::sockopt::socket_type(&fd).map_err(no)? != SocketType::SEQPACKET {
             // The descriptor belongs to other code, so it must stay open.

@@ -139,7 +139,11 @@ impl Boot {
         match mounts::cgroups() {
             Ok(lacking) if lacking.is_empty() => {}
             Ok(lacking) => {
-                log!("early: this kernel has no cgroup controller {}", lacking.join(", "));
+                log!(
+                    "early: this kernel has no cgroup controller {}; the matching pod limits \
+                     are not enforced",
+                    lacking.join(", ")
+                );
             }
             Err(e) => {
                 ok = false;

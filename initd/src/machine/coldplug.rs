@@ -144,7 +144,10 @@ impl Coldplug {
         }
         let more = missing.len().saturating_sub(missing::LINES_MAX);
         if more > 0 {
-            log!("coldplug: no driver in this image for {more} more devices");
+            log!(
+                "coldplug: no driver in this image for {more} more devices; this node cannot \
+                 use them"
+            );
         }
     }
 

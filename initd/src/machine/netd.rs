@@ -303,7 +303,8 @@ impl Netd {
         if !self.clock.has_servers() && !self.told_no_time {
             self.told_no_time = true;
             log!(
-                "clock: no time server (DHCP option 42, quelea.ntp=): the clock is not synchronized"
+                "clock: no time server (DHCP option 42, quelea.ntp=): the clock is not \
+                 synchronized; add quelea.ntp=IP to the kernel command line"
             );
         }
         let waits = self.clock.has_servers() && !self.clock.is_synced();

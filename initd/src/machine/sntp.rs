@@ -92,7 +92,10 @@ impl Refusal {
             Self::Rate => "the NTP server is rate-limiting this client",
             Self::Distance => "the NTP server is too inaccurate (root distance too large)",
             Self::Delay => "the NTP response is late or has inconsistent timestamps",
-            Self::Implausible => "the time is before the boot image was built, or decades later",
+            Self::Implausible => {
+                "the time is before the boot image was built, or decades later; check that \
+                 server's clock"
+            }
         }
     }
 }

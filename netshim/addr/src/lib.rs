@@ -27,7 +27,7 @@ pub enum RangeError {
     #[error("the prefix length must be from /10 (15,360 nodes) to /16 (240 nodes)")]
     Length,
     /// It has loopback, link-local, multicast or reserved addresses.
-    #[error("the range must consist of unicast host addresses")]
+    #[error("the range must not include loopback, link-local, multicast or reserved addresses")]
     NotUnicast,
 }
 

@@ -64,9 +64,11 @@ impl Page {
             }
             Self::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "This request is too large."),
             Self::NoCertificate => (StatusCode::FORBIDDEN, "This app needs a client certificate."),
-            Self::Misdirected => {
-                (StatusCode::MISDIRECTED_REQUEST, "This host name needs a new TLS connection.")
-            }
+            Self::Misdirected => (
+                StatusCode::MISDIRECTED_REQUEST,
+                "This TLS connection was opened for another host \
+                    name. Reconnect and try again.",
+            ),
             Self::UploadTimeout => (StatusCode::REQUEST_TIMEOUT, "The request timed out."),
         }
     }

@@ -86,12 +86,17 @@ pub fn send<T: Serialize>(
     let bytes = serde_json::to_vec(message)?;
     let len = u32::try_from(bytes.len()).ok().filter(|len| *len <= MESSAGE_BYTES_MAX);
     let len = len
-        .ok_or_else(|| io::Error::other("ingress control message exceeds 64 MiB"))?
+        .ok_or_else(|| {
+            io::Error::other(
+                "the routes and certificates for the ingress exceed 64 \
+            MiB",
+            )
+        })?
         .to_be_bytes();
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_MAX))];
     let mut ancillary = SendAncillaryBuffer::new(&mut space);
     if !fds.is_empty() && !ancillary.push(SendAncillaryMessage::ScmRights(fds)) {
-        return Err(io::Error::other("ingress control message has too many sockets"));
+        return Err(io::Error::other("too many listening ports for the ingress process"));
     }
     // Requests and replies alternate, so the buffer is empty and the four bytes are sent at once.
     sendmsg(socket.as_fd(), &[IoSlice::new(&len)], &mut ancillary, SendFlags::NOSIGNAL)?;
@@ -122,7 +127,7 @@ pub fn receive<T: DeserializeOwned>(socket: &UnixStream) -> io::Result<Option<(T
     }
     let len = u32::from_be_bytes(len);
     if len > MESSAGE_BYTES_MAX {
-        return Err(io::Error::other("ingress control message exceeds 64 MiB"));
+        return Err(io::Error::other("the routes and certificates for the ingress exceed 64 MiB"));
     }
     let mut bytes = Vec::new();
     socket.take(len.into()).read_to_end(&mut bytes)?;

@@ -7,7 +7,7 @@ use rustix::io::Errno;
 
 use super::mounts::{self, AsPodRoot, NODEV, NOSUID, RDONLY};
 use super::plan::{Context, cstring};
-use super::{Failure, Step, paths};
+use super::{Failure, Step, paths, subpath};
 use crate::beneath;
 use crate::cgroup::devices;
 use crate::pod::{ContainerSpec, Root, RootIdmap, Stdin};
@@ -134,6 +134,7 @@ pub(super) fn attachments(
     });
     sources.reverse();
     sources.sort_by_key(|(target, _)| target.split('/').count());
+    let first = list.len();
     for (target, what) in &sources {
         let (tree, directory) = what.make(context, owner, &spec.name, conditions)?;
         let (base, rest) = enclosing(root, &list, target);
@@ -142,6 +143,14 @@ pub(super) fn attachments(
         })?;
         let target = cstring(OsStr::new(target))?;
         list.push(Attach { tree, target, step: Step::Mount, follow: true });
+    }
+    // Volumes become read-only only now that the mount points in them exist.
+    for ((target, what), mount) in sources.iter().zip(list.iter().skip(first)) {
+        if what.is_read_only_volume() {
+            sys::mount_setattr(mount.tree.as_fd(), true, RDONLY, None).map_err(|e| {
+                Failure::new(Step::Mount, e, format!("cannot make /{target} read-only"))
+            })?;
+        }
     }
     for file in &spec.files {
         let target = place(&file.target);
@@ -216,6 +225,15 @@ enum MountSource<'a> {
 }
 
 impl MountSource<'_> {
+    /// Whether the caller must make the mount read-only.
+    fn is_read_only_volume(&self) -> bool {
+        match self {
+            Self::Volume(volume) => volume.read_only,
+            Self::Bind { bind, .. } => bind.read_only && bind.managed,
+            Self::Tmpfs(_) | Self::Own { .. } => false,
+        }
+    }
+
     /// The mount, and whether it is a directory.
     fn make(
         &self,
@@ -242,11 +260,12 @@ impl MountSource<'_> {
                 let fail =
                     |e| Failure::new(Step::Mount, e, format!("cannot mount volume {}", v.volume));
                 let volumes = context.volumes.ok_or_else(|| fail(Errno::NOENT))?;
-                let tree = volumes.tree(&v.volume).map_err(fail)?;
-                if v.read_only {
-                    sys::mount_setattr(tree.as_fd(), false, RDONLY, None).map_err(fail)?;
-                }
-                Ok((tree, true))
+                let mount = |root| {
+                    let source = part_of(root, v.subpath.as_deref(), &v.target, owner)?;
+                    mounts::whole(&source).map_err(fail)
+                };
+                let tree = volumes.with_root(&v.volume, mount).map_err(fail)??;
+                with_kind(tree).map_err(fail)
             }
             Self::Bind { bind: b, granted } => {
                 let fail = |e| {
@@ -257,6 +276,7 @@ impl MountSource<'_> {
                     let errno = e.errno().map_or(Errno::XDEV, Errno::from_raw_os_error);
                     Failure::new(Step::Mount, errno, format!("cannot mount {}: {e}", b.target))
                 })?;
+                let source = part_of(source, b.subpath.as_deref(), &b.target, owner)?;
                 let tree = mounts::whole(&source).map_err(fail)?;
                 if let Some(fd) = owner.userns.filter(|_| b.idmap)
                     && let Err(e) = sys::mount_setattr(tree.as_fd(), true, 0, Some(fd))
@@ -267,13 +287,28 @@ impl MountSource<'_> {
                         errno: e.raw_os_error(),
                     });
                 }
-                let read_only = if b.read_only { RDONLY } else { 0 };
+                let read_only = if b.read_only && !b.managed { RDONLY } else { 0 };
                 sys::mount_setattr(tree.as_fd(), true, NODEV | NOSUID | read_only, None)
                     .map_err(fail)?;
-                let stat = rustix::fs::fstat(&tree).map_err(fail)?;
-                let kind = rustix::fs::FileType::from_raw_mode(stat.st_mode);
-                Ok((tree, kind == rustix::fs::FileType::Directory))
+                with_kind(tree).map_err(fail)
             }
         }
     }
+}
+
+/// What a mount shows of a volume: its root, or a path below it.
+fn part_of(
+    root: OwnedFd,
+    path: Option<&str>,
+    target: &str,
+    owner: Owner<'_>,
+) -> Result<OwnedFd, Failure> {
+    let Some(path) = path else { return Ok(root) };
+    subpath::open(&root, path, owner.outside).map_err(|e| subpath::failure(path, target, e))
+}
+
+/// A mount, and whether it is a directory.
+fn with_kind(tree: OwnedFd) -> rustix::io::Result<(OwnedFd, bool)> {
+    let kind = rustix::fs::FileType::from_raw_mode(rustix::fs::fstat(&tree)?.st_mode);
+    Ok((tree, kind == rustix::fs::FileType::Directory))
 }

@@ -15,6 +15,7 @@ mod paths;
 mod pause;
 mod plan;
 mod small_init;
+mod subpath;
 mod user;
 mod volumes;
 

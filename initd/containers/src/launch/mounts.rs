@@ -94,13 +94,17 @@ pub(super) struct AsPodRoot;
 
 impl AsPodRoot {
     pub(super) fn new(outside: u32) -> Self {
-        sys::set_fs_ids(outside, outside);
-        // Leaving fsuid 0 clears the file capabilities from the effective set, so they are
-        // restored.
-        if let Ok(permitted) = sys::permitted_caps() {
-            let _ = sys::set_caps(permitted, permitted);
-        }
+        create_as(outside, outside);
         Self
+    }
+}
+
+/// Gives new files this owner and group. The process can still write everywhere.
+pub(super) fn create_as(uid: u32, gid: u32) {
+    sys::set_fs_ids(uid, gid);
+    // Leaving fsuid 0 clears the file capabilities from the effective set, so they are restored.
+    if let Ok(permitted) = sys::permitted_caps() {
+        let _ = sys::set_caps(permitted, permitted);
     }
 }
 

@@ -4,15 +4,13 @@
 //! shim leaves no mounts on the host. Detached mounts would not do, because Linux before 6.15
 //! cannot copy them.
 
-use std::ffi::CString;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::Path;
 
 use rustix::fs::{CWD, Mode, OFlags};
 use rustix::io::{Errno, Result};
 use rustix::mount::{
-    MountPropagationFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags, mount_change, move_mount,
-    open_tree, unmount,
+    MountPropagationFlags, MoveMountFlags, UnmountFlags, mount_change, move_mount, unmount,
 };
 
 use super::mounts;
@@ -50,15 +48,14 @@ impl Volumes {
         Ok(Self { apart: apart?, own, names })
     }
 
-    /// A detached mount of one.
-    pub(crate) fn tree(&self, name: &str) -> Result<OwnedFd> {
+    /// Calls `mount` with the root of one volume, in the namespace where it can be cloned.
+    pub(super) fn with_root<T>(&self, name: &str, mount: impl FnOnce(OwnedFd) -> T) -> Result<T> {
         let i = self.names.iter().position(|n| n == name).ok_or(Errno::NOENT)?;
-        let path = CString::new(format!("/{i}")).map_err(|_| Errno::INVAL)?;
         sys::setns(self.apart.as_fd(), libc::CLONE_NEWNS)?;
-        let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-        let tree = open_tree(CWD, path.as_c_str(), flags);
+        let root = rustix::fs::open(format!("/{i}"), OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
+        let mounted = root.map(mount);
         sys::setns(self.own.as_fd(), libc::CLONE_NEWNS)?;
-        tree
+        mounted
     }
 }
 

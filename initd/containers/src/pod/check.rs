@@ -145,7 +145,7 @@ impl ContainerSpec {
             if !t.starts_with('/') || t.trim_matches('/').is_empty() || nul(t) || dots {
                 return Err((
                     "binds/tmpfs/volumes.target",
-                    "the path must be absolute and below /, without `.` or `..`",
+                    "a mount path must be absolute and below /, without `.` or `..`",
                 ));
             }
             if matches!(t.split('/').find(|c| !c.is_empty()), Some("proc" | "sys")) {
@@ -159,6 +159,10 @@ impl ContainerSpec {
             return Err(("binds.source", "the path must be absolute"));
         }
         let odd = |name: &str| name.split('/').any(|c| matches!(c, "" | "." | "..")) || nul(name);
+        let subpaths = self.binds.iter().map(|b| &b.subpath);
+        if subpaths.chain(self.volumes.iter().map(|v| &v.subpath)).flatten().any(|s| odd(s)) {
+            return Err(("binds/volumes.subpath", "expected a relative path without `.` or `..`"));
+        }
         if self.devices.len() > EDITS_MAX || self.devices.iter().any(|d| odd(&d.name)) {
             return Err(("devices", "expected at most 240 paths below /dev, without `.` or `..`"));
         }

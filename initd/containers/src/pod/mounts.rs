@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 pub struct Bind {
     /// Absolute path on the host; a directory or a file.
     pub source: PathBuf,
+    /// A relative path below the source to mount in its place. It is resolved at each launch and
+    /// cannot leave the source; a missing one is created as a directory.
+    pub subpath: Option<String>,
     /// Absolute path inside; resolved in the root file system, created when missing.
     pub target: String,
     /// Read-only, with everything mounted below the source.
@@ -15,6 +18,9 @@ pub struct Bind {
     /// Map the owners into the pod's user namespace (host root appears as the pod's root). Where
     /// the file system cannot, the mount is made unmapped and owners appear as `nobody`.
     pub idmap: bool,
+    /// The source is a volume that the node manages, not a path of the host. Missing mount points
+    /// are created in it even if it is read-only.
+    pub managed: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +62,8 @@ pub struct Volume {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeMount {
     pub volume: String,
+    /// As [`Bind::subpath`].
+    pub subpath: Option<String>,
     /// Absolute path inside; created when missing.
     pub target: String,
     pub read_only: bool,

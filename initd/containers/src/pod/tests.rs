@@ -98,6 +98,7 @@ fn each_mistake_is_named() {
             "containers[c].volumes.volume",
             with(|c| {
                 c.volumes.push(VolumeMount {
+                    subpath: None,
                     volume: "b".into(),
                     target: "/b".into(),
                     read_only: false,

@@ -192,7 +192,8 @@ impl FilterError {
     pub(crate) fn reason(self) -> &'static str {
         match self {
             Self::TooManyRanges => {
-                "the seccomp profile is too complex (over 255 ranges of system calls)"
+                "the seccomp profile is too complex (over 255 ranges of system calls); use \
+                 fewer rules"
             }
             Self::TooLong => "the seccomp filter has more than 544 instructions",
             Self::NoArchitectureCheck => "the seccomp filter must first check the CPU architecture",

@@ -65,10 +65,17 @@ impl fmt::Display for ProfileError {
                 write!(f, "line {line}: \"{name}\" is not a system call on this machine")
             }
             Self::Needs(call) => {
-                write!(f, "system call {call} must be allowed to start a container")
+                write!(
+                    f,
+                    "system call {call} must be allowed to start a container; add `allow \
+                     {call}` to the seccomp profile"
+                )
             }
             Self::TooScattered => {
-                write!(f, "the seccomp profile has too many rules for one filter")
+                write!(
+                    f,
+                    "the seccomp profile has too many rules for one filter; remove some rules"
+                )
             }
         }
     }

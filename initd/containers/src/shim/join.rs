@@ -37,7 +37,11 @@ impl Shell {
     ) -> Result<u32, Failure> {
         let none = |errno, text: &str| Failure::new(Step::Spec, errno, text);
         if self.joined.len() >= JOINED_MAX {
-            return Err(none(Errno::AGAIN, "this pod already runs 64 exec commands and probes"));
+            return Err(none(
+                Errno::AGAIN,
+                "this pod already runs 64 exec commands and probes, which is the limit; retry \
+                 when one has ended",
+            ));
         }
         let at = self.spec.containers.iter().position(|c| c.name == exec.container);
         let (i, spec) = at

@@ -74,13 +74,14 @@ fn receive(spawner: &OwnedFd, empty: Option<EmptyNamespace>) -> Result<(PodSpec,
     let Some(Request::Launch { netns, tun, userns }) = wire::decode::<Request>(bytes)? else {
         return Err(Error::Format {
             what: "request to the pod supervisor",
-            why: "not a launch request; the agent may run a different Quelea version",
+            why: "expected a request to start the pod; the agent may run a different Quelea \
+                 version",
         });
     };
     let mut fds = fds.into_iter();
     let missing = || Error::Format {
         what: "request to the pod supervisor",
-        why: "the agent passed too few file descriptors",
+        why: "the agent passed too few file descriptors (internal error)",
     };
     let mut next = |there: bool| {
         if there { fds.next().map(Some).ok_or_else(missing) } else { Ok(None) }

@@ -34,10 +34,12 @@ fn an_image_with_links_at_mount_points_is_refused_or_stays_inside() {
     std::os::unix::fs::symlink(&outside, bed.root().join("data")).expect("link");
     let c = ContainerSpec {
         binds: vec![Bind {
+            subpath: None,
             source: bed.dir.join("volume"),
             target: "/data/v".into(),
             read_only: true,
             idmap: true,
+            managed: false,
         }],
         ..bed.container(&["cat", "/data/v/hello"])
     };
@@ -58,10 +60,12 @@ fn mounts_of_the_spec() {
     std::fs::write(bed.dir.join("volume/hello"), "volume\n").expect("file");
     std::fs::write(bed.dir.join("hosts"), "hosts\n").expect("file");
     let bind = |source: &str, target: &str, read_only| Bind {
+        subpath: None,
         source: bed.dir.join(source),
         target: target.into(),
         read_only,
         idmap: true,
+        managed: false,
     };
     let c = ContainerSpec {
         read_only: true,
@@ -114,7 +118,14 @@ fn a_link_that_a_container_left_opens_nothing_beside_the_granted_directory() {
     std::os::unix::fs::symlink(bed.dir.join("beside"), granted.join("door")).expect("link");
     let reader = |name: &str, granted: Vec<std::path::PathBuf>| {
         let source = bed.dir.join("granted").join(name);
-        let bind = Bind { source, target: "/data".into(), read_only: false, idmap: true };
+        let bind = Bind {
+            subpath: None,
+            source,
+            target: "/data".into(),
+            read_only: false,
+            idmap: true,
+            managed: false,
+        };
         ContainerSpec { binds: vec![bind], granted, ..bed.container(&["cat", "/data/file"]) }
     };
     let read = |container| {
@@ -152,10 +163,12 @@ fn a_mount_point_that_changes_under_the_launch_stays_inside() {
         for _ in 0..part(40) {
             let c = ContainerSpec {
                 binds: vec![Bind {
+                    subpath: None,
                     source: bed.dir.join("volume"),
                     target: "/data/v".into(),
                     read_only: false,
                     idmap: true,
+                    managed: false,
                 }],
                 ..bed.container(&["sh", "write /data/v/x"])
             };

@@ -131,8 +131,12 @@ fn one_pod(bed: &mut Bed, round: usize) {
         2 => {
             spec.volumes =
                 vec![Volume { name: "v".into(), size_bytes: 1 << 16, mode: 0o777, owner: (0, 0) }];
-            let volumes =
-                vec![VolumeMount { volume: "v".into(), target: "/v".into(), read_only: false }];
+            let volumes = vec![VolumeMount {
+                subpath: None,
+                volume: "v".into(),
+                target: "/v".into(),
+                read_only: false,
+            }];
             let sidecar = ContainerSpec {
                 name: "side".into(),
                 kind: Kind::Sidecar,

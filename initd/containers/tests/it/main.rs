@@ -15,3 +15,4 @@ mod limits;
 mod options;
 mod pod;
 mod seccomp;
+mod subpaths;

@@ -112,6 +112,7 @@ fn volumes_are_shared_bounded_and_end_with_the_pod() {
     // The user `web` writes because it is its own.
     let volume = Volume { name: "data".into(), size_bytes: 1 << 20, mode: 0o755, owner: (33, 34) };
     let mount = |target: &str, read_only| VolumeMount {
+        subpath: None,
         volume: "data".into(),
         target: target.into(),
         read_only,
@@ -505,7 +506,14 @@ fn container_mounts_do_not_propagate_to_the_host() {
     };
     assert_eq!(mounts(), 2);
     let (source_is, target) = (source.clone(), "/data".to_owned());
-    let bind = Bind { source: source_is, target, read_only: false, idmap: false };
+    let bind = Bind {
+        subpath: None,
+        source: source_is,
+        target,
+        read_only: false,
+        idmap: false,
+        managed: false,
+    };
     let c = ContainerSpec { binds: vec![bind], ..bed.container(&["sleep", "600000"]) };
     let mut shim = bed.spawn(&bed.pod(vec![c]));
     shim.wait(LONG, |e| matches!(e, Event::Started { .. })).expect("start");

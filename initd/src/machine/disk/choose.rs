@@ -43,7 +43,9 @@ impl Candidate {
             Content::Ext(SuperblockProbe::Other(label)) => {
                 format!("disk {} holds an ext file system labelled {label:?}", self.name)
             }
-            Content::Ext(_) => format!("disk {} is a state disk", self.name),
+            Content::Ext(_) => {
+                format!("disk {} is a state disk (it holds a Quelea node's data)", self.name)
+            }
             Content::Other(what) => format!("disk {} holds {what}", self.name),
             Content::Unreadable(why) => format!("disk {} cannot be read: {why}", self.name),
         }
@@ -69,13 +71,17 @@ pub enum Decision {
 /// Why no disk is used. `found` describes the disks that are present.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    #[error("disks {} are all labelled {LABEL}, so none is used", names.join(", "))]
+    #[error("disks {} are all labelled {LABEL}, so none is used for the node's data; keep that \
+         label on only one", names.join(", "))]
     SeveralLabelled { names: Vec<String> },
     #[error("no disk is labelled {LABEL}: {found}")]
     NoneLabelled { found: String },
     #[error("state disk {name}: {damage}")]
     Damaged { name: String, damage: Damage },
-    #[error("disk {name} is not used: it is labelled {LABEL}, but also has {count} partitions")]
+    #[error(
+        "disk {name} is not used: it is labelled {LABEL}, but also has {count} partitions; \
+         the node's data needs a file system that is alone on its device"
+    )]
     Partitioned { name: String, count: usize },
     #[error("state disk {name} is read-only")]
     ReadOnly { name: String },
@@ -92,7 +98,7 @@ pub enum FormatRefusal {
     SeveralBlank { names: Vec<String> },
     #[error("no disk {criterion}: {found}")]
     NoMatch { criterion: String, found: String },
-    #[error("more than one disk {criterion}")]
+    #[error("more than one disk {criterion}; name one with quelea.state=format:NAME")]
     SeveralMatch { criterion: String },
     #[error("the selected disk is not blank: {found}")]
     NotBlank { found: String },

@@ -64,9 +64,9 @@ pub enum SuperblockProbe {
 /// Why a state disk must not be mounted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Damage {
-    #[error("the ext4 superblock is damaged: no magic number")]
+    #[error("the ext4 superblock is damaged: no magic number; run fsck.ext4 on another machine")]
     Magic,
-    #[error("the ext4 superblock is damaged: wrong checksum")]
+    #[error("the ext4 superblock is damaged: wrong checksum; run fsck.ext4 on another machine")]
     Checksum,
     #[error("the ext4 superblock is damaged: invalid block size of 2^{exponent} bytes")]
     BlockSize { exponent: u32 },

@@ -72,7 +72,7 @@ pub(super) enum Error {
     /// `op` is a verb: `format`, `mount`.
     #[error("cannot {op} state disk {name}: {error}")]
     Io { op: &'static str, name: String, error: std::io::Error },
-    #[error("disk {name} no longer has the label {LABEL}")]
+    #[error("disk {name} no longer has the label {LABEL}, so it is not used for the node's data")]
     Changed { name: String },
     #[error(
         "cannot mount state disk {name}: {error}; the disk uses quotas, and this kernel lacks the \
@@ -220,7 +220,10 @@ fn scan_is_complete(left: Duration, logged: &mut bool) -> bool {
     }
     let whom = searching.join(", ");
     if left.is_zero() {
-        log!("state: timed out waiting for disks on the controllers {whom}");
+        log!(
+            "state: timed out waiting for disks on the controllers {whom}; looking for the \
+             node's data only on the disks found so far"
+        );
         return true;
     }
     if !std::mem::replace(logged, true) {

@@ -37,7 +37,7 @@ pub(super) fn write(
     let bad = || {
         io::Error::new(
             io::ErrorKind::InvalidData,
-            "the built-in file system image for formatting disks is corrupt",
+            "internal error: the built-in file system image for formatting disks is corrupt",
         )
     };
     let template = if quota { WITH_QUOTA } else { TEMPLATE };

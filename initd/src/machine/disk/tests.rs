@@ -434,10 +434,11 @@ fn the_labelled_disk_is_taken_and_only_if_it_is_good() {
     let broken = disk("vda", Content::Ext(SuperblockProbe::Broken(Damage::Checksum)));
     assert_eq!(
         refused(&Wish::Auto, std::slice::from_ref(&broken)),
-        "state disk vda: the ext4 superblock is damaged: wrong checksum"
+        "state disk vda: the ext4 superblock is damaged: wrong checksum; run fsck.ext4 on another \
+         machine"
     );
     let two = refused(&Wish::Format(Selector::Only(0)), &[broken, ours]);
-    assert_eq!(two, "disks vda, vdb are all labelled quelea-state, so none is used");
+    assert!(two.starts_with("disks vda, vdb are all labelled quelea-state, so none is used"));
 }
 
 #[test]

@@ -47,7 +47,7 @@ impl Nic {
         let ack = std::fs::read(self.lease_file()).ok();
         if let Some((client, lease)) = ack.and_then(|ack| Client::resume(mac, seed(), now_us, &ack))
         {
-            log!("net: {} resumes its infinite DHCP lease", self.link.name);
+            log!("net: {} resumes its infinite DHCP lease and keeps its address", self.link.name);
             self.client = Some(client);
             return Some(lease);
         }
