@@ -1,15 +1,17 @@
-//! The threads that move volumes. Files are copied while the pod runs, and the remainder after it
-//! has stopped.
+//! The threads that move, copy and resize volumes. A move copies the files while the pods run, and
+//! the remainder after they have stopped.
 //!
 //! The sending node drives the move; the receiver writes what it gets and confirms that it is on
 //! disk. The ownership protocol is in [`storage::volumes::mark`].
+
+mod group;
 
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use client::{Endpoint, empty, escape, routes};
 use containers::beneath;
@@ -17,11 +19,13 @@ use events::Event;
 use http_body_util::BodyExt as _;
 use hyper::Method;
 use hyper::body::{Bytes, Frame};
+use imagefs::Store;
 use pods::grants;
 use rustls::ClientConfig;
-use sched::spec::units::show_size;
+use sched::volume::VolumeRecord;
 use setup::host;
-use storage::volumes::mark::{self, Mark, Real, State};
+use storage::disk::{self, QuotaMode};
+use storage::volumes::mark::{self, Mark, Places, Real, State};
 use storage::volumes::retention::{CopySource, LastCopy};
 use storage::volumes::send::{PassSummary, Sender};
 use storage::volumes::slots::{Action, Copy, Order, SlotError};
@@ -30,28 +34,18 @@ use tokio::sync::mpsc;
 
 use crate::calls::Core;
 use crate::node::command::{
-    BeginMove, EndCopy, EndMove, HandOver, MoveProgress, MoveRejected, OldCopiesFound,
-    RunBeforeCopy, StopForMove,
+    BeginCopy, EndCopy, EndMove, EndResize, MoveRejected, OldCopiesFound, RunBeforeCopy,
 };
-use crate::node::{
-    Cluster, CopyTarget, ExecEvent, ExecSession, LocalPods, MoveTarget, TransferError, Volumes,
-};
+use crate::node::{Cluster, CopyTarget, ExecEvent, ExecSession, LocalPods, TransferError, Writers};
 
 /// Concurrent moves.
 pub const MOVERS: usize = 2;
-/// The most passes over the files while the pod runs.
-const LIVE_PASSES_MAX: u32 = 5;
-/// After a pass shorter than this, the pod is stopped for the last one.
-const SHORT_PASS: Duration = Duration::from_secs(2);
 /// Chunks queued between the reading thread and the network.
 const PIECES_MAX: usize = 8;
 /// The interval at which the receiver's liveness is checked.
 const LIVENESS_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the hand-over is retried here; after that the node repeats it periodically.
-const NOTIFY_TIMEOUT: Duration = Duration::from_secs(20);
 /// How much of a failed hook's output is reported.
 const LINE_BYTES: usize = 512;
-const NOTIFY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A function of [`routes`] that builds the path of one step of a transfer.
 type Step = fn(String, String, u32) -> String;
@@ -67,7 +61,8 @@ pub(crate) struct Mover {
     pub(crate) core: Core,
     pub(crate) tls: Arc<ClientConfig>,
     /// The node's state directory.
-    pub(crate) state: std::path::PathBuf,
+    pub(crate) state: PathBuf,
+    pub(crate) store: Arc<Store>,
 }
 
 impl Mover {
@@ -101,7 +96,7 @@ impl Mover {
                 let result = result.and_then(|event| {
                     let copied =
                         LastCopy { at_ms: host::wall_ms(), to: copy.to, ..LastCopy::default() };
-                    let places = owner.places(&self.state);
+                    let places = Places::of(&self.state, &owner);
                     mark::copied(&Real, &places, &volume, copied.clone())
                         .map_err(TransferError::Mark)?;
                     Ok((copied, event))
@@ -109,9 +104,15 @@ impl Mover {
                 let ended = EndCopy { owner, volume, result };
                 let _ = runtime.block_on(self.core.command(ended));
             }
+            Action::Resize { bytes, retain_ms } => {
+                let record = VolumeRecord { size_bytes: bytes, retain_ms, ..Default::default() };
+                let quotas = quota_mode(&self.store);
+                let result = volumes::resize(&self.state, &owner, &record.volume(&owner), &quotas);
+                let _ = runtime.block_on(self.core.command(EndResize { owner, result }));
+            }
             Action::Supersede { reason } => {
                 let state = State::Superseded { reason: reason.to_owned() };
-                let places = owner.places(&self.state);
+                let places = Places::of(&self.state, &owner);
                 if let Err(error) = mark::set_aside(&Real, &places, state, host::wall_ms()) {
                     tracing::warn!(%owner, %error, "cannot archive an outdated copy of a volume");
                 }
@@ -128,66 +129,12 @@ impl Mover {
                 }
             }
             Action::Discard => {
-                let gone = mark::discard_old(&Real, &owner.places(&self.state));
+                let gone = mark::discard_old(&Real, &Places::of(&self.state, &owner));
                 if let Err(error) = gone.and_then(|()| volumes::sweep(&self.state)) {
                     tracing::warn!(%owner, %error, "cannot delete the old copy of moved volumes");
                 }
             }
         }
-    }
-
-    /// Moves a slot's volumes, and returns the event.
-    async fn move_to(&self, owner: &Owner, to: String) -> Result<Event, TransferError> {
-        let begun = self.core.command(BeginMove { owner: owner.clone(), to }).await;
-        let MoveTarget { to, api, epoch, places } = begun.map_err(stopping)??;
-        let receiver = self.endpoint(&to, api);
-        let home = places.home();
-        let dir = home.clone();
-        let usage = tokio::task::spawn_blocking(move || volumes::disk_usage(&dir)).await;
-        let bytes = usage?.bytes;
-        let begin = format!("{}&bytes={bytes}", path(owner, routes::expect_files, epoch));
-        let history = read_mark(owner, &home)?.history;
-        receiver.post::<()>(&begin, &history).await?;
-        let (mut sender, mut copied) = (Sender::default(), 0);
-        for turn in 1..=LIVE_PASSES_MAX {
-            let began = Instant::now();
-            let progress = match turn {
-                1 => format!("copying {} to {to} while the pod runs", show_size(bytes)),
-                _ => format!("copying changed files to {to} (pass {turn})"),
-            };
-            self.report(owner, progress).await;
-            let (after, passed) =
-                self.pass(owner, home.clone(), (&receiver, &to, epoch), sender, false).await?;
-            sender = after;
-            copied += passed.bytes;
-            failpoint::hit("files-copied");
-            if began.elapsed() < SHORT_PASS {
-                break;
-            }
-        }
-        self.report(owner, format!("stopping the pod to move it to {to}")).await;
-        let ended = self.core.command(StopForMove { owner: owner.clone() }).await;
-        ended.map_err(stopping)?.await.map_err(|_| TransferError::Cancelled)?;
-        let still = Instant::now();
-        failpoint::hit("files-still");
-        let (_, passed) =
-            self.pass(owner, home.clone(), (&receiver, &to, epoch), sender, true).await?;
-        copied += passed.bytes;
-        failpoint::hit("files-arrived");
-        let handed = mark::hand_over(&Real, &places, &to, epoch, host::wall_ms());
-        handed.map_err(at(&home))?;
-        failpoint::hit("files-handed");
-        let handed = HandOver { owner: owner.clone(), to: to.clone(), epoch };
-        self.core.command(handed).await.map_err(stopping)?;
-        // From here on the receiver owns the volumes, whether it has been notified or not.
-        let notified = self.notify_owner(owner, &to, epoch).await;
-        let handover_error = match notified {
-            Ok(true) => None,
-            Ok(false) => Some(format!("node {to} reports that it lacks the moved volumes")),
-            Err(error) => Some(error.to_string()),
-        };
-        let (pod, downtime_ms) = (owner.to_string(), millis(still.elapsed()));
-        Ok(Event::VolumeMoved { pod, to, bytes: copied, downtime_ms, handover_error })
     }
 
     /// Copies volumes that are not being written, or else a snapshot. Returns the event.
@@ -196,22 +143,15 @@ impl Mover {
         if let Some(volume) = copy.volume.as_ref().filter(|_| !copy.run.is_empty()) {
             self.run_before(owner, volume, &copy.run).await?;
         }
-        let (who, whom) = (owner.clone(), to.to_owned());
-        let begun = self
-            .core
-            .read(move |volumes: &Volumes, cluster: &Cluster, pods: &LocalPods| {
-                volumes.begin_copy(&who, &whom, cluster, pods)
-            })
-            .await;
-        let CopyTarget { api, epoch, runs, cgroup } = begun.map_err(stopping)??;
-        let home = owner.places(&self.state).home();
+        let begun = self.core.command(BeginCopy { owner: owner.clone(), to: to.to_owned() }).await;
+        let CopyTarget { api, epoch, writers } = begun.map_err(stopping)??;
+        let home = Places::of(&self.state, owner).home();
         let history = read_mark(owner, &home)?.history;
         let volume = Some(copy.volume.clone().unwrap_or_default());
         let taken = CopySource { volume, by_hand: copy.by_hand, bytes: None };
-        let snapshot = if runs && !copy.whole && copy.run.is_empty() {
-            Some(snapshot(&self.state, owner, cgroup).await?)
-        } else {
-            None
+        let snapshot = match writers.filter(|_| !copy.whole && copy.run.is_empty()) {
+            Some(writers) => Some(snapshot(&self.state, owner, writers).await?),
+            None => None,
         };
         let dir = snapshot.as_ref().map_or(home, |snapshot| snapshot.dir().to_owned());
         let bytes = match api {
@@ -251,7 +191,7 @@ impl Mover {
         Ok(Event::VolumeCopied { pod: owner.to_string(), to: to.to_owned(), bytes, paused_ms })
     }
 
-    /// Runs the pre-copy hook in the slot's pod and waits for it.
+    /// Runs the pre-copy hook in a pod and waits for it.
     async fn run_before(
         &self,
         owner: &Owner,
@@ -283,10 +223,6 @@ impl Mover {
             Some(ExecEvent::Failed { reason, .. }) => Err(failed(&reason)),
             Some(ExecEvent::Terminal(_)) | None => Err(failed("the pod terminated")),
         }
-    }
-
-    async fn report(&self, owner: &Owner, progress: String) {
-        let _ = self.core.command(MoveProgress { owner: owner.clone(), progress }).await;
     }
 
     fn endpoint(&self, node: &str, addr: SocketAddr) -> Endpoint {
@@ -335,54 +271,30 @@ impl Mover {
             }
         }
     }
-
-    /// Notifies the receiver that it owns the volumes, with retries. Returns false if it does not
-    /// have them.
-    async fn notify_owner(
-        &self,
-        owner: &Owner,
-        to: &str,
-        epoch: u64,
-    ) -> Result<bool, TransferError> {
-        let began = Instant::now();
-        loop {
-            let name = to.to_owned();
-            let api = self.core.read(move |cluster: &Cluster| cluster.api_of(&name)).await;
-            let notified = match api {
-                Ok(Ok(api)) => {
-                    let take = path(owner, routes::take_files, epoch);
-                    let receiver = self.endpoint(to, api);
-                    match receiver.json::<()>(Method::POST, &take, empty()).await {
-                        Ok(()) => Ok(true),
-                        Err(client::Error::Refused { status: 404, .. }) => Ok(false),
-                        Err(error) => Err(error.into()),
-                    }
-                }
-                Ok(Err(error)) => Err(error.into()),
-                Err(_) => return Err(TransferError::AgentStopping),
-            };
-            match notified {
-                Err(_) if began.elapsed() < NOTIFY_TIMEOUT => {
-                    tokio::time::sleep(NOTIFY_INTERVAL).await
-                }
-                notified => return notified,
-            }
-        }
-    }
 }
 
-/// Snapshots the volumes of a running pod.
+/// Probes how the disk limits volumes. Probes share a directory, so they run one at a time.
+pub(crate) fn quota_mode(store: &Store) -> QuotaMode {
+    static PROBE: Mutex<()> = Mutex::new(());
+    let _turn = PROBE.lock();
+    disk::bounding(&store.upper_dir("x").with_file_name(""))
+}
+
+/// Snapshots volumes while the pods that write to them are paused.
 pub(crate) async fn snapshot(
     state: &Path,
     owner: &Owner,
-    cgroup: Option<PathBuf>,
+    writers: Writers,
 ) -> Result<Snapshot, TransferError> {
-    let (state, home) = (state.to_owned(), owner.places(state).home());
+    let (state, home) = (state.to_owned(), Places::of(state, owner).home());
     let taken = tokio::task::spawn_blocking(move || {
-        let cgroup = cgroup.ok_or_else(|| io::Error::other("the machine has no cgroups"))?;
-        Snapshot::take(&state, &home, &cgroup)
+        let cgroups = writers.cgroups.ok_or_else(|| io::Error::other("the machine has no cgroups"));
+        Snapshot::take(&state, &home, &cgroups?)
     });
-    taken.await?.map_err(|error| TransferError::Snapshot { owner: owner.clone(), error })
+    taken.await?.map_err(|error| match owner.is_named() {
+        true => TransferError::NamedSnapshot { owner: owner.clone(), error },
+        false => TransferError::Snapshot { owner: owner.clone(), error },
+    })
 }
 
 /// Sends one pass into a channel, from a thread that may block.

@@ -109,6 +109,7 @@ pub fn run(config_path: &Path, maintenance: Option<&str>) -> anyhow::Result<Exit
         Some(reason) => tracing::warn!(reason, "maintenance mode: this node runs no pods"),
         None => check_tun()?,
     }
+    reserve::ballast::release_for_start(&config.state);
     for dir in [&config.state, &config.run, &config.run.join("pods")] {
         std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     }
@@ -139,7 +140,8 @@ fn wait_for_address(
                 path.display()
             ),
             None => format!(
-                "{} sets no `address`, and {} lists no detected IP address yet",
+                "{} sets no `address`, and none has been detected yet (in {}); check the network \
+                 link and DHCP, or set `address`",
                 path.display(),
                 file.run.join("net").display()
             ),
@@ -259,6 +261,7 @@ fn start(
             core: core.patient(),
             tls: tls::client(&config.credentials, "node")?,
             state: config.state.clone(),
+            store: store.clone(),
         };
         for _ in 0..MOVERS {
             start_mover(mover.clone(), moves.clone())?;

@@ -85,7 +85,7 @@ fn challenge_types(job: &Job, failures: u32, last: &str) -> Result<Vec<&'static 
     let mut types = if job.host.starts_with("*.") { vec![] } else { vec![HTTP, ALPN] };
     types.extend((!job.settings.dns_hook.is_empty()).then_some(DNS));
     if types.is_empty() {
-        let help = "a wildcard needs the DNS-01 challenge for its certificate: run \
+        let help = "a certificate for a wildcard host name needs the DNS-01 challenge: run \
                     `quelea ingress set --dns-hook PROGRAM`";
         return Err(help.to_owned().into());
     }
@@ -177,10 +177,16 @@ fn authorize(
     if authorization["status"] == "valid" {
         return Ok(None);
     }
-    let (kind, challenge) =
-        types.iter().find_map(|kind| Some((*kind, find(&authorization, kind)?))).ok_or_else(
-            || format!("the ACME CA offers no supported challenge type ({})", types.join(", ")),
-        )?;
+    let (kind, challenge) = types
+        .iter()
+        .find_map(|kind| Some((*kind, find(&authorization, kind)?)))
+        .ok_or_else(|| {
+            format!(
+                "the ACME CA offers none of the challenge types that this host can use \
+                ({})",
+                types.join(", ")
+            )
+        })?;
     let answer = format!("{}.{}", text(&challenge["token"]), session.signer.thumbprint());
     let mut _record = None;
     match kind {

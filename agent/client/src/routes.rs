@@ -177,7 +177,7 @@ routes! {
     "Volumes" {
         /// Lists the volumes on this node.
         Volumes, volumes(): GET "/v1/volumes", Operator, Never, "" => "[Volume]";
-        /// Lists the nodes that have a replica's volumes.
+        /// Lists the nodes that have a replica's volumes, or with the slot `named` a named volume.
         Volume, volume(namespace, app, slot): GET "/v1/volumes/{namespace}/{app}/{slot}",
             Read, Never, "" => "FilesOf";
         /// Deletes a replica's volumes on this node. With `now`, no copy is kept.
@@ -209,9 +209,26 @@ routes! {
             POST "/v1/volumes/{namespace}/{app}/{slot}/restore",
             Grant(Verb::Deploy), Entry("restore", "volume/{namespace}/{app}.{slot}"),
             "RestoreFiles" => "RestoreFiles";
-        /// Lists the replicas whose volumes would be lost with a node.
+        /// Lists the replicas' volumes and named volumes that would be lost with a node.
         NodeVolumes, node_volumes(name): GET "/v1/nodes/{name}/files",
             Read, Never, "" => "[FilesOf]";
+        /// Lists the named volumes of the flock.
+        NamedVolumes, named_volumes(): GET "/v1/named-volumes",
+            Operator, Never, "" => "[NamedVolume]";
+        /// Reports where named volumes are or should be created. Needs `deploy` for each.
+        PlaceVolumes, place_volumes(): POST "/v1/named-volumes/place",
+            Operator, Never, "PlaceVolumes" => "[VolumeLocation]";
+        /// Creates a named volume on this node. `quelea` signs its record in a second request.
+        CreateVolume, create_volume(namespace, name): POST "/v1/named-volumes/{namespace}/{name}",
+            Grant(Verb::Deploy), Entry("create", "volume/{namespace}/{name}"),
+            "CreateVolume" => "VolumeEpoch";
+        /// Streams a consistent copy of a named volume on this node.
+        ExportTar, export_tar(namespace, name): POST "/v1/named-volumes/{namespace}/{name}/export",
+            Grant(Verb::Deploy), Entry("export", "volume/{namespace}/{name}"), "" => "a tar";
+        /// Fills a named volume on this node, which must be empty unless `replace` is set.
+        ImportTar, import_tar(namespace, name): PUT "/v1/named-volumes/{namespace}/{name}/import",
+            Grant(Verb::Deploy), Entry("import", "volume/{namespace}/{name}"),
+            "?replace a tar" => "VolumeEpoch";
     }
     "Scheduling" {
         /// Lists namespaces with their quotas and reservations.

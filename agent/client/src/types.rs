@@ -3,6 +3,7 @@
 
 mod apps;
 mod images;
+mod named_volumes;
 mod network;
 mod nodes;
 mod pods;
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::apps::*;
 pub use self::images::*;
+pub use self::named_volumes::*;
 pub use self::network::*;
 pub use self::nodes::*;
 pub use self::pods::*;

@@ -98,8 +98,8 @@ Condition, ConditionReason, Impact;
     /// The node exceeds its quota of records, or a record is too large. Clears when the records
     /// are written.
     RecordsRejected: Failure { records: u32 }
-        = "{records} records of this node cannot be written to the cluster state; see `quelea \
-           events`";
+        = "{records} updates from this node cannot be written to the cluster state, so other \
+           nodes have outdated data; see `quelea events --reason RecordWriteFailed`";
     /// A machine was cloned, or its vendor set no unique UUID. Clears when only one is alive.
     DuplicateMachineUuid: Failure { uuid: String, nodes: String }
         = "machine UUID {uuid} is also used by node {nodes}; if a machine was cloned, give it its \
@@ -130,10 +130,12 @@ Condition, ConditionReason, Impact;
         = "invalid setting in node.toml: {error}; correct it, then restart the agent";
     /// Pods that need the path are placed elsewhere. Create it, or remove the grant.
     HostPathMissing: Limitation { path: String }
-        = "the granted path {path} is missing on this node; see [grants] in node.toml";
+        = "the host path {path}, which [grants] in node.toml lets pods mount, is missing on this \
+           node; create it or remove the entry, then restart the agent";
     /// Pods that need the tool are placed elsewhere. Install it, or remove the grant.
     HostToolMissing: Limitation { path: String }
-        = "the granted host tool {path} is missing on this node; see [grants] in node.toml";
+        = "the host tool {path}, which [grants] in node.toml offers to pods, is missing on this \
+           node; install it or remove the entry, then restart the agent";
     /// Pods that need the device are placed elsewhere. Load its driver, or remove the grant.
     DeviceMissing: Limitation { device: String, path: String }
         = "the granted device {device} is missing: {path} does not exist; load its driver or \
@@ -168,8 +170,8 @@ Condition, ConditionReason, Impact;
            writable, then restart the agent";
     /// The node has no addresses for pods, because every subnet of the pod range has a node.
     PodSubnetsExhausted: Limitation { range: String, subnets: u64 }
-        = "all {subnets} node subnets of the pod range {range} are allocated; remove dead nodes \
-           with `quelea forget`";
+        = "all {subnets} node subnets of the pod range {range} are allocated, so this node gets \
+           none for its pods; remove dead nodes with `quelea forget`";
     /// The node may get another pod subnet after a restart. Check the disk.
     PodSubnetNotSaved: Limitation { path: String, error: String }
         = "cannot save the node's pod subnet to {path}: {error}; the node may get another subnet \

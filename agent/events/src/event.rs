@@ -77,8 +77,8 @@ Event, EventReason, Type;
            repeats, check the node or operator that sends it";
     /// Two writers changed one record at once. Check that the result is the one you want.
     RecordOverwritten: Warning { key: String, writer: String }
-        = "the update of {key} on this node was overwritten by a concurrent update from {writer}; \
-           check that the result is the one you want, and repeat your change if not";
+        = "a change to {key} in the cluster state was overwritten by a concurrent update from \
+           {writer}; check that the result is the one you want, and repeat your change if not";
     /// A record of this node was rejected and is retried; see the condition `RecordsRejected`.
     RecordWriteFailed: Warning { key: String, error: String }
         = "cannot write {key} to the cluster state: {error}; the write is retried automatically, \
@@ -117,7 +117,7 @@ Event, EventReason, Type;
     /// Apps that were submitted earlier use the namespace's quota. Raise it, or scale down.
     ReplicaOverQuota: Warning { app: String, replica: u32 }
         = "stopping replica {replica} of {app}: it exceeds the quota of its namespace; raise the \
-           quota, or scale down";
+           quota with `quelea quota set`, or scale down";
     /// The autoscaler changed the number of replicas.
     AppScaled: Normal { app: String, from: u32, to: u32, cause: &'static str, detail: String }
         = "{app} scaled from {from} to {to} replicas: {detail}";
@@ -202,7 +202,7 @@ Event, EventReason, Type;
     /// The pod keeps the previous version. Restart the app to apply the new one.
     ValueUpdateFailed: Warning { error: String }
         = "cannot update a secret or config in the running pod: {error}; the pod keeps the \
-           previous version; restart the app to apply the new one";
+           previous version; apply the new one with `quelea restart APP`";
     /// The agent stopped during a pod's start. The pod is replaced.
     PodStartInterrupted: Warning { node: String, stage: &'static str }
         = "the agent on node {node} stopped while {stage}; the pod is cleaned up and replaced";
@@ -221,15 +221,15 @@ Event, EventReason, Type;
     /// A pod that outlived its agent has no working network. Restart the app.
     PodAddressOutsideSubnet: Warning { address: String }
         = "the pod's address {address} is outside this node's pod subnet; the pod has no working \
-           network; restart the app";
+           network; run `quelea restart APP`";
     /// A pod that outlived its agent has no working network. Restart the app.
     PodNetworkDeviceMissing: Warning {}
-        = "the pod has no network after the agent restart: its TUN device is missing; restart the \
-           app";
+        = "the pod has no network after the agent restart: its TUN device is missing; run \
+           `quelea restart APP`";
     /// A pod that outlived its agent has no working network. Restart the app.
     PodNetworkRestoreFailed: Warning { error: String }
         = "cannot reconnect the pod to the overlay network after the agent restart: {error}; the \
-           pod has no working network; restart the app";
+           pod has no working network; run `quelea restart APP`";
     /// A mount, directory or cgroup remains. The next agent removes it.
     PodCleanupIncomplete: Warning { error: String }
         = "clean-up of the terminated pod is incomplete: {error}; the leftovers are removed when \
@@ -264,28 +264,46 @@ Event, EventReason, Type;
            the disk";
 }
 
-"Volumes: `volume/NAMESPACE/APP.REPLICA`" {
-    /// A move began, on the sending node.
+"Volumes: `volume/NAMESPACE/APP.REPLICA`, `volume/NAMESPACE/NAME`" {
+    /// An empty named volume was created on this node.
+    VolumeCreated: Normal { volume: String, node: String }
+        = "volume {volume} created on node {node}";
+    /// A new named volume took over the files of a replica's local volume, without copying them.
+    VolumeAdopted: Normal { volume: String, pod: String, local: String }
+        = "volume {volume} took over the files of the local volume {local} of {pod}";
+    /// A tar archive became the contents of a named volume.
+    VolumeImported: Normal { volume: String } = "volume {volume} imported from a tar archive";
+    /// The size or retention of a named volume was applied. `bytes` is 0 for no limit.
+    VolumeResized: Normal { volume: String, bytes: u64 }
+        = "volume {volume} now has {limit}", limit = size_limit(*bytes);
+    /// The volume keeps its previous size, and the resize is retried.
+    VolumeResizeFailed: Warning { volume: String, error: String }
+        = "cannot resize volume {volume}: {error}; the resize is retried automatically";
+    /// A move began, on the sending node. In these events `pod` is a replica or a named volume.
     VolumeMoveStarted: Normal { pod: String, to: String }
-        = "moving the volumes of {pod} to node {to}";
+        = "moving {what} to node {to}", what = volumes("the ", pod);
     /// A move ended, on the sending node. With `handover_error`, the handover is retried.
     VolumeMoved: Normal {
         pod: String, to: String, bytes: u64, downtime_ms: u64, handover_error: Option<String>,
-    } = "volumes of {pod} moved to node {to}: {copied} copied, pod stopped for {downtime}{late}",
+    } = "{what} moved to node {to}: {copied} copied, {pods} stopped for {downtime}{late}",
+        what = volumes("", pod), pods = if is_replica(pod) { "pod" } else { "pods" },
         copied = size(*bytes), downtime = seconds(*downtime_ms),
-        late = optional("; the target has not confirmed yet: ", handover_error.as_ref());
+        late = optional("; that node has not confirmed the move yet: ", handover_error.as_ref());
     /// The volumes and their pod stay on this node. A drain tries again.
     VolumeMoveFailed: Warning { pod: String, error: String }
-        = "cannot move the volumes of {pod}; they stay on this node: {error}";
+        = "cannot move {what}; {stay} on this node: {error}", what = volumes("the ", pod),
+          stay = if is_replica(pod) { "they stay" } else { "it stays" };
     /// A drain found no node for the volumes. It tries again.
     VolumeMoveBlocked: Warning { pod: String, error: String }
-        = "cannot move the volumes of {pod} off the draining node: {error}; the drain keeps trying";
+        = "cannot move {what} off the draining node: {error}; the drain keeps trying",
+          what = volumes("the ", pod);
     /// A move or restore ended, on the receiving node.
     VolumeReceived: Normal { pod: String, node: String }
-        = "node {node} now has the volumes of {pod}";
+        = "node {node} now has {what}", what = volumes("the ", pod);
     /// A copy ended. `paused_ms` is set if it was taken from a snapshot of a running pod.
     VolumeCopied: Normal { pod: String, to: String, bytes: u64, paused_ms: Option<u64> }
-        = "volumes of {pod} copied to {to}: {copied}{snapshot}", copied = size(*bytes),
+        = "{what} copied to {to}: {copied}{snapshot}",
+          what = volumes("", pod), copied = size(*bytes),
           snapshot = optional(", from a snapshot; pod paused for ", paused_ms.map(millis));
     /// A copy failed; it is also noted on the pod. A scheduled copy is retried.
     VolumeCopyFailed: Warning { pod: String, volume: Option<String>, error: String }
@@ -355,15 +373,15 @@ Event, EventReason, Type;
            this repeats, check for a slow disk or an overloaded machine";
     /// The node was paused or declared dead. This ends when it has heard from the flock.
     NodeFenced: Warning { cause: &'static str }
-        = "this node was {cause}; its pods are marked not ready until it learns which of them \
-           were replaced";
+        = "this node was {cause}, so other nodes may have replaced its pods; the pods are marked \
+           not ready until this node has caught up with the cluster; no action is needed";
     /// The node can run pods.
     PodSubnetAssigned: Normal { ipv4: String, ipv6: String }
         = "pods on this node get addresses from {ipv4} and {ipv6}";
     /// Two nodes chose one subnet, as in a partition.
     PodSubnetLost: Warning { subnet: String, node: String }
-        = "the pod subnet {subnet} now belongs to node {node}; pods on this node restart with new \
-           addresses";
+        = "this node's pod subnet {subnet} now belongs to node {node}, which had allocated it too; \
+           pods on this node restart with new addresses";
     /// The node allocates a pod subnet again.
     PodSubnetFileInvalid: Warning { path: String }
         = "ignoring the saved pod subnet: cannot parse {path}; the node allocates a subnet again, \
@@ -378,6 +396,19 @@ Event, EventReason, Type;
     /// A retry succeeded.
     MonitorTaskRecovered: Normal { task: String } = "{task} works again";
 }
+}
+
+/// Whether the `pod` of a volume event is `APP.REPLICA`. The name of a volume has no dot.
+fn is_replica(pod: &str) -> bool {
+    pod.contains('.')
+}
+
+fn volumes(article: &str, pod: &str) -> String {
+    if is_replica(pod) { format!("{article}volumes of {pod}") } else { format!("volume {pod}") }
+}
+
+fn size_limit(bytes: u64) -> String {
+    if bytes == 0 { "no size limit".into() } else { format!("a size of {}", size(bytes)) }
 }
 
 fn millis(ms: u64) -> String {

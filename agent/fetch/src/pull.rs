@@ -223,7 +223,10 @@ impl Puller {
             BlobKind::Layer => {
                 let layer = job.record.layers.iter().find(|layer| layer.diff_id == digest);
                 let layer = layer.ok_or_else(|| {
-                    Failure::Refused(format!("layer {digest} is not part of the image"))
+                    Failure::Refused(format!(
+                        "cannot pull layer {digest}: the image's manifest \
+                        does not list that layer"
+                    ))
                 })?;
                 let mut blob = Blob::new(client, &runtime, remote, &layer.blob, layer.blob_bytes);
                 let mut report = |done| drop(job.progress.send_replace(Progress::Coming(done)));

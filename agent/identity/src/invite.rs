@@ -87,7 +87,10 @@ impl Invite {
         })?;
         let (version, rest) = bytes.split_first().ok_or_else(|| malformed("the token is empty"))?;
         if *version != VERSION {
-            return Err(malformed("the token was created by another version of quelea"));
+            return Err(malformed(
+                "the token was created by another version of quelea; use the same \
+                version for `quelea invite` and for joining",
+            ));
         }
         let (nonce, sealed) = rest.split_first_chunk().ok_or_else(|| {
             malformed("the token is truncated; copy the whole join command again")

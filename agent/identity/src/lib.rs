@@ -217,7 +217,11 @@ pub fn read_keyring(dir: &Path) -> Result<Vec<Record>, Error> {
         let record = hex::decode(line).and_then(|bytes| Record::decode(&bytes));
         record.ok_or_else(|| Error::Credential {
             path: path.clone(),
-            reason: format!("line {} is not a valid public key record", number + 1),
+            reason: format!(
+                "line {} is damaged: expected the signed public key of a node or \
+                operator, in hex",
+                number + 1
+            ),
         })
     };
     read_text(&path)?.lines().enumerate().map(line).collect()

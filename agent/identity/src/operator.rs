@@ -132,7 +132,12 @@ impl SignedOrder {
     ) -> Result<(&[u8], &'a str), Error> {
         let (key, name) = operators.iter().find(|(key, _)| *key == self.key).ok_or_else(|| {
             let key = crate::hex::encode(&self.key);
-            Error::Untrusted { reason: format!("no operator of this flock has the key {key}") }
+            Error::Untrusted {
+                reason: format!(
+                    "the signing key {key} belongs to no operator \
+                (user) of this flock"
+                ),
+            }
         })?;
         UnparsedPublicKey::new(&ED25519, key)
             .verify(&[domain, &self.payload].concat(), &self.signature)

@@ -50,7 +50,10 @@ enum ParseError {
     Line(usize),
     #[error("the gossip key file has format {0}, but this Quelea reads only format {VERSION}")]
     Version(u32),
-    #[error("expected one or two gossip keys with different ids, one of them marked `used`")]
+    #[error(
+        "the gossip key file is damaged: expected one or two keys with different ids, \
+        one of them marked `used`"
+    )]
     Keys,
 }
 
@@ -59,25 +62,40 @@ enum ParseError {
 #[non_exhaustive]
 pub enum StepError {
     /// The step belongs to another rotation than the next.
-    #[error("gossip key rotation {epoch} is out of order: this node's last rotation is {last}")]
+    #[error(
+        "cannot apply gossip key rotation number {epoch}: it does not follow number {last}, \
+        the last one applied on this node; compare the nodes with `quelea keys`"
+    )]
     OutOfOrder { epoch: u64, last: u64 },
     /// The new key cannot be decoded.
     #[error("invalid gossip key: expected 64 hex digits")]
     InvalidKey,
     /// The ring has a different key under this id.
-    #[error("cannot add the gossip key: this node already has a different key with the id {0}")]
+    #[error(
+        "cannot rotate the gossip encryption key: this node already has a different key with \
+        the id {0}; compare the nodes with `quelea keys`"
+    )]
     Conflict(u8),
     /// The ring is full.
     #[error("another rotation of the gossip key is in progress")]
     InProgress,
     /// The step that adds this key was skipped.
-    #[error("gossip key {0} has not been accepted by this node yet")]
+    #[error(
+        "cannot switch to the new gossip encryption key: key {0} has not been accepted by this \
+        node yet; compare the nodes with `quelea keys`"
+    )]
     NotAccepted(u8),
     /// The step that switches to the new key was skipped.
-    #[error("cannot drop the old gossip key: key {used} is in use on this node, not key {id}")]
+    #[error(
+        "cannot finish the gossip key rotation: this node still encrypts with key {used} and \
+        has not switched to key {id}; compare the nodes with `quelea keys`"
+    )]
     InUse { used: u8, id: u8 },
     /// The list of evicted nodes is too long, or has an invalid name.
-    #[error("invalid list of evicted nodes: expected at most {EVICTED_MAX} valid node names")]
+    #[error(
+        "cannot rotate the gossip key: the list of evicted nodes to exclude must have at most \
+        {EVICTED_MAX} valid node names"
+    )]
     Evicted,
 }
 

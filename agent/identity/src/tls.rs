@@ -143,7 +143,11 @@ impl KeyProvider for RingProvider {
     ) -> Result<Arc<dyn SigningKey>, rustls::Error> {
         match &key {
             PrivateKeyDer::Pkcs8(key) => any_eddsa_type(key),
-            _ => Err(rustls::Error::General("the key is not Ed25519 in PKCS#8".into())),
+            _ => Err(rustls::Error::General(
+                "the TLS private key must be an Ed25519 key in PKCS#8 \
+                format"
+                    .into(),
+            )),
         }
     }
 }
@@ -178,6 +182,6 @@ mod tests {
         assert!(keys.load_private_key(der).is_err());
         let old = PrivateKeyDer::Sec1(vec![48, 3, 2, 1, 1].into());
         let refused = keys.load_private_key(old).unwrap_err().to_string();
-        assert!(refused.contains("not Ed25519"), "{refused}");
+        assert!(refused.contains("must be an Ed25519 key"), "{refused}");
     }
 }

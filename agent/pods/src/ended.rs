@@ -174,6 +174,7 @@ pub(crate) mod tests {
             grace_ms: 0,
             images: Vec::new(),
             disk: BTreeMap::new(),
+            scratch: BTreeMap::new(),
         };
         serde_json::to_vec(&kept).unwrap()
     }

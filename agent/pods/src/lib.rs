@@ -21,6 +21,7 @@ pub mod grants;
 pub mod logs;
 pub mod peers;
 pub mod plan;
+mod space;
 pub mod values;
 pub mod worker;
 

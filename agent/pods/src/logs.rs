@@ -76,7 +76,7 @@ pub fn start(state: &Path, run: &Path) -> Result<()> {
         loop {
             let (begun, now) = (Instant::now(), SystemTime::now());
             if let Err(error) = keeper.scan(since) {
-                tracing::warn!(%error, "cannot maintain the container logs");
+                tracing::warn!(%error, "cannot rotate or clean up the container log files");
             }
             // File timestamps are coarser than the clock.
             since = now.checked_sub(Duration::from_secs(1)).unwrap_or(now);

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 mod container;
 
-use storage::volumes;
+use storage::volumes::prepare::{self, scratch};
 
 use crate::cdi::{Inventory, UnknownDevice};
 use crate::grants::HOST_TOOLS;
@@ -28,7 +28,10 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 /// Why no pod can be built from a plan.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("devices are assigned to container {container}, which is not in the pod's spec")]
+    #[error(
+        "internal error: devices are assigned to container {container}, \
+        which is not in the pod's spec"
+    )]
     UnknownContainer { container: String },
     #[error("container {container}: {error}")]
     Container { container: String, error: ContainerError },
@@ -44,7 +47,7 @@ pub enum ContainerError {
     #[error("the spec sets neither `image` nor `exec`")]
     NoProgram,
     /// The program of `exec` is not granted.
-    #[error("{0} (`exec` needs [grants] host_tools)")]
+    #[error("{0} (`exec` runs only programs allowed by `host_tools` under [grants] in node.toml)")]
     HostTool(containers::Error),
     /// A device or a seccomp profile is not granted.
     #[error(transparent)]
@@ -93,6 +96,9 @@ pub struct PodCheckpoint {
     /// The disk limit of each container that has one.
     #[serde(default)]
     pub disk: BTreeMap<String, u64>,
+    /// Its scratch volumes, each with its size if the spec gives one.
+    #[serde(default)]
+    pub scratch: BTreeMap<String, Option<u64>>,
 }
 
 impl PodCheckpoint {
@@ -213,13 +219,16 @@ impl Plan {
                 .iter()
                 .filter_map(|c| Some((c.name.clone(), c.disk_bytes?)))
                 .collect(),
+            scratch: scratch::volumes(&self.claim.spec)
+                .map(|volume| (volume.name.clone(), volume.bound()))
+                .collect(),
         }
     }
 
-    /// The directory of the slot's persistent volumes.
-    pub fn data_dir(&self) -> PathBuf {
-        let record = &self.claim.record;
-        volumes::slot_dir(&self.disk, &record.namespace, &record.app, record.slot)
+    /// The pod's persistent volumes.
+    pub fn volumes(&self) -> prepare::PodVolumes<'_> {
+        let (spec, slot) = (&*self.claim.spec, self.claim.record.slot);
+        prepare::PodVolumes { state: &self.disk, spec, slot }
     }
 
     /// The directory of one container.
@@ -258,7 +267,7 @@ impl Plan {
     }
 
     /// Builds the shim's spec from each container's image and mounted root, given in the spec's
-    /// order.
+    /// order. The worker adds the mounts of scratch volumes.
     ///
     /// # Errors
     /// The first container that cannot be built.
@@ -280,17 +289,18 @@ impl Plan {
         pod.addresses = vec![self.addr.ip4.into(), self.addr.ip6.into()];
         let volume = |v: &spec::Volume| Volume {
             name: v.name.clone(),
-            // Default sizes and the owners depend on the machine: see `volumes::complete`.
+            // Default sizes and the owners depend on the machine: see `prepare::complete`.
             size_bytes: v.size_bytes,
             // As /tmp: containers may run as different users.
             mode: 0o1777,
             owner: (0, 0),
         };
-        let fresh = |v: &&spec::Volume| !volumes::is_persistent(&self.claim.spec, &v.name);
-        pod.volumes = self.claim.spec.volumes.iter().filter(fresh).map(volume).collect();
+        let in_memory = |v: &&spec::Volume| v.kind == spec::VolumeKind::Empty;
+        pod.volumes = self.claim.spec.volumes.iter().filter(in_memory).map(volume).collect();
         for (container, root) in self.claim.spec.containers.iter().zip(roots) {
             let spec_of_container = self.container(container, root.as_ref());
             let mut spec_of_container = spec_of_container.map_err(|e| e.of(&container.name))?;
+            spec_of_container.volumes.retain(|m| pod.volumes.iter().any(|v| v.name == m.volume));
             for (name, value) in given.of(&container.name) {
                 spec_of_container.env.retain(|(other, _)| other != name);
                 spec_of_container.env.push((name.to_owned(), value.to_owned()));
@@ -327,11 +337,11 @@ impl Plan {
         };
         container::fill(&mut container, from, image, &self.grants, &self.disk)?;
         container.env = self.env(from, image)?;
-        container.volumes.retain(|v| !volumes::is_persistent(&self.claim.spec, &v.volume));
-        for bind in volumes::binds(&self.data_dir(), &self.claim.spec, from) {
+        container.groups.extend(self.claim.spec.fs_group.map(|group| group.to_string()));
+        for bind in self.volumes().binds(from) {
             // Devices do not work through a bind mount, so a granted one gets a node of its own.
-            let is_device =
-                bind.source.to_str().is_some_and(|s| self.grants.devices.contains_key(s));
+            let is_device = bind.subpath.is_none()
+                && bind.source.to_str().is_some_and(|s| self.grants.devices.contains_key(s));
             match bind.target.strip_prefix("/dev/").filter(|_| is_device) {
                 Some(name) => {
                     let (name, read_only) = (name.to_owned(), bind.read_only);
@@ -407,9 +417,11 @@ impl Plan {
         // private to the pod.
         let file = |name: &str, target: &str| Bind {
             source: self.dir.join(name),
+            subpath: None,
             target: target.to_owned(),
             read_only: !target.starts_with("/etc/"),
             idmap: true,
+            managed: false,
         };
         vec![
             file("hostname", "/etc/hostname"),
@@ -464,8 +476,10 @@ mod tests {
             grace_ms: 0,
             images: Vec::new(),
             disk: BTreeMap::new(),
+            scratch: BTreeMap::new(),
         };
-        let whole = serde_json::to_value(&kept).unwrap();
+        let mut whole = serde_json::to_value(&kept).unwrap();
+        whole.as_object_mut().unwrap().remove("scratch").unwrap();
         let fields: Vec<String> = whole["record"].as_object().unwrap().keys().cloned().collect();
         assert!(fields.len() > 20);
         for field in fields {

@@ -96,6 +96,17 @@ impl Value {
     }
 }
 
+/// A value as a pod with `fs_group` gets it: readable by that group, unless it names an owner.
+#[must_use]
+pub fn for_group(given: &spec::ValueMount, fs_group: Option<u32>) -> spec::ValueMount {
+    match fs_group.filter(|_| given.owner == (0, 0)) {
+        Some(group) => {
+            spec::ValueMount { owner: (0, group), mode: given.mode | 0o040, ..given.clone() }
+        }
+        None => given.clone(),
+    }
+}
+
 /// The directory of a pod's values.
 fn root(pod: &Path) -> PathBuf {
     pod.join("values")
@@ -105,8 +116,14 @@ fn root(pod: &Path) -> PathBuf {
 #[must_use]
 pub fn binds(pod: &Path, container: &str, values: &[Value]) -> Vec<Bind> {
     let dir = root(pod).join(container);
-    let bind =
-        |source: PathBuf, target: String| Bind { source, target, read_only: true, idmap: true };
+    let bind = |source: PathBuf, target: String| Bind {
+        source,
+        subpath: None,
+        target,
+        read_only: true,
+        idmap: true,
+        managed: false,
+    };
     let mut binds = Vec::new();
     for folder in ["secrets", "configs"] {
         let mut here = values.iter().filter(|v| v.container == container && v.folder() == folder);
@@ -257,6 +274,16 @@ mod tests {
         assert_eq!(web[0], "/p/values/web/secrets /run/secrets");
         assert!(web[1].starts_with("/p/values/web/files/") && web[1].ends_with(" /etc/tls.key"));
         assert_eq!(seen("job"), ["/p/values/job/configs /run/configs"]);
+    }
+
+    #[test]
+    fn fs_group_can_read_values_without_an_owner() {
+        let secret = spec::ValueMount { mode: 0o400, ..value("web", "x/shop/db", None).given };
+        let shared = for_group(&secret, Some(2000));
+        assert_eq!((shared.owner, shared.mode), ((0, 2000), 0o440));
+        assert_eq!(for_group(&secret, None), secret);
+        let owned = spec::ValueMount { owner: (70, 70), ..secret };
+        assert_eq!(for_group(&owned, Some(2000)), owned);
     }
 
     #[test]

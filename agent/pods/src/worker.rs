@@ -22,13 +22,14 @@ use netshim::podnet::{self, HostNetwork, PodConfig};
 use netshim::{Overlay, nft};
 use storage::disk::{self, QuotaMode};
 use storage::reserve;
-use storage::volumes::{self, Owner};
+use storage::volumes::prepare::{self, Roots};
 
 use crate::Failure;
 use crate::ended;
 use crate::logs;
 use crate::peers::Text;
 use crate::plan::Plan;
+use crate::space::{Medium, Space};
 use crate::values::{self, Value};
 
 /// MTU of pods: the underlay's 1,500 less the overlay's headers, rounded down.
@@ -133,7 +134,10 @@ enum PrepareError {
     /// `op` is a verb: `create`, `write`.
     #[error("cannot {op} {path}: {error}")]
     File { op: &'static str, path: PathBuf, error: io::Error },
-    #[error("cannot create the pod's user namespace: host UID range {slot} does not exist")]
+    #[error(
+        "internal error: cannot create the pod's user namespace: host UID range number {slot} \
+        does not exist"
+    )]
     IdRange { slot: u32 },
     #[error("cannot create the pod's user namespace: {0}")]
     UserNamespace(containers::Error),
@@ -149,7 +153,7 @@ enum PrepareError {
     NetworkNamespace(containers::Error),
     #[error("cannot set up the pod network: {0}")]
     Network(netshim::Error),
-    #[error("cannot duplicate the descriptor of the pod's TUN device: {0}")]
+    #[error("cannot set up the pod network: dup() of the pod's TUN device failed: {0}")]
     Tun(io::Error),
     #[error("cannot add the pod to the overlay network: {0}")]
     Overlay(netshim::Error),
@@ -209,10 +213,10 @@ impl Worker {
     /// Runs one job. Returns `None` for jobs without a result.
     pub fn run(&mut self, job: Job) -> Option<JobResult> {
         match job {
-            Job::Prepare { plan, overlay, peers } => {
+            Job::Prepare { mut plan, overlay, peers } => {
                 let claim = plan.claim.id.clone();
                 let mut conditions = Vec::new();
-                let result = self.prepare((&plan, &peers), &overlay, &mut conditions);
+                let result = self.prepare((&mut plan, &peers), &overlay, &mut conditions);
                 Some(JobResult::Prepared { claim, result, conditions })
             }
             Job::Teardown { claim, dir, network } => {
@@ -230,7 +234,8 @@ impl Worker {
             Job::Used { digests } => {
                 for digest in digests.iter().filter_map(|d| Digest::from_str(d).ok()) {
                     if let Err(error) = self.store.mark_used(&digest) {
-                        tracing::warn!(%error, "cannot record when an image was used");
+                        tracing::warn!(%error, "cannot save an image's last-use time; image \
+                            garbage collection may delete it early");
                     }
                 }
                 None
@@ -244,11 +249,15 @@ impl Worker {
 
     fn prepare(
         &mut self,
-        (plan, peers): (&Plan, &[u8]),
+        (plan, peers): (&mut Plan, &[u8]),
         overlay: &Overlay,
         conditions: &mut Vec<Condition>,
     ) -> Result<Shim, Failure> {
-        self.write_files(plan, peers)?;
+        let space = Space::of(plan, &self.upper)
+            .map_err(PrepareError::file("read the size of the disk at", &self.upper))?;
+        space.place_scratch(plan);
+        let plan = &*plan;
+        write_files(plan, peers, space)?;
         failpoint::hit("files");
         let map = IdMap::slot(plan.slot).ok_or(PrepareError::IdRange { slot: plan.slot })?;
         let userns = userns::create(map).map_err(PrepareError::UserNamespace)?;
@@ -270,7 +279,7 @@ impl Worker {
             }
             let image = self.image(Plan::digest_of(&container.image))?;
             let dir = plan.container_dir(&container.name);
-            let upper = self.upper(plan, at, container)?;
+            let upper = self.upper(plan, space, at, container)?;
             let root = self
                 .mounts
                 .assemble(&self.store, &image, &dir, upper, Some(userns.as_fd()))
@@ -280,12 +289,8 @@ impl Worker {
         }
         let paths: Vec<Option<PathBuf>> =
             roots.iter().map(|root| root.as_ref().map(|(_, path)| path.clone())).collect();
-        if plan.claim.spec.has_data() {
-            let owner = Owner::of(&plan.claim.record);
-            volumes::begin(&owner.places(&plan.disk), plan.epoch, &plan.claim.spec)
-                .map_err(Failure::retryable)?;
-        }
-        let made = volumes::make(&plan.data_dir(), &plan.claim.spec, &paths, map, &self.bounding);
+        let images = Roots { paths: &paths, ids: map };
+        let made = plan.volumes().prepare(plan.epoch, images, &self.bounding);
         if !made.map_err(Failure::retryable)? {
             conditions.push(Condition::VolumeSizeNotEnforced { cause: self.bounding.to_string() });
         }
@@ -293,10 +298,18 @@ impl Worker {
             .map_err(Failure::retryable)?;
         failpoint::hit("values");
         let mut spec = plan.pod_spec(&roots, &given).map_err(Failure::permanent)?;
-        volumes::complete(&mut spec.volumes, &plan.claim.spec, &paths, map);
+        prepare::complete(&mut spec.volumes, &plan.claim.spec, images);
         for bind in spec.containers.iter_mut().flat_map(|container| &mut container.binds) {
             bind.idmap &= mapped || !bind.source.starts_with(&plan.dir);
         }
+        let layers = self.upper.join(&plan.claim.id);
+        let scratch = prepare::scratch::Scratch {
+            layers: &layers,
+            slot: plan.slot,
+            disk_bytes: space.disk_bytes,
+            bounding: &self.bounding,
+        };
+        scratch.add(&plan.claim.spec, images, &mut spec).map_err(Failure::retryable)?;
         let netns = plan.owns_network().then(|| userns::network(userns.as_fd())).transpose();
         let netns = netns.map_err(PrepareError::NetworkNamespace)?;
         let net = podnet::create(&PodConfig {
@@ -345,25 +358,23 @@ impl Worker {
         Ok(signals)
     }
 
-    /// The writable layer of a container: a tmpfs if the state is in memory, else a directory, with
-    /// a quota where the disk supports that.
+    /// The writable layer of a container: a tmpfs or a directory, with a quota where the disk
+    /// supports that.
     fn upper(
         &self,
         plan: &Plan,
+        space: Space,
         at: usize,
         container: &sched::spec::Container,
     ) -> Result<Upper, PrepareError> {
-        let disk = disk::file_system(&self.upper)
-            .map_err(io::Error::from)
-            .map_err(PrepareError::file("read the size of the disk at", &self.upper))?;
-        let size_bytes = disk::allowed_bytes(container.disk_bytes, disk.bytes);
-        if disk.in_memory {
-            return Ok(Upper::Tmpfs { size_bytes });
+        let size_bytes = disk::allowed_bytes(container.disk_bytes, space.disk_bytes);
+        match space.medium {
+            Medium::Disk => {}
+            Medium::Memory | Medium::MemoryForNow => return Ok(Upper::Tmpfs { size_bytes }),
+            Medium::Refused(shortage) => {
+                return Err(PrepareError::DiskFull { container: container.name.clone(), shortage });
+            }
         }
-        reserve::check(&self.upper, 0).map_err(|shortage| PrepareError::DiskFull {
-            container: container.name.clone(),
-            shortage,
-        })?;
         let dir = self.upper.join(&plan.claim.id).join(&container.name);
         let bounded = self.bounding == QuotaMode::Quota;
         let quota = bounded.then(|| disk::layer_quota(plan.slot, at, size_bytes));
@@ -396,35 +407,6 @@ impl Worker {
             Ok(None) => Err(PrepareError::ImageRemoved { digest: digest.to_owned() }),
             Err(error) => Err(PrepareError::Image { digest: digest.to_owned(), error }),
         }
-    }
-
-    fn write_files(&self, plan: &Plan, peers: &[u8]) -> Result<(), PrepareError> {
-        let make = |dir: &Path| fs::create_dir_all(dir).map_err(PrepareError::file("create", dir));
-        make(&plan.dir)?;
-        failpoint::hit("directory");
-        make(&plan.info_dir())?;
-        // The checkpoint comes first, so that a later agent can identify any leftovers.
-        let checkpoint = serde_json::to_vec(&plan.checkpoint())
-            .map_err(io::Error::from)
-            .map_err(PrepareError::file("write", &plan.dir.join(CHECKPOINT_NAME)))?;
-        let write = |name: &str, bytes: &[u8]| {
-            let path = plan.dir.join(name);
-            abi::file::replace(&path, bytes).map_err(PrepareError::file("write", &path))
-        };
-        write(CHECKPOINT_NAME, &checkpoint)?;
-        if let Err(error) = logs::place(&plan.disk, &plan.dir) {
-            tracing::warn!(%error, "cannot store pod logs on disk; they will be lost at a reboot");
-        }
-        let [hostname, resolv_conf] = OWN_FILES;
-        write(hostname, format!("{}\n", plan.hostname()).as_bytes())?;
-        write(resolv_conf, plan.resolv_conf().as_bytes())?;
-        let path = plan.info_dir().join(PEERS_NAME);
-        abi::file::replace(&path, peers).map_err(PrepareError::file("write", &path))?;
-        for container in &plan.claim.spec.containers {
-            make(&plan.container_dir(&container.name))?;
-            make(&self.upper.join(&plan.claim.id))?;
-        }
-        Ok(())
     }
 
     /// Removes whatever exists of a pod, in an order that needs no retries. Missing parts are not
@@ -476,6 +458,38 @@ impl Worker {
     }
 }
 
+/// Creates the pod's directory and its small files.
+fn write_files(plan: &Plan, peers: &[u8], space: Space) -> Result<(), PrepareError> {
+    let make = |dir: &Path| fs::create_dir_all(dir).map_err(PrepareError::file("create", dir));
+    make(&plan.dir)?;
+    failpoint::hit("directory");
+    make(&plan.info_dir())?;
+    // The checkpoint comes first, so that a later agent can identify any leftovers.
+    let checkpoint = serde_json::to_vec(&plan.checkpoint())
+        .map_err(io::Error::from)
+        .map_err(PrepareError::file("write", &plan.dir.join(CHECKPOINT_NAME)))?;
+    let write = |name: &str, bytes: &[u8]| {
+        let path = plan.dir.join(name);
+        abi::file::replace(&path, bytes).map_err(PrepareError::file("write", &path))
+    };
+    write(CHECKPOINT_NAME, &checkpoint)?;
+    if space.medium == Medium::MemoryForNow {
+        tracing::warn!(pod = %plan.claim.pod_name(), "the disk is full; this pod keeps its writable \
+            layers, scratch volumes and logs in memory until it is replaced");
+    } else if let Err(error) = logs::place(&plan.disk, &plan.dir) {
+        tracing::warn!(%error, "cannot store pod logs on disk; they will be lost at a reboot");
+    }
+    let [hostname, resolv_conf] = OWN_FILES;
+    write(hostname, format!("{}\n", plan.hostname()).as_bytes())?;
+    write(resolv_conf, plan.resolv_conf().as_bytes())?;
+    let path = plan.info_dir().join(PEERS_NAME);
+    abi::file::replace(&path, peers).map_err(PrepareError::file("write", &path))?;
+    for container in &plan.claim.spec.containers {
+        make(&plan.container_dir(&container.name))?;
+    }
+    Ok(())
+}
+
 /// Replaces these files, and returns the claims for which that failed.
 fn write_peer_files(files: &[(String, PathBuf, Text)]) -> Vec<String> {
     let mut failed = Vec::new();
@@ -483,7 +497,8 @@ fn write_peer_files(files: &[(String, PathBuf, Text)]) -> Vec<String> {
         if let Err(error) = abi::file::replace(path, text) {
             // Its pod may have been torn down meanwhile.
             if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(path = %path.display(), %error, "cannot write a pod's peer list");
+                tracing::warn!(path = %path.display(), %error, "cannot update the file that gives \
+                    a pod the addresses of its peers");
             }
             failed.push(claim.clone());
         }

@@ -62,6 +62,8 @@ sched::tagged! {
         /// An operator's choice of the valid copy of each slot's volumes: its epoch and node (empty
         /// for none). Older copies are abandoned.
         30 => files: BTreeMap<u32, (u64, String)>,
+        /// The Compose project or Kubernetes manifest that the app came from; otherwise empty.
+        31 => project: String,
         _ => unknown,
     }
 }

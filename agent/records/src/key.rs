@@ -12,6 +12,7 @@
 //! | `x/<ns>/<name>` | a sealed value | `secret` | names | until deleted |
 //! | `m/<prefix>` | a registry route | `image` | prefixes | until deleted |
 //! | `c/<ns>/<name>` | a config object | `deploy` | names | until deleted |
+//! | `v/<ns>/<name>` | a named volume | `deploy` | names ever used | forever |
 //! | `<key>/<set>.<n>` | a chunk of `s/`, `x/`, `c/` | as `<key>` | 2 MiB a key | one version |
 //! | `l/<node>` | labels set by operators | `node` | nodes | until deleted |
 //! | `q/<ns>` | a namespace's quota | `node` | namespaces | until deleted |
@@ -45,7 +46,7 @@ pub const SEATS_MAX: u32 = 1024;
 pub const IMPORT_PAGES: u32 = 32;
 /// The key prefixes that operators and the CA write. A deletion under them reaches a node however
 /// long that was away.
-pub const OPERATOR_KINDS: &[&str] = &["k/", "s/", "t/", "x/", "c/", "m/", "l/", "g/", "q/"];
+pub const OPERATOR_KINDS: &[&str] = &["k/", "s/", "t/", "x/", "c/", "m/", "l/", "g/", "q/", "v/"];
 
 /// Labels that one node may have.
 pub const LABELS_MAX: usize = 32;
@@ -90,6 +91,8 @@ pub enum Key<'a> {
     Sealed(&'a str, &'a str),
     /// `c/<namespace>/<name>`
     Config(&'a str, &'a str),
+    /// `v/<namespace>/<name>`
+    Volume(&'a str, &'a str),
     /// `m/<prefix>`: a registry's host, optionally with a path.
     Registry(&'a str),
     /// `l/<node>`
@@ -166,6 +169,10 @@ impl<'a> Key<'a> {
                 let (namespace, name) = two(rest)?;
                 Key::Config(namespace, one(name)?)
             }
+            "v" => {
+                let (namespace, name) = two(rest)?;
+                Key::Volume(namespace, one(name)?)
+            }
             "m" => Key::Registry(rest),
             "l" => Key::Labels(one(rest)?),
             "q" => Key::Quota(one(rest)?),
@@ -206,7 +213,7 @@ impl<'a> Key<'a> {
     pub fn writer(&self) -> Writer<'a> {
         match *self {
             Key::NodeKey(_) | Key::OperatorKey(_) => Writer::Authority,
-            Key::App(namespace, _) | Key::Config(namespace, _) => {
+            Key::App(namespace, _) | Key::Config(namespace, _) | Key::Volume(namespace, _) => {
                 Writer::Operator(Verb::Deploy, Some(namespace))
             }
             Key::ImageName(_) | Key::Registry(_) => Writer::Operator(Verb::Image, None),
@@ -248,6 +255,7 @@ impl Key<'_> {
             Key::NodeKey(_) | Key::OperatorKey(_) => KeyRecord::decode(body).map(drop),
             Key::Registry(_) => RegistryRoute::decode(body).map(drop),
             Key::Quota(_) => sched::quota::Quota::decode(body).map(drop),
+            Key::Volume(..) => sched::volume::VolumeRecord::decode(body).map(drop),
             Key::Monitor => crate::MonitorSettings::decode(body).map(drop),
             Key::Sites => crate::SiteSettings::decode(body).map(drop),
             Key::Ingress => crate::IngressSettings::decode(body).map(drop),
@@ -268,6 +276,9 @@ impl Key<'_> {
             }
             Key::Config(namespace, name) => {
                 (("set", "delete"), format!("config/{namespace}/{name}"))
+            }
+            Key::Volume(namespace, name) => {
+                (("set", "delete"), format!("volume/{namespace}/{name}"))
             }
             Key::Registry(prefix) => (("set", "delete"), format!("registry/{prefix}")),
             Key::Quota(namespace) => (("set", "delete"), format!("quota/{namespace}")),
@@ -299,6 +310,7 @@ impl std::fmt::Display for Key<'_> {
             Key::ImageName(reference) => write!(f, "t/{reference}"),
             Key::Sealed(namespace, name) => write!(f, "x/{namespace}/{name}"),
             Key::Config(namespace, name) => write!(f, "c/{namespace}/{name}"),
+            Key::Volume(namespace, name) => write!(f, "v/{namespace}/{name}"),
             Key::Registry(prefix) => write!(f, "m/{prefix}"),
             Key::Labels(node) => write!(f, "l/{node}"),
             Key::Quota(namespace) => write!(f, "q/{namespace}"),
@@ -330,6 +342,7 @@ mod tests {
             Key::ImageName("reg.example.org:5000/team/web:1"),
             Key::Sealed("shop", "db"),
             Key::Config("shop", "nginx"),
+            Key::Volume("shop", "data"),
             Key::Registry("ghcr.io/acme"),
             Key::Ingress,
             Key::Monitor,
@@ -351,7 +364,7 @@ mod tests {
         let many = format!("a/n1/{SEATS_MAX}");
         let odd = [
             "", "a", "a/", "a/n1", "a/n1/07", "a/n1/x", "a/n1/-1", &many, "s/web", "s//web",
-            "s/a/b/c", "n/a/b", "k/x/a", "k/n/", "r/a/b", "r/a/b/", "i/x",
+            "s/a/b/c", "n/a/b", "k/x/a", "k/n/", "r/a/b", "r/a/b/", "i/x", "v/data", "v/a/b/c",
         ];
         for odd in odd {
             assert_eq!(Key::parse(odd), None, "{odd}");
@@ -370,7 +383,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn any_parsed_key_is_canonical(text in "[knsatpxrcmf]/[a-z0-9/]{0,12}") {
+        fn any_parsed_key_is_canonical(text in "[knsatpxrcmfv]/[a-z0-9/]{0,12}") {
             if let Some(key) = Key::parse(&text) {
                 proptest::prop_assert_eq!(key.to_string(), text);
             }

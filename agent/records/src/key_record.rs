@@ -148,7 +148,7 @@ impl Grants {
     #[must_use]
     pub fn words(&self) -> String {
         let list = |list: &Vec<String>| match list.as_slice() {
-            [] => "nothing that this build knows".to_owned(),
+            [] => "(unknown to this version)".to_owned(),
             list => list.join(", "),
         };
         let verbs = self.verbs.as_ref().map_or("everything".to_owned(), list);
@@ -206,7 +206,7 @@ mod tests {
         assert_eq!(may(&words(&["verbs"])), [false; 3], "other namespaces than these");
         assert_eq!(
             Grants::of(&words(&["hours"])).words(),
-            "nothing that this build knows in nothing that this build knows"
+            "(unknown to this version) in (unknown to this version)"
         );
         // A restriction in a new mandatory field: tag 96, one byte.
         let bound = [all.encode(), vec![96, 1, 1]].concat();

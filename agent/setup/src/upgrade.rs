@@ -82,7 +82,8 @@ impl Order {
         if self.trial_s > 0 && !TRIAL_S.contains(&self.trial_s.into()) {
             let (least, most) = (TRIAL_S.start(), TRIAL_S.end());
             return Err(bad(format!(
-                "the trial period must be {least} to {most} s, or 0 for no trial"
+                "--trial (the time until an unhealthy upgrade is rolled back) must be {least} to \
+                 {most} s, or 0 for no rollback"
             )));
         }
         Ok(())

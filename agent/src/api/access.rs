@@ -13,9 +13,11 @@ use client::routes::{Access, Audit, Route};
 use client::types::Change;
 use identity::tls::{Caller, Peer};
 use records::{Grants, KeyRecord, Keyring, Verb};
+use sched::volume::NAMED;
 use setup::host;
 
 use super::body::small_body;
+use super::files::parse_slot;
 use crate::audit::AuditAction;
 use crate::error::ApiError;
 use crate::state::ServerState;
@@ -145,8 +147,13 @@ fn check_reading(grants: &Grants, name: &str, namespace: Option<&str>) -> Result
 /// The audit entry that the table of routes gives for a request to this node.
 fn audit_action(route: Route, path: &str, node: &str) -> Option<AuditAction> {
     let Audit::Entry(verb, subject) = route.audit() else { return None };
+    let is_named = |(name, value)| name == "{slot}" && parse_slot(value) == Some(NAMED);
+    let subject = match route.parameters(path).any(is_named) {
+        true => subject.replace(".{slot}", ""),
+        false => subject.to_owned(),
+    };
     let values = route.parameters(path).chain([("{self}", node)]);
-    let what = values.fold(subject.to_owned(), |what, (name, value)| what.replace(name, value));
+    let what = values.fold(subject, |what, (name, value)| what.replace(name, value));
     Some(AuditAction { verb: verb.to_owned(), what, ..AuditAction::default() })
 }
 
@@ -231,6 +238,11 @@ mod tests {
             (Method::GET, "/v1/apps/shop/web/history", false),
             (Method::GET, "/v1/apps/ci/web/history", true),
             (Method::GET, "/v1/volumes/shop/db/0", false),
+            (Method::GET, "/v1/volumes/shop/data/named", false),
+            (Method::POST, "/v1/named-volumes/ci/data", true),
+            (Method::POST, "/v1/named-volumes/shop/data", false),
+            (Method::POST, "/v1/named-volumes/shop/data/export", false),
+            (Method::PUT, "/v1/named-volumes/shop/data/import", false),
             (Method::GET, "/v1/node/console", false),
             (Method::GET, "/v1/keys", false),
             (Method::GET, "/v1/nodes/n1/files", false),
@@ -278,6 +290,11 @@ mod tests {
         );
         assert_eq!(by_path("/v1/node/retry"), entry("retry", "node/n1"));
         assert_eq!(by_path("/v1/volumes/shop/db/0/move"), entry("move", "volume/shop/db.0"));
+        for slot in ["named", "4294967295"] {
+            let path = format!("/v1/volumes/shop/data/{slot}/move");
+            assert_eq!(by_path(&path), entry("move", "volume/shop/data"));
+        }
+        assert_eq!(by_path("/v1/named-volumes/shop/data"), entry("create", "volume/shop/data"));
         assert_eq!(by_path("/v1/images"), entry("import", "node/n1"));
         assert_eq!(by_path("/v1/relay/n2"), None);
         assert_eq!(audit_action(Route::Nodes, "/v1/nodes", "n1"), None);

@@ -1,30 +1,28 @@
 //! The receiving side of volume moves and copies.
 
-use std::io::{self, Read};
+use std::io;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{Extension, Path, Query, State};
 use axum::response::Json;
 use client::ErrorCode;
-use http_body_util::BodyExt as _;
-use hyper::body::Bytes;
 use identity::tls::Caller;
+use sched::volume::NAMED;
 use serde::Deserialize;
 use setup::host;
-use storage::volumes::mark::{self, Real};
+use storage::reserve;
+use storage::volumes::mark::{self, Places, Real};
 use storage::volumes::retention::{CopySource, History};
 use storage::volumes::{self, Owner, receive};
-use storage::{disk, reserve};
-use tokio::sync::mpsc;
 
-use super::body::small_body;
+use super::body::{consume, small_body};
 use crate::error::{Answer, ApiError};
+use crate::moves::quota_mode;
 use crate::node::command::{ExpectFiles, TakeFiles};
-use crate::node::{Cluster, Volumes};
+use crate::node::{Cluster, Error, Volumes};
 use crate::state::ServerState;
 
-/// Chunks queued between the network and the writing thread.
-pub(super) const PIECES_MAX: usize = 8;
 /// The most copies of one slot that another node may keep here.
 const KEEP_MAX: u32 = 100;
 
@@ -47,12 +45,33 @@ pub(super) struct Transfer {
     by_hand: bool,
 }
 
-pub(super) type Slot = Path<(String, String, u32)>;
+pub(super) type Slot = Path<(String, String, String)>;
 
-/// The slot that a path names.
+/// The slot segment of a path: a replica's number, or `named`.
+pub(super) fn parse_slot(text: &str) -> Option<u32> {
+    if text == "named" { Some(NAMED) } else { text.parse().ok() }
+}
+
+/// The replica or named volume that a path names.
 pub(super) fn owner(Path((namespace, app, slot)): Slot) -> Result<Owner, ApiError> {
-    Owner::named(namespace, app, slot)
+    let slot = parse_slot(&slot).ok_or_else(|| {
+        let message = format!("invalid replica {slot:?}: expected a number, or `named`");
+        ApiError(ErrorCode::InvalidRequest, message)
+    })?;
+    if slot == NAMED {
+        return named(namespace, app);
+    }
+    volumes::checked_owner(namespace, app, slot)
         .map_err(|error| ApiError::new(ErrorCode::InvalidRequest, error))
+}
+
+/// The named volume that a request names.
+pub(super) fn named(namespace: String, name: String) -> Result<Owner, ApiError> {
+    let invalid = [&namespace, &name].into_iter().find(|n| !identity::name_is_valid(n)).cloned();
+    match invalid {
+        Some(name) => Err(Error::InvalidVolumeName { name }.into()),
+        None => Ok(Owner { namespace, app: name, slot: NAMED }),
+    }
 }
 
 fn node(caller: Caller) -> Result<String, ApiError> {
@@ -60,7 +79,7 @@ fn node(caller: Caller) -> Result<String, ApiError> {
         Caller::Node(peer) => Ok(peer.name),
         _ => Err(ApiError(
             ErrorCode::Forbidden,
-            "only nodes may send volume data; see `quelea volume`".into(),
+            "only nodes may send volume data; use `quelea volume move` or `copy`".into(),
         )),
     }
 }
@@ -83,21 +102,21 @@ pub(super) async fn expect(
     let history = if copy { history } else { history.arrive(host::wall_ms()) };
     let expected = ExpectFiles { owner: owner.clone(), from: from.clone(), epoch, copy };
     let answer = shared.core.command(expected).await?;
-    let (places, spec) = answer.map_err(|error| ApiError::new(ErrorCode::Conflict, error))?;
-    let state = shared.state.clone();
-    let upper = shared.store.upper_dir("x").with_file_name("");
+    let wanted = answer.map_err(|error| ApiError::new(ErrorCode::Conflict, error))?;
+    let (state, store) = (shared.state.clone(), shared.store.clone());
+    let places = Places::of(&state, &owner);
     let made = tokio::task::spawn_blocking(move || {
         std::fs::create_dir_all(&state)?;
         reserve::check(&state, transfer.bytes.unwrap_or(0)).map_err(io::Error::other)?;
-        let bounding = disk::bounding(&upper);
-        volumes::expect(&state, &places, (transfer.epoch, &from, history), &spec, &bounding)
+        let bounding = quota_mode(&store);
+        volumes::expect(&state, &places, (transfer.epoch, &from, history), &wanted, &bounding)
             .map_err(io::Error::other)
     });
     let made = made.await.map_err(ApiError::interrupted)?;
     made.map(Json).map_err(|reason| {
         ApiError(
             ErrorCode::InsufficientStorage,
-            format!("node {} cannot accept the volumes of {owner}: {reason}", shared.name),
+            format!("node {} cannot accept {}: {reason}", shared.name, owner.subject()),
         )
     })
 }
@@ -128,7 +147,7 @@ async fn receive_pass(
     Extension(caller): Extension<Caller>,
     slot: Slot,
     Query(transfer): Query<Transfer>,
-    body: Body,
+    mut body: Body,
     last: bool,
 ) -> Answer<()> {
     let (from, owner) = (node(caller)?, owner(slot)?);
@@ -144,12 +163,15 @@ async fn receive_pass(
         ApiError(
             ErrorCode::Conflict,
             format!(
-                "node {} expects no transfer of the volumes of {owner} from {from}",
-                shared.name
+                "node {} refused {} from {from}: no such move or copy is in \
+                 progress there; start it again",
+                shared.name,
+                owner.subject()
             ),
         )
     })?;
-    let written = consume(body, move |pieces| {
+    // The sender may look for changes for a long time.
+    let written = consume(&mut body, Duration::MAX, move |pieces| {
         let dir = places.arriving();
         if last {
             receive::receive_last(&dir, pieces)?;
@@ -162,50 +184,9 @@ async fn receive_pass(
     written.await?.map(Json).map_err(|error| {
         ApiError(
             ErrorCode::InsufficientStorage,
-            format!("node {} cannot store the volumes of {owner}: {error}", shared.name),
+            format!("node {} cannot store {}: {error}", shared.name, owner.subject()),
         )
     })
-}
-
-/// Hands a request body to a reader on a thread that may block.
-pub(super) async fn consume(
-    mut body: Body,
-    reader: impl FnOnce(Pieces) -> io::Result<()> + Send + 'static,
-) -> Result<io::Result<()>, ApiError> {
-    let (give, from) = mpsc::channel::<io::Result<Bytes>>(PIECES_MAX);
-    let written = tokio::task::spawn_blocking(move || reader(Pieces { from, piece: Bytes::new() }));
-    while let Some(frame) = body.frame().await {
-        let piece = match frame.map(|frame| frame.into_data()) {
-            Ok(Ok(piece)) => Ok(piece),
-            Ok(Err(_)) => continue,
-            Err(error) => Err(io::Error::other(error)),
-        };
-        if give.send(piece).await.is_err() {
-            break;
-        }
-    }
-    drop(give);
-    written.await.map_err(ApiError::interrupted)
-}
-
-/// Reads the chunks of a channel as one stream.
-pub(super) struct Pieces {
-    from: mpsc::Receiver<io::Result<Bytes>>,
-    piece: Bytes,
-}
-
-impl Read for Pieces {
-    fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
-        while self.piece.is_empty() {
-            match self.from.blocking_recv() {
-                Some(piece) => self.piece = piece?,
-                None => return Ok(0),
-            }
-        }
-        let len = self.piece.len().min(to.len());
-        to[..len].copy_from_slice(&self.piece.split_to(len));
-        Ok(len)
-    }
 }
 
 /// Makes this node the owner of the received volumes.
@@ -217,14 +198,14 @@ pub(super) async fn take(
 ) -> Answer<()> {
     let (from, owner) = (node(caller)?, owner(slot)?);
     let state = shared.state.clone();
-    let places = owner.places(&state);
+    let places = Places::of(&state, &owner);
     let taken = tokio::task::spawn_blocking(move || {
         mark::take(&Real, &places, transfer.epoch, &from, host::wall_ms())
     });
     let taken = taken.await.map_err(ApiError::interrupted)?;
     let mark = taken.map_err(|error| {
         let none = error.kind() == io::ErrorKind::NotFound;
-        let reason = format!("node {} cannot accept the volumes of {owner}: {error}", shared.name);
+        let reason = format!("node {} cannot accept {}: {error}", shared.name, owner.subject());
         ApiError(if none { ErrorCode::NotFound } else { ErrorCode::Conflict }, reason)
     })?;
     failpoint::hit("files-taken");
@@ -241,7 +222,7 @@ pub(super) async fn keep(
 ) -> Answer<()> {
     let (from, owner) = (node(caller)?, owner(slot)?);
     let state = shared.state.clone();
-    let places = owner.places(&state);
+    let places = Places::of(&state, &owner);
     let kept = tokio::task::spawn_blocking(move || {
         let keep = transfer.keep.unwrap_or(mark::COPIES).clamp(1, KEEP_MAX) as usize;
         let Transfer { volume, by_hand, bytes, .. } = transfer;
@@ -253,7 +234,7 @@ pub(super) async fn keep(
     kept.map(Json).map_err(|error| {
         ApiError(
             ErrorCode::Conflict,
-            format!("node {} cannot store a copy of the volumes of {owner}: {error}", shared.name),
+            format!("node {} cannot store a copy of {}: {error}", shared.name, owner.subject()),
         )
     })
 }

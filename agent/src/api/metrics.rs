@@ -36,8 +36,11 @@ pub(super) async fn scrape(
     let failures = shared.core.read(metrics::failures).await?;
     out.family("node_failures", "Number of node conditions that make the node unhealthy.")
         .sample(&[], failures.conditions.len() as u64);
-    out.family("node_missed_copies", "Replicas whose scheduled volume copies fail or are overdue.")
-        .sample(&[], failures.copies.len() as u64);
+    out.family(
+        "node_missed_copies",
+        "Replicas and named volumes whose scheduled copies fail or are overdue.",
+    )
+    .sample(&[], failures.copies.len() as u64);
     machine(&mut out, &shared);
     apps(&mut out, &coordinated);
     pods(&mut out, &local);

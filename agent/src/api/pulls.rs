@@ -36,8 +36,8 @@ pub(super) async fn pull(
         ApiError(
             ErrorCode::NotFound,
             format!(
-                "refusing to pull the blob: no app that this node knows uses image {manifest} \
-                 with blob {digest}"
+                "cannot pull blob {digest} from the registry: no app that this node knows uses \
+                 image {manifest} with that blob; if the app is new, try again"
             ),
         )
     };

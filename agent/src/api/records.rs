@@ -137,6 +137,7 @@ fn shows(grants: &Grants, key: &str) -> bool {
             Key::App(namespace, _)
             | Key::Config(namespace, _)
             | Key::Sealed(namespace, _)
+            | Key::Volume(namespace, _)
             | Key::Quota(namespace),
         ) => grants.reads(Some(namespace)),
         Some(

@@ -262,7 +262,8 @@ async fn bind(
 
     match std::fs::remove_file(socket) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            return Err(error).with_context(|| format!("cannot replace {}", socket.display()));
+            return Err(error)
+                .with_context(|| format!("cannot replace the API socket {}", socket.display()));
         }
         _ => {}
     }

@@ -1,5 +1,9 @@
 //! The persistent volumes on this node: list, move, copy, restore and delete.
 
+pub(super) mod lock;
+pub(super) mod named;
+pub(super) mod tar;
+
 use std::collections::BTreeMap;
 use std::io;
 
@@ -10,17 +14,21 @@ use axum::response::Json;
 use client::ErrorCode;
 use client::types::{self, FilesOf, RestoreFiles, Volume, VolumeCopy};
 use containers::beneath;
+use events::Event;
 use pods::grants;
 use records::Grants;
-use sched::spec::Demand;
+use sched::spec::{Demand, Features};
+use sched::volume::VolumeRecord;
 use setup::host;
 use storage::reserve;
-use storage::volumes::{self, Data, mark, retention};
+use storage::volumes::mark::{self, Mark, Places};
+use storage::volumes::{self, Data, Owner, retention};
 
+use self::lock::{blocking, detached, replace};
 use super::body::json_body;
 use super::files::{Slot, owner};
 use crate::error::{Answer, ApiError};
-use crate::node::command::{CopyFiles, MoveFiles, ReleaseFiles, TakeFiles};
+use crate::node::command::{CopyFiles, MoveFiles, ReleaseFiles, UnlockFiles};
 use crate::node::{Cluster, LocalPods, Volumes, views};
 use crate::state::ServerState;
 
@@ -38,15 +46,16 @@ fn state_name(state: &mark::State, kept: bool) -> &'static str {
     }
 }
 
-fn note(state: &mark::State) -> String {
+fn note(state: &mark::State, is_named: bool) -> String {
+    let (volumes, were) = if is_named { ("volume", "was") } else { ("volumes", "were") };
     match state {
         mark::State::Live => String::new(),
-        mark::State::MovedOn { to, .. } => format!("old copy; the volumes were moved to {to}"),
+        mark::State::MovedOn { to, .. } => format!("old copy; the {volumes} {were} moved to {to}"),
         mark::State::Arriving { from } | mark::State::Arrived { from } => {
             format!("being received from {from}")
         }
         mark::State::Superseded { reason } => format!("outdated copy, kept on disk: {reason}"),
-        mark::State::Copy { from, .. } => format!("copy of the volumes on {from}"),
+        mark::State::Copy { from, .. } => format!("copy of the {volumes} on {from}"),
         mark::State::Deleted => "deleted; the data is kept for a grace period".into(),
         mark::State::Unknown(state) => {
             format!("volume state {state} was written by a newer version; upgrade the node")
@@ -73,13 +82,19 @@ pub(super) async fn list(
             let hash = data.owner.hash();
             let moving = moving.get(&hash).filter(|_| !kept).cloned();
             let name = data.dir.file_name().map(|name| name.to_string_lossy().into_owned());
+            let is_named = data.owner.is_named();
+            let path = if is_named { data.dir.join(&data.owner.app) } else { data.dir };
             Volume {
                 node: node.clone(),
+                kind: if is_named { "named" } else { "local" }.into(),
+                path: path.display().to_string(),
+                size_bytes: data.mark.bytes,
+                adopted: data.mark.history.adopted,
                 volumes: data.volumes,
                 epoch: data.mark.epoch,
                 state: state_name(&data.mark.state, kept).into(),
                 live: !kept && data.mark.state == mark::State::Live,
-                note: moving.unwrap_or_else(|| note(&data.mark.state)),
+                note: moving.unwrap_or_else(|| note(&data.mark.state, is_named)),
                 fault: failed.get(&hash).filter(|_| !kept).cloned().unwrap_or_default(),
                 written_ms: usage.written_ms,
                 bytes: usage.bytes,
@@ -104,10 +119,10 @@ pub(super) async fn move_on(
     slot: Slot,
     body: Body,
 ) -> Answer<types::MoveFiles> {
-    let types::MoveFiles { to } = json_body(body).await?;
+    let types::MoveFiles { to, .. } = json_body(body).await?;
     let ordered = shared.core.command(MoveFiles { owner: owner(slot)?, to }).await?;
-    let to = ordered.map_err(|error| ApiError::new(ErrorCode::Conflict, error))?;
-    Ok(Json(types::MoveFiles { to: Some(to) }))
+    let (to, group) = ordered.map_err(|error| ApiError::new(ErrorCode::Conflict, error))?;
+    Ok(Json(types::MoveFiles { to: Some(to), group: group.iter().map(Owner::to_string).collect() }))
 }
 
 pub(super) async fn copy(State(shared): State<ServerState>, slot: Slot, body: Body) -> Answer<()> {
@@ -123,7 +138,7 @@ pub(super) async fn files_of(State(shared): State<ServerState>, slot: Slot) -> A
     shared.core.read(move |cluster: &Cluster| views::files_of(cluster, &owner)).await.map(Json)
 }
 
-/// The slots whose volumes would be lost with a node.
+/// The volumes that would be lost with a node.
 pub(super) async fn only_on(
     State(shared): State<ServerState>,
     Path(name): Path<String>,
@@ -136,18 +151,8 @@ pub(super) async fn restore(
     slot: Slot,
     body: Body,
 ) -> Answer<RestoreFiles> {
-    let wanted: RestoreFiles = json_body(body).await?;
-    let owner = owner(slot)?;
-    let named = owner.clone();
-    let may = shared
-        .core
-        .read(move |volumes: &Volumes, cluster: &Cluster, pods: &LocalPods| {
-            volumes.plan_restore(&named, cluster, pods)
-        })
-        .await?;
-    let (places, epoch) = may.map_err(|error| ApiError::new(ErrorCode::Conflict, error))?;
-    let (kept, path) = (wanted.kept.clone(), wanted.path.clone());
-    let granted = path.clone().map(Demand::HostPath);
+    let (wanted, owner) = (json_body::<RestoreFiles>(body).await?, owner(slot)?);
+    let granted = wanted.path.clone().map(Demand::HostPath);
     let features = shared.core.read(|pods: &LocalPods| pods.host.features().clone()).await?;
     if let Some(path) = granted.filter(|path| !path.met(&features)) {
         let (name, fix) = (&shared.name, path.fix());
@@ -156,32 +161,40 @@ pub(super) async fn restore(
             format!("node {name} does not grant access to that host directory: {fix}"),
         ));
     }
-    let state = shared.state.clone();
-    let restored = tokio::task::spawn_blocking(move || match path {
-        Some(path) => {
-            let from = beneath::open(path.as_ref(), &grants::directories(&features));
-            let from = from.map_err(io::Error::other)?;
-            let path = beneath::path_of(&from);
-            volumes::restore_from(&state, &places, &path, epoch, host::wall_ms())
-        }
-        None => {
-            let copy = kept.as_deref().and_then(|kept| places.copy(&mark::Real, kept));
-            if let Some(dir) = copy {
-                let bytes = volumes::disk_usage(&dir).bytes;
-                reserve::check(&state, bytes).map_err(io::Error::other)?;
-            }
-            mark::restore(&mark::Real, &places, kept.as_deref(), epoch, host::wall_ms())
-        }
+    let source = wanted.clone();
+    let restored = detached(async move {
+        let (node, volume) = (shared.clone(), owner.clone());
+        let work = |epoch| async move {
+            let what = format!("node {} cannot restore {}", node.name, volume.subject());
+            let done = blocking(move || restore_files(&node, &volume, &source, &features, epoch));
+            done.await?.map_err(|error| ApiError(ErrorCode::Conflict, format!("{what}: {error}")))
+        };
+        let event = Event::VolumeReceived { pod: owner.to_string(), node: shared.name.to_string() };
+        replace(&shared, &owner, ("being restored", event), work).await
     });
-    let restored = restored.await.map_err(ApiError::interrupted)?;
-    let mark = restored.map_err(|error| {
-        ApiError(
-            ErrorCode::Conflict,
-            format!("node {} cannot restore the volumes of {owner}: {error}", shared.name),
-        )
-    })?;
-    shared.core.patient().command(TakeFiles { owner, mark }).await?;
-    Ok(Json(RestoreFiles { epoch, ..wanted }))
+    Ok(Json(RestoreFiles { epoch: restored.await?, ..wanted }))
+}
+
+/// Makes a copy on this node, or one in a host directory, the live files.
+fn restore_files(
+    shared: &ServerState,
+    owner: &Owner,
+    source: &RestoreFiles,
+    features: &Features,
+    epoch: u64,
+) -> io::Result<Mark> {
+    let (state, places) = (&shared.state, Places::of(&shared.state, owner));
+    if let Some(path) = &source.path {
+        let from = beneath::open(path.as_ref(), &grants::directories(features));
+        let from = from.map_err(io::Error::other)?;
+        volumes::restore_from(state, &places, &beneath::path_of(&from), epoch, host::wall_ms())
+    } else {
+        let kept = source.kept.as_deref();
+        if let Some(dir) = kept.and_then(|kept| places.copy(&mark::Real, kept)) {
+            reserve::check(state, volumes::disk_usage(&dir).bytes).map_err(io::Error::other)?;
+        }
+        mark::restore(&mark::Real, &places, kept, epoch, host::wall_ms())
+    }
 }
 
 #[derive(serde::Deserialize)]
@@ -197,29 +210,47 @@ pub(super) async fn remove(
     Query(Removal { now }): Query<Removal>,
 ) -> Answer<()> {
     let owner = owner(slot)?;
-    let places = shared.core.command(ReleaseFiles { owner: owner.clone() }).await?;
-    let (places, state) =
-        (places.map_err(|error| ApiError::new(ErrorCode::Conflict, error))?, shared.state.clone());
-    let removed = tokio::task::spawn_blocking(move || {
-        let disk = &mark::Real;
-        let mut there = mark::Disk::is_dir(disk, &places.home());
-        mark::set_aside(disk, &places, mark::State::Deleted, host::wall_ms())?;
-        if now {
-            there |= mark::discard_retained(disk, &places)?;
-            volumes::sweep(&state)?;
+    let removed = detached(async move {
+        let volume = owner.clone();
+        let record = move |cluster: &Cluster| cluster.sched.volume_record(&volume).cloned();
+        let record = shared.core.read(record).await?;
+        shared.core.command(ReleaseFiles { owner: owner.clone() }).await??;
+        let (state, volume) = (shared.state.clone(), owner.clone());
+        let removed = blocking(move || remove_files(&state, &volume, record.as_ref(), now)).await;
+        shared.core.patient().command(UnlockFiles { owner: owner.clone(), new: None }).await?;
+        let what = if owner.is_named() { "copy of volume" } else { "volumes of" };
+        match removed? {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(ApiError(
+                ErrorCode::NotFound,
+                format!("node {} has no {what} {owner}", shared.name),
+            )),
+            Err(error) => Err(ApiError(
+                ErrorCode::Internal,
+                format!("cannot delete {}: {error}", owner.subject()),
+            )),
         }
-        Ok::<_, std::io::Error>(there)
     });
-    match removed.await {
-        Ok(Ok(true)) => Ok(Json(())),
-        Ok(Ok(false)) => Err(ApiError(
-            ErrorCode::NotFound,
-            format!("node {} has no volumes of {owner}", shared.name),
-        )),
-        Ok(Err(error)) => Err(ApiError(
-            ErrorCode::Internal,
-            format!("cannot delete the volumes of {owner}: {error}"),
-        )),
-        Err(error) => Err(ApiError::interrupted(error)),
+    removed.await.map(Json)
+}
+
+/// Returns false if there was nothing to delete.
+fn remove_files(
+    state: &std::path::Path,
+    owner: &Owner,
+    record: Option<&VolumeRecord>,
+    now: bool,
+) -> io::Result<bool> {
+    let (disk, places) = (&mark::Real, Places::of(state, owner));
+    let mut there = mark::Disk::is_dir(disk, &places.home());
+    if let Some(record) = record {
+        // The record's retention may be newer than the mark's.
+        mark::resize(disk, &places, record.size_bytes, record.retain_ms)?;
     }
+    mark::set_aside(disk, &places, mark::State::Deleted, host::wall_ms())?;
+    if now {
+        there |= mark::discard_retained(disk, &places)?;
+        volumes::sweep(state)?;
+    }
+    Ok(there)
 }

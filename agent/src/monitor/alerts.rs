@@ -86,8 +86,8 @@ async fn observe(
         let summary = format!("{node} is unhealthy\n{}", failures.conditions.join("\n"));
         problems.insert(id(CONDITION, node), summary);
     }
-    for (Owner { namespace, app, slot }, reasons) in failures.copies {
-        let subject = format!("{namespace}/{app}.{slot}");
+    for (owner, reasons) in failures.copies {
+        let subject = copy_subject(&owner);
         let summary = format!("scheduled volume copies of {subject} on {node} fail or are overdue");
         problems.insert(id(COPY, &subject), summary);
         details.insert(id(COPY, &subject), reasons);
@@ -156,13 +156,27 @@ fn observer<'a>(
     match id.name.as_str() {
         CERTIFICATE => hosts.get(id.subject.as_str())?.nodes.first().map(String::as_str),
         CONDITION | DISK => Some(&id.subject),
-        COPY => {
-            let (namespace, pod) = id.subject.split_once('/')?;
-            let (app, slot) = pod.rsplit_once('.')?;
-            let owner = Owner::named(namespace.into(), app.into(), slot.parse().ok()?).ok()?;
-            metrics::copying_node(cluster, &owner)
-        }
+        COPY => metrics::copying_node(cluster, &copy_owner(&id.subject)?),
         _ => None,
+    }
+}
+
+/// `NAMESPACE/APP.SLOT`, or `NAMESPACE/NAME` for a named volume.
+fn copy_subject(owner: &Owner) -> String {
+    let Owner { namespace, app, slot } = owner;
+    if owner.is_named() {
+        format!("{namespace}/{app}")
+    } else {
+        format!("{namespace}/{app}.{slot}")
+    }
+}
+
+/// The inverse of [`copy_subject`].
+fn copy_owner(subject: &str) -> Option<Owner> {
+    let (namespace, name) = subject.split_once('/')?;
+    match name.rsplit_once('.') {
+        Some((app, slot)) => Some(Owner::replica(namespace, app, slot.parse().ok()?)),
+        None => Some(Owner::named(namespace, name)),
     }
 }
 
@@ -201,4 +215,18 @@ async fn body(
         "status": status, "alert": due.name, "subject": due.subject,
         "flock": flock, "text": text, "why": details.get(&due.id()).unwrap_or(&why),
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_subject_of_a_copy_alert_names_its_volumes() {
+        let owners = [Owner::replica("default", "db", 2), Owner::named("default", "db")];
+        assert_eq!(owners.each_ref().map(copy_subject), ["default/db.2", "default/db"]);
+        for owner in owners {
+            assert_eq!(copy_owner(&copy_subject(&owner)), Some(owner));
+        }
+    }
 }

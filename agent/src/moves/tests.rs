@@ -15,26 +15,8 @@ fn owner() -> Owner {
 fn with_files(options: &Options<'_>) -> Rig {
     let mut rig = Rig::with(options);
     rig.up(&kv(""), 1);
-    let places = owner().places(&rig.dir.join("state"));
-    let parsed = sched::Spec::parse(&kv(""), "spec").unwrap();
-    volumes::begin(&places, 1, &parsed).unwrap();
-    std::fs::create_dir(places.home().join("data")).unwrap();
-    std::fs::write(places.home().join("data/file"), "dear").unwrap();
+    rig.write_local_volume(&owner());
     rig
-}
-
-/// Runs the move threads until all orders are done.
-fn run_orders(rig: &mut Rig) {
-    let config = &rig.cluster().config;
-    let tls = identity::tls::client(&config.credentials, "node").unwrap();
-    let mover = Mover { core: rig.shared.core.patient(), tls, state: config.state.clone() };
-    while let Ok(order) = rig.moves.try_recv() {
-        let mover = mover.clone();
-        let working = std::thread::spawn(move || mover.run(order));
-        rig.until("the order is done", |_| working.is_finished());
-        working.join().unwrap();
-    }
-    rig.settle();
 }
 
 #[test]
@@ -42,13 +24,13 @@ fn a_move_to_a_node_that_does_not_answer_changes_nothing() {
     let mut rig = with_files(&Options::default());
     rig.peer("n2", &[]);
     rig.command(MoveFiles { owner: owner(), to: Some("n2".into()) }).unwrap();
-    run_orders(&mut rig);
+    rig.run_orders();
     let events = rig.events();
     assert!(events.contains("kv.0: cannot move the volumes of kv.0; they stay "), "{events}");
     assert!(events.contains("127.0.0.2:7402"), "who was asked: {events}");
     assert!(rig.pods().iter().any(|pod| pod.ready && pod.node == "n1"));
     assert!(rig.pod("kv.0").asked.is_empty(), "its pod was never asked to end");
-    let home = owner().places(&rig.dir.join("state")).home();
+    let home = Places::of(&rig.dir.join("state"), &owner()).home();
     let mark = mark::read(&Real, &home).unwrap().unwrap();
     assert_eq!((mark.state, mark.epoch), (State::Live, 1));
 }
@@ -70,9 +52,7 @@ fn a_running_pod_is_copied_after_its_hook() {
         [(3, "`dump` failed in kv.0: non-zero exit status"), (0, "volumes of kv.0 copied to")]
     {
         rig.command(CopyFiles { owner: owner(), copy: copy() }).unwrap();
-        let state = rig.cluster().config.state.clone();
-        let tls = identity::tls::client(&rig.cluster().config.credentials, "node").unwrap();
-        let mover = Mover { core: rig.shared.core.patient(), tls, state };
+        let mover = rig.mover();
         let order =
             rig.moves.try_iter().find(|order| matches!(order.what, Action::Copy(_))).unwrap();
         let working = std::thread::spawn(move || mover.run(order));
@@ -88,7 +68,7 @@ fn a_running_pod_is_copied_after_its_hook() {
     }
     // Without cgroups the pod cannot be frozen, so no consistent copy is possible.
     rig.command(CopyFiles { owner: owner(), copy: Copy { run: Vec::new(), ..copy() } }).unwrap();
-    run_orders(&mut rig);
+    rig.run_orders();
     assert!(rig.events().contains("cannot make a consistent copy while kv.0 is running"));
     let mut copies = Vec::new();
     let mut dirs = vec![backup.clone()];
@@ -110,13 +90,9 @@ fn a_running_pod_is_copied_after_its_hook() {
 fn superseded_volumes_are_set_aside_and_old_copies_removed() {
     let mut rig = with_files(&Options::default());
     let state = rig.dir.join("state");
-    let send = |rig: &Rig, what| {
-        let tls = identity::tls::client(&rig.cluster().config.credentials, "node").unwrap();
-        let mover = Mover { core: rig.shared.core.patient(), tls, state: state.clone() };
-        mover.run(Order { owner: owner(), what });
-    };
+    let send = |rig: &Rig, what| rig.mover().run(Order { owner: owner(), what });
     send(&rig, Action::Supersede { reason: "another node began the slot at the same time" });
-    let home = owner().places(&state).home();
+    let home = Places::of(&state, &owner()).home();
     assert!(!home.exists());
     let kept = volumes::list_retained(&state);
     assert_eq!(std::fs::read_to_string(kept[0].dir.join("data/file")).unwrap(), "dear");
@@ -126,7 +102,7 @@ fn superseded_volumes_are_set_aside_and_old_copies_removed() {
     std::fs::create_dir_all(home.join("data")).unwrap();
     send(&rig, Action::Discard);
     assert!(home.exists(), "files that came back before the order's turn are the slot's own");
-    mark::hand_over(&Real, &owner().places(&state), "n2", 2, 1).unwrap();
+    mark::hand_over(&Real, &Places::of(&state, &owner()), ("n2", 2), Vec::new(), 1).unwrap();
     send(&rig, Action::Discard);
     assert!(!home.exists() && volumes::list_retained(&state).len() == 1);
     rig.settle();

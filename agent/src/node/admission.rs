@@ -1,14 +1,17 @@
 //! Admission of records that operators sign and submit at this node. Gossip checks the signature
 //! and the signer's rights; the content is checked here.
 
+mod volumes;
+
 use client::invited::Admission;
 use client::types::{Adopt, SubmitResponse};
 use events::Event;
 use identity::hex;
 use imagefs::ImageRecord;
 use records::{Key, KeyRecord, Submission, Writer, chunks, is_self_describing};
-use sched::Spec;
 use sched::spec::Allow;
+use sched::volume::VolumeRecord;
+use sched::{Owner, Spec};
 use tokio::sync::oneshot;
 
 use super::services::conflicts;
@@ -62,7 +65,8 @@ fn check(
     let body = record.body.as_deref();
     match (Key::parse(key), body) {
         (Some(Key::App(namespace, app)), Some(body)) => {
-            let wiring::App { submission, images: named, .. } = wiring::read(namespace, app, body)?;
+            let wiring::App { submission, spec, images: named, .. } =
+                wiring::read(namespace, app, body)?;
             let mut digests = named.values().map(|image| image.manifest_digest.to_string());
             if let Some(denial) =
                 digests.find_map(|digest| images.denial(namespace, &digest, cluster))
@@ -73,12 +77,18 @@ fn check(
                 let diagnostics = diagnostics.iter().map(ToString::to_string).collect();
                 return Err(Error::InvalidSpec { diagnostics });
             }
+            if !submission.stopped {
+                volumes::check_mounts(&spec, cluster)?;
+            }
             conflicts::check((namespace, app), &submission, cluster, network)
         }
         (Some(Key::App(namespace, app)), None) => {
             let known = cluster.apps.contains_key(&(namespace.to_owned(), app.to_owned()));
             let none = || Error::AppNotFound { namespace: namespace.into(), app: app.into() };
             known.then_some(()).ok_or_else(none)
+        }
+        (Some(Key::Volume(namespace, name)), _) => {
+            volumes::check_record(&Owner::named(namespace, name), &record, cluster)
         }
         (Some(Key::ImageName(reference)), Some(body)) => match ImageRecord::decode(body) {
             Ok(image) if image.reference == reference => Ok(()),
@@ -163,7 +173,10 @@ pub(super) fn audit_action(record: &gossip::Record, cluster: &Cluster) -> Option
     };
     let (mut before, mut after) = (0, 0);
     let key = Key::parse(&record.key)?;
-    let (mut verb, what) = key.audit_entry(record.body.is_none())?;
+    let deletes = |body: &[u8]| {
+        matches!(key, Key::Volume(..)) && VolumeRecord::decode(body).is_ok_and(|new| new.deleted)
+    };
+    let (mut verb, what) = key.audit_entry(record.body.as_deref().is_none_or(deletes))?;
     if matches!(key, Key::App(..)) {
         let (old, new) = (old.as_ref().and_then(read), read(record));
         before = old.as_ref().map_or(0, |old| old.generation);

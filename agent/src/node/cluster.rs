@@ -20,7 +20,7 @@ use imagefs::ImageRecord;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use records::{Key, Keyring, NodeLabels, SiteSettings, chunks};
-use sched::spec::defaults;
+use sched::spec::{Demand, VOLUMES_LEVEL, defaults};
 use sched::{NodeRecord, Sched};
 use setup::config::NodeConfig;
 use setup::host::{self, Clock};
@@ -474,6 +474,18 @@ impl Cluster {
         (!old.is_empty()).then(|| old.join(", "))
     }
 
+    /// Refuses `what` while a node lacks named volumes: it could not read the specs that use them,
+    /// and might still coordinate their apps.
+    pub(crate) fn check_volume_support(&self, what: &str) -> Result<(), Error> {
+        let demand = Demand::Volumes(VOLUMES_LEVEL);
+        let old = self.nodes.iter().filter(|(_, record)| !demand.met(&record.features));
+        let old: Vec<&str> = old.map(|(name, _)| name.as_str()).collect();
+        if old.is_empty() {
+            return Ok(());
+        }
+        Err(Error::VolumesUnsupported { what: what.to_owned(), nodes: old.join(", ") })
+    }
+
     /// The flock's settings as a site; the default if there are none.
     pub(super) fn site_settings(&self) -> SiteSettings {
         let record = self.gossip().get(&Key::Sites.to_string());
@@ -495,7 +507,7 @@ impl Cluster {
         let spec = self.sched.spec_of(namespace, app)?;
         let wanted = !stored.envelope.stopped && spec.replicas > 0 && spec.drain_ms > 0;
         // No other replica can take over from the only one that has the volumes.
-        (wanted && (!spec.has_data() || spec.replicas > 1)).then_some(spec)
+        (wanted && (!spec.is_exclusive() || spec.replicas > 1)).then_some(spec)
     }
 
     /// The signed records under a key prefix, including tombstones.

@@ -8,10 +8,9 @@
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use client::invited::Admission;
-use client::types::{Adopt, Image, SubmitResponse};
+use client::types::{Adopt, CreateVolume, Image, SubmitResponse};
 use containers::shim::ExecId;
 use events::Event;
 use fetch::registry::known::RegistryAccess;
@@ -21,18 +20,20 @@ use pods::cdi::Inventory;
 use sched::Input;
 use sched::autoscale::Load;
 use sched::rebalance::Move;
+use sched::spec::Volume;
 use setup::upgrade::Order;
 use storage::volumes::Owner;
-use storage::volumes::mark::{Mark, Places};
+use storage::volumes::mark::Mark;
 use storage::volumes::retention::LastCopy;
-use storage::volumes::slots::Copy;
+use storage::volumes::slots::{Copy, MovePlan};
 use tokio::sync::{oneshot, watch};
 
 use super::cluster::AppKey;
 use super::pods::sessions::Answer;
+use super::volumes::hook_request;
 use super::{
-    AttachSession, CopyTarget, Error, ExecRequest, ExecSession, MoveTarget, Node, TransferError,
-    admission,
+    AttachSession, CopyTarget, CreationResult, Error, ExecRequest, ExecSession, MoveTarget, Node,
+    TransferError, admission,
 };
 use crate::audit::AuditAction;
 
@@ -152,39 +153,67 @@ commands! { n:
     RefreshPod { namespace: String, pod: String } -> Result<Option<Answer<()>>, Error>
         = n.pods.refresh(&namespace, &pod);
 
-    /// Prepares to receive a slot's volumes, or a copy of them, from another node.
-    ExpectFiles { owner: Owner, from: String, epoch: u64, copy: bool }
-        -> Result<(Places, Arc<sched::Spec>), Error>
+    /// Prepares to receive volumes, or a copy of them, from another node.
+    ExpectFiles { owner: Owner, from: String, epoch: u64, copy: bool } -> Result<Vec<Volume>, Error>
         = n.volumes.expect(&owner, (&from, epoch), copy, &n.cluster, &n.pods, &mut n.out);
     /// Takes ownership of volumes that have arrived.
-    TakeFiles { owner: Owner, mark: Mark } -> () = if n.volumes.take(&owner, mark, &mut n.out) {
+    TakeFiles { owner: Owner, mark: Mark } -> () = if n.volumes.received(&owner, mark, &mut n.out) {
         n.pump();
     };
-    MoveFiles { owner: Owner, to: Option<String> } -> Result<String, Error>
+    MoveFiles { owner: Owner, to: Option<String> } -> Result<(String, Vec<Owner>), Error>
         = n.volumes.order_move(&owner, to.as_deref(), &n.cluster, &n.pods);
     CopyFiles { owner: Owner, copy: Copy } -> Result<(), Error>
         = n.volumes.order_copy(&owner, copy, &n.cluster, &n.pods);
-    /// Keeps a slot's volumes here while a client reads them.
+    /// A move thread takes up a copy.
+    BeginCopy { owner: Owner, to: String } -> Result<CopyTarget, Error>
+        = n.volumes.begin_copy(&owner, &to, &n.cluster, &n.pods, &mut n.out);
+    /// Keeps volumes here while a client reads them, until [`UnlockFiles`].
     BeginExport { owner: Owner, to: String } -> Result<CopyTarget, Error>
-        = n.volumes.begin_export(&owner, &to, &n.pods);
-    EndExport { owner: Owner } -> () = n.volumes.end_export(&owner);
-    /// Releases a slot's volumes for deletion.
-    ReleaseFiles { owner: Owner } -> Result<Places, Error>
+        = n.volumes.begin_export(&owner, &to, &n.cluster, &n.pods, &mut n.out);
+    /// Keeps pods away from volumes until [`UnlockFiles`], and returns the epoch for new files.
+    LockFiles { owner: Owner, status: &'static str } -> Result<u64, Error>
+        = n.volumes.lock(&owner, status, &n.cluster, &n.pods, &mut n.out);
+    /// Forgets volumes and locks them for deletion, until [`UnlockFiles`].
+    ReleaseFiles { owner: Owner } -> Result<(), Error>
         = n.volumes.release(&owner, &n.cluster, &n.pods, &mut n.out);
+    /// Ends a lock or an export, with the files that were put in place meanwhile and their event.
+    UnlockFiles { owner: Owner, new: Option<(Mark, Event)> } -> () = {
+        n.volumes.unlock(&owner, new, &mut n.out);
+        n.pump();
+    };
+
+    /// Starts the poll for a named volume. [`EndCreation`] must follow.
+    BeginCreation { owner: Owner, request: CreateVolume } -> Result<(), Error> = {
+        let Node { volumes, machine, cluster, pods, out, .. } = n;
+        volumes.begin_creation(&owner, &request, machine, cluster, pods, out)
+    };
+    EndCreation { owner: Owner, result: CreationResult } -> () = {
+        n.volumes.end_creation(&owner, result, &mut n.cluster, &mut n.out);
+        n.pump();
+    };
+    EndResize { owner: Owner, result: Result<Mark, storage::volumes::Error> } -> ()
+        = n.volumes.end_resize(&owner, result, &n.cluster, &mut n.out);
 
     BeginMove { owner: Owner, to: String } -> Result<MoveTarget, Error>
         = n.volumes.begin_move(&owner, &to, &n.cluster, &n.pods, &mut n.out);
     MoveProgress { owner: Owner, progress: String } -> ()
-        = n.volumes.set_progress(&owner, progress);
-    /// Stops a pod so that its volumes no longer change.
-    StopForMove { owner: Owner } -> oneshot::Receiver<()>
-        = n.volumes.stop_for_move(&owner, &n.pods, &mut n.out);
-    /// The mark on disk now names another node as the owner.
-    HandOver { owner: Owner, to: String, epoch: u64 } -> ()
-        = n.volumes.handed_over(&owner, &to, epoch, &mut n.out);
-    /// Ends a move, with its event if it succeeded.
-    EndMove { owner: Owner, result: Result<Event, TransferError> } -> ()
-        = n.volumes.end_move(&owner, result, &n.cluster, &n.pods, &mut n.out);
+        = n.volumes.set_progress(&owner, &progress);
+    /// Stops the pods of a moving group, so that its volumes no longer change.
+    StopForMove { owner: Owner } -> Result<oneshot::Receiver<()>, Error> = {
+        let stopped = n.volumes.stop_for_move(&owner, &n.cluster, &n.pods, &mut n.out);
+        // Coordinators must learn that the volumes are frozen before they miss the pods.
+        n.publish_record();
+        stopped
+    };
+    /// The mark of one owner of the plan now names the target.
+    HandOver { owner: Owner, plan: MovePlan } -> ()
+        = n.volumes.handed_over(&owner, &plan, &mut n.out);
+    /// Ends a move, with an event for each owner if it succeeded.
+    EndMove { owner: Owner, result: Result<Vec<(Owner, Event)>, TransferError> } -> () = {
+        n.volumes.end_move(&owner, result, &n.cluster, &n.pods, &mut n.out);
+        // Coordinators must know where the volumes are before they replace the pods.
+        n.publish_record();
+    };
     /// The target of a move reports that it does not have the volumes.
     MoveRejected { owner: Owner, to: String } -> ()
         = n.volumes.move_rejected(&owner, &to, &n.cluster, &n.pods, &mut n.out);
@@ -193,7 +222,7 @@ commands! { n:
     /// Runs the hook that prepares a volume for a copy.
     RunBeforeCopy { owner: Owner, volume: String, argv: Vec<String>, stdio: [OwnedFd; 3] }
         -> Result<ExecSession, Error>
-        = n.pods.exec(super::volumes::hook_request(&owner, &volume, argv, stdio, &n.cluster)?);
+        = n.pods.exec(hook_request(&owner, &volume, argv, stdio, &n.cluster, &n.pods)?);
     /// Ends a copy, with its event if it succeeded. An empty `volume` means all of them.
     EndCopy { owner: Owner, volume: String, result: Result<(LastCopy, Event), TransferError> } -> ()
         = n.volumes.end_copy(&owner, &volume, result, &n.cluster, &n.pods, &mut n.out);

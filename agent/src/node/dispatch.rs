@@ -65,8 +65,8 @@ impl Node {
         let Self { cluster, network, pods, images, volumes, out, .. } = self;
         let values = values::resolve(&claim.spec, cluster)?;
         let addr = network.allocate_address(cluster)?;
-        let epoch =
-            volumes.claim(&claim, out).inspect_err(|_| network.release_address(addr, cluster))?;
+        let epoch = volumes.claim(&claim, cluster, pods, out);
+        let epoch = epoch.inspect_err(|_| network.release_address(addr, cluster))?;
         pods.start(images.for_this_platform(claim), addr, epoch, values, cluster, out);
         Ok(())
     }
@@ -148,6 +148,7 @@ impl Node {
             Some(
                 Key::App(..)
                 | Key::Rollout(..)
+                | Key::Volume(..)
                 | Key::Monitor
                 | Key::Ingress
                 | Key::Link(..)
@@ -236,7 +237,12 @@ impl Shell for Node {
     }
 
     fn stop(&mut self, claim: String, grace_ms: u64) {
-        let drain_ms = self.pods.drain_ms(&claim, &self.cluster);
+        // All replicas stop for the move of a named volume, so none could take over connections.
+        let is_shared = self.pods.get(&claim).is_some_and(|pod| !pod.record().volumes.is_empty());
+        let drain_ms = match is_shared && self.volumes.is_stopping_for_move(&claim) {
+            true => 0,
+            false => self.pods.drain_ms(&claim, &self.cluster),
+        };
         self.pods.step(pods::Input::Stop { claim, grace_ms, drain_ms }, &mut self.out);
     }
 
@@ -257,7 +263,9 @@ impl Shell for Node {
     }
 
     fn pods(&self) -> (usize, usize) {
-        let movable = self.pods.iter().filter(|(_, pod)| !pod.record().daemon).count();
+        // Named volumes stay on a node that shuts down, and their pods with them.
+        let records = self.pods.iter().map(|(_, pod)| pod.record());
+        let movable = records.filter(|pod| !pod.daemon && pod.volumes.is_empty()).count();
         (self.pods.count(), movable)
     }
 

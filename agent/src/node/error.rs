@@ -5,6 +5,8 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use client::ErrorCode;
+use sched::VolumeError;
+use sched::spec::units::show_size;
 use storage::volumes::Owner;
 use storage::volumes::slots::SlotError;
 
@@ -32,7 +34,10 @@ pub(crate) enum Error {
          write it; see `quelea operator ls`"
     )]
     Untrusted { key: String, writer: String },
-    #[error("{key} is not a record that operators can write to the cluster state")]
+    #[error(
+        "{key} is not a record that operators can write to the cluster state; if `quelea` is newer \
+         than this node, upgrade the node"
+    )]
     NotWritable { key: String },
     #[error("cannot store {key}: {error}")]
     LogFailed { key: String, error: Box<gossip::Error> },
@@ -47,7 +52,8 @@ pub(crate) enum Error {
     #[error("{}", .diagnostics.join("\n"))]
     InvalidSpec { diagnostics: Vec<String> },
     #[error(
-        "{key}: network rules are limited to {} bytes, but these have {bytes}",
+        "{key}: network rules are limited to {} bytes, but these have {bytes}; shorten the `from` \
+         and `to` lists",
         gossip::BODY_MAX_BYTES
     )]
     RulesTooLarge { key: String, bytes: usize },
@@ -91,7 +97,7 @@ pub(crate) enum Error {
     // Images.
     #[error(transparent)]
     InvalidImage(Box<imagefs::Error>),
-    #[error("image name mismatch: the submitted image record describes {actual}, not {expected}")]
+    #[error("image name mismatch: the metadata submitted for {expected} describes image {actual}")]
     ImageNameMismatch { expected: String, actual: String },
     #[error("no image {reference} in this flock; see `quelea image ls`")]
     ImageNameNotFound { reference: String },
@@ -116,7 +122,10 @@ pub(crate) enum Error {
     PrivateImage { origin: String, owner: String, namespace: String },
     #[error("image {digest} is unknown to the flock; import it with `quelea image import`")]
     ImageRecordMissing { digest: String },
-    #[error("cannot fetch image {digest} yet: {} other fetches are queued", fetch::ORDERS_MAX)]
+    #[error(
+        "cannot fetch image {digest} yet: {} other fetches are queued; try again later",
+        fetch::ORDERS_MAX
+    )]
     FetchQueueFull { digest: String },
     #[error("{}", events::Condition::ImageFetcherStopped {})]
     FetcherStopped,
@@ -126,7 +135,7 @@ pub(crate) enum Error {
     NodeNotFound { asked: String, node: String },
     #[error("{node} is not a live node; see `quelea nodes`")]
     NodeNotLive { node: String },
-    #[error("node {node} has not published its API address yet")]
+    #[error("node {node} has not published its API address yet; try again in a few seconds")]
     NoApiAddress { node: String },
     #[error("node {node} cannot evict itself: send the request to another node with --node")]
     SelfEviction { node: String },
@@ -138,7 +147,7 @@ pub(crate) enum Error {
     InvalidInvite { node: String, error: Box<identity::Error> },
     #[error("the invite has a format that this node does not support; upgrade the node")]
     InviteUnsupported,
-    #[error("the invite cannot be used: the node key that it authorizes is invalid: {error}")]
+    #[error("the invite's node key is invalid: {error}; create a new invite with `quelea invite`")]
     InviteKeyInvalid { error: String },
     #[error(
         "the invite for {name} expired {minutes} min ago by the clock of {node}; create a new one \
@@ -186,7 +195,7 @@ pub(crate) enum Error {
     // Pods.
     #[error("{namespace}/{pod} does not run on {node}; see `quelea ps`")]
     PodNotFound { namespace: String, pod: String, node: String },
-    #[error("pod {pod} (id {claim}) does not run on {node}")]
+    #[error("pod {pod} (id {claim}) does not run on {node}; see `quelea ps`")]
     PodIdNotFound { pod: String, claim: String, node: String },
     #[error("{pod} is not running yet; see `quelea ps`")]
     PodNotRunning { pod: String },
@@ -207,13 +216,13 @@ pub(crate) enum Error {
          {namespace}/{name}`"
     )]
     ValueNotFound { kind: &'static str, namespace: String, name: String },
-    #[error("the {kind} {namespace}/{name} has not been fully replicated to this node yet")]
+    #[error("{kind} {namespace}/{name} has not been fully replicated to this node yet; try again")]
     ValueIncomplete { kind: &'static str, namespace: String, name: String },
-    #[error("this node has no pod subnet yet")]
+    #[error("cannot give the pod an IP address: this node has no pod subnet yet")]
     NoPodSubnet,
     #[error(transparent)]
     PodAddress(Box<netshim::Error>),
-    #[error("the node is busy: {} pod operations are queued", pods::worker::JOBS_MAX)]
+    #[error("the node is busy: {} pod operations are queued; try again", pods::worker::JOBS_MAX)]
     WorkerBusy,
     #[error("{}", events::Condition::WorkerStopped {})]
     WorkerStopped,
@@ -225,6 +234,53 @@ pub(crate) enum Error {
     NotGranted { node: String, needed: sched::spec::Demand },
     #[error("no container of {owner} mounts the volume {volume}")]
     VolumeNotMounted { owner: Owner, volume: String },
+    #[error("app {app}, whose spec has the command, has no ready pod; see `quelea why {app}`")]
+    NoPodForHook { app: String },
+    /// A named volume cannot be placed or created.
+    #[error(transparent)]
+    NewVolume(Box<VolumeError>),
+    #[error("volume {owner} not found; see `quelea volume ls`")]
+    VolumeNotFound { owner: Owner },
+    #[error("invalid volume or namespace name {name:?}: use at most 63 of a-z, 0-9 and -")]
+    InvalidVolumeName { name: String },
+    #[error(
+        "cannot use {what}: the older build on {nodes} does not support named or scratch volumes, \
+         `subpath` or `fs_group`; run `quelea upgrade --all` first, or `quelea forget` nodes that \
+         are gone"
+    )]
+    VolumesUnsupported { what: String, nodes: String },
+    #[error(
+        "app {app} cannot mount volume {volume}: it does not exist, or is not shared with \
+         namespace {namespace}; an operator of its namespace can share it with `quelea volume \
+         create {volume} --share-with {namespace}`"
+    )]
+    VolumeNotShared { app: String, volume: String, namespace: String },
+    #[error(
+        "the record of volume {owner} cannot be removed; delete the volume with `quelea volume rm \
+         {owner}`"
+    )]
+    VolumeTombstone { owner: Owner },
+    #[error(
+        "volume {owner} was changed concurrently: the request is for version {epoch}, but the \
+         volume has version {known}; check `quelea volume inspect {owner}`, then retry"
+    )]
+    StaleVolume { owner: Owner, epoch: u64, known: u64 },
+    #[error(
+        "cannot change volume {owner}: node {node} does not reach a majority of the flock, and \
+         may not know the volume's latest state; retry when more nodes are back, see `quelea nodes`"
+    )]
+    VolumeNeedsMajority { owner: Owner, node: String },
+    #[error(
+        "volume {owner} needs {}, but node {node} has only {} for it; choose a smaller size or \
+         another node, or free space with `quelea volume rm`",
+        show_size(*.size_bytes),
+        show_size(*.free_bytes)
+    )]
+    NoDiskSpace { node: String, owner: Owner, size_bytes: u64, free_bytes: u64 },
+    #[error("node {node} creates no volumes while it shuts down or is in maintenance; retry")]
+    TakesNoVolumes { node: String },
+    #[error("node {node} does not have the current volumes of {replica}; see `quelea volume ls`")]
+    NothingToAdopt { node: String, replica: Owner },
 }
 
 impl Error {
@@ -244,9 +300,14 @@ impl Error {
             | InviteKeyInvalid { .. }
             | InvalidAvailability { .. }
             | InvalidPowerAction { .. }
+            | InvalidVolumeName { .. }
+            | VolumeTombstone { .. }
             | InvalidAdoption(_) => ErrorCode::InvalidRequest,
             InvalidSubmission(_) | InvalidApp(_) | InvalidSpec { .. } => ErrorCode::InvalidSpec,
-            Untrusted { .. } | TraceForbidden { .. } | PrivateImage { .. } => ErrorCode::Forbidden,
+            Untrusted { .. }
+            | TraceForbidden { .. }
+            | PrivateImage { .. }
+            | VolumeNotShared { .. } => ErrorCode::Forbidden,
             InvalidInvite { .. } | InviteUnsupported => ErrorCode::InvalidInvite,
             AppNotFound { .. }
             | AddressNotFound { .. }
@@ -258,6 +319,8 @@ impl Error {
             | PodNotFound { .. }
             | PodIdNotFound { .. }
             | ContainerNotFound { .. }
+            | VolumeNotFound { .. }
+            | NothingToAdopt { .. }
             | ValueNotFound { .. } => ErrorCode::NotFound,
             ChunksMissing { .. }
             | PublishConflict { .. }
@@ -278,10 +341,23 @@ impl Error {
             | Attach { .. }
             | Volume(_)
             | NotGranted { .. }
+            | NoPodForHook { .. }
+            | TakesNoVolumes { .. }
             | VolumeNotMounted { .. } => ErrorCode::Conflict,
-            StaleRevision { .. } => ErrorCode::StaleRevision,
+            NewVolume(error) => match **error {
+                VolumeError::UnknownNode { .. } => ErrorCode::NotFound,
+                VolumeError::NoMajority { .. } => ErrorCode::Unavailable,
+                VolumeError::SizeRequired { .. } => ErrorCode::InvalidRequest,
+                VolumeError::NoNode { .. } | VolumeError::OverQuota { .. } => {
+                    ErrorCode::InsufficientStorage
+                }
+                _ => ErrorCode::Conflict,
+            },
+            StaleRevision { .. } | StaleVolume { .. } => ErrorCode::StaleRevision,
             ServiceAddressTaken { .. } => ErrorCode::AddressInUse,
-            ChunksUnsupported { .. } | HostsUnsupported { .. } => ErrorCode::UpgradeRequired,
+            ChunksUnsupported { .. } | HostsUnsupported { .. } | VolumesUnsupported { .. } => {
+                ErrorCode::UpgradeRequired
+            }
             LogFailed { .. }
             | IngressAuthority(_)
             | FetcherStopped
@@ -295,10 +371,11 @@ impl Error {
             | NoApiAddress { .. }
             | TooManySessions { .. }
             | ValueIncomplete { .. }
+            | VolumeNeedsMajority { .. }
             | NoPodSubnet
             | PodAddress(_)
             | WorkerBusy => ErrorCode::Unavailable,
-            MapFull { .. } => ErrorCode::InsufficientStorage,
+            MapFull { .. } | NoDiskSpace { .. } => ErrorCode::InsufficientStorage,
         }
     }
 }
@@ -306,6 +383,12 @@ impl Error {
 impl From<SlotError> for Error {
     fn from(error: SlotError) -> Self {
         Self::Volume(error.into())
+    }
+}
+
+impl From<VolumeError> for Error {
+    fn from(error: VolumeError) -> Self {
+        Self::NewVolume(error.into())
     }
 }
 
@@ -321,7 +404,7 @@ impl From<Error> for ApiError {
     }
 }
 
-/// Why a move or a copy of volumes failed. The volumes still belong to this node.
+/// Why a move or a copy of volumes failed. Those not handed over still belong to this node.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TransferError {
     /// This node refuses the transfer.
@@ -334,16 +417,16 @@ pub(crate) enum TransferError {
     TargetDead { node: String },
     #[error("{}: {error}", .path.display())]
     Io { path: PathBuf, error: io::Error },
-    #[error("cannot record the copy in the volume's metadata: {0}")]
+    #[error("cannot write the volume's metadata for the copy: {0}; check the node's disk")]
     Mark(io::Error),
-    #[error("the transfer thread failed: {0}")]
+    #[error("internal error: the volume transfer thread failed: {0}")]
     Thread(#[from] tokio::task::JoinError),
     #[error("the move was cancelled before the pod had stopped")]
     Cancelled,
     #[error("the agent is stopping")]
     AgentStopping,
     /// `cause` is the hook's last line of output, or why it did not run.
-    #[error("the pre-copy command `{program}` failed in {owner}: {cause}")]
+    #[error("the pre-copy command `{program}` failed {} {owner}: {cause}", hook_place(.owner))]
     Hook { program: String, owner: Owner, cause: String },
     #[error(
         "cannot make a consistent copy while {owner} is running: its volumes cannot be \
@@ -352,4 +435,14 @@ pub(crate) enum TransferError {
          its spec"
     )]
     Snapshot { owner: Owner, error: io::Error },
+    #[error(
+        "cannot make a consistent copy of volume {owner} while pods write to it: it cannot be \
+         snapshotted ({error}); stop the apps that `quelea volume inspect {owner}` lists, or have \
+         them write a dump into a separate volume and copy that with `copy.run` in the spec"
+    )]
+    NamedSnapshot { owner: Owner, error: io::Error },
+}
+
+fn hook_place(owner: &Owner) -> &'static str {
+    if owner.is_named() { "for volume" } else { "in" }
 }

@@ -61,7 +61,7 @@ impl Supervisor {
         let Some(link) = &self.link else { return };
         match link.send(message) {
             Ok(true) => {}
-            Ok(false) => tracing::warn!(%message, "init (PID 1) is not reading its messages"),
+            Ok(false) => tracing::warn!(%message, "cannot notify init (PID 1): its queue is full"),
             Err(error) => {
                 tracing::warn!(%error, "lost the connection to init (PID 1)");
                 self.link = None;

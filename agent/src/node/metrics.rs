@@ -84,7 +84,7 @@ pub(crate) fn members(cluster: &Cluster) -> impl Iterator<Item = (&str, gossip::
 /// Lasting failures that only this node observes.
 pub(crate) struct Failures {
     pub(crate) conditions: Vec<String>,
-    /// Slots whose scheduled copies fail or are overdue, and the reasons.
+    /// Volumes whose scheduled copies fail or are overdue, and the reasons.
     pub(crate) copies: Vec<(Owner, String)>,
 }
 
@@ -99,16 +99,21 @@ pub(crate) fn failures(
     Failures { conditions: out.failures().cloned().collect(), copies }
 }
 
-/// The node, live or not, that should make a slot's scheduled copies. `None` if none are wanted.
+/// The node, live or not, that should make scheduled copies of volumes. `None` if none are wanted.
 pub(crate) fn copying_node<'a>(cluster: &'a Cluster, owner: &Owner) -> Option<&'a str> {
-    let Owner { namespace, app, slot } = owner;
-    let spec = cluster.sched.spec_of(namespace, app)?;
-    let status = cluster.sched.status(namespace, app)?;
-    let has_slot = spec.kind == sched::spec::Kind::Daemon || *slot < status.desired;
-    if status.stopped || !has_slot || spec.volumes.iter().all(|volume| volume.copy.is_none()) {
+    let sched = &cluster.sched;
+    let spec = match owner.is_named() {
+        true => sched.copy_schedule(owner)?.0,
+        false => sched.spec_of(&owner.namespace, &owner.app)?,
+    };
+    let status = sched.status(&spec.namespace, &spec.app)?;
+    let is_wanted =
+        owner.is_named() || spec.kind == sched::spec::Kind::Daemon || owner.slot < status.desired;
+    let is_copied = sched.volumes_of(owner)?.iter().any(|volume| volume.copy.is_some());
+    if status.stopped || !is_wanted || !is_copied {
         return None;
     }
-    let holders = cluster.sched.holders((namespace, app), *slot);
+    let holders = sched.holders(owner);
     let current = holders.filter(|(_, files)| !files.old_copy);
     current.max_by_key(|(_, files)| files.epoch).map(|(node, _)| node)
 }
@@ -177,7 +182,7 @@ pub(crate) fn counters(
     add(
         "gossip_health_score",
         health.into(),
-        "How much this node struggles with gossip probes, from 0 (healthy) to 8.",
+        "Gossip health score of this node, from 0 (healthy) to 8 (its probes keep failing).",
     );
     add("gossip_records", records as u64, "Records in the cluster state, including tombstones.");
     add("gossip_received_datagrams_total", received, "Gossip datagrams received.");

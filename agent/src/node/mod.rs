@@ -7,7 +7,7 @@
 //! | `LocalPods` | this node's pods and their shims |
 //! | `Usage` | periodic measurements of those pods |
 //! | `Images` | image records, fetching, garbage collection |
-//! | `Volumes` | local volumes, their moves and copies |
+//! | `Volumes` | local and named volumes, their moves and copies |
 //! | `Services` | DNS, service addresses, network policy, published ports, ingress |
 //! | `Sites` | the other sites: this node as a gateway, their names and routes |
 //! | [`Machine`] | PID 1 or systemd, cordon and drain, shutdown |
@@ -73,7 +73,7 @@ pub use self::pods::sessions::{AttachSession, ExecEvent, ExecRequest, ExecSessio
 pub(crate) use self::services::{Services, ingress_authority};
 pub(crate) use self::sites::Sites;
 use self::usage::Usage;
-pub(crate) use self::volumes::{CopyTarget, MoveTarget, Volumes};
+pub(crate) use self::volumes::{CopyTarget, CreationResult, MoveTarget, Volumes, Writers};
 pub use crate::event_loop::Exit;
 use crate::event_loop::{GOSSIP, Handler};
 
@@ -370,6 +370,8 @@ impl Handler for Node {
             }
             JobResult::TornDown { claim, left } => {
                 if let Some(checkpoint) = pods.torn_down(&claim, &left, out) {
+                    // A pod that had ended before a move began reports nothing more.
+                    volumes.pod_stopped_for_move(&claim);
                     volumes.duplicate_ended(&checkpoint.record, cluster, pods, out);
                     network.release_address(checkpoint.addr, cluster);
                     // If this is refused, the images merely seem unused for longer.
@@ -380,7 +382,7 @@ impl Handler for Node {
             JobResult::Collected(result) => images.collected(result, cluster, out),
             JobResult::Measured(scan) => {
                 usage.scan_done(&scan, cluster);
-                volumes.measured(&scan, pods);
+                volumes.measured(&scan);
                 pods.measured(scan, out);
             }
             JobResult::PeerFilesWritten { failed } => pods.peer_files_written(&failed),

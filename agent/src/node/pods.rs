@@ -3,6 +3,7 @@
 
 mod exits;
 mod host;
+mod layers;
 mod peers;
 pub(super) mod recovery;
 pub(super) mod sessions;
@@ -23,7 +24,6 @@ use pods::worker::Job;
 use pods::{Failure, Input};
 use sched::PodObservation;
 use setup::host::Clock;
-use storage::disk::UsageScan;
 use wiring::shutdown::Shutdown;
 
 pub(super) use self::host::PodHost;
@@ -316,25 +316,6 @@ impl LocalPods {
         for claim in self.pods.keys().cloned().collect::<Vec<_>>() {
             let failure = Failure { reason: reason.to_owned(), retryable: true };
             self.step(Input::Broken { claim, failure }, out);
-        }
-    }
-
-    /// Notes containers that are near a disk limit, and fails pods that exceed one.
-    pub(super) fn measured(&mut self, scan: UsageScan, out: &mut Outbox) {
-        for (claim, container, usage) in scan.notes {
-            let topic = format!("look {container}");
-            let note =
-                (!usage.is_empty()).then_some(Event::ResourceLimitReached { container, usage });
-            self.note(&claim, topic, note, out);
-        }
-        for (claim, container, excess) in scan.over {
-            let Some(pod) = self.pods.get_mut(&claim).filter(|pod| pod.has_shim()) else {
-                continue;
-            };
-            pod.ready = false;
-            // The layer is deleted with the pod; its replacement starts with a failure's backoff.
-            let reason = format!("container {container} was stopped: {excess}");
-            self.step(Input::Broken { claim, failure: Failure { reason, retryable: false } }, out);
         }
     }
 

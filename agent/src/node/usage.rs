@@ -10,9 +10,7 @@ use containers::cgroup;
 use crossbeam_channel::Sender;
 use events::Condition;
 use imagefs::Store;
-use sched::spec::VolumeKind;
-use storage::disk::{self, Layer, UsageScan};
-use storage::volumes;
+use storage::disk::{Layer, UsageScan};
 
 use super::{Cluster, LocalPods, Outbox};
 
@@ -62,21 +60,7 @@ impl Usage {
         if self.disk_busy || now_us < self.disk_due_us {
             return;
         }
-        let mut layers = Vec::new();
-        for (claim, local) in pods.iter().filter(|(_, local)| local.has_shim()) {
-            let dir = self.store.upper_dir(claim);
-            let (pod, cgroup) = (pods.pod_dir(claim), pods.host.pod_cgroup(claim));
-            let mut volumes = local_volumes(local.record(), cluster);
-            layers.extend(local.checkpoint.containers.iter().map(|container| Layer {
-                volumes: std::mem::take(&mut volumes),
-                claim: claim.clone(),
-                container: container.clone(),
-                dir: dir.join(container),
-                root: pod.join("containers").join(container).join("rootfs"),
-                cgroup: cgroup.as_ref().map(|pod| pod.join(container)),
-                asked: local.checkpoint.disk.get(container).copied(),
-            }));
-        }
+        let layers = pods.layers(&self.store, cluster);
         if layers.is_empty() {
             self.disk_due_us = now_us.saturating_add(UsageScan::default().rest_us());
             return;
@@ -118,21 +102,6 @@ impl Usage {
             self.memory_scan = Some(receiver);
         }
     }
-}
-
-/// The persistent volumes of a pod, with their size limits.
-fn local_volumes(record: &sched::ClaimRecord, cluster: &Cluster) -> Vec<disk::Volume> {
-    let (namespace, app) = (&record.namespace, &record.app);
-    let spec = cluster.sched.spec_of(namespace, app).filter(|spec| spec.has_data());
-    let dir = volumes::slot_dir(&cluster.config.state, namespace, app, record.slot);
-    let volumes = spec.into_iter().flat_map(|spec| &spec.volumes);
-    let local = volumes.filter(|volume| volume.kind == VolumeKind::Local);
-    let volume = |volume: &sched::spec::Volume| disk::Volume {
-        name: volume.name.clone(),
-        dir: dir.join(&volume.name),
-        bytes: volume.bound(),
-    };
-    local.map(volume).collect()
 }
 
 /// By claim, the cgroups of running containers without a memory limit.

@@ -1,11 +1,13 @@
 //! Nodes, apps, pods and the node's status as the API shows them.
 
-use std::collections::BTreeMap;
+mod volumes;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use client::types::{
-    App, AppDetail, FilesOf, Node as NodeView, NodeCondition, Only, Pod, PodUsage, Status, Why,
+    App, AppDetail, Node as NodeView, NodeCondition, Only, Pod, PodUsage, Status, Why,
 };
 use events::{Condition, Entry as _};
 use records::Grants;
@@ -13,6 +15,7 @@ use sched::spec::{Schedule, schedule};
 use sched::{AppStatus, ClaimRecord, NodeRecord, Sched};
 use storage::volumes::Owner;
 
+pub(crate) use self::volumes::{files_of, files_only_on, named_volumes_page};
 use super::pods::LocalPod;
 use super::services::unpublished;
 use super::{Cluster, LocalPods, Network, Outbox, Page, Services};
@@ -203,36 +206,14 @@ pub(crate) fn why(
     }
     let pod = |slot| Owner { namespace: namespace.into(), app: app.into(), slot }.to_string();
     let awaiting = why.slots.iter().filter(|slot| slot.awaits_volumes).map(|slot| pod(slot.slot));
+    let named = why.slots.iter().filter_map(|slot| slot.awaits_named_volume.clone());
+    let awaiting = awaiting.chain(named.collect::<BTreeSet<_>>());
     why.known.then(|| Why {
         coordinator: why.coordinator.clone(),
         text,
         unpublished: Some(unpublished(namespace, app, cluster).into_iter().collect()),
         awaiting_volumes: Some(awaiting.collect()),
     })
-}
-
-/// The slots of running apps whose volumes would be lost with a node.
-pub(crate) fn files_only_on(cluster: &Cluster, node: &str) -> Vec<FilesOf> {
-    let mut only = Vec::new();
-    for (namespace, app) in cluster.apps.keys() {
-        let spec = cluster.sched.spec_of(namespace, app).filter(|spec| spec.has_data());
-        for slot in 0..spec.map_or(0, |spec| spec.replicas) {
-            if cluster.sched.files_from(node, (namespace, app), slot).is_ok() {
-                let (namespace, app) = (namespace.clone(), app.clone());
-                only.push(files_of(cluster, &Owner { namespace, app, slot }));
-            }
-        }
-    }
-    only
-}
-
-/// The nodes that have volumes of a slot, including dead ones.
-pub(crate) fn files_of(cluster: &Cluster, owner: &Owner) -> FilesOf {
-    let Owner { namespace, app, slot } = owner.clone();
-    let holders = cluster.sched.holders((&namespace, &app), slot);
-    let nodes = holders.map(|(node, files)| (node.to_owned(), files.epoch)).collect();
-    let newest = cluster.sched.newest_files(&namespace, &app, slot);
-    FilesOf { namespace, app, slot, newest, nodes }
 }
 
 /// The local pods with their limits, and the cgroups from which their usage is read.

@@ -3,6 +3,7 @@
 
 mod machine;
 mod peer;
+mod volumes;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -43,6 +44,7 @@ use crate::state::{ServerState, UPLOADS_MAX, relay_slots};
 
 pub(crate) use machine::{FakeMachine, FakePod};
 pub(crate) use peer::FakePeer;
+pub(crate) use volumes::mounting;
 
 /// The capacity of channels to the threads that the test replaces.
 const WAITING_MAX: usize = 64;

@@ -56,6 +56,7 @@ impl FakePeer {
             cpu_milli: 4000,
             memory_bytes: 8 << 30,
             pods: 100,
+            features: sched::spec::built_in_features().into(),
             labels: [("node".to_owned(), name.to_owned())].into(),
             api: SocketAddr::from((ip, 7402)).to_string(),
             overlay: SocketAddr::from((ip, 7401)).to_string(),

@@ -7,6 +7,7 @@
 //!
 //! Not counted: files that are deleted and still open.
 
+use std::collections::BTreeMap;
 use std::ffi::CStr;
 use std::fmt;
 use std::os::fd::{BorrowedFd, OwnedFd};
@@ -19,6 +20,9 @@ use rustix::io::{Errno, Result};
 use sched::spec::units::show_size;
 
 pub mod open;
+mod volume;
+
+pub use volume::{Scratch, Volume};
 
 /// The default limit of a container's layer, unless the disk is small.
 pub const DEFAULT_BYTES: u64 = 10 << 30;
@@ -105,6 +109,8 @@ impl fmt::Display for QuotaMode {
 /// The first project id of layers; the pod's slot and the container's index are added. Lower ids
 /// are left to the administrator.
 const PROJECT_BASE: u32 = 0x5155_0000;
+/// The first project id of scratch volumes, above all that layers can have.
+const PROJECT_SCRATCH: u32 = 0x5200_0000;
 /// The first project number of volumes.
 const PROJECT_VOLUMES: u32 = 0x6000_0000;
 /// Used only to probe for quota support.
@@ -149,6 +155,12 @@ pub fn layer_quota(slot: u32, at: usize, bytes: u64) -> Quota {
     Quota { project: PROJECT_BASE + slot * CONTAINERS + of_pod, bytes, files: ENTRIES_MAX }
 }
 
+/// The quota of a pod's scratch volume: `at` is its place among those of the spec.
+pub fn scratch_quota(slot: u32, at: usize, bytes: u64) -> Quota {
+    let of_pod = u32::try_from(at).unwrap_or(0) % VOLUMES;
+    Quota { project: PROJECT_SCRATCH + slot * VOLUMES + of_pod, bytes, files: ENTRIES_MAX }
+}
+
 /// The quota of a volume that outlives its pods.
 pub fn volume_quota(dir: &std::path::Path, bytes: u64) -> Quota {
     use std::os::unix::ffi::OsStrExt as _;
@@ -162,6 +174,8 @@ pub fn volume_quota(dir: &std::path::Path, bytes: u64) -> Quota {
 /// Project ids per pod.
 #[allow(clippy::cast_possible_truncation, reason = "sixteen")]
 const CONTAINERS: u32 = sched::spec::CONTAINERS_MAX as u32;
+#[allow(clippy::cast_possible_truncation, reason = "sixteen")]
+const VOLUMES: u32 = sched::spec::VOLUMES_MAX as u32;
 /// A layer with less room than this is full: a write of a usual size fails.
 const FULL_BYTES: u64 = 64 << 10;
 
@@ -179,18 +193,11 @@ pub struct Layer {
     pub asked: Option<u64>,
     /// Of the pod's first container: volumes that outlive the pod.
     pub volumes: Vec<Volume>,
+    /// Of the pod's first container: the pod's scratch volumes.
+    pub scratch: Vec<Scratch>,
 }
 
-/// A volume on a disk.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Volume {
-    pub name: String,
-    pub dir: PathBuf,
-    /// Its size limit; `None`: all free space except the reserve.
-    pub bytes: Option<u64>,
-}
-
-/// The limit that a layer exceeds.
+/// The limit that a layer or a scratch volume exceeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Over {
     /// It holds more than it may.
@@ -205,18 +212,30 @@ pub enum Over {
     Depth,
 }
 
-impl fmt::Display for Over {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Over {
+    /// The excess of a scratch volume, for an operator.
+    #[must_use]
+    pub fn of_scratch(self, volume: &str) -> String {
+        self.describe(&format!("scratch volume {volume}"), "size")
+    }
+
+    /// `key` is the spec key that sets the limit.
+    fn describe(self, subject: &str, key: &str) -> String {
         match self {
             Self::Bytes { held, allowed } => {
-                write!(f, "the writable layer uses {} of ", show_size(*held))?;
-                write!(f, "{} allowed (`disk`)", show_size(*allowed))
+                let (held, allowed) = (show_size(held), show_size(allowed));
+                format!("{subject} uses {held} of {allowed} allowed (`{key}`)")
             }
-            Self::Entries => write!(f, "the writable layer has more than {ENTRIES_MAX} files"),
-            Self::Depth => {
-                write!(f, "the writable layer has directories nested deeper than {DEPTH_MAX}")
-            }
+            Self::Entries => format!("{subject} has more than {ENTRIES_MAX} files"),
+            Self::Depth => format!("{subject} has directories nested deeper than {DEPTH_MAX}"),
         }
+    }
+}
+
+/// The excess of a writable layer.
+impl fmt::Display for Over {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.describe("the writable layer", "disk"))
     }
 }
 
@@ -249,10 +268,12 @@ impl LayerUsage {
 pub struct UsageScan {
     /// Claim, container and exceeded limit.
     pub over: Vec<(String, String, Over)>,
+    /// Claim, scratch volume and exceeded limit.
+    pub scratch_over: Vec<(String, String, Over)>,
     /// Claim, container and a warning for the operator, which may be empty.
     pub notes: Vec<(String, String, String)>,
-    /// Claim and bytes used by its volumes without a size, if measured.
-    pub open: Vec<(String, u64)>,
+    /// By [`sched::Owner::hash`]: the bytes used by its volumes without a size, if measured.
+    pub open: Vec<(u64, u64)>,
     pub took_us: u64,
 }
 
@@ -278,32 +299,39 @@ struct LastWalk {
     used: u64,
     /// Bytes that the fullest layer had left.
     left: u64,
-    /// Claim and warning for each volume over its size, which only a disk without quotas permits.
-    volumes: Vec<(String, String)>,
-    /// See [`UsageScan::open`].
-    open: Vec<(String, u64)>,
+    /// The bytes used by each volume, by its directory.
+    volumes: BTreeMap<PathBuf, u64>,
 }
 
 impl UsageMonitor {
     /// Measures the layers. A missing layer, or one in memory, counts as empty.
     pub fn scan(&mut self, layers: &[Layer]) -> UsageScan {
         let started = Instant::now();
-        let over = if self.is_due(layers) { self.walk(layers) } else { Vec::new() };
-        open::redistribute(layers.iter().flat_map(|layer| &layer.volumes));
-        let beyond = self.0.as_ref().map_or(&[][..], |walked| &walked.volumes);
-        let notes = layers.iter().map(|layer| {
-            let volumes = layer.volumes.iter().filter_map(full_volume);
-            let own =
-                |(claim, _): &&(String, String)| *claim == layer.claim && !layer.volumes.is_empty();
-            let beyond = beyond.iter().filter(own).map(|(_, text)| text.clone());
+        let volumes = volume::distinct(layers);
+        // This comes first, while the sizes are fresh: a walk can take long.
+        open::redistribute(&volumes);
+        let mut scan = UsageScan::default();
+        if self.is_due(layers) {
+            self.walk(layers, &volumes, &mut scan);
+        }
+        let held = |volume: &Volume| self.0.as_ref()?.volumes.get(&volume.dir).copied();
+        for layer in layers {
+            let volumes = layer.volumes.iter().flat_map(|volume| volume.warnings(held(volume)));
+            let scratch = layer.scratch.iter().filter_map(Scratch::warning);
             let words = [full(layer), pids_limit_hit(layer)].into_iter().flatten();
-            let words: Vec<String> = words.chain(volumes).chain(beyond).collect();
-            (layer.claim.clone(), layer.container.clone(), words.join("; "))
-        });
-        let notes = notes.collect();
-        let open = self.0.as_ref().map(|walked| walked.open.clone()).unwrap_or_default();
-        let took_us = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
-        UsageScan { over, notes, open, took_us }
+            let words: Vec<String> = words.chain(volumes).chain(scratch).collect();
+            scan.notes.push((layer.claim.clone(), layer.container.clone(), words.join("; ")));
+        }
+        let mut open = BTreeMap::new();
+        for volume in &volumes {
+            // An owner whose volumes all have a size is listed with 0, which ends an earlier count.
+            let Some(held) = held(volume) else { continue };
+            let sum: &mut u64 = open.entry(volume.owner.hash()).or_default();
+            *sum += if volume.bytes.is_none() { held } else { 0 };
+        }
+        scan.open = open.into_iter().collect();
+        scan.took_us = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
+        scan
     }
 
     fn is_due(&self, layers: &[Layer]) -> bool {
@@ -313,49 +341,42 @@ impl UsageMonitor {
             || used(layers).is_none_or(|used| used > last.used.saturating_add(last.left))
     }
 
-    fn walk(&mut self, layers: &[Layer]) -> Vec<(String, String, Over)> {
+    fn walk(&mut self, layers: &[Layer], volumes: &[&Volume], scan: &mut UsageScan) {
         let (at, before) = (Instant::now(), used(layers));
-        let (mut over, mut left) = (Vec::new(), u64::MAX);
-        for layer in layers {
-            let measured = file_system(layer.dir.parent().unwrap_or(&layer.dir)).and_then(|disk| {
-                Ok((measure(&layer.dir)?, allowed_bytes(layer.asked, disk.bytes)))
-            });
+        let mut left = u64::MAX;
+        let mut excess = |dir: &Path, asked: Option<u64>| {
+            let measured = file_system(dir.parent().unwrap_or(dir))
+                .and_then(|disk| Ok((measure(dir)?, allowed_bytes(asked, disk.bytes))));
             match measured {
                 Ok((held, allowed)) => {
                     left = left.min(allowed.saturating_sub(held.bytes));
-                    if let Some(why) = held.over(allowed) {
-                        over.push((layer.claim.clone(), layer.container.clone(), why));
-                    }
+                    held.over(allowed)
                 }
-                Err(Errno::NOENT) => {}
+                Err(Errno::NOENT) => None,
                 Err(error) => {
-                    tracing::warn!(path = %layer.dir.display(), %error, "cannot measure a container's disk usage");
+                    tracing::warn!(path = %dir.display(), %error, "cannot measure a container's disk usage");
+                    None
                 }
             }
-        }
-        let (mut volumes, mut open) = (Vec::new(), Vec::new());
+        };
         for layer in layers {
-            let mut unsized_bytes = None;
-            for volume in &layer.volumes {
-                let held = measure(&volume.dir).map_or(0, |held| held.bytes);
-                let Some(bytes) = volume.bytes else {
-                    unsized_bytes = Some(unsized_bytes.unwrap_or(0) + held);
-                    continue;
-                };
-                left = left.min(bytes.saturating_sub(held).max(FULL_BYTES));
-                if held > bytes {
-                    let (held, may) = (show_size(held), show_size(bytes));
-                    let name = &volume.name;
-                    let text =
-                        format!("volume {name} uses {held}, over its size of {may}; raise `size`");
-                    volumes.push((layer.claim.clone(), text));
-                }
+            let report = |name: &String, over: Over| (layer.claim.clone(), name.clone(), over);
+            let over = excess(&layer.dir, layer.asked);
+            scan.over.extend(over.map(|over| report(&layer.container, over)));
+            for scratch in &layer.scratch {
+                let over = excess(&scratch.dir, scratch.asked);
+                scan.scratch_over.extend(over.map(|over| report(&scratch.name, over)));
             }
-            open.extend(unsized_bytes.map(|held| (layer.claim.clone(), held)));
         }
-        self.0 =
-            before.map(|used| LastWalk { at, layers: layers.len(), used, left, volumes, open });
-        over
+        let measured = volumes.iter().map(|volume| {
+            let held = measure(&volume.dir).map_or(0, |held| held.bytes);
+            if let Some(bytes) = volume.bytes {
+                left = left.min(bytes.saturating_sub(held).max(FULL_BYTES));
+            }
+            (volume.dir.clone(), held)
+        });
+        let volumes = measured.collect();
+        self.0 = before.map(|used| LastWalk { at, layers: layers.len(), used, left, volumes });
     }
 }
 
@@ -378,23 +399,6 @@ fn full(layer: &Layer) -> Option<String> {
     Some(format!(
         "container {name}: the writable layer is full ({size}) and writes fail; delete files or raise `disk`"
     ))
-}
-
-/// A warning if writes to a volume fail for lack of space.
-fn full_volume(volume: &Volume) -> Option<String> {
-    let own = file_system(&volume.dir).ok()?;
-    let name = &volume.name;
-    (own.free_bytes < FULL_BYTES).then(|| {
-        let size = show_size(own.bytes);
-        if volume.bytes.is_none() {
-            return format!(
-                "volume {name} cannot grow beyond {size}: the node's disk is full and writes fail; see `quelea volume ls` and `quelea image ls`"
-            );
-        }
-        format!(
-            "volume {name} is full ({size}) and writes fail; delete files or raise `size`"
-        )
-    })
 }
 
 /// A warning if a container has hit its `pids` limit.
@@ -474,9 +478,9 @@ fn enter(at: BorrowedFd<'_>, name: &CStr) -> Result<Option<OwnedFd>> {
 mod tests {
     use super::*;
 
-    struct Scratch(PathBuf);
+    struct TempDir(PathBuf);
 
-    impl Scratch {
+    impl TempDir {
         fn new(name: &str) -> Self {
             let dir = std::env::temp_dir().join(format!("layer-{name}-{}", std::process::id()));
             std::fs::create_dir_all(&dir).unwrap();
@@ -484,7 +488,7 @@ mod tests {
         }
     }
 
-    impl Drop for Scratch {
+    impl Drop for TempDir {
         fn drop(&mut self) {
             let _ = std::fs::remove_dir_all(&self.0);
         }
@@ -525,7 +529,7 @@ mod tests {
 
     #[test]
     fn a_file_counts_once_and_no_link_is_followed() {
-        let scratch = Scratch::new("walk");
+        let scratch = TempDir::new("walk");
         let (layer, other) = (scratch.0.join("layer"), scratch.0.join("other"));
         std::fs::create_dir_all(layer.join("u/a/b")).unwrap();
         std::fs::create_dir_all(&other).unwrap();
@@ -549,7 +553,7 @@ mod tests {
 
     #[test]
     fn excessive_depth_is_reported() {
-        let scratch = Scratch::new("deep");
+        let scratch = TempDir::new("deep");
         let nest = |n: usize| scratch.0.join(vec!["d"; n].join("/"));
         std::fs::create_dir_all(nest(DEPTH_MAX - 1)).unwrap();
         assert!(!measure(&scratch.0).unwrap().deep);
@@ -559,12 +563,21 @@ mod tests {
 
     #[test]
     fn only_layers_over_their_limit_are_reported() {
-        let scratch = Scratch::new("look");
+        let scratch = TempDir::new("look");
         let layer = |name: &str, asked| {
             let dir = scratch.0.join(name);
             let (claim, container) = ("c1".into(), name.into());
-            let (root, volumes) = (dir.clone(), Vec::new());
-            Layer { claim, container, root, dir, cgroup: None, asked: Some(asked), volumes }
+            let (root, volumes, scratch) = (dir.clone(), Vec::new(), Vec::new());
+            Layer {
+                claim,
+                container,
+                root,
+                dir,
+                cgroup: None,
+                asked: Some(asked),
+                volumes,
+                scratch,
+            }
         };
         let layers = [layer("small", 1 << 30), layer("full", 1 << 20), layer("gone", 0)];
         for layer in &layers[..2] {

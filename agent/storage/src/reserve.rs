@@ -9,6 +9,8 @@ use sched::spec::units::show_size;
 
 use crate::disk::{self, Room};
 
+pub mod ballast;
+
 /// An image's indexes are estimated as its size divided by this.
 const INDEX_PART: u64 = 8;
 

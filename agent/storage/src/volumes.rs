@@ -1,4 +1,5 @@
-//! Persistent local volumes, in `<state>/volumes/<namespace>/<app>/<slot>/<volume>`.
+//! Persistent volumes. Local ones are in `<state>/volumes/<namespace>/<app>/<slot>/<volume>`. A
+//! named volume is stored like a slot with one volume: `<namespace>/<name>/named/<name>`.
 //!
 //! A slot runs only on the node that has its files, and only an operator deletes them. [`mark`]
 //! describes how they move between nodes.
@@ -7,20 +8,21 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use containers::pod::Bind;
-use containers::userns::IdMap;
 use identity::name_is_valid;
-use sched::spec::{self, Spec, VolumeKind};
+use sched::spec::{self, VolumeKind};
 
 use self::mark::{Mark, Places, Real, State};
 use self::retention::History;
-use crate::disk::{self, QuotaMode};
+use crate::disk::QuotaMode;
 
+pub mod archive;
 mod directory;
 mod error;
 mod fill;
 mod import;
 pub mod mark;
+mod named;
+pub mod prepare;
 pub mod receive;
 pub mod retention;
 pub mod send;
@@ -30,59 +32,25 @@ mod wire;
 
 pub use directory::{copy_to, restore_from};
 pub use error::{Error, RecoveryError};
-use fill::Roots;
 pub use import::import;
+pub use named::{adopt, create, resize};
+use prepare::bound;
+pub use sched::Owner;
 pub use snapshot::Snapshot;
 
 /// Below the state directory.
 pub const DIR: &str = "volumes";
 
-/// The app slot that owns a set of volumes.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Owner {
-    /// Namespace of the app.
-    pub namespace: String,
-    pub app: String,
-    pub slot: u32,
-}
-
-impl Owner {
-    #[must_use]
-    pub fn of(record: &sched::ClaimRecord) -> Self {
-        let (namespace, app) = (record.namespace.clone(), record.app.clone());
-        Self { namespace, app, slot: record.slot }
+/// Validates the names of a request. They become path components, so they must not lead out of the
+/// state directory.
+///
+/// # Errors
+/// A name is invalid.
+pub fn checked_owner(namespace: String, app: String, slot: u32) -> Result<Owner, Error> {
+    if name_is_valid(&namespace) && name_is_valid(&app) {
+        return Ok(Owner { namespace, app, slot });
     }
-
-    /// Validates names from a request. They become path components, so they must not lead out of
-    /// the state directory.
-    ///
-    /// # Errors
-    /// A name is invalid.
-    pub fn named(namespace: String, app: String, slot: u32) -> Result<Self, Error> {
-        if name_is_valid(&namespace) && name_is_valid(&app) {
-            return Ok(Self { namespace, app, slot });
-        }
-        Err(Error::InvalidName { namespace, app })
-    }
-
-    /// The key by which the scheduler identifies the files.
-    #[must_use]
-    pub fn hash(&self) -> u64 {
-        sched::record::data_hash(&self.namespace, &self.app, self.slot)
-    }
-
-    pub fn places(&self, state: &Path) -> Places {
-        Places::new(&state.join(DIR), &self.namespace, &self.app, self.slot)
-    }
-}
-
-impl std::fmt::Display for Owner {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        if self.namespace != "default" {
-            write!(f, "{}/", self.namespace)?;
-        }
-        write!(f, "{}.{}", self.app, self.slot)
-    }
+    Err(Error::InvalidName { namespace, app })
 }
 
 /// The files of one slot.
@@ -112,7 +80,7 @@ pub fn list(state: &Path) -> Vec<Data> {
 pub fn list_retained(state: &Path) -> Vec<Data> {
     let all = below(&state.join(DIR).join(mark::KEPT));
     let kept = all.into_iter().flat_map(|(owner, _)| {
-        let kept = owner.places(state).all_retained(&Real);
+        let kept = Places::of(state, &owner).all_retained(&Real);
         kept.into_iter().map(move |(dir, _)| data(owner.clone(), dir)).collect::<Vec<_>>()
     });
     kept.collect()
@@ -141,7 +109,7 @@ fn below(root: &Path) -> Vec<(Owner, PathBuf)> {
             let dir = root.join(&namespace).join(&app);
             for slot in names(&dir) {
                 let dir = dir.join(&slot);
-                let Ok(slot) = slot.parse() else { continue };
+                let Some(slot) = mark::slot_of(&slot) else { continue };
                 all.push((Owner { namespace: namespace.clone(), app: app.clone(), slot }, dir));
             }
         }
@@ -150,14 +118,17 @@ fn below(root: &Path) -> Vec<(Owner, PathBuf)> {
     all
 }
 
-/// Runs at the agent's start: finishes moves that a power cut interrupted and removes stale
-/// snapshots and imports. Returns the errors.
+/// Runs at the agent's start: finishes moves and adoptions that a power cut interrupted, and
+/// removes stale snapshots and imports. Returns the errors.
 pub fn recover(state: &Path) -> Vec<RecoveryError> {
     let mut errors = Vec::new();
     snapshot::forget_all(state);
     import::forget_all(state);
-    for (owner, _) in below(&state.join(DIR).join(mark::ARRIVING)) {
-        if let Err(source) = mark::settle(&Real, &owner.places(state), identity::wall_ms()) {
+    let staged = [mark::ARRIVING, mark::ADOPTING].map(|dir| below(&state.join(DIR).join(dir)));
+    for (owner, _) in staged.into_iter().flatten() {
+        let (places, now_ms) = (Places::of(state, &owner), identity::wall_ms());
+        let settled = mark::settle(&Real, &places, now_ms);
+        if let Err(source) = settled.and_then(|()| mark::finish_adoption(&Real, &places, now_ms)) {
             errors.push(RecoveryError { owner, source });
         }
     }
@@ -229,117 +200,44 @@ pub fn expect(
     state: &Path,
     places: &Places,
     (epoch, from, mut history): (u64, &str, History),
-    spec: &Spec,
+    volumes: &[spec::Volume],
     bounding: &QuotaMode,
 ) -> Result<(), Error> {
-    let has = |name: &String| spec.volumes.iter().any(|volume| volume.name == *name);
+    let has = |name: &String| volumes.iter().any(|volume| volume.name == *name);
     history.copied.retain(|name, _| name.is_empty() || has(name));
     let dir = places.arriving();
     let error = |error| Error::Directory { dir: dir.clone(), error };
-    let expected = Mark { epoch, history, ..promised(spec) };
+    let mut volumes = volumes.to_vec();
+    volumes.retain(|volume| !history.adopted.contains_key(&volume.name));
+    let expected = Mark { epoch, history, ..promised(&volumes) };
     mark::expect(&Real, places, from, expected, identity::wall_ms()).map_err(error)?;
     sweep(state).map_err(error)?;
-    for volume in spec.volumes.iter().filter(|volume| volume.kind == VolumeKind::Local) {
+    for volume in &volumes {
         let path = dir.join(&volume.name);
         fs::create_dir(&path).map_err(error)?;
+        own_project(&path, bounding).map_err(error)?;
         bound(&path, volume, bounding)?;
     }
     Ok(())
 }
 
-/// The parts of a mark that come from the spec: reserved size and retention.
-fn promised(spec: &Spec) -> Mark {
-    let retain_ms = spec.volumes.iter().filter_map(|volume| volume.retain_ms).max();
-    Mark { bytes: spec.volume_bytes(), retain_ms, ..Mark::default() }
-}
-
-/// Sets a volume's quota to its size or to a share of the free space. False if its size cannot be
-/// enforced.
-fn bound(path: &Path, volume: &spec::Volume, bounding: &QuotaMode) -> Result<bool, Error> {
-    if *bounding != QuotaMode::Quota {
-        return Ok(volume.bound().is_none());
+/// Gives a new, empty volume directory a project id that no other has. One derived from its path
+/// alone would also count the deleted or superseded files that were once created at that path.
+fn own_project(dir: &Path, bounding: &QuotaMode) -> std::io::Result<()> {
+    if *bounding == QuotaMode::Quota {
+        let unique = dir.join(format!("{:?}", std::time::SystemTime::now()));
+        imagefs::quota::set(dir, crate::disk::volume_quota(&unique, 0))?;
     }
-    let set = match volume.bound() {
-        Some(bytes) => imagefs::quota::renew(path, disk::volume_quota(path, bytes)),
-        None => disk::open::bound(path, 1),
-    };
-    set.map(|()| true).map_err(|error| Error::Quota { volume: volume.name.clone(), error })
+    Ok(())
 }
 
-/// Binds of a container for the volumes that are kept in `dir`, and for directories of the host.
-#[must_use]
-pub fn binds(dir: &Path, spec: &Spec, container: &spec::Container) -> Vec<Bind> {
-    let bind = |mount: &spec::Mount| {
-        let volume = spec.volumes.iter().find(|volume| volume.name == mount.volume)?;
-        let source = match (volume.kind, &volume.path) {
-            (VolumeKind::Empty, _) => return None,
-            (VolumeKind::Host, Some(path)) => PathBuf::from(path),
-            _ => dir.join(&volume.name),
-        };
-        let (target, read_only) = (mount.path.clone(), mount.read_only);
-        Some(Bind { source, target, read_only, idmap: true })
-    };
-    container.mounts.iter().filter_map(bind).collect()
-}
-
-/// Whether a volume persists across pods.
-#[must_use]
-pub fn is_persistent(spec: &Spec, volume: &str) -> bool {
-    spec.volumes.iter().any(|v| v.name == volume && v.kind != VolumeKind::Empty)
-}
-
-/// Prepares a slot's directory before its pod starts. It is created under `epoch` if there is none,
-/// or if an operator abandoned the existing files.
-///
-/// # Errors
-/// The files have moved to another node, or the disk fails.
-pub fn begin(places: &Places, epoch: u64, spec: &Spec) -> Result<(), Error> {
-    let (dir, now_ms) = (places.home(), identity::wall_ms());
-    let error = |error| Error::Directory { dir, error };
-    match mark::begin(&Real, places, Mark { epoch, ..promised(spec) }, now_ms).map_err(error)? {
-        Some(to) if to.is_empty() => Err(Error::NewerVersion),
-        Some(to) => Err(Error::Moved { to }),
-        None => Ok(()),
-    }
-}
-
-/// Fills in what only the node knows about volumes in memory: their owner, from the image, and the
-/// default size.
-pub fn complete(
-    volumes: &mut [containers::pod::Volume],
-    spec: &Spec,
-    roots: &[Option<PathBuf>],
-    ids: IdMap,
-) {
-    let roots = Roots { paths: roots, ids };
-    for volume in volumes {
-        volume.owner = roots.owner(spec, &volume.name).unwrap_or_default();
-        if volume.size_bytes == 0 {
-            volume.size_bytes = disk::half_of_memory();
-        }
-    }
-}
-
-/// Creates missing volumes (see `fill`). Returns whether all their sizes are enforced.
-///
-/// # Errors
-/// A volume cannot be created.
-pub fn make(
-    dir: &Path,
-    spec: &Spec,
-    roots: &[Option<PathBuf>],
-    ids: IdMap,
-    bounding: &QuotaMode,
-) -> Result<bool, Error> {
-    let (roots, mut enforced) = (Roots { paths: roots, ids }, true);
-    for volume in spec.volumes.iter().filter(|volume| volume.kind == VolumeKind::Local) {
-        let path = dir.join(&volume.name);
-        if !path.exists() {
-            fill::make(dir, volume, spec, roots, bounding)?;
-        }
-        enforced &= bound(&path, volume, bounding)?;
-    }
-    Ok(enforced)
+/// The parts of a mark that come from the local volumes of a spec, or from a named volume's record:
+/// reserved size and retention.
+fn promised(volumes: &[spec::Volume]) -> Mark {
+    let kept =
+        || volumes.iter().filter(|v| matches!(v.kind, VolumeKind::Local | VolumeKind::Named));
+    let bytes = kept().map(|volume| volume.size_bytes).fold(0, u64::saturating_add);
+    Mark { bytes, retain_ms: kept().filter_map(|volume| volume.retain_ms).max(), ..Mark::default() }
 }
 
 #[cfg(test)]
@@ -347,47 +245,14 @@ mod transfer_tests;
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::chown;
-
     use super::*;
 
     #[test]
     fn slot_names_cannot_escape_the_volumes_directory() {
-        let named = |namespace: &str, app: &str| Owner::named(namespace.into(), app.into(), 0);
+        let named = |namespace: &str, app: &str| checked_owner(namespace.into(), app.into(), 0);
         assert_eq!(named("shop", "db").unwrap().to_string(), "shop/db.0");
         for bad in ["..", ".", "", "/etc", "../../etc", "a/b", ".arriving", "a\0"] {
             assert!(named(bad, "db").is_err() && named("shop", bad).is_err(), "{bad:?}");
         }
-    }
-
-    #[test]
-    fn created_volumes_are_listed() {
-        let state = scratch::temp_dir("volumes");
-        assert!(list(&state).is_empty());
-        let text = "app = \"shop/db\"\n[[volume]]\nname = \"data\"\nkind = \"local\"\nsize = \"1Gi\"\n\
-                    [[volume]]\nname = \"tmp\"\nsize = \"1Mi\"\n[[container]]\nname = \"c\"\nimage = \"db\"\n\
-                    mounts = [{ volume = \"data\", path = \"/srv\" }, { volume = \"tmp\", path = \"/t\" }]";
-        let spec = Spec::parse(text, "db.toml").unwrap_or_else(|d| panic!("{}", d[0]));
-        let root = state.join("root");
-        fs::create_dir_all(root.join("srv")).unwrap();
-        chown(root.join("srv"), Some(65_536 + 999), Some(65_536 + 70)).unwrap();
-        let map = IdMap::slot(1).unwrap();
-        let dir = slot_dir(&state, "shop", "db", 2);
-        let polling = QuotaMode::Polling("a test".into());
-        for _ in 0..2 {
-            let enforced = make(&dir, &spec, &[Some(root.clone())], map, &polling).unwrap();
-            assert!(!enforced);
-        }
-        let metadata = fs::metadata(dir.join("data")).unwrap();
-        assert_eq!((metadata.uid(), metadata.gid()), (999, 70), "as the image has it");
-        let found = list(&state);
-        assert_eq!(found.len(), 1);
-        assert_eq!(
-            (found[0].owner.slot, found[0].volumes.as_slice()),
-            (2, &["data".to_owned()][..])
-        );
-        let binds = binds(&dir, &spec, &spec.containers[0]);
-        assert_eq!((binds.len(), binds[0].target.as_str()), (1, "/srv"));
-        fs::remove_dir_all(&state).unwrap();
     }
 }

@@ -22,8 +22,9 @@ use std::sync::Arc;
 use gossip::{Event, Expect, Gossip, Record, State};
 use netshim::ipam;
 use records::{Key, chunks};
-use sched::MemberState;
 use sched::quota::Quota;
+use sched::volume::VolumeRecord;
+use sched::{MemberState, Owner};
 use shutdown::Shutdown;
 
 pub use app::{App, AppError, pinned, read};
@@ -97,6 +98,7 @@ pub fn gossip_event(shell: &mut impl Shell, event: Event) {
             shell.feed_sched(sched::Input::Message { from: &from, bytes: &payload });
         }
         Event::Unreachable { name } => shell.feed_sched(sched::Input::Unreachable { name: &name }),
+        Event::Synced { ticket } => shell.feed_sched(sched::Input::LogSynced { ticket }),
         Event::DeclaredDead => away(shell),
         Event::Left => shutdown_step(shell, shutdown::Input::Left),
         Event::Stalled { stall_us } if stall_us >= AWAY_US => away(shell),
@@ -143,6 +145,7 @@ pub fn sched_output(shell: &mut impl Shell, output: sched::Output) {
             shell.feed_gossip(input);
         }
         Output::Probe { name } => shell.feed_gossip(gossip::Input::Probe { name: &name }),
+        Output::SyncLog { ticket } => shell.feed_gossip(gossip::Input::Sync { ticket }),
         Output::ProbeTiebreaker => shell.probe_tiebreaker(),
         // A pod started this late in a shutdown would never be stopped.
         Output::Start(_) if shell.shutdown().is_closed() => {}
@@ -262,6 +265,19 @@ fn record_changed(shell: &mut impl Shell, record: &Record) {
             let quota = body.and_then(|body| Some((record.rev, Quota::decode(body).ok()?)));
             shell.feed_sched(sched::Input::Quota { namespace, quota });
         }
+        Some(Key::Volume(namespace, name)) => {
+            // Older builds let a node write keys of unknown kinds under its own name, and the log
+            // is not verified again after an upgrade.
+            let has_key = |key: Key<'_>| shell.gossip().get(&key.to_string()).is_some();
+            let is_forged =
+                has_key(Key::NodeKey(&record.writer)) && !has_key(Key::OperatorKey(&record.writer));
+            let body = body.filter(|_| !is_forged);
+            // Without a record no pod starts and none stops, and the data still blocks the name.
+            let volume = body.and_then(|body| VolumeRecord::decode(body).ok());
+            let owner = &Owner::named(namespace, name);
+            shell.feed_sched(sched::Input::Volume { owner, record: volume });
+            shell.record(record);
+        }
         Some(Key::Prefix(_)) if shell.serves() => {
             shell.record(record);
             shell.feed_ipam(ipam::Input::Record { key, body });
@@ -282,6 +298,10 @@ fn record_dropped(shell: &mut impl Shell, key: &str) {
         }
         Some(Key::Quota(namespace)) => {
             shell.feed_sched(sched::Input::Quota { namespace, quota: None })
+        }
+        Some(Key::Volume(namespace, name)) => {
+            let owner = &Owner::named(namespace, name);
+            shell.feed_sched(sched::Input::Volume { owner, record: None });
         }
         Some(Key::Prefix(_)) if shell.serves() => {
             shell.feed_ipam(ipam::Input::Record { key, body: None });

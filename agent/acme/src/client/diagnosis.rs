@@ -12,12 +12,16 @@ pub(super) fn problem(problem: &Value) -> Failure {
     let cause = match kind {
         "rateLimited" => "the ACME CA's rate limit is reached",
         "externalAccountRequired" => {
-            "the CA needs an external account (`quelea ingress set --eab-kid ID --eab-secret NAME`)"
+            "the ACME CA requires External Account Binding (set it with `quelea ingress set \
+             --eab-kid ID --eab-secret NAME`)"
         }
         "rejectedIdentifier" => {
             "the CA does not issue certificates for this host name; use `tls = \"internal\"`"
         }
-        "caa" => "a CAA record in DNS forbids this CA",
+        "caa" => {
+            "a CAA record in the domain's DNS does not allow this ACME CA to issue its \
+         certificates"
+        }
         _ => "the ACME CA rejected the request",
     };
     let message = format!("{cause}: {}", text(&problem["detail"]));

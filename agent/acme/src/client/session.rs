@@ -144,7 +144,11 @@ impl<'a> Session<'a> {
             let key = String::from_utf8_lossy(&self.job.eab_key.clone()?).into_owned();
             let key = key.trim().trim_end_matches('=').replace('+', "-").replace('/', "_");
             let key = URL_SAFE_NO_PAD.decode(key).map_err(|_| {
-                format!("the secret {} is not an HMAC key in base64", settings.eab_secret)
+                format!(
+                    "the secret {} (`quelea ingress set --eab-secret`) must hold the HMAC key \
+                    of the ACME account in base64",
+                    settings.eab_secret
+                )
             })?;
             let key = hmac::Key::new(hmac::HMAC_SHA256, &key);
             let protected = json!({ "alg": "HS256", "kid": settings.eab_kid, "url": url });
@@ -194,7 +198,11 @@ impl<'a> Session<'a> {
             let asked = Duration::from_secs(response.retry_after_s().unwrap_or(0));
             pause = asked.max(pause * 2).min(POLL_MAX);
         }
-        Err(format!("the ACME order is still pending after {PENDING_MAX:?}").into())
+        Err(format!(
+            "the ACME CA has not issued the certificate: the order is still pending after \
+            {PENDING_MAX:?}"
+        )
+        .into())
     }
 
     fn send(&mut self, method: Method, url: &str, body: Bytes) -> Result<Response, Failure> {

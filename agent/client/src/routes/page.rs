@@ -30,12 +30,13 @@ This page is printed from `agent/client/src/routes.rs` by
 `UPDATE_DOCS=1 cargo test -p client page`.
 ";
 
-const SOURCES: [&str; 12] = [
+const SOURCES: [&str; 13] = [
     include_str!("../types.rs"),
     include_str!("../types/apps.rs"),
     include_str!("../types/pods.rs"),
     include_str!("../types/images.rs"),
     include_str!("../types/volumes.rs"),
+    include_str!("../types/named_volumes.rs"),
     include_str!("../types/nodes.rs"),
     include_str!("../types/network.rs"),
     include_str!("../types/sites.rs"),

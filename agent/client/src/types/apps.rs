@@ -146,7 +146,7 @@ pub struct Why {
     pub text: String,
     /// By port or host name, why no live node publishes it. Older builds send none.
     pub unpublished: Option<BTreeMap<String, String>>,
-    /// The pods whose current volumes are on no live node. Older builds send none.
+    /// The pods and named volumes whose current data is on no live node. Older builds send none.
     pub awaiting_volumes: Option<Vec<String>>,
 }
 

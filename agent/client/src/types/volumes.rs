@@ -4,13 +4,27 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// The persistent volumes of one slot on one node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The local volumes of one replica, or one named volume, on one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
     pub node: String,
     pub namespace: String,
+    /// The app, or the name of a named volume.
     pub app: String,
+    /// The replica; 4294967295 for a named volume.
     pub slot: u32,
+    /// `local` or `named`. Earlier builds leave it empty, and have only local volumes.
+    #[serde(default)]
+    pub kind: String,
+    /// The directory on the node: of a named volume's files, or the one with a replica's volumes.
+    #[serde(default)]
+    pub path: String,
+    /// The size limit, summed over a replica's volumes; 0 for none.
+    #[serde(default)]
+    pub size_bytes: u64,
+    /// By local volume, the named volume that has taken its files over.
+    #[serde(default)]
+    pub adopted: BTreeMap<String, String>,
     /// Names of the volumes.
     pub volumes: Vec<String>,
     /// Grows with each move or restore; the highest is current.
@@ -55,7 +69,7 @@ pub struct VolumeCopy {
     pub to: String,
 }
 
-/// The nodes that have volumes of a slot, including dead ones, with their epochs.
+/// The nodes that have a replica's volumes or a named volume, dead ones too, with their epochs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FilesOf {
     pub namespace: String,
@@ -63,7 +77,13 @@ pub struct FilesOf {
     pub slot: u32,
     /// The highest epoch of any; 0 where there are none.
     pub newest: u64,
+    /// The epoch that beats every copy: the one to sign for a restore, abandonment or deletion.
+    #[serde(default)]
+    pub next_epoch: u64,
     pub nodes: BTreeMap<String, u64>,
+    /// The nodes that announce that they are creating the named volume.
+    #[serde(default)]
+    pub creators: Vec<String>,
 }
 
 /// The copy from which a slot is restored.
@@ -99,4 +119,7 @@ pub struct MoveFiles {
     /// The target; in the response, the node that was chosen.
     #[serde(default)]
     pub to: Option<String>,
+    /// In the response: all replicas and named volumes that move together, this one first.
+    #[serde(default)]
+    pub group: Vec<String>,
 }

@@ -301,7 +301,9 @@ impl Client {
         match deciding.into_iter().next_back() {
             None => Err(Fault::Unreachable {
                 origin,
-                words: "the registry is set to --only-mirrors but has no mirror; see `quelea registry set`".into(),
+                words: "the registry is set to --only-mirrors but has no mirror; add one with \
+                    `quelea registry set PREFIX --mirror URL`"
+                    .into(),
             }),
             Some(Fault::Refused { status, retry_s, words: own, .. }) if refused => {
                 let words = if targets.len() == 1 { own } else { words };
@@ -480,7 +482,9 @@ async fn refused(
             Resource::Blob(digest, _) => {
                 format!("the registry has the image but lacks its blob {digest}")
             }
-            Resource::Referrers(_) => "the registry does not support the referrers API".into(),
+            Resource::Referrers(_) => "the registry does not support the OCI referrers API, which \
+                lists an image's signatures"
+                .into(),
             Resource::Anything => "the server is not an image registry".into(),
         },
         _ => String::new(),

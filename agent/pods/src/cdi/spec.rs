@@ -142,7 +142,14 @@ fn add_mount(field: &Field<'_>, edits: &mut Edits) -> Result<(), Error> {
         "" | "bind" | "rbind" | "none" => {
             let source = field.get("hostPath").host_path()?.into();
             // Without the mapping, the pod's root user could not write to root's directories.
-            edits.binds.push(Bind { source, target, read_only, idmap: !read_only });
+            edits.binds.push(Bind {
+                source,
+                subpath: None,
+                target,
+                read_only,
+                idmap: !read_only,
+                managed: false,
+            });
         }
         "tmpfs" => {
             let size = option("size=").map_or(Some(TMPFS_DEFAULT_BYTES), tmpfs_size);

@@ -90,6 +90,7 @@ pub(super) fn fill(
 fn volume(from: &spec::Mount) -> VolumeMount {
     VolumeMount {
         volume: from.volume.clone(),
+        subpath: from.subpath.clone(),
         target: from.path.clone(),
         read_only: from.read_only,
     }

@@ -37,14 +37,15 @@ pub enum SealError {
     BadKey { key: [u8; 32] },
     /// No node belongs to the circle.
     #[error(
-        "no node could read the secret: none matches {circle:?}. Only labels signed by the \
-         flock's CA are matched"
+        "cannot encrypt the secret: no node matches {circle:?} (--to). Only labels signed by the \
+         flock's CA are matched; set one with `quelea label NODE KEY=VALUE`"
     )]
     Empty { circle: String },
     /// The value is not sealed for this key.
     #[error(
-        "cannot decrypt secret {what} with this key: it is encrypted for {circle}. A node that \
-         joined later gets the key from one of those nodes; otherwise set the secret again"
+        "cannot decrypt secret {what}: it was encrypted for {circle}, without this node's or \
+         user's key. A newly joined node gets access from those nodes automatically; if the error \
+         persists, run `quelea secret set` again"
     )]
     NotAReader {
         /// Namespace, name and generation.
@@ -52,7 +53,10 @@ pub enum SealError {
         circle: String,
     },
     /// The signed circle does not admit a node.
-    #[error("node {node} may not read secret {what}: it is encrypted only for {circle}")]
+    #[error(
+        "node {node} may not read secret {what}: it is encrypted only for {circle}; change \
+        that with `quelea secret set NAME --to NODES`"
+    )]
     NotAdmitted {
         node: String,
         /// Namespace, name and generation.

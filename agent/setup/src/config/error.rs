@@ -38,7 +38,10 @@ pub enum ConfigError {
 
 /// An entry of `tiebreakers` that is neither `"gateway"` nor another machine's address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("invalid tiebreaker `{text}`: expected \"gateway\" or the IP address of another machine")]
+#[error(
+    "invalid tiebreaker `{text}` (an address that nodes ping in a network partition): \
+    expected \"gateway\" or the IP address of another machine"
+)]
 pub struct TiebreakerError {
     pub text: String,
 }

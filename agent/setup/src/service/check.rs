@@ -220,7 +220,7 @@ fn firewall(facts: &Facts, check: &mut Check) {
     if facts.drops_forwarded {
         check.warn(
             "the host's firewall drops forwarded packets (Docker sets this up); the agent will add rules that allow pods and their published ports",
-            "to prevent that, add your own rule with `iptables -I FORWARD -i mesh0 …`",
+            "to manage these rules yourself, add your own with `iptables -I FORWARD -i mesh0 …`",
         );
     }
 }

@@ -4,6 +4,7 @@ mod calls;
 mod files;
 mod images;
 mod logs;
+mod named_volumes;
 mod reading;
 mod records;
 mod volumes;

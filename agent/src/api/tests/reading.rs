@@ -8,10 +8,10 @@ use records::KeyRecord;
 use storage::volumes::Owner;
 
 use crate::node::tests::add_condition;
-use crate::rig::{Rig, kv, spec};
+use crate::rig::{Rig, spec};
 
 /// `ci/web` and `shop/db`, and the operator `robot`, who deploys in the namespace `ci`.
-fn two_namespaces(reads_all: bool) -> (Rig, Caller) {
+pub(super) fn two_namespaces(reads_all: bool) -> (Rig, Caller) {
     let mut rig = Rig::new();
     for app in ["ci/web", "shop/db"] {
         let image = spec(app, "").replace(&format!("{app}:1"), "hello:1");
@@ -106,9 +106,7 @@ fn read_all_can_be_granted_to_a_namespace_deployer() {
 fn volumes_of_other_namespaces_are_not_listed() {
     let (mut rig, robot) = two_namespaces(false);
     for namespace in ["ci", "shop"] {
-        let owner = Owner::named(namespace.into(), "kv".into(), 0).unwrap();
-        let spec = sched::Spec::parse(&kv(""), "spec").unwrap();
-        storage::volumes::begin(&owner.places(&rig.dir.join("state")), 1, &spec).unwrap();
+        rig.write_local_volume(&Owner::replica(namespace, "kv", 0));
     }
     let alice = rig.caller("alice");
     for (caller, namespaces) in [(alice, &["ci", "shop"][..]), (robot, &["ci"])] {

@@ -14,12 +14,7 @@ const SLOT: &str = "/v1/volumes/default/kv/0";
 fn with_files() -> Rig {
     let mut rig = Rig::new();
     rig.up(&kv(""), 1);
-    let places =
-        Owner::named("default".into(), "kv".into(), 0).unwrap().places(&rig.dir.join("state"));
-    let parsed = sched::Spec::parse(&kv(""), "spec").unwrap();
-    storage::volumes::begin(&places, 1, &parsed).unwrap();
-    std::fs::create_dir(places.home().join("data")).unwrap();
-    std::fs::write(places.home().join("data/file"), "dear").unwrap();
+    rig.write_local_volume(&Owner::replica("default", "kv", 0));
     let stopped = Submission { stopped: true, ..rig.submission(&kv("")) };
     rig.put("s/default/kv", Some(stopped.encode())).unwrap();
     rig.until("it has ended", |rig| rig.pods().is_empty());

@@ -40,7 +40,8 @@ pub(crate) fn resolve(spec: &Spec, cluster: &Cluster) -> Result<Vec<Value>, Erro
             })?;
             let pages = if secret { cluster.key_pages(&key) } else { vec![] };
             let holders = if secret { cluster.nearest_peers() } else { vec![] };
-            let (container, given) = (container.name.clone(), given.clone());
+            let container = container.name.clone();
+            let given = pods::values::for_group(given, spec.fs_group);
             values.push(Value { container, given, record, pages, holders });
         }
     }

@@ -58,11 +58,13 @@ pub(crate) fn with_other_apps(spec: &sched::Spec, cluster: &Cluster) -> BTreeMap
                 |p: &&Publish| p.clashes(port) && selectors_overlap(&p.nodes, &port.nodes, cluster);
             if let Some(held) = theirs.publish.iter().find(both) {
                 let (name, advice) = match (&port.web, &held.web) {
-                    (Some(_), Some(_)) => (port.name(), "choose another name or `path`"),
-                    (Some(_), None) => {
-                        (held.name(), "the ingress needs this port; choose other `nodes`")
+                    (Some(_), Some(_)) => {
+                        (port.name(), "choose another name (`host`) or `path` in [[publish]]")
                     }
-                    _ => (port.name(), "choose another port, other `nodes` or another `address`"),
+                    (Some(_), None) => {
+                        (held.name(), "the ingress needs this port; change `nodes` in [[publish]]")
+                    }
+                    _ => (port.name(), "choose another port, `nodes` or `address` in [[publish]]"),
                 };
                 let reason = format!("{name} is published by {namespace}/{app} already: {advice}");
                 conflicts.entry(format!("{namespace}/{app}")).or_insert(reason);

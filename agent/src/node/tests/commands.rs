@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::OwnedFd;
 
-use client::types::Adopt;
+use client::types::{Adopt, CreateVolume, LocalVolume};
 use containers::shim::{ExecId, PodPhase};
 use events::Event;
 use rand::rngs::StdRng;
@@ -18,7 +18,7 @@ use storage::volumes::slots::{Action, Copy};
 use tokio::sync::oneshot;
 
 use crate::node::command::*;
-use crate::node::{ExecRequest, TransferError, Volumes};
+use crate::node::{CreationResult, ExecRequest, TransferError, Volumes};
 use crate::rig::{FakePod, Rig, image, kv, spec};
 
 const APPS: [&str; 2] = ["web", "kv"];
@@ -151,12 +151,37 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
             let copy = Copy { to, volume: None, run, whole, keep: 1, by_hand };
             let _ = rig.command(CopyFiles { owner, copy });
         }
-        "BeginExport" | "EndExport" => {
+        "BeginExport" | "UnlockFiles" => {
             if rig.command(BeginExport { owner: owner.clone(), to }).is_ok() {
-                rig.command(EndExport { owner });
+                rig.command(UnlockFiles { owner, new: None });
             }
         }
-        "ReleaseFiles" => drop(rig.command(ReleaseFiles { owner })),
+        "LockFiles" => {
+            if rig.command(LockFiles { owner: owner.clone(), status: "being restored" }).is_ok() {
+                rig.settle();
+                rig.command(UnlockFiles { owner, new: None });
+            }
+        }
+        "ReleaseFiles" => {
+            if rig.command(ReleaseFiles { owner: owner.clone() }).is_ok() {
+                rig.command(UnlockFiles { owner, new: None });
+            }
+        }
+        "BeginCreation" | "EndCreation" => {
+            let adopt = LocalVolume { app: "kv".into(), slot, volume: "data".into() };
+            let adopt = Some(adopt).filter(|_| rng.random());
+            let source = adopt.as_ref().map(|_| (owner, None));
+            let (owner, request) =
+                (Owner::named("default", "new"), CreateVolume { adopt, ..Default::default() });
+            if rig.command(BeginCreation { owner: owner.clone(), request }).is_ok() {
+                let result = CreationResult { source, ..Default::default() };
+                rig.command(EndCreation { owner, result });
+            }
+        }
+        "EndResize" => {
+            let owner = Owner::named("default", "new");
+            rig.command(EndResize { owner, result: Ok(Mark::default()) });
+        }
         "BeginMove" => drop(rig.command(BeginMove { owner, to: "n2".into() })),
         "MoveProgress" => rig.command(MoveProgress { owner, progress: "half of it".into() }),
         "StopForMove" => {
@@ -172,16 +197,15 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
                     return rig.command(EndMove { owner, result: Err(reason.into()) });
                 }
                 let ended = rig.command(StopForMove { owner: owner.clone() });
-                moving.ended.insert(owner, ended);
+                moving.ended.extend(ended.ok().map(|ended| (owner, ended)));
             }
         }
         "HandOver" => {
             let Some(owner) = moving.still.pop_first() else { return };
             let begun = rig.command(BeginMove { owner: owner.clone(), to: "n2".into() });
             let result = begun.map(|begun| {
-                let (to, epoch) = (begun.to.clone(), begun.epoch);
-                rig.command(HandOver { owner: owner.clone(), to, epoch });
-                Event::VolumeReceived { pod: owner.to_string(), node: begun.to }
+                rig.command(HandOver { owner: owner.clone(), plan: begun.plan });
+                Vec::new()
             });
             rig.command(EndMove { owner, result: result.map_err(Into::into) });
         }
@@ -259,8 +283,10 @@ fn a_cancelled_move_does_not_report_a_running_pod_as_stopped() {
     rig.run(&kv("")).unwrap();
     rig.until("it runs", |rig| rig.pods().iter().any(|pod| pod.ready));
     let owner = Owner { namespace: "default".into(), app: "kv".into(), slot: 0 };
-    let mut stopped = rig.command(StopForMove { owner });
-    assert_eq!(stopped.try_recv(), Err(oneshot::error::TryRecvError::Closed));
+    let refused = rig.command(StopForMove { owner }).unwrap_err();
+    assert_eq!(refused.to_string(), "the move of the volumes of kv.0 was cancelled");
+    rig.settle();
+    assert!(rig.pod("kv.0").asked.is_empty());
 }
 
 #[test]

@@ -90,10 +90,10 @@ fn pod_notes_are_joined_until_cleared() {
 fn volume_without_a_size_takes_the_room_that_it_uses() {
     let mut rig = Rig::new();
     rig.up(&kv("").replace("size = \"64Mi\"\n", ""), 1);
-    let claim = rig.pods()[0].claim.clone();
+    let owner = sched::Owner::replica("default", "kv", 0).hash();
     let before = rig.node.volumes.available_bytes(rig.cluster()).unwrap();
     for held in [5 << 20, 3 << 20] {
-        measured(&mut rig, UsageScan { open: vec![(claim.clone(), held)], ..UsageScan::default() });
+        measured(&mut rig, UsageScan { open: vec![(owner, held)], ..UsageScan::default() });
         assert_eq!(rig.node.volumes.available_bytes(rig.cluster()), Some(before - held));
     }
     // The app is stopped, but its volume still takes space.

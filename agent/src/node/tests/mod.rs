@@ -8,6 +8,7 @@ mod layers;
 mod machine;
 mod memory;
 mod moves;
+mod named_volumes;
 mod names;
 mod network;
 mod pods;

@@ -5,7 +5,7 @@ use sched::record::data_hash;
 use storage::volumes::Owner;
 use storage::volumes::mark::Mark;
 use storage::volumes::retention::{History, LastCopy};
-use storage::volumes::slots::{Action, Copy, Order};
+use storage::volumes::slots::{Action, Copy, MovePlan, Order};
 
 use crate::node::command::{
     BeginMove, CopyFiles, EndMove, ExpectFiles, HandOver, MoveFiles, ReleaseFiles, StopForMove,
@@ -18,9 +18,13 @@ fn owner() -> Owner {
     Owner { namespace: "default".into(), app: "kv".into(), slot: 0 }
 }
 
-fn moved() -> Event {
+fn moved() -> Vec<(Owner, Event)> {
     let (pod, to) = (owner().to_string(), "n2".into());
-    Event::VolumeMoved { pod, to, bytes: 1, downtime_ms: 1, handover_error: None }
+    vec![(owner(), Event::VolumeMoved { pod, to, bytes: 1, downtime_ms: 1, handover_error: None })]
+}
+
+fn plan() -> MovePlan {
+    MovePlan { to: "n2".into(), owners: vec![(owner(), 2)] }
 }
 
 fn copy(to: &str) -> Copy {
@@ -57,18 +61,18 @@ fn has_files(rig: &mut Rig, node: &str, epoch: u64) {
 #[test]
 fn files_move_with_their_slot_and_nothing_runs_in_between() {
     let mut rig = flock();
-    let to = rig.command(MoveFiles { owner: owner(), to: None }).unwrap();
+    let (to, _) = rig.command(MoveFiles { owner: owner(), to: None }).unwrap();
     assert_eq!(to, "n2");
     assert!(matches!(ordered(&mut rig), Action::Move { to } if to == "n2"));
     let again = rig.command(MoveFiles { owner: owner(), to: None }).unwrap_err().to_string();
     assert!(again.contains("being moved or copied (queued for a move)"), "{again}");
 
     let begun = rig.command(BeginMove { owner: owner(), to: to.clone() }).unwrap();
-    assert_eq!((begun.to.as_str(), begun.epoch), ("n2", 2));
+    assert_eq!(begun.plan, plan());
     rig.settle();
     assert!(rig.pods()[0].ready, "it serves while its files are copied");
     rig.machine.by_hand = true;
-    let mut ended = rig.command(StopForMove { owner: owner() });
+    let mut ended = rig.command(StopForMove { owner: owner() }).unwrap();
     rig.until("its pod is told", |rig| !rig.pod("kv.0").asked.is_empty());
     assert!(ended.try_recv().is_err(), "it still writes");
     rig.pod("kv.0").end(0);
@@ -78,7 +82,7 @@ fn files_move_with_their_slot_and_nothing_runs_in_between() {
     rig.machine.by_hand = false;
     assert_eq!(rig.pods().len(), 1, "its slot is not free: nobody may start it without its files");
 
-    rig.command(HandOver { owner: owner(), to: "n2".into(), epoch: 2 });
+    rig.command(HandOver { owner: owner(), plan: plan() });
     rig.command(EndMove { owner: owner(), result: Ok(moved()) });
     rig.until("its slot is free", |rig| rig.pods().is_empty());
     assert!(rig.events().contains("volume/kv.0: volumes of kv.0 moved to node n2"));
@@ -96,7 +100,7 @@ fn a_move_that_fails_leaves_files_and_pod_where_they_were() {
     let mut rig = flock();
     rig.command(MoveFiles { owner: owner(), to: Some("n2".into()) }).unwrap();
     rig.command(BeginMove { owner: owner(), to: "n2".into() }).unwrap();
-    let mut ended = rig.command(StopForMove { owner: owner() });
+    let mut ended = rig.command(StopForMove { owner: owner() }).unwrap();
     rig.until("its pod has ended", |_| ended.try_recv().is_ok());
     rig.command(EndMove {
         owner: owner(),
@@ -203,9 +207,9 @@ fn an_old_copy_goes_once_the_slot_has_served_elsewhere_for_a_while() {
     let mut rig = flock();
     rig.command(MoveFiles { owner: owner(), to: Some("n2".into()) }).unwrap();
     rig.command(BeginMove { owner: owner(), to: "n2".into() }).unwrap();
-    let mut ended = rig.command(StopForMove { owner: owner() });
+    let mut ended = rig.command(StopForMove { owner: owner() }).unwrap();
     rig.until("its pod has ended", |_| ended.try_recv().is_ok());
-    rig.command(HandOver { owner: owner(), to: "n2".into(), epoch: 2 });
+    rig.command(HandOver { owner: owner(), plan: plan() });
     rig.command(EndMove { owner: owner(), result: Ok(moved()) });
     has_files(&mut rig, "n2", 2);
     rig.until("its slot is free", |rig| rig.pods().is_empty());

@@ -72,7 +72,7 @@ fn malformed_records_are_refused_with_the_reason() {
         (APP, not_pinned.encode(), 400, "web:1 is not pinned"),
         (APP, bad_spec.encode(), 400, "`image` is missing in [[container]]"),
         ("s/shop/web", good.encode(), 400, "is for default/web, not shop/web"),
-        ("t/web:1", image("db:1").encode(), 400, "record describes db:1, not web:1"),
+        ("t/web:1", image("db:1").encode(), 400, "for web:1 describes image db:1"),
         ("n/n1", vec![1], 400, "n/n1 is not a record that operators can write"),
         ("zz/of-a-later-build", vec![1], 400, "not a record that operators can write"),
     ] {

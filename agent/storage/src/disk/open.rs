@@ -26,14 +26,19 @@ pub fn bound(dir: &Path, parts: u64) -> Result<()> {
     quota::renew(dir, volume_quota(dir, part(disk, own, parts)))
 }
 
-/// Recomputes the limits of all volumes in use.
-pub(super) fn redistribute<'a>(volumes: impl Iterator<Item = &'a Volume>) {
-    let open: Vec<&Volume> = volumes.filter(|volume| volume.bytes.is_none()).collect();
-    for volume in &open {
-        // Missing quota support is reported as a node condition instead.
-        if quota::is_bounded(&volume.dir)
-            && let Err(error) = bound(&volume.dir, open.len() as u64)
-        {
+/// Recomputes the limits of all volumes in use, each of which is listed once.
+pub(super) fn redistribute(volumes: &[&Volume]) {
+    let parts = volumes.iter().filter(|volume| volume.bytes.is_none()).count() as u64;
+    // Missing quota support is reported as a node condition instead.
+    for volume in volumes.iter().filter(|volume| quota::is_bounded(&volume.dir)) {
+        let dir = &volume.dir;
+        let set = match volume.bytes {
+            None => bound(dir, parts),
+            // A scan or a pod start may have overwritten the limit that a resize had just set.
+            Some(bytes) if volume.owner.is_named() => quota::renew(dir, volume_quota(dir, bytes)),
+            Some(_) => Ok(()),
+        };
+        if let Err(error) = set {
             tracing::warn!(path = %volume.dir.display(), %error, "cannot set the size limit of a volume");
         }
     }

@@ -1,5 +1,6 @@
-//! Backup copies in a host directory: `DIRECTORY/NAMESPACE/APP.SLOT/VOLUME/TIME`. They are plain
-//! files, for other backup tools to pick up.
+//! Backup copies in a host directory: `DIRECTORY/NAMESPACE/APP.SLOT/VOLUME/TIME`, or for a named
+//! volume, whose name has no dot, `DIRECTORY/NAMESPACE/NAME/TIME`. They are plain files, for other
+//! backup tools to pick up.
 //!
 //! Containers may write there too, so symlinks are never followed.
 
@@ -9,6 +10,7 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use containers::beneath;
+use imagefs::quota;
 use rustix::fs::OFlags;
 use sched::spec::schedule;
 
@@ -16,7 +18,8 @@ use super::mark::{self, Mark, Places, Real, State};
 use super::receive::receive;
 use super::retention::{CopySource, History};
 use super::send::Sender;
-use super::{DIR, Owner};
+use super::{DIR, Owner, own_project};
+use crate::disk;
 
 /// Largest mark that is read of a copy.
 const MARK_BYTES_MAX: u64 = 1 << 20;
@@ -34,9 +37,11 @@ pub fn copy_to(
     now_ms: u64,
     keep: u32,
 ) -> io::Result<(PathBuf, u64)> {
-    let slot = format!("{}.{}", owner.app, owner.slot);
     let volume = taken.volume.as_deref().filter(|volume| !volume.is_empty());
-    let place = Path::new(&owner.namespace).join(slot).join(volume.unwrap_or("all"));
+    let place = Path::new(&owner.namespace).join(match owner.is_named() {
+        true => owner.app.clone(),
+        false => format!("{}.{}/{}", owner.app, owner.slot, volume.unwrap_or("all")),
+    });
     fs::create_dir_all(root)?;
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let dir = rustix::fs::open(root, flags, rustix::fs::Mode::empty())?;
@@ -58,7 +63,9 @@ pub fn copy_to(
         &Mark { state, since_ms: now_ms, history, ..Mark::default() },
     )?;
     mark::Disk::sync_all(&Real, &partial)?;
-    let name = name(now_ms);
+    // A manual copy can follow a scheduled one within a second.
+    let is_free = |name: &String| fs::symlink_metadata(all.join(name)).is_err();
+    let name = (now_ms..).step_by(1000).map(name).find(is_free).unwrap_or_default();
     fs::rename(all.join(PARTIAL), all.join(&name))?;
     mark::Disk::sync(&Real, &all)?;
     let mut copies = Vec::new();
@@ -153,8 +160,12 @@ pub(super) fn copy_by(mut sender: Sender, from: &Path, to: &Path) -> io::Result<
         let sent = scope
             .spawn(move || sender.pass(from, true, &mut |piece: Vec<u8>| writer.write_all(&piece)));
         let received = receive(to, BufReader::new(reader));
-        let sent =
-            sent.join().map_err(|_| io::Error::other("the thread that reads the volume failed"))?;
+        let sent = sent.join().map_err(|_| {
+            io::Error::other(
+                "internal error: the thread that copies the \
+                volume crashed",
+            )
+        })?;
         // Report the side that failed first; the other only sees a closed pipe.
         match (received, sent) {
             (Ok(_), Ok(passed)) => Ok(passed.bytes),
@@ -165,12 +176,37 @@ pub(super) fn copy_by(mut sender: Sender, from: &Path, to: &Path) -> io::Result<
     })
 }
 
+/// The directories of volumes in a copy, without symlinks.
+fn volumes_in(dir: &Path) -> Vec<String> {
+    let mut names = super::names(dir);
+    names.retain(|name| fs::symlink_metadata(dir.join(name)).is_ok_and(|found| found.is_dir()));
+    names
+}
+
+/// Copies all volumes or one for a restore, each into a quota project of its own. A project id that
+/// is set later would not count these files.
+fn copy_back(from: &Path, volume: Option<&str>, to: &Path) -> io::Result<()> {
+    let bounding = disk::bounding(to);
+    for name in volumes_in(from).iter().filter(|name| volume.is_none_or(|only| only == *name)) {
+        fs::create_dir(to.join(name))?;
+        own_project(&to.join(name), &bounding)?;
+    }
+    copy(from, volume, to).map(drop)
+}
+
 /// Copies the volumes of a backup copy. Earlier versions created an empty directory for each volume
 /// that they left out; those are dropped, so that the pod initialises them as new volumes. A volume
 /// that was empty when copied stays empty.
 pub(super) fn copy_whole(from: &Path, to: &Path) -> io::Result<()> {
-    copy(from, None, to)?;
-    let copied = match mark::read(&Real, from)?.unwrap_or_default().state {
+    copy_back(from, None, to)?;
+    let mark = mark::read(&Real, from)?.unwrap_or_default();
+    // No pod sets the limit of a named volume. Those of local volumes are set at the next start.
+    if let [only] = volumes_in(to).as_slice()
+        && quota::is_bounded(&to.join(only))
+    {
+        quota::renew(&to.join(only), disk::volume_quota(to, mark.bytes))?;
+    }
+    let copied = match mark.state {
         State::Copy { taken, .. } => taken.volume,
         _ => None,
     };
@@ -186,8 +222,31 @@ pub(super) fn copy_whole(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Restores a slot from a host directory and returns its new mark. Its previous files are kept as
-/// superseded.
+/// The volume of a copy from which the named volume `name` is restored: the one of that name, or
+/// the only one, as in a copy of the local volume that it was before.
+fn source_of(name: &str, from: &Path, mark: &Mark) -> io::Result<String> {
+    let refuse = |text: String| Err(io::Error::new(io::ErrorKind::NotFound, text));
+    // Without this, a parent of the copies would pass for the volume's files.
+    if !matches!(mark.state, State::Copy { .. }) {
+        return refuse(format!(
+            "the directory is not a copy of a volume; give one that is named after its time, as in \
+             DIRECTORY/NAMESPACE/{name}/TIME, or load other files with `quelea volume import`"
+        ));
+    }
+    match volumes_in(from).as_slice() {
+        all if all.iter().any(|volume| volume == name) => Ok(name.to_owned()),
+        [only] => Ok(only.clone()),
+        [] => refuse("the copy is empty; choose another one".to_owned()),
+        all => refuse(format!(
+            "the copy has the volumes {}, but none called {name}; load one of them with \
+             `quelea volume import`",
+            all.join(", ")
+        )),
+    }
+}
+
+/// Restores a slot or a named volume from a host directory and returns its new mark. Its previous
+/// files are kept as superseded.
 pub fn restore_from(
     state: &Path,
     places: &Places,
@@ -195,14 +254,23 @@ pub fn restore_from(
     epoch: u64,
     now_ms: u64,
 ) -> io::Result<Mark> {
+    let copied = mark::read(&UntrustedDisk, from).ok().flatten().unwrap_or_default();
+    let source = places.named().map(|name| source_of(name, from, &copied)).transpose()?;
     let arriving = places.arriving();
     mark::discard(&Real, &state.join(DIR), &arriving)?;
     fs::create_dir_all(&arriving)?;
-    copy(from, None, &arriving)?;
+    copy_back(from, source.as_deref(), &arriving)?;
+    if let Some((source, name)) = source.as_deref().zip(places.named()) {
+        fs::rename(arriving.join(source), arriving.join(name))?;
+        if volumes_in(&arriving).is_empty() {
+            return Err(io::Error::other("the copy changed during the restore; retry"));
+        }
+    }
     mark::Disk::sync_all(&Real, &arriving)?;
-    // The size is set again from the spec when the pod starts.
-    let history = History::default().restore(now_ms);
-    let live = Mark { epoch, state: State::Live, since_ms: now_ms, history, ..Mark::default() };
+    // The size is set again from the spec or the volume's record.
+    let history = History { adopted: copied.history.adopted, ..History::default() };
+    let live = Mark { epoch, since_ms: now_ms, history, ..Mark::default() };
+    let live = mark::restored(&Real, places, &arriving, live)?;
     mark::write(&Real, &arriving, &live)?;
     mark::settle(&Real, places, now_ms).map(|()| live)
 }
@@ -214,8 +282,8 @@ mod tests {
     #[test]
     fn directory_copies_are_plain_files_and_can_be_restored() {
         let state = scratch::temp_dir("directory");
-        let owner = Owner::named("shop".into(), "db".into(), 0).unwrap();
-        let places = owner.places(&state);
+        let owner = crate::volumes::checked_owner("shop".into(), "db".into(), 0).unwrap();
+        let places = Places::of(&state, &owner);
         for volume in ["data", "dump"] {
             fs::create_dir_all(places.home().join(volume)).unwrap();
             fs::write(places.home().join(volume).join("file"), volume).unwrap();
@@ -255,14 +323,76 @@ mod tests {
         fs::remove_dir_all(state).unwrap();
     }
 
+    /// A manual copy of all volumes in `home`, below `backup` in the state directory.
+    fn host_copy(state: &Path, owner: &Owner) -> PathBuf {
+        let home = Places::of(state, owner).home();
+        let history = mark::read(&Real, &home).unwrap().unwrap().history;
+        let taken = CopySource { volume: Some(String::new()), by_hand: true, bytes: None };
+        let root = state.join("backup");
+        copy_to(&root, owner, (&home, history), taken, 1_766_396_840_000, 3).unwrap().0
+    }
+
+    fn fill(state: &Path, owner: &Owner, volume: &str, text: &str) {
+        let dir = Places::of(state, owner).home().join(volume);
+        fs::create_dir_all(&dir).unwrap();
+        fs::write(dir.join("file"), text).unwrap();
+    }
+
+    #[test]
+    fn a_named_volume_is_restored_from_its_copies_and_those_of_the_local_volume_that_it_was() {
+        let state = scratch::temp_dir("directory-named");
+        let named = Owner::named("shop", "db");
+        let [one, two] = [0, 1].map(|slot| Owner::replica("shop", "db", slot));
+        fill(&state, &named, "db", "named");
+        fill(&state, &one, "data", "the only volume");
+        fill(&state, &two, "cache", "another volume");
+        fill(&state, &two, "db", "of the same name");
+        let copies = [&named, &one, &two].map(|owner| host_copy(&state, owner));
+        assert!(copies[0].ends_with("backup/shop/db/2025-12-22T09.47.20Z"));
+        assert!(host_copy(&state, &named).ends_with("2025-12-22T09.47.21Z"), "in the same second");
+        let places = Places::of(&state, &named);
+        for (copy, text) in copies.iter().zip(["named", "the only volume", "of the same name"]) {
+            fill(&state, &named, "db", "damaged");
+            restore_from(&state, &places, copy, 1001, 1).unwrap();
+            assert_eq!(fs::read_to_string(places.home().join("db/file")).unwrap(), text);
+            assert_eq!(volumes_in(&places.home()), ["db"]);
+        }
+        fs::remove_dir_all(state).unwrap();
+    }
+
+    #[test]
+    fn a_named_volume_is_not_restored_from_what_is_no_copy_of_one() {
+        let state = scratch::temp_dir("directory-wrong");
+        let (named, replica) = (Owner::named("shop", "db"), Owner::replica("shop", "web", 0));
+        fill(&state, &named, "db", "current");
+        fill(&state, &replica, "cache", "");
+        fill(&state, &replica, "uploads", "");
+        let (own, several) = (host_copy(&state, &named), host_copy(&state, &replica));
+        fs::remove_dir_all(own.join("db")).unwrap();
+        std::os::unix::fs::symlink(several.join("cache"), own.join("db")).unwrap();
+        let places = Places::of(&state, &named);
+        for (from, words) in [
+            (state.join("backup/shop"), "is not a copy"),
+            (state.join("backup/shop/db"), "is not a copy"),
+            (own, "the copy is empty"),
+            (several, "has the volumes cache, uploads, but none called db"),
+        ] {
+            let refusal = restore_from(&state, &places, &from, 1001, 1).unwrap_err().to_string();
+            assert!(refusal.contains(words), "{refusal}");
+            assert_eq!(fs::read_to_string(places.home().join("db/file")).unwrap(), "current");
+            assert!(places.all_retained(&Real).is_empty());
+        }
+        fs::remove_dir_all(state).unwrap();
+    }
+
     #[test]
     fn symlinks_and_fifos_in_the_backup_directory_are_not_followed() {
         use std::os::unix::fs::symlink;
 
         let state = scratch::temp_dir("shared");
-        let owner = Owner::named("shop".into(), "db".into(), 0).unwrap();
+        let owner = crate::volumes::checked_owner("shop".into(), "db".into(), 0).unwrap();
         let (home, root, beside) =
-            (owner.places(&state).home(), state.join("backup"), state.join("beside"));
+            (Places::of(&state, &owner).home(), state.join("backup"), state.join("beside"));
         for dir in [&home.join("data"), &root, &beside] {
             fs::create_dir_all(dir).unwrap();
         }

@@ -3,9 +3,11 @@
 use std::io;
 use std::path::PathBuf;
 
+use sched::Sched;
 use sched::spec::units::show_size;
 
 use super::Owner;
+use super::mark::AdoptError;
 use super::slots::{ARRIVING_MAX, MOVES_MAX};
 use crate::reserve::Shortage;
 
@@ -45,6 +47,20 @@ pub enum Error {
     /// The image's files would use the disk's reserve.
     #[error("cannot create volume {volume}: {shortage}")]
     NoSpace { volume: String, shortage: Shortage },
+    /// The node has no live copy of the named volume.
+    #[error("this node has no current copy of volume {owner}; see `quelea volume ls`")]
+    NotHere { owner: Owner },
+    /// The volume's files exceed its new size; nothing was changed.
+    #[error(
+        "cannot limit volume {owner} to {}: it already uses {}; choose a larger size, or delete \
+         files first",
+        show_size(*.size_bytes),
+        show_size(*.used_bytes)
+    )]
+    BelowUse { owner: Owner, used_bytes: u64, size_bytes: u64 },
+    /// A local volume (`NAME of APP.SLOT`) cannot become a named one.
+    #[error("cannot turn local volume {local} into volume {volume}: {cause}")]
+    Adopt { local: String, volume: String, cause: AdoptError },
 }
 
 fn hint(error: &io::Error) -> &'static str {
@@ -64,9 +80,10 @@ const NEWER_VERSION: &str = "were written by a newer version of Quelea: upgrade 
     them as they are with `quelea volume restore APP.SLOT --from NODE`, or start without them \
     with `quelea volume abandon APP.SLOT`";
 
-/// A move that a power cut interrupted cannot be completed. The files stay where they are.
+/// A move or an adoption that a power cut interrupted cannot be completed. The files stay where
+/// they are.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot complete the interrupted move of the volumes of {owner} to this node: {source}")]
+#[error("cannot complete the interrupted move of {} to this node: {source}", .owner.subject())]
 pub struct RecoveryError {
     pub owner: Owner,
     pub source: io::Error,
@@ -83,6 +100,16 @@ pub enum SlotError {
         .owner.app
     )]
     PodRunning { owner: Owner },
+    /// Pods on this node use the named volume. `apps` are `NAMESPACE/APP`.
+    #[error("volume {owner} is in use by running pods; {}", stop_advice(.apps))]
+    InUse { owner: Owner, apps: Vec<String> },
+    /// Specs mount the named volume, whether their apps run or not.
+    #[error(
+        "volume {owner} is mounted by {}; delete those apps with `quelea rm`, or remove the mount \
+         from their specs",
+        .apps.join(", ")
+    )]
+    Mounted { owner: Owner, apps: Vec<String> },
     /// The app's spec still has this replica.
     #[error(
         "{owner} is still a replica of its app: delete the app with `quelea rm {}/{}`, or scale \
@@ -95,26 +122,38 @@ pub enum SlotError {
     #[error("node {node} has no current volume of {owner}; see `quelea volume ls`")]
     NoVolumes { node: String, owner: Owner },
     /// The volumes were deleted or set aside after the order was queued.
-    #[error("the volumes of {owner} are no longer on this node")]
+    #[error("{} no longer on this node; see `quelea volume ls`", is(.owner))]
     Gone { owner: Owner },
     /// The volumes are being moved.
-    #[error("the volumes of {owner} are being moved to another node; the pod will start there")]
+    #[error("{} being moved to another node; the pod will start there", is(.owner))]
     Moving { owner: Owner },
     /// A move or a copy is queued or running.
-    #[error("the volumes of {owner} are already being moved or copied ({status})")]
+    #[error("{} already being moved or copied ({status}); retry later", is(.owner))]
     Busy { owner: Owner, status: String },
     /// Another node has taken the volumes over.
-    #[error("the volumes of {owner} were moved to {to}; the pod runs there")]
+    #[error("{} moved to {to}; the pod runs there", was(.owner))]
     Moved { owner: Owner, to: String },
     /// The mark has a state that this build does not know.
-    #[error("the volumes of {owner} {}", NEWER_VERSION)]
+    #[error(
+        "{} written by a newer version of Quelea: upgrade this node, use the data as it is with \
+         `quelea volume restore {owner} --from NODE`, or start without it with `quelea volume \
+         abandon {owner}`",
+        was(.owner)
+    )]
     NewerVersion { owner: Owner },
     /// The target of a copy is the node that has the volumes.
-    #[error("the volumes of {owner} are already on {node}: choose another node")]
+    #[error("{} already on {node}: choose another node", is(.owner))]
     SameNode { node: String, owner: Owner },
     /// The order was withdrawn before it began.
-    #[error("the move of the volumes of {owner} was cancelled")]
+    #[error("the move of {} was cancelled", .owner.subject())]
     Cancelled { owner: Owner },
+    /// The move would leave a volume behind that its apps have mounted since it began.
+    #[error(
+        "the move of {} was cancelled, because its apps have since mounted {} too; move it again",
+        .owner.subject(),
+        .added.subject()
+    )]
+    GroupGrew { owner: Owner, added: Owner },
     /// [`MOVES_MAX`] orders are queued.
     #[error("node {node} already has {} volume moves or copies queued; retry later", MOVES_MAX)]
     QueueFull { node: String },
@@ -123,11 +162,11 @@ pub enum SlotError {
     TooManyIncoming { node: String },
     /// The epoch that a sender offers does not follow from the one in its node record.
     #[error(
-        "node {from} offers version {offered} of the volumes of {owner}, but has version {has}"
+        "node {from} offers version {offered} of {}, but has version {has}", .owner.subject()
     )]
     WrongEpoch { from: String, owner: Owner, has: u64, offered: u64 },
     /// The slot's pod runs on the node that was to receive its volumes.
-    #[error("node {node} cannot receive the volumes of {owner}: the pod is running there")]
+    #[error("node {node} cannot receive {}: the pod is running there", .owner.subject())]
     RunsOnTarget { node: String, owner: Owner },
     /// The scheduler finds no target, or does not accept the sender as the owner.
     #[error(transparent)]
@@ -145,4 +184,39 @@ impl SlotError {
         }
         Self::Moved { owner, to: to.to_owned() }
     }
+
+    /// The error for files that a pod on this node uses.
+    pub(super) fn pod_running(owner: &Owner, sched: &Sched) -> Self {
+        match owner.is_named() {
+            true => Self::InUse { owner: owner.clone(), apps: users(owner, sched) },
+            false => Self::PodRunning { owner: owner.clone() },
+        }
+    }
+
+    /// The error for a named volume that specs mount.
+    #[must_use]
+    pub fn mounted(owner: &Owner, sched: &Sched) -> Self {
+        Self::Mounted { owner: owner.clone(), apps: users(owner, sched) }
+    }
+}
+
+fn users(owner: &Owner, sched: &Sched) -> Vec<String> {
+    sched.volume_users(owner).map(|spec| format!("{}/{}", spec.namespace, spec.app)).collect()
+}
+
+fn stop_advice(apps: &[String]) -> String {
+    let commands: Vec<String> = apps.iter().map(|app| format!("`quelea stop {app}`")).collect();
+    match commands.is_empty() {
+        true => "retry when they have stopped".to_owned(),
+        false => format!("run {}, and retry when the pods have stopped", commands.join(", ")),
+    }
+}
+
+/// The owner as the subject of a sentence, with its verb.
+fn is(owner: &Owner) -> String {
+    format!("{} {}", owner.subject(), if owner.is_named() { "is" } else { "are" })
+}
+
+fn was(owner: &Owner) -> String {
+    format!("{} {}", owner.subject(), if owner.is_named() { "was" } else { "were" })
 }

@@ -1,20 +1,20 @@
-//! Initialises a new volume with the files, owner and mode that the image has at its mount path, as
-//! Docker does.
+//! Initialises a volume with the files, owner and mode that the image has at its mount path, as
+//! Docker does. This file handles local volumes, [`named`] the others.
 //!
-//! A volume is new as long as its directory does not exist. The directory appears by rename once it
-//! is complete and synced. So an emptied volume is never filled again, and a power cut leaves no
-//! partial volume.
+//! A local volume is new as long as its directory does not exist. The directory appears by rename
+//! once it is complete and synced. So an emptied volume is never filled again, and a power cut
+//! leaves no partial volume. While it is empty, its owner and mode still follow the image.
 
 use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::{PermissionsExt as _, chown};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
 use containers::beneath;
 use containers::userns::IdMap;
-use rustix::fs::{Mode, OFlags, ResolveFlags, Stat};
-use sched::spec::{Spec, Volume};
+use rustix::fs::{Mode, OFlags, ResolveFlags};
+use sched::spec::{Mount, Spec, Volume};
 
 use super::Error;
 use super::directory::copy_by;
@@ -23,58 +23,119 @@ use super::send::Sender;
 use crate::disk::{self, QuotaMode};
 use crate::reserve;
 
-/// The staging directory; not a valid volume name.
+pub(super) mod named;
+
+/// Holds a partial copy of an image's files; not a valid volume name.
 const NEW: &str = ".new";
+
+/// The owner, group and mode of a directory, with ids as pods see them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Access {
+    uid: u32,
+    gid: u32,
+    mode: u32,
+}
+
+impl Access {
+    /// For a volume whose image has no directory at the mount path: anybody may write.
+    const DEFAULT: Self = Self { uid: 0, gid: 0, mode: 0o1777 };
+
+    fn of(dir: &Path) -> io::Result<Self> {
+        let seen = fs::symlink_metadata(dir)?;
+        Ok(Self { uid: seen.uid(), gid: seen.gid(), mode: seen.mode() & 0o7777 })
+    }
+
+    fn set(self, dir: &Path) -> io::Result<()> {
+        fs::set_permissions(dir, fs::Permissions::from_mode(self.mode))?;
+        chown(dir, Some(self.uid), Some(self.gid))
+    }
+
+    /// Whether an image's directory replaces the access to a volume's. Many images have a mount
+    /// point that only root can write to. It does not lock out a user who has the volume already,
+    /// so the result does not depend on which pod starts last.
+    fn replaces(self, current: Self, is_empty: bool) -> bool {
+        let is_roots = |access: Self| (access.uid, access.gid) == (0, 0);
+        let admits_users = !is_roots(self) || self.mode & 0o022 != 0;
+        match is_empty {
+            true => admits_users || is_roots(current),
+            false => admits_users && is_roots(current),
+        }
+    }
+
+    /// Sets it on an existing directory, where it [replaces](Self::replaces) the current one.
+    fn offer(self, dir: &Path) -> io::Result<()> {
+        let current = Self::of(dir)?;
+        if self != current && self.replaces(current, is_empty(dir)?) {
+            self.set(dir)?;
+        }
+        Ok(())
+    }
+}
 
 /// The image's directory at a volume's mount path.
 struct Template {
     dir: OwnedFd,
-    stat: Stat,
+    /// `None` if the pod has no ids for its owner.
+    access: Option<Access>,
     empty: bool,
+    read_only: bool,
+}
+
+impl Template {
+    /// The directory at a mount's path. Links on the way are followed as the container follows
+    /// them: none leads out of its root.
+    fn open(root: &Path, mount: &Mount, ids: IdMap) -> Option<Self> {
+        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let root = rustix::fs::open(root, flags, Mode::empty()).ok()?;
+        let path = mount.path.as_str();
+        let dir =
+            rustix::fs::openat2(&root, path, flags, Mode::empty(), ResolveFlags::IN_ROOT).ok()?;
+        let stat = rustix::fs::fstat(&dir).ok()?;
+        let owner = ids.inside(stat.st_uid).zip(ids.inside(stat.st_gid));
+        let access = owner.map(|(uid, gid)| Access { uid, gid, mode: stat.st_mode & 0o7777 });
+        let empty = is_empty(&beneath::path_of(&dir)).ok()?;
+        Some(Self { dir, access, empty, read_only: mount.read_only })
+    }
+
+    /// Copies the files into `new/<name>`, which exists, and syncs them.
+    fn copy(&self, new: &Path, name: &str, volume: &Volume, ids: IdMap) -> Result<(), Error> {
+        let failed = |error| Error::Fill { volume: volume.name.clone(), error };
+        let from = beneath::path_of(&self.dir);
+        fits(new, volume, &from)?;
+        copy_by(Sender::of_image(name, ids), &from, new).map_err(failed)?;
+        Real.sync_all(new).map_err(failed)?;
+        failpoint::hit("filled");
+        Ok(())
+    }
 }
 
 /// The roots of a pod's containers, in the order of its spec, and the map of its user namespace.
-#[derive(Clone, Copy)]
-pub(super) struct Roots<'a> {
-    pub(super) paths: &'a [Option<PathBuf>],
-    pub(super) ids: IdMap,
+#[derive(Clone, Copy, Debug)]
+pub struct Roots<'a> {
+    /// `None` for a container without an image.
+    pub paths: &'a [Option<PathBuf>],
+    pub ids: IdMap,
 }
 
 impl Roots<'_> {
-    /// Prefers the first container whose image has files there, then the first that has the
-    /// directory.
+    /// Prefers the first container whose image has files there, then the first that can write to
+    /// the volume. A mount of a subpath has no template.
     fn template(&self, spec: &Spec, volume: &str) -> Option<Template> {
-        let templates = spec.containers.iter().zip(self.paths).filter_map(|(container, root)| {
-            let mount = container.mounts.iter().find(|mount| mount.volume == volume)?;
-            open_template(root.as_ref()?, &mount.path)
+        let is_whole = |mount: &&Mount| mount.volume == volume && mount.subpath.is_none();
+        let templates = spec.containers.iter().zip(self.paths).flat_map(|(container, root)| {
+            let mounts = container.mounts.iter().filter(is_whole);
+            mounts.filter_map(move |mount| Template::open(root.as_ref()?, mount, self.ids))
         });
-        let mut templates: Vec<Template> = templates.collect();
-        let at = templates.iter().position(|template| !template.empty).unwrap_or(0);
-        (at < templates.len()).then(|| templates.swap_remove(at))
+        templates.min_by_key(|template| (template.empty, template.empty && template.read_only))
     }
 
     /// The owner of the image's directory, in the pod's ids.
     pub(super) fn owner(&self, spec: &Spec, volume: &str) -> Option<(u32, u32)> {
-        self.owner_of(&self.template(spec, volume)?.stat)
-    }
-
-    fn owner_of(&self, stat: &Stat) -> Option<(u32, u32)> {
-        Some((self.ids.inside(stat.st_uid)?, self.ids.inside(stat.st_gid)?))
+        self.template(spec, volume)?.access.map(|access| (access.uid, access.gid))
     }
 }
 
-/// The directory at a path of an image. Links on the way are followed as the container follows
-/// them: none leads out of its root.
-fn open_template(root: &Path, path: &str) -> Option<Template> {
-    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let root = rustix::fs::open(root, flags, Mode::empty()).ok()?;
-    let dir = rustix::fs::openat2(&root, path, flags, Mode::empty(), ResolveFlags::IN_ROOT).ok()?;
-    let stat = rustix::fs::fstat(&dir).ok()?;
-    let empty = fs::read_dir(beneath::path_of(&dir)).ok()?.next().is_none();
-    Some(Template { dir, stat, empty })
-}
-
-/// Makes a volume in the directory of its slot.
+/// Makes a local volume in the directory of its slot.
 ///
 /// # Errors
 /// Creation fails or the files do not fit; no volume exists then.
@@ -88,37 +149,39 @@ pub(super) fn make(
     let name = &volume.name;
     let error = |error| Error::Create { volume: name.clone(), dir: home.to_owned(), error };
     let new = home.join(NEW);
-    match fs::remove_dir_all(&new) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(error(e)),
-        _ => {}
-    }
+    remove(&new).map_err(error)?;
     let dir = new.join(name);
     fs::create_dir_all(&dir).map_err(error)?;
     // Set the quota first: files are counted under the project that they are created in.
     super::bound(&dir, volume, bounding)?;
     let template = roots.template(spec, name);
-    let owner = template.as_ref().and_then(|template| roots.owner_of(&template.stat));
-    let (owner, mode) = match (owner, &template) {
-        (Some(owner), Some(template)) => (owner, template.stat.st_mode & 0o7777),
-        _ => ((0, 0), 0o1777),
-    };
-    chown(&dir, Some(owner.0), Some(owner.1)).map_err(error)?;
-    fs::set_permissions(&dir, fs::Permissions::from_mode(mode)).map_err(error)?;
+    let access = template.as_ref().and_then(|template| template.access);
+    access.unwrap_or(Access::DEFAULT).set(&dir).map_err(error)?;
     if let Some(template) = template.filter(|template| volume.fill && !template.empty) {
-        let from = beneath::path_of(&template.dir);
-        fits(home, volume, &from)?;
-        copy_by(Sender::of_image(name, roots.ids), &from, &new)
-            .map_err(|error| Error::Fill { volume: name.clone(), error })?;
-        Real.sync_all(&new).map_err(error)?;
-        failpoint::hit("filled");
+        template.copy(&new, name, volume, roots.ids)?;
     }
     fs::rename(&dir, home.join(name)).map_err(error)?;
     Real.sync(home).map_err(error)?;
     fs::remove_dir(&new).map_err(error)
 }
 
+/// Gives an existing local volume the image's owner and mode, if it is empty.
+pub(super) fn follow_image(
+    dir: &Path,
+    volume: &Volume,
+    spec: &Spec,
+    roots: Roots<'_>,
+) -> Result<(), Error> {
+    let error = |error| Error::Directory { dir: dir.to_owned(), error };
+    if !is_empty(dir).map_err(error)? {
+        return Ok(());
+    }
+    let access = roots.template(spec, &volume.name).and_then(|template| template.access);
+    access.map_or(Ok(()), |access| access.offer(dir)).map_err(error)
+}
+
 /// Whether the image's files fit the volume, and the disk beside its reserve.
-fn fits(home: &Path, volume: &Volume, from: &Path) -> Result<(), Error> {
+fn fits(disk: &Path, volume: &Volume, from: &Path) -> Result<(), Error> {
     let name = || volume.name.clone();
     let image_bytes = disk::measure(from)
         .map_err(|errno| Error::Fill { volume: name(), error: errno.into() })?
@@ -126,16 +189,29 @@ fn fits(home: &Path, volume: &Volume, from: &Path) -> Result<(), Error> {
     if let Some(size_bytes) = volume.bound().filter(|size| image_bytes > *size) {
         return Err(Error::TooSmall { volume: name(), image_bytes, size_bytes });
     }
-    reserve::check(home, image_bytes)
+    reserve::check(disk, image_bytes)
         .map_err(|shortage| Error::NoSpace { volume: name(), shortage })
+}
+
+fn is_empty(dir: &Path) -> io::Result<bool> {
+    Ok(fs::read_dir(dir)?.next().transpose()?.is_none())
+}
+
+/// Removes a tree, if it exists.
+fn remove(dir: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(dir) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::{MetadataExt as _, symlink};
+    use std::os::unix::fs::symlink;
 
     use super::*;
     use crate::volumes;
+    use crate::volumes::prepare::{MountError, PodVolumes};
 
     /// An image with files at `/srv/www`, as a pod of the first range has it, and an app with a
     /// volume there.
@@ -151,11 +227,11 @@ mod tests {
         (state, root, spec)
     }
 
-    fn make(state: &Path, root: &Path, spec: &Spec) -> Result<PathBuf, Error> {
+    fn make(state: &Path, root: &Path, spec: &Spec) -> Result<PathBuf, MountError> {
         let home = volumes::slot_dir(state, "default", "site", 0);
         let polling = QuotaMode::Polling("a test".into());
-        let ids = IdMap::slot(1).unwrap();
-        volumes::make(&home, spec, &[Some(root.to_owned())], ids, &polling)?;
+        let roots = Roots { paths: &[Some(root.to_owned())], ids: IdMap::slot(1).unwrap() };
+        PodVolumes { state, spec, slot: 0 }.prepare(0, roots, &polling)?;
         Ok(home.join("data"))
     }
 
@@ -215,6 +291,24 @@ mod tests {
         let refused = make(&state, &root, &spec).unwrap_err().to_string();
         assert!(refused.contains("volume data: the image has") && refused.contains("raise `size`"));
         assert!(volumes::list(&state)[0].volumes.is_empty(), "the next try begins anew");
+        fs::remove_dir_all(state).unwrap();
+    }
+
+    #[test]
+    fn an_empty_local_volume_follows_the_owner_of_the_image() {
+        let (state, root, spec) = scene("fill-owner", "/srv/www/inner", "1Mi");
+        let start_with = |uid: u32, mode| {
+            let image = Access { uid: 65_536 + uid, gid: 65_536 + uid, mode };
+            image.set(&root.join("srv/www/inner")).unwrap();
+            let seen = Access::of(&make(&state, &root, &spec).unwrap()).unwrap();
+            (seen.uid, seen.mode)
+        };
+        assert_eq!(start_with(0, 0o755), (0, 0o755));
+        assert_eq!(start_with(0, 0o1777), (0, 0o1777));
+        assert_eq!(start_with(999, 0o700), (999, 0o700));
+        assert_eq!(start_with(0, 0o755), (999, 0o700), "root can write anyway");
+        fs::write(make(&state, &root, &spec).unwrap().join("file"), "").unwrap();
+        assert_eq!(start_with(70, 0o755), (999, 0o700), "it has data");
         fs::remove_dir_all(state).unwrap();
     }
 }

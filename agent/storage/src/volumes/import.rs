@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::mark::{self, Disk as _, Mark, Places, Real, State};
@@ -11,6 +11,13 @@ use super::retention::CopySource;
 use super::{DIR, sweep};
 
 const STAGING: &str = ".importing";
+
+/// Creates an empty staging directory, which the agent's next start removes.
+pub(super) fn staging(state: &Path) -> io::Result<PathBuf> {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    let dir = state.join(DIR).join(STAGING).join(NEXT.fetch_add(1, Ordering::Relaxed).to_string());
+    fs::create_dir_all(&dir).map(|()| dir)
+}
 
 /// Receives one pass, and keeps it as the slot's newest manual copy.
 ///
@@ -23,9 +30,7 @@ pub fn import(
     taken: CopySource,
     stream: impl Read,
 ) -> io::Result<()> {
-    static NEXT: AtomicU64 = AtomicU64::new(0);
-    let dir = state.join(DIR).join(STAGING).join(NEXT.fetch_add(1, Ordering::Relaxed).to_string());
-    fs::create_dir_all(&dir)?;
+    let dir = staging(state)?;
     let kept = receive(&dir, stream).and_then(|bytes| {
         Real.sync_all(&dir)?;
         let taken = CopySource { bytes: Some(bytes), ..taken };
@@ -68,7 +73,7 @@ mod tests {
             // Copies are ordered by their time in milliseconds.
             std::thread::sleep(std::time::Duration::from_millis(2));
         }
-        let rows = |(dir, _): (std::path::PathBuf, _)| fs::read_to_string(dir.join("data/rows"));
+        let rows = |(dir, _): (PathBuf, _)| fs::read_to_string(dir.join("data/rows"));
         let kept: io::Result<Vec<_>> = places.all_retained(&Real).into_iter().map(rows).collect();
         assert_eq!(kept.unwrap(), ["2", "3", "4"]);
         assert_eq!(Real.names(&state.join(DIR).join(STAGING)), [""; 0]);

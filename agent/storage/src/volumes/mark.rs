@@ -16,17 +16,25 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use sched::volume::{NAMED, Owner};
 use serde::{Deserialize, Serialize};
 
 use super::retention::{CopySource, History, LastCopy, RetainedCopy, UnknownFields, outdated};
 
 pub mod model;
+mod named;
+
+pub use named::{AdoptError, Origin, adopt, create, finish_adoption, install, resize};
 
 /// Not a valid volume name.
 const MARK_NAME: &str = ".files.json";
 const NEW_NAME: &str = ".files.new";
+/// In place of a slot number. Earlier builds skip what is not a number.
+const NAMED_DIR: &str = "named";
 /// Incoming transfers, below the directory of all volumes.
 pub(super) const ARRIVING: &str = ".arriving";
+/// Local volumes on their way to becoming named ones.
+pub(super) const ADOPTING: &str = ".adopting";
 /// Superseded files and backup copies.
 pub(super) const KEPT: &str = ".kept";
 /// Directories waiting to be deleted.
@@ -81,6 +89,10 @@ pub struct Mark {
     /// Retention after deletion; `None` for the default.
     #[serde(default)]
     pub retain_ms: Option<u64>,
+    /// After a handover: the hash and epoch of each other volume of the same move. If a power cut
+    /// leaves one of them behind, it follows.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub moved_with: Vec<(u64, u64)>,
     /// Also preserves the fields of later versions.
     #[serde(flatten)]
     pub history: History,
@@ -161,8 +173,13 @@ pub struct Places {
 
 impl Places {
     pub fn new(root: &Path, namespace: &str, app: &str, slot: u32) -> Self {
-        let slot = Path::new(namespace).join(app).join(slot.to_string());
-        Self { root: root.to_owned(), slot }
+        let slot = if slot == NAMED { NAMED_DIR.to_owned() } else { slot.to_string() };
+        Self { root: root.to_owned(), slot: Path::new(namespace).join(app).join(slot) }
+    }
+
+    /// The paths of an owner's files below a node's state directory.
+    pub fn of(state: &Path, owner: &Owner) -> Self {
+        Self::new(&state.join(super::DIR), &owner.namespace, &owner.app, owner.slot)
     }
 
     /// The directory that pods mount.
@@ -172,6 +189,11 @@ impl Places {
 
     pub fn arriving(&self) -> PathBuf {
         self.root.join(ARRIVING).join(&self.slot)
+    }
+
+    /// The name of a named volume; `None` for a replica.
+    pub(super) fn named(&self) -> Option<&str> {
+        self.slot.parent().filter(|_| self.slot.ends_with(NAMED_DIR))?.file_name()?.to_str()
     }
 
     fn kept(&self) -> PathBuf {
@@ -198,6 +220,11 @@ impl Places {
         };
         self.all_retained(disk).into_iter().find(named).map(|(path, _)| path)
     }
+}
+
+/// The slot that a directory's name stands for.
+pub(super) fn slot_of(name: &str) -> Option<u32> {
+    if name == NAMED_DIR { Some(NAMED) } else { name.parse().ok() }
 }
 
 /// Reads a directory's mark; `None` if it has none.
@@ -301,8 +328,8 @@ pub fn arrived(
 pub fn hand_over(
     disk: &dyn Disk,
     places: &Places,
-    to: &str,
-    epoch: u64,
+    (to, epoch): (&str, u64),
+    moved_with: Vec<(u64, u64)>,
     since_ms: u64,
 ) -> io::Result<()> {
     let dir = places.home();
@@ -310,7 +337,12 @@ pub fn hand_over(
     write(
         disk,
         &dir,
-        &Mark { state: State::MovedOn { to: to.to_owned(), epoch }, since_ms, ..before },
+        &Mark {
+            state: State::MovedOn { to: to.to_owned(), epoch },
+            since_ms,
+            moved_with,
+            ..before
+        },
     )
 }
 
@@ -329,7 +361,13 @@ pub fn take(
     let live = |mark: &Mark| mark.epoch >= epoch && mark.state == State::Live;
     if let Some(mark) = read_mark(disk, &arriving)?.filter(|mark| mark.epoch == epoch) {
         let arrived = mark.state == (State::Arrived { from: from.to_owned() });
-        if arrived || mark.state == State::Live {
+        if arrived && read(disk, &home)?.is_some_and(|own| own.epoch >= epoch) {
+            // An operator has restored other files here since the transfer. Those stay in use.
+            let reason = "arrived after another copy was restored".to_owned();
+            let state = State::Superseded { reason };
+            write(disk, &arriving, &Mark { state, since_ms, ..mark })?;
+            retain(disk, places, &arriving)?;
+        } else if arrived || mark.state == State::Live {
             let live = Mark { epoch, state: State::Live, since_ms, ..mark };
             if arrived {
                 write(disk, &arriving, &live)?;
@@ -341,22 +379,29 @@ pub fn take(
         Some(mark) if live(&mark) => Ok(mark),
         _ => Err(io::Error::new(
             io::ErrorKind::NotFound,
-            "this node has not received the requested version of the volumes",
+            "cannot complete the volume transfer: this node has not received the current copy of \
+             the data",
         )),
     }
 }
 
 /// Moves live files from the staging directory into place. Also finishes this after a power cut.
 pub fn settle(disk: &dyn Disk, places: &Places, since_ms: u64) -> io::Result<()> {
-    let (home, arriving) = (places.home(), places.arriving());
+    let arriving = places.arriving();
     if read_mark(disk, &arriving)?.is_none_or(|mark| mark.state != State::Live) {
         return Ok(());
     }
+    replace_home(disk, places, &arriving, since_ms)
+}
+
+/// Moves a directory with a live mark into place; what was there is kept.
+fn replace_home(disk: &dyn Disk, places: &Places, dir: &Path, since_ms: u64) -> io::Result<()> {
+    let home = places.home();
     if disk.is_dir(&home) {
         let reason = "replaced by another copy of the volumes".to_owned();
         set_aside(disk, places, State::Superseded { reason }, since_ms)?;
     }
-    rename_synced(disk, &arriving, &home)
+    rename_synced(disk, dir, &home)
 }
 
 /// Moves a slot's files aside, marked with `state` if they were live.
@@ -371,9 +416,14 @@ pub fn set_aside(disk: &dyn Disk, places: &Places, state: State, since_ms: u64) 
     for (path, _) in kept.iter().take((kept.len() + 1).saturating_sub(KEPT_MAX)) {
         discard(disk, &places.root, path)?;
     }
+    retain(disk, places, &home)
+}
+
+/// Moves a directory to the slot's retained copies, under the lowest free number.
+fn retain(disk: &dyn Disk, places: &Places, dir: &Path) -> io::Result<()> {
     let names = disk.names(&places.kept());
     let free = (0..).map(|n: u32| n.to_string()).find(|name| !names.contains(name));
-    rename_synced(disk, &home, &places.kept().join(free.unwrap_or_default()))
+    rename_synced(disk, dir, &places.kept().join(free.unwrap_or_default()))
 }
 
 /// Makes superseded files, a backup copy or the leftover of a move live again, and returns their
@@ -388,10 +438,8 @@ pub fn restore(
     epoch: u64,
     since_ms: u64,
 ) -> io::Result<Mark> {
-    let live = |mark: Mark| {
-        let history = mark.history.restore(since_ms);
-        Mark { epoch, state: State::Live, since_ms, history, ..mark }
-    };
+    let live =
+        |dir: &Path, mark: Mark| restored(disk, places, dir, Mark { epoch, since_ms, ..mark });
     let Some(kept) = kept else {
         let home = places.home();
         let none = || {
@@ -400,7 +448,7 @@ pub fn restore(
                 "this node has no volumes or copies of the requested replica",
             )
         };
-        let mark = live(read(disk, &home)?.ok_or_else(none)?);
+        let mark = live(&home, read(disk, &home)?.ok_or_else(none)?)?;
         return write(disk, &home, &mark).map(|()| mark);
     };
     let all = places.all_retained(disk);
@@ -414,18 +462,44 @@ pub fn restore(
     // Stage them like an incoming transfer.
     let arriving = places.arriving();
     discard(disk, &places.root, &arriving)?;
-    let copy = matches!(mark.state, State::Copy { .. });
-    let mark = live(mark);
-    if copy {
+    let is_copy = matches!(mark.state, State::Copy { .. });
+    let mut mark = live(&path, mark)?;
+    if is_copy {
         disk.make_dirs(&arriving)?;
         disk.copy_volumes(&path, &arriving)?;
         disk.sync_all(&arriving)?;
+        // The copy may have left out a directory.
+        mark = live(&arriving, mark)?;
         write(disk, &arriving, &mark)?;
     } else {
         write(disk, &path, &mark)?;
         rename_synced(disk, &path, &arriving)?;
     }
     settle(disk, places, since_ms).map(|()| mark)
+}
+
+/// The live mark for the volumes in `dir`, which a restore is about to switch in. `mark` is theirs,
+/// with the new epoch and the time of the restore.
+///
+/// # Errors
+/// They are to become a named volume, but lack its directory.
+pub(super) fn restored(
+    disk: &dyn Disk,
+    places: &Places,
+    dir: &Path,
+    mark: Mark,
+) -> io::Result<Mark> {
+    if let Some(name) = places.named().filter(|name| !disk.is_dir(&dir.join(name))) {
+        let text = format!("the copy has no files of volume {name}; see `quelea volume ls`");
+        return Err(io::Error::new(io::ErrorKind::NotFound, text));
+    }
+    let mut history = mark.history.restore(mark.since_ms);
+    // An adopted volume stays so unless the restore brings its files back. A damaged mark must not
+    // prevent a restore.
+    let replaced = read(disk, &places.home()).ok().flatten().unwrap_or_default();
+    history.adopted.extend(replaced.history.adopted);
+    history.adopted.retain(|name, _| !disk.is_dir(&dir.join(name)));
+    Ok(Mark { state: State::Live, moved_with: Vec::new(), history, ..mark })
 }
 
 /// Stores a completed transfer as a backup copy, and prunes older copies of the same volumes by
@@ -447,7 +521,8 @@ pub fn keep_copy(
     let none = || {
         io::Error::new(
             io::ErrorKind::NotFound,
-            "this node has not received the requested version of the volumes",
+            "cannot complete the volume transfer: this node has not received the current copy of \
+             the data",
         )
     };
     let state = State::Copy { from: from.to_owned(), taken };

@@ -14,12 +14,12 @@ use super::send::with_path;
 use super::wire::{Control, Entry, Frame, Frames, Kind, malformed};
 
 const BENEATH: ResolveFlags = ResolveFlags::BENEATH.union(ResolveFlags::NO_SYMLINKS);
-const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
+pub(super) const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
 /// A file being written; its times are set when it is complete.
-struct OpenFile {
+pub(super) struct OpenFile {
     entry: Entry,
-    fd: OwnedFd,
+    pub(super) fd: OwnedFd,
 }
 
 /// Receives one pass and returns the bytes of file data.
@@ -81,7 +81,10 @@ fn apply_stream(
             }
             Frame::Data { offset, bytes } => {
                 let Some(OpenFile { entry, fd }) = &file else {
-                    return Err(malformed("invalid volume stream: data without a file header"));
+                    return Err(malformed(
+                        "volume transfer failed on corrupt data: \
+                        data without a file header",
+                    ));
                 };
                 received += bytes.len() as u64;
                 write_at(fd, offset, bytes).map_err(|error| with_path(&entry.path, error))?;
@@ -96,30 +99,38 @@ fn apply_stream(
     file.take().map(finish).transpose()?;
     // Do this last, because creating an entry changes its directory's time.
     for entry in directories.iter().rev() {
-        let (parent, name) = open_parent(&root, &entry.path)?;
-        rustix::fs::utimensat(parent, name, &times(entry), AtFlags::SYMLINK_NOFOLLOW)?;
+        set_times(&root, entry)?;
     }
     Ok((received, directories))
 }
 
+pub(super) fn set_times(root: &OwnedFd, entry: &Entry) -> io::Result<()> {
+    let (parent, name) = open_parent(root, &entry.path)?;
+    Ok(rustix::fs::utimensat(parent, name, &times(entry), AtFlags::SYMLINK_NOFOLLOW)?)
+}
+
 /// Opens a path's parent directory and returns it with the file name.
-fn open_parent<'a>(root: &OwnedFd, path: &'a [u8]) -> io::Result<(OwnedFd, &'a Path)> {
+pub(super) fn open_parent<'a>(root: &OwnedFd, path: &'a [u8]) -> io::Result<(OwnedFd, &'a Path)> {
     let path = Path::new(std::ffi::OsStr::from_bytes(path));
     // Top-level dot files belong to the node.
     let plain = |part| matches!(part, Component::Normal(_));
     if path.as_os_str().as_bytes().first() == Some(&b'.') || !path.components().all(plain) {
-        return Err(malformed("invalid volume stream: path is outside the volumes"));
+        return Err(malformed(
+            "volume transfer failed on corrupt data: \
+            path is outside the volumes",
+        ));
     }
-    let name = path
-        .file_name()
-        .ok_or_else(|| malformed("invalid volume stream: path has no file name"))?;
+    let name = path.file_name().ok_or_else(|| {
+        malformed("volume transfer failed on corrupt data: path has no file name")
+    })?;
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     let parent = parent.unwrap_or(Path::new("."));
     let dir = rustix::fs::openat2(root, parent, DIRECTORY, Mode::empty(), BENEATH)?;
     Ok((dir, Path::new(name)))
 }
 
-fn make(
+/// Creates or replaces an entry. A file is returned for its data; a directory joins `directories`.
+pub(super) fn make(
     root: &OwnedFd,
     entry: Entry,
     directories: &mut Vec<Entry>,
@@ -187,6 +198,9 @@ fn make(
                 fifo()?;
             }
             owner(&dir, name, &entry)?;
+            // The umask applied to mknod.
+            rustix::fs::chmodat(&dir, name, mode, AtFlags::empty())?;
+            set_times(root, &entry)?;
             Ok(None)
         }
     }
@@ -198,12 +212,13 @@ fn owner(dir: &OwnedFd, name: &Path, entry: &Entry) -> io::Result<()> {
 }
 
 fn finish(file: OpenFile) -> io::Result<()> {
-    let OpenFile { entry, fd } = file;
-    let all = || {
-        attributes(&fd, &entry)?;
-        Ok(rustix::fs::futimens(&fd, &times(&entry))?)
-    };
-    all().map_err(|error: io::Error| with_path(&entry.path, error))
+    finish_file(&file).map_err(|error| with_path(&file.entry.path, error))
+}
+
+/// Gives a complete file its attributes and times.
+pub(super) fn finish_file(OpenFile { entry, fd }: &OpenFile) -> io::Result<()> {
+    attributes(fd, entry)?;
+    Ok(rustix::fs::futimens(fd, &times(entry))?)
 }
 
 /// Sets owner, mode and xattrs; the owner first, because chown clears setuid bits and capabilities.
@@ -229,7 +244,7 @@ fn times(entry: &Entry) -> Timestamps {
     Timestamps { last_access: at, last_modification: at }
 }
 
-fn write_at(fd: &OwnedFd, mut offset: u64, mut bytes: &[u8]) -> io::Result<()> {
+pub(super) fn write_at(fd: &OwnedFd, mut offset: u64, mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
         let written = rustix::io::pwrite(fd.as_fd(), bytes, offset)?;
         offset += written as u64;

@@ -47,6 +47,10 @@ pub struct History {
     /// The last copy of each volume; the empty name stands for all volumes.
     #[serde(default)]
     pub copied: BTreeMap<String, LastCopy>,
+    /// The local volumes that became named volumes, each with its new name. No pod may create them
+    /// again, since it would start without its data.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub adopted: BTreeMap<String, String>,
     /// Fields of a later build.
     #[serde(flatten)]
     pub unknown: BTreeMap<String, UnknownFields>,

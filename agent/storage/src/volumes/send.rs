@@ -18,9 +18,9 @@ use rustix::io::Errno;
 use super::wire::{BLOCK_BYTES, Control, Entry, Frame, Kind, put};
 
 /// Files and directories of one slot.
-const ENTRIES_MAX: usize = 1 << 21;
+pub(super) const ENTRIES_MAX: usize = 1 << 21;
 /// Deepest nesting; each level takes a file descriptor.
-const DEPTH_MAX: usize = 128;
+pub(super) const DEPTH_MAX: usize = 128;
 /// File timestamps are coarse, and the clock may be adjusted during a pass.
 const CTIME_MARGIN: Duration = Duration::from_secs(2);
 /// Frames are flushed in batches of this size.
@@ -384,7 +384,7 @@ fn hash(bytes: &[u8]) -> Hash {
 }
 
 /// Extended attributes; none where the file system has no such thing.
-fn attributes(fd: &OwnedFd) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
+pub(super) fn attributes(fd: &OwnedFd) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
     let mut names = vec![0; 64 << 10];
     let len = match rustix::fs::flistxattr(fd, &mut names) {
         Err(Errno::OPNOTSUPP) => return Ok(Vec::new()),

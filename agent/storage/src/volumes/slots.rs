@@ -7,25 +7,24 @@ use std::fmt::Display;
 
 use sched::Sched;
 use sched::record::ClaimRecord;
-use sched::spec::schedule;
 
 use super::Owner;
 pub use super::error::SlotError;
 use super::mark::{Mark, State};
-use super::retention::{History, LastCopy};
+use super::retention::History;
+
+mod copies;
+mod due;
+mod transfer;
+
+pub use copies::missed_copies;
+pub use transfer::{EndedMove, MovePlan};
 
 /// Moves that may be queued; more are refused.
 pub const MOVES_MAX: usize = 256;
-/// Old copies are deleted once the slot has been ready for this long.
-const OLD_COPY_RETENTION_US: u64 = 600_000_000;
 const MOVE_RETRY_US: u64 = 30_000_000;
-/// The handover is repeated at this interval until the target confirms it.
-const HANDOVER_RETRY_US: u64 = 5_000_000;
-/// A failed copy is tried again after this time, or after its period if that is shorter.
-const COPY_RETRY_US: u64 = 300_000_000;
-const SWEEP_INTERVAL_US: u64 = 3_600_000_000;
 /// Concurrent incoming transfers.
-pub(super) const ARRIVING_MAX: usize = 16;
+pub(super) const ARRIVING_MAX: usize = 128;
 
 /// An operation on a slot's files.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,22 +35,18 @@ pub struct Order {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    Move {
-        to: String,
-    },
+    /// Move them, and the rest of their group.
+    Move { to: String },
     /// Repeat the handover to a node.
-    RepeatHandover {
-        to: String,
-        epoch: u64,
-    },
+    RepeatHandover { to: String, epoch: u64 },
     /// Delete the leftovers of completed moves.
     Discard,
     /// Copy them, or one volume of them.
     Copy(Copy),
     /// Another node has the current copy; keep the local files aside.
-    Supersede {
-        reason: &'static str,
-    },
+    Supersede { reason: &'static str },
+    /// Give a named volume the size and retention of its record; report by [`Slots::resized`].
+    Resize { bytes: u64, retain_ms: Option<u64> },
     /// Purge deleted volumes whose retention has ended, and report the slots that have old copies.
     Sweep,
 }
@@ -77,8 +72,11 @@ pub struct Copy {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Due {
     Order(Order),
-    /// A drain requires the files to move.
-    Move(Owner),
+    /// The files must move: for a drain, or to the node that has the rest of their group.
+    Move {
+        owner: Owner,
+        to: Option<String>,
+    },
     /// A scheduled copy.
     Copy(Owner, Copy),
     /// A copy is due, but no node can take it.
@@ -89,13 +87,6 @@ pub enum Due {
     },
 }
 
-/// A move or copy that has ended.
-#[derive(Debug, PartialEq, Eq)]
-pub struct EndedMove {
-    /// The pod that was stopped for it and has kept the slot occupied.
-    pub claim: Option<String>,
-}
-
 /// The node state that decisions depend on.
 pub trait View {
     fn sched(&self) -> &Sched;
@@ -103,7 +94,8 @@ pub trait View {
     /// Since 1970.
     fn now_ms(&self) -> u64;
     fn is_live(&self, node: &str) -> bool;
-    /// Whether the pod of a slot here is ready; `None`: there is none.
+    /// Whether any pod here that [uses](ClaimRecord::uses) the files is ready; `None`: there is no
+    /// such pod.
     fn pod(&self, owner: &Owner) -> Option<bool>;
 }
 
@@ -116,10 +108,13 @@ pub struct LocalVolume {
     /// The node and epoch that the files moved to. The name is empty if their mark is of a later
     /// version.
     moved: Option<(String, u64)>,
+    /// See [`Mark::moved_with`].
+    moved_with: Vec<(u64, u64)>,
     /// The claim whose pod created them, if that was since this agent started.
     created_by: Option<String>,
     /// Their reserved size.
     bytes: u64,
+    retain_ms: Option<u64>,
     /// When their next copies are due.
     history: History,
     /// By volume: when its last copy failed, and why.
@@ -128,20 +123,40 @@ pub struct LocalVolume {
 
 impl LocalVolume {
     fn live(owner: Owner, mark: Mark) -> Self {
-        let Mark { epoch, bytes, history, .. } = mark;
+        let Mark { epoch, bytes, retain_ms, moved_with, history, .. } = mark;
         let (moved, created_by, copy_failures) = Default::default();
-        Self { owner, epoch, moved, created_by, bytes, history, copy_failures }
+        Self {
+            owner,
+            epoch,
+            moved,
+            moved_with,
+            created_by,
+            bytes,
+            retain_ms,
+            history,
+            copy_failures,
+        }
+    }
+
+    #[must_use]
+    pub fn owner(&self) -> &Owner {
+        &self.owner
     }
 }
 
+/// An operation that needs the files for itself.
 #[derive(Debug, Default)]
 struct Transfer {
     /// The target node; empty until the move has begun.
     to: String,
     /// Progress, as shown to operators.
     status: String,
-    /// The pod that must stop, or has stopped, for the move.
-    claim: Option<String>,
+    /// No pod may start on the files.
+    is_frozen: bool,
+    /// Only for the first owner of a move: all owners that move, and the pods that must stop or
+    /// have stopped for it.
+    group: Vec<Owner>,
+    claims: Vec<String>,
 }
 
 /// This node's volumes, by [`Owner::hash`].
@@ -197,37 +212,7 @@ pub fn promised_bytes(files: &Files) -> u64 {
     files.values().map(|local| local.bytes).fold(0, u64::saturating_add)
 }
 
-/// The slots here with a scheduled copy that has failed or is a whole period late, and the reasons.
-#[must_use]
-pub fn missed_copies(files: &Files, view: &impl View) -> Vec<(Owner, String)> {
-    let missed = |local: &LocalVolume| {
-        let spec = view.sched().spec_of(&local.owner.namespace, &local.owner.app)?;
-        let reasons = spec.volumes.iter().filter_map(|volume| {
-            let (name, every_ms, now_ms) =
-                (&volume.name, volume.copy.as_ref()?.every_ms, view.now_ms());
-            let reason = match local.copy_failures.get(name) {
-                Some((_, reason)) if local.history.is_due(name, every_ms, now_ms) => reason,
-                _ if !local.history.is_overdue(name, every_ms, now_ms) => return None,
-                _ if view.pod(&local.owner)? => "the scheduled backup copy is overdue",
-                _ => "the scheduled backup copy is overdue because the pod is not ready",
-            };
-            Some(format!("volume {name}: {reason}"))
-        });
-        let reasons = Vec::from_iter(reasons);
-        (!reasons.is_empty()).then(|| (local.owner.clone(), reasons.join("\n")))
-    };
-    files.values().filter(|local| local.moved.is_none()).filter_map(missed).collect()
-}
-
 impl Moves {
-    /// The slot that is being moved, if this pod stopped for a move. The slot stays occupied until
-    /// the move ends.
-    #[must_use]
-    pub fn pod_ended(&self, claim: &str) -> Option<u64> {
-        let for_it = |(_, l): &(&u64, &Transfer)| l.claim.as_deref() == Some(claim);
-        self.leaving.iter().find(for_it).map(|(hash, _)| *hash)
-    }
-
     /// Messages for operators, by slot: the transfer status or divergence, and the last error.
     #[must_use]
     pub fn statuses(
@@ -238,8 +223,14 @@ impl Moves {
     ) -> (BTreeMap<u64, String>, BTreeMap<u64, String>) {
         let live = files.iter().filter(|(_, local)| local.moved.is_none());
         let diverged = live.filter_map(|(hash, local)| {
-            let node = newer_than(name, local, view)?;
-            Some((*hash, format!("diverged: the pod now uses newer data on {node}")))
+            let is_given_up =
+                local.owner.is_named() && local.epoch < view.sched().signed_epoch(&local.owner);
+            let cause = match newer_than(name, local, view) {
+                Some(node) => format!("the pod now uses newer data on {node}"),
+                None if is_given_up => "the volume was deleted or replaced".to_owned(),
+                None => return None,
+            };
+            Some((*hash, format!("diverged: this copy is outdated; {cause}")))
         });
         let leaving = self.leaving.iter().map(|(hash, l)| (*hash, l.status.clone()));
         let failed = self.failed.iter().map(|(hash, (_, why))| (*hash, why.clone()));
@@ -253,17 +244,10 @@ impl Moves {
         (sender == from).then_some(*epoch)
     }
 
-    /// The epoch under which to restore files that this node has kept.
-    ///
-    /// # Errors
-    /// The slot's pod runs here, or its files are being moved.
-    pub fn restore(&self, owner: &Owner, view: &impl View) -> Result<u64, SlotError> {
-        if view.pod(owner).is_some() {
-            return Err(SlotError::PodRunning { owner: owner.clone() });
-        }
-        self.check_idle(owner)?;
-        let (namespace, app) = place(owner);
-        Ok(view.sched().newest_files(namespace, app, owner.slot).saturating_add(1))
+    /// The files on which no pod may start, for [`sched::NodeRecord::frozen`].
+    #[must_use]
+    pub fn frozen(&self) -> Vec<u64> {
+        self.leaving.iter().filter(|(_, l)| l.is_frozen).map(|(hash, _)| *hash).collect()
     }
 
     fn check_idle(&self, owner: &Owner) -> Result<(), SlotError> {
@@ -274,13 +258,24 @@ impl Moves {
 }
 
 impl Slots<'_> {
-    /// The epoch of the files that a claim will use; registers new files if needed.
+    /// Checks that a claim's named volumes are here. Returns the epoch of its local volumes, which
+    /// are registered if they are new, or 0 if it has none.
     ///
     /// # Errors
-    /// They are on their way to another node.
-    pub fn files_for(&mut self, claim: &sched::Claim) -> Result<u64, SlotError> {
+    /// A named volume is not here, or a volume is on its way to another node.
+    pub fn files_for(&mut self, claim: &sched::Claim, view: &impl View) -> Result<u64, SlotError> {
+        for (owner, _) in claim.spec.named_volumes() {
+            self.check_not_frozen(&owner)?;
+            if self.current(&owner)?.epoch < view.sched().signed_epoch(&owner) {
+                return Err(SlotError::NoVolumes { node: self.name.into(), owner });
+            }
+        }
+        if !claim.spec.has_data() {
+            return Ok(0);
+        }
         let owner = Owner::of(&claim.record);
         let hash = owner.hash();
+        self.check_not_frozen(&owner)?;
         if self.moves.leaving.get(&hash).is_some_and(|leaving| !leaving.to.is_empty()) {
             return Err(SlotError::Moving { owner });
         }
@@ -302,50 +297,74 @@ impl Slots<'_> {
         Ok(epoch)
     }
 
+    /// The live files of an owner.
+    fn current(&self, owner: &Owner) -> Result<&LocalVolume, SlotError> {
+        match self.files.get(&owner.hash()) {
+            None => Err(SlotError::NoVolumes { node: self.name.into(), owner: owner.clone() }),
+            Some(LocalVolume { moved: Some((to, _)), .. }) => Err(SlotError::moved(owner, to)),
+            Some(local) => Ok(local),
+        }
+    }
+
+    fn check_not_frozen(&self, owner: &Owner) -> Result<(), SlotError> {
+        match self.moves.leaving.get(&owner.hash()).filter(|leaving| leaving.is_frozen) {
+            Some(leaving) if leaving.to.is_empty() => self.moves.check_idle(owner),
+            Some(_) => Err(SlotError::Moving { owner: owner.clone() }),
+            None => Ok(()),
+        }
+    }
+
+    /// Takes the files for a restore, an import or an adoption: no pod starts on them and they do
+    /// not move until [`cancel`](Self::cancel). Returns the epoch for files that replace them.
+    ///
+    /// # Errors
+    /// A pod here uses them, or they are being moved or copied.
+    pub fn lock(
+        &mut self,
+        owner: &Owner,
+        status: &str,
+        view: &impl View,
+    ) -> Result<u64, SlotError> {
+        if view.pod(owner).is_some() {
+            return Err(SlotError::pod_running(owner, view.sched()));
+        }
+        self.moves.check_idle(owner)?;
+        self.leave(owner, status.to_owned()).is_frozen = true;
+        Ok(view.sched().next_epoch(owner))
+    }
+
     /// Forgets a slot's files before they are deleted; the slot may then start empty elsewhere.
     ///
     /// # Errors
     /// Something still uses them, or will.
     pub fn give_up(&mut self, owner: &Owner, view: &impl View) -> Result<(), SlotError> {
         let Owner { namespace, app, slot } = owner;
-        if view.pod(owner).is_some() {
-            return Err(SlotError::PodRunning { owner: owner.clone() });
+        let sched = view.sched();
+        if owner.is_named() {
+            // A copy that an operator gave up may go while the apps use the current one.
+            let epoch = self.files.get(&owner.hash()).filter(|local| local.moved.is_none());
+            let is_current = epoch.is_some_and(|local| local.epoch >= sched.signed_epoch(owner));
+            if is_current && sched.volume_users(owner).next().is_some() {
+                return Err(SlotError::mounted(owner, sched));
+            }
         }
-        if view.sched().spec_of(namespace, app).is_some_and(|spec| *slot < spec.replicas) {
+        if view.pod(owner).is_some() {
+            return Err(SlotError::pod_running(owner, sched));
+        }
+        // The local volumes that an app left behind for named ones are of no use to it.
+        let wants = |spec: &sched::Spec| spec.has_data() || !spec.has_named_volumes();
+        if sched.spec_of(namespace, app).is_some_and(|spec| *slot < spec.replicas && wants(spec)) {
             return Err(SlotError::StillWanted { owner: owner.clone() });
         }
+        self.moves.check_idle(owner)?;
         self.files.remove(&owner.hash());
         Ok(())
     }
 
-    /// Queues a move for an operator or a drain, and returns the target node.
-    ///
-    /// # Errors
-    /// There are none here, they are being moved already, or no node can take them.
-    pub fn order_move(
-        &mut self,
-        owner: &Owner,
-        to: Option<&str>,
-        view: &impl View,
-    ) -> Result<String, SlotError> {
-        let Some(local) = self.files.get(&owner.hash()) else {
-            return Err(SlotError::NoVolumes { node: self.name.into(), owner: owner.clone() });
-        };
-        if let Some((there, _)) = &local.moved {
-            return Err(SlotError::moved(owner, there));
-        }
-        self.moves.check_idle(owner)?;
-        if self.moves.leaving.len() >= MOVES_MAX {
-            return Err(SlotError::QueueFull { node: self.name.into() });
-        }
-        let to = view.sched().new_home(place(owner), owner.slot, to)?;
-        self.leave(owner, "queued for a move".into());
-        Ok(to)
-    }
-
-    fn leave(&mut self, owner: &Owner, status: String) {
+    fn leave(&mut self, owner: &Owner, status: String) -> &mut Transfer {
         self.moves.failed.remove(&owner.hash());
-        self.moves.leaving.insert(owner.hash(), Transfer { status, ..Transfer::default() });
+        let transfer = Transfer { status, ..Transfer::default() };
+        self.moves.leaving.entry(owner.hash()).insert_entry(transfer).into_mut()
     }
 
     /// Queues a copy. The caller has checked that the target exists.
@@ -366,30 +385,11 @@ impl Slots<'_> {
         Ok(())
     }
 
-    /// Withdraws an order that could not be queued.
-    pub fn cancel(&mut self, owner: &Owner) {
-        self.moves.leaving.remove(&owner.hash());
-    }
-
-    /// Starts a queued move. Validates the target again, and returns it with the new epoch.
-    ///
-    /// # Errors
-    /// No node can take them any more, or they are gone.
-    pub fn begin_move(
-        &mut self,
-        owner: &Owner,
-        to: &str,
-        view: &impl View,
-    ) -> Result<(String, u64), SlotError> {
-        let to = view.sched().new_home(place(owner), owner.slot, Some(to))?;
-        // Count from the local epoch: a higher one claimed by another node is not trusted.
-        let local = self.files.get(&owner.hash());
-        let local = local.ok_or_else(|| SlotError::Gone { owner: owner.clone() })?;
-        let epoch = local.epoch.saturating_add(1);
-        let leaving = self.moves.leaving.get_mut(&owner.hash());
-        let leaving = leaving.ok_or_else(|| SlotError::Cancelled { owner: owner.clone() })?;
-        leaving.to.clone_from(&to);
-        Ok((to, epoch))
+    /// Lets no pod start on a named volume until its copy ends, for a copy without a snapshot.
+    pub fn freeze_for_copy(&mut self, owner: &Owner) {
+        if let Some(leaving) = self.moves.leaving.get_mut(&owner.hash()) {
+            leaving.is_frozen = owner.is_named();
+        }
     }
 
     /// Schedules a retry of a move that cannot start.
@@ -397,40 +397,12 @@ impl Slots<'_> {
         self.moves.failed.insert(owner.hash(), (now_us + MOVE_RETRY_US, reason));
     }
 
-    /// Sets the progress message of a transfer.
-    pub fn set_status(&mut self, owner: &Owner, status: String) {
-        if let Some(leaving) = self.moves.leaving.get_mut(&owner.hash()) {
-            leaving.status = status;
+    /// Records the result of an [`Action::Resize`].
+    pub fn resized(&mut self, owner: &Owner, result: Result<Mark, impl Display>, now_us: u64) {
+        if let (Ok(mark), Some(local)) = (&result, self.files.get_mut(&owner.hash())) {
+            (local.bytes, local.retain_ms) = (mark.bytes, mark.retain_ms);
         }
-    }
-
-    /// Records the pod that must stop for a move. False if the slot is not moving.
-    pub fn end_pod(&mut self, owner: &Owner, claim: &str) -> bool {
-        let leaving = self.moves.leaving.get_mut(&owner.hash());
-        leaving.map(|leaving| leaving.claim = Some(claim.to_owned())).is_some()
-    }
-
-    /// Records that the handover is written to the local mark.
-    pub fn handed_over(&mut self, owner: &Owner, to: &str, epoch: u64) {
-        if let Some(local) = self.files.get_mut(&owner.hash()) {
-            local.moved = Some((to.to_owned(), epoch));
-            self.moves.old.remove(&owner.hash());
-        }
-    }
-
-    /// Ends a move or copy; `None` if there was none. A `failure` delays the next attempt, and is
-    /// shown until then.
-    pub fn end_move(
-        &mut self,
-        owner: &Owner,
-        failure: Option<String>,
-        now_us: u64,
-    ) -> Option<EndedMove> {
-        let leaving = self.moves.leaving.remove(&owner.hash())?;
-        if let Some(reason) = failure {
-            self.defer_move(owner, reason, now_us);
-        }
-        Some(EndedMove { claim: leaving.claim })
+        self.end_move(owner, result.err().map(|error| error.to_string()), now_us);
     }
 
     /// Registers an incoming move or copy.
@@ -444,7 +416,7 @@ impl Slots<'_> {
         copy: bool,
         view: &impl View,
     ) -> Result<(), SlotError> {
-        let has = view.sched().files_from(from, place(owner), owner.slot)?;
+        let has = view.sched().files_from(from, owner)?;
         if epoch != if copy { has } else { has + 1 } {
             let (from, owner) = (from.to_owned(), owner.clone());
             return Err(SlotError::WrongEpoch { from, owner, has, offered: epoch });
@@ -463,7 +435,7 @@ impl Slots<'_> {
         Ok(())
     }
 
-    /// Makes received files live. False if this node has newer ones.
+    /// Makes received, restored or newly created files live. False if this node has newer ones.
     pub fn taken(&mut self, owner: &Owner, mark: Mark) -> bool {
         let hash = owner.hash();
         self.moves.arriving.remove(&hash);
@@ -474,80 +446,6 @@ impl Slots<'_> {
             self.moves.old.insert(hash, (owner.clone(), None));
         }
         true
-    }
-
-    /// Records a copy's result. Returns the cause of a failure with the time of the last good copy;
-    /// empty on success.
-    pub fn copied(
-        &mut self,
-        owner: &Owner,
-        volume: &str,
-        result: Result<LastCopy, impl Display>,
-        now_us: u64,
-    ) -> String {
-        let Some(local) = self.files.get_mut(&owner.hash()) else { return String::new() };
-        match result {
-            Ok(copied) => {
-                local.history.copied.insert(volume.to_owned(), copied);
-                local.copy_failures.remove(volume);
-                String::new()
-            }
-            Err(reason) => {
-                local.copy_failures.insert(volume.to_owned(), (now_us, reason.to_string()));
-                let last = local.history.copied.get(volume).map_or(String::new(), |last| {
-                    let at = schedule::text(schedule::minute(last.at_ms));
-                    format!("; the last successful copy was made at {at} to {}", last.to)
-                });
-                format!("{reason}{last}")
-            }
-        }
-    }
-
-    /// The next copy that a spec wants and that is due.
-    fn copy_due(&self, view: &impl View) -> Option<Due> {
-        let free =
-            |hash| !self.moves.leaving.contains_key(hash) && !self.moves.failed.contains_key(hash);
-        for (_, local) in self.files.iter().filter(|(hash, _)| free(*hash)) {
-            let Owner { namespace, app, slot } = &local.owner;
-            let ready = view.pod(&local.owner) == Some(true);
-            if local.moved.is_some() || !ready {
-                continue;
-            }
-            let Some(spec) = view.sched().spec_of(namespace, app) else { continue };
-            for volume in &spec.volumes {
-                let Some(wanted) = &volume.copy else { continue };
-                let retry_us = COPY_RETRY_US.min(wanted.every_ms.saturating_mul(1000));
-                let failure = local.copy_failures.get(&volume.name);
-                if failure.is_some_and(|(at_us, _)| view.now_us() < at_us + retry_us)
-                    || !local.history.is_due(&volume.name, wanted.every_ms, view.now_ms())
-                {
-                    continue;
-                }
-                // A copy beside its files would be lost with them.
-                let elsewhere = |to: &&String| **to != *self.name;
-                let last = local.history.copied.get(&volume.name).map(|last| &last.to);
-                let last = last.filter(|to| !to.starts_with('/') && view.is_live(to));
-                let to = wanted.to.as_ref().filter(elsewhere).or(last.filter(elsewhere));
-                let to = to.map_or_else(
-                    || view.sched().new_home((namespace, app), *slot, None),
-                    |to| Ok(to.clone()),
-                );
-                let copy = |to| Copy {
-                    to,
-                    volume: Some(volume.name.clone()),
-                    run: wanted.run.clone(),
-                    whole: false,
-                    keep: wanted.keep,
-                    by_hand: false,
-                };
-                let (owner, volume) = (local.owner.clone(), volume.name.clone());
-                return Some(match to {
-                    Ok(to) => Due::Copy(owner, copy(to)),
-                    Err(error) => Due::NoCopyTarget { owner, volume, error: error.into() },
-                });
-            }
-        }
-        None
     }
 
     /// Handles a pod that was stopped because its slot also runs on another node. Files that this
@@ -563,7 +461,7 @@ impl Slots<'_> {
             r.ready && r.node != self.name && Owner::of(r) == owner && view.is_live(&r.node)
         };
         let other = view.sched().claims_of(&owner.namespace, &owner.app, None).find(|r| same(r))?;
-        let files = view.sched().files_on(&other.node, place(&owner), owner.slot)?;
+        let files = view.sched().files_on(&other.node, &owner)?;
         if files.epoch != local.epoch {
             return None;
         }
@@ -581,11 +479,11 @@ impl Slots<'_> {
         to: &str,
         view: &impl View,
     ) -> Option<Order> {
-        let (sched, place) = (view.sched(), place(owner));
+        let sched = view.sched();
         let (there, epoch) = self.files.get(&owner.hash())?.moved.as_ref()?;
         let passed_on = there == to
-            && sched.files_on(to, place, owner.slot).is_none()
-            && sched.newest_files(place.0, place.1, owner.slot) > *epoch;
+            && sched.files_on(to, owner).is_none()
+            && sched.newest_files(owner) > *epoch;
         if !passed_on {
             return None;
         }
@@ -600,94 +498,12 @@ impl Slots<'_> {
             self.moves.old.entry(owner.hash()).or_insert((owner, None));
         }
     }
-
-    /// Returns the work that is due: drain moves, repeated handovers, scheduled copies and
-    /// deletions.
-    pub fn tick(&mut self, drains: bool, view: &impl View) -> Vec<Due> {
-        let now_us = view.now_us();
-        let mut due = Vec::new();
-        self.moves.failed.retain(|_, (at, _)| *at > now_us);
-        if now_us >= self.moves.sweep_us {
-            self.moves.sweep_us = now_us + SWEEP_INTERVAL_US;
-            let owner = Owner { namespace: String::new(), app: String::new(), slot: 0 };
-            due.push(Due::Order(Order { owner, what: Action::Sweep }));
-        }
-        for (hash, local) in self.files.iter() {
-            if self.moves.leaving.contains_key(hash) || self.moves.failed.contains_key(hash) {
-                continue;
-            }
-            let Owner { namespace, app, slot } = &local.owner;
-            match &local.moved {
-                None if drains => {
-                    let wanted = view.sched().spec_of(namespace, app);
-                    if wanted.is_some_and(|spec| *slot < spec.replicas) {
-                        due.push(Due::Move(local.owner.clone()));
-                    }
-                }
-                None => {}
-                Some((to, _)) if to.is_empty() => {}
-                Some((to, epoch)) => {
-                    let there = view.sched().files_on(to, (namespace, app), *slot);
-                    if there.is_none_or(|there| there.epoch < *epoch) {
-                        let what = Action::RepeatHandover { to: to.clone(), epoch: *epoch };
-                        due.push(Due::Order(Order { owner: local.owner.clone(), what }));
-                        self.moves
-                            .failed
-                            .insert(*hash, (now_us + HANDOVER_RETRY_US, String::new()));
-                    }
-                }
-            }
-        }
-        let old = self.expired_old_copies(view).into_iter();
-        due.extend(old.map(|owner| Due::Order(Order { owner, what: Action::Discard })));
-        if !drains {
-            due.extend(self.copy_due(view));
-        }
-        due
-    }
-
-    /// The slots whose old copies can be deleted, having been ready with newer files for long
-    /// enough.
-    fn expired_old_copies(&mut self, view: &impl View) -> Vec<Owner> {
-        let now_us = view.now_us();
-        for local in self.files.values().filter(|local| local.moved.is_some()) {
-            let owner = local.owner.clone();
-            self.moves.old.entry(owner.hash()).or_insert((owner, None));
-        }
-        let mut gone = Vec::new();
-        for (hash, (owner, ready_us)) in &mut self.moves.old {
-            let local = self.files.get(hash);
-            let lives_here = local.is_some_and(|local| local.moved.is_none());
-            let serves = |r: &ClaimRecord| {
-                r.ready && Owner::of(r) == *owner && (r.node != self.name || lives_here)
-            };
-            let under_way =
-                self.moves.leaving.contains_key(hash) || self.moves.failed.contains_key(hash);
-            let mut claims = view.sched().claims_of(&owner.namespace, &owner.app, None);
-            if under_way || !claims.any(|r| serves(&r)) {
-                *ready_us = None;
-            } else if now_us >= *ready_us.get_or_insert(now_us) + OLD_COPY_RETENTION_US {
-                gone.push((*hash, owner.clone()));
-            }
-        }
-        for (hash, _) in &gone {
-            self.moves.old.remove(hash);
-            if self.files.get(hash).is_some_and(|local| local.moved.is_some()) {
-                self.files.remove(hash);
-            }
-        }
-        gone.into_iter().map(|(_, owner)| owner).collect()
-    }
-}
-
-fn place(owner: &Owner) -> (&str, &str) {
-    (&owner.namespace, &owner.app)
 }
 
 /// The node with a higher epoch than these live files, if they have diverged. Both are kept, never
 /// merged.
 fn newer_than(name: &str, local: &LocalVolume, view: &impl View) -> Option<String> {
-    let holders = view.sched().holders(place(&local.owner), local.owner.slot);
+    let holders = view.sched().holders(&local.owner);
     let (node, files) = holders.max_by_key(|(_, files)| files.epoch)?;
     (files.epoch > local.epoch && node != name).then(|| node.to_owned())
 }

@@ -1,10 +1,11 @@
-//! Crash-consistent snapshots of a running pod's volumes: its processes are frozen while the files
-//! are reflinked (`FICLONE`). This needs btrfs, XFS or the like. Other file systems get no
+//! Crash-consistent snapshots of volumes in use: the pods that write there are frozen while the
+//! files are reflinked (`FICLONE`). This needs btrfs, XFS or the like. Other file systems get no
 //! snapshot, since a copy of changing files would be inconsistent.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use containers::cgroup;
@@ -21,19 +22,22 @@ const FREEZE_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct Snapshot {
     dir: PathBuf,
-    /// How long the pod was frozen.
+    /// How long the pods were frozen.
     pub pause: Duration,
 }
 
-/// Keeps a pod frozen until dropped.
-struct FreezeGuard<'a>(&'a Path);
+/// Keeps pods frozen until dropped.
+struct FreezeGuard<'a>(&'a [PathBuf]);
 
 impl<'a> FreezeGuard<'a> {
-    fn new(pod: &'a Path) -> io::Result<Self> {
-        cgroup::freeze(pod, true).map_err(io::Error::other)?;
-        let frozen = Self(pod);
+    /// A pod whose cgroup is gone has ended, and writes nothing.
+    fn new(pods: &'a [PathBuf]) -> io::Result<Self> {
+        let frozen = Self(pods);
+        for pod in pods {
+            set_frozen(pod, true)?;
+        }
         let began = Instant::now();
-        while !cgroup::is_frozen(pod) {
+        while !pods.iter().all(|pod| cgroup::is_frozen(pod) || !pod.exists()) {
             if began.elapsed() > FREEZE_TIMEOUT {
                 return Err(io::Error::other(
                     "timed out pausing the pod's processes for a snapshot",
@@ -47,18 +51,30 @@ impl<'a> FreezeGuard<'a> {
 
 impl Drop for FreezeGuard<'_> {
     fn drop(&mut self) {
-        if let Err(error) = cgroup::freeze(self.0, false) {
-            tracing::error!(%error, "cannot resume a pod after a snapshot");
+        for pod in self.0 {
+            if let Err(error) = set_frozen(pod, false) {
+                tracing::error!(%error, "cannot resume a pod after a snapshot");
+            }
         }
     }
 }
 
+fn set_frozen(pod: &Path, frozen: bool) -> io::Result<()> {
+    match cgroup::freeze(pod, frozen) {
+        Err(error) if pod.exists() => Err(io::Error::other(error)),
+        _ => Ok(()),
+    }
+}
+
 impl Snapshot {
-    /// Snapshots the files in `home`, freezing the cgroup `pod` meanwhile.
+    /// Snapshots the files in `home`, while the cgroups of all pods that write there are frozen.
     ///
     /// # Errors
-    /// The file system has no reflinks, or the pod does not freeze.
-    pub fn take(state: &Path, home: &Path, pod: &Path) -> io::Result<Self> {
+    /// The file system has no reflinks, or a pod does not freeze.
+    pub fn take(state: &Path, home: &Path, cgroups: &[PathBuf]) -> io::Result<Self> {
+        // Two volumes can have a pod in common, which the first snapshot to end would resume.
+        static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+        let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
         let all = state.join(DIR).join(SNAPSHOTS);
         fs::create_dir_all(&all)?;
         can_share(&all)?;
@@ -70,7 +86,7 @@ impl Snapshot {
         let root = fs::File::open(home)?;
         rustix::fs::syncfs(&root)?;
         let began = Instant::now();
-        let frozen = FreezeGuard::new(pod)?;
+        let frozen = FreezeGuard::new(cgroups)?;
         failpoint::hit("frozen");
         let mut stream = Vec::new();
         Sender::metadata_only().pass(home, true, &mut |piece: Vec<u8>| {
@@ -141,9 +157,13 @@ mod tests {
         while number(home.join("data/a")).is_none_or(|n| n < 10) {
             std::thread::sleep(Duration::from_millis(1));
         }
+        // The writer is neither the first nor the last, and one pod has ended.
+        let idle = cgroup.with_extension("idle");
+        fs::create_dir(&idle).unwrap();
+        let cgroups = [idle.clone(), cgroup.clone(), cgroup.with_extension("ended")];
         let mut last = 0;
         for _ in 0..50 {
-            let snapshot = Snapshot::take(&disk.dir, &home, &cgroup).unwrap();
+            let snapshot = Snapshot::take(&disk.dir, &home, &cgroups).unwrap();
             let read = |name: &str| number(snapshot.dir().join("data").join(name));
             // One of them may have been cut to nothing at that moment, as after a power cut.
             if let (Some(a), Some(b)) = (read("a"), read("b")) {
@@ -156,6 +176,8 @@ mod tests {
         writer.kill().unwrap();
         writer.wait().unwrap();
         assert!(!disk.dir.join(DIR).join(SNAPSHOTS).join("0").exists());
+        assert!(!cgroup::is_frozen(&idle));
+        fs::remove_dir(idle).unwrap();
         fs::remove_dir(cgroup).unwrap();
     }
 }

@@ -8,7 +8,7 @@ use super::receive::receive;
 use super::send::{PassSummary, Sender};
 
 /// A comparable listing of a tree.
-fn listing(dir: &Path) -> Vec<String> {
+pub(super) fn listing(dir: &Path) -> Vec<String> {
     let mut all = Vec::new();
     let mut todo = vec![dir.to_owned()];
     while let Some(at) = todo.pop() {

@@ -101,11 +101,11 @@ impl<R: Read> Frames<R> {
         self.from.read_exact(&mut len)?;
         let len = u32::from_be_bytes(len) as usize;
         if len > FRAME_BYTES_MAX {
-            return Err(malformed("invalid volume stream: frame is too long"));
+            return Err(malformed("volume transfer failed on corrupt data: frame is too long"));
         }
         self.frame.resize(len, 0);
         self.from.read_exact(&mut self.frame)?;
-        let unknown = || malformed("invalid volume stream: malformed frame");
+        let unknown = || malformed("volume transfer failed on corrupt data: malformed frame");
         match self.frame.split_first().ok_or_else(unknown)? {
             (&CONTROL, control) => {
                 postcard::from_bytes(control).map(Frame::Control).map_err(|_| unknown())

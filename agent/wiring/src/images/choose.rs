@@ -60,8 +60,8 @@ impl std::fmt::Display for Cause {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Removed => "the image was removed from the flock",
-            Self::Age => "the image was unused for longer than images.unused_hours",
-            Self::Room => "the total size of images exceeded images.max_mib",
+            Self::Age => "the image was unused for longer than images.unused_hours in node.toml",
+            Self::Room => "the total size of images exceeded images.max_mib in node.toml",
             Self::Reserve => "the node is low on disk space",
         })
     }

@@ -5,12 +5,16 @@ use std::sync::Arc;
 
 use sched::record::{data_hash, node_key};
 use sched::spec::{EpochOverride, Spec};
-use sched::{Input, NodeRecord};
+use sched::{Input, NodeRecord, Owner};
 
 use crate::harness::{Flock, MS, S, app};
 
 fn db() -> Arc<Spec> {
     app("db", "[[volume]]\nname = \"v\"\nkind = \"local\"\nsize = \"1Gi\"", "")
+}
+
+fn replica() -> Owner {
+    Owner::replica("default", "db", 0)
 }
 
 fn home(f: &Flock) -> Option<String> {
@@ -56,9 +60,8 @@ fn a_slot_follows_its_files() {
     let first = home(&f).unwrap();
     let to = f.up().into_iter().find(|node| *node != first).unwrap();
     let sched = &f.nodes[&first].sched;
-    assert_eq!(sched.new_home(("default", "db"), 0, Some(&to)), Ok(to.clone()));
-    let refusal =
-        |to: &str| sched.new_home(("default", "db"), 0, Some(to)).unwrap_err().to_string();
+    assert_eq!(sched.new_home(&[replica()], Some(&to)), Ok(to.clone()));
+    let refusal = |to: &str| sched.new_home(&[replica()], Some(to)).unwrap_err().to_string();
     assert!(refusal(&first).contains("volume is already there"));
     assert!(refusal("n9").contains("node n9 not found"));
     let starts = f.starts.len();
@@ -191,7 +194,6 @@ fn why_names_the_node_with_the_files_before_all_else() {
 /// A stolen node claims the newest files. No node takes them, and the claim goes with its key.
 #[test]
 fn files_that_a_stolen_node_claims_are_handed_to_nobody() {
-    let place = (("default", "db"), 0);
     for claimed in [1, 2, 1 << 20, u64::MAX] {
         let mut f = Flock::new(4, 4);
         f.submit(&db(), false);
@@ -208,9 +210,9 @@ fn files_that_a_stolen_node_claims_are_handed_to_nobody() {
         assert_eq!(home(&f).as_deref(), Some(&*first), "what runs stays");
 
         // Files change hands: at no moment may the stolen node step in.
-        let from = |f: &Flock, from: &str| f.nodes[third].sched.files_from(from, place.0, place.1);
+        let from = |f: &Flock, from: &str| f.nodes[third].sched.files_from(from, &replica());
         let refused = from(&f, thief).unwrap_err().to_string();
-        assert!(refused.contains("volume restore default/db.0") || claimed > 1 << 19, "{refused}");
+        assert!(refused.contains("volume restore db.0 --from") || claimed > 1 << 19, "{refused}");
         moved(&mut f, &first, 1, second);
         f.run(S);
         assert!(from(&f, thief).is_err(), "they are on their way");
@@ -219,7 +221,7 @@ fn files_that_a_stolen_node_claims_are_handed_to_nobody() {
         assert!(from(&f, thief).is_err());
 
         // The operator's next choice has a higher epoch than any claim, and holds.
-        let newest = f.nodes[third].sched.newest_files("default", "db", 0);
+        let newest = f.nodes[third].sched.newest_files(&replica());
         assert!((2..=1 << 20).contains(&newest), "{newest}");
         choose(&mut f, newest + 1, second);
         has(&mut f, second, Some(newest + 1), false);
@@ -255,7 +257,7 @@ fn volumes_go_where_the_disk_has_room() {
     assert_eq!(home(&f).as_deref(), Some("n1"));
     // Reserved space is not available to other slots, but the slot itself restarts there.
     room(&mut f, "n1", 0);
-    let refused = f.nodes["n1"].sched.new_home(("default", "db"), 0, None).unwrap_err().to_string();
+    let refused = f.nodes["n1"].sched.new_home(&[replica()], None).unwrap_err().to_string();
     assert!(refused.contains("disk"), "{refused}");
     let record = f.nodes["n1"].record.clone();
     f.kill("n1");

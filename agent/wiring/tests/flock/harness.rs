@@ -89,6 +89,8 @@ pub(crate) struct Flock {
     pub(crate) events: Vec<Event>,
     /// Nodes that hold as many records as allowed: new ones are refused.
     pub(crate) full: BTreeSet<String>,
+    /// Nodes that cannot sync their log.
+    pub(crate) failing_disks: BTreeSet<String>,
     /// Members that a booting node is not told about.
     pub(crate) unknown: BTreeSet<String>,
     /// The key of every write, in order.
@@ -142,6 +144,7 @@ impl Flock {
             read_us: 0,
             events: Vec::new(),
             full: BTreeSet::new(),
+            failing_disks: BTreeSet::new(),
             unknown: BTreeSet::new(),
             written: Vec::new(),
             lost: Vec::new(),
@@ -625,6 +628,10 @@ impl Shell for Turn<'_> {
             gossip::Input::Probe { name } => {
                 self.flock.later(400 * MS, self.node, Ev::Probed { name: name.into() });
             }
+            gossip::Input::Sync { ticket } if !self.flock.failing_disks.contains(self.node) => {
+                self.flock.later(5 * MS, self.node, Ev::Said(gossip::Event::Synced { ticket }));
+            }
+            gossip::Input::Sync { .. } => {}
             input => panic!("schedulers do not say {input:?}"),
         }
     }

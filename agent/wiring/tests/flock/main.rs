@@ -9,6 +9,7 @@ mod ends;
 mod files;
 mod harness;
 mod memory;
+mod named_volumes;
 mod outages;
 mod placement;
 mod plans;

@@ -57,7 +57,10 @@ impl Ingress {
         let same = |route: &&Route| route.hosts.contains(&view.host) && route.path == view.path;
         let Some(route) = self.plan.routes.iter().find(same) else { return };
         if route.app != view.app {
-            view.errors.push(format!("{} is already published by an older app", view.host));
+            view.errors.push(format!(
+                "{} is already published by an older app; change `host` or `path` in [[publish]]",
+                view.host
+            ));
             return;
         }
         view.expires_s = self.state.expires_s.get(&view.host).copied();

@@ -44,7 +44,7 @@ fn carry(from: &Model, to: &Model) -> io::Result<()> {
     to.make_dirs(&places.arriving())?;
     to.write(&places.arriving().join("data"), ROWS)?;
     arrived(to, &places, 4, "a", 5)?;
-    hand_over(from, &places, "b", 4, 6)?;
+    hand_over(from, &places, ("b", 4), Vec::new(), 6)?;
     take(to, &places, 4, "a", 7).map(drop)
 }
 
@@ -104,6 +104,22 @@ fn a_power_cut_at_any_step_of_a_move_loses_nothing_and_starts_one() {
         }
     }
     assert!(cases > 1_000, "{cases}");
+}
+
+#[test]
+fn a_late_handover_does_not_replace_restored_files() {
+    for epoch in [4, 1004] {
+        let ((_, to), places) = (nodes(), places());
+        to.make_dirs(&places.arriving()).unwrap();
+        to.write(&places.arriving().join("data"), ROWS).unwrap();
+        arrived(&to, &places, 4, "a", 5).unwrap();
+        restore(&to, &places, None, epoch, 6).unwrap();
+        assert_eq!(take(&to, &places, 4, "a", 7).unwrap().epoch, epoch);
+        assert!(starts(&to) == Some(epoch) && !has_rows(&to));
+        let (late, mark) = places.all_retained(&to).pop().unwrap();
+        assert!(matches!(mark.state, State::Superseded { .. }), "{mark:?}");
+        assert_eq!(to.read(&late.join("data")).unwrap().as_deref(), Some(ROWS));
+    }
 }
 
 #[test]

@@ -33,7 +33,7 @@ fn fields_of_a_later_build_stay_in_a_mark_that_is_written_again() {
     assert_eq!(begin(&disk, &places(), new, 7).unwrap(), None);
     let last = LastCopy { at_ms: 6, to: "n3".into(), ..LastCopy::default() };
     self::copied(&disk, &places(), "dump", last).unwrap();
-    hand_over(&disk, &places(), "n2", 4, 8).unwrap();
+    hand_over(&disk, &places(), ("n2", 4), Vec::new(), 8).unwrap();
     let mark = now(&disk);
     assert_eq!((&mark["encrypted"]["by"], &mark["bytes"]), (&json!("k"), &json!(99)));
     assert_eq!(mark["copied"]["data"]["digest"], "x");

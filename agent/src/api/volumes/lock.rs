@@ -1,0 +1,95 @@
+//! Requests that need volumes for themselves. Each runs in a task of its own, so that the volumes
+//! are released even if the client goes away.
+
+use std::io;
+use std::path::Path;
+
+use axum::body::Body;
+use client::ErrorCode;
+use events::Event;
+use hyper::body::Bytes;
+use storage::volumes::mark::{Mark, Places};
+use storage::volumes::{Owner, Snapshot};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::api::body::{PIECES_MAX, streamed};
+use crate::error::ApiError;
+use crate::moves::snapshot;
+use crate::node::command::{BeginExport, LockFiles, UnlockFiles};
+use crate::state::ServerState;
+
+/// The sending end of a response body. An error aborts the body.
+pub(in crate::api) type BodySender = mpsc::Sender<io::Result<Bytes>>;
+
+/// Runs `work` to its end, whether the caller waits for it or not.
+pub(in crate::api) async fn detached<T: Send + 'static>(
+    work: impl Future<Output = Result<T, ApiError>> + Send + 'static,
+) -> Result<T, ApiError> {
+    tokio::spawn(work).await.map_err(ApiError::interrupted)?
+}
+
+/// Runs disk work on a thread that may block.
+pub(in crate::api) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, ApiError> {
+    tokio::task::spawn_blocking(work).await.map_err(ApiError::interrupted)
+}
+
+/// Replaces volumes while no pod can start on them, and returns their new epoch. `work` gets that
+/// epoch, and returns the new mark. The caller must be [`detached`].
+pub(in crate::api) async fn replace<F: Future<Output = Result<Mark, ApiError>>>(
+    shared: &ServerState,
+    owner: &Owner,
+    (status, event): (&'static str, Event),
+    work: impl FnOnce(u64) -> F,
+) -> Result<u64, ApiError> {
+    let epoch = shared.core.command(LockFiles { owner: owner.clone(), status }).await??;
+    let result = work(epoch).await;
+    let new = result.as_ref().ok().map(|mark| (mark.clone(), event));
+    shared.core.patient().command(UnlockFiles { owner: owner.clone(), new }).await?;
+    result.map(|_| epoch)
+}
+
+/// Streams a consistent copy of volumes: from a snapshot if pods write to them, unless they are
+/// `whole` anyway. `write` gets the directory that holds them, on a thread that may block.
+pub(in crate::api) async fn stream_copy(
+    shared: ServerState,
+    owner: Owner,
+    to: String,
+    whole: bool,
+    write: impl FnOnce(&Path, &BodySender) + Send + 'static,
+) -> Result<Body, ApiError> {
+    let (respond, response) = oneshot::channel();
+    tokio::spawn(async move {
+        let begun = shared.core.command(BeginExport { owner: owner.clone(), to }).await;
+        let target = match begun.and_then(|begun| begun.map_err(ApiError::from)) {
+            Ok(target) => target,
+            Err(refusal) => return drop(respond.send(Err(refusal))),
+        };
+        let taken = match target.writers.filter(|_| !whole) {
+            Some(writers) => snapshot(&shared.state, &owner, writers).await.map(Some),
+            None => Ok(None),
+        };
+        let (core, home) = (shared.core.patient(), Places::of(&shared.state, &owner).home());
+        let unlock = core.command(UnlockFiles { owner, new: None });
+        let snapshot = match taken {
+            Ok(snapshot) => snapshot,
+            Err(reason) => {
+                let _ = unlock.await;
+                return drop(respond.send(Err(ApiError::new(ErrorCode::Conflict, reason))));
+            }
+        };
+        let (give, pieces) = mpsc::channel(PIECES_MAX);
+        let _ = respond.send(Ok(streamed(pieces)));
+        // The body ends only after the unlock, so that the client's next request finds them free.
+        let open = give.clone();
+        let written =
+            blocking(move || write(snapshot.as_ref().map_or(&*home, Snapshot::dir), &give));
+        let written = written.await;
+        let _ = unlock.await;
+        if let Err(ApiError(_, reason)) = written {
+            let _ = open.send(Err(io::Error::other(reason))).await;
+        }
+    });
+    response.await.map_err(|_| ApiError::stopping())?
+}

@@ -1,0 +1,80 @@
+//! Admission of the records of named volumes, and of apps that mount them.
+
+use identity::name_is_valid;
+use sched::spec::Demand;
+use sched::volume::{NewVolume, VolumeRecord};
+use sched::{Owner, Sched, Spec};
+use storage::volumes::slots::SlotError;
+
+use crate::node::{Cluster, Error};
+
+/// Checks the volumes of an app that is to run. A volume of its own namespace may be created later.
+pub(super) fn check_mounts(spec: &Spec, cluster: &Cluster) -> Result<(), Error> {
+    let app = format!("{}/{}", spec.namespace, spec.app);
+    if spec.demands().iter().any(|demand| matches!(demand, Demand::Volumes(_))) {
+        cluster.check_volume_support(&format!("app {app}"))?;
+    }
+    for (owner, _) in spec.named_volumes().filter(|(own, _)| own.namespace != spec.namespace) {
+        let record = cluster.sched.volume_record(&owner).filter(|record| !record.deleted);
+        if !record.is_some_and(|record| record.admits(&owner, &spec.namespace)) {
+            let volume = format!("{}/{}", owner.namespace, owner.app);
+            return Err(Error::VolumeNotShared { app, volume, namespace: spec.namespace.clone() });
+        }
+    }
+    Ok(())
+}
+
+/// Checks a new version of a volume's record.
+pub(super) fn check_record(
+    owner: &Owner,
+    signed: &gossip::Record,
+    cluster: &Cluster,
+) -> Result<(), Error> {
+    let tombstone = || Error::VolumeTombstone { owner: owner.clone() };
+    let body = signed.body.as_deref().ok_or_else(tombstone)?;
+    let record = VolumeRecord::decode(body).map_err(records::BodyError::from)?;
+    let mut names = [&owner.namespace, &owner.app].into_iter().chain(&record.shared_with);
+    if let Some(name) = names.find(|name| !name_is_valid(name)) {
+        return Err(Error::InvalidVolumeName { name: name.clone() });
+    }
+    let sched = &cluster.sched;
+    let known = sched.signed_epoch(owner).max(1);
+    if record.epoch < known {
+        return Err(Error::StaleVolume { owner: owner.clone(), epoch: record.epoch, known });
+    }
+    // Clients count revisions up by one, so that of two concurrent edits only the first is stored.
+    if cluster.signed_record(&signed.key).is_some_and(|stored| stored.rev >= signed.rev) {
+        return Err(Error::StaleRevision { key: signed.key.to_string() });
+    }
+    // An edit of an outdated record could undo a restore on the other side of a partition.
+    if record.epoch == sched.signed_epoch(owner) && sched.lacks_majority() {
+        return Err(Error::VolumeNeedsMajority { owner: owner.clone(), node: sched.node().into() });
+    }
+    if record.deleted {
+        let is_mounted = sched.volume_users(owner).next().is_some();
+        return if is_mounted { Err(SlotError::mounted(owner, sched).into()) } else { Ok(()) };
+    }
+    cluster.check_volume_support(&owner.subject())?;
+    check_size(owner, record.size_bytes, sched)
+}
+
+/// Checks a new size against the namespace's quota and the disk of the volume's node.
+fn check_size(owner: &Owner, size_bytes: u64, sched: &Sched) -> Result<(), Error> {
+    let before = sched.volume_record(owner).filter(|old| !old.deleted).map(|old| old.size_bytes);
+    // A quota that was set later must not block a restore.
+    if before == Some(size_bytes) {
+        return Ok(());
+    }
+    let resized = NewVolume { owner: owner.clone(), size_bytes, class: None, replace: false };
+    sched.check_volume_quota(&[resized])?;
+    // A new volume got its space when it was created, and the use of an unlimited one is unknown.
+    let (Some(before @ 1..), Some(node)) = (before, sched.holder(owner)) else { return Ok(()) };
+    let free_bytes = sched.record_of(node).and_then(|record| record.volume_bytes);
+    match free_bytes.map(|free| free.saturating_add(before)).filter(|free| *free < size_bytes) {
+        Some(free_bytes) => {
+            let (node, owner) = (node.to_owned(), owner.clone());
+            Err(Error::NoDiskSpace { node, owner, size_bytes, free_bytes })
+        }
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,133 @@
+//! Volumes as the usage scan sees them, and its warnings about them.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use sched::Owner;
+use sched::spec::units::show_size;
+
+use super::{FULL_BYTES, Layer, file_system};
+
+/// A local or named volume that a pod mounts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Volume {
+    pub owner: Owner,
+    /// As commands and messages name it.
+    pub name: String,
+    pub dir: PathBuf,
+    /// Its size limit; `None`: all free space except the reserve.
+    pub bytes: Option<u64>,
+}
+
+impl Volume {
+    /// Warnings if writes fail for lack of space, and if it uses more than its size, which only a
+    /// disk without quotas permits. `held` is its last measured use in bytes.
+    pub(super) fn warnings(&self, held: Option<u64>) -> impl Iterator<Item = String> {
+        let name = &self.name;
+        let raise = match self.owner.is_named() {
+            true => format!("run `quelea volume resize {name} SIZE`"),
+            false => "raise `size`".to_owned(),
+        };
+        let own = file_system(&self.dir).ok().filter(|own| own.free_bytes < FULL_BYTES);
+        let full = own.map(|own| match (self.bytes, show_size(own.bytes)) {
+            (None, size) => format!(
+                "volume {name} cannot grow beyond {size}: the node's disk is full and writes \
+                 fail; see `quelea volume ls` and `quelea image ls`"
+            ),
+            (Some(_), size) => {
+                format!("volume {name} is full ({size}) and writes fail; delete files or {raise}")
+            }
+        });
+        let over =
+            held.zip(self.bytes).filter(|(held, bytes)| held > bytes).map(|(held, bytes)| {
+                let (held, size) = (show_size(held), show_size(bytes));
+                format!("volume {name} uses {held}, over its size of {size}; {raise}")
+            });
+        full.into_iter().chain(over)
+    }
+}
+
+/// A scratch volume. It is limited like a writable layer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Scratch {
+    pub name: String,
+    pub dir: PathBuf,
+    /// The size in the spec, in bytes.
+    pub asked: Option<u64>,
+}
+
+impl Scratch {
+    /// A warning if it has reached its enforced limit.
+    pub(super) fn warning(&self) -> Option<String> {
+        let own = file_system(&self.dir).ok().filter(|own| own.free_bytes < FULL_BYTES)?;
+        let (name, size) = (&self.name, show_size(own.bytes));
+        // Without a quota it shows the whole disk, and the node reports when that is full.
+        (own.bytes != file_system(self.dir.parent()?).ok()?.bytes).then(|| {
+            format!("volume {name} is full ({size}) and writes fail; delete files or raise `size`")
+        })
+    }
+}
+
+/// Each volume once, however many pods mount it.
+pub(super) fn distinct(layers: &[Layer]) -> Vec<&Volume> {
+    let all = layers.iter().flat_map(|layer| &layer.volumes);
+    all.map(|volume| (&volume.dir, volume)).collect::<BTreeMap<_, _>>().into_values().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::disk::UsageMonitor;
+
+    fn pod(dir: &Path, claim: &str, volumes: Vec<Volume>, scratch: Vec<Scratch>) -> Layer {
+        let dir = dir.join(claim).join("main");
+        let (claim, container, root) = (claim.into(), "main".into(), dir.clone());
+        Layer { claim, container, dir, root, cgroup: None, asked: None, volumes, scratch }
+    }
+
+    fn two_mib(dir: &Path, name: &str) -> PathBuf {
+        std::fs::create_dir(dir.join(name)).unwrap();
+        std::fs::write(dir.join(name).join("file"), vec![1; 2 << 20]).unwrap();
+        dir.join(name)
+    }
+
+    #[test]
+    fn a_shared_volume_counts_once_and_warns_each_pod() {
+        let dir = scratch::temp_dir("shared-usage");
+        let named = |name: &str, bytes| {
+            let owner = Owner::named("shop", name);
+            Volume { name: owner.to_string(), owner, dir: two_mib(&dir, name), bytes }
+        };
+        let volumes = vec![named("open", None), named("small", Some(1 << 20))];
+        let pods = ["c1", "c2"].map(|claim| pod(&dir, claim, volumes.clone(), Vec::new()));
+        assert_eq!(distinct(&pods).len(), 2);
+        let scan = UsageMonitor::default().scan(&pods);
+        let open = BTreeMap::from_iter(scan.open);
+        let used = volumes.iter().map(|volume| open[&volume.owner.hash()] >> 20);
+        assert_eq!(Vec::from_iter(used), [2, 0], "the size of the other is counted already");
+        assert_eq!(scan.notes.len(), 2);
+        for (_, _, note) in &scan.notes {
+            let end = "over its size of 1Mi; run `quelea volume resize shop/small SIZE`";
+            assert!(note.starts_with("volume shop/small uses 2") && note.ends_with(end), "{note}");
+        }
+        assert!(scan.over.is_empty() && scan.scratch_over.is_empty(), "no pod is stopped for it");
+        std::fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn a_scratch_volume_over_its_size_is_reported() {
+        let dir = scratch::temp_dir("scratch-usage");
+        let volume =
+            |name: &str, asked| Scratch { name: name.into(), dir: two_mib(&dir, name), asked };
+        let scratch = vec![volume("roomy", None), volume("work", Some(1 << 20))];
+        let scan = UsageMonitor::default().scan(&[pod(&dir, "c1", Vec::new(), scratch)]);
+        let [(claim, name, over)] = scan.scratch_over.as_slice() else { panic!("{scan:?}") };
+        let text = over.of_scratch(name);
+        assert_eq!(claim, "c1");
+        assert!(text.starts_with("scratch volume work uses 2"), "{text}");
+        assert!(text.ends_with("of 1Mi allowed (`size`)"), "{text}");
+        std::fs::remove_dir_all(dir).unwrap();
+    }
+}
