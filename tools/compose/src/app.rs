@@ -9,10 +9,10 @@ use sched::spec::is_cap_without_effect;
 
 use crate::depends::Parts;
 use crate::load::{Project, is_true};
-use crate::mounts::{Mount, Reader};
 use crate::note::{Notes, Weight};
 use crate::routes::Routes;
 use crate::service::{self, Scope};
+use crate::volumes::Volumes;
 use crate::write::{Document, Table, Toml};
 use crate::yaml::{At, Key, Node};
 use crate::{App, Build, Conversion, Error, Files, Request, ValueObject};
@@ -36,10 +36,10 @@ pub(crate) struct Cx<'a> {
     pub(crate) files: &'a dyn Files,
     pub(crate) project: &'a Project,
     pub(crate) notes: Notes,
-    pub(crate) mounts: BTreeMap<String, Vec<Mount>>,
+    pub(crate) volumes: Volumes<'a>,
     /// The retries of the job that is being translated.
     pub(crate) retries: Option<u64>,
-    parts: Parts,
+    pub(crate) parts: Parts,
     pub(crate) routes: Routes,
     pub(crate) values: Vec<ValueObject>,
     /// Names of values by the file that they hold.
@@ -61,19 +61,15 @@ pub(crate) fn translate(
         )));
     }
     let mut notes = Notes::default();
-    let mut reader = Reader { files, project: &project, folders: BTreeMap::new() };
-    let mut mounts = BTreeMap::new();
-    for (key, service) in services {
-        mounts.insert(key.name.clone(), reader.of(&key.name, service, &mut notes)?);
-    }
-    let parts = Parts::new(&project, &mounts)?;
+    let parts = Parts::new(&project)?;
+    let volumes = Volumes::new(files, request, &project, &parts, &mut notes)?;
     let routes = Routes::read(project.services(), &mut notes);
     let mut cx = Cx {
         routes,
         files,
         project: &project,
         notes,
-        mounts,
+        volumes,
         retries: None,
         parts,
         values: Vec::new(),
@@ -96,7 +92,16 @@ pub(crate) fn translate(
     if !refused.is_empty() {
         return Err(refusal(&refused));
     }
-    Ok(Conversion { namespace: project.name.clone(), apps, values, builds, notes })
+    Ok(Conversion {
+        namespace: project.name.clone(),
+        is_compose: true,
+        inactive: project.off.keys().map(|service| name(service)).collect(),
+        apps,
+        values,
+        builds,
+        unmounted: Vec::new(),
+        notes,
+    })
 }
 
 pub(crate) fn refusal(refused: &[crate::Note]) -> Error {
@@ -188,22 +193,26 @@ impl Cx<'_> {
         checked(key, &document)
     }
 
-    /// Services that share a pod because of a volume still find each other by name.
+    /// Services that share a pod only for its PID namespace still find each other by name.
     fn add_local_hosts(&mut self, key: &Key, document: &mut Document) {
-        let Some(volume) = self.parts.shared.get(&key.name) else { return };
         let members = self.parts.members(&key.name);
         // Init containers have exited by then.
         let members: Vec<String> =
             members.filter(|member| !self.parts.of[*member].is_init).cloned().collect();
-        if members.len() < 2 {
+        let expects_address = |(other, node): &(Key, Node)| {
+            other.name != key.name
+                && members.contains(&other.name)
+                && !node.text_at("network_mode").is_some_and(|mode| mode.contains(':'))
+        };
+        if !self.project.services().iter().any(expects_address) {
             return;
         }
         let message = format!(
-            "{} share the volume {volume}, so they run as containers of one pod: they are \
-             scheduled together and cannot listen on the same port",
+            "{} share a PID namespace, so they run as containers of one pod: they are scheduled \
+             together and cannot listen on the same port",
             members.join(", ")
         );
-        self.notes.add(Weight::Differs, "volumes", "", &key.at, message);
+        self.notes.add(Weight::Differs, "pid", "", &key.at, message);
         let mut hosts = match document.top.get("hosts") {
             Some(Toml::Table(hosts)) => hosts.clone(),
             _ => Table::default(),
@@ -312,16 +321,6 @@ impl Cx<'_> {
     /// Adds the notes on the whole project.
     fn project_notes(&mut self) {
         let at = At::default();
-        for (volume, services) in std::mem::take(&mut self.parts.apart) {
-            let message = format!(
-                "{} services share volumes such as {volume}, which exceeds the container or \
-                 volume limit of one pod; each service would get a separate volume",
-                services.len()
-            );
-            let at = self.project.services().iter().find(|(key, _)| services.contains(&key.name));
-            let at = at.map_or(At::default(), |(key, _)| key.at.clone());
-            self.notes.change("separate-volumes", "volumes", "", &at, message);
-        }
         let networks = self.project.section("networks");
         if let Some((key, _)) = networks.iter().find(|(_, node)| is_true(node, "internal")) {
             let message = format!(
@@ -459,15 +458,6 @@ impl Cx<'_> {
                 self.notes.add(Weight::Differs, "networks: external", service, &key.at, message);
             }
         }
-    }
-
-    /// A `[[volume]]` table for a named volume.
-    pub(crate) fn volume(&self, volume: &str, no_copy: bool) -> Table {
-        let mut table = Table::default().with("name", volume).with("kind", "local");
-        if no_copy {
-            table.set("fill", false);
-        }
-        table
     }
 }
 

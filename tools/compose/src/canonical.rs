@@ -7,6 +7,9 @@ use crate::words;
 use crate::yaml::{At, Key, Merge, Node, Value};
 use crate::{Error, ports};
 
+/// The key of a mount that keeps its `source` as it was before it was made absolute.
+pub(crate) const WRITTEN_SOURCE: &str = "written source";
+
 /// Resolves a path against a folder and removes dots. `~` is the user's home.
 pub(crate) fn absolute(dir: &Path, path: &str, home: &str) -> PathBuf {
     let path = match path.strip_prefix('~') {
@@ -179,8 +182,9 @@ fn volume(item: &mut Node, base: &Base<'_>) -> Result<(), Error> {
     let at = item.at.clone();
     let Some(text) = item.scalar() else {
         let is_bind = item.get("type").and_then(Node::scalar).as_deref() == Some("bind");
-        if let Some(source) = item.get_mut("source").filter(|_| is_bind) {
-            *source = base.path(source);
+        if let Some(source) = item.get("source").filter(|_| is_bind).cloned() {
+            item.set("source", base.path(&source));
+            item.set(WRITTEN_SOURCE, source);
         }
         return Ok(());
     };
@@ -208,6 +212,7 @@ fn volume(item: &mut Node, base: &Base<'_>) -> Result<(), Error> {
     let mut entries = vec![
         ("type", Node::text(&at, kind)),
         ("source", source),
+        (WRITTEN_SOURCE, Node::text(&at, first)),
         ("target", Node::text(&at, target)),
     ];
     for option in options.split(',') {

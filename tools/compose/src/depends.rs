@@ -4,9 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Error;
 use crate::load::Project;
-use crate::mounts::{From, Mount};
 use crate::yaml::{Key, Node};
-use sched::spec::{CONTAINERS_MAX, VOLUMES_MAX};
 
 /// The role of one service.
 #[derive(Clone, Debug, Default)]
@@ -15,6 +13,8 @@ pub(crate) struct Part {
     pub(crate) pod: String,
     /// Other services wait for it to complete.
     pub(crate) is_job: bool,
+    /// It has `mode: global`.
+    is_global: bool,
     /// It runs as an init container in another service's pod.
     pub(crate) is_init: bool,
     /// Its dependencies, and whether each must complete.
@@ -24,35 +24,22 @@ pub(crate) struct Part {
 #[derive(Debug, Default)]
 pub(crate) struct Parts {
     pub(crate) of: BTreeMap<String, Part>,
-    /// Pods that services share because of a volume, and one such volume.
-    pub(crate) shared: BTreeMap<String, String>,
-    /// Services that are too many for one pod, and a volume that they would share.
-    pub(crate) apart: Vec<(String, Vec<String>)>,
-}
-
-type Mounts = BTreeMap<String, Vec<Mount>>;
-
-/// The names of a service's volumes that outlive its pod.
-fn volumes<'a>(mounts: &'a Mounts, service: &str) -> impl Iterator<Item = &'a String> + use<'a> {
-    mounts.get(service).into_iter().flatten().filter_map(|mount| match &mount.from {
-        From::Volume(name) => Some(name),
-        _ => None,
-    })
 }
 
 impl Parts {
-    pub(crate) fn new(project: &Project, mounts: &Mounts) -> Result<Self, Error> {
+    pub(crate) fn new(project: &Project) -> Result<Self, Error> {
         let services = project.services();
         let mut parts = Self::default();
         for (key, service) in services {
             let pod = pod(services, &key.name, service)?;
             let waits = waits(project, key, service)?;
             let mode = service.get("deploy").and_then(|deploy| deploy.get("mode")?.scalar());
+            let is_global = mode.as_deref() == Some("global");
             let is_job = mode.is_some_and(|mode| mode.ends_with("-job"));
-            parts.of.insert(key.name.clone(), Part { pod, waits, is_job, is_init: false });
+            let part = Part { pod, waits, is_job, is_global, is_init: false };
+            parts.of.insert(key.name.clone(), part);
         }
         parts.acyclic(services)?;
-        parts.share(services, mounts);
         let ends = parts.of.values().flat_map(|part| &part.waits).filter(|(_, end)| **end);
         let awaited: BTreeSet<String> = ends.map(|(name, _)| name.clone()).collect();
         for name in awaited {
@@ -66,51 +53,9 @@ impl Parts {
         Ok(parts)
     }
 
-    /// Services that share a volume become one pod: only a pod's own containers can mount it.
-    fn share(&mut self, services: &[(Key, Node)], mounts: &Mounts) {
-        let alone: BTreeMap<String, String> =
-            self.of.iter().map(|(name, part)| (name.clone(), part.pod.clone())).collect();
-        let mut owners: BTreeMap<&String, String> = BTreeMap::new();
-        for (key, _) in services {
-            for volume in volumes(mounts, &key.name) {
-                let pod = self.of[&key.name].pod.clone();
-                let owner = owners.entry(volume).or_insert(pod.clone()).clone();
-                let owner = self.of[&owner].pod.clone();
-                if owner != pod {
-                    self.shared.insert(owner.clone(), volume.clone());
-                    for part in self.of.values_mut().filter(|part| part.pod == pod) {
-                        part.pod.clone_from(&owner);
-                    }
-                }
-            }
-        }
-        // The pod is named after the service that publishes ports.
-        let pods: BTreeSet<String> = self.shared.keys().cloned().collect();
-        for pod in pods {
-            let members = || services.iter().filter(|(key, _)| self.of[&key.name].pod == pod);
-            let is_open = |(_, node): &&(Key, Node)| node.get("ports").is_some();
-            let Some((lead, _)) = members().find(is_open).or_else(|| members().next()) else {
-                continue;
-            };
-            let lead = lead.name.clone();
-            let volume = self.shared.remove(&pod).unwrap_or_default();
-            let names: Vec<String> = members().map(|(key, _)| key.name.clone()).collect();
-            let all: BTreeSet<&String> =
-                names.iter().flat_map(|name| volumes(mounts, name)).collect();
-            if names.len() > CONTAINERS_MAX || all.len() > VOLUMES_MAX {
-                for name in &names {
-                    if let (Some(part), Some(pod)) = (self.of.get_mut(name), alone.get(name)) {
-                        part.pod.clone_from(pod);
-                    }
-                }
-                self.apart.push((volume, names));
-                continue;
-            }
-            for part in self.of.values_mut().filter(|part| part.pod == pod) {
-                part.pod.clone_from(&lead);
-            }
-            self.shared.insert(lead, volume);
-        }
+    /// Whether a pod runs on every node.
+    pub(crate) fn is_daemon(&self, pod: &str) -> bool {
+        self.of.values().any(|part| part.pod == pod && part.is_global)
     }
 
     /// The services of a pod.
@@ -182,34 +127,39 @@ impl Parts {
     }
 }
 
-/// The pod of a service: that of another by `network_mode: service:NAME`.
+/// The pod of a service: that of another if it joins its network or PID namespace.
 fn pod(services: &[(Key, Node)], name: &str, service: &Node) -> Result<String, Error> {
-    let (mut pod, mut service) = (name.to_owned(), service);
+    let (mut pod, mut service) = (name, service);
     for _ in 0..=services.len() {
-        let Some(mode) = service.get("network_mode") else { return Ok(pod) };
-        let text = mode.scalar().unwrap_or_default();
-        let found = if let Some(other) = text.strip_prefix("service:") {
-            services.iter().find(|(key, _)| key.name == other)
-        } else if let Some(other) = text.strip_prefix("container:") {
-            let named = |node: &Node| node.get("container_name").and_then(Node::scalar);
-            let found = services.iter().find(|(_, node)| named(node).as_deref() == Some(other));
-            // A service of another file; the reader of the key notes that.
-            if found.is_none() {
-                return Ok(pod);
-            }
-            found
-        } else {
-            return Ok(pod);
+        let network = joined(services, service, "network_mode")?;
+        let Some((key, node)) = network.or(joined(services, service, "pid")?) else {
+            return Ok(pod.to_owned());
         };
-        let (key, node) = found.ok_or_else(|| {
-            Error::at(&mode.at, format!("`network_mode: {text}`: there is no such service"))
-        })?;
-        (pod, service) = (key.name.clone(), node);
+        (pod, service) = (key.name.as_str(), node);
     }
     Err(Error::at(
         &service.at,
-        format!("`network_mode` of `{name}` refers back to the same service"),
+        format!("`network_mode` or `pid` of `{name}` refers back to the same service"),
     ))
+}
+
+/// The service that a key names by `service:NAME` or `container:NAME`.
+fn joined<'a>(
+    services: &'a [(Key, Node)],
+    service: &Node,
+    key: &str,
+) -> Result<Option<&'a (Key, Node)>, Error> {
+    let Some(value) = service.get(key) else { return Ok(None) };
+    let text = value.scalar().unwrap_or_default();
+    if let Some(other) = text.strip_prefix("container:") {
+        // It may be in another file.
+        let is_it = |node: &Node| node.text_at("container_name").as_deref() == Some(other);
+        return Ok(services.iter().find(|(_, node)| is_it(node)));
+    }
+    let Some(other) = text.strip_prefix("service:") else { return Ok(None) };
+    let found = services.iter().find(|(key, _)| key.name == other);
+    let missing = || Error::at(&value.at, format!("`{key}: {text}`: there is no such service"));
+    found.map(Some).ok_or_else(missing)
 }
 
 fn waits(project: &Project, key: &Key, service: &Node) -> Result<BTreeMap<String, bool>, Error> {

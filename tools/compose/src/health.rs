@@ -93,7 +93,8 @@ pub(crate) fn restart(cx: &mut Cx<'_>, service: &str, node: &Node, table: &mut T
     let note = note.as_deref().map(|note| note.split(':').next().unwrap_or_default());
     if is_bounded && !cx.is_job(service) {
         let at = node.get("restart").or(policy).map_or(&node.at, |node| &node.at);
-        let note = "the retry limit is ignored; restarts continue with backoff";
+        let note = "the retry limit is ignored; a failing container keeps being restarted, with \
+            backoff";
         cx.notes.add(Weight::Differs, "restart: on-failure:N", service, at, note);
     }
     if cx.is_job(service) {

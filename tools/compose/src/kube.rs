@@ -2,8 +2,10 @@
 //! ConfigMaps and Secrets values. Objects that need the Kubernetes API are refused by name.
 
 mod autoscaler;
+mod claims;
 mod container;
 mod ingress;
+mod mounts;
 mod placement;
 mod pod;
 mod service;
@@ -24,11 +26,9 @@ use crate::{App, Conversion, Error, Request, Source, ValueObject, values};
 const OBJECTS_MAX: usize = 10_000;
 
 /// Kinds that can be dropped without loss.
-const NEEDLESS: [&str; 8] = [
+const NEEDLESS: [&str; 6] = [
     "Namespace",
     "ServiceAccount",
-    "PersistentVolume",
-    "PersistentVolumeClaim",
     "StorageClass",
     "PodDisruptionBudget",
     "LimitRange",
@@ -87,12 +87,12 @@ impl Object<'_> {
 }
 
 pub(crate) struct Cx<'a> {
+    request: &'a Request,
     notes: Notes,
     values: Vec<ValueObject>,
     /// ConfigMaps and Secrets by kind, namespace and name.
     maps: BTreeMap<(bool, String, String), &'a Node>,
-    /// Sizes of claims.
-    claims: BTreeMap<(String, String), String>,
+    claims: claims::Claims<'a>,
     needless: Vec<String>,
 }
 
@@ -136,10 +136,11 @@ pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Convers
         objects.push(Object { kind, name, namespace, node });
     }
     let mut cx = Cx {
+        request,
         notes: Notes::default(),
         values: Vec::new(),
         maps: BTreeMap::new(),
-        claims: BTreeMap::new(),
+        claims: claims::Claims::new(&objects),
         needless: Vec::new(),
     };
     cx.gather(&objects);
@@ -153,6 +154,7 @@ pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Convers
     let mut names = service::services(&mut cx, &objects, &mut apps)?;
     ingress::ingresses(&mut cx, &objects, &mut apps);
     autoscaler::autoscalers(&mut cx, &objects, &mut apps);
+    let unmounted = claims::finish(&mut cx, &objects);
     let mut done: Vec<App> = Vec::new();
     for (object, document) in &apps {
         let key = Key { name: object.name.clone(), at: object.node.at.clone() };
@@ -174,7 +176,14 @@ pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Convers
     if !refused.is_empty() {
         return Err(app::refusal(&refused));
     }
-    Ok(Conversion { namespace, apps: done, values: cx.values, builds: Vec::new(), notes })
+    Ok(Conversion {
+        namespace,
+        apps: done,
+        values: cx.values,
+        unmounted,
+        notes,
+        ..Conversion::default()
+    })
 }
 
 impl<'a> Cx<'a> {
@@ -188,17 +197,8 @@ impl<'a> Cx<'a> {
     fn gather(&mut self, objects: &[Object<'a>]) {
         for object in objects {
             let Object { kind, name, namespace, node } = object;
-            let place = (namespace.clone(), name.clone());
-            match kind.as_str() {
-                "ConfigMap" | "Secret" => {
-                    self.maps.insert((kind == "Secret", place.0, place.1), node);
-                }
-                "PersistentVolumeClaim" => {
-                    if let Some(size) = storage(object.spec()) {
-                        self.claims.insert(place, size);
-                    }
-                }
-                _ => {}
+            if matches!(kind.as_str(), "ConfigMap" | "Secret") {
+                self.maps.insert((kind == "Secret", namespace.clone(), name.clone()), node);
             }
             if NEEDLESS.contains(&kind.as_str()) {
                 self.needless(kind);
@@ -245,7 +245,9 @@ impl<'a> Cx<'a> {
             | "Service"
             | "Ingress"
             | "HorizontalPodAutoscaler"
-            | "PriorityClass" => {
+            | "PriorityClass"
+            | claims::CLAIM
+            | claims::VOLUME => {
                 return Ok(None);
             }
             kind => {
@@ -264,7 +266,28 @@ impl<'a> Cx<'a> {
             )
         })?;
         pod::pod(self, object, pod, &mut document)?;
+        self.keep_one_writer(object, &mut document);
         Ok(Some(document))
+    }
+
+    /// `maxUnavailable: 0` relies on the default `maxSurge`. Only an explicit one may put two pods
+    /// on a writable named volume.
+    fn keep_one_writer(&mut self, object: &Object<'_>, document: &mut Document) {
+        let rolling = object.spec().at_path("strategy.rollingUpdate");
+        let Some(rolling) = rolling.filter(|node| node.text_at("maxSurge").is_none()) else {
+            return;
+        };
+        if !matches!(rolling.text_at("maxUnavailable").as_deref(), Some("0" | "0%")) {
+            return;
+        }
+        let mut other = document.clone();
+        other.table("update").remove("max_unavailable");
+        if sched::Spec::parse(&other.text(), "").is_ok_and(|spec| spec.writes_named_volume()) {
+            *document = other;
+            let note = "an old pod stops before its new one starts, because both would write to \
+                        one volume; if that is safe, set `maxSurge`";
+            self.notes.add(Weight::Differs, "maxUnavailable: 0", &object.name, &rolling.at, note);
+        }
     }
 
     fn strategy(&mut self, object: &Object<'_>, spec: &Node, document: &mut Document) {
@@ -376,11 +399,6 @@ impl<'a> Cx<'a> {
         let value = ValueObject { is_secret, namespace, name, bytes, source: Source::Inline };
         Some(values::add(&mut self.values, value))
     }
-}
-
-/// The size that a claim asks for.
-fn storage(spec: &Node) -> Option<String> {
-    spec.get("resources")?.get("requests")?.get("storage")?.scalar()
 }
 
 /// RFC 4648, with or without line breaks and padding. Like Kubernetes, it ignores trailing bits.

@@ -5,8 +5,9 @@
 //! key without an equivalent becomes a [`Note`], so nothing is dropped silently.
 //!
 //! The stages, one module each: `yaml` → `vars` (interpolation), `canonical` (short forms written
-//! out), `merge`, `load` (includes, `extends`, profiles) → `app` (a service as a spec) → `write`
-//! (TOML as a person would write it). Objects of Kubernetes go from `yaml` to `kube` and `write`.
+//! out), `merge`, `load` (includes, `extends`, profiles) → `volumes` (the volume behind each
+//! mount) → `app` (a service as a spec) → `write` (TOML as a person would write it). Objects of
+//! Kubernetes go from `yaml` to `kube` and `write`.
 
 mod app;
 mod canonical;
@@ -14,6 +15,7 @@ mod depends;
 mod deploy;
 mod devices;
 mod dotenv;
+mod flock;
 mod health;
 mod kube;
 mod load;
@@ -27,6 +29,8 @@ mod service;
 mod shape;
 mod values;
 mod vars;
+mod volume_name;
+mod volumes;
 mod words;
 mod write;
 mod yaml;
@@ -35,6 +39,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+pub use flock::{Flock, LocalVolume};
 pub use note::{Note, Weight};
 pub use values::value_bytes_max;
 pub use yaml::{At, FILE_BYTES_MAX};
@@ -88,15 +93,23 @@ pub struct Request {
     pub vars: BTreeMap<String, String>,
     /// The changes of meaning that the user accepts: see [`Note::force`].
     pub force: BTreeSet<String>,
+    /// What exists already. It decides which volume a name or a directory refers to.
+    pub flock: Flock,
 }
 
 /// The result of a conversion.
 #[derive(Clone, Debug, Default)]
 pub struct Conversion {
     pub namespace: String,
+    /// Whether the input is a Compose project, which lists all apps of its stack.
+    pub is_compose: bool,
+    /// The apps of the services in disabled profiles.
+    pub inactive: BTreeSet<String>,
     pub apps: Vec<App>,
     pub values: Vec<ValueObject>,
     pub builds: Vec<Build>,
+    /// Volumes to create although no app mounts them. The specs describe all others.
+    pub unmounted: Vec<UnmountedVolume>,
     /// The most important first.
     pub notes: Vec<Note>,
 }
@@ -108,6 +121,16 @@ pub struct App {
     /// The position of the service in its file.
     pub at: At,
     pub text: String,
+}
+
+/// The named volume of a PersistentVolumeClaim that no workload of the input mounts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnmountedVolume {
+    pub owner: sched::Owner,
+    /// 0 for no limit.
+    pub size_bytes: u64,
+    /// The local volume that release 5157855 made for it, in the same namespace.
+    pub local_name: String,
 }
 
 /// A secret or a config object that specs name.
@@ -184,9 +207,14 @@ impl std::error::Error for Error {}
 /// Whether a text looks like a Compose file or like objects of Kubernetes.
 #[must_use]
 pub fn is_foreign(text: &str) -> bool {
+    const KEYS: [&str; 3] = ["services", "include", "apiVersion"];
     let keys = text.lines().filter_map(|line| line.split_once(':').map(|(key, _)| key));
     let mut keys = keys.map(|key| key.trim_matches(['"', '\'']));
-    keys.any(|key| matches!(key, "services" | "include" | "apiVersion"))
+    // The lines find a file that is invalid YAML; the parser finds JSON and indented files.
+    let has_key = |root: &yaml::Node| KEYS.iter().any(|key| root.get(key).is_some());
+    keys.any(|key| KEYS.contains(&key))
+        || (KEYS.iter().any(|key| text.contains(key))
+            && yaml::parse("", text).is_ok_and(|documents| documents.iter().any(has_key)))
 }
 
 /// Translates Compose files, or objects of Kubernetes.

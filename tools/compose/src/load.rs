@@ -41,6 +41,20 @@ impl Project {
     pub(crate) fn services(&self) -> &[(Key, Node)] {
         self.section("services")
     }
+
+    /// An entry of the top-level `volumes`.
+    pub(crate) fn volume(&self, key: &str) -> Option<&Node> {
+        self.root.get("volumes")?.get(key)
+    }
+
+    /// A path, relative to the project's directory if it is in there.
+    pub(crate) fn shown(&self, path: &Path) -> String {
+        match path.strip_prefix(&self.dir) {
+            Ok(inner) if inner.as_os_str().is_empty() => ".".to_owned(),
+            Ok(inner) => format!("./{}", inner.display()),
+            Err(_) => path.display().to_string(),
+        }
+    }
 }
 
 struct Loader<'a> {
@@ -96,6 +110,12 @@ pub(crate) fn objects(files: &dyn Files, request: &Request) -> Result<Option<Vec
     Ok(documents.iter().all(kube::is_object).then_some(documents).filter(|all| !all.is_empty()))
 }
 
+/// The project's name as release 5157855 read it, without parsing the file.
+fn name_line(text: &str) -> Option<&str> {
+    let line = text.lines().find_map(|line| line.strip_prefix("name:"))?;
+    Some(line.split(" #").next()?.trim().trim_matches(['"', '\'']))
+}
+
 /// Removes services whose profiles are not enabled.
 fn profiles(request: &Request, root: &mut Node, vars: &Vars) -> BTreeMap<String, Vec<String>> {
     let more = vars.values.get("COMPOSE_PROFILES").cloned().unwrap_or_default();
@@ -129,15 +149,18 @@ impl Loader<'_> {
     ) -> Result<String, Error> {
         let by_variable = vars.values.get("COMPOSE_PROJECT_NAME").filter(|name| !name.is_empty());
         let mut name = request.project.clone().or_else(|| by_variable.cloned());
+        let mut former = name.clone();
+        let filled = |value: &str| vars.fill(value).ok().filter(|name| !name.is_empty());
         for path in request.files.iter().rev() {
-            if name.is_some() {
+            if name.is_some() && former.is_some() {
                 break;
             }
             let text = self.text(path, None)?;
-            let line = text.lines().find_map(|line| line.strip_prefix("name:"));
-            let value = line.map(|line| line.split(" #").next().unwrap_or(line));
-            let value = value.map(|value| value.trim().trim_matches(['"', '\'']));
-            name = value.and_then(|value| vars.fill(value).ok()).filter(|name| !name.is_empty());
+            let file = path.strip_prefix(dir).unwrap_or(path).display().to_string();
+            let documents = yaml::parse(&file, &text)?;
+            let mut values = documents.iter().filter_map(|root| root.get("name")?.literal());
+            name = name.or_else(|| values.next_back().and_then(filled));
+            former = former.or_else(|| name_line(&text).and_then(filled));
         }
         let of_dir = || dir.file_name().map(|name| name.to_string_lossy().into_owned());
         let name = name.or_else(of_dir).unwrap_or_default();
@@ -149,6 +172,18 @@ impl Loader<'_> {
             return Err(
                 error.help("name the project with `--project shop`, or `name: shop` in the file")
             );
+        }
+        let former = crate::app::name(&former.or_else(of_dir).unwrap_or_default());
+        let flock = &request.flock;
+        if flock.local.iter().any(|local| local.namespace == former) && !flock.has_data_in(&fine) {
+            let error = Error::new(format!(
+                "the project is named `{fine}`, but an earlier release read its name as \
+                 `{former}`, and that namespace has volumes with data"
+            ));
+            return Err(error.help(format!(
+                "keep the data with `--project {former}`, or start without it with `--project \
+                 {fine}`"
+            )));
         }
         Ok(fine)
     }

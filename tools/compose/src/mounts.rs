@@ -1,19 +1,44 @@
-//! Translates a service's `volumes` into local volumes, host directories or config objects.
+//! Translates a service's `volumes` into volumes, host directories or config objects.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use crate::canonical::WRITTEN_SOURCE;
 use crate::load::{Project, is_true};
 use crate::note::{Notes, Weight};
 use crate::values::{is_private, value_bytes_max};
+use crate::volumes::{Base, Directories, Source};
+use crate::write::Table;
 use crate::yaml::{At, Node};
-use crate::{Entry, Error, Files, app};
+use crate::{Entry, Error, Files};
 
 pub(crate) const KERNEL_PATH: &str =
     "cannot mount over a container's /proc or /sys; use another path, such as /host/sys";
 
 pub(crate) fn is_kernel_path(target: &str) -> bool {
     ["/proc", "/sys"].iter().any(|top| Path::new(target).starts_with(top))
+}
+
+/// One entry of a container's `mounts`.
+pub(crate) fn mount_entry(
+    volume: String,
+    path: String,
+    subpath: Option<String>,
+    read_only: bool,
+) -> Table {
+    let mut entry = Table::default().with("volume", volume).with("path", path);
+    if let Some(subpath) = subpath {
+        entry.set("subpath", subpath);
+    }
+    if read_only {
+        entry.set("read_only", true);
+    }
+    entry
+}
+
+pub(crate) fn note_host_path(at: &At, path: &Path, notes: &mut Notes) {
+    let note =
+        format!("nodes must grant this host path in node.toml: [grants] host_paths = [{path:?}]");
+    notes.add(Weight::Lacking, "volumes", &path.display().to_string(), at, note);
 }
 
 /// A folder with at most this many small files becomes one config object per file.
@@ -73,30 +98,35 @@ pub(crate) struct Mount {
     pub(crate) from: From,
     /// A new volume begins empty.
     pub(crate) no_copy: bool,
+    pub(crate) subpath: Option<String>,
+    /// Its `x-quelea`.
+    pub(crate) options: Option<Node>,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) enum From {
-    /// A local volume, by its project-wide name.
-    Volume(String),
+    Volume(Source),
     /// A directory of the node.
     Host(PathBuf),
-    /// Files mounted as secrets or config objects, each with its path in the container.
-    Files(Vec<(PathBuf, String)>),
+    /// A file, or the files of a directory, as secrets or config objects.
+    Files {
+        source: PathBuf,
+        /// Each with its path in the container.
+        files: Vec<(PathBuf, String)>,
+    },
     Tmpfs {
         bytes: Option<String>,
         mode: Option<String>,
     },
 }
 
-pub(crate) struct Reader<'a> {
+pub(crate) struct Reader<'a, 'p> {
     pub(crate) files: &'a dyn Files,
     pub(crate) project: &'a Project,
-    /// The volumes created for folders.
-    pub(crate) folders: BTreeMap<PathBuf, String>,
+    pub(crate) directories: &'a mut Directories<'p>,
 }
 
-impl Reader<'_> {
+impl Reader<'_, '_> {
     /// All mounts of a service.
     pub(crate) fn of(
         &mut self,
@@ -129,18 +159,13 @@ impl Reader<'_> {
         };
         let source = text("source").unwrap_or_default();
         let inner = item.get("volume");
-        if let Some(subpath) = inner.and_then(|inner| inner.get("subpath")) {
-            let note = "subpaths are not supported; the whole volume is mounted";
-            notes.add(Weight::Lacking, "volumes: subpath", service, &subpath.at, note);
-        }
         if let Some(way) = item.get("bind").and_then(|bind| bind.get("propagation")) {
             let note = "mount propagation is not supported; later mounts on the node are not \
                         visible in the container";
             notes.add(Weight::Lacking, "volumes: propagation", service, &way.at, note);
         }
         let is_volume = text("type").is_none_or(|kind| kind == "volume");
-        let volumes = self.project.section("volumes");
-        if is_volume && !source.is_empty() && !volumes.iter().any(|(key, _)| key.name == source) {
+        if is_volume && !source.is_empty() && self.project.volume(&source).is_none() {
             let error =
                 Error::at(&at, format!("the volume `{source}` is not declared in the file"));
             return Err(error.help(format!(
@@ -154,14 +179,7 @@ impl Reader<'_> {
                 let of = |key: &str| tmpfs.and_then(|tmpfs| tmpfs.get(key)?.scalar());
                 Some(From::Tmpfs { bytes: of("size"), mode: of("mode") })
             }
-            Some("bind") => self.bind(
-                service,
-                &at,
-                Path::new(&source),
-                &target,
-                is_true(item, "read_only"),
-                notes,
-            ),
+            Some("bind") => self.bind(service, item, Path::new(&source), &target, notes),
             Some("volume") | None => Some(self.volume(service, &at, &source, &target, notes)),
             Some(kind) => {
                 let note = format!("volumes of type {kind} are not supported");
@@ -171,7 +189,13 @@ impl Reader<'_> {
         };
         let no_copy = inner.is_some_and(|inner| is_true(inner, "nocopy"));
         let read_only = is_true(item, "read_only");
-        Ok(from.map(|from| Mount { at, target, read_only, from, no_copy }))
+        let subpath = item.text_at("volume.subpath").filter(|path| is_volume && !path.is_empty());
+        let options = item.get("x-quelea").cloned();
+        if options.is_some() && !matches!(from, Some(From::Volume(_))) {
+            let note = "ignored: this mount does not become a volume";
+            notes.add(Weight::Lacking, "volumes: x-quelea", service, &at, note);
+        }
+        Ok(from.map(|from| Mount { at, target, read_only, from, no_copy, subpath, options }))
     }
 
     fn volume(
@@ -183,18 +207,10 @@ impl Reader<'_> {
         notes: &mut Notes,
     ) -> From {
         if source.is_empty() {
-            // An anonymous volume belongs to its service alone.
-            return From::Volume(app::name(&format!(
-                "{service}-{}",
-                target.trim_start_matches('/').replace('/', "-")
-            )));
+            let (service, target) = (service.to_owned(), target.to_owned());
+            return From::Volume(Source::Anonymous { service, target });
         }
-        let declared = self.project.section("volumes").iter().find(|(key, _)| key.name == source);
-        let declared = declared.map(|(_, node)| node);
-        if declared.is_some_and(|node| is_true(node, "external")) {
-            let note = "the data of an external volume is not copied; the volume would start empty";
-            notes.change("external", "volumes: external", source, at, note);
-        }
+        let declared = self.project.volume(source);
         let options = declared.and_then(|node| node.get("driver_opts"));
         let option =
             |key: &str| options.and_then(|options| options.get(key)?.scalar()).unwrap_or_default();
@@ -202,7 +218,7 @@ impl Reader<'_> {
             "tmpfs" => return From::Tmpfs { bytes: None, mode: None },
             kind @ ("nfs" | "nfs4" | "cifs") => {
                 let note = format!(
-                    "the volume {source} would become an empty local volume instead of the {kind} \
+                    "the volume {source} would become an empty named volume instead of the {kind} \
                      share {}; mount the share on the nodes and use a volume with kind = \"host\"",
                     option("device")
                 );
@@ -214,25 +230,24 @@ impl Reader<'_> {
         let driver = declared.and_then(|node| node.get("driver")).and_then(Node::scalar);
         if let Some(driver) = driver.filter(|driver| driver != "local") {
             let note = format!(
-                "the volume driver {driver} is not supported; {source} would become a local \
-                     volume on the node's disk"
+                "the volume driver {driver} is not supported; {source} would become a named \
+                 volume on the node's disk"
             );
             notes.change("shares", "volumes: driver", "", at, note);
         }
-        From::Volume(app::name(source))
+        From::Volume(Source::Key(source.to_owned()))
     }
 
     /// Translates a bind mount of a path on the operator's machine.
     fn bind(
         &mut self,
         service: &str,
-        at: &At,
+        item: &Node,
         source: &Path,
         target: &str,
-        read_only: bool,
         notes: &mut Notes,
     ) -> Option<From> {
-        let shown = self.shown(source);
+        let (at, shown) = (&item.at, self.project.shown(source));
         let last =
             source.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         if last.ends_with(".sock") && (last.starts_with("docker") || last.starts_with("podman")) {
@@ -260,13 +275,15 @@ impl Reader<'_> {
             return None;
         }
         if SYSTEM.iter().any(|path| source.starts_with(path)) {
-            return Some(self.host(at, source, notes));
+            note_host_path(at, source, notes);
+            return Some(From::Host(source.to_owned()));
         }
         match self.files.stat(source) {
             Some(Entry::File { bytes, mode }) => {
                 let most = value_bytes_max(is_private(mode));
                 if bytes <= most as u64 {
-                    return Some(From::Files(vec![(source.to_owned(), target.to_owned())]));
+                    let files = vec![(source.to_owned(), target.to_owned())];
+                    return Some(From::Files { source: source.to_owned(), files });
                 }
                 let note = format!(
                     "{shown} is too large to mount (more than {most} bytes); add the file to the \
@@ -275,17 +292,7 @@ impl Reader<'_> {
                 notes.change("large-files", "volumes", service, at, note);
                 None
             }
-            Some(Entry::Directory) => match self.small_files(source, target) {
-                Some(files) if files.is_empty() => Some(self.folder(source)),
-                Some(files)
-                    if read_only
-                        || target.starts_with("/etc/")
-                        || target.contains("entrypoint") =>
-                {
-                    Some(From::Files(files))
-                }
-                _ => Some(self.host(at, source, notes)),
-            },
+            Some(Entry::Directory) => Some(self.directory(item, source, target, notes)),
             Some(Entry::Other) => {
                 let note = format!(
                     "{shown} is a socket or a device and is left out: a spec can mount it with \
@@ -300,47 +307,28 @@ impl Reader<'_> {
                 notes.change("missing-files", "volumes", &shown, at, note);
                 None
             }
-            None => Some(self.folder(source)),
+            None => Some(self.directories.add(source, base(item))),
         }
     }
 
-    fn host(&self, at: &At, source: &Path, notes: &mut Notes) -> From {
-        let note = format!(
-            "nodes must grant this host path in node.toml: [grants] host_paths = [{source:?}]"
-        );
-        notes.add(Weight::Lacking, "volumes", &source.display().to_string(), at, note);
-        From::Host(source.to_owned())
-    }
-
-    /// An empty or missing folder becomes a volume with its name.
-    fn folder(&mut self, source: &Path) -> From {
-        if let Some(name) = self.folders.get(source) {
-            return From::Volume(name.clone());
-        }
-        let shown = self.shown(source);
-        let parts: Vec<&str> = shown.trim_start_matches(['.', '/']).split('/').collect();
-        // Two folders may have the same last component.
-        let named =
-            (1..=parts.len()).map(|count| app::name(&parts[parts.len() - count..].join("-")));
-        let declared = |name: &String| {
-            self.folders.values().any(|other| other == name)
-                || self
-                    .project
-                    .section("volumes")
-                    .iter()
-                    .any(|(key, _)| app::name(&key.name) == *name)
-        };
-        let name = named.filter(|name| !name.is_empty()).find(|name| !declared(name));
-        let name = name.unwrap_or_else(|| format!("folder-{}", self.folders.len() + 1));
-        self.folders.insert(source.to_owned(), name.clone());
-        From::Volume(name)
-    }
-
-    fn shown(&self, path: &Path) -> String {
-        match path.strip_prefix(&self.project.dir) {
-            Ok(inner) if inner.as_os_str().is_empty() => ".".to_owned(),
-            Ok(inner) => format!("./{}", inner.display()),
-            Err(_) => path.display().to_string(),
+    /// Translates a bind mount of a directory that exists on the operator's machine.
+    fn directory(&mut self, item: &Node, source: &Path, target: &str, notes: &mut Notes) -> From {
+        let is_config = is_true(item, "read_only")
+            || target.starts_with("/etc/")
+            || target.contains("entrypoint");
+        match self.small_files(source, target) {
+            Some(files) if files.is_empty() => self.directories.add(source, base(item)),
+            Some(files) if is_config => From::Files { source: source.to_owned(), files },
+            _ if self.directories.is_in_volume(source) => {
+                let note = "the directory is a named volume already, so the files on this machine \
+                            are not used; copy them in with `quelea volume import`";
+                notes.add(Weight::Differs, "volumes", &self.project.shown(source), &item.at, note);
+                self.directories.add(source, base(item))
+            }
+            _ => {
+                note_host_path(&item.at, source, notes);
+                From::Host(source.to_owned())
+            }
         }
     }
 
@@ -367,6 +355,15 @@ impl Reader<'_> {
             }
         }
         Some(found)
+    }
+}
+
+/// What the source of a bind mount is written relative to.
+fn base(item: &Node) -> Base {
+    match item.get(WRITTEN_SOURCE).and_then(Node::literal).and_then(|text| text.chars().next()) {
+        Some('/') => Base::Root,
+        Some('~') => Base::Home,
+        _ => Base::Project,
     }
 }
 

@@ -6,7 +6,7 @@ use sched::spec::units;
 
 use crate::app::{Cx, caps, name, sysctl};
 use crate::load::is_true;
-use crate::mounts::{From, Mount};
+use crate::mounts::{From, mount_entry};
 use crate::note::Weight;
 use crate::scalar::truth;
 use crate::write::{Container, Document, Table, Toml};
@@ -34,11 +34,20 @@ const NEEDLESS: [&str; 18] = [
     "userns_mode",
     "uts",
 ];
-/// Keys that `depends`, `mounts` and `load` read.
-const ELSEWHERE: [&str; 8] =
-    ["build", "depends_on", "env_file", "environment", "image", "links", "profiles", "volumes"];
+/// Keys that `depends`, `volumes` and `load` read.
+const ELSEWHERE: [&str; 9] = [
+    "build",
+    "depends_on",
+    "env_file",
+    "environment",
+    "image",
+    "links",
+    "profiles",
+    "volumes",
+    "volumes_from",
+];
 /// Compose keys without an equivalent, each with its alternative.
-const LACKING: [(&str, &str); 15] = [
+const LACKING: [(&str, &str); 14] = [
     ("cpu_rt_period", "real-time CPU scheduling is not supported"),
     ("cpu_rt_runtime", "real-time CPU scheduling is not supported"),
     ("credential_spec", "this Windows-only key is not supported"),
@@ -59,7 +68,6 @@ const LACKING: [(&str, &str); 15] = [
     ("provider", "provider services are not supported; only containers can run"),
     ("runtime", "other container runtimes are not supported; the built-in one is used"),
     ("use_api_socket", "the Docker API socket is not available"),
-    ("volumes_from", "`volumes_from` is not supported; list the shared volumes in `volumes`"),
 ];
 
 /// The service that is being translated.
@@ -94,7 +102,7 @@ pub(crate) fn container(cx: &mut Cx<'_>, scope: &mut Scope<'_>) -> Result<Contai
         other(cx, scope, &mut container.table, key, value)?;
     }
     scope.document.publish.extend(cx.routes.of(service));
-    mounts(cx, scope, &mut container.table);
+    mounts(cx, scope, &mut container.table)?;
     container.env = environment(cx, node)?;
     devices::translate(&mut cx.notes, service, node, &mut container)?;
     Ok(container)
@@ -108,7 +116,8 @@ pub(crate) fn replicas(cx: &mut Cx<'_>, scope: &mut Scope<'_>, key: &Key, count:
             scope.document.top.set(word, count);
         }
     } else if count != 1 {
-        let note = "ignored: this service shares another service's pod and replica count";
+        let note = "the replica count is ignored: this service runs in another service's pod; set \
+            the count on that service";
         cx.notes.add(Weight::Differs, &key.name, scope.service, &key.at, note);
     }
 }
@@ -537,6 +546,10 @@ fn namespace(cx: &mut Cx<'_>, service: &str, key: &Key, text: &str, document: &m
         cx.notes.add(Weight::Lacking, &format!("{}: host", key.name), service, &key.at, note);
     } else if text.contains(':') && key.name == "pid" {
         document.top.set("share_pid", true);
+    } else if text.starts_with("service:") && cx.is_lead(service) {
+        let note =
+            "only services in one pod share an IPC namespace; add network_mode: service:NAME";
+        cx.notes.add(Weight::Lacking, "ipc: service", service, &key.at, note);
     }
 }
 
@@ -575,7 +588,7 @@ fn environment(cx: &mut Cx<'_>, node: &Node) -> Result<Table, Error> {
         match value.scalar().or_else(|| vars.values.get(&key.name).cloned()) {
             Some(value) => table.set(&key.name, templated(&value)),
             None => {
-                table.0.retain(|(name, _)| *name != key.name);
+                table.remove(&key.name);
                 let note = "the variable is not set in the shell or in .env, so it is not passed \
                  to the container";
                 cx.notes.add(Weight::Needless, "environment", &key.name, &key.at, note);
@@ -618,14 +631,14 @@ fn templated(value: &str) -> String {
     value
 }
 
-fn mounts(cx: &mut Cx<'_>, scope: &mut Scope<'_>, table: &mut Table) {
-    for mount in cx.mounts.get(scope.service).cloned().unwrap_or_default() {
-        let Mount { at, target, read_only, from, no_copy } = mount;
-        let volume = match &from {
+fn mounts(cx: &mut Cx<'_>, scope: &mut Scope<'_>, table: &mut Table) -> Result<(), Error> {
+    for mount in cx.volumes.mounts[scope.service].clone() {
+        let at = &mount.at;
+        let volume = match &mount.from {
             From::Tmpfs { bytes, mode } => {
-                let mut tmpfs = Table::default().with("path", target);
+                let mut tmpfs = Table::default().with("path", mount.target.as_str());
                 if let Some(bytes) =
-                    bytes.as_ref().and_then(|text| size(&Node::text(&at, text.as_str())).ok())
+                    bytes.as_ref().and_then(|text| size(&Node::text(at, text.as_str())).ok())
                 {
                     tmpfs.set("size", bytes);
                 }
@@ -635,13 +648,15 @@ fn mounts(cx: &mut Cx<'_>, scope: &mut Scope<'_>, table: &mut Table) {
                 table.push("tmpfs", tmpfs);
                 continue;
             }
-            From::Files(files) => {
+            From::Files { files, .. } => {
                 for (path, target) in files {
-                    cx.file(scope.service, &at, path, target, table);
+                    cx.file(scope.service, at, path, target, table);
                 }
                 continue;
             }
-            From::Volume(name) => cx.volume(name, no_copy),
+            From::Volume(source) => {
+                cx.volumes.entry(&cx.parts, scope.service, (&mount, source), &mut cx.notes)?
+            }
             From::Host(path) => {
                 let short = name(&path.display().to_string());
                 let short = if short.is_empty() { "root".to_owned() } else { short };
@@ -651,16 +666,10 @@ fn mounts(cx: &mut Cx<'_>, scope: &mut Scope<'_>, table: &mut Table) {
                     .with("path", path.display().to_string())
             }
         };
-        let Some(Toml::Text(short)) = volume.get("name").cloned() else { continue };
-        if !scope.document.volumes.iter().any(|other| other.get("name") == volume.get("name")) {
-            scope.document.volumes.push(volume);
-        }
-        let mut entry = Table::default().with("volume", short).with("path", target);
-        if read_only {
-            entry.set("read_only", true);
-        }
-        table.push("mounts", entry);
+        let name = scope.document.add_volume(volume);
+        table.push("mounts", mount_entry(name, mount.target, mount.subpath, mount.read_only));
     }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,9 +1,12 @@
 //! Small files with the keys and traps of real ones. Values are what `docker compose config` makes
 //! of them.
 
+mod claims;
+mod edits;
 mod routes;
 mod scheduling;
 mod values;
+mod volumes;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -73,6 +76,37 @@ fn refused(services: &str) -> String {
         .to_string()
 }
 
+/// Converts one file for a flock.
+fn in_flock(text: &str, flock: &Flock, force: &[&str]) -> Result<Conversion, Error> {
+    let force = force.iter().map(|word| (*word).to_owned()).collect();
+    let request = Request { flock: flock.clone(), force, ..request(&["compose.yaml"]) };
+    convert(&Memory::new(&[("compose.yaml", text)]), &request)
+}
+
+/// A flock with these named volumes, each `NAMESPACE/NAME`.
+fn with_named(volumes: &[&str]) -> Flock {
+    let parts = volumes.iter().map(|volume| volume.split_once('/').unwrap());
+    let named = parts.map(|(namespace, name)| sched::Owner::named(namespace, name)).collect();
+    Flock { named, ..Flock::default() }
+}
+
+/// A flock in which one app has local volumes, each given as its container, name and path.
+fn with_local(app: &str, mounts: &[(&str, &str, &str)]) -> Flock {
+    let (mut text, mut flock) = (format!("app = \"{app}\"\n"), Flock::default());
+    let (namespace, app) = app.split_once('/').unwrap();
+    for (container, name, path) in mounts {
+        text.push_str(&format!(
+            "[[volume]]\nname = \"{name}\"\nkind = \"local\"\n[[container]]\n\
+             name = \"{container}\"\nimage = \"i\"\n\
+             mounts = [{{ volume = \"{name}\", path = \"{path}\" }}]\n"
+        ));
+        let (namespace, app, name) = (namespace.into(), app.into(), (*name).into());
+        flock.local.push(LocalVolume { namespace, app, name, adopted_by: None });
+    }
+    flock.specs.push(Spec::parse(&text, "").unwrap());
+    flock
+}
+
 impl Conversion {
     pub(crate) fn spec(&self, app: &str) -> Spec {
         let app = self.apps.iter().find(|other| other.name == app);
@@ -82,6 +116,25 @@ impl Conversion {
 
     pub(crate) fn container(&self, app: &str) -> Container {
         self.spec(app).containers.remove(0)
+    }
+
+    /// An app's mounts, each as `PATH VOLUME[:SUBPATH][ ro]`. A named volume is shown by its
+    /// identity, any other as `KIND(NAME OR PATH)`.
+    fn mounts(&self, app: &str) -> Vec<String> {
+        let spec = self.spec(app);
+        let mounts = spec.containers.iter().flat_map(|container| &container.mounts);
+        let shown = |mount: &sched::spec::Mount| {
+            let volume = spec.volumes.iter().find(|volume| volume.name == mount.volume).unwrap();
+            let volume = match volume.owner(&spec.namespace) {
+                Some(owner) => format!("{}/{}", owner.namespace, owner.app),
+                None => {
+                    format!("{:?}({})", volume.kind, volume.path.as_ref().unwrap_or(&volume.name))
+                }
+            };
+            let subpath = mount.subpath.as_ref().map(|path| format!(":{path}")).unwrap_or_default();
+            format!("{} {volume}{subpath}{}", mount.path, if mount.read_only { " ro" } else { "" })
+        };
+        mounts.map(shown).collect()
     }
 
     fn notes_text(&self) -> String {
@@ -136,7 +189,7 @@ configs = [{ name = "nginx.conf", path = "/etc/nginx/nginx.conf" }]
 
 [[volume]]
 name = "data"
-kind = "local"
+kind = "named"
 
 [[container]]
 name = "db"
@@ -246,43 +299,52 @@ volumes: { data: }
 }
 
 #[test]
-fn services_with_one_volume_or_network_are_one_pod() {
-    let done = converted(&[(
-        "compose.yaml",
-        r#"
-services:
+fn only_services_with_one_network_or_pid_namespace_are_one_pod() {
+    let done = of(r#"
   app: { image: php, volumes: ["html:/var/www"], depends_on: { seed: { condition: service_completed_successfully } } }
-  web: { image: nginx, ports: ["80:80"], volumes: ["html:/srv:ro"], depends_on: [app], networks: { n: { aliases: [www] } } }
+  web: { image: nginx, volumes: ["html:/srv:ro"], networks: { n: { aliases: [www] } } }
   seed: { image: busybox, command: chown 1 /x, volumes: ["html:/x"] }
-  vpn: { image: vpn }
+  trace: { image: t, pid: "service:web" }
+  vpn: { image: vpn, depends_on: { routes: { condition: service_completed_successfully } } }
+  routes: { image: r, network_mode: "service:vpn" }
   torrent: { image: t, network_mode: "service:vpn" }
-  client: { image: c, environment: { URL: "http://app:9000" } }
+  client: { image: c, environment: { URL: "http://torrent:9000" } }
 volumes: { html: }
 networks: { n: }
-"#,
-    )]);
-    let web = done.spec("web");
+"#);
+    let names: Vec<&str> = done.apps.iter().map(|app| app.name.as_str()).collect();
+    assert_eq!(names, ["app", "web", "seed", "vpn", "client", "torrent", "www"]);
+    assert_eq!(done.spec("seed").kind, sched::spec::Kind::Job);
+    let (web, vpn) = (done.spec("web"), done.spec("vpn"));
     let roles: Vec<(&str, Role)> =
-        web.containers.iter().map(|c| (c.name.as_str(), c.role)).collect();
-    assert_eq!(roles, [("seed", Role::Init), ("web", Role::Main), ("app", Role::Main)]);
-    assert_eq!((web.volumes.len(), web.volumes[0].kind), (1, VolumeKind::Local));
-    assert_eq!(web.hosts["app"].to_string(), "127.0.0.1", "as if they had addresses of their own");
-    assert_eq!(done.spec("vpn").containers.len(), 2);
-    let aliases: Vec<&str> = done.apps[3..].iter().map(|app| app.name.as_str()).collect();
-    assert_eq!(aliases, ["app", "www"], "others ask for these names");
-    assert!(done.notes_text().contains("app, web share the volume html"), "{}", done.notes_text());
+        vpn.containers.iter().map(|c| (c.name.as_str(), c.role)).collect();
+    assert_eq!(roles, [("routes", Role::Init), ("vpn", Role::Main), ("torrent", Role::Main)]);
+    assert!(web.share_pid && web.containers.len() == 2 && vpn.hosts.is_empty());
+    assert_eq!(web.hosts["trace"].to_string(), "127.0.0.1", "as if it had an address of its own");
 }
 
 #[test]
-fn too_many_services_on_one_volume_need_force() {
-    let services: String =
-        (0..17).map(|n| format!("  s{n}: {{ image: i, volumes: [\"data:/data\"] }}\n")).collect();
-    let text = format!("{services}volumes: {{ data: }}\n");
-    assert!(refused(&text).contains("17 services share volumes"));
-    let files = Memory::new(&[("compose.yaml", &format!("services:\n{text}"))]);
-    let force = ["separate-volumes".to_owned()].into();
-    let done = convert(&files, &Request { force, ..request(&["compose.yaml"]) }).unwrap();
-    assert_eq!(done.apps.len(), 17);
+fn the_project_is_named_however_the_file_is_written() {
+    let services = "services: { web: { image: i } }";
+    for text in [
+        format!("\u{feff}name: blog\n{services}"),
+        format!("name: blog\t# ours\n{services}"),
+        format!("name: &project blog\n{services}"),
+        format!("  name: blog\n  {services}"),
+        r#"{"name": "blog", "services": {"web": {"image": "i"}}}"#.to_owned(),
+    ] {
+        assert_eq!(converted(&[("compose.yaml", &text)]).namespace, "blog", "{text}");
+        assert!(is_foreign(&text), "{text}");
+    }
+    assert!(!is_foreign("app = \"services\"\nhelp = \"\"\"\n  services: x\n\"\"\"\n"));
+    // Release 5157855 named this project after its directory.
+    let text = format!("\u{feff}name: blog\n{services}");
+    let mut flock = with_local("shop/web", &[("web", "data", "/data")]);
+    let error = in_flock(&text, &flock, &[]).unwrap_err().to_string();
+    assert!(error.contains("--project shop"), "{error}");
+    assert!(in_flock(&text[3..], &flock, &[]).is_ok());
+    flock.named.insert(sched::Owner::named("blog", "data"));
+    assert!(in_flock(&text, &flock, &[]).is_ok());
 }
 
 #[test]
@@ -326,9 +388,9 @@ configs: { motd: { content: "hi ${SET}" } }
     let kinds: Vec<(&str, VolumeKind)> =
         spec.volumes.iter().map(|v| (v.name.as_str(), v.kind)).collect();
     let expected = [
-        ("data", VolumeKind::Local),
+        ("data", VolumeKind::Named),
         ("shop-full", VolumeKind::Host),
-        ("media", VolumeKind::Local),
+        ("media", VolumeKind::Named),
     ];
     assert_eq!(kinds, expected, "what is there stays where it is; what is not begins as a volume");
     let container = &spec.containers[0];
@@ -364,9 +426,9 @@ fn a_change_of_meaning_needs_force() {
         ),
         ("  a: { image: i, enviroment: {} }\n", "unknown-keys", "unknown service key"),
         (
-            "  a: { image: i, volumes: [\"old:/data\"] }\nvolumes: { old: { external: true } }\n",
-            "external",
-            "would start empty",
+            "  a: { image: i, volumes: [\"v:/v\"] }\nvolumes: { v: { driver: ceph } }\n",
+            "shares",
+            "ceph is not supported",
         ),
     ] {
         let error = refused(services);

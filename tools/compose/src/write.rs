@@ -76,6 +76,17 @@ impl Table {
         self.0.iter().find(|(k, _)| k == key).map(|(_, value)| value)
     }
 
+    pub(crate) fn text(&self, key: &str) -> Option<&str> {
+        match self.get(key)? {
+            Toml::Text(text) => Some(text),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn remove(&mut self, key: &str) {
+        self.0.retain(|(other, _)| other != key);
+    }
+
     /// Sets a key, replacing any old value.
     pub(crate) fn set(&mut self, key: &str, value: impl Into<Toml>) {
         let value = value.into();
@@ -124,6 +135,33 @@ impl Document {
             self.tables.len() - 1
         });
         &mut self.tables[at].1
+    }
+
+    /// Adds a `[[volume]]` entry, or merges it into that of the same volume. Returns the name to
+    /// mount it by, which has a suffix if another volume has the entry's own.
+    pub(crate) fn add_volume(&mut self, mut entry: Table) -> String {
+        let identity = |entry: &Table| {
+            let place = ["source", "path", "name"].into_iter().find_map(|key| entry.text(key));
+            format!("{} {}", entry.text("kind").unwrap_or_default(), place.unwrap_or_default())
+        };
+        let own = identity(&entry);
+        let mut name = entry.text("name").unwrap_or_default().to_owned();
+        let is_other = |old: &Table| old.text("name") == Some(&name) && identity(old) != own;
+        if self.volumes.iter().any(is_other) {
+            if entry.text("kind") == Some("named") && entry.get("source").is_none() {
+                entry.set("source", name.as_str());
+            }
+            name = crate::volume_name::hashed(&name, &own);
+            entry.set("name", name.as_str());
+        }
+        let is_same = |old: &&mut Table| old.text("name") == Some(&name) || identity(old) == own;
+        let Some(old) = self.volumes.iter_mut().find(is_same) else {
+            self.volumes.push(entry);
+            return name;
+        };
+        entry.0.retain(|(key, _)| old.get(key).is_none() && key != "external");
+        old.0.extend(entry.0);
+        old.text("name").unwrap_or_default().to_owned()
     }
 
     pub(crate) fn text(&self) -> String {

@@ -70,7 +70,7 @@ fn apply(autoscaler: &Node, object: &Object<'_>, document: &mut Document) -> Vec
     document.top.set("replicas", u64::from(spec.replicas).clamp(min, max));
     if spec.has_data() {
         return vec![
-            "an app with a persistent volume is not autoscaled; change its replicas with `quelea \
+            "an app with a volume per replica is not autoscaled; change its replicas with `quelea \
              scale`"
                 .into(),
         ];

@@ -109,7 +109,7 @@ pub(super) fn container(
     if let Some(seconds) = pod.spec.get("terminationGracePeriodSeconds").and_then(Node::scalar) {
         table.set("stop", inline(&[("grace", format!("{seconds}s").into())]));
     }
-    mounts(cx, pod, node, table, document);
+    super::mounts::mounts(cx, pod, node, &mut container, document);
     Ok(container)
 }
 
@@ -272,13 +272,8 @@ fn security(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) {
         cx.notes.add(Weight::Lacking, "privileged", &pod.object.name, &node.at, note);
     }
     let groups = all.and_then(|all| all.get("supplementalGroups")).map(Node::items);
-    for group in groups.unwrap_or_default().iter().filter_map(Node::scalar).chain(text("fsGroup")) {
+    for group in groups.unwrap_or_default().iter().filter_map(Node::scalar) {
         table.push("groups", group);
-    }
-    if let Some(group) = all.and_then(|all| all.get("fsGroup")) {
-        let note = "fsGroup does not change volume ownership; a volume has the owner that the \
-                    image sets for its path";
-        cx.notes.add(Weight::Differs, "fsGroup", &pod.object.name, &group.at, note);
     }
     if let Some(capabilities) = own.and_then(|own| own.get("capabilities")) {
         caps(
@@ -389,7 +384,7 @@ fn variable(
 }
 
 /// Expands `$(NAME)` for earlier variables.
-fn expanded(text: &str, env: &Table) -> String {
+pub(super) fn expanded(text: &str, env: &Table) -> String {
     let mut text = text.to_owned();
     for (name, value) in &env.0 {
         if let Toml::Text(value) = value {
@@ -397,66 +392,4 @@ fn expanded(text: &str, env: &Table) -> String {
         }
     }
     text
-}
-
-fn mounts(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table, document: &mut Document) {
-    for mount in node.get("volumeMounts").map(Node::items).unwrap_or_default() {
-        let text = |key: &str| mount.get(key).and_then(Node::scalar).unwrap_or_default();
-        let (path, part) = (format!("/{}", text("mountPath").trim_matches('/')), text("subPath"));
-        if crate::mounts::is_kernel_path(&path) {
-            cx.notes.add(
-                Weight::Lacking,
-                "volumeMounts: /proc, /sys",
-                &pod.object.name,
-                &mount.at,
-                crate::mounts::KERNEL_PATH,
-            );
-            continue;
-        }
-        match pod.volumes.get(&text("name")) {
-            Some(Source::Values { is_secret, map, items, mode }) => {
-                for (key, below) in
-                    items.iter().filter(|(_, below)| part.is_empty() || *below == part)
-                {
-                    let Some(name) = cx.given(*is_secret, &pod.object.namespace, map, key) else {
-                        let note = format!(
-                            "{map} has no key `{key}`, or its value is not base64: the file is \
-                             left out"
-                        );
-                        let Object { name, node, .. } = pod.object;
-                        cx.notes.add(Weight::Lacking, "volumeMounts", name, &node.at, note);
-                        continue;
-                    };
-                    let target =
-                        if part.is_empty() { format!("{path}/{below}") } else { path.clone() };
-                    let mut given = inline(&[("name", name.into()), ("path", target.into())]);
-                    if let Some(mode) = mode.filter(|mode| *mode != 0o644) {
-                        given.set("mode", format!("{mode:04o}"));
-                    }
-                    table.push(if *is_secret { "secrets" } else { "configs" }, given);
-                }
-            }
-            Some(Source::Volume(volume)) => {
-                let mut volume = volume.clone();
-                if let (false, Some(Toml::Text(name))) =
-                    (part.is_empty(), volume.get("name").cloned())
-                {
-                    if let Some(Toml::Text(host)) = volume.get("path").cloned() {
-                        volume.set("path", format!("{host}/{part}"));
-                    }
-                    volume.set("name", app::name(&format!("{name}-{part}")));
-                }
-                let Some(name) = volume.get("name").cloned() else { continue };
-                if !document.volumes.iter().any(|other| other.get("name") == Some(&name)) {
-                    document.volumes.push(volume);
-                }
-                let mut entry = inline(&[("volume", name), ("path", path.as_str().into())]);
-                if is_true(mount, "readOnly") {
-                    entry.set("read_only", true);
-                }
-                table.push("mounts", entry);
-            }
-            Some(Source::Nothing) | None => {}
-        }
-    }
 }

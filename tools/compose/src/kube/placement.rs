@@ -28,7 +28,7 @@ const PRIORITY_EXACT_MAX: i64 = 100;
 
 /// Why a required affinity is not translated.
 #[derive(Debug, thiserror::Error)]
-enum AffinityError {
+pub(super) enum AffinityError {
     #[error(
         "only node affinity with a single term of `matchExpressions` is converted; set `require` \
          in [place]"
@@ -106,7 +106,7 @@ fn node_label(key: &str) -> Option<&str> {
     }
 }
 
-fn node_affinity(required: &Node, place: &mut Table) -> Result<(), AffinityError> {
+pub(super) fn node_affinity(required: &Node, place: &mut Table) -> Result<(), AffinityError> {
     let [term] = required.items_at("nodeSelectorTerms") else {
         return Err(AffinityError::NodeTerms);
     };
@@ -137,7 +137,7 @@ fn one_of<'a>(label: &str, values: impl IntoIterator<Item = &'a str>) -> String 
 }
 
 /// Whether a Kubernetes label selector matches these labels.
-fn matches(selector: &Node, labels: &BTreeMap<String, String>) -> bool {
+pub(super) fn matches(selector: &Node, labels: &BTreeMap<String, String>) -> bool {
     let holds = |expression: &Node| {
         let value = expression.text_at("key").and_then(|key| labels.get(&key));
         let is_listed = value.is_some_and(|value| expression.strings_at("values").contains(value));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Cx, Object, inline, placement, storage};
+use super::{Cx, Object, claims, inline, placement};
 use crate::app;
 use crate::load::is_true;
 use crate::note::Weight;
@@ -12,8 +12,7 @@ use crate::{Error, kube};
 
 /// Where the files of a pod's volume come from.
 pub(super) enum Source {
-    /// A `[[volume]]`; parts of it are volumes of their own.
-    Volume(Table),
+    Volume(Volume),
     /// Keys of a ConfigMap or a Secret, each with its path below the mount.
     Values {
         is_secret: bool,
@@ -22,6 +21,21 @@ pub(super) enum Source {
         mode: Option<u32>,
     },
     Nothing,
+}
+
+/// A pod's volume that becomes a `[[volume]]`.
+pub(super) struct Volume {
+    pub(super) entry: Table,
+    /// Its PersistentVolumeClaim.
+    pub(super) claim: Option<String>,
+    /// No container may write to it.
+    pub(super) read_only: bool,
+}
+
+impl Source {
+    fn of_entry(entry: Table) -> Self {
+        Self::Volume(Volume { entry, claim: None, read_only: false })
+    }
 }
 
 /// Pod keys that can be dropped without loss.
@@ -48,14 +62,14 @@ pub(super) fn pod(
     spec: &Node,
     document: &mut Document,
 ) -> Result<(), Error> {
-    let mut volumes = volumes(cx, object, spec);
+    let mut volumes = volumes(cx, object, spec, document);
     for claim in object.spec().get("volumeClaimTemplates").map(Node::items).unwrap_or_default() {
         let name = claim
             .get("metadata")
             .and_then(|metadata| metadata.get("name")?.scalar())
             .unwrap_or_default();
-        let table = local(&name, claim.get("spec").and_then(storage));
-        volumes.insert(name, Source::Volume(table));
+        let table = local(&name, claim.get("spec").and_then(claims::storage));
+        volumes.insert(name, Source::of_entry(table.with("fill", false)));
     }
     for (section, is_init) in [("initContainers", true), ("containers", false)] {
         for node in spec.get(section).map(Node::items).unwrap_or_default() {
@@ -70,6 +84,9 @@ pub(super) fn pod(
             "containers" | "initContainers" | "volumes" | "terminationGracePeriodSeconds" => {}
             _ if kube::is_null(&value.value) => {}
             "securityContext" => {
+                if let Some(group) = value.get("fsGroup").filter(|group| !group.is_null()) {
+                    fs_group(cx, object, group, document)?;
+                }
                 for item in value.get("sysctls").map(Node::items).unwrap_or_default() {
                     let name = item.get("name").and_then(Node::scalar).unwrap_or_default();
                     app::sysctl(
@@ -108,6 +125,23 @@ pub(super) fn pod(
     Ok(())
 }
 
+fn fs_group(
+    cx: &mut Cx<'_>,
+    object: &Object<'_>,
+    node: &Node,
+    document: &mut Document,
+) -> Result<(), Error> {
+    let group = crate::service::number(node)?;
+    match app::invalid("fs_group", group) {
+        None => document.top.set("fs_group", group),
+        Some(error) => {
+            let note = format!("{error}; volumes keep their group");
+            cx.notes.add(Weight::Lacking, "fsGroup", &object.name, &node.at, note);
+        }
+    }
+    Ok(())
+}
+
 fn local(name: &str, size: Option<String>) -> Table {
     let mut table = inline(&[("name", app::name(name).into()), ("kind", "local".into())]);
     if let Some(size) = size {
@@ -116,17 +150,28 @@ fn local(name: &str, size: Option<String>) -> Table {
     table
 }
 
-fn volumes(cx: &mut Cx<'_>, object: &Object<'_>, spec: &Node) -> BTreeMap<String, Source> {
+fn volumes(
+    cx: &mut Cx<'_>,
+    object: &Object<'_>,
+    spec: &Node,
+    document: &mut Document,
+) -> BTreeMap<String, Source> {
     let mut volumes = BTreeMap::new();
     for node in spec.get("volumes").map(Node::items).unwrap_or_default() {
         let Some(name) = node.get("name").and_then(Node::scalar) else { continue };
-        let source = source(cx, object, &name, node);
+        let source = source(cx, object, &name, node, document);
         volumes.insert(name, source);
     }
     volumes
 }
 
-fn source(cx: &mut Cx<'_>, object: &Object<'_>, name: &str, node: &Node) -> Source {
+fn source(
+    cx: &mut Cx<'_>,
+    object: &Object<'_>,
+    name: &str,
+    node: &Node,
+    document: &mut Document,
+) -> Source {
     let text = |kind: &str, key: &str| node.get(kind).and_then(|kind| kind.get(key)?.scalar());
     for (kind, key) in [("configMap", "name"), ("secret", "secretName")] {
         let Some(value) = node.get(kind) else { continue };
@@ -150,28 +195,22 @@ fn source(cx: &mut Cx<'_>, object: &Object<'_>, name: &str, node: &Node) -> Sour
         return Source::Values { is_secret, map, items, mode };
     }
     if let Some(claim) = text("persistentVolumeClaim", "claimName") {
-        let size = cx.claims.get(&(object.namespace.clone(), claim.clone())).cloned();
-        return Source::Volume(local(&claim, size));
+        let entry = claims::entry(cx, object, (&claim, node), document);
+        let read_only = text("persistentVolumeClaim", "readOnly").as_deref() == Some("true");
+        return Source::Volume(Volume { entry, claim: Some(claim), read_only });
     }
-    if node.get("emptyDir").is_some() {
-        let mut table = inline(&[("name", app::name(name).into()), ("kind", "empty".into())]);
-        if let Some(size) = text("emptyDir", "sizeLimit") {
+    // A volume without a type is an emptyDir.
+    if node.get("emptyDir").is_some() || node.entries().len() == 1 {
+        let is_memory = text("emptyDir", "medium").is_some_and(|medium| !medium.is_empty());
+        let kind = if is_memory { "empty" } else { "scratch" };
+        let mut table = inline(&[("name", app::name(name).into()), ("kind", kind.into())]);
+        if let Some(size) = text("emptyDir", "sizeLimit").filter(|size| size != "0") {
             table.set("size", size);
         }
-        return Source::Volume(table);
+        return Source::of_entry(table);
     }
     if let Some(path) = text("hostPath", "path").filter(|path| path != "/") {
-        let note = format!(
-            "nodes must grant the host path {path} in node.toml: [grants] host_paths = \
-             [\"{path}\"]"
-        );
-        cx.notes.add(Weight::Lacking, "hostPath", &object.name, &node.at, note);
-        let name = app::name(name);
-        return Source::Volume(inline(&[
-            ("name", name.into()),
-            ("kind", "host".into()),
-            ("path", path.into()),
-        ]));
+        return Source::of_entry(claims::host_entry(cx, &object.name, name, &path, &node.at));
     }
     let kind = node.entries().iter().find(|(key, _)| key.name != "name");
     let kind = kind.map_or("volume", |(key, _)| key.name.as_str());
@@ -189,7 +228,7 @@ fn source(cx: &mut Cx<'_>, object: &Object<'_>, name: &str, node: &Node) -> Sour
         return Source::Nothing;
     }
     cx.notes.change("shares", &format!("volumes: {kind}"), &object.name, &node.at, note);
-    Source::Volume(local(name, None))
+    Source::of_entry(local(name, None))
 }
 
 /// Octal where it begins with a 0, as YAML 1.1 has it, else decimal.

@@ -6,9 +6,12 @@ pub(crate) enum RouteError {
     /// The spec parser refuses the `[[publish]]` entry.
     #[error("the route is invalid: {diagnostic}")]
     InvalidEntry { diagnostic: String },
-    #[error("the service {service} already publishes port 80 or 443")]
+    #[error(
+        "the service {service} already publishes port 80 or 443, which the built-in ingress \
+        needs"
+    )]
     PortTaken { service: String },
-    #[error("the proxy {service} restricts its clients in a way that is not converted")]
+    #[error("the proxy {service} restricts who may connect, and the built-in ingress would not")]
     RestrictedProxy { service: String },
     #[error("the x-ports entry `{entry}` has no host name and port; list other ports in `ports`")]
     XPort { entry: String },
@@ -20,7 +23,10 @@ pub(crate) enum RouteError {
     NotHttp { label: String },
     #[error("the service has no Traefik router with a `Host` rule")]
     NoRouter,
-    #[error("the Traefik entry point `{name}` may be meant for internal traffic only")]
+    #[error(
+        "the Traefik entry point `{name}` may be meant for internal traffic only, but the \
+        built-in ingress is open to all clients"
+    )]
     EntryPoint { name: String },
     #[error("the Traefik middleware `{name}` is not supported")]
     Middleware { name: String },
@@ -34,7 +40,10 @@ pub(crate) enum RouteError {
     Port { text: String },
     #[error("the annotation {key} is not supported")]
     Annotation { key: String },
-    #[error("the ingress class {class} may be meant for internal traffic only")]
+    #[error(
+        "the ingress class {class} may be meant for internal traffic only, but the built-in \
+        ingress is open to all clients"
+    )]
     Class { class: String },
     #[error("an Ingress with a default backend is not supported")]
     DefaultBackend,

@@ -1,0 +1,76 @@
+//! What a conversion knows of the flock, so that no edit of a file leads away from existing data.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use sched::spec::VolumeKind;
+use sched::{Owner, Spec};
+
+/// The volumes and apps of a flock. The default is an empty flock.
+#[derive(Clone, Debug, Default)]
+pub struct Flock {
+    /// The named volumes of all namespaces, without deleted ones.
+    pub named: BTreeSet<Owner>,
+    /// The local volumes of all namespaces that have live data, or that a named volume took over.
+    pub local: Vec<LocalVolume>,
+    /// The deployed apps. Only those in the namespaces of the input are needed.
+    pub specs: Vec<Spec>,
+}
+
+/// One `kind = "local"` volume of an app, whichever replicas have it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LocalVolume {
+    pub namespace: String,
+    pub app: String,
+    pub name: String,
+    /// The named volume of the same namespace that took over its files.
+    pub adopted_by: Option<String>,
+}
+
+impl Flock {
+    /// The apps that still have data in a local volume of this name.
+    pub(crate) fn local_apps(&self, namespace: &str, name: &str) -> Vec<&str> {
+        let is_it = |local: &&LocalVolume| {
+            local.namespace == namespace && local.name == name && local.adopted_by.is_none()
+        };
+        self.local.iter().filter(is_it).map(|local| local.app.as_str()).collect()
+    }
+
+    pub(crate) fn has_local(&self, namespace: &str, name: &str) -> bool {
+        !self.local_apps(namespace, name).is_empty()
+    }
+
+    /// The named volumes that took over a local volume of this name.
+    pub(crate) fn adopters(&self, namespace: &str, name: &str) -> Vec<Owner> {
+        let is_it = |local: &&LocalVolume| local.namespace == namespace && local.name == name;
+        let names = self.local.iter().filter(is_it).filter_map(|local| local.adopted_by.as_ref());
+        names.map(|name| Owner::named(namespace, name)).collect()
+    }
+
+    pub(crate) fn has_data_in(&self, namespace: &str) -> bool {
+        self.named.iter().any(|volume| volume.namespace == namespace)
+            || self.local.iter().any(|local| local.namespace == namespace)
+    }
+
+    /// Where deployed apps mount the whole of a local volume: the container, and the path in it.
+    pub(crate) fn local_mounts(&self, namespace: &str, name: &str) -> Vec<(String, String)> {
+        let has_it = |spec: &&Spec| {
+            spec.namespace == namespace
+                && spec.volumes.iter().any(|v| v.kind == VolumeKind::Local && v.name == name)
+        };
+        let mut found = Vec::new();
+        for container in self.specs.iter().filter(has_it).flat_map(|spec| spec.containers.iter()) {
+            let mounts = container.mounts.iter();
+            let whole = mounts.filter(|mount| mount.volume == name && mount.subpath.is_none());
+            found.extend(whole.map(|mount| (container.name.clone(), mount.path.clone())));
+        }
+        found
+    }
+
+    /// The directories of nodes that deployed apps mount.
+    pub(crate) fn host_paths(&self, namespace: &str) -> Vec<&Path> {
+        let specs = self.specs.iter().filter(|spec| spec.namespace == namespace);
+        let volumes = specs.flat_map(|spec| &spec.volumes);
+        volumes.filter_map(|volume| volume.path.as_deref()).map(Path::new).collect()
+    }
+}

@@ -1,0 +1,241 @@
+//! PersistentVolumeClaims as named volumes, or as the host paths of their PersistentVolumes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sched::Owner;
+use sched::spec::units;
+
+use super::{Cx, Object, placement, texts};
+use crate::note::Weight;
+use crate::volume_name::{encode, keep_or_encode};
+use crate::volumes::{Identity, named_entry, note_daemon, note_missing};
+use crate::write::{Document, Table};
+use crate::yaml::{At, Node};
+use crate::{UnmountedVolume, app};
+
+pub(super) const CLAIM: &str = "PersistentVolumeClaim";
+pub(super) const VOLUME: &str = "PersistentVolume";
+
+/// A claim's namespace and name.
+type ClaimKey = (String, String);
+
+/// The claims and PersistentVolumes of the input.
+#[derive(Default)]
+pub(super) struct Claims<'a> {
+    claims: BTreeMap<ClaimKey, &'a Object<'a>>,
+    bound: BTreeMap<ClaimKey, &'a Object<'a>>,
+    /// How many workloads refer to each claim.
+    users: BTreeMap<ClaimKey, usize>,
+}
+
+/// The size that a claim asks for.
+pub(super) fn storage(spec: &Node) -> Option<String> {
+    spec.text_at("resources.requests.storage")
+}
+
+fn bytes(size: Option<String>) -> u64 {
+    size.and_then(|text| units::size(&text).ok()).unwrap_or(0)
+}
+
+/// Whether a PersistentVolume and a claim name each other, in either direction.
+fn is_reserved(volume: &Object<'_>, claim: &Object<'_>) -> bool {
+    if let Some(name) = claim.spec().text_at("volumeName").filter(|name| !name.is_empty()) {
+        return name == volume.name;
+    }
+    let namespace = volume.spec().text_at("claimRef.namespace");
+    volume.spec().text_at("claimRef.name").is_some_and(|name| name == claim.name)
+        && namespace.is_none_or(|name| {
+            // `--project` gives its namespace to objects that would be in `default`.
+            let is_default = claim.node.at_path("metadata.namespace").is_none();
+            app::name(&name) == claim.namespace || (is_default && name == "default")
+        })
+}
+
+/// Whether Kubernetes may bind a free PersistentVolume to a claim.
+fn satisfies(volume: &Object<'_>, claim: &Object<'_>) -> bool {
+    let (offer, request) = (volume.spec(), claim.spec());
+    let text = |spec: &Node, key: &str| spec.text_at(key).unwrap_or_default();
+    let (modes, labels) = (offer.strings_at("accessModes"), volume.node.at_path("metadata.labels"));
+    text(offer, "claimRef.name").is_empty()
+        && text(request, "volumeName").is_empty()
+        && text(offer, "storageClassName") == text(request, "storageClassName")
+        && bytes(offer.text_at("capacity.storage")) >= bytes(storage(request))
+        && request.strings_at("accessModes").iter().all(|mode| modes.contains(mode))
+        && request.get("selector").is_none_or(|by| placement::matches(by, &texts(labels)))
+}
+
+impl<'a> Claims<'a> {
+    /// Binds as Kubernetes does: by name first, then each claim to the smallest volume that fits.
+    /// Names break ties, so that the order of the input does not matter.
+    pub(super) fn new(objects: &'a [Object<'a>]) -> Self {
+        let mut done = Self::default();
+        for object in objects {
+            if object.kind == CLAIM {
+                done.claims.insert((object.namespace.clone(), object.name.clone()), object);
+            }
+            let volumes = object.template().map(|pod| pod.items_at("spec.volumes"));
+            let claim = |volume: &Node| volume.text_at("persistentVolumeClaim.claimName");
+            for name in
+                volumes.unwrap_or_default().iter().filter_map(claim).collect::<BTreeSet<_>>()
+            {
+                *done.users.entry((object.namespace.clone(), name)).or_default() += 1;
+            }
+        }
+        let mut free: Vec<&Object<'_>> = objects.iter().filter(|o| o.kind == VOLUME).collect();
+        free.sort_by_key(|o| (bytes(o.spec().text_at("capacity.storage")), o.name.clone()));
+        for fits in [is_reserved, satisfies] {
+            for (key, claim) in &done.claims {
+                if !done.bound.contains_key(key)
+                    && let Some(index) = free.iter().position(|volume| fits(volume, claim))
+                {
+                    done.bound.insert(key.clone(), free.remove(index));
+                }
+            }
+        }
+        done
+    }
+
+    /// Whether the input declares or mounts a claim of this name.
+    pub(super) fn has(&self, namespace: &str, name: &str) -> bool {
+        let key = (namespace.to_owned(), name.to_owned());
+        self.claims.contains_key(&key) || self.users.contains_key(&key)
+    }
+}
+
+fn owner(namespace: &str, claim: &str) -> Owner {
+    Owner::named(namespace, &keep_or_encode(claim))
+}
+
+/// The volume for what release 5157855 kept of a claim's `subPath`.
+pub(super) fn part_owner(namespace: &str, claim: &str, subpath: &str) -> Owner {
+    Owner::named(namespace, &encode(&format!("part/{claim}/{subpath}")))
+}
+
+/// The `[[volume]]` entry of a directory that nodes must grant.
+pub(super) fn host_entry(cx: &mut Cx<'_>, app: &str, name: &str, path: &str, at: &At) -> Table {
+    let note = format!(
+        "nodes must grant the host path {path} in node.toml: [grants] host_paths = [\"{path}\"]"
+    );
+    cx.notes.add(Weight::Lacking, "hostPath", app, at, note);
+    Table::default().with("name", app::name(name)).with("kind", "host").with("path", path)
+}
+
+/// Whether the flock has files for a claim: in its named volume, or in what release 5157855 made
+/// for the claim or for one of the workload's subpaths of it.
+fn has_files(cx: &Cx<'_>, object: &Object<'_>, claim: &str, volume: &Node) -> bool {
+    let (flock, namespace, name) = (&cx.request.flock, &object.namespace, app::name(claim));
+    let containers = ["spec.initContainers", "spec.containers"]
+        .into_iter()
+        .flat_map(|path| object.template().map(|pod| pod.items_at(path)).unwrap_or_default());
+    let mounts = containers.flat_map(|container| container.items_at("volumeMounts"));
+    let own = mounts.filter(|mount| mount.text_at("name") == volume.text_at("name"));
+    flock.named.contains(&owner(namespace, claim))
+        || flock.has_local(namespace, &name)
+        || own.filter_map(|mount| mount.text_at("subPath")).any(|part| {
+            flock.named.contains(&part_owner(namespace, claim, &part))
+                || flock.has_local(namespace, &app::name(&format!("{name}-{part}")))
+        })
+}
+
+/// The `[[volume]]` entry for a claim in a pod's `volumes`.
+pub(super) fn entry(
+    cx: &mut Cx<'_>,
+    object: &Object<'_>,
+    (claim, node): (&str, &Node),
+    document: &mut Document,
+) -> Table {
+    let (namespace, name, at) = (&object.namespace, app::name(claim), &node.at);
+    let (key, owner) = ((namespace.clone(), claim.to_owned()), owner(namespace, claim));
+    let (declared, has_files) =
+        (cx.claims.claims.get(&key).copied(), has_files(cx, object, claim, node));
+    if let Some(volume) = cx.claims.bound.get(&key).copied()
+        && let Some(path) = host_path(cx, volume, claim, has_files)
+    {
+        if let Some(required) = volume.spec().at_path("nodeAffinity.required")
+            && let Err(problem) = placement::node_affinity(required, document.table("place"))
+        {
+            let note = problem.to_string();
+            cx.notes.add(Weight::Lacking, "nodeAffinity", &volume.name, &required.at, note);
+        }
+        return host_entry(cx, &object.name, claim, &path, at);
+    }
+    let exists = cx.request.flock.named.contains(&owner);
+    let mut table = if object.kind == "DaemonSet" {
+        let is_shared = exists || cx.claims.users.get(&key).is_some_and(|count| *count > 1);
+        note_daemon(&name, is_shared, &object.name, at, &mut cx.notes);
+        Table::default().with("name", name).with("kind", "local")
+    } else {
+        let is_external = declared.is_none()
+            && (exists || (!has_files && note_missing(cx.request, &owner, at, &mut cx.notes)));
+        named_entry(&name, namespace, &Identity { owner, is_external })
+    };
+    if let Some(size) = declared.and_then(|claim| storage(claim.spec())) {
+        table.set("size", size);
+    }
+    table.with("fill", false)
+}
+
+/// The directory of a bound PersistentVolume; `None` if its claim is a named volume instead.
+fn host_path(cx: &mut Cx<'_>, volume: &Object<'_>, claim: &str, has_files: bool) -> Option<String> {
+    let (spec, at) = (volume.spec(), &volume.node.at);
+    if has_files {
+        let note = format!(
+            "not used: the flock has files for {claim} already, and they stay in its named volume"
+        );
+        cx.notes.add(Weight::Differs, VOLUME, &volume.name, at, note);
+        return None;
+    }
+    let path = spec.text_at("hostPath.path").or_else(|| spec.text_at("local.path"));
+    if path.is_none() {
+        let note = format!(
+            "only `hostPath` and `local` are supported; {claim} would become an empty named \
+             volume: mount the storage on the nodes and use `hostPath`"
+        );
+        cx.notes.change("shares", VOLUME, &volume.name, at, note);
+    }
+    path
+}
+
+/// Notes what the claims and PersistentVolumes lose, and returns the claims that nothing mounts.
+pub(super) fn finish(cx: &mut Cx<'_>, objects: &[Object<'_>]) -> Vec<UnmountedVolume> {
+    let Claims { claims, bound, users } = std::mem::take(&mut cx.claims);
+    for volume in objects.iter().filter(|object| object.kind == VOLUME) {
+        let mut keys = bound.iter().filter(|(_, other)| other.name == volume.name);
+        if !keys.any(|(key, _)| users.contains_key(key)) {
+            let note = "not used: no workload in the input files mounts it through a \
+                        PersistentVolumeClaim; `volumeClaimTemplates` become local volumes";
+            cx.notes.add(Weight::Differs, VOLUME, &volume.name, &volume.node.at, note);
+        }
+    }
+    let mut unmounted = Vec::new();
+    for (key, claim) in claims.iter().filter(|(key, _)| !bound.contains_key(*key)) {
+        let (spec, owner) = (claim.spec(), owner(&claim.namespace, &claim.name));
+        let source =
+            ["volumeName", "selector", "dataSource", "dataSourceRef"].into_iter().find(|key| {
+                spec.get(key).is_some_and(|node| !node.is_null() && node.literal() != Some(""))
+            });
+        if let Some(source) = source.filter(|_| !cx.request.flock.named.contains(&owner)) {
+            let note = "the data that it refers to is not in the input files, so the volume \
+                        starts empty; fill it with `quelea volume import`";
+            let key = format!("{CLAIM}: {source}");
+            cx.notes.add(Weight::Lacking, &key, &claim.name, &claim.node.at, note);
+        }
+        if objects.iter().any(|object| is_from_template(claim, object)) {
+            cx.needless("claims of volumeClaimTemplates");
+        } else if !users.contains_key(key) {
+            let (size_bytes, local_name) = (bytes(storage(spec)), app::name(&claim.name));
+            unmounted.push(UnmountedVolume { owner, size_bytes, local_name });
+        }
+    }
+    unmounted
+}
+
+/// Whether a claim is that of a StatefulSet's replica, named `TEMPLATE-SET-ORDINAL`.
+fn is_from_template(claim: &Object<'_>, set: &Object<'_>) -> bool {
+    let Some((stem, ordinal)) = claim.name.rsplit_once('-') else { return false };
+    let templates = set.spec().items_at("volumeClaimTemplates").iter();
+    let mut names = templates.filter_map(|template| template.text_at("metadata.name"));
+    set.namespace == claim.namespace
+        && ordinal.parse::<u32>().is_ok()
+        && names.any(|name| stem == format!("{name}-{}", set.name))
+}

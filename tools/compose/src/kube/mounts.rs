@@ -1,0 +1,127 @@
+//! A container's `volumeMounts`.
+
+use super::container::{Pod, expanded};
+use super::pod::{Source, Volume};
+use super::{Cx, Object, claims, inline};
+use crate::app;
+use crate::load::is_true;
+use crate::mounts::{KERNEL_PATH, is_kernel_path, mount_entry};
+use crate::note::Weight;
+use crate::volumes::note_new_subpath;
+use crate::write::{Container, Document, Table};
+use crate::yaml::Node;
+
+pub(super) fn mounts(
+    cx: &mut Cx<'_>,
+    pod: &Pod<'_>,
+    node: &Node,
+    container: &mut Container,
+    document: &mut Document,
+) {
+    for mount in node.items_at("volumeMounts") {
+        let text = |key: &str| mount.text_at(key).unwrap_or_default();
+        let path = format!("/{}", text("mountPath").trim_matches('/'));
+        if is_kernel_path(&path) {
+            let key = "volumeMounts: /proc, /sys";
+            cx.notes.add(Weight::Lacking, key, &pod.object.name, &mount.at, KERNEL_PATH);
+            continue;
+        }
+        let subpath = subpath(cx, pod, mount, &container.env);
+        let table = &mut container.table;
+        match pod.volumes.get(&text("name")) {
+            Some(Source::Values { is_secret, map, items, mode }) => {
+                let is_wanted = |below: &String| subpath.as_ref().is_none_or(|part| part == below);
+                for (key, below) in items.iter().filter(|(_, below)| is_wanted(below)) {
+                    let Some(name) = cx.given(*is_secret, &pod.object.namespace, map, key) else {
+                        let note = format!(
+                            "{map} has no key `{key}`, or its value is not base64: the file is \
+                             left out"
+                        );
+                        let Object { name, node, .. } = pod.object;
+                        cx.notes.add(Weight::Lacking, "volumeMounts", name, &node.at, note);
+                        continue;
+                    };
+                    let target =
+                        if subpath.is_none() { format!("{path}/{below}") } else { path.clone() };
+                    let mut given = inline(&[("name", name.into()), ("path", target.into())]);
+                    if let Some(mode) = mode.filter(|mode| *mode != 0o644) {
+                        given.set("mode", format!("{mode:04o}"));
+                    }
+                    table.push(if *is_secret { "secrets" } else { "configs" }, given);
+                }
+            }
+            Some(Source::Volume(volume)) => {
+                let own =
+                    subpath.as_ref().and_then(|part| part_entry(cx, pod, volume, mount, part));
+                let subpath = subpath.filter(|_| own.is_none());
+                let name = document.add_volume(own.unwrap_or_else(|| volume.entry.clone()));
+                // Release 5157855 ignored `subPathExpr`.
+                if let Some(part) = &subpath {
+                    let (flock, namespace) = (&cx.request.flock, &pod.object.namespace);
+                    let here = (table.text("name").unwrap_or_default().to_owned(), path.clone());
+                    let is_whole = flock.local_mounts(namespace, &name).contains(&here);
+                    if is_whole && text("subPath").is_empty() {
+                        note_new_subpath(part, &path, &pod.object.name, &mount.at, &mut cx.notes);
+                    }
+                }
+                let read_only = volume.read_only || is_true(mount, "readOnly");
+                table.push("mounts", mount_entry(name, path, subpath, read_only));
+            }
+            Some(Source::Nothing) | None => {}
+        }
+    }
+}
+
+/// `subPath`, or `subPathExpr` if its variables are the same in every pod.
+fn subpath(cx: &mut Cx<'_>, pod: &Pod<'_>, mount: &Node, env: &Table) -> Option<String> {
+    let text = |key: &str| mount.text_at(key).filter(|text| !text.is_empty());
+    let Some(expression) = text("subPathExpr") else { return text("subPath") };
+    let path = expanded(&expression, env).replace("{{ app.namespace }}", &pod.object.namespace);
+    if path.contains("$(") || path.contains("{{") {
+        let note = format!(
+            "`{expression}` is not known before a pod starts, so the whole volume would be \
+             mounted; use `subPath`, or `volumeClaimTemplates` for a volume per replica"
+        );
+        cx.notes.change("subpaths", "subPathExpr", &pod.object.name, &mount.at, note);
+        return None;
+    }
+    Some(path)
+}
+
+/// The entry for a subpath that is a volume of its own: a longer host path, or the separate volume
+/// that release 5157855 made for it, as long as the flock has that.
+fn part_entry(
+    cx: &mut Cx<'_>,
+    pod: &Pod<'_>,
+    volume: &Volume,
+    mount: &Node,
+    part: &str,
+) -> Option<Table> {
+    let (flock, Object { name: app, namespace, .. }) = (&cx.request.flock, pod.object);
+    let name = app::name(&format!("{}-{part}", volume.entry.text("name")?));
+    let mut entry = volume.entry.clone().with("name", name.as_str());
+    let has_data = flock.local_apps(namespace, &name).contains(&app::name(app).as_str());
+    match (volume.entry.text("kind")?, &volume.claim) {
+        ("host", None) => {
+            return Some(entry.with("path", format!("{}/{part}", volume.entry.text("path")?)));
+        }
+        ("local", _) if has_data => {}
+        ("named", Some(claim)) => {
+            let owner = claims::part_owner(namespace, claim, part);
+            // Another claim may have the very name that this part had.
+            let is_ours = flock.has_local(namespace, &name) && !cx.claims.has(namespace, &name);
+            if !is_ours && !flock.named.contains(&owner) {
+                return None;
+            }
+            entry.remove("external");
+            entry.set("source", owner.app);
+        }
+        _ => return None,
+    }
+    let note = format!(
+        "the files of `{part}` stay in the separate volume {name}, where an earlier release put \
+         them; a mount of the whole volume does not show them"
+    );
+    cx.notes.add(Weight::Differs, "subPath", app, &mount.at, note);
+    Some(entry)
+}
