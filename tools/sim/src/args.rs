@@ -22,6 +22,8 @@ pub(crate) const HELP: &str = "sim: whole flocks on virtual time
   --churn         one flock of --nodes (default 50) for --minutes (default 180) in which all pods are replaced every two
                   minutes and deletions are forgotten after ten: what is left of it in the map
   --replay        --seeds (default 20) flocks that delete and make anew while one is forty days away; then everything old again
+  --volumes       flocks of --nodes (default 2..7) whose apps share named volumes: racing deployments, moves, restores and
+                  deletions under all faults; --json counts the violations of each check
   --threads N     runs at once (default: all CPUs)
   --regressions   run the seeds that once found a bug instead
   --self-test     check that injected bugs are found, that quotas hold and that ended pods leave no records
@@ -119,6 +121,7 @@ pub(crate) fn parse(mut parser: lexopt::Parser) -> Result<Option<Args>, lexopt::
             "--year" => args.year_days = Some(number(&mut parser, &name, 1..=3650)?),
             "--churn" => args.churn = true,
             "--replay" => args.replay = true,
+            "--volumes" => options.volumes = true,
             "--regressions" => args.regressions = true,
             "--self-test" => args.self_test = true,
             "--twice" => args.twice = true,
@@ -127,9 +130,16 @@ pub(crate) fn parse(mut parser: lexopt::Parser) -> Result<Option<Args>, lexopt::
             "--help" => return Ok(None),
             _ => return Err(lexopt::Error::UnexpectedOption(name)),
         }
-        if matches!(name.as_str(), "--kinds" | "--threads" | "--regressions" | "--seconds") {
+        if matches!(
+            name.as_str(),
+            "--kinds" | "--threads" | "--regressions" | "--seconds" | "--volumes"
+        ) {
             scheduling.push(name);
         }
+    }
+    if args.options.volumes && args.nodes.is_none() {
+        let Options { nodes_min, nodes_max, .. } = Options::volumes(0);
+        args.options = Options { nodes_min, nodes_max, ..args.options };
     }
     args.check(&scheduling)?;
     if args.regressions {
@@ -246,6 +256,9 @@ mod tests {
         let again = Options { seed: 42, verbose: false, ..again.options };
         let json = |options: &Options| serde_json::to_string(options).unwrap_or_default();
         assert_eq!(json(&again), json(&run));
+        let line = parsed("--volumes").expect("fits").options.replay();
+        let again = parsed(line.trim_start_matches("cargo xtask sim ")).expect("fits");
+        assert_eq!(json(&again.options), json(&Options::volumes(0)));
         let alone = parsed("--gossip --nodes 50 --minutes 3 --pace 3 --wide 7").expect("fits");
         let line = alone.replay_gossip(7, 50, alone.options.safety_s / 60);
         let again = parsed(line.trim_start_matches("cargo xtask sim ")).expect("fits");

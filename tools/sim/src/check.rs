@@ -52,11 +52,11 @@ pub struct NodeSnapshot<'a> {
     pub kernel: &'a Kernel,
 }
 
-/// Checks that the flock has converged.
+/// Checks that all nodes have one view of the members, and one map.
 ///
 /// # Errors
-/// The first deviation.
-pub fn whole(flock: &[NodeSnapshot<'_>], acked: &BTreeMap<String, u64>) -> Result<(), String> {
+/// The first difference.
+pub fn agreement(flock: &[NodeSnapshot<'_>]) -> Result<(), String> {
     let Some(first) = flock.first() else { return Ok(()) };
     let (view, root) = (first.node.gossip.view(), first.node.gossip.root());
     for seen in flock {
@@ -77,6 +77,16 @@ pub fn whole(flock: &[NodeSnapshot<'_>], acked: &BTreeMap<String, u64>) -> Resul
             ));
         }
     }
+    Ok(())
+}
+
+/// Checks that the flock has converged.
+///
+/// # Errors
+/// The first deviation.
+pub fn whole(flock: &[NodeSnapshot<'_>], acked: &BTreeMap<String, u64>) -> Result<(), String> {
+    agreement(flock)?;
+    let Some(first) = flock.first() else { return Ok(()) };
     let mut wanted: Vec<(&str, &str, u64, Option<Arc<Spec>>)> = Vec::new();
     let specs: Vec<gossip::Record> = first.node.gossip.versions("s/").collect();
     for record in &specs {

@@ -23,11 +23,7 @@ impl World {
         }
         match fault {
             Fault::Partition => self.partition(),
-            Fault::Isolate => {
-                self.marks.hit("fault isolate");
-                let side = (0..self.machines.len()).map(|i| u8::from(i == node)).collect();
-                self.sides(side, 3, 40);
-            }
+            Fault::Isolate => self.isolate(node),
             Fault::OneWay => {
                 let other = self.rng.random_range(0..self.machines.len());
                 self.marks.hit("fault one way");
@@ -135,7 +131,16 @@ impl World {
         self.sides(side, 5, 40);
     }
 
+    pub(crate) fn isolate(&mut self, node: usize) {
+        self.marks.hit("fault isolate");
+        let side = (0..self.machines.len()).map(|i| u8::from(i == node)).collect();
+        self.sides(side, 3, 40);
+    }
+
     fn sides(&mut self, side: Vec<u8>, min_s: u64, max_s: u64) {
+        if self.options.verbose {
+            println!("{:>8} sides {side:?}", self.now / 1000);
+        }
         self.net.side = side;
         self.sides_since = Some(self.now);
         self.token += 1;

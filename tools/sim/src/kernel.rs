@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use netshim::ipam::PodAddr;
 use rand::Rng;
 use rand::rngs::Xoshiro256PlusPlus;
-use sched::PodObservation;
+use sched::{Owner, PodObservation};
 
 use crate::node::Survivor;
 
@@ -21,6 +21,19 @@ pub struct Pod {
     pub stopping: bool,
     /// Numbers this start, so that late events of an earlier one are recognised.
     pub start: u64,
+    /// The epoch of its local volumes.
+    pub epoch: u64,
+    /// Empty until it has been built.
+    pub mounts: Vec<Mount>,
+}
+
+/// A volume that a pod has mounted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Mount {
+    pub owner: Owner,
+    /// When these files were created or restored, which tells them from others of the same name.
+    pub history: u64,
+    pub is_writable: bool,
 }
 
 /// The pods of a machine. They outlive its agent, not the machine.
@@ -39,8 +52,8 @@ impl Kernel {
         self.starts += 1;
         let id = claim.id.clone();
         let start = self.starts;
-        self.pods
-            .insert(id, Pod { claim, addr, running: false, falls: false, stopping: false, start });
+        let (running, falls, stopping, epoch, mounts) = Default::default();
+        self.pods.insert(id, Pod { claim, addr, running, falls, stopping, start, epoch, mounts });
         Some(self.starts)
     }
 

@@ -28,6 +28,8 @@
 //!   template and one claim, every daemon on every node that it wants, nothing else; and then no
 //!   start.
 //!
+//! Named volumes have a scenario of their own in the same world ([`Options::volumes`]).
+//!
 //! A set of runs fails if a fault or reaction in [`marks::REQUIRED`] never occurred, because it
 //! then tested less than it claims.
 
@@ -45,6 +47,7 @@ pub mod operator;
 pub mod options;
 mod queue;
 pub mod report;
+pub mod volumes;
 pub mod world;
 pub mod year;
 

@@ -1,5 +1,6 @@
 //! `sim --seeds N --start S --nodes 3..64 --seconds 90 [--json] [--twice] [--verbose]`
 
+use std::cell::RefCell;
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +16,17 @@ mod self_test;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+thread_local! {
+    /// The command that replays this thread's seed. A panic aborts, so its hook prints this.
+    static REPLAY: RefCell<String> = const { RefCell::new(String::new()) };
+}
+
 fn run(args: &Args) -> Vec<Report> {
+    let report_panic = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |info| {
+        report_panic(info);
+        REPLAY.with_borrow(|command| eprintln!("  replay: {command}"));
+    }));
     let seeds = args.seeds.unwrap_or(100);
     let next = AtomicU64::new(0);
     let reports = Mutex::new(Vec::new());
@@ -33,6 +44,7 @@ fn run(args: &Args) -> Vec<Report> {
                         }
                         _ => Options { seed: args.start + n, ..args.options.clone() },
                     };
+                    REPLAY.set(options.replay());
                     let mut report = sim::run(&options);
                     if args.twice && sim::run(&options).trace != report.trace {
                         report.violations.push("the same seed gave another trace".into());

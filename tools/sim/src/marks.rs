@@ -22,6 +22,13 @@ impl Marks {
         REQUIRED.into_iter().filter(|name| !self.0.contains_key(name)).collect()
     }
 
+    /// As [`missing`](Self::missing), for runs with named volumes.
+    #[must_use]
+    pub fn missing_volumes(&self) -> Vec<&'static str> {
+        let faults = REQUIRED.into_iter().filter(|name| name.starts_with("fault "));
+        faults.chain(REQUIRED_VOLUMES).filter(|name| !self.0.contains_key(name)).collect()
+    }
+
     /// The missing marks of gossip-only runs, given the number of small faults and whether every
     /// flock-wide kind has been injected.
     #[must_use]
@@ -91,6 +98,42 @@ pub const REQUIRED: [&str; 56] = [
     "sched moved update",
     "sched adopted",
 ];
+
+/// Required of runs with named volumes, beside every kind of fault.
+pub const REQUIRED_VOLUMES: [&str; 25] = [
+    "client died before signing",
+    "creator isolated before it announced the volume",
+    "group half moved",
+    "job succeeded",
+    "mount local beside named",
+    "mount read-only",
+    "mount read-write",
+    "move for a drain",
+    "move of a group",
+    "move of the rest of a group",
+    "old copy deleted",
+    "power cut at a file operation",
+    "race",
+    "race across a partition",
+    "refused: contended",
+    "refused: exists",
+    "refused: no majority",
+    "volume abandoned",
+    "volume created",
+    "volume created again",
+    "volume created during a partition",
+    "volume deleted",
+    "volume resized",
+    "volume restored",
+    "write acknowledged",
+];
+
+/// A violation: two usable copies of one volume exist.
+pub const DUPLICATE_VOLUME: &str = "two live volumes of one name";
+/// A violation: a pod has an empty or older volume in place of the full one.
+pub const LOST_WRITE: &str = "a pod on a volume that lacks a write";
+/// A violation: two pods of a replica can write the same files without `max_surge`.
+pub const TWO_WRITERS: &str = "two writers of one replica";
 
 /// Runs from which the marks are required.
 pub const SEEDS_MIN: u64 = 50;

@@ -4,23 +4,24 @@
 mod images;
 pub mod later;
 mod thief;
+mod version;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use gossip::{Expect, Gossip, Identity, Persist, PersistedState};
-use imagefs::{Digest, ImageHints, ImageRecord};
 use netshim::ipam::{self, Ipam, PodAddr, PodAddresses, Prefix4, Range4};
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
+use records::Key;
 use records::chunks;
-use records::{Key, Submission};
 use sched::record::spec_key;
-use sched::{ClaimRecord, NodeRecord, PodObservation, Sched, Spec};
+use sched::{ClaimRecord, NodeRecord, PodObservation, Sched};
 use wiring::Shell;
 use wiring::shutdown::{self, Purpose, Shutdown};
 
 use crate::keys;
+pub use version::AppVersion;
 
 /// An action that the world performs for a node.
 #[derive(Debug)]
@@ -31,6 +32,8 @@ pub enum Effect {
     },
     /// Write to the disk.
     Persist(Persist),
+    /// Make the log durable, then call [`Node::log_synced`] with this ticket.
+    SyncLog(u64),
     /// With this address.
     Start(Box<sched::Claim>, PodAddr),
     /// The node has this prefix for its pods, also after a restart.
@@ -81,6 +84,14 @@ pub enum InjectedBug {
     Quota,
     /// It forgets which devices the pods have that outlived its agent.
     Devices,
+    /// It creates a named volume without waiting for the grant.
+    Grant,
+    /// A move leaves out what was written after its first pass.
+    LastPass,
+    /// A handover does not list the rest of its group.
+    MovedWith,
+    /// It reports a pod as gone as soon as it has signalled it.
+    EarlyGone,
 }
 
 /// The pod address range; small enough that nodes collide on prefixes.
@@ -302,6 +313,46 @@ impl Node {
         self.pump(now_us, wall_ms, effects);
     }
 
+    /// Gives the scheduler an input.
+    pub fn feed(
+        &mut self,
+        now_us: u64,
+        wall_ms: u64,
+        input: sched::Input<'_>,
+        effects: &mut Vec<Effect>,
+    ) {
+        self.step_sched(now_us, wall_ms, input);
+        self.pump(now_us, wall_ms, effects);
+    }
+
+    /// The answer to [`Effect::SyncLog`].
+    pub fn log_synced(
+        &mut self,
+        now_us: u64,
+        wall_ms: u64,
+        ticket: u64,
+        effects: &mut Vec<Effect>,
+    ) {
+        let event = gossip::Event::Synced { ticket };
+        wiring::gossip_event(&mut Turn { node: self, now_us, wall_ms, effects }, event);
+        self.pump(now_us, wall_ms, effects);
+    }
+
+    /// Publishes the node record with the volumes that `volumes` lists.
+    pub fn announce(
+        &mut self,
+        now_us: u64,
+        wall_ms: u64,
+        volumes: NodeRecord,
+        effects: &mut Vec<Effect>,
+    ) {
+        let NodeRecord { data, epochs, old_copies, moved_to, frozen, .. } = volumes;
+        let rest = std::mem::take(&mut self.record);
+        self.record = NodeRecord { data, epochs, old_copies, moved_to, frozen, ..rest };
+        Turn { node: self, now_us, wall_ms, effects }.say();
+        self.pump(now_us, wall_ms, effects);
+    }
+
     /// The gateway has answered a ping.
     pub fn tiebreaker_replied(&mut self, now_us: u64, wall_ms: u64, effects: &mut Vec<Effect>) {
         self.step_sched(now_us, wall_ms, sched::Input::TiebreakerReplied);
@@ -425,6 +476,9 @@ impl Node {
                     effects.push(Effect::Send { to, bytes });
                 }
                 Todo::Gossip(gossip::Output::Persist(what)) => effects.push(Effect::Persist(what)),
+                Todo::Gossip(gossip::Output::Sync { ticket }) => {
+                    effects.push(Effect::SyncLog(ticket));
+                }
                 Todo::Gossip(gossip::Output::Event(event)) => {
                     wiring::gossip_event(&mut turn, event);
                 }
@@ -623,64 +677,4 @@ impl Shell for Turn<'_> {
     fn decided(&mut self, event: sched::Event) {
         self.effects.push(Effect::Sched(Box::new(event)));
     }
-}
-
-/// What a simulated operator submits.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct AppVersion {
-    pub namespace: String,
-    pub app: String,
-    pub stopped: bool,
-    pub deleted: bool,
-    pub text: String,
-    /// The TOML of the rollback target; empty for none.
-    pub before: String,
-}
-
-/// One of this many apps has a spec that spans several records.
-const LONG_ONE_OF: u64 = 4;
-/// The padding of such a spec, about the size of long real ones.
-const COMMENT_BYTES: usize = 20_000;
-
-impl AppVersion {
-    fn lengthen(&self, text: &str) -> String {
-        let long = sched::hash::stable(&[self.app.as_bytes()]).is_multiple_of(LONG_ONE_OF);
-        let comment = if long { "#".repeat(COMMENT_BYTES) } else { String::new() };
-        format!("{text}\n{comment}")
-    }
-
-    fn encode(&self) -> Vec<u8> {
-        let submission = |text: &str| {
-            let spec = Spec::parse(text, "spec").expect("simulated operators make no mistakes");
-            let images = spec.containers.iter().map(|c| (c.image.clone(), image(c.image.clone())));
-            Submission {
-                namespace: self.namespace.clone(),
-                app: self.app.clone(),
-                stopped: self.stopped,
-                document: self.lengthen(text),
-                level: sched::spec::defaults::LEVEL,
-                images: images.collect(),
-                ..Submission::default()
-            }
-        };
-        let before = (!self.before.is_empty()).then(|| submission(&self.before));
-        submission(&self.text).or_else(before).encode()
-    }
-}
-
-/// An image that nobody has to fetch.
-fn image(reference: String) -> Vec<u8> {
-    let digest = Digest::of(reference.as_bytes());
-    let record = ImageRecord {
-        reference,
-        manifest_digest: digest,
-        manifest_bytes: 1,
-        config_digest: digest,
-        config_bytes: 1,
-        platform: "linux/amd64".into(),
-        layers: Vec::new(),
-        origin: String::new(),
-        says: ImageHints::default(),
-    };
-    record.encode()
 }

@@ -147,5 +147,6 @@ fn submitted(app: &mut App, bad: bool) -> AppVersion {
         stopped: app.stopped,
         deleted: app.deleted,
         text,
+        ..AppVersion::default()
     }
 }

@@ -23,6 +23,8 @@ pub struct Options {
     pub liveness_s: u64,
     /// After that, nothing may start for this time.
     pub rest_s: u64,
+    /// Run the scenario of named volumes instead of the general one.
+    pub volumes: bool,
     /// How long tombstones live; by default as in a real flock.
     #[serde(skip)]
     pub tombstone_ms: Option<u64>,
@@ -46,17 +48,25 @@ impl Options {
             safety_s: 90,
             liveness_s: 150,
             rest_s: 8,
+            volumes: false,
             tombstone_ms: None,
             verbose: false,
             broken: None,
         }
     }
 
+    /// The defaults for a seed with named volumes. Its flocks are small, so that it is cheap.
+    #[must_use]
+    pub fn volumes(seed: u64) -> Self {
+        Self { volumes: true, nodes_min: 2, nodes_max: 7, ..Self::new(seed) }
+    }
+
     /// The command that replays this run.
     #[must_use]
     pub fn replay(&self) -> String {
+        let scenario = if self.volumes { " --volumes" } else { "" };
         format!(
-            "cargo xtask sim --start {} --seeds 1 --nodes {}..{} --seconds {} --kinds {} --pace {} --verbose",
+            "cargo xtask sim{scenario} --start {} --seeds 1 --nodes {}..{} --seconds {} --kinds {} --pace {} --verbose",
             self.seed, self.nodes_min, self.nodes_max, self.safety_s, self.kinds, self.pace
         )
     }

@@ -1,8 +1,10 @@
 //! The results of a run and of a set of runs.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 
-use crate::marks::{Marks, SEEDS_MIN};
+use crate::marks::{DUPLICATE_VOLUME, LOST_WRITE, Marks, SEEDS_MIN, TWO_WRITERS};
 use crate::options::{Options, SeedParameters};
 
 #[derive(Clone, Debug)]
@@ -62,6 +64,9 @@ pub struct Summary {
     pub seeds: u64,
     pub start: u64,
     pub failed: Vec<u64>,
+    /// With named volumes: how often each safety check failed.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub violations: BTreeMap<&'static str, u64>,
     /// Required marks never met, when the set is large enough to require them.
     pub missing_marks: Vec<&'static str>,
     /// Nodes times virtual hours.
@@ -84,7 +89,7 @@ pub struct Summary {
     /// All of the traces in one number.
     pub trace: String,
     /// How often each mark was met.
-    pub marks: std::collections::BTreeMap<&'static str, u64>,
+    pub marks: BTreeMap<&'static str, u64>,
 }
 
 impl Summary {
@@ -117,8 +122,16 @@ impl Summary {
         healed.sort_unstable();
         summary.healed_p50_ms = healed.get(healed.len() / 2).copied().unwrap_or(0);
         summary.healed_max_ms = healed.last().copied().unwrap_or(0);
+        let has_volumes = reports.iter().any(|r| r.options.volumes);
+        if has_volumes {
+            let count = |kind| (kind, marks.0.remove(kind).unwrap_or(0));
+            summary.violations = [DUPLICATE_VOLUME, LOST_WRITE, TWO_WRITERS].map(count).into();
+            // The goal does not allow for an operator's repairs.
+            summary.healed_slow.clear();
+        }
         if summary.seeds >= SEEDS_MIN {
-            summary.missing_marks = marks.missing();
+            summary.missing_marks =
+                if has_volumes { marks.missing_volumes() } else { marks.missing() };
         }
         summary.marks = marks.0;
         summary.trace = format!("{trace:016x}");

@@ -1,5 +1,6 @@
 //! `sim --self-test`: tests that take minutes in an unoptimised build, and seconds in this one.
 
+use sim::marks::{DUPLICATE_VOLUME, LOST_WRITE, TWO_WRITERS};
 use sim::node::InjectedBug;
 use sim::world::contention;
 use sim::{Options, year};
@@ -7,6 +8,7 @@ use sim::{Options, year};
 /// Runs them all, and panics if one fails.
 pub(crate) fn run() {
     injected_bugs_are_found();
+    injected_volume_bugs_are_found();
     priorities_and_quotas_hold_under_faults();
     ignored_quotas_and_devices_given_twice_are_found();
     days_of_ended_pods_leave_nothing_in_the_map();
@@ -28,6 +30,19 @@ fn injected_bugs_are_found() {
         "which has a name and",
     );
     found(Options { nodes_max: 6, ..broken(InjectedBug::Rotation) }, "does not accept the key");
+}
+
+fn injected_volume_bugs_are_found() {
+    for (bug, expected) in [
+        (InjectedBug::Grant, DUPLICATE_VOLUME),
+        (InjectedBug::LastPass, LOST_WRITE),
+        (InjectedBug::EarlyGone, TWO_WRITERS),
+        (InjectedBug::MovedWith, "and its group on"),
+    ] {
+        let run = |seed| sim::run(&Options { broken: Some(bug), ..Options::volumes(seed) });
+        let mut violations = (1..60).flat_map(|seed| run(seed).violations);
+        assert!(violations.any(|violation| violation.contains(expected)), "{bug:?}");
+    }
 }
 
 fn priorities_and_quotas_hold_under_faults() {

@@ -12,6 +12,7 @@ mod operations;
 mod pods;
 mod replay;
 mod rotation;
+mod shared;
 mod split;
 
 pub use blackout::{blackout, blackout_after_settling};
@@ -81,6 +82,7 @@ pub(crate) enum Ev {
     Steal { node: usize, ends: u64 },
     Fetched { node: usize, boot: u64, digest: String },
     Rekey,
+    Volumes(Box<shared::Event>),
 }
 
 /// A fault that ends.
@@ -123,6 +125,7 @@ pub struct World {
     stolen_us: u64,
     /// Every record that any node received, in runs that replay them.
     heard: Option<Vec<gossip::Record>>,
+    shared: shared::Scenario,
     /// A reused buffer.
     spare: Vec<Effect>,
 }
@@ -174,12 +177,16 @@ impl World {
             named: BTreeMap::new(),
             stolen_us: 0,
             heard: None,
+            shared: shared::Scenario::default(),
             spare: Vec::new(),
         }
     }
 
     #[must_use]
     pub fn run(mut self) -> Report {
+        if self.options.volumes {
+            return self.run_volumes();
+        }
         for node in 0..self.machines.len() {
             let at = self.now + self.rng.next_u64() % S;
             self.queue.push(at, Ev::Boot { node });
@@ -233,6 +240,10 @@ impl World {
                 self.violate(format!("whole, and then not any more: {wrong}"));
             }
         }
+        self.into_report(healed_ms)
+    }
+
+    fn into_report(mut self, healed_ms: u64) -> Report {
         self.marks.merge(&self.net.marks());
         Report {
             options: self.options,
@@ -248,13 +259,19 @@ impl World {
         }
     }
 
-    fn whole(&self) -> Result<(), String> {
+    /// All machines that are not lost for good, if their agents run.
+    fn snapshots(&self) -> Result<Vec<NodeSnapshot<'_>>, String> {
         let mut flock = Vec::new();
         for m in self.machines.iter().filter(|m| !m.gone) {
             let node = m.node.as_ref().filter(|n| !m.paused && !n.ends());
             let node = node.ok_or_else(|| format!("{} is down", m.name))?;
             flock.push(NodeSnapshot { name: &m.name, node, kernel: &m.kernel });
         }
+        Ok(flock)
+    }
+
+    fn whole(&self) -> Result<(), String> {
+        let flock = self.snapshots()?;
         self.keys_are_whole()?;
         self.images_are_whole()?;
         check::whole(&flock, &self.acked)
@@ -333,6 +350,7 @@ impl World {
             Ev::Steal { node, ends } => self.steal(node, ends),
             Ev::Fetched { node, boot, digest } => self.fetched(node, boot, &digest),
             Ev::Rekey => self.rekey_step(),
+            Ev::Volumes(event) => self.volume_event(*event),
             Ev::Second => {
                 self.acknowledge();
                 self.queue.push(self.now + S, Ev::Second);

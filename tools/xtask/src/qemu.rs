@@ -25,7 +25,8 @@ pub(crate) struct Options {
     /// Run the short set, about 8 minutes
     #[arg(long, conflicts_with = "names")]
     smoke: bool,
-    /// Run only these steps of debian_servers: upgrades, reboots, faults, mtus, docker, removal
+    /// Run only these steps of shared_volumes_outlive_faults or of debian_servers (upgrades,
+    /// reboots, faults, mtus, docker, removal)
     #[arg(long, value_name = "STEP", value_delimiter = ',')]
     only: Vec<String>,
     /// List the scenarios and what each proves
@@ -136,7 +137,7 @@ pub(crate) fn qemu(options: &Options) -> Result<()> {
         run::install(&[("/usr/share/postgresql", "postgresql"), ("ldd", "libc-bin")])?;
         // For `pxe_own_dhcp_serves_https`.
         run::install(&[("curl", "curl"), ("openssl", "openssl")])?;
-        // For the `debian_*` scenarios.
+        // For the `debian_*` scenarios; busybox is also for `shared_volumes_outlive_faults`.
         run::install(&[
             ("mmdebstrap", "mmdebstrap"),
             ("ssh", "openssh-client"),

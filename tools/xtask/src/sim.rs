@@ -38,6 +38,7 @@ struct Summary {
 pub(crate) fn sets(log: &mut String) -> Result<()> {
     run_set(&["--self-test"], log)?;
     run_set(&["--regressions"], log)?;
+    run_set(&["--volumes", "--start", "5000", "--seeds", "60"], log)?;
     run_set(DENSE, log)?;
     let line = run_set(LONG, log)?;
     let summary =

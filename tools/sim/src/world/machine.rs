@@ -17,6 +17,10 @@ use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::kernel::Kernel;
 use crate::node::Node;
+use crate::volumes::Store;
+
+/// File operations that a journal has written back beyond the last sync, at most.
+const WRITTEN_MAX: usize = 6;
 
 pub(super) enum DeferredInput {
     Datagram(SocketAddr, Vec<u8>),
@@ -29,6 +33,7 @@ pub(crate) struct Machine {
     /// Its agent, while it runs.
     pub(crate) node: Option<Node>,
     pub(crate) disk: Disk,
+    pub(crate) store: Store,
     pub(crate) kernel: Kernel,
     pub(super) record: NodeRecord,
     pub(super) devices: BTreeMap<String, Vec<String>>,
@@ -70,6 +75,7 @@ impl Machine {
         self.wake_at = None;
         self.tears = None;
         self.kernel = Kernel::default();
+        self.store.power_cut(self.store.disk.ops() % (WRITTEN_MAX + 1));
         self.boots += 1;
     }
 }
@@ -87,6 +93,7 @@ impl World {
             m.prefix = None;
             m.images.clear();
             m.ring = self.keys.bundle.clone();
+            self.wipe_volumes(node);
         }
     }
 
@@ -162,6 +169,7 @@ pub(super) fn machine(i: usize, racks: usize, clock: Clock) -> Machine {
         addr: address(i),
         node: None,
         disk: Disk::default(),
+        store: Store::default(),
         kernel: Kernel::default(),
         record: NodeRecord {
             cpu_milli: 4_000,

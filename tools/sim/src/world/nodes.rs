@@ -7,12 +7,15 @@ use rand::Rng;
 use sched::NodeRecord;
 
 use super::machine::{DeferredInput, index};
+use super::shared::Work;
 use super::{Ev, INBOX_MAX, S, WALL_MS, World};
 use crate::check;
 use crate::kernel::stop_us;
 use crate::node::later::is_later;
 use crate::node::{Boot, Effect, Node};
 
+/// The duration of an fsync.
+const SYNC_US: u64 = 5_000;
 /// A slow disk makes its writes durable so late.
 const SLOW_US: u64 = 8 * S;
 /// The interval at which a stolen node repeats its lies.
@@ -35,10 +38,13 @@ impl World {
         let there = self.machines.iter().filter(|m| !m.gone);
         let seeds: Vec<SocketAddr> = there.take(3).map(|m| m.addr).collect();
         let has_images = self.has_images();
-        let m = &mut self.machines[node];
-        if m.node.is_some() || m.gone {
+        if self.machines[node].node.is_some() || self.machines[node].gone {
             return;
         }
+        if self.options.volumes {
+            self.recover_volumes(node);
+        }
+        let m = &mut self.machines[node];
         m.disk.generation += 1;
         m.fresh_us = self.now;
         m.seen.clear();
@@ -212,6 +218,10 @@ impl World {
                     self.queue.push(self.now + after, Ev::Sync { node });
                 }
             }
+            Effect::SyncLog(ticket) => {
+                let after = if self.machines[node].disk_slow { SLOW_US } else { SYNC_US };
+                self.plan_work(node, after, Work::SyncLog(ticket));
+            }
             Effect::Start(claim, addr) => self.start(node, *claim, addr),
             Effect::Prefix(prefix) => self.machines[node].prefix = Some(prefix),
             Effect::PrefixLost => {
@@ -235,7 +245,10 @@ impl World {
                 };
                 let start = pod.start;
                 pod.stopping = true;
-                let at = self.now + stop_us(&mut self.rng);
+                let mut at = self.now + stop_us(&mut self.rng);
+                if self.options.volumes {
+                    at += self.linger(node, &claim);
+                }
                 self.queue.push(at, Ev::PodDown { node, boot, claim, start });
             }
             Effect::Wrote { key, delete } => {

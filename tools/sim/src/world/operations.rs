@@ -30,6 +30,9 @@ impl World {
             }
             return;
         }
+        if self.options.volumes {
+            return self.operate_volumes(node);
+        }
         let remain = self.machines.iter().filter(|m| !m.gone).count();
         let remain = remain.saturating_sub(self.machines.len() / 4);
         let submitted = self.operator.act(remain, &mut self.rng, &mut self.marks);
@@ -64,6 +67,7 @@ impl World {
     /// Whether what was acknowledged would survive the loss of these disks.
     pub(crate) fn can_lose(&self, lost: &[usize]) -> bool {
         self.can_lose_images(lost)
+            && self.can_lose_volumes(lost)
             && self.acked.iter().all(|(key, generation)| {
                 let mut others =
                     self.machines.iter().enumerate().filter(|(i, _)| !lost.contains(i));

@@ -13,12 +13,16 @@ use crate::operator::BAD;
 impl World {
     pub(super) fn start(&mut self, node: usize, claim: sched::Claim, addr: PodAddr) {
         let id = claim.id.clone();
-        let daemon = claim.record.daemon;
+        // A pod that only one node can run may also start in a minority.
+        let needs_majority = !claim.record.daemon && !claim.spec.is_pinned();
         if self.options.verbose {
             let (at, me, pod) = (self.now / 1000, &self.machines[node].name, claim.pod_name());
             println!("{at:>8} {me}: start {pod} ({id}) generation {}", claim.record.generation);
         }
         let Some(start) = self.machines[node].kernel.start(claim, addr) else { return };
+        if self.options.volumes && !self.claim_volumes(node, &id) {
+            return;
+        }
         self.starts += 1;
         self.note(&[b"start", &node.to_be_bytes(), id.as_bytes()]);
         let m = &self.machines[node];
@@ -28,7 +32,7 @@ impl World {
         // A stolen coordinator may offer a slot once (docs/security.md). Its messages may still be
         // in flight, or queued for a paused machine.
         let offered = self.stolen_us > 0 && self.now <= self.stolen_us + KNOWN_US;
-        if !daemon && !offered && self.in_minority(node) {
+        if needs_majority && !offered && self.in_minority(node) {
             self.violate(format!(
                 "{} is in the minority and started {id}",
                 self.machines[node].name
@@ -67,6 +71,9 @@ impl World {
     }
 
     pub(super) fn pod_up(&mut self, node: usize, claim: &str, fail: Option<bool>) {
+        if self.options.volumes && !self.mount_volumes(node, claim) {
+            return;
+        }
         let Some(pod) = self.machines[node].kernel.pods.get_mut(claim) else { return };
         if pod.stopping {
             return;
@@ -90,6 +97,9 @@ impl World {
     }
 
     pub(crate) fn tell(&mut self, node: usize, claim: String, observed: PodObservation) {
+        if self.options.volumes && self.withholds(node, &claim, &observed) {
+            return;
+        }
         let (now, wall) = (self.local_us(node), self.wall_ms(node));
         let m = &mut self.machines[node];
         let Some(n) = &mut m.node else { return };

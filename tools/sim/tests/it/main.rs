@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a failure is a failed test")]
 
 mod conflicts;
+mod named_volumes;
 mod net;
 mod scheduling;
 mod seeds;

@@ -13,13 +13,15 @@
 //! follow. Only the app's program changes restored files. Old copies of moved files are deleted
 //! eventually.
 
-mod carry;
 mod flock;
+mod mover;
 
 use rand::RngExt;
+use sim::volumes::mover::{Flock as _, order_move};
+use sim::volumes::{name, text};
 use storage::volumes::mark::{self, State};
 
-use flock::{Flock, HOUR_US, MINUTE_US, S, name};
+use flock::{Flock, HOUR_US, MINUTE_US, S};
 
 /// The default seeds; they take a few CPU seconds.
 const SEEDS: std::ops::Range<u64> = 0..40;
@@ -141,10 +143,12 @@ impl Flock {
             let victim = self.rng.random_range(0..self.machines.len());
             let victim = if self.rng.random() { from } else { victim };
             let operation = self.rng.random_range(0..OPERATIONS);
-            self.machines[victim].disk.cut_at(operation);
+            self.store(victim).disk.cut_at(operation);
         }
         if self.rng.random() {
-            self.order_move(from);
+            // The node refuses while it makes a copy.
+            let owner = self.owner.clone();
+            let _ = order_move(self, from, &owner, None);
             self.run(20 * S);
         } else {
             self.drain(from, true);
@@ -153,7 +157,7 @@ impl Flock {
         }
         self.run(20 * S);
         for machine in &self.machines {
-            machine.disk.cut_at(usize::MAX);
+            machine.store.disk.cut_at(usize::MAX);
         }
     }
 
@@ -182,8 +186,8 @@ impl Flock {
     fn copies(&self) -> Vec<OldCopy> {
         let mut copies = Vec::new();
         for (node, machine) in self.machines.iter().enumerate().filter(|(_, m)| m.up) {
-            for (path, mark) in self.places.all_retained(&machine.disk) {
-                let dump = carry::text(&machine.disk, &path.join("dump/all"));
+            for (path, mark) in self.places.all_retained(&machine.store.disk) {
+                let dump = text(&machine.store.disk, &path.join("dump/all"));
                 if let (State::Copy { .. }, Some(dump)) = (&mark.state, dump) {
                     copies.push(OldCopy { node, since_ms: mark.since_ms, dump });
                 }
@@ -196,9 +200,11 @@ impl Flock {
     fn old_copies(&self) -> Vec<String> {
         let mut on = Vec::new();
         for (node, machine) in self.machines.iter().enumerate().filter(|(_, m)| m.up) {
-            let home = mark::read(&machine.disk, &self.places.home()).ok().flatten();
+            let home = mark::read(&machine.store.disk, &self.places.home()).ok().flatten();
             let mut marks: Vec<_> = home.into_iter().collect();
-            marks.extend(self.places.all_retained(&machine.disk).into_iter().map(|(_, mark)| mark));
+            marks.extend(
+                self.places.all_retained(&machine.store.disk).into_iter().map(|(_, mark)| mark),
+            );
             if marks.iter().any(|mark| matches!(mark.state, State::MovedOn { .. })) {
                 on.push(name(node));
             }
@@ -210,19 +216,21 @@ impl Flock {
     fn restore(&mut self, copy: &OldCopy) {
         let (node, now_ms) = (copy.node, self.now_ms());
         let owner = self.owner.clone();
-        let epoch = match self.decide(node, |slots, seen| slots.moves.restore(&owner, seen)) {
+        let epoch = match self.decide(node, |slots, seen| slots.lock(&owner, "", seen)).unwrap() {
             Ok(epoch) => epoch,
             Err(reason) => return self.violate(format!("no restore: {reason}")),
         };
-        let disk = &self.machines[node].disk;
+        let disk = &self.store(node).disk;
         let kept = self.places.all_retained(disk).into_iter();
         let path =
             kept.filter(|(_, mark)| mark.since_ms == copy.since_ms).map(|(path, _)| path).next();
         let kept = path.as_ref().and_then(|path| path.file_name()?.to_str());
         match mark::restore(disk, &self.places, kept, epoch, now_ms) {
-            Ok(mark) => self.taken(node, mark),
+            Ok(mark) => self.received(node, &owner, mark),
             Err(error) => return self.violate(format!("no restore: {error}")),
         }
+        self.decide(node, |slots, _| slots.cancel(&owner)).unwrap();
+        self.publish(node);
         self.submit(false, Some((epoch, name(node))));
     }
 }

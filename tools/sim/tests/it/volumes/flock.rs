@@ -1,25 +1,24 @@
 //! Nodes with schedulers, volumes and disks, and the network between them.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use sched::spec::{EpochOverride, Spec};
-use sched::{Claim, MemberState, NodeRecord, PodObservation, Sched};
-use storage::volumes::Owner;
-use storage::volumes::mark::model::Model;
+use sched::{Claim, MemberState, Owner, PodObservation, Sched};
+use sim::volumes::mover::{self, Flock as _, Step};
+use sim::volumes::{self, AgentPod, Store, name};
 use storage::volumes::mark::{self, Mark, Places};
-use storage::volumes::slots::{self, Action, Due, Files, Moves, Order, Slots, View};
+use storage::volumes::slots;
 
-use super::{InjectedBug, KEEP, Report, carry};
+use super::{InjectedBug, KEEP, Report};
 
 pub(super) const S: u64 = 1_000_000;
 const MS: u64 = 1_000;
 pub(super) const MINUTE_US: u64 = 60 * S;
 pub(super) const HOUR_US: u64 = 60 * MINUTE_US;
-const WALL_MS: u64 = 1_800_000_000_000;
+pub(super) const WALL_MS: u64 = 1_800_000_000_000;
 const NODES: usize = 4;
 /// Operations that a journal has written back beyond the last sync, at most.
 const WRITTEN_MAX: usize = 6;
@@ -31,25 +30,18 @@ pub(super) enum Ev {
     Member { of: usize },
     Probed { of: usize },
     Pod { boot: u64, claim: String, observed: PodObservation },
-    Step { boot: u64, step: carry::Step },
+    Step { boot: u64, step: Step },
     Tick { boot: u64 },
     Boot,
 }
 
 pub(super) struct Machine {
-    pub(super) disk: Model,
+    pub(super) store: Store,
     pub(super) up: bool,
     /// It will not come back.
     pub(super) gone: bool,
-    pub(super) boots: u64,
-    sched: Sched,
-    pub(super) files: Files,
-    pub(super) moves: Moves,
-    /// Pods here, and whether they are ready.
-    pub(super) pods: BTreeMap<String, (Claim, bool)>,
-    /// The step that waits for the moving slot's pod to stop.
-    pub(super) still: Option<carry::Step>,
-    drains: bool,
+    pub(super) sched: Sched,
+    pub(super) drains: bool,
 }
 
 pub(super) struct Flock {
@@ -69,41 +61,6 @@ pub(super) struct Flock {
     verbose: bool,
 }
 
-pub(super) fn name(node: usize) -> String {
-    format!("n{node}")
-}
-
-/// The view of a node that the volume state machine gets.
-pub(super) struct NodeView<'a> {
-    sched: &'a Sched,
-    pods: &'a BTreeMap<String, (Claim, bool)>,
-    live: Vec<String>,
-    now_us: u64,
-}
-
-impl View for NodeView<'_> {
-    fn sched(&self) -> &Sched {
-        self.sched
-    }
-
-    fn now_us(&self) -> u64 {
-        self.now_us
-    }
-
-    fn now_ms(&self) -> u64 {
-        WALL_MS + self.now_us / 1000
-    }
-
-    fn is_live(&self, node: &str) -> bool {
-        self.live.iter().any(|live| live == node)
-    }
-
-    fn pod(&self, owner: &Owner) -> Option<bool> {
-        let mut pods = self.pods.values();
-        pods.find(|(claim, _)| Owner::of(&claim.record) == *owner).map(|(_, ready)| *ready)
-    }
-}
-
 fn spec() -> Spec {
     let text = format!(
         "app = \"db\"\n[[volume]]\nname = \"data\"\nkind = \"local\"\nsize = \"1Gi\"\n\
@@ -119,22 +76,17 @@ impl Flock {
     pub(super) fn new(seed: u64, broken: Option<InjectedBug>, verbose: bool) -> Self {
         let owner = Owner { namespace: "default".into(), app: "db".into(), slot: 0 };
         let machine = |node: usize| Machine {
-            disk: Model::default(),
+            store: Store::default(),
             up: false,
             gone: false,
-            boots: 0,
             sched: Sched::new(sched::Config::new(&name(node)), 0),
-            files: Files::default(),
-            moves: Moves::default(),
-            pods: BTreeMap::new(),
-            still: None,
             drains: false,
         };
         let mut flock = Self {
             now: S,
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
             machines: (0..NODES).map(machine).collect(),
-            places: owner.places(Path::new("/state")),
+            places: volumes::places(&owner),
             owner,
             broken,
             report: Report::default(),
@@ -149,16 +101,12 @@ impl Flock {
         flock
     }
 
-    pub(super) fn now_ms(&self) -> u64 {
-        WALL_MS + self.now / 1000
-    }
-
     pub(super) fn violate(&mut self, text: String) {
-        self.log(|| format!("violation: {text}"));
+        self.trace(|| format!("violation: {text}"));
         self.report.violations.push(format!("at {} s: {text}", self.now / S));
     }
 
-    pub(super) fn log(&self, text: impl FnOnce() -> String) {
+    pub(super) fn trace(&self, text: impl FnOnce() -> String) {
         if self.verbose {
             println!("{:>9} {}", self.now / 1000, text());
         }
@@ -173,19 +121,13 @@ impl Flock {
         if self.machines[node].up || self.machines[node].gone {
             return;
         }
-        let written = self.rng.random_range(0..=WRITTEN_MAX);
         let (own, now, now_ms) = (name(node), self.now, self.now_ms());
         let machine = &mut self.machines[node];
-        machine.disk = machine.disk.reboot(written, None);
-        machine.boots += 1;
         machine.up = true;
-        mark::settle(&machine.disk, &self.places, now_ms).expect("the disk has power");
-        let home = mark::read(&machine.disk, &self.places.home()).expect("marks are whole");
-        machine.files = slots::found(home.map(|mark| (self.owner.clone(), mark)));
-        machine.moves = Moves::default();
+        machine.store.recover(std::slice::from_ref(&self.owner), now_ms);
         machine.sched = Sched::new(sched::Config::new(&own), now);
-        let boot = machine.boots;
-        self.log(|| format!("{own} boots"));
+        let boot = machine.store.life;
+        self.trace(|| format!("{own} boots"));
         self.publish(node);
         self.step(node, sched::Input::Recovered);
         for other in (0..self.machines.len()).filter(|other| *other != node) {
@@ -201,57 +143,16 @@ impl Flock {
 
     /// The power of a node goes, or has gone in the middle of a file operation.
     pub(super) fn power_cut(&mut self, node: usize) {
-        self.log(|| format!("{} loses power", name(node)));
+        self.trace(|| format!("{} loses power", name(node)));
         let machine = &mut self.machines[node];
         machine.up = false;
-        machine.pods.clear();
-        machine.still = None;
+        machine.store.power_cut(self.rng.random_range(0..=WRITTEN_MAX));
         self.report.power_cuts += 1;
         for other in 0..self.machines.len() {
             self.later(2 * S, other, Ev::Member { of: node });
         }
         let after = self.rng.random_range(300 * MS..15 * S);
         self.later(after, node, Ev::Boot);
-    }
-
-    /// Whether a node still has power after its disk operations.
-    pub(super) fn has_power(&mut self, node: usize) -> bool {
-        if self.machines[node].up && self.machines[node].disk.dead() {
-            self.power_cut(node);
-        }
-        self.machines[node].up
-    }
-
-    pub(super) fn decide<R>(
-        &mut self,
-        node: usize,
-        act: impl FnOnce(&mut Slots<'_>, &NodeView<'_>) -> R,
-    ) -> R {
-        let machines = self.machines.iter().enumerate();
-        let live = machines.filter(|(_, machine)| machine.up).map(|(node, _)| name(node)).collect();
-        let Machine { files, moves, sched, pods, .. } = &mut self.machines[node];
-        let mut slots = Slots { name: &name(node), files, moves };
-        act(&mut slots, &NodeView { sched, pods, live, now_us: self.now })
-    }
-
-    /// Publishes a node's record.
-    pub(super) fn publish(&mut self, node: usize) {
-        let files = &self.machines[node].files;
-        let (old_copies, moved_to) = slots::old_copies(files);
-        let record = NodeRecord {
-            boot: self.machines[node].boots,
-            cpu_milli: 4_000,
-            memory_bytes: 4 << 30,
-            pods: 64,
-            features: sched::spec::built_in_features().into(),
-            availability: if self.machines[node].drains { sched::record::DRAIN } else { "" }.into(),
-            data: files.keys().copied().collect(),
-            epochs: files.values().map(|held| held.epoch).collect(),
-            old_copies,
-            moved_to,
-            ..NodeRecord::default()
-        };
-        self.step(node, sched::Input::SelfRecord(record));
     }
 
     /// An operator signs the app, and which files count.
@@ -277,53 +178,11 @@ impl Flock {
     }
 
     pub(super) fn drain(&mut self, node: usize, on: bool) {
-        self.log(|| format!("{} drains: {on}", name(node)));
+        self.trace(|| format!("{} drains: {on}", name(node)));
         self.machines[node].drains = on;
         if self.machines[node].up {
             self.step(node, sched::Input::Drain(on));
             self.publish(node);
-        }
-    }
-
-    /// An operator, or a drain, wants the files elsewhere.
-    pub(super) fn order_move(&mut self, node: usize) {
-        let owner = self.owner.clone();
-        match self.decide(node, |slots, seen| slots.order_move(&owner, None, seen)) {
-            Ok(to) => self.order(node, Order { owner, what: Action::Move { to } }),
-            Err(reason) => {
-                self.log(|| format!("no move: {reason}"));
-                self.decide(node, |slots, seen| {
-                    slots.defer_move(&owner, reason.to_string(), seen.now_us)
-                });
-            }
-        }
-    }
-
-    fn order(&mut self, node: usize, order: Order) {
-        self.log(|| format!("{}: {:?}", name(node), order.what));
-        let boot = self.machines[node].boots;
-        self.later(10 * MS, node, Ev::Step { boot, step: carry::Step::Begin(order.what) });
-    }
-
-    fn tick(&mut self, node: usize) {
-        let drains = self.machines[node].drains;
-        let owner = self.owner.clone();
-        for due in self.decide(node, |slots, seen| slots.tick(drains, seen)) {
-            match due {
-                Due::Order(order) => self.order(node, order),
-                Due::Move(_) => self.order_move(node),
-                Due::Copy(_, copy) => {
-                    let ordered = self.decide(node, |slots, _| slots.order_copy(&owner, &copy.to));
-                    match ordered {
-                        Ok(()) => self
-                            .order(node, Order { owner: owner.clone(), what: Action::Copy(copy) }),
-                        Err(reason) => {
-                            self.violate(format!("a copy is due that cannot be: {reason}"))
-                        }
-                    }
-                }
-                Due::NoCopyTarget { error, .. } => self.log(|| format!("no copy: {error}")),
-            }
         }
     }
 
@@ -357,8 +216,9 @@ impl Flock {
                 sched::Output::Stop { claim, .. } => {
                     self.tell_pod(50 * MS, node, claim, PodObservation::Gone);
                 }
-                sched::Output::ProbeTiebreaker => {}
-                sched::Output::Event(event) => self.log(|| format!("{own}: {event:?}")),
+                // No named volume is created here.
+                sched::Output::ProbeTiebreaker | sched::Output::SyncLog { .. } => {}
+                sched::Output::Event(event) => self.trace(|| format!("{own}: {event:?}")),
             }
         }
     }
@@ -371,14 +231,17 @@ impl Flock {
     }
 
     fn tell_pod(&mut self, after_us: u64, node: usize, claim: String, observed: PodObservation) {
-        let boot = self.machines[node].boots;
+        let boot = self.machines[node].store.life;
         self.later(after_us, node, Ev::Pod { boot, claim, observed });
     }
 
     /// A pod starts; its program makes a database where there is none.
     fn start(&mut self, node: usize, claim: Claim) {
         let id = claim.id.clone();
-        let epoch = match self.decide(node, |slots, _| slots.files_for(&claim)) {
+        let Ok(epoch) = self.decide(node, |slots, seen| slots.files_for(&claim, seen)) else {
+            return;
+        };
+        let epoch = match epoch {
             Ok(epoch) => epoch,
             Err(reason) => {
                 let observed =
@@ -387,15 +250,15 @@ impl Flock {
             }
         };
         self.publish(node);
-        let disk = &self.machines[node].disk;
+        let disk = &self.machines[node].store.disk;
         let new = Mark { epoch, ..Mark::default() };
         let begun = mark::begin(disk, &self.places, new, self.now_ms());
         let database = self.places.home().join("data/db");
         if let Ok(None) = begun
-            && carry::text(disk, &database).is_none()
+            && volumes::text(disk, &database).is_none()
         {
             // A write fails without power; that is detected below.
-            let _ = carry::write(disk, &database, "EMPTY");
+            let _ = volumes::write(disk, &database, "EMPTY");
         }
         if !self.has_power(node) {
             return;
@@ -404,11 +267,12 @@ impl Flock {
             let reason = slots::SlotError::moved(&self.owner, &to).to_string();
             return self.tell_pod(MS, node, id, PodObservation::Failed { reason, retryable: true });
         }
-        let writers = self.machines.iter().filter(|machine| !machine.pods.is_empty()).count();
+        let writers = self.machines.iter().filter(|machine| !machine.store.pods.is_empty()).count();
         if writers > 0 {
             self.violate(format!("{} starts it while it runs elsewhere", name(node)));
         }
-        self.machines[node].pods.insert(id.clone(), (claim, false));
+        let pod = AgentPod { record: claim.record, is_ready: false };
+        self.store_mut(node).pods.insert(id.clone(), pod);
         let observed = PodObservation::Running { ip: "100.64.0.9".into(), ready: true };
         self.tell_pod(100 * MS, node, id, observed);
     }
@@ -417,18 +281,18 @@ impl Flock {
     pub(super) fn write_database(&mut self, text: &str) {
         let Some(node) = self.home(MINUTE_US) else { return };
         let path = self.places.home().join("data/db");
-        carry::write(&self.machines[node].disk, &path, text).expect("the disk has power");
+        volumes::write(&self.machines[node].store.disk, &path, text).expect("the disk has power");
     }
 
     pub(super) fn read(&self, node: usize, path: &str) -> Option<String> {
-        carry::text(&self.machines[node].disk, &self.places.home().join(path))
+        volumes::text(&self.machines[node].store.disk, &self.places.home().join(path))
     }
 
     /// The node on which the slot is ready, once it is.
     pub(super) fn home(&mut self, within_us: u64) -> Option<usize> {
         let end = self.now + within_us;
         loop {
-            let ready = |machine: &Machine| machine.pods.values().any(|(_, ready)| *ready);
+            let ready = |machine: &Machine| machine.store.pods.values().any(|pod| pod.is_ready);
             let home = self.machines.iter().position(ready);
             if home.is_some() || self.now >= end {
                 return home;
@@ -464,7 +328,7 @@ impl Flock {
     }
 
     fn handle(&mut self, node: usize, ev: Ev) {
-        let boots = self.machines[node].boots;
+        let boots = self.machines[node].store.life;
         if let Ev::Boot = ev {
             return self.boot(node);
         }
@@ -488,9 +352,12 @@ impl Flock {
                 self.step(node, sched::Input::Unreachable { name: &name(of) });
             }
             Ev::Pod { boot, claim, observed } if boot == boots => self.pod(node, &claim, observed),
-            Ev::Step { boot, step } if boot == boots => self.carry(node, step),
+            Ev::Step { boot, step } if boot == boots => mover::step(self, node, step),
             Ev::Tick { boot } if boot == boots => {
-                self.tick(node);
+                let drains = self.machines[node].drains;
+                if let Err(error) = mover::tick(self, node, drains) {
+                    self.violate(format!("a copy is due that cannot be: {error}"));
+                }
                 self.later(S, node, Ev::Tick { boot });
             }
             _ => {}
@@ -498,30 +365,10 @@ impl Flock {
     }
 
     fn pod(&mut self, node: usize, claim: &str, observed: PodObservation) {
-        match &observed {
-            PodObservation::Running { ready, .. } => {
-                match self.machines[node].pods.get_mut(claim) {
-                    Some(pod) => pod.1 = *ready,
-                    None => return,
-                }
-            }
-            _ => {
-                if let Some((claim, _)) = self.machines[node].pods.remove(claim)
-                    && let Some(order) = self
-                        .decide(node, |slots, seen| slots.ended_as_duplicate(&claim.record, seen))
-                {
-                    self.publish(node);
-                    self.order(node, order);
-                }
-            }
-        }
-        if observed == PodObservation::Gone && self.machines[node].moves.pod_ended(claim).is_some()
-        {
-            // A moving slot is released only once its files have arrived.
-            if let Some(step) = self.machines[node].still.take() {
-                let boot = self.machines[node].boots;
-                self.later(MS, node, Ev::Step { boot, step });
-            }
+        if let PodObservation::Running { ready, .. } = &observed {
+            let Some(pod) = self.store_mut(node).pods.get_mut(claim) else { return };
+            pod.is_ready = *ready;
+        } else if mover::pod_ended(self, node, claim) {
             return;
         }
         self.step(node, sched::Input::Pod { claim, observed });
