@@ -16,6 +16,7 @@ mod quota;
 mod reference;
 mod scan;
 pub(crate) mod spellings;
+mod volumes;
 
 use std::path::PathBuf;
 
@@ -32,6 +33,7 @@ pub use nodes::*;
 pub use objects::*;
 pub use quota::*;
 pub use scan::{Gate, SbomFormat, Scan};
+pub use volumes::*;
 
 use crate::output::Format;
 
@@ -280,12 +282,13 @@ pub enum Command {
     },
     /// Cordon a node and move its pods to other nodes
     ///
-    /// Each app's disruption budget is respected. Daemons keep running.
+    /// Each app's disruption budget is respected. Daemons keep running. Volumes move along, and
+    /// apps that share a named volume move together.
     Drain(Drain),
     /// Move a few replicas to spread apps and even out the load
     ///
     /// Shows the moves and asks first. Each replacement is ready before its pod stops, as far as
-    /// the app's `[update]` allows. Replicas with local volumes stay: see `quelea volume move`.
+    /// the app's `[update]` allows. Replicas with volumes stay: see `quelea volume move`.
     Rebalance(Rebalance),
     /// Drain a node and reboot it
     Reboot(Power),
@@ -370,7 +373,7 @@ pub enum Command {
     },
     /// Back up the flock's specs, secrets, keys and images
     ///
-    /// Repeated backups to the same directory are incremental. Volumes are not included: see
+    /// Repeated backups to the same directory are incremental. Data in volumes is not included: see
     /// `quelea volume copy`.
     Backup {
         /// Backup directory; it contains the flock's keys, so keep it as safe as the bundle

@@ -124,7 +124,10 @@ impl<'a> Matcher<'a> {
         if let Some(list) = document.get("vulns").unwrap_or(document).as_array() {
             return list.iter().try_for_each(|advisory| self.add(advisory));
         }
-        let id = document["id"].as_str().context("an advisory has no `id`")?;
+        let id = document["id"].as_str().context(
+            "an advisory in the OSV vulnerability data has \
+            no `id`",
+        )?;
         self.advisories += usize::from(document["affected"].is_array());
         for affected in
             items(&document["affected"]).iter().filter(|_| document["withdrawn"].is_null())

@@ -41,6 +41,10 @@ pub struct Apps {
     /// Options for Compose files
     #[command(flatten)]
     pub translation: ComposeOptions,
+    /// If several local volumes could become the named VOLUME, take the files of this replica; the
+    /// others are not deleted (repeatable)
+    #[arg(long, value_name = "VOLUME=APP.SLOT")]
+    pub keep: Vec<String>,
     /// When to resolve image tags at their registry
     #[arg(long, value_enum, env = "QUELEA_PULL", default_value_t = Pull::Missing)]
     pub pull: Pull,

@@ -1,4 +1,4 @@
-//! Arguments of the commands for operators, secrets, configs, registries, volumes and images.
+//! Arguments of the commands for operators, secrets, configs, registries and images.
 
 use std::path::PathBuf;
 
@@ -177,76 +177,6 @@ pub enum Net {
         from: String,
         /// Destination, in the same form
         to: String,
-    },
-}
-
-/// `quelea volume`.
-#[derive(Subcommand, Debug)]
-pub enum VolumeAction {
-    /// List volumes and their nodes
-    Ls,
-    /// Delete the volumes of a deleted app or of a removed replica
-    ///
-    /// They can be restored until the spec's `retain` period ends (default: one week).
-    Rm {
-        /// App or replica, as [NAMESPACE/]APP[.SLOT]
-        name: String,
-        /// Delete permanently, including volumes that were deleted earlier
-        #[arg(long)]
-        now: bool,
-    },
-    /// Move a replica and its volumes to another node
-    Move {
-        /// Replica, as [NAMESPACE/]APP.SLOT
-        name: String,
-        /// Destination node [default: chosen by the scheduler]
-        #[arg(long, value_name = "NODE")]
-        to: Option<String>,
-        /// Do not wait for the move to finish
-        #[arg(long)]
-        detach: bool,
-    },
-    /// Make a consistent copy of a replica's volumes
-    ///
-    /// The replica must be stopped, or its disk must support snapshots (btrfs, XFS), or a command
-    /// must first write a dump to the copied volume.
-    ///
-    /// Example: quelea volume copy db.0 --to n3 --volume dump -- pg_dumpall -f /dump/all.sql
-    Copy {
-        /// Replica, as [NAMESPACE/]APP.SLOT
-        name: String,
-        /// A node, which keeps the last three copies; site:NAME or site:NAME/NODE for a node of
-        /// another site; or a granted host directory on the replica's node
-        #[arg(long, value_name = "DESTINATION")]
-        to: String,
-        /// Copy only this volume
-        #[arg(long, value_name = "NAME")]
-        volume: Option<String>,
-        /// Command to run in the replica first; nothing is copied if it fails
-        #[arg(last = true, requires = "volume")]
-        command: Vec<String>,
-    },
-    /// Restore a replica's volumes from a copy, or from deleted or replaced data
-    Restore {
-        /// Replica, as [NAMESPACE/]APP.SLOT
-        name: String,
-        /// Node that has the data
-        #[arg(long, value_name = "NODE")]
-        from: String,
-        /// Number of the copy, from `quelea volume ls` [default: the most recently written]
-        #[arg(long, value_name = "NUMBER")]
-        kept: Option<String>,
-        /// Restore from this granted host directory on that node
-        #[arg(long, value_name = "DIRECTORY", conflicts_with = "kept")]
-        path: Option<String>,
-        /// Refuse a copy older than this (24h)
-        #[arg(long, value_name = "TIME")]
-        max_age: Option<String>,
-    },
-    /// Give up the volumes of a replica whose node is lost; the replica starts with new volumes
-    Abandon {
-        /// Replica, as [NAMESPACE/]APP.SLOT
-        name: String,
     },
 }
 

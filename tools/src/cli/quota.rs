@@ -32,7 +32,7 @@ pub struct Limits {
     /// Memory, such as 16Gi; every container then needs a `memory` limit
     #[arg(long, value_name = "SIZE")]
     pub memory: Option<String>,
-    /// Disk space of local volumes and containers' `disk`; every local volume then needs a `size`
+    /// Disk space of volumes and containers' `disk`; every persistent volume then needs a `size`
     #[arg(long, value_name = "SIZE")]
     pub disk: Option<String>,
     /// Number of pods

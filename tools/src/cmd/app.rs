@@ -78,6 +78,9 @@ pub(super) async fn rm(context: &Context, format: Format, args: &cli::Rm) -> Res
     };
     let timeout = (!args.detach).then_some(Duration::from_secs(args.timeout));
     let removed = remove(context, &selection, timeout).await?;
+    for volume in &removed.kept_volumes {
+        context.note(format!("volume {volume} is kept; `quelea volume rm {volume}` deletes it"));
+    }
     match format {
         Format::Json => output::json(&removed),
         Format::Name | Format::Table | Format::Wide => {

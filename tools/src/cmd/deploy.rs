@@ -57,6 +57,7 @@ impl From<&cli::Apps> for Input {
             pull: apps.pull.into(),
             gate: (&apps.gate).into(),
             site: apps.at_site.clone(),
+            keep: apps.keep.clone(),
         }
     }
 }
@@ -64,7 +65,7 @@ impl From<&cli::Apps> for Input {
 impl From<&cli::ComposeOptions> for ComposeOptions {
     fn from(options: &cli::ComposeOptions) -> Self {
         let cli::ComposeOptions { project, profile, env_file, force } = options.clone();
-        Self { project, profile, env_file, force }
+        Self { project, profile, env_file, force, ..Self::default() }
     }
 }
 

@@ -68,7 +68,7 @@ pub(super) async fn why(context: &Context, format: Format, app: &str) -> Result<
         return output::json(&why);
     }
     println!("{}", why.text.trim_end());
-    for copy in volumes::copies_for(context, &why).await {
+    for copy in volumes::lost::copies_for(context, &why).await {
         println!("{copy}");
     }
     Ok(())

@@ -204,7 +204,10 @@ fn print_labels(format: Format, name: &str, labels: &Labels) -> Result<()> {
     let pairs: Vec<String> = labels.iter().map(|(k, v)| format!("{k}={v}")).collect();
     let message = match pairs.as_slice() {
         [] => format!("node {name} has no labels set by operators"),
-        pairs => format!("labels: node {name} has {} from operators", pairs.join(", ")),
+        pairs => format!(
+            "labels: node {name} has {} from operators (set with `quelea label`)",
+            pairs.join(", ")
+        ),
     };
     print_result(format, name, &message, labels)
 }

@@ -29,7 +29,10 @@ async fn token(context: &Context, format: Format) -> Result<()> {
         return output::json(&json!({ "name": name, "token": token }));
     }
     println!("{token}");
-    eprintln!("at each other site, run `quelea site join TOKEN` with this token of {name}");
+    eprintln!(
+        "this is the token of site {name}; to link the sites, run `quelea site join TOKEN` \
+        with it at each other site"
+    );
     Ok(())
 }
 
@@ -40,7 +43,8 @@ async fn join(context: &Context, format: Format, tokens: &[String]) -> Result<()
     }
     for name in names {
         eprintln!(
-            "joined {name}; the link comes up once {name} has joined {own} too: see `quelea sites`"
+            "joined {name}; the link between the sites comes up once {name} has run \
+             `quelea site join` with the token of {own}: see `quelea sites`"
         );
     }
     Ok(())

@@ -30,6 +30,8 @@ use identity::wall_ms;
 use imagefs::{BlobRef, ImageRecord};
 use manifest::Manifest;
 use records::{Key, Keyring, OPERATOR_KINDS, Signatures, Submission};
+use sched::Owner;
+use sched::volume::VolumeRecord;
 use serde::Serialize;
 
 use crate::ops::context::Context;
@@ -94,7 +96,8 @@ impl Backup {
         records.retain(|record| Key::parse(&record.key).is_some());
         if records.len() < all {
             reporter.note(&format!(
-                "{} of {all} records need a newer version of quelea and are skipped: restore them with quelea {}, which made the backup",
+                "{} of {all} records (apps, secrets, settings) in the backup need a newer version \
+                 of quelea and are skipped: restore them with quelea {}, which made the backup",
                 all - records.len(),
                 manifest.quelea
             ));
@@ -106,7 +109,8 @@ impl Backup {
         }
         if let Some(bad) = records.iter().find(|record| !trust.admits(record)) {
             bail!(
-                "{}: the record {} has no valid signature, so the backup was altered",
+                "{}: the record {} has no valid signature, so the backup was altered: use another \
+                 copy",
                 path.display(),
                 bad.key
             );
@@ -142,12 +146,24 @@ pub(super) fn images(records: &[Record]) -> Result<BTreeMap<String, ImageRecord>
     Ok(images)
 }
 
+/// Returns the named volumes among the records, without deleted ones.
+pub(super) fn named_volumes(records: &[Record]) -> Vec<(Owner, VolumeRecord)> {
+    let read = |record: &Record| {
+        let Key::Volume(namespace, name) = Key::parse(&record.key)? else { return None };
+        let volume = VolumeRecord::decode(record.body.as_deref()?).ok()?;
+        (!volume.deleted).then(|| (Owner::named(namespace, name), volume))
+    };
+    records.iter().filter_map(read).collect()
+}
+
 /// The result of `quelea backup`.
 #[derive(Debug, Default, Serialize)]
 pub struct Summary {
     pub apps: usize,
     pub sealed: usize,
     pub images: usize,
+    /// Named volumes. The backup has their settings, but not their files.
+    pub volumes: usize,
     pub fetched_bytes: u64,
     /// Incomplete images, each with the reason.
     pub missing: Vec<String>,
@@ -161,7 +177,11 @@ pub async fn backup(context: &Context, dir: &Path) -> Result<Summary> {
     let backup = Backup::at(dir);
     let mut records = Vec::new();
     for kind in OPERATOR_KINDS {
-        let mut found = context.all_records(kind).await?;
+        let mut found = match context.all_records(kind).await {
+            // An older node has no named volumes, and rejects their kind.
+            Err(error) if *kind == "v/" && is_invalid_request(&error) => continue,
+            found => found?,
+        };
         // A new flock needs no tombstones, except that revoked keys must stay revoked.
         found.retain(|record| *kind == "k/" || !record.is_tombstone());
         records.extend(found);
@@ -172,6 +192,7 @@ pub async fn backup(context: &Context, dir: &Path) -> Result<Summary> {
         apps: count("s/"),
         sealed: count("x/"),
         images: wanted.len(),
+        volumes: named_volumes(&records).len(),
         ..Summary::default()
     };
     bundle.copy_for_backup(&backup.flock())?;
@@ -204,6 +225,11 @@ pub async fn backup(context: &Context, dir: &Path) -> Result<Summary> {
     replace(&dir.join("records"), lines.as_bytes())?;
     remove_others(&blobs, wanted.values())?;
     Ok(summary)
+}
+
+fn is_invalid_request(error: &anyhow::Error) -> bool {
+    let code = client::ErrorCode::InvalidRequest;
+    matches!(error.downcast_ref(), Some(client::Error::Refused { code: own, .. }) if *own == code)
 }
 
 /// The lines of [`COMPLETED`] or [`UNDONE`].

@@ -106,6 +106,13 @@ impl Context {
         ))
     }
 
+    /// The same operator, connected to another node.
+    #[must_use]
+    pub fn at(&self, endpoint: Endpoint) -> Self {
+        let (reporter, bundle) = (self.reporter.clone(), self.bundle.clone());
+        Self { endpoint, detailed_exitcode: self.detailed_exitcode, reporter, bundle }
+    }
+
     /// Passes a note or warning to the reporter.
     pub fn note(&self, text: impl Display) {
         self.reporter.note(&text.to_string());

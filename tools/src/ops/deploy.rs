@@ -6,6 +6,7 @@ pub mod plan;
 pub mod reach;
 mod resolve;
 pub mod together;
+pub mod volumes;
 mod zone;
 
 use std::path::Path;
@@ -15,18 +16,24 @@ use records::Submission;
 use sched::spec::Kind;
 
 use self::resolve::resolve;
+use self::volumes::VolumePlan;
+use self::volumes::inventory::Inventory;
 use crate::ops::app::deployment::{Deployment, newest};
 use crate::ops::app::outcome::{End, Outcome};
-use crate::ops::app::submit::submit;
+use crate::ops::app::submit::submit_with;
 use crate::ops::app::wait::{WaitOptions, wait};
 use crate::ops::context::Context;
-use crate::ops::specs::{self, Input, Source, from_image, sites};
+use crate::ops::report::Silent;
+use crate::ops::specs::foreign::{self, ComposeOptions};
+use crate::ops::specs::{self, Change, Input, Source, from_image, sites};
 
 /// Deploys one image or spec. [`together::run`] deploys several.
 pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Result<Outcome> {
-    let Source { document, spec, .. } = one(context, args).await?;
-    constraints::warn_unmet(context, &[&spec]).await?;
-    let submission = resolve(context, args, document, &spec).await;
+    let (change, mut volumes) = load(context, args).await?;
+    volumes.check()?;
+    let source = change.sources.first().context("internal error: there is no spec to deploy")?;
+    constraints::warn_unmet(context, &[&source.spec]).await?;
+    let submission = resolve(context, args, source).await;
     let submission = match from_image::is_spec(&args.what) {
         true => submission?,
         false => submission.with_context(|| {
@@ -34,22 +41,49 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
             format!("{image} is not a file, and cannot be run as an image")
         })?,
     };
-    let ours = submit(context, rerun_if_failed(context, submission).await?).await?;
+    let submission = rerun_if_failed(context, submission).await?;
+    let submissions = std::slice::from_ref(&submission);
+    volumes.place(context, volumes::planned_apps(submissions)).await?;
+    volumes.apply(context, submissions, options.timeout).await?;
+    let may_fall_back = volumes.allows_fallback(&submission);
+    let ours = submit_with(context, submission, may_fall_back).await?;
     let outcome = wait(context, &ours, options).await?;
     if outcome.outcome == End::Served {
-        reach::report(context, &spec).await;
+        reach::report(context, &source.spec).await;
     }
     Ok(outcome)
 }
 
-/// Returns the specs named on the command line, or the one generated for an image.
-async fn sources(context: &Context, args: &Input) -> Result<Vec<Source>> {
-    let all = args.all();
-    if specs::are_several(&all) {
-        from_image::reject_image_options(args)?;
-        return specs::planned(args, context.reporter());
+/// Returns the specs named on the command line, or the one generated for an image, and the plan for
+/// their volumes. It changes nothing.
+async fn load(context: &Context, args: &Input) -> Result<(Change, VolumePlan)> {
+    let (change, inventory) = match specs::are_several(&args.all()) {
+        true => several(context, args).await?,
+        false => {
+            let change = Change { sources: vec![one(context, args).await?], stack: None };
+            let inventory = Inventory::read(context, &change).await?;
+            (change, inventory)
+        }
+    };
+    let volumes = VolumePlan::new(context, args, &change, inventory).await?;
+    Ok((change, volumes))
+}
+
+/// How a Compose file is converted depends on the flock's volumes, and which of those matter on the
+/// file. So a draft, for an empty flock, comes first.
+async fn several(context: &Context, args: &Input) -> Result<(Change, Inventory)> {
+    let (what, reporter) = (args.all(), context.reporter());
+    let lenient = ComposeOptions { force: vec!["all".into()], ..args.compose.clone() };
+    let draft = specs::change(&what, &lenient, &Silent)
+        // Once more, to report the details.
+        .or_else(|_| specs::change(&what, &args.compose, reporter))?;
+    let inventory = Inventory::read(context, &draft).await?;
+    let options = ComposeOptions { flock: inventory.for_converter(), ..args.compose.clone() };
+    let change = specs::change(&what, &options, reporter)?;
+    if let Some(stack) = &change.stack {
+        foreign::report_notes(stack, reporter);
     }
-    Ok(vec![one(context, args).await?])
+    Ok((change, inventory))
 }
 
 async fn one(context: &Context, args: &Input) -> Result<Source> {
@@ -68,7 +102,7 @@ async fn one(context: &Context, args: &Input) -> Result<Source> {
             )),
             None => error,
         })?;
-        return Ok(Source { name, document, spec, is_stale: false });
+        return Ok(Source::new(name, document, spec));
     }
     let document = from_image::spec(args)?;
     let spec = parse(&document)?;
@@ -76,7 +110,7 @@ async fn one(context: &Context, args: &Input) -> Result<Source> {
         let app = format!("{}/{}", spec.namespace, spec.app);
         from_image::check_replacement(args, &app, &now.document)?;
     }
-    Ok(Source { name, document, spec, is_stale: false })
+    Ok(Source::new(name, document, spec))
 }
 
 /// Handles an unchanged app whose pods have ended: it runs again if it failed, but not if it

@@ -141,7 +141,8 @@ fn name_record(context: &Context, image: &ImageRecord) -> Vec<u8> {
         return body;
     }
     context.note(format!(
-        "the image {} has too many platforms, so only {} is kept under this name; specs that use the full name (HOST/NAME) get all of them",
+        "the image {} has too many platforms to store under this name, so only {} is kept; to get \
+         all platforms, name the image with its registry (HOST/NAME) in the spec",
         image.reference, image.platform
     ));
     let mut alone = image.clone();

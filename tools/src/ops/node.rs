@@ -88,7 +88,7 @@ pub async fn set_wish(context: &Context, name: &str, wish: &str) -> Result<Avail
     call(context, name, Method::PUT, &routes::availability(), &wish).await
 }
 
-/// Drains a node and waits until only daemons are left.
+/// Drains a node and waits until only daemons are left, and its named volumes have moved.
 ///
 /// # Errors
 /// Pods remain after the timeout.
@@ -98,11 +98,11 @@ pub async fn drain(context: &Context, target: &str, timeout_s: u64) -> Result<Av
     let mut reported_why = false;
     loop {
         let left = left_on(context, target).await?;
-        if left.is_empty() {
+        let late = start.elapsed() > Duration::from_secs(timeout_s);
+        if left.is_empty() && have_volumes_left(context, target, late).await? {
             return Ok(answer);
         }
-        let late = start.elapsed() > Duration::from_secs(timeout_s);
-        if !reported_why && (late || start.elapsed() > WHY_AFTER) {
+        if !reported_why && !left.is_empty() && (late || start.elapsed() > WHY_AFTER) {
             reported_why = true;
             let apps: BTreeSet<_> = left.iter().map(|p| (&p.namespace, &p.app)).collect();
             for (namespace, app) in apps {
@@ -121,6 +121,25 @@ pub async fn drain(context: &Context, target: &str, timeout_s: u64) -> Result<Av
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Whether the named volumes of a drained node are elsewhere, or cannot move. Those without a pod
+/// hold nothing else up.
+async fn have_volumes_left(context: &Context, node: &str, late: bool) -> Result<bool> {
+    let left = volumes::transfer::left_on(context, node).await?;
+    if let Some((volume, _)) = left.iter().find(|(_, fault)| fault.is_none()) {
+        if late {
+            bail!(
+                "node {node} still has volume {volume}; the drain continues. `quelea volume ls` \
+                 shows the progress, and `quelea uncordon {node}` cancels the drain"
+            );
+        }
+        return Ok(false);
+    }
+    for (volume, fault) in left {
+        context.note(format!("volume {volume} stays on {node}: {}", fault.unwrap_or_default()));
+    }
+    Ok(true)
 }
 
 /// Returns the pods on a node that a drain must move: all except daemons.
@@ -257,7 +276,7 @@ pub async fn label(context: &Context, name: &str, changes: &[String]) -> Result<
 pub async fn revoke(context: &Context, name: &str) -> Result<()> {
     let bundle = context.bundle()?;
     let secrets = values::readable_by(context, name).await?;
-    volumes::keep_waiting(context, name).await?;
+    volumes::lost::keep_waiting(context, name).await?;
     let record = bundle.certify(Key::NodeKey(name), None)?;
     context.submit(&record).await?;
     // A later machine with this name must not inherit the labels.

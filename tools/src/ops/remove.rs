@@ -123,14 +123,14 @@ async fn leave(context: &Context, name: &str, args: &Options) -> Result<()> {
     let volumes: Vec<Volume> = endpoint.get(&routes::volumes()).await.unwrap_or_default();
     let volumes: BTreeSet<String> = volumes
         .iter()
-        .filter(|volume| volume.live)
-        .map(|volume| format!("{}/{}.{}", volume.namespace, volume.app, volume.slot))
+        .filter(|volume| volume.live && !volume.volumes.is_empty())
+        .map(super::volumes::name)
         .collect();
     let volumes: Vec<String> = volumes.into_iter().collect();
     match (volumes.as_slice(), args.purge, args.force) {
         ([], ..) => {}
         (volumes, true, false) => bail!(
-            "these replicas have volumes only on node {name}, and --purge would delete them: {}; move them with `quelea volume move`, or give --force as well; `quelea uncordon {name}` ends the drain",
+            "these volumes are only on node {name}, and --purge would delete them: {}; move them with `quelea volume move`, or give --force as well; `quelea uncordon {name}` ends the drain",
             volumes.join(", ")
         ),
         (volumes, true, true) => {

@@ -1,6 +1,7 @@
 //! Rebuilds a flock on new machines from a backup, in two steps.
 
 mod apps;
+mod volumes;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -14,6 +15,7 @@ use client::types::App;
 use gossip::Record;
 use imagefs::{BlobRef, ImageRecord};
 use records::{OPERATOR_KINDS, Submission};
+use sched::Spec;
 use serde::Serialize;
 
 use self::apps::Apps;
@@ -44,6 +46,8 @@ pub struct Summary {
     /// Records that the flock already had, in the same or a newer version.
     pub had: usize,
     pub images: usize,
+    /// The named volumes that were created empty, as `[NAMESPACE/]NAME`.
+    pub new_volumes: Vec<String>,
 }
 
 /// The second step: restores everything else to the running flock. Without a `timeout` it does not
@@ -75,13 +79,28 @@ pub async fn restore(context: &Context, dir: &Path, timeout: Option<Duration>) -
         })?;
         summary.images += 1;
     }
+    let mut failures = Vec::new();
     for kind in kinds() {
+        if kind == "s/" {
+            failures = volumes::restore(context, &records, &apps, &mut summary).await?;
+        }
         restore_kind(context, kind, &records, &apps, &mut summary).await?;
         if kind == "x/" {
             seal_for_new_machines(context).await?;
         }
     }
-    context.note(format!("{} records and {} images are restored", summary.records, summary.images));
+    context.note(format!(
+        "{} records (apps, secrets, settings) and {} images are \
+        restored",
+        summary.records, summary.images
+    ));
+    if !failures.is_empty() {
+        bail!(
+            "{}\nthe apps that mount these volumes wait; everything else is restored. Run the \
+             restore again to continue",
+            failures.join("\n")
+        );
+    }
     if let Some(timeout) = timeout {
         all_ready(context, &apps, timeout).await?;
     }
@@ -89,8 +108,9 @@ pub async fn restore(context: &Context, dir: &Path, timeout: Option<Duration>) -
 }
 
 /// Returns the record kinds to restore after the keys. Specs come last, after their dependencies.
+/// The record of a volume refers to data of the old flock, so [`volumes`] signs a new one.
 fn kinds() -> impl Iterator<Item = &'static str> {
-    let needed = OPERATOR_KINDS.iter().copied().filter(|kind| !matches!(*kind, "k/" | "s/"));
+    let needed = OPERATOR_KINDS.iter().copied().filter(|kind| !matches!(*kind, "k/" | "v/" | "s/"));
     needed.chain(["s/"])
 }
 
@@ -139,6 +159,13 @@ async fn restore_kind(
         summary.records += 1;
         if let Some(app) = app.filter(|app| !app.note.is_empty()) {
             context.note(&app.note);
+        }
+        let spec = app.and_then(|app| app.submission.spec().ok());
+        if let Some(Spec { namespace, app, .. }) = spec.filter(Spec::has_data) {
+            context.note(format!(
+                "the backup has no files of the local volumes of {namespace}/{app}; `quelea volume \
+                 restore {namespace}/{app}.SLOT` brings back a copy"
+            ));
         }
     }
     Ok(())
@@ -274,7 +301,9 @@ mod tests {
         let summary: Vec<&str> = kinds().collect();
         assert_eq!(summary.last(), Some(&"s/"));
         assert!(
-            OPERATOR_KINDS.iter().all(|kind| *kind == "k/" || summary.contains(kind)),
+            OPERATOR_KINDS
+                .iter()
+                .all(|kind| matches!(*kind, "k/" | "v/") || summary.contains(kind)),
             "{summary:?}"
         );
     }

@@ -143,7 +143,11 @@ pub async fn join(context: &Context, tokens: &[String]) -> Result<(String, Vec<S
 fn add(settings: &mut SiteSettings, own_authority: [u8; 32], mut peer: PeerSite) -> Result<()> {
     let name = peer.name.clone();
     check_name(&name)?;
-    ensure!(peer.authority != own_authority, "this is {name}'s own token: use the other site's");
+    ensure!(
+        peer.authority != own_authority,
+        "this is {name}'s own token: pass the one that \
+        `quelea site token` prints at the other site"
+    );
     ensure!(
         name != settings.name,
         "both sites are named {name}: rename one with `quelea site init NAME`"
@@ -154,7 +158,8 @@ fn add(settings: &mut SiteSettings, own_authority: [u8; 32], mut peer: PeerSite)
             "another flock has already joined as {name}: rename the new one, or replace the old one after `quelea site leave {name}`"
         ),
         Some(site) if site.name != name => bail!(
-            "that flock has already joined as {0}: run `quelea site leave {0}` first",
+            "the token's flock has already joined as {0}: to link it under its new site name, run \
+             `quelea site leave {0}` first",
             site.name
         ),
         Some(site) => {

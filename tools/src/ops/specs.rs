@@ -28,6 +28,10 @@ use crate::ops::report::Reporter;
 /// The number of skipped files listed for a directory.
 const OTHERS_MAX: usize = 8;
 
+/// The [`Source::project`] of a spec whose file says nothing about other apps: a spec file, or
+/// standard input.
+pub const NO_PROJECT: &str = "-";
+
 /// What to deploy or plan.
 #[derive(Clone, Debug, Default)]
 pub struct Input {
@@ -43,6 +47,8 @@ pub struct Input {
     pub gate: Gate,
     /// The site to deploy to, for a spec with `sites`.
     pub site: Option<String>,
+    /// The local volumes that named ones adopt, each as `VOLUME=APP.SLOT`.
+    pub keep: Vec<String>,
 }
 
 impl Input {
@@ -61,9 +67,21 @@ pub struct Source {
     pub spec: Spec,
     /// Whether a secret or config that the app reads only at start has changed.
     pub is_stale: bool,
+    /// Whether it comes from a Compose or Kubernetes file.
+    pub is_converted: bool,
+    /// Identifies its file within the namespace, so that a later deployment finds the apps that
+    /// have left the file. Only apps with volumes record it.
+    pub project: String,
 }
 
 impl Source {
+    /// A spec that was written as one.
+    #[must_use]
+    pub fn new(name: String, document: String, spec: Spec) -> Self {
+        let project = NO_PROJECT.to_owned();
+        Self { name, document, spec, is_stale: false, is_converted: false, project }
+    }
+
     /// `NAMESPACE/APP`.
     pub fn app(&self) -> String {
         format!("{}/{}", self.spec.namespace, self.spec.app)
@@ -72,10 +90,54 @@ impl Source {
 
 /// Specs that are submitted as one change.
 #[derive(Debug, Default)]
-struct Change {
-    sources: Vec<Source>,
+pub struct Change {
+    pub sources: Vec<Source>,
     /// The images, secrets and configs that Compose files add.
-    stack: Option<compose::Conversion>,
+    pub stack: Option<compose::Conversion>,
+}
+
+impl Change {
+    /// The specs of all sources.
+    pub fn specs(&self) -> impl Iterator<Item = &Spec> {
+        self.sources.iter().map(|source| &source.spec)
+    }
+
+    /// The named volumes to create although no spec mounts them.
+    #[must_use]
+    pub fn unmounted(&self) -> &[compose::UnmountedVolume] {
+        self.stack.as_ref().map_or(&[], |stack| &stack.unmounted)
+    }
+
+    /// The namespaces of its apps and unmounted volumes.
+    #[must_use]
+    pub fn namespaces(&self) -> BTreeSet<&str> {
+        let volumes = self.unmounted().iter().map(|volume| volume.owner.namespace.as_str());
+        self.specs().map(|spec| spec.namespace.as_str()).chain(volumes).collect()
+    }
+
+    /// For `quelea plan`: removes the secrets and configs that would be stored with the apps from
+    /// their specs.
+    pub fn leave_out_own_values(&mut self) {
+        if let Some(stack) = &self.stack {
+            self.sources.iter_mut().for_each(|source| stack::leave_out(&mut source.spec, stack));
+        }
+    }
+
+    /// For `quelea run`: stores the images, secrets and configs of Compose files.
+    ///
+    /// # Errors
+    /// An image is unavailable, or a value is refused.
+    pub async fn store_dependencies(&mut self, context: &Context, pull: Pull) -> Result<()> {
+        let Some(stack) = &self.stack else { return Ok(()) };
+        stack::build(context, stack).await?;
+        // Catch a misspelled image before any value is stored.
+        stack::check_images(context, pull, &self.sources).await?;
+        let changed = stack::store(context, stack).await?;
+        for source in &mut self.sources {
+            source.is_stale = stack::reads(&source.spec, &changed);
+        }
+        Ok(())
+    }
 }
 
 /// Whether the command line names several specs, in which case the output is a list.
@@ -168,45 +230,11 @@ fn files(what: &[String], reporter: &dyn Reporter) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Loads the specs for `quelea plan`, without submitting anything.
-///
-/// # Errors
-/// A file is unreadable or invalid.
-pub fn planned(args: &Input, reporter: &dyn Reporter) -> Result<Vec<Source>> {
-    let Change { mut sources, stack } = change(&args.all(), &args.compose, reporter)?;
-    if let Some(stack) = &stack {
-        foreign::report_notes(stack, reporter);
-        // These values would be submitted together with the apps.
-        sources.iter_mut().for_each(|source| stack::leave_out(&mut source.spec, stack));
-    }
-    Ok(sources)
-}
-
-/// Loads the specs for `quelea run`, and stores the images and values of Compose files.
-///
-/// # Errors
-/// As [`planned`]; or an image is unavailable, or a value is refused.
-pub async fn prepared(context: &Context, args: &Input) -> Result<Vec<Source>> {
-    let reporter = context.reporter();
-    let Change { mut sources, stack } = change(&args.all(), &args.compose, reporter)?;
-    if let Some(stack) = &stack {
-        foreign::report_notes(stack, reporter);
-        stack::build(context, stack).await?;
-        // Catch a misspelled image before any value is stored.
-        stack::check_images(context, args.pull, &sources).await?;
-        let changed = stack::store(context, stack).await?;
-        for source in &mut sources {
-            source.is_stale = stack::reads(&source.spec, &changed);
-        }
-    }
-    Ok(sources)
-}
-
 /// Reads all specs, in the order in which to submit them.
 ///
 /// # Errors
 /// A file is unreadable or invalid. All errors are reported, not only the first.
-fn change(what: &[String], args: &ComposeOptions, reporter: &dyn Reporter) -> Result<Change> {
+pub fn change(what: &[String], args: &ComposeOptions, reporter: &dyn Reporter) -> Result<Change> {
     let (mut sources, mut errors, mut foreign) = (Vec::new(), Vec::new(), Vec::new());
     for file in files(what, reporter)? {
         let name = file.display().to_string();
@@ -224,9 +252,7 @@ fn change(what: &[String], args: &ComposeOptions, reporter: &dyn Reporter) -> Re
         for part in parts::split(&text) {
             let document = names::with_dashes(part.text.to_owned(), reporter);
             match parse_part(&document, &name, part.lines_before, reporter) {
-                Ok(spec) => {
-                    sources.push(Source { name: name.clone(), document, spec, is_stale: false })
-                }
+                Ok(spec) => sources.push(Source::new(name.clone(), document, spec)),
                 Err(error) => errors.push(format!("{error:#}")),
             }
         }
@@ -240,10 +266,12 @@ fn change(what: &[String], args: &ComposeOptions, reporter: &dyn Reporter) -> Re
             })?)
         }
     };
+    let is_compose = stack.as_ref().is_some_and(|stack| stack.is_compose);
     for app in stack.iter().flat_map(|stack| &stack.apps) {
         let (name, document) = (app.at.to_string(), app.text.clone());
         let spec = parse(&document, &name, reporter)?;
-        sources.push(Source { name, document, spec, is_stale: false });
+        let project = foreign::project(&foreign, is_compose, &app.at.file);
+        sources.push(Source { is_converted: true, project, ..Source::new(name, document, spec) });
     }
     let mut apps: BTreeMap<String, &str> = BTreeMap::new();
     for source in &sources {

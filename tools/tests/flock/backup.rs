@@ -81,11 +81,16 @@ fn restored_flock_is_isolated_from_the_old_machines() {
     old.import_hello();
     // Sealed for machines that the restored flock will not have.
     old.ok(&["secret", "set", "db", "--from-command", "echo hunter2"]);
-    let spec = hello_spec(3, "secrets = [{ name = \"db\" }]\n");
+    let more = "secrets = [{ name = \"db\" }]\nmounts = [{ volume = \"data\", path = \"/data\" }]\n\
+                [[volume]]\nname = \"data\"\nkind = \"named\"\nsize = \"16Mi\"\n";
+    let spec = hello_spec(3, more);
+    old.ok(&["volume", "create", "gone"]);
+    old.ok(&["volume", "rm", "gone"]);
     old.ok(&["run", &old.file("hello.toml", &spec)]);
     let kept = old.dir.join("backup").display().to_string();
     let first = old.json(&["backup", &kept]);
     assert_eq!((&first["apps"], &first["images"]), (&1.into(), &1.into()));
+    assert_eq!(first["volumes"], 1);
     assert!(first["fetched_bytes"].as_u64().unwrap() > 100_000, "{first}");
     assert_eq!(old.json(&["backup", &kept])["fetched_bytes"], 0, "only what is new");
     for node in ["n1", "n2", "n3"] {
@@ -101,9 +106,12 @@ fn restored_flock_is_isolated_from_the_old_machines() {
     let said = new.say(&["restore", &kept]);
     assert_eq!(said.code, 0, "{}", said.err);
     assert!(said.err.contains("all 1 apps are ready"), "{}", said.err);
+    assert!(said.err.contains("volume data is new and empty"), "{}", said.err);
+    assert_eq!(new.ok(&["volume", "ls", "-o", "name"]), "data\n");
     assert_eq!(new.ok(&["spec", "hello"]), spec);
     assert_eq!(new.ok(&["secret", "get", "db"]), "hunter2");
-    assert_eq!(new.say(&["restore", &kept]).code, 0, "twice is as once");
+    let again = new.say(&["restore", &kept]);
+    assert!(again.code == 0 && !again.err.contains("new and empty"), "twice is as once");
 
     join_networks(&old, &new);
     for node in ["n1", "n2", "n3"] {

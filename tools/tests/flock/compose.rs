@@ -47,3 +47,46 @@ fn a_stack_runs_with_groups_and_sysctls_and_is_removed_by_its_file() {
     flock.ok(&["rm", &file]);
     assert_eq!(flock.json(&["ls"])[0]["apps"], serde_json::json!(["a", "b"]));
 }
+
+#[test]
+fn edits_and_removal_of_a_stack_keep_its_volumes() {
+    let flock = Flock::up("compose-volumes", 1);
+    flock.import_tools();
+    let stack = |service: &str, volume: &str, options: &str| {
+        let text = format!(
+            "name: shop\nvolumes: {{ {volume}: {{ {options} }} }}\nservices:\n  {service}: \
+             {{ image: tools, command: /bin/hello, ports: ['8001:8080'], \
+             volumes: ['{volume}:/data'] }}\n"
+        );
+        flock.file("compose.yaml", &text)
+    };
+    let fails = |args: &[&str], part: &str| {
+        let said = flock.say(args);
+        assert!(said.code == 1 && said.err.contains(part), "{args:?}: {}", said.err);
+    };
+    let volumes = || flock.ok(&["volume", "ls", "-o", "name"]);
+    fails(&["run", &stack("db", "data", "external: true")], "`quelea volume create shop/");
+    let file = stack("db", "data", "");
+    assert!(flock.ok(&["plan", &file]).contains("volume shop/data: create on n1"));
+    assert_eq!(volumes(), "");
+    flock.ok(&["run", &file]);
+    flock.ok(&["exec", "shop/db.0", "--", "/bin/sh", "-c", "echo 871 >/data/orders"]);
+
+    let said = flock.say(&["run", &stack("postgres", "data", "")]);
+    assert!(said.code == 0 && said.err.contains("shop/db is stopped first"), "{}", said.err);
+    assert_eq!(flock.ok(&["exec", "shop/postgres.0", "--", "/bin/cat", "/data/orders"]), "871\n");
+
+    let file = stack("postgres", "other", "");
+    for command in ["plan", "run"] {
+        fails(&[command, &file, "--force", "all"], "in place of volume shop/data");
+    }
+    assert!(!volumes().contains("other"));
+    let said = flock.say(&["run", &file, "--force", "new-volumes", "--detach"]);
+    assert!(said.code == 0 && said.err.contains("shop/data is not mounted"), "{}", said.err);
+
+    flock.ok(&["stop", "shop/postgres"]);
+    flock.ok(&["volume", "rm", "shop/data"]);
+    fails(&["rollback", "shop/postgres", "--generation", "1"], "does not exist or was deleted");
+    assert!(flock.say(&["rm", &file]).err.contains("volume shop/other is kept"));
+    assert!(volumes().contains("shop/other"));
+}

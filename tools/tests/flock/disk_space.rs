@@ -8,7 +8,7 @@ use crate::support::{Flock, eventually, hello_spec, pids_with};
 const MIB: i64 = 1 << 20;
 
 /// A small ext4 as the state of one node, mounted where only that node sees it.
-struct SmallDisk {
+pub(crate) struct SmallDisk {
     /// The path from outside the node.
     at: PathBuf,
 }
@@ -20,7 +20,7 @@ fn sh(program: &str, args: &[&str]) {
 
 impl SmallDisk {
     /// Restarts the node's agent on the new, empty disk.
-    fn new(flock: &Flock, node: &str, mib: u64) -> Self {
+    pub(crate) fn new(flock: &Flock, node: &str, mib: u64) -> Self {
         let image = flock.dir.join(format!("{node}.img"));
         let run = flock.run_dir().join("nodes").join(node);
         let state = Path::new("/var/lib/quelea-dev").join(&flock.name).join(node);
@@ -43,7 +43,7 @@ impl SmallDisk {
         imagefs::Limits::reserve_of(seen.f_blocks * seen.f_frsize)
     }
 
-    fn free_bytes(&self) -> u64 {
+    pub(crate) fn free_bytes(&self) -> u64 {
         let seen = rustix::fs::statvfs(&self.at).unwrap();
         seen.f_bavail * seen.f_frsize
     }
@@ -158,4 +158,45 @@ fn unused_image_is_evicted() {
     assert_eq!(holders(&tools()), 2);
     let events = flock.ok(&["--node", "n3", "events"]);
     assert!(events.contains("the node is low on disk space"), "{events}");
+}
+
+#[test]
+fn a_volume_that_fills_the_disk_can_be_cleaned_up() {
+    let flock = Flock::named("cleanup");
+    flock.ok(&["dev", "--nodes", "1", "--detach"]);
+    let disk = SmallDisk::new(&flock, "n1", 128);
+    let answers = || flock.say(&["status"]).code == 0;
+    eventually("it answers", answers);
+    flock.import_tools();
+    let spec = |app: &str, kind: &str, script: &str| {
+        let text = format!(
+            "app = \"{app}\"\nkind = \"{kind}\"\n[[volume]]\nname = \"files\"\nkind = \"named\"\n\
+             [[volume]]\nname = \"tmp\"\nkind = \"scratch\"\n\
+             [[container]]\nname = \"c\"\nimage = \"tools\"\nstop = {{ grace = \"0s\" }}\n\
+             command = [\"/bin/sh\", \"-c\", \"{script}\"]\n\
+             mounts = [{{ volume = \"files\", path = \"/data\" }}, {{ volume = \"tmp\", path = \"/t\" }}]\n"
+        );
+        let path = flock.dir.join(format!("{app}.toml"));
+        std::fs::write(&path, text).unwrap();
+        path.display().to_string()
+    };
+    flock.ok(&["run", "--detach", &spec("files", "service", "exec sleep 999")]);
+    ready(&flock, "files");
+    let shell = |script| flock.say(&["exec", "files.0", "--", "/bin/sh", "-c", script]);
+    eventually("the agent has set space aside", || disk.at.join("ballast").exists());
+    // The second round takes the space that the agent has freed for itself.
+    let filled = shell("echo precious >/data/keep; cat /dev/zero >/data/big");
+    assert!(filled.err.contains("No space left"), "{filled:?}");
+    eventually("the agent frees some", || disk.free_bytes() > 1 << 20);
+    shell("cat /dev/zero >>/data/big");
+
+    let config = flock.run_dir().join("nodes/n1/node.toml");
+    for agent in pids_with(&format!("agent --config {}", config.display())) {
+        sh("kill", &["-KILL", &agent.to_string()]);
+    }
+    eventually("the next agent has the pod", || shell("true").code == 0);
+    let script = "echo a >/own && echo b >/t/b && rm /data/big && echo deleted";
+    flock.ok(&["run", "--detach", &spec("clean", "job", script)]);
+    eventually("the job says so", || flock.say(&["logs", "clean.0"]).out.contains("deleted"));
+    assert_eq!(shell("cat /data/*").out, "precious\n");
 }

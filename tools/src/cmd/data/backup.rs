@@ -23,6 +23,13 @@ pub(crate) async fn backup(context: &Context, format: Format, dir: &Path) -> Res
             dir.display()
         ),
     }
+    if summary.volumes > 0 {
+        context.note(format!(
+            "the backup has the settings of {} named volumes, but not their files; save those with \
+             `quelea volume export` or `quelea volume copy`",
+            summary.volumes
+        ));
+    }
     if !summary.missing.is_empty() {
         bail!(
             "everything else is backed up, but these images are incomplete:\n  {}\nbring back the nodes that store them, then run the backup again",

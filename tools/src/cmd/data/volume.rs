@@ -1,148 +1,210 @@
 //! `quelea volume`.
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use client::types::{CopyFiles, Volume};
-use sched::spec::units::{duration_ms, show_size};
+use sched::Owner;
+use sched::spec::units::duration_ms;
 
-use crate::cli::{Global, VolumeAction};
+use crate::cli::{Global, VolumeAction, VolumeCopy};
 use crate::ops::context::Context;
 use crate::ops::pod::exec;
 use crate::ops::site::destination::{self, Destination};
-use crate::ops::volumes::{self, age, name};
-use crate::output::{self, Column, Format, column, print_result, session};
+use crate::ops::volumes::lost::{self, Abandonment};
+use crate::ops::volumes::restore::{self, Restoration, Source};
+use crate::ops::volumes::target::Target;
+use crate::ops::volumes::transfer::{self, Move};
+use crate::ops::volumes::{self, remove};
+use crate::output::{self, Format, print_result, session};
 
-const COLUMNS: &[Column<Volume>] = &[
-    column("OF", name),
-    column("NODE", |v| v.node.clone()),
-    column("STATE", |v| if v.state.is_empty() { "-".into() } else { v.state.clone() }),
-    column("VOLUMES", |v| v.volumes.join(" ")),
-    column("SIZE", |v| show_size(v.bytes)),
-    column(
-        "WRITTEN",
-        |v| if v.written_ms > 0 { output::time(v.written_ms) } else { String::new() },
-    ),
-    column("KEPT", |v| v.kept.clone().unwrap_or_default()),
-    column("COPIED", copied),
-    column("NOTE", |v| v.note.clone()),
-];
-
-/// Formats the oldest of the volumes' latest copies, which bounds the possible data loss.
-fn copied(volume: &Volume) -> String {
-    let oldest = volume.copied.values().min_by_key(|copied| copied.at_ms);
-    oldest.map_or(String::new(), |copied| format!("{} ago, {}", age(copied.at_ms), copied.to))
-}
+mod list;
+mod named;
 
 /// `quelea volume`.
 pub(crate) async fn run(context: &Context, typed: &Global, action: &VolumeAction) -> Result<()> {
     let format = typed.output;
     match action {
-        VolumeAction::Ls => {
-            let (found, unreachable) = volumes::all(context).await?;
-            for node in unreachable {
-                eprintln!("{node} does not answer: its volumes are not listed");
-            }
-            output::list(format, &found, COLUMNS, name)
+        VolumeAction::Create(args) => named::create(context, format, args).await,
+        VolumeAction::Ls => list::list(context, format).await,
+        VolumeAction::Inspect { name } => list::inspect(context, format, name).await,
+        VolumeAction::Resize { name, size } => named::resize(context, format, name, size).await,
+        VolumeAction::Rm { name, now, on, named } => {
+            let options = remove::Options { now: *now, on: on.as_deref(), named: *named };
+            remove(context, format, name, options).await
         }
-        VolumeAction::Rm { name, now } => remove(context, format, name, *now).await,
         VolumeAction::Move { name, to, detach } => {
-            let (from, answer) = volumes::move_files(context, name, to.clone(), *detach).await?;
-            let to = answer.to.as_deref().unwrap_or_default();
-            let message = match detach {
-                true => format!("replica {name} is moving from node {from} to {to}"),
-                false => format!("replica {name} is now on node {to}"),
+            let target = Target::resolve(context, name, None).await?;
+            let moves = transfer::move_target(context, &target, to.clone(), *detach).await?;
+            let subject = match &target {
+                Target::One(owner) | Target::Mounts { replica: owner, .. } => subject(owner),
             };
-            print_result(format, name, &message, &answer)
+            let describe = |moved: &Move| describe_move(name, &subject, moved, *detach);
+            print_first(format, name, moves.iter().map(|moved| (describe(moved), moved)))
         }
-        VolumeAction::Copy { name, to, volume, command } => {
-            let wanted =
-                CopyFiles { to: to.clone(), volume: volume.clone(), whole: !command.is_empty() };
-            copy(context, typed, name, wanted, command).await
-        }
-        VolumeAction::Restore { name, from, path: Some(path), max_age: None, .. } => {
-            let answer = volumes::restore_directory(context, name, from, path).await?;
-            let message = format!("replica {name} is restored from {path} on node {from}");
-            print_result(format, name, &message, &answer)
-        }
-        VolumeAction::Restore { path: Some(_), .. } => {
-            bail!(
+        VolumeAction::Copy(args) => copy(context, typed, args).await,
+        VolumeAction::Restore { name, from, kept, path, max_age } => {
+            ensure!(
+                path.is_none() || max_age.is_none(),
                 "--max-age cannot be combined with --path: choose the copy by the time in its \
                  directory name"
-            )
-        }
-        VolumeAction::Restore { name, from, kept, path: None, max_age } => {
-            let max_age = max_age.as_deref().map(duration_ms).transpose()?;
-            let (copy, answer) =
-                volumes::restore(context, name, from, kept.clone(), max_age).await?;
-            let written = output::time(copy.written_ms);
-            let message = format!(
-                "replica {name} is restored on node {from}, with data last written {written}"
             );
-            print_result(format, name, &message, &answer)
+            let max_age_ms = max_age.as_deref().map(duration_ms).transpose()?;
+            let source =
+                Source { from: from.clone(), kept: kept.clone(), path: path.clone(), max_age_ms };
+            let target = Target::resolve(context, name, None).await?;
+            let restored = restore::restore(context, &target, &source).await?;
+            print_first(format, name, restored.iter().map(|r| (describe_restore(r), &r.answer)))
         }
-        VolumeAction::Abandon { name } => abandon(context, format, name).await,
+        VolumeAction::Abandon { name, to } => abandon(context, format, name, to.as_deref()).await,
+        VolumeAction::Export { name, file } => {
+            named::export(context, format, name, file.as_deref()).await
+        }
+        VolumeAction::Import { name, file, replace } => {
+            named::import(context, format, name, file.as_deref(), *replace).await
+        }
     }
 }
 
-async fn remove(context: &Context, format: Format, target: &str, now: bool) -> Result<()> {
-    let undo = match now {
-        true => "",
-        false => "; `quelea volume restore` can bring them back until `retain` ends",
-    };
-    let mut print = |volume: &Volume| {
-        let message =
-            format!("deleted the volumes of {} on node {}{undo}", name(volume), volume.node);
-        print_result(format, &name(volume), &message, volume)
-    };
-    volumes::remove(context, target, now, &mut print).await
+/// `volume shop/data` or `replica shop/db.0`.
+fn subject(owner: &Owner) -> String {
+    if owner.is_named() { format!("volume {owner}") } else { format!("replica {owner}") }
 }
 
-async fn copy(
-    context: &Context,
-    typed: &Global,
-    target: &str,
-    wanted: CopyFiles,
-    command: &[String],
+/// Prints the results for the volumes of one target: all messages, or the first answer as JSON.
+fn print_first<'a, T: serde::Serialize + 'a>(
+    format: Format,
+    name: &str,
+    results: impl Iterator<Item = (String, &'a T)>,
 ) -> Result<()> {
-    // Both are checked before the dump, which may take long.
-    volumes::check_replica(target)?;
-    let site = match wanted.to.starts_with(destination::PREFIX) {
-        true => Some(Destination::connect(context, &crate::cmd::target(typed), &wanted.to).await?),
+    let (messages, answers): (Vec<String>, Vec<&T>) = results.unzip();
+    print_result(format, name, &messages.join("\n"), &answers.first())
+}
+
+fn describe_move(name: &str, subject: &str, moved: &Move, detach: bool) -> String {
+    let Move { from, to, group, apps } = moved;
+    let mut message = match detach {
+        true => format!("{subject} is moving from node {from} to {to}"),
+        false => format!("{subject} is now on node {to}"),
+    };
+    let name = name.strip_prefix("default/").unwrap_or(name);
+    let others: Vec<&str> = group.iter().map(String::as_str).filter(|own| *own != name).collect();
+    if !others.is_empty() {
+        message.push_str(&format!("\n  with the volumes: {}", others.join(", ")));
+    }
+    // A replica with only local volumes moves alone.
+    if !apps.is_empty() && (!others.is_empty() || !name.contains('.')) {
+        message.push_str(&format!("\n  with the apps: {}", apps.join(", ")));
+    }
+    message
+}
+
+fn describe_restore(Restoration { owner, node, written_ms, answer }: &Restoration) -> String {
+    let subject = subject(owner);
+    match (&answer.path, written_ms.filter(|at_ms| *at_ms > 0).map(output::time)) {
+        (Some(path), _) => format!("{subject} is restored from {path} on node {node}"),
+        (None, Some(time)) => {
+            format!("{subject} is restored on node {node}, with data last written {time}")
+        }
+        (None, None) => format!("{subject} is restored on node {node}, without any files"),
+    }
+}
+
+async fn remove(
+    context: &Context,
+    format: Format,
+    target: &str,
+    options: remove::Options<'_>,
+) -> Result<()> {
+    let mut print = |volume: &Volume| {
+        let (owner, node) = (volumes::owner(volume), &volume.node);
+        let mut message = match (owner.is_named(), options.on) {
+            _ if node.is_empty() => format!("deleted volume {owner}"),
+            (true, Some(_)) => {
+                format!("deleted the outdated data of volume {owner} on node {node}")
+            }
+            _ => format!("deleted {} on node {node}", owner.subject()),
+        };
+        if !options.now && !node.is_empty() {
+            let them = if owner.is_named() { "it" } else { "them" };
+            message.push_str(&format!(
+                "; `quelea volume restore` can bring {them} back until the volume's `retain` \
+                 period ends"
+            ));
+        }
+        print_result(format, &owner.to_string(), &message, volume)
+    };
+    remove::remove(context, target, options, &mut print).await
+}
+
+async fn copy(context: &Context, typed: &Global, args: &VolumeCopy) -> Result<()> {
+    let VolumeCopy { name, to, volume, app, command } = args;
+    // All is checked before the dump, which may take long.
+    let target = Target::resolve(context, name, volume.as_deref()).await?;
+    let named = match &target {
+        Target::One(owner) if owner.is_named() => Some(&owner.app),
+        _ => None,
+    };
+    match named {
+        Some(named) => ensure!(
+            volume.as_ref().is_none_or(|volume| volume == named),
+            "--volume selects a volume of a replica, but {name} is a named volume; leave it out"
+        ),
+        None => ensure!(
+            app.is_none() && (command.is_empty() || volume.is_some()),
+            "a command for replica {name} needs --volume NAME, the volume that it writes its dump \
+             to, and no --in"
+        ),
+    }
+    let site = match to.starts_with(destination::PREFIX) {
+        true => Some(Destination::connect(context, &crate::cmd::target(typed), to).await?),
         false => None,
     };
     if !command.is_empty() {
-        let (pod, end) = exec::run(context, target, command, &mut session::write).await?;
+        let runner = transfer::dump_runner(context, &target, app.as_deref()).await?;
+        let (pod, end) = exec::run(context, &runner, command, &mut session::write).await?;
         let code = session::finish(end, command, &pod);
-        ensure!(code == 0, "{target}: {} failed, so nothing was copied", command.join(" "));
+        ensure!(code == 0, "{name}: {} failed, so nothing was copied", command.join(" "));
     }
-    volumes::copy(context, target, &wanted, site.as_ref()).await?;
-    let Some(Destination { site, node, .. }) = site else {
-        return print_result(
-            typed.output,
-            target,
-            &format!("copied the volumes of {target} to {}", wanted.to),
-            &wanted,
-        );
-    };
-    let message = format!(
-        "copied the volumes of {target} to node {node} of site {site}; restore them with \
-         `quelea --site {site} volume restore {target} --from {node}`"
-    );
-    let to = format!("{}{site}/{node}", destination::PREFIX);
-    print_result(typed.output, target, &message, &CopyFiles { to, ..wanted })
+    let wanted = CopyFiles { to: to.clone(), volume: volume.clone(), whole: !command.is_empty() };
+    let mut messages = Vec::new();
+    for owner in target.owners() {
+        transfer::copy(context, &owner, &wanted, site.as_ref()).await?;
+        messages.push(match &site {
+            None => format!("copied {} to {to}", owner.subject()),
+            Some(Destination { site, node, .. }) => format!(
+                "copied {} to node {node} of site {site}; restore the copy with \
+                 `quelea --site {site} volume restore {owner} --from {node}`",
+                owner.subject()
+            ),
+        });
+    }
+    let to = site.map_or(wanted.to, |Destination { site, node, .. }| {
+        format!("{}{site}/{node}", destination::PREFIX)
+    });
+    print_result(typed.output, name, &messages.join("\n"), &CopyFiles { to, ..wanted })
 }
 
-async fn abandon(context: &Context, format: Format, target: &str) -> Result<()> {
-    let (files, copy) = volumes::abandon(context, target).await?;
-    let nodes: Vec<&str> = files.nodes.keys().map(String::as_str).collect();
-    let mut message = match nodes.as_slice() {
-        [] => format!("replica {target} starts with new volumes; it had none"),
-        nodes => format!(
-            "replica {target} starts with new volumes; the old ones are kept on {}",
-            nodes.join(", ")
-        ),
-    };
-    if let Some(copy) = &copy {
-        message.push_str(&format!(". {}", volumes::restore_hint(copy)));
+async fn abandon(context: &Context, format: Format, name: &str, to: Option<&str>) -> Result<()> {
+    let mut results = Vec::new();
+    for owner in Target::resolve(context, name, None).await?.owners() {
+        let abandoned = lost::abandon(context, &owner, to).await;
+        let Abandonment { files, node, copy } =
+            abandoned.with_context(|| format!("cannot abandon {}", owner.subject()))?;
+        let nodes = files.nodes.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+        let mut message = match (node, nodes.as_str()) {
+            (None, "") => format!("replica {owner} starts with new volumes; it had none"),
+            (None, nodes) => {
+                format!("replica {owner} starts with new volumes; the old ones are kept on {nodes}")
+            }
+            (Some(node), "") => format!("volume {owner} is now an empty volume on node {node}"),
+            (Some(node), nodes) => format!(
+                "volume {owner} is now an empty volume on node {node}; the old data is kept on \
+                 {nodes}"
+            ),
+        };
+        if let Some(copy) = &copy {
+            message.push_str(&format!(". {}", lost::restore_hint(copy)));
+        }
+        results.push((message, files));
     }
-    print_result(format, target, &message, &files)
+    print_first(format, name, results.iter().map(|(message, files)| (message.clone(), files)))
 }

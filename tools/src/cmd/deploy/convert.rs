@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use compose::{Conversion, Source, ValueObject};
+use sched::spec::units::show_size;
 use serde_json::json;
 
 use crate::cli::Convert;
@@ -51,7 +52,11 @@ fn text(files: &[PathBuf], converted: &Conversion) -> String {
         format!("docker build {} && quelea image push {}", words.join(" "), quoted(&build.image))
     });
     let values = converted.values.iter().map(command);
-    let first: Vec<String> = builds.chain(values).collect();
+    let volumes = converted.unmounted.iter().map(|volume| match volume.size_bytes {
+        0 => format!("quelea volume create {}", volume.owner),
+        size => format!("quelea volume create {} --size {}", volume.owner, show_size(size)),
+    });
+    let first: Vec<String> = builds.chain(values).chain(volumes).collect();
     if !first.is_empty() {
         out.push_str("#\n# Run these commands first:\n");
         for line in first.iter().flat_map(|command| command.lines()) {
@@ -137,7 +142,12 @@ mod tests {
                 context: "/x/web".into(),
                 args: vec!["--tag".into(), "shop-web".into()],
             }],
-            notes: Vec::new(),
+            unmounted: vec![compose::UnmountedVolume {
+                owner: sched::Owner::named("shop", "spare"),
+                size_bytes: 1 << 30,
+                local_name: "spare".into(),
+            }],
+            ..Conversion::default()
         };
         let expected = r#"# Converted from compose.yaml. Deploy all its apps with `quelea run FILE`.
 #
@@ -146,6 +156,7 @@ mod tests {
 #   quelea config set shop/a.conf --from-file '/x/my a.conf'
 #   : "${PW?}" && printf %s "$PW" | quelea secret set shop/pw
 #   printf %s 'it'\''s' | quelea config set shop/motd
+#   quelea volume create shop/spare --size 1Gi
 
 app = "shop/web"
 

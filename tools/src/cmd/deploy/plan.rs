@@ -10,8 +10,8 @@ use crate::ops::specs;
 use crate::output::{self, Format};
 
 pub(crate) async fn plan(context: &Context, format: Format, args: &Apps) -> Result<()> {
-    let views = plan::plan(context, &args.into()).await?;
-    match (format, views.as_slice()) {
+    let preview = plan::plan(context, &args.into()).await?;
+    match (format, preview.apps.as_slice()) {
         (Format::Json, [view]) if !specs::are_several(&args.all()) => output::json(view)?,
         (Format::Json, views) => output::json(&views)?,
         (Format::Name, views) => {
@@ -29,7 +29,17 @@ pub(crate) async fn plan(context: &Context, format: Format, args: &Apps) -> Resu
             }
         }
     }
-    plan::check(&views)
+    let volumes = &preview.volumes;
+    let stops = volumes.predecessors.iter().filter(|old| !old.is_stopped || old.is_deleted);
+    let lines = stops.map(ToString::to_string);
+    let lines = lines.chain(volumes.changes.iter().map(ToString::to_string));
+    for line in lines.chain(volumes.unused.iter().map(ToString::to_string)) {
+        match format {
+            Format::Table | Format::Wide => println!("{line}"),
+            Format::Json | Format::Name => context.note(line),
+        }
+    }
+    plan::check(&preview)
 }
 
 fn pods(plan: &Plan) -> String {

@@ -54,7 +54,8 @@ pub(crate) async fn rotate(context: &Context, format: Format, args: &Rotate) -> 
     }
     for name in &args.without {
         report(format!(
-            "{name} was left behind without the new key: issue new credentials with `quelea init node {name} --out DIR`"
+            "node {name} was left behind without the new gossip key and cannot rejoin: issue new \
+             credentials with `quelea init node {name} --out DIR`"
         ));
     }
     match format {

@@ -49,7 +49,12 @@ pub(crate) async fn run(context: &Context, format: Format, action: &Operator) ->
 fn resigned_suffix(records: usize) -> String {
     match records {
         0 => String::new(),
-        1 => "; 1 record of theirs is now signed by you, so it stays valid".into(),
-        _ => format!("; {records} records of theirs are now signed by you, so they stay valid"),
+        1 => "; 1 record of theirs is now signed by you, so that app, secret or setting stays in \
+            effect"
+            .into(),
+        _ => format!(
+            "; {records} records of theirs are now signed by you, so those apps, secrets \
+            and settings stay in effect"
+        ),
     }
 }

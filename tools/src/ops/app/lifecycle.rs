@@ -12,6 +12,7 @@ use super::outcome::{End, Outcome};
 use super::submit::submit;
 use super::wait::{WaitOptions, wait};
 use crate::ops::context::{Context, split_namespace};
+use crate::ops::deploy::volumes::inventory::check_volumes_exist;
 
 /// Starts a stopped app, or runs one that has ended again.
 pub async fn start(context: &Context, app: &str, options: &WaitOptions) -> Result<Outcome> {
@@ -40,6 +41,8 @@ pub async fn start(context: &Context, app: &str, options: &WaitOptions) -> Resul
     if has_ended {
         (submission.restarted_ms, submission.paused) = (now.restart_ms(), false);
     }
+    let cannot = || format!("cannot start {namespace}/{app}");
+    check_volumes_exist(context, &submission).await.with_context(cannot)?;
     submit_and_wait(context, options, submission).await
 }
 
@@ -112,6 +115,9 @@ pub async fn rollback(
             before.generation
         );
     }
+    let cannot =
+        || format!("cannot roll {namespace}/{app} back to generation {}", before.generation);
+    check_volumes_exist(context, &before).await.with_context(cannot)?;
     context.note(format!("rolling {namespace}/{app} back to generation {}", before.generation));
     let mut submission = restored(before, &now);
     if generation.is_some() {

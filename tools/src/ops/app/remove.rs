@@ -1,10 +1,11 @@
 //! Deletes apps: one, those of a Compose file, or a whole namespace.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use gossip::Record;
-use records::Key;
+use records::{Key, Submission};
 use serde::Serialize;
 
 use super::deployment::no_app;
@@ -19,6 +20,8 @@ use crate::ops::specs::foreign::ComposeOptions;
 pub struct Deletions {
     pub apps: Vec<String>,
     pub sealed: Vec<String>,
+    /// The named volumes of those apps, which are not deleted.
+    pub kept_volumes: BTreeSet<String>,
 }
 
 /// The records to delete, in order.
@@ -69,6 +72,13 @@ impl Selection {
     }
 }
 
+/// The named volumes that an app's record mounts, each as `NAMESPACE/NAME`.
+fn named_volumes(record: &Record) -> Vec<String> {
+    let submission = record.body.as_deref().and_then(|body| Submission::from_body(body).ok());
+    let Some(spec) = submission.and_then(|app| app.spec().ok()) else { return Vec::new() };
+    spec.named_volumes().map(|(owner, _)| format!("{}/{}", owner.namespace, owner.app)).collect()
+}
+
 /// Deletes the selection. Without a `timeout` it does not wait for the replicas to terminate.
 pub async fn remove(
     context: &Context,
@@ -85,7 +95,10 @@ pub async fn remove(
             Some(Key::Sealed(namespace, name)) => {
                 removed.sealed.push(format!("{namespace}/{name}"))
             }
-            Some(Key::App(namespace, name)) => removed.apps.push(format!("{namespace}/{name}")),
+            Some(Key::App(namespace, name)) => {
+                removed.apps.push(format!("{namespace}/{name}"));
+                removed.kept_volumes.extend(named_volumes(last));
+            }
             _ => {}
         }
     }

@@ -62,7 +62,7 @@ pub async fn run_now(context: &Context, app: &str) -> Result<Outcome> {
         }
         let obstacle = match runs.is_in_progress {
             true => "the previous run is still in progress",
-            false => "the cron app has already run in this minute",
+            false => "the cron app has already run in this minute, and runs at most once a minute",
         };
         if began.elapsed() > PREVIOUS_RUN_TIMEOUT {
             bail!(

@@ -45,6 +45,15 @@ fn is_for_later_builds(error: &anyhow::Error) -> bool {
 
 /// Signs a submission as the app's next generation, submits it and returns its record.
 pub async fn submit(context: &Context, submission: Submission) -> Result<Record> {
+    submit_with(context, submission, true).await
+}
+
+/// As [`submit`]. Without `may_fall_back`, a failed update pauses instead of rolling back.
+pub async fn submit_with(
+    context: &Context,
+    submission: Submission,
+    may_fall_back: bool,
+) -> Result<Record> {
     let (namespace, app) = (submission.namespace.clone(), submission.app.clone());
     let key = Key::App(&namespace, &app).to_string();
     let last = context.record(&key).await?;
@@ -74,7 +83,7 @@ pub async fn submit(context: &Context, submission: Submission) -> Result<Record>
         }
         _ => Default::default(),
     };
-    let fallback = match before {
+    let fallback = match before.filter(|_| may_fall_back) {
         Some(before) if state.is_some_and(|state| serves(&state, &before)) => Some(before),
         Some(before) => before.fallback()?,
         None => None,

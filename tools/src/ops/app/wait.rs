@@ -294,7 +294,8 @@ fn failed(context: &Context, status: &App, ours: &Record) -> Outcome {
         End::Undone
     } else {
         context.note(format!(
-            "{name}: rollout paused; submit a corrected spec, or the previous one (`quelea history`)"
+            "{name}: rollout paused; submit a corrected spec with `quelea run`, or go back with \
+             `quelea rollback`"
         ));
         End::Paused
     };

@@ -54,7 +54,10 @@ pub(super) async fn open(
     let (mut from, to) = tokio::io::split(stream);
     let first = Frame::read(&mut from).await.context("the node closed the connection")?;
     let Frame::Hello(hello) = first else {
-        bail!("the relaying node uses an unknown version of the network boot protocol")
+        bail!(
+            "the node that relays network boot traffic uses an unknown version of the relay \
+            protocol: use a `quelea` of the same version as that node"
+        )
     };
     let (frames, queue) = mpsc::channel(FRAMES_MAX);
     let inboxes = Inboxes::default();

@@ -131,7 +131,11 @@ pub fn serve(
     if pool.is_some()
         && matches!(&ports.neighbours, Neighbours::Relay(node) if node.probe.is_none())
     {
-        network.push("  the relaying node is too old to report its DNS and time servers or to check that an address is unused; upgrade it".into());
+        network.push(
+            "  the node that relays network boot traffic is too old to report its DNS \
+            and time servers or to check that an address is unused; upgrade it"
+                .into(),
+        );
     }
     let config = Config {
         server: interface.address,
@@ -146,7 +150,10 @@ pub fn serve(
         cmdline: images::bootdir::join(&dir.manifest.cmdline, &args.cmdline),
     };
     // Before "ready" is printed: a script may stop the server as soon as it reads that.
-    let stop = stop_signal(&runtime).context("cannot handle signals")?;
+    let stop = stop_signal(&runtime).context(
+        "cannot install the signal handlers of the boot \
+        server",
+    )?;
     ready(&Ready {
         config: &config,
         dir: &dir,

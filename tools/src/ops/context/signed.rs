@@ -61,7 +61,11 @@ impl Context {
                 return Ok((joined, partial));
             }
         }
-        bail!("{} returned incomplete records: try another node with --node", self.endpoint)
+        bail!(
+            "{} returned an incomplete copy of the cluster state: try another node with \
+            --node",
+            self.endpoint
+        )
     }
 
     /// Returns the verified records, with chunks not yet joined.
@@ -103,7 +107,13 @@ impl Context {
     pub fn decode(&self, answer: &Records) -> Result<Vec<Record>> {
         let decode = |text: &String| identity::hex::decode(text).and_then(|b| Record::decode(&b));
         let records: Option<Vec<Record>> = answer.records.iter().map(decode).collect();
-        records.with_context(|| format!("{} returned a malformed record", self.endpoint))
+        records.with_context(|| {
+            format!(
+                "{} returned a malformed record of the cluster state: try \
+            another node with --node",
+                self.endpoint
+            )
+        })
     }
 
     /// Submits a signed record.
@@ -157,7 +167,8 @@ impl Context {
         if !others.is_empty() {
             let by = &nodes.answered_by;
             self.note(format!(
-                "no second node has stored the secret or config yet: keep your copy until {by} has replicated it"
+                "the secret or config is stored only on node {by} so far, and is lost if that \
+                 node fails now: keep your own copy of the value"
             ));
         }
     }

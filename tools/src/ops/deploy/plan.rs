@@ -8,12 +8,14 @@ use sched::Plan;
 use serde::Serialize;
 
 use super::resolve::resolve;
-use super::{constraints, sources};
+use super::volumes::{Action, UnusedVolume, VolumeChange, VolumePlan, planned_apps};
+use super::{constraints, load};
 use crate::ops::app::changes::{Change, changes};
 use crate::ops::app::conflict::difference;
 use crate::ops::app::deployment::newest;
 use crate::ops::context::Context;
-use crate::ops::specs::{Input, Source};
+use crate::ops::failure::Code;
+use crate::ops::specs::{self, Input, Source, from_image};
 
 /// The effect that a spec would have.
 #[derive(Serialize)]
@@ -28,25 +30,48 @@ pub struct View {
     /// The same as text.
     #[serde(skip)]
     pub description: String,
+    /// The changes to the named volumes that it mounts.
+    pub volumes: Vec<VolumeChange>,
+    /// Volumes with data that it mounts now, and that no app would mount afterwards.
+    pub unused_volumes: Vec<UnusedVolume>,
+}
+
+/// The effect that a change would have.
+pub struct Preview {
+    pub apps: Vec<View>,
+    pub volumes: VolumePlan,
 }
 
 /// Plans each app independently of the others.
-pub async fn plan(context: &Context, args: &Input) -> Result<Vec<View>> {
-    let mut views = Vec::new();
-    let sources = sources(context, args).await?;
-    constraints::warn_unmet(
-        context,
-        &sources.iter().map(|source| &source.spec).collect::<Vec<_>>(),
-    )
-    .await?;
-    for source in sources {
-        views.push(of(context, args, source).await?);
+///
+/// # Errors
+/// A file is invalid, or `quelea run` would refuse it to protect a volume.
+pub async fn plan(context: &Context, args: &Input) -> Result<Preview> {
+    if specs::are_several(&args.all()) {
+        from_image::reject_image_options(args)?;
     }
-    Ok(views)
+    let (mut change, mut volumes) = load(context, args).await?;
+    volumes.check()?;
+    change.leave_out_own_values();
+    constraints::warn_unmet(context, &change.specs().collect::<Vec<_>>()).await?;
+    let mut submissions = Vec::new();
+    for source in &change.sources {
+        submissions.push(resolve(context, args, source).await?);
+    }
+    match volumes.place(context, planned_apps(&submissions)).await {
+        // An operator who may not deploy gets the plan without the nodes of new volumes.
+        Err(error) if Code::of(&error) == Code::Forbidden => {}
+        placed => placed?,
+    }
+    let mut apps = Vec::new();
+    for (source, submission) in change.sources.iter().zip(submissions) {
+        apps.push(of(context, source, submission, &volumes).await?);
+    }
+    Ok(Preview { apps, volumes })
 }
 
 /// Fails if a planned app cannot be placed, exceeds a quota or conflicts with another app.
-pub fn check(views: &[View]) -> Result<()> {
+pub fn check(Preview { apps: views, volumes }: &Preview) -> Result<()> {
     let unplaced = views.iter().filter(|view| view.plan.pending > 0).map(|view| {
         let View { plan, namespace, app, .. } = view;
         let why = plan.why.as_ref().map(ToString::to_string).unwrap_or_default();
@@ -54,7 +79,10 @@ pub fn check(views: &[View]) -> Result<()> {
         format!("{of}{} replicas cannot be placed: {why}", plan.pending)
     });
     // Another app of the same change may release its port.
-    let is_planned = |app: &str| views.iter().any(|v| app == format!("{}/{}", v.namespace, v.app));
+    let is_planned = |app: &str| {
+        views.iter().any(|v| app == format!("{}/{}", v.namespace, v.app))
+            || volumes.deletions().any(|deleted| deleted == app)
+    };
     let conflicts = views.iter().flat_map(|view| &view.plan.conflicts);
     let conflicts = conflicts.filter(|(app, _)| !is_planned(app)).map(|(_, reason)| reason.clone());
     let over_quota = views.iter().filter(|view| !view.plan.quota.is_empty());
@@ -66,12 +94,30 @@ pub fn check(views: &[View]) -> Result<()> {
     Ok(())
 }
 
-async fn of(context: &Context, args: &Input, source: Source) -> Result<View> {
-    let Source { document, spec, .. } = source;
-    let submission = resolve(context, args, document, &spec).await?;
+async fn of(
+    context: &Context,
+    source: &Source,
+    mut submission: Submission,
+    volume_plan: &VolumePlan,
+) -> Result<View> {
+    let spec = &source.spec;
+    let volumes = volume_plan.changes_of(spec);
+    // By itself, the node would place this app's new volumes without regard to the other apps.
+    let home = volumes.iter().find(|change| !change.node.is_empty());
+    submission.require.extend(home.map(|change| format!("node == {}", change.node)));
     let now = newest(context, &spec.namespace, &spec.app).await?;
-    let plan: Plan =
+    let mut plan: Plan =
         context.endpoint.json(Method::POST, &routes::plan(), full(submission.to_body()?)).await?;
+    // The node cannot foresee that an external volume is adopted, or that one is shared.
+    let is_unforeseen = |change: &&VolumeChange| {
+        let is_external = spec.volumes.iter().any(|volume| volume.external);
+        change.action == Action::Share || (change.action == Action::Adopt && is_external)
+    };
+    if let Some(change) = volumes.iter().find(is_unforeseen).filter(|_| plan.pending > 0) {
+        *plan.start.entry(change.node.clone()).or_default() += plan.pending;
+        (plan.pending, plan.why) = (0, None);
+    }
+    let unused = volume_plan.unused.iter().filter(|unused| unused.app == source.app());
     let same = |now: &Submission| {
         now.document == submission.document && now.digests() == submission.digests()
     };
@@ -83,10 +129,12 @@ async fn of(context: &Context, args: &Input, source: Source) -> Result<View> {
     let changes = now.as_ref().and_then(|now| changes(&now.document, &submission.document));
     Ok(View {
         plan,
-        namespace: spec.namespace,
-        app: spec.app,
+        namespace: spec.namespace.clone(),
+        app: spec.app.clone(),
         is_new: now.is_none(),
         changes: changes.unwrap_or_default(),
         description,
+        volumes,
+        unused_volumes: unused.cloned().collect(),
     })
 }

@@ -7,7 +7,6 @@ use anyhow::Result;
 use imagefs::oci::Platform;
 use imagefs::{ImageHints, ImageRecord};
 use records::Submission;
-use sched::Spec;
 use sched::spec::Container;
 
 use super::level::level;
@@ -16,16 +15,16 @@ use crate::ops::app::deployment::newest;
 use crate::ops::context::Context;
 use crate::ops::image::resolve::{Resolver, architectures};
 use crate::ops::image::{scan, signature};
-use crate::ops::specs::Input;
+use crate::ops::specs::{Input, Source};
 use crate::ops::values;
 
 /// Builds a submission from a spec, resolving its images, secrets and time zone.
 pub(super) async fn resolve(
     context: &Context,
     args: &Input,
-    document: String,
-    spec: &Spec,
+    source: &Source,
 ) -> Result<Submission> {
+    let Source { document, spec, project, .. } = source;
     let last = newest(context, &spec.namespace, &spec.app).await.ok().flatten();
     let last = last.map(|last| last.images).unwrap_or_default();
     let mut resolver = Resolver::new(context, &spec.namespace, args.pull).with_previous(last);
@@ -47,8 +46,9 @@ pub(super) async fn resolve(
         namespace: spec.namespace.clone(),
         app: spec.app.clone(),
         images,
-        level: level(context, spec, &document).await?,
-        document,
+        level: level(context, spec, document).await?,
+        document: document.clone(),
+        project: if spec.is_pinned() { project.clone() } else { String::new() },
         require,
         zone_rule: match &spec.schedule {
             Some(schedule) if schedule.rule.is_empty() => zone::rule(&schedule.zone)?,

@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::task::Poll;
 
 use anyhow::{Result, bail};
+use client::types::PlannedApp;
 use client::{Error, ErrorCode, full, routes};
 use gossip::Record;
 use hyper::Method;
@@ -14,13 +15,14 @@ use sched::Spec;
 use sched::spec::Kind;
 
 use super::resolve::resolve;
-use super::{constraints, rerun_if_failed};
+use super::volumes::VolumePlan;
+use super::{constraints, load, rerun_if_failed};
 use crate::ops::app::deployment::{Deployment, current};
 use crate::ops::app::outcome::{End, Outcome};
-use crate::ops::app::submit::submit;
+use crate::ops::app::submit::submit_with;
 use crate::ops::app::wait::{WaitOptions, wait};
 use crate::ops::context::Context;
-use crate::ops::specs::{self, Input, Source};
+use crate::ops::specs::{Input, Source};
 
 /// The result of a change of several apps.
 #[derive(Debug)]
@@ -33,10 +35,11 @@ pub struct Rollouts {
 
 /// Deploys several specs, a directory of them or a Compose file.
 pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Result<Rollouts> {
-    let submissions = checked(context, args).await?;
+    let (submissions, volumes) = checked(context, args).await?;
+    volumes.apply(context, &submissions, options.timeout).await?;
     let specs: Vec<_> =
         submissions.iter().filter_map(|submission| submission.spec().ok()).collect();
-    let (mut outcomes, taken) = submit_all(context, submissions).await;
+    let (mut outcomes, taken) = submit_all(context, submissions, &volumes).await;
     let names: BTreeSet<String> = taken.iter().map(app_of).collect();
     // An app that waits for a job proceeds only after it, and not at all if the job fails.
     let (later, first): (Vec<Record>, Vec<Record>) =
@@ -96,19 +99,21 @@ async fn wait_for(context: &Context, options: &WaitOptions, records: Vec<Record>
     all(records.into_iter().map(task).collect()).await
 }
 
-/// Builds all submissions, failing if any is invalid.
-async fn checked(context: &Context, args: &Input) -> Result<Vec<Submission>> {
+/// Builds all submissions and plans their volumes, failing if any is invalid.
+async fn checked(context: &Context, args: &Input) -> Result<(Vec<Submission>, VolumePlan)> {
     let (mut submissions, mut errors) = (Vec::new(), Vec::new());
-    let sources = specs::prepared(context, args).await?;
-    constraints::warn_unmet(
-        context,
-        &sources.iter().map(|source| &source.spec).collect::<Vec<_>>(),
-    )
-    .await?;
-    let apps: Vec<_> =
-        sources.iter().map(|s| format!("{}/{}", s.spec.namespace, s.spec.app)).collect();
-    for source in sources {
-        let name = source.name.clone();
+    let (mut change, mut volumes) = load(context, args).await?;
+    volumes.check()?;
+    // Volumes that fit nowhere are refused before any image or value is stored.
+    let mounting = change.sources.iter().filter(|source| source.spec.has_named_volumes());
+    let draft = |s: &Source| PlannedApp { document: s.document.clone(), require: Vec::new() };
+    volumes.place(context, mounting.map(draft).collect()).await?;
+    change.store_dependencies(context, args.pull).await?;
+    constraints::warn_unmet(context, &change.specs().collect::<Vec<_>>()).await?;
+    let apps = change.sources.iter().map(Source::app).chain(volumes.deletions().cloned());
+    let apps: Vec<String> = apps.collect();
+    for source in &change.sources {
+        let name = &source.name;
         match check(context, args, source, &apps).await {
             Ok(submission) => submissions.push(submission),
             Err(error) => errors.push(format!("{name}: {error:#}")),
@@ -117,18 +122,18 @@ async fn checked(context: &Context, args: &Input) -> Result<Vec<Submission>> {
     if !errors.is_empty() {
         bail!("{}\nnothing was submitted", errors.join("\n"));
     }
-    Ok(submissions)
+    Ok((submissions, volumes))
 }
 
 /// `apps` are the apps of the same change, which may release their ports.
 async fn check(
     context: &Context,
     args: &Input,
-    source: Source,
+    source: &Source,
     apps: &[String],
 ) -> Result<Submission> {
-    let Source { document, spec, is_stale, .. } = source;
-    let submission = resolve(context, args, document, &spec).await?;
+    let Source { spec, is_stale, .. } = source;
+    let submission = resolve(context, args, source).await?;
     let planned =
         context.endpoint.json(Method::POST, &routes::plan(), full(submission.to_body()?)).await;
     match planned {
@@ -154,12 +159,13 @@ async fn check(
 async fn submit_all(
     context: &Context,
     submissions: Vec<Submission>,
+    volumes: &VolumePlan,
 ) -> (Vec<Outcome>, Vec<Record>) {
     let (mut settled, mut taken, mut left) = (Vec::new(), Vec::new(), submissions);
     loop {
         let (count, mut refused) = (left.len(), Vec::new());
         for submission in left {
-            match submit_if_changed(context, &submission).await {
+            match submit_if_changed(context, &submission, volumes).await {
                 Ok(SubmitResult::Unchanged(outcome)) => settled.push(outcome),
                 Ok(SubmitResult::Record(record)) => taken.push(record),
                 Err(error) => refused.push((submission, error)),
@@ -184,7 +190,11 @@ enum SubmitResult {
 }
 
 /// Submits unless nothing would change: pipelines deploy the same directory repeatedly.
-async fn submit_if_changed(context: &Context, submission: &Submission) -> Result<SubmitResult> {
+async fn submit_if_changed(
+    context: &Context,
+    submission: &Submission,
+    volumes: &VolumePlan,
+) -> Result<SubmitResult> {
     let (namespace, app) = (&submission.namespace, &submission.app);
     let last = context.record(&Key::App(namespace, app).to_string()).await?;
     if let Some(last) = last.filter(|last| is_same(last, submission)) {
@@ -200,7 +210,8 @@ async fn submit_if_changed(context: &Context, submission: &Submission) -> Result
             return Ok(SubmitResult::Record(last));
         }
     }
-    submit(context, submission.clone()).await.map(SubmitResult::Record)
+    let may_fall_back = volumes.allows_fallback(submission);
+    submit_with(context, submission.clone(), may_fall_back).await.map(SubmitResult::Record)
 }
 
 /// Whether a record equals the submission, apart from the fields carried over between versions.

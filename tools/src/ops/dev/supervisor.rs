@@ -161,7 +161,7 @@ pub fn supervise(plan: &Plan, background: bool, reporter: Arc<dyn Reporter>) -> 
     }
     signals.thread_block().context("cannot block signals")?;
     let signals = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)
-        .context("cannot make a signalfd")?;
+        .context("cannot set up signal handling (signalfd) for the dev flock")?;
     if background {
         // Start a new session, so that closing the terminal does not stop the flock.
         let _ = nix::unistd::setsid();

@@ -95,8 +95,10 @@ pub async fn rotate(
         // Revoke first, so that its signatures are void even on nodes that get the new key late.
         crate::ops::node::revoke(context, name).await?;
     }
-    let mut rotation = Rotation::new(&next)
-        .context("the saved state of the interrupted key rotation has no new key")?;
+    let mut rotation = Rotation::new(&next).context(
+        "cannot resume the interrupted rotation of the gossip key: the state saved in \
+            the bundle has no new key",
+    )?;
     let id = next.stand("").uses;
     loop {
         // Include nodes that joined in the meantime.
@@ -169,12 +171,14 @@ async fn recipients(
     let Members { mut live, gone, asked } = flock(context).await?;
     if let Some(name) = gone.iter().find(|name| !out.contains(*name)) {
         bail!(
-            "node {name} is down and would be left behind by the key rotation: bring it back, or pass --evict {name} or --without {name}"
+            "node {name} is down and would be left behind by the key rotation, unable to rejoin: \
+             bring it back, or pass --evict {name} or --without {name}"
         );
     }
     if let Some(name) = issued.iter().find(|name| !live.contains(*name) && !out.contains(*name)) {
         bail!(
-            "{name} has credentials but is unknown to {asked}, so it would be left behind by the key rotation: start it, or pass --without {name}"
+            "node {name} has credentials but is unknown to {asked}, so it would be left behind by \
+             the key rotation, unable to join: start {name}, or pass --without {name}"
         );
     }
     live.retain(|name| !out.contains(name));

@@ -148,7 +148,9 @@ async fn take_over(
             };
             context.submit(&record).await.with_context(|| {
                 format!(
-                    "operator {name} is unchanged; {taken} of their records are re-signed so far: run the command again to continue"
+                    "operator {name} is unchanged, because the apps, secrets and settings that \
+                     they signed must first be re-signed with your key ({taken} done so far): run \
+                     the command again to continue"
                 )
             })?;
             taken += 1;

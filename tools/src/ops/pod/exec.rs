@@ -78,7 +78,10 @@ impl Session {
     pub async fn relay(self, input: mpsc::Receiver<Frame>, output: &mut Sink<'_>) -> Result<Exit> {
         let Self { endpoint, response } = self;
         let upgraded = hyper::upgrade::on(response).await.with_context(|| {
-            format!("cannot start the session: {endpoint} did not upgrade the HTTP connection")
+            format!(
+                "cannot start the session with the container: {endpoint} did not upgrade the \
+                HTTP connection"
+            )
         })?;
         let (mut from, to) = tokio::io::split(TokioIo::new(upgraded));
         tokio::spawn(send(to, input));

@@ -269,7 +269,7 @@ impl Call<'_> {
             Refusal::new(
                 StatusCode::TOO_MANY_REQUESTS,
                 "TOOMANYREQUESTS",
-                "too many uploads are in progress",
+                "too many uploads are in progress at this registry: retry the push later",
             )
         };
         let number = number.ok_or_else(busy)?;
@@ -282,7 +282,7 @@ impl Call<'_> {
     /// Returns an upload's number and the bytes received so far.
     fn received(&self, number: &str) -> Result<(u64, u64), Refusal> {
         let known = number.parse().ok().and_then(|n| Some((n, self.content.borrow().received(n)?)));
-        let message = "unknown upload: start a new one";
+        let message = "unknown upload session: push the image again";
         known.ok_or_else(|| Refusal::new(StatusCode::NOT_FOUND, "BLOB_UPLOAD_UNKNOWN", message))
     }
 

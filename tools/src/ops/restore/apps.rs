@@ -58,6 +58,10 @@ impl Apps {
         self.0.get(name)
     }
 
+    pub(super) fn submissions(&self) -> impl Iterator<Item = &Submission> {
+        self.0.values().map(|app| &app.submission)
+    }
+
     /// Stops the apps that had completed, unless one that starts waits for them: the volumes are
     /// new, so a migration has to run again.
     fn stop_completed(&mut self) {

@@ -138,7 +138,8 @@ pub fn find(names: &[String], target: &Target) -> Result<Vec<KnownSite>> {
             [_] if found.iter().any(|site| site.name == name) => {}
             [one] => found.push(one.clone()),
             _ => bail!(
-                "several flocks are named {name}: select one of the joined flocks with --flock"
+                "several flocks on this machine have the site name {name}: pass --flock with the \
+                 bundle of a site that is linked to the one you mean"
             ),
         }
     }

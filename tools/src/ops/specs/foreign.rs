@@ -10,6 +10,7 @@ use abi::file::read_whole;
 use anyhow::{Context as _, Result, ensure};
 use compose::{Conversion, Entry, Files, Request, Source, Weight};
 
+use super::NO_PROJECT;
 use crate::ops::report::Reporter;
 use crate::text::hanging;
 
@@ -32,6 +33,8 @@ pub struct ComposeOptions {
     pub env_file: Vec<PathBuf>,
     /// The accepted differences in behaviour.
     pub force: Vec<String>,
+    /// The volumes and apps that exist already; empty for a conversion without a flock.
+    pub flock: compose::Flock,
 }
 
 struct Disk;
@@ -75,6 +78,30 @@ pub fn files(path: &Path) -> Vec<PathBuf> {
     if path.is_dir() { of_folder(path) } else { vec![path.to_owned()] }
 }
 
+/// Returns the [`project`](super::Source::project) of an app that was converted from `files`, and
+/// defined in the file named `origin`. It does not depend on where the files are checked out.
+pub(super) fn project(files: &[PathBuf], is_compose: bool, origin: &str) -> String {
+    let name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let own: Vec<&PathBuf> = match is_compose {
+        // The other files override the first.
+        true => files.iter().take(1).collect(),
+        false => files.iter().filter(|file| name(file) == origin).collect(),
+    };
+    match own.as_slice() {
+        // The namespace is the project, so a stream is as good as the default file.
+        [file] if is_compose => match name(file) {
+            name if file.is_file() && DEFAULTS.iter().all(|names| names[0] != name) => name,
+            _ => DEFAULTS[0][0].to_owned(),
+        },
+        // Manifests of different apps often have one name, in directories of their own.
+        [file] if file.is_file() => {
+            let file = std::path::absolute(file).unwrap_or_default();
+            format!("{}/{origin}", file.parent().map(name).unwrap_or_default())
+        }
+        _ => NO_PROJECT.to_owned(),
+    }
+}
+
 /// Converts files as one project.
 ///
 /// # Errors
@@ -94,6 +121,7 @@ pub fn convert(files: &[PathBuf], args: &ComposeOptions) -> Result<Conversion> {
         env_files: args.env_file.iter().map(absolute).collect::<Result<_>>()?,
         vars,
         force: args.force.iter().cloned().collect(),
+        flock: args.flock.clone(),
     };
     let mut converted = compose::convert(&Disk, &request)?;
     for (name, value) in environment.into_iter().filter(|(_, value)| value.to_str().is_none()) {
@@ -143,6 +171,27 @@ pub fn report_notes(converted: &Conversion, reporter: &dyn Reporter) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_project_is_the_same_wherever_its_file_is() {
+        let dir = std::env::temp_dir().join(format!("quelea-project-{}", std::process::id()));
+        let file = |name: &str| {
+            let path = dir.join(name);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(&path, "").unwrap();
+            path
+        };
+        let (stdin, extra) = (PathBuf::from("-"), file("b/extra.yaml"));
+        for first in [file("a/compose.yaml"), file("b/docker-compose.yml"), stdin.clone()] {
+            assert_eq!(project(&[first, extra.clone()], true, "extra.yaml"), "compose.yaml");
+        }
+        assert_eq!(project(std::slice::from_ref(&extra), true, "extra.yaml"), "extra.yaml");
+        let (web, db) = (file("web/app.yaml"), file("db/app.yaml"));
+        assert_eq!(project(&[extra, web.clone()], false, "app.yaml"), "web/app.yaml");
+        assert_eq!(project(&[web, db], false, "app.yaml"), NO_PROJECT, "it could be either");
+        assert_eq!(project(&[stdin], false, "-"), NO_PROJECT, "each chart comes through a pipe");
+        std::fs::remove_dir_all(dir).unwrap();
+    }
 
     #[test]
     fn the_converter_has_the_limits_of_the_flock() {

@@ -49,8 +49,12 @@ pub fn counts(document: &str) -> Result<Option<Counts>> {
 pub fn for_site(mut document: String, site: Option<&str>) -> Result<String> {
     let Some((replicas, span)) = counts(&document)? else { return Ok(document) };
     let own = replicas.iter().find(|(name, _)| Some(name.as_str()) == site);
-    let (site, count) =
-        own.with_context(|| format!("a spec with `{KEY}` must be run from a file"))?;
+    let (site, count) = own.with_context(|| {
+        format!(
+            "a spec with `{KEY}` (replicas per site) must be run from a \
+            file: `quelea run FILE`"
+        )
+    })?;
     let mut edits = vec![(span, format!("replicas = {count}"))];
     if let Some((is_on, span)) = spill_over(&document)? {
         let scale = if is_on { scale_for(site, *count, &replicas)? } else { String::new() };

@@ -1,0 +1,157 @@
+//! Arguments of `quelea volume`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+
+/// `quelea volume`.
+#[derive(Subcommand, Debug)]
+pub enum VolumeAction {
+    /// Create a named volume, unless it exists
+    ///
+    /// `quelea run` creates the volumes of a spec by itself. For an existing volume, this raises
+    /// the size limit, sets the retention and adds to the namespaces that may mount it.
+    Create(VolumeCreate),
+    /// List volumes, their copies and their nodes
+    Ls,
+    /// Show a named volume's settings, apps, copies and directory
+    Inspect {
+        /// Named volume, as [NAMESPACE/]NAME
+        name: String,
+    },
+    /// Change the size limit of a named volume, also while it is mounted
+    Resize {
+        /// Named volume, as [NAMESPACE/]NAME
+        name: String,
+        /// New limit, such as 20Gi, and not below the current use; 0 for no limit
+        size: String,
+    },
+    /// Delete a named volume, or the local volumes of a deleted app or removed replica
+    ///
+    /// A named volume must not be in any app's spec. The data can be restored until the volume's
+    /// `retain` period ends (default: one week).
+    Rm {
+        /// Named volume, app or replica, as [NAMESPACE/]NAME or [NAMESPACE/]APP[.SLOT]
+        name: String,
+        /// Delete permanently, including copies and volumes that were deleted earlier
+        #[arg(long)]
+        now: bool,
+        /// Delete only the outdated data on this node, such as a diverged copy
+        #[arg(long, value_name = "NODE")]
+        on: Option<String>,
+        /// Delete the named volume, if an app with local volumes has the same name
+        #[arg(long)]
+        named: bool,
+    },
+    /// Move a named volume, or a replica with its volumes, to another node
+    ///
+    /// All apps that mount the volume move along, and so do their other volumes.
+    Move {
+        /// Named volume or replica, as [NAMESPACE/]NAME or [NAMESPACE/]APP.SLOT
+        name: String,
+        /// Destination node [default: chosen by the scheduler]
+        #[arg(long, value_name = "NODE")]
+        to: Option<String>,
+        /// Do not wait for the move to finish
+        #[arg(long)]
+        detach: bool,
+    },
+    /// Make a consistent copy of a named volume, or of a replica's volumes
+    ///
+    /// The pods must be stopped, or the disk must support snapshots (btrfs, XFS), or a command
+    /// must first write a dump to the copied volume.
+    ///
+    /// Example: quelea volume copy db.0 --to n3 --volume dump -- pg_dumpall -f /dump/all.sql
+    Copy(VolumeCopy),
+    /// Restore a volume from a copy, or from deleted or replaced data
+    Restore {
+        /// Named volume or replica, as [NAMESPACE/]NAME or [NAMESPACE/]APP.SLOT
+        name: String,
+        /// Node that has the data; not needed for a deleted named volume
+        #[arg(long, value_name = "NODE")]
+        from: Option<String>,
+        /// Number of the copy, from `quelea volume ls` [default: the most recently written]
+        #[arg(long, value_name = "NUMBER", requires = "from")]
+        kept: Option<String>,
+        /// Restore from this granted host directory on that node
+        #[arg(long, value_name = "DIRECTORY", conflicts_with = "kept", requires = "from")]
+        path: Option<String>,
+        /// Refuse a copy older than this (24h)
+        #[arg(long, value_name = "TIME")]
+        max_age: Option<String>,
+    },
+    /// Give up a volume whose node is lost; its pods start with a new, empty one
+    Abandon {
+        /// Named volume or replica, as [NAMESPACE/]NAME or [NAMESPACE/]APP.SLOT
+        name: String,
+        /// Node for the new named volume [default: chosen by the scheduler]
+        #[arg(long, value_name = "NODE")]
+        to: Option<String>,
+    },
+    /// Write the files of a named volume as a tar
+    ///
+    /// Example: quelea volume export shop/uploads uploads.tar
+    Export {
+        /// Named volume, as [NAMESPACE/]NAME
+        name: String,
+        /// File to write, or `-` [default: standard output]
+        file: Option<PathBuf>,
+    },
+    /// Fill a named volume from a tar, and create the volume if it is missing
+    ///
+    /// The tar may be compressed with gzip. No pod may use the volume meanwhile. If the import
+    /// fails, nothing is changed.
+    ///
+    /// Example: docker cp db:/var/lib/postgresql/data/. - | quelea volume import shop/pgdata
+    Import {
+        /// Named volume, as [NAMESPACE/]NAME
+        name: String,
+        /// File to read, or `-` [default: standard input]
+        file: Option<PathBuf>,
+        /// Replace the volume's files; without this it must be empty
+        #[arg(long)]
+        replace: bool,
+    },
+}
+
+/// `quelea volume create`.
+#[derive(Args, Debug)]
+pub struct VolumeCreate {
+    /// Name, as [NAMESPACE/]NAME
+    pub name: String,
+    /// Size limit, such as 10Gi [default: none]
+    #[arg(long, value_name = "SIZE")]
+    pub size: Option<String>,
+    /// Disk class that its node must have
+    #[arg(long, value_name = "CLASS")]
+    pub class: Option<String>,
+    /// How long its data is kept after `quelea volume rm` [default: 7d]
+    #[arg(long, value_name = "TIME")]
+    pub retain: Option<String>,
+    /// Node for the volume [default: the one with the most free disk space]
+    #[arg(long, value_name = "NODE")]
+    pub on: Option<String>,
+    /// Other namespaces whose apps may mount it
+    #[arg(long, value_name = "NAMESPACES", value_delimiter = ',')]
+    pub share_with: Vec<String>,
+}
+
+/// `quelea volume copy`.
+#[derive(Args, Debug)]
+pub struct VolumeCopy {
+    /// Named volume or replica, as [NAMESPACE/]NAME or [NAMESPACE/]APP.SLOT
+    pub name: String,
+    /// A node, which keeps the last three copies; site:NAME or site:NAME/NODE for a node of
+    /// another site; or a granted host directory on the volume's node
+    #[arg(long, value_name = "DESTINATION")]
+    pub to: String,
+    /// Copy only this volume of the replica
+    #[arg(long, value_name = "NAME")]
+    pub volume: Option<String>,
+    /// App that runs the command, if several write to the named volume
+    #[arg(long = "in", value_name = "APP", requires = "command")]
+    pub app: Option<String>,
+    /// Command to run in a pod first; nothing is copied if it fails. A replica needs --volume
+    #[arg(last = true)]
+    pub command: Vec<String>,
+}

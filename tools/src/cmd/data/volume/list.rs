@@ -1,0 +1,103 @@
+//! `quelea volume ls` and `inspect`.
+
+use anyhow::Result;
+use client::types::{NamedVolume, Volume, VolumeUser};
+use sched::spec::units::{show_duration, show_size};
+
+use crate::ops::context::Context;
+use crate::ops::volumes::list::{self, Detail, Row};
+use crate::ops::volumes::{age, name, target};
+use crate::output::{self, Column, Format, column, wide};
+
+const COLUMNS: &[Column<Row>] = &[
+    column("OF", |row| name(&row.volume)),
+    column("NODE", |row| or_dash(&row.volume.node)),
+    column("STATE", |row| or_dash(&row.volume.state)),
+    column("VOLUMES", |row| row.volume.volumes.join(" ")),
+    column("SIZE", |row| used(&row.volume)),
+    wide("LIMIT", |row| limit(row.volume.size_bytes)),
+    column("WRITTEN", |row| written(&row.volume)),
+    column("KEPT", |row| row.volume.kept.clone().unwrap_or_default()),
+    column("COPIED", |row| copied(&row.volume)),
+    column("APPS", |row| row.apps.join(" ")),
+    wide("PATH", |row| row.volume.path.clone()),
+    column("NOTE", |row| note(&row.volume)),
+];
+
+const COPY_COLUMNS: &[Column<Volume>] = &[
+    column("NODE", |copy| or_dash(&copy.node)),
+    column("STATE", |copy| or_dash(&copy.state)),
+    column("SIZE", used),
+    column("WRITTEN", written),
+    column("KEPT", |copy| copy.kept.clone().unwrap_or_default()),
+    column("COPIED", copied),
+    wide("PATH", |copy| copy.path.clone()),
+    column("NOTE", note),
+];
+
+fn or_dash(text: &str) -> String {
+    if text.is_empty() { "-".into() } else { text.into() }
+}
+
+fn used(volume: &Volume) -> String {
+    // Only a node that answers lists the path of a named volume.
+    let is_unknown = volume.kind == "named" && volume.path.is_empty();
+    if is_unknown { "-".into() } else { show_size(volume.bytes) }
+}
+
+fn limit(size_bytes: u64) -> String {
+    if size_bytes == 0 { "none".into() } else { show_size(size_bytes) }
+}
+
+fn written(volume: &Volume) -> String {
+    if volume.written_ms > 0 { output::time(volume.written_ms) } else { String::new() }
+}
+
+/// Formats the oldest of the volumes' latest copies, which bounds the possible data loss.
+fn copied(volume: &Volume) -> String {
+    let oldest = volume.copied.values().min_by_key(|copied| copied.at_ms);
+    oldest.map_or(String::new(), |copied| format!("{} ago, {}", age(copied.at_ms), copied.to))
+}
+
+fn note(volume: &Volume) -> String {
+    if volume.note.is_empty() { volume.fault.clone() } else { volume.note.clone() }
+}
+
+fn user(user: &VolumeUser) -> String {
+    let read_only = if user.read_only { " (read-only)" } else { "" };
+    let stopped = if user.stopped { " (stopped)" } else { "" };
+    format!("{}{read_only}{stopped}", output::name(&user.namespace, &user.app))
+}
+
+/// `quelea volume ls`.
+pub(super) async fn list(context: &Context, format: Format) -> Result<()> {
+    let (rows, unreachable) = list::rows(context).await?;
+    for node in unreachable {
+        eprintln!("{node} does not answer: its local volumes and copies are not listed");
+    }
+    output::list(format, &rows, COLUMNS, |row| name(&row.volume))
+}
+
+/// `quelea volume inspect`.
+pub(super) async fn inspect(context: &Context, format: Format, name: &str) -> Result<()> {
+    let owner = target::parse_name(name)?;
+    let detail = list::inspect(context, &owner).await?;
+    let Detail { volume, path, bytes, copies } = &detail;
+    let NamedVolume { size_bytes, class, retain_ms, created_ms, shared_with, node, apps, .. } =
+        volume;
+    let lines = [
+        ("volume", owner.to_string()),
+        ("node", node.clone().unwrap_or_default()),
+        ("path", path.clone().unwrap_or_default()),
+        ("used", bytes.map(output::bytes).unwrap_or_default()),
+        ("size limit", limit(*size_bytes)),
+        ("class", class.clone().unwrap_or_default()),
+        ("retain", retain_ms.map_or("default".into(), show_duration)),
+        ("created", output::time(*created_ms)),
+        ("shared with", shared_with.join(", ")),
+        ("apps", apps.iter().map(user).collect::<Vec<_>>().join(", ")),
+    ];
+    let lines: String = lines.map(|(key, value)| format!("{key:13}{}\n", or_dash(&value))).concat();
+    let table = output::table(copies, COPY_COLUMNS, format == Format::Wide);
+    output::print_result(format, &owner.to_string(), &format!("{lines}\n{table}"), &detail)
+}

@@ -1,0 +1,361 @@
+//! What a deployment does about volumes: it creates, adopts and grows named ones, stops apps whose
+//! data others take over, and refuses to put an empty volume in the place of a full one.
+//!
+//! [`inventory`] reads the flock. [`decide`], [`adoption`], [`guard`] and [`takeover`] turn that
+//! into a [`VolumePlan`] without IO, so all refusals are known before anything changes. Each step
+//! of [`VolumePlan::apply`] can be repeated, and the next plan continues where it was interrupted.
+
+mod adoption;
+mod decide;
+mod guard;
+pub mod inventory;
+mod stack;
+mod takeover;
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use client::types::{Nodes, PlaceVolumes, PlannedApp, Volume, VolumeLocation, WantedVolume};
+use client::{ErrorCode, routes};
+use records::{Submission, Verb};
+use sched::spec::units::show_size;
+use sched::{Owner, Spec};
+use serde::Serialize;
+
+pub use self::adoption::Keep;
+use self::inventory::Inventory;
+use self::stack::Stack;
+use self::takeover::Predecessor;
+use crate::ops::app::remove::{Selection, remove};
+use crate::ops::app::stop::stop;
+use crate::ops::context::Context;
+use crate::ops::specs::foreign::ComposeOptions;
+use crate::ops::specs::{Change, Input};
+use crate::ops::volumes::named::{self, Request};
+
+/// The `--force` word that accepts a new, empty volume in place of data. `all` does not include it,
+/// because pipelines pass that for the differences that they know.
+const FORCE_WORD: &str = "new-volumes";
+
+/// What happens to a named volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Action {
+    Create,
+    /// It is created from the files of a local volume.
+    Adopt,
+    Grow,
+    /// It is opened to another namespace.
+    Share,
+}
+
+/// A change to one named volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct VolumeChange {
+    pub namespace: String,
+    pub name: String,
+    pub action: Action,
+    /// Empty if it is not known.
+    pub node: String,
+    /// 0 for no limit.
+    pub size_bytes: u64,
+    /// The replica whose files are adopted.
+    pub from: Option<String>,
+}
+
+impl VolumeChange {
+    fn owner(&self) -> Owner {
+        Owner::named(&self.namespace, &self.name)
+    }
+}
+
+impl fmt::Display for VolumeChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "volume {}: ", self.owner())?;
+        let size = show_size(self.size_bytes);
+        match self.action {
+            Action::Create if self.size_bytes == 0 => write!(f, "create"),
+            Action::Create => write!(f, "create with {size}"),
+            Action::Adopt => write!(f, "adopt the files of {}", self.from.as_deref().unwrap_or("")),
+            Action::Grow => write!(f, "grow to {size}"),
+            Action::Share => write!(f, "share with another namespace"),
+        }?;
+        if self.node.is_empty() { Ok(()) } else { write!(f, " on {}", self.node) }
+    }
+}
+
+/// A volume with data that the new specs no longer mount.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct UnusedVolume {
+    /// The app that mounts it now, as `NAMESPACE/APP`.
+    #[serde(skip)]
+    pub app: String,
+    /// The name of the volume; for a named one, with its namespace.
+    pub volume: String,
+    /// The replica of a local volume.
+    pub replica: Option<String>,
+    pub node: String,
+}
+
+impl fmt::Display for UnusedVolume {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "volume {}", self.volume)?;
+        if let Some(replica) = &self.replica {
+            write!(f, " of {replica}")?;
+        }
+        let node = if self.node.is_empty() { "its node" } else { &self.node };
+        write!(f, " is not mounted after this change; its data stays on {node}")
+    }
+}
+
+/// Everything that a change of apps needs done about volumes.
+#[derive(Default)]
+pub struct VolumePlan {
+    pub changes: Vec<VolumeChange>,
+    pub unused: Vec<UnusedVolume>,
+    /// The apps to stop first.
+    pub predecessors: Vec<Predecessor>,
+    warnings: Vec<String>,
+    /// Why the change must not be made, each with the way out.
+    refusals: Vec<String>,
+    requests: Vec<Request>,
+}
+
+/// What the operator has decided, and may do.
+#[derive(Default)]
+struct Choices {
+    keep: Vec<Keep>,
+    /// Whether [`FORCE_WORD`] was given.
+    accepts_empty: bool,
+    /// The namespaces of mounted volumes in which the operator may not deploy.
+    forbidden: BTreeSet<String>,
+}
+
+impl VolumePlan {
+    /// Plans the volumes of a change, and reports the warnings. It changes nothing.
+    ///
+    /// # Errors
+    /// The flock does not answer. For refusals, see [`check`](Self::check).
+    pub async fn new(
+        context: &Context,
+        args: &Input,
+        change: &Change,
+        mut inventory: Inventory,
+    ) -> Result<Self> {
+        let ComposeOptions { force, .. } = &args.compose;
+        let mut choices = Choices {
+            keep: args.keep.iter().map(|text| Keep::parse(text)).collect::<Result<_>>()?,
+            accepts_empty: force.iter().any(|word| word == FORCE_WORD),
+            forbidden: BTreeSet::new(),
+        };
+        let mut others = BTreeSet::new();
+        for spec in change.specs() {
+            let namespaces = spec.named_volumes().map(|(owner, _)| owner.namespace);
+            others.extend(namespaces.filter(|namespace| *namespace != spec.namespace));
+        }
+        if !others.is_empty() {
+            let (trust, operator) = (context.trust().await?, context.operator()?);
+            others.retain(|other| !trust.allows(operator.name(), Verb::Deploy, Some(other)));
+            choices.forbidden = others;
+        }
+        inventory.read_deletions(context, change).await?;
+        let plan = decide::plan(&Stack { change, inventory: &inventory }, &choices);
+        plan.warnings.iter().for_each(|warning| context.note(warning));
+        Ok(plan)
+    }
+
+    /// Fails with all refusals, if there are any.
+    pub fn check(&self) -> Result<()> {
+        if self.refusals.is_empty() {
+            return Ok(());
+        }
+        bail!("{}\nnothing was submitted", self.refusals.join("\n"))
+    }
+
+    /// Asks the flock where the new volumes would go. It changes nothing.
+    ///
+    /// # Errors
+    /// No node can hold one, a quota forbids it, or the flock does not support named volumes.
+    pub async fn place(&mut self, context: &Context, apps: Vec<PlannedApp>) -> Result<()> {
+        let is_missing = |c: &&VolumeChange| matches!(c.action, Action::Create | Action::Adopt);
+        if let Some(first) = self.changes.iter().find(is_missing)
+            && !self.predecessors.is_empty()
+        {
+            check_can_create(context, &first.owner()).await?;
+        }
+        let is_new = |request: &&Request| self.action(&request.owner) == Some(Action::Create);
+        let wanted = |request: &Request| WantedVolume {
+            namespace: request.owner.namespace.clone(),
+            name: request.owner.app.clone(),
+            size_bytes: request.create.size_bytes,
+            class: request.create.class.clone(),
+            replace: false,
+        };
+        let volumes: Vec<_> = self.requests.iter().filter(is_new).map(wanted).collect();
+        if volumes.is_empty() {
+            return Ok(());
+        }
+        let places = named::place(context, &PlaceVolumes { volumes, apps, node: None }).await?;
+        for place in places {
+            let owner = Owner::named(&place.namespace, &place.name);
+            // One that joins an adopted volume has its node already.
+            for change in &mut self.changes {
+                if change.owner() == owner && change.node.is_empty() {
+                    change.node.clone_from(&place.node);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn action(&self, owner: &Owner) -> Option<Action> {
+        self.changes.iter().find(|change| change.owner() == *owner).map(|change| change.action)
+    }
+
+    /// The changes to the volumes that a spec mounts.
+    #[must_use]
+    pub fn changes_of(&self, spec: &Spec) -> Vec<VolumeChange> {
+        let is_mounted =
+            |change: &&VolumeChange| spec.named_volumes().any(|(owner, _)| owner == change.owner());
+        self.changes.iter().filter(is_mounted).cloned().collect()
+    }
+
+    /// The apps (`NAMESPACE/APP`) that are deleted, so that their ports become free.
+    pub fn deletions(&self) -> impl Iterator<Item = &String> {
+        self.predecessors.iter().filter(|old| old.is_deleted).map(|old| &old.app)
+    }
+
+    /// Whether a failed update of this app may return to its current spec. It may not if another
+    /// app or a named volume has taken its data over.
+    #[must_use]
+    pub fn allows_fallback(&self, submission: &Submission) -> bool {
+        let app = format!("{}/{}", submission.namespace, submission.app);
+        self.predecessors.iter().all(|old| old.app != app)
+    }
+
+    /// Prepares the volumes for these submissions. `timeout` limits the wait for each app to stop.
+    ///
+    /// # Errors
+    /// A step failed. No data is lost, and the same command continues.
+    pub async fn apply(
+        &self,
+        context: &Context,
+        submissions: &[Submission],
+        timeout: Duration,
+    ) -> Result<()> {
+        self.unused.iter().for_each(|unused| context.note(unused));
+        self.carry_out(context, submissions, timeout).await.with_context(|| {
+            let apps: Vec<&str> = self.predecessors.iter().map(|old| &*old.app).collect();
+            match apps.is_empty() {
+                true => "no app was submitted".to_owned(),
+                false => format!(
+                    "no app was submitted, and {} may be stopped; repeat the command to continue",
+                    apps.join(", ")
+                ),
+            }
+        })
+    }
+
+    async fn carry_out(
+        &self,
+        context: &Context,
+        submissions: &[Submission],
+        timeout: Duration,
+    ) -> Result<()> {
+        for old in self.predecessors.iter().filter(|old| !old.is_stopped) {
+            context.note(old);
+            stop(context, &old.app, None).await?;
+        }
+        // Also for those that were stopped earlier: their pods may still be terminating.
+        for old in &self.predecessors {
+            stop(context, &old.app, Some(timeout)).await?;
+        }
+        if self.requests.is_empty() {
+            return Ok(());
+        }
+        let outcomes = named::ensure(context, &self.requests, &planned_apps(submissions)).await?;
+        for request in &self.requests {
+            confirm_adoption(context, request).await?;
+        }
+        for change in &self.changes {
+            let outcome = outcomes.iter().find(|outcome| outcome.owner == change.owner());
+            let node = outcome.map_or(&change.node, |outcome| &outcome.node).clone();
+            context.note(VolumeChange { node, ..change.clone() });
+        }
+        let stays = |old: &&Predecessor| !old.is_stopped && !old.is_member && !old.is_deleted;
+        for Predecessor { app, .. } in self.predecessors.iter().filter(stays) {
+            context.note(format!(
+                "{app} stays stopped and must not run beside its successor; `quelea rm {app}` \
+                 deletes it and keeps the data"
+            ));
+        }
+        for app in self.deletions() {
+            let selection = Selection::named(context, app, &ComposeOptions::default()).await?;
+            remove(context, &selection, None).await?;
+            context
+                .note(format!("{app} is deleted: its successor publishes its port or host name"));
+        }
+        Ok(())
+    }
+}
+
+/// The submissions that mount named volumes, for their placement.
+#[must_use]
+pub fn planned_apps(submissions: &[Submission]) -> Vec<PlannedApp> {
+    let mounts = |app: &&Submission| app.spec().is_ok_and(|spec| spec.has_named_volumes());
+    let planned = |app: &Submission| PlannedApp {
+        document: app.document.clone(),
+        require: app.require.clone(),
+    };
+    submissions.iter().filter(mounts).map(planned).collect()
+}
+
+/// Fails if the flock can create no volume now, so that no app is stopped in vain.
+async fn check_can_create(context: &Context, owner: &Owner) -> Result<()> {
+    let Owner { namespace, app: name, .. } = owner.clone();
+    let volumes = vec![WantedVolume { namespace, name, ..WantedVolume::default() }];
+    let probe = PlaceVolumes { volumes, ..PlaceVolumes::default() };
+    // Other refusals are about room, which adopted files have already.
+    match context.endpoint.post::<Vec<VolumeLocation>>(&routes::place_volumes(), &probe).await {
+        Err(client::Error::Refused { code: ErrorCode::NoSuchRoute, .. }) => {
+            bail!("cannot create volume {owner}: {} needs an upgrade first", context.endpoint)
+        }
+        Err(error @ client::Error::Refused { code: ErrorCode::UpgradeRequired, .. }) => {
+            return Err(error.into());
+        }
+        _ => {}
+    }
+    let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
+    let count =
+        |states: &[&str]| nodes.nodes.iter().filter(|n| states.contains(&&*n.state)).count();
+    let (live, voters) = (count(&["alive", "suspect"]), count(&["alive", "suspect", "dead"]));
+    ensure!(
+        live * 2 > voters,
+        "cannot create volume {owner}: only {live} of {voters} nodes are alive, and a majority \
+         must be; check `quelea nodes`, then retry"
+    );
+    Ok(())
+}
+
+/// Fails if a volume that was to adopt files was created without them, as by another operator.
+async fn confirm_adoption(context: &Context, request: &Request) -> Result<()> {
+    let (Some(from), Some(node)) = (&request.create.adopt, &request.node) else { return Ok(()) };
+    let owner = &request.owner;
+    let replica = Owner::replica(&owner.namespace, &from.app, from.slot);
+    let volumes: Vec<Volume> = context.reach(node).await?.get(&routes::volumes()).await?;
+    let has_adopted = |volume: &Volume| {
+        Owner::replica(&volume.namespace, &volume.app, volume.slot) == replica
+            && volume.adopted.get(&from.volume) == Some(&owner.app)
+    };
+    ensure!(
+        volumes.iter().any(has_adopted),
+        "another command created volume {owner} without the files of {replica}, which are still on \
+         {node}; see `quelea volume inspect {owner}`"
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,175 @@
+//! Exports a named volume as a tar, and imports one.
+
+use std::fs::File;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use client::types::{CreateVolume, VolumeEpoch};
+use client::{escape, routes};
+use http_body_util::BodyExt as _;
+use hyper::Method;
+use records::Submission;
+use sched::Owner;
+use sched::volume::VolumeRecord;
+use serde::Serialize;
+
+use super::named::{self, Request};
+use super::{current, on_node, owner, remove};
+use crate::ops::context::Context;
+use crate::text;
+
+mod input;
+
+pub use input::Input;
+
+/// A completed export or import.
+#[derive(Clone, Debug, Serialize)]
+pub struct Summary {
+    pub namespace: String,
+    pub name: String,
+    pub node: String,
+    /// The size of the uncompressed tar.
+    pub bytes: u64,
+}
+
+impl Summary {
+    fn new(owner: &Owner, node: String, bytes: u64) -> Self {
+        Self { namespace: owner.namespace.clone(), name: owner.app.clone(), node, bytes }
+    }
+}
+
+/// Writes a volume's files as a tar.
+pub async fn export(context: &Context, owner: &Owner, out: &mut impl Write) -> Result<Summary> {
+    let (endpoint, volume) = current(context, owner).await?;
+    let path = routes::export_tar(escape(&owner.namespace), escape(&owner.app));
+    let mut body = endpoint.send(Method::POST, &path, client::empty()).await?.into_body();
+    let mut bytes = 0;
+    while let Some(frame) = body.frame().await {
+        let frame = frame.with_context(|| {
+            format!(
+                "the export of volume {owner} from node {} broke off, and the tar is incomplete",
+                volume.node
+            )
+        })?;
+        let data = frame.into_data().unwrap_or_default();
+        out.write_all(&data).context("cannot write the tar")?;
+        bytes += data.len() as u64;
+    }
+    out.flush().context("cannot write the tar")?;
+    Ok(Summary::new(owner, volume.node, bytes))
+}
+
+/// Like [`export`], to a file that appears only when it is complete. Only its owner may read it.
+pub async fn export_file(context: &Context, owner: &Owner, path: &Path) -> Result<Summary> {
+    let cannot_write = || format!("cannot write {}", path.display());
+    // A rename would replace a device or a pipe.
+    if path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
+        let mut file = File::options().write(true).open(path).with_context(cannot_write)?;
+        return export(context, owner, &mut file).await;
+    }
+    let target = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let partial = target.with_added_extension(format!("{}.partial", std::process::id()));
+    let file = File::options().write(true).create_new(true).mode(0o600).open(&partial);
+    let mut file = file.with_context(cannot_write)?;
+    let written = interruptible(export(context, owner, &mut file)).await.and_then(|summary| {
+        let renamed = file.sync_all().and_then(|()| std::fs::rename(&partial, &target));
+        renamed.map(|()| summary).with_context(cannot_write)
+    });
+    if written.is_err() {
+        // The first error is the one to report.
+        let _ = std::fs::remove_file(&partial);
+    }
+    written
+}
+
+/// Fills a volume from a tar. It is created if it is missing, and must otherwise be empty unless
+/// `replace` is set; its old files are then kept beside it.
+///
+/// # Errors
+/// The tar is invalid or does not fit, or pods use the volume. The volume is unchanged, and one
+/// that was created for the import is deleted again.
+pub async fn import(
+    context: &Context,
+    owner: &Owner,
+    mut input: Input,
+    replace: bool,
+) -> Result<Summary> {
+    input.check().await?;
+    let mut created_on = None;
+    if named::find(context, owner).await?.is_none() {
+        refuse_waiting_apps(context, owner).await?;
+        let create = CreateVolume::default();
+        let request = Request { owner: owner.clone(), create, node: None, share_with: Vec::new() };
+        let outcome = named::ensure(context, &[request], &[]).await?.pop();
+        created_on = outcome.filter(|outcome| outcome.is_new).map(|outcome| outcome.node);
+    }
+    let upload = upload(context, owner, input, replace);
+    let (summary, epoch) = match (interruptible(upload).await, created_on) {
+        (Ok(done), _) => done,
+        (Err(error), None) => return Err(error),
+        (Err(error), Some(node)) => {
+            if let Err(error) = discard(context, owner, &node).await {
+                context.note(format!("the new, empty volume {owner} remains: {error:#}"));
+            }
+            return Err(error);
+        }
+    };
+    named::choose(context, owner, (epoch, &summary.node), VolumeRecord::default()).await?;
+    Ok(summary)
+}
+
+/// An app that waits for a missing volume would start on it while it is still empty.
+async fn refuse_waiting_apps(context: &Context, wanted: &Owner) -> Result<()> {
+    for record in context.records(&format!("s/{}/", wanted.namespace)).await? {
+        let submission = record.body.as_deref().and_then(|body| Submission::from_body(body).ok());
+        let spec = submission.filter(|app| !app.stopped).and_then(|app| app.spec().ok());
+        if let Some(spec) = spec.filter(|spec| spec.named_volumes().any(|(own, _)| own == *wanted))
+        {
+            let app = text::name(&spec.namespace, &spec.app);
+            bail!(
+                "app {app} waits for volume {wanted}, and would start before the files are there; \
+                 run `quelea stop {app}` first"
+            );
+        }
+    }
+    Ok(())
+}
+
+async fn upload(
+    context: &Context,
+    owner: &Owner,
+    input: Input,
+    replace: bool,
+) -> Result<(Summary, u64)> {
+    let (endpoint, volume) = current(context, owner).await?;
+    let path = routes::import_tar(escape(&owner.namespace), escape(&owner.app));
+    let path = format!("{path}?replace={replace}");
+    let (body, progress) = input.into_body();
+    let answer = endpoint.json::<VolumeEpoch>(Method::PUT, &path, body).await;
+    // The node sees only that the upload broke off.
+    let bytes = progress.result()?;
+    Ok((Summary::new(owner, volume.node, bytes), answer?.epoch))
+}
+
+/// Deletes a volume that was created for a failed import.
+async fn discard(context: &Context, wanted: &Owner, node: &str) -> Result<()> {
+    let mut own = on_node(&context.reach(node).await?).await?;
+    own.retain(|volume| owner(volume) == *wanted);
+    // The answer may have been lost, or another operator may have filled the volume.
+    if own.iter().any(|volume| volume.live && volume.written_ms > 0) {
+        bail!("it has files now; see `quelea volume inspect {wanted}`");
+    }
+    named::sign_deletion(context, wanted, node).await?;
+    // What the node keeps of an earlier volume with this name must stay.
+    remove::release(context, wanted, node, own.iter().all(|volume| volume.kept.is_none())).await
+}
+
+/// Turns Ctrl-C into an error, so that the caller can clean up.
+async fn interruptible<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::select! {
+        result = work => result,
+        Ok(()) = tokio::signal::ctrl_c() => Err(anyhow!("interrupted")),
+    }
+}

@@ -1,0 +1,230 @@
+//! Volumes whose node is lost: names their copies, and gives them up.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context as _, Result, ensure};
+use client::types::{CreateVolume, FilesOf, PlaceVolumes, Volume, WantedVolume, Why};
+use client::{ErrorCode, escape, routes};
+use records::Submission;
+use sched::Owner;
+use sched::volume::VolumeRecord;
+
+use super::{age, files_of, name, named, on_live_nodes, owner, target};
+use crate::ops::app::deployment::{Deployment, newest};
+use crate::ops::app::submit::submit;
+use crate::ops::context::Context;
+use crate::ops::failure::missing;
+
+/// The result of giving volumes up.
+pub struct Abandonment {
+    /// Where the old data is.
+    pub files: FilesOf,
+    /// The node of a named volume's empty successor.
+    pub node: Option<String>,
+    /// The newest retained copy of the old data.
+    pub copy: Option<Volume>,
+}
+
+/// Gives up a replica's local volumes or a named volume, so that their pods start with new ones.
+/// `to` is the node for a new named volume.
+pub async fn abandon(context: &Context, owner: &Owner, to: Option<&str>) -> Result<Abandonment> {
+    let files = files_of(context, owner).await?;
+    let Owner { namespace, app, .. } = owner;
+    let node = if owner.is_named() {
+        let record = named::record(context, owner).await?.filter(|record| !record.deleted);
+        if record.is_none() && files.creators.is_empty() {
+            return Err(named::not_found(owner));
+        }
+        Some(replace(context, owner, record.unwrap_or_default(), to).await?)
+    } else {
+        ensure!(to.is_none(), "--to is for named volumes; the scheduler places replica {owner}");
+        if newest(context, namespace, app).await?.is_none() {
+            return Err(missing(format!(
+                "no app {namespace}/{app} in this flock: `quelea volume abandon` works only for a \
+                 deployed app; see `quelea ls`"
+            )));
+        }
+        // Older nodes send no `next_epoch`.
+        let epoch = files.next_epoch.max(files.newest.saturating_add(1));
+        choose_local(context, owner, epoch, "").await?;
+        None
+    };
+    let copy = newest_kept(&on_live_nodes(context).await?, owner).cloned();
+    Ok(Abandonment { files, node, copy })
+}
+
+/// Creates an empty volume in place of a named one, and returns its node.
+pub(super) async fn replace(
+    context: &Context,
+    owner: &Owner,
+    record: VolumeRecord,
+    to: Option<&str>,
+) -> Result<String> {
+    let wanted = WantedVolume {
+        namespace: owner.namespace.clone(),
+        name: owner.app.clone(),
+        size_bytes: record.size_bytes,
+        class: record.class.clone(),
+        replace: true,
+    };
+    let node = to.map(str::to_owned);
+    let request = PlaceVolumes { volumes: vec![wanted], apps: Vec::new(), node };
+    let location = named::place(context, &request).await?.pop();
+    let node = location.with_context(|| format!("no node can hold volume {owner}"))?.node;
+    let epoch = named::create_on(&context.reach(&node).await?, owner, &successor(&record)).await?;
+    named::choose(context, owner, (epoch, &node), record).await?;
+    Ok(node)
+}
+
+/// The request for a volume that replaces the one with this record.
+pub(super) fn successor(record: &VolumeRecord) -> CreateVolume {
+    CreateVolume {
+        size_bytes: record.size_bytes,
+        class: record.class.clone(),
+        retain_ms: record.retain_ms,
+        abandon: true,
+        ..CreateVolume::default()
+    }
+}
+
+/// Signs which epoch and node hold a replica's local volumes, if its app exists.
+pub(super) async fn choose_local(
+    context: &Context,
+    replica: &Owner,
+    epoch: u64,
+    node: &str,
+) -> Result<()> {
+    let last = Deployment::find(context, &replica.namespace, &replica.app).await?;
+    let Some(last) = last.map(|last| last.in_effect()).transpose()? else { return Ok(()) };
+    let files = BTreeMap::from([(replica.slot, (epoch, node.to_owned()))]);
+    submit(context, Submission { files, run: 0, ..last }).await.map(drop)
+}
+
+/// Makes the pods whose only volumes are on a revoked node wait for an operator's decision, instead
+/// of starting empty or on an older copy.
+pub async fn keep_waiting(context: &Context, node: &str) -> Result<()> {
+    let response = context.endpoint.get(&routes::node_volumes(escape(node))).await;
+    let only: Vec<FilesOf> = match response {
+        // An older node lacks this route.
+        Err(client::Error::Refused { code: ErrorCode::NoSuchRoute, .. }) => return Ok(()),
+        only => only?,
+    };
+    for files in only {
+        let owner = Owner::replica(&files.namespace, &files.app, files.slot);
+        if !owner.is_named() {
+            choose_local(context, &owner, files.newest, node).await?;
+            context.note(format!(
+                "{owner} has its volumes on {node} and waits for them: \
+                 `quelea volume restore {owner} --from NODE` uses an older copy, \
+                 `quelea volume abandon {owner}` starts it with new ones"
+            ));
+        } else if let Some(record) = named::record(context, &owner).await?.filter(|r| !r.deleted) {
+            // After a move, the record would still admit the copies from before it.
+            if files.newest > record.epoch {
+                let record = VolumeRecord { epoch: files.newest, node: node.into(), ..record };
+                named::sign(context, &owner, &record).await?;
+            }
+            context.note(format!(
+                "volume {owner} is on {node}, and its apps wait for it: \
+                 `quelea volume restore {owner} --from NODE` uses an older copy, \
+                 `quelea volume abandon {owner}` replaces it with an empty volume"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the newest retained copy of an owner's data on any node.
+fn newest_kept<'a>(found: &'a [Volume], wanted: &Owner) -> Option<&'a Volume> {
+    let kept = found.iter().filter(|volume| volume.kept.is_some() && owner(volume) == *wanted);
+    kept.max_by_key(|volume| volume.since_ms)
+}
+
+/// Formats a copy's location and age, and the command that restores it.
+pub fn restore_hint(copy: &Volume) -> String {
+    let Volume { node, volumes, since_ms, .. } = copy;
+    let what = match owner(copy).is_named() {
+        true => "the volume".to_owned(),
+        false => format!("the volumes ({})", volumes.join(", ")),
+    };
+    format!(
+        "{node} keeps a copy of {what} from {} ago: restore it with \
+         `quelea volume restore {} --from {node}`",
+        age(*since_ms),
+        name(copy)
+    )
+}
+
+/// Returns a restore hint for each volume that, according to `why`, a pod waits for. The client
+/// collects this because nodes do not gossip their copies.
+pub async fn copies_for(context: &Context, why: &Why) -> Vec<String> {
+    let awaited = awaited(why);
+    if awaited.is_empty() {
+        return Vec::new();
+    }
+    // An operator who may not list volumes still gets the rest of the explanation.
+    restore_hints(&awaited, &on_live_nodes(context).await.unwrap_or_default())
+}
+
+/// Returns the replicas and named volumes that pods wait for, as commands take them.
+fn awaited(why: &Why) -> Vec<&str> {
+    match &why.awaiting_volumes {
+        Some(names) => names.iter().map(String::as_str).collect(),
+        // An older node names them only in the command that its text suggests.
+        None => {
+            let commands = why.text.split("`quelea volume restore ").skip(1);
+            commands.filter_map(|arguments| arguments.split(' ').next()).collect()
+        }
+    }
+}
+
+fn restore_hints(awaited: &[&str], found: &[Volume]) -> Vec<String> {
+    let owners: BTreeSet<Owner> = awaited.iter().filter_map(|n| target::parse(n).ok()).collect();
+    let newest = owners.iter().filter_map(|owner| newest_kept(found, owner));
+    newest.map(|copy| format!("{}: {}", name(copy), restore_hint(copy))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use sched::volume::NAMED;
+
+    use super::*;
+
+    #[test]
+    fn the_newest_copy_is_named_for_each_replica_that_waits_for_files() {
+        let copy = |slot, node: &str, kept: Option<&str>, since_ms| Volume {
+            node: node.into(),
+            namespace: "shop".into(),
+            app: "db".into(),
+            slot,
+            volumes: vec!["data".into()],
+            kept: kept.map(Into::into),
+            since_ms,
+            live: kept.is_none(),
+            ..Volume::default()
+        };
+        let found = [
+            copy(1, "n1", Some("1"), 1),
+            copy(1, "n3", Some("4"), 2),
+            copy(1, "n2", None, 3),
+            copy(11, "n2", Some("1"), 3),
+            copy(NAMED, "n4", Some("0"), 4),
+        ];
+        let why = "shop/db.1: its files are on n2. \
+                   `quelea volume restore shop/db.1 --from NODE` goes on with that";
+        let old_node = |text: &str| Why { text: text.into(), ..Why::default() };
+        let named = restore_hints(&awaited(&old_node(why)), &found);
+        let why = Why { awaiting_volumes: Some(vec!["shop/db.11".into()]), ..old_node(why) };
+        assert_eq!(awaited(&why), ["shop/db.11"], "the field takes precedence");
+        assert_eq!(named.len(), 1, "{named:?}");
+        assert!(
+            named[0].starts_with("shop/db.1: n3 keeps a copy of the volumes (data) from "),
+            "{named:?}"
+        );
+        assert!(named[0].contains("`quelea volume restore shop/db.1 --from n3`"), "{named:?}");
+        assert!(awaited(&old_node("shop/db.1 runs")).is_empty());
+        let named = restore_hints(&["shop/db", "shop/db"], &found);
+        assert_eq!(named.len(), 1, "{named:?}");
+        assert!(named[0].contains("`quelea volume restore shop/db --from n4`"), "{named:?}");
+    }
+}

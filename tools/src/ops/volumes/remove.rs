@@ -1,0 +1,209 @@
+//! Deletes volumes.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use client::types::{NamedVolume, Volume};
+use client::{ErrorCode, routes};
+use hyper::Method;
+use sched::Owner;
+
+use super::{POLL_INTERVAL, all, files_of, is_adopted, named, no_files, owner, path, target};
+use crate::ops::context::Context;
+use crate::ops::failure::missing;
+
+/// How long the pods of a deleted app may take to let go of a named volume.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// How to delete.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Options<'a> {
+    /// Keep nothing, neither the data nor its copies.
+    pub now: bool,
+    /// Delete only what this node has.
+    pub on: Option<&'a str>,
+    /// The argument is a named volume, even if an app has the same name.
+    pub named: bool,
+}
+
+/// Receives each deleted volume, once per node.
+pub type OnRemoved<'a> = dyn FnMut(&Volume) -> Result<()> + 'a;
+
+/// Deletes a named volume, or the local volumes of an app or replica.
+pub async fn remove(
+    context: &Context,
+    text: &str,
+    options: Options<'_>,
+    on_removed: &mut OnRemoved<'_>,
+) -> Result<()> {
+    let wanted = if options.named { target::parse_name(text)? } else { target::parse(text)? };
+    let (mut found, unreachable) = all(context).await?;
+    found.retain(|v| {
+        (&v.namespace, &v.app) == (&wanted.namespace, &wanted.app)
+            && (v.slot == wanted.slot || (wanted.is_named() && !options.named))
+            && (v.kept.is_none() || options.now)
+            && options.on.is_none_or(|node| v.node == node)
+    });
+    let (copies, local): (Vec<_>, Vec<_>) = found.into_iter().partition(|v| owner(v).is_named());
+    let volumes = named::list(context).await?;
+    let volume = volumes.iter().find(|volume| named::owner_of(volume) == wanted);
+    if volume.is_some() || !copies.is_empty() {
+        if let Some(replica) = local.iter().find(|v| !is_adopted(v)).map(owner) {
+            bail!(
+                "{text} is both a named volume and an app with local volumes; delete the first \
+                 with `quelea volume rm {text} --named`, or a replica's volumes with \
+                 `quelea volume rm {replica}`"
+            );
+        }
+        return match options.on {
+            Some(node) => remove_copy(context, &wanted, (node, &copies), options, on_removed).await,
+            None => remove_named(context, &wanted, (volume, &copies), options, on_removed).await,
+        };
+    }
+    if local.is_empty() {
+        return Err(no_files(text, &unreachable));
+    }
+    let heirs = heirs(&local, &volumes);
+    ensure!(
+        heirs.is_empty() || !local.iter().all(is_adopted),
+        "the data of {text} is now in named volumes ({}); delete each with \
+         `quelea volume rm NAME`",
+        heirs.join(", ")
+    );
+    for volume in one_per_node(&local) {
+        delete_on(context, &owner(volume), &volume.node, options.now).await?;
+        on_removed(volume)?;
+    }
+    Ok(())
+}
+
+/// The existing named volumes that took over files of these replicas.
+fn heirs(local: &[Volume], volumes: &[NamedVolume]) -> Vec<String> {
+    let is_heir = |heir: &&NamedVolume| {
+        let mut own = local.iter().filter(|volume| volume.namespace == heir.namespace);
+        own.any(|volume| volume.adopted.values().any(|name| *name == heir.name))
+    };
+    volumes.iter().filter(is_heir).map(|heir| named::owner_of(heir).to_string()).collect()
+}
+
+/// Signs the deletion, then has the nodes that answer give up their data. A repeated command
+/// reaches the others.
+async fn remove_named(
+    context: &Context,
+    wanted: &Owner,
+    (volume, copies): (Option<&NamedVolume>, &[Volume]),
+    options: Options<'_>,
+    on_removed: &mut OnRemoved<'_>,
+) -> Result<()> {
+    if let Some(volume) = volume {
+        let apps = named::apps_of(volume);
+        ensure!(
+            apps.is_empty(),
+            "cannot delete volume {wanted}: it is mounted by {}; delete those apps with \
+             `quelea rm APP`, or remove the volume from their specs",
+            apps.join(", ")
+        );
+    }
+    let node = volume.and_then(|volume| volume.node.as_deref());
+    // Data without a record, from an interrupted creation, is covered by a deletion as well.
+    if volume.is_some() || named::record(context, wanted).await?.is_none() {
+        named::sign_deletion(context, wanted, node.unwrap_or_default()).await?;
+    }
+    for copy in one_per_node(copies) {
+        release(context, wanted, &copy.node, options.now).await?;
+        on_removed(copy)?;
+    }
+    let nodes = volume.into_iter().flat_map(|volume| volume.nodes.keys());
+    for node in nodes.filter(|node| copies.iter().all(|copy| copy.node != **node)) {
+        context.note(format!(
+            "node {node} does not answer, and still has data of volume {wanted}, which no pod \
+             will use; when it is back, run `quelea volume rm {wanted} --on {node}`"
+        ));
+    }
+    if copies.is_empty() {
+        let (namespace, app, slot) = (wanted.namespace.clone(), wanted.app.clone(), wanted.slot);
+        on_removed(&Volume { namespace, app, slot, kind: "named".into(), ..Volume::default() })?;
+    }
+    Ok(())
+}
+
+/// Deletes a node's outdated data of a named volume, which itself stays.
+async fn remove_copy(
+    context: &Context,
+    wanted: &Owner,
+    (node, copies): (&str, &[Volume]),
+    options: Options<'_>,
+    on_removed: &mut OnRemoved<'_>,
+) -> Result<()> {
+    let copy = copies.first().ok_or_else(|| {
+        missing(format!(
+            "node {node} lists no outdated data of volume {wanted}; see `quelea volume ls`. \
+             Numbered copies are deleted only with --now"
+        ))
+    })?;
+    // The flock may not have heard yet that this copy is the current one.
+    let floor = named::record(context, wanted).await?.map_or(0, |record| record.epoch);
+    let others = files_of(context, wanted).await?.nodes.into_iter().filter(|(own, _)| own != node);
+    let newest = others.map(|(_, epoch)| epoch).fold(floor, u64::max);
+    ensure!(
+        !copies.iter().any(|copy| copy.live && copy.epoch >= newest),
+        "node {node} has the current data of volume {wanted}; leave out --on to delete the volume"
+    );
+    delete_on(context, wanted, node, options.now).await?;
+    on_removed(copy)
+}
+
+/// Has a node give up its data of a deleted volume, once its last pod has ended.
+pub(super) async fn release(context: &Context, owner: &Owner, node: &str, now: bool) -> Result<()> {
+    let start = Instant::now();
+    loop {
+        let Err(error) = delete_on(context, owner, node, now).await else { return Ok(()) };
+        match named::code_of(&error) {
+            // Another operator was faster.
+            Some(ErrorCode::NotFound) => return Ok(()),
+            Some(ErrorCode::Conflict) if start.elapsed() < RELEASE_TIMEOUT => {}
+            _ => {
+                return Err(error).with_context(|| {
+                    format!("volume {owner} is deleted, but node {node} still has its data")
+                });
+            }
+        }
+        tokio::time::sleep(2 * POLL_INTERVAL).await;
+    }
+}
+
+async fn delete_on(context: &Context, owner: &Owner, node: &str, now: bool) -> Result<()> {
+    let path = format!("{}?now={now}", path(routes::delete_volume, owner));
+    Ok(context.reach(node).await?.json(Method::DELETE, &path, client::empty()).await?)
+}
+
+/// Keeps one entry per slot and node, because a node removes all copies of a slot at once.
+fn one_per_node(found: &[Volume]) -> Vec<&Volume> {
+    let mut seen = BTreeSet::new();
+    found.iter().filter(|volume| seen.insert((volume.slot, &volume.node))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_node_is_told_once_per_replica() {
+        let copy = |slot, node: &str, kept: Option<&str>| Volume {
+            node: node.into(),
+            slot,
+            kept: kept.map(Into::into),
+            ..Volume::default()
+        };
+        let kept = [
+            copy(0, "n1", None),
+            copy(1, "n1", None),
+            copy(0, "n1", Some("0")),
+            copy(0, "n1", Some("1")),
+            copy(0, "n2", Some("0")),
+        ];
+        let told = one_per_node(&kept).into_iter().map(|v| (v.slot, v.node.as_str()));
+        assert_eq!(told.collect::<Vec<_>>(), [(0, "n1"), (1, "n1"), (0, "n2")]);
+    }
+}
