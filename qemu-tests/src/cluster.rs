@@ -16,6 +16,18 @@ use std::{
     time::Duration,
 };
 
+/// The memory of a machine, unless its scenario asks for more.
+const SMALL_MIB: u32 = 128;
+
+/// Compresses an initramfs as the product's is. The kernel holds it twice while it unpacks it, and
+/// a small machine has no room for two plain copies. Larger ones boot faster without compression.
+fn compressed(archive: &[u8]) -> Result<Vec<u8>> {
+    let mut bytes = zstd::bulk::compress(archive, 3).context("compress the initramfs")?;
+    // A plain archive after it must start at a multiple of four.
+    bytes.resize(bytes.len().next_multiple_of(4), 0);
+    Ok(bytes)
+}
+
 /// Files for `/etc/quelea` of one machine.
 pub type Files = Vec<(String, Vec<u8>)>;
 
@@ -91,7 +103,7 @@ impl Cluster {
             env,
             name: name.into(),
             nodes: 1,
-            memory_mib: 128,
+            memory_mib: SMALL_MIB,
             agent: false,
             dhcp: true,
             product: false,
@@ -261,7 +273,9 @@ impl Builder<'_> {
         } else {
             &env.bare
         };
-        let mut initrds = vec![base.clone()];
+        let memory_mib = own.memory_mib.unwrap_or(self.memory_mib);
+        let is_tight = self.agent && !product && memory_mib <= SMALL_MIB;
+        let mut initrds = vec![if is_tight { compressed(base)? } else { base.clone() }];
         let extra = self.extra.iter().chain(&own.extra);
         initrds.extend(extra.map(Archive::to_bytes));
         if index < self.files.len() {
@@ -284,7 +298,7 @@ impl Builder<'_> {
                 None => env.vmlinux.clone(),
             },
             initrds,
-            memory_mib: own.memory_mib.unwrap_or(self.memory_mib),
+            memory_mib,
             args: if product {
                 format!("{ip} {args}")
             } else {

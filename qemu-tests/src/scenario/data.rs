@@ -17,7 +17,7 @@ const PIECE_BYTES: usize = 1 << 20;
 const VISITS: u32 = 100;
 
 /// Where a guest has the image of PostgreSQL.
-const IMAGE: &str = "usr/lib/pg.tar";
+pub(super) const IMAGE: &str = "usr/lib/pg.tar";
 const POSTGRES: &str = include_str!("../../../images/examples/postgres-root.sh");
 
 const PG: &str = r#"app = "pg"
@@ -140,7 +140,8 @@ pub(super) fn files_and_secrets(env: &Env, test: &str) -> Result<Outcome> {
 }
 
 /// Makes an image of this machine's PostgreSQL; its files, to be added to a guest at [`IMAGE`].
-fn postgres(env: &Env, test: &str) -> Result<Archive> {
+/// The shell script `additions` may change the image's root, which it gets as `$1`.
+pub(super) fn postgres(env: &Env, test: &str, additions: &str) -> Result<Archive> {
     let dir = crate::vm::test_dir(&format!("{test}-image"))?;
     let (root, layout) = (dir.join("root"), dir.join("layout"));
     let run = |command: &mut Command| -> Result<()> {
@@ -149,6 +150,7 @@ fn postgres(env: &Env, test: &str) -> Result<Archive> {
         Ok(())
     };
     run(Command::new("sh").args(["-c", POSTGRES, "sh"]).arg(&root))?;
+    run(Command::new("sh").args(["-ec", additions, "sh"]).arg(&root))?;
     let quelea = env.quelea.as_ref().context("no quelea")?;
     let mut pack = Command::new(quelea);
     pack.args(["image", "pack"]).arg(&root).arg("--out").arg(&layout).args(["--tag", "pg"]);
@@ -166,7 +168,7 @@ fn postgres(env: &Env, test: &str) -> Result<Archive> {
 /// when the machine is back.
 pub(super) fn database(env: &Env, test: &str) -> Result<Outcome> {
     let builder = flock!(env, test, 3).args("quelea.state=format:auto");
-    let builder = builder.extra_of(0, postgres(env, test)?).each(|n, machine| {
+    let builder = builder.extra_of(0, postgres(env, test, "")?).each(|n, machine| {
         machine.disks.push(Disk::virtio(1024));
         machine.memory_mib = Some(if n == 0 { 768 } else { 512 });
     });

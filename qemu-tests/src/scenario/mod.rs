@@ -12,6 +12,7 @@ mod network;
 mod operator;
 mod power;
 mod rack;
+mod shared_volumes;
 mod state;
 mod stranger;
 mod suites;
@@ -239,6 +240,12 @@ pub const ALL: &[Scenario] = &[
         about: "PostgreSQL loses its machine's power under load: each transaction that it had confirmed is there",
         smoke: false,
         run: data::database,
+    },
+    Scenario {
+        name: "shared_volumes_outlive_faults",
+        about: "PostgreSQL, two web replicas and a backup service share volumes under load: an update, a drain and power cuts, also during moves, lose no acknowledged write",
+        smoke: false,
+        run: shared_volumes::run,
     },
     Scenario {
         name: "power_button_orderly_shutdown",
