@@ -366,7 +366,7 @@ pub fn take(
             let reason = "arrived after another copy was restored".to_owned();
             let state = State::Superseded { reason };
             write(disk, &arriving, &Mark { state, since_ms, ..mark })?;
-            retain(disk, places, &arriving)?;
+            move_to_kept(disk, places, &arriving)?;
         } else if arrived || mark.state == State::Live {
             let live = Mark { epoch, state: State::Live, since_ms, ..mark };
             if arrived {
@@ -416,11 +416,11 @@ pub fn set_aside(disk: &dyn Disk, places: &Places, state: State, since_ms: u64) 
     for (path, _) in kept.iter().take((kept.len() + 1).saturating_sub(KEPT_MAX)) {
         discard(disk, &places.root, path)?;
     }
-    retain(disk, places, &home)
+    move_to_kept(disk, places, &home)
 }
 
 /// Moves a directory to the slot's retained copies, under the lowest free number.
-fn retain(disk: &dyn Disk, places: &Places, dir: &Path) -> io::Result<()> {
+fn move_to_kept(disk: &dyn Disk, places: &Places, dir: &Path) -> io::Result<()> {
     let names = disk.names(&places.kept());
     let free = (0..).map(|n: u32| n.to_string()).find(|name| !names.contains(name));
     rename_synced(disk, dir, &places.kept().join(free.unwrap_or_default()))
