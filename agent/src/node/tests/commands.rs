@@ -151,6 +151,7 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
             let copy = Copy { to, volume: None, run, whole, keep: 1, by_hand };
             let _ = rig.command(CopyFiles { owner, copy });
         }
+        "BeginCopy" => drop(rig.command(BeginCopy { owner, to })),
         "BeginExport" | "UnlockFiles" => {
             if rig.command(BeginExport { owner: owner.clone(), to }).is_ok() {
                 rig.command(UnlockFiles { owner, new: None });
