@@ -171,7 +171,7 @@ fn no_pod_starts_on_a_frozen_volume() {
     f.edit_node("n1", |record| record.frozen = vec![volume("data").hash()]);
     f.submit(&user("web", "", &["data"], ""), false);
     f.run(10 * S);
-    f.waits("web", "is being moved, restored or imported");
+    f.waits("web", "is being moved, copied or restored");
     f.edit_node("n1", |record| record.frozen.clear());
     f.run(2 * S);
     f.whole("web", 1);
