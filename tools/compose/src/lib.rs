@@ -95,6 +95,8 @@ pub struct Request {
     pub force: BTreeSet<String>,
     /// What exists already. It decides which volume a name or a directory refers to.
     pub flock: Flock,
+    /// No flock is asked, so an external volume cannot be looked up.
+    pub is_offline: bool,
 }
 
 /// The result of a conversion.

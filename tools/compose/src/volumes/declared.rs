@@ -114,6 +114,11 @@ pub(super) fn identity(
     match found.as_slice() {
         [] => {
             let is_external = must_exist && note_missing(request, &owner, at, notes);
+            if is_external && request.is_offline {
+                let note = "`quelea convert` cannot look up an external volume, so it would be \
+                            created empty; `quelea plan` and `quelea run` find it in the flock";
+                notes.change("external", "volumes: external", key, at, note);
+            }
             Ok(Identity { owner, is_external })
         }
         [only] => {

@@ -15,7 +15,8 @@ use crate::output::{self, Format};
 pub(crate) fn convert(format: Format, args: &Convert) -> Result<()> {
     let files: Vec<PathBuf> = args.files.iter().flat_map(|file| foreign::files(file)).collect();
     ensure!(!files.is_empty(), "there is no Compose file in {}", args.files[0].display());
-    let converted = foreign::convert(&files, &(&args.translation).into())?;
+    let options = foreign::ComposeOptions { is_offline: true, ..(&args.translation).into() };
+    let converted = foreign::convert(&files, &options)?;
     match format {
         Format::Json => output::json(&to_json(&converted))?,
         Format::Name => {

@@ -35,6 +35,8 @@ pub struct ComposeOptions {
     pub force: Vec<String>,
     /// The volumes and apps that exist already; empty for a conversion without a flock.
     pub flock: compose::Flock,
+    /// The result is only printed, and no flock is asked.
+    pub is_offline: bool,
 }
 
 struct Disk;
@@ -122,6 +124,7 @@ pub fn convert(files: &[PathBuf], args: &ComposeOptions) -> Result<Conversion> {
         vars,
         force: args.force.iter().cloned().collect(),
         flock: args.flock.clone(),
+        is_offline: args.is_offline,
     };
     let mut converted = compose::convert(&Disk, &request)?;
     for (name, value) in environment.into_iter().filter(|(_, value)| value.to_str().is_none()) {
