@@ -137,6 +137,7 @@ pub(crate) struct Admit {
     reaches_tiebreaker: bool,
     /// The named volumes that this node is creating.
     intents: BTreeMap<u64, Intent>,
+    has_complete_log: bool,
 }
 
 impl Admit {
@@ -175,10 +176,17 @@ impl Admit {
         }
     }
 
+    pub(crate) fn set_has_complete_log(&mut self, turn: &mut Turn<'_>, is_complete: bool) {
+        if std::mem::replace(&mut self.has_complete_log, is_complete) != is_complete {
+            self.write_node(turn);
+        }
+    }
+
     fn write_node(&mut self, turn: &mut Turn<'_>) {
         let Some(record) = &mut self.record else { return };
         record.drain = self.drain;
         record.creating.clone_from(&self.intents);
+        record.new_log = !self.has_complete_log;
         record.reaches_tiebreaker = self.reaches_tiebreaker;
         record.devices =
             self.devices.iter().map(|(kind, names)| (kind.clone(), names.len() as u32)).collect();

@@ -137,6 +137,8 @@ pub enum Message {
     /// The answer if it may; there is no other.
     VolumeVote {
         nonce: u64,
+        /// See [`NodeRecord::new_log`](crate::NodeRecord::new_log).
+        new_log: bool,
     },
 }
 

@@ -115,6 +115,8 @@ tagged! {
         /// The entries of `data` on which no pod may start for now: a move or a restore needs them
         /// unchanged.
         64 => frozen: Vec<u64>,
+        /// Its log began recently, and may lack a volume that it agreed to before it lost its disk.
+        65 => new_log: bool,
     }
 }
 

@@ -304,7 +304,7 @@ impl Sched {
             Input::CreateVolume { owner, abandon } => {
                 let epoch = if abandon { self.next_epoch(owner) } else { self.signed_epoch(owner) };
                 let mut turn = turn!(self, now_us, wall_ms, rng, out);
-                self.polls.begin(&mut turn, owner, epoch.max(1));
+                self.polls.begin(&mut turn, owner, epoch.max(1), abandon);
             }
             Input::EndCreation { owner } => self.polls.end(owner),
             Input::LogSynced { ticket } => self.polls.log_synced(ticket),

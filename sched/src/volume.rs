@@ -16,6 +16,7 @@ mod error;
 mod group;
 mod holders;
 pub(crate) mod index;
+pub(crate) mod new_log;
 
 pub use creation::Creation;
 pub use error::VolumeError;

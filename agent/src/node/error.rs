@@ -346,7 +346,9 @@ impl Error {
             | VolumeNotMounted { .. } => ErrorCode::Conflict,
             NewVolume(error) => match **error {
                 VolumeError::UnknownNode { .. } => ErrorCode::NotFound,
-                VolumeError::NoMajority { .. } => ErrorCode::Unavailable,
+                VolumeError::NoMajority { .. } | VolumeError::MayExist { .. } => {
+                    ErrorCode::Unavailable
+                }
                 VolumeError::SizeRequired { .. } => ErrorCode::InvalidRequest,
                 VolumeError::NoNode { .. } | VolumeError::OverQuota { .. } => {
                     ErrorCode::InsufficientStorage

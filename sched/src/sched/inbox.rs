@@ -133,7 +133,7 @@ impl Sched {
                     self.polls.vote(&mut turn, from, &owner, intent);
                 }
             }
-            Message::VolumeVote { nonce } => self.polls.agreed(from, nonce),
+            Message::VolumeVote { nonce, new_log } => self.polls.agreed(from, nonce, new_log),
             Message::Load { namespace, app, load } => {
                 self.load(now_us, from, &AppKey::new(&namespace, &app), load);
             }

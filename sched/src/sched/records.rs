@@ -9,6 +9,7 @@ use crate::error::Error;
 use crate::record::{ClaimRecord, NodeRecord, RolloutRecord, owns_id};
 use crate::turn::Turn;
 use crate::view::AppKey;
+use crate::volume::new_log::Log;
 
 /// Map changes that arrive within this time are handled together.
 const COALESCE_US: u64 = 20_000;
@@ -39,6 +40,11 @@ impl Sched {
         let result = match (kind, rest) {
             (Some("n"), (Some(node), None, None)) => {
                 if node == self.config.node {
+                    // Only the copy on this node's own disk counts; a peer's may be of a lost one.
+                    let stored = body.filter(|_| self.is_replaying).map(NodeRecord::decode);
+                    if stored.is_some_and(|record| record.is_ok_and(|record| !record.new_log)) {
+                        self.polls.log = Log::Complete;
+                    }
                     let mut turn = turn!(self, now_us, wall_ms, rng, out);
                     self.admit.node_record_seen(&mut turn, body);
                     return;

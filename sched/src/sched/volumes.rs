@@ -52,8 +52,10 @@ impl Sched {
         out: &mut Vec<Output>,
     ) {
         let is_informed = self.is_informed(now_us);
+        self.polls.log.advance(&self.view, &self.config.node, (now_us, self.joined_us));
         let mut turn = turn!(self, now_us, wall_ms, rng, out);
         self.polls.advance(&mut turn, is_informed);
         self.admit.set_intents(&mut turn, self.polls.intents());
+        self.admit.set_has_complete_log(&mut turn, !self.polls.log.is_new());
     }
 }

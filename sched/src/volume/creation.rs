@@ -4,9 +4,13 @@
 //! once that record is on its disk, unless it knows of the volume or of another intent. Any two
 //! majorities share a node, which has the first intent on its disk when it is asked about the
 //! second. The intent stays in the record until the volume is listed there instead.
+//!
+//! That shared node may have lost its disk since. Nodes with a [new log](super::new_log) therefore
+//! complete a majority only if the others include half of the flock, or if all nodes agree.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use super::new_log::{Log, covers_every_majority};
 use super::{Owner, VolumeError};
 use crate::api::Output;
 use crate::msg::Message;
@@ -41,7 +45,10 @@ pub enum Creation {
 struct Poll {
     intent: Intent,
     state: Creation,
-    agreed: BTreeSet<String>,
+    /// An operator has given up whatever volume the name has.
+    abandons: bool,
+    /// The nodes that agreed, each with whether its log is new.
+    agreed: BTreeMap<String, bool>,
     began_us: u64,
     resend_us: u64,
 }
@@ -52,6 +59,7 @@ pub(crate) struct Polls {
     own: BTreeMap<Owner, Poll>,
     /// The [`View::intents_seen`] at the last sync of the log that is complete.
     synced: u64,
+    pub(crate) log: Log,
 }
 
 impl View {
@@ -83,7 +91,7 @@ impl View {
 
 impl Polls {
     /// Begins a poll, unless one is under way or granted.
-    pub(crate) fn begin(&mut self, turn: &mut Turn<'_>, owner: &Owner, epoch: u64) {
+    pub(crate) fn begin(&mut self, turn: &mut Turn<'_>, owner: &Owner, epoch: u64, abandons: bool) {
         if self.own.get(owner).is_some_and(|poll| !matches!(poll.state, Creation::Refused(_))) {
             return;
         }
@@ -96,7 +104,7 @@ impl Polls {
         };
         let intent = Intent { epoch, nonce: turn.rng.next_u64() };
         let (began_us, resend_us) = (turn.now_us, turn.now_us + RESEND_US);
-        let poll = Poll { intent, state, agreed: BTreeSet::new(), began_us, resend_us };
+        let poll = Poll { intent, state, abandons, agreed: BTreeMap::new(), began_us, resend_us };
         self.own.insert(owner.clone(), poll);
     }
 
@@ -112,8 +120,9 @@ impl Polls {
         if announced != Some(&intent) || turn.view.objection(from, owner, intent.epoch).is_some() {
             return;
         }
+        let vote = Message::VolumeVote { nonce: intent.nonce, new_log: self.log.is_new() };
         match node.intent_number <= self.synced {
-            true => turn.send(from, Message::VolumeVote { nonce: intent.nonce }),
+            true => turn.send(from, vote),
             false => turn.out.push(Output::SyncLog { ticket: turn.view.intents_seen }),
         }
     }
@@ -122,9 +131,9 @@ impl Polls {
         self.synced = self.synced.max(ticket);
     }
 
-    pub(crate) fn agreed(&mut self, from: &str, nonce: u64) {
+    pub(crate) fn agreed(&mut self, from: &str, nonce: u64, new_log: bool) {
         if let Some(poll) = self.own.values_mut().find(|poll| poll.intent.nonce == nonce) {
-            poll.agreed.insert(from.to_owned());
+            poll.agreed.insert(from.to_owned(), new_log);
         }
     }
 
@@ -140,7 +149,7 @@ impl Polls {
             Creation::Refused(_) => turn.now_us < poll.began_us + OUTCOME_US,
         });
         for (owner, poll) in self.own.iter_mut().filter(|(_, p)| p.state == Creation::Pending) {
-            poll.state = poll.decide(turn, owner, is_informed);
+            poll.state = poll.decide(turn, owner, is_informed, &self.log);
             if poll.state == Creation::Pending && turn.now_us >= poll.resend_us {
                 poll.ask(turn, owner);
             }
@@ -155,23 +164,32 @@ impl Polls {
 
     pub(crate) fn next_deadline(&self) -> Option<u64> {
         let pending = self.own.values().filter(|poll| poll.state == Creation::Pending);
-        pending.map(|poll| poll.resend_us).min()
+        pending.map(|poll| poll.resend_us).chain(self.log.next_deadline()).min()
     }
 }
 
 impl Poll {
-    fn decide(&self, turn: &Turn<'_>, owner: &Owner, is_informed: bool) -> Creation {
+    fn decide(&self, turn: &Turn<'_>, owner: &Owner, is_informed: bool, log: &Log) -> Creation {
         let (view, epoch) = (&*turn.view, self.intent.epoch);
         let is_late = turn.now_us >= self.began_us + POLL_US;
-        let is_voter = |name: &&String| view.nodes.get(*name).is_some_and(|n| n.on_roster());
-        let (agreed, voters) = (self.agreed.iter().filter(is_voter).count() + 1, view.voters());
+        let is_voter = |name: &str| view.nodes.get(name).is_some_and(|n| n.on_roster());
+        let votes = self.agreed.iter().filter(|(name, _)| is_voter(name));
+        let new_logs: Vec<bool> = votes.map(|(_, is_new)| *is_new).chain([log.is_new()]).collect();
+        let (agreed, voters) = (new_logs.len(), view.voters());
+        let complete = new_logs.iter().filter(|is_new| !**is_new).count();
+        let has_majority = is_informed && agreed * 2 > voters;
+        let is_certain = self.abandons || covers_every_majority(agreed, complete, voters);
         match view.objection(turn.me(), owner, epoch) {
             // Of two rivals the one with the lower name stays, and the other withdraws.
             Some(VolumeError::Contended { node, .. }) if turn.me() < &*node && !is_late => {
                 Creation::Pending
             }
             Some(error) => Creation::Refused(error),
-            None if is_informed && agreed * 2 > voters => Creation::Granted { epoch },
+            None if has_majority && is_certain => Creation::Granted { epoch },
+            None if has_majority && is_late => {
+                let node = self.silent_node(turn).unwrap_or_default().to_owned();
+                Creation::Refused(VolumeError::MayExist { owner: owner.clone(), node })
+            }
             None if is_late => {
                 Creation::Refused(VolumeError::NoMajority { owner: owner.clone(), agreed, voters })
             }
@@ -179,12 +197,20 @@ impl Poll {
         }
     }
 
+    /// A member that has not agreed, preferably one that is down.
+    fn silent_node<'a>(&self, turn: &'a Turn<'_>) -> Option<&'a str> {
+        let is_silent = |name: &str| name != turn.me() && !self.agreed.contains_key(name);
+        let members = turn.view.nodes.iter().filter(|(_, node)| node.state.is_some());
+        let silent = members.filter(|(name, _)| is_silent(name));
+        silent.min_by_key(|(_, node)| (!node.on_roster(), node.live())).map(|(name, _)| &**name)
+    }
+
     fn ask(&mut self, turn: &mut Turn<'_>, owner: &Owner) {
         let waited_us = turn.now_us - self.began_us;
         self.resend_us = turn.now_us + waited_us.clamp(RESEND_US, RESEND_MAX_US);
         let live = turn.view.nodes.iter().filter(|(name, node)| node.live() && *name != turn.me());
         let silent: Vec<String> =
-            live.map(|(name, _)| name.clone()).filter(|n| !self.agreed.contains(n)).collect();
+            live.map(|(name, _)| name.clone()).filter(|n| !self.agreed.contains_key(n)).collect();
         for node in silent {
             let (namespace, name) = (owner.namespace.clone(), owner.app.clone());
             turn.send(&node, Message::VolumePoll { namespace, name, intent: self.intent });

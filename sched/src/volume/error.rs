@@ -43,6 +43,13 @@ pub enum VolumeError {
          unused, and a majority must; check `quelea nodes`, then retry"
     )]
     NoMajority { owner: Owner, agreed: usize, voters: usize },
+    /// A majority agreed, but too many of its nodes have new logs to rule the volume out.
+    #[error(
+        "cannot create volume {owner}: node {node} does not answer and may have it, and the nodes \
+         that answer were installed too recently to know; start {node}, or if it is gone for good \
+         run `quelea forget {node}`, then retry"
+    )]
+    MayExist { owner: Owner, node: String },
     /// The node is creating as many volumes as it may.
     #[error("cannot create volume {owner}: node {node} is busy creating other volumes; retry")]
     Busy { owner: Owner, node: String },

@@ -11,6 +11,8 @@ use sched::{Input, NodeRecord, Owner, VolumeError};
 use crate::harness::{Flock, MS, S, spec};
 
 const GIB: u64 = 1 << 30;
+/// Every node of a healthy flock has a complete log after this time.
+const COMPLETE_LOG_US: u64 = 25 * S;
 
 fn volume(name: &str) -> Owner {
     Owner::named("default", name)
@@ -124,6 +126,7 @@ fn the_data_of_an_interrupted_creation_is_found_and_not_created_again() {
 #[test]
 fn a_minority_creates_no_volume_and_does_not_block_the_name() {
     let mut f = Flock::new(5, 5);
+    f.run(COMPLETE_LOG_US);
     for (small, large) in ["n0", "n1"].iter().flat_map(|a| ["n2", "n3", "n4"].map(|b| (*a, b))) {
         f.cut.extend([(small.into(), large.into()), (large.into(), small.into())]);
     }
@@ -139,6 +142,7 @@ fn a_minority_creates_no_volume_and_does_not_block_the_name() {
 #[test]
 fn a_node_votes_only_when_the_intent_is_on_its_disk() {
     let mut f = Flock::new(3, 3);
+    f.run(COMPLETE_LOG_US);
     f.failing_disks.extend(["n1".into(), "n2".into()]);
     f.begin_creation("n0");
     f.run(5 * S);
@@ -146,6 +150,45 @@ fn a_node_votes_only_when_the_intent_is_on_its_disk() {
     f.failing_disks.remove("n2");
     f.run(S);
     assert_eq!(f.creation("n0"), GRANTED);
+}
+
+/// A flock in which n2 is down, and n0 has started since. `stored` is its own record on its disk.
+fn restart_beside_a_dead_node(stored: impl FnOnce(NodeRecord) -> Option<NodeRecord>) -> Flock {
+    let mut f = Flock::new(3, 3);
+    f.run(COMPLETE_LOG_US);
+    f.kill("n2");
+    let published = NodeRecord::decode(&f.map["n/n0"].0).unwrap();
+    f.boot("n0", f.nodes["n0"].record.clone(), &[]);
+    if let Some(body) = stored(published).map(|record| record.encode()) {
+        f.step("n0", Input::Replaying(true));
+        f.step("n0", Input::Record { key: "n/n0", body: Some(&body), writer: "n0" });
+        f.step("n0", Input::Replaying(false));
+    }
+    f.run(60 * S);
+    f
+}
+
+#[test]
+fn a_node_that_lost_its_disk_does_not_vouch_for_a_name() {
+    let still_new = |record| Some(NodeRecord { new_log: true, ..record });
+    for (stored, creator) in [(still_new as fn(_) -> _, "n0"), (|_| None, "n0"), (|_| None, "n1")] {
+        let mut f = restart_beside_a_dead_node(stored);
+        f.begin_creation(creator);
+        f.run(15 * S);
+        let refusal = VolumeError::MayExist { owner: volume("data"), node: "n2".into() };
+        assert_eq!(f.creation(creator), Some(Creation::Refused(refusal)));
+        f.step(creator, Input::CreateVolume { owner: &volume("data"), abandon: true });
+        f.run(S);
+        assert!(matches!(f.creation(creator), Some(Creation::Granted { .. })));
+    }
+}
+
+#[test]
+fn a_node_that_kept_its_disk_vouches_after_a_restart() {
+    let mut f = restart_beside_a_dead_node(Some);
+    f.begin_creation("n1");
+    f.run(S);
+    assert_eq!(f.creation("n1"), GRANTED);
 }
 
 #[test]
