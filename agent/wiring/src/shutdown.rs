@@ -149,6 +149,8 @@ impl Shutdown {
                 if pods == 0 {
                     self.tell(now_us);
                 } else if others == 0 || movable == 0 || now_us >= stop_us {
+                    // A machine that was paused has not used up its pods' grace period.
+                    let end_us = end_us + now_us.saturating_sub(stop_us);
                     self.state = State::Stopping { end_us };
                     let left_ms = end_us.saturating_sub(now_us) / 1000;
                     out.push(Action::Stop { grace_ms: left_ms.saturating_sub(AFTER_MS / 2) });
@@ -213,6 +215,14 @@ mod tests {
         assert_eq!(step(&mut shutdown, 21 * S, Input::Left), [Action::Over(Purpose::Power)]);
         assert_eq!(shutdown.next_deadline(), None);
         assert_eq!(step(&mut shutdown, 22 * S, Input::Quit), []);
+    }
+
+    #[test]
+    fn a_pause_does_not_shorten_the_grace_period() {
+        let mut shutdown = Shutdown::default();
+        step(&mut shutdown, 0, DRAIN);
+        assert_eq!(seen(&mut shutdown, 40 * S, 1), [Action::Stop { grace_ms: 11_000 }]);
+        assert_eq!(shutdown.next_deadline(), Some(52 * S));
     }
 
     #[test]
