@@ -314,6 +314,7 @@ fn start(
         relays: relay_slots(),
         netboot: Arc::default(),
         strangers: Arc::default(),
+        replacing: Arc::default(),
         trust,
         opener,
         name: config.name.as_str().into(),

@@ -1,6 +1,6 @@
 //! What the API's handlers and the monitor's tasks share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -36,6 +36,9 @@ pub(crate) struct ServerState {
     pub(crate) relays: Arc<Semaphore>,
     /// Unadopted machines that answered a search, and when.
     pub(crate) strangers: Arc<Mutex<BTreeMap<IpAddr, Instant>>>,
+    /// The volumes whose files a restore or an import is replacing. A handover holds the lock, so
+    /// that the two never rename the same directory.
+    pub(crate) replacing: Arc<tokio::sync::Mutex<BTreeSet<sched::Owner>>>,
     /// The provisioning network, for one operator at a time.
     pub(crate) netboot: Arc<NetbootSession>,
     /// The current keys and grants of nodes and operators.

@@ -199,7 +199,14 @@ pub(super) async fn take(
     let (from, owner) = (node(caller)?, owner(slot)?);
     let state = shared.state.clone();
     let places = Places::of(&state, &owner);
+    let replacing = shared.replacing.clone().lock_owned().await;
+    if replacing.contains(&owner) {
+        let (node, what) = (&shared.name, owner.subject());
+        let reason = format!("node {node} cannot accept {what} during a restore or import; retry");
+        return Err(ApiError(ErrorCode::Conflict, reason));
+    }
     let taken = tokio::task::spawn_blocking(move || {
+        let _held = replacing;
         mark::take(&Real, &places, transfer.epoch, &from, host::wall_ms())
     });
     let taken = taken.await.map_err(ApiError::interrupted)?;

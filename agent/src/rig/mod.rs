@@ -258,6 +258,7 @@ impl Rig {
             relays: relay_slots(),
             netboot: Arc::default(),
             strangers: Arc::default(),
+            replacing: Arc::default(),
             trust,
             opener,
             name: config.name.as_str().into(),

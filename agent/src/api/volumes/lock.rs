@@ -44,7 +44,9 @@ pub(in crate::api) async fn replace<F: Future<Output = Result<Mark, ApiError>>>(
     work: impl FnOnce(u64) -> F,
 ) -> Result<u64, ApiError> {
     let epoch = shared.core.command(LockFiles { owner: owner.clone(), status }).await??;
+    shared.replacing.lock().await.insert(owner.clone());
     let result = work(epoch).await;
+    shared.replacing.lock().await.remove(owner);
     let new = result.as_ref().ok().map(|mark| (mark.clone(), event));
     shared.core.patient().command(UnlockFiles { owner: owner.clone(), new }).await?;
     result.map(|_| epoch)

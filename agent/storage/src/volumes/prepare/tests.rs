@@ -1,3 +1,5 @@
+//! Tests of preparing a pod's volumes.
+
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
 
