@@ -60,24 +60,31 @@ pub struct Regression {
     pub seed: u64,
     /// See [`Options::kinds`].
     pub kinds: usize,
+    /// See [`Options::volumes`].
+    pub volumes: bool,
 }
 
 impl Regression {
     #[must_use]
     pub fn options(self) -> Options {
-        Options { kinds: self.kinds, ..Options::new(self.seed) }
+        let scenario = if self.volumes { Options::volumes } else { Options::new };
+        Options { kinds: self.kinds, ..scenario(self.seed) }
     }
 }
 
 const fn drawn(seed: u64, kinds: usize) -> Regression {
-    Regression { seed, kinds }
+    Regression { seed, kinds, volumes: false }
+}
+
+const fn with_volumes(seed: u64) -> Regression {
+    Regression { seed, kinds: 24, volumes: true }
 }
 
 /// These always run, with `--nodes 3..24 --seconds 90`. A seed's n-th fault depends only on the
 /// seed and n ([`world`]), so neither a new fault kind nor another datagram changes it. Seeds with
 /// 14 kinds predate that rule: their flocks, kinds and rates are the original ones, their schedules
 /// are not.
-pub const REGRESSIONS: [Regression; 31] = [
+pub const REGRESSIONS: [Regression; 37] = [
     drawn(8, 14),
     drawn(22, 14),
     drawn(50, 14),
@@ -125,6 +132,15 @@ pub const REGRESSIONS: [Regression; 31] = [
     // After a power cut both halves of a partition had forgotten a recent leave, and each was a
     // majority.
     drawn(412254020, 24),
+    with_volumes(875),
+    with_volumes(1062),
+    with_volumes(100215),
+    // An unanswered Stop of a completed part kept its job from completing.
+    with_volumes(100011),
+    // A machine that was paused during its shutdown gave its pods no time to stop.
+    with_volumes(200429),
+    // The only other voter for a new volume lost its disk, and voted for a second one.
+    with_volumes(201775),
 ];
 
 #[must_use]
