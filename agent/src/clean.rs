@@ -30,6 +30,9 @@ pub fn run(config: &Path) -> Result<()> {
                 .context("cannot stop the processes in the node's pod cgroup")?;
         }
     }
+    for (_, mounts) in netfs::Mounts::list(&file.run) {
+        mounts.release(&[]).context("cannot release a network volume")?;
+    }
     let mounts =
         std::fs::read_to_string(MOUNTS).with_context(|| format!("cannot read {MOUNTS}"))?;
     for point in below(&mounts, &[&file.run, &file.state]).iter().rev() {

@@ -57,6 +57,9 @@ fn main() -> ExitCode {
     if all.get(1).is_some_and(|role| role == agent::decompressor::ROLE) {
         return code(agent::decompressor::main());
     }
+    if all.get(1).is_some_and(|role| role == netfs::ROLE) {
+        return code(netfs::main());
+    }
     if all.get(1).is_some_and(|role| role == agent::gateway::process::ROLE) {
         return code(agent::gateway::process::main());
     }

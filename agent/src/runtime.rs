@@ -21,9 +21,9 @@ use initd::init::link::{self, AgentEnd, ToAgent, ToInit};
 use initd::init::systemd;
 use mio::unix::SourceFd;
 use mio::{Interest, Poll};
-use netshim::podnet::HostNetwork;
 use pods::grants::HostGrants;
-use pods::worker::{JOBS_MAX, JobResult, Worker};
+use pods::network_volumes::{self, Background};
+use pods::worker::{JOBS_MAX, Job, JobResult, Worker};
 use setup::adopt;
 use setup::boot_facts::{self, Boot, Net};
 use setup::config::{NodeConfig, NodeFile};
@@ -245,9 +245,14 @@ fn start(
         }
         let quelead = std::env::current_exe().context("cannot find the agent's own binary")?;
         let upper = store.upper_dir("x").with_file_name("");
-        let (host, opener) = (Arc::new(HostNetwork::default()), opener.clone());
+        let background = background(job_sender.clone(), done_sender.clone(), waker.clone());
+        let is_pod = |id: &str| {
+            adopted.iter().any(|pod| pod.claim == id) || remains.iter().any(|own| own == id)
+        };
+        network_volumes::sweep(&config.run, is_pod, &background);
+        let opener = opener.clone();
         let mut worker =
-            Worker::new(store.clone(), mounts, cgroup.clone(), upper, &quelead, opener, host);
+            Worker::new(store.clone(), mounts, cgroup.clone(), upper, &quelead, opener, background);
         layering = worker.bounding().to_string();
         let tls = tls::client(&config.credentials, "node")?;
         let fetcher =
@@ -402,6 +407,17 @@ fn start_mover(mover: Mover, orders: Receiver<Order>) -> anyhow::Result<()> {
     let run = move || orders.iter().for_each(|order| mover.run(order));
     thread.spawn(run).context("cannot start a thread for volume moves")?;
     Ok(())
+}
+
+/// The way back for the threads that wait for storage servers.
+fn background(
+    jobs: crossbeam_channel::Sender<Job>,
+    results: crossbeam_channel::Sender<JobResult>,
+    waker: Arc<mio::Waker>,
+) -> Background {
+    // These fail only while the agent exits.
+    let report = move |result| drop(results.send(result).map(|()| waker.wake()));
+    Background { submit: Arc::new(move |job| drop(jobs.send(job))), report: Arc::new(report) }
 }
 
 /// Starts a thread that maps the items of one channel to results on another.

@@ -76,6 +76,7 @@ impl Initramfs {
     pub fn build(set: Set, kernel: &Kernel, quelead: &Path, extra: &[Extra]) -> Result<Self> {
         let tree = Tree::open(&kernel.modules)?;
         let mut closure = tree.closure(&set.wants())?;
+        let at_boot = tree.closure(&set.wants_at_boot())?;
         let mut archive = Archive::new();
         for dir in ["dev", "proc", "sys", "run", "etc/quelea", "var/lib/quelea", "root"] {
             archive.dir(dir, 0o755)?;
@@ -89,9 +90,10 @@ impl Initramfs {
         }
         let dir = format!("lib/modules/{}", kernel.release);
         let mut module_bytes = 0;
-        for module in closure.modules.values_mut() {
+        for (name, module) in &mut closure.modules {
             let source = tree.file(module);
-            let bytes = if set.strips_modules() {
+            // The others would take 6 MB of memory on machines that never load them.
+            let bytes = if set.strips_modules() && at_boot.modules.contains_key(name) {
                 module.path.truncate(module.path.trim_end_matches(".xz").len());
                 modinfo::without_signature(modinfo::unpacked(&source)?)
             } else {
@@ -157,9 +159,7 @@ impl Initramfs {
         let mut bytes = packed.map_err(Error::io("compress", "the initramfs"))?;
         // A plain segment must start at a multiple of four; the kernel skips zeros before it.
         bytes.resize(bytes.len().next_multiple_of(512), 0);
-        if !self.set.strips_modules() {
-            modules.write(&mut bytes).expect("internal error: cannot buffer the initramfs");
-        }
+        modules.write(&mut bytes).expect("internal error: cannot buffer the initramfs");
         Ok(bytes)
     }
 

@@ -66,6 +66,18 @@ const BASE: &[Want] = &[
     Module("ramoops"),
 ];
 
+/// The clients of network volumes, and what they ask for by name. They are loaded at the first use.
+const NETWORK_STORAGE: &[Want] = &[
+    Module("nfsv3"),
+    Module("nfsv4"),
+    Module("cifs"),
+    Module("nls_utf8"),
+    Module("cmac"),
+    Module("gcm"),
+    Module("ccm"),
+    Module("rbd"),
+];
+
 /// Left out: bnx2, bnx2x and qed, which do nothing without firmware that is not in Debian's kernel
 /// package.
 const RACK: &[Want] = &[
@@ -144,6 +156,12 @@ impl Set {
     /// The modules that the set includes.
     #[must_use]
     pub fn wants(self) -> Vec<Want> {
+        [&self.wants_at_boot(), NETWORK_STORAGE].concat()
+    }
+
+    /// Those of them that a machine may load at boot.
+    #[must_use]
+    pub fn wants_at_boot(self) -> Vec<Want> {
         let mut wants = BASE.to_vec();
         match self {
             Self::Qemu => {}
@@ -152,7 +170,7 @@ impl Set {
         wants
     }
 
-    /// Whether modules are stored decompressed and without Debian's signature.
+    /// Whether the modules for the boot are stored decompressed and without Debian's signature.
     ///
     /// Checking the signature is nine tenths of a module's load time (44 million instructions), and
     /// xz is most of the rest. A virtual machine loads most of its few modules, and they compress

@@ -69,6 +69,7 @@ fn main() {
     let rules = Rules {
         pods: [(a.addr.ip4, 0), (b.addr.ip4, 1)].into(),
         apps: vec![Sides { from: None, to: names(1) }, Sides { from: names(0), to: None }].into(),
+        ..Rules::default()
     };
     for node in &net.nodes[..2] {
         node.overlay().set_rules(rules.clone()).unwrap();

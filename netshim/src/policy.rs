@@ -65,6 +65,9 @@ pub struct Rules {
     pub pods: HashMap<Ipv4Addr, u32>,
     /// By number. Empty where no app has rules.
     pub apps: Arc<Vec<Sides>>,
+    /// Ports outside the flock that no pod may use, whatever its rules say. NFS servers trust the
+    /// node's address, which pods' packets get too.
+    pub closed_ports: Vec<u16>,
 }
 
 /// Why a packet is dropped.
@@ -155,6 +158,14 @@ impl Policy {
         self.rules.apps.is_empty()
     }
 
+    /// Whether a packet that leaves the pod network opens a flow to a closed port.
+    pub(crate) fn is_closed(&self, inner: &Inner, packet: &[u8]) -> bool {
+        let is_closed = |(_, port): (u16, u16)| self.rules.closed_ports.contains(&port);
+        let flags = || packet.get(inner.header_len + 13).copied().unwrap_or(SYN);
+        inner.ports.is_some_and(is_closed)
+            && (inner.protocol != PROTOCOL_TCP || flags() & (SYN | ACK) == SYN)
+    }
+
     /// Checks a packet. `party` maps an address to its owner.
     ///
     /// # Errors
@@ -242,7 +253,7 @@ mod tests {
         let db = Sides { from: Some(named(0, vec![])), to: None };
         let web = Sides { from: None, to: Some(named(1, vec![range])) };
         let apps = vec![web, db, Sides::default()].into();
-        Rules { pods: [(WEB, 0), (DB, 1), (OTHER, 2)].into(), apps }
+        Rules { pods: [(WEB, 0), (DB, 1), (OTHER, 2)].into(), apps, ..Rules::default() }
     }
 
     fn party(addr: IpAddr) -> Party {

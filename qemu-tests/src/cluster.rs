@@ -71,6 +71,7 @@ pub struct Builder<'e> {
     files: Vec<Files>,
     extra: Option<Archive>,
     reboots: bool,
+    spare_port: bool,
     machines: Vec<Machine>,
 }
 
@@ -112,6 +113,7 @@ impl Cluster {
             files: Vec::new(),
             extra: None,
             reboots: false,
+            spare_port: false,
             machines: Vec::new(),
         }
     }
@@ -251,13 +253,20 @@ impl Builder<'_> {
     pub fn start(self) -> Result<Cluster> {
         let dir = vm::test_dir(&self.name)?;
         let second = self.machines.iter().any(|machine| machine.second_nic.is_some());
-        let ports = if second { 2 * self.nodes } else { self.nodes };
+        let ports = if second { 2 * self.nodes } else { self.nodes + usize::from(self.spare_port) };
         let fabric = Fabric::start(&dir, ports, self.dhcp.then(|| self.server()), self.env.seed)?;
         let mut vms = Vec::new();
         for n in 0..self.nodes {
             vms.push(Vm::start(self.plan(n, &dir)?)?);
         }
         Ok(Cluster { vms, fabric, dir })
+    }
+
+    /// The switch gets a port after the machines', for a server on the host.
+    #[must_use]
+    pub fn spare_port(mut self) -> Self {
+        self.spare_port = true;
+        self
     }
 
     fn plan(&self, index: usize, dir: &Path) -> Result<Plan> {

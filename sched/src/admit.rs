@@ -14,6 +14,7 @@ use crate::turn::{Turn, backoff_ms};
 use crate::view::{Amounts, AppKey, View};
 use crate::volume::Owner;
 
+mod attach;
 mod fence;
 mod leave;
 mod memory;
@@ -137,6 +138,10 @@ pub(crate) struct Admit {
     reaches_tiebreaker: bool,
     /// The named volumes that this node is creating.
     intents: BTreeMap<u64, Intent>,
+    /// The network volumes that only this node may mount now.
+    pub(crate) attached: BTreeMap<u64, Intent>,
+    /// Those that it polls the flock for.
+    attaching: BTreeSet<Owner>,
     has_complete_log: bool,
 }
 
@@ -186,6 +191,7 @@ impl Admit {
         let Some(record) = &mut self.record else { return };
         record.drain = self.drain;
         record.creating.clone_from(&self.intents);
+        record.attached.clone_from(&self.attached);
         record.new_log = !self.has_complete_log;
         record.reaches_tiebreaker = self.reaches_tiebreaker;
         record.devices =

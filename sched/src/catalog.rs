@@ -130,7 +130,7 @@ fn apart_targets(spec: &Spec) -> impl Iterator<Item = Option<AppKey>> {
 
 impl Spec {
     fn is_stateless_service(&self) -> bool {
-        self.kind == crate::spec::Kind::Service && !self.is_pinned()
+        self.kind == crate::spec::Kind::Service && !self.is_bound_to_node()
     }
 
     /// Whether a pod can be replaced on another node without losing files or work.

@@ -202,7 +202,7 @@ impl Turn<'_> {
         let due = |s: &Slot| match s.best() {
             None => !s.offered,
             // Its node moves it, with its files.
-            Some(best) => !best.current || (best.draining && !spec.is_pinned()),
+            Some(best) => !best.current || (best.draining && !spec.is_bound_to_node()),
         };
         if !slots.range(app.slots()).any(|(_, s)| due(s)) {
             coordination.yielding_since = None;

@@ -8,6 +8,7 @@ use crate::api::SMALL_FLOCK;
 use crate::place::{Placement, Tally};
 use crate::record::ClaimRecord;
 use crate::sched::Sched;
+use crate::spec::NetworkAccess;
 use crate::view::AppKey;
 
 /// The consequences of one node's death.
@@ -69,6 +70,9 @@ impl Sched {
             let Some(spec) = self.view.catalog.get(&key).map(|e| e.spec.clone()) else { continue };
             let obstacle = match quorum {
                 _ if spec.is_pinned() => Some("their volumes are on it"),
+                _ if spec.attachments().any(|(_, access)| access == NetworkAccess::SingleNode) => {
+                    Some("their volumes' server cannot lock it out")
+                }
                 Quorum::Minority => Some("the other nodes are no majority"),
                 Quorum::Tie => Some("the other nodes are no majority and reach no tiebreaker"),
                 Quorum::Tiebreaker if !spec.tolerates_duplicates() => {

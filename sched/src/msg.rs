@@ -299,6 +299,7 @@ pub fn brief(record: &ClaimRecord) -> Vec<u8> {
     shorten(&mut record.note, REASON_MAX);
     record.devices.clear();
     record.volumes.clear();
+    record.attachments.clear();
     record.encode()
 }
 

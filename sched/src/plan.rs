@@ -142,7 +142,7 @@ impl Sched {
     /// The spec without the named volumes that its deployment would create, and their node.
     fn with_volumes_created(&self, spec: &Spec) -> (Spec, Option<String>) {
         let new = spec
-            .named_volumes()
+            .disk_volumes()
             .filter(|(owner, volume)| !volume.external && self.view.volumes.live(owner).is_none());
         let new = new.map(|(owner, volume)| NewVolume {
             owner,

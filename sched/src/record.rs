@@ -110,13 +110,15 @@ tagged! {
         61 => condition_reasons: Vec<String>,
         /// Why this node cannot publish an app, by `namespace/app`; the agent bounds its size.
         62 => port_conflicts: BTreeMap<String, String>,
-        /// The named volumes that it is about to create, by [`data_hash`].
+        /// The named volumes that it is about to create or attach, by [`data_hash`].
         63 => creating: BTreeMap<u64, Intent>,
         /// The entries of `data` on which no pod may start for now: a move or a restore needs them
         /// unchanged.
         64 => frozen: Vec<u64>,
         /// Its log began recently, and may lack a volume that it agreed to before it lost its disk.
         65 => new_log: bool,
+        /// The network volumes that no other node may mount now, by [`data_hash`].
+        66 => attached: BTreeMap<u64, Intent>,
     }
 }
 
@@ -193,6 +195,9 @@ tagged! {
         /// If it mounts a named volume: the [`data_hash`] of all its volume data. Messages leave
         /// them out.
         36 => volumes: Vec<u64>,
+        /// The [`data_hash`] of its network volumes that only one node may mount at a time.
+        /// Messages leave them out.
+        37 => attachments: Vec<u64>,
     }
 }
 
@@ -202,7 +207,7 @@ pub fn data_hash(namespace: &str, app: &str, slot: u32) -> u64 {
     hash::stable(&[b"data", namespace.as_bytes(), app.as_bytes(), &slot.to_le_bytes()])
 }
 
-/// A node's announcement that it is creating a named volume.
+/// A node's announcement that it is creating a named volume, or attaching a network volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intent {
     pub epoch: u64,

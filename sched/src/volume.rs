@@ -4,13 +4,17 @@
 //! an operator's [`VolumeRecord`]; any app may mount it. Both are identified by an [`Owner`], and
 //! both move and are restored under rising epochs ([`holders`]). Only named volumes are created
 //! ahead of their pods ([`creation`]) and placed in groups ([`group`]). See ADR 024.
+//!
+//! A named volume on network storage has no node. Some may be mounted by only one node at a time
+//! ([`attachment`]). See ADR 025.
 
 use std::fmt;
 
 use crate::record::{BODY_MAX, ClaimRecord, data_hash};
-use crate::spec::{Spec, Volume, VolumeKind};
+use crate::spec::{NetworkAccess, Spec, Volume, VolumeKind};
 use crate::tags::tagged;
 
+pub(crate) mod attachment;
 pub(crate) mod creation;
 mod error;
 mod group;
@@ -94,7 +98,7 @@ tagged! {
         2 => node: String,
         /// 0 for no limit.
         3 => size_bytes: u64,
-        /// The disk class that its node must have.
+        /// The disk class that its node must have, or its storage class.
         4 => class: Option<String>,
         /// How long its files are kept after deletion; `None` for the default.
         5 => retain_ms: Option<u64>,
@@ -104,6 +108,10 @@ tagged! {
         7 => created_ms: u64,
         /// Other namespaces whose apps may mount it.
         8 => shared_with: Vec<String>,
+        /// It is on the network storage of its `class`, and no node has its files.
+        9 => on_network: bool,
+        /// On network storage: only one node may mount it at a time.
+        10 => single_node: bool,
         _ => unknown,
     }
 }
@@ -146,16 +154,45 @@ impl Spec {
         self.volumes.iter().any(|volume| volume.kind == VolumeKind::Named)
     }
 
+    /// Its named volumes that are on a node's disk.
+    pub fn disk_volumes(&self) -> impl Iterator<Item = (Owner, &Volume)> {
+        self.named_volumes().filter(|(_, entry)| entry.network.is_none())
+    }
+
+    #[must_use]
+    pub fn has_disk_volumes(&self) -> bool {
+        self.volumes.iter().any(|v| v.kind == VolumeKind::Named && v.network.is_none())
+    }
+
+    /// Its named volumes that are on network storage.
+    pub fn network_volumes(&self) -> impl Iterator<Item = (Owner, &Volume)> {
+        self.named_volumes().filter(|(_, entry)| entry.network.is_some())
+    }
+
+    /// The network volumes that only one node may mount at a time.
+    pub(crate) fn attachments(&self) -> impl Iterator<Item = (Owner, NetworkAccess)> {
+        self.volumes.iter().filter_map(|entry| {
+            let access = entry.network.filter(|access| *access != NetworkAccess::Shared)?;
+            Some((entry.owner(&self.namespace)?, access))
+        })
+    }
+
     /// Whether its pods run only where their volumes are, local or named.
     #[must_use]
     pub fn is_pinned(&self) -> bool {
-        self.has_data() || self.has_named_volumes()
+        self.has_data() || self.has_disk_volumes()
     }
 
-    /// All volume data that a replica uses.
+    /// Whether a pod must stop before one on another node can use its volumes. Its own node then
+    /// moves it in a drain, not its coordinator.
+    pub(crate) fn is_bound_to_node(&self) -> bool {
+        self.is_pinned() || self.attachments().next().is_some()
+    }
+
+    /// All volume data on disks that a replica uses.
     pub fn owners(&self, slot: u32) -> impl Iterator<Item = Owner> {
         let local = self.has_data().then(|| Owner::replica(&self.namespace, &self.app, slot));
-        local.into_iter().chain(self.named_volumes().map(|(owner, _)| owner))
+        local.into_iter().chain(self.disk_volumes().map(|(owner, _)| owner))
     }
 
     /// Whether a container mounts this entry of [`volumes`](Self::volumes) read-write.

@@ -229,6 +229,17 @@ routes! {
         ImportTar, import_tar(namespace, name): PUT "/v1/named-volumes/{namespace}/{name}/import",
             Grant(Verb::Deploy), Entry("import", "volume/{namespace}/{name}"),
             "?replace a tar" => "VolumeEpoch";
+        /// Checks that this node can use a storage class's server.
+        TestClass, test_class(): POST "/v1/storage-classes/test",
+            Grant(Verb::Node), Never, "TestClass" => "null";
+        /// Creates a volume's place on the server of a class. `quelea` then signs its record.
+        CreateNetworkFiles, create_network_files(class, namespace, name):
+            PUT "/v1/storage-classes/{class}/volumes/{namespace}/{name}",
+            Grant(Verb::Deploy), Entry("create", "volume/{namespace}/{name}"), "" => "NetworkFiles";
+        /// Deletes the files of a deleted volume from the server of a class.
+        DeleteNetworkFiles, delete_network_files(class, namespace, name):
+            DELETE "/v1/storage-classes/{class}/volumes/{namespace}/{name}",
+            Grant(Verb::Deploy), Entry("delete", "volume/{namespace}/{name}"), "" => "null";
     }
     "Scheduling" {
         /// Lists namespaces with their quotas and reservations.

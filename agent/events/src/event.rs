@@ -199,6 +199,10 @@ Event, EventReason, Type;
     /// A crashing pod reads the secret or config only at start, so it is replaced.
     PodReplacedForNewValue: Normal { value: String }
         = "replacing the crashing pod to apply a new version of the secret or config {value}";
+    /// The pod's reads and writes wait until the server is back.
+    VolumeServerUnreachable: Warning { error: String } = "{error}";
+    /// The volume's directory was replaced on the server, or Ceph has fenced this node.
+    VolumeMountBroken: Warning { error: String } = "{error}; replacing the pod to mount it again";
     /// The pod keeps the previous version. Restart the app to apply the new one.
     ValueUpdateFailed: Warning { error: String }
         = "cannot update a secret or config in the running pod: {error}; the pod keeps the \

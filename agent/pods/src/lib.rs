@@ -19,6 +19,7 @@ pub mod cdi;
 pub mod ended;
 pub mod grants;
 pub mod logs;
+pub mod network_volumes;
 pub mod peers;
 pub mod plan;
 mod space;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use containers::grants::Grants;
 use containers::pod::{Bind, ContainerSpec, Device, File, PodSpec, Volume};
+use containers::userns::IdMap;
 use imagefs::Image;
 use netshim::ipam::PodAddr;
 use sched::spec;
@@ -18,6 +19,7 @@ use storage::volumes::prepare::{self, scratch};
 
 use crate::cdi::{Inventory, UnknownDevice};
 use crate::grants::HOST_TOOLS;
+use crate::network_volumes::NetworkVolume;
 use crate::values::{self, Environment, Value};
 
 /// The directory in a pod where the node publishes `peers.json`.
@@ -99,6 +101,8 @@ pub struct PodCheckpoint {
     /// Its scratch volumes, each with its size if the spec gives one.
     #[serde(default)]
     pub scratch: BTreeMap<String, Option<u64>>,
+    #[serde(default)]
+    pub has_network_volumes: bool,
 }
 
 impl PodCheckpoint {
@@ -134,6 +138,8 @@ pub struct Plan {
     pub values: Vec<Value>,
     /// The epoch of the slot's volume files; see [`sched::record::Files`].
     pub epoch: u64,
+    /// By their names in the spec.
+    pub network_volumes: BTreeMap<String, NetworkVolume>,
 }
 
 impl Plan {
@@ -165,6 +171,12 @@ impl Plan {
             Arc::make_mut(&mut self.grants).assigned = edits;
         }
         Ok(())
+    }
+
+    /// The ids of its user namespace; `None` if its slot does not exist.
+    pub fn id_map(&self) -> Option<IdMap> {
+        let is_fixed = self.network_volumes.values().any(NetworkVolume::stores_host_ids);
+        IdMap::slot(if is_fixed { netfs::ID_SLOT } else { self.slot })
     }
 
     /// Whether the pod may bind ports below 1024. Its network namespace belongs to the host's user
@@ -222,6 +234,7 @@ impl Plan {
             scratch: scratch::volumes(&self.claim.spec)
                 .map(|volume| (volume.name.clone(), volume.bound()))
                 .collect(),
+            has_network_volumes: !self.network_volumes.is_empty(),
         }
     }
 
@@ -355,6 +368,7 @@ impl Plan {
             }
         }
         container.granted.clone_from(&self.grants.directories);
+        container.binds.extend(self.network_binds(from));
         container.binds.extend(self.binds());
         // Each container gets its own copy, which programs may append to.
         container.files.push(File { target: "/etc/hosts".into(), text: self.hosts() });
@@ -477,6 +491,7 @@ mod tests {
             images: Vec::new(),
             disk: BTreeMap::new(),
             scratch: BTreeMap::new(),
+            has_network_volumes: false,
         };
         let mut whole = serde_json::to_value(&kept).unwrap();
         whole.as_object_mut().unwrap().remove("scratch").unwrap();

@@ -1,11 +1,12 @@
 //! The worker thread. It runs the jobs that take milliseconds and would delay gossip: mounts,
 //! namespaces, shims and small files.
 //!
-//! Jobs run one at a time, in order, and answer with a [`JobResult`].
+//! Jobs run one at a time, in order, and answer with a [`JobResult`]. What has to wait for a storage
+//! server goes to a thread of its own, and comes back as [`Job::Resume`].
 
 use std::fs;
 use std::io;
-use std::os::fd::AsFd as _;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::str::FromStr as _;
 use std::sync::Arc;
@@ -13,12 +14,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use client::opener::Opener;
 use containers::cgroup::NodeCgroup;
+use containers::pod::PodSpec;
 use containers::shim::{PodFds, Shim, Zygote};
 use containers::userns::{self, IdMap};
 use events::Condition;
 use imagefs::{Digest, Image, ImageRecord, Mounts, Store, Upper};
 use netshim::listening::InUse;
-use netshim::podnet::{self, HostNetwork, PodConfig};
+use netshim::podnet::{self, HostNetwork, PodConfig, PodNet};
 use netshim::{Overlay, nft};
 use storage::disk::{self, QuotaMode};
 use storage::reserve;
@@ -27,6 +29,7 @@ use storage::volumes::prepare::{self, Roots};
 use crate::Failure;
 use crate::ended;
 use crate::logs;
+use crate::network_volumes::{self, Background};
 use crate::peers::Text;
 use crate::plan::Plan;
 use crate::space::{Medium, Space};
@@ -58,6 +61,10 @@ pub enum Job {
         /// The overlay and the pod's address in it.
         network: Option<(Arc<Overlay>, std::net::Ipv4Addr)>,
     },
+    /// Ask the servers of a pod's network volumes; answer with [`JobResult::StorageChecked`].
+    CheckStorage { claim: String, dir: PathBuf },
+    /// The worker's own: the rest of a job that has waited for a storage server.
+    Resume(Continuation),
     /// Write new versions of a pod's secrets and configs; answer with [`JobResult::ValuesWritten`].
     WriteValues { claim: String, dir: PathBuf, values: Vec<Value> },
     /// List the images; answer with [`JobResult::Surveyed`].
@@ -81,6 +88,16 @@ pub enum Job {
     Publish(Vec<nft::PortMapping>),
 }
 
+/// The rest of a job.
+pub type Continuation = Box<dyn FnOnce(&mut Worker) -> JobResult + Send>;
+
+/// A pod that lacks only its shim.
+struct Launch {
+    spec: PodSpec,
+    net: PodNet,
+    userns: (OwnedFd, IdMap),
+}
+
 /// The result of a job.
 pub enum JobResult {
     /// [`Job::Prepare`].
@@ -96,6 +113,13 @@ pub enum JobResult {
         claim: String,
         /// What could not be removed, one line each; nothing is in use any more.
         left: Vec<String>,
+    },
+    /// [`Job::CheckStorage`].
+    StorageChecked {
+        claim: String,
+        problem: Option<netfs::Error>,
+        /// Otherwise a server is silent, and another result follows when it answers.
+        is_final: bool,
     },
     /// [`Job::WriteValues`].
     ValuesWritten {
@@ -187,6 +211,7 @@ pub struct Worker {
     zygote: Zygote,
     opener: Arc<Opener>,
     host: Arc<HostNetwork>,
+    background: Background,
 }
 
 impl Worker {
@@ -199,10 +224,11 @@ impl Worker {
         upper: PathBuf,
         quelead: &Path,
         opener: Arc<Opener>,
-        host: Arc<HostNetwork>,
+        background: Background,
     ) -> Self {
-        let bounding = disk::bounding(&upper);
-        Self { store, mounts, cgroup, upper, bounding, zygote: Zygote::new(quelead), opener, host }
+        let (bounding, zygote, host) =
+            (disk::bounding(&upper), Zygote::new(quelead), Arc::default());
+        Self { store, mounts, cgroup, upper, bounding, zygote, opener, host, background }
     }
 
     /// How the size of writable layers is limited on this node.
@@ -216,13 +242,43 @@ impl Worker {
             Job::Prepare { mut plan, overlay, peers } => {
                 let claim = plan.claim.id.clone();
                 let mut conditions = Vec::new();
-                let result = self.prepare((&mut plan, &peers), &overlay, &mut conditions);
+                let result = match self.prepare((&mut plan, &peers), &overlay, &mut conditions) {
+                    Ok((launch, volumes)) if volumes.is_empty() => self.launch(&launch),
+                    Ok((launch, volumes)) => {
+                        self.mount_and_launch(&plan, launch, volumes, conditions);
+                        return None;
+                    }
+                    Err(failure) => Err(failure),
+                };
                 Some(JobResult::Prepared { claim, result, conditions })
             }
             Job::Teardown { claim, dir, network } => {
-                let left = self.teardown(&claim, &dir, network);
-                Some(JobResult::TornDown { claim, left })
+                let mounts = network_volumes::mounts_of(&dir, &claim);
+                let cgroups = self.cgroup.iter().flat_map(|c| [c.shim(&claim), c.pod(&claim)]);
+                let cgroups: Vec<PathBuf> = cgroups.collect();
+                let rest = move |worker: &mut Self| {
+                    let left = worker.teardown(&claim, &dir, network);
+                    JobResult::TornDown { claim, left }
+                };
+                if !mounts.exist() {
+                    return Some(rest(self));
+                }
+                self.background.run(move |background| {
+                    network_volumes::release(&mounts, &cgroups);
+                    (background.submit)(Job::Resume(Box::new(rest)));
+                });
+                None
             }
+            Job::CheckStorage { claim, dir } => {
+                self.background.run(move |background| {
+                    network_volumes::mounts_of(&dir, &claim).check(|problem, is_final| {
+                        let claim = claim.clone();
+                        (background.report)(JobResult::StorageChecked { claim, problem, is_final });
+                    });
+                });
+                None
+            }
+            Job::Resume(rest) => Some(rest(self)),
             Job::WriteValues { claim, dir, values } => {
                 let signals = self.update_values(&dir, &values);
                 Some(JobResult::ValuesWritten { claim, signals })
@@ -252,14 +308,14 @@ impl Worker {
         (plan, peers): (&mut Plan, &[u8]),
         overlay: &Overlay,
         conditions: &mut Vec<Condition>,
-    ) -> Result<Shim, Failure> {
+    ) -> Result<(Launch, Vec<netfs::PodVolume>), Failure> {
         let space = Space::of(plan, &self.upper)
             .map_err(PrepareError::file("read the size of the disk at", &self.upper))?;
         space.place_scratch(plan);
         let plan = &*plan;
         write_files(plan, peers, space)?;
         failpoint::hit("files");
-        let map = IdMap::slot(plan.slot).ok_or(PrepareError::IdRange { slot: plan.slot })?;
+        let map = plan.id_map().ok_or(PrepareError::IdRange { slot: plan.slot })?;
         let userns = userns::create(map).map_err(PrepareError::UserNamespace)?;
         // If the pod's directory cannot be idmapped, its files belong to the pod's host ids
         // instead.
@@ -310,6 +366,7 @@ impl Worker {
             bounding: &self.bounding,
         };
         scratch.add(&plan.claim.spec, images, &mut spec).map_err(Failure::retryable)?;
+        let volumes = plan.volumes_to_mount(&self.opener, images).map_err(Failure::retryable)?;
         let netns = plan.owns_network().then(|| userns::network(userns.as_fd())).transpose();
         let netns = netns.map_err(PrepareError::NetworkNamespace)?;
         let net = podnet::create(&PodConfig {
@@ -328,12 +385,34 @@ impl Worker {
         let tun = net.tun.try_clone().map_err(PrepareError::Tun)?;
         overlay.add_pod(plan.addr.ip4, plan.addr.ip6, tun).map_err(PrepareError::Overlay)?;
         failpoint::hit("overlay");
+        Ok((Launch { spec, net, userns: (userns, map) }, volumes))
+    }
+
+    fn mount_and_launch(
+        &self,
+        plan: &Plan,
+        launch: Launch,
+        volumes: Vec<netfs::PodVolume>,
+        conditions: Vec<Condition>,
+    ) {
+        let (claim, mounts) = (plan.claim.id.clone(), plan.network_mounts());
+        self.background.run(move |background| {
+            let mounted = volumes.into_iter().try_for_each(|v| mounts.mount(v, launch.userns.1));
+            (background.submit)(Job::Resume(Box::new(move |worker| {
+                let result =
+                    mounted.map_err(Failure::retryable).and_then(|()| worker.launch(&launch));
+                JobResult::Prepared { claim, result, conditions }
+            })));
+        });
+    }
+
+    fn launch(&mut self, Launch { spec, net, userns }: &Launch) -> Result<Shim, Failure> {
         let fds = PodFds {
             netns: Some(net.netns.as_fd()),
             tun: Some(net.tun.as_fd()),
-            userns: Some((userns.as_fd(), map)),
+            userns: Some((userns.0.as_fd(), userns.1)),
         };
-        let shim = self.zygote.spawn(&spec, fds);
+        let shim = self.zygote.spawn(spec, fds);
         failpoint::hit("shim");
         Ok(shim.map_err(PrepareError::Shim)?)
     }

@@ -137,6 +137,7 @@ fn plan(dir: &Path, containers: &[&str]) -> Plan {
         grants: Arc::new(Grants { host_paths, ..Grants::default() }),
         disk: dir.into(),
         values: Vec::new(),
+        network_volumes: Default::default(),
         epoch: 0,
     }
 }

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 
 use imagefs::ImageRecord;
 use sched::Spec;
-use sched::spec::Diagnostic;
+use sched::spec::{Diagnostic, NetworkAccess, VolumeKind};
 
 /// The largest spec text, in bytes.
 pub const DOCUMENT_BYTES_MAX: usize = 64 * 1024;
@@ -64,6 +64,8 @@ sched::tagged! {
         30 => files: BTreeMap<u32, (u64, String)>,
         /// The Compose project or Kubernetes manifest that the app came from; otherwise empty.
         31 => project: String,
+        /// The spec's named volumes that are on network storage, by their names in the spec.
+        40 => network_volumes: BTreeMap<String, NetworkAccess>,
         _ => unknown,
     }
 }
@@ -171,7 +173,11 @@ impl Submission {
     /// # Errors
     /// Every mistake found, in the order of the text.
     pub fn spec(&self) -> Result<Spec, Vec<Diagnostic>> {
-        Spec::read_by(&self.document, self.level)
+        let mut spec = Spec::read_by(&self.document, self.level)?;
+        for volume in spec.volumes.iter_mut().filter(|volume| volume.kind == VolumeKind::Named) {
+            volume.network = self.network_volumes.get(&volume.name).copied();
+        }
+        Ok(spec)
     }
 
     /// The image record for each image reference in the spec.

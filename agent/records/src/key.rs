@@ -13,6 +13,7 @@
 //! | `m/<prefix>` | a registry route | `image` | prefixes | until deleted |
 //! | `c/<ns>/<name>` | a config object | `deploy` | names | until deleted |
 //! | `v/<ns>/<name>` | a named volume | `deploy` | names ever used | forever |
+//! | `y/<name>` | a storage class | `node` | names | until deleted |
 //! | `<key>/<set>.<n>` | a chunk of `s/`, `x/`, `c/` | as `<key>` | 2 MiB a key | one version |
 //! | `l/<node>` | labels set by operators | `node` | nodes | until deleted |
 //! | `q/<ns>` | a namespace's quota | `node` | namespaces | until deleted |
@@ -37,6 +38,7 @@ use std::collections::BTreeMap;
 use crate::key_record::{KeyRecord, Verb};
 use crate::label::LabelError;
 use crate::registry::RegistryRoute;
+use crate::storage_class::{ClassError, StorageClass};
 
 /// The writer name of key records, which `ca.key` signs.
 pub const AUTHORITY: &str = "ca";
@@ -46,7 +48,8 @@ pub const SEATS_MAX: u32 = 1024;
 pub const IMPORT_PAGES: u32 = 32;
 /// The key prefixes that operators and the CA write. A deletion under them reaches a node however
 /// long that was away.
-pub const OPERATOR_KINDS: &[&str] = &["k/", "s/", "t/", "x/", "c/", "m/", "l/", "g/", "q/", "v/"];
+pub const OPERATOR_KINDS: &[&str] =
+    &["k/", "s/", "t/", "x/", "c/", "m/", "l/", "g/", "q/", "y/", "v/"];
 
 /// Labels that one node may have.
 pub const LABELS_MAX: usize = 32;
@@ -93,6 +96,8 @@ pub enum Key<'a> {
     Config(&'a str, &'a str),
     /// `v/<namespace>/<name>`
     Volume(&'a str, &'a str),
+    /// `y/<name>`
+    StorageClass(&'a str),
     /// `m/<prefix>`: a registry's host, optionally with a path.
     Registry(&'a str),
     /// `l/<node>`
@@ -173,6 +178,7 @@ impl<'a> Key<'a> {
                 let (namespace, name) = two(rest)?;
                 Key::Volume(namespace, one(name)?)
             }
+            "y" => Key::StorageClass(one(rest)?),
             "m" => Key::Registry(rest),
             "l" => Key::Labels(one(rest)?),
             "q" => Key::Quota(one(rest)?),
@@ -217,6 +223,7 @@ impl<'a> Key<'a> {
                 Writer::Operator(Verb::Deploy, Some(namespace))
             }
             Key::ImageName(_) | Key::Registry(_) => Writer::Operator(Verb::Image, None),
+            Key::StorageClass(_) => Writer::Operator(Verb::Node, None),
             Key::Sealed(namespace, _) => Writer::Operator(Verb::Secret, Some(namespace)),
             Key::Labels(_) | Key::Quota(_) | Key::Ingress | Key::Monitor | Key::Sites => {
                 Writer::Operator(Verb::Node, None)
@@ -243,6 +250,9 @@ pub enum BodyError {
     /// Its labels exceed a limit.
     #[error(transparent)]
     Labels(#[from] LabelError),
+    /// It describes no usable storage.
+    #[error(transparent)]
+    StorageClass(#[from] ClassError),
 }
 
 impl Key<'_> {
@@ -259,6 +269,7 @@ impl Key<'_> {
             Key::Monitor => crate::MonitorSettings::decode(body).map(drop),
             Key::Sites => crate::SiteSettings::decode(body).map(drop),
             Key::Ingress => crate::IngressSettings::decode(body).map(drop),
+            Key::StorageClass(_) => return Ok(StorageClass::decode(body)?.check().map(drop)?),
             Key::Labels(_) => return Ok(check_labels(&NodeLabels::decode(body)?.labels)?),
             _ => Ok(()),
         };
@@ -280,6 +291,7 @@ impl Key<'_> {
             Key::Volume(namespace, name) => {
                 (("set", "delete"), format!("volume/{namespace}/{name}"))
             }
+            Key::StorageClass(name) => (("set", "delete"), format!("class/{name}")),
             Key::Registry(prefix) => (("set", "delete"), format!("registry/{prefix}")),
             Key::Quota(namespace) => (("set", "delete"), format!("quota/{namespace}")),
             Key::Monitor => (("set", "delete"), "monitor".into()),
@@ -311,6 +323,7 @@ impl std::fmt::Display for Key<'_> {
             Key::Sealed(namespace, name) => write!(f, "x/{namespace}/{name}"),
             Key::Config(namespace, name) => write!(f, "c/{namespace}/{name}"),
             Key::Volume(namespace, name) => write!(f, "v/{namespace}/{name}"),
+            Key::StorageClass(name) => write!(f, "y/{name}"),
             Key::Registry(prefix) => write!(f, "m/{prefix}"),
             Key::Labels(node) => write!(f, "l/{node}"),
             Key::Quota(namespace) => write!(f, "q/{namespace}"),
@@ -343,6 +356,7 @@ mod tests {
             Key::Sealed("shop", "db"),
             Key::Config("shop", "nginx"),
             Key::Volume("shop", "data"),
+            Key::StorageClass("nas"),
             Key::Registry("ghcr.io/acme"),
             Key::Ingress,
             Key::Monitor,

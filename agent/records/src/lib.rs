@@ -32,6 +32,7 @@ mod monitor;
 pub mod registry;
 pub mod sealed;
 mod sites;
+pub mod storage_class;
 
 pub use app::{
     DOCUMENT_BYTES_MAX, Envelope, IMAGES_MAX, SUBMISSION_BYTES_MAX, Submission, SubmissionError,

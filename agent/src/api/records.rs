@@ -145,6 +145,7 @@ fn shows(grants: &Grants, key: &str) -> bool {
             | Key::OperatorKey(_)
             | Key::ImageName(_)
             | Key::Registry(_)
+            | Key::StorageClass(_)
             | Key::Labels(_),
         ) => true,
         _ => grants.reads(None),

@@ -2,6 +2,7 @@
 
 pub(super) mod lock;
 pub(super) mod named;
+pub(super) mod network;
 pub(super) mod tar;
 
 use std::collections::BTreeMap;

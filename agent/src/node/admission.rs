@@ -90,6 +90,7 @@ fn check(
         (Some(Key::Volume(namespace, name)), _) => {
             volumes::check_record(&Owner::named(namespace, name), &record, cluster)
         }
+        (Some(Key::StorageClass(name)), _) => volumes::check_class(name, body, cluster),
         (Some(Key::ImageName(reference)), Some(body)) => match ImageRecord::decode(body) {
             Ok(image) if image.reference == reference => Ok(()),
             Ok(image) => Err(Error::ImageNameMismatch {

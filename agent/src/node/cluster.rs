@@ -6,6 +6,7 @@ mod invites;
 mod keys;
 mod open;
 pub(super) mod reports;
+pub(crate) mod storage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

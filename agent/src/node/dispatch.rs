@@ -64,6 +64,7 @@ impl Node {
     fn start_pod(&mut self, claim: sched::Claim) -> Result<(), Error> {
         let Self { cluster, network, pods, images, volumes, out, .. } = self;
         let values = values::resolve(&claim.spec, cluster)?;
+        let values = (values, cluster.network_volumes_of(&claim.spec)?);
         let addr = network.allocate_address(cluster)?;
         let epoch = volumes.claim(&claim, cluster, pods, out);
         let epoch = epoch.inspect_err(|_| network.release_address(addr, cluster))?;
@@ -149,6 +150,7 @@ impl Node {
                 Key::App(..)
                 | Key::Rollout(..)
                 | Key::Volume(..)
+                | Key::StorageClass(_)
                 | Key::Monitor
                 | Key::Ingress
                 | Key::Link(..)

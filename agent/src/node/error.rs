@@ -224,6 +224,8 @@ pub(crate) enum Error {
     PodAddress(Box<netshim::Error>),
     #[error("the node is busy: {} pod operations are queued; try again", pods::worker::JOBS_MAX)]
     WorkerBusy,
+    #[error(transparent)]
+    Storage(#[from] super::cluster::storage::StorageError),
     #[error("{}", events::Condition::WorkerStopped {})]
     WorkerStopped,
 
@@ -343,6 +345,7 @@ impl Error {
             | NotGranted { .. }
             | NoPodForHook { .. }
             | TakesNoVolumes { .. }
+            | Storage(_)
             | VolumeNotMounted { .. } => ErrorCode::Conflict,
             NewVolume(error) => match **error {
                 VolumeError::UnknownNode { .. } => ErrorCode::NotFound,

@@ -59,6 +59,7 @@ use storage::journal::Journal;
 use tokio::sync::oneshot;
 
 pub(crate) use self::cluster::Cluster;
+pub(crate) use self::cluster::storage::StorageError;
 pub(crate) use self::conditions::cgroup_condition;
 pub(crate) use self::error::{Error, TransferError};
 pub(crate) use self::images::Images;
@@ -269,6 +270,7 @@ impl Node {
             images.tick(now_us, cluster, out);
         }
         usage.tick(now_us, pods, cluster, out);
+        pods.check_storage(now_us, out);
         volumes.check_disk(cluster, out);
         if !machine.in_maintenance() && machine.shutdown.serves() {
             volumes.tick(now_us, machine.is_draining(), cluster, pods, out);
@@ -377,6 +379,9 @@ impl Handler for Node {
                     // If this is refused, the images merely seem unused for longer.
                     let _ = out.submit_job(Job::Used { digests: checkpoint.images });
                 }
+            }
+            JobResult::StorageChecked { claim, problem, is_final } => {
+                pods.storage_checked(&claim, problem, is_final, out);
             }
             JobResult::Surveyed(survey) => images.surveyed(survey, cluster, pods, out),
             JobResult::Collected(result) => images.collected(result, cluster, out),

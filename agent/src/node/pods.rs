@@ -8,6 +8,7 @@ mod peers;
 pub(super) mod recovery;
 pub(super) mod sessions;
 mod shims;
+mod storage;
 pub(super) mod values;
 
 use std::collections::BTreeMap;
@@ -17,6 +18,7 @@ use containers::shim::Shim;
 use containers::userns::IdMap;
 use events::Event;
 use netshim::ipam::PodAddr;
+use pods::network_volumes::NetworkVolume;
 use pods::peers::PeerFiles;
 use pods::plan::{Place, Plan, PodCheckpoint};
 use pods::values::Value;
@@ -47,12 +49,23 @@ pub(crate) struct LocalPod {
     containers: BTreeMap<String, ContainerInfo>,
     /// Notes for the operator, by topic.
     notes: BTreeMap<String, String>,
+    /// When the servers of its network volumes are checked next; `None` during a check.
+    storage_check_us: Option<u64>,
 }
 
 impl LocalPod {
     fn new(checkpoint: PodCheckpoint, values_ms: u64) -> Self {
         let (containers, notes) = (BTreeMap::new(), BTreeMap::new());
-        Self { checkpoint, ready: false, values_ms, plan: None, shim: None, containers, notes }
+        Self {
+            checkpoint,
+            ready: false,
+            values_ms,
+            plan: None,
+            shim: None,
+            containers,
+            notes,
+            storage_check_us: Some(0),
+        }
     }
 
     /// The claim's record when the pod was started.
@@ -149,7 +162,7 @@ impl LocalPods {
         claim: sched::Claim,
         addr: PodAddr,
         epoch: u64,
-        values: Vec<Value>,
+        (values, network_volumes): (Vec<Value>, BTreeMap<String, NetworkVolume>),
         cluster: &Cluster,
         out: &mut Outbox,
     ) {
@@ -165,6 +178,7 @@ impl LocalPods {
             grants: self.host.grants.clone(),
             disk: cluster.config.state.clone(),
             values,
+            network_volumes,
             claim,
         };
         let images = plan.images();
@@ -182,7 +196,7 @@ impl LocalPods {
         let taken = |slot: u32| self.pods.values().any(|pod| pod.checkpoint.slot == slot);
         (0..IdMap::SLOTS_MAX)
             .map(|step| (word % IdMap::SLOTS_MAX + step) % IdMap::SLOTS_MAX + 1)
-            .find(|slot| !taken(*slot))
+            .find(|slot| *slot != netfs::ID_SLOT && !taken(*slot))
             .unwrap_or(1)
     }
 

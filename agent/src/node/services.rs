@@ -142,7 +142,7 @@ impl Services {
             Some(Key::App(namespace, app)) => {
                 self.apps_changed([((*namespace).to_owned(), (*app).to_owned())]);
             }
-            Some(Key::Config(_, Allow::DEFAULTS) | Key::Sites) => {
+            Some(Key::Config(_, Allow::DEFAULTS) | Key::Sites | Key::StorageClass(_)) => {
                 self.policy = None;
                 self.changed();
             }

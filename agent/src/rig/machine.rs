@@ -80,6 +80,10 @@ impl FakeMachine {
                 let _ = std::fs::remove_dir_all(dir);
                 Some(JobResult::TornDown { claim, left: Vec::new() })
             }
+            Job::CheckStorage { claim, .. } => {
+                Some(JobResult::StorageChecked { claim, problem: None, is_final: true })
+            }
+            Job::Resume(_) => unreachable!("only the real worker resumes its jobs"),
             Job::WriteValues { claim, values, .. } => {
                 let given = values.iter().map(|v| (v.container.clone(), v.given.name.clone()));
                 self.given.extend(given.map(|(container, name)| (claim.clone(), container, name)));

@@ -50,10 +50,14 @@ fn qemu_set_is_complete_small_and_reproducible() {
     let (one, two) = (build(), build());
     let bytes = one.to_bytes().unwrap();
     assert_eq!(bytes, two.to_bytes().unwrap());
-    // One segment with everything, filled up so that another archive can follow.
+    // The first segment has all but the compressed modules. Another archive can follow the last.
     let (tree, left) = unpacked(&bytes);
-    assert!(tree.starts_with(b"070701") && tree == one.archive.to_bytes());
-    assert!(left.iter().all(|byte| *byte == 0) && bytes.len() % 512 == 0);
+    let (rest, compressed) = one.archive.split(|path| path.ends_with(".ko.xz")).unwrap();
+    assert!(tree.starts_with(b"070701") && tree == rest.to_bytes());
+    assert!(left.ends_with(&compressed.to_bytes()) && bytes.len() % 4 == 0);
+    for name in ["nfsv4", "cifs", "rbd"] {
+        assert!(one.closure.modules[name].path.ends_with(".xz"), "{name} would waste memory");
+    }
     for name in
         ["virtio_net", "net_failover", "failover", "erofs", "overlay", "tun", "loop", "quota_v2"]
     {
@@ -62,7 +66,7 @@ fn qemu_set_is_complete_small_and_reproducible() {
     for name in MACHINE {
         assert!(one.closure.has(name), "{name} is missing");
     }
-    assert!(one.module_bytes < 6_000_000, "{} B of modules", one.module_bytes);
+    assert!(one.module_bytes < 8_000_000, "{} B of modules", one.module_bytes);
     let dep = one.closure.modules_dep();
     let line = dep.lines().find(|l| l.contains("/virtio_net.ko:")).unwrap();
     assert!(line.ends_with("kernel/net/core/failover.ko"), "{line}");

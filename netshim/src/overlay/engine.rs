@@ -271,6 +271,9 @@ impl<R: Rng> Engine<R> {
         if to == End::Host && gateway(inner.destination) && self.connects_to_host(inner, packet) {
             return Verdict::Refuse(DropReason::Machine, icmp::Reason::Prohibited);
         }
+        if to == End::Host && self.policy.is_closed(inner, packet) {
+            return Verdict::Refuse(DropReason::Policy, icmp::Reason::Prohibited);
+        }
         if self.policy.is_open()
             || to == End::Names
             || inner.source == RESOLVER

@@ -538,7 +538,7 @@ fn the_receivers_node_keeps_its_rules_whatever_the_senders_does() {
     let (web, db) = (net.nodes[0].pod(), net.nodes[1].pod());
     let closed = Sides { from: Some(AllowList::default().into()), to: None };
     let pods = [(web.addr.ip4, 0), (db.addr.ip4, 1)].into();
-    let rules = Rules { pods, apps: vec![Sides::default(), closed].into() };
+    let rules = Rules { pods, apps: vec![Sides::default(), closed].into(), ..Rules::default() };
     net.nodes[1].overlay().set_rules(rules).unwrap();
     let connect = |from: &support::Pod, to: &support::Pod| {
         both(to.addr).map(|ip| {

@@ -9,6 +9,7 @@ mod kernels;
 mod limits;
 mod netboot;
 mod network;
+mod network_volumes;
 mod operator;
 mod power;
 mod rack;
@@ -246,6 +247,30 @@ pub const ALL: &[Scenario] = &[
         about: "PostgreSQL, two web replicas and a backup service share volumes under load: an update, a drain and power cuts, also during moves, lose no acknowledged write",
         smoke: false,
         run: shared_volumes::run,
+    },
+    Scenario {
+        name: "nfs_volume_is_shared",
+        about: "three nodes write to one NFS volume and one loses power: no acknowledged file is missing; a single-node volume waits for it",
+        smoke: true,
+        run: network_volumes::shared::nfs,
+    },
+    Scenario {
+        name: "smb_volume_is_shared",
+        about: "the same on SMB, with a password",
+        smoke: false,
+        run: network_volumes::shared::smb,
+    },
+    Scenario {
+        name: "nfs_server_is_silent",
+        about: "for five minutes: other apps, membership, `stop` and a shutdown do not wait for it, and `why` names it",
+        smoke: false,
+        run: network_volumes::silence::run,
+    },
+    Scenario {
+        name: "rbd_volume_is_fenced",
+        about: "PostgreSQL on Ceph RBD under load loses no commit in a drain, a power cut and a freeze; the old node writes nothing after the takeover",
+        smoke: false,
+        run: network_volumes::rbd::run,
     },
     Scenario {
         name: "power_button_orderly_shutdown",

@@ -76,7 +76,7 @@ pub(super) fn is_provisional(view: &View, key: &AppKey, revision: &Revision, slo
         let is_equal = r.slot == slot && r.template == revision.template && !r.daemon;
         is_equal && r.state == ClaimState::Running && !view.is_live(r)
     };
-    !revision.spec.is_pinned() && view.claims_of(key).any(|claim| is_original(&claim.record))
+    !revision.spec.is_bound_to_node() && view.claims_of(key).any(|claim| is_original(&claim.record))
 }
 
 /// Whether another live node has taken over the slot of this claim for good.

@@ -156,7 +156,7 @@ impl Admit {
         let key = AppKey::new(&offer.namespace, &offer.app);
         let homes = turn.view.homes(spec, offer.slot);
         let is_home = homes.as_ref().is_some_and(|homes| homes.contains(turn.me()));
-        if self.drain && !is_home {
+        if self.drain && !(is_home && spec.is_pinned()) {
             return Err(Refusal::Draining);
         }
         if record.cordoned() && !is_home {
@@ -244,10 +244,11 @@ impl Admit {
             devices: self.assign_devices(spec),
             quota_revision,
             provisional,
-            volumes: match spec.has_named_volumes() {
+            volumes: match spec.has_disk_volumes() {
                 true => spec.owners(slot).map(|owner| owner.hash()).collect(),
                 false => Vec::new(),
             },
+            attachments: spec.attachments().map(|(owner, _)| owner.hash()).collect(),
             ..ClaimRecord::default()
         };
         self.local_pods.insert(
@@ -263,8 +264,12 @@ impl Admit {
     }
 
     pub(super) fn start(&mut self, turn: &mut Turn<'_>, id: &str) {
-        let Some(local_pod) = self.local_pods.get(id) else { return };
+        let Some(local_pod) = self.local_pods.get_mut(id) else { return };
         let Some(spec) = local_pod.spec.clone() else { return };
+        if !local_pod.record.attachments.iter().all(|volume| self.attached.contains_key(volume)) {
+            local_pod.phase = Phase::RetryAt(turn.now_us + super::attach::CHECK_US);
+            return;
+        }
         let record = local_pod.record.clone();
         turn.out.push(Output::Start(Claim { id: id.to_owned(), spec, record }));
     }

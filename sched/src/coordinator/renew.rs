@@ -56,7 +56,7 @@ impl Turn<'_> {
             let [old] = slot.live.as_slice() else { continue };
             let stays = coordination.kept.contains_key(&old.id);
             // A draining node moves pods with volumes itself.
-            let leaves = old.draining && !spec.is_pinned();
+            let leaves = old.draining && !spec.is_bound_to_node();
             if (old.current && !leaves) || slot.offered || stays {
                 continue;
             }

@@ -42,8 +42,11 @@ impl Sched {
                 if node == self.config.node {
                     // Only the copy on this node's own disk counts; a peer's may be of a lost one.
                     let stored = body.filter(|_| self.is_replaying).map(NodeRecord::decode);
-                    if stored.is_some_and(|record| record.is_ok_and(|record| !record.new_log)) {
-                        self.polls.log = Log::Complete;
+                    if let Some(Ok(stored)) = stored {
+                        self.admit.attached = stored.attached;
+                        if !stored.new_log {
+                            self.polls.log = Log::Complete;
+                        }
                     }
                     let mut turn = turn!(self, now_us, wall_ms, rng, out);
                     self.admit.node_record_seen(&mut turn, body);

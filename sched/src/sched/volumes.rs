@@ -55,6 +55,7 @@ impl Sched {
         self.polls.log.advance(&self.view, &self.config.node, (now_us, self.joined_us));
         let mut turn = turn!(self, now_us, wall_ms, rng, out);
         self.polls.advance(&mut turn, is_informed);
+        self.admit.attach(&mut turn, &mut self.polls);
         self.admit.set_intents(&mut turn, self.polls.intents());
         self.admit.set_has_complete_log(&mut turn, !self.polls.log.is_new());
     }

@@ -360,7 +360,7 @@ pub struct Volume {
     pub size_bytes: u64,
     /// Host volumes: the directory.
     pub path: Option<String>,
-    /// Local and named volumes: the required disk class.
+    /// Local and named volumes: the required disk class. For named ones also a storage class.
     pub class: Option<String>,
     /// Local and named volumes: how long the files are kept after deletion.
     pub retain_ms: Option<u64>,
@@ -375,6 +375,24 @@ pub struct Volume {
     /// Named volumes: it must exist already; a deployment does not create it.
     #[serde(default)]
     pub external: bool,
+    /// Named volumes: if it is created on network storage, only one node may mount it at a time.
+    #[serde(default)]
+    pub single_node: bool,
+    /// Set if the named volume is on network storage. It comes from the submission, not the text.
+    #[serde(default)]
+    pub network: Option<NetworkAccess>,
+}
+
+/// Which nodes may mount a volume on network storage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NetworkAccess {
+    /// Any number at once.
+    Shared,
+    /// One at a time. The server cannot lock out a node that was lost, so the others wait for it.
+    SingleNode,
+    /// One at a time, and the server locks out the former one.
+    Fenced,
 }
 
 impl Volume {

@@ -209,6 +209,9 @@ impl Spec {
             if matches!(volume.kind, VolumeKind::Named | VolumeKind::Scratch) {
                 list.push(Demand::Volumes(1));
             }
+            if volume.network.is_some() {
+                continue;
+            }
             list.extend(volume.path.clone().map(Demand::HostPath));
             list.extend(volume.class.clone().map(Demand::DiskClass));
             let to = volume.copy.as_ref().and_then(|copy| copy.to.clone());

@@ -149,15 +149,16 @@ fn split_container<'a>(
 fn add_volume(volume: &Volume, namespace: &str, extensions: &mut Extensions) {
     #[rustfmt::skip]
     let Volume {
-        name, kind, size_bytes, path,
+        name, kind, size_bytes, path, network,
         // Hashed below as the volume that it resolves to, however it is spelled.
         source: _,
         // These matter when a volume is placed, created, copied or deleted, not to a running pod.
-        class: _, retain_ms: _, copy: _, fill: _, external: _,
+        class: _, retain_ms: _, copy: _, fill: _, external: _, single_node: _,
     } = volume;
     if let Some(owner) = volume.owner(namespace) {
         // A named volume is resized under its running pods.
         extensions.push((POD, "named volume", encode(&(name, &owner.namespace, &owner.app))));
+        extensions.extend(network.map(|access| (POD, "network volume", encode(&(name, access)))));
         return;
     }
     extensions.push((POD, "volume", encode(&(name, kind, size_bytes))));

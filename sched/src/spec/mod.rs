@@ -38,9 +38,9 @@ pub mod units;
 mod value_error;
 
 pub use container::{
-    Backoff, Check, Container, Copies, DEFAULT_CAPS, Io, Log, MEMORY_AT_FIRST, Mount, Probe,
-    Profile, READY_AFTER_MS, Restart, Rlimit, Role, Stdin, Stop, Tmpfs, ValueMount, Volume,
-    VolumeKind,
+    Backoff, Check, Container, Copies, DEFAULT_CAPS, Io, Log, MEMORY_AT_FIRST, Mount,
+    NetworkAccess, Probe, Profile, READY_AFTER_MS, Restart, Rlimit, Role, Stdin, Stop, Tmpfs,
+    ValueMount, Volume, VolumeKind,
 };
 pub use containers::Containers;
 pub use demand::{Demand, Features, SCHEDULING_LEVEL, VOLUMES_LEVEL, built_in_features};

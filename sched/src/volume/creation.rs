@@ -45,7 +45,7 @@ pub enum Creation {
 struct Poll {
     intent: Intent,
     state: Creation,
-    /// An operator has given up whatever volume the name has.
+    /// A hidden rival would do no harm: an operator has given it up, or a server fences it.
     abandons: bool,
     /// The nodes that agreed, each with whether its log is new.
     agreed: BTreeMap<String, bool>,
@@ -63,29 +63,36 @@ pub(crate) struct Polls {
 }
 
 impl View {
-    /// The nodes that announce that they are creating a volume.
-    pub(super) fn intents(&self, owner: &Owner) -> impl Iterator<Item = (&str, Intent)> + use<'_> {
+    /// The nodes that announce that they are creating or attaching a volume, or have it attached.
+    pub(crate) fn intents(&self, owner: &Owner) -> impl Iterator<Item = (&str, Intent)> + use<'_> {
         let data = owner.hash();
         self.nodes.iter().filter_map(move |(name, node)| {
-            Some((name.as_str(), *node.record.as_ref()?.creating.get(&data)?))
+            let record = node.record.as_ref()?;
+            Some((name.as_str(), *record.attached.get(&data).or(record.creating.get(&data))?))
         })
     }
 
-    /// What stands against `creator` making the volume with this epoch.
+    /// What stands against `creator` making or attaching the volume with this epoch.
     fn objection(&self, creator: &str, owner: &Owner, epoch: u64) -> Option<VolumeError> {
+        let on_network = self.volumes.live(owner).is_some_and(|record| record.on_network);
+        if let Some(exists) = self.existence(owner, epoch).filter(|_| !on_network) {
+            return Some(exists);
+        }
+        let mut rivals = self.intents(owner).filter(|(n, i)| *n != creator && i.epoch >= epoch);
+        let (node, _) = rivals.next()?;
+        Some(VolumeError::Contended { owner: owner.clone(), node: node.to_owned() })
+    }
+
+    /// The error for a volume that exists with this epoch or a later one.
+    fn existence(&self, owner: &Owner, epoch: u64) -> Option<VolumeError> {
         let exists = |node: &str| VolumeError::Exists { owner: owner.clone(), node: node.into() };
         let floor = self.volumes.floor(owner);
         if let Some((node, _)) = self.files(owner, floor).find(|(_, files)| files.epoch >= epoch) {
             return Some(exists(node));
         }
-        if let Some(record) = self.volumes.records.get(owner)
-            && (record.epoch > epoch || (record.epoch == epoch && !record.deleted))
-        {
-            return Some(exists(&record.node));
-        }
-        let mut rivals = self.intents(owner).filter(|(n, i)| *n != creator && i.epoch >= epoch);
-        let (node, _) = rivals.next()?;
-        Some(VolumeError::Contended { owner: owner.clone(), node: node.to_owned() })
+        let record = self.volumes.records.get(owner)?;
+        let is_newer = record.epoch > epoch || (record.epoch == epoch && !record.deleted);
+        is_newer.then(|| exists(&record.node))
     }
 }
 
@@ -106,6 +113,11 @@ impl Polls {
         let (began_us, resend_us) = (turn.now_us, turn.now_us + RESEND_US);
         let poll = Poll { intent, state, abandons, agreed: BTreeMap::new(), began_us, resend_us };
         self.own.insert(owner.clone(), poll);
+    }
+
+    /// The state of this node's poll, and what it has announced for it.
+    pub(crate) fn state(&self, owner: &Owner) -> Option<(&Creation, Intent)> {
+        self.own.get(owner).map(|poll| (&poll.state, poll.intent))
     }
 
     pub(crate) fn end(&mut self, owner: &Owner) {
@@ -228,6 +240,6 @@ impl Sched {
     /// ended.
     #[must_use]
     pub fn creation(&self, owner: &Owner) -> Option<&Creation> {
-        self.polls.own.get(owner).map(|poll| &poll.state)
+        self.polls.state(owner).map(|(state, _)| state)
     }
 }

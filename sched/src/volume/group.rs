@@ -119,10 +119,10 @@ impl Sched {
             for key in keys {
                 let Some(spec) = spec_of(&key) else { continue };
                 let uses = match owner.is_named() {
-                    true => spec.named_volumes().any(|(own, _)| own == owner),
+                    true => spec.disk_volumes().any(|(own, _)| own == owner),
                     false => spec.has_data() && owner.slot < spec.replicas,
                 };
-                if uses && spec.has_named_volumes() && group.specs.insert(key, spec).is_none() {
+                if uses && spec.has_disk_volumes() && group.specs.insert(key, spec).is_none() {
                     let slots = 0..if spec.has_data() { spec.replicas.max(1) } else { 1 };
                     todo.extend(slots.flat_map(|slot| spec.owners(slot)).filter(belongs));
                 }

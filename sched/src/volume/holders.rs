@@ -101,10 +101,13 @@ impl View {
     /// The nodes that have all volumes of a slot: one or none. `None`: any node will do.
     pub(crate) fn homes(&self, spec: &Spec, slot: u32) -> Option<BTreeSet<&str>> {
         let mut homes = self.local_homes(spec, slot);
-        for (owner, _) in spec.named_volumes() {
+        for (owner, _) in spec.disk_volumes() {
             let Location::Node(node) = self.locate(&owner, &spec.namespace) else {
                 return Some(BTreeSet::new());
             };
+            homes.get_or_insert_with(|| BTreeSet::from([node])).retain(|home| *home == node);
+        }
+        for node in spec.attachments().filter_map(|(owner, access)| self.attached(&owner, access)) {
             homes.get_or_insert_with(|| BTreeSet::from([node])).retain(|home| *home == node);
         }
         homes

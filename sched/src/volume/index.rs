@@ -76,6 +76,8 @@ impl VolumeRecord {
             fill: true,
             source: None,
             external: false,
+            single_node: false,
+            network: None,
         }
     }
 }

@@ -39,7 +39,7 @@ impl Sched {
             };
             by_node.entry(home).or_default().push(owner);
         }
-        for (owner, _) in spec.named_volumes() {
+        for (owner, _) in spec.disk_volumes() {
             let fix = match self.view.locate(&owner, &spec.namespace) {
                 Location::Node(node) if lives(node) => {
                     by_node.entry(node).or_default().push(owner);
@@ -65,7 +65,28 @@ impl Sched {
             };
             return Some(VolumeWait { fix, lost: None });
         }
-        (by_node.len() > 1).then(|| VolumeWait { fix: self.join_volumes(&by_node), lost: None })
+        let fix = (by_node.len() > 1).then(|| self.join_volumes(&by_node));
+        fix.or_else(|| self.wait_for_attachment(spec)).map(|fix| VolumeWait { fix, lost: None })
+    }
+
+    /// Names the node that has a network volume of the app for itself.
+    fn wait_for_attachment(&self, spec: &Spec) -> Option<String> {
+        let waits = spec.attachments().filter_map(|(owner, access)| {
+            let node = self.view.attached(&owner, access)?;
+            Some((self.view.nodes.get(node)?.live(), owner, node))
+        });
+        let (is_live, owner, node) = waits.min()?;
+        Some(match is_live {
+            true => format!(
+                "only one node may mount volume {owner} at a time, and pods on {node} use it; make \
+                 room for this pod there, or run `quelea drain {node}`"
+            ),
+            false => format!(
+                "only one node may mount volume {owner} at a time, and its server cannot lock out \
+                 {node}, which may still write to it; the pod waits for {node}. If that machine is \
+                 switched off for good, run `quelea forget {node}`"
+            ),
+        })
     }
 
     /// The volumes that would move with this one, which is on `node`.
@@ -100,7 +121,7 @@ impl Sched {
 
     /// The move that would place an app which does not fit the node of its named volumes.
     pub(super) fn move_advice(&self, spec: &Spec) -> Option<String> {
-        let (owner, _) = spec.named_volumes().next()?;
+        let (owner, _) = spec.disk_volumes().next()?;
         let from = self.holder(&owner)?;
         let to = self.new_home_from(from, &self.group_on(from, &owner), None).ok()?;
         Some(format!(

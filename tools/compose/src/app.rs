@@ -87,6 +87,7 @@ pub(crate) fn translate(
     cx.check_unique_names(&apps)?;
     cx.declared_networks()?;
     cx.project_notes();
+    let shares = cx.volumes.shares();
     let Cx { notes, values, builds, .. } = cx;
     let (notes, refused) = notes.finish(&request.force);
     if !refused.is_empty() {
@@ -100,6 +101,7 @@ pub(crate) fn translate(
         values,
         builds,
         unmounted: Vec::new(),
+        shares,
         notes,
     })
 }

@@ -11,6 +11,10 @@ use sched::{Owner, Spec};
 pub struct Flock {
     /// The named volumes of all namespaces, without deleted ones.
     pub named: BTreeSet<Owner>,
+    /// Those of them that are on network storage.
+    pub on_network: BTreeSet<Owner>,
+    /// The names of the storage classes.
+    pub classes: BTreeSet<String>,
     /// The local volumes of all namespaces that have live data, or that a named volume took over.
     pub local: Vec<LocalVolume>,
     /// The deployed apps. Only those in the namespaces of the input are needed.
@@ -28,6 +32,11 @@ pub struct LocalVolume {
 }
 
 impl Flock {
+    /// Whether a named volume has its files on a node's disk, or will adopt some there.
+    pub(crate) fn is_on_disk(&self, owner: &Owner, has_local: bool) -> bool {
+        !self.on_network.contains(owner) && (has_local || self.named.contains(owner))
+    }
+
     /// The apps that still have data in a local volume of this name.
     pub(crate) fn local_apps(&self, namespace: &str, name: &str) -> Vec<&str> {
         let is_it = |local: &&LocalVolume| {

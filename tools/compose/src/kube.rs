@@ -6,6 +6,7 @@ mod claims;
 mod container;
 mod ingress;
 mod mounts;
+mod network;
 mod placement;
 mod pod;
 mod service;
@@ -93,6 +94,7 @@ pub(crate) struct Cx<'a> {
     /// ConfigMaps and Secrets by kind, namespace and name.
     maps: BTreeMap<(bool, String, String), &'a Node>,
     claims: claims::Claims<'a>,
+    shares: Vec<crate::Share>,
     needless: Vec<String>,
 }
 
@@ -141,6 +143,7 @@ pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Convers
         values: Vec::new(),
         maps: BTreeMap::new(),
         claims: claims::Claims::new(&objects),
+        shares: Vec::new(),
         needless: Vec::new(),
     };
     cx.gather(&objects);
@@ -181,6 +184,7 @@ pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Convers
         apps: done,
         values: cx.values,
         unmounted,
+        shares: cx.shares,
         notes,
         ..Conversion::default()
     })

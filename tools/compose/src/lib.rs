@@ -27,6 +27,7 @@ mod routes;
 mod scalar;
 mod service;
 mod shape;
+mod shares;
 mod values;
 mod vars;
 mod volume_name;
@@ -41,6 +42,7 @@ use std::path::{Path, PathBuf};
 
 pub use flock::{Flock, LocalVolume};
 pub use note::{Note, Weight};
+pub use shares::Share;
 pub use values::value_bytes_max;
 pub use yaml::{At, FILE_BYTES_MAX};
 
@@ -112,6 +114,8 @@ pub struct Conversion {
     pub builds: Vec<Build>,
     /// Volumes to create although no app mounts them. The specs describe all others.
     pub unmounted: Vec<UnmountedVolume>,
+    /// The servers that the input names. Their classes must exist before their volumes.
+    pub shares: Vec<Share>,
     /// The most important first.
     pub notes: Vec<Note>,
 }
@@ -128,6 +132,9 @@ pub struct App {
 /// The named volume of a PersistentVolumeClaim that no workload of the input mounts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnmountedVolume {
+    /// Its storage class, if it is on network storage.
+    pub class: Option<String>,
+    pub single_node: bool,
     pub owner: sched::Owner,
     /// 0 for no limit.
     pub size_bytes: u64,

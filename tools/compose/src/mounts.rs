@@ -216,14 +216,6 @@ impl Reader<'_, '_> {
             |key: &str| options.and_then(|options| options.get(key)?.scalar()).unwrap_or_default();
         match option("type").as_str() {
             "tmpfs" => return From::Tmpfs { bytes: None, mode: None },
-            kind @ ("nfs" | "nfs4" | "cifs") => {
-                let note = format!(
-                    "the volume {source} would become an empty named volume instead of the {kind} \
-                     share {}; mount the share on the nodes and use a volume with kind = \"host\"",
-                    option("device")
-                );
-                notes.change("shares", "volumes: driver_opts", "", at, note);
-            }
             "none" if !option("device").is_empty() => return From::Host(option("device").into()),
             _ => {}
         }

@@ -23,7 +23,7 @@ use crate::mounts::{From, Mount, Reader};
 use crate::note::{Notes, Weight};
 use crate::write::Table;
 use crate::yaml::At;
-use crate::{Error, Files, Request, app, volume_name};
+use crate::{Error, Files, Request, Share, app, volume_name};
 
 /// The mounts of each service.
 pub(crate) type Mounts = BTreeMap<String, Vec<Mount>>;
@@ -50,6 +50,8 @@ struct Volume {
     entry_name: String,
     /// `None` if each replica has its own.
     identity: Option<Identity>,
+    /// Set if the file names its server.
+    share: Option<Share>,
     /// The pods that mount it.
     pods: BTreeSet<String>,
 }
@@ -179,9 +181,20 @@ impl<'a> Volumes<'a> {
             };
             let name = names.get(&source).or(identity.as_ref().map(|id| id.owner.app.as_str()));
             let entry_name = name.unwrap_or_default().to_owned();
-            volumes.by_source.insert(source, Volume { entry_name, identity, pods });
+            let share = match (&source, identity.as_ref().filter(|id| !id.is_external)) {
+                (Source::Key(key), Some(identity)) => project
+                    .volume(key)
+                    .map_or(Ok(None), |node| Share::of_driver_opts(&identity.owner, node))?,
+                _ => None,
+            };
+            let share = share.and_then(|s| s.unless_on_disk(&request.flock, has_data, &at, notes));
+            volumes.by_source.insert(source, Volume { entry_name, identity, share, pods });
         }
         Ok(volumes)
+    }
+
+    pub(crate) fn shares(&self) -> Vec<Share> {
+        self.by_source.values().filter_map(|volume| volume.share.clone()).collect()
     }
 
     /// Release 5157855 ignored `volume.subpath`.
@@ -204,18 +217,21 @@ impl<'a> Volumes<'a> {
         (mount, source): (&Mount, &Source),
         notes: &mut Notes,
     ) -> Result<Table, Error> {
-        let Volume { entry_name, identity, pods } = &self.by_source[source];
+        let Volume { entry_name, identity, share, pods } = &self.by_source[source];
         let pod = &parts.of[service].pod;
         let of_kind =
             |kind: &str| Table::default().with("name", entry_name.as_str()).with("kind", kind);
         let mut table = match identity {
             Some(identity) if parts.is_daemon(pod) => {
                 let exists = self.request.flock.named.contains(&identity.owner);
-                let is_shared = pods.len() > 1 || identity.is_external || exists;
+                let is_shared = pods.len() > 1 || identity.is_external || exists || share.is_some();
                 note_daemon(entry_name, is_shared, service, &mount.at, notes);
                 of_kind("local")
             }
-            Some(identity) => named_entry(entry_name, &self.project.name, identity),
+            Some(identity) => {
+                let table = named_entry(entry_name, &self.project.name, identity);
+                share.iter().fold(table, |table, share| table.with("class", share.class.as_str()))
+            }
             // A job has no local volumes, and nothing else mounts this one.
             None if parts.of[pod].is_job => return Ok(of_kind("scratch")),
             None => of_kind("local"),

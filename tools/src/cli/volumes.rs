@@ -29,7 +29,7 @@ pub enum VolumeAction {
     /// Delete a named volume, or the local volumes of a deleted app or removed replica
     ///
     /// A named volume must not be in any app's spec. The data can be restored until the volume's
-    /// `retain` period ends (default: one week).
+    /// `retain` period ends (default: one week). On network storage it stays, unless you pass --now.
     Rm {
         /// Named volume, app or replica, as [NAMESPACE/]NAME or [NAMESPACE/]APP[.SLOT]
         name: String,
@@ -112,6 +112,60 @@ pub enum VolumeAction {
         #[arg(long)]
         replace: bool,
     },
+    /// Manage storage classes: NFS, SMB and Ceph servers for named volumes
+    #[command(subcommand)]
+    Class(ClassAction),
+}
+
+/// `quelea volume class`.
+#[derive(Subcommand, Debug)]
+pub enum ClassAction {
+    /// Add a storage class, or replace its settings
+    ///
+    /// Each volume of the class gets the directory NAMESPACE/NAME on the server, or uses the Ceph
+    /// image NAMESPACE.NAME. The class is saved only if the connected node can use the server.
+    ///
+    /// Example: quelea volume class add nas --nfs 10.0.0.5:/export
+    Add(Box<ClassAdd>),
+    /// List the storage classes
+    Ls,
+    /// Delete a storage class that has no volumes
+    Rm {
+        /// Name of the class
+        name: String,
+    },
+}
+
+/// `quelea volume class add`.
+#[derive(Args, Debug)]
+#[command(group = clap::ArgGroup::new("server").required(true))]
+pub struct ClassAdd {
+    /// Name of the class
+    pub name: String,
+    /// NFS export, as SERVER[:PORT]:/PATH
+    #[arg(long, value_name = "EXPORT", group = "server")]
+    pub nfs: Option<String>,
+    /// SMB share, as //SERVER[:PORT]/SHARE[/DIRECTORY]
+    #[arg(long, value_name = "SHARE", group = "server")]
+    pub smb: Option<String>,
+    /// Ceph pool, as MONITOR[:PORT][,MONITOR...]:POOL; with --volume, POOL/IMAGE
+    #[arg(long, value_name = "POOL", group = "server")]
+    pub rbd: Option<String>,
+    /// SMB or Ceph user [default: a guest; admin]
+    #[arg(long, value_name = "NAME")]
+    pub user: Option<String>,
+    /// File with the user's password or Ceph key, or `-` for standard input
+    #[arg(long, value_name = "FILE")]
+    pub password_file: Option<PathBuf>,
+    /// Mount options of the kernel's client, such as vers=4.2 or seal
+    #[arg(long = "option", value_name = "OPTIONS", value_delimiter = ',')]
+    pub options: Vec<String>,
+    /// Only these namespaces may have volumes of the class [default: all]
+    #[arg(long, value_name = "NAMESPACES", value_delimiter = ',')]
+    pub namespaces: Vec<String>,
+    /// The class is for this one volume, which is the export, share or image as a whole
+    #[arg(long, value_name = "NAME", conflicts_with = "namespaces")]
+    pub volume: Option<String>,
 }
 
 /// `quelea volume create`.
@@ -122,9 +176,12 @@ pub struct VolumeCreate {
     /// Size limit, such as 10Gi [default: none]
     #[arg(long, value_name = "SIZE")]
     pub size: Option<String>,
-    /// Disk class that its node must have
+    /// Storage class, or the disk class that its node must have
     #[arg(long, value_name = "CLASS")]
     pub class: Option<String>,
+    /// On NFS or SMB: let only one node mount it at a time
+    #[arg(long, requires = "class")]
+    pub single_node: bool,
     /// How long its data is kept after `quelea volume rm` [default: 7d]
     #[arg(long, value_name = "TIME")]
     pub retain: Option<String>,

@@ -178,8 +178,8 @@ pub async fn backup(context: &Context, dir: &Path) -> Result<Summary> {
     let mut records = Vec::new();
     for kind in OPERATOR_KINDS {
         let mut found = match context.all_records(kind).await {
-            // An older node has no named volumes, and rejects their kind.
-            Err(error) if *kind == "v/" && is_invalid_request(&error) => continue,
+            // An older node has no named volumes or classes, and rejects their kinds.
+            Err(error) if matches!(*kind, "v/" | "y/") && is_invalid_request(&error) => continue,
             found => found?,
         };
         // A new flock needs no tombstones, except that revoked keys must stay revoked.

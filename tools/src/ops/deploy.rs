@@ -57,7 +57,7 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
 /// Returns the specs named on the command line, or the one generated for an image, and the plan for
 /// their volumes. It changes nothing.
 async fn load(context: &Context, args: &Input) -> Result<(Change, VolumePlan)> {
-    let (change, inventory) = match specs::are_several(&args.all()) {
+    let (mut change, inventory) = match specs::are_several(&args.all()) {
         true => several(context, args).await?,
         false => {
             let change = Change { sources: vec![one(context, args).await?], stack: None };
@@ -65,6 +65,7 @@ async fn load(context: &Context, args: &Input) -> Result<(Change, VolumePlan)> {
             (change, inventory)
         }
     };
+    volumes::network::resolve(&mut change, &inventory);
     let volumes = VolumePlan::new(context, args, &change, inventory).await?;
     Ok((change, volumes))
 }

@@ -11,9 +11,11 @@ use super::context::Context;
 use super::failure::missing;
 
 pub mod archive;
+pub mod classes;
 pub mod list;
 pub mod lost;
 pub mod named;
+pub mod network;
 pub mod remove;
 pub mod resize;
 pub mod restore;

@@ -12,6 +12,11 @@ pub(crate) const PACKAGES: &[(&str, &str)] = &[
     ("qemu-system-x86_64", "qemu-system-x86"),
     ("dpkg-deb", "dpkg"),
     ("mkfs.ext4", "e2fsprogs"),
+    // The server and the workload of `nfs_volume_is_shared`.
+    ("ganesha.nfsd", "nfs-ganesha"),
+    ("/usr/lib/x86_64-linux-gnu/ganesha/libfsalvfs.so", "nfs-ganesha-vfs"),
+    ("busybox", "busybox-static"),
+    ("ip", "iproute2"),
     // Firmware for network boot.
     ("/usr/share/OVMF/OVMF_CODE_4M.fd", "ovmf"),
     ("/usr/lib/ipxe/qemu/efi-virtio.rom", "ipxe-qemu"),
@@ -137,12 +142,17 @@ pub(crate) fn qemu(options: &Options) -> Result<()> {
         run::install(&[("/usr/share/postgresql", "postgresql"), ("ldd", "libc-bin")])?;
         // For `pxe_own_dhcp_serves_https`.
         run::install(&[("curl", "curl"), ("openssl", "openssl")])?;
-        // For the `debian_*` scenarios; busybox is also for `shared_volumes_outlive_faults`.
+        // For `smb_volume_is_shared` and `rbd_volume_is_fenced`.
+        run::install(&[
+            ("smbd", "samba"),
+            ("ceph-mon", "ceph-mon"),
+            ("ceph-osd", "ceph-osd"),
+            ("rbd", "ceph-common"),
+        ])?;
+        // For the `debian_*` scenarios.
         run::install(&[
             ("mmdebstrap", "mmdebstrap"),
             ("ssh", "openssh-client"),
-            ("busybox", "busybox-static"),
-            ("ip", "iproute2"),
             ("redis-check-rdb", "redis-tools"),
         ])?;
     }

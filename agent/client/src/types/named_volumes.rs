@@ -12,8 +12,10 @@ pub struct NamedVolume {
     pub name: String,
     /// 0 for no limit.
     pub size_bytes: u64,
-    /// The disk class that its node must have.
+    /// The disk class that its node must have, or its storage class.
     pub class: Option<String>,
+    /// Absent for a volume on a node's disk.
+    pub network: Option<NetworkLocation>,
     /// How long its files are kept after deletion; absent for the default.
     pub retain_ms: Option<u64>,
     /// Milliseconds since 1970.
@@ -26,6 +28,37 @@ pub struct NamedVolume {
     pub nodes: BTreeMap<String, u64>,
     /// The apps whose specs mount it.
     pub apps: Vec<VolumeUser>,
+}
+
+/// Where a volume on network storage is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NetworkLocation {
+    /// `nfs`, `smb` or `rbd`.
+    pub protocol: String,
+    /// The servers and the path, as mount(8) takes them.
+    pub address: String,
+    /// `shared`; `single_node`; or `fenced` for a single node that the server can lock out.
+    pub access: sched::spec::NetworkAccess,
+}
+
+/// A volume's place on network storage, after it was created.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NetworkFiles {
+    /// It had files already, which stay.
+    pub has_files: bool,
+    /// The owner of its directory on an NFS server, if that keeps pods from writing there.
+    pub foreign_owner: Option<u32>,
+}
+
+/// Asks a node to try a storage class that is not signed yet.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TestClass {
+    /// The body of its record, in hex.
+    pub class: String,
+    /// Its password or key.
+    pub secret: String,
 }
 
 /// An app that mounts a named volume.
@@ -71,6 +104,8 @@ pub struct PlannedApp {
     pub document: String,
     /// Further node constraints, in the syntax of `place.require`.
     pub require: Vec<String>,
+    /// The names in the spec of its volumes that are on network storage.
+    pub network_volumes: Vec<String>,
 }
 
 /// The node of one [`WantedVolume`].
@@ -99,6 +134,8 @@ pub struct CreateVolume {
     /// The apps (`NAMESPACE/APP`) deployed with it. An image of theirs may fill the volume even if
     /// another of them has written to it first.
     pub fill_for: Vec<String>,
+    /// On network storage: only one node may mount it at a time.
+    pub single_node: bool,
 }
 
 /// One local volume of a replica in the same namespace.

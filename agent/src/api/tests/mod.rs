@@ -7,4 +7,5 @@ mod logs;
 mod named_volumes;
 mod reading;
 mod records;
+mod storage_classes;
 mod volumes;

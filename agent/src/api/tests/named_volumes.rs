@@ -22,7 +22,7 @@ fn data() -> Owner {
 
 fn place(rig: &mut Rig, caller: Caller, owner: &Owner, apps: &[String]) -> (u16, String) {
     let (namespace, name) = (owner.namespace.clone(), owner.app.clone());
-    let app = |document: &String| PlannedApp { document: document.clone(), require: Vec::new() };
+    let app = |document: &String| PlannedApp { document: document.clone(), ..Default::default() };
     let request = PlaceVolumes {
         volumes: vec![WantedVolume { namespace, name, ..Default::default() }],
         apps: apps.iter().map(app).collect(),

@@ -83,6 +83,10 @@ fn parse(app: &PlannedApp) -> Result<Spec, ApiError> {
         let parsed = Expr::parse(condition);
         spec.place.require.push(parsed.map_err(|e| ApiError::new(ErrorCode::InvalidSpec, e))?);
     }
+    // Which access they have makes no difference to the place of the other volumes.
+    for entry in spec.volumes.iter_mut().filter(|entry| app.network_volumes.contains(&entry.name)) {
+        entry.network = Some(sched::spec::NetworkAccess::Shared);
+    }
     Ok(spec)
 }
 

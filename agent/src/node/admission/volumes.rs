@@ -6,6 +6,7 @@ use sched::volume::{NewVolume, VolumeRecord};
 use sched::{Owner, Sched, Spec};
 use storage::volumes::slots::SlotError;
 
+use crate::node::cluster::storage::StorageError;
 use crate::node::{Cluster, Error};
 
 /// Checks the volumes of an app that is to run. A volume of its own namespace may be created later.
@@ -21,7 +22,31 @@ pub(super) fn check_mounts(spec: &Spec, cluster: &Cluster) -> Result<(), Error> 
             return Err(Error::VolumeNotShared { app, volume, namespace: spec.namespace.clone() });
         }
     }
-    Ok(())
+    let is_on_network = |owner: &Owner| {
+        cluster
+            .sched
+            .volume_record(owner)
+            .is_some_and(|record| record.on_network && !record.deleted)
+    };
+    match spec.disk_volumes().find(|(owner, _)| is_on_network(owner)) {
+        Some((owner, _)) => Err(StorageError::OnNetwork { owner }.into()),
+        None => Ok(()),
+    }
+}
+
+/// Checks that a storage class can be stored, or deleted.
+pub(super) fn check_class(name: &str, body: Option<&[u8]>, cluster: &Cluster) -> Result<(), Error> {
+    if let Some(body) = body {
+        cluster.check_volume_support(&format!("storage class {name}"))?;
+        return Ok(records::Key::StorageClass(name).check(body)?);
+    }
+    let mut volumes = cluster.sched.named_volumes();
+    match volumes.find(|(_, record)| record.on_network && record.class.as_deref() == Some(name)) {
+        Some((owner, _)) => {
+            Err(StorageError::InUse { class: name.into(), owner: owner.clone() }.into())
+        }
+        None => Ok(()),
+    }
 }
 
 /// Checks a new version of a volume's record.
@@ -55,6 +80,17 @@ pub(super) fn check_record(
         return if is_mounted { Err(SlotError::mounted(owner, sched).into()) } else { Ok(()) };
     }
     cluster.check_volume_support(&owner.subject())?;
+    let place = |of: &VolumeRecord| of.on_network.then(|| (of.class.clone(), of.single_node));
+    let before = sched.volume_record(owner).filter(|before| !before.deleted);
+    // An interrupted creation has left data without a record.
+    let has_files = sched.holders(owner).any(|(_, files)| files.epoch >= known);
+    if before.map_or(has_files && record.on_network, |before| place(before) != place(&record)) {
+        return Err(StorageError::Exists { owner: owner.clone() }.into());
+    }
+    if record.on_network {
+        cluster.network_volume(owner, record.class.as_deref().unwrap_or_default())?;
+        return Ok(());
+    }
     check_size(owner, record.size_bytes, sched)
 }
 

@@ -26,6 +26,7 @@ pub(super) struct Policy {
     sides: Arc<Vec<Sides>>,
     /// For each service that fronts other apps, those apps.
     pub(super) selected: BTreeMap<AppKey, Vec<AppKey>>,
+    closed_ports: Vec<u16>,
 }
 
 /// The parts of an app's spec that the policy depends on, besides its namespace's default.
@@ -74,8 +75,9 @@ impl Policy {
         cluster: &Cluster,
         network: &Network,
     ) -> Rules {
+        let closed_ports = self.closed_ports.clone();
         if self.sides.is_empty() {
-            return Rules::default();
+            return Rules { closed_ports, ..Rules::default() };
         }
         // The ingress gets its own number. It applies the rules to its external clients itself.
         let ingress = u32::try_from(self.sides.len()).unwrap_or(u32::MAX);
@@ -87,7 +89,7 @@ impl Policy {
                 pods.extend(entry.pods.iter().map(|pod| (pod.ip, *number)));
             }
         }
-        Rules { pods, apps: self.sides.clone() }
+        Rules { pods, apps: self.sides.clone(), closed_ports }
     }
 }
 
@@ -109,6 +111,10 @@ pub(in crate::node) fn labels_of(
 }
 
 pub(super) fn compile(cluster: &Cluster) -> Policy {
+    Policy { closed_ports: cluster.nfs_ports(), ..compile_selectors(cluster) }
+}
+
+fn compile_selectors(cluster: &Cluster) -> Policy {
     let apps: Vec<AppKey> = cluster.apps.keys().cloned().collect();
     let rules: Vec<Allow> = apps.iter().map(|app| effective(app, cluster).allow).collect();
     let serve = |app: &AppKey| cluster.sched.spec_of(&app.0, &app.1).map(|spec| &spec.serve);
@@ -161,7 +167,7 @@ pub(super) fn compile(cluster: &Cluster) -> Policy {
         to: side(&app.0, &allow.to, None),
     });
     let sides = Arc::new(sides.collect());
-    Policy { apps: numbered, sides, selected }
+    Policy { apps: numbered, sides, selected, ..Policy::default() }
 }
 
 /// An app's own rules, with its namespace's default for a direction that has none. An unreadable

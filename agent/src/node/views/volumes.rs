@@ -1,6 +1,6 @@
 //! The flock's volumes as the API shows them.
 
-use client::types::{FilesOf, NamedVolume, VolumeUser};
+use client::types::{FilesOf, NamedVolume, NetworkLocation, VolumeUser};
 use records::Grants;
 use sched::volume::VolumeRecord;
 use sched::{Owner, Spec};
@@ -64,7 +64,15 @@ fn named_volume(
         }
     };
     let users = cluster.sched.volume_users(owner);
+    let class = record.class.as_ref().filter(|_| record.on_network);
+    let class = class.map(|name| cluster.storage_class(name).unwrap_or_default());
+    let network = class.map(|class| NetworkLocation {
+        address: class.address(&class.path_of(owner)),
+        access: class.access(record.single_node),
+        protocol: class.protocol,
+    });
     NamedVolume {
+        network,
         namespace: owner.namespace.clone(),
         name: owner.app.clone(),
         size_bytes: record.size_bytes,

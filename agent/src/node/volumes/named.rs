@@ -10,6 +10,7 @@ use storage::volumes::slots::SlotError;
 use storage::volumes::{self, Owner};
 
 use super::{Volumes, about};
+use crate::node::cluster::storage::StorageError;
 use crate::node::{Cluster, Error, LocalPods, Machine, Outbox};
 
 /// What a creation has left on the disk.
@@ -62,6 +63,9 @@ impl Volumes {
     ) -> Result<(), Error> {
         cluster.check_volume_support(&owner.subject())?;
         let (sched, node) = (&cluster.sched, self.node.clone());
+        if sched.volume_record(owner).is_some_and(|record| record.on_network && !record.deleted) {
+            return Err(StorageError::OnNetwork { owner: owner.clone() }.into());
+        }
         if let Some(record) = sched.volume_record(owner).filter(|r| !r.deleted && !request.abandon)
         {
             let node = sched.holder(owner).unwrap_or(&record.node).to_owned();

@@ -72,8 +72,18 @@ impl Access {
     }
 }
 
+/// Where an image has the files for a volume.
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+pub struct Seed {
+    /// The container's mounted root.
+    pub root: PathBuf,
+    /// The mount path, to be resolved within that root.
+    pub path: String,
+}
+
 /// The image's directory at a volume's mount path.
 struct Template {
+    seed: Seed,
     dir: OwnedFd,
     /// `None` if the pod has no ids for its owner.
     access: Option<Access>,
@@ -86,6 +96,7 @@ impl Template {
     /// them: none leads out of its root.
     fn open(root: &Path, mount: &Mount, ids: IdMap) -> Option<Self> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let seed = Seed { root: root.to_owned(), path: mount.path.clone() };
         let root = rustix::fs::open(root, flags, Mode::empty()).ok()?;
         let path = mount.path.as_str();
         let dir =
@@ -94,7 +105,7 @@ impl Template {
         let owner = ids.inside(stat.st_uid).zip(ids.inside(stat.st_gid));
         let access = owner.map(|(uid, gid)| Access { uid, gid, mode: stat.st_mode & 0o7777 });
         let empty = is_empty(&beneath::path_of(&dir)).ok()?;
-        Some(Self { dir, access, empty, read_only: mount.read_only })
+        Some(Self { seed, dir, access, empty, read_only: mount.read_only })
     }
 
     /// Copies the files into `new/<name>`, which exists, and syncs them.
@@ -127,6 +138,13 @@ impl Roots<'_> {
             mounts.filter_map(move |mount| Template::open(root.as_ref()?, mount, self.ids))
         });
         templates.min_by_key(|template| (template.empty, template.empty && template.read_only))
+    }
+
+    /// What an empty volume starts with. A reader without files has no say in who may write.
+    #[must_use]
+    pub fn seed(&self, spec: &Spec, volume: &Volume) -> Option<Seed> {
+        let template = volume.fill.then(|| self.template(spec, &volume.name))??;
+        (!(template.empty && template.read_only)).then_some(template.seed)
     }
 
     /// The owner of the image's directory, in the pod's ids.

@@ -7,7 +7,7 @@ use sched::spec::{self, Spec, VolumeKind};
 
 pub use self::error::MountError;
 use super::fill;
-pub use super::fill::Roots;
+pub use super::fill::{Roots, Seed};
 use super::mark::{self, Mark, Places, Real, State};
 use super::{Error, Owner, promised};
 use crate::disk::{self, QuotaMode};
@@ -36,10 +36,11 @@ impl PodVolumes<'_> {
         binds(self.spec, container, source).collect()
     }
 
-    /// The owner and directory of a local or named volume.
+    /// The owner and directory of a local or named volume on this disk.
     #[must_use]
     pub fn locate(self, volume: &spec::Volume) -> Option<(Owner, PathBuf)> {
         let (owner, name) = match volume.owner(&self.spec.namespace) {
+            Some(_) if volume.network.is_some() => return None,
             Some(owner) => (owner.clone(), owner.app),
             None if volume.kind == VolumeKind::Local => (self.replica(), volume.name.clone()),
             None => return None,
@@ -67,7 +68,7 @@ impl PodVolumes<'_> {
         bounding: &QuotaMode,
     ) -> Result<bool, MountError> {
         // All checks come first, so that a pod that cannot start changes nothing.
-        let named = self.spec.named_volumes().map(|(owner, entry)| {
+        let named = self.spec.disk_volumes().map(|(owner, entry)| {
             let volume = spec::Volume { size_bytes: self.named_size(&owner)?, ..entry.clone() };
             Ok((owner, volume))
         });
@@ -147,15 +148,23 @@ impl PodVolumes<'_> {
             return Ok(());
         };
         let failed = |error| MountError::Group { volume: volume.name.clone(), group, error };
-        if has_new_files || !group::is_applied(dir, group).map_err(failed)? {
-            group::apply(dir, group).map_err(failed)?;
-        }
-        Ok(())
+        give_to_group(dir, group, has_new_files).map_err(failed)
     }
 }
 
+/// Applies `fs_group`, unless the volume's root has the group already and no files are new.
+///
+/// # Errors
+/// A file cannot be changed; the next call starts over.
+pub fn give_to_group(dir: &Path, group: u32, has_new_files: bool) -> rustix::io::Result<()> {
+    if has_new_files || !group::is_applied(dir, group)? {
+        group::apply(dir, group)?;
+    }
+    Ok(())
+}
+
 /// The bind mounts of a container, for the volumes that `source` has a directory for.
-fn binds(
+pub fn binds(
     spec: &Spec,
     container: &spec::Container,
     source: impl Fn(&spec::Volume) -> Option<PathBuf>,

@@ -264,7 +264,7 @@ impl Slots<'_> {
     /// # Errors
     /// A named volume is not here, or a volume is on its way to another node.
     pub fn files_for(&mut self, claim: &sched::Claim, view: &impl View) -> Result<u64, SlotError> {
-        for (owner, _) in claim.spec.named_volumes() {
+        for (owner, _) in claim.spec.disk_volumes() {
             self.check_not_frozen(&owner)?;
             if self.current(&owner)?.epoch < view.sched().signed_epoch(&owner) {
                 return Err(SlotError::NoVolumes { node: self.name.into(), owner });
@@ -352,7 +352,7 @@ impl Slots<'_> {
             return Err(SlotError::pod_running(owner, sched));
         }
         // The local volumes that an app left behind for named ones are of no use to it.
-        let wants = |spec: &sched::Spec| spec.has_data() || !spec.has_named_volumes();
+        let wants = |spec: &sched::Spec| spec.has_data() || !spec.has_disk_volumes();
         if sched.spec_of(namespace, app).is_some_and(|spec| *slot < spec.replicas && wants(spec)) {
             return Err(SlotError::StillWanted { owner: owner.clone() });
         }

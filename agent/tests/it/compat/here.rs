@@ -79,6 +79,7 @@ impl Bed {
             grants: Arc::new(Grants::default()),
             disk: self.dir.clone(),
             values: Vec::new(),
+            network_volumes: Default::default(),
             epoch: 0,
         };
         let container = plan.container_dir("main");

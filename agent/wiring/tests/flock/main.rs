@@ -10,6 +10,7 @@ mod files;
 mod harness;
 mod memory;
 mod named_volumes;
+mod network_volumes;
 mod outages;
 mod placement;
 mod plans;

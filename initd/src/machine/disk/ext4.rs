@@ -84,6 +84,16 @@ pub enum Damage {
     Unclean,
 }
 
+/// The number and the size of the blocks of any ext file system.
+pub(super) fn size(block: &[u8]) -> Option<(u64, u64)> {
+    let read = Reader::new(block).filter(|read| read.u16(AT_MAGIC) == MAGIC)?;
+    let is_wide = read.u32(AT_INCOMPAT) & INCOMPAT_64BIT != 0;
+    let high = if is_wide { u64::from(read.u32(AT_BLOCKS_HI)) << 32 } else { 0 };
+    let block_bytes =
+        1024u64.checked_shl(read.u32(AT_LOG_BLOCK_SIZE)).filter(|bytes| *bytes > 0)?;
+    Some((high | u64::from(read.u32(AT_BLOCKS_LO)), block_bytes))
+}
+
 /// Parses the [`BYTES`] at [`OFFSET`] of a device of `device_bytes`.
 #[must_use]
 pub(super) fn parse(block: &[u8], device_bytes: u64) -> SuperblockProbe {
@@ -140,12 +150,13 @@ fn whole(read: &Reader<'_>, has_magic: bool, device_bytes: u64) -> Result<Superb
 /// # Errors
 /// Returns `false` and changes nothing if this is no superblock or its UUID cannot be changed.
 #[must_use]
-pub(super) fn rename(block: &mut [u8], uuid: [u8; 16], hash_seed: [u8; 16]) -> bool {
+pub(super) fn rename(block: &mut [u8], label: &str, uuid: [u8; 16], hash_seed: [u8; 16]) -> bool {
     let Some(read) = Reader::new(block) else { return false };
     if read.u16(AT_MAGIC) != MAGIC || read.u32(AT_INCOMPAT) & INCOMPAT_CSUM_SEED == 0 {
         return false;
     }
-    for (at, value) in [(AT_UUID, uuid), (AT_HASH_SEED, hash_seed)] {
+    let label = std::array::from_fn(|at| label.as_bytes().get(at).copied().unwrap_or(0));
+    for (at, value) in [(AT_LABEL, label), (AT_UUID, uuid), (AT_HASH_SEED, hash_seed)] {
         if let Some(place) = block.get_mut(at..at + 16) {
             place.copy_from_slice(&value);
         }

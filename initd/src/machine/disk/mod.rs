@@ -16,9 +16,11 @@ mod choose;
 mod ext4;
 mod scan;
 mod template;
+mod volume;
 
 pub use choose::{Candidate, Content, Decision, FormatRefusal, Refusal, choose};
 pub use ext4::{Damage, LABEL, Superblock, SuperblockProbe};
+pub use volume::{format_volume, grow_volume};
 
 use super::console::log;
 use super::{mounts, sys};
@@ -237,19 +239,22 @@ fn scan_is_complete(left: Duration, logged: &mut bool) -> bool {
 }
 
 fn format(name: &str) -> std::io::Result<()> {
-    let path = Path::new("/dev").join(name);
+    write_template(&Path::new("/dev").join(name), supports_quotas(), LABEL)?;
+    log!("state: formatted the blank disk {name}");
+    Ok(())
+}
+
+fn write_template(path: &Path, quota: bool, label: &str) -> std::io::Result<()> {
     // O_EXCL fails while the device is mounted or part of a volume.
     let flags = OFlags::RDWR | OFlags::EXCL | OFlags::CLOEXEC;
-    let device = File::from(rustix::fs::open(&path, flags, Mode::empty())?);
+    let device = File::from(rustix::fs::open(path, flags, Mode::empty())?);
     let (mut uuid, mut seed) = (random()?, random()?);
     for id in [&mut uuid, &mut seed] {
         // Version 4 (RFC 9562, 5.4).
         id[6] = id[6] & 0x0f | 0x40;
         id[8] = id[8] & 0x3f | 0x80;
     }
-    template::write(&device, supports_quotas(), uuid, seed)?;
-    log!("state: formatted the blank disk {name}");
-    Ok(())
+    template::write(&device, quota, label, uuid, seed)
 }
 
 /// Whether the kernel can mount a file system with quotas, which needs a module.

@@ -31,6 +31,7 @@ const FILL: u16 = 0x8000;
 pub(super) fn write(
     device: &File,
     quota: bool,
+    label: &str,
     uuid: [u8; 16],
     hash_seed: [u8; 16],
 ) -> io::Result<()> {
@@ -61,7 +62,7 @@ pub(super) fn write(
         }
     }
     let superblock = head.get_mut(ext4::OFFSET..ext4::OFFSET + ext4::BYTES).ok_or_else(bad)?;
-    if !ext4::rename(superblock, uuid, hash_seed) {
+    if !ext4::rename(superblock, label, uuid, hash_seed) {
         return Err(bad());
     }
     device.sync_all()?;

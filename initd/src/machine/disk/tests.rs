@@ -184,7 +184,7 @@ fn template_is_whole(quota: bool) {
     // Stale data in the middle of the disk.
     image.put(2 << 20, &vec![0xa5; 60 << 20]);
     let (uuid, seed) = ([0x11; 16], [0x22; 16]);
-    template::write(&image.file, quota, uuid, seed).expect("write");
+    template::write(&image.file, quota, LABEL, uuid, seed).expect("write");
     let Content::Ext(SuperblockProbe::Ours(superblock)) = image.content() else {
         panic!("{:?}", image.content())
     };
@@ -208,7 +208,7 @@ fn template_is_whole(quota: bool) {
 fn a_format_cut_before_its_end_leaves_a_blank_disk() {
     // Everything but the last write, which is the head.
     let image = Image::new("cut", 300);
-    template::write(&image.file, true, [1; 16], [2; 16]).expect("write");
+    template::write(&image.file, true, LABEL, [1; 16], [2; 16]).expect("write");
     image.put(0, &[0; 1 << 20]);
     assert_eq!(image.content(), Content::Blank);
 }

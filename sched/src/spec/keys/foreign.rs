@@ -20,7 +20,7 @@ pub(super) const ELSEWHERE: &[(&str, &str)] = &[
     ("claimName", "source = \"data\" in a [[volume]] with kind = \"named\""),
     ("volumeClaimTemplates", "[[volume]] with kind = \"local\": one volume per replica"),
     ("storageClassName", "class = \"ssd\" in [[volume]]"),
-    ("accessModes", "not needed; any number of pods can mount a `named` volume, on its node"),
+    ("accessModes", "single_node = true in [[volume]] for ReadWriteOnce on network storage"),
     (
         "healthcheck",
         "ready = { exec = [\"/check\"] } for readiness, live = { exec = [\"/check\"] } for \

@@ -54,8 +54,17 @@ pub const VOLUME: Section = Section {
         key(
             "class",
             "The disk class that a `named` or `local` volume needs. Each node declares its class \
-             with `disk_class` under [capacity] in its node.toml. Default: any class.",
+             with `disk_class` under [capacity] in its node.toml. For a `named` volume it can also \
+             be a storage class of `quelea volume class ls`, which puts the volume on NFS, SMB or \
+             Ceph. Default: any disk.",
             "kind = \"local\"\nclass = \"ssd\"",
+        ),
+        key(
+            "single_node",
+            "Only one node may mount this `named` volume on NFS or SMB at a time, as a database \
+             needs it. If that node is lost, its pods wait for it. Volumes on Ceph RBD and on a \
+             node's disk always have one node. Default: false.",
+            "kind = \"named\"\nclass = \"nas\"\nsingle_node = true",
         ),
         key(
             "fill",

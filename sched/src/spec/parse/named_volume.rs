@@ -37,10 +37,9 @@ pub(super) fn limit_surge(cx: &mut Cx<'_>, top: &Table<'_, '_>, spec: &mut Spec)
 
 /// Reports constraints that keep replicas apart: all of them run on the volume's node.
 pub(super) fn check_placement(cx: &mut Cx<'_>, top: &Table<'_, '_>, spec: &Spec) {
-    let Some((owner, _)) = spec.named_volumes().next().filter(|_| spec.kind == Kind::Service)
-    else {
-        return;
-    };
+    // The others may be on network storage.
+    let on_disk = spec.named_volumes().find(|(_, entry)| entry.class.is_none() && !entry.external);
+    let Some((owner, _)) = on_disk.filter(|_| spec.kind == Kind::Service) else { return };
     let replicas = spec.scale.as_ref().map_or(spec.replicas, |scale| scale.max);
     let place = &spec.place;
     let avoids_itself = place.apart.iter().any(|entry| entry.selects(&spec.namespace, spec));
@@ -55,7 +54,10 @@ pub(super) fn check_placement(cx: &mut Cx<'_>, top: &Table<'_, '_>, spec: &Spec)
                 "`{key}` in [place] cannot be met: all {replicas} replicas must run on the node \
                  that has volume {owner}"
             );
-            let help = format!("{remedy}, or give each replica its own volume: kind = \"local\"");
+            let help = format!(
+                "{remedy}, or give each replica its own volume: kind = \"local\". For a volume on \
+                 network storage, name its `class`"
+            );
             cx.refuse(value.span(), message, help);
         }
     }

@@ -108,7 +108,7 @@ fn check_keys(cx: &mut Cx<'_>, table: &Table<'_, '_>, kind: VolumeKind) {
     let is_named = kind == VolumeKind::Named;
     let groups: [(&[&str], bool, &str); 3] = [
         (&["path"], kind == VolumeKind::Host, "`kind = \"host\"`"),
-        (&["source", "external"], is_named, "`kind = \"named\"`"),
+        (&["source", "external", "single_node"], is_named, "`kind = \"named\"`"),
         (
             &["class", "retain", "copy", "fill"],
             is_named || kind == VolumeKind::Local,
@@ -126,7 +126,10 @@ fn check_keys(cx: &mut Cx<'_>, table: &Table<'_, '_>, kind: VolumeKind) {
 
 /// Reports settings that only the volume's creator can apply.
 fn check_external(cx: &mut Cx<'_>, table: &Table<'_, '_>) {
-    for key in ["size", "class", "retain"].into_iter().filter(|key| table.get(key).is_some()) {
+    for key in ["size", "class", "retain", "single_node"]
+        .into_iter()
+        .filter(|key| table.get(key).is_some())
+    {
         let message =
             format!("`{key}` has no effect on an `external` volume: this spec does not manage it");
         let help = format!("remove `{key}` and pass it to `quelea volume create` instead");
@@ -182,7 +185,21 @@ fn volume(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Volume> {
     }
     let name = named.value;
     let fill = table.boolean(cx, "fill").unwrap_or(true);
-    Some(Volume { name, kind, size_bytes, path, class, retain_ms, copy, fill, source, external })
+    let single_node = table.boolean(cx, "single_node").unwrap_or(false);
+    Some(Volume {
+        name,
+        kind,
+        size_bytes,
+        path,
+        class,
+        retain_ms,
+        copy,
+        fill,
+        source,
+        external,
+        single_node,
+        network: None,
+    })
 }
 
 /// `NAME` or `NAMESPACE/NAME`.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use sched::Owner;
 use sched::spec::units;
 
-use super::{Cx, Object, placement, texts};
+use super::{Cx, Object, network, placement, texts};
 use crate::note::Weight;
 use crate::volume_name::{encode, keep_or_encode};
 use crate::volumes::{Identity, named_entry, note_daemon, note_missing};
@@ -148,7 +148,21 @@ pub(super) fn entry(
     let (key, owner) = ((namespace.clone(), claim.to_owned()), owner(namespace, claim));
     let (declared, has_files) =
         (cx.claims.claims.get(&key).copied(), has_files(cx, object, claim, node));
-    if let Some(volume) = cx.claims.bound.get(&key).copied()
+    let bound = cx.claims.bound.get(&key).copied();
+    let may_be_remote =
+        object.kind != "DaemonSet" && !cx.request.flock.is_on_disk(&owner, has_files);
+    let class = may_be_remote.then(|| match bound {
+        Some(volume) => network::share(cx, &owner, volume.spec()),
+        None => network::class(cx, declared?.spec()),
+    });
+    if let Some(class) = class.flatten() {
+        let mut table = named_entry(&name, namespace, &Identity { owner, is_external: false });
+        if declared.is_some_and(|claim| network::is_single_node(claim.spec())) {
+            table.set("single_node", true);
+        }
+        return table.with("class", class).with("fill", false);
+    }
+    if let Some(volume) = bound
         && let Some(path) = host_path(cx, volume, claim, has_files)
     {
         if let Some(required) = volume.spec().at_path("nodeAffinity.required")
@@ -188,8 +202,8 @@ fn host_path(cx: &mut Cx<'_>, volume: &Object<'_>, claim: &str, has_files: bool)
     let path = spec.text_at("hostPath.path").or_else(|| spec.text_at("local.path"));
     if path.is_none() {
         let note = format!(
-            "only `hostPath` and `local` are supported; {claim} would become an empty named \
-             volume: mount the storage on the nodes and use `hostPath`"
+            "only `nfs`, `rbd`, `hostPath` and `local` are supported, and for a DaemonSet only the \
+             last two; {claim} would become an empty volume on a node's disk"
         );
         cx.notes.change("shares", VOLUME, &volume.name, at, note);
     }
@@ -220,11 +234,25 @@ pub(super) fn finish(cx: &mut Cx<'_>, objects: &[Object<'_>]) -> Vec<UnmountedVo
             let key = format!("{CLAIM}: {source}");
             cx.notes.add(Weight::Lacking, &key, &claim.name, &claim.node.at, note);
         }
+        if let Some(class) = spec.text_at("storageClassName").filter(|name| !name.is_empty())
+            && !cx.request.flock.classes.contains(&class)
+            && !cx.request.flock.named.contains(&owner)
+        {
+            let note = format!(
+                "the flock has no storage class {class}, so the volume is on one node's disk; for \
+                 network storage, first run `quelea volume class add {class}`"
+            );
+            cx.notes.add(Weight::Differs, "storageClassName", &claim.name, &claim.node.at, note);
+        }
         if objects.iter().any(|object| is_from_template(claim, object)) {
             cx.needless("claims of volumeClaimTemplates");
         } else if !users.contains_key(key) {
             let (size_bytes, local_name) = (bytes(storage(spec)), app::name(&claim.name));
-            unmounted.push(UnmountedVolume { owner, size_bytes, local_name });
+            let has_local = cx.request.flock.has_local(&claim.namespace, &local_name);
+            let class = network::class(cx, spec)
+                .filter(|_| !cx.request.flock.is_on_disk(&owner, has_local));
+            let single_node = class.is_some() && network::is_single_node(spec);
+            unmounted.push(UnmountedVolume { class, single_node, owner, size_bytes, local_name });
         }
     }
     unmounted

@@ -68,6 +68,15 @@ pub(super) fn pod(
             .get("metadata")
             .and_then(|metadata| metadata.get("name")?.scalar())
             .unwrap_or_default();
+        if let Some(class) = claim.get("spec").and_then(|spec| super::network::class(cx, spec)) {
+            let note = format!(
+                "each replica would get a volume on its node's disk, not in storage class {class}; \
+                 use a PersistentVolumeClaim in `volumes` instead"
+            );
+            if !cx.request.flock.has_local(&object.namespace, &app::name(&name)) {
+                cx.notes.change("shares", "volumeClaimTemplates", &object.name, &claim.at, note);
+            }
+        }
         let table = local(&name, claim.get("spec").and_then(claims::storage));
         volumes.insert(name, Source::of_entry(table.with("fill", false)));
     }
@@ -211,6 +220,11 @@ fn source(
     }
     if let Some(path) = text("hostPath", "path").filter(|path| path != "/") {
         return Source::of_entry(claims::host_entry(cx, &object.name, name, &path, &node.at));
+    }
+    if let Some(entry) = super::network::inline(cx, object, name, node) {
+        let read_only =
+            ["nfs", "rbd"].iter().any(|kind| text(kind, "readOnly").as_deref() == Some("true"));
+        return Source::Volume(Volume { entry, claim: None, read_only });
     }
     let kind = node.entries().iter().find(|(key, _)| key.name != "name");
     let kind = kind.map_or("volume", |(key, _)| key.name.as_str());

@@ -123,7 +123,7 @@ fn a_persistent_volume_is_on_its_node_or_refused() {
     assert_eq!(fresh(&local).mounts("web"), ["/v Host(/disk):x"]);
     assert!(fresh(&local).apps[0].text.contains("node == n2"));
     let nfs = with("nfs: { server: nas, path: /x }");
-    assert!(error(&nfs, &Flock::default()).ends_with("--force shares"));
+    assert!(error(&with("iscsi: { lun: 0 }"), &Flock::default()).ends_with("--force shares"));
     for texts in [local, nfs] {
         assert_eq!(
             objects(&texts, &with_named(&["shop/files"])).mounts("web"),
@@ -194,4 +194,42 @@ fn a_daemon_set_shares_no_claim_and_fs_group_is_kept() {
         fresh(&[object("Pod", "p", &spec)]).spec("p").fs_group
     };
     assert_eq!([group(2000), group(1_000_000)], [Some(2000), None]);
+}
+
+#[test]
+fn a_claim_goes_to_its_storage_class_if_the_flock_has_it() {
+    let nas = Flock { classes: ["nas".into()].into(), ..Flock::default() };
+    let on_disk = Flock { classes: nas.classes.clone(), ..with_named(&["shop/files"]) };
+    for (mode, flock, expected) in [
+        ("ReadWriteMany", &nas, (Some("nas"), false)),
+        ("ReadWriteOnce", &nas, (Some("nas"), true)),
+        ("ReadWriteMany", &Flock::default(), (None, false)),
+        ("ReadWriteMany", &on_disk, (None, false)),
+    ] {
+        let keys = format!("storageClassName: nas, accessModes: [{mode}]");
+        let done = objects(&[claim("files", &keys), workload("Deployment", "web", "", "")], flock);
+        let volume = done.spec("web").volumes.remove(0);
+        assert_eq!((volume.class.as_deref(), volume.single_node), expected, "{mode}");
+    }
+}
+
+#[test]
+fn nfs_and_rbd_volumes_name_their_servers() {
+    let secret = "---\napiVersion: v1\nkind: Secret\nmetadata: { name: ceph, namespace: shop }\n\
+                  data: { key: QVE9PQ== }\n";
+    let rbd = "rbd: { monitors: ['a:6789', b], image: db, user: app, secretRef: { name: ceph } }";
+    let done = fresh(&[
+        secret.into(),
+        claim("files", "volumeName: pv"),
+        object("PersistentVolume", "pv", "nfs: { server: nas, path: /x }, mountOptions: [soft]"),
+        workload("Deployment", "web", "", ""),
+        object("Pod", "db", &pod(rbd, "")),
+        object("Pod", "dump", &pod(rbd, "")),
+    ]);
+    assert_eq!(format!("{:?}", done.shares), "[nfs nas:/x soft, rbd a:6789,b:rbd/db ]");
+    assert_eq!(
+        (done.shares[1].user.as_str(), done.shares[1].password.as_deref()),
+        ("app", Some("AQ=="))
+    );
+    assert_eq!(done.mounts("db"), done.mounts("dump"), "one image is one volume");
 }

@@ -265,3 +265,40 @@ fn files_of_the_release_stay_in_sight() {
     assert!(in_flock(text, &flock, &[]).unwrap_err().to_string().contains("move them into /v/x"));
     assert!(in_flock(text, &flock, &["subpaths"]).is_ok());
 }
+
+#[test]
+fn nfs_and_cifs_volumes_become_classes_of_their_own() {
+    for (options, expected) in [
+        (
+            "type: nfs, o: 'addr=nas,rw,nfsvers=4', device: ':/media/'",
+            "nfs nas:/media rw,nfsvers=4",
+        ),
+        ("type: nfs4, o: 'addr=fd00::5,port=7', device: /x", "nfs [fd00::5]:7:/x "),
+        ("type: nfs, device: 'nas:/x'", "nfs nas:/x "),
+        (
+            "type: cifs, o: 'username=ann,password=pw,uid=33', device: //nas/a/b",
+            "smb nas:a/b uid=33",
+        ),
+    ] {
+        let done = of(&declared(&format!("driver_opts: {{ {options} }}")));
+        let [share] = &done.shares[..] else { panic!("{options}: {:?}", done.shares) };
+        assert_eq!(format!("{share:?}"), expected);
+        assert_eq!(done.spec("a").volumes[0].class.as_ref(), Some(&share.class));
+        assert_eq!(share.password.is_some(), share.user == "ann");
+        assert!(!done.apps[0].text.contains("pw") && !done.apps[0].text.contains("nas"));
+    }
+    let error = refused(&declared("driver_opts: { type: nfs, device: ':/x' }"));
+    assert!(error.contains("does not name a server"), "{error}");
+}
+
+#[test]
+fn a_share_does_not_hide_files_that_are_on_a_disk_already() {
+    let text = declared("driver_opts: { type: nfs, device: 'nas:/x' }");
+    let on_disk = with_named(&["shop/v"]);
+    let done = project(&text, &on_disk);
+    assert!(done.shares.is_empty() && done.notes_text().contains("the server is not used"));
+    assert_eq!(
+        project(&text, &Flock { on_network: on_disk.named.clone(), ..on_disk }).shares.len(),
+        1
+    );
+}

@@ -18,13 +18,15 @@ pub(super) fn apply(options: &Node, entry: &mut Table, notes: &mut Notes) {
     for (key, value) in options.entries().iter().filter(|(_, value)| !value.is_null()) {
         let shown = format!("{KEY}.{}", key.name);
         match key.name.as_str() {
-            "size" | "class" | "retain" if entry.get("external").is_some() => {
+            "size" | "class" | "retain" | "single_node" if entry.get("external").is_some() => {
                 let note = "ignored for a volume that this file does not create";
                 notes.add(Weight::Differs, &shown, "", &key.at, note);
             }
             "size" | "class" | "retain" | "copy" => entry.set(&key.name, toml(&key.name, value)),
+            "single_node" => entry.set(&key.name, crate::load::is_true(options, &key.name)),
             _ => {
-                let note = "unknown volume option; the options are size, class, retain and copy";
+                let note = "unknown volume option; the options are size, class, single_node, \
+                            retain and copy";
                 notes.change("unknown-keys", &shown, "", &key.at, note);
             }
         }

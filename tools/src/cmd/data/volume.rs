@@ -11,18 +11,29 @@ use crate::ops::pod::exec;
 use crate::ops::site::destination::{self, Destination};
 use crate::ops::volumes::lost::{self, Abandonment};
 use crate::ops::volumes::restore::{self, Restoration, Source};
-use crate::ops::volumes::target::Target;
+use crate::ops::volumes::target::{self, Target};
 use crate::ops::volumes::transfer::{self, Move};
 use crate::ops::volumes::{self, remove};
 use crate::output::{self, Format, print_result, session};
 
+mod class;
 mod list;
 mod named;
 
 /// `quelea volume`.
 pub(crate) async fn run(context: &Context, typed: &Global, action: &VolumeAction) -> Result<()> {
     let format = typed.output;
+    if let VolumeAction::Resize { name, .. }
+    | VolumeAction::Move { name, .. }
+    | VolumeAction::Copy(VolumeCopy { name, .. })
+    | VolumeAction::Restore { name, .. }
+    | VolumeAction::Abandon { name, .. } = action
+        && let Ok(owner) = target::parse(name)
+    {
+        volumes::network::refuse_owner(context, &owner).await?;
+    }
     match action {
+        VolumeAction::Class(action) => class::run(context, format, action).await,
         VolumeAction::Create(args) => named::create(context, format, args).await,
         VolumeAction::Ls => list::list(context, format).await,
         VolumeAction::Inspect { name } => list::inspect(context, format, name).await,

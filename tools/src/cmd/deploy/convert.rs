@@ -53,10 +53,18 @@ fn text(files: &[PathBuf], converted: &Conversion) -> String {
         format!("docker build {} && quelea image push {}", words.join(" "), quoted(&build.image))
     });
     let values = converted.values.iter().map(command);
-    let volumes = converted.unmounted.iter().map(|volume| match volume.size_bytes {
-        0 => format!("quelea volume create {}", volume.owner),
-        size => format!("quelea volume create {} --size {}", volume.owner, show_size(size)),
-    });
+    let volumes =
+        converted.unmounted.iter().map(|volume| match (&volume.class, volume.size_bytes) {
+            (Some(class), _) => {
+                let single = if volume.single_node { " --single-node" } else { "" };
+                format!("quelea volume create {} --class {class}{single}", volume.owner)
+            }
+            (None, 0) => format!("quelea volume create {}", volume.owner),
+            (None, size) => {
+                format!("quelea volume create {} --size {}", volume.owner, show_size(size))
+            }
+        });
+    let volumes = converted.shares.iter().map(class_command).chain(volumes);
     let first: Vec<String> = builds.chain(values).chain(volumes).collect();
     if !first.is_empty() {
         out.push_str("#\n# Run these commands first:\n");
@@ -68,6 +76,25 @@ fn text(files: &[PathBuf], converted: &Conversion) -> String {
     out.push('\n');
     out.push_str(&specs.join("\n---\n\n"));
     out
+}
+
+/// Returns the command that adds the storage class of a share.
+fn class_command(share: &compose::Share) -> String {
+    let class = crate::ops::deploy::volumes::network::class_of(share);
+    let (name, address) = (&share.class, quoted(&class.address(&class.path)));
+    let mut command = format!(
+        "quelea volume class add {name} --{} {address} --volume {}",
+        class.protocol, class.volume
+    );
+    for (flag, value) in [("user", class.user), ("option", class.options.join(","))] {
+        if !value.is_empty() {
+            command.push_str(&format!(" --{flag} {}", quoted(&value)));
+        }
+    }
+    match &share.password {
+        Some(password) => format!("{} | {command} --password-file -", printf(password.as_bytes())),
+        None => command,
+    }
 }
 
 /// Returns the command that stores a secret or config.
@@ -147,6 +174,8 @@ mod tests {
                 owner: sched::Owner::named("shop", "spare"),
                 size_bytes: 1 << 30,
                 local_name: "spare".into(),
+                class: None,
+                single_node: false,
             }],
             ..Conversion::default()
         };

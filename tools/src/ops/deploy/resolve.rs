@@ -48,7 +48,16 @@ pub(super) async fn resolve(
         images,
         level: level(context, spec, document).await?,
         document: document.clone(),
-        project: if spec.is_pinned() { project.clone() } else { String::new() },
+        project: if spec.has_data() || spec.has_named_volumes() {
+            project.clone()
+        } else {
+            String::new()
+        },
+        network_volumes: spec
+            .volumes
+            .iter()
+            .filter_map(|v| Some((v.name.clone(), v.network?)))
+            .collect(),
         require,
         zone_rule: match &spec.schedule {
             Some(schedule) if schedule.rule.is_empty() => zone::rule(&schedule.zone)?,

@@ -106,7 +106,11 @@ async fn checked(context: &Context, args: &Input) -> Result<(Vec<Submission>, Vo
     volumes.check()?;
     // Volumes that fit nowhere are refused before any image or value is stored.
     let mounting = change.sources.iter().filter(|source| source.spec.has_named_volumes());
-    let draft = |s: &Source| PlannedApp { document: s.document.clone(), require: Vec::new() };
+    let draft = |s: &Source| PlannedApp {
+        document: s.document.clone(),
+        require: Vec::new(),
+        network_volumes: s.spec.network_volumes().map(|(_, entry)| entry.name.clone()).collect(),
+    };
     volumes.place(context, mounting.map(draft).collect()).await?;
     change.store_dependencies(context, args.pull).await?;
     constraints::warn_unmet(context, &change.specs().collect::<Vec<_>>()).await?;

@@ -9,6 +9,7 @@ mod adoption;
 mod decide;
 mod guard;
 pub mod inventory;
+pub mod network;
 mod stack;
 mod takeover;
 
@@ -33,6 +34,7 @@ use crate::ops::app::stop::stop;
 use crate::ops::context::Context;
 use crate::ops::specs::foreign::ComposeOptions;
 use crate::ops::specs::{Change, Input};
+use crate::ops::volumes::classes;
 use crate::ops::volumes::named::{self, Request};
 
 /// The `--force` word that accepts a new, empty volume in place of data. `all` does not include it,
@@ -63,6 +65,9 @@ pub struct VolumeChange {
     pub size_bytes: u64,
     /// The replica whose files are adopted.
     pub from: Option<String>,
+    /// Its place on network storage.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
 }
 
 impl VolumeChange {
@@ -82,7 +87,11 @@ impl fmt::Display for VolumeChange {
             Action::Grow => write!(f, "grow to {size}"),
             Action::Share => write!(f, "share with another namespace"),
         }?;
-        if self.node.is_empty() { Ok(()) } else { write!(f, " on {}", self.node) }
+        match &self.address {
+            Some(address) => write!(f, " at {address}"),
+            None if self.node.is_empty() => Ok(()),
+            None => write!(f, " on {}", self.node),
+        }
     }
 }
 
@@ -105,7 +114,7 @@ impl fmt::Display for UnusedVolume {
         if let Some(replica) = &self.replica {
             write!(f, " of {replica}")?;
         }
-        let node = if self.node.is_empty() { "its node" } else { &self.node };
+        let node = if self.node.is_empty() { "its node or server" } else { &self.node };
         write!(f, " is not mounted after this change; its data stays on {node}")
     }
 }
@@ -121,6 +130,8 @@ pub struct VolumePlan {
     /// Why the change must not be made, each with the way out.
     refusals: Vec<String>,
     requests: Vec<Request>,
+    /// The shares whose storage classes must be saved first.
+    shares: Vec<compose::Share>,
 }
 
 /// What the operator has decided, and may do.
@@ -131,6 +142,7 @@ struct Choices {
     accepts_empty: bool,
     /// The namespaces of mounted volumes in which the operator may not deploy.
     forbidden: BTreeSet<String>,
+    may_add_classes: bool,
 }
 
 impl VolumePlan {
@@ -149,6 +161,8 @@ impl VolumePlan {
             keep: args.keep.iter().map(|text| Keep::parse(text)).collect::<Result<_>>()?,
             accepts_empty: force.iter().any(|word| word == FORCE_WORD),
             forbidden: BTreeSet::new(),
+            may_add_classes: change.stack.as_ref().is_some_and(|stack| !stack.shares.is_empty())
+                && classes::may_add(context).await?,
         };
         let mut others = BTreeSet::new();
         for spec in change.specs() {
@@ -185,7 +199,10 @@ impl VolumePlan {
         {
             check_can_create(context, &first.owner()).await?;
         }
-        let is_new = |request: &&Request| self.action(&request.owner) == Some(Action::Create);
+        let on_disk =
+            self.changes.iter().filter(|c| c.action == Action::Create && c.address.is_none());
+        let on_disk: Vec<Owner> = on_disk.map(VolumeChange::owner).collect();
+        let is_new = |request: &&Request| on_disk.contains(&request.owner);
         let wanted = |request: &Request| WantedVolume {
             namespace: request.owner.namespace.clone(),
             name: request.owner.app.clone(),
@@ -264,6 +281,7 @@ impl VolumePlan {
         submissions: &[Submission],
         timeout: Duration,
     ) -> Result<()> {
+        network::add_classes(context, &self.shares).await?;
         for old in self.predecessors.iter().filter(|old| !old.is_stopped) {
             context.note(old);
             stop(context, &old.app, None).await?;
@@ -308,6 +326,7 @@ pub fn planned_apps(submissions: &[Submission]) -> Vec<PlannedApp> {
     let planned = |app: &Submission| PlannedApp {
         document: app.document.clone(),
         require: app.require.clone(),
+        network_volumes: app.network_volumes.keys().cloned().collect(),
     };
     submissions.iter().filter(mounts).map(planned).collect()
 }

@@ -34,6 +34,7 @@ pub(super) async fn restore(
             size_bytes: volume.size_bytes,
             class: volume.class,
             retain_ms: volume.retain_ms,
+            single_node: volume.single_node,
             fill_for: users(&submissions, &owner),
             ..CreateVolume::default()
         };
@@ -54,12 +55,15 @@ pub(super) async fn restore(
             failures.push(format!("volume {owner} was not restored: {error:#}"));
             continue;
         }
+        summary.records += 1;
+        if named::record(context, owner).await?.is_some_and(|record| record.on_network) {
+            continue;
+        }
         context.note(format!(
             "volume {owner} is new and empty, because the backup has no files of volumes; stop its \
              apps and bring the data back with `quelea volume import {owner} FILE --replace` or \
              `quelea volume restore {owner}`"
         ));
-        summary.records += 1;
         summary.new_volumes.push(owner.to_string());
     }
     Ok(failures)

@@ -88,6 +88,9 @@ fn absent(volume: &NamedVolume, found: &[Volume]) -> Vec<Volume> {
         note: note.into(),
         ..Volume::default()
     };
+    if let Some(network) = &volume.network {
+        return vec![entry("", 0, &network.protocol, &network.address)];
+    }
     let own: Vec<&Volume> = found.iter().filter(|copy| owner(copy) == wanted).collect();
     if volume.nodes.is_empty() && !own.iter().any(|copy| copy.live) {
         return vec![entry("", 0, MISSING, "no node has the data; restore a copy, or abandon it")];

@@ -47,6 +47,7 @@ pub fn apps_of(volume: &NamedVolume) -> Vec<String> {
 
 /// The node with the current data of a listed volume.
 pub(super) fn node_of(volume: &NamedVolume) -> Result<String> {
+    super::network::refuse(volume)?;
     volume.node.clone().with_context(|| {
         let owner = owner_of(volume);
         format!(

@@ -9,7 +9,9 @@ use client::{ErrorCode, routes};
 use hyper::Method;
 use sched::Owner;
 
-use super::{POLL_INTERVAL, all, files_of, is_adopted, named, no_files, owner, path, target};
+use super::{
+    POLL_INTERVAL, all, files_of, is_adopted, named, network, no_files, owner, path, target,
+};
 use crate::ops::context::Context;
 use crate::ops::failure::missing;
 
@@ -48,6 +50,22 @@ pub async fn remove(
     let (copies, local): (Vec<_>, Vec<_>) = found.into_iter().partition(|v| owner(v).is_named());
     let volumes = named::list(context).await?;
     let volume = volumes.iter().find(|volume| named::owner_of(volume) == wanted);
+    // `--now` also deletes the files that an earlier command has left on a server.
+    let has_none = local.is_empty() && copies.is_empty();
+    if wanted.is_named()
+        && options.on.is_none()
+        && (volume.is_some() || (options.now && has_none))
+        && let Some(record) = named::record(context, &wanted).await?.filter(|r| r.on_network)
+    {
+        check_unused(&wanted, volume)?;
+        let class = record.class.unwrap_or_default();
+        if let Some(address) = network::remove(context, &wanted, &class, options.now).await? {
+            context.note(format!(
+                "the files stay at {address}, and a new volume {wanted} of class {class} gets them back"
+            ));
+        }
+        return on_removed(&without_node(&wanted));
+    }
     if volume.is_some() || !copies.is_empty() {
         if let Some(replica) = local.iter().find(|v| !is_adopted(v)).map(owner) {
             bail!(
@@ -96,15 +114,7 @@ async fn remove_named(
     options: Options<'_>,
     on_removed: &mut OnRemoved<'_>,
 ) -> Result<()> {
-    if let Some(volume) = volume {
-        let apps = named::apps_of(volume);
-        ensure!(
-            apps.is_empty(),
-            "cannot delete volume {wanted}: it is mounted by {}; delete those apps with \
-             `quelea rm APP`, or remove the volume from their specs",
-            apps.join(", ")
-        );
-    }
+    check_unused(wanted, volume)?;
     let node = volume.and_then(|volume| volume.node.as_deref());
     // Data without a record, from an interrupted creation, is covered by a deletion as well.
     if volume.is_some() || named::record(context, wanted).await?.is_none() {
@@ -122,10 +132,25 @@ async fn remove_named(
         ));
     }
     if copies.is_empty() {
-        let (namespace, app, slot) = (wanted.namespace.clone(), wanted.app.clone(), wanted.slot);
-        on_removed(&Volume { namespace, app, slot, kind: "named".into(), ..Volume::default() })?;
+        on_removed(&without_node(wanted))?;
     }
     Ok(())
+}
+
+fn check_unused(wanted: &Owner, volume: Option<&NamedVolume>) -> Result<()> {
+    let apps = volume.map(named::apps_of).unwrap_or_default();
+    ensure!(
+        apps.is_empty(),
+        "cannot delete volume {wanted}: it is mounted by {}; delete those apps with \
+         `quelea rm APP`, or remove the volume from their specs",
+        apps.join(", ")
+    );
+    Ok(())
+}
+
+fn without_node(volume: &Owner) -> Volume {
+    let Owner { namespace, app, slot } = volume.clone();
+    Volume { namespace, app, slot, kind: "named".into(), ..Volume::default() }
 }
 
 /// Deletes a node's outdated data of a named volume, which itself stays.

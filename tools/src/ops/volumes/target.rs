@@ -50,7 +50,7 @@ impl Target {
     }
 
     fn of_replica(replica: Owner, spec: &Spec, volume: Option<&str>) -> Result<Self> {
-        let all = spec.named_volumes();
+        let all = spec.disk_volumes();
         let all: Vec<Mount> =
             all.map(|(owner, entry)| Mount { entry: entry.name.clone(), owner }).collect();
         if all.is_empty() || replica.slot >= spec.replicas.max(1) {

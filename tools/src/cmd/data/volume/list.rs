@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use client::types::{NamedVolume, Volume, VolumeUser};
+use sched::spec::NetworkAccess;
 use sched::spec::units::{show_duration, show_size};
 
 use crate::ops::context::Context;
@@ -85,10 +86,13 @@ pub(super) async fn inspect(context: &Context, format: Format, name: &str) -> Re
     let Detail { volume, path, bytes, copies } = &detail;
     let NamedVolume { size_bytes, class, retain_ms, created_ms, shared_with, node, apps, .. } =
         volume;
+    let network = volume.network.as_ref();
+    let is_shared = network.is_some_and(|own| own.access == NetworkAccess::Shared);
     let lines = [
         ("volume", owner.to_string()),
         ("node", node.clone().unwrap_or_default()),
-        ("path", path.clone().unwrap_or_default()),
+        ("path", path.clone().or(network.map(|own| own.address.clone())).unwrap_or_default()),
+        ("mounted by", if is_shared { "any nodes" } else { "one node" }.to_owned()),
         ("used", bytes.map(output::bytes).unwrap_or_default()),
         ("size limit", limit(*size_bytes)),
         ("class", class.clone().unwrap_or_default()),

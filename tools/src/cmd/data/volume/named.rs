@@ -28,6 +28,7 @@ pub(super) async fn create(context: &Context, format: Format, args: &VolumeCreat
             .unwrap_or(0),
         class: args.class.clone(),
         retain_ms: args.retain.as_deref().map(duration_ms).transpose().context("--retain")?,
+        single_node: args.single_node,
         ..CreateVolume::default()
     };
     for name in args.share_with.iter().chain(&args.class) {
@@ -54,9 +55,16 @@ pub(super) async fn create(context: &Context, format: Format, args: &VolumeCreat
             show_size(size_bytes)
         ));
     }
+    let place = match &volume.network {
+        Some(network) => format!("at {}", network.address),
+        None => format!("on node {node}"),
+    };
+    if volume.network.is_some() && size_bytes > 0 {
+        context.note("--size has no effect on network storage; set a quota on the server");
+    }
     let message = match outcome.is_new {
-        true => format!("created volume {owner} on node {node}"),
-        false => format!("volume {owner} already exists on node {node}"),
+        true => format!("created volume {owner} {place}"),
+        false => format!("volume {owner} already exists {place}"),
     };
     print_result(format, &owner.to_string(), &message, &volume)
 }

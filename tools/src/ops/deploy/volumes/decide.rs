@@ -8,7 +8,7 @@ use sched::spec::Volume;
 
 use super::adoption::{self, Candidate, Origin};
 use super::stack::Stack;
-use super::{Action, Choices, VolumeChange, VolumePlan, guard, takeover};
+use super::{Action, Choices, VolumeChange, VolumePlan, guard, network, takeover};
 use crate::ops::specs::Source;
 use crate::ops::volumes::named::Request;
 
@@ -48,7 +48,11 @@ impl<'a> Demand<'a> {
         let sizes = entries().map(|entry| entry.size_bytes);
         let create = CreateVolume {
             size_bytes: sizes.chain(self.claim.map(|claim| claim.size_bytes)).max().unwrap_or(0),
-            class: entries().find_map(|entry| entry.class.clone()),
+            class: entries()
+                .find_map(|entry| entry.class.clone())
+                .or_else(|| self.claim?.class.clone()),
+            single_node: entries().any(|entry| entry.single_node)
+                || self.claim.is_some_and(|claim| claim.single_node),
             retain_ms: entries().filter_map(|entry| entry.retain_ms).max(),
             fill_for: self.entries.iter().map(|(source, _)| source.app()).collect(),
             ..CreateVolume::default()
@@ -85,6 +89,7 @@ pub(super) fn plan(stack: &Stack<'_>, choices: &Choices) -> VolumePlan {
         }
     }
     plan.join_adopted_volumes(stack);
+    network::check(stack, choices.may_add_classes, &mut plan);
     guard::check(stack, choices, &mut plan);
     takeover::find_predecessors(stack, &mut plan);
     plan
@@ -94,7 +99,15 @@ impl VolumePlan {
     fn add_change(&mut self, request: &Request, action: Action, node: &str, from: Option<String>) {
         let Owner { namespace, app: name, .. } = request.owner.clone();
         let (node, size_bytes) = (node.to_owned(), request.create.size_bytes);
-        self.changes.push(VolumeChange { namespace, name, action, node, size_bytes, from });
+        self.changes.push(VolumeChange {
+            namespace,
+            name,
+            action,
+            node,
+            size_bytes,
+            from,
+            address: None,
+        });
     }
 
     fn use_existing(
@@ -145,15 +158,19 @@ impl VolumePlan {
         }
         // Local volumes of its name are the copies that were not kept; they must not come back.
         let was_deleted = stack.inventory.deleted.contains(owner);
-        let origin =
-            if was_deleted { Origin::Empty } else { adoption::origin(stack, demand, all, choices) };
+        let on_network = demand.entries.iter().any(|(_, entry)| entry.network.is_some());
+        let origin = if was_deleted || on_network {
+            Origin::Empty
+        } else {
+            adoption::origin(stack, demand, all, choices)
+        };
         match origin {
             Origin::Undecided(question) => return self.refusals.push(question),
             Origin::Empty if demand.is_external() => {
                 return self.refusals.push(no_external(demand));
             }
             Origin::Empty => {
-                if was_deleted {
+                if was_deleted && !on_network {
                     self.warnings.push(format!("volume {owner} was deleted; the new one is empty"));
                 }
                 self.add_change(&request, Action::Create, "", None);
@@ -197,6 +214,7 @@ impl VolumePlan {
             let is_new = |change: &&mut VolumeChange| {
                 change.action == Action::Create
                     && change.node.is_empty()
+                    && source.spec.disk_volumes().any(|(owner, _)| owner == change.owner())
                     && changes.contains(change)
             };
             self.changes.iter_mut().filter(is_new).for_each(|c| c.node.clone_from(&home.node));

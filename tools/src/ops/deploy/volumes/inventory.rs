@@ -13,6 +13,7 @@ use sched::{Owner, Spec};
 use crate::ops::app::deployment::Deployment;
 use crate::ops::context::Context;
 use crate::ops::specs::Change;
+use crate::ops::volumes::classes::{self, Classes};
 use crate::ops::volumes::{self, named};
 
 /// The slots that are checked for data even if the app's spec has fewer, or is deleted. Higher ones
@@ -23,6 +24,7 @@ const SLOTS_MIN: u32 = 2;
 #[derive(Debug, Default)]
 pub struct Inventory {
     pub(super) named: BTreeMap<Owner, NamedVolume>,
+    pub(super) classes: Classes,
     /// The named volumes of the change that existed once.
     pub(super) deleted: BTreeSet<Owner>,
     /// The apps of the change; for a Compose or Kubernetes file, all apps of its namespaces.
@@ -102,6 +104,11 @@ impl Inventory {
         if has_named || change.stack.is_some() {
             inventory.named = named_volumes(context).await?;
         }
+        if change.stack.is_some()
+            || change.specs().flat_map(|s| &s.volumes).any(|v| v.class.is_some())
+        {
+            inventory.classes = classes::list(context).await?;
+        }
         if inventory.needs_local_data(change) {
             let apps = submissions.iter().map(|(name, submission)| (*name, submission.as_ref()));
             inventory.replicas = local_data(context, apps.collect()).await?;
@@ -170,7 +177,14 @@ impl Inventory {
             }
         }
         let specs = self.apps.iter().map(|app| app.spec.clone()).collect();
-        compose::Flock { named: self.named.keys().cloned().collect(), local, specs }
+        let on_network = self.named.iter().filter(|(_, volume)| volume.network.is_some());
+        compose::Flock {
+            named: self.named.keys().cloned().collect(),
+            on_network: on_network.map(|(owner, _)| owner.clone()).collect(),
+            classes: self.classes.keys().cloned().collect(),
+            local,
+            specs,
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use super::{await_data, code_of, place, record, update};
 use crate::ops::context::Context;
-use crate::ops::volumes::{POLL_INTERVAL, files_of};
+use crate::ops::volumes::{POLL_INTERVAL, files_of, network};
 
 /// How long a creation is retried while another node creates the same volume.
 const CONTENTION_TIMEOUT: Duration = Duration::from_secs(15);
@@ -35,7 +35,8 @@ pub struct Request {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
     pub owner: Owner,
-    /// The node with its data, which need not be the requested one if it existed before.
+    /// The node with its data, which need not be the requested one if it existed before. Empty
+    /// on network storage.
     pub node: String,
     /// Whether this call created it.
     pub is_new: bool,
@@ -56,6 +57,7 @@ pub async fn ensure(
     requests: &[Request],
     apps: &[PlannedApp],
 ) -> Result<Vec<Outcome>> {
+    let on_network = network::create_missing(context, requests).await?;
     // Volumes whose node is given come first, so that the others of their apps join them.
     let mut batches: BTreeMap<_, Vec<&Request>> = BTreeMap::new();
     for request in requests {
@@ -72,6 +74,7 @@ pub async fn ensure(
             tokio::time::sleep(2 * POLL_INTERVAL).await;
         }
     }
+    outcomes.values_mut().for_each(|outcome| outcome.is_new |= on_network.contains(&outcome.owner));
     Ok(requests.iter().filter_map(|request| outcomes.get(&request.owner).cloned()).collect())
 }
 
@@ -213,7 +216,13 @@ async fn settle(context: &Context, request: &Request, node: &str, epoch: u64) ->
         !signed.deleted,
         "volume {owner} was deleted a moment ago; run the command again to create it anew"
     );
-    if signed.size_bytes == 0 && create.size_bytes > 0 {
+    if signed.on_network && create.single_node && !signed.single_node {
+        context.note(format!(
+            "volume {owner} already exists and may be mounted by several nodes; `single_node` is set \
+             only when a volume is created"
+        ));
+    }
+    if signed.size_bytes == 0 && create.size_bytes > 0 && !signed.on_network {
         let size = show_size(create.size_bytes);
         context.note(format!(
             "volume {owner} already exists without a size limit; set one with \

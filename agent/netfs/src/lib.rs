@@ -1,0 +1,160 @@
+//! Volumes on NFS, SMB and Ceph RBD, mounted by the kernel's clients (ADR 025).
+//!
+//! Any access to a silent server can block for good, even through SIGKILL. So the agent never
+//! touches these mounts. It has a child, `quelead netfs`, do each step, and gives up on one that
+//! reports no progress.
+//!
+//! ```text
+//! <run>/network/<pod or request>/<volume>        the mount point
+//!                                <volume>.json   what is mounted there; written first
+//! ```
+//!
+//! These directories are apart from the pods', which are deleted with all that is in them.
+
+mod error;
+mod fill;
+mod helper;
+mod mount;
+mod mounts;
+mod options;
+mod rbd;
+mod release;
+mod share;
+
+use std::path::{Path, PathBuf};
+
+use containers::userns::IdMap;
+use serde::{Deserialize, Serialize};
+
+pub use error::{Cause, Error};
+pub use helper::{ROLE, main};
+pub use share::Share;
+use storage::volumes::prepare::Seed;
+
+/// The user namespace slot of every pod that mounts NFS or SMB. Those mounts cannot be idmapped, so
+/// the server stores host ids, which must be the same on all nodes: the pod's plus 65,536,000.
+pub const ID_SLOT: u32 = 1000;
+const ID_OFFSET: u32 = ID_SLOT * IdMap::RANGE;
+
+/// One volume of a pod.
+#[derive(Serialize, Deserialize)]
+pub struct PodVolume {
+    /// Its name in the spec, and of its mount point.
+    pub name: String,
+    pub share: Share,
+    /// What the volume starts with if it is empty.
+    pub seed: Option<Seed>,
+    /// The pod's `fs_group`, if it may write to the volume.
+    pub group: Option<u32>,
+}
+
+/// What a new volume's place on the server holds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Contents {
+    pub has_files: bool,
+    /// The owner of its directory on the server, if that keeps pods from writing there.
+    pub foreign_owner: Option<u32>,
+}
+
+/// The mounts of one pod or request.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Mounts(PathBuf);
+
+impl Mounts {
+    /// `run` is the node's runtime directory.
+    #[must_use]
+    pub fn of(run: &Path, id: &str) -> Self {
+        Self(run.join("network").join(id))
+    }
+
+    /// All that exist, with their ids.
+    #[must_use]
+    pub fn list(run: &Path) -> Vec<(String, Self)> {
+        let entries = std::fs::read_dir(run.join("network")).into_iter().flatten().flatten();
+        entries.filter_map(|e| Some((e.file_name().into_string().ok()?, Self(e.path())))).collect()
+    }
+
+    #[must_use]
+    pub fn exist(&self) -> bool {
+        self.0.is_dir()
+    }
+
+    /// The mount point of a volume.
+    #[must_use]
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.0.join(name)
+    }
+
+    /// Mounts a pod's volume, and fills it if it is empty. It never creates one.
+    ///
+    /// # Errors
+    /// Names the server and the cause. The caller must still [`release`](Self::release) the mounts.
+    pub fn mount(&self, volume: PodVolume, ids: IdMap) -> Result<(), Error> {
+        let subject = volume.share.subject();
+        let request = helper::Request::Mount { volume, ids };
+        helper::call(self, &request).map(drop).map_err(|cause| Error { subject, cause })
+    }
+
+    /// Checks that the server admits this node, and that the class's export, share or pool is there.
+    ///
+    /// # Errors
+    /// Names the server and the cause.
+    pub fn test(&self, share: Share) -> Result<(), Error> {
+        self.once(share, helper::Request::Test).map(drop)
+    }
+
+    /// Creates a volume's directory, or formats its blank image. Existing files stay.
+    ///
+    /// # Errors
+    /// Names the server and the cause.
+    pub fn provision(&self, share: Share) -> Result<Contents, Error> {
+        self.once(share, helper::Request::Provision)
+    }
+
+    /// Deletes a volume's directory.
+    ///
+    /// # Errors
+    /// Names the server and the cause.
+    pub fn delete(&self, share: Share) -> Result<(), Error> {
+        self.once(share, helper::Request::Delete).map(drop)
+    }
+
+    fn once(&self, share: Share, request: fn(Share) -> helper::Request) -> Result<Contents, Error> {
+        let subject = share.subject();
+        let result = helper::call(self, &request(share));
+        let mounts = self.clone();
+        let release = move || drop(mounts.release(&[]));
+        // After a failure the answer must not wait for the same server again.
+        match result {
+            Ok(_) => release(),
+            Err(_) => drop(std::thread::Builder::new().spawn(release)),
+        }
+        result.map_err(|cause| Error { subject, cause })
+    }
+
+    /// Asks the servers of all mounts for an answer. `report` gets the first problem, and whether
+    /// that is the final result: a silent server is reported at once, and again when it answers.
+    pub fn check(&self, report: impl Fn(Option<Error>, bool)) {
+        for (name, info) in mounts::list(self) {
+            let problem = |cause| Some(Error { subject: info.subject.clone(), cause });
+            let on_silence = || report(problem(Cause::NoAnswer), false);
+            if let Err(cause) = helper::watch(self, &helper::Request::Probe { name }, on_silence) {
+                return report(problem(cause), true);
+            }
+        }
+        report(None, true);
+    }
+
+    /// Unmounts everything, within half a minute. The processes in `cgroups` are killed, and freed
+    /// from a silent server by force; what they have not synced is then lost.
+    ///
+    /// # Errors
+    /// Something is left, which a later agent removes.
+    pub fn release(&self, cgroups: &[PathBuf]) -> Result<(), Cause> {
+        for cgroup in cgroups {
+            // It may be gone already.
+            let _ = std::fs::write(cgroup.join("cgroup.kill"), "1");
+        }
+        helper::call(self, &helper::Request::Release { cgroups: cgroups.to_vec() }).map(drop)
+    }
+}

@@ -1,0 +1,165 @@
+//! The helper's work on a server: mounting, creating, deleting and probing.
+
+use std::ffi::CString;
+use std::fs;
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use containers::userns::IdMap;
+use records::storage_class::Protocol;
+use rustix::io::Errno;
+use storage::volumes::prepare;
+
+use crate::{Cause, Contents, ID_OFFSET, Mounts, PodVolume, Share};
+use crate::{fill, helper, mounts, options, rbd};
+
+/// The mount point of a request that is not a pod's.
+const TEMPORARY: &str = "volume";
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Mounts `path` of the server, and reports progress for as long as the server answers.
+fn mount(
+    mounts: &Mounts,
+    name: &str,
+    share: &Share,
+    path: &str,
+    format: bool,
+) -> Result<PathBuf, Cause> {
+    let (servers, target) = (share.addresses()?, mounts.path(name));
+    mounts::add(mounts, name, share)?;
+    let remote = |kind: &str, (source, data): options::Arguments| {
+        let data = CString::new(data).map_err(|_| Cause::Options)?;
+        let mounted = rustix::mount::mount(source, &target, kind, options::flags(share), &*data);
+        mounted.map_err(|errno| Cause::of_mount(errno, kind))
+    };
+    match share.protocol {
+        Protocol::Nfs => remote("nfs", options::nfs(share, servers[0], path))?,
+        Protocol::Smb => remote("cifs", options::smb(share, servers[0], path))?,
+        Protocol::Rbd => rbd::mount(share, &servers, mounts, &target, format)?,
+    }
+    let (mounts, name) = (mounts.clone(), name.to_owned());
+    // Without the thread, only long work is given up too early.
+    let _ = std::thread::Builder::new().spawn(move || {
+        loop {
+            helper::report_progress();
+            std::thread::sleep(PROGRESS_INTERVAL);
+            if probe(&mounts, &name).is_err() {
+                break;
+            }
+        }
+    });
+    Ok(target)
+}
+
+/// What is added to a pod's ids in the files of a share. Images are idmapped instead.
+fn id_offset(share: &Share) -> u32 {
+    if share.protocol == Protocol::Rbd { 0 } else { ID_OFFSET }
+}
+
+pub(crate) fn for_pod(mounts: &Mounts, volume: &PodVolume, ids: IdMap) -> Result<(), Cause> {
+    let PodVolume { name, share, seed, group } = volume;
+    let dir = mount(mounts, name, share, &share.path, false)?;
+    let is_filled = match seed {
+        Some(seed) => fill::fill(&dir, seed, ids, id_offset(share))
+            .map_err(Cause::io("copy the image's files into it (`fill = false` skips that)"))?,
+        None => false,
+    };
+    // Kubernetes does not apply the group to file servers either.
+    match group.filter(|_| share.protocol == Protocol::Rbd) {
+        Some(group) => {
+            prepare::give_to_group(&dir, group, is_filled).map_err(Cause::io("apply `fs_group`"))
+        }
+        None => Ok(()),
+    }
+}
+
+pub(crate) fn test(mounts: &Mounts, share: &Share) -> Result<(), Cause> {
+    match share.protocol {
+        Protocol::Rbd => rbd::test(share, &share.addresses()?),
+        _ => mount(mounts, TEMPORARY, share, &share.class_path, false).map(drop),
+    }
+}
+
+/// The volume's directory in the mount of its class; `None` if the class is the volume.
+fn directory(share: &Share, root: &Path) -> Option<PathBuf> {
+    let below = share.path.strip_prefix(share.class_path.trim_end_matches('/'))?;
+    (share.protocol != Protocol::Rbd && share.path != share.class_path)
+        .then(|| root.join(below.trim_start_matches('/')))
+}
+
+pub(crate) fn provision(mounts: &Mounts, share: &Share) -> Result<Contents, Cause> {
+    let root = mount(mounts, TEMPORARY, share, &share.class_path, true)?;
+    let dir = match directory(share, &root) {
+        Some(dir) => create_directory(&dir).map(|()| dir).map_err(|error| match error.kind() {
+            io::ErrorKind::PermissionDenied => Cause::io("create its directory")(
+                "permission denied; let the nodes write to the export, or turn root squashing off",
+            ),
+            _ => Cause::io("create its directory")(error),
+        })?,
+        None => root,
+    };
+    let failed = Cause::io("read its directory");
+    let seen = fs::metadata(&dir).map_err(&failed)?;
+    let is_ours = IdMap::slot(crate::ID_SLOT).is_some_and(|ids| ids.inside(seen.uid()).is_some());
+    let is_foreign = share.protocol == Protocol::Nfs && !is_ours && seen.mode() & 0o002 == 0;
+    // A server that squashes root may not let it list the directory.
+    let has_files = !fill::is_empty(&dir).unwrap_or(false);
+    Ok(Contents { has_files, foreign_owner: is_foreign.then(|| seen.uid()) })
+}
+
+/// Creates `NAMESPACE/NAME`, unless it exists. Any user of a pod may write to a new one.
+fn create_directory(dir: &Path) -> io::Result<()> {
+    if dir.is_dir() {
+        return Ok(());
+    }
+    // The volume appears with its final mode.
+    let new = dir.with_added_extension("new");
+    fs::create_dir_all(&new)?;
+    // SMB has no modes, and a server that squashes root refuses to change the owner.
+    let _ = fs::set_permissions(&new, fs::Permissions::from_mode(0o1777));
+    let _ = chown(&new, Some(ID_OFFSET), Some(ID_OFFSET));
+    // Another node may have been faster.
+    fs::rename(&new, dir).or_else(|error| if dir.is_dir() { Ok(()) } else { Err(error) })
+}
+
+pub(crate) fn delete(mounts: &Mounts, share: &Share) -> Result<(), Cause> {
+    let failed = Cause::io("delete its files");
+    let dir = directory(share, &mounts.path(TEMPORARY));
+    let dir = dir.ok_or_else(|| failed(io::Error::other("it is a whole share or image")))?;
+    mount(mounts, TEMPORARY, share, &share.class_path, false)?;
+    match fs::remove_dir_all(dir) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(error)),
+        _ => Ok(()),
+    }
+}
+
+/// Makes a request that no cache answers.
+pub(crate) fn probe(mounts: &Mounts, name: &str) -> Result<(), Cause> {
+    let Some((_, info)) = mounts::list(mounts).into_iter().find(|(own, _)| own == name) else {
+        return Ok(());
+    };
+    let answer = match info.protocol {
+        Protocol::Rbd => rbd::probe(&info.path),
+        _ => rustix::fs::statvfs(mounts.path(name)).map(drop),
+    };
+    match answer {
+        // A soft mount also reports a timeout as EIO.
+        Err(Errno::IO) if info.protocol != Protocol::Rbd && !is_shut_down(mounts, name) => {
+            Err(Cause::NoAnswer)
+        }
+        Err(errno @ (Errno::STALE | Errno::NOENT | Errno::IO | Errno::SHUTDOWN)) => {
+            Err(Cause::Broken { error: io::Error::from(errno).to_string() })
+        }
+        // The server has answered.
+        Ok(()) | Err(Errno::ACCESS | Errno::PERM) => Ok(()),
+        Err(_) => Err(Cause::NoAnswer),
+    }
+}
+
+/// Whether the kernel's NFS client has been cut off from the server for good.
+fn is_shut_down(mounts: &Mounts, name: &str) -> bool {
+    let file = crate::release::shutdown_file(mounts, name);
+    file.and_then(|file| fs::read_to_string(file).ok()).is_some_and(|text| text.trim() == "1")
+}

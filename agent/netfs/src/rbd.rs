@@ -1,0 +1,167 @@
+//! Maps Ceph images through sysfs, and mounts them. The pods of a node share one mapping.
+//!
+//! The kernel takes the image's exclusive lock. If its owner no longer watches the image, the kernel
+//! has Ceph blocklist that node before it takes the lock, so that none of its writes lands later.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use initd::machine::disk;
+use records::storage_class::Protocol;
+use rustix::fs::{FlockOperation, Mode, OFlags};
+use rustix::io::Errno;
+
+use crate::{Cause, Mounts, Share, helper, mounts, options, release};
+
+const BUS: &str = "/sys/bus/rbd";
+/// The name of an image that no volume can have.
+const NO_IMAGE: &str = "quelea_connection_test";
+/// The mounts of a pod that has just been killed are gone by then.
+const UNMAP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Aligned as direct IO needs it.
+#[repr(align(4096))]
+struct Block([u8; 4096]);
+
+/// The number of the device that `POOL/IMAGE` is mapped to.
+fn mapped(path: &str) -> Option<String> {
+    let mut devices = fs::read_dir(Path::new(BUS).join("devices")).ok()?.flatten();
+    let device = devices.find(|device| {
+        let read = |name| fs::read_to_string(device.path().join(name)).unwrap_or_default();
+        format!("{}/{}", read("pool").trim_end(), read("name").trim_end()) == path
+    });
+    device?.file_name().into_string().ok()
+}
+
+fn device(number: &str) -> PathBuf {
+    PathBuf::from(format!("/dev/rbd{number}"))
+}
+
+/// Writes a command to the driver, which is loaded if it is not yet.
+fn command(verb: &str, line: &str) -> Result<(), Errno> {
+    if !Path::new(BUS).exists() {
+        let modprobe = fs::read_to_string("/proc/sys/kernel/modprobe").unwrap_or_default();
+        // A failure shows below.
+        let _ = Command::new(modprobe.trim()).arg("rbd").stdout(Stdio::null()).status();
+        helper::report_progress();
+    }
+    let open = |name: &str| File::options().write(true).open(Path::new(BUS).join(name));
+    let file = open(&format!("{verb}_single_major")).or_else(|_| open(verb));
+    let written = file.map_err(|_| Errno::NODEV)?.write(line.as_bytes());
+    written.map(drop).map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))
+}
+
+/// Keeps other helpers from mapping or unmapping the image until the file is closed.
+fn lock(mounts: &Mounts, path: &str) -> Result<File, Cause> {
+    let take = || -> io::Result<File> {
+        let dir = mounts.0.ancestors().nth(2).unwrap_or(&mounts.0).join("rbd-locks");
+        fs::create_dir_all(&dir)?;
+        let file =
+            File::create(dir.join(format!("{:016x}", sched::hash::stable(&[path.as_bytes()]))))?;
+        rustix::fs::flock(&file, FlockOperation::LockExclusive)?;
+        Ok(file)
+    };
+    take().map_err(Cause::io("lock the image on this node"))
+}
+
+/// Logs in to Ceph. The kernel cannot tell a missing pool from a missing image.
+pub(crate) fn test(share: &Share, monitors: &[SocketAddr]) -> Result<(), Cause> {
+    let pool = share.class_path.split('/').next().unwrap_or_default();
+    match command("add", &options::rbd(share, monitors, pool, NO_IMAGE)) {
+        Ok(()) | Err(Errno::NOENT) => Ok(()),
+        // The key is not in Ceph's format.
+        Err(Errno::INVAL) if share.options.is_empty() => Err(Cause::Denied),
+        Err(errno) => Err(Cause::of_mount(errno, "rbd")),
+    }
+}
+
+fn map(share: &Share, monitors: &[SocketAddr]) -> Result<PathBuf, Cause> {
+    let (pool, image) = share.path.split_once('/').unwrap_or_default();
+    if mapped(&share.path).is_none() {
+        let added = command("add", &options::rbd(share, monitors, pool, image));
+        added.map_err(|errno| match errno {
+            Errno::NOENT => Cause::NoImage { image: share.path.clone() },
+            Errno::ROFS | Errno::BUSY => Cause::Locked,
+            // Either Ceph or the owner of the lock is silent.
+            Errno::TIMEDOUT => {
+                helper::report_progress();
+                test(share, monitors).err().unwrap_or(Cause::Locked)
+            }
+            Errno::NXIO | Errno::INVAL => Cause::ImageFeatures,
+            errno => Cause::of_mount(errno, "rbd"),
+        })?;
+    }
+    helper::report_progress();
+    let number = mapped(&share.path).ok_or_else(|| Cause::NoImage { image: share.path.clone() })?;
+    Ok(device(&number))
+}
+
+/// Maps and mounts an image. With `format`, a blank one gets a file system first.
+pub(crate) fn mount(
+    share: &Share,
+    monitors: &[SocketAddr],
+    mounts: &Mounts,
+    target: &Path,
+    format: bool,
+) -> Result<(), Cause> {
+    let _lock = lock(mounts, &share.path)?;
+    let device = map(share, monitors)?;
+    if format {
+        disk::format_volume(&device).map_err(Cause::io("format the image"))?;
+        helper::report_progress();
+    }
+    let flags = options::flags(share);
+    let mount = |kind, data| rustix::mount::mount(&device, target, kind, flags, data);
+    let mounted = match mount("ext4", c"errors=remount-ro") {
+        Err(Errno::INVAL) => mount("xfs", c"").map_err(|_| Errno::INVAL),
+        mounted => mounted,
+    };
+    mounted.map_err(|errno| match errno {
+        Errno::INVAL => Cause::NoFileSystem,
+        errno => Cause::io("mount the image")(io::Error::from(errno)),
+    })?;
+    helper::report_progress();
+    if format && crate::fill::is_empty(target).unwrap_or(false) {
+        // PostgreSQL refuses a directory with this in it.
+        let _ = fs::remove_dir(target.join("lost+found"));
+        let opened = fs::set_permissions(target, fs::Permissions::from_mode(0o1777));
+        opened.map_err(Cause::io("set the mode of the new file system"))?;
+    }
+    disk::grow_volume(&device, target).map_err(Cause::io("grow the file system to its image"))
+}
+
+/// Unmaps an image and so frees its lock, unless other mounts than these are for it.
+pub(crate) fn unmap(path: &str, own: &Mounts) -> Result<(), Cause> {
+    let _lock = lock(own, path)?;
+    let Some(number) = mapped(path) else { return Ok(()) };
+    let others = Mounts::list(own.0.ancestors().nth(2).unwrap_or(&own.0));
+    let has_mounted = |mounts: &Mounts| {
+        mounts::list(mounts).iter().any(|(name, info)| {
+            info.protocol == Protocol::Rbd
+                && info.path == path
+                && mounts::device_of(mounts, name).is_some()
+        })
+    };
+    if others.iter().any(|(_, mounts)| has_mounted(mounts)) {
+        return Ok(());
+    }
+    let mut removed = Ok(());
+    release::wait(UNMAP_TIMEOUT, || {
+        removed = command("remove", &number);
+        removed != Err(Errno::BUSY)
+    });
+    removed.map_err(|errno| Cause::io("unmap the image")(io::Error::from(errno)))
+}
+
+/// Reads from the image, past the page cache. That fails once this node is blocklisted.
+pub(crate) fn probe(path: &str) -> Result<(), Errno> {
+    let flags = OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC;
+    let device =
+        rustix::fs::open(device(&mapped(path).ok_or(Errno::NOENT)?), flags, Mode::empty())?;
+    rustix::io::pread(device, &mut Block([0; 4096]).0, 0).map(drop)
+}

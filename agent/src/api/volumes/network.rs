@@ -1,0 +1,84 @@
+//! Requests to storage servers: trying a class, and creating and deleting a volume's files.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::response::Json;
+use client::ErrorCode;
+use client::types::{NetworkFiles, TestClass};
+use netfs::{Contents, Mounts, Share};
+use records::storage_class::StorageClass;
+use tokio::sync::Semaphore;
+
+use super::lock::{blocking, detached};
+use crate::api::body::json_body;
+use crate::api::files::named;
+use crate::error::{Answer, ApiError};
+use crate::node::{Cluster, Error, StorageError};
+use crate::state::ServerState;
+
+/// Each request has a process and a mount, which a silent server keeps for half a minute.
+static REQUESTS: Semaphore = Semaphore::const_new(8);
+
+type VolumePath = Path<(String, String, String)>;
+
+pub(in crate::api) async fn test(State(shared): State<ServerState>, body: Body) -> Answer<()> {
+    let TestClass { class, secret } = json_body(body).await?;
+    let invalid = |reason: String| ApiError(ErrorCode::InvalidRequest, reason);
+    let bytes =
+        identity::hex::decode(&class).ok_or_else(|| invalid("`class` is not in hex".into()))?;
+    let class = StorageClass::decode(&bytes).map_err(|error| invalid(error.to_string()))?;
+    let share = Share::new(&class, None, secret.as_bytes()).map_err(|e| invalid(e.to_string()))?;
+    on_server(&shared, share, Mounts::test).await.map(Json)
+}
+
+pub(in crate::api) async fn create(
+    State(shared): State<ServerState>,
+    path: VolumePath,
+) -> Answer<NetworkFiles> {
+    let share = unused_share(&shared, path).await?;
+    let Contents { has_files, foreign_owner } =
+        on_server(&shared, share, Mounts::provision).await?;
+    Ok(Json(NetworkFiles { has_files, foreign_owner }))
+}
+
+pub(in crate::api) async fn delete(
+    State(shared): State<ServerState>,
+    path: VolumePath,
+) -> Answer<()> {
+    let share = unused_share(&shared, path).await?;
+    on_server(&shared, share, Mounts::delete).await.map(Json)
+}
+
+/// The place of a volume that does not exist. One that does is never created again or emptied.
+async fn unused_share(
+    shared: &ServerState,
+    Path((class, namespace, name)): VolumePath,
+) -> Result<Share, ApiError> {
+    let owner = named(namespace, name)?;
+    let read = move |cluster: &Cluster| match cluster.sched.volume_record(&owner) {
+        Some(record) if !record.deleted => Err(StorageError::Exists { owner }),
+        _ => cluster.network_volume(&owner, &class),
+    };
+    let volume = shared.core.read(read).await?.map_err(Error::from)?;
+    let opener = shared.opener.clone();
+    let share = blocking(move || volume.share(&opener)).await?;
+    share.map_err(|error| ApiError::new(ErrorCode::Conflict, error))
+}
+
+async fn on_server<T: Send + 'static>(
+    shared: &ServerState,
+    share: Share,
+    work: fn(&Mounts, Share) -> Result<T, netfs::Error>,
+) -> Result<T, ApiError> {
+    static NUMBER: AtomicU64 = AtomicU64::new(0);
+    let run = shared.core.read(|cluster: &Cluster| cluster.config.run.clone()).await?;
+    let id = format!("request-{}-{}", std::process::id(), NUMBER.fetch_add(1, Ordering::Relaxed));
+    let done = detached(async move {
+        let _permit = REQUESTS.acquire().await;
+        blocking(move || work(&Mounts::of(&run, &id), share)).await
+    });
+    let failed = |error| format!("node {} cannot use {error}", shared.name);
+    done.await?.map_err(|error| ApiError(ErrorCode::Conflict, failed(error)))
+}

@@ -1,0 +1,50 @@
+//! Watches the servers of the pods' network volumes.
+
+use events::Event;
+use netfs::Cause;
+use pods::worker::Job;
+use pods::{Failure, Input};
+
+use super::LocalPods;
+use crate::events::About;
+use crate::node::Outbox;
+
+const CHECK_INTERVAL_US: u64 = 10_000_000;
+
+impl LocalPods {
+    /// Starts the checks that are due.
+    pub(in crate::node) fn check_storage(&mut self, now_us: u64, out: &mut Outbox) {
+        for (claim, pod) in &mut self.pods {
+            let is_due = pod.storage_check_us.is_some_and(|at_us| at_us <= now_us);
+            if pod.checkpoint.has_network_volumes && pod.shim.is_some() && is_due {
+                let job = Job::CheckStorage { claim: claim.clone(), dir: self.dir.join(claim) };
+                // If the queue is full, the next second repeats it.
+                pod.storage_check_us = out.submit_job(job).err().map(|_| now_us);
+            }
+        }
+    }
+
+    /// A silent server is a note on the pod. A broken mount needs a new pod, which mounts again.
+    pub(in crate::node) fn storage_checked(
+        &mut self,
+        claim: &str,
+        problem: Option<netfs::Error>,
+        is_final: bool,
+        out: &mut Outbox,
+    ) {
+        let Some(pod) = self.pods.get_mut(claim) else { return };
+        pod.storage_check_us = is_final.then(|| self.clock.now_us() + CHECK_INTERVAL_US);
+        match problem {
+            Some(error @ netfs::Error { cause: Cause::Broken { .. }, .. }) => {
+                let event = Event::VolumeMountBroken { error: error.to_string() };
+                let failure = Failure::retryable(&event);
+                out.event(About::pod(pod.record()), event);
+                self.step(Input::Broken { claim: claim.to_owned(), failure }, out);
+            }
+            problem => {
+                let note = problem.map(|e| Event::VolumeServerUnreachable { error: e.to_string() });
+                self.note(claim, "storage".into(), note, out);
+            }
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! NFS, SMB and RBD volumes that a file names with their server. Each becomes a storage class of
+//! its own, for that one volume.
+
+use std::fmt;
+
+use sched::Owner;
+
+use crate::note::{Notes, Weight};
+use crate::yaml::{At, Node};
+use crate::{Error, Flock, volume_name};
+
+/// An export, share or image that is one named volume.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Share {
+    /// The name of its storage class, which the specs refer to.
+    pub class: String,
+    pub owner: Owner,
+    /// `nfs`, `smb` or `rbd`.
+    pub protocol: &'static str,
+    /// `HOST[:PORT]`.
+    pub servers: Vec<String>,
+    pub path: String,
+    pub options: Vec<String>,
+    pub user: String,
+    pub password: Option<String>,
+}
+
+impl fmt::Debug for Share {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} {}:{} {}",
+            self.protocol,
+            self.servers.join(","),
+            self.path,
+            self.options.join(",")
+        )
+    }
+}
+
+fn server(host: &str, port: Option<&str>) -> String {
+    let host = if host.contains(':') && !host.starts_with('[') {
+        format!("[{host}]")
+    } else {
+        host.to_owned()
+    };
+    port.map_or_else(|| host.clone(), |port| format!("{host}:{port}"))
+}
+
+impl Share {
+    fn new(owner: &Owner, protocol: &'static str, path: &str) -> Self {
+        let name = format!("{}/{}", owner.namespace, owner.app);
+        let path = if path == "/" { path } else { path.trim_end_matches('/') };
+        Self {
+            class: volume_name::hashed(&name, &name),
+            owner: owner.clone(),
+            protocol,
+            servers: Vec::new(),
+            path: path.to_owned(),
+            options: Vec::new(),
+            user: String::new(),
+            password: None,
+        }
+    }
+
+    /// Takes mount options, of which some say where the server is and who logs in.
+    fn with_options<'a>(mut self, host: &str, options: impl Iterator<Item = &'a str>) -> Self {
+        let (mut host, mut port) = (host, None);
+        for option in options.map(str::trim).filter(|option| !option.is_empty()) {
+            match option.split_once('=') {
+                Some(("addr" | "ip", value)) => host = value,
+                Some(("port", value)) => port = Some(value).filter(|port| *port != "0"),
+                Some(("username" | "user", value)) => self.user = value.to_owned(),
+                Some(("password" | "pass", value)) => self.password = Some(value.to_owned()),
+                _ => self.options.push(option.to_owned()),
+            }
+        }
+        self.servers = vec![server(host, port)];
+        self
+    }
+
+    /// The share of a Compose volume with `driver_opts`, if it is one.
+    pub(crate) fn of_driver_opts(owner: &Owner, volume: &Node) -> Result<Option<Self>, Error> {
+        let Some(node) = volume.get("driver_opts") else { return Ok(None) };
+        let text = |key| node.text_at(key).unwrap_or_default();
+        let (device, options) = (text("device").replace('\\', "/"), text("o"));
+        let (protocol, parts, form) = match text("type").as_str() {
+            "nfs" | "nfs4" => {
+                let at = device.find(":/").map(|at| (&device[..at], &device[at + 1..]));
+                let whole = device.starts_with('/').then_some(("", device.as_str()));
+                ("nfs", at.or(whole), "device: \":/PATH\" and o: \"addr=SERVER\"")
+            }
+            "cifs" | "smb3" => (
+                "smb",
+                device.strip_prefix("//").and_then(|d| d.split_once('/')),
+                "device: \"//SERVER/SHARE\"",
+            ),
+            _ => return Ok(None),
+        };
+        let share = parts.map(|(host, path)| {
+            Self::new(owner, protocol, path).with_options(host, options.split(','))
+        });
+        let Some(share) = share.filter(|share| !share.servers[0].is_empty()) else {
+            let error = Error::at(&node.at, "`driver_opts` does not name a server and a path");
+            return Err(error.help(format!("set {form}")));
+        };
+        if share.options.iter().any(|option| option.starts_with("cred")) {
+            let error =
+                Error::at(&node.at, "`credentials` names a file, which the nodes do not have");
+            return Err(error.help("use o: \"username=NAME,password=${PASSWORD}\""));
+        }
+        Ok(Some(share))
+    }
+
+    /// The share of a PersistentVolume's `spec` or a pod's volume, if it has `nfs` or `rbd`. `key`
+    /// returns the Ceph key in a Secret.
+    pub(crate) fn of_kubernetes(
+        owner: &Owner,
+        source: &Node,
+        key: impl Fn(&Node) -> Option<String>,
+    ) -> Option<Self> {
+        let options = source.strings_at("mountOptions");
+        let options = options.iter().flat_map(|option| option.split(','));
+        if let Some(nfs) = source.get("nfs") {
+            let share = Self::new(owner, "nfs", &nfs.text_at("path")?);
+            return Some(share.with_options(&nfs.text_at("server")?, options));
+        }
+        let rbd = source.get("rbd")?;
+        let pool = rbd.text_at("pool").unwrap_or_else(|| "rbd".into());
+        Some(Self {
+            servers: rbd.strings_at("monitors"),
+            user: rbd.text_at("user").unwrap_or_else(|| "admin".into()),
+            password: rbd.get("secretRef").and_then(key),
+            ..Self::new(owner, "rbd", &format!("{pool}/{}", rbd.text_at("image")?))
+        })
+    }
+
+    /// `None` if the volume has files on a node's disk already, from a time when shares were not
+    /// supported: they stay in use.
+    pub(crate) fn unless_on_disk(
+        self,
+        flock: &Flock,
+        has_local: bool,
+        at: &At,
+        notes: &mut Notes,
+    ) -> Option<Self> {
+        if !flock.is_on_disk(&self.owner, has_local) {
+            return Some(self);
+        }
+        let note = "the server is not used: the volume has files on a node's disk already; to use \
+                    the server, give the volume another name";
+        notes.add(Weight::Differs, "volumes", &self.owner.app, at, note);
+        None
+    }
+}
