@@ -19,6 +19,7 @@
 
 mod api;
 mod audit;
+mod backups;
 mod calls;
 pub mod clean;
 pub mod decompressor;

@@ -1,5 +1,5 @@
-//! The monitor thread: history, alerts, log forwarding, the scheduler's measurements, and heap
-//! trimming.
+//! The monitor thread: history, alerts, log forwarding, the scheduler's measurements, backups, and
+//! heap trimming.
 
 mod alerts;
 mod devices;
@@ -32,6 +32,7 @@ pub(crate) fn start(shared: ServerState, config: &NodeConfig) -> io::Result<()> 
                 devices::run(&shared),
                 load::run(&shared),
                 tiebreaker::run(&shared),
+                crate::backups::run(&shared),
                 history::run(&shared),
                 alerts::run(&shared, &http),
                 logs::run(&shared, &http)

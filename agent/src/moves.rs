@@ -141,7 +141,7 @@ impl Mover {
     async fn copy(&self, owner: &Owner, copy: &Copy) -> Result<Event, TransferError> {
         let to = copy.to.as_str();
         if let Some(volume) = copy.volume.as_ref().filter(|_| !copy.run.is_empty()) {
-            self.run_before(owner, volume, &copy.run).await?;
+            Self::run_before(&self.core, owner, volume, &copy.run).await?;
         }
         let begun = self.core.command(BeginCopy { owner: owner.clone(), to: to.to_owned() }).await;
         let CopyTarget { api, epoch, writers } = begun.map_err(stopping)??;
@@ -192,8 +192,8 @@ impl Mover {
     }
 
     /// Runs the pre-copy hook in a pod and waits for it.
-    async fn run_before(
-        &self,
+    pub(crate) async fn run_before(
+        core: &Core,
         owner: &Owner,
         volume: &str,
         run: &[String],
@@ -211,7 +211,7 @@ impl Mover {
         };
         let stdio = stdio().map_err(|error| failed(&error.to_string()))?;
         let (owner, volume, argv) = (owner.clone(), volume.to_owned(), run.to_vec());
-        let started = self.core.command(RunBeforeCopy { owner, volume, argv, stdio }).await;
+        let started = core.command(RunBeforeCopy { owner, volume, argv, stdio }).await;
         let ExecSession { mut events, .. } =
             started.map_err(stopping)?.map_err(|e| failed(&e.to_string()))?;
         match events.recv().await {
@@ -331,7 +331,7 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn tempfile() -> io::Result<std::fs::File> {
+pub(crate) fn tempfile() -> io::Result<std::fs::File> {
     let file = rustix::fs::memfd_create("output", rustix::fs::MemfdFlags::CLOEXEC)?;
     Ok(file.into())
 }

@@ -315,6 +315,7 @@ fn start(
         netboot: Arc::default(),
         strangers: Arc::default(),
         replacing: Arc::default(),
+        backups: Arc::default(),
         trust,
         opener,
         name: config.name.as_str().into(),

@@ -39,6 +39,8 @@ pub(crate) struct ServerState {
     /// The volumes whose files a restore or an import is replacing. A handover holds the lock, so
     /// that the two never rename the same directory.
     pub(crate) replacing: Arc<tokio::sync::Mutex<BTreeSet<sched::Owner>>>,
+    /// Gives the pod that runs restic to one task at a time.
+    pub(crate) backups: Arc<crate::backups::Turns>,
     /// The provisioning network, for one operator at a time.
     pub(crate) netboot: Arc<NetbootSession>,
     /// The current keys and grants of nodes and operators.

@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod advice;
 mod apps;
+mod backup;
 mod boot;
 mod dev;
 mod help;
@@ -23,6 +24,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 
 pub use apps::*;
+pub use backup::*;
 pub use boot::*;
 pub use dev::*;
 pub use help::command;
@@ -371,14 +373,12 @@ pub enum Command {
         #[command(subcommand)]
         action: Option<Keys>,
     },
-    /// Back up the flock's specs, secrets, keys and images
+    /// Back up the flock: on a schedule with its volumes, or once
     ///
-    /// Repeated backups to the same directory are incremental. Data in volumes is not included: see
-    /// `quelea volume copy`.
-    Backup {
-        /// Backup directory; it contains the flock's keys, so keep it as safe as the bundle
-        dir: PathBuf,
-    },
+    /// The subcommands manage scheduled backups of apps, secrets and volumes to a restic
+    /// repository. With DIR, the flock's specs, secrets, keys and images are written there once,
+    /// without the data in volumes; repeated backups to the same directory are incremental.
+    Backup(Backup),
     /// Restore a flock from a backup onto new machines
     ///
     /// Run it twice: with --out to create the keys of the new flock, then without it, once that

@@ -7,7 +7,10 @@ use tools::cli::Cli;
 
 fn main() -> ExitCode {
     client::sys::forbid_backtraces();
-    let mut cli = match Cli::from_arg_matches(&tools::cli::command().get_matches()) {
+    let args = Vec::from_iter(std::env::args_os());
+    let parse = || Cli::from_arg_matches(&tools::cli::command().get_matches());
+    let cli = tools::cli::backup_to_existing_directory(&args, ".".as_ref()).map_or_else(parse, Ok);
+    let mut cli = match cli {
         Ok(cli) => cli,
         Err(error) => error.exit(),
     };

@@ -230,6 +230,33 @@ routes! {
             Grant(Verb::Deploy), Entry("import", "volume/{namespace}/{name}"),
             "?replace a tar" => "VolumeEpoch";
     }
+    "Backups" {
+        /// Lists what is backed up, each with its last good backup.
+        Backups, backups(): GET "/v1/backups", Operator, Never, "" => "Backups";
+        /// Lists the volumes of this node of which no consistent backup can be made.
+        BackupObstacles, backup_obstacles(): GET "/v1/backups/obstacles",
+            Operator, Never, "" => "[BackupObstacle]";
+        /// Lists the backups of the flock's state, oldest first.
+        FlockSnapshots, flock_snapshots(): GET "/v1/backups/flock",
+            Read, Never, "" => "[BackupSnapshot]";
+        /// Lists the backups of a replica's volumes or of a named volume, oldest first.
+        VolumeSnapshots, volume_snapshots(namespace, app, slot):
+            GET "/v1/volumes/{namespace}/{app}/{slot}/backups",
+            Read, Never, "" => "[BackupSnapshot]";
+        /// Replaces a replica's volumes or a named volume on this node with a backup.
+        RestoreBackup, restore_backup(namespace, app, slot):
+            POST "/v1/volumes/{namespace}/{app}/{slot}/backups",
+            Grant(Verb::Deploy), Entry("restore", "volume/{namespace}/{app}.{slot}"),
+            "RestoreBackup" => "VolumeEpoch";
+        /// Opens a repository from this node. With `create`, a missing one is initialised.
+        InspectRepository, inspect_repository(): POST "/v1/backups/repository",
+            Grant(Verb::Node), Entry("inspect", "backup"),
+            "?create RepositoryAccess" => "RepositoryContent";
+        /// Streams the `state` or the `images` of a backup of a flock's state.
+        DownloadBackup, download_backup(snapshot, part):
+            POST "/v1/backups/repository/{snapshot}/{part}",
+            Grant(Verb::Node), Entry("export", "backup"), "RepositoryAccess" => "JSON, or a tar";
+    }
     "Scheduling" {
         /// Lists namespaces with their quotas and reservations.
         Namespaces, namespaces(): GET "/v1/namespaces", Operator, Never, "" => "the namespaces";

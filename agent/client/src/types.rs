@@ -2,6 +2,7 @@
 //! versions can mix. The doc comments are printed into `docs/api.md`.
 
 mod apps;
+mod backups;
 mod images;
 mod named_volumes;
 mod network;
@@ -14,6 +15,7 @@ mod volumes;
 use serde::{Deserialize, Serialize};
 
 pub use self::apps::*;
+pub use self::backups::*;
 pub use self::images::*;
 pub use self::named_volumes::*;
 pub use self::network::*;

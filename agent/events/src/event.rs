@@ -311,6 +311,17 @@ Event, EventReason, Type;
           what = volume.as_ref().map_or("the pod's data".into(), |name| format!("volume {name}"));
 }
 
+"Backups: `backup`, `volume/NAMESPACE/NAME`" {
+    /// `item` is `flock`, or names a volume or a replica.
+    BackupCompleted: Normal { item: String, bytes: u64 }
+        = "{item} is backed up; {added} added to the repository", added = size(*bytes);
+    /// It is tried again after five minutes. The item `retention` is the removal of old backups.
+    BackupFailed: Warning { item: String, error: String } = "backup of {item} failed: {error}";
+    /// The previous files are kept as an outdated copy.
+    VolumeRestoredFromBackup: Normal { volume: String, snapshot: String }
+        = "{volume} restored from backup {snapshot}";
+}
+
 "Sites: `site/NAME`" {
     /// The first link to the site is up.
     SiteReachable: Normal { site: String } = "site {site} is reachable";

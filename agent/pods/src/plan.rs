@@ -134,6 +134,8 @@ pub struct Plan {
     pub values: Vec<Value>,
     /// The epoch of the slot's volume files; see [`sched::record::Files`].
     pub epoch: u64,
+    /// Mounts that the node adds to those of the spec: the files of a backup, for its pod.
+    pub task_binds: Vec<Bind>,
 }
 
 impl Plan {
@@ -356,6 +358,7 @@ impl Plan {
         }
         container.granted.clone_from(&self.grants.directories);
         container.binds.extend(self.binds());
+        container.binds.extend(self.task_binds.iter().cloned());
         // Each container gets its own copy, which programs may append to.
         container.files.push(File { target: "/etc/hosts".into(), text: self.hosts() });
         container.binds.extend(values::binds(&self.dir, &from.name, &self.values));

@@ -128,6 +128,7 @@ fn plan(dir: &Path, containers: &[&str]) -> Plan {
     let tools = ["/usr", "/lib", "/lib64"].map(PathBuf::from).into_iter().filter(|p| p.exists());
     let host_paths = [(pods::grants::HOST_TOOLS.to_owned(), tools.collect())].into();
     Plan {
+        task_binds: Vec::new(),
         claim: Claim { id: "gpu-1".into(), spec, record: ClaimRecord::default() },
         dir: dir.join("pod"),
         addr: PodAddr { ip4: [127, 0, 0, 1].into(), ip6: std::net::Ipv6Addr::LOCALHOST },

@@ -18,6 +18,7 @@
 //! | `q/<ns>` | a namespace's quota | `node` | namespaces | until deleted |
 //! | `g/ingress` | ingress and ACME settings | `node` | one | forever |
 //! | `g/monitor` | log and alert destinations | `node` | one | forever |
+//! | `g/backup` | the backup repository and schedule | `node` | one | forever |
 //! | `g/sites` | this site's name, the joined sites | `node` | one | forever |
 //! | `f/<node>/<site>` | a gateway's link | the node | 3 a site | while a gateway |
 //! | `f/<node>/<site>/<page>` | that site's apps | the node | 32 a link | as the link |
@@ -26,6 +27,7 @@
 //! | `p/<node>` | claim to pod addresses | the node | nodes | as the node's key |
 //! | `a/<node>/<seat>` | the pod on that seat | the node | [`SEATS_MAX`] a node | as the pod |
 //! | `w/<node>/<hash>` | a sent alert | the node | 512 a node | until resolved |
+//! | `b/<node>/<hash>` | status of backups | the node | its volumes, and two | as the volume |
 //! | `r/<ns>/<app>/<node>` | rollout status | the node | apps, twice | while it coordinates |
 //!
 //! A verb as the writer means any operator with that [`Verb`]. Records of the CA and of operators
@@ -103,6 +105,10 @@ pub enum Key<'a> {
     Ingress,
     /// `g/monitor`
     Monitor,
+    /// `g/backup`
+    Backup,
+    /// `b/<node>/<hash>`
+    BackupStatus(&'a str, &'a str),
     /// `g/sites`
     Sites,
     /// `f/<node>/<site>`
@@ -179,6 +185,11 @@ impl<'a> Key<'a> {
             "g" if rest == "ingress" => Key::Ingress,
             "g" if rest == "monitor" => Key::Monitor,
             "g" if rest == "sites" => Key::Sites,
+            "g" if rest == "backup" => Key::Backup,
+            "b" => {
+                let (node, hash) = two(rest)?;
+                Key::BackupStatus(node, one(hash)?)
+            }
             "f" => {
                 let (node, rest) = two(rest)?;
                 match two(rest) {
@@ -221,7 +232,9 @@ impl<'a> Key<'a> {
             Key::Labels(_) | Key::Quota(_) | Key::Ingress | Key::Monitor | Key::Sites => {
                 Writer::Operator(Verb::Node, None)
             }
+            Key::Backup => Writer::Operator(Verb::Node, None),
             Key::Node(node)
+            | Key::BackupStatus(node, _)
             | Key::Prefix(node)
             | Key::Claim(node, _)
             | Key::Rollout(.., node)
@@ -257,6 +270,7 @@ impl Key<'_> {
             Key::Quota(_) => sched::quota::Quota::decode(body).map(drop),
             Key::Volume(..) => sched::volume::VolumeRecord::decode(body).map(drop),
             Key::Monitor => crate::MonitorSettings::decode(body).map(drop),
+            Key::Backup => crate::backup::BackupSettings::decode(body).map(drop),
             Key::Sites => crate::SiteSettings::decode(body).map(drop),
             Key::Ingress => crate::IngressSettings::decode(body).map(drop),
             Key::Labels(_) => return Ok(check_labels(&NodeLabels::decode(body)?.labels)?),
@@ -283,6 +297,7 @@ impl Key<'_> {
             Key::Registry(prefix) => (("set", "delete"), format!("registry/{prefix}")),
             Key::Quota(namespace) => (("set", "delete"), format!("quota/{namespace}")),
             Key::Monitor => (("set", "delete"), "monitor".into()),
+            Key::Backup => (("set", "delete"), "backup".into()),
             Key::Sites => (("set", "delete"), "sites".into()),
             Key::Ingress => (("set", "delete"), "ingress".into()),
             Key::Labels(node) => (("label", "unlabel"), format!("node/{node}")),
@@ -295,6 +310,7 @@ impl Key<'_> {
             | Key::Link(..)
             | Key::Imports(..)
             | Key::Alert(..)
+            | Key::BackupStatus(..)
             | Key::Certificate(..) => return None,
         };
         Some((if deleted { gone } else { written }, what))
@@ -316,6 +332,8 @@ impl std::fmt::Display for Key<'_> {
             Key::Quota(namespace) => write!(f, "q/{namespace}"),
             Key::Monitor => write!(f, "g/monitor"),
             Key::Ingress => write!(f, "g/ingress"),
+            Key::Backup => write!(f, "g/backup"),
+            Key::BackupStatus(node, hash) => write!(f, "b/{node}/{hash}"),
             Key::Sites => write!(f, "g/sites"),
             Key::Link(node, site) => write!(f, "f/{node}/{site}"),
             Key::Imports(node, site, page) => write!(f, "f/{node}/{site}/{page}"),
@@ -347,6 +365,8 @@ mod tests {
             Key::Ingress,
             Key::Monitor,
             Key::Sites,
+            Key::Backup,
+            Key::BackupStatus("n1", "0a"),
             Key::Link("n1", "oslo"),
             Key::Imports("n1", "oslo", 7),
             Key::Certificate("n1", "0a-1"),

@@ -19,6 +19,7 @@
 //! draws random keys.
 
 mod app;
+pub mod backup;
 pub mod chunks;
 mod codec;
 mod config;

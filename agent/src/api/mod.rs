@@ -6,6 +6,7 @@
 
 mod access;
 mod apps;
+mod backups;
 pub(crate) mod body;
 mod events;
 mod files;

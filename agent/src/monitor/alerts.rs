@@ -20,6 +20,7 @@ use crate::state::ServerState;
 
 // Every node observes these.
 const APP: &str = "AppDegraded";
+const BACKUP: &str = "BackupFailing";
 const NODE: &str = "NodeDown";
 const PUBLISH: &str = "PublishFailing";
 const UPDATE: &str = "UpdateFailed";
@@ -91,6 +92,15 @@ async fn observe(
         let summary = format!("scheduled volume copies of {subject} on {node} fail or are overdue");
         problems.insert(id(COPY, &subject), summary);
         details.insert(id(COPY, &subject), reasons);
+    }
+    for backup in shared.core.read(crate::node::backups::overview).await?.items {
+        let summary = match backup.state.as_str() {
+            "failed" => format!("the backup of {} has failed", backup.item),
+            "overdue" => format!("the backup of {} is overdue", backup.item),
+            _ => continue,
+        };
+        problems.insert(id(BACKUP, &backup.item), summary);
+        details.insert(id(BACKUP, &backup.item), backup.error);
     }
     let open = alerts.open().cloned().collect();
     let read =

@@ -105,6 +105,15 @@ fn check(
         {
             Err(Error::RulesTooLarge { key: key.into(), bytes: body.len() })
         }
+        (Some(Key::Backup), Some(body)) => {
+            Key::Backup.check(body)?;
+            let is_on = records::backup::BackupSettings::decode(body).is_ok_and(|new| new.enabled);
+            let was_on = super::backups::settings(cluster).enabled;
+            match super::backups::unsupported_nodes(cluster).filter(|_| is_on && !was_on) {
+                Some(nodes) => Err(Error::BackupsUnsupported { nodes }),
+                None => Ok(()),
+            }
+        }
         (Some(Key::NodeKey(node)), None) if node == cluster.config.name => {
             Err(Error::SelfEviction { node: node.into() })
         }

@@ -414,7 +414,7 @@ impl Cluster {
         self.gossip().me().generation
     }
 
-    pub(super) fn has_joined(&self) -> bool {
+    pub(crate) fn has_joined(&self) -> bool {
         self.join.joined
     }
 
@@ -439,7 +439,7 @@ impl Cluster {
     }
 
     /// Other live nodes and their API addresses, by round-trip time.
-    pub(super) fn nearest_peers(&self) -> Vec<(String, SocketAddr)> {
+    pub(crate) fn nearest_peers(&self) -> Vec<(String, SocketAddr)> {
         let members = self.gossip().members();
         let others = members.filter(|m| m.state.is_live() && *m.name != *self.config.name);
         let mut near: Vec<(u32, String, SocketAddr)> = others

@@ -182,6 +182,20 @@ commands! { n:
         n.pump();
     };
 
+    /// Keeps volumes here while they are backed up, until [`UnlockFiles`].
+    BeginBackup { owner: Owner } -> Result<Option<super::Writers>, Error>
+        = n.volumes.begin_backup(&owner, &n.cluster, &n.pods, &mut n.out);
+    /// Has the pod with restic started with these mounts, or stopped. False if the last one remains.
+    SetBackupTask { binds: Option<Vec<containers::pod::Bind>> } -> bool = {
+        let is_set = n.backups.set_task(binds, &n.pods, &mut n.out);
+        // The scheduler must see the label go before the next task sets it again.
+        n.pump();
+        is_set
+    };
+    /// Writes or deletes one of this node's records of backups.
+    WriteBackupStatus { key: String, status: Option<records::backup::BackupStatus> } -> ()
+        = n.cluster.write(&key, status.map(|status| status.encode()), &mut n.out);
+
     /// Starts the poll for a named volume. [`EndCreation`] must follow.
     BeginCreation { owner: Owner, request: CreateVolume } -> Result<(), Error> = {
         let Node { volumes, machine, cluster, pods, out, .. } = n;

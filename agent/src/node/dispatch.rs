@@ -67,7 +67,9 @@ impl Node {
         let addr = network.allocate_address(cluster)?;
         let epoch = volumes.claim(&claim, cluster, pods, out);
         let epoch = epoch.inspect_err(|_| network.release_address(addr, cluster))?;
+        let (id, binds) = (claim.id.clone(), self.backups.binds_for(&claim.record));
         pods.start(images.for_this_platform(claim), addr, epoch, values, cluster, out);
+        pods.add_binds(&id, binds);
         Ok(())
     }
 
@@ -116,6 +118,7 @@ impl Node {
         let key = Key::parse(key);
         services.record_changed(key.as_ref());
         sites.record_changed(key.as_ref(), cluster);
+        self.backups.record_changed(key.as_ref());
         match key {
             Some(Key::ImageName(reference)) => images.name_changed(reference, body, cluster, out),
             Some(Key::Sealed(namespace, name) | Key::Config(namespace, name)) => {
@@ -154,6 +157,8 @@ impl Node {
                 | Key::Link(..)
                 | Key::Imports(..)
                 | Key::Alert(..)
+                | Key::Backup
+                | Key::BackupStatus(..)
                 | Key::Certificate(..),
             )
             | None => {}

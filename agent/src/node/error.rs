@@ -63,6 +63,11 @@ pub(crate) enum Error {
         gossip::BODY_MAX_BYTES
     )]
     ChunksUnsupported { key: String, nodes: String },
+    #[error(
+        "the older build on {nodes} cannot make backups: run `quelea upgrade --all` first, or \
+         `quelea forget` nodes that are gone"
+    )]
+    BackupsUnsupported { nodes: String },
     #[error("no app {namespace}/{app} in this flock; see `quelea ps`")]
     AppNotFound { namespace: String, app: String },
 
@@ -357,6 +362,7 @@ impl Error {
             },
             StaleRevision { .. } | StaleVolume { .. } => ErrorCode::StaleRevision,
             ServiceAddressTaken { .. } => ErrorCode::AddressInUse,
+            BackupsUnsupported { .. } => ErrorCode::UpgradeRequired,
             ChunksUnsupported { .. } | HostsUnsupported { .. } | VolumesUnsupported { .. } => {
                 ErrorCode::UpgradeRequired
             }

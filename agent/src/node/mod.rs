@@ -10,6 +10,7 @@
 //! | `Volumes` | local and named volumes, their moves and copies |
 //! | `Services` | DNS, service addresses, network policy, published ports, ingress |
 //! | `Sites` | the other sites: this node as a gateway, their names and routes |
+//! | `Backups` | the task that needs the pod with restic |
 //! | [`Machine`] | PID 1 or systemd, cordon and drain, shutdown |
 //!
 //! A part changes only itself. It reads other parts through shared references, and asks for
@@ -20,6 +21,7 @@
 //! worker or an order for the fetch or move threads.
 
 pub(crate) mod admission;
+pub(crate) mod backups;
 pub(crate) mod cluster;
 pub(crate) mod command;
 mod conditions;
@@ -58,6 +60,7 @@ use storage::disk::Layer;
 use storage::journal::Journal;
 use tokio::sync::oneshot;
 
+use self::backups::Backups;
 pub(crate) use self::cluster::Cluster;
 pub(crate) use self::conditions::cgroup_condition;
 pub(crate) use self::error::{Error, TransferError};
@@ -125,6 +128,7 @@ pub struct Node {
     volumes: Volumes,
     services: Services,
     sites: Sites,
+    backups: Backups,
     machine: Machine,
     out: Outbox,
 }
@@ -145,7 +149,7 @@ macro_rules! parts {
 }
 
 parts!(cluster: Cluster, network: Network, pods: LocalPods, images: Images, volumes: Volumes);
-parts!(services: Services, sites: Sites, machine: Machine, out: Outbox);
+parts!(services: Services, sites: Sites, machine: Machine, out: Outbox, backups: Backups);
 
 /// A read-only function of the parts that its parameters name, such as
 /// `|pods: &LocalPods, cluster: &Cluster| …`.
@@ -193,6 +197,7 @@ impl Node {
             volumes: Volumes::open(cluster.name(), &cluster.config.state, channels.moves),
             services: Services::default(),
             sites: Sites::default(),
+            backups: Backups::default(),
             cluster,
             machine,
             out,
@@ -305,6 +310,7 @@ impl Node {
         self.pods.host.describe(&mut record);
         self.images.describe(&self.cluster, &mut record);
         self.sites.describe(&mut record);
+        self.backups.describe(&mut record);
         self.volumes.describe(&self.cluster, &mut record);
         self.services.describe(&mut record);
         (record.condition_reasons, record.conditions) = self.out.conditions().unzip();

@@ -1,6 +1,7 @@
 //! The local and named volumes on this node. [`Slots`] decides about moves and copies; this part
 //! passes its decisions on to the move threads, the pods and the flock.
 
+mod backups;
 mod copies;
 mod moves;
 mod named;

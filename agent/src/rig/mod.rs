@@ -259,6 +259,7 @@ impl Rig {
             netboot: Arc::default(),
             strangers: Arc::default(),
             replacing: Arc::default(),
+            backups: Arc::default(),
             trust,
             opener,
             name: config.name.as_str().into(),

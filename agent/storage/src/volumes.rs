@@ -28,6 +28,7 @@ pub mod retention;
 pub mod send;
 pub mod slots;
 mod snapshot;
+mod staging;
 mod wire;
 
 pub use directory::{copy_to, restore_from};
@@ -36,7 +37,8 @@ pub use import::import;
 pub use named::{adopt, create, resize};
 use prepare::bound;
 pub use sched::Owner;
-pub use snapshot::Snapshot;
+pub use snapshot::{Draft, Snapshot, SnapshotError};
+pub use staging::Staging;
 
 /// Below the state directory.
 pub const DIR: &str = "volumes";

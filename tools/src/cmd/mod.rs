@@ -170,7 +170,7 @@ fn run_connected(mut cli: Cli) -> Result<ExitCode> {
             Command::Site(action) => site::run(&context, format, action).await?,
             Command::Ingress(action) => ingress::run(&context, format, &action).await?,
             Command::Volume(action) => volume::run(&context, &typed, &action).await?,
-            Command::Backup { dir } => backup::backup(&context, format, &dir).await?,
+            Command::Backup(args) => backup::run(&context, format, &args).await?,
             Command::Restore(args) => restore::restore(&context, format, &args).await?,
             Command::Top(args) if args.since.is_some() => {
                 usage::top(&context, format, &args).await?

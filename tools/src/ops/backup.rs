@@ -10,10 +10,13 @@
 //! ```
 //!
 //! `records` is written last, so an interrupted backup leaves the previous one intact.
+//! Scheduled backups, which include volumes, are in [`schedule`].
 
 mod manifest;
+pub mod repository;
+pub mod schedule;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -29,7 +32,8 @@ use hyper::Method;
 use identity::wall_ms;
 use imagefs::{BlobRef, ImageRecord};
 use manifest::Manifest;
-use records::{Key, Keyring, OPERATOR_KINDS, Signatures, Submission};
+use records::backup::images;
+use records::{Key, Keyring, OPERATOR_KINDS, Signatures};
 use sched::Owner;
 use sched::volume::VolumeRecord;
 use serde::Serialize;
@@ -117,33 +121,6 @@ impl Backup {
         }
         Ok(records)
     }
-}
-
-/// Returns the images that the records refer to, by manifest digest.
-pub(super) fn images(records: &[Record]) -> Result<BTreeMap<String, ImageRecord>> {
-    let mut images = BTreeMap::new();
-    for record in records {
-        let Some(body) = record.body.as_deref() else { continue };
-        let found = match Key::parse(&record.key) {
-            Some(Key::ImageName(_)) => vec![ImageRecord::decode(body)?],
-            Some(Key::App(..)) => {
-                let submission = Submission::from_body(body)?;
-                let mut found: Vec<ImageRecord> =
-                    submission.image_records()?.into_values().collect();
-                if let Some(before) = submission.fallback()? {
-                    found.extend(before.image_records()?.into_values());
-                }
-                found
-            }
-            _ => continue,
-        };
-        // Images for other platforms are pulled from their registry, if they have one.
-        let others = found.iter().flat_map(|image| image.says.others.clone());
-        let others: Vec<ImageRecord> = others.filter(|other| other.origin.is_empty()).collect();
-        let all = found.into_iter().chain(others);
-        images.extend(all.map(|image| (image.manifest_digest.to_string(), image)));
-    }
-    Ok(images)
 }
 
 /// Returns the named volumes among the records, without deleted ones.

@@ -15,7 +15,7 @@ use anyhow::{Context as _, Result};
 use records::Submission;
 use sched::spec::Kind;
 
-use self::resolve::resolve;
+pub(super) use self::resolve::resolve;
 use self::volumes::VolumePlan;
 use self::volumes::inventory::Inventory;
 use crate::ops::app::deployment::{Deployment, newest};

@@ -1,6 +1,7 @@
 //! Rebuilds a flock on new machines from a backup, in two steps.
 
 mod apps;
+pub mod recover;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -14,12 +15,13 @@ use client::routes;
 use client::types::App;
 use gossip::Record;
 use imagefs::{BlobRef, ImageRecord};
-use records::{OPERATOR_KINDS, Submission};
+use records::backup::{self, BackupSettings, images};
+use records::{Key, OPERATOR_KINDS, Submission};
 use sched::Spec;
 use serde::Serialize;
 
 use self::apps::Apps;
-use super::backup::{Backup, COMPLETED, UNDONE, images};
+use super::backup::{Backup, COMPLETED, UNDONE};
 use super::context::Context;
 use super::image::upload::send_missing;
 use super::report::Reporter;
@@ -152,7 +154,7 @@ async fn restore_kind(
                 let body = Some(app.submission.to_body()?);
                 Some(context.operator()?.record(&record.key, Some(record), body))
             }
-            None => None,
+            None => without_schedule(context, record)?,
         };
         let submitted = context.submit(rewritten.as_ref().unwrap_or(record)).await;
         submitted.with_context(|| format!("{} was not restored", record.key))?;
@@ -169,6 +171,21 @@ async fn restore_kind(
         }
     }
     Ok(())
+}
+
+/// Turns scheduled backups off in their settings. The volumes of the new flock are empty, and their
+/// backups would displace those with data.
+fn without_schedule(context: &Context, record: &Record) -> Result<Option<Record>> {
+    let body = record.body.as_deref().filter(|_| Key::parse(&record.key) == Some(Key::Backup));
+    let settings = body.map(BackupSettings::decode).transpose()?;
+    let Some(settings) = settings.filter(|settings| settings.enabled) else { return Ok(None) };
+    context.note(format!(
+        "scheduled backups to {} are off. Bring volumes back with `quelea backup restore`, then run \
+         `quelea backup enable`",
+        settings.repository
+    ));
+    let body = BackupSettings { enabled: false, ..settings }.encode();
+    Ok(Some(context.operator()?.record(&record.key, Some(record), Some(body))))
 }
 
 /// Uploads an image's missing blobs from the backup.
@@ -224,7 +241,8 @@ fn obstacle(name: &str, restored: &Apps, apps: &BTreeMap<String, &App>) -> Optio
 async fn all_ready(context: &Context, restored: &Apps, timeout: Duration) -> Result<()> {
     let start = Instant::now();
     loop {
-        let apps: Vec<App> = context.endpoint.get(&routes::apps()).await?;
+        let mut apps: Vec<App> = context.endpoint.get(&routes::apps()).await?;
+        apps.retain(|app| !backup::is_own(&Key::App(&app.namespace, &app.app)));
         let late = start.elapsed() > COUNTED_AFTER;
         let name = |app: &App| format!("{}/{}", app.namespace, app.app);
         let by_name = apps.iter().map(|app| (name(app), app)).collect();

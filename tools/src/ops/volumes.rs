@@ -11,6 +11,7 @@ use super::context::Context;
 use super::failure::missing;
 
 pub mod archive;
+pub mod from_backup;
 pub mod list;
 pub mod lost;
 pub mod named;

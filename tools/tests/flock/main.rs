@@ -32,6 +32,7 @@ mod network;
 mod operators;
 mod parity;
 mod registry;
+mod scheduled_backups;
 mod scheduling;
 mod sessions;
 mod several;

@@ -55,6 +55,8 @@ const PROGRAMS: &[(&str, &str)] = &[
     ("dropbear", "dropbear-bin"),
     ("sudo", "sudo"),
     ("ssh", "openssh-client"),
+    // An SFTP repository for backups.
+    ("/usr/lib/openssh/sftp-server", "openssh-sftp-server"),
     // The tutorial's database.
     ("/usr/lib/postgresql", "postgresql"),
     ("/usr/include/seccomp.h", "libseccomp-dev"),
@@ -171,7 +173,21 @@ fn clippy() -> Result<()> {
     Ok(())
 }
 
+/// Installs restic and an S3 server for the tests of backups. Debian's restic is too old.
+fn install_backup_programs() -> Result<()> {
+    let prefix = run::root().join("target/backup-programs");
+    if ["restic", "weed"].iter().all(|program| prefix.join("bin").join(program).exists()) {
+        return Ok(());
+    }
+    ensure!(run::is_there("micromamba"), "install micromamba: it fetches restic and SeaweedFS");
+    println!("installing restic and SeaweedFS in {}", prefix.display());
+    let mut install = Command::new("micromamba");
+    install.args(["create", "--yes", "--quiet", "-c", "conda-forge", "restic=0.18", "seaweedfs=4"]);
+    run::check(install.arg("-p").arg(prefix))
+}
+
 fn unit() -> Result<()> {
+    install_backup_programs()?;
     run::build_tests()?;
     let mut nextest = nextest::command(&["run", "--workspace"])?;
     // A skipped test fails, except for the reasons that `initd/skip` lists.

@@ -37,6 +37,7 @@ const SOURCES: [&str; 13] = [
     include_str!("../types/images.rs"),
     include_str!("../types/volumes.rs"),
     include_str!("../types/named_volumes.rs"),
+    include_str!("../types/backups.rs"),
     include_str!("../types/nodes.rs"),
     include_str!("../types/network.rs"),
     include_str!("../types/sites.rs"),

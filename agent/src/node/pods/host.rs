@@ -37,6 +37,7 @@ impl PodHost {
         let class = config.capacity.disk_class.clone().map(Demand::DiskClass);
         features.extend(class.map(|class| (class.feature(), 1)));
         features.extend(sched::spec::built_in_features());
+        features.insert(records::backup::FEATURE.into(), 1);
         Self { cgroup, grants: Arc::new(grants), devices: Inventory::default(), features, layering }
     }
 

@@ -380,7 +380,7 @@ impl LocalPod {
     }
 
     /// Whether at least one main container runs and all other main ones have completed.
-    pub(super) fn mains_run(&self) -> bool {
+    pub(in crate::node) fn mains_run(&self) -> bool {
         let mains = self.checkpoint.containers.iter().filter(|c| self.checkpoint.is_main(c));
         let completed = |info: &ContainerInfo| {
             info.state == "done" && info.exit.is_some_and(|exit| exit.success())

@@ -241,6 +241,18 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
                 if rng.random() { Ok((copied, event)) } else { Err(TransferError::Cancelled) };
             rig.command(EndCopy { owner, volume: "data".into(), result });
         }
+        "BeginBackup" => {
+            if rig.command(BeginBackup { owner: owner.clone() }).is_ok() {
+                rig.command(UnlockFiles { owner, new: None });
+            }
+        }
+        "SetBackupTask" => {
+            assert!(rig.command(SetBackupTask { binds: rng.random::<bool>().then(Vec::new) }));
+        }
+        "WriteBackupStatus" => {
+            let key = records::backup::status_key("n1", app);
+            rig.command(WriteBackupStatus { key, status: Some(Default::default()) });
+        }
         "ForecastFailover" => drop(rig.command(ForecastFailover {})),
         "PlanRebalance" => drop(rig.command(PlanRebalance {})),
         "MovePod" => drop(rig.command(MovePod { claim, to })),

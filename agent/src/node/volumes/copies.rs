@@ -32,6 +32,19 @@ pub(crate) struct Writers {
     pub(crate) cgroups: Option<Vec<PathBuf>>,
 }
 
+impl Writers {
+    /// `None` if no pod can write to the volumes.
+    pub(crate) fn of(owner: &Owner, cluster: &Cluster, pods: &LocalPods) -> Option<Self> {
+        let writing =
+            users(owner, pods).filter(|(_, p)| !only_reads(p.record(), owner, &cluster.sched));
+        let writing: Vec<_> = writing.collect();
+        // A pod has no cgroup before its shim runs.
+        let started = writing.iter().filter(|(_, pod)| pod.has_shim());
+        let cgroups = started.map(|(claim, _)| pods.host.pod_cgroup(claim)).collect();
+        (!writing.is_empty()).then_some(Self { cgroups })
+    }
+}
+
 impl Volumes {
     /// Queues a copy of one or all volumes to another node or to a granted host directory.
     pub(in crate::node) fn order_copy(
@@ -90,18 +103,13 @@ impl Volumes {
     ) -> Result<CopyTarget, Error> {
         let gone = || SlotError::Gone { owner: owner.clone() };
         let epoch = self.files.get(&owner.hash()).ok_or_else(gone)?.epoch;
-        let writing =
-            users(owner, pods).filter(|(_, p)| !only_reads(p.record(), owner, &cluster.sched));
-        let writing: Vec<_> = writing.collect();
-        if writing.is_empty() {
+        let writers = Writers::of(owner, cluster, pods);
+        if writers.is_none() {
             // The files are read in place, so a job that starts meanwhile must not change them.
             self.slots().freeze_for_copy(owner);
             out.republish();
         }
-        // A pod has no cgroup before its shim runs.
-        let started = writing.iter().filter(|(_, pod)| pod.has_shim());
-        let cgroups = started.map(|(claim, _)| pods.host.pod_cgroup(claim)).collect();
-        Ok(CopyTarget { api, epoch, writers: (!writing.is_empty()).then_some(Writers { cgroups }) })
+        Ok(CopyTarget { api, epoch, writers })
     }
 
     /// Records a copy's result. A failure stays as a note on the pods until a copy succeeds.

@@ -91,7 +91,7 @@ fn stage(
 }
 
 /// Deletes superseded copies without files, which would only clutter `quelea volume ls`.
-fn discard_empty(state: &Path, places: &Places, name: &str) -> io::Result<()> {
+pub(super) fn discard_empty(state: &Path, places: &Places, name: &str) -> io::Result<()> {
     for (dir, mark) in places.all_retained(&Real) {
         let is_empty = fs::read_dir(dir.join(name)).is_ok_and(|mut all| all.next().is_none());
         if is_empty && matches!(mark.state, State::Superseded { .. }) {

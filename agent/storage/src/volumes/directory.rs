@@ -155,10 +155,21 @@ pub(super) fn copy(from: &Path, volume: Option<&str>, to: &Path) -> io::Result<u
 
 /// Copies a directory locally by piping a sender into a receiver.
 pub(super) fn copy_by(mut sender: Sender, from: &Path, to: &Path) -> io::Result<u64> {
+    pipe_pass(&mut sender, from, to, true)
+}
+
+/// One pass of such a copy; see [`Sender::pass`].
+pub(super) fn pipe_pass(
+    sender: &mut Sender,
+    from: &Path,
+    to: &Path,
+    quiescent: bool,
+) -> io::Result<u64> {
     let (reader, mut writer) = io::pipe()?;
     std::thread::scope(|scope| {
-        let sent = scope
-            .spawn(move || sender.pass(from, true, &mut |piece: Vec<u8>| writer.write_all(&piece)));
+        let sent = scope.spawn(move || {
+            sender.pass(from, quiescent, &mut |piece: Vec<u8>| writer.write_all(&piece))
+        });
         let received = receive(to, BufReader::new(reader));
         let sent = sent.join().map_err(|_| {
             io::Error::other(

@@ -50,6 +50,8 @@ pub struct Sender {
     since: Option<SystemTime>,
     /// Send no file contents.
     metadata_only: bool,
+    /// No pass follows the next one, which therefore needs no sync.
+    is_ending: bool,
     image: Option<ImageDir>,
 }
 
@@ -102,6 +104,13 @@ impl Sender {
         Self { image: Some(image), ..Self::default() }
     }
 
+    /// Declares the next pass the last. `is_in_memory`: the files are on a tmpfs, where no sync
+    /// cleans pages, so that writes through mmap leave no trace and every file has to be read.
+    pub(super) fn prepare_last_pass(&mut self, is_in_memory: bool) {
+        self.is_ending = true;
+        self.since = self.since.filter(|_| !is_in_memory);
+    }
+
     /// Sends what has changed below `dir` since the last pass. `quiescent`: no program is writing
     /// there.
     ///
@@ -115,7 +124,7 @@ impl Sender {
     ) -> io::Result<PassSummary> {
         let root = rustix::fs::open(dir, DIRECTORY, Mode::empty())?;
         let began = SystemTime::now();
-        if !self.metadata_only && self.image.is_none() {
+        if !self.metadata_only && !self.is_ending && self.image.is_none() {
             rustix::fs::syncfs(&root)?;
         }
         let mut pass = Pass {

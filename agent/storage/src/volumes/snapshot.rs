@@ -1,6 +1,8 @@
 //! Crash-consistent snapshots of volumes in use: the pods that write there are frozen while the
-//! files are reflinked (`FICLONE`). This needs btrfs, XFS or the like. Other file systems get no
-//! snapshot, since a copy of changing files would be inconsistent.
+//! files are reflinked (`FICLONE`). This needs btrfs, XFS or the like. On other file systems a
+//! [`Draft`] makes one by copying.
+
+mod copy;
 
 use std::fs;
 use std::io;
@@ -10,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use containers::cgroup;
 
+pub use self::copy::{Draft, SnapshotError};
 use super::DIR;
 use super::receive::share;
 use super::send::Sender;
@@ -17,6 +20,9 @@ use super::send::Sender;
 /// Below the directory of all volumes.
 const SNAPSHOTS: &str = ".snapshots";
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Two volumes can have a pod in common, which the first snapshot to end would resume.
+static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
 /// A snapshot; it is deleted when dropped.
 #[derive(Debug)]
@@ -72,16 +78,11 @@ impl Snapshot {
     /// # Errors
     /// The file system has no reflinks, or a pod does not freeze.
     pub fn take(state: &Path, home: &Path, cgroups: &[PathBuf]) -> io::Result<Self> {
-        // Two volumes can have a pod in common, which the first snapshot to end would resume.
-        static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
         let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
         let all = state.join(DIR).join(SNAPSHOTS);
         fs::create_dir_all(&all)?;
         can_share(&all)?;
-        let free = (0..).map(|n: u32| all.join(n.to_string())).find(|dir| !dir.exists());
-        let dir = free.unwrap_or_default();
-        fs::create_dir(&dir)?;
-        let mut snapshot = Self { dir, pause: Duration::ZERO };
+        let mut snapshot = Self::empty(state)?;
         // Sync before freezing, to keep the pause short.
         let root = fs::File::open(home)?;
         rustix::fs::syncfs(&root)?;
@@ -97,6 +98,15 @@ impl Snapshot {
         drop(frozen);
         snapshot.pause = began.elapsed();
         Ok(snapshot)
+    }
+
+    /// The caller holds [`ONE_AT_A_TIME`].
+    fn empty(state: &Path) -> io::Result<Self> {
+        let all = state.join(DIR).join(SNAPSHOTS);
+        let free = (0..).map(|n: u32| all.join(n.to_string())).find(|dir| !dir.exists());
+        let dir = free.unwrap_or_default();
+        fs::create_dir(&dir)?;
+        Ok(Self { dir, pause: Duration::ZERO })
     }
 
     pub fn dir(&self) -> &Path {

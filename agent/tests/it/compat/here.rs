@@ -70,6 +70,7 @@ impl Bed {
             ..ClaimRecord::default()
         };
         let plan = Plan {
+            task_binds: Vec::new(),
             claim: Claim { id: id.clone(), spec: Arc::new(spec), record },
             dir: self.dir.join("pods").join(&id),
             addr: PodAddr { ip4: [10, 9, 9, 9].into(), ip6: "fd00::9".parse().expect("address") },

@@ -1,14 +1,25 @@
 //! `quelea backup`.
 
+mod scheduled;
+
 use std::path::Path;
 
 use anyhow::{Result, bail};
 
+use crate::cli;
 use crate::ops::backup;
 use crate::ops::context::Context;
 use crate::output::{self, Format};
 
-pub(crate) async fn backup(context: &Context, format: Format, dir: &Path) -> Result<()> {
+pub(crate) async fn run(context: &Context, format: Format, args: &cli::Backup) -> Result<()> {
+    match (&args.action, &args.dir) {
+        (Some(action), None) => scheduled::run(context, format, action).await,
+        (None, Some(dir)) => backup(context, format, dir).await,
+        _ => bail!("give either a directory or a subcommand; see `quelea backup --help`"),
+    }
+}
+
+async fn backup(context: &Context, format: Format, dir: &Path) -> Result<()> {
     let summary = backup::backup(context, dir).await?;
     match format {
         Format::Json => output::json(&summary)?,
@@ -26,7 +37,7 @@ pub(crate) async fn backup(context: &Context, format: Format, dir: &Path) -> Res
     if summary.volumes > 0 {
         context.note(format!(
             "the backup has the settings of {} named volumes, but not their files; save those with \
-             `quelea volume export` or `quelea volume copy`",
+             `quelea backup enable` or `quelea volume export`",
             summary.volumes
         ));
     }

@@ -19,7 +19,7 @@ use crate::ops::specs::{Input, Source};
 use crate::ops::values;
 
 /// Builds a submission from a spec, resolving its images, secrets and time zone.
-pub(super) async fn resolve(
+pub(in crate::ops) async fn resolve(
     context: &Context,
     args: &Input,
     source: &Source,

@@ -66,7 +66,7 @@ pub(super) async fn restore(
 }
 
 /// The apps that mount a volume, as `NAMESPACE/APP`.
-fn users(submissions: &[Submission], owner: &Owner) -> Vec<String> {
+pub(super) fn users(submissions: &[Submission], owner: &Owner) -> Vec<String> {
     let specs = submissions.iter().filter_map(|submission| submission.spec().ok());
     let users = specs.filter(|spec| spec.named_volumes().any(|(own, _)| own == *owner));
     users.map(|spec| format!("{}/{}", spec.namespace, spec.app)).collect()

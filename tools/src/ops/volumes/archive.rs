@@ -121,7 +121,7 @@ pub async fn import(
 }
 
 /// An app that waits for a missing volume would start on it while it is still empty.
-async fn refuse_waiting_apps(context: &Context, wanted: &Owner) -> Result<()> {
+pub(super) async fn refuse_waiting_apps(context: &Context, wanted: &Owner) -> Result<()> {
     for record in context.records(&format!("s/{}/", wanted.namespace)).await? {
         let submission = record.body.as_deref().and_then(|body| Submission::from_body(body).ok());
         let spec = submission.filter(|app| !app.stopped).and_then(|app| app.spec().ok());
@@ -154,7 +154,7 @@ async fn upload(
 }
 
 /// Deletes a volume that was created for a failed import.
-async fn discard(context: &Context, wanted: &Owner, node: &str) -> Result<()> {
+pub(super) async fn discard(context: &Context, wanted: &Owner, node: &str) -> Result<()> {
     let mut own = on_node(&context.reach(node).await?).await?;
     own.retain(|volume| owner(volume) == *wanted);
     // The answer may have been lost, or another operator may have filled the volume.

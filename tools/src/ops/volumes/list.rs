@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use client::types::{NamedVolume, Volume};
+use client::types::{BackupItem, NamedVolume, Volume};
 use sched::Owner;
 use serde::Serialize;
 
 use super::{all, is_adopted, named, on_live_nodes, order, owner};
+use crate::ops::backup::schedule;
 use crate::ops::context::Context;
 
 /// The [`Volume::state`] of a named volume on a node that does not answer.
@@ -22,6 +23,8 @@ pub struct Row {
     pub volume: Volume,
     /// The apps that mount this copy of a named volume, as `[NAMESPACE/]APP`.
     pub apps: Vec<String>,
+    /// The state of its scheduled backups, if this is the current copy and there are any.
+    pub backup: Option<BackupItem>,
 }
 
 /// A named volume with all its copies.
@@ -40,7 +43,14 @@ pub struct Detail {
 pub async fn rows(context: &Context) -> Result<(Vec<Row>, Vec<String>)> {
     let volumes = named::list(context).await?;
     let (found, unreachable) = all(context).await?;
-    Ok((join(&volumes, found), unreachable))
+    let mut rows = join(&volumes, found);
+    // An older node has no backups.
+    let backups = schedule::overview(context).await.unwrap_or_default().items;
+    for Row { volume, backup, .. } in rows.iter_mut().filter(|row| row.volume.kept.is_none()) {
+        let item = records::backup::item_of(&owner(volume));
+        *backup = backups.iter().find(|own| own.item == item && own.node == volume.node).cloned();
+    }
+    Ok((rows, unreachable))
 }
 
 /// Returns one named volume.
@@ -67,7 +77,11 @@ fn join(volumes: &[NamedVolume], mut found: Vec<Volume>) -> Vec<Row> {
             volume.kept.is_none() && named.node.as_ref().is_none_or(|node| *node == volume.node)
         };
         let named = by_owner.get(&owner(&volume)).filter(is_current);
-        Row { apps: named.map(|named| named::apps_of(named)).unwrap_or_default(), volume }
+        Row {
+            apps: named.map(|named| named::apps_of(named)).unwrap_or_default(),
+            volume,
+            backup: None,
+        }
     };
     found.into_iter().map(row).collect()
 }

@@ -1,7 +1,7 @@
 //! `quelea volume ls` and `inspect`.
 
 use anyhow::Result;
-use client::types::{NamedVolume, Volume, VolumeUser};
+use client::types::{BackupItem, NamedVolume, Volume, VolumeUser};
 use sched::spec::units::{show_duration, show_size};
 
 use crate::ops::context::Context;
@@ -20,6 +20,7 @@ const COLUMNS: &[Column<Row>] = &[
     column("KEPT", |row| row.volume.kept.clone().unwrap_or_default()),
     column("COPIED", |row| copied(&row.volume)),
     column("APPS", |row| row.apps.join(" ")),
+    column("BACKUP", |row| row.backup.as_ref().map(backup).unwrap_or_default()),
     wide("PATH", |row| row.volume.path.clone()),
     column("NOTE", |row| note(&row.volume)),
 ];
@@ -57,6 +58,15 @@ fn written(volume: &Volume) -> String {
 fn copied(volume: &Volume) -> String {
     let oldest = volume.copied.values().min_by_key(|copied| copied.at_ms);
     oldest.map_or(String::new(), |copied| format!("{} ago, {}", age(copied.at_ms), copied.to))
+}
+
+/// The age of the last good backup, and the state unless that is fine.
+fn backup(BackupItem { good_ms, state, .. }: &BackupItem) -> String {
+    match (good_ms, state.as_str()) {
+        (0, _) => state.clone(),
+        (_, "ok") => format!("{} ago", age(*good_ms)),
+        _ => format!("{} ago, {state}", age(*good_ms)),
+    }
 }
 
 fn note(volume: &Volume) -> String {

@@ -1,0 +1,156 @@
+//! The state of backups, their repository, and restores from it.
+
+use std::io::{self, Read as _};
+
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::{Path, Query, State};
+use axum::response::Json;
+use client::ErrorCode;
+use client::types::{BackupObstacle, BackupSnapshot, Backups, RepositoryContent};
+use client::types::{RestoreBackup, VolumeEpoch};
+use events::Event;
+use identity::tls::Caller;
+use records::backup::{self, item_of, owner_of};
+use records::{Grants, Verb};
+use serde::Deserialize;
+use tokio::sync::mpsc;
+
+use super::access::check_grant;
+use super::body::{PIECES_MAX, json_body, streamed};
+use super::files::{Slot, owner};
+use super::volumes::lock::{blocking, detached, replace};
+use crate::backups::restic::{Repository, Restic};
+use crate::backups::{BackupError, restore, volume};
+use crate::error::{Answer, ApiError};
+use crate::node::backups;
+use crate::state::ServerState;
+
+const CHUNK_BYTES: usize = 128 * 1024;
+
+fn may_read(grants: &Grants, item: &str) -> bool {
+    grants.reads(owner_of(item).as_ref().map(|owner| owner.namespace.as_str()))
+}
+
+pub(super) async fn list(
+    State(shared): State<ServerState>,
+    Extension(grants): Extension<Grants>,
+) -> Answer<Backups> {
+    let mut overview = shared.core.read(backups::overview).await?;
+    overview.items.retain(|item| may_read(&grants, &item.item));
+    Ok(Json(overview))
+}
+
+pub(super) async fn obstacles(
+    State(shared): State<ServerState>,
+    Extension(grants): Extension<Grants>,
+) -> Answer<Vec<BackupObstacle>> {
+    let mut obstacles = volume::obstacles(&shared).await?;
+    obstacles.retain(|obstacle| may_read(&grants, &obstacle.item));
+    Ok(Json(obstacles))
+}
+
+#[derive(Deserialize)]
+pub(super) struct Inspection {
+    #[serde(default)]
+    create: bool,
+}
+
+pub(super) async fn inspect(
+    State(shared): State<ServerState>,
+    Query(Inspection { create }): Query<Inspection>,
+    body: Body,
+) -> Answer<RepositoryContent> {
+    let repository = Repository(json_body(body).await?);
+    if let Some(nodes) = shared.core.read(backups::unsupported_nodes).await? {
+        return Err(crate::node::Error::BackupsUnsupported { nodes }.into());
+    }
+    let inspected = async move { Ok(Restic::inspect(&shared, &repository, create).await?) };
+    detached(inspected).await.map(Json)
+}
+
+/// The caller brings the repository's password, and so learns nothing that it could not read itself.
+pub(super) async fn download(
+    State(shared): State<ServerState>,
+    Path((snapshot, part)): Path<(String, String)>,
+    body: Body,
+) -> Result<Body, ApiError> {
+    let repository = Repository(json_body(body).await?);
+    let path = match part.as_str() {
+        "state" => backup::STATE_FILE,
+        "images" => backup::IMAGES_DIR,
+        _ => {
+            let message = format!("invalid part {part:?} of a backup: expected state or images");
+            return Err(ApiError(ErrorCode::InvalidRequest, message));
+        }
+    };
+    let (mut reader, writer) = io::pipe().map_err(|e| ApiError::new(ErrorCode::Internal, e))?;
+    let (give, pieces) = mpsc::channel(PIECES_MAX);
+    tokio::spawn(async move {
+        let sender = give.clone();
+        // If the client goes away, the pipe closes and restic ends.
+        let forward = blocking(move || {
+            let mut chunk = vec![0; CHUNK_BYTES];
+            while let Ok(len @ 1..) = reader.read(&mut chunk) {
+                if sender.blocking_send(Ok(chunk[..len].to_vec().into())).is_err() {
+                    break;
+                }
+            }
+        });
+        let dump = async {
+            let restic = Restic::open(&shared, &repository, Vec::new()).await?;
+            restic.dump(&snapshot, path, writer.into()).await
+        };
+        if let (_, Err::<(), BackupError>(error)) = tokio::join!(forward, dump) {
+            tracing::warn!(%error, "the download of a backup was aborted");
+            // The client must not mistake the part that it has for the whole.
+            let _ = give.send(Err(io::Error::other(error.to_string()))).await;
+        }
+    });
+    Ok(streamed(pieces))
+}
+
+pub(super) async fn snapshots(
+    State(shared): State<ServerState>,
+    slot: Slot,
+) -> Answer<Vec<BackupSnapshot>> {
+    let item = item_of(&owner(slot)?);
+    detached(async move { Ok(restore::snapshots(&shared, &item).await?.1) }).await.map(Json)
+}
+
+pub(super) async fn flock_snapshots(
+    State(shared): State<ServerState>,
+) -> Answer<Vec<BackupSnapshot>> {
+    detached(async move { Ok(restore::snapshots(&shared, backup::FLOCK).await?.1) }).await.map(Json)
+}
+
+pub(super) async fn restore(
+    State(shared): State<ServerState>,
+    Extension(caller): Extension<Caller>,
+    Extension(grants): Extension<Grants>,
+    slot: Slot,
+    body: Body,
+) -> Answer<VolumeEpoch> {
+    let (wanted, owner) = (json_body::<RestoreBackup>(body).await?, owner(slot)?);
+    let source = owner_of(&wanted.item).ok_or_else(|| {
+        let message = format!("{:?} is not NAMESPACE/VOLUME or NAMESPACE/APP.SLOT", wanted.item);
+        ApiError(ErrorCode::InvalidRequest, message)
+    })?;
+    if let Caller::Operator(peer) = caller {
+        check_grant(&grants, &peer.name, Verb::Deploy, Some(&source.namespace))?;
+    }
+    let restored = detached(async move {
+        let shared = ServerState { core: shared.core.patient(), ..shared };
+        let (volume, snapshot) = (owner.to_string(), wanted.snapshot.clone());
+        let report = ("being restored", Event::VolumeRestoredFromBackup { volume, snapshot });
+        let (shared, owner, wanted) = (&shared, &owner, &wanted);
+        let work = |epoch| async move {
+            restore::restore(shared, owner, wanted, epoch).await.map_err(|error| {
+                let (ApiError(code, cause), node) = (error.into(), &shared.name);
+                ApiError(code, format!("node {node} cannot restore {}: {cause}", owner.subject()))
+            })
+        };
+        replace(shared, owner, report, work).await
+    });
+    Ok(Json(VolumeEpoch { epoch: restored.await? }))
+}

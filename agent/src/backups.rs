@@ -1,0 +1,147 @@
+//! Scheduled backups with restic, which runs in a pod. See ADR 026.
+//!
+//! [`schedule`] decides what is due. A node backs up the [`volume`]s that it holds; one node also
+//! backs up the [`flock`]'s state and applies the retention. Each reports in status records.
+
+mod error;
+mod flock;
+mod pod;
+pub(crate) mod restic;
+pub(crate) mod restore;
+mod retries;
+pub(crate) mod schedule;
+pub(crate) mod volume;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use events::Event;
+use records::backup::{self, BackupSettings, BackupStatus};
+use setup::host;
+
+pub(crate) use self::error::BackupError;
+pub(crate) use self::pod::Turns;
+use self::restic::{Repository, Restic, Summary};
+use crate::error::ApiError;
+use crate::node::backups::{self, Backups, Item};
+use crate::node::command::{Report, WriteBackupStatus};
+use crate::node::{Cluster, Volumes};
+use crate::state::ServerState;
+
+/// The interval at which the schedule is checked while backups are enabled.
+const TICK: Duration = Duration::from_secs(10);
+/// The schedule reacts to changed records at most this often.
+const REACTION: Duration = Duration::from_millis(200);
+/// How much of an error a status record holds.
+const ERROR_BYTES_MAX: usize = 1024;
+
+/// Restic's cache of indexes and directory listings, which are encrypted.
+fn cache_dir(state: &Path) -> PathBuf {
+    state.join("backup-cache")
+}
+
+/// Makes the backups that are due, one at a time. It sleeps while they are not enabled.
+pub(crate) async fn run(shared: &ServerState) -> Result<(), ApiError> {
+    let changed = shared.core.read(|backups: &Backups| backups.changed.clone()).await?;
+    loop {
+        let (settings, due, outdated) = shared.core.read(next).await?;
+        for key in outdated {
+            shared.core.command(WriteBackupStatus { key, status: None }).await?;
+        }
+        match due {
+            Some(item) => attempt(shared, &settings, item).await?,
+            None if settings.enabled => {
+                tokio::time::sleep(REACTION).await;
+                let _ = tokio::time::timeout(TICK, changed.notified()).await;
+            }
+            None => {
+                let cache = cache_dir(&shared.state);
+                if cache.exists() {
+                    let turn = shared.backups.wait().await;
+                    // What remains is removed the next time.
+                    let _ = blocking(move || std::fs::remove_dir_all(cache)).await;
+                    drop(turn);
+                }
+                changed.notified().await;
+            }
+        }
+    }
+}
+
+/// The settings, the item that this node takes up next, and its outdated status records.
+fn next(cluster: &Cluster, volumes: &Volumes) -> (BackupSettings, Option<Item>, Vec<String>) {
+    let settings = backups::settings(cluster);
+    if !settings.enabled {
+        return (settings, None, Vec::new());
+    }
+    let mut items = backups::items(cluster, volumes);
+    let outdated = backups::outdated_statuses(cluster, &items);
+    let (is_live, now_ms) = (|node: &str| cluster.is_live(node), cluster.clock.wall_ms());
+    let due = schedule::next(&settings, &items, cluster.name(), is_live, now_ms);
+    let due = due.filter(|_| cluster.has_joined()).map(|index| items.swap_remove(index));
+    (settings, due, outdated)
+}
+
+/// Backs up one item, and records the result.
+async fn attempt(
+    shared: &ServerState,
+    settings: &BackupSettings,
+    Item { name: item, status, .. }: Item,
+) -> Result<(), ApiError> {
+    let (key, began_ms) = (backup::status_key(&shared.name, &item), host::wall_ms());
+    let write = |status: &BackupStatus| {
+        shared.core.command(WriteBackupStatus { key: key.clone(), status: Some(status.clone()) })
+    };
+    let repository_id = settings.repository_id.clone();
+    let mut status = BackupStatus { item: item.clone(), repository_id, ..status };
+    (status.running, status.attempt_ms) = (true, began_ms);
+    write(&status).await?;
+    let result = back_up(shared, settings, &item).await;
+    (status.running, status.request) = (false, settings.request);
+    let event = match result {
+        Ok((Summary { snapshot_id, data_added_packed: bytes }, method)) => {
+            (status.good_ms, status.snapshot) = (began_ms, snapshot_id);
+            (status.method, status.added_bytes) = (method.to_owned(), bytes);
+            status.error.clear();
+            (item != backup::RETENTION).then_some(Event::BackupCompleted { item, bytes })
+        }
+        Err(error) => {
+            let mut error = error.to_string();
+            error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
+            (status.attempt_ms, status.error) = (host::wall_ms(), error.clone());
+            Some(Event::BackupFailed { item, error })
+        }
+    };
+    write(&status).await?;
+    match event {
+        Some(event) => shared.core.command(Report { about: "backup", event }).await,
+        None => Ok(()),
+    }
+}
+
+/// Returns restic's summary, and how a volume was made consistent.
+async fn back_up(
+    shared: &ServerState,
+    settings: &BackupSettings,
+    item: &str,
+) -> Result<(Summary, &'static str), BackupError> {
+    let repository = Repository::of_flock(shared, settings).await?;
+    // No dump or snapshot is made, and no pod is held up, for a repository that is out of reach.
+    let restic = Restic::open(shared, &repository, Vec::new()).await?;
+    restic.check_identity(&settings.repository_id).await?;
+    if item == backup::RETENTION {
+        return restic.apply_retention(&settings.keep).await.map(|()| (Summary::default(), ""));
+    }
+    drop(restic);
+    match backup::owner_of(item) {
+        Some(owner) => volume::back_up(shared, settings, &repository, &owner).await,
+        None => Ok((flock::back_up(shared, settings, &repository).await?, "")),
+    }
+}
+
+/// Runs disk work on a thread that may block.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, BackupError> {
+    Ok(tokio::task::spawn_blocking(work).await.map_err(ApiError::interrupted)?)
+}

@@ -1,0 +1,464 @@
+//! Runs restic's commands in the pod. Credentials reach it in the environment of each command, so
+//! they are on no disk and in no spec.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Seek as _};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use client::types::{BackupSnapshot, RepositoryAccess, RepositoryContent};
+use containers::beneath;
+use containers::pod::Bind;
+use records::Key;
+use records::backup::{self, BackupSettings};
+use sched::spec::Demand;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use super::pod::{Pod, bind};
+use super::retries::{self, Messages};
+use super::{BackupError, blocking, cache_dir};
+use crate::calls::Core;
+use crate::moves::tempfile;
+use crate::node::command::{Exec, ExecKill};
+use crate::node::{Cluster, ExecEvent, ExecRequest, ExecSession, LocalPods};
+use crate::state::ServerState;
+
+/// The deadline for opening a repository, which shows whether its storage answers.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
+/// The deadline for listing snapshots.
+const LIST_TIMEOUT: Duration = Duration::from_secs(600);
+/// The deadline for moving data. Restic itself gives up on a request that stalls for 5 minutes.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(48 * 3600);
+/// How long a command waits for the lock of another one.
+const LOCK_WAIT: &str = "--retry-lock=10m";
+/// How much later than the settings their secrets may arrive.
+const GOSSIP_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_millis(250);
+/// The most output of one command that is parsed: about 60,000 snapshots.
+const OUTPUT_BYTES_MAX: u64 = 64 << 20;
+/// Longer lines of standard error are cut.
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// Where the pod sees a repository in a host directory, and the cache.
+const REPOSITORY_DIR: &str = "/repository";
+const CACHE_DIR: &str = "/cache";
+
+/// Writes the credentials that must be files into the pod's memory, and becomes restic.
+const WRAPPER: &str = r#"umask 077; own=/tmp/$$
+if [ -n "$SSH_KEY" ]; then
+  printf '%s\n' "$SSH_KEY" >$own.key; printf '%s\n' "$KNOWN_HOSTS" >$own.hosts
+  ssh="-i $own.key -o UserKnownHostsFile=$own.hosts -o StrictHostKeyChecking=yes -o BatchMode=yes"
+  set -- -o "sftp.args=$ssh -o ConnectTimeout=15 -o ServerAliveInterval=15" "$@"
+fi
+if [ -n "$CA_CERT" ]; then printf '%s\n' "$CA_CERT" >$own.pem; set -- --cacert $own.pem "$@"; fi
+exec restic "$@""#;
+
+/// Exit codes of restic 0.17 and later.
+const INCOMPLETE: i32 = 3;
+const NO_REPOSITORY: i32 = 10;
+const LOCKED: i32 = 11;
+const WRONG_PASSWORD: i32 = 12;
+
+/// A repository's address and credentials.
+pub(crate) struct Repository(pub(crate) RepositoryAccess);
+
+impl Repository {
+    /// The repository of the settings, with the secrets that they name.
+    pub(crate) async fn of_flock(
+        shared: &ServerState,
+        settings: &BackupSettings,
+    ) -> Result<Self, BackupError> {
+        if settings.repository.is_empty() {
+            return Err(BackupError::NotConfigured);
+        }
+        let (began, mut credentials) = (Instant::now(), BTreeMap::new());
+        for (name, &rev) in &settings.credentials {
+            let (record, pages, holders) = loop {
+                let key = Key::Sealed(backup::NAMESPACE, name).to_string();
+                let read = move |cluster: &Cluster| {
+                    let record = cluster.gossip().get(&key).filter(|record| record.rev >= rev)?;
+                    let record = cluster.assemble(&record)?;
+                    Some((record, cluster.key_pages(&key), cluster.nearest_peers()))
+                };
+                match shared.core.read(read).await? {
+                    Some(found) => break found,
+                    None if began.elapsed() < GOSSIP_TIMEOUT => tokio::time::sleep(POLL).await,
+                    None => {
+                        let (name, node) = (name.clone(), shared.name.to_string());
+                        return Err(BackupError::CredentialMissing { name, node });
+                    }
+                }
+            };
+            let opener = shared.opener.clone();
+            let value = blocking(move || opener.open_record(&record, &pages, &holders)).await??;
+            credentials.insert(name.clone(), String::from_utf8_lossy(&value).into_owned());
+        }
+        Ok(Self(RepositoryAccess { repository: settings.repository.clone(), credentials }))
+    }
+
+    fn is_directory(&self) -> bool {
+        self.0.repository.starts_with('/')
+    }
+
+    fn environment(&self) -> Vec<(String, String)> {
+        let address = if self.is_directory() { REPOSITORY_DIR } else { &self.0.repository };
+        let given = backup::CREDENTIALS.iter().filter_map(|(name, variable)| {
+            Some((*variable, self.0.credentials.get(*name)?.as_str()))
+        });
+        let fixed =
+            [("RESTIC_REPOSITORY", address), ("RESTIC_CACHE_DIR", CACHE_DIR), ("TZ", "UTC")];
+        given.chain(fixed).map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    }
+
+    /// The mount of a repository in a host directory. `create` makes a missing directory.
+    async fn mount(&self, shared: &ServerState, create: bool) -> Result<Bind, BackupError> {
+        let (node, path) = (shared.name.to_string(), self.0.repository.clone());
+        let features = shared.core.read(|pods: &LocalPods| pods.host.features().clone()).await?;
+        let needed = Demand::HostPath(path.clone());
+        if !needed.met(&features) {
+            return Err(BackupError::NotGranted { node, path, fix: needed.fix().to_string() });
+        }
+        let (granted, dir) = (pods::grants::directories(&features), path.clone());
+        let open = if create { beneath::make } else { beneath::open };
+        // The directory may be a network mount whose server is gone.
+        let opened = blocking(move || open(dir.as_ref(), &granted).map(drop));
+        let failed = |detail: String| {
+            let advice = "check that the directory is mounted on every node";
+            BackupError::Storage { repository: path.clone(), detail, advice }
+        };
+        let opened = tokio::time::timeout(OPEN_TIMEOUT, opened).await;
+        let opened = opened.map_err(|_| failed(format!("it does not answer on node {node}")))??;
+        opened.map_err(|error| failed(format!("node {node}: {error}")))?;
+        Ok(bind(path.into(), REPOSITORY_DIR.into(), false))
+    }
+}
+
+/// The last line of `restic backup --json`.
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct Summary {
+    pub(super) snapshot_id: String,
+    pub(super) data_added_packed: u64,
+}
+
+/// An entry of `restic snapshots --json`.
+#[derive(Deserialize)]
+struct Snapshot {
+    id: String,
+    time: String,
+    hostname: String,
+    paths: Vec<String>,
+    #[serde(default)]
+    tags: Vec<String>,
+    #[serde(default)]
+    summary: serde_json::Value,
+}
+
+impl From<Snapshot> for BackupSnapshot {
+    fn from(Snapshot { id, time, hostname, paths, tags, summary }: Snapshot) -> Self {
+        let tag = |prefix| tags.iter().find_map(|tag| tag.strip_prefix(prefix)).unwrap_or_default();
+        let volume = |path: &String| {
+            let name = path.strip_prefix(backup::VOLUMES_DIR)?.strip_prefix('/')?;
+            // It becomes a path on this node.
+            identity::name_is_valid(name).then(|| name.to_owned())
+        };
+        Self {
+            id,
+            item: hostname,
+            time: format!("{}Z", time.split(['.', 'Z']).next().unwrap_or_default()),
+            volumes: paths.iter().filter_map(volume).collect(),
+            bytes: summary["total_bytes_processed"].as_u64().unwrap_or(0),
+            method: tag(backup::METHOD_TAG).to_owned(),
+            lineage: tag(backup::LINEAGE_TAG).to_owned(),
+        }
+    }
+}
+
+/// A repository, and a pod that can reach it.
+pub(crate) struct Restic<'a> {
+    core: Core,
+    node: Arc<str>,
+    repository: &'a Repository,
+    _pod: Arc<Pod>,
+}
+
+impl<'a> Restic<'a> {
+    /// Waits for a pod that has these mounts.
+    pub(crate) async fn open(
+        shared: &ServerState,
+        repository: &'a Repository,
+        mut binds: Vec<Bind>,
+    ) -> Result<Self, BackupError> {
+        let cache = cache_dir(&shared.state);
+        std::fs::create_dir_all(&cache).map_err(BackupError::io("create restic's cache"))?;
+        binds.push(bind(cache, CACHE_DIR.into(), false));
+        if repository.is_directory() {
+            binds.push(repository.mount(shared, false).await?);
+        }
+        let pod = Pod::with(shared, binds).await?;
+        Ok(Self { core: shared.core.patient(), node: shared.name.clone(), repository, _pod: pod })
+    }
+
+    /// Lists a repository. With `create`, a missing one is initialised, and one that exists must
+    /// accept a write.
+    pub(crate) async fn inspect(
+        shared: &ServerState,
+        repository: &'a Repository,
+        create: bool,
+    ) -> Result<RepositoryContent, BackupError> {
+        if create && repository.is_directory() {
+            repository.mount(shared, true).await?;
+        }
+        let restic = Self::open(shared, repository, Vec::new()).await?;
+        let id = match restic.id().await {
+            Err(BackupError::NoRepository { .. }) if create => {
+                let created: Identity = restic.json(&["init", "--json"], OPEN_TIMEOUT).await?;
+                return Ok(RepositoryContent { id: created.id, is_new: true, snapshots: vec![] });
+            }
+            id => id?,
+        };
+        if create {
+            // Its lock is a file in the repository. One that a prune holds proves as much.
+            match restic.json::<Identity>(&["cat", "config"], OPEN_TIMEOUT).await {
+                Ok(_) | Err(BackupError::Locked { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(RepositoryContent { id, is_new: false, snapshots: restic.snapshots(None).await? })
+    }
+
+    async fn id(&self) -> Result<String, BackupError> {
+        let config = self.json::<Identity>(&["cat", "config", "--no-lock"], OPEN_TIMEOUT);
+        Ok(config.await?.id)
+    }
+
+    /// Checks quickly that the repository answers, and is the expected one.
+    pub(crate) async fn check_identity(&self, id: &str) -> Result<(), BackupError> {
+        let other = || BackupError::OtherRepository { repository: self.address() };
+        (self.id().await? == id).then_some(()).ok_or_else(other)
+    }
+
+    /// The snapshots of one item or of all, oldest first.
+    pub(crate) async fn snapshots(
+        &self,
+        item: Option<&str>,
+    ) -> Result<Vec<BackupSnapshot>, BackupError> {
+        let mut args = vec!["snapshots", "--json", "--no-lock", "--tag", backup::TAG];
+        args.extend(item.into_iter().flat_map(|item| ["--host", item]));
+        let mut found: Vec<Snapshot> = self.json(&args, LIST_TIMEOUT).await?;
+        found.sort_by(|a, b| a.time.trim_end_matches('Z').cmp(b.time.trim_end_matches('Z')));
+        Ok(found.into_iter().map(BackupSnapshot::from).collect())
+    }
+
+    /// Makes a snapshot of these paths of the pod.
+    pub(super) async fn back_up(
+        &self,
+        settings: &BackupSettings,
+        (item, method): (&str, &str),
+        paths: &[String],
+    ) -> Result<Summary, BackupError> {
+        let mut tags = format!("{},{}{}", backup::TAG, backup::LINEAGE_TAG, settings.lineage);
+        if !method.is_empty() {
+            tags = format!("{tags},{}{method}", backup::METHOD_TAG);
+        }
+        let mut args = vec!["backup", "--json", "--quiet", "--no-scan", "--cleanup-cache"];
+        args.extend(["--host", item, "--tag", &tags]);
+        args.extend(paths.iter().map(String::as_str));
+        let output = new_file()?;
+        let (code, messages) = self.run_locking(&args, &output).await?;
+        let summary = parse::<Summary>("backup", &output);
+        if let (INCOMPLETE, Ok(summary)) = (code, &summary) {
+            // It must not pass for the latest good one. The error below matters more than this one.
+            let _ = self.run_locking(&["forget", &summary.snapshot_id], &new_file()?).await;
+        }
+        self.check("backup", code, &messages).and(summary)
+    }
+
+    /// Restores the volume of this name, or all, into the pod's directory of volumes.
+    pub(super) async fn restore(&self, id: &str, only: Option<&str>) -> Result<(), BackupError> {
+        let source = format!("{id}:{}", backup::VOLUMES_DIR);
+        let include = only.map(|volume| format!("--include=/{volume}"));
+        // Without a lock it works with a read-only key and on a full disk too. If a prune removes
+        // data meanwhile, the restore fails and can be repeated.
+        let mut args = vec!["restore", &source, "--target", backup::VOLUMES_DIR, "--no-lock"];
+        args.extend(["--quiet", "--sparse", "--exclude-xattr", "security.selinux"]);
+        args.extend(include.as_deref());
+        self.run(&args, new_file()?.into(), TRANSFER_TIMEOUT).await
+    }
+
+    /// Writes a file of a snapshot, or a directory as a tar.
+    pub(crate) async fn dump(&self, id: &str, path: &str, to: OwnedFd) -> Result<(), BackupError> {
+        self.run(&["dump", "--no-lock", "--quiet", "--", id, path], to, TRANSFER_TIMEOUT).await
+    }
+
+    /// Deletes the snapshots that `keep` does not cover, and the data that only they use.
+    pub(super) async fn apply_retention(
+        &self,
+        keep: &BTreeMap<String, u32>,
+    ) -> Result<(), BackupError> {
+        let rules = keep.iter().map(|(unit, count)| format!("--keep-{unit}={count}"));
+        let rules = Vec::from_iter(rules);
+        let mut args =
+            vec!["forget", "--prune", "--quiet", "--group-by=host", "--tag", backup::TAG];
+        args.extend(rules.iter().map(String::as_str));
+        let (code, messages) = self.run_locking(&args, &new_file()?).await?;
+        self.check("forget", code, &messages)
+    }
+
+    /// Writes a file in the pod.
+    pub(super) async fn write_file(&self, path: &str, content: File) -> Result<(), BackupError> {
+        let script = ("umask 077; cat >\"$1\"", &[path][..]);
+        let stdio = [content.into(), new_file()?.into()];
+        let (code, messages) = self.exec(script, stdio, LIST_TIMEOUT).await?;
+        self.check("backup", code, &messages)
+    }
+
+    async fn json<T: DeserializeOwned>(
+        &self,
+        args: &[&str],
+        timeout: Duration,
+    ) -> Result<T, BackupError> {
+        let output = new_file()?;
+        self.run(args, duplicate(&output)?, timeout).await?;
+        parse(args.first().unwrap_or(&""), &output)
+    }
+
+    async fn run(&self, args: &[&str], to: OwnedFd, timeout: Duration) -> Result<(), BackupError> {
+        let (code, messages) =
+            self.exec((WRAPPER, args), [new_file()?.into(), to], timeout).await?;
+        self.check(args.first().unwrap_or(&""), code, &messages)
+    }
+
+    /// Runs a command that locks the repository. A power cut leaves a lock behind, which restic
+    /// removes on request once it is half an hour old.
+    async fn run_locking(
+        &self,
+        args: &[&str],
+        output: &File,
+    ) -> Result<(i32, Messages), BackupError> {
+        let stdio = || Ok::<_, BackupError>([new_file()?.into(), duplicate(output)?]);
+        let first = self.exec((WRAPPER, args), stdio()?, TRANSFER_TIMEOUT).await?;
+        if first.0 != LOCKED {
+            return Ok(first);
+        }
+        self.run(&["unlock"], new_file()?.into(), LIST_TIMEOUT).await?;
+        // A prune that waited would hold up this node's backups, and is tried again anyway.
+        let wait = if args.first() == Some(&"backup") { LOCK_WAIT } else { "--retry-lock=5s" };
+        self.exec((WRAPPER, &[args, &[wait]].concat()), stdio()?, TRANSFER_TIMEOUT).await
+    }
+
+    /// Runs a shell script with arguments, standard input and output. Returns its exit code.
+    async fn exec(
+        &self,
+        (script, args): (&str, &[&str]),
+        [input, output]: [OwnedFd; 2],
+        timeout: Duration,
+    ) -> Result<(i32, Messages), BackupError> {
+        let errors = new_file()?;
+        let argv = ["/bin/sh", "-c", script, "sh"].into_iter().chain(args.iter().copied());
+        let request = ExecRequest {
+            pod: format!("{}.{}", backup::APP, self.node),
+            namespace: backup::NAMESPACE.into(),
+            container: None,
+            argv: argv.map(str::to_owned).collect(),
+            env: self.repository.environment(),
+            stdio: Some([input, output, duplicate(&errors)?]),
+            size: None,
+            user: String::new(),
+            workdir: String::new(),
+        };
+        let ExecSession { claim, exec, mut events } = self.core.command(Exec { request }).await??;
+        let (began, mut messages, mut offset) = (Instant::now(), Messages::default(), 0);
+        let failed = |detail: String| BackupError::Restic {
+            command: (*args.first().unwrap_or(&"")).to_owned(),
+            detail,
+        };
+        let cause = loop {
+            let event = tokio::time::timeout(POLL, events.recv()).await;
+            read_lines(&errors, &mut offset, |line| messages.push(line, began.elapsed()));
+            match event {
+                Ok(Some(ExecEvent::Exited(exit))) if exit.oom => {
+                    return Err(failed("it ran out of memory".into()));
+                }
+                Ok(Some(ExecEvent::Exited(exit))) => return Ok((exit.shell_code(), messages)),
+                Ok(Some(ExecEvent::Failed { reason, .. })) => return Err(failed(reason)),
+                Ok(_) => return Err(failed("its pod terminated".into())),
+                Err(_) => {}
+            }
+            if let Some(cause) = messages.lasting_failure(began.elapsed()) {
+                break cause.to_owned();
+            }
+            if began.elapsed() > timeout {
+                let late = || format!("no result within {} s", timeout.as_secs());
+                break Some(messages.summary())
+                    .filter(|said| !said.is_empty())
+                    .unwrap_or_else(late);
+            }
+        };
+        self.core.command(ExecKill { claim, exec }).await?;
+        let advice = retries::advice(&cause);
+        Err(BackupError::Storage { repository: self.address(), detail: cause, advice })
+    }
+
+    fn check(&self, command: &str, code: i32, messages: &Messages) -> Result<(), BackupError> {
+        let (repository, detail) = (self.address(), messages.summary());
+        Err(match code {
+            0 => return Ok(()),
+            NO_REPOSITORY => BackupError::NoRepository { node: self.node.to_string(), repository },
+            LOCKED => BackupError::Locked { repository, detail },
+            WRONG_PASSWORD => BackupError::WrongPassword { repository },
+            _ if detail.is_empty() => {
+                BackupError::Restic { command: command.into(), detail: format!("exit code {code}") }
+            }
+            1 if command != "restore" => {
+                BackupError::Storage { repository, advice: retries::advice(&detail), detail }
+            }
+            _ => BackupError::Restic { command: command.into(), detail },
+        })
+    }
+
+    fn address(&self) -> String {
+        self.repository.0.repository.clone()
+    }
+}
+
+/// The part of `restic cat config` and `restic init --json` that matters here.
+#[derive(Deserialize)]
+struct Identity {
+    id: String,
+}
+
+/// An empty file in memory.
+pub(super) fn new_file() -> Result<File, BackupError> {
+    tempfile().map_err(BackupError::io("create a file in memory for restic"))
+}
+
+fn duplicate(file: &File) -> Result<OwnedFd, BackupError> {
+    Ok(file.try_clone().map_err(BackupError::io("pass a file to restic"))?.into())
+}
+
+/// Parses a command's output: all of it, or else its last line.
+fn parse<T: DeserializeOwned>(command: &str, mut output: &File) -> Result<T, BackupError> {
+    let text =
+        output.rewind().and_then(|()| io::read_to_string(io::Read::take(output, OUTPUT_BYTES_MAX)));
+    let text = text.map_err(BackupError::io("read restic's output"))?;
+    let last_line = |_| serde_json::from_str(text.lines().next_back().unwrap_or_default());
+    serde_json::from_str(&text).or_else(last_line).map_err(|error| BackupError::Restic {
+        command: command.to_owned(),
+        detail: format!("unexpected output ({error}); the image must have restic 0.18 or later"),
+    })
+}
+
+/// Passes on the whole lines of a file after `offset`, and advances that.
+fn read_lines(file: &File, offset: &mut u64, mut each: impl FnMut(&str)) {
+    let mut chunk = vec![0; CHUNK_BYTES];
+    while let Ok(len) = file.read_at(&mut chunk, *offset) {
+        let last = chunk[..len].iter().rposition(|byte| *byte == b'\n').map(|at| at + 1);
+        let Some(end) = last.or((len == CHUNK_BYTES).then_some(len)) else { return };
+        String::from_utf8_lossy(&chunk[..end]).lines().for_each(&mut each);
+        *offset += end as u64;
+    }
+}

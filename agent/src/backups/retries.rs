@@ -1,0 +1,127 @@
+//! Reads restic's standard error. Restic retries a refused request for a quarter of an hour, so a
+//! wrong key or a full bucket has to be recognised from its messages. No IO.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// A request that has failed this often, for this long, will not succeed.
+const FAILURES_MAX: u32 = 3;
+const FAILING_MAX: Duration = Duration::from_secs(10);
+/// Failing requests that are tracked; restic has only a few connections.
+const REQUESTS_MAX: usize = 64;
+/// The last lines that an error quotes, and the length of each.
+const LINES_MAX: usize = 3;
+const LINE_BYTES_MAX: usize = 300;
+
+struct FailingRequest {
+    since: Duration,
+    failures: u32,
+    cause: String,
+}
+
+#[derive(Default)]
+pub(super) struct Messages {
+    requests: BTreeMap<String, FailingRequest>,
+    lines: VecDeque<String>,
+}
+
+impl Messages {
+    /// `now` counts from the start of the program.
+    pub(super) fn push(&mut self, line: &str, now: Duration) {
+        let line = text_of(line);
+        if let Some((request, _)) = line.split_once(" operation successful after ") {
+            self.requests.remove(request);
+        } else if let Some((request, rest)) = line.split_once(" returned error, retrying after ") {
+            if self.requests.len() < REQUESTS_MAX || self.requests.contains_key(request) {
+                let new = FailingRequest { since: now, failures: 0, cause: String::new() };
+                let failing = self.requests.entry(request.to_owned()).or_insert(new);
+                failing.failures += 1;
+                failing.cause = shortened(rest.split_once(": ").map_or(rest, |(_, cause)| cause));
+            }
+        } else {
+            let lines = line.lines().map(str::trim).filter(|line| !line.is_empty());
+            self.lines.extend(lines.map(|line| shortened(line.trim_start_matches("Fatal: "))));
+            self.lines.drain(..self.lines.len().saturating_sub(LINES_MAX));
+        }
+    }
+
+    /// The error of a request that keeps failing.
+    pub(super) fn lasting_failure(&self, now: Duration) -> Option<&str> {
+        let lasts = |request: &&FailingRequest| {
+            request.failures >= FAILURES_MAX && now.saturating_sub(request.since) >= FAILING_MAX
+        };
+        self.requests.values().find(lasts).map(|request| request.cause.as_str())
+    }
+
+    /// What restic said last; empty if nothing.
+    pub(super) fn summary(&self) -> String {
+        match self.requests.values().next().filter(|_| self.lines.is_empty()) {
+            Some(request) => request.cause.clone(),
+            None => Vec::from_iter(self.lines.iter().map(String::as_str)).join("; "),
+        }
+    }
+}
+
+/// With `--json`, restic wraps some of its messages.
+fn text_of(line: &str) -> String {
+    let json: serde_json::Value = serde_json::from_str(line).unwrap_or_default();
+    let message = json["message"].as_str().or(json["error"]["message"].as_str());
+    message.unwrap_or(line).to_owned()
+}
+
+fn shortened(text: &str) -> String {
+    text[..text.floor_char_boundary(LINE_BYTES_MAX)].trim_end_matches('.').to_owned()
+}
+
+/// The next step after a failure of the storage.
+pub(super) fn advice(cause: &str) -> &'static str {
+    let cause = cause.to_lowercase();
+    let has = |words: &[&str]| words.iter().any(|word| cause.contains(word));
+    if has(&["no space", "quota", "storage full", "insufficient storage"]) {
+        "it is full: make room there, or keep fewer backups"
+    } else if has(&["signature", "access key", "access denied"]) {
+        "check the S3 key (AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY), its rights and the bucket's \
+         quota"
+    } else {
+        "check that the storage is reachable from the nodes, accepts the credentials and has room"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fail(messages: &mut Messages, request: &str, at_s: u64) {
+        let line = format!("{request} returned error, retrying after 1.5s: Access Denied.");
+        messages.push(&line, Duration::from_secs(at_s));
+    }
+
+    #[test]
+    fn only_a_request_that_keeps_failing_ends_the_program() {
+        let mut messages = Messages::default();
+        let lasting = |messages: &Messages, at_s| {
+            messages.lasting_failure(Duration::from_secs(at_s)).map(str::to_owned)
+        };
+        for (request, at_s) in [("Save(<data/1>)", 0), ("Save(<data/2>)", 1), ("Save(<data/3>)", 2)]
+        {
+            fail(&mut messages, request, at_s);
+        }
+        assert_eq!(lasting(&messages, 600), None, "a retry may be a slow upload");
+        fail(&mut messages, "Save(<data/1>)", 3);
+        fail(&mut messages, "Save(<data/1>)", 6);
+        assert_eq!(lasting(&messages, 9), None);
+        assert_eq!(lasting(&messages, 10).as_deref(), Some("Access Denied"));
+        messages.push("Save(<data/1>) operation successful after 3 retries", FAILING_MAX);
+        assert_eq!(lasting(&messages, 600), None);
+    }
+
+    #[test]
+    fn the_last_messages_are_quoted_without_their_json() {
+        let mut messages = Messages::default();
+        let exit = r#"{"message_type":"exit_error","code":1,"message":"Fatal: c\nd"}"#;
+        for line in ["a", r#"{"message_type":"error","error":{"message":"b"}}"#, "", exit] {
+            messages.push(line, Duration::ZERO);
+        }
+        assert_eq!(messages.summary(), "b; c; d");
+    }
+}

@@ -1,0 +1,212 @@
+//! Backups on the core thread: their settings, the items with their status records, and the pod
+//! that runs restic. The work is in [`crate::backups`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use client::types::BackupItem;
+use containers::pod::Bind;
+use records::Key;
+use records::backup::{self, APP, BackupSettings, BackupStatus, NAMESPACE};
+use sched::{NodeRecord, Owner};
+use tokio::sync::Notify;
+
+use super::{Cluster, LocalPods, Outbox};
+use crate::backups::schedule;
+
+#[derive(Default)]
+pub(crate) struct Backups {
+    /// The mounts of the task that needs the pod.
+    task: Option<Vec<Bind>>,
+    /// Wakes the schedule.
+    pub(crate) changed: Arc<Notify>,
+}
+
+/// The state of this node's backup pod.
+pub(crate) enum BackupPod {
+    /// The scheduler has admitted none.
+    Absent,
+    /// With the scheduler's explanation, and whether it has failed.
+    NotRunning {
+        reason: String,
+        has_failed: bool,
+    },
+    Running,
+}
+
+impl Backups {
+    pub(super) fn describe(&self, record: &mut NodeRecord) {
+        if self.task.is_some() {
+            record.labels.insert(backup::TASK_LABEL.into(), "running".into());
+        }
+    }
+
+    /// Has the pod started with these mounts, or stopped. Returns false, and changes nothing, while
+    /// the pod of the last task is still there: it has that task's mounts.
+    pub(super) fn set_task(
+        &mut self,
+        task: Option<Vec<Bind>>,
+        pods: &LocalPods,
+        out: &mut Outbox,
+    ) -> bool {
+        if task.is_some() && pods.iter().any(|(_, pod)| is_backup_pod(pod.record())) {
+            return false;
+        }
+        self.task = task;
+        out.republish();
+        true
+    }
+
+    /// The mounts that a new pod gets besides those of its spec.
+    pub(super) fn binds_for(&self, pod: &sched::ClaimRecord) -> Vec<Bind> {
+        self.task.clone().filter(|_| is_backup_pod(pod)).unwrap_or_default()
+    }
+
+    pub(super) fn record_changed(&self, key: Option<&Key<'_>>) {
+        if matches!(key, Some(Key::Backup | Key::BackupStatus(..))) {
+            self.changed.notify_one();
+        }
+    }
+}
+
+fn is_backup_pod(pod: &sched::ClaimRecord) -> bool {
+    pod.daemon && pod.namespace == NAMESPACE && pod.app == APP
+}
+
+pub(crate) fn pod(cluster: &Cluster, pods: &LocalPods) -> BackupPod {
+    if pods.iter().any(|(_, pod)| is_backup_pod(pod.record()) && pod.mains_run()) {
+        return BackupPod::Running;
+    }
+    match cluster.sched.claims_on(cluster.name()).find(|claim| is_backup_pod(claim)) {
+        None => BackupPod::Absent,
+        Some(claim) => BackupPod::NotRunning {
+            reason: claim.reason.clone(),
+            has_failed: claim.restarts > 0 || !claim.holds(),
+        },
+    }
+}
+
+/// The default if backups were never enabled.
+pub(crate) fn settings(cluster: &Cluster) -> BackupSettings {
+    let record = cluster.gossip().get(&Key::Backup.to_string());
+    record.and_then(|r| BackupSettings::decode(r.body.as_deref()?).ok()).unwrap_or_default()
+}
+
+/// The nodes whose builds make no backups, as a list for a message.
+pub(crate) fn unsupported_nodes(cluster: &Cluster) -> Option<String> {
+    let old = cluster.nodes.iter().filter(|(_, node)| !node.features.contains_key(backup::FEATURE));
+    let old: Vec<&str> = old.map(|(name, _)| name.as_str()).collect();
+    (!old.is_empty()).then(|| old.join(", "))
+}
+
+/// Something to back up.
+pub(crate) struct Item {
+    pub(crate) name: String,
+    /// The node that does it.
+    pub(crate) node: Option<String>,
+    /// That node's status. Only it decides what is due, so no other node can suppress a backup.
+    pub(crate) status: BackupStatus,
+    /// The newest good backup of another node, such as the one that had the volume before.
+    pub(crate) earlier: Option<BackupStatus>,
+    /// When the volume or its app was created; 0 for the other items.
+    pub(crate) created_ms: u64,
+}
+
+/// The live node that backs up the flock's state and applies the retention.
+fn leader(cluster: &Cluster) -> Option<String> {
+    let runs_pods = |name: &String| {
+        cluster.nodes.get(name).is_some_and(|node| {
+            let is_draining = ![sched::record::CORDON, ""].contains(&node.availability.as_str());
+            !node.tiebreaker && !is_draining && node.features.contains_key(backup::FEATURE)
+        })
+    };
+    let nodes = cluster.live_nodes().into_iter().filter(runs_pods);
+    nodes.max_by_key(|name| sched::hash::rank(NAMESPACE, APP, name))
+}
+
+/// The volumes of the flock with their creation times. `known` adds replicas that were scaled away.
+fn volumes(cluster: &Cluster, known: impl Iterator<Item = Owner>) -> BTreeMap<Owner, u64> {
+    let sched = &cluster.sched;
+    let named = sched.named_volumes().map(|(owner, record)| (owner.clone(), record.created_ms));
+    let specs = cluster.apps.keys().filter_map(|(namespace, app)| sched.spec_of(namespace, app));
+    let replicas = specs.filter(|spec| spec.has_data()).flat_map(|spec| {
+        let replicas = spec.scale.as_ref().map_or(spec.replicas, |scale| scale.max);
+        (0..replicas).map(|slot| Owner::replica(&spec.namespace, &spec.app, slot))
+    });
+    let replicas = replicas.chain(known.filter(|owner| !owner.is_named())).filter_map(|owner| {
+        sched.spec_of(&owner.namespace, &owner.app).filter(|spec| spec.has_data())?;
+        sched.holders(&owner).next()?;
+        let app = cluster.apps.get(&(owner.namespace.clone(), owner.app.clone()))?;
+        Some((owner, app.envelope.since_ms))
+    });
+    named.chain(replicas).collect()
+}
+
+/// All items in the order in which a node takes them up: the flock, its volumes, the retention.
+pub(crate) fn items(cluster: &Cluster, own: &super::Volumes) -> Vec<Item> {
+    let settings = settings(cluster);
+    if settings.repository.is_empty() {
+        return Vec::new();
+    }
+    let mut statuses = BTreeMap::<String, BTreeMap<String, BackupStatus>>::new();
+    for record in cluster.gossip().range("b/") {
+        let Some(Key::BackupStatus(node, _)) = Key::parse(&record.key) else { continue };
+        let status = record.body.as_deref().and_then(|body| BackupStatus::decode(body).ok());
+        if let Some(status) = status.filter(|own| own.repository_id == settings.repository_id) {
+            statuses.entry(status.item.clone()).or_default().insert(node.to_owned(), status);
+        }
+    }
+    let known = statuses.keys().filter_map(|item| backup::owner_of(item));
+    let known = known.chain(own.files.values().map(|files| files.owner().clone()));
+    let volumes = volumes(cluster, known).into_iter().map(|(owner, created_ms)| {
+        (backup::item_of(&owner), cluster.sched.holder(&owner).map(str::to_owned), created_ms)
+    });
+    let leader = leader(cluster);
+    let shared = |name: &str| [(name.to_owned(), leader.clone(), 0)];
+    let all = shared(backup::FLOCK).into_iter().chain(volumes).chain(shared(backup::RETENTION));
+    all.map(|(name, node, created_ms)| {
+        let mut by_node = statuses.remove(&name).unwrap_or_default();
+        let status = node.as_ref().and_then(|node| by_node.remove(node)).unwrap_or_default();
+        let earlier = by_node.into_values().max_by_key(|status| status.good_ms);
+        Item { name, node, status, earlier, created_ms }
+    })
+    .collect()
+}
+
+/// The items as operators and alerts see them.
+pub(crate) fn overview(cluster: &Cluster, own: &super::Volumes) -> client::types::Backups {
+    let (settings, now_ms) = (settings(cluster), cluster.clock.wall_ms());
+    let view = |item: Item| {
+        let node_alive = item.node.as_ref().is_some_and(|node| cluster.is_live(node));
+        let state = schedule::state(&settings, &item, node_alive, now_ms).to_owned();
+        let good = item.earlier.as_ref().filter(|_| item.status.good_ms == 0);
+        let BackupStatus { good_ms, snapshot, method, added_bytes, .. } =
+            good.unwrap_or(&item.status).clone();
+        let is_wanted = settings.enabled && !settings.skip.contains(&item.name);
+        BackupItem {
+            error: if is_wanted { item.status.error } else { String::new() },
+            request: item.status.request,
+            item: item.name,
+            node: item.node.unwrap_or_default(),
+            node_alive,
+            state,
+            good_ms,
+            snapshot,
+            method,
+            added_bytes,
+        }
+    };
+    let items = items(cluster, own).into_iter().map(view).collect();
+    client::types::Backups { enabled: settings.enabled, items }
+}
+
+/// The keys of this node's status records that say nothing any more: their item is gone, or its
+/// new node has backed it up.
+pub(crate) fn outdated_statuses(cluster: &Cluster, items: &[Item]) -> Vec<String> {
+    let node = cluster.name();
+    let is_needed = |item: &&Item| item.node.as_deref() == Some(node) || item.status.good_ms == 0;
+    let needed = items.iter().filter(is_needed).map(|item| backup::status_key(node, &item.name));
+    let (needed, prefix) = (BTreeSet::from_iter(needed), format!("b/{node}/"));
+    let keys = cluster.gossip().range(&prefix).map(|record| record.key.to_string());
+    keys.filter(|key| !needed.contains(key)).collect()
+}

@@ -1,0 +1,66 @@
+//! Empty volumes that another program fills, and that then replace the live ones in one step.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use sched::spec::Volume;
+
+use super::mark::{self, Mark, Places, Real};
+use super::retention::History;
+use super::{Owner, archive, named, promised};
+use crate::disk::QuotaMode;
+
+/// A directory that is deleted when dropped, or else at the agent's next start.
+#[derive(Debug)]
+pub struct Staging {
+    state: PathBuf,
+    dir: PathBuf,
+    volumes: Vec<Volume>,
+}
+
+impl Staging {
+    /// Creates the directory with these volumes in it, each limited to its size.
+    ///
+    /// # Errors
+    /// The disk fails or is full.
+    pub fn new(state: &Path, volumes: Vec<Volume>, bounding: &QuotaMode) -> io::Result<Self> {
+        let dir = super::import::staging(state)?;
+        let staging = Self { state: state.to_owned(), dir, volumes };
+        for volume in &staging.volumes {
+            let dir = staging.dir.join(&volume.name);
+            fs::create_dir(&dir)?;
+            named::initialize(&dir, volume, bounding)?;
+        }
+        Ok(staging)
+    }
+
+    #[must_use]
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// Makes the volumes live under `epoch`, and keeps the previous files as superseded. No pod may
+    /// use them meanwhile.
+    ///
+    /// # Errors
+    /// The disk fails. Either the previous files or the new ones are live.
+    pub fn install(self, owner: &Owner, epoch: u64) -> io::Result<Mark> {
+        let (places, since_ms) = (Places::of(&self.state, owner), identity::wall_ms());
+        let history = History::default().restore(since_ms);
+        let mark = Mark { epoch, since_ms, history, ..promised(&self.volumes) };
+        mark::install(&Real, &places, &self.dir, &mark)?;
+        if owner.is_named() {
+            // An empty copy that stays does no harm.
+            let _ = archive::discard_empty(&self.state, &places, &owner.app);
+        }
+        Ok(mark)
+    }
+}
+
+impl Drop for Staging {
+    fn drop(&mut self) {
+        // It is gone after `install`.
+        let _ = fs::remove_dir_all(&self.dir);
+    }
+}

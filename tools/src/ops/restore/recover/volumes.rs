@@ -1,0 +1,214 @@
+//! Places the volumes of a lost flock on the new machines, and fills them from the repository.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context as _, Result};
+use client::types::{BackupSnapshot, CreateVolume, Volume};
+use client::{full, routes};
+use gossip::Record;
+use hyper::Method;
+use records::Submission;
+use records::backup::{self, FlockState, item_of};
+use sched::volume::VolumeRecord;
+use sched::{Owner, Spec};
+
+use super::super::volumes::users;
+use super::Summary;
+use crate::ops::backup::{named_volumes, schedule};
+use crate::ops::context::Context;
+use crate::ops::deploy::volumes::planned_apps;
+use crate::ops::volumes::from_backup::{latest, restore_on};
+use crate::ops::volumes::{self, named};
+use crate::text;
+
+pub(super) struct Volumes<'a> {
+    pub(super) context: &'a Context,
+    pub(super) state: &'a FlockState,
+    pub(super) snapshots: &'a [BackupSnapshot],
+    pub(super) at: Option<&'a str>,
+}
+
+/// What the steps share.
+struct Progress<'a> {
+    /// The live volumes of the new flock.
+    present: BTreeMap<Owner, Volume>,
+    /// The items that the old flock left out on purpose.
+    skipped: BTreeSet<String>,
+    failures: Vec<String>,
+    summary: &'a mut Summary,
+}
+
+impl Volumes<'_> {
+    /// Restores the volumes that are missing, and gives the pending apps the places of their local
+    /// ones. Returns the failures that another run may get past.
+    pub(super) async fn restore(
+        &self,
+        records: &[Record],
+        pending: &mut BTreeMap<String, Submission>,
+        summary: &mut Summary,
+    ) -> Result<Vec<String>> {
+        let (mut found, _) = volumes::all(self.context).await?;
+        found.sort_by_key(|volume| volume.epoch);
+        let live = found.into_iter().filter(|volume| volume.live);
+        let present = live.map(|volume| (volumes::owner(&volume), volume)).collect();
+        let skipped = schedule::settings(self.context).await?.skip;
+        let mut progress = Progress { present, skipped, failures: Vec::new(), summary };
+        let apps = Vec::from_iter(pending.values().cloned());
+        for (owner, record) in named_volumes(records) {
+            if let Some(reason) = self.restore_named(&owner, record, &apps, &mut progress).await? {
+                users(&apps, &owner).iter().for_each(|app| progress.summary.stop(app, &reason));
+                self.context.note(reason);
+            }
+        }
+        for (name, app) in pending {
+            if let Some(spec) = app.spec().ok().filter(Spec::has_data) {
+                self.restore_local(name, app, &spec, &mut progress).await?;
+            }
+        }
+        Ok(progress.failures)
+    }
+
+    fn snapshot(&self, owner: &Owner) -> Option<&BackupSnapshot> {
+        latest(self.snapshots, &item_of(owner), self.at)
+    }
+
+    /// Returns why the volume's apps must not start.
+    async fn restore_named(
+        &self,
+        owner: &Owner,
+        record: VolumeRecord,
+        apps: &[Submission],
+        progress: &mut Progress<'_>,
+    ) -> Result<Option<String>> {
+        let context = self.context;
+        let is_filled = progress.present.get(owner).is_some_and(|volume| volume.written_ms > 0);
+        let is_mounted = named::find(context, owner).await?.is_some_and(|own| !own.apps.is_empty());
+        let is_deleted = named::record(context, owner).await?.is_some_and(|own| own.deleted);
+        if is_filled || is_mounted || is_deleted {
+            return Ok(None);
+        }
+        let snapshot = self.snapshot(owner).filter(|_| !progress.skipped.contains(&item_of(owner)));
+        if snapshot.is_none() && !progress.skipped.contains(&item_of(owner)) {
+            return Ok(Some(format!(
+                "volume {owner} has no backup; `quelea volume create {owner}` makes an empty one"
+            )));
+        }
+        let create = CreateVolume {
+            size_bytes: record.size_bytes,
+            class: record.class,
+            retain_ms: record.retain_ms,
+            fill_for: if snapshot.is_none() { users(apps, owner) } else { Vec::new() },
+            ..CreateVolume::default()
+        };
+        let share_with = record.shared_with;
+        let request = named::Request { owner: owner.clone(), create, node: None, share_with };
+        let restored = async {
+            let outcome = named::ensure(context, &[request], &planned_apps(apps)).await?.pop();
+            let node = outcome.context("it was not created")?.node;
+            match snapshot {
+                Some(snapshot) => {
+                    self.fill(owner, &node, snapshot, progress.summary).await.map(drop)
+                }
+                None => {
+                    context
+                        .note(format!("volume {owner} was left out of backups, and starts empty"));
+                    Ok(())
+                }
+            }
+        };
+        let restored = restored.await;
+        Ok(restored.err().map(|error| progress.fail(owner, &error)))
+    }
+
+    async fn fill(
+        &self,
+        owner: &Owner,
+        node: &str,
+        snapshot: &BackupSnapshot,
+        summary: &mut Summary,
+    ) -> Result<u64> {
+        let (size, time) = (text::bytes(snapshot.bytes), &snapshot.time);
+        self.context.note(format!("restoring {} on {node}: {size} of {time}", owner.subject()));
+        let epoch = restore_on(self.context, owner, node, snapshot, None).await?;
+        summary.volumes.insert(owner.to_string(), time.clone());
+        Ok(epoch)
+    }
+
+    async fn restore_local(
+        &self,
+        name: &str,
+        app: &mut Submission,
+        spec: &Spec,
+        progress: &mut Progress<'_>,
+    ) -> Result<()> {
+        let is_own = |own: &Owner| own.namespace == spec.namespace && own.app == spec.app;
+        let listed = self.state.volumes.keys().filter_map(|item| backup::owner_of(item));
+        let listed = listed.filter(|owner| is_own(owner) && !owner.is_named());
+        // A replica may have got its first backup after the flock's state got its last.
+        let later = (0..spec.replicas).map(|slot| Owner::replica(&spec.namespace, &spec.app, slot));
+        let replicas =
+            BTreeSet::from_iter(listed.chain(later.filter(|r| self.snapshot(r).is_some())));
+        let mut free = self.planned_nodes(app).await?;
+        let any = free.first().cloned();
+        for owner in &replicas {
+            let Some(volume) = progress.present.get(owner) else { continue };
+            app.files.insert(owner.slot, (volume.epoch, volume.node.clone()));
+            if let Some(index) = free.iter().position(|node| *node == volume.node) {
+                free.remove(index);
+            }
+        }
+        let mut free = free.into_iter();
+        for owner in
+            replicas.iter().filter(|owner| !app.files.contains_key(&owner.slot)).collect::<Vec<_>>()
+        {
+            if progress.skipped.contains(&item_of(owner)) {
+                self.context.note(format!("{owner} was left out of backups, and starts empty"));
+                continue;
+            }
+            let Some(snapshot) = self.snapshot(owner) else {
+                let reason =
+                    format!("{owner} has no backup; `quelea start {name}` starts it empty");
+                progress.summary.stop(name, &reason);
+                continue;
+            };
+            // Replicas that were scaled away are in no plan.
+            let node = free.next().or(any.clone().filter(|_| owner.slot >= spec.replicas));
+            let restored = async {
+                let node =
+                    node.context("no node has room for the replica and meets its constraints")?;
+                anyhow::Ok((self.fill(owner, &node, snapshot, progress.summary).await?, node))
+            };
+            match restored.await {
+                Ok(place) => drop(app.files.insert(owner.slot, place)),
+                Err(error) => {
+                    let reason = progress.fail(owner, &error);
+                    progress.summary.stop(name, &reason);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The nodes on which the scheduler would start an app's replicas, one entry for each.
+    async fn planned_nodes(&self, app: &Submission) -> Result<Vec<String>> {
+        let body = full(Submission { stopped: false, ..app.clone() }.to_body()?);
+        let plan: sched::Plan =
+            self.context.endpoint.json(Method::POST, &routes::plan(), body).await?;
+        let each = |(node, count): (String, u32)| std::iter::repeat_n(node, count as usize);
+        let mut nodes = Vec::from_iter(plan.start.into_iter().flat_map(each));
+        if nodes.is_empty() && plan.pending == 0 {
+            // It is scaled to zero.
+            let runners = crate::ops::backup::repository::runners(self.context).await?;
+            nodes.extend(runners.into_iter().take(1).map(|(node, _)| node));
+        }
+        Ok(nodes)
+    }
+}
+
+impl Progress<'_> {
+    /// Records a failure, and returns what the operator can do about it later.
+    fn fail(&mut self, owner: &Owner, error: &anyhow::Error) -> String {
+        self.failures.push(format!("cannot restore {}: {error:#}", owner.subject()));
+        format!("{owner} is not restored ({error:#}); `quelea backup restore {owner}` tries again")
+    }
+}

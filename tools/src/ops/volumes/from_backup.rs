@@ -1,0 +1,212 @@
+//! Restores volumes from the backup repository.
+
+use anyhow::{Context as _, Result, bail, ensure};
+use client::routes;
+use client::types::{BackupSnapshot, CreateVolume, Nodes, PlaceVolumes, RestoreBackup};
+use client::types::{VolumeEpoch, WantedVolume};
+use records::backup::item_of;
+use sched::Owner;
+use sched::volume::VolumeRecord;
+use serde::Serialize;
+
+use super::archive::{discard, refuse_waiting_apps};
+use super::{lost, named, on_live_nodes, owner, path};
+use crate::ops::backup::repository::{or_too_old, runner};
+use crate::ops::context::Context;
+use crate::ops::failure::missing;
+
+/// What to restore, and where.
+#[derive(Clone, Debug)]
+pub struct Request {
+    pub source: Owner,
+    /// The last backup up to this time, in the format of [`BackupSnapshot::time`].
+    pub at: Option<String>,
+    /// The start of a snapshot's id.
+    pub snapshot: Option<String>,
+    /// The named volume that gets the files in place of the source.
+    pub new_name: Option<Owner>,
+    /// Which of a replica's volumes that one gets.
+    pub volume: Option<String>,
+    pub node: Option<String>,
+}
+
+/// A completed restore.
+#[derive(Clone, Debug, Serialize)]
+pub struct Summary {
+    pub volume: String,
+    pub node: String,
+    pub snapshot: BackupSnapshot,
+}
+
+/// Lists the backups of volumes, or of the flock's state, oldest first.
+pub async fn snapshots(context: &Context, owner: Option<&Owner>) -> Result<Vec<BackupSnapshot>> {
+    let route =
+        owner.map_or_else(routes::flock_snapshots, |own| path(routes::volume_snapshots, own));
+    runner(context).await?.endpoint.get(&route).await.map_err(or_too_old)
+}
+
+/// The last of an item's snapshots up to a time.
+#[must_use]
+pub fn latest<'a>(
+    all: &'a [BackupSnapshot],
+    item: &str,
+    at: Option<&str>,
+) -> Option<&'a BackupSnapshot> {
+    // A time with a fraction of a second sorts before the whole second.
+    let second = |time: &str| time.split(['.', 'Z']).next().unwrap_or_default().to_owned();
+    let is_in_time = |own: &BackupSnapshot| at.is_none_or(|at| second(&own.time) <= second(at));
+    all.iter().rfind(|own| own.item == item && is_in_time(own))
+}
+
+fn select<'a>(all: &'a [BackupSnapshot], request: &Request) -> Result<&'a BackupSnapshot> {
+    let Request { source, at, .. } = request;
+    let none = |what: &str| {
+        missing(format!("{source} has no backup{what}; see `quelea backup ls {source}`"))
+    };
+    let Some(id) = &request.snapshot else {
+        let before = at.as_ref().map(|at| format!(" from {at} or earlier")).unwrap_or_default();
+        return latest(all, &item_of(source), at.as_deref()).ok_or_else(|| none(&before));
+    };
+    match Vec::from_iter(all.iter().filter(|own| own.id.starts_with(id))).as_slice() {
+        [only] if !id.is_empty() => Ok(only),
+        [_, _, ..] => bail!("several backups of {source} begin with {id:?}; give more of the id"),
+        _ => Err(none(&format!(" {id:?}"))),
+    }
+}
+
+/// Restores volumes and signs that decision.
+///
+/// # Errors
+/// The volumes are unchanged, and one that was created for the restore is deleted again.
+pub async fn restore(context: &Context, request: &Request) -> Result<Summary> {
+    let Request { source, new_name, .. } = request;
+    let target = new_name.as_ref().unwrap_or(source);
+    ensure!(
+        new_name.is_none() || !has_files(context, target).await?,
+        "volume {target} exists and has files; choose another name for --as"
+    );
+    let all = snapshots(context, Some(source)).await?;
+    let snapshot = select(&all, request)?;
+    let has = |name: &String| snapshot.volumes.contains(name);
+    ensure!(
+        !target.is_named() || request.volume.as_ref().map_or(snapshot.volumes.len() == 1, has),
+        "the backup has the volumes {}; choose one with --volume",
+        snapshot.volumes.join(", ")
+    );
+    let (node, is_new) = destination(context, request, target).await?;
+    let restored = restore_on(context, target, &node, snapshot, request.volume.clone()).await;
+    if restored.is_err()
+        && is_new
+        && let Err(error) = discard(context, target, &node).await
+    {
+        context.note(format!("the new, empty volume {target} remains: {error:#}"));
+    }
+    let epoch = restored?;
+    if !target.is_named() {
+        lost::choose_local(context, target, epoch, &node).await?;
+    }
+    Ok(Summary { volume: target.to_string(), node, snapshot: snapshot.clone() })
+}
+
+/// Whether a named volume exists, and is not known to be empty.
+async fn has_files(context: &Context, wanted: &Owner) -> Result<bool> {
+    if named::find(context, wanted).await?.is_none() {
+        return Ok(false);
+    }
+    let found = on_live_nodes(context).await?;
+    let live = found.iter().filter(|copy| copy.live && owner(copy) == *wanted);
+    Ok(live.max_by_key(|copy| copy.epoch).is_none_or(|copy| copy.written_ms > 0))
+}
+
+/// The node for the files, and whether a named volume was created for them.
+async fn destination(
+    context: &Context,
+    request: &Request,
+    target: &Owner,
+) -> Result<(String, bool)> {
+    let record = match request.source.is_named() {
+        true => named::record(context, &request.source).await?.unwrap_or_default(),
+        false => VolumeRecord::default(),
+    };
+    let VolumeRecord { size_bytes, class, retain_ms, .. } = record;
+    if target.is_named() && named::find(context, target).await?.is_none() {
+        refuse_waiting_apps(context, target).await?;
+        let create = CreateVolume { size_bytes, class, retain_ms, ..CreateVolume::default() };
+        let (owner, node) = (target.clone(), request.node.clone());
+        let new = named::Request { owner, create, node, share_with: Vec::new() };
+        let outcome = named::ensure(context, &[new], &[]).await?.pop();
+        let outcome = outcome.with_context(|| format!("volume {target} was not created"))?;
+        return Ok((outcome.node, outcome.is_new));
+    }
+    if let Some(node) = &request.node {
+        return Ok((node.clone(), false));
+    }
+    let found = on_live_nodes(context).await?;
+    let newest = super::files_of(context, target).await?.newest;
+    let is_current = |copy: &&client::types::Volume| copy.live && copy.epoch >= newest;
+    if let Some(copy) = found.iter().filter(is_current).find(|copy| owner(copy) == *target) {
+        return Ok((copy.node.clone(), false));
+    }
+    if !target.is_named() {
+        let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
+        bail!(
+            "no live node has the volumes of {target}; say where the replica is to run, as in \
+             --on {}",
+            nodes.answered_by
+        );
+    }
+    let (namespace, name) = (target.namespace.clone(), target.app.clone());
+    let volumes = vec![WantedVolume { namespace, name, size_bytes, class, replace: true }];
+    let location =
+        named::place(context, &PlaceVolumes { volumes, ..Default::default() }).await?.pop();
+    Ok((location.with_context(|| format!("no node can hold volume {target}"))?.node, false))
+}
+
+/// Has a node replace volumes with a snapshot, and returns their epoch. That of a named volume is
+/// signed; that of a replica belongs into its app's submission.
+pub async fn restore_on(
+    context: &Context,
+    target: &Owner,
+    node: &str,
+    snapshot: &BackupSnapshot,
+    volume: Option<String>,
+) -> Result<u64> {
+    let wanted =
+        RestoreBackup { item: snapshot.item.clone(), snapshot: snapshot.id.clone(), volume };
+    let (endpoint, route) = (context.reach(node).await?, path(routes::restore_backup, target));
+    let VolumeEpoch { epoch } = endpoint.post(&route, &wanted).await.map_err(or_too_old)?;
+    if target.is_named() {
+        named::choose(context, target, (epoch, node), VolumeRecord::default()).await?;
+    }
+    Ok(epoch)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_is_chosen_by_time_or_by_the_start_of_its_id() {
+        let all = [("aa1", "01"), ("aa2", "02"), ("bb3", "03")].map(|(id, day)| BackupSnapshot {
+            id: id.into(),
+            item: "shop/db".into(),
+            time: format!("2026-01-{day}T12:00:00Z"),
+            ..BackupSnapshot::default()
+        });
+        let chosen = |at: Option<&str>, id: Option<&str>| {
+            let (at, snapshot) = (at.map(str::to_owned), id.map(str::to_owned));
+            let source = Owner::named("shop", "db");
+            let request =
+                Request { source, at, snapshot, new_name: None, volume: None, node: None };
+            select(&all, &request).ok().map(|own| own.id.as_str())
+        };
+        assert_eq!(chosen(None, None), Some("bb3"));
+        assert_eq!(chosen(Some("2026-01-02T12:00:00.5Z"), None), Some("aa2"));
+        assert_eq!(chosen(Some("2026-01-02T11:59:59Z"), None), Some("aa1"));
+        assert_eq!(chosen(Some("2025-12-31T00:00:00Z"), None), None);
+        assert_eq!(
+            ["b", "aa", "c", ""].map(|id| chosen(None, Some(id))),
+            [Some("bb3"), None, None, None]
+        );
+    }
+}
