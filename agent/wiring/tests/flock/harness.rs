@@ -63,7 +63,7 @@ pub(crate) struct Flock {
     pub(crate) nodes: BTreeMap<String, Node>,
     queue: BTreeMap<(u64, u64), (String, Ev)>,
     next: u64,
-    map: BTreeMap<String, (Vec<u8>, String)>,
+    pub(crate) map: BTreeMap<String, (Vec<u8>, String)>,
     specs: BTreeMap<(String, String), AppVersion>,
     /// Starts emitted so far: `(time, node, pod)`.
     pub(crate) starts: Vec<(u64, String, String)>,
