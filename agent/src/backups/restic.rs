@@ -388,6 +388,10 @@ impl<'a> Restic<'a> {
                 Ok(_) => return Err(failed("its pod terminated".into())),
                 Err(_) => {}
             }
+            if messages.is_bucket_missing() {
+                self.core.command(ExecKill { claim, exec }).await?;
+                return Ok((NO_REPOSITORY, messages));
+            }
             if let Some(cause) = messages.lasting_failure(began.elapsed()) {
                 break cause.to_owned();
             }

@@ -53,6 +53,11 @@ impl Messages {
         self.requests.values().find(lasts).map(|request| request.cause.as_str())
     }
 
+    /// Restic takes a missing bucket for a passing failure, though `restic init` would create it.
+    pub(super) fn is_bucket_missing(&self) -> bool {
+        self.requests.values().any(|request| request.cause.contains("bucket does not exist"))
+    }
+
     /// What restic said last; empty if nothing.
     pub(super) fn summary(&self) -> String {
         match self.requests.values().next().filter(|_| self.lines.is_empty()) {

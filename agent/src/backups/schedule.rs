@@ -33,9 +33,9 @@ pub(super) fn next(
     let own_ms = items.iter().filter(|other| other.node == item.node && other.name != RETENTION);
     let own_ms = own_ms.map(|other| other.status.attempt_ms).max().unwrap_or(0);
     let blocks = |other: &Item| {
-        let is_coming = waits(other) && now_ms < own_ms.saturating_add(PATIENCE_MS);
+        let is_coming = now_ms < own_ms.saturating_add(PATIENCE_MS);
         let is_elsewhere = other.node.as_deref().is_some_and(|own| own != node && is_live(own));
-        is_elsewhere && (other.status.running || is_coming)
+        is_elsewhere && waits(other) && (other.status.running || is_coming)
     };
     (!items.iter().any(blocks)).then_some(index)
 }

@@ -243,7 +243,7 @@ fn a_directory_and_sftp_take_backups_and_a_full_one_is_reported() {
     backup_ok(&flock, &format!("enable {address} --ssh-key {key} --known-hosts {known}"));
     await_backup(&flock);
     assert_eq!(
-        sh(&flock, "restic -r sftp dump --host shop/files latest /volumes/files/tool"),
+        sh(&flock, "restic -r ./sftp dump --host shop/files latest /volumes/files/tool"),
         "x\n"
     );
 }

@@ -123,7 +123,8 @@ pub async fn recover(context: &Context, request: &Request) -> Result<Summary> {
             context.note(&app.note);
         }
     }
-    finish(context, request.schedule).await?;
+    // The backups of a volume that is still empty would displace those with its data.
+    finish(context, request.schedule && failures.is_empty()).await?;
     // An app that waits for a stopped one would hide the reason.
     if let Some(timeout) = request.timeout.filter(|_| summary.stopped.is_empty()) {
         all_ready(context, &apps, timeout).await?;

@@ -155,7 +155,7 @@ mod tests {
         let volumes =
             [named("a", &[("n1", 1)]), named("b", &[("n1", 1), ("n2", 2)]), named("c", &[])];
         let rows = join(&volumes, vec![copy("a", NAMED, "live"), copy("b", NAMED, "moved"), trace]);
-        let rows = rows.iter().map(|Row { volume, apps }| {
+        let rows = rows.iter().map(|Row { volume, apps, .. }| {
             format!("{} {} {} {}", owner(volume), volume.node, volume.state, apps.join(","))
         });
         let expected = [

@@ -64,11 +64,13 @@ pub(super) fn serve(flock: &Flock, script: &str, probe: &str) -> Server {
     server
 }
 
-/// Starts SeaweedFS with its data in `dir`.
+/// Starts SeaweedFS with its data in `dir`. That is also its /tmp, where its sockets have fixed
+/// names.
 pub(super) fn s3(flock: &Flock, dir: &Path) -> Server {
     let script = format!(
-        "mkdir -p {0}; exec weed server -dir={0} -ip=10.77.0.254 -s3 -s3.port.iceberg=0 \
-         -master.telemetry=false -master.volumeSizeLimitMB=256 -volume.max=32",
+        "mkdir -p {0}; exec unshare -m sh -ec 'mount --bind {0} /tmp; cd /tmp
+         exec weed server -dir=/tmp -ip=10.77.0.254 -s3 -s3.port.iceberg=0 \
+         -master.telemetry=false -master.volumeSizeLimitMB=256 -volume.max=32'",
         dir.display()
     );
     // The filer stores a file only when the master has a leader and a volume server.
