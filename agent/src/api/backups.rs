@@ -69,7 +69,7 @@ pub(super) async fn inspect(
     detached(inspected).await.map(Json)
 }
 
-/// The caller brings the repository's password, and so learns nothing that it could not read itself.
+/// The caller brings the repository's password, and could read the same with restic.
 pub(super) async fn download(
     State(shared): State<ServerState>,
     Path((snapshot, part)): Path<(String, String)>,

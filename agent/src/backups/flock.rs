@@ -22,7 +22,7 @@ use records::{Key, OPERATOR_KINDS, chunks};
 use rustix::fs::{AtFlags, CWD};
 use storage::disk::QuotaMode;
 use storage::reserve;
-use storage::volumes::Staging;
+use storage::volumes::StagingDir;
 
 use super::pod::bind;
 use super::restic::{Repository, Restic, Summary, new_file};
@@ -45,7 +45,7 @@ pub(super) async fn back_up(
     let file = blocking(move || {
         for (record, pages) in secrets {
             let sealed = record.body.as_deref().and_then(|body| SealedValue::decode(body).ok());
-            // Every node knows the repository's password, so it holds only what every node may read.
+            // Every node can open the repository, so it holds only what every node may read.
             if sealed.is_some_and(|sealed| !sealed.circle().admits("", &BTreeMap::new())) {
                 state.restricted.push(record.key.trim_start_matches("x/").to_owned());
                 continue;
@@ -59,7 +59,7 @@ pub(super) async fn back_up(
         written.map(|()| file).map_err(BackupError::io("encode the flock's state"))
     });
     let file = file.await??;
-    let blobs = Staging::new(&shared.state, Vec::new(), &QuotaMode::Quota);
+    let blobs = StagingDir::new(&shared.state, Vec::new(), &QuotaMode::Quota);
     let blobs = blobs.map_err(BackupError::io("create a directory for images"))?;
     let mut missing = Vec::new();
     for image in backup::images(&records)?.into_values().filter(|image| image.origin.is_empty()) {

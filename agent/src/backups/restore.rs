@@ -7,7 +7,7 @@ use sched::Owner;
 use sched::spec::{Volume, VolumeKind};
 use sched::volume::VolumeRecord;
 use storage::reserve;
-use storage::volumes::Staging;
+use storage::volumes::StagingDir;
 use storage::volumes::mark::Mark;
 
 use super::pod::bind;
@@ -57,7 +57,7 @@ pub(crate) async fn restore(
     let targets = shared.core.read(move |cluster: &Cluster| targets(cluster, &own, &names)).await?;
     let names = Vec::from_iter(targets.iter().map(|volume| volume.name.clone()));
     let (state, store) = (shared.state.clone(), shared.store.clone());
-    let staging = blocking(move || Staging::new(&state, targets, &quota_mode(&store))).await?;
+    let staging = blocking(move || StagingDir::new(&state, targets, &quota_mode(&store))).await?;
     let staging = staging.map_err(BackupError::io("create the directory for the restore"))?;
     let binds = sources.iter().zip(names).map(|(source, name)| {
         bind(staging.dir().join(name), format!("{}/{source}", backup::VOLUMES_DIR), false)

@@ -38,7 +38,7 @@ pub use named::{adopt, create, resize};
 use prepare::bound;
 pub use sched::Owner;
 pub use snapshot::{Draft, Snapshot, SnapshotError};
-pub use staging::Staging;
+pub use staging::StagingDir;
 
 /// Below the state directory.
 pub const DIR: &str = "volumes";

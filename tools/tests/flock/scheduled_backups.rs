@@ -99,7 +99,8 @@ fn a_wiped_flock_is_recovered_from_s3_alone() {
     let volumes = old.json(&["volume", "ls"]);
     assert!(volumes.as_array().unwrap().iter().all(|v| v["backup"]["state"] == "ok"), "{volumes}");
     eventually("no pod stays", || old.pods("n1", "quelea-system/backup").is_empty());
-    let plain = format!("restic -qr {S3} restore latest:/volumes --host shop/files --target plain");
+    let plain =
+        format!("restic -q -r {S3} restore latest:/volumes --host shop/files --target plain");
     assert_eq!(sh(&old, &format!("{plain}; cd plain/files; {LISTING}")), before.1);
     let state = sh(&old, &format!("restic -r {S3} dump --host flock latest /flock/state.json"));
     let has = |value: &str| state.contains(&identity::hex::encode(value.as_bytes()));
@@ -156,6 +157,7 @@ fn power_cuts_and_wrong_credentials_lose_nothing() {
         flock.ok(&["dev", "kill", "n1"]);
         assert!(!command.0.wait().unwrap().success(), "{args:?} ended before the power cut");
         flock.ok(&["dev", "start", "n1"]);
+        eventually("the node answers", || flock.say(&["status"]).code == 0);
     };
     exec(&flock, "shop/web.0", "head -c 24000000 /dev/urandom >/files/large");
     let second = listing(&flock);

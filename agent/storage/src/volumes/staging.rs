@@ -13,13 +13,13 @@ use crate::disk::QuotaMode;
 
 /// A directory that is deleted when dropped, or else at the agent's next start.
 #[derive(Debug)]
-pub struct Staging {
+pub struct StagingDir {
     state: PathBuf,
     dir: PathBuf,
     volumes: Vec<Volume>,
 }
 
-impl Staging {
+impl StagingDir {
     /// Creates the directory with these volumes in it, each limited to its size.
     ///
     /// # Errors
@@ -58,7 +58,7 @@ impl Staging {
     }
 }
 
-impl Drop for Staging {
+impl Drop for StagingDir {
     fn drop(&mut self) {
         // It is gone after `install`.
         let _ = fs::remove_dir_all(&self.dir);

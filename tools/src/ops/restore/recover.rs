@@ -1,5 +1,5 @@
-//! Rebuilds a flock from its backup repository alone. The new flock has its own keys, so the current
-//! operator signs everything anew.
+//! Rebuilds a flock from its backup repository alone. The new flock has its own keys, so the
+//! current operator signs everything anew.
 //!
 //! Every step skips what the flock has already, so a recovery can be repeated. Apps come last, and
 //! only after all volumes.
