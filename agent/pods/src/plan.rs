@@ -140,6 +140,8 @@ pub struct Plan {
     pub epoch: u64,
     /// By their names in the spec.
     pub network_volumes: BTreeMap<String, NetworkVolume>,
+    /// Mounts that the node adds to those of the spec: the files of a backup, for its pod.
+    pub task_binds: Vec<Bind>,
 }
 
 impl Plan {
@@ -370,6 +372,7 @@ impl Plan {
         container.granted.clone_from(&self.grants.directories);
         container.binds.extend(self.network_binds(from));
         container.binds.extend(self.binds());
+        container.binds.extend(self.task_binds.iter().cloned());
         // Each container gets its own copy, which programs may append to.
         container.files.push(File { target: "/etc/hosts".into(), text: self.hosts() });
         container.binds.extend(values::binds(&self.dir, &from.name, &self.values));

@@ -12,6 +12,7 @@ use super::failure::missing;
 
 pub mod archive;
 pub mod classes;
+pub mod from_backup;
 pub mod list;
 pub mod lost;
 pub mod named;
