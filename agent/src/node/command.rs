@@ -185,7 +185,7 @@ commands! { n:
     /// Keeps volumes here while they are backed up, until [`UnlockFiles`].
     BeginBackup { owner: Owner } -> Result<Option<super::Writers>, Error>
         = n.volumes.begin_backup(&owner, &n.cluster, &n.pods, &mut n.out);
-    /// Has the pod with restic started with these mounts, or stopped. False if the last one remains.
+    /// Has the pod with restic started with these mounts, or stopped. False while the last remains.
     SetBackupTask { binds: Option<Vec<containers::pod::Bind>> } -> bool = {
         let is_set = n.backups.set_task(binds, &n.pods, &mut n.out);
         // The scheduler must see the label go before the next task sets it again.

@@ -67,9 +67,8 @@ impl Node {
         let addr = network.allocate_address(cluster)?;
         let epoch = volumes.claim(&claim, cluster, pods, out);
         let epoch = epoch.inspect_err(|_| network.release_address(addr, cluster))?;
-        let (id, binds) = (claim.id.clone(), self.backups.binds_for(&claim.record));
-        pods.start(images.for_this_platform(claim), addr, epoch, values, cluster, out);
-        pods.add_binds(&id, binds);
+        let binds = self.backups.binds_for(&claim.record);
+        pods.start(images.for_this_platform(claim), addr, epoch, values, binds, cluster, out);
         Ok(())
     }
 

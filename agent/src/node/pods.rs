@@ -150,6 +150,7 @@ impl LocalPods {
         addr: PodAddr,
         epoch: u64,
         values: Vec<Value>,
+        task_binds: Vec<containers::pod::Bind>,
         cluster: &Cluster,
         out: &mut Outbox,
     ) {
@@ -165,20 +166,13 @@ impl LocalPods {
             grants: self.host.grants.clone(),
             disk: cluster.config.state.clone(),
             values,
-            task_binds: Vec::new(),
+            task_binds,
             claim,
         };
         let images = plan.images();
         let pod = LocalPod::new(plan.checkpoint(), values_ms);
         self.pods.insert(id.clone(), Box::new(LocalPod { plan: Some(Box::new(plan)), ..pod }));
         self.step(Input::Start { claim: id, ip: addr.ip4.to_string(), images }, out);
-    }
-
-    /// Gives a pod that is not built yet mounts besides those of its spec.
-    pub(super) fn add_binds(&mut self, claim: &str, binds: Vec<containers::pod::Bind>) {
-        if let Some(plan) = self.pods.get_mut(claim).and_then(|pod| pod.plan.as_mut()) {
-            plan.task_binds = binds;
-        }
     }
 
     /// A user namespace slot that no other pod here has. The search starts at the claim's hash, so

@@ -101,7 +101,7 @@ fn a_wiped_flock_is_recovered_from_s3_alone() {
     eventually("no pod stays", || old.pods("n1", "quelea-system/backup").is_empty());
     let plain =
         format!("restic -q -r {S3} restore latest:/volumes --host shop/files --target plain");
-    assert_eq!(sh(&old, &format!("{plain}; cd plain/files; {LISTING}")), before.1);
+    assert_eq!(sh(&old, &format!("{plain} >/dev/null; cd plain/files; {LISTING}")), before.1);
     let state = sh(&old, &format!("restic -r {S3} dump --host flock latest /flock/state.json"));
     let has = |value: &str| state.contains(&identity::hex::encode(value.as_bytes()));
     assert!(has("sesame") && !has("hidden") && !has("test-password"));
@@ -188,10 +188,22 @@ fn power_cuts_and_wrong_credentials_lose_nothing() {
     assert_eq!((on_disk("shop/old"), listing(&flock)), (first, second));
     refused(&flock, &beside, &[], "exists and has files");
     let lab = flock.path("lab");
-    flock.ok(&["operator", "add", "lab", "--out", &lab, "--verb", "deploy", "--namespace", "lab"]);
+    flock.ok(&[
+        "operator",
+        "add",
+        "lab",
+        "--out",
+        &lab,
+        "--verb",
+        "deploy",
+        "--namespace",
+        "lab",
+        "--read-all",
+    ]);
     let as_lab = format!("{} --flock {lab} --node n1@10.77.0.1", flock.program().display());
     let said = sh(&flock, &format!("! {as_lab} backup restore shop/files --as lab/copy 2>&1"));
-    assert!(said.contains("permission denied"), "{said}");
+    assert!(said.contains("permission denied") && said.contains("in shop"), "{said}");
+    assert_ne!(flock.say(&["volume", "inspect", "lab/copy"]).code, 0);
 }
 
 /// A small file system that is unmounted when this is dropped.

@@ -45,15 +45,15 @@ pub struct Repository {
 }
 
 /// One credential of a kind of repository.
-struct Need<'a> {
+struct Credential<'a> {
     secret: &'static str,
     file: Option<&'a PathBuf>,
     /// How to give it; `None` if it is optional.
     required: Option<&'static str>,
 }
 
-fn needs<'a>(address: &str, options: &'a Options) -> Result<Vec<Need<'a>>> {
-    let need = |secret, file: Option<&'a Option<PathBuf>>, required| Need {
+fn needs<'a>(address: &str, options: &'a Options) -> Result<Vec<Credential<'a>>> {
+    let need = |secret, file: Option<&'a Option<PathBuf>>, required| Credential {
         secret,
         file: file.and_then(Option::as_ref),
         required,
@@ -97,7 +97,7 @@ fn needs<'a>(address: &str, options: &'a Options) -> Result<Vec<Need<'a>>> {
 }
 
 /// Reads a credential from its file or variable. Like restic, it drops the space around a file's.
-fn given(need: &Need<'_>) -> Result<Option<String>> {
+fn given(need: &Credential<'_>) -> Result<Option<String>> {
     let Some(path) = need.file else {
         let is_variable = need.secret == backup::PASSWORD || need.secret.starts_with("backup-s3-");
         let variable = backup::CREDENTIALS.iter().find(|(name, _)| *name == need.secret);
