@@ -1,10 +1,12 @@
 //! Scheduled backups with restic, which runs in a pod. See ADR 026.
 //!
-//! [`schedule`] decides what is due. A node backs up the [`volume`]s that it holds; one node also
-//! backs up the [`flock`]'s state and applies the retention. Each reports in status records.
+//! [`schedule`] decides what is due. A node backs up the [`volume`]s that it holds, and the
+//! [`network`] volumes of its pods. One node also backs up the [`flock`]'s state and applies the
+//! retention. Each reports in status records.
 
 mod error;
 mod flock;
+pub(crate) mod network;
 mod pod;
 pub(crate) mod restic;
 pub(crate) mod restore;
@@ -134,6 +136,9 @@ async fn back_up(
     }
     drop(restic);
     match backup::owner_of(item) {
+        Some(owner) if network::is_on_network(shared, &owner).await? => {
+            network::back_up(shared, settings, &repository, &owner).await
+        }
         Some(owner) => volume::back_up(shared, settings, &repository, &owner).await,
         None => Ok((flock::back_up(shared, settings, &repository).await?, "")),
     }

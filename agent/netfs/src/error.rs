@@ -15,7 +15,7 @@ pub struct Error {
     pub cause: Cause,
 }
 
-/// What went wrong. No data on the server is changed by it.
+/// What went wrong.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum Cause {
@@ -52,6 +52,8 @@ pub enum Cause {
         "the kernel or the server refuses the mount options or the protocol version; see the class's `--option`"
     )]
     Options,
+    #[error("its restore from a backup was interrupted; repeat `quelea backup restore`")]
+    RestoreInterrupted,
     /// The mount will not work again: the directory was replaced, or this node was fenced.
     #[error("the mount is broken ({error})")]
     Broken { error: String },

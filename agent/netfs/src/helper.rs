@@ -12,7 +12,7 @@ use std::time::Duration;
 use containers::userns::IdMap;
 use serde::{Deserialize, Serialize};
 
-use crate::{Cause, Contents, Mounts, PodVolume, Share, mount, release};
+use crate::{Cause, Contents, Mounts, PodVolume, Restore, Share, mount, release};
 
 /// The first argument of `quelead` that selects this role.
 pub const ROLE: &str = "netfs";
@@ -28,6 +28,8 @@ pub(crate) enum Request {
     Test(Share),
     Provision(Share),
     Delete(Share),
+    Stage(Share, Restore),
+    Commit(Share, Restore),
     Probe { name: String },
     Release { cgroups: Vec<PathBuf> },
 }
@@ -46,6 +48,12 @@ pub fn main() -> i32 {
         Request::Test(share) => mount::test(&mounts, &share).map(done),
         Request::Provision(share) => mount::provision(&mounts, &share),
         Request::Delete(share) => mount::delete(&mounts, &share).map(done),
+        Request::Stage(share, files) => {
+            mount::restore(&mounts, &share, |dir, offset| files.stage(dir, offset)).map(done)
+        }
+        Request::Commit(share, files) => {
+            mount::restore(&mounts, &share, |dir, offset| files.commit(dir, offset)).map(done)
+        }
         Request::Probe { name } => mount::probe(&mounts, &name).map(done),
         Request::Release { cgroups } => release::all(&mounts, &cgroups, &mut open).map(done),
     };

@@ -7,6 +7,7 @@
 //! ```text
 //! <run>/network/<pod or request>/<volume>        the mount point
 //!                                <volume>.json   what is mounted there; written first
+//!                                <volume>_root   the same files as the host's root reads them
 //! ```
 //!
 //! These directories are apart from the pods', which are deleted with all that is in them.
@@ -19,15 +20,19 @@ mod mounts;
 mod options;
 mod rbd;
 mod release;
+mod restore;
 mod share;
+mod tree;
 
 use std::path::{Path, PathBuf};
 
 use containers::userns::IdMap;
+use records::storage_class::Protocol;
 use serde::{Deserialize, Serialize};
 
 pub use error::{Cause, Error};
 pub use helper::{ROLE, main};
+pub use restore::Restore;
 pub use share::Share;
 use storage::volumes::prepare::Seed;
 
@@ -46,6 +51,8 @@ pub struct PodVolume {
     pub seed: Option<Seed>,
     /// The pod's `fs_group`, if it may write to the volume.
     pub group: Option<u32>,
+    /// The pod's root must be able to read every file, at [`Mounts::readable_path`].
+    pub reads_all: bool,
 }
 
 /// What a new volume's place on the server holds.
@@ -85,6 +92,15 @@ impl Mounts {
         self.0.join(name)
     }
 
+    /// Where a volume with [`PodVolume::reads_all`] is read.
+    #[must_use]
+    pub fn readable_path(&self, name: &str, protocol: Protocol) -> PathBuf {
+        match protocol {
+            Protocol::Nfs => self.path(&mounts::root_view(name)),
+            Protocol::Smb | Protocol::Rbd => self.path(name),
+        }
+    }
+
     /// Mounts a pod's volume, and fills it if it is empty. It never creates one.
     ///
     /// # Errors
@@ -119,7 +135,27 @@ impl Mounts {
         self.once(share, helper::Request::Delete).map(drop)
     }
 
-    fn once(&self, share: Share, request: fn(Share) -> helper::Request) -> Result<Contents, Error> {
+    /// Copies the files of a backup into a hidden directory of a volume.
+    ///
+    /// # Errors
+    /// Names the server and the cause. The volume's files are unchanged.
+    pub fn stage(&self, share: Share, restore: Restore) -> Result<(), Error> {
+        self.once(share, |share| helper::Request::Stage(share, restore)).map(drop)
+    }
+
+    /// Replaces a volume's files with the staged ones. No pod may use it.
+    ///
+    /// # Errors
+    /// Names the server and the cause. Pods may be kept from the volume until this is repeated.
+    pub fn commit(&self, share: Share, restore: Restore) -> Result<(), Error> {
+        self.once(share, |share| helper::Request::Commit(share, restore)).map(drop)
+    }
+
+    fn once(
+        &self,
+        share: Share,
+        request: impl FnOnce(Share) -> helper::Request,
+    ) -> Result<Contents, Error> {
         let subject = share.subject();
         let result = helper::call(self, &request(share));
         let mounts = self.clone();

@@ -10,10 +10,11 @@ use std::time::Duration;
 use containers::userns::IdMap;
 use records::storage_class::Protocol;
 use rustix::io::Errno;
+use rustix::mount::MountFlags;
 use storage::volumes::prepare;
 
 use crate::{Cause, Contents, ID_OFFSET, Mounts, PodVolume, Share};
-use crate::{fill, helper, mounts, options, rbd};
+use crate::{fill, helper, mounts, options, rbd, restore, tree};
 
 /// The mount point of a request that is not a pod's.
 const TEMPORARY: &str = "volume";
@@ -59,8 +60,14 @@ fn id_offset(share: &Share) -> u32 {
 }
 
 pub(crate) fn for_pod(mounts: &Mounts, volume: &PodVolume, ids: IdMap) -> Result<(), Cause> {
-    let PodVolume { name, share, seed, group } = volume;
+    let PodVolume { name, share, seed, group, reads_all } = volume;
     let dir = mount(mounts, name, share, &share.path, false)?;
+    if restore::is_interrupted(&dir) {
+        return Err(Cause::RestoreInterrupted);
+    }
+    if *reads_all && share.protocol == Protocol::Nfs {
+        return mount_root_view(mounts, name).map_err(Cause::io("mount it for reading"));
+    }
     let is_filled = match seed {
         Some(seed) => fill::fill(&dir, seed, ids, id_offset(share))
             .map_err(Cause::io("copy the image's files into it (`fill = false` skips that)"))?,
@@ -73,6 +80,27 @@ pub(crate) fn for_pod(mounts: &Mounts, volume: &PodVolume, ids: IdMap) -> Result
         }
         None => Ok(()),
     }
+}
+
+/// To an NFS server a pod's root is an ordinary user. An overlay sends its requests as the user who
+/// has mounted it, and leaves the check of the pod's rights to this kernel.
+fn mount_root_view(mounts: &Mounts, name: &str) -> io::Result<()> {
+    let view = mounts.path(&mounts::root_view(name));
+    fs::create_dir(&view)?;
+    // An overlay needs two layers; the empty mount point is the second.
+    let layers = format!("lowerdir={}:{}", mounts.path(name).display(), view.display());
+    let flags = MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;
+    Ok(rustix::mount::mount("overlay", &view, "overlay", flags, &*CString::new(layers)?)?)
+}
+
+/// Runs a step of a restore with the volume's directory, and the offset of its ids.
+pub(crate) fn restore(
+    mounts: &Mounts,
+    share: &Share,
+    step: impl FnOnce(&Path, u32) -> io::Result<()>,
+) -> Result<(), Cause> {
+    let dir = mount(mounts, TEMPORARY, share, &share.path, false)?;
+    step(&dir, id_offset(share)).map_err(Cause::io("write the restored files"))
 }
 
 pub(crate) fn test(mounts: &Mounts, share: &Share) -> Result<(), Cause> {
@@ -105,7 +133,7 @@ pub(crate) fn provision(mounts: &Mounts, share: &Share) -> Result<Contents, Caus
     let is_ours = IdMap::slot(crate::ID_SLOT).is_some_and(|ids| ids.inside(seen.uid()).is_some());
     let is_foreign = share.protocol == Protocol::Nfs && !is_ours && seen.mode() & 0o002 == 0;
     // A server that squashes root may not let it list the directory.
-    let has_files = !fill::is_empty(&dir).unwrap_or(false);
+    let has_files = !tree::is_empty(&dir).unwrap_or(false) && !restore::is_interrupted(&dir);
     Ok(Contents { has_files, foreign_owner: is_foreign.then(|| seen.uid()) })
 }
 

@@ -22,6 +22,11 @@ fn info_path(mounts: &Mounts, name: &str) -> PathBuf {
     mounts.path(&format!("{name}.json"))
 }
 
+/// The name of the mount point at which a volume is read as the host's root.
+pub(crate) fn root_view(name: &str) -> String {
+    format!("{name}_root")
+}
+
 /// Creates a mount point, and records what it is for.
 pub(crate) fn add(mounts: &Mounts, name: &str, share: &Share) -> Result<MountInfo, Cause> {
     let info =

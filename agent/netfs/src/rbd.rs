@@ -126,7 +126,7 @@ pub(crate) fn mount(
         errno => Cause::io("mount the image")(io::Error::from(errno)),
     })?;
     helper::report_progress();
-    if format && crate::fill::is_empty(target).unwrap_or(false) {
+    if format && crate::tree::is_empty(target).unwrap_or(false) {
         // PostgreSQL refuses a directory with this in it.
         let _ = fs::remove_dir(target.join("lost+found"));
         let opened = fs::set_permissions(target, fs::Permissions::from_mode(0o1777));

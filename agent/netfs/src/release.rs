@@ -59,8 +59,10 @@ pub(crate) fn all(
         }
         wait(FORCE_TIMEOUT, force);
     }
-    for (name, _) in shares.iter().chain(&images) {
-        let detached = unmount(mounts.path(name), UnmountFlags::DETACH);
+    let views = shares.iter().map(|(name, _)| mounts::root_view(name));
+    let views = views.filter(|view| mounts::device_of(mounts, view).is_some());
+    for name in views.chain(shares.iter().chain(&images).map(|(name, _)| name.clone())) {
+        let detached = unmount(mounts.path(&name), UnmountFlags::DETACH);
         detached.map_err(Cause::io("unmount a network volume"))?;
     }
     for (_, info) in all.iter().filter(|(_, info)| info.protocol == Protocol::Rbd) {

@@ -17,6 +17,8 @@ use crate::plan::Plan;
 use crate::worker::{Job, JobResult};
 
 const STACK_BYTES: usize = 256 << 10;
+/// The mount point of a task's volume. No volume of a spec can have this name.
+const TASK_VOLUME: &str = "_task";
 
 /// Why a node cannot use a storage class.
 #[derive(Debug, thiserror::Error)]
@@ -67,6 +69,23 @@ impl Plan {
         mounts_of(&self.dir, &self.claim.id)
     }
 
+    pub(crate) fn all_network_volumes(&self) -> impl Iterator<Item = &NetworkVolume> {
+        self.network_volumes.values().chain(self.task.network.iter().map(|(volume, _)| volume))
+    }
+
+    pub(crate) fn task_network_bind(&self) -> Option<Bind> {
+        let (volume, target) = self.task.network.as_ref()?;
+        let protocol = volume.class.check().ok()?;
+        Some(Bind {
+            source: self.network_mounts().readable_path(TASK_VOLUME, protocol),
+            subpath: None,
+            target: target.clone(),
+            read_only: true,
+            idmap: !volume.stores_host_ids(),
+            managed: false,
+        })
+    }
+
     pub(crate) fn network_binds(&self, container: &spec::Container) -> Vec<Bind> {
         let (spec, mounts) = (&self.claim.spec, self.network_mounts());
         let of = |(name, volume): (&String, &NetworkVolume)| {
@@ -89,9 +108,14 @@ impl Plan {
         let volume = |(entry, volume): (&spec::Volume, &NetworkVolume)| {
             let (seed, group) =
                 (roots.seed(spec, entry), spec.fs_group.filter(|_| spec.writes(entry)));
-            Ok(PodVolume { name: entry.name.clone(), share: volume.share(opener)?, seed, group })
+            let (name, share) = (entry.name.clone(), volume.share(opener)?);
+            Ok(PodVolume { name, share, seed, group, reads_all: false })
         };
-        entries.map(volume).collect()
+        let task = self.task.network.iter().map(|(volume, _)| {
+            let (name, share) = (TASK_VOLUME.to_owned(), volume.share(opener)?);
+            Ok(PodVolume { name, share, seed: None, group: None, reads_all: true })
+        });
+        entries.map(volume).chain(task).collect()
     }
 }
 

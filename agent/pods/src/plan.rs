@@ -140,8 +140,15 @@ pub struct Plan {
     pub epoch: u64,
     /// By their names in the spec.
     pub network_volumes: BTreeMap<String, NetworkVolume>,
-    /// Mounts that the node adds to those of the spec: the files of a backup, for its pod.
-    pub task_binds: Vec<Bind>,
+    pub task: TaskMounts,
+}
+
+/// Mounts that the node adds to those of a spec: the files of a backup, for its pod.
+#[derive(Clone, Debug, Default)]
+pub struct TaskMounts {
+    pub binds: Vec<Bind>,
+    /// A volume whose files the pod reads, and the path at which it sees them.
+    pub network: Option<(NetworkVolume, String)>,
 }
 
 impl Plan {
@@ -177,7 +184,7 @@ impl Plan {
 
     /// The ids of its user namespace; `None` if its slot does not exist.
     pub fn id_map(&self) -> Option<IdMap> {
-        let is_fixed = self.network_volumes.values().any(NetworkVolume::stores_host_ids);
+        let is_fixed = self.all_network_volumes().any(NetworkVolume::stores_host_ids);
         IdMap::slot(if is_fixed { netfs::ID_SLOT } else { self.slot })
     }
 
@@ -236,7 +243,7 @@ impl Plan {
             scratch: scratch::volumes(&self.claim.spec)
                 .map(|volume| (volume.name.clone(), volume.bound()))
                 .collect(),
-            has_network_volumes: !self.network_volumes.is_empty(),
+            has_network_volumes: self.all_network_volumes().next().is_some(),
         }
     }
 
@@ -372,7 +379,7 @@ impl Plan {
         container.granted.clone_from(&self.grants.directories);
         container.binds.extend(self.network_binds(from));
         container.binds.extend(self.binds());
-        container.binds.extend(self.task_binds.iter().cloned());
+        container.binds.extend(self.task.binds.iter().cloned().chain(self.task_network_bind()));
         // Each container gets its own copy, which programs may append to.
         container.files.push(File { target: "/etc/hosts".into(), text: self.hosts() });
         container.binds.extend(values::binds(&self.dir, &from.name, &self.values));

@@ -21,9 +21,10 @@ use super::body::{PIECES_MAX, json_body, streamed};
 use super::files::{Slot, owner};
 use super::volumes::lock::{blocking, detached, replace};
 use crate::backups::restic::{Repository, Restic};
-use crate::backups::{BackupError, restore, volume};
+use crate::backups::{BackupError, network, restore, volume};
 use crate::error::{Answer, ApiError};
 use crate::node::backups;
+use crate::node::command::Report;
 use crate::state::ServerState;
 
 const CHUNK_BYTES: usize = 128 * 1024;
@@ -142,13 +143,22 @@ pub(super) async fn restore(
     let restored = detached(async move {
         let shared = ServerState { core: shared.core.patient(), ..shared };
         let (volume, snapshot) = (owner.to_string(), wanted.snapshot.clone());
-        let report = ("being restored", Event::VolumeRestoredFromBackup { volume, snapshot });
+        let event = Event::VolumeRestoredFromBackup { volume, snapshot };
         let (shared, owner, wanted) = (&shared, &owner, &wanted);
+        let failed = |error: BackupError| {
+            let (ApiError(code, cause), node) = (error.into(), &shared.name);
+            ApiError(code, format!("node {node} cannot restore {}: {cause}", owner.subject()))
+        };
+        if network::is_on_network(shared, owner).await? {
+            let is_restored = network::restore(shared, owner, wanted).await.map_err(failed)?;
+            if is_restored {
+                shared.core.command(Report { about: "backup", event }).await?;
+            }
+            return Ok(u64::from(is_restored));
+        }
+        let report = ("being restored", event);
         let work = |epoch| async move {
-            restore::restore(shared, owner, wanted, epoch).await.map_err(|error| {
-                let (ApiError(code, cause), node) = (error.into(), &shared.name);
-                ApiError(code, format!("node {node} cannot restore {}: {cause}", owner.subject()))
-            })
+            restore::restore(shared, owner, wanted, epoch).await.map_err(failed)
         };
         replace(shared, owner, report, work).await
     });

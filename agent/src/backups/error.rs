@@ -9,7 +9,7 @@ use storage::volumes::SnapshotError;
 use crate::error::ApiError;
 use crate::node::{self, TransferError};
 
-/// None of these has changed a volume or an earlier backup.
+/// None of these has changed an earlier backup, and only [`Server`](Self::Server) a volume.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BackupError {
     #[error("this flock has no backup repository; see `quelea backup enable --help`")]
@@ -54,6 +54,16 @@ pub(crate) enum BackupError {
         .owner.subject()
     )]
     Inconsistent { owner: Owner, cause: NoSnapshot },
+    #[error("a pod on node {node} began to use volume {owner} during its backup")]
+    UserStarted { owner: Owner, node: String },
+    #[error("a pod on node {node} uses it; stop its apps, or `quelea forget` a node that is gone")]
+    InUse { node: String },
+    #[error("{problem}")]
+    ServerSilent { problem: String },
+    #[error(transparent)]
+    Server(#[from] netfs::Error),
+    #[error(transparent)]
+    Class(#[from] pods::network_volumes::Error),
     #[error("the dump command of {owner} did not end within {hours} h")]
     DumpTimeout { owner: Owner, hours: u64 },
     #[error(
@@ -82,6 +92,8 @@ pub(crate) enum NoSnapshot {
     NoCgroups,
     #[error("pods started or ended during each attempt at a snapshot")]
     WritersChanged,
+    #[error("network storage has no snapshots")]
+    OnNetwork,
     #[error(transparent)]
     Disk(#[from] SnapshotError),
 }

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use containers::pod::Bind;
+use pods::plan::TaskMounts;
 use tokio::sync::OwnedMutexGuard;
 
 use super::BackupError;
@@ -16,7 +17,9 @@ use crate::node::command::SetBackupTask;
 use crate::state::ServerState;
 
 const POLL: Duration = Duration::from_millis(50);
-/// The time for the last task's pod to end, and for the scheduler to admit the next.
+/// The time for the last task's pod to end, even beside a silent storage server.
+const END_TIMEOUT: Duration = Duration::from_secs(45);
+/// The time for the scheduler to admit a pod.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time for an admitted pod to run, which includes pulling its image.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
@@ -34,16 +37,16 @@ impl Turns {
     }
 
     /// The running pod, if it has all these mounts.
-    fn running_with(&self, binds: &[Bind]) -> Option<Arc<Pod>> {
+    fn running_with(&self, TaskMounts { binds, network }: &TaskMounts) -> Option<Arc<Pod>> {
         let pod = self.current.lock().unwrap_or_else(PoisonError::into_inner).upgrade();
-        pod.filter(|pod| binds.iter().all(|bind| pod.binds.contains(bind)))
+        pod.filter(|pod| network.is_none() && binds.iter().all(|b| pod.mounts.binds.contains(b)))
     }
 }
 
 /// A running pod. It stops when this is dropped.
 pub(super) struct Pod {
     core: Core,
-    binds: Vec<Bind>,
+    mounts: TaskMounts,
     turn: Option<OwnedMutexGuard<()>>,
 }
 
@@ -57,18 +60,18 @@ impl Pod {
     /// backup, and so does not wait for its end.
     pub(super) async fn with(
         shared: &ServerState,
-        binds: Vec<Bind>,
+        mounts: TaskMounts,
     ) -> Result<Arc<Self>, BackupError> {
         let mut waiting = std::pin::pin!(shared.backups.wait());
         let turn = loop {
-            if let Some(pod) = shared.backups.running_with(&binds) {
+            if let Some(pod) = shared.backups.running_with(&mounts) {
                 return Ok(pod);
             }
             if let Ok(turn) = tokio::time::timeout(4 * POLL, &mut waiting).await {
                 break turn;
             }
         };
-        let pod = Arc::new(Self { core: shared.core.patient(), binds, turn: Some(turn) });
+        let pod = Arc::new(Self { core: shared.core.patient(), mounts, turn: Some(turn) });
         pod.start(&shared.name).await?;
         *shared.backups.current.lock().unwrap_or_else(PoisonError::into_inner) =
             Arc::downgrade(&pod);
@@ -79,12 +82,13 @@ impl Pod {
         let began = Instant::now();
         let failed =
             |reason: &str| BackupError::PodNotStarted { node: node.into(), reason: reason.into() };
-        while !self.core.command(SetBackupTask { binds: Some(self.binds.clone()) }).await? {
-            if began.elapsed() > ADMISSION_TIMEOUT {
+        while !self.core.command(SetBackupTask { mounts: Some(self.mounts.clone()) }).await? {
+            if began.elapsed() > END_TIMEOUT {
                 return Err(failed("the previous one has not ended"));
             }
             tokio::time::sleep(POLL).await;
         }
+        let began = Instant::now();
         loop {
             match self.core.read(backups::pod).await? {
                 BackupPod::Running => return Ok(()),
@@ -111,7 +115,7 @@ impl Drop for Pod {
         // Without a runtime the agent is stopping, and the next one starts without the label.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         runtime.spawn(async move {
-            let _ = core.command(SetBackupTask { binds: None }).await;
+            let _ = core.command(SetBackupTask { mounts: None }).await;
             drop(turn);
         });
     }

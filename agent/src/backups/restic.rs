@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use client::types::{BackupSnapshot, RepositoryAccess, RepositoryContent};
 use containers::beneath;
 use containers::pod::Bind;
+use pods::plan::TaskMounts;
 use records::Key;
 use records::backup::{self, BackupSettings};
 use sched::spec::Demand;
@@ -190,7 +191,15 @@ impl<'a> Restic<'a> {
     pub(crate) async fn open(
         shared: &ServerState,
         repository: &'a Repository,
-        mut binds: Vec<Bind>,
+        binds: Vec<Bind>,
+    ) -> Result<Self, BackupError> {
+        Self::open_with(shared, repository, TaskMounts { binds, network: None }).await
+    }
+
+    pub(super) async fn open_with(
+        shared: &ServerState,
+        repository: &'a Repository,
+        TaskMounts { mut binds, network }: TaskMounts,
     ) -> Result<Self, BackupError> {
         let cache = cache_dir(&shared.state);
         std::fs::create_dir_all(&cache).map_err(BackupError::io("create restic's cache"))?;
@@ -198,7 +207,7 @@ impl<'a> Restic<'a> {
         if repository.is_directory() {
             binds.push(repository.mount(shared, false).await?);
         }
-        let pod = Pod::with(shared, binds).await?;
+        let pod = Pod::with(shared, TaskMounts { binds, network }).await?;
         Ok(Self { core: shared.core.patient(), node: shared.name.clone(), repository, _pod: pod })
     }
 
@@ -265,7 +274,7 @@ impl<'a> Restic<'a> {
             tags = format!("{tags},{}{method}", backup::METHOD_TAG);
         }
         let mut args = vec!["backup", "--json", "--quiet", "--no-scan", "--cleanup-cache"];
-        args.extend(["--host", item, "--tag", &tags]);
+        args.extend(["--exclude", "/volumes/*/.quelea-fill.*", "--host", item, "--tag", &tags]);
         args.extend(paths.iter().map(String::as_str));
         let output = new_file()?;
         let (code, messages) = self.run_locking(&args, &output).await?;

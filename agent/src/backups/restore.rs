@@ -38,6 +38,17 @@ pub(crate) async fn restore(
     wanted: &RestoreBackup,
     epoch: u64,
 ) -> Result<Mark, BackupError> {
+    let (staging, owner) = (download(shared, owner, wanted).await?, owner.clone());
+    let installed = blocking(move || staging.install(&owner, epoch)).await?;
+    installed.map_err(BackupError::io("put the restored files in place"))
+}
+
+/// Fetches the files that the volumes of `owner` are to get.
+pub(super) async fn download(
+    shared: &ServerState,
+    owner: &Owner,
+    wanted: &RestoreBackup,
+) -> Result<StagingDir, BackupError> {
     // The caller's rights were checked for the item, so only its snapshots may be used.
     let (repository, all) = snapshots(shared, &wanted.item).await?;
     let snapshot = all.into_iter().find(|own| own.id == wanted.snapshot && !own.volumes.is_empty());
@@ -66,12 +77,9 @@ pub(crate) async fn restore(
         let restic = Restic::open(shared, &repository, binds.collect()).await?;
         restic.restore(&id, only.as_deref()).await
     };
-    let (filled, owner) = (filled.await, owner.clone());
-    blocking(move || {
-        filled?;
-        staging.install(&owner, epoch).map_err(BackupError::io("put the restored files in place"))
-    })
-    .await?
+    let filled = filled.await;
+    // After a failure this deletes the files.
+    blocking(move || filled.map(|()| staging)).await?
 }
 
 /// The volumes that get the files of `sources`, with their size limits as far as they are known.
@@ -79,7 +87,8 @@ fn targets(cluster: &Cluster, owner: &Owner, sources: &[String]) -> Vec<Volume> 
     let known = cluster.sched.volumes_of(owner).unwrap_or_default();
     let unlimited = VolumeRecord::default().volume(owner);
     if owner.is_named() {
-        return vec![known.into_iter().next().unwrap_or(unlimited)];
+        let on_disk = known.into_iter().next().filter(|_| cluster.network_usage(owner).is_none());
+        return vec![on_disk.unwrap_or(unlimited)];
     }
     let target = |name: &String| {
         let new = || Volume { name: name.clone(), kind: VolumeKind::Local, ..unlimited.clone() };

@@ -33,14 +33,14 @@ struct Source {
 }
 
 /// What the specs say about volumes.
-struct Usage {
+pub(super) struct Usage {
     /// The volumes that have a dump command, with that command.
-    dumps: Vec<(String, Vec<String>)>,
+    pub(super) dumps: Vec<(String, Vec<String>)>,
     /// An app that is not stopped mounts them, so a pod may want to start at any time.
     is_in_use: bool,
 }
 
-fn usage(cluster: &Cluster, owner: &Owner) -> Usage {
+pub(super) fn usage(cluster: &Cluster, owner: &Owner) -> Usage {
     let volumes = cluster.sched.volumes_of(owner).unwrap_or_default().into_iter();
     let dumps = volumes.filter_map(|volume| Some((volume.name, volume.copy?.run)));
     let runs = |namespace: &str, app: &str| {
@@ -124,11 +124,7 @@ async fn prepare(
             None => in_place("stopped", volumes),
         });
     }
-    for (volume, run) in &dumps {
-        let (limit, hours) = (Duration::from_secs(DUMP_TIMEOUT_HOURS * 3600), DUMP_TIMEOUT_HOURS);
-        let dump = tokio::time::timeout(limit, Mover::run_before(&shared.core, owner, volume, run));
-        dump.await.map_err(|_| BackupError::DumpTimeout { owner: owner.clone(), hours })??;
-    }
+    run_dumps(shared, owner, &dumps).await?;
     let mut dumped = volumes.clone();
     dumped.retain(|name| dumps.iter().any(|(volume, _)| volume == name));
     if dumped == volumes {
@@ -145,6 +141,19 @@ async fn prepare(
         }
         Err(cause) => Err(BackupError::Inconsistent { owner: owner.clone(), cause }),
     }
+}
+
+pub(super) async fn run_dumps(
+    shared: &ServerState,
+    owner: &Owner,
+    dumps: &[(String, Vec<String>)],
+) -> Result<(), BackupError> {
+    for (volume, run) in dumps {
+        let (limit, hours) = (Duration::from_secs(DUMP_TIMEOUT_HOURS * 3600), DUMP_TIMEOUT_HOURS);
+        let dump = tokio::time::timeout(limit, Mover::run_before(&shared.core, owner, volume, run));
+        dump.await.map_err(|_| BackupError::DumpTimeout { owner: owner.clone(), hours })??;
+    }
+    Ok(())
 }
 
 /// The cgroups of the pods that write to volumes; `None` if the machine has no cgroups.
@@ -187,14 +196,18 @@ pub(crate) async fn obstacles(shared: &ServerState) -> Result<Vec<BackupObstacle
         });
         let owners = own.filter_map(|item| backup::owner_of(&item.name));
         let owners = owners.filter(|owner| usage(cluster, owner).dumps.is_empty());
-        let written = |owner| Writers::of(&owner, cluster, pods).map(|writers| (owner, writers));
+        let written = |owner: Owner| match cluster.network_usage(&owner) {
+            Some(usage) => (!usage.writers.is_empty()).then_some((owner, None)),
+            None => Writers::of(&owner, cluster, pods).map(|writers| (owner, Some(writers))),
+        };
         Vec::from_iter(owners.filter_map(written))
     };
     let (written, state) = (shared.core.read(read).await?, shared.state.clone());
-    let obstacle = move |(owner, writers): (Owner, Writers)| {
-        let cause = match writers.cgroups {
-            None => NoSnapshot::NoCgroups,
-            Some(_) => Draft::check(&state, &Places::of(&state, &owner).home()).err()?.into(),
+    let obstacle = move |(owner, writers): (Owner, Option<Writers>)| {
+        let cause = match writers.map(|writers| writers.cgroups) {
+            None => NoSnapshot::OnNetwork,
+            Some(None) => NoSnapshot::NoCgroups,
+            Some(Some(_)) => Draft::check(&state, &Places::of(&state, &owner).home()).err()?.into(),
         };
         let item = backup::item_of(&owner);
         Some(BackupObstacle {

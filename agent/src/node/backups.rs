@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use client::types::BackupItem;
-use containers::pod::Bind;
+use pods::plan::TaskMounts;
 use records::Key;
 use records::backup::{self, APP, BackupSettings, BackupStatus, NAMESPACE};
 use sched::{NodeRecord, Owner};
@@ -17,7 +17,7 @@ use crate::backups::schedule;
 #[derive(Default)]
 pub(crate) struct Backups {
     /// The mounts of the task that needs the pod.
-    task: Option<Vec<Bind>>,
+    task: Option<TaskMounts>,
     /// Wakes the schedule.
     pub(crate) changed: Arc<Notify>,
 }
@@ -45,7 +45,7 @@ impl Backups {
     /// the pod of the last task is still there: it has that task's mounts.
     pub(super) fn set_task(
         &mut self,
-        task: Option<Vec<Bind>>,
+        task: Option<TaskMounts>,
         pods: &LocalPods,
         out: &mut Outbox,
     ) -> bool {
@@ -58,7 +58,7 @@ impl Backups {
     }
 
     /// The mounts that a new pod gets besides those of its spec.
-    pub(super) fn binds_for(&self, pod: &sched::ClaimRecord) -> Vec<Bind> {
+    pub(super) fn mounts_for(&self, pod: &sched::ClaimRecord) -> TaskMounts {
         self.task.clone().filter(|_| is_backup_pod(pod)).unwrap_or_default()
     }
 
@@ -84,6 +84,12 @@ pub(crate) fn pod(cluster: &Cluster, pods: &LocalPods) -> BackupPod {
             has_failed: claim.restarts > 0 || !claim.holds(),
         },
     }
+}
+
+/// Says which server of the backup pod's volume does not answer.
+pub(crate) fn storage_problem(pods: &LocalPods) -> Option<String> {
+    let (_, pod) = pods.iter().find(|(_, pod)| is_backup_pod(pod.record()))?;
+    pod.storage_problem().map(str::to_owned)
 }
 
 /// The default if backups were never enabled.
@@ -158,10 +164,14 @@ pub(crate) fn items(cluster: &Cluster, own: &super::Volumes) -> Vec<Item> {
     }
     let known = statuses.keys().filter_map(|item| backup::owner_of(item));
     let known = known.chain(own.files.values().map(|files| files.owner().clone()));
-    let volumes = volumes(cluster, known).into_iter().map(|(owner, created_ms)| {
-        (backup::item_of(&owner), cluster.sched.holder(&owner).map(str::to_owned), created_ms)
-    });
     let leader = leader(cluster);
+    let volumes = volumes(cluster, known).into_iter().map(|(owner, created_ms)| {
+        let node = match cluster.network_usage(&owner) {
+            Some(usage) => usage.backup_node().map(str::to_owned).or_else(|| leader.clone()),
+            None => cluster.sched.holder(&owner).map(str::to_owned),
+        };
+        (backup::item_of(&owner), node, created_ms)
+    });
     let shared = |name: &str| [(name.to_owned(), leader.clone(), 0)];
     let all = shared(backup::FLOCK).into_iter().chain(volumes).chain(shared(backup::RETENTION));
     all.map(|(name, node, created_ms)| {

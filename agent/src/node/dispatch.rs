@@ -63,14 +63,15 @@ impl Node {
     /// Collects a new pod's secrets, address, volumes and images. A failure is retried.
     fn start_pod(&mut self, claim: sched::Claim) -> Result<(), Error> {
         let Self { cluster, network, pods, images, volumes, out, .. } = self;
-        let values = values::resolve(&claim.spec, cluster)?;
-        let values = (values, cluster.network_volumes_of(&claim.spec)?);
+        let sources = super::pods::Sources {
+            values: values::resolve(&claim.spec, cluster)?,
+            network_volumes: cluster.network_volumes_of(&claim.spec)?,
+            task: self.backups.mounts_for(&claim.record),
+        };
         let addr = network.allocate_address(cluster)?;
         let epoch = volumes.claim(&claim, cluster, pods, out);
         let epoch = epoch.inspect_err(|_| network.release_address(addr, cluster))?;
-        let (id, binds) = (claim.id.clone(), self.backups.binds_for(&claim.record));
-        pods.start(images.for_this_platform(claim), addr, epoch, values, cluster, out);
-        pods.add_binds(&id, binds);
+        pods.start(images.for_this_platform(claim), addr, epoch, sources, cluster, out);
         Ok(())
     }
 

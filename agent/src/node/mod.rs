@@ -62,7 +62,7 @@ use tokio::sync::oneshot;
 
 use self::backups::Backups;
 pub(crate) use self::cluster::Cluster;
-pub(crate) use self::cluster::storage::StorageError;
+pub(crate) use self::cluster::storage::{NetworkUsage, StorageError};
 pub(crate) use self::conditions::cgroup_condition;
 pub(crate) use self::error::{Error, TransferError};
 pub(crate) use self::images::Images;

@@ -20,7 +20,7 @@ use events::Event;
 use netshim::ipam::PodAddr;
 use pods::network_volumes::NetworkVolume;
 use pods::peers::PeerFiles;
-use pods::plan::{Place, Plan, PodCheckpoint};
+use pods::plan::{Place, Plan, PodCheckpoint, TaskMounts};
 use pods::values::Value;
 use pods::worker::Job;
 use pods::{Failure, Input};
@@ -51,6 +51,13 @@ pub(crate) struct LocalPod {
     notes: BTreeMap<String, String>,
     /// When the servers of its network volumes are checked next; `None` during a check.
     storage_check_us: Option<u64>,
+}
+
+/// What a new pod mounts besides its images and the volumes on this node's disk.
+pub(super) struct Sources {
+    pub(super) values: Vec<Value>,
+    pub(super) network_volumes: BTreeMap<String, NetworkVolume>,
+    pub(super) task: TaskMounts,
 }
 
 impl LocalPod {
@@ -162,7 +169,7 @@ impl LocalPods {
         claim: sched::Claim,
         addr: PodAddr,
         epoch: u64,
-        (values, network_volumes): (Vec<Value>, BTreeMap<String, NetworkVolume>),
+        Sources { values, network_volumes, task }: Sources,
         cluster: &Cluster,
         out: &mut Outbox,
     ) {
@@ -179,20 +186,13 @@ impl LocalPods {
             disk: cluster.config.state.clone(),
             values,
             network_volumes,
-            task_binds: Vec::new(),
+            task,
             claim,
         };
         let images = plan.images();
         let pod = LocalPod::new(plan.checkpoint(), values_ms);
         self.pods.insert(id.clone(), Box::new(LocalPod { plan: Some(Box::new(plan)), ..pod }));
         self.step(Input::Start { claim: id, ip: addr.ip4.to_string(), images }, out);
-    }
-
-    /// Gives a pod that is not built yet mounts besides those of its spec.
-    pub(super) fn add_binds(&mut self, claim: &str, binds: Vec<containers::pod::Bind>) {
-        if let Some(plan) = self.pods.get_mut(claim).and_then(|pod| pod.plan.as_mut()) {
-            plan.task_binds = binds;
-        }
     }
 
     /// A user namespace slot that no other pod here has. The search starts at the claim's hash, so

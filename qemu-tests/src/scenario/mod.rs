@@ -273,6 +273,18 @@ pub const ALL: &[Scenario] = &[
         run: network_volumes::rbd::run,
     },
     Scenario {
+        name: "backup_of_nfs_volume",
+        about: "it is backed up to S3 and restored in place; a new machine and a new server recover it with its owners and modes",
+        smoke: false,
+        run: network_volumes::backup::nfs,
+    },
+    Scenario {
+        name: "backup_of_rbd_volume",
+        about: "the same on Ceph RBD",
+        smoke: false,
+        run: network_volumes::backup::rbd,
+    },
+    Scenario {
         name: "power_button_orderly_shutdown",
         about: "pods end by SIGTERM, the node leaves, the disk is unmounted clean, the machine is off",
         smoke: true,

@@ -1,5 +1,6 @@
 //! Volumes on real NFS, SMB and Ceph servers, which run on the host and are plugged into the switch.
 
+pub(super) mod backup;
 pub(super) mod rbd;
 mod server;
 pub(super) mod shared;
@@ -43,9 +44,9 @@ struct Rack {
 }
 
 impl Rack {
-    /// Runs the shell script `servers` on the host, and imports the image `box`.
-    fn start(builder: Builder<'_>, servers: &str) -> Result<Self> {
-        let mut files = Archive::new();
+    /// Runs the shell script `servers` on the host, and imports the image `box`. The first machine
+    /// gets `files`.
+    fn start(builder: Builder<'_>, mut files: Archive, servers: &str) -> Result<Self> {
         files.file_from(&format!("{IMAGE_DIR}/busybox"), 0o755, "/bin/busybox".as_ref())?;
         files.file(&format!("{IMAGE_DIR}/writer"), 0o755, WRITER)?;
         files.file(&format!("{IMAGE_DIR}/seeded/file"), 0o644, "from the image\n")?;

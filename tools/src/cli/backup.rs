@@ -133,6 +133,9 @@ pub struct RestoreBackup {
     /// Node that gets the files [default: the one that has the volume]
     #[arg(long, value_name = "NODE")]
     pub on: Option<String>,
+    /// Delete the present files of a volume on network storage, which cannot keep them as a copy
+    #[arg(long, conflicts_with = "new_name")]
+    pub overwrite: bool,
 }
 
 /// `quelea backup recover`.

@@ -142,6 +142,8 @@ pub(crate) fn qemu(options: &Options) -> Result<()> {
         run::install(&[("/usr/share/postgresql", "postgresql"), ("ldd", "libc-bin")])?;
         // For `pxe_own_dhcp_serves_https`.
         run::install(&[("curl", "curl"), ("openssl", "openssl")])?;
+        // For `backup_of_nfs_volume`.
+        crate::test::install_backup_programs()?;
         // For `smb_volume_is_shared` and `rbd_volume_is_fenced`.
         run::install(&[
             ("smbd", "samba"),

@@ -174,7 +174,7 @@ fn clippy() -> Result<()> {
 }
 
 /// Installs restic and an S3 server for the tests of backups. Debian's restic is too old.
-fn install_backup_programs() -> Result<()> {
+pub(crate) fn install_backup_programs() -> Result<()> {
     let prefix = run::root().join("target/backup-programs");
     if ["restic", "weed"].iter().all(|program| prefix.join("bin").join(program).exists()) {
         return Ok(());

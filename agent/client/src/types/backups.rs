@@ -96,4 +96,7 @@ pub struct RestoreBackup {
     pub snapshot: String,
     /// The volume of the snapshot that a named volume gets, if it has several.
     pub volume: Option<String>,
+    /// A volume on network storage may lose the files that it has. Without this it keeps them, and
+    /// the answer is epoch 0.
+    pub overwrite: bool,
 }

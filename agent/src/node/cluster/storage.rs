@@ -44,7 +44,51 @@ pub(crate) enum StorageError {
     InUse { class: String, owner: Owner },
 }
 
+/// The nodes whose pods mount a network volume.
+#[derive(Debug, Default)]
+pub(crate) struct NetworkUsage {
+    pub(crate) class: String,
+    /// A lost node counts until it is forgotten or its pods are replaced.
+    pub(crate) users: BTreeSet<String>,
+    pub(crate) writers: BTreeSet<String>,
+    /// The live ones among `users`.
+    live: BTreeSet<String>,
+    /// The live ones that can run its dump command.
+    dumpers: BTreeSet<String>,
+}
+
+impl NetworkUsage {
+    /// The node that should back it up; `None` if any may. Only one that has an image can read it.
+    pub(crate) fn backup_node(&self) -> Option<&str> {
+        self.dumpers.first().or(self.live.first()).map(String::as_str)
+    }
+}
+
 impl Cluster {
+    /// `None` unless the volume exists on network storage.
+    pub(crate) fn network_usage(&self, owner: &Owner) -> Option<NetworkUsage> {
+        let record =
+            self.sched.volume_record(owner).filter(|own| own.on_network && !own.deleted)?;
+        let class = record.class.clone().unwrap_or_default();
+        let mut usage = NetworkUsage { class, ..NetworkUsage::default() };
+        let scheduler =
+            self.sched.copy_schedule(owner).map(|(spec, _)| (&spec.namespace, &spec.app));
+        for spec in self.sched.volume_users(owner) {
+            let writes = spec.named_volumes().any(|(own, e)| own == *owner && spec.writes(e));
+            for pod in self.sched.claims_of(&spec.namespace, &spec.app, None).filter(|p| p.holds())
+            {
+                let is_live = self.is_live(&pod.node);
+                let dumps = is_live && scheduler == Some((&spec.namespace, &spec.app));
+                let NetworkUsage { users, writers, live, dumpers, .. } = &mut usage;
+                let sets = [(users, true), (writers, writes), (live, is_live), (dumpers, dumps)];
+                for (set, _) in sets.into_iter().filter(|(_, belongs)| *belongs) {
+                    set.insert(pod.node.clone());
+                }
+            }
+        }
+        Some(usage)
+    }
+
     pub(crate) fn storage_class(&self, name: &str) -> Result<StorageClass, StorageError> {
         let body = self.gossip().get(&Key::StorageClass(name).to_string()).and_then(|r| r.body);
         let class = body.and_then(|body| StorageClass::decode(&body).ok());

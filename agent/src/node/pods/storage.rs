@@ -5,11 +5,20 @@ use netfs::Cause;
 use pods::worker::Job;
 use pods::{Failure, Input};
 
-use super::LocalPods;
+use super::{LocalPod, LocalPods};
 use crate::events::About;
 use crate::node::Outbox;
 
 const CHECK_INTERVAL_US: u64 = 10_000_000;
+/// The topic of the note about a silent server.
+const TOPIC: &str = "storage";
+
+impl LocalPod {
+    /// Says which of its servers does not answer.
+    pub(in crate::node) fn storage_problem(&self) -> Option<&str> {
+        self.notes.get(TOPIC).map(String::as_str)
+    }
+}
 
 impl LocalPods {
     /// Starts the checks that are due.
@@ -43,7 +52,7 @@ impl LocalPods {
             }
             problem => {
                 let note = problem.map(|e| Event::VolumeServerUnreachable { error: e.to_string() });
-                self.note(claim, "storage".into(), note, out);
+                self.note(claim, TOPIC.into(), note, out);
             }
         }
     }

@@ -53,11 +53,11 @@ type Fault = fn(&mut Rack, usize) -> Result<()>;
 
 pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
     let builder = flock!(env, test, 3).args("quelea.state=format:auto");
-    let builder = builder.extra_of(0, postgres(env, test, PROGRAMS)?).each(|_, machine| {
+    let builder = builder.each(|_, machine| {
         machine.disks.push(Disk::virtio(2048));
         machine.memory_mib = Some(1024);
     });
-    let mut rack = Rack::start(builder, "true")?;
+    let mut rack = Rack::start(builder, postgres(env, test, PROGRAMS)?, "true")?;
     let result = deploy(&mut rack).and_then(|()| endure(&mut rack, test));
     let figures = rack.explain(result)?;
     drop(rack.server);

@@ -4,6 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::thread::sleep;
 
 use anyhow::{Result, ensure};
+use images::cpio::Archive;
 
 use super::{Rack, app, server};
 use crate::Env;
@@ -30,13 +31,13 @@ volumes:
 "#;
 
 pub(in crate::scenario) fn nfs(env: &Env, test: &str) -> Result<Outcome> {
-    let mut rack = Rack::start(flock!(env, test, 3), server::NFS)?;
+    let mut rack = Rack::start(flock!(env, test, 3), Archive::new(), server::NFS)?;
     let result = use_nfs(&mut rack);
     finish(env, test, rack, result)
 }
 
 pub(in crate::scenario) fn smb(env: &Env, test: &str) -> Result<Outcome> {
-    let mut rack = Rack::start(flock!(env, test, 3), server::SMB)?;
+    let mut rack = Rack::start(flock!(env, test, 3), Archive::new(), server::SMB)?;
     let result = use_smb(&mut rack);
     finish(env, test, rack, result)
 }

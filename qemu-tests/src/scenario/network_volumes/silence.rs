@@ -4,6 +4,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use images::cpio::Archive;
 
 use super::{Rack, app, server};
 use crate::Env;
@@ -33,7 +34,7 @@ command = ["/busybox", "sh", "-c", "while sleep 1; do timeout 10 wget -qO- http:
 "#;
 
 pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
-    let mut rack = Rack::start(flock!(env, test, 3), server::NFS)?;
+    let mut rack = Rack::start(flock!(env, test, 3), Archive::new(), server::NFS)?;
     let result = endure(&mut rack, test);
     let figures = rack.explain(result)?;
     drop(rack.server);

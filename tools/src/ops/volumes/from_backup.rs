@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use super::archive::{discard, refuse_waiting_apps};
 use super::{lost, named, on_live_nodes, owner, path};
-use crate::ops::backup::repository::{or_too_old, runner};
+use crate::ops::backup::repository::{or_too_old, runner, runners};
 use crate::ops::context::Context;
 use crate::ops::failure::missing;
 
@@ -28,6 +28,8 @@ pub struct Request {
     /// Which of a replica's volumes that one gets.
     pub volume: Option<String>,
     pub node: Option<String>,
+    /// A volume on network storage may lose its present files.
+    pub overwrite: bool,
 }
 
 /// A completed restore.
@@ -81,8 +83,9 @@ fn select<'a>(all: &'a [BackupSnapshot], request: &Request) -> Result<&'a Backup
 pub async fn restore(context: &Context, request: &Request) -> Result<Summary> {
     let Request { source, new_name, .. } = request;
     let target = new_name.as_ref().unwrap_or(source);
+    let is_on_network = is_on_network(context, target).await?;
     ensure!(
-        new_name.is_none() || !has_files(context, target).await?,
+        new_name.is_none() || is_on_network || !has_files(context, target).await?,
         "volume {target} exists and has files; choose another name for --as"
     );
     let all = snapshots(context, Some(source)).await?;
@@ -93,6 +96,20 @@ pub async fn restore(context: &Context, request: &Request) -> Result<Summary> {
         "the backup has the volumes {}; choose one with --volume",
         snapshot.volumes.join(", ")
     );
+    if is_on_network {
+        let wanted = RestoreBackup {
+            overwrite: request.overwrite,
+            ..wanted(snapshot, request.volume.clone())
+        };
+        let node = restore_on_network(context, target, request.node.as_deref(), &wanted).await?;
+        let node = node.with_context(|| {
+            format!(
+                "volume {target} has files, and on network storage a restore cannot keep them; \
+                 restore beside it with --as NEW_NAME, or in place with --overwrite"
+            )
+        })?;
+        return Ok(Summary { volume: target.to_string(), node, snapshot: snapshot.clone() });
+    }
     let (node, is_new) = destination(context, request, target).await?;
     let restored = restore_on(context, target, &node, snapshot, request.volume.clone()).await;
     if restored.is_err()
@@ -106,6 +123,34 @@ pub async fn restore(context: &Context, request: &Request) -> Result<Summary> {
         lost::choose_local(context, target, epoch, &node).await?;
     }
     Ok(Summary { volume: target.to_string(), node, snapshot: snapshot.clone() })
+}
+
+async fn is_on_network(context: &Context, owner: &Owner) -> Result<bool> {
+    Ok(owner.is_named() && named::find(context, owner).await?.is_some_and(|v| v.network.is_some()))
+}
+
+/// The request for a snapshot, or for one volume of it.
+#[must_use]
+pub fn wanted(snapshot: &BackupSnapshot, volume: Option<String>) -> RestoreBackup {
+    let (item, snapshot) = (snapshot.item.clone(), snapshot.id.clone());
+    RestoreBackup { item, snapshot, volume, overwrite: false }
+}
+
+/// Has a node fill a volume on network storage, and returns its name; `None` if the volume has
+/// files, and keeps them.
+pub async fn restore_on_network(
+    context: &Context,
+    target: &Owner,
+    node: Option<&str>,
+    wanted: &RestoreBackup,
+) -> Result<Option<String>> {
+    let node = match node {
+        Some(node) => node.to_owned(),
+        None => runners(context).await?.into_iter().next().context("no node can run restic")?.0,
+    };
+    let (endpoint, route) = (context.reach(&node).await?, path(routes::restore_backup, target));
+    let VolumeEpoch { epoch } = endpoint.post(&route, wanted).await.map_err(or_too_old)?;
+    Ok((epoch > 0).then_some(node))
 }
 
 /// Whether a named volume exists, and is not known to be empty.
@@ -128,7 +173,9 @@ async fn destination(
         true => named::record(context, &request.source).await?.unwrap_or_default(),
         false => VolumeRecord::default(),
     };
-    let VolumeRecord { size_bytes, class, retain_ms, .. } = record;
+    let VolumeRecord { size_bytes, class, retain_ms, on_network, .. } = record;
+    // A new volume is on a node's disk.
+    let class = class.filter(|_| !on_network);
     if target.is_named() && named::find(context, target).await?.is_none() {
         refuse_waiting_apps(context, target).await?;
         let create = CreateVolume { size_bytes, class, retain_ms, ..CreateVolume::default() };
@@ -171,8 +218,7 @@ pub async fn restore_on(
     snapshot: &BackupSnapshot,
     volume: Option<String>,
 ) -> Result<u64> {
-    let wanted =
-        RestoreBackup { item: snapshot.item.clone(), snapshot: snapshot.id.clone(), volume };
+    let wanted = wanted(snapshot, volume);
     let (endpoint, route) = (context.reach(node).await?, path(routes::restore_backup, target));
     let VolumeEpoch { epoch } = endpoint.post(&route, &wanted).await.map_err(or_too_old)?;
     if target.is_named() {
@@ -196,8 +242,15 @@ mod tests {
         let chosen = |at: Option<&str>, id: Option<&str>| {
             let (at, snapshot) = (at.map(str::to_owned), id.map(str::to_owned));
             let source = Owner::named("shop", "db");
-            let request =
-                Request { source, at, snapshot, new_name: None, volume: None, node: None };
+            let request = Request {
+                source,
+                at,
+                snapshot,
+                new_name: None,
+                volume: None,
+                node: None,
+                overwrite: false,
+            };
             select(&all, &request).ok().map(|own| own.id.as_str())
         };
         assert_eq!(chosen(None, None), Some("bb3"));

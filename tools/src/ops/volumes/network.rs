@@ -32,6 +32,13 @@ pub(super) async fn create_missing(context: &Context, requests: &[Request]) -> R
     Ok(created)
 }
 
+/// Creates the place of a volume that has no record yet, and says what is there.
+pub async fn create_files(context: &Context, owner: &Owner, class: &str) -> Result<NetworkFiles> {
+    let path =
+        routes::create_network_files(escape(class), escape(&owner.namespace), escape(&owner.app));
+    Ok(context.endpoint.json(Method::PUT, &path, empty()).await?)
+}
+
 async fn create(
     context: &Context,
     request: &Request,
@@ -42,9 +49,7 @@ async fn create(
         node.is_none() && create.adopt.is_none(),
         "storage class {name} has no node; leave the node out"
     );
-    let path =
-        routes::create_network_files(escape(name), escape(&owner.namespace), escape(&owner.app));
-    let files: NetworkFiles = context.endpoint.json(Method::PUT, &path, empty()).await?;
+    let files = create_files(context, owner, name).await?;
     let address = class.address(&class.path_of(owner));
     if files.has_files {
         context.note(format!("volume {owner} starts with the files that are at {address}"));

@@ -191,6 +191,7 @@ async fn restore(context: &Context, format: Format, args: &cli::RestoreBackup) -
         snapshot: args.snapshot.clone(),
         volume: args.volume.clone(),
         node: args.on.clone(),
+        overwrite: args.overwrite,
         source,
     };
     let done = from_backup::restore(context, &request).await?;

@@ -17,8 +17,8 @@ use super::Summary;
 use crate::ops::backup::{named_volumes, schedule};
 use crate::ops::context::Context;
 use crate::ops::deploy::volumes::planned_apps;
-use crate::ops::volumes::from_backup::{latest, restore_on};
-use crate::ops::volumes::{self, named};
+use crate::ops::volumes::from_backup::{latest, restore_on, restore_on_network, wanted};
+use crate::ops::volumes::{self, named, network};
 use crate::text;
 
 pub(super) struct Volumes<'a> {
@@ -88,10 +88,12 @@ impl Volumes<'_> {
             return Ok(None);
         }
         let snapshot = self.snapshot(owner).filter(|_| !progress.skipped.contains(&item_of(owner)));
+        if record.on_network {
+            let restored = self.restore_on_network(owner, record, snapshot, progress).await;
+            return Ok(restored.unwrap_or_else(|error| Some(progress.fail(owner, &error))));
+        }
         if snapshot.is_none() && !progress.skipped.contains(&item_of(owner)) {
-            return Ok(Some(format!(
-                "volume {owner} has no backup; `quelea volume create {owner}` makes an empty one"
-            )));
+            return Ok(Some(no_backup(owner, "")));
         }
         let create = CreateVolume {
             size_bytes: record.size_bytes,
@@ -118,6 +120,45 @@ impl Volumes<'_> {
         };
         let restored = restored.await;
         Ok(restored.err().map(|error| progress.fail(owner, &error)))
+    }
+
+    /// Files that the server still has are newer than any backup, and stay.
+    async fn restore_on_network(
+        &self,
+        owner: &Owner,
+        record: VolumeRecord,
+        snapshot: Option<&BackupSnapshot>,
+        progress: &mut Progress<'_>,
+    ) -> Result<Option<String>> {
+        let VolumeRecord { class, single_node, shared_with: share_with, .. } = record;
+        let (context, name) = (self.context, class.clone().unwrap_or_default());
+        let may_have_files = named::record(context, owner).await?.is_some();
+        let has_files = !may_have_files
+            && {
+                let found = network::create_files(context, owner, &name).await;
+                let advice = || {
+                    format!(
+                        "if its server is gone, give the storage class a new one with `quelea volume class add {name}`"
+                    )
+                };
+                found.map_err(|error| anyhow::anyhow!("{error:#}; {}", advice()))?.has_files
+            };
+        let may_be_empty = progress.skipped.contains(&item_of(owner));
+        if snapshot.is_none() && !(has_files || may_have_files || may_be_empty) {
+            return Ok(Some(no_backup(owner, &format!(" --class {name}"))));
+        }
+        let create = CreateVolume { class, single_node, ..CreateVolume::default() };
+        let request = named::Request { owner: owner.clone(), create, node: None, share_with };
+        named::ensure(context, &[request], &[]).await?;
+        if let Some(snapshot) = snapshot.filter(|_| !has_files) {
+            let (size, time) = (text::bytes(snapshot.bytes), &snapshot.time);
+            context.note(format!("restoring volume {owner} in class {name}: {size} of {time}"));
+            match restore_on_network(context, owner, None, &wanted(snapshot, None)).await? {
+                Some(_) => drop(progress.summary.volumes.insert(owner.to_string(), time.clone())),
+                None => context.note(format!("volume {owner} keeps the files that its server has")),
+            }
+        }
+        Ok(None)
     }
 
     async fn fill(
@@ -203,6 +244,12 @@ impl Volumes<'_> {
         }
         Ok(nodes)
     }
+}
+
+fn no_backup(owner: &Owner, options: &str) -> String {
+    format!(
+        "volume {owner} has no backup; `quelea volume create {owner}{options}` makes an empty one"
+    )
 }
 
 impl Progress<'_> {

@@ -1,0 +1,119 @@
+//! Replaces a volume's files with those of a backup.
+//!
+//! A whole share or image has no place beside it, so the exchange takes several steps. The new
+//! files are complete before the first of them, and no pod starts until the last.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Mode, OFlags};
+use serde::{Deserialize, Serialize};
+
+use crate::tree::{self, DIRECTORY, Owners, STAGING};
+
+/// This file exists while a volume has neither all its old files nor all the new ones.
+const MARKER: &str = ".quelea-restoring";
+
+/// The files that a node has fetched for a volume.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Restore {
+    /// The node's name, which keeps its hidden directory apart from those of others.
+    pub node: String,
+    /// A directory on that node, with the owners that containers see.
+    pub from: PathBuf,
+}
+
+pub(crate) fn is_interrupted(dir: &Path) -> bool {
+    dir.join(MARKER).symlink_metadata().is_ok()
+}
+
+/// Removes a file or a tree, if it exists.
+fn remove(path: &Path) -> io::Result<()> {
+    match path.symlink_metadata() {
+        Ok(seen) if seen.is_dir() => fs::remove_dir_all(path),
+        Ok(_) => fs::remove_file(path),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+impl Restore {
+    fn staging(&self, dir: &Path) -> PathBuf {
+        dir.join(format!("{STAGING}restore.{}", self.node))
+    }
+
+    /// Copies the files into a hidden directory of the volume.
+    pub(crate) fn stage(&self, dir: &Path, offset: u32) -> io::Result<()> {
+        let staging = self.staging(dir);
+        remove(&staging)?;
+        tree::remove_leftovers(dir)?;
+        rustix::fs::mkdir(&staging, Mode::RWXU)?;
+        let open = |path: &Path| rustix::fs::open(path, DIRECTORY, Mode::empty());
+        let copied = tree::copy(&open(&self.from)?, &open(&staging)?, Owners { ids: None, offset });
+        // A full server gets its room back.
+        copied.inspect_err(|_| drop(remove(&staging)))
+    }
+
+    /// Deletes the volume's files, and moves the staged ones into their place.
+    pub(crate) fn commit(&self, dir: &Path, offset: u32) -> io::Result<()> {
+        let open = |path: &Path| rustix::fs::open(path, DIRECTORY, Mode::empty());
+        let (volume, staging) = (open(dir)?, open(&self.staging(dir))?);
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        drop(rustix::fs::openat(&volume, MARKER, flags, Mode::RUSR | Mode::WUSR)?);
+        rustix::fs::syncfs(&volume)?;
+        for name in tree::names(&volume)?.iter().filter(|n| tree::is_data(n) && *n != MARKER) {
+            remove(&dir.join(name))?;
+        }
+        tree::publish(&staging, &volume)?;
+        drop(staging);
+        remove(&self.staging(dir))?;
+        Owners { ids: None, offset }.apply(&volume, &rustix::fs::stat(&self.from)?);
+        remove(&dir.join(MARKER))?;
+        Ok(rustix::fs::syncfs(&volume)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
+
+    use super::*;
+
+    #[test]
+    fn the_old_files_stay_until_the_new_ones_are_complete_and_a_restore_can_be_repeated() {
+        let dir = scratch::temp_dir("netfs-restore");
+        let (from, volume) = (dir.join("from"), dir.join("volume"));
+        for new in [from.join("sub"), volume.join("sub"), volume.join("lost+found")] {
+            fs::create_dir_all(new).unwrap();
+        }
+        fs::write(volume.join("sub/old"), "old").unwrap();
+        fs::write(from.join("sub/new"), "new").unwrap();
+        fs::hard_link(from.join("sub/new"), from.join("link")).unwrap();
+        fs::File::open(from.join("link")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+        for (path, mode) in [(from.clone(), 0o700), (from.join("link"), 0o640)] {
+            chown(&path, Some(33), Some(34)).unwrap();
+            fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
+        }
+        let restore = Restore { node: "n1".into(), from };
+        assert!(restore.commit(&volume, 1000).is_err(), "nothing is staged");
+        restore.stage(&volume, 1000).unwrap();
+        assert!(volume.join("sub/old").exists() && !is_interrupted(&volume));
+        // The power fails in the middle of a commit.
+        fs::write(volume.join(MARKER), "").unwrap();
+        fs::rename(restore.staging(&volume).join("link"), volume.join("link")).unwrap();
+        assert!(is_interrupted(&volume));
+        restore.stage(&volume, 1000).unwrap();
+        restore.commit(&volume, 1000).unwrap();
+        let seen = |path| {
+            let own = fs::metadata(volume.join(path)).unwrap();
+            (own.uid(), own.gid(), own.mode() & 0o7777)
+        };
+        assert_eq!((seen(""), seen("sub/new")), ((1033, 1034, 0o700), (1033, 1034, 0o640)));
+        let link = fs::metadata(volume.join("link")).unwrap();
+        assert_eq!((link.nlink(), link.mtime()), (2, 0));
+        assert!(!volume.join("sub/old").exists() && !is_interrupted(&volume));
+        assert_eq!(fs::read_dir(&volume).unwrap().count(), 3, "sub, link and lost+found");
+        fs::remove_dir_all(dir).unwrap();
+    }
+}

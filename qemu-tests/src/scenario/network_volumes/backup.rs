@@ -1,0 +1,133 @@
+//! A network volume is backed up to S3 and restored in place. Then the machine and the storage
+//! server are lost, and new ones recover from S3 alone.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use images::cpio::Archive;
+
+use super::{COMMAND_TIMEOUT_MS, QUELEA, Rack, app, server};
+use crate::cluster::Builder;
+use crate::scenario::{Outcome, operator::*, passed};
+use crate::{Disk, Env};
+
+const S3: &str = include_str!("s3.sh");
+const REPOSITORY: &str = "s3:http://10.77.0.200:8333/backups/flock --image restic";
+const CREDENTIALS: &str =
+    "AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=test-secret RESTIC_PASSWORD=test-password";
+const IMAGE_DIR: &str = "usr/lib/restic";
+const IDLE: &str = r#"["/busybox", "sleep", "86400"]"#;
+/// Only their owner can read these.
+const FILES: &str = "cd /data; mkdir -m 700 private; head -c 300000 /dev/urandom > private/file; \
+                     chmod 600 private/file; ln -s private/file link; echo first > note; sync";
+const LISTING: &str = "cd /data; stat -c '%n %u:%g %a %F' . link note private private/*; \
+                       sha256sum note private/*; ls";
+
+/// Starts a storage server, and adds its class `store`.
+type Storage = fn(&mut Rack) -> Result<()>;
+
+pub(in crate::scenario) fn nfs(env: &Env, test: &str) -> Result<Outcome> {
+    run(env, test, |rack| {
+        rack.server.run(server::NFS)?;
+        rack.quelea(&["volume", "class", "add", "store", "--nfs", "10.77.0.200:/export"]).map(drop)
+    })
+}
+
+pub(in crate::scenario) fn rbd(env: &Env, test: &str) -> Result<Outcome> {
+    run(env, test, |rack| {
+        let key = rack.server.run(server::CEPH)?;
+        rack.ctls[0].write("/tmp/key", &key)?;
+        let add = "volume class add store --rbd 10.77.0.200:volumes --user flock --password-file /tmp/key";
+        rack.quelea(&Vec::from_iter(add.split(' '))).map(drop)
+    })
+}
+
+fn run(env: &Env, test: &str, storage: Storage) -> Result<Outcome> {
+    let bucket = crate::vm::test_dir(&format!("{test}-s3"))?;
+    let mut old = start(flock!(env, &format!("{test}-old"), 1), &bucket)?;
+    let listing = storage(&mut old).and_then(|()| back_up_and_restore(&mut old));
+    let listing = old.explain(listing)?;
+    old.server.run("pkill weed; while pgrep -r R,S,D weed; do sleep 0.2; done")?;
+    drop(old.server);
+    passed(env, old.cluster, Vec::new());
+    let mut new = start(flock!(env, test, 1), &bucket)?;
+    let result = recover(&mut new, storage, &listing);
+    new.explain(result)?;
+    drop(new.server);
+    crate::vm::remove_dir(&bucket);
+    Ok(passed(env, new.cluster, Vec::new()))
+}
+
+/// Where `cargo xtask qemu` installs restic and SeaweedFS.
+fn program(name: &str) -> Result<PathBuf> {
+    let path = Path::new("target/backup-programs/bin").join(name);
+    path.canonicalize().with_context(|| format!("{} is missing", path.display()))
+}
+
+fn start(builder: Builder<'_>, bucket: &Path) -> Result<Rack> {
+    let mut files = Archive::new();
+    files.file_from(&format!("{IMAGE_DIR}/bin/restic"), 0o755, &program("restic")?)?;
+    files.file_from(&format!("{IMAGE_DIR}/bin/busybox"), 0o755, "/bin/busybox".as_ref())?;
+    for name in ["sh", "cat", "sleep"] {
+        files.symlink(&format!("{IMAGE_DIR}/bin/{name}"), "busybox")?;
+    }
+    let builder = builder.args("quelea.state=format:auto").memory_mib(1024);
+    let builder = builder.each(|_, machine| machine.disks.push(Disk::virtio(2048)));
+    let script = format!("weed={} data={}\n{S3}", program("weed")?.display(), bucket.display());
+    let mut rack = Rack::start(builder, files, &script)?;
+    import(&mut rack.ctls[0], "restic", &format!("/{IMAGE_DIR}"), "/bin/sh")?;
+    Ok(rack)
+}
+
+/// Runs `quelea backup`, which must end with this status and say these words.
+fn backup(rack: &mut Rack, args: &str, code: i32, words: &str) -> Result<()> {
+    let (shell, line) =
+        (format!("/{IMAGE_DIR}/bin/sh"), format!("{CREDENTIALS} {QUELEA} backup {args} 2>&1"));
+    let answer = rack.ctls[0].exec_for(&[&shell, "-c", &line], COMMAND_TIMEOUT_MS)?;
+    eprintln!("     backup {args}: {}", answer.out.trim_end());
+    ensure!(answer.code == code && answer.out.contains(words), "expected {code} and {words:?}");
+    Ok(())
+}
+
+/// Returns the listing of the last backup.
+fn back_up_and_restore(rack: &mut Rack) -> Result<String> {
+    let spec = app(
+        "app = \"db\"\ndrain = \"0s\"\nfs_group = 34",
+        "source = \"pgdata\"\nclass = \"store\"",
+        IDLE,
+    );
+    rack.deploy("db.toml", &(spec + "init = true\n"))?;
+    rack.shell("db.0", FILES)?;
+    let first = rack.shell("db.0", LISTING)?;
+    backup(rack, &format!("enable {REPOSITORY}"), 0, "network storage has no snapshots")?;
+    backup(rack, "volume pgdata --live", 0, "")?;
+    backup(rack, "now", 0, "live")?;
+    rack.shell("db.0", "cd /data; echo second > note; echo more > private/more; sync")?;
+    backup(rack, "restore pgdata --overwrite", 1, "stop its apps")?;
+    rack.quelea(&["stop", "db"])?;
+    backup(rack, "restore pgdata", 1, "--overwrite")?;
+    backup(rack, "restore pgdata --as before", 0, "is restored")?;
+    backup(rack, "restore pgdata --overwrite", 0, "is restored")?;
+    rack.quelea(&["start", "db"])?;
+    let restored = rack.shell("db.0", LISTING)?;
+    ensure!(restored == first, "before:\n{first}after:\n{restored}");
+    // A dump command makes the backup of a volume in use.
+    let dump = "copy = { every = \"1h\", run = [\"/busybox\", \"sh\", \"-c\", \"echo dump > /data/note\"] }";
+    let text = rack.ctls[0].run(&[QUELEA, "spec", "db"])?;
+    rack.deploy("db.toml", &text.replace("class = ", &format!("{dump}\nclass = ")))?;
+    backup(rack, "volume pgdata --auto", 0, "")?;
+    backup(rack, "now", 0, "dump")?;
+    let last = rack.shell("db.0", LISTING)?;
+    ensure!(last != first, "the dump command did not run");
+    Ok(last)
+}
+
+fn recover(rack: &mut Rack, storage: Storage, listing: &str) -> Result<()> {
+    let recover = format!("recover {REPOSITORY} --no-schedule");
+    backup(rack, &recover, 1, "quelea volume class add store")?;
+    storage(rack)?;
+    backup(rack, &recover, 0, "restoring volume default/pgdata")?;
+    let recovered = rack.shell("db.0", LISTING)?;
+    ensure!(recovered == listing, "before:\n{listing}after:\n{recovered}");
+    Ok(())
+}
