@@ -11,7 +11,7 @@ pub struct Dev {
     #[command(subcommand)]
     pub action: Option<DevAction>,
     /// Number of nodes
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=64))]
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=250))]
     pub nodes: u8,
     /// Number of racks [default: one per node, at most 3]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=64))]

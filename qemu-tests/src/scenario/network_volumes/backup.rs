@@ -47,7 +47,7 @@ fn run(env: &Env, test: &str, storage: Storage) -> Result<Outcome> {
     let mut old = start(flock!(env, &format!("{test}-old"), 1), &bucket)?;
     let listing = storage(&mut old).and_then(|()| back_up_and_restore(&mut old));
     let listing = old.explain(listing)?;
-    old.server.run("pkill weed; while pgrep -r R,S,D weed; do sleep 0.2; done")?;
+    old.server.run("kill $(cat weed.pid); while pgrep -r R,S,D weed; do sleep 0.2; done")?;
     drop(old.server);
     passed(env, old.cluster, Vec::new());
     let mut new = start(flock!(env, test, 1), &bucket)?;

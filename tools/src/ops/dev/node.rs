@@ -25,9 +25,16 @@ pub(super) struct NodeProcess {
 
 impl NodeProcess {
     /// Simulates a power failure by killing everything in the node's PID namespace.
+    pub(super) fn cut_power(&self) {
+        if !self.has_ended() {
+            // It may have exited just now.
+            let _ = kill(self.pid, Signal::SIGKILL);
+        }
+    }
+
+    /// Cuts the power, and waits until all processes are gone.
     pub(super) fn kill(self) {
-        // It may have exited already.
-        let _ = kill(self.pid, Signal::SIGKILL);
+        self.cut_power();
         let _ = self.thread.join();
     }
 

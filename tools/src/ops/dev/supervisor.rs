@@ -36,13 +36,20 @@ use super::proxy::{PROXY_PORT, Proxy};
 use crate::ops::dev_flocks::{self, DevFlock, DevNode, run_dir, state_dir};
 use crate::ops::report::Reporter;
 
-/// The flock must be up by then.
-const UP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The supervisor must have removed everything by then.
-const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a node may take to answer whether it is up.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// A node joins through this many others.
+const SEEDS: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The bridge in the supervisor's network namespace.
 const BRIDGE: &str = "flock0";
+
+/// The time in which a flock must be up. Its nodes share this machine's processors.
+fn up_timeout(nodes: usize) -> Duration {
+    Duration::from_secs(30 + 2 * nodes as u64)
+}
 
 /// The options of a new dev flock.
 pub struct Plan {
@@ -141,7 +148,7 @@ pub fn detach(plan: &Plan, reporter: &dyn Reporter) -> Result<()> {
             log.read_to_string(&mut text)?;
             bail!("the dev flock's supervisor ended ({status}):\n{}", text.trim_end());
         }
-        if start.elapsed() > UP_TIMEOUT + Duration::from_secs(5) {
+        if start.elapsed() > 2 * up_timeout(plan.nodes.into()) {
             bail!("the flock is not up after {:?}; see {}", start.elapsed(), log_path.display());
         }
         std::thread::sleep(POLL_INTERVAL);
@@ -339,6 +346,9 @@ impl Supervisor {
     ) -> Result<()> {
         for name in self.nodes.iter().map(|node| node.name.clone()).collect::<Vec<_>>() {
             self.start(&name)?;
+            if signals.read_signal()?.is_some() {
+                return Ok(());
+            }
         }
         if !self.wait_up(signals)? {
             return Ok(());
@@ -421,42 +431,37 @@ impl Supervisor {
     fn wait_up(&mut self, signals: &SignalFd) -> Result<bool> {
         let start = Instant::now();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let mut waiting: Vec<DevNode> = self.nodes.clone();
-        loop {
-            let mut reasons = Vec::new();
-            waiting.retain(|node| match runtime.block_on(is_up(node, self.nodes.len())) {
-                Ok(()) => false,
-                Err(reason) => {
-                    reasons.push(format!("{}: {reason}", node.name));
-                    true
+        let count = self.nodes.len();
+        // One node at a time: asking all of a large flock again and again would slow it down.
+        for node in &self.nodes {
+            let ask = || async {
+                let answer = tokio::time::timeout(ANSWER_TIMEOUT, is_up(node, count)).await;
+                answer.context("the node's API does not answer")?
+            };
+            while let Err(reason) = runtime.block_on(ask()) {
+                if signals.read_signal()?.is_some() {
+                    return Ok(false);
                 }
-            });
-            if waiting.is_empty() {
-                return Ok(true);
-            }
-            if signals.read_signal()?.is_some() {
-                return Ok(false);
-            }
-            if let Some((name, _)) = self.running.iter().find(|(_, r)| r.has_ended()) {
-                bail!("{name} exited during startup:\n{}", log_tail(name));
-            }
-            if start.elapsed() > UP_TIMEOUT {
-                let name = waiting.first().map(|node| node.name.clone()).unwrap_or_default();
-                bail!(
-                    "the dev flock is not up after {UP_TIMEOUT:?}: {}\n{}",
-                    reasons.join("; "),
-                    log_tail(&name)
+                if let Some((name, _)) = self.running.iter().find(|(_, r)| r.has_ended()) {
+                    bail!("{name} exited during startup:\n{}", log_tail(name));
+                }
+                let (name, timeout) = (&node.name, up_timeout(count));
+                ensure!(
+                    start.elapsed() < timeout,
+                    "the dev flock is not up after {timeout:?}: {name}: {reason}\n{}",
+                    log_tail(name)
                 );
+                std::thread::sleep(POLL_INTERVAL);
             }
-            std::thread::sleep(POLL_INTERVAL);
         }
+        Ok(true)
     }
 
     /// Kills all nodes and removes everything.
     fn remove(self) -> Result<()> {
-        for running in self.running.into_values() {
-            running.kill();
-        }
+        // All at once, or the last ones would be busy replacing the pods of the first.
+        self.running.values().for_each(NodeProcess::cut_power);
+        self.running.into_values().for_each(NodeProcess::kill);
         clear(&self.nodes, &*self.reporter)?;
         remove_dir(&run_dir())
     }
@@ -508,6 +513,7 @@ fn config(dev: &DevNode, all: &[DevNode], granted: &GrantsFile) -> Result<NodeFi
         join: all
             .iter()
             .filter(|other| other.name != dev.name)
+            .take(SEEDS)
             .map(|other| Ok(format!("{}:{}", other.address, setup::config::GOSSIP_PORT).parse()?))
             .collect::<Result<_>>()?,
         credentials: dev.dir().join("credentials"),

@@ -9,6 +9,7 @@
 mod container;
 pub(crate) mod dashboard;
 mod exec;
+mod flock;
 mod gossip;
 mod idle;
 mod image;
@@ -39,6 +40,9 @@ pub(crate) struct Options {
     /// Run only metrics whose name starts with this
     #[arg(long, value_name = "NAME", long_help = only_help())]
     only: Option<String>,
+    /// Number of agents of `bench flock` [default: 128]
+    #[arg(long, value_parser = clap::value_parser!(u8).range(3..=250))]
+    nodes: Option<u8>,
 }
 
 struct Bench {
@@ -52,6 +56,7 @@ const BENCHES: &[Bench] = &[
     Bench { name: "container", parts: || container::NAMES.to_vec(), run: container::run },
     Bench { name: "dashboard", parts: Vec::new, run: |_, report| dashboard::run(report) },
     Bench { name: "exec", parts: || exec::NAMES.to_vec(), run: exec::run },
+    Bench { name: "flock", parts: || flock::NAMES.to_vec(), run: flock::run },
     Bench { name: "gossip", parts: || gossip::NAMES.to_vec(), run: gossip::run },
     Bench { name: "image", parts: || image::NAMES.to_vec(), run: image::run },
     Bench { name: "ingress", parts: || ingress::NAMES.to_vec(), run: ingress::run },
@@ -268,7 +273,7 @@ mod tests {
 
     fn report(only: Option<&str>) -> Report {
         let only = only.map(str::to_owned);
-        Report::new(&Options { quick: false, json: true, only })
+        Report::new(&Options { quick: false, json: true, only, nodes: None })
     }
 
     #[test]
