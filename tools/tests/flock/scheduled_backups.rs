@@ -202,7 +202,7 @@ fn power_cuts_and_wrong_credentials_lose_nothing() {
     ]);
     let as_lab = format!("{} --flock {lab} --node n1@10.77.0.1", flock.program().display());
     let said = sh(&flock, &format!("! {as_lab} backup restore shop/files --as lab/copy 2>&1"));
-    assert!(said.contains("permission denied") && said.contains("in shop"), "{said}");
+    assert!(said.contains("without the grant `deploy` in shop"), "{said}");
     assert_ne!(flock.say(&["volume", "inspect", "lab/copy"]).code, 0);
 }
 
