@@ -30,7 +30,7 @@ This page is printed from `agent/client/src/routes.rs` by
 `UPDATE_DOCS=1 cargo test -p client page`.
 ";
 
-const SOURCES: [&str; 13] = [
+const SOURCES: [&str; 14] = [
     include_str!("../types.rs"),
     include_str!("../types/apps.rs"),
     include_str!("../types/pods.rs"),
