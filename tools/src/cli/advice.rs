@@ -70,7 +70,7 @@ fn mistake(quelea: &clap::Command, words: &[String]) -> Option<String> {
             (None, Some(subcommand)) => command = subcommand,
             _ if word.starts_with('-') && word != "-" => return Some(format!("no option {word}")),
             _ if command.has_subcommands() && is_placeholder(word) => return None,
-            _ if word.contains('/') && command.get_positionals().next().is_some() => {}
+            _ if command.get_positionals().next().is_some() => {}
             _ if command.has_subcommands() => return Some(format!("no subcommand {word}")),
             _ => {}
         }
