@@ -231,7 +231,7 @@ routes! {
             "?replace a tar" => "VolumeEpoch";
         /// Checks that this node can use a storage class's server.
         TestClass, test_class(): POST "/v1/storage-classes/test",
-            Grant(Verb::Node), Never, "TestClass" => "null";
+            Grant(Verb::Node), Entry("test", "storage-class"), "TestClass" => "null";
         /// Creates a volume's place on the server of a class. `quelea` then signs its record.
         CreateNetworkFiles, create_network_files(class, namespace, name):
             PUT "/v1/storage-classes/{class}/volumes/{namespace}/{name}",

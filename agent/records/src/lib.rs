@@ -58,7 +58,7 @@ pub fn limits() -> gossip::Limits {
         records: 400_000,
         bytes: 256 << 20,
         // Without these, a stolen node could replay the signed record of a deleted app or key.
-        permanent_tombstones: &["k/", "s/", "x/", "c/", "m/", "l/", "g/", "q/", "v/"],
+        permanent_tombstones: &["k/", "s/", "x/", "c/", "m/", "l/", "g/", "q/", "y/", "v/"],
         // CI gives every build a new image name, and a name by itself runs nothing.
         held_tombstones: &["t/"],
         // Claims.

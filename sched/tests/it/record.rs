@@ -102,7 +102,7 @@ proptest! {
             primary: unique_host, serving: daemon, fenced: daemon, version: longs[1],
             moving: ready, move_to: "m".into(), devices: vec!["a.com/gpu=0".into()],
             device_counts: [("a.com/gpu".into(), numbers[0])].into(), quota_revision: longs[2],
-            provisional: ready, volumes: longs[..2].to_vec(),
+            provisional: ready, volumes: longs[..2].to_vec(), attachments: longs[2..4].to_vec(),
         };
         prop_assert_eq!(ClaimRecord::decode(&record.encode()), Ok(record));
     }

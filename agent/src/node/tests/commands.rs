@@ -247,7 +247,9 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
             }
         }
         "SetBackupTask" => {
-            assert!(rig.command(SetBackupTask { binds: rng.random::<bool>().then(Vec::new) }));
+            assert!(
+                rig.command(SetBackupTask { mounts: rng.random::<bool>().then(Default::default) })
+            );
         }
         "WriteBackupStatus" => {
             let key = records::backup::status_key("n1", app);

@@ -16,6 +16,8 @@ const REPOSITORY: &str = "s3:http://10.77.0.200:8333/backups/flock --image resti
 const CREDENTIALS: &str =
     "AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=test-secret RESTIC_PASSWORD=test-password";
 const IMAGE_DIR: &str = "usr/lib/restic";
+/// Restic needs no library, but names this program.
+const LOADER: &str = "/lib64/ld-linux-x86-64.so.2";
 const IDLE: &str = r#"["/busybox", "sleep", "86400"]"#;
 /// Only their owner can read these.
 const FILES: &str = "cd /data; mkdir -m 700 private; head -c 300000 /dev/urandom > private/file; \
@@ -68,6 +70,7 @@ fn start(builder: Builder<'_>, bucket: &Path) -> Result<Rack> {
     let mut files = Archive::new();
     files.file_from(&format!("{IMAGE_DIR}/bin/restic"), 0o755, &program("restic")?)?;
     files.file_from(&format!("{IMAGE_DIR}/bin/busybox"), 0o755, "/bin/busybox".as_ref())?;
+    files.file_from(&format!("{IMAGE_DIR}{LOADER}"), 0o755, LOADER.as_ref())?;
     for name in ["sh", "cat", "sleep"] {
         files.symlink(&format!("{IMAGE_DIR}/bin/{name}"), "busybox")?;
     }
@@ -126,7 +129,7 @@ fn recover(rack: &mut Rack, storage: Storage, listing: &str) -> Result<()> {
     let recover = format!("recover {REPOSITORY} --no-schedule");
     backup(rack, &recover, 1, "quelea volume class add store")?;
     storage(rack)?;
-    backup(rack, &recover, 0, "restoring volume default/pgdata")?;
+    backup(rack, &recover, 0, "restoring volume pgdata")?;
     let recovered = rack.shell("db.0", LISTING)?;
     ensure!(recovered == listing, "before:\n{listing}after:\n{recovered}");
     Ok(())
