@@ -75,6 +75,8 @@ const NETWORK_STORAGE: &[Want] = &[
     Module("cmac"),
     Module("gcm"),
     Module("ccm"),
+    Module("ctr"),
+    Module("ghash_generic"),
     Module("rbd"),
 ];
 
