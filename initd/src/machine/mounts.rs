@@ -81,6 +81,11 @@ const SYSCTLS: &[(&str, &str)] = &[
     // Nodes use TCP for the API. With probing, a PMTU black hole costs seconds instead of the
     // connection.
     ("net/ipv4/tcp_mtu_probing", "1"),
+    // A node talks to every other one, and by default the kernel keeps 1,024 neighbours at most.
+    ("net/ipv4/neigh/default/gc_thresh2", "16384"),
+    ("net/ipv4/neigh/default/gc_thresh3", "32768"),
+    ("net/ipv6/neigh/default/gc_thresh2", "16384"),
+    ("net/ipv6/neigh/default/gc_thresh3", "32768"),
 ];
 
 /// Mounts a copy of the root mount over itself. A container's `pivot_root(2)` fails if the root
