@@ -22,7 +22,7 @@ place = { spread = [{ by = "rack" }] }
 name = "c"
 image = "box"
 command = ["/busybox", "httpd", "-f", "-p", "8080", "-h", "/seeded"]
-ready = { tcp = 8080 }
+ready = { tcp = ":8080" }
 "#;
 
 const CLIENT: &str = r#"app = "client"
