@@ -61,6 +61,9 @@ pub struct Timing {
     pub stall_us: u64,
     /// Retry time of a map pull.
     pub pull_us: u64,
+    /// Timeouts and intervals grow with the observed delay of timers and acks, up to this delay.
+    /// With 0 they are fixed, and no work is put off.
+    pub delay_max_us: u64,
 }
 
 impl Timing {
@@ -79,6 +82,7 @@ impl Timing {
                 reconnect_us: 50_000,
                 stall_us: 400_000,
                 pull_us: 250_000,
+                delay_max_us: 2_000_000,
             },
             Profile::Wan => Timing {
                 probe_us: 1_000_000,
@@ -93,6 +97,7 @@ impl Timing {
                 reconnect_us: 100_000,
                 stall_us: 1_000_000,
                 pull_us: 1_000_000,
+                delay_max_us: 2_000_000,
             },
         }
     }

@@ -19,6 +19,10 @@ use crate::outbox::{Dest, Outbox, Sender};
 use crate::swim::{Ctx, Join, Swim};
 use crate::wire::Reader;
 
+/// A node that has had unread datagrams for this long drops expensive requests, so that it gets to
+/// the pings behind them. That happens to seeds and coordinators, which all others talk to.
+const SHED_AFTER_US: u64 = 100_000;
+
 /// One node's gossip state machine, without IO.
 #[derive(Debug)]
 pub struct Gossip {
@@ -58,6 +62,8 @@ pub struct Stats {
     pub sent: u64,
     /// Lifeguard's local health, 0 (good) to 8.
     pub health: u32,
+    /// How much later than usual timers and acks are. Timeouts grow with it.
+    pub delay_us: u64,
     /// Records held, tombstones included.
     pub records: usize,
 }
@@ -179,6 +185,15 @@ impl Gossip {
         });
     }
 
+    /// Says whether datagrams are waiting that the caller had no time to read. While they are, no
+    /// member is accused, and records wait behind probes.
+    pub fn set_unread(&mut self, now_us: u64, has_unread: bool) {
+        let since_us = self.swim.unread_since_us.unwrap_or(now_us);
+        self.swim.delay.observe(now_us, now_us.saturating_sub(since_us));
+        self.swim.unread_since_us =
+            (has_unread && self.timing.delay_max_us > 0).then_some(since_us);
+    }
+
     /// When [`Input::Timer`] is due next; never after [`Event::Left`].
     pub fn next_deadline(&self) -> Option<u64> {
         if self.swim.has_left() {
@@ -282,6 +297,7 @@ impl Gossip {
         Stats {
             sent: self.net.sealed,
             health: self.swim.health(),
+            delay_us: self.swim.excess_us(self.stepped_us),
             records: self.map.store().len(),
             ..self.stats
         }
@@ -313,6 +329,8 @@ impl Gossip {
             net: &mut self.net,
             out: step.out,
             table: &self.swim.table,
+            excess_us: self.swim.excess_us(step.now_us),
+            has_unread: self.swim.unread_since_us.is_some(),
         };
         let before = ctx.out.len();
         let result = act(&mut self.map, &mut ctx);
@@ -329,6 +347,7 @@ impl Gossip {
         let before_us = std::mem::replace(&mut self.stepped_us, step.now_us);
         let Some(due_us) = self.next_deadline() else { return };
         let stall_us = step.now_us.saturating_sub(due_us.max(before_us));
+        self.swim.delay.observe(step.now_us, stall_us);
         if stall_us >= self.timing.stall_us {
             self.with_swim(step, |swim, ctx| swim.credit_stall(stall_us, ctx));
         }
@@ -399,8 +418,10 @@ impl Gossip {
             return self.signed_only(nid, (generation, nonce), reader, step).then_some(opened.key);
         }
         let mut probed = nid == me.nid;
+        let unread_us = self.swim.unread_since_us.map_or(0, |at| step.now_us.saturating_sub(at));
         while let Some(message) = Message::next(&mut reader) {
             match message {
+                _ if unread_us > SHED_AFTER_US && is_repeated_if_lost(&message) => {}
                 // Ack at most one path probe per frame.
                 Message::PathProbe if std::mem::replace(&mut probed, true) => {}
                 Message::PathProbe => self.net.push(dest, tag::PATH_ACK, |out| {
@@ -491,6 +512,15 @@ fn refuse(result: Result<(), Error>, step: &mut Step<'_>) {
     if let Err(error) = result {
         step.out.push(Output::Event(Event::Refused(error)));
     }
+}
+
+/// Whether a message is expensive to handle, and its sender copes with its loss.
+fn is_repeated_if_lost(message: &Message<'_>) -> bool {
+    use Message::*;
+
+    let is_for_map = matches!(message, MapDigest(_) | MapList { .. } | MapPull(_) | MapAdvert(_));
+    let is_for_members = matches!(message, MemberDigest(_) | MemberWant { .. } | MemberPull(_));
+    is_for_map || is_for_members || matches!(message, Unicast(_) | Relay { .. } | Relayed { .. })
 }
 
 /// Whether a frame contains an update about its own sender.

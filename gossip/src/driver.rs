@@ -248,6 +248,7 @@ impl Driver {
             }
             self.unread |= more;
         }
+        self.gossip.set_unread(now_us, self.unread);
         self.finish(now_us, wall_ms, start, events)
     }
 

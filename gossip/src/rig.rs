@@ -141,6 +141,8 @@ impl MapFlock {
         let mut out = Vec::new();
         let Some(n) = self.nodes.get_mut(node) else { return };
         let mut ctx = MapCtx {
+            excess_us: 0,
+            has_unread: false,
             now_us: self.now_us,
             wall_ms: WALL_MS + self.now_us / 1000,
             rng: &mut self.rng,

@@ -13,7 +13,7 @@
 //! |---|---|
 //! | `probe`, `indirect_probe` | failure detector: ping, ping-req, ack, nack, buddy system |
 //! | `suspicion`, `refute` | suspicion timeouts with confirmations; refutation by incarnation |
-//! | `awareness` | Lifeguard's local health multiplier |
+//! | `awareness`, `delay` | Lifeguard's local health multiplier; the delay of a slow flock |
 //! | `update`, `table` | precedence of alive, suspect and dead; the member list |
 //! | `broadcast`, `queue` | dissemination: gossip rounds and piggybacking |
 //! | `push_pull` | anti-entropy for the member list |
@@ -34,6 +34,8 @@
 //! - A probe has two rounds of ping-reqs, through different helpers. Its ack timeout follows the
 //!   measured RTT.
 //! - A late timer is treated as a local stall, and extends the running timeouts.
+//! - Timeouts and intervals grow with the delay of timers and acks, and with the share of suspects.
+//!   A node with unread datagrams accuses nobody.
 //! - Updates are ordered by generation (a boot counter) before incarnation, so a restarted node
 //!   needs no old incarnation number.
 //! - Push/pull runs over UDP, only when a ping shows that the member lists differ, and transfers
@@ -42,6 +44,7 @@
 
 mod awareness;
 mod broadcast;
+mod delay;
 mod discover;
 mod dispatch;
 mod indirect_probe;
@@ -61,7 +64,7 @@ mod update;
 pub(crate) use join::Join;
 pub(crate) use unicast::encode_unicast;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use rand::Rng;
@@ -72,7 +75,8 @@ use crate::frame::ReplayWindow;
 use crate::member::{Member, Nid};
 use crate::outbox::Outbox;
 use crate::swim::awareness::Awareness;
-use crate::swim::probe::{Probe, Relay};
+use crate::swim::delay::Delay;
+use crate::swim::probe::{FailedProbe, Probe, Relay};
 use crate::swim::queue::Queue;
 use crate::swim::signing::Verifier;
 use crate::swim::table::Table;
@@ -129,11 +133,16 @@ pub(crate) struct Swim {
     pub(crate) table: Table,
     timing: Timing,
     health: Awareness,
+    pub(crate) delay: Delay,
+    /// Since when datagrams have been waiting to be read.
+    pub(crate) unread_since_us: Option<u64>,
     timers: Timers<Timer>,
     queue: Queue,
     flush_at: Option<u64>,
     flushed_us: u64,
     probes: BTreeMap<u32, Probe>,
+    /// The latest failed probes, oldest first, whose acks may only be late.
+    failed: VecDeque<FailedProbe>,
     relays: BTreeMap<u32, Relay>,
     seq: u32,
     round: Vec<Nid>,
@@ -181,6 +190,9 @@ impl Swim {
             table: Table::new(me),
             timing,
             health: Awareness::default(),
+            delay: Delay::new(timing.delay_max_us),
+            unread_since_us: None,
+            failed: VecDeque::new(),
             timers: Timers::new(),
             queue: Queue::default(),
             flush_at: None,
@@ -244,10 +256,16 @@ impl Swim {
         }
     }
 
+    /// How much later than usual timers and acks are now.
+    pub(crate) fn excess_us(&self, now_us: u64) -> u64 {
+        self.delay.excess_us(now_us)
+    }
+
     /// Credits a local stall: acks may have been missed, so probes are cancelled and suspicions
     /// extended.
     pub(crate) fn credit_stall(&mut self, stall_us: u64, ctx: &mut Ctx<'_>) {
         self.probes.clear();
+        self.failed.clear();
         self.relays.clear();
         self.health.degrade(1);
         let suspects: Vec<Nid> = self.table.live().to_vec();

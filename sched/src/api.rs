@@ -139,6 +139,8 @@ pub enum Input<'a> {
     /// Encloses the replay of persisted records and members. No app is coordinated meanwhile, and
     /// the wait for gossip to catch up begins at its end: a large flock's replay takes longer.
     Replaying(bool),
+    /// Messages are this many microseconds later than usual, so answers get more time.
+    Delay(u64),
     /// Ends the agent's start, after all persisted records and all [`Input::Adopt`]. Local claims
     /// that were not adopted are removed. Offers are refused until then.
     Recovered,
@@ -180,8 +182,8 @@ pub enum Input<'a> {
 /// The agent's observation of a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PodObservation {
-    /// Its image is being fetched.
-    Pulling,
+    /// Its image is being fetched; it will have this address.
+    Pulling { ip: String },
     /// Its network and containers are being made.
     Starting { ip: String },
     Running {

@@ -16,9 +16,9 @@ use crate::view::View;
 const SAMPLE_MAX: usize = 15;
 /// An answer counts for this long, microseconds.
 const FRESH_US: u64 = 2_000_000;
-/// The unanswered are asked again after this, milliseconds.
+/// The unanswered are asked again after this, milliseconds, and then after half the round's age.
 const RESEND_MS: u64 = 80;
-/// After this a new sample is taken, microseconds.
+/// After this, and later in a slow flock, a new sample is taken; microseconds.
 const ROUND_US: u64 = 1_000_000;
 /// A check that fails for this long is reported.
 const REPORT_AFTER_US: u64 = 1_500_000;
@@ -28,6 +28,7 @@ struct Round {
     nonce: u64,
     asked: BTreeMap<String, bool>,
     began_us: u64,
+    ends_us: u64,
     resend_at: u64,
 }
 
@@ -85,14 +86,21 @@ impl QuorumCheck {
         others.truncate(sample);
         let asked = others.into_iter().map(|name| (name, false)).collect();
         let (nonce, began_us) = (turn.rng.next_u64(), turn.now_us);
-        self.round = Some(Round { nonce, asked, began_us, resend_at: began_us });
+        self.round = Some(Round {
+            nonce,
+            asked,
+            began_us,
+            ends_us: began_us + ROUND_US,
+            resend_at: began_us,
+        });
         self.timer(turn);
     }
 
     /// Asks the unanswered again, and ends a round that took too long.
     pub(crate) fn timer(&mut self, turn: &mut Turn<'_>) {
         let Some(mut round) = self.round.take() else { return };
-        if turn.now_us >= round.began_us + ROUND_US {
+        round.ends_us = round.began_us + ROUND_US + 2 * turn.view.delay_us;
+        if turn.now_us >= round.ends_us {
             let answered = round.asked.values().filter(|a| **a).count();
             self.last = (answered + 1, round.asked.len() + 1);
             return;
@@ -101,7 +109,8 @@ impl QuorumCheck {
             for (name, _) in round.asked.iter().filter(|(_, answered)| !**answered) {
                 turn.send(name, Message::Ping { nonce: round.nonce });
             }
-            round.resend_at = turn.after(RESEND_MS);
+            round.resend_at = turn.after(RESEND_MS.max((turn.now_us - round.began_us) / 2000))
+                + turn.view.delay_us;
         }
         self.round = Some(round);
     }
@@ -132,7 +141,7 @@ impl QuorumCheck {
     }
 
     pub(crate) fn next_deadline(&self) -> Option<u64> {
-        self.round.as_ref().map(|r| r.resend_at.min(r.began_us + ROUND_US))
+        self.round.as_ref().map(|r| r.resend_at.min(r.ends_us))
     }
 }
 

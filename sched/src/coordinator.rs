@@ -27,9 +27,9 @@ pub(crate) use slots::{RankedClaim, Slot, gather, is_done};
 
 /// Offers in flight from one node, over all apps. Further slots wait for answers.
 pub(crate) const OFFERS_MAX: usize = 64;
-/// Transmissions of an offer before its node counts as silent: three seconds. By then a dead node
+/// Transmissions of an offer before its node counts as silent: about seven seconds. By then a dead node
 /// is known to be dead; giving up sooner on a busy one would start a surplus pod.
-const SENDS_MAX: u32 = 10;
+const SENDS_MAX: u32 = 8;
 /// Refusals of one slot before it backs off.
 const TRIES_MAX: u32 = 6;
 /// An app that is not at rest is reconciled this often even if nothing happens, microseconds.
@@ -254,7 +254,10 @@ impl Turn<'_> {
                     coordination.avoid.insert(node, until);
                     continue;
                 }
-                let retry_at = self.after(self.config.offer_retry_ms);
+                // The first repeats are for lost datagrams, the later ones wait for a slow node.
+                let first_ms = self.config.offer_retry_ms;
+                let retry_at = self.after(backoff_ms(first_ms, 4 * first_ms, p.sent.div_ceil(2)));
+                let retry_at = retry_at + 2 * self.view.delay_us;
                 if let Some(p) = coordination.offers.get_mut(&slot) {
                     p.sent += 1;
                     p.retry_at = retry_at;

@@ -275,7 +275,7 @@ impl Flock {
     fn observe(&mut self, node: usize, pod: usize, what: usize) {
         let Some(claim) = self.pods[node].keys().nth(pod % PODS as usize).cloned() else { return };
         let observed = match what % 7 {
-            0 => PodObservation::Pulling,
+            0 => PodObservation::Pulling { ip: String::new() },
             1 => PodObservation::Starting { ip: "100.64.0.9".into() },
             2 => PodObservation::Running { ip: "100.64.0.9".into(), ready: true },
             3 => PodObservation::Exited {

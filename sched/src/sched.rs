@@ -207,6 +207,10 @@ impl Sched {
         rng: &mut dyn Rng,
         out: &mut Vec<Output>,
     ) {
+        if let Input::Delay(delay_us) = input {
+            self.view.delay_us = delay_us;
+            return;
+        }
         if self.due.is_some_and(|due| now_us > due + self.config.stall_ms * 1000) {
             // This node was stalled: others may have taken over meanwhile.
             self.settle_again(now_us);
@@ -310,7 +314,7 @@ impl Sched {
             Input::LogSynced { ticket } => self.polls.log_synced(ticket),
             Input::LostSites(sites) => self.view.lost_sites = sites,
             Input::TiebreakerReplied => self.tiebreaker.replied(now_us),
-            Input::Timer => {}
+            Input::Timer | Input::Delay(_) => {}
         }
         if foreign && self.idle(now_us) {
             self.due = self.due.into_iter().chain(self.record_deadline()).min();

@@ -158,6 +158,8 @@ pub(crate) struct View {
     pub(crate) me: String,
     /// The time of this step.
     pub(crate) now_us: u64,
+    /// See [`Input::Delay`](crate::Input::Delay).
+    pub(crate) delay_us: u64,
     pub(crate) nodes: BTreeMap<String, Node>,
     claims: Claims,
     /// Claims that the map does not have (yet).
@@ -183,6 +185,7 @@ impl View {
         let mut view = Self {
             me: me.to_owned(),
             now_us: 0,
+            delay_us: 0,
             nodes: BTreeMap::new(),
             claims: Claims::default(),
             unconfirmed: BTreeSet::new(),

@@ -342,7 +342,7 @@ impl Pods {
             }
         }
         let observed = match phase {
-            Phase::Fetching => PodObservation::Pulling,
+            Phase::Fetching => PodObservation::Pulling { ip: ip.clone() },
             _ => PodObservation::Starting { ip: ip.clone() },
         };
         out.push(Action::Observe { claim: claim.clone(), observed });

@@ -80,6 +80,11 @@ impl PeerFiles {
         files
     }
 
+    /// Puts the next batch off until this time at least.
+    pub fn pause_until(&mut self, at_us: u64) {
+        self.free_us = self.free_us.max(at_us);
+    }
+
     /// Completes the batch. The `failed` claims are rewritten at the next change.
     pub fn written(&mut self, failed: &[String]) {
         self.under_way = false;

@@ -38,6 +38,7 @@ const JOIN_TIMEOUT_US: u64 = 5_000_000;
 /// A peer that contacted this node has synced its map by then. Later conflicts are resolved by the
 /// rules of prefix claims.
 const SYNC_US: u64 = 300_000;
+const OVERLOAD_PAUSE_MAX_US: u64 = 1_500_000;
 
 /// How an app's need for images has changed.
 pub(super) struct AppChange {
@@ -53,6 +54,8 @@ pub(super) struct NodeChange {
     /// Labels, addresses or maintenance.
     pub(super) placement: bool,
     pub(super) maintenance: bool,
+    /// The address of its overlay socket.
+    pub(super) overlay: bool,
 }
 
 #[derive(Default)]
@@ -288,9 +291,10 @@ impl Cluster {
             old.labels == record.labels && old.addresses == record.addresses
         };
         let placement = maintenance || !old.is_some_and(same);
+        let overlay = old.is_none_or(|old| old.overlay != record.overlay);
         let shared = self.sched.record_of(name).filter(|shared| ***shared == record).cloned();
         self.nodes.insert(name.to_owned(), shared.unwrap_or_else(|| record.into()));
-        Some(NodeChange { placement, maintenance })
+        Some(NodeChange { placement, maintenance, overlay })
     }
 
     /// Takes an app that an operator submitted, stopped or deleted; `None` if it is invalid.
@@ -398,6 +402,17 @@ impl Cluster {
 
 /// Queries.
 impl Cluster {
+    /// How many times longer than in a small flock changes are collected before tables are rebuilt.
+    /// In a large one they come more often, cost more, and each matters less.
+    pub(super) fn batch_factor(&self) -> u64 {
+        (self.nodes.len() as u64 / 10).clamp(1, 10)
+    }
+
+    /// How much longer they are collected while a large flock is overloaded.
+    pub(super) fn overload_pause_us(&self) -> u64 {
+        (self.gossip().stats().delay_us * (self.batch_factor() - 1)).min(OVERLOAD_PAUSE_MAX_US)
+    }
+
     pub(crate) fn name(&self) -> &str {
         &self.config.name
     }

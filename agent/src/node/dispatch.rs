@@ -132,8 +132,11 @@ impl Node {
                 out.event(format!("node/{name}"), Event::NodeEvicted { node: name.into() });
             }
             Some(Key::Node(name)) => {
-                network.peers_changed();
-                let Some(change) = cluster.node_changed(name, body, out) else { return };
+                let change = cluster.node_changed(name, body, out);
+                if change.as_ref().is_none_or(|change| change.overlay) {
+                    network.peers_changed();
+                }
+                let Some(change) = change else { return };
                 if change.placement {
                     services.ingress_changed();
                 }

@@ -277,7 +277,7 @@ fn pullers(
 
 /// Live nodes that list an image, nearest first, followed by those whose list is incomplete.
 fn holders(digest: &str, cluster: &Cluster) -> Vec<(String, SocketAddr)> {
-    let mut holders: Vec<(bool, u32, String, SocketAddr)> = cluster
+    let mut holders: Vec<(bool, (u32, u64), String, SocketAddr)> = cluster
         .gossip()
         .members()
         .filter(|member| member.state.is_live() && *member.name != *cluster.config.name)
@@ -286,7 +286,9 @@ fn holders(digest: &str, cluster: &Cluster) -> Vec<(String, SocketAddr)> {
             let unsure = !record.has_image(digest);
             let may = !unsure || record.may_have_more_images();
             let api = record.api.parse().ok().filter(|_| may)?;
-            Some((unsure, member.rtt_us, member.name.to_string(), api))
+            // In a large flock most have not been measured, and not all nodes should ask the same.
+            let distance = (member.rtt_us, sched::hash::rank(cluster.name(), "", &member.name));
+            Some((unsure, distance, member.name.to_string(), api))
         })
         .collect();
     holders.sort();

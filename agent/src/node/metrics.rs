@@ -153,7 +153,7 @@ pub(crate) fn counters(
     outbox: &Outbox,
 ) -> Exposition {
     // No `..`: a new counter does not compile until it is exported.
-    let gossip::Stats { accepted, refused, sent: frames, health, records } =
+    let gossip::Stats { accepted, refused, sent: frames, health, delay_us, records } =
         cluster.gossip().stats();
     let gossip::driver::DriverStats {
         received,
@@ -183,6 +183,11 @@ pub(crate) fn counters(
         "gossip_health_score",
         health.into(),
         "Gossip health score of this node, from 0 (healthy) to 8 (its probes keep failing).",
+    );
+    add(
+        "gossip_delay_seconds",
+        delay_us,
+        "How much later than usual this node's timers and its peers' answers are.",
     );
     add("gossip_records", records as u64, "Records in the cluster state, including tombstones.");
     add("gossip_received_datagrams_total", received, "Gossip datagrams received.");

@@ -28,6 +28,8 @@ pub(super) use self::addresses::AddressOwner;
 use super::outbox::{Effect, Output};
 use super::{Cluster, Outbox};
 
+/// The pause between two lists of peers, for each step of [`Cluster::batch_factor`].
+const PEERS_PAUSE_US: u64 = 100_000;
 /// Nodes that a condition lists by name.
 const NAMED_MAX: usize = 5;
 
@@ -48,6 +50,8 @@ pub(crate) struct Network {
     /// Whether the data thread has `mesh0`.
     host_attached: bool,
     peers_stale: bool,
+    /// The overlay gets no new peers before this time.
+    peers_paused_until_us: u64,
     stale_claims: addresses::StaleClaims,
     /// Nodes whose agents have left their pods running, and until when those keep their addresses.
     restarting: BTreeMap<String, u64>,
@@ -71,6 +75,7 @@ impl Network {
             addresses: None,
             host_attached: false,
             peers_stale: false,
+            peers_paused_until_us: 0,
             stale_claims: addresses::StaleClaims::default(),
             restarting: BTreeMap::new(),
             host_watch: None,
@@ -108,7 +113,11 @@ impl Network {
     }
 
     pub(super) fn next_deadline(&self) -> Option<u64> {
-        let deadlines = self.peers_stale.then_some(0).into_iter().chain(self.ipam.next_deadline());
+        let deadlines = self
+            .peers_stale
+            .then_some(self.peers_paused_until_us)
+            .into_iter()
+            .chain(self.ipam.next_deadline());
         deadlines.chain(self.restarting.values().copied()).min()
     }
 
@@ -246,9 +255,11 @@ impl Network {
     /// Gives the data thread its peers. Keys come from certified records and prefixes from claims,
     /// never from a node's own record: a compromised node could attract another's packets.
     pub(super) fn update_peers(&mut self, cluster: &Cluster, out: &mut Outbox) {
-        if !std::mem::take(&mut self.peers_stale) {
+        let now_us = cluster.clock.now_us();
+        if now_us < self.peers_paused_until_us || !std::mem::take(&mut self.peers_stale) {
             return;
         }
+        self.peers_paused_until_us = now_us + PEERS_PAUSE_US * (cluster.batch_factor() - 1);
         let me = &cluster.config.name;
         let peers =
             cluster.nodes.iter().filter(|(name, _)| *name != me).filter_map(|(name, record)| {

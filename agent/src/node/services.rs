@@ -37,7 +37,7 @@ use super::cluster::AppKey;
 use super::{Cluster, LocalPods, Network, Outbox};
 
 /// The pause after an update is this many times its duration, within the bounds below. Constant
-/// churn then costs a twentieth of the core thread.
+/// churn then costs a twentieth of the core thread, and less in a large flock.
 const PAUSE_FACTOR: u64 = 20;
 const PAUSE_MIN_US: u64 = 20_000;
 /// Caps the delay of changes on a busy machine, where an update may seem to take long.
@@ -212,13 +212,19 @@ impl Services {
         let began = Instant::now();
         self.failover_until_us.take_if(|until_us| *until_us <= cluster.clock.now_us());
         self.update_apps(cluster, network, pods, out);
+        if !self.backlog.rest.is_empty() {
+            (self.backlog.is_due, self.paused_until_us) = (true, 0);
+            return Vec::new();
+        }
         let took_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
-        let pause_us = took_us.saturating_mul(PAUSE_FACTOR).clamp(PAUSE_MIN_US, PAUSE_MAX_US);
+        let pause_us = took_us.saturating_mul(PAUSE_FACTOR).max(PAUSE_MIN_US);
+        let pause_us = pause_us.saturating_mul(cluster.batch_factor()).min(PAUSE_MAX_US);
+        let pause_us = pause_us + cluster.overload_pause_us();
         self.update_ports(cluster, pods, out);
         self.paused_until_us = cluster.clock.now_us().saturating_add(pause_us);
-        self.backlog.is_due = self.backlog.is_sweeping();
+        self.backlog.is_due = self.backlog.has_work();
         self.updates += 1;
-        self.start_gate.release(&self.rules, cluster, pods)
+        self.start_gate.release(&self.rules, self.backlog.taken_us, cluster, pods)
     }
 
     fn update_apps(
@@ -228,15 +234,23 @@ impl Services {
         pods: &LocalPods,
         out: &mut Outbox,
     ) {
-        let (mut apps, all_apps) = self.take_backlog(cluster);
+        if self.backlog.rest.is_empty() || self.policy.is_none() {
+            (self.backlog.rest, self.backlog.covers_all) = self.take_backlog(cluster);
+            self.backlog.taken_us = cluster.clock.now_us();
+        }
         let policy = self.policy.get_or_insert_with(|| policy::compile(cluster));
         let old = self.shelf.get();
+        let mut apps = self.backlog.next_part(|key| pod_count(key, &old, cluster));
+        let is_last = self.backlog.rest.is_empty();
         directory::add_dependents(&mut apps, &old, policy, cluster);
         let entries = directory::changed_entries(&apps, &old, policy, cluster, network);
-        let old_addresses = match all_apps {
-            true => self.table.services.keys().copied().collect(),
-            false => apps.iter().filter_map(|key| old.apps.get(key)?.address).collect(),
-        };
+        let mut old_addresses =
+            BTreeSet::from_iter(apps.iter().filter_map(|key| old.apps.get(key)?.address));
+        if is_last && self.backlog.covers_all {
+            let named = BTreeSet::from_iter(old.apps.values().filter_map(|app| app.address));
+            old_addresses.extend(self.table.services.keys().filter(|ip| !named.contains(ip)));
+        }
+        old_addresses.retain(|address| self.table.services.contains_key(address));
         // While a snapshot is held, the update would copy the directory.
         drop(old);
         let clients =
@@ -252,8 +266,9 @@ impl Services {
                 };
             }
         });
-        let rules = policy.rules(&self.shelf.get(), cluster, network);
-        if rules != self.rules {
+        // Rules must not be built from a new policy and old entries.
+        let rules = is_last.then(|| policy.rules(&self.shelf.get(), cluster, network));
+        if let Some(rules) = rules.filter(|rules| *rules != self.rules) {
             match network.overlay().set_rules(rules.clone()) {
                 Ok(()) => self.rules = rules,
                 Err(error) => {
@@ -276,7 +291,6 @@ impl Services {
         self.policy.take_if(|policy| apps.iter().any(|app| policy.is_outdated_by(app, cluster)));
         let directory = self.shelf.get();
         let known = cluster.apps.keys().chain(directory.apps.keys()).chain(&self.fenced);
-        // Rules must not be built from a new policy and old entries.
         let all_apps = self.policy.is_none();
         if all_apps {
             self.backlog.cancel_sweep();
@@ -367,10 +381,19 @@ impl Services {
         let before = state(self);
         self.policy = None;
         self.update_apps(cluster, network, pods, out);
+        while !self.backlog.rest.is_empty() {
+            self.update_apps(cluster, network, pods, out);
+        }
         assert_eq!(before, state(self));
     }
 
     pub(super) fn poll_ingress(&mut self, cluster: &Cluster, out: &mut Outbox) {
         self.backlog.is_due |= self.ingress.poll(cluster, out);
     }
+}
+
+/// About how many pods an app has, without decoding their claims.
+fn pod_count(key: &AppKey, directory: &Directory, cluster: &Cluster) -> usize {
+    let wanted = cluster.sched.spec_of(&key.0, &key.1).map_or(0, |spec| spec.replicas as usize);
+    wanted.max(directory.apps.get(key).map_or(0, |entry| entry.pods.len()))
 }

@@ -81,6 +81,7 @@ pub trait Shell {
 /// Routes a gossip event.
 pub fn gossip_event(shell: &mut impl Shell, event: Event) {
     shell.heard(&event);
+    shell.feed_sched(sched::Input::Delay(shell.gossip().stats().delay_us));
     match event {
         // A peer has sent the existing prefix claims.
         Event::Joined { .. } if shell.serves() => shell.feed_ipam(ipam::Input::Synced),

@@ -21,12 +21,14 @@ use crate::member::MemberInfo;
 /// Queued jobs. Beyond this the disk is minutes behind: further jobs are dropped, and the next
 /// snapshot includes their changes.
 const PENDING_MAX: u64 = 200_000;
+/// Records that wait for a sync before the thread gets them.
+const BATCH_MAX: usize = 256;
 /// Delay before each attempt to replace a failed log. A node refuses submissions meanwhile, so
 /// this is shorter than a client waits for one to be on disk.
 const RETRY_US: u64 = 3_000_000;
 
 enum Job {
-    Append(Persist),
+    Append(Vec<Persist>),
     Touch,
     Sync {
         ticket: u64,
@@ -38,6 +40,16 @@ enum Job {
         records: Box<dyn Iterator<Item = Record> + Send>,
         roster: Vec<MemberInfo>,
     },
+}
+
+impl Job {
+    /// What it counts as against [`PENDING_MAX`].
+    fn count(&self) -> u64 {
+        match self {
+            Job::Append(batch) => batch.len() as u64,
+            _ => 1,
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -60,6 +72,8 @@ pub(crate) struct Worker {
     /// Becomes readable when a sync completes.
     pub(crate) done: pipe::Receiver,
     thread: Option<JoinHandle<()>>,
+    /// Peers' records, which go to the thread with the next other job.
+    batch: Vec<Persist>,
     sent_jobs: u64,
     sent_snapshots: u64,
     ticket: u64,
@@ -88,6 +102,7 @@ impl Worker {
             progress,
             done,
             thread,
+            batch: Vec::new(),
             sent_jobs: 0,
             sent_snapshots: 0,
             ticket: 0,
@@ -97,7 +112,19 @@ impl Worker {
     }
 
     pub(crate) fn append(&mut self, what: Persist) {
-        self.lost |= !self.send(Job::Append(what));
+        // Peers have copies, and waking the thread costs as much as merging the record.
+        let can_wait = matches!(what, Persist::Record { local: false, .. });
+        self.batch.push(what);
+        if !can_wait || self.batch.len() >= BATCH_MAX {
+            self.send_batch();
+        }
+    }
+
+    fn send_batch(&mut self) {
+        if !self.batch.is_empty() {
+            let batch = std::mem::take(&mut self.batch);
+            self.lost |= !self.send(Job::Append(batch));
+        }
     }
 
     /// Logs the wall clock; see [`Disk::touch`].
@@ -107,6 +134,7 @@ impl Worker {
 
     /// Requests an fsync. [`Worker::durable`] reaches the returned ticket when it is done.
     pub(crate) fn sync(&mut self) -> u64 {
+        self.send_batch();
         self.ticket += 1;
         if !self.lost {
             self.lost = !self.send(Job::Sync { ticket: self.ticket });
@@ -120,6 +148,7 @@ impl Worker {
         records: impl Iterator<Item = Record> + Send + 'static,
         roster: Vec<MemberInfo>,
     ) {
+        self.send_batch();
         let records = Box::new(records);
         self.ticket += 1;
         let sent = self.send(Job::Snapshot { ticket: self.ticket, wall_ms, records, roster });
@@ -181,8 +210,9 @@ impl Worker {
     fn send(&mut self, job: Job) -> bool {
         let done = self.progress.done_jobs.load(Ordering::Relaxed);
         let room = self.sent_jobs - done <= PENDING_MAX;
+        let count = job.count();
         let sent = room && self.jobs.as_ref().is_some_and(|jobs| jobs.send(job).is_ok());
-        self.sent_jobs += u64::from(sent);
+        self.sent_jobs += if sent { count } else { 0 };
         sent
     }
 }
@@ -205,9 +235,11 @@ fn run(mut disk: Disk, inbox: &Receiver<Job>, progress: &Progress, mut wake: pip
         let mut ticket = None;
         let (mut jobs, mut snapshots) = (0, 0);
         for job in std::iter::once(first).chain(std::iter::from_fn(|| inbox.try_recv().ok())) {
-            jobs += 1;
+            jobs += job.count();
             result = result.and(match job {
-                Job::Append(what) => disk.append(&what),
+                Job::Append(batch) => {
+                    batch.iter().map(|what| disk.append(what)).fold(Ok(()), Result::and)
+                }
                 Job::Touch => {
                     disk.touch();
                     Ok(())

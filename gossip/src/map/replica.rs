@@ -2,6 +2,7 @@
 
 mod absences;
 mod anti_entropy;
+mod backlog;
 mod broadcast;
 mod pull;
 
@@ -25,6 +26,7 @@ use crate::timers::Timers;
 use crate::trust::{Delivery, Trust};
 
 use absences::Absences;
+use backlog::Backlog;
 use broadcast::Broadcast;
 use pull::{Pull, PullRequest};
 
@@ -50,6 +52,10 @@ pub(crate) struct MapCtx<'a> {
     pub(crate) net: &'a mut Outbox,
     pub(crate) out: &'a mut Vec<Output>,
     pub(crate) table: &'a Table,
+    /// How much later than usual timers and acks are.
+    pub(crate) excess_us: u64,
+    /// Datagrams are waiting to be read.
+    pub(crate) has_unread: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,6 +63,7 @@ enum Timer {
     Flush,
     AntiEntropy,
     Pull(u64),
+    Backlog,
     Expire,
 }
 
@@ -108,6 +115,7 @@ pub(crate) struct Replica {
     fresh: VecDeque<u64>,
     flush_at: Option<u64>,
     flushed_us: u64,
+    backlog: Backlog,
     pulls: BTreeMap<u64, Pull>,
     waiting: BTreeMap<u64, PullRequest>,
     compare: Option<AntiEntropy>,
@@ -156,6 +164,7 @@ impl Replica {
             fresh: VecDeque::new(),
             flush_at: None,
             flushed_us: 0,
+            backlog: Backlog::default(),
             pulls: BTreeMap::new(),
             waiting: BTreeMap::new(),
             compare: None,
@@ -211,6 +220,7 @@ impl Replica {
                 Timer::Flush => {}
                 Timer::AntiEntropy => self.anti_entropy_due(at_us, ctx),
                 Timer::Pull(key) => self.pull_due(key, at_us, ctx),
+                Timer::Backlog => self.work_off_backlog(ctx),
                 Timer::Expire => {
                     self.timers.set(ctx.now_us + EXPIRE_INTERVAL_US, Timer::Expire);
                     let absent = ctx.table.others().filter(|(_, e)| !e.member.state.is_live());

@@ -24,7 +24,8 @@ impl Swim {
         const ROUND_GAP_MIN_US: u64 = 50_000;
         self.queue.push(nid, &mut self.table);
         let spread = self.timing.eager_us / 2 + self.jitter(self.timing.eager_us, ctx);
-        let soon = (ctx.now_us + spread).max(self.flushed_us + ROUND_GAP_MIN_US);
+        let gap_us = ROUND_GAP_MIN_US.max(self.excess_us(ctx.now_us) / 2);
+        let soon = (ctx.now_us + spread).max(self.flushed_us + gap_us);
         if self.flush_at.is_none_or(|at| at > soon) {
             self.flush_at = Some(soon);
             self.timers.set(soon, Timer::Flush);
@@ -49,7 +50,7 @@ impl Swim {
             }
         }
         if !self.queue.is_empty() {
-            let at_us = ctx.now_us + self.timing.gossip_us;
+            let at_us = ctx.now_us + self.timing.gossip_us + self.excess_us(ctx.now_us);
             self.flush_at = Some(at_us);
             self.timers.set(at_us, Timer::Flush);
         }

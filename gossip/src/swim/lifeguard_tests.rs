@@ -378,6 +378,53 @@ fn suspicion_that_is_confirmed_ends_earlier() {
     assert!(alone > two && two > three, "{alone} {two} {three}");
 }
 
+/// The times from a probe that gets no ack to the suspicion and to the death. `each_step` runs every
+/// millisecond.
+fn detection_us(each_step: impl Fn(&mut Peer)) -> [Option<u64>; 2] {
+    let mut peer = Peer::new("a");
+    let start_us = peer.now_us;
+    peer.probe("b");
+    [State::Suspect, State::Dead].map(|state| {
+        while peer.state("b") != state && peer.now_us < start_us + 30_000_000 {
+            each_step(&mut peer);
+            peer.pass(1_000);
+        }
+        (peer.state("b") == state).then(|| peer.now_us - start_us)
+    })
+}
+
+#[test]
+fn a_node_that_runs_late_waits_longer_and_still_detects_a_failure() {
+    let [Some(suspect_us), Some(dead_us)] = detection_us(|_| {}) else { panic!() };
+    let late = detection_us(|peer| peer.swim.delay.observe(peer.now_us, 520_000));
+    let [Some(late_suspect_us), Some(late_dead_us)] = late else { panic!("{late:?}") };
+    assert!(late_suspect_us.abs_diff(suspect_us + 2_000_000) < 10_000, "{late_suspect_us}");
+    assert!(late_dead_us > dead_us + 4_000_000, "{late_dead_us}");
+}
+
+#[test]
+fn a_node_with_unread_datagrams_accuses_nobody() {
+    assert_eq!(detection_us(|peer| peer.swim.unread_since_us = Some(0)), [None, None]);
+    let [_, dead_us] = detection_us(|peer| {
+        peer.swim.unread_since_us = (peer.state("b") == State::Suspect).then_some(0);
+    });
+    assert_eq!(dead_us, None);
+}
+
+#[test]
+fn a_late_ack_withdraws_the_accusation() {
+    let mut peer = Peer::new("a");
+    let seq = peer.probe("b");
+    peer.pass(PROBE_US);
+    let is_verified = |peer: &Peer| {
+        peer.swim.table.get(Nid::of("b")).unwrap().suspicion.as_ref().unwrap().verified
+    };
+    peer.receive("c", Message::Ack { seq });
+    assert!(is_verified(&peer), "only the target's own ack counts");
+    peer.receive("b", Message::Ack { seq });
+    assert!(!is_verified(&peer));
+}
+
 #[test]
 fn buddy_ping_notifies_the_suspect_and_the_ack_carries_the_refutation() {
     let (mut prober, mut suspect) = (Peer::new("a"), Peer::new("b"));

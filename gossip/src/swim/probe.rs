@@ -17,6 +17,10 @@ const PROBES_MAX: usize = 64;
 const COALESCE_PEERS_MAX: usize = 3;
 /// Indirect probes in flight for other members. Further requests get a nack at once.
 const RELAYS_MAX: usize = 256;
+/// Failed probes whose acks are still recognised.
+const FAILED_MAX: usize = 32;
+/// A probe lasts longer by this many times the excess delay.
+const PROBE_DELAYS: u64 = 4;
 
 /// A probe started by this node.
 #[derive(Debug)]
@@ -24,6 +28,8 @@ pub(super) struct Probe {
     pub(super) target: Nid,
     generation: u64,
     sent_us: u64,
+    /// When the last ping was sent.
+    pinged_us: u64,
     /// When the next stage is due.
     due_us: u64,
     end_us: u64,
@@ -32,6 +38,14 @@ pub(super) struct Probe {
     nacks_expected: usize,
     nacks: u32,
     stage: u8,
+}
+
+/// A probe that got no ack in time.
+#[derive(Debug)]
+pub(super) struct FailedProbe {
+    seq: u32,
+    target: Nid,
+    sent_us: u64,
 }
 
 /// An indirect probe on behalf of another member.
@@ -48,7 +62,8 @@ impl Swim {
     pub(super) fn probe_tick(&mut self, ctx: &mut Ctx<'_>) {
         // Poor local health at most doubles the interval, or a lost rack would be detected late.
         let longest_us = self.timing.probe_us * 2;
-        let wait_us = self.health.scale(self.timing.probe_us).min(longest_us);
+        let wait_us = self.health.scale(self.timing.probe_us) + self.excess_us(ctx.now_us);
+        let wait_us = wait_us.min(longest_us);
         // A little jitter keeps nodes started together from ticking together.
         let spread = self.jitter(wait_us / 10, ctx);
         self.set_probe_timer(ctx.now_us + wait_us - wait_us / 20 + spread);
@@ -115,6 +130,7 @@ impl Swim {
             target,
             generation,
             sent_us: ctx.now_us,
+            pinged_us: ctx.now_us,
             due_us,
             end_us,
             helpers: Vec::new(),
@@ -153,23 +169,42 @@ impl Swim {
 
     /// Handles an ack timeout: starts the next stage of indirect probes, or fails the probe.
     pub(super) fn probe_stage(&mut self, seq: u32, at_us: u64, ctx: &mut Ctx<'_>) {
+        let excess_us = self.excess_us(ctx.now_us);
         let Some(probe) = self.probes.get_mut(&seq).filter(|p| p.due_us == at_us) else { return };
         let target = probe.target;
+        // The delay is taken now, because it may have begun after the ping was sent.
+        let mut patient_us = match probe.stage {
+            STAGES.. => probe.end_us + PROBE_DELAYS * excess_us,
+            stage => probe.sent_us + u64::from(2 + stage) * excess_us,
+        };
+        if self.unread_since_us.is_some() {
+            patient_us = patient_us.max(ctx.now_us + self.timing.nack_us());
+        }
+        if patient_us > ctx.now_us {
+            probe.due_us = patient_us;
+            return self.timers.set(patient_us, Timer::ProbeStage(seq));
+        }
         if probe.stage >= STAGES {
-            let probe = self.probes.remove(&seq);
-            if let Some(probe) = probe {
+            if let Some(probe) = self.probes.remove(&seq) {
+                if self.failed.len() >= FAILED_MAX {
+                    self.failed.pop_front();
+                }
+                self.failed.push_back(FailedProbe { seq, target, sent_us: probe.pinged_us });
                 self.probe_failed(&probe, ctx);
             }
             return;
         }
         probe.stage += 1;
+        probe.pinged_us = ctx.now_us;
         let rest_us = probe.end_us.saturating_sub(ctx.now_us);
         let share_us = if probe.stage == STAGES { rest_us } else { rest_us / 2 };
         probe.due_us = ctx.now_us + share_us.max(1);
         self.timers.set(probe.due_us, Timer::ProbeStage(seq));
         let mut not = vec![target];
         not.extend_from_slice(&probe.helpers);
-        let helpers = self.table.pick(HELPERS, &not, ctx.rng);
+        // Each helper costs two signatures, and does not help against delay.
+        let count = if excess_us > self.timing.ack_min_us { 1 } else { HELPERS };
+        let helpers = self.table.pick(count, &not, ctx.rng);
         for helper in &helpers {
             let Some(dest) = self.table.get(*helper).map(|e| e.dest(*helper)) else { continue };
             ctx.net.push(dest, tag::PING_REQ, |out| {
@@ -217,6 +252,14 @@ impl Swim {
             // Karn's algorithm: after a retransmission, the ack could belong to either ping.
             let rtt_us = (probe.stage == 0).then_some(ctx.now_us.saturating_sub(probe.sent_us));
             let target = probe.target;
+            if from == target {
+                // It took at least as long as since the last ping. A lost one is no delay.
+                self.delay.observe_peer(
+                    ctx.now_us,
+                    from,
+                    ctx.now_us.saturating_sub(probe.pinged_us),
+                );
+            }
             self.timers.cancel(probe.due_us, Timer::ProbeStage(seq));
             self.probes.remove(&seq);
             self.health.improve();
@@ -224,6 +267,11 @@ impl Swim {
                 measure(entry, rtt_us);
             }
             return;
+        }
+        let late = self.failed.iter().position(|probe| (probe.seq, probe.target) == (seq, from));
+        if let Some(probe) = late.and_then(|at| self.failed.remove(at)) {
+            self.delay.observe_peer(ctx.now_us, from, ctx.now_us.saturating_sub(probe.sent_us));
+            return self.withdraw_accusation(from);
         }
         if self.relays.get(&seq).is_some_and(|r| r.target == from)
             && let Some(relay) = self.relays.remove(&seq)
@@ -259,13 +307,14 @@ impl Swim {
 
     /// Sends a nack to the prober, then waits one more period for a late ack.
     pub(super) fn relay_due(&mut self, seq: u32, at_us: u64, ctx: &mut Ctx<'_>) {
+        let excess_us = self.excess_us(ctx.now_us);
         let Some(relay) = self.relays.get_mut(&seq).filter(|r| r.due_us == at_us) else { return };
         if relay.nacked {
             self.relays.remove(&seq);
             return;
         }
         relay.nacked = true;
-        relay.due_us = ctx.now_us + self.timing.probe_us;
+        relay.due_us = ctx.now_us + self.timing.probe_us + 2 * excess_us;
         self.timers.set(relay.due_us, Timer::Relay(seq));
         let (origin, seq) = (relay.origin, relay.seq);
         nack(origin, seq, ctx);

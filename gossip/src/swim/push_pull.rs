@@ -36,7 +36,7 @@ impl Swim {
         let still = self.table.view() == self.synced_view;
         self.sync_wait_us = if still { stretched.min(max_us) } else { self.timing.sync_us };
         self.synced_view = self.table.view();
-        self.sync_after_us = ctx.now_us + self.sync_wait_us;
+        self.sync_after_us = ctx.now_us + self.sync_wait_us + 4 * self.excess_us(ctx.now_us);
         self.push_digest(dest, ctx);
     }
 

@@ -8,6 +8,12 @@ use crate::swim::{Ctx, Swim, Timer};
 
 /// Expected number of a suspicion's receivers that probe the suspect at once.
 const VERIFIERS: usize = 8;
+/// The same while many members are suspected, or the flock is slow.
+const VERIFIERS_UNDER_LOAD: usize = 3;
+/// A suspicion lasts longer by this many times the excess delay: a refutation takes several hops.
+const SUSPICION_DELAYS: u64 = 10;
+/// Up to this many suspects, or an eighth of the members, are an ordinary failure.
+const SUSPECTS_FEW: usize = 3;
 
 impl Swim {
     /// Suspects a member after this node's own probe failed.
@@ -51,7 +57,9 @@ impl Swim {
         }
         self.rearm(u.nid, ctx);
         let peers = self.table.live().len().max(1);
-        let chosen = !same && below(ctx.rng, peers) < VERIFIERS;
+        let is_loaded = self.extension_us(ctx.now_us) > self.timing.suspicion_min_us / 2;
+        let verifiers = if is_loaded { VERIFIERS_UNDER_LOAD } else { VERIFIERS };
+        let chosen = !same && below(ctx.rng, peers) < verifiers;
         if chosen && !by_me && !self.is_probing(u.nid) {
             self.probe(u.nid, ctx);
         }
@@ -77,6 +85,23 @@ impl Swim {
         if let Some(entry) = self.table.touch(u.nid) {
             entry.suspicion = Some(Box::new(suspicion));
         }
+    }
+
+    /// The ack of a failed probe has arrived after all. Only another failure lets this node declare
+    /// the member dead.
+    pub(super) fn withdraw_accusation(&mut self, nid: Nid) {
+        if let Some(s) = self.table.touch(nid).and_then(|e| e.suspicion.as_mut()) {
+            s.verified = false;
+        }
+    }
+
+    /// How much longer than usual a suspicion lasts now. Many suspects at once are more often an
+    /// overload or a partition than so many failures, and their pods are not replaced soon anyway.
+    fn extension_us(&self, now_us: u64) -> u64 {
+        let (suspects, members) = (self.table.suspects(), self.table.live().len() + 1);
+        let eighths = if suspects > SUSPECTS_FEW { 8 * suspects / members } else { 0 };
+        let many_us = self.timing.suspicion_min_us * eighths.min(4) as u64 / 2;
+        many_us.min(self.timing.delay_max_us) + SUSPICION_DELAYS * self.excess_us(now_us)
     }
 
     /// The minimum and maximum suspicion timeouts for the current flock size.
@@ -129,6 +154,16 @@ impl Swim {
         if suspicion.deadline_us != at_us {
             return;
         }
+        // Acks or a refutation may be among unread datagrams.
+        let read_us = self.unread_since_us.map_or(0, |_| ctx.now_us + self.timing.nack_us());
+        let extension_us = self.extension_us(ctx.now_us);
+        let extended_us =
+            if extension_us > 0 { suspicion.since_us + suspicion.min_us + extension_us } else { 0 };
+        if read_us.max(extended_us) > ctx.now_us {
+            // The extension may shrink meanwhile.
+            let again_us = read_us.max(extended_us).min(ctx.now_us + self.timing.suspicion_min_us);
+            return self.postpone_suspicion(nid, again_us);
+        }
         if suspicion.verified {
             let member = &entry.member;
             let update = Update {
@@ -146,7 +181,11 @@ impl Swim {
             self.probe(nid, ctx);
         }
         // The probe's failure sets `verified`; look again when it is over.
-        let again_us = ctx.now_us + self.health.scale(self.timing.probe_us) + 1;
+        let probe_us = self.health.scale(self.timing.probe_us);
+        self.postpone_suspicion(nid, ctx.now_us + probe_us + 1);
+    }
+
+    fn postpone_suspicion(&mut self, nid: Nid, again_us: u64) {
         if let Some(s) = self.table.touch(nid).and_then(|e| e.suspicion.as_mut()) {
             s.deadline_us = again_us;
         }

@@ -10,7 +10,7 @@ use std::ops::Range;
 
 use rand::Rng;
 
-use crate::member::{Member, Nid};
+use crate::member::{Member, Nid, State};
 use crate::message::MEMBER_BUCKETS;
 use entry::NOT_LIVE;
 
@@ -38,6 +38,8 @@ pub(crate) struct Table {
     me: Nid,
     /// Live members except this node, for O(1) random picks.
     live: Vec<Nid>,
+    /// How many members are suspected.
+    suspects: usize,
     buckets: [u64; MEMBER_BUCKETS],
     all: u64,
 }
@@ -53,6 +55,7 @@ impl Table {
             last: Cell::new(0),
             me: nid,
             live: Vec::new(),
+            suspects: 0,
             buckets: [0; MEMBER_BUCKETS],
             all: 0,
         };
@@ -75,6 +78,14 @@ impl Table {
     /// Live members except this node.
     pub(crate) fn live(&self) -> &[Nid] {
         &self.live
+    }
+
+    pub(crate) fn suspects(&self) -> usize {
+        self.suspects
+    }
+
+    fn suspect_count(&self, nid: Nid) -> usize {
+        self.get(nid).map_or(0, |entry| usize::from(entry.member.state == State::Suspect))
     }
 
     pub(crate) fn get(&self, nid: Nid) -> Option<&Entry> {
@@ -197,6 +208,8 @@ impl Table {
     }
 
     pub(crate) fn insert(&mut self, nid: Nid, member: Member, unconfirmed: bool, now_us: u64) {
+        self.suspects += usize::from(member.state == State::Suspect);
+        self.suspects -= self.suspect_count(nid);
         let entry = Entry::new(nid, member, unconfirmed, now_us);
         match self.find(nid) {
             // Callers check for duplicates; if there is one anyway, it is replaced.
@@ -229,10 +242,12 @@ impl Table {
         change: impl FnOnce(&mut Entry) -> R,
     ) -> Option<R> {
         let entry = self.get_mut(nid)?;
-        let before = entry.contribution(nid);
+        let (before, was_suspect) = (entry.contribution(nid), entry.member.state == State::Suspect);
         let result = change(entry);
         let (after, is_live) = (entry.contribution(nid), entry.member.state.is_live());
-        let listed = entry.live_at != NOT_LIVE;
+        let (listed, is_suspect) =
+            (entry.live_at != NOT_LIVE, entry.member.state == State::Suspect);
+        self.suspects = self.suspects + usize::from(is_suspect) - usize::from(was_suspect);
         if before != after {
             self.flip(nid, before ^ after);
         }
@@ -249,6 +264,7 @@ impl Table {
 
     pub(crate) fn remove(&mut self, nid: Nid) -> Option<Entry> {
         assert!(nid != self.me, "internal error: a node cannot remove itself from its member list");
+        self.suspects -= self.suspect_count(nid);
         self.unlist(nid);
         self.toggle(nid);
         let at = self.find(nid).ok()?;

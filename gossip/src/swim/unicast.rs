@@ -299,6 +299,7 @@ impl Swim {
         // The last ping gets a full timeout. The earlier ones are quick retransmissions.
         let wait_us =
             if last { self.health.scale(wait_us) } else { wait_us / u64::from(SIGNED_PINGS) };
+        let wait_us = wait_us + self.delay.excess_us(ctx.now_us);
         probes.due_us = ctx.now_us + wait_us;
         self.timers.set(probes.due_us, Timer::SignedProbe(nid));
         self.send_unicast(nid, Kind::Ping, &[], ctx);

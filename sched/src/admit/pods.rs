@@ -1,13 +1,15 @@
 //! Turns the agent's observations of local pods into claim states.
 
 use super::{Admit, Phase};
-use crate::api::{Event, LOCAL_TRIES_MAX, Output, PodObservation};
+use crate::api::{Event, LOCAL_TRIES_MAX, Output, PodObservation, SMALL_FLOCK};
 use crate::msg::shorten;
-use crate::record::{ClaimState, PROVISIONAL_MS};
+use crate::record::{ClaimRecord, ClaimState, PROVISIONAL_MS};
 use crate::turn::{Turn, backoff_ms};
 
 /// First wait before a local retry, milliseconds.
 const RETRY_MS: u64 = 500;
+/// In a large flock, the steps of a start are published this late.
+const STEP_DELAY_US: u64 = 3_000_000;
 /// Bytes of a reason kept in a record.
 const REASON_MAX: usize = 1_000;
 
@@ -68,7 +70,9 @@ impl Admit {
                 local_pod.phase = Phase::Over;
                 return self.publish(turn, id);
             }
-            PodObservation::Pulling => (r.state, r.ready) = (ClaimState::Pulling, false),
+            PodObservation::Pulling { ip } => {
+                (r.state, r.ready, r.ip) = (ClaimState::Pulling, false, ip)
+            }
             PodObservation::Starting { ip } => {
                 (r.state, r.ready, r.ip) = (ClaimState::Starting, false, ip);
             }
@@ -91,7 +95,10 @@ impl Admit {
         shorten(&mut r.ip, 64);
         shorten(&mut r.reason, REASON_MAX);
         local_pod.phase = Phase::Active;
-        if local_pod.record != before {
+        if turn.view.roster() > SMALL_FLOCK && is_step_of_start(&before, &local_pod.record) {
+            // Every node would check a signature for it, and usually the pod is ready before then.
+            local_pod.rewrite_at.get_or_insert(turn.now_us + STEP_DELAY_US);
+        } else if local_pod.record != before {
             self.publish(turn, id);
         }
     }
@@ -118,6 +125,15 @@ impl Admit {
         }
         self.publish(turn, id);
     }
+}
+
+/// Whether a pod has only got further with its first start. No decision of another node needs that.
+fn is_step_of_start(before: &ClaimRecord, now: &ClaimRecord) -> bool {
+    use ClaimState::{Pulling, Running, Starting};
+
+    let (state, started_ms) = (before.state, before.started_ms);
+    matches!((state, now.state), (Pulling, Starting | Running) | (Starting, Running))
+        && ClaimRecord { state, started_ms, ..now.clone() } == *before
 }
 
 fn exit_text(code: Option<i32>, signal: Option<i32>, oom: bool, reason: &str) -> String {

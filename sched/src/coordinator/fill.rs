@@ -189,7 +189,7 @@ impl Turn<'_> {
         let (ask, template) = (Amounts::of_spec(&revision.spec), revision.template);
         // Every node stores it with the claim; it need only differ from the slot's other offers.
         let id = self.rng.next_u64() >> 32 | 1;
-        let retry_at = self.after(self.config.offer_retry_ms);
+        let retry_at = self.after(self.config.offer_retry_ms) + 2 * self.view.delay_us;
         self.view.reserve(node, ask);
         *self.in_flight += 1;
         let pending =

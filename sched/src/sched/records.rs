@@ -166,7 +166,8 @@ impl Sched {
             self.settle_later(now_us, &key);
             self.daemons_dirty |= daemon;
             if self.is_coordinator(&key) {
-                self.mark(&key, at.max(now_us));
+                // An overloaded coordinator must not look at all replicas for each report.
+                self.mark(&key, at.max(now_us + self.view.delay_us / 2));
             }
         }
     }

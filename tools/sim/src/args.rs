@@ -24,6 +24,10 @@ pub(crate) const HELP: &str = "sim: whole flocks on virtual time
   --replay        --seeds (default 20) flocks that delete and make anew while one is forty days away; then everything old again
   --volumes       flocks of --nodes (default 2..7) whose apps share named volumes: racing deployments, moves, restores and
                   deletions under all faults; --json counts the violations of each check
+  --cores N       the phases of `cargo xtask bench flock` for --nodes (default 128) that share N processors and are charged for
+                  their work; one JSON line a seed, 1 seed by default
+  --busy N        with --cores: busy loops (default 16)
+  --fixed         with --cores: gossip does not adapt to delays
   --threads N     runs at once (default: all CPUs)
   --regressions   run the seeds that once found a bug instead
   --self-test     check that injected bugs are found, that quotas hold and that ended pods leave no records
@@ -57,6 +61,8 @@ pub(crate) struct Args {
     pub(crate) gossip: bool,
     pub(crate) wide_s: Option<u64>,
     pub(crate) year_days: Option<u64>,
+    pub(crate) cores: Option<usize>,
+    pub(crate) busy_loops: usize,
     pub(crate) churn: bool,
     pub(crate) replay: bool,
     pub(crate) options: Options,
@@ -82,6 +88,8 @@ pub(crate) fn parse(mut parser: lexopt::Parser) -> Result<Option<Args>, lexopt::
         gossip: false,
         wide_s: None,
         year_days: None,
+        cores: None,
+        busy_loops: 16,
         churn: false,
         replay: false,
         options: Options::new(0),
@@ -119,6 +127,9 @@ pub(crate) fn parse(mut parser: lexopt::Parser) -> Result<Option<Args>, lexopt::
             "--gossip" => args.gossip = true,
             "--wide" => args.wide_s = Some(number(&mut parser, &name, WIDE)?),
             "--year" => args.year_days = Some(number(&mut parser, &name, 1..=3650)?),
+            "--cores" => args.cores = Some(number(&mut parser, &name, 1..=*NODES.end())?),
+            "--busy" => args.busy_loops = number(&mut parser, &name, 0..=100_000)?,
+            "--fixed" => options.has_fixed_timeouts = true,
             "--churn" => args.churn = true,
             "--replay" => args.replay = true,
             "--volumes" => options.volumes = true,
@@ -160,6 +171,9 @@ impl Args {
         }
         if self.wide_s.is_some() && !self.gossip {
             return Err("--wide is of --gossip, not of flocks that schedule".into());
+        }
+        if self.options.has_fixed_timeouts && self.cores.is_none() {
+            return Err("--fixed needs --cores".into());
         }
         if !self.gossip && !NODES.contains(&max) {
             return Err(format!(

@@ -108,6 +108,15 @@ impl World {
             Fault::DiskFull => self.disk_full(node),
             Fault::KeyRotation => self.rekey(),
             Fault::Blackout => self.blackout(),
+            Fault::Overload if self.host.is_some() => {}
+            Fault::Overload => {
+                self.marks.hit("fault overload");
+                self.share_processors(1);
+                let busy_loops = self.rng.random_range(10..=300);
+                self.set_busy_loops(busy_loops);
+                let after = self.between(2_000, 20_000);
+                self.queue.push(self.now + after, Ev::Heal(Heal::Overload));
+            }
             Fault::SlowDisk => {
                 self.marks.hit("fault slow disk");
                 self.machines[node].disk_slow = true;

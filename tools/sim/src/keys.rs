@@ -1,6 +1,7 @@
 //! The keys of a simulated flock. The shipped code decides who may write what; only signatures are
 //! cheaper: a hash that names its signer, as long on the wire as a real signature.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use gossip::{PROOF_BYTES, Proof, Record};
@@ -9,6 +10,21 @@ use sched::hash::stable;
 
 /// The operator of every simulated flock.
 pub const OPERATOR: &str = "operator";
+
+thread_local! {
+    /// Signatures that nodes have made and checked. A run stays on one thread.
+    static OPERATIONS: Cell<(u64, u64)> = const { Cell::new((0, 0)) };
+}
+
+/// The signatures made and checked since the last call, for which real nodes need time.
+pub(crate) fn take_operations() -> (u64, u64) {
+    OPERATIONS.take()
+}
+
+fn count(signed: u64, verified: u64) {
+    let before = OPERATIONS.get();
+    OPERATIONS.set((before.0 + signed, before.1 + verified));
+}
 
 /// A key is derived from the name: no simulated node guesses another's.
 fn public(of: &str) -> [u8; 32] {
@@ -29,8 +45,12 @@ fn prove(public: &[u8; 32], statement: &[u8]) -> [u8; PROOF_BYTES] {
 #[must_use]
 pub fn trust(node: &str) -> Arc<Keyring> {
     let mine = public(node);
-    let sign: records::Sign = Box::new(move |statement| prove(&mine, statement));
+    let sign: records::Sign = Box::new(move |statement| {
+        count(1, 0);
+        prove(&mine, statement)
+    });
     let verify = |public: &[u8; 32], statement: &[u8], proof: &[u8; PROOF_BYTES]| {
+        count(0, 1);
         prove(public, statement) == *proof
     };
     Arc::new(Keyring::new(public(AUTHORITY), Signatures { sign: Some(sign), verify }))

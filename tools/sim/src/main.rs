@@ -120,6 +120,19 @@ fn gossip_alone(args: &Args) -> ExitCode {
     if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
+fn overload(args: &Args, cores: usize) -> ExitCode {
+    let (nodes, fixed_timeouts) = (args.nodes.unwrap_or(128), args.options.has_fixed_timeouts);
+    let mut has_failed = false;
+    for seed in (args.start..).take(args.seeds.unwrap_or(1) as usize) {
+        let load =
+            sim::world::Load { seed, nodes, cores, busy_loops: args.busy_loops, fixed_timeouts };
+        let report = sim::world::overload(load);
+        has_failed |= report.rack_failover_s.is_none() || !report.violations.is_empty();
+        println!("{}", serde_json::json!({ "load": load, "figures": report }));
+    }
+    ExitCode::from(u8::from(has_failed))
+}
+
 fn main() -> ExitCode {
     let args = match args::parse(lexopt::Parser::from_env()) {
         Ok(Some(args)) => args,
@@ -141,6 +154,9 @@ fn main() -> ExitCode {
         println!("{}", serde_json::to_string(&report).unwrap_or_default());
         let grown = report.most.records > report.tenth.records + sim::year::SLACK;
         return ExitCode::from(u8::from(report.refused > 0 || grown || !report.equal));
+    }
+    if let Some(cores) = args.cores {
+        return overload(&args, cores);
     }
     if args.churn {
         let minutes = if args.options.safety_s < 600 { 180 } else { args.options.safety_s / 60 };

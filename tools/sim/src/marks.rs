@@ -40,7 +40,7 @@ impl Marks {
 }
 
 /// A set of at least [`SEEDS_MIN`] runs fails if one of these is missing.
-pub const REQUIRED: [&str; 56] = [
+pub const REQUIRED: [&str; 57] = [
     "fault agent quit",
     "fault agent restart",
     "fault amnesia",
@@ -56,6 +56,7 @@ pub const REQUIRED: [&str; 56] = [
     "fault loss burst",
     "fault mass crash",
     "fault one way",
+    "fault overload",
     "fault partition",
     "fault pause",
     "fault pod trouble",

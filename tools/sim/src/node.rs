@@ -95,8 +95,9 @@ pub enum InjectedBug {
 }
 
 /// The pod address range; small enough that nodes collide on prefixes.
-fn range() -> Range4 {
-    Range4::new("10.64.0.0/16".parse().expect("a prefix")).expect("a range")
+fn range(flock_size: usize) -> Range4 {
+    let text = if flock_size <= 64 { "10.64.0.0/16" } else { "10.64.0.0/10" };
+    Range4::new(text.parse().expect("a prefix")).expect("a range")
 }
 
 /// Outputs carried between the cores in one turn; more would be a loop between them.
@@ -133,6 +134,7 @@ pub struct Boot {
     pub devices: BTreeMap<String, Vec<String>>,
     /// Its pod prefix before the restart.
     pub prefix: Option<Prefix4>,
+    pub flock_size: usize,
     /// It was draining before the restart.
     pub drain: bool,
     /// Images on its disk, in a run that has any.
@@ -195,7 +197,7 @@ impl Node {
                 now_us,
             ),
             gossip,
-            ipam: Ipam::new(&name, b"simulated", range()),
+            ipam: Ipam::new(&name, b"simulated", range(boot.flock_size)),
             addresses: None,
             leased: BTreeMap::new(),
             record: boot.record,

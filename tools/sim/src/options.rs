@@ -28,6 +28,9 @@ pub struct Options {
     /// How long tombstones live; by default as in a real flock.
     #[serde(skip)]
     pub tombstone_ms: Option<u64>,
+    /// Gossip does not adapt to delays.
+    #[serde(skip)]
+    pub has_fixed_timeouts: bool,
     #[serde(skip)]
     pub verbose: bool,
     /// A deliberate bug in every node, to show that the checks find it.
@@ -50,6 +53,7 @@ impl Options {
             rest_s: 8,
             volumes: false,
             tombstone_ms: None,
+            has_fixed_timeouts: false,
             verbose: false,
             broken: None,
         }
@@ -150,13 +154,15 @@ pub enum Fault {
     /// All machines lose power at once. In runs with this kind, some app versions never become
     /// ready.
     Blackout,
+    /// All machines share one processor with busy loops, and are up to a second late.
+    Overload,
 }
 
 /// Kinds of faults there are.
 pub const KINDS: usize = ALL.len();
 
 /// Append only: see [`Options::kinds`].
-const ALL: [Fault; 24] = [
+const ALL: [Fault; 25] = [
     Fault::Partition,
     Fault::Isolate,
     Fault::OneWay,
@@ -181,6 +187,7 @@ const ALL: [Fault; 24] = [
     Fault::DiskFull,
     Fault::KeyRotation,
     Fault::Blackout,
+    Fault::Overload,
 ];
 
 impl SeedParameters {

@@ -5,10 +5,12 @@ mod churn;
 mod contention;
 mod failover;
 mod healing;
+mod host;
 mod images;
 mod machine;
 mod nodes;
 mod operations;
+mod overload;
 mod pods;
 mod replay;
 mod rotation;
@@ -19,6 +21,7 @@ pub use blackout::{blackout, blackout_after_settling};
 pub use churn::churn;
 pub use contention::{Contention, contention};
 pub use failover::{failover, reboots};
+pub use overload::{Load, Overload, overload};
 pub use replay::{Replay, replay};
 pub use split::{CableCut, Tiebreaker, cable_cut, pair_failover};
 
@@ -83,6 +86,8 @@ pub(crate) enum Ev {
     Fetched { node: usize, boot: u64, digest: String },
     Rekey,
     Volumes(Box<shared::Event>),
+    Slice { host: u64, task: host::Task },
+    Runnable { host: u64, task: host::Task, has_core: bool },
 }
 
 /// A fault that ends.
@@ -92,6 +97,7 @@ pub(crate) enum Heal {
     Cut(usize, usize),
     Loss(u64),
     Delay(u64),
+    Overload,
 }
 
 pub struct World {
@@ -126,6 +132,10 @@ pub struct World {
     /// Every record that any node received, in runs that replay them.
     heard: Option<Vec<gossip::Record>>,
     shared: shared::Scenario,
+    /// Without one, computing takes no time.
+    pub(crate) host: Option<host::Host>,
+    /// How often a node has seen another one as dead.
+    deaths: u64,
     /// A reused buffer.
     spare: Vec<Effect>,
 }
@@ -178,6 +188,8 @@ impl World {
             stolen_us: 0,
             heard: None,
             shared: shared::Scenario::default(),
+            host: None,
+            deaths: 0,
             spare: Vec::new(),
         }
     }
@@ -351,6 +363,8 @@ impl World {
             Ev::Fetched { node, boot, digest } => self.fetched(node, boot, &digest),
             Ev::Rekey => self.rekey_step(),
             Ev::Volumes(event) => self.volume_event(*event),
+            Ev::Slice { host, task } => self.run_slice(host, task),
+            Ev::Runnable { host, task, has_core } => self.requeue(host, task, has_core),
             Ev::Second => {
                 self.acknowledge();
                 self.queue.push(self.now + S, Ev::Second);

@@ -58,7 +58,6 @@ impl Network {
     /// Notes whether a member has left for a restart of its agent. That is not read from the
     /// node's record later, because the next agent's record may arrive before its return does.
     pub(crate) fn member_changed(&mut self, member: &gossip::Member, cluster: &Cluster) {
-        self.peers_changed();
         let stays = cluster.nodes.get(&*member.name).is_some_and(|record| record.stays);
         if member.state != State::Left {
             self.restarting.remove(&*member.name);

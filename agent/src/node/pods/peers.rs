@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use client::types::Peer;
-use pods::peers::{App, PeerFiles, Text};
+use pods::peers::{App, PeerFiles, Text, WRITE_EVERY_US};
 use pods::worker::{Job, PEERS_NAME};
 
 use super::LocalPods;
@@ -45,6 +45,9 @@ impl LocalPods {
             .map(|(claim, text)| (self.pod_dir(&claim).join("info").join(PEERS_NAME), claim, text))
             .map(|(path, claim, text)| (claim, path, text))
             .collect();
+        self.peer_files.pause_until(
+            now_us + WRITE_EVERY_US * (cluster.batch_factor() - 1) + cluster.overload_pause_us(),
+        );
         if files.is_empty() {
             return;
         }

@@ -4,8 +4,8 @@ use std::collections::{BTreeSet, VecDeque};
 
 use crate::node::cluster::AppKey;
 
-/// The pods that one update takes from a sweep. All 100,000 of a large flock would stop the core
-/// thread for long enough to make its peers suspect it.
+/// The pods that one update takes from a sweep, and that it handles in one turn. All 100,000 of a
+/// large flock would stop the core thread for long enough to make its peers suspect it.
 const SWEEP_PODS_MAX: usize = 4_000;
 
 #[derive(Default)]
@@ -19,15 +19,38 @@ pub(super) struct Backlog {
     pub(super) cursor: u64,
     /// The apps that the sweep has yet to reach.
     sweep: VecDeque<AppKey>,
+    /// The apps that the running update has yet to handle, in the next turns.
+    pub(super) rest: BTreeSet<AppKey>,
+    /// When the running update began; it lacks later changes.
+    pub(super) taken_us: u64,
+    /// The running update covers all apps.
+    pub(super) covers_all: bool,
 }
 
 impl Backlog {
-    pub(super) fn is_sweeping(&self) -> bool {
+    fn is_sweeping(&self) -> bool {
         !self.sweep.is_empty()
+    }
+
+    /// Whether another update has to follow, although nothing else may change.
+    pub(super) fn has_work(&self) -> bool {
+        self.is_sweeping() || self.needs_sweep || !self.apps.is_empty()
     }
 
     pub(super) fn cancel_sweep(&mut self) {
         (self.needs_sweep, self.sweep) = Default::default();
+    }
+
+    /// Returns the apps for this turn; `pods` counts an app's.
+    pub(super) fn next_part(&mut self, pods: impl Fn(&AppKey) -> usize) -> BTreeSet<AppKey> {
+        let (mut apps, mut work) = (BTreeSet::new(), 0);
+        while work < SWEEP_PODS_MAX
+            && let Some(app) = self.rest.pop_first()
+        {
+            work += 1 + pods(&app);
+            apps.insert(app);
+        }
+        apps
     }
 
     /// Returns the next apps of the sweep; `pods` counts an app's. A new sweep queues behind the
@@ -73,6 +96,13 @@ mod tests {
         assert_eq!(backlog.continue_sweep(all.iter().chain(&all), |_| 3), all);
         assert!(!backlog.is_sweeping());
         assert_eq!(backlog.continue_sweep(all.iter(), |_| 3), []);
+    }
+
+    #[test]
+    fn a_large_update_takes_several_turns() {
+        let mut backlog = Backlog { rest: apps(10).into_iter().collect(), ..Backlog::default() };
+        let parts = [(); 4].map(|()| backlog.next_part(|_| SWEEP_PODS_MAX / 4).len());
+        assert_eq!(parts, [4, 4, 2, 0]);
     }
 
     #[test]

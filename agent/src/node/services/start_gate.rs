@@ -35,10 +35,11 @@ impl StartGate {
         self.waiting.values().map(|waiter| waiter.check_at_us).min()
     }
 
-    /// Returns the claims that may start. `rules` and the directory must be up to date.
+    /// Returns the claims that may start. `rules` and the directory are as of `updated_us`.
     pub(super) fn release(
         &mut self,
         rules: &Rules,
+        updated_us: u64,
         cluster: &Cluster,
         pods: &LocalPods,
     ) -> Vec<String> {
@@ -46,7 +47,7 @@ impl StartGate {
         let released = self.waiting.extract_if(.., |claim, waiter| {
             let delay_us = pods.get(claim).map_or(0, |pod| delay_us(pod, rules, cluster));
             waiter.check_at_us = waiter.since_us + delay_us;
-            waiter.check_at_us <= now_us
+            waiter.check_at_us <= now_us && waiter.since_us <= updated_us
         });
         released.map(|(claim, _)| claim).collect()
     }

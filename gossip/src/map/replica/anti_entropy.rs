@@ -20,7 +20,7 @@ impl Replica {
     /// Schedules anti-entropy if a ping carried a different root hash.
     pub(crate) fn on_root(&mut self, dest: Dest, root: u64, ctx: &mut MapCtx<'_>) {
         let ours = self.store.root();
-        let idle = self.compare.is_none() && self.pulls.is_empty();
+        let idle = self.compare.is_none() && self.pulls.is_empty() && self.backlog.is_empty();
         if root == ours || !idle || ctx.now_us < self.compare_after_us {
             return;
         }
@@ -55,7 +55,7 @@ impl Replica {
         let wait_us = if still { self.compare_wait_us * 2 } else { self.timing.sync_us };
         self.compare_wait_us = wait_us.min(longest);
         self.compared_root = root;
-        self.compare_after_us = ctx.now_us + self.compare_wait_us;
+        self.compare_after_us = ctx.now_us + self.compare_wait_us + 4 * ctx.excess_us;
         self.send_digest(compare.dest, ctx);
     }
 

@@ -61,7 +61,8 @@ impl Replica {
         if push {
             self.fresh.push_back(key);
         }
-        let eager_us = self.timing.eager_us;
+        // In a slow flock rounds are fewer and fuller, and leave out the versions in between.
+        let eager_us = self.timing.eager_us + ctx.excess_us.min(self.timing.gossip_us);
         let spread = eager_us / 2 + below(ctx.rng, eager_us.max(1) as usize) as u64;
         let soon = (ctx.now_us + spread).max(self.flushed_us + ROUND_GAP_MIN_US);
         self.flush_by(soon);
@@ -75,7 +76,8 @@ impl Replica {
     }
 
     pub(super) fn flush(&mut self, ctx: &mut MapCtx<'_>) {
-        let pace = ctx.now_us.saturating_sub(self.flushed_us) >= self.timing.gossip_us;
+        let interval_us = self.timing.gossip_us + 2 * ctx.excess_us;
+        let pace = ctx.now_us.saturating_sub(self.flushed_us) >= interval_us;
         self.flush_at = None;
         let peers: Vec<Dest> = ctx
             .table
@@ -99,7 +101,7 @@ impl Replica {
         if !self.fresh.is_empty() {
             self.flush_by(ctx.now_us + ROUND_GAP_MIN_US);
         } else if !self.broadcasts.is_empty() {
-            self.flush_by(ctx.now_us + self.timing.gossip_us);
+            self.flush_by(ctx.now_us + interval_us);
         }
     }
 
@@ -170,7 +172,7 @@ impl Replica {
         let source = self.finish(key, ctx).unwrap_or(Source::Broadcast);
         // Most broadcasts are duplicates, so avoid copying and hashing them.
         if !self.store.holds(key, record) {
-            self.receive(dest, key, record.to_record(), source, ctx);
+            self.receive_or_queue(dest, key, record.to_record(), source, ctx);
         } else if self.store.version(key).is_some_and(|ours| ours.rev == record.rev) {
             self.count_duplicate(key);
         }

@@ -54,7 +54,7 @@ const _: () = assert!(ENCODED_MAX_BYTES.div_ceil(PIECE_BYTES) <= 32);
 impl Replica {
     /// Pulls an advertised version if it is missing here.
     pub(crate) fn want(&mut self, dest: Dest, item: &Item, source: Source, ctx: &mut MapCtx<'_>) {
-        if !self.store.lacks(item) {
+        if !self.store.lacks(item) || self.backlog.has(item) {
             return;
         }
         let wanted = PullRequest { dest, hash: item.hash, source };
@@ -91,7 +91,7 @@ impl Replica {
     }
 
     fn pull(&mut self, key: u64, wanted: PullRequest, ctx: &mut MapCtx<'_>) {
-        let due_us = ctx.now_us + self.timing.pull_us;
+        let due_us = ctx.now_us + self.timing.pull_us + 2 * ctx.excess_us;
         self.pulls.insert(key, Pull { wanted, tries: 1, due_us, pieces: None });
         self.timers.set(due_us, Timer::Pull(key));
         push_pull(wanted.dest, &[Item { key, number: 0, hash: wanted.hash }], ctx);
@@ -105,7 +105,8 @@ impl Replica {
             return;
         }
         pull.tries += 1;
-        pull.due_us = ctx.now_us + self.timing.pull_us * u64::from(pull.tries);
+        pull.due_us =
+            ctx.now_us + (self.timing.pull_us + 2 * ctx.excess_us) * u64::from(pull.tries);
         self.timers.set(pull.due_us, Timer::Pull(key));
         let items = match &pull.pieces {
             None => vec![Item { key, number: 0, hash: pull.wanted.hash }],

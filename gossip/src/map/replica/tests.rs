@@ -21,6 +21,7 @@ struct Fixture {
     net: Outbox,
     out: Vec<Output>,
     table: Table,
+    has_unread: bool,
 }
 
 fn peer() -> Dest {
@@ -45,15 +46,19 @@ impl Fixture {
             net: Outbox::default(),
             out: Vec::new(),
             table,
+            has_unread: false,
         };
         one.map.start(one.now_us);
         one
     }
 
     fn act<T>(&mut self, what: impl FnOnce(&mut Replica, &mut MapCtx<'_>) -> T) -> T {
-        let (now_us, wall_ms) = (self.now_us, 1_700_000_000_000);
+        let (now_us, wall_ms, has_unread) = (self.now_us, 1_700_000_000_000, self.has_unread);
         let (rng, net, out, table) = (&mut self.rng, &mut self.net, &mut self.out, &self.table);
-        what(&mut self.map, &mut MapCtx { now_us, wall_ms, rng, net, out, table })
+        what(
+            &mut self.map,
+            &mut MapCtx { now_us, wall_ms, rng, net, out, table, excess_us: 0, has_unread },
+        )
     }
 
     /// Lengths of the messages of this kind sent since the last call.
@@ -383,4 +388,32 @@ fn lost_edit_is_reported_where_it_was_submitted() {
     one.act(|map, ctx| map.accept(key_hash("s/a"), bob, Source::Broadcast, ctx));
     let told = |o: &Output| matches!(o, Output::Event(Event::Superseded { sure: true, .. }));
     assert!(one.out.iter().any(told));
+}
+
+#[test]
+fn records_wait_behind_unread_datagrams_and_only_their_newest_version_is_merged() {
+    let mut one = Fixture::new();
+    one.has_unread = true;
+    let version =
+        |key: &str, rev| Record::new(key, rev, 1, "peer".into(), 0, Some([7; 900].into()));
+    let mut receive = |record: Record| {
+        let key = key_hash(&record.key);
+        one.act(|map, ctx| map.receive_or_queue(peer(), key, record, Source::Broadcast, ctx));
+    };
+    [1, 3, 2, 3].into_iter().for_each(|rev| receive(version("s/a", rev)));
+    (0..2_000).for_each(|n| receive(version(&format!("s/b{n}"), 1)));
+    assert_eq!(one.map.store().len(), 0);
+    let queued = Item { key: key_hash("s/a"), number: 3, hash: version("s/a", 3).hash };
+    one.act(|map, ctx| map.on_advert(peer(), &[queued], ctx));
+    assert!(one.map.pulls.is_empty(), "it is here already");
+    one.now_us += 1;
+    one.act(|map, ctx| map.timer(ctx));
+    assert_eq!(one.map.store().len(), 16, "one step is short");
+    while !one.map.backlog.is_empty() {
+        one.now_us += 20_000;
+        one.act(|map, ctx| map.timer(ctx));
+    }
+    assert!((850..950).contains(&one.map.store().len()), "the rest was dropped");
+    assert_eq!(one.map.store().version(queued.key).map(|own| own.rev), Some(3));
+    assert_eq!(one.map.store().merged(), one.map.store().len() as u64);
 }

@@ -118,9 +118,13 @@ fn endure(rack: &mut Rack, test: &str) -> Result<Vec<Figure>> {
     }
     // A write of the old machine would have damaged the file system.
     rack.quelea(&["stop", "db"])?;
+    eventually(seconds(60), "the image is unmapped", || {
+        let status = rack.server.run("rbd -c ceph.conf status volumes/default.pgdata")?;
+        ensure!(status.contains("Watchers: none"), "{status}");
+        Ok(())
+    })?;
     rack.server.run(
         "export CEPH_CONF=$PWD/ceph.conf
-         rbd status volumes/default.pgdata | grep 'Watchers: none'
          rbd export --no-progress volumes/default.pgdata image && e2fsck -fn image",
     )?;
     figures.push(Figure::lower(test, "acknowledged_rows", rows as f64, "rows", None));

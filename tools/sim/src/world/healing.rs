@@ -15,6 +15,7 @@ impl World {
             Heal::Delay(token) if token == self.token => {
                 self.net.jitter_us = self.drawn.latency_us / 4;
             }
+            Heal::Overload => self.leave_host(),
             _ => {}
         }
     }
@@ -47,6 +48,7 @@ impl World {
 
     pub(super) fn heal_all(&mut self) {
         self.calm = true;
+        self.leave_host();
         self.join_sides();
         self.net.cut.clear();
         for node in 0..self.machines.len() {

@@ -1,6 +1,6 @@
 //! One machine: its agent, its disk, its pods, and how it loses power.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use gossip::Persist;
@@ -49,7 +49,7 @@ pub(crate) struct Machine {
     /// Boots of the machine: pods of an earlier one are gone.
     pub(crate) boots: u64,
     pub(crate) paused: bool,
-    pub(super) inbox: Vec<DeferredInput>,
+    pub(super) inbox: VecDeque<DeferredInput>,
     /// Its oscillator; the wall clock has a further offset.
     pub(crate) clock: Clock,
     pub(crate) wall_offset_ms: i64,
@@ -189,7 +189,7 @@ pub(super) fn machine(i: usize, racks: usize, clock: Clock) -> Machine {
         tears: None,
         boots: 0,
         paused: false,
-        inbox: Vec::new(),
+        inbox: VecDeque::new(),
         clock,
         wall_offset_ms: 0,
         wake_at: None,

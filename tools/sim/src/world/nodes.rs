@@ -51,6 +51,9 @@ impl World {
         let ring = m.ring.key_ring().expect("it has a key");
         let mut gossip = gossip::Config::new(ring, Profile::Lan);
         gossip.seeds = seeds;
+        if self.options.has_fixed_timeouts {
+            gossip.timing.delay_max_us = 0;
+        }
         if let Some(tombstone_ms) = self.options.tombstone_ms {
             gossip.limits.tombstone_ms = tombstone_ms;
         }
@@ -72,6 +75,7 @@ impl World {
             drain: m.drain,
             images: has_images.then(|| m.images.iter().cloned().collect()),
             prefix: m.prefix,
+            flock_size: self.drawn.nodes,
             broken: self.options.broken,
             seed: self.rng.next_u64(),
         };
@@ -81,13 +85,20 @@ impl World {
         self.apply(node, effects);
     }
 
+    /// Whether an agent cannot take input now.
+    pub(super) fn must_wait(&mut self, node: usize) -> bool {
+        let m = &self.machines[node];
+        m.paused || (m.node.is_some() && self.awaits_processor(node))
+    }
+
     pub(super) fn datagram(&mut self, to: usize, from: SocketAddr, bytes: Vec<u8>) {
         let (now, wall) = (self.local_us(to), self.wall_ms(to));
+        let must_wait = self.must_wait(to);
         let m = &mut self.machines[to];
         let Some(node) = &mut m.node else { return };
-        if m.paused {
+        if must_wait {
             if m.inbox.len() < INBOX_MAX {
-                m.inbox.push(DeferredInput::Datagram(from, bytes));
+                m.inbox.push_back(DeferredInput::Datagram(from, bytes));
             }
             return;
         }
@@ -108,10 +119,10 @@ impl World {
 
     pub(super) fn wake(&mut self, node: usize) {
         let (now, wall) = (self.local_us(node), self.wall_ms(node));
-        let m = &mut self.machines[node];
-        if m.wake_at.is_none_or(|at| at > self.now) || m.paused {
+        if self.machines[node].wake_at.is_none_or(|at| at > self.now) || self.must_wait(node) {
             return;
         }
+        let m = &mut self.machines[node];
         m.wake_at = None;
         let Some(n) = &mut m.node else { return };
         if n.next_deadline().is_none_or(|at| at > now) {
@@ -129,19 +140,31 @@ impl World {
             return;
         }
         m.paused = false;
+        self.catch_up(node);
+    }
+
+    /// Gives an agent what it has missed.
+    pub(super) fn catch_up(&mut self, node: usize) {
+        let now_us = self.local_us(node);
+        let m = &mut self.machines[node];
         m.fresh_us = self.now;
         m.wake_at = Some(self.now);
+        if let Some(agent) = &mut m.node {
+            agent.gossip.set_unread(now_us, false);
+        }
         // Timers are late now; what arrived meanwhile comes after them, as a poll loop would see
         // it.
         let inbox = std::mem::take(&mut m.inbox);
         self.wake(node);
-        for waiting in inbox {
-            match waiting {
-                DeferredInput::Datagram(from, bytes) => self.datagram(node, from, bytes),
-                DeferredInput::Pod(claim, observed) => self.tell(node, claim, observed),
-            }
-        }
+        inbox.into_iter().for_each(|input| self.deliver(node, input));
         self.plan_wake(node);
+    }
+
+    pub(super) fn deliver(&mut self, node: usize, input: DeferredInput) {
+        match input {
+            DeferredInput::Datagram(from, bytes) => self.datagram(node, from, bytes),
+            DeferredInput::Pod(claim, observed) => self.tell(node, claim, observed),
+        }
     }
 
     /// Lets a stolen node act until `ends` or the heal.
@@ -189,6 +212,9 @@ impl World {
     }
 
     pub(super) fn effect(&mut self, node: usize, effect: Effect) {
+        if self.host.is_some() {
+            self.charge_for(&effect);
+        }
         match effect {
             Effect::Send { to, bytes } => {
                 let to = index(to);
@@ -259,6 +285,7 @@ impl World {
             }
             Effect::Sched(event) => self.sched_event(node, &event),
             Effect::Member(member) => {
+                self.deaths += u64::from(member.state == gossip::State::Dead);
                 let place = (member.generation, member.incarnation);
                 let seen = self.machines[node].seen.entry(member.name.to_string()).or_default();
                 if place < *seen {

@@ -42,12 +42,12 @@ impl World {
         let fail = fails.then(|| self.rng.random_bool(0.5));
         let boot = self.machines[node].boots;
         let at = self.now + start_us(&mut self.rng);
-        self.queue.push(at, Ev::PodUp { node, boot, claim: id, start, fail });
+        self.plan_start(at, Ev::PodUp { node, boot, claim: id, start, fail });
     }
 
     /// Whether the node has been in a minority long enough to know it.
     pub(super) fn in_minority(&self, node: usize) -> bool {
-        let Some(since) = self.sides_since else { return false };
+        let Some(since) = self.sides_since.filter(|_| self.host.is_none()) else { return false };
         let side = self.net.side[node];
         let on_side = |i: &usize| self.net.side[*i] == side;
         let ours: Vec<usize> = (0..self.machines.len()).filter(on_side).collect();
@@ -101,10 +101,11 @@ impl World {
             return;
         }
         let (now, wall) = (self.local_us(node), self.wall_ms(node));
+        let must_wait = self.must_wait(node);
         let m = &mut self.machines[node];
         let Some(n) = &mut m.node else { return };
-        if m.paused {
-            m.inbox.push(DeferredInput::Pod(claim, observed));
+        if must_wait {
+            m.inbox.push_back(DeferredInput::Pod(claim, observed));
             return;
         }
         let mut effects = Vec::new();

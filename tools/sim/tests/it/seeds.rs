@@ -114,6 +114,7 @@ fn fewer_fault_kinds_reproduce_the_original_draw() {
         Fault::DiskFull,
         Fault::KeyRotation,
         Fault::Blackout,
+        Fault::Overload,
     ];
     for (seed, kinds) in (0..200).flat_map(|seed| [(seed, 14), (seed, 16)]) {
         let (then, now) = (draw(seed, kinds), draw(seed, KINDS));
