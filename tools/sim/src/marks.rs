@@ -139,6 +139,10 @@ pub const TWO_WRITERS: &str = "two writers of one replica";
 /// Runs from which the marks are required.
 pub const SEEDS_MIN: u64 = 50;
 
+/// Those of [`REQUIRED`] that only a set of [`RARE_NODE_HOURS_MIN`] must have.
+pub const RARE: [&str; 1] = ["image let go"];
+pub const RARE_NODE_HOURS_MIN: f64 = 500.0;
+
 /// A set of gossip-only runs with at least [`GOSSIP_FAULTS_MIN`] small faults fails if one of these
 /// is missing.
 pub const REQUIRED_GOSSIP: [&str; 9] = [

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::marks::{DUPLICATE_VOLUME, LOST_WRITE, Marks, SEEDS_MIN, TWO_WRITERS};
+use crate::marks::{
+    DUPLICATE_VOLUME, LOST_WRITE, Marks, RARE, RARE_NODE_HOURS_MIN, SEEDS_MIN, TWO_WRITERS,
+};
 use crate::options::{Options, SeedParameters};
 
 #[derive(Clone, Debug)]
@@ -132,6 +134,8 @@ impl Summary {
         if summary.seeds >= SEEDS_MIN {
             summary.missing_marks =
                 if has_volumes { marks.missing_volumes() } else { marks.missing() };
+            let is_long = summary.node_hours >= RARE_NODE_HOURS_MIN;
+            summary.missing_marks.retain(|name| is_long || !RARE.contains(name));
         }
         summary.marks = marks.0;
         summary.trace = format!("{trace:016x}");
