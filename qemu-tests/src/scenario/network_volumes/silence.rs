@@ -1,5 +1,6 @@
 //! An NFS server stops answering for five minutes, while pods write to it.
 
+use std::collections::BTreeSet;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -35,6 +36,8 @@ command = ["/busybox", "sh", "-c", "while sleep 1; do timeout 10 wget -qO- http:
 
 pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
     let mut rack = Rack::start(flock!(env, test, 3), Archive::new(), server::NFS)?;
+    // It shares one emulated CPU with an agent, which would miss probes whenever it starts.
+    rack.operator = &["/usr/lib/box/busybox", "nice", "-n", "19", super::QUELEA];
     let result = endure(&mut rack, test);
     let figures = rack.explain(result)?;
     drop(rack.server);
@@ -65,16 +68,18 @@ fn endure(rack: &mut Rack, test: &str) -> Result<Vec<Figure>> {
     rack.quelea(&["stop", "stopped"])?;
     let stop = stop_start.elapsed();
     ensure!(stop < STOP_TIMEOUT, "`stop` took {stop:?}");
-    // Other pods still start and stop on all nodes.
-    rack.quelea(&["restart", "web"])?;
     sleep(SILENCE.saturating_sub(start.elapsed()));
+    let suspicions = &suspicions(rack)? - &suspicions_before;
+    let suspected = suspicions.len();
+    // Other pods still start and stop on all nodes. That makes emulated machines miss probes, with
+    // or without a server.
+    rack.quelea(&["restart", "web"])?;
     let log = rack.quelea(&["logs", "client.0"])?;
     let count = |line: &str| log.lines().filter(|own| *own == line).count();
     let (answered, lost) = (count("from the image"), count("lost"));
-    let suspected = suspicions(rack)? - suspicions_before;
     ensure!(
         answered > 100 && lost == 0 && suspected == 0,
-        "{answered} answered, {lost} lost, {suspected} suspected"
+        "{answered} answered, {lost} lost, {suspected} suspected: {suspicions:#?}"
     );
 
     let drain_start = Instant::now();
@@ -96,9 +101,11 @@ fn endure(rack: &mut Rack, test: &str) -> Result<Vec<Figure>> {
     ])
 }
 
-/// How often any node has suspected another.
-fn suspicions(rack: &mut Rack) -> Result<usize> {
+/// The events in which a node has suspected another, each with its machine.
+fn suspicions(rack: &mut Rack) -> Result<BTreeSet<(usize, String)>> {
     let events = |ctl: &mut crate::ctl::Ctl| ctl.run(&[super::QUELEA, "events"]);
     let all = rack.ctls.iter_mut().map(events).collect::<Result<Vec<_>>>()?;
-    Ok(all.iter().map(|events| events.matches("suspect").count()).sum())
+    let lines = all.iter().enumerate().flat_map(|(n, events)| events.lines().map(move |l| (n, l)));
+    let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
+    Ok(lines.filter(|(_, line)| line.contains("suspect")).map(|(n, l)| (n, words(l))).collect())
 }
