@@ -27,8 +27,8 @@ pub(crate) use slots::{RankedClaim, Slot, gather, is_done};
 
 /// Offers in flight from one node, over all apps. Further slots wait for answers.
 pub(crate) const OFFERS_MAX: usize = 64;
-/// Transmissions of an offer before its node counts as silent: about seven seconds. By then a dead node
-/// is known to be dead; giving up sooner on a busy one would start a surplus pod.
+/// Transmissions of an offer before its node counts as silent: about seven seconds. By then a dead
+/// node is known to be dead; giving up sooner on a busy one would start a surplus pod.
 const SENDS_MAX: u32 = 8;
 /// Refusals of one slot before it backs off.
 const TRIES_MAX: u32 = 6;

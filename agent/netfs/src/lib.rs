@@ -111,7 +111,7 @@ impl Mounts {
         helper::call(self, &request).map(drop).map_err(|cause| Error { subject, cause })
     }
 
-    /// Checks that the server admits this node, and that the class's export, share or pool is there.
+    /// Checks that the server admits this node, and that the class's export, share or pool exists.
     ///
     /// # Errors
     /// Names the server and the cause.

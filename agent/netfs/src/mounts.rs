@@ -48,7 +48,7 @@ pub(crate) fn list(mounts: &Mounts) -> Vec<(String, MountInfo)> {
     entries.filter_map(read).collect()
 }
 
-/// Removes the directory, once nothing is mounted in it. It deletes no tree: that could be a volume.
+/// Removes the directory, once nothing is mounted in it. It deletes no tree, which may be a volume.
 pub(crate) fn remove(mounts: &Mounts) -> Result<(), Cause> {
     let Ok(entries) = fs::read_dir(&mounts.0) else { return Ok(()) };
     let mut paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();

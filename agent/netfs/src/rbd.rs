@@ -1,6 +1,6 @@
 //! Maps Ceph images through sysfs, and mounts them. The pods of a node share one mapping.
 //!
-//! The kernel takes the image's exclusive lock. If its owner no longer watches the image, the kernel
+//! The kernel takes the image's exclusive lock. If its owner no longer watches it, the kernel
 //! has Ceph blocklist that node before it takes the lock, so that none of its writes lands later.
 
 use std::fs::{self, File};

@@ -1,7 +1,7 @@
 //! The worker thread. It runs the jobs that take milliseconds and would delay gossip: mounts,
 //! namespaces, shims and small files.
 //!
-//! Jobs run one at a time, in order, and answer with a [`JobResult`]. What has to wait for a storage
+//! Jobs run one at a time, in order, and answer with a [`JobResult`]. What must wait for a storage
 //! server goes to a thread of its own, and comes back as [`Job::Resume`].
 
 use std::fs;

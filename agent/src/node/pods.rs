@@ -179,7 +179,7 @@ impl LocalPods {
             epoch,
             dir: self.pod_dir(&id),
             addr,
-            slot: self.free_userns_slot(&id),
+            slot: free_userns_slot(&self.pods, &id),
             place: Place { node: self.node.clone(), labels: cluster.config.labels.clone() },
             cgroups: self.host.cgroup.as_ref().map(|cgroup| (cgroup.pod(&id), cgroup.shim(&id))),
             grants: self.host.grants.clone(),
@@ -193,28 +193,6 @@ impl LocalPods {
         let pod = LocalPod::new(plan.checkpoint(), values_ms);
         self.pods.insert(id.clone(), Box::new(LocalPod { plan: Some(Box::new(plan)), ..pod }));
         self.step(Input::Start { claim: id, ip: addr.ip4.to_string(), images }, out);
-    }
-
-    /// A user namespace slot that no other pod here has. The search starts at the claim's hash, so
-    /// that agents that share a machine (`quelea dev`) rarely collide.
-    fn free_userns_slot(&self, claim: &str) -> u32 {
-        let hash = ring::digest::digest(&ring::digest::SHA256, claim.as_bytes());
-        let word =
-            hash.as_ref().iter().take(4).fold(0u32, |word, byte| word << 8 | u32::from(*byte));
-        let taken = |slot: u32| self.pods.values().any(|pod| pod.checkpoint.slot == slot);
-        (0..IdMap::SLOTS_MAX)
-            .map(|step| (word % IdMap::SLOTS_MAX + step) % IdMap::SLOTS_MAX + 1)
-            .find(|slot| *slot != netfs::ID_SLOT && !taken(*slot))
-            .unwrap_or(1)
-    }
-
-    /// The subject of an event that names a pod by its claim id.
-    fn about_claim(&self, claim: &str) -> About {
-        let text = format!("pod/{claim}");
-        match self.pods.get(claim) {
-            Some(pod) => About::within(&pod.record().namespace, text),
-            None => text.into(),
-        }
     }
 
     /// Has the worker build the pod, unless `denial` says why it may not use one of its images.
@@ -299,7 +277,7 @@ impl LocalPods {
     ) -> Option<PodCheckpoint> {
         for leftover in leftovers {
             out.event(
-                self.about_claim(claim),
+                about_claim(claim, self.get(claim)),
                 Event::PodCleanupIncomplete { error: leftover.clone() },
             );
         }
@@ -375,4 +353,25 @@ fn first_pid(cgroup: &Path) -> Option<u32> {
         let inner = std::fs::read_dir(cgroup).ok()?.flatten();
         inner.filter(|e| e.file_type().is_ok_and(|t| t.is_dir())).find_map(|e| first_pid(&e.path()))
     })
+}
+
+/// A user namespace slot that no other pod here has. The search starts at the claim's hash, so
+/// that agents that share a machine (`quelea dev`) rarely collide.
+fn free_userns_slot(pods: &BTreeMap<String, Box<LocalPod>>, claim: &str) -> u32 {
+    let hash = ring::digest::digest(&ring::digest::SHA256, claim.as_bytes());
+    let word = hash.as_ref().iter().take(4).fold(0u32, |word, byte| word << 8 | u32::from(*byte));
+    let taken = |slot: u32| pods.values().any(|pod| pod.checkpoint.slot == slot);
+    (0..IdMap::SLOTS_MAX)
+        .map(|step| (word % IdMap::SLOTS_MAX + step) % IdMap::SLOTS_MAX + 1)
+        .find(|slot| *slot != netfs::ID_SLOT && !taken(*slot))
+        .unwrap_or(1)
+}
+
+/// The subject of an event that names a pod by its claim id.
+fn about_claim(claim: &str, pod: Option<&LocalPod>) -> About {
+    let text = format!("pod/{claim}");
+    match pod {
+        Some(pod) => About::within(&pod.record().namespace, text),
+        None => text.into(),
+    }
 }

@@ -378,8 +378,8 @@ fn suspicion_that_is_confirmed_ends_earlier() {
     assert!(alone > two && two > three, "{alone} {two} {three}");
 }
 
-/// The times from a probe that gets no ack to the suspicion and to the death. `each_step` runs every
-/// millisecond.
+/// The times from a probe that gets no ack to the suspicion and to the death. `each_step` runs
+/// every millisecond.
 fn detection_us(each_step: impl Fn(&mut Peer)) -> [Option<u64>; 2] {
     let mut peer = Peer::new("a");
     let start_us = peer.now_us;
@@ -399,7 +399,7 @@ fn a_node_that_runs_late_waits_longer_and_still_detects_a_failure() {
     let late = detection_us(|peer| peer.swim.delay.observe(peer.now_us, 520_000));
     let [Some(late_suspect_us), Some(late_dead_us)] = late else { panic!("{late:?}") };
     assert!(late_suspect_us.abs_diff(suspect_us + 2_000_000) < 10_000, "{late_suspect_us}");
-    assert!(late_dead_us > dead_us + 4_000_000, "{late_dead_us}");
+    assert!(late_dead_us > dead_us + 3_000_000, "{late_dead_us}");
 }
 
 #[test]

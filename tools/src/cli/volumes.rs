@@ -29,7 +29,7 @@ pub enum VolumeAction {
     /// Delete a named volume, or the local volumes of a deleted app or removed replica
     ///
     /// A named volume must not be in any app's spec. The data can be restored until the volume's
-    /// `retain` period ends (default: one week). On network storage it stays, unless you pass --now.
+    /// `retain` period ends (default: one week). On network storage it stays, unless you add --now.
     Rm {
         /// Named volume, app or replica, as [NAMESPACE/]NAME or [NAMESPACE/]APP[.SLOT]
         name: String,

@@ -11,7 +11,10 @@ use serde_json::{Value, json};
 use self::fixtures::{
     S3, Server, backup, backup_ok, exec, flock, import, run_files, s3, serve, sh,
 };
-use crate::support::{Flock, eventually};
+use crate::support::{Flock, eventually, within};
+
+/// For a step of restic over a slow link, beside other tests.
+const RESTIC_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Prints the files below the working directory with their owners, modes and contents.
 const LISTING: &str = "find . -exec stat -c '%n %u:%g %a %F' {} + | sort; \
@@ -63,7 +66,7 @@ fn refused(flock: &Flock, args: &str, env: &[(&str, &str)], words: &str) {
 }
 
 fn await_backup(flock: &Flock) {
-    eventually("the round ends", || item(flock, "retention")["state"] != "pending");
+    within(RESTIC_TIMEOUT, "the round ends", || item(flock, "retention")["state"] != "pending");
     let items = flock.json(&["backup", "ls"]);
     assert!(items.as_array().unwrap().iter().all(|item| item["error"] == ""), "{items:#}");
 }
@@ -119,7 +122,7 @@ fn a_wiped_flock_is_recovered_from_s3_alone() {
         .stderr(Stdio::null())
         .spawn();
     let first = Server(first.unwrap());
-    eventually("a volume exists", || new.ok(&["volume", "ls"]).contains("shop/files"));
+    within(RESTIC_TIMEOUT, "a volume exists", || new.ok(&["volume", "ls"]).contains("shop/files"));
     drop(first);
     assert!(!new.ok(&["ls"]).contains("shop"), "an app started before its volumes were restored");
     eventually("the node is idle", || !new.ok(&["volume", "ls"]).contains("being restored"));
@@ -153,7 +156,7 @@ fn power_cuts_and_wrong_credentials_lose_nothing() {
         flock.slow("16mbit").unwrap();
         let (before, command) = (bytes(), flock.command(args).stderr(Stdio::null()).spawn());
         let mut command = Server(command.unwrap());
-        eventually("data flows", || bytes() > before + 3_000_000);
+        within(RESTIC_TIMEOUT, "data flows", || bytes() > before + 3_000_000);
         flock.ok(&["dev", "kill", "n1"]);
         assert!(!command.0.wait().unwrap().success(), "{args:?} ended before the power cut");
         flock.ok(&["dev", "start", "n1"]);
@@ -162,7 +165,9 @@ fn power_cuts_and_wrong_credentials_lose_nothing() {
     exec(&flock, "shop/web.0", "head -c 24000000 /dev/urandom >/files/large");
     let second = listing(&flock);
     cut_during(&["backup", "now"]);
-    eventually("the backup is repeated", || item(&flock, "shop/files")["snapshot"] != *early);
+    within(RESTIC_TIMEOUT, "the backup is repeated", || {
+        item(&flock, "shop/files")["snapshot"] != *early
+    });
     sh(&flock, &format!("restic -r {S3} check --read-data --no-lock"));
     backup_ok(&flock, "disable");
 

@@ -173,10 +173,15 @@ pub(crate) fn hello_spec(replicas: u32, more: &str) -> String {
 }
 
 /// Waits until a condition holds.
-pub(crate) fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) fn eventually(what: &str, condition: impl FnMut() -> bool) {
+    within(Duration::from_secs(30), what, condition);
+}
+
+/// As [`eventually`], with another limit.
+pub(crate) fn within(limit: Duration, what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < Duration::from_secs(30), "not so after 30 s: {what}");
+        assert!(start.elapsed() < limit, "not so after {limit:?}: {what}");
         // Most conditions start a process, which long waits would spend a core on.
         let pause = start.elapsed() / 10;
         std::thread::sleep(pause.clamp(Duration::from_millis(50), Duration::from_millis(250)));

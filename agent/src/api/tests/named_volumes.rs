@@ -229,7 +229,10 @@ fn a_deleted_volume_is_kept_for_its_retention_and_can_be_restored() {
     assert!(kept.mark.retain_ms == Some(9) && is_idle(&rig));
     assert!(rig.json::<Vec<NamedVolume>>(&routes::named_volumes()).is_empty());
 
-    rig.add_volume(&data());
+    // With another retention than the record's, the node would start to apply that.
+    let create = CreateVolume { retain_ms: Some(9), ..CreateVolume::default() };
+    let epoch = rig.create_volume(&data(), &create).unwrap();
+    rig.sign_volume(&data(), |r| (r.epoch, r.deleted) = (epoch, false)).unwrap();
     assert!(!file.exists(), "a new volume of the same name is empty");
     let which = br#"{"kept":"0"}"#.to_vec();
     let (status, said) = rig.call(Method::POST, &format!("{PATH}/restore"), Caller::Root, which);

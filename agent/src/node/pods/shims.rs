@@ -90,7 +90,10 @@ impl LocalPods {
         if let Err(error) =
             self.sockets.registry.register(&mut fd, Token(token), Interest::READABLE)
         {
-            out.event(self.about_claim(claim), Event::PodWatchFailed { error: error.to_string() });
+            out.event(
+                super::about_claim(claim, self.get(claim)),
+                Event::PodWatchFailed { error: error.to_string() },
+            );
         }
         if let Some(pod) = self.pods.get_mut(claim) {
             pod.shim = Some(Connection { shim, sessions: Sessions::default(), token });

@@ -136,7 +136,7 @@ impl LocalPods {
                 }
             }
             Err(error) => out.event(
-                self.about_claim(claim),
+                super::about_claim(claim, self.get(claim)),
                 Event::ValueUpdateFailed { error: error.to_string() },
             ),
         }

@@ -9,8 +9,8 @@ use crate::write::Table;
 use crate::yaml::Node;
 use crate::{Share, app, volume_name};
 
-/// Adds the share of a PersistentVolume's `spec` or of a pod's volume, and returns its class. `None`
-/// if it has another type.
+/// Adds the share of a PersistentVolume's `spec` or of a pod's volume, and returns its class.
+/// `None` if it has another type.
 pub(super) fn share(cx: &mut Cx<'_>, owner: &Owner, source: &Node) -> Option<String> {
     let key = |reference: &Node| {
         let namespace = reference
