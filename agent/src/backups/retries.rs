@@ -7,6 +7,8 @@ use std::time::Duration;
 /// A request that has failed this often, for this long, will not succeed.
 const FAILURES_MAX: u32 = 3;
 const FAILING_MAX: Duration = Duration::from_secs(10);
+/// The time to end after a write has failed for good. Restic 0.18 can deadlock instead.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Failing requests that are tracked; restic has only a few connections.
 const REQUESTS_MAX: usize = 64;
 /// The last lines that an error quotes, and the length of each.
@@ -22,6 +24,8 @@ struct FailingRequest {
 #[derive(Default)]
 pub(super) struct Messages {
     requests: BTreeMap<String, FailingRequest>,
+    /// The time and cause of the first write that restic gave up.
+    failed_write: Option<(Duration, String)>,
     lines: VecDeque<String>,
 }
 
@@ -39,18 +43,24 @@ impl Messages {
                 failing.cause = shortened(rest.split_once(": ").map_or(rest, |(_, cause)| cause));
             }
         } else {
+            if let Some((_, cause)) = line.split_once(") failed: ").filter(|_| is_data_write(&line))
+            {
+                self.failed_write.get_or_insert_with(|| (now, shortened(cause)));
+            }
             let lines = line.lines().map(str::trim).filter(|line| !line.is_empty());
             self.lines.extend(lines.map(|line| shortened(line.trim_start_matches("Fatal: "))));
             self.lines.drain(..self.lines.len().saturating_sub(LINES_MAX));
         }
     }
 
-    /// The error of a request that keeps failing.
+    /// The error of a request that keeps failing, or of one that should have ended the program.
     pub(super) fn lasting_failure(&self, now: Duration) -> Option<&str> {
         let lasts = |request: &&FailingRequest| {
             request.failures >= FAILURES_MAX && now.saturating_sub(request.since) >= FAILING_MAX
         };
-        self.requests.values().find(lasts).map(|request| request.cause.as_str())
+        let fatal = self.failed_write.as_ref().filter(|(at, _)| *at + EXIT_TIMEOUT <= now);
+        let retried = || self.requests.values().find(lasts).map(|request| &request.cause);
+        fatal.map(|(_, cause)| cause).or_else(retried).map(String::as_str)
     }
 
     /// Restic takes a missing bucket for a passing failure, though `restic init` would create it.
@@ -65,6 +75,11 @@ impl Messages {
             None => Vec::from_iter(self.lines.iter().map(String::as_str)).join("; "),
         }
     }
+}
+
+/// Restic goes on when it cannot renew its lock once.
+fn is_data_write(line: &str) -> bool {
+    line.starts_with("Save(<") && !line.starts_with("Save(<lock/")
 }
 
 /// With `--json`, restic wraps some of its messages.
@@ -118,6 +133,19 @@ mod tests {
         assert_eq!(lasting(&messages, 10).as_deref(), Some("Access Denied"));
         messages.push("Save(<data/1>) operation successful after 3 retries", FAILING_MAX);
         assert_eq!(lasting(&messages, 600), None);
+    }
+
+    #[test]
+    fn a_program_that_hangs_after_a_failed_write_is_ended() {
+        let mut messages = Messages::default();
+        for harmless in ["Save(<lock/1>) failed: no space", "Load(<data/1>, 0, 0) failed: gone"] {
+            messages.push(harmless, Duration::ZERO);
+        }
+        assert_eq!(messages.lasting_failure(FAILING_MAX), None);
+        messages.push("Save(<data/1>) failed: write /r/1: no space", FAILING_MAX);
+        assert_eq!(messages.lasting_failure(FAILING_MAX), None, "it may end by itself");
+        let cause = messages.lasting_failure(FAILING_MAX + EXIT_TIMEOUT);
+        assert_eq!(cause, Some("write /r/1: no space"));
     }
 
     #[test]

@@ -254,7 +254,8 @@ fn a_directory_and_sftp_take_backups_and_a_full_one_is_reported() {
          dropbearkey -t ed25519 -f host | grep ^ssh- | sed 's/^/[10.77.0.254]:2222 /' >known
          echo root:x:0:0::$PWD/home:/bin/sh >passwd",
     );
-    let dropbear = "exec unshare -m sh -ec 'mount --bind passwd /etc/passwd
+    // Its sessions end with its PID namespace.
+    let dropbear = "exec unshare -mp --kill-child sh -ec 'mount --bind passwd /etc/passwd
                     exec dropbear -Fs -r host -P pid -p 10.77.0.254:2222'";
     let _server = serve(&flock, dropbear, "ss -ltn | grep :2222");
     let [key, known, path] = ["key", "known", "sftp"].map(|name| flock.path(name));
