@@ -42,7 +42,7 @@ struct Rack {
     cluster: Cluster,
     ctls: Vec<Ctl>,
     /// The command that starts the command line.
-    operator: &'static [&'static str],
+    operator: Vec<&'static str>,
 }
 
 impl Rack {
@@ -57,12 +57,13 @@ impl Rack {
         server.run(servers)?;
         let mut ctls = up(&mut cluster)?;
         import(&mut ctls[0], "box", &format!("/{IMAGE_DIR}"), "/busybox")?;
-        Ok(Self { server, cluster, ctls, operator: &[QUELEA] })
+        Ok(Self { server, cluster, ctls, operator: vec![QUELEA] })
     }
 
     /// Returns the standard output and the notes of a command that must succeed.
     fn quelea(&mut self, args: &[&str]) -> Result<String> {
-        let answer = self.ctls[0].exec_for(&[self.operator, args].concat(), COMMAND_TIMEOUT_MS)?;
+        let answer =
+            self.ctls[0].exec_for(&[&self.operator[..], args].concat(), COMMAND_TIMEOUT_MS)?;
         let (code, out, err) = (answer.code, answer.out, answer.err);
         ensure!(code == 0, "quelea {args:?} exited with {code}: {out}{err}");
         Ok(out + &err)
@@ -71,7 +72,8 @@ impl Rack {
     /// Runs a command that must fail soon, with these words.
     fn refuses(&mut self, args: &[&str], words: &str) -> Result<()> {
         let start = Instant::now();
-        let answer = self.ctls[0].exec_for(&[self.operator, args].concat(), COMMAND_TIMEOUT_MS)?;
+        let answer =
+            self.ctls[0].exec_for(&[&self.operator[..], args].concat(), COMMAND_TIMEOUT_MS)?;
         let (took, error) = (start.elapsed(), answer.err);
         ensure!(
             answer.code != 0 && error.contains(words),
@@ -98,7 +100,7 @@ impl Rack {
     fn wait_for_why(&mut self, app: &str, words: &str, timeout: Duration) -> Result<()> {
         eventually(timeout, "`why` explains it", || {
             sleep(seconds(1));
-            let why = self.ctls[0].exec(&[self.operator, &["why", app]].concat())?.out;
+            let why = self.ctls[0].exec(&[&self.operator[..], &["why", app]].concat())?.out;
             ensure!(why.contains(words), "no {words:?} in: {why}");
             Ok(())
         })

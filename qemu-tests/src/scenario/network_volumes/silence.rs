@@ -37,7 +37,8 @@ command = ["/busybox", "sh", "-c", "while sleep 1; do timeout 10 wget -qO- http:
 pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
     let mut rack = Rack::start(flock!(env, test, 3), Archive::new(), server::NFS)?;
     // It shares one emulated CPU with an agent, which would miss probes whenever it starts.
-    rack.operator = &["/usr/lib/box/busybox", "nice", "-n", "19", super::QUELEA];
+    let nice = "/usr/lib/box/busybox renice 19 -p $$ >/dev/null && exec \"$0\" \"$@\"";
+    rack.operator = vec!["/usr/lib/box/busybox", "sh", "-c", nice, super::QUELEA];
     let result = endure(&mut rack, test);
     let figures = rack.explain(result)?;
     drop(rack.server);
