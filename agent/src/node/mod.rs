@@ -429,7 +429,7 @@ impl Handler for Node {
             self.every_second(now_us);
         }
         self.update_derived();
-        self.network.watch_host(&self.cluster, &mut self.out);
+        self.network.watch_host(&mut self.out);
         self.services.poll_ingress(&self.cluster, &mut self.out);
         self.apply_effects();
     }

@@ -79,7 +79,8 @@ impl Network {
             stale_claims: addresses::StaleClaims::default(),
             restarting: BTreeMap::new(),
             host_watch: None,
-            host_addresses: host::Addresses::default(),
+            host_addresses: host::Addresses::watch()
+                .context("cannot start the thread that reads the host addresses")?,
         })
     }
 

@@ -1,7 +1,9 @@
 //! The host's side of the pod network, which other programs on the machine may change.
 
 use std::net::Ipv4Addr;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
+use std::time::Duration;
 
 use crossbeam_channel::{Receiver, bounded};
 use events::{Condition, ConditionReason, Event};
@@ -9,14 +11,14 @@ use netshim::addr::Prefix4;
 use netshim::podnet::{CheckResult, HostNetwork};
 
 use super::Network;
+use crate::node::Outbox;
 use crate::node::outbox::Effect;
-use crate::node::{Cluster, Outbox};
 
 /// Reports queued for the core thread; beyond that the watching thread waits.
 const REPORTS_MAX: usize = 16;
 const STACK_BYTES: usize = 1 << 20;
 /// The interval at which the machine's addresses are read.
-const ADDRESSES_INTERVAL_US: u64 = 5_000_000;
+const ADDRESSES_INTERVAL: Duration = Duration::from_secs(5);
 /// Addresses in a node's record.
 const ADDRESSES_MAX: usize = 32;
 
@@ -33,11 +35,36 @@ impl Drop for Watch {
     }
 }
 
-/// The machine's IPv4 addresses, and when they are read again.
-#[derive(Default)]
+/// The machine's IPv4 addresses. They come and go, such as a virtual IP that two machines share.
 pub(super) struct Addresses {
     all: Vec<Ipv4Addr>,
-    due_us: u64,
+    /// The latest reading, until it is taken.
+    latest: Arc<Mutex<Option<Vec<Ipv4Addr>>>>,
+}
+
+impl Addresses {
+    /// Starts a thread that reads them until this is dropped. Reading waits for the kernel's RTNL
+    /// lock, which takes seconds while many pods start; the core thread would miss its probes.
+    pub(super) fn watch() -> std::io::Result<Self> {
+        let addresses = Self { all: read_addresses(), latest: Arc::default() };
+        let latest = Arc::downgrade(&addresses.latest);
+        let run = move || {
+            loop {
+                thread::sleep(ADDRESSES_INTERVAL);
+                let Some(latest) = latest.upgrade() else { return };
+                let all = read_addresses();
+                *latest.lock().unwrap_or_else(PoisonError::into_inner) = Some(all);
+            }
+        };
+        thread::Builder::new().name("addresses".into()).stack_size(STACK_BYTES).spawn(run)?;
+        Ok(addresses)
+    }
+
+    /// Takes the latest reading, and returns whether it differs.
+    fn refresh(&mut self) -> bool {
+        let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner).take();
+        latest.filter(|all| *all != self.all).map(|all| self.all = all).is_some()
+    }
 }
 
 /// Leaves out loopback addresses, which every machine has.
@@ -57,8 +84,11 @@ impl Network {
     }
 
     /// Starts the watch once there is a prefix, and reports its findings.
-    pub(crate) fn watch_host(&mut self, cluster: &Cluster, out: &mut Outbox) {
-        self.refresh_host_addresses(cluster.clock.now_us(), out);
+    pub(crate) fn watch_host(&mut self, out: &mut Outbox) {
+        if self.host_addresses.refresh() {
+            out.push(Effect::ServicesChanged);
+            out.republish();
+        }
         let prefix = self.ipam.prefix4().filter(|_| self.addresses.is_some());
         let watched = self.host_watch.as_ref().map(|watch| watch.prefix);
         if let Some(prefix) = prefix
@@ -69,21 +99,6 @@ impl Network {
         let Some(watch) = &self.host_watch else { return };
         for result in watch.reports.try_iter().collect::<Vec<_>>() {
             self.host_checked(result, out);
-        }
-    }
-
-    /// Addresses come and go, such as a virtual IP that two machines share.
-    fn refresh_host_addresses(&mut self, now_us: u64, out: &mut Outbox) {
-        let addresses = &mut self.host_addresses;
-        if now_us < addresses.due_us {
-            return;
-        }
-        addresses.due_us = now_us + ADDRESSES_INTERVAL_US;
-        let all = read_addresses();
-        if all != addresses.all {
-            addresses.all = all;
-            out.push(Effect::ServicesChanged);
-            out.republish();
         }
     }
 
