@@ -9,7 +9,7 @@ use crate::turn::{Turn, backoff_ms};
 /// First wait before a local retry, milliseconds.
 const RETRY_MS: u64 = 500;
 /// In a large flock, the steps of a start are published this late.
-const STEP_DELAY_US: u64 = 3_000_000;
+const STEP_DELAY_US: u64 = 10_000_000;
 /// Bytes of a reason kept in a record.
 const REASON_MAX: usize = 1_000;
 

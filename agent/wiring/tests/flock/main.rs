@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 
 use harness::{Flock, MS, S, app, labels};
 use sched::msg::Message;
-use sched::{Event, Input, MemberState, NodeRecord, PodObservation, SMALL_FLOCK};
+use sched::{ClaimState, Event, Input, MemberState, NodeRecord, PodObservation, SMALL_FLOCK};
 
 #[test]
 fn six_replicas_lie_two_on_each_of_three_racks_at_once() {
@@ -430,6 +430,28 @@ fn large_flocks_place_quickly_and_evenly() {
     assert_eq!(f.starts.len(), 200);
     let shape = f.shape("web");
     assert!(shape.iter().all(|n| *n == 5), "{shape:?}");
+}
+
+#[test]
+fn only_large_flocks_delay_the_steps_of_a_start() {
+    for (nodes, is_delayed) in [(3, false), (SMALL_FLOCK + 1, true)] {
+        let mut f = Flock::new(nodes, 3);
+        f.never_ready.push("i:1".into());
+        f.submit(&app("web", "", ""), false);
+        while f.starts.is_empty() {
+            f.run(MS);
+        }
+        let (node, key) = (f.starts[0].1.clone(), f.keys("a/").remove(0));
+        let (id, ip) = (f.record(&key).unwrap().id, String::from("100.64.0.9"));
+        f.observe(&node, &id, PodObservation::Pulling { ip: ip.clone() });
+        f.run(9 * S);
+        let state = if is_delayed { ClaimState::Pulling } else { ClaimState::Running };
+        assert_eq!(f.record(&key).unwrap().state, state);
+        f.run(2 * S);
+        assert_eq!(f.record(&key).unwrap().state, ClaimState::Running);
+        f.observe(&node, &id, PodObservation::Running { ip, ready: true });
+        assert!(f.record(&key).unwrap().ready, "readiness is never delayed");
+    }
 }
 
 #[test]
