@@ -90,6 +90,8 @@ fn endure(rack: &mut Rack, test: &str) -> Result<Vec<Figure>> {
     let shutdown = drain_start.elapsed();
     rack.server.run("kill -CONT $(cat server.pid)")?;
     rack.wait_for_writes(&[0])?;
+    // The one node that is left has no room for all apps.
+    rack.quelea(&["stop", "web"])?;
     rack.quelea(&["start", "stopped"])?;
     ready(&mut rack.ctls[0], "patient", 3, seconds(180))?;
     let figure = |metric, value, unit, goal| Figure::lower(test, metric, value, unit, goal);
