@@ -191,9 +191,10 @@ fn measure_agents(built: &Path, nodes: u8, samples: &mut Samples) -> Result<()> 
 
     agents.flock.import_hello()?;
     let replicas = 2 * usize::from(nodes);
+    // Dev nodes divide the machine's memory, and each needs room for the pods of a lost rack.
     let spec = format!(
         "app = 'web'\nreplicas = {replicas}\n[[container]]\nname = 'web'\nimage = 'hello'\n\
-         cpu = 0.01\nmemory = '32Mi'\nready_after = '200ms'\n"
+         cpu = 0.01\nmemory = '16Mi'\nready_after = '200ms'\n"
     );
     std::fs::write(agents.flock.path("web.toml"), spec)?;
     let (before_s, start) = (agents.cpu_s()?, Instant::now());
