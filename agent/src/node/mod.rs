@@ -243,6 +243,8 @@ impl Node {
         // has its running pods moved.
         let input = if maintenance { sched::Input::Drain(true) } else { sched::Input::Recovered };
         self.cluster.step_sched(input, &mut self.out);
+        // Every stored claim is new to this check. In the first turn it would delay probes.
+        self.services.apps_changed(self.network.check_claims(&self.cluster));
         self.cluster.begin_join();
         self.pump();
         Ok(())
