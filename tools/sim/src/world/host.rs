@@ -17,12 +17,12 @@ const SLICE_US: u64 = 3_000;
 mod cost {
     /// Being woken, polling, and running timers.
     pub(super) const TURN: u64 = 45;
-    pub(super) const RECEIVE: u64 = 10;
+    pub(super) const RECEIVE: u64 = 45;
     pub(super) const SEND: u64 = 30;
     pub(super) const SIGN: u64 = 40;
-    pub(super) const VERIFY: u64 = 100;
+    pub(super) const VERIFY: u64 = 90;
     /// Storing and logging a record, and updating the scheduler and the tables of services.
-    pub(super) const RECORD: u64 = 60;
+    pub(super) const RECORD: u64 = 150;
     /// Logging a member's change, and updating the tables; more for each member of the flock.
     pub(super) const MEMBER: u64 = 150;
     pub(super) const MEMBER_EACH: u64 = 2;
