@@ -438,7 +438,9 @@ fn only_large_flocks_delay_the_steps_of_a_start() {
         let mut f = Flock::new(nodes, 3);
         f.never_ready.push("i:1".into());
         f.submit(&app("web", "", ""), false);
+        let deadline = f.now + 3 * S;
         while f.starts.is_empty() {
+            assert!(f.now < deadline, "no pod was started");
             f.run(MS);
         }
         let (node, key) = (f.starts[0].1.clone(), f.keys("a/").remove(0));
