@@ -63,7 +63,8 @@ impl Addresses {
     /// Takes the latest reading, and returns whether it differs.
     fn refresh(&mut self) -> bool {
         let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner).take();
-        latest.filter(|all| *all != self.all).map(|all| self.all = all).is_some()
+        let Some(all) = latest else { return false };
+        std::mem::replace(&mut self.all, all) != self.all
     }
 }
 
