@@ -33,6 +33,8 @@ pub fn run(config: &Path) -> Result<()> {
     for (_, mounts) in netfs::Mounts::list(&file.run) {
         mounts.release(&[]).context("cannot release a network volume")?;
     }
+    crate::replicas::stop_copies(&file.state, &file.run)
+        .context("cannot stop a replicated volume")?;
     let mounts =
         std::fs::read_to_string(MOUNTS).with_context(|| format!("cannot read {MOUNTS}"))?;
     for point in below(&mounts, &[&file.run, &file.state]).iter().rev() {

@@ -33,6 +33,7 @@ mod monitor;
 pub mod moves;
 pub mod namespace;
 pub mod node;
+mod replicas;
 #[cfg(test)]
 mod rig;
 pub mod runtime;

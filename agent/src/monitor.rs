@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use events::Event;
 use setup::config::NodeConfig;
+use tokio::runtime::Handle;
 
 use crate::error::ApiError;
 use crate::node::command::Report;
@@ -20,10 +21,12 @@ use crate::state::ServerState;
 
 const TICK: Duration = Duration::from_secs(telemetry::ring::STEP_S);
 
-pub(crate) fn start(shared: ServerState, config: &NodeConfig) -> io::Result<()> {
+/// Returns its runtime, on which other threads can send requests.
+pub(crate) fn start(shared: ServerState, config: &NodeConfig) -> io::Result<Handle> {
     let shared = ServerState { core: shared.core.patient(), ..shared };
     let http = quelea_http::Client::new(config.registry.proxy(), false, String::new());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let handle = runtime.handle().clone();
     // They end with the core thread.
     let run = move || {
         drop(runtime.block_on(async {
@@ -39,7 +42,7 @@ pub(crate) fn start(shared: ServerState, config: &NodeConfig) -> io::Result<()> 
             )
         }))
     };
-    std::thread::Builder::new().name("monitor".into()).spawn(run).map(drop)
+    std::thread::Builder::new().name("monitor".into()).spawn(run).map(|_| handle)
 }
 
 /// After a burst, glibc keeps the free pages in the middle of its heaps.

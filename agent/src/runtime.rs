@@ -39,6 +39,7 @@ use crate::moves::{MOVERS, Mover};
 use crate::node::{
     Channels, Exit, Machine, Node, Resources, SurvivingPod, cgroup_condition, find_pods,
 };
+use crate::replicas::{Host, Memberships};
 use crate::state::{ServerState, UPLOADS_MAX, relay_slots};
 use crate::{stranger, sys};
 
@@ -294,6 +295,8 @@ fn start(
         moves: move_sender,
         journal: journal.clone(),
     };
+    let replicas = Arc::new(Memberships::default());
+    let pod_cgroups = cgroup.clone();
     let resources = Resources {
         credentials,
         trust: trust.clone(),
@@ -321,13 +324,23 @@ fn start(
         strangers: Arc::default(),
         replacing: Arc::default(),
         backups: Arc::default(),
+        replicas: replicas.clone(),
         trust,
         opener,
         name: config.name.as_str().into(),
         journal,
     };
     if !idle {
-        crate::monitor::start(shared.clone(), config).context("cannot start the monitor thread")?;
+        let runtime = crate::monitor::start(shared.clone(), config);
+        replicas.start(Host {
+            core: shared.core.patient(),
+            runtime: runtime.context("cannot start the monitor thread")?,
+            tls: tls::client(&config.credentials, "node")?,
+            node: config.name.clone(),
+            state: config.state.clone(),
+            run: config.run.clone(),
+            cgroups: pod_cgroups,
+        });
     }
     start_api(shared, config)?;
     tracing::info!(
@@ -343,7 +356,11 @@ fn start(
     if signalled(signals) {
         node.quit();
     }
-    event_loop::run(&mut poll, &mut node, &Inbox { done, fetched, calls, signals })
+    let exit = event_loop::run(&mut poll, &mut node, &Inbox { done, fetched, calls, signals });
+    if node.is_machine_stopping() {
+        replicas.stop();
+    }
+    exit
 }
 
 /// Keeps an image from using the disk's reserve.

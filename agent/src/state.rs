@@ -13,6 +13,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
 use crate::calls::Core;
+use crate::replicas::Memberships;
 
 /// Blobs sent at once; more wait.
 pub(crate) const UPLOADS_MAX: usize = 8;
@@ -41,6 +42,8 @@ pub(crate) struct ServerState {
     pub(crate) replacing: Arc<tokio::sync::Mutex<BTreeSet<sched::Owner>>>,
     /// Gives the pod that runs restic to one task at a time.
     pub(crate) backups: Arc<crate::backups::Turns>,
+    /// The threads of this node's memberships in replicated volumes.
+    pub(crate) replicas: Arc<Memberships>,
     /// The provisioning network, for one operator at a time.
     pub(crate) netboot: Arc<NetbootSession>,
     /// The current keys and grants of nodes and operators.

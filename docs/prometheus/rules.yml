@@ -16,6 +16,9 @@ groups:
       - alert: VolumeCopyFailing
         expr: quelea_node_missed_copies > 0
         for: 5m
+      - alert: VolumeDegraded
+        expr: max by (namespace, volume) (quelea_volume_degraded) == 1
+        for: 5m
       - alert: AppDegraded
         expr: max by (namespace, app) (quelea_app_degraded) == 1
         for: 5m

@@ -66,7 +66,8 @@ const BASE: &[Want] = &[
     Module("ramoops"),
 ];
 
-/// The clients of network volumes, and what they ask for by name. They are loaded at the first use.
+/// The drivers of network and replicated volumes, and what they ask for by name. They are loaded at
+/// the first use.
 const NETWORK_STORAGE: &[Want] = &[
     Module("nfsv3"),
     Module("nfsv4"),
@@ -78,6 +79,10 @@ const NETWORK_STORAGE: &[Want] = &[
     Module("ctr"),
     Module("ghash_generic"),
     Module("rbd"),
+    Module("drbd"),
+    Module("dm_crypt"),
+    Module("xts"),
+    Module("aesni_intel"),
 ];
 
 /// Left out: bnx2, bnx2x and qed, which do nothing without firmware that is not in Debian's kernel

@@ -18,6 +18,7 @@
 //! addressed to the host.
 
 mod message;
+pub mod replica;
 mod rule;
 
 use std::hash::{DefaultHasher, Hash, Hasher as _};
@@ -108,12 +109,16 @@ pub fn apply(published: &[PortMapping]) -> Result<(), Error> {
 /// # Errors
 /// [`Error::Netlink`].
 pub fn remove() -> Result<(), Error> {
+    remove_table(TABLE).map_err(|errno| failed("delete nftables table", errno))
+}
+
+fn remove_table(name: &str) -> io::Result<()> {
     let mut batch = Batch::default();
-    let own = || attribute(1, &text(TABLE));
+    let own = || attribute(1, &text(name));
     // Creating it first makes the deletion succeed if it was missing.
     batch.message(NEW_TABLE, NLM_F_CREATE, &[own()]);
     batch.message(DELETE_TABLE, NLM_F_ACK, &[own()]);
-    batch.commit().map_err(|errno| failed("delete nftables table", errno))
+    batch.commit()
 }
 
 fn failed(op: &'static str, errno: io::Error) -> Error {
@@ -317,7 +322,7 @@ fn table(published: &[PortMapping]) -> Batch {
         add_elements(&mut batch, map, published.iter().filter(here));
     }
     for chain in CHAINS {
-        add_chain(&mut batch, chain);
+        add_chain(&mut batch, TABLE, chain);
     }
     let from_pods = InterfaceIn(true);
     let to_pods = InterfaceOut(true);
@@ -349,24 +354,24 @@ fn table(published: &[PortMapping]) -> Batch {
         // has a route.
         (&POSTROUTING, &[v4, to_pods, FromThisMachine, Translated(true), Masquerade]),
     ] {
-        let expressions: Vec<Vec<u8>> = rule.iter().flat_map(|step| step.expressions()).collect();
-        let chain = attribute(2, &text(chain.name));
-        batch.message(
-            NEW_RULE,
-            NLM_F_CREATE | NLM_F_APPEND,
-            &[own(), chain, nested(4, &expressions)],
-        );
+        add_rule(&mut batch, TABLE, chain, rule);
     }
     // The table already exists; this message only requests the acknowledgement.
     batch.message(NEW_TABLE, NLM_F_CREATE | NLM_F_ACK, &[own()]);
     batch
 }
 
-fn add_chain(batch: &mut Batch, chain: &Chain) {
+fn add_rule(batch: &mut Batch, table: &str, chain: &Chain, rule: &[Step]) {
+    let expressions: Vec<Vec<u8>> = rule.iter().flat_map(|step| step.expressions()).collect();
+    let place = [attribute(1, &text(table)), attribute(2, &text(chain.name))].concat();
+    batch.message(NEW_RULE, NLM_F_CREATE | NLM_F_APPEND, &[place, nested(4, &expressions)]);
+}
+
+fn add_chain(batch: &mut Batch, table: &str, chain: &Chain) {
     let hook =
         [attribute(1, &chain.hook.to_be_bytes()), attribute(2, &chain.priority.to_be_bytes())];
     let attributes = [
-        attribute(1, &text(TABLE)),
+        attribute(1, &text(table)),
         attribute(3, &text(chain.name)),
         nested(4, &hook),
         attribute(7, &text(chain.kind)),

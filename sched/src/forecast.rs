@@ -68,10 +68,18 @@ impl Sched {
         let (mut failover, mut reserved) = (Failover::default(), Vec::new());
         for (key, pods) in by_app {
             let Some(spec) = self.view.catalog.get(&key).map(|e| e.spec.clone()) else { continue };
+            let is_alone = |owner| self.view.serving_nodes(&owner).iter().all(|own| **own == node);
             let obstacle = match quorum {
                 _ if spec.is_pinned() => Some("their volumes are on it"),
-                _ if spec.attachments().any(|(_, access)| access == NetworkAccess::SingleNode) => {
+                _ if spec.attachments(0).any(|(_, access)| access == NetworkAccess::SingleNode) => {
                     Some("their volumes' server cannot lock it out")
+                }
+                _ if pods
+                    .iter()
+                    .flat_map(|pod| spec.replicated_volumes(pod.slot))
+                    .any(is_alone) =>
+                {
+                    Some("their volumes have no second current copy")
                 }
                 Quorum::Minority => Some("the other nodes are no majority"),
                 Quorum::Tie => Some("the other nodes are no majority and reach no tiebreaker"),
@@ -84,8 +92,10 @@ impl Sched {
             let lost = |id: &str| pods.iter().any(|pod| pod.id == id);
             let (view, avoid) = (&self.view, &|other: &str| other == node);
             let tally = &Tally::new(view, &key, &spec, &lost);
+            // A volume's attachment ends with its node.
+            let moves = spec.attachments(0).next().is_some();
             let placement =
-                Placement { view, key: &key, spec: &spec, slot: 0, tally, avoid, moves: false };
+                Placement { view, key: &key, spec: &spec, slot: 0, tally, avoid, moves };
             let targets = if obstacle.is_none() { placement.pick_many(&slots) } else { Vec::new() };
             failover.replaced += targets.len() as u32;
             for pod in pods.iter().skip(targets.len()) {

@@ -145,6 +145,7 @@ impl Sched {
             .disk_volumes()
             .filter(|(owner, volume)| !volume.external && self.view.volumes.live(owner).is_none());
         let new = new.map(|(owner, volume)| NewVolume {
+            is_replicated: false,
             owner,
             size_bytes: volume.size_bytes,
             class: volume.class.clone(),
@@ -154,6 +155,12 @@ impl Sched {
         let placed = self.place_volumes(std::slice::from_ref(spec), &new, None).unwrap_or_default();
         let is_placed = |owner| placed.iter().any(|placement| placement.owner == owner);
         let mut rest = spec.clone();
+        // A replicated volume gets its copies where the app can run.
+        let is_unmade = |owner| self.serving_nodes(&owner).is_empty();
+        if (0..spec.replicas).flat_map(|slot| spec.replicated_volumes(slot)).any(is_unmade) {
+            rest.volumes
+                .retain(|entry| entry.network != Some(crate::spec::NetworkAccess::Replicated));
+        }
         rest.volumes.retain(|volume| !volume.owner(&spec.namespace).is_some_and(is_placed));
         (rest, placed.into_iter().next().map(|placement| placement.node))
     }

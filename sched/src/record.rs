@@ -119,6 +119,10 @@ tagged! {
         65 => new_log: bool,
         /// The network volumes that no other node may mount now, by [`data_hash`].
         66 => attached: BTreeMap<u64, Intent>,
+        /// Its memberships in replicated volumes, by their `replica_set`.
+        67 => replicas: BTreeMap<u64, crate::volume::ReplicaReport>,
+        /// See [`copy_obstacle`](Self::copy_obstacle); 0 for none.
+        68 => no_copies: u8,
     }
 }
 

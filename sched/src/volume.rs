@@ -6,7 +6,7 @@
 //! ahead of their pods ([`creation`]) and placed in groups ([`group`]). See ADR 024.
 //!
 //! A named volume on network storage has no node. Some may be mounted by only one node at a time
-//! ([`attachment`]). See ADR 025.
+//! ([`attachment`]). See ADR 025. So may a [`replicated`] one, which two nodes can serve.
 
 use std::fmt;
 
@@ -21,11 +21,13 @@ mod group;
 mod holders;
 pub(crate) mod index;
 pub(crate) mod new_log;
+pub mod replicated;
 
 pub use creation::Creation;
 pub use error::VolumeError;
 pub use group::{NewVolume, VolumePlacement};
 pub(crate) use holders::Location;
+pub use replicated::{REPLICATED_BYTES, ReplicaReport};
 
 /// The [`Owner::slot`] of a named volume. No replica or cron run has this number.
 pub const NAMED: u32 = u32::MAX;
@@ -108,10 +110,16 @@ tagged! {
         7 => created_ms: u64,
         /// Other namespaces whose apps may mount it.
         8 => shared_with: Vec<String>,
-        /// It is on the network storage of its `class`, and no node has its files.
+        /// It is no directory of a node: it is replicated, or on the storage of its `class`.
         9 => on_network: bool,
         /// On network storage: only one node may mount it at a time.
         10 => single_node: bool,
+        /// For a replicated volume, the id of its copies and their register; otherwise 0.
+        11 => replica_set: u64,
+        /// An operator's override: the copy that `node` has in this set starts `replica_set`.
+        12 => forked_from: u64,
+        /// The copy that pods should move to, as long as the register's epoch is at most this.
+        13 => switch_to: Option<(String, u64)>,
         _ => unknown,
     }
 }
@@ -141,17 +149,31 @@ impl Volume {
         let (namespace, name) = source.split_once('/').unwrap_or((namespace, source));
         (self.kind == VolumeKind::Named).then(|| Owner::named(namespace, name))
     }
+
+    /// The named volume that holds a replica's data if this `local` entry is replicated.
+    #[must_use]
+    pub fn owner_for_slot(&self, spec: &Spec, slot: u32) -> Owner {
+        Owner::named(&spec.namespace, &format!("{}-{}-{slot}", self.name, spec.app))
+    }
 }
 
 impl Spec {
     /// The named volumes that it mounts, each with its entry.
     pub fn named_volumes(&self) -> impl Iterator<Item = (Owner, &Volume)> {
-        self.volumes.iter().filter_map(|volume| Some((volume.owner(&self.namespace)?, volume)))
+        let shared = self.volumes.iter().filter_map(|v| Some((v.owner(&self.namespace)?, v)));
+        shared.chain(self.replicated_local().flat_map(move |entry| {
+            (0..self.replicas).map(move |slot| (entry.owner_for_slot(self, slot), entry))
+        }))
+    }
+
+    /// Its `local` entries that are replicated.
+    pub fn replicated_local(&self) -> impl Iterator<Item = &Volume> {
+        self.volumes.iter().filter(|entry| entry.kind == VolumeKind::Local && !entry.is_local())
     }
 
     #[must_use]
     pub fn has_named_volumes(&self) -> bool {
-        self.volumes.iter().any(|volume| volume.kind == VolumeKind::Named)
+        self.volumes.iter().any(|v| v.kind == VolumeKind::Named || v.network.is_some())
     }
 
     /// Its named volumes that are on a node's disk.
@@ -164,17 +186,30 @@ impl Spec {
         self.volumes.iter().any(|v| v.kind == VolumeKind::Named && v.network.is_none())
     }
 
-    /// Its named volumes that are on network storage.
-    pub fn network_volumes(&self) -> impl Iterator<Item = (Owner, &Volume)> {
-        self.named_volumes().filter(|(_, entry)| entry.network.is_some())
+    /// The volumes of a replica that are on network storage or replicated.
+    pub fn network_volumes(&self, slot: u32) -> impl Iterator<Item = (Owner, &Volume)> {
+        self.volumes.iter().filter(|entry| entry.network.is_some()).map(move |entry| {
+            let owner = entry.owner(&self.namespace);
+            (owner.unwrap_or_else(|| entry.owner_for_slot(self, slot)), entry)
+        })
     }
 
-    /// The network volumes that only one node may mount at a time.
-    pub(crate) fn attachments(&self) -> impl Iterator<Item = (Owner, NetworkAccess)> {
-        self.volumes.iter().filter_map(|entry| {
-            let access = entry.network.filter(|access| *access != NetworkAccess::Shared)?;
-            Some((entry.owner(&self.namespace)?, access))
+    /// Those of them that only one node may mount at a time.
+    pub(crate) fn attachments(&self, slot: u32) -> impl Iterator<Item = (Owner, NetworkAccess)> {
+        self.network_volumes(slot).filter_map(|(owner, entry)| {
+            Some((owner, entry.network.filter(|access| *access != NetworkAccess::Shared)?))
         })
+    }
+
+    /// Those of them that are replicated.
+    pub(crate) fn replicated_volumes(&self, slot: u32) -> impl Iterator<Item = Owner> {
+        let replicated = self.attachments(slot).filter(|(_, of)| *of == NetworkAccess::Replicated);
+        replicated.map(|(owner, _)| owner)
+    }
+
+    /// Whether each replica has data of its own, and so nodes of its own to run on.
+    pub(crate) fn has_data_per_slot(&self) -> bool {
+        self.has_data() || self.replicated_local().next().is_some()
     }
 
     /// Whether its pods run only where their volumes are, local or named.
@@ -186,7 +221,7 @@ impl Spec {
     /// Whether a pod must stop before one on another node can use its volumes. Its own node then
     /// moves it in a drain, not its coordinator.
     pub(crate) fn is_bound_to_node(&self) -> bool {
-        self.is_pinned() || self.attachments().next().is_some()
+        self.is_pinned() || self.attachments(0).next().is_some()
     }
 
     /// All volume data on disks that a replica uses.
@@ -213,6 +248,6 @@ impl Spec {
     /// the same files. A `max_surge` above 0 allows that on named volumes.
     #[must_use]
     pub fn is_exclusive(&self) -> bool {
-        self.has_data() || (self.update.max_surge.of(1) == 0 && self.writes_named_volume())
+        self.has_data_per_slot() || (self.update.max_surge.of(1) == 0 && self.writes_named_volume())
     }
 }

@@ -307,7 +307,7 @@ impl Sched {
                 failed => {
                     // All empty slots of an app have the same answer, unless each waits for its own
                     // files.
-                    if spec.has_data() {
+                    if spec.has_data_per_slot() {
                         pending = None;
                     }
                     let answer =

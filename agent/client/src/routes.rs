@@ -229,6 +229,11 @@ routes! {
         ImportTar, import_tar(namespace, name): PUT "/v1/named-volumes/{namespace}/{name}/import",
             Grant(Verb::Deploy), Entry("import", "volume/{namespace}/{name}"),
             "?replace a tar" => "VolumeEpoch";
+        /// Copies a named volume on this node into a replicated one, or back into a directory.
+        ConvertVolume, convert_volume(namespace, name):
+            POST "/v1/named-volumes/{namespace}/{name}/convert",
+            Grant(Verb::Deploy), Entry("convert", "volume/{namespace}/{name}"),
+            "ConvertVolume" => "Conversion";
         /// Checks that this node can use a storage class's server.
         TestClass, test_class(): POST "/v1/storage-classes/test",
             Grant(Verb::Node), Entry("test", "storage-class"), "TestClass" => "null";
@@ -379,6 +384,9 @@ routes! {
         /// Internal, between nodes: returns a secret's key, encrypted for the calling node.
         SecretKey, secret_key(namespace, name): GET "/v1/shares/{namespace}/{name}",
             Member, Never, "" => "the secret's key, encrypted for the caller";
+        /// Internal, between nodes: a message among the voters of a replicated volume.
+        ReplicaMessage, replica_message(set): POST "/v1/replicas/{set}",
+            Member, Never, "a message" => "";
         /// Internal, between nodes: announces a move or a copy of a replica's volumes.
         ExpectFiles, expect_files(namespace, app, slot):
             POST "/v1/files/{namespace}/{app}/{slot}/expect",

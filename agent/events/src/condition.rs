@@ -57,6 +57,10 @@ Condition, ConditionReason, Impact;
     DiskFull: Limitation { size_bytes: u64, reserve_bytes: u64 }
         = "the node's disk is full: less than {reserve} of {total} is free; see `quelea volume \
            ls` and `quelea image ls`", reserve = size(*reserve_bytes), total = size(*size_bytes);
+    /// The flock has replicated volumes, and this node can at most be their witness. Clears when
+    /// a restarted agent finds the cause gone.
+    ReplicationUnavailable: Limitation { error: String }
+        = "this node gets no copies of replicated volumes: {error}";
     /// UDP port 7403 is in use, or no process can be started. Clears when a retry succeeds or
     /// another node is elected.
     GatewayFailed: Failure { error: String }

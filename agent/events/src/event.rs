@@ -283,6 +283,21 @@ Event, EventReason, Type;
     /// The volume keeps its previous size, and the resize is retried.
     VolumeResizeFailed: Warning { volume: String, error: String }
         = "cannot resize volume {volume}: {error}; the resize is retried automatically";
+    /// A volume's files were copied into a replicated volume, or back into a directory.
+    VolumeConverted: Normal { volume: String, replicas: u64 }
+        = "volume {volume} converted to replicas = {replicas}";
+    /// This node's copy of a replicated volume has taken over from the other one.
+    VolumePromoted: Normal { volume: String, node: String, from: String }
+        = "node {node} is now the primary of volume {volume}, instead of {from}";
+    /// The primary goes on alone. The other copy catches up when it is back, or is replaced.
+    VolumeDegraded: Warning { volume: String, node: String }
+        = "volume {volume} has only one current copy, on node {node}; see `quelea volume ls`";
+    /// The secondary of a replicated volume has caught up.
+    VolumeRedundant: Normal { volume: String, nodes: String }
+        = "volume {volume} has two current copies, on {nodes}";
+    /// A step for this node's copy or vote has failed, and is repeated. Check the node's disk.
+    VolumeReplicaFailed: Warning { volume: String, error: String }
+        = "replicated volume {volume}: {error}; this is retried";
     /// A move began, on the sending node. In these events `pod` is a replica or a named volume.
     VolumeMoveStarted: Normal { pod: String, to: String }
         = "moving {what} to node {to}", what = volumes("the ", pod);

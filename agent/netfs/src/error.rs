@@ -44,6 +44,11 @@ pub enum Cause {
         "the image has features that this kernel lacks, or has no `exclusive-lock`; see `rbd info`"
     )]
     ImageFeatures,
+    #[error(
+        "this node has not become its primary: the other copy is in use, or too few of its voters \
+         answer; see `quelea volume ls`"
+    )]
+    NotPrimary,
     #[error("the image holds no ext4 or XFS file system that this node can mount")]
     NoFileSystem,
     #[error("this node's kernel has no `{module}` module; install it, or upgrade the boot image")]

@@ -1,4 +1,5 @@
-//! Volumes on NFS, SMB and Ceph RBD, mounted by the kernel's clients (ADR 025).
+//! Volumes on NFS, SMB and Ceph RBD, mounted by the kernel's clients (ADR 025), and the mounts
+//! of replicated volumes.
 //!
 //! Any access to a silent server can block for good, even through SIGKILL. So the agent never
 //! touches these mounts. It has a child, `quelead netfs`, do each step, and gives up on one that
@@ -20,6 +21,7 @@ mod mounts;
 mod options;
 mod rbd;
 mod release;
+mod replicated;
 mod restore;
 mod share;
 mod tree;
@@ -81,6 +83,14 @@ impl Mounts {
         entries.filter_map(|e| Some((e.file_name().into_string().ok()?, Self(e.path())))).collect()
     }
 
+    /// The ids of all that have this device mounted, or wait for it.
+    #[must_use]
+    pub fn users_of(run: &Path, device: &Path) -> Vec<String> {
+        let uses =
+            |own: &Self| mounts::list(own).iter().any(|(_, it)| Path::new(&it.path) == device);
+        Self::list(run).into_iter().filter(|(_, own)| uses(own)).map(|(id, _)| id).collect()
+    }
+
     #[must_use]
     pub fn exist(&self) -> bool {
         self.0.is_dir()
@@ -97,7 +107,7 @@ impl Mounts {
     pub fn readable_path(&self, name: &str, protocol: Protocol) -> PathBuf {
         match protocol {
             Protocol::Nfs => self.path(&mounts::root_view(name)),
-            Protocol::Smb | Protocol::Rbd => self.path(name),
+            Protocol::Smb | Protocol::Rbd | Protocol::Drbd => self.path(name),
         }
     }
 

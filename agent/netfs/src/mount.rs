@@ -14,7 +14,7 @@ use rustix::mount::MountFlags;
 use storage::volumes::prepare;
 
 use crate::{Cause, Contents, ID_OFFSET, Mounts, PodVolume, Share};
-use crate::{fill, helper, mounts, options, rbd, restore, tree};
+use crate::{fill, helper, mounts, options, rbd, replicated, restore, tree};
 
 /// The mount point of a request that is not a pod's.
 const TEMPORARY: &str = "volume";
@@ -28,7 +28,8 @@ fn mount(
     path: &str,
     format: bool,
 ) -> Result<PathBuf, Cause> {
-    let (servers, target) = (share.addresses()?, mounts.path(name));
+    let servers = if share.protocol == Protocol::Drbd { Vec::new() } else { share.addresses()? };
+    let target = mounts.path(name);
     mounts::add(mounts, name, share)?;
     let remote = |kind: &str, (source, data): options::Arguments| {
         let data = CString::new(data).map_err(|_| Cause::Options)?;
@@ -39,6 +40,7 @@ fn mount(
         Protocol::Nfs => remote("nfs", options::nfs(share, servers[0], path))?,
         Protocol::Smb => remote("cifs", options::smb(share, servers[0], path))?,
         Protocol::Rbd => rbd::mount(share, &servers, mounts, &target, format)?,
+        Protocol::Drbd => replicated::mount(share, &target)?,
     }
     let (mounts, name) = (mounts.clone(), name.to_owned());
     // Without the thread, only long work is given up too early.
@@ -56,7 +58,7 @@ fn mount(
 
 /// What is added to a pod's ids in the files of a share. Images are idmapped instead.
 fn id_offset(share: &Share) -> u32 {
-    if share.protocol == Protocol::Rbd { 0 } else { ID_OFFSET }
+    if share.protocol.is_block() { 0 } else { ID_OFFSET }
 }
 
 pub(crate) fn for_pod(mounts: &Mounts, volume: &PodVolume, ids: IdMap) -> Result<(), Cause> {
@@ -74,7 +76,7 @@ pub(crate) fn for_pod(mounts: &Mounts, volume: &PodVolume, ids: IdMap) -> Result
         None => false,
     };
     // Kubernetes does not apply the group to file servers either.
-    match group.filter(|_| share.protocol == Protocol::Rbd) {
+    match group.filter(|_| share.protocol.is_block()) {
         Some(group) => {
             prepare::give_to_group(&dir, group, is_filled).map_err(Cause::io("apply `fs_group`"))
         }
@@ -105,6 +107,7 @@ pub(crate) fn restore(
 
 pub(crate) fn test(mounts: &Mounts, share: &Share) -> Result<(), Cause> {
     match share.protocol {
+        Protocol::Drbd => Ok(()),
         Protocol::Rbd => rbd::test(share, &share.addresses()?),
         _ => mount(mounts, TEMPORARY, share, &share.class_path, false).map(drop),
     }
@@ -113,7 +116,7 @@ pub(crate) fn test(mounts: &Mounts, share: &Share) -> Result<(), Cause> {
 /// The volume's directory in the mount of its class; `None` if the class is the volume.
 fn directory(share: &Share, root: &Path) -> Option<PathBuf> {
     let below = share.path.strip_prefix(share.class_path.trim_end_matches('/'))?;
-    (share.protocol != Protocol::Rbd && share.path != share.class_path)
+    (!share.protocol.is_block() && share.path != share.class_path)
         .then(|| root.join(below.trim_start_matches('/')))
 }
 
@@ -170,11 +173,12 @@ pub(crate) fn probe(mounts: &Mounts, name: &str) -> Result<(), Cause> {
     };
     let answer = match info.protocol {
         Protocol::Rbd => rbd::probe(&info.path),
+        Protocol::Drbd => replicated::probe(info.path.as_ref(), &mounts.path(name)),
         _ => rustix::fs::statvfs(mounts.path(name)).map(drop),
     };
     match answer {
         // A soft mount also reports a timeout as EIO.
-        Err(Errno::IO) if info.protocol != Protocol::Rbd && !is_shut_down(mounts, name) => {
+        Err(Errno::IO) if !info.protocol.is_block() && !is_shut_down(mounts, name) => {
             Err(Cause::NoAnswer)
         }
         Err(errno @ (Errno::STALE | Errno::NOENT | Errno::IO | Errno::SHUTDOWN)) => {

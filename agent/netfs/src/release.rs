@@ -32,8 +32,7 @@ pub(crate) fn all(
 ) -> Result<(), Cause> {
     let all = mounts::list(mounts);
     let mounted = all.iter().filter(|(name, _)| mounts::device_of(mounts, name).is_some());
-    let (images, shares): (Vec<_>, Vec<_>) =
-        mounted.partition(|(_, i)| i.protocol == Protocol::Rbd);
+    let (images, shares): (Vec<_>, Vec<_>) = mounted.partition(|(_, i)| i.protocol.is_block());
     let mut flushes = Vec::new();
     for (name, _) in &shares {
         let path = mounts.path(name);

@@ -43,8 +43,11 @@ impl Share {
             options: class.options.clone(),
             user: class.user.clone(),
             secret: String::from_utf8_lossy(secret).trim_end_matches(['\r', '\n']).to_owned(),
-            subject: volume
-                .map_or_else(|| place.clone(), |owner| format!("volume {owner} on {place}")),
+            subject: match volume {
+                Some(owner) if protocol == Protocol::Drbd => format!("replicated volume {owner}"),
+                Some(owner) => format!("volume {owner} on {place}"),
+                None => place,
+            },
         })
     }
 

@@ -59,7 +59,7 @@ impl NetworkVolume {
 
     /// Whether the server stores the host's ids, because the mount cannot be idmapped.
     pub(crate) fn stores_host_ids(&self) -> bool {
-        self.class.protocol != Protocol::Rbd.name()
+        !self.class.check().is_ok_and(Protocol::is_block)
     }
 }
 

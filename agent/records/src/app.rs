@@ -64,7 +64,7 @@ sched::tagged! {
         30 => files: BTreeMap<u32, (u64, String)>,
         /// The Compose project or Kubernetes manifest that the app came from; otherwise empty.
         31 => project: String,
-        /// The spec's named volumes that are on network storage, by their names in the spec.
+        /// The spec's volumes that are on network storage or replicated, by their names in the spec.
         40 => network_volumes: BTreeMap<String, NetworkAccess>,
         _ => unknown,
     }
@@ -174,8 +174,12 @@ impl Submission {
     /// Every mistake found, in the order of the text.
     pub fn spec(&self) -> Result<Spec, Vec<Diagnostic>> {
         let mut spec = Spec::read_by(&self.document, self.level)?;
-        for volume in spec.volumes.iter_mut().filter(|volume| volume.kind == VolumeKind::Named) {
-            volume.network = self.network_volumes.get(&volume.name).copied();
+        for volume in &mut spec.volumes {
+            let fits = |access: &NetworkAccess| match volume.kind {
+                VolumeKind::Local => *access == NetworkAccess::Replicated,
+                kind => kind == VolumeKind::Named,
+            };
+            volume.network = self.network_volumes.get(&volume.name).copied().filter(fits);
         }
         Ok(spec)
     }

@@ -59,6 +59,8 @@ pub enum Protocol {
     Nfs,
     Smb,
     Rbd,
+    /// Two copies on the nodes' own disks; it has no server.
+    Drbd,
 }
 
 impl Protocol {
@@ -69,7 +71,14 @@ impl Protocol {
             Self::Nfs => "nfs",
             Self::Smb => "smb",
             Self::Rbd => "rbd",
+            Self::Drbd => "drbd",
         }
+    }
+
+    /// Whether a volume is a block device with a file system of its own.
+    #[must_use]
+    pub fn is_block(self) -> bool {
+        matches!(self, Self::Rbd | Self::Drbd)
     }
 
     #[must_use]
@@ -78,6 +87,7 @@ impl Protocol {
             Self::Nfs => 2049,
             Self::Smb => 445,
             Self::Rbd => 6789,
+            Self::Drbd => 7500,
         }
     }
 }
@@ -88,6 +98,7 @@ impl fmt::Display for Protocol {
             Self::Nfs => "NFS server",
             Self::Smb => "SMB server",
             Self::Rbd => "Ceph cluster",
+            Self::Drbd => "replicated device",
         })
     }
 }
@@ -141,6 +152,9 @@ impl StorageClass {
     /// # Errors
     /// The first one that is invalid.
     pub fn check(&self) -> Result<Protocol, ClassError> {
+        if self.is_replicated() {
+            return Ok(Protocol::Drbd);
+        }
         let mut known = [Protocol::Nfs, Protocol::Smb, Protocol::Rbd].into_iter();
         let protocol = known.find(|protocol| protocol.name() == self.protocol);
         let protocol = protocol.ok_or_else(|| ClassError::Protocol(self.protocol.clone()))?;
@@ -172,12 +186,24 @@ impl StorageClass {
             Protocol::Nfs => (path.starts_with('/'), "/EXPORT"),
             Protocol::Smb => (!path.is_empty() && !path.starts_with('/'), "SHARE[/DIRECTORY]"),
             Protocol::Rbd if self.volume.is_empty() => (is_pool(1), "POOL"),
-            Protocol::Rbd => (is_pool(2), "POOL/IMAGE"),
+            Protocol::Rbd | Protocol::Drbd => (is_pool(2), "POOL/IMAGE"),
         };
         match fits && !parts.contains(&"..") && !path.contains(char::is_control) {
             true => Ok(()),
             false => Err(ClassError::Path { path: path.to_owned(), expected }),
         }
+    }
+
+    /// The class whose volumes have `replicas = 2`.
+    #[must_use]
+    pub fn replicated() -> Self {
+        Self { protocol: Protocol::Drbd.name().into(), ..Self::default() }
+    }
+
+    /// Whether its volumes have `replicas = 2`.
+    #[must_use]
+    pub fn is_replicated(&self) -> bool {
+        self.protocol == Protocol::Drbd.name()
     }
 
     fn is_rbd(&self) -> bool {
@@ -197,6 +223,7 @@ impl StorageClass {
     #[must_use]
     pub fn access(&self, single_node: bool) -> NetworkAccess {
         match (self.is_rbd(), single_node) {
+            _ if self.is_replicated() => NetworkAccess::Replicated,
             (true, _) => NetworkAccess::Fenced,
             (false, true) => NetworkAccess::SingleNode,
             (false, false) => NetworkAccess::Shared,
@@ -218,6 +245,7 @@ impl StorageClass {
     pub fn address(&self, path: &str) -> String {
         let servers = self.servers.join(",");
         match self.protocol == Protocol::Smb.name() {
+            _ if self.is_replicated() => "two nodes' disks".to_owned(),
             true => format!("//{servers}/{path}"),
             false => format!("{servers}:{path}"),
         }

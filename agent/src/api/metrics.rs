@@ -6,8 +6,9 @@ use axum::http::header;
 use axum::response::{IntoResponse as _, Json, Response};
 use client::ErrorCode;
 use client::history::{Range, Series};
-use client::types::{App, Event, HttpTraffic, IngressRoute, Only};
+use client::types::{App, Event, HttpTraffic, IngressRoute, Only, ReplicaMember};
 use records::Grants;
+use sched::Owner;
 use serde_json::{Value, json};
 use setup::host;
 use telemetry::exposition::{CONTENT_TYPE, Exposition};
@@ -15,7 +16,7 @@ use telemetry::ring::Ring;
 
 use crate::error::{Answer, ApiError};
 use crate::node::metrics::{self, PodState};
-use crate::node::{Cluster, LocalPods, Outbox, Services};
+use crate::node::{Cluster, LocalPods, Outbox, Services, replicas};
 use crate::state::ServerState;
 
 pub(super) async fn scrape(
@@ -26,6 +27,9 @@ pub(super) async fn scrape(
         super::apps::list(State(shared.clone()), Extension(grants.clone()), Query(Only::default()))
             .await?;
     coordinated.retain(|app| *app.coordinator == *shared.name);
+    let own = grants.clone();
+    let volumes =
+        shared.core.read(move |cluster: &Cluster| replicas::own_volumes(cluster, &own)).await?;
     let read = move |cluster: &Cluster, pods: &LocalPods, services: &Services| {
         let mut pods = metrics::pods(cluster, pods);
         pods.retain(|pod| grants.reads(Some(&pod.namespace)));
@@ -44,6 +48,7 @@ pub(super) async fn scrape(
     machine(&mut out, &shared);
     apps(&mut out, &coordinated);
     pods(&mut out, &local);
+    replicated_volumes(&mut out, &volumes);
     ingress(&mut out, routes);
     Ok(([(header::CONTENT_TYPE, CONTENT_TYPE)], out.text).into_response())
 }
@@ -108,6 +113,36 @@ fn pods(out: &mut Exposition, pods: &[PodState]) {
     add("pod_restarts_total", &|n| Some(pods[n].restarts), "Restarts of the pod's containers.");
     add("pod_cpu_seconds_total", &|n| usage[n].0, "CPU time used by the pod.");
     add("pod_memory_bytes", &|n| usage[n].1, "Memory used by the pod, including page cache.");
+}
+
+fn replicated_volumes(out: &mut Exposition, volumes: &[(Owner, bool, ReplicaMember)]) {
+    let mut add = |name: &str, value: fn(bool, &ReplicaMember) -> u64, help: &str| {
+        out.family(name, help);
+        for (owner, is_healthy, own) in volumes {
+            let labels = [("namespace", &*owner.namespace), ("volume", &*owner.app)];
+            out.sample(&labels, value(*is_healthy, own));
+        }
+    };
+    add(
+        "volume_degraded",
+        |is_healthy, _| (!is_healthy).into(),
+        "1 if the replicated volume lacks a current copy or its witness.",
+    );
+    add(
+        "volume_primary",
+        |_, own| (own.role == "primary").into(),
+        "1 if this copy is the primary.",
+    );
+    add(
+        "volume_copy_current",
+        |_, own| (own.state == "current").into(),
+        "1 if this copy has all acknowledged writes.",
+    );
+    add(
+        "volume_synced_percent",
+        |_, own| own.synced_percent.map_or(100 * u64::from(own.state == "current"), u64::from),
+        "Progress of this copy's resynchronisation.",
+    );
 }
 
 type Labels<'a> = [(&'a str, &'a str); 2];

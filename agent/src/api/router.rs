@@ -59,6 +59,8 @@ fn handler(route: Route) -> Option<MethodRouter<ServerState>> {
         Route::CreateNetworkFiles => on(method, volumes::network::create),
         Route::DeleteNetworkFiles => on(method, volumes::network::delete),
         Route::CreateVolume => on(method, volumes::named::create),
+        Route::ConvertVolume => on(method, volumes::replicated::convert),
+        Route::ReplicaMessage => on(method, volumes::replicated::message),
         Route::ExportTar => on(method, volumes::tar::export),
         Route::ImportTar => on(method, volumes::tar::import),
         Route::Backups => on(method, super::backups::list),

@@ -3,6 +3,7 @@
 pub(super) mod lock;
 pub(super) mod named;
 pub(super) mod network;
+pub(super) mod replicated;
 pub(super) mod tar;
 
 use std::collections::BTreeMap;

@@ -92,7 +92,7 @@ pub(crate) enum NoSnapshot {
     NoCgroups,
     #[error("pods started or ended during each attempt at a snapshot")]
     WritersChanged,
-    #[error("network storage has no snapshots")]
+    #[error("network storage and replicated volumes have no snapshots")]
     OnNetwork,
     #[error(transparent)]
     Disk(#[from] SnapshotError),

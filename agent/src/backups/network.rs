@@ -69,7 +69,7 @@ pub(super) async fn back_up(
         });
     };
     let must_stay_stopped = method == "stopped" && !settings.live.contains(&item);
-    let holds_lock = volume.class.access(false) == NetworkAccess::Fenced;
+    let holds_lock = volume.class.access(false) != NetworkAccess::Shared;
     let path = format!("{}/{}", backup::VOLUMES_DIR, owner.app);
     let upload = async {
         let mounts = TaskMounts { binds: Vec::new(), network: Some((volume, path.clone())) };

@@ -15,6 +15,7 @@ use telemetry::alerts::{Alerts, DiskTrend, Id, Notification, View};
 use super::{Health, TICK};
 use crate::error::ApiError;
 use crate::node::command::PublishAlerts;
+use crate::node::replicas::replication;
 use crate::node::{Cluster, Services, metrics, views};
 use crate::state::ServerState;
 
@@ -23,6 +24,7 @@ const APP: &str = "AppDegraded";
 const BACKUP: &str = "BackupFailing";
 const NODE: &str = "NodeDown";
 const PUBLISH: &str = "PublishFailing";
+const REPLICATION: &str = "VolumeDegraded";
 const UPDATE: &str = "UpdateFailed";
 // One node observes each of these; see `observer`.
 const CERTIFICATE: &str = "CertificateExpiring";
@@ -135,6 +137,15 @@ fn view(
     for (app, reason) in Services::publish_failures(cluster) {
         let summary = format!("a port or host name of {app} is not served\n{reason}");
         problems.insert(id(PUBLISH, &app), summary);
+    }
+    for (owner, _) in cluster.sched.named_volumes() {
+        let Some(it) = replication(cluster, owner).filter(|it| it.state != "healthy") else {
+            continue;
+        };
+        let members =
+            it.members.iter().map(|own| format!("\n{} {}: {}", own.role, own.node, own.state));
+        let summary = format!("volume {owner} is {}{}", it.state, String::from_iter(members));
+        problems.insert(id(REPLICATION, &copy_subject(owner)), summary);
     }
     let routes = services.ingress_routes(&Grants::default(), cluster);
     // A host may have several routes, on different nodes.

@@ -21,6 +21,7 @@ use sched::Input;
 use sched::autoscale::Load;
 use sched::rebalance::Move;
 use sched::spec::Volume;
+use sched::volume::ReplicaReport;
 use setup::upgrade::Order;
 use storage::volumes::Owner;
 use storage::volumes::mark::Mark;
@@ -108,6 +109,9 @@ commands! { n:
     /// Replaces this node's records of the alerts that it has sent.
     PublishAlerts { records: BTreeMap<String, Vec<u8>> } -> ()
         = super::metrics::publish_alerts(records, &mut n.cluster, &mut n.out);
+    /// Announces a membership in a replicated volume, or its end.
+    ReportReplica { set: u64, owner: Owner, report: Option<ReplicaReport> } -> ()
+        = n.replicas.report(set, &owner, report, &n.cluster, &mut n.out);
     /// Adds an event.
     Report { about: &'static str, event: Event } -> () = n.out.event(about, event);
 

@@ -65,7 +65,7 @@ impl Node {
         let Self { cluster, network, pods, images, volumes, out, .. } = self;
         let sources = super::pods::Sources {
             values: values::resolve(&claim.spec, cluster)?,
-            network_volumes: cluster.network_volumes_of(&claim.spec)?,
+            network_volumes: cluster.network_volumes_of(&claim.spec, claim.record.slot)?,
             task: self.backups.mounts_for(&claim.record),
         };
         let addr = network.allocate_address(cluster)?;

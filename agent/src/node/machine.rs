@@ -151,6 +151,11 @@ impl Machine {
         self.ending.exit
     }
 
+    /// Whether the pods have been stopped because the machine shuts down.
+    pub(super) fn is_drained(&self) -> bool {
+        self.ending.drained
+    }
+
     /// The faults that PID 1 found, and the cause of maintenance.
     pub(super) fn boot_conditions(&self) -> impl Iterator<Item = Condition> {
         let faults = self.boot.faults.iter().cloned().map(|error| Condition::BootFault { error });

@@ -8,6 +8,7 @@
 //! | `Usage` | periodic measurements of those pods |
 //! | `Images` | image records, fetching, garbage collection |
 //! | `Volumes` | local and named volumes, their moves and copies |
+//! | `Replicas` | the reports of this node's memberships in replicated volumes |
 //! | `Services` | DNS, service addresses, network policy, published ports, ingress |
 //! | `Sites` | the other sites: this node as a gateway, their names and routes |
 //! | `Backups` | the task that needs the pod with restic |
@@ -34,6 +35,7 @@ mod network;
 mod outbox;
 mod pages;
 mod pods;
+pub(crate) mod replicas;
 mod services;
 mod sites;
 #[cfg(test)]
@@ -74,6 +76,7 @@ pub(crate) use self::pods::LocalPods;
 use self::pods::PodHost;
 pub use self::pods::recovery::{SurvivingPod, find_pods};
 pub use self::pods::sessions::{AttachSession, ExecEvent, ExecRequest, ExecSession};
+use self::replicas::Replicas;
 pub(crate) use self::services::{Services, ingress_authority};
 pub(crate) use self::sites::Sites;
 use self::usage::Usage;
@@ -127,6 +130,7 @@ pub struct Node {
     usage: Usage,
     images: Images,
     volumes: Volumes,
+    replicas: Replicas,
     services: Services,
     sites: Sites,
     backups: Backups,
@@ -189,6 +193,7 @@ impl Node {
         let mut cluster = Cluster::open(config, credentials, trust, clock, maintenance, &mut out)?;
         cluster.register(&registry, GOSSIP)?;
         let grants = (granted.grants, granted.features);
+        let replicas = Replicas::new(resources.cgroup.is_some());
         let host = PodHost::new(&cluster.config, resources.cgroup, grants, resources.layering);
         let mut node = Self {
             network: Network::open(&cluster, maintenance)?,
@@ -199,6 +204,7 @@ impl Node {
             services: Services::default(),
             sites: Sites::default(),
             backups: Backups::default(),
+            replicas,
             cluster,
             machine,
             out,
@@ -253,6 +259,12 @@ impl Node {
     /// Notifies PID 1 or systemd that gossip runs and the API listens.
     pub fn notify_ready(&mut self) {
         self.machine.notify_ready(&self.cluster, &self.pods);
+    }
+
+    /// Whether the agent has ended because its machine shuts down.
+    #[must_use]
+    pub fn is_machine_stopping(&self) -> bool {
+        self.machine.is_drained()
     }
 
     /// Dispatches until nothing is queued, for a command whose answer depends on the outcome.
@@ -316,6 +328,7 @@ impl Node {
         self.sites.describe(&mut record);
         self.backups.describe(&mut record);
         self.volumes.describe(&self.cluster, &mut record);
+        self.replicas.describe(&self.cluster, &mut record, &mut self.out);
         self.services.describe(&mut record);
         (record.condition_reasons, record.conditions) = self.out.conditions().unzip();
         self.cluster.publish(record, &mut self.out);

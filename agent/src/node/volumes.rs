@@ -108,6 +108,7 @@ impl Volumes {
         let all = disk.bytes.saturating_sub(imagefs::Limits::reserve_of(disk.bytes));
         let open =
             self.unlimited_bytes.values().fold(0, |sum: u64, bytes| sum.saturating_add(*bytes));
+        let all = all.saturating_sub(super::replicas::promised_bytes(cluster));
         Some(all.saturating_sub(slots::promised_bytes(&self.files)).saturating_sub(open))
     }
 

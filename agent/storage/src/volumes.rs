@@ -138,7 +138,7 @@ pub fn recover(state: &Path) -> Vec<RecoveryError> {
 }
 
 /// Default retention of deleted volumes.
-const RETAIN_MS: u64 = 7 * 24 * 3_600_000;
+pub const RETAIN_MS: u64 = 7 * 24 * 3_600_000;
 
 /// Removes deleted volumes whose retention has ended.
 pub fn purge_deleted(state: &Path, now_ms: u64) -> std::io::Result<()> {

@@ -1,4 +1,4 @@
-//! The checksum of ext4 and EROFS superblocks.
+//! The checksum of ext4 and EROFS superblocks, and of DRBD's activity log.
 
 /// The Castagnoli polynomial, bit-reversed.
 const POLYNOMIAL: u32 = 0x82F6_3B78;
@@ -9,8 +9,14 @@ const POLYNOMIAL: u32 = 0x82F6_3B78;
 /// data.
 #[must_use]
 pub fn crc32c(bytes: &[u8]) -> u32 {
+    crc32c_from(!0, bytes)
+}
+
+/// The same with another initial value.
+#[must_use]
+pub fn crc32c_from(seed: u32, bytes: &[u8]) -> u32 {
     let shift = |crc: u32, _| if crc & 1 == 0 { crc >> 1 } else { crc >> 1 ^ POLYNOMIAL };
-    bytes.iter().fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), shift))
+    bytes.iter().fold(seed, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), shift))
 }
 
 #[cfg(test)]

@@ -14,4 +14,4 @@ pub mod rlimit;
 pub mod rtnetlink;
 pub mod signal;
 
-pub use crc32c::crc32c;
+pub use crc32c::{crc32c, crc32c_from};

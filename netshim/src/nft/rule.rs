@@ -1,6 +1,6 @@
 //! Builds nf_tables rules from steps, each of which is a few kernel expressions.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use abi::netlink::attribute;
 
@@ -9,6 +9,7 @@ use super::message::{nested, number, text, value};
 use crate::podnet::HOST_INTERFACE;
 
 pub(super) const NFPROTO_IPV4: u8 = 2;
+const NFPROTO_IPV6: u8 = 10;
 pub(super) const ESTABLISHED: u32 = 1 << 1;
 pub(super) const RELATED: u32 = 1 << 2;
 pub(super) const TCP: u8 = 6;
@@ -35,6 +36,10 @@ pub(super) enum Step {
     ToNoLoopback,
     /// The source is an address of this machine.
     FromThisMachine,
+    Source(IpAddr),
+    Destination(IpAddr),
+    /// The destination port of TCP or UDP.
+    Port(u16),
     Accept,
     Drop,
     /// Reject with an ICMP error or a reset.
@@ -155,7 +160,18 @@ impl Step {
         let protocol = |register| meta(register, 16);
         let address = |register| payload(register, NETWORK, 16, 4);
         let port = |register| payload(register, TRANSPORT, 2, 2);
+        let is_address = |ip: IpAddr, (v4_offset, v6_offset)| {
+            let (family, offset, bytes) = match ip {
+                IpAddr::V4(ip) => (NFPROTO_IPV4, v4_offset, ip.octets().to_vec()),
+                IpAddr::V6(ip) => (NFPROTO_IPV6, v6_offset, ip.octets().to_vec()),
+            };
+            let load = payload(REGISTER, NETWORK, offset, bytes.len() as u32);
+            vec![meta(REGISTER, 15), compare(EQUAL, &[family]), load, compare(EQUAL, &bytes)]
+        };
         match self {
+            Step::Source(ip) => is_address(ip, (12, 8)),
+            Step::Destination(ip) => is_address(ip, (16, 24)),
+            Step::Port(number) => vec![port(REGISTER), compare(EQUAL, &number.to_be_bytes())],
             Step::InterfaceIn(same) => interface(6, same),
             Step::InterfaceOut(same) => interface(7, same),
             Step::State(mask) => flags(0, mask, true),

@@ -225,7 +225,7 @@ fn files_with(dir: &Path, text: &str) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-fn holds(path: &Path, text: &[u8]) -> Result<bool> {
+pub(super) fn holds(path: &Path, text: &[u8]) -> Result<bool> {
     let mut file = std::fs::File::open(path)?;
     let (mut piece, mut kept) = (vec![0; PIECE_BYTES], 0);
     loop {

@@ -13,6 +13,7 @@ mod network_volumes;
 mod operator;
 mod power;
 mod rack;
+mod replicated_volumes;
 mod shared_volumes;
 mod state;
 mod stranger;
@@ -283,6 +284,36 @@ pub const ALL: &[Scenario] = &[
         about: "the same on Ceph RBD",
         smoke: false,
         run: network_volumes::backup::rbd,
+    },
+    Scenario {
+        name: "backup_of_replicated_volume",
+        about: "the same with `replicas = 2`, on three machines",
+        smoke: false,
+        run: network_volumes::backup::replicated,
+    },
+    Scenario {
+        name: "replicated_volume_fails_over",
+        about: "the primary of a volume with `replicas = 2` loses power; its pod goes on elsewhere with every acknowledged write",
+        smoke: true,
+        run: replicated_volumes::failover,
+    },
+    Scenario {
+        name: "replicated_volume_life_cycle",
+        about: "it is converted, resized, moved, overridden, deleted and restored; its data and ports are private; a full disk and lost machines are repaired",
+        smoke: false,
+        run: replicated_volumes::life_cycle::run,
+    },
+    Scenario {
+        name: "replicated_database_outlives_faults",
+        about: "PostgreSQL under load loses no commit in 30 faults, and passes pg_amcheck",
+        smoke: false,
+        run: replicated_volumes::database::faults,
+    },
+    Scenario {
+        name: "replicated_database_speed",
+        about: "pgbench on a replicated volume, beside a plain one",
+        smoke: false,
+        run: replicated_volumes::database::speed,
     },
     Scenario {
         name: "power_button_orderly_shutdown",

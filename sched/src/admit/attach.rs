@@ -46,8 +46,9 @@ impl Admit {
         let waiting = self.local_pods.values().filter(|pod| {
             matches!(pod.phase, Phase::RetryAt(_)) && !pod.record.attachments.is_empty()
         });
-        let mut wanted: BTreeMap<Owner, NetworkAccess> =
-            waiting.filter_map(|pod| pod.spec.as_ref()).flat_map(|s| s.attachments()).collect();
+        let wanted =
+            waiting.filter_map(|pod| Some(pod.spec.as_ref()?.attachments(pod.record.slot)));
+        let mut wanted: BTreeMap<Owner, NetworkAccess> = wanted.flatten().collect();
         wanted.retain(|owner, _| !self.attached.contains_key(&owner.hash()));
         for owner in std::mem::take(&mut self.attaching).iter().filter(|o| !wanted.contains_key(o))
         {
@@ -91,7 +92,7 @@ impl Admit {
             }
             None => {
                 let epoch = turn.view.attachment_epoch(owner, access);
-                polls.begin(turn, owner, epoch, access == NetworkAccess::Fenced);
+                polls.begin(turn, owner, epoch, access != NetworkAccess::SingleNode);
             }
         }
     }
@@ -113,9 +114,14 @@ impl Admit {
         }
     }
 
-    /// Whether a drain may stop the pods of a volume: all of them can start again elsewhere.
+    /// Whether the pods of a volume should stop, and all of them can start again elsewhere. The
+    /// cause is a drain, or a replicated volume that the other copy is to serve.
     fn can_hand_over(&self, turn: &Turn<'_>, volume: u64) -> bool {
-        self.drain
+        let has_moved = |(_, pod): (&String, &LocalPod)| {
+            let mut owners = pod.spec.iter().flat_map(|s| s.replicated_volumes(pod.record.slot));
+            owners.any(|owner| turn.view.must_hand_over(&owner))
+        };
+        (self.drain || self.users(volume).any(has_moved))
             && !turn.is_held
             && self.users(volume).all(|(_, pod)| fits_elsewhere(turn.view, pod))
     }
@@ -124,7 +130,11 @@ impl Admit {
 fn fits_elsewhere(view: &View, pod: &LocalPod) -> bool {
     let Some(spec) = &pod.spec else { return true };
     let (key, slot) = (&AppKey::of(&pod.record), pod.record.slot);
-    let (tally, avoid) = (&Tally::new(view, key, spec, &|_| true), &|node: &str| node == view.me);
+    let lacks_copy = |node: &str| {
+        spec.replicated_volumes(slot).any(|owner| !view.serving_nodes(&owner).contains(node))
+    };
+    let avoid = &|node: &str| node == view.me || lacks_copy(node);
+    let tally = &Tally::new(view, key, spec, &|_| true);
     let placement = Placement { view, key, spec, slot, tally, avoid, moves: true };
     // A job would start over, and a pod with files on this disk moves with them.
     spec.kind == Kind::Service && !spec.is_pinned() && placement.pick().is_some()

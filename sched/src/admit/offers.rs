@@ -156,7 +156,9 @@ impl Admit {
         let key = AppKey::new(&offer.namespace, &offer.app);
         let homes = turn.view.homes(spec, offer.slot);
         let is_home = homes.as_ref().is_some_and(|homes| homes.contains(turn.me()));
-        if self.drain && !(is_home && spec.is_pinned()) {
+        let is_only_copy = |owner| turn.view.serving_nodes(&owner).len() == 1;
+        let must_stay = spec.is_pinned() || spec.replicated_volumes(offer.slot).any(is_only_copy);
+        if self.drain && !(is_home && must_stay) {
             return Err(Refusal::Draining);
         }
         if record.cordoned() && !is_home {
@@ -248,7 +250,7 @@ impl Admit {
                 true => spec.owners(slot).map(|owner| owner.hash()).collect(),
                 false => Vec::new(),
             },
-            attachments: spec.attachments().map(|(owner, _)| owner.hash()).collect(),
+            attachments: spec.attachments(slot).map(|(owner, _)| owner.hash()).collect(),
             ..ClaimRecord::default()
         };
         self.local_pods.insert(

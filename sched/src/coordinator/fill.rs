@@ -105,7 +105,8 @@ impl Turn<'_> {
         loop {
             let room = (budget - offered).min(OFFERS_MAX.saturating_sub(*self.in_flight));
             // Slots differ only in their files and in a preferred node.
-            let alike = |n: &&u32| !spec.has_data() && coordination.preferred(**n).is_none();
+            let alike =
+                |n: &&u32| !spec.has_data_per_slot() && coordination.preferred(**n).is_none();
             let size = numbers.iter().take(room).take_while(alike).count().max(1);
             let Some(batch) = numbers.get(..size).filter(|_| room > 0) else { return offered };
             let mut nodes = self.pick_many(key, spec, coordination, tally, batch, None);
@@ -114,7 +115,7 @@ impl Turn<'_> {
                 nodes.extend(self.pick_by_preemption(key, spec, coordination, tally, batch[0]));
             }
             coordination.is_unplaceable |= preempts;
-            if nodes.is_empty() && !spec.has_data() {
+            if nodes.is_empty() && !spec.has_data_per_slot() {
                 return offered;
             }
             for (slot, node) in batch.iter().zip(&nodes) {

@@ -378,7 +378,11 @@ pub struct Volume {
     /// Named volumes: if it is created on network storage, only one node may mount it at a time.
     #[serde(default)]
     pub single_node: bool,
-    /// Set if the named volume is on network storage. It comes from the submission, not the text.
+    /// Local and named volumes: 2 for a replicated one. `None` leaves an existing one as it is.
+    #[serde(default)]
+    pub replicas: Option<u8>,
+    /// Set if the volume is on network storage or replicated. It comes from the submission, not
+    /// the text.
     #[serde(default)]
     pub network: Option<NetworkAccess>,
 }
@@ -393,9 +397,18 @@ pub enum NetworkAccess {
     SingleNode,
     /// One at a time, and the server locks out the former one.
     Fenced,
+    /// One at a time, and only one that has a current copy of the replicated volume.
+    Replicated,
 }
 
 impl Volume {
+    /// Whether it is a directory of one replica. A replicated `local` volume is not: each replica
+    /// has a named volume for it.
+    #[must_use]
+    pub fn is_local(&self) -> bool {
+        self.kind == VolumeKind::Local && self.network.is_none()
+    }
+
     /// The size limit. Without one, the limit is the host directory's disk, the node's disk without
     /// its reserve, or half of the memory.
     #[must_use]

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::units::show_size;
-use super::{Container, Spec, VolumeKind};
+use super::{Container, NetworkAccess, Spec, VolumeKind};
 
 /// A node's features: name → amount.
 pub type Features = BTreeMap<String, u64>;
@@ -16,16 +16,17 @@ pub type Features = BTreeMap<String, u64>;
 /// devices. An older build would ignore these keys, so it must not run such a spec.
 pub const SCHEDULING_LEVEL: u64 = 1;
 
-/// The level of volume features of this build. 1: named and scratch volumes, `subpath` and
-/// `fs_group`.
+/// The level of volume features that has named and scratch volumes, `subpath` and `fs_group`.
 pub const VOLUMES_LEVEL: u64 = 1;
+/// The level of volume features that adds replicated volumes.
+pub const REPLICATION_LEVEL: u64 = 2;
 
 /// The features that every node of this build has, whatever its machine and configuration.
 #[must_use]
 pub fn built_in_features() -> Features {
     Features::from([
         (Demand::Scheduling(SCHEDULING_LEVEL).feature(), SCHEDULING_LEVEL),
-        (Demand::Volumes(VOLUMES_LEVEL).feature(), VOLUMES_LEVEL),
+        (Demand::Volumes(REPLICATION_LEVEL).feature(), REPLICATION_LEVEL),
     ])
 }
 
@@ -58,6 +59,8 @@ pub enum Demand {
     Scheduling(u64),
     /// A build that knows this level of volume features; see [`VOLUMES_LEVEL`].
     Volumes(u64),
+    /// The kernel modules and the state disk for a copy of a replicated volume.
+    Drbd,
 }
 
 impl Demand {
@@ -76,6 +79,7 @@ impl Demand {
             Self::DiskClass(class) => format!("disk.{class}"),
             Self::Scheduling(_) => "scheduling".to_owned(),
             Self::Volumes(_) => "volumes".to_owned(),
+            Self::Drbd => "drbd".to_owned(),
         }
     }
 
@@ -117,6 +121,7 @@ impl Demand {
             Self::Scheduling(_) | Self::Volumes(_) => {
                 "upgrade the nodes: `quelea upgrade --all`".to_owned()
             }
+            Self::Drbd => "install the kernel modules `drbd` and `dm-crypt`".to_owned(),
             Self::Cpus(_) => "set `cpuset` to CPUs that the nodes have".to_owned(),
             Self::Hugepages { page, .. } => {
                 format!(
@@ -186,6 +191,10 @@ impl fmt::Display for Demand {
             Self::Rlimit(name) => write!(f, "permission to raise the rlimit {name} this high"),
             Self::HostPath(path) => write!(f, "the permission to mount {path} of the host"),
             Self::DiskClass(class) => write!(f, "a disk for volumes of the class {class}"),
+            Self::Drbd => f.write_str("support for a copy of a replicated volume"),
+            Self::Volumes(REPLICATION_LEVEL..) => {
+                f.write_str("a Quelea version that supports replicated volumes")
+            }
             Self::Volumes(_) => f.write_str(
                 "a Quelea version that supports named and scratch volumes, `subpath` and \
                  `fs_group`",
@@ -208,6 +217,9 @@ impl Spec {
         for volume in &self.volumes {
             if matches!(volume.kind, VolumeKind::Named | VolumeKind::Scratch) {
                 list.push(Demand::Volumes(1));
+            }
+            if volume.replicas.is_some() || volume.network == Some(NetworkAccess::Replicated) {
+                list.push(Demand::Volumes(REPLICATION_LEVEL));
             }
             if volume.network.is_some() {
                 continue;

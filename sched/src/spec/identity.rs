@@ -153,13 +153,17 @@ fn add_volume(volume: &Volume, namespace: &str, extensions: &mut Extensions) {
         // Hashed below as the volume that it resolves to, however it is spelled.
         source: _,
         // These matter when a volume is placed, created, copied or deleted, not to a running pod.
-        class: _, retain_ms: _, copy: _, fill: _, external: _, single_node: _,
+        class: _, retain_ms: _, copy: _, fill: _, external: _, single_node: _, replicas: _,
     } = volume;
     if let Some(owner) = volume.owner(namespace) {
         // A named volume is resized under its running pods.
         extensions.push((POD, "named volume", encode(&(name, &owner.namespace, &owner.app))));
         extensions.extend(network.map(|access| (POD, "network volume", encode(&(name, access)))));
         return;
+    }
+    if network.is_some() {
+        // So is a replicated one.
+        return extensions.push((POD, "replicated local volume", encode(name)));
     }
     extensions.push((POD, "volume", encode(&(name, kind, size_bytes))));
     if let Some(path) = path {

@@ -43,7 +43,9 @@ pub use container::{
     ValueMount, Volume, VolumeKind,
 };
 pub use containers::Containers;
-pub use demand::{Demand, Features, SCHEDULING_LEVEL, VOLUMES_LEVEL, built_in_features};
+pub use demand::{
+    Demand, Features, REPLICATION_LEVEL, SCHEDULING_LEVEL, VOLUMES_LEVEL, built_in_features,
+};
 pub use diag::Diagnostic;
 pub use expr::Expr;
 pub use network::{Allow, PUBLISH_MAX, PeerSelector, Publish, Serve, Tls, Web};
@@ -266,13 +268,13 @@ impl Spec {
     /// Whether it has local volumes. Each slot then runs where its files are, never twice at once.
     #[must_use]
     pub fn has_data(&self) -> bool {
-        self.kind == Kind::Service && self.volumes.iter().any(|v| v.kind == VolumeKind::Local)
+        self.kind == Kind::Service && self.volumes.iter().any(Volume::is_local)
     }
 
     /// The total size of its local volumes.
     #[must_use]
     pub fn volume_bytes(&self) -> u64 {
-        let local = self.volumes.iter().filter(|v| v.kind == VolumeKind::Local);
+        let local = self.volumes.iter().filter(|v| v.is_local());
         local.map(|v| v.size_bytes).fold(0, u64::saturating_add)
     }
 

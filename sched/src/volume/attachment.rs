@@ -2,7 +2,7 @@
 //!
 //! A node *attaches* such a volume by the same poll that [creates](super::creation) one on a disk,
 //! and announces it for as long as one of its pods uses it. So two nodes never both have it, unless
-//! its server can fence: then a lost node is outbid with a higher epoch.
+//! its server or its voters can fence: then a lost node is outbid with a higher epoch.
 
 use std::cmp::Reverse;
 
@@ -16,7 +16,7 @@ impl View {
     fn can_be_fenced(&self, name: &str, access: NetworkAccess) -> bool {
         let Some(node) = self.nodes.get(name) else { return false };
         let restarts = node.stays() && self.now_us < node.died_us + STAYS_MS * 1000;
-        access == NetworkAccess::Fenced && !node.live() && !restarts
+        access != NetworkAccess::SingleNode && !node.live() && !restarts
     }
 
     /// The node that has a volume or is about to; `None` if any node may attach it.

@@ -64,4 +64,20 @@ pub enum VolumeError {
         show_size(*.free_bytes)
     )]
     OverQuota { owner: Owner, size_bytes: u64, free_bytes: u64 },
+    #[error(
+        "the replicated volume {owner} needs a size from 128Mi to 15Ti, because each copy is a block \
+         device; set its `size`"
+    )]
+    ReplicatedSize { owner: Owner },
+    #[error(
+        "the replicated volume {owner} needs three live nodes with a state disk, and there are \
+         {voters}: two for its copies, and one as the witness, which may be a small machine that \
+         runs no pods. Add a node, or leave out `replicas`"
+    )]
+    TooFewVoters { owner: Owner, voters: usize },
+    #[error(
+        "the replicated volume {owner} needs two nodes for its copies:\n  {}",
+        .rejections.join("\n  ")
+    )]
+    TooFewCopies { owner: Owner, rejections: Vec<String> },
 }

@@ -23,6 +23,8 @@ pub struct NewVolume {
     pub class: Option<String>,
     /// It is to be replaced by an empty one, so it is placed as if it were new.
     pub replace: bool,
+    /// It becomes the first copy of a replicated volume.
+    pub is_replicated: bool,
 }
 
 /// Where a [`NewVolume`] is, or should be created.
@@ -238,14 +240,19 @@ impl Sched {
             if nodes.contains_key(&volume.owner) {
                 continue;
             }
-            let group = self.group(&volume.owner, submitted, &|_| true);
+            let group = match volume.is_replicated {
+                true => replicated_group(&volume.owner, submitted),
+                false => self.group(&volume.owner, submitted, &|_| true),
+            };
             let members = || new.iter().filter(|volume| group.owners.contains(&volume.owner));
             let mut needs = Needs::of(group.specs.values().copied());
             members().for_each(|new| needs.add_volume(new.size_bytes, new.class.as_ref()));
+            needs.demands.extend(volume.is_replicated.then_some(Demand::Drbd));
             let others = group.owners.iter().filter(|o| !members().any(|new| new.owner == **o));
             // The volumes of a lost node are replaced one after the other.
             let counts = |node: &&str| !volume.replace || self.view.nodes[*node].live();
-            let anchor = wanted.or_else(|| others.filter_map(|o| self.holder(o)).find(counts));
+            let node_of = |o| self.holder(o).or_else(|| self.serving_nodes(o).first().copied());
+            let anchor = wanted.or_else(|| others.filter_map(node_of).find(counts));
             let node =
                 self.first_home(&volume.owner, &needs, &reserved, anchor, wanted.is_some())?;
             let (amounts, bytes) = reserved.entry(node.clone()).or_default();
@@ -384,6 +391,19 @@ impl Sched {
         };
         feasible.iter().rev().max_by_key(score).map(|name| (*name).to_owned())
     }
+}
+
+/// The apps that mount a new replicated volume, and the other volumes of those pods.
+fn replicated_group<'a>(owner: &Owner, submitted: &'a [Spec]) -> Group<'a> {
+    let mut group = Group { owners: BTreeSet::from([owner.clone()]), ..Group::default() };
+    for spec in submitted {
+        let uses = |slot: &u32| spec.replicated_volumes(*slot).any(|own| own == *owner);
+        if let Some(slot) = (0..spec.replicas.max(1)).find(uses) {
+            group.specs.insert(AppKey::of_spec(spec), spec);
+            group.owners.extend(spec.owners(slot).chain(spec.replicated_volumes(slot)));
+        }
+    }
+    group
 }
 
 const ALREADY_THERE: &str = "volume is already there";

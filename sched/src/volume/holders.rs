@@ -107,8 +107,18 @@ impl View {
             };
             homes.get_or_insert_with(|| BTreeSet::from([node])).retain(|home| *home == node);
         }
-        for node in spec.attachments().filter_map(|(owner, access)| self.attached(&owner, access)) {
+        let attachments = spec.attachments(slot);
+        for node in attachments.filter_map(|(owner, access)| self.attached(&owner, access)) {
             homes.get_or_insert_with(|| BTreeSet::from([node])).retain(|home| *home == node);
+        }
+        for nodes in spec.replicated_volumes(slot).map(|owner| self.serving_nodes(&owner)) {
+            homes.get_or_insert_with(|| nodes.clone()).retain(|home| nodes.contains(home));
+        }
+        // A cordoned node starts the pods of its volumes only if no other node can.
+        let is_open =
+            |name: &&str| self.nodes[*name].record.as_ref().is_some_and(|r| !r.cordoned());
+        if let Some(homes) = homes.as_mut().filter(|all| all.len() > 1 && all.iter().any(is_open)) {
+            homes.retain(is_open);
         }
         homes
     }

@@ -77,6 +77,7 @@ impl VolumeRecord {
             source: None,
             external: false,
             single_node: false,
+            replicas: None,
             network: None,
         }
     }
@@ -124,6 +125,6 @@ impl Sched {
             return Some(vec![Volume { copy, ..self.view.volumes.live(owner)?.volume(owner) }]);
         }
         let volumes = self.spec_of(&owner.namespace, &owner.app)?.volumes.iter();
-        Some(volumes.filter(|volume| volume.kind == VolumeKind::Local).cloned().collect())
+        Some(volumes.filter(|volume| volume.is_local()).cloned().collect())
     }
 }

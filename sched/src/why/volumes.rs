@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::record::Files;
 use crate::sched::Sched;
-use crate::spec::{Demand, Spec, VOLUMES_LEVEL};
+use crate::spec::{Demand, Spec};
 use crate::volume::{Location, Owner};
 
 /// Why a slot cannot start for lack of its volumes.
@@ -18,11 +18,10 @@ impl Sched {
     /// A node of an older release that joined later cannot read a spec with named volumes, yet may
     /// rank first for it.
     pub(super) fn outdated_coordinator(&self, spec: &Spec, coordinator: &str) -> Option<String> {
-        let demand = Demand::Volumes(VOLUMES_LEVEL);
-        let is_old = !demand.met(&self.record_of(coordinator)?.features);
-        (is_old && spec.demands().contains(&demand)).then(|| {
-            format!("node {coordinator} schedules this app, but lacks {demand}; {}", demand.fix())
-        })
+        let features = &self.record_of(coordinator)?.features;
+        let lacks = |demand: &Demand| matches!(demand, Demand::Volumes(_)) && !demand.met(features);
+        let demand = spec.demands().into_iter().find(lacks)?;
+        Some(format!("node {coordinator} schedules this app, but lacks {demand}; {}", demand.fix()))
     }
 
     /// `None` if one live node has all volumes of the slot, or it has none yet.
@@ -65,13 +64,27 @@ impl Sched {
             };
             return Some(VolumeWait { fix, lost: None });
         }
-        let fix = (by_node.len() > 1).then(|| self.join_volumes(&by_node));
-        fix.or_else(|| self.wait_for_attachment(spec)).map(|fix| VolumeWait { fix, lost: None })
+        let mut unserved = spec.replicated_volumes(slot);
+        let unserved = unserved.find(|owner| self.serving_nodes(owner).is_empty());
+        let fix = unserved.map(|owner| self.replica_wait(&owner));
+        let fix = fix.or_else(|| (by_node.len() > 1).then(|| self.join_volumes(&by_node)));
+        let fix = fix.or_else(|| self.wait_for_attachment(spec, slot));
+        fix.or_else(|| self.wait_for_copy(spec, slot)).map(|fix| VolumeWait { fix, lost: None })
+    }
+
+    /// Names the nodes to which a replicated volume limits a pod.
+    fn wait_for_copy(&self, spec: &Spec, slot: u32) -> Option<String> {
+        let owner = spec.replicated_volumes(slot).next()?;
+        let nodes = Vec::from_iter(self.serving_nodes(&owner)).join(" and ");
+        Some(format!(
+            "the pod can run only beside a current copy of volume {owner}, which is on {nodes}; \
+             make room there, or wait for the copy that `quelea volume ls` shows as syncing"
+        ))
     }
 
     /// Names the node that has a network volume of the app for itself.
-    fn wait_for_attachment(&self, spec: &Spec) -> Option<String> {
-        let waits = spec.attachments().filter_map(|(owner, access)| {
+    fn wait_for_attachment(&self, spec: &Spec, slot: u32) -> Option<String> {
+        let waits = spec.attachments(slot).filter_map(|(owner, access)| {
             let node = self.view.attached(&owner, access)?;
             Some((self.view.nodes.get(node)?.live(), owner, node))
         });

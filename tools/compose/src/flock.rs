@@ -13,8 +13,10 @@ pub struct Flock {
     pub named: BTreeSet<Owner>,
     /// Those of them that are on network storage.
     pub on_network: BTreeSet<Owner>,
-    /// The names of the storage classes.
+    /// The names of the storage classes that have a server.
     pub classes: BTreeSet<String>,
+    /// Those of the classes that stand for `replicas = 2`.
+    pub replicated_classes: BTreeSet<String>,
     /// The local volumes of all namespaces that have live data, or that a named volume took over.
     pub local: Vec<LocalVolume>,
     /// The deployed apps. Only those in the namespaces of the input are needed.

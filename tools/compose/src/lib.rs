@@ -135,6 +135,8 @@ pub struct UnmountedVolume {
     /// Its storage class, if it is on network storage.
     pub class: Option<String>,
     pub single_node: bool,
+    /// 2 if its storage class asks for replication.
+    pub replicas: Option<u8>,
     pub owner: sched::Owner,
     /// 0 for no limit.
     pub size_bytes: u64,

@@ -45,7 +45,8 @@ pub enum VolumeAction {
     },
     /// Move a named volume, or a replica with its volumes, to another node
     ///
-    /// All apps that mount the volume move along, and so do their other volumes.
+    /// All apps that mount the volume move along, and so do their other volumes. A replicated volume
+    /// switches over to its other copy.
     Move {
         /// Named volume or replica, as [NAMESPACE/]NAME or [NAMESPACE/]APP.SLOT
         name: String,
@@ -79,6 +80,9 @@ pub enum VolumeAction {
         /// Refuse a copy older than this (24h)
         #[arg(long, value_name = "TIME")]
         max_age: Option<String>,
+        /// For a replicated volume: continue with that node's copy although writes may be lost
+        #[arg(long, requires = "from")]
+        force: bool,
     },
     /// Give up a volume whose node is lost; its pods start with a new, empty one
     Abandon {
@@ -112,7 +116,7 @@ pub enum VolumeAction {
         #[arg(long)]
         replace: bool,
     },
-    /// Manage storage classes: NFS, SMB and Ceph servers for named volumes
+    /// Manage storage classes: NFS, SMB and Ceph servers for named volumes, or replication
     #[command(subcommand)]
     Class(ClassAction),
 }
@@ -151,6 +155,10 @@ pub struct ClassAdd {
     /// Ceph pool, as MONITOR[:PORT][,MONITOR...]:POOL; with --volume, POOL/IMAGE
     #[arg(long, value_name = "POOL", group = "server")]
     pub rbd: Option<String>,
+    /// No server: each volume of the class has this many copies on the nodes' disks
+    #[arg(long, value_name = "COUNT", group = "server", value_parser = ["2"])]
+    #[arg(conflicts_with_all = ["user", "password_file", "options", "namespaces", "volume"])]
+    pub replicas: Option<String>,
     /// SMB or Ceph user [default: a guest; admin]
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
@@ -182,6 +190,9 @@ pub struct VolumeCreate {
     /// On NFS or SMB: let only one node mount it at a time
     #[arg(long, requires = "class")]
     pub single_node: bool,
+    /// Number of synchronous copies; an existing volume is converted. 2 needs --size
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=2))]
+    pub replicas: Option<u8>,
     /// How long its data is kept after `quelea volume rm` [default: 7d]
     #[arg(long, value_name = "TIME")]
     pub retain: Option<String>,

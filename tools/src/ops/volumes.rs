@@ -18,6 +18,7 @@ pub mod lost;
 pub mod named;
 pub mod network;
 pub mod remove;
+pub mod replicated;
 pub mod resize;
 pub mod restore;
 pub mod target;

@@ -55,7 +55,8 @@ pub(crate) struct Options {
     /// Where Debian's kernel packages are kept [default: target/kernels]
     #[arg(long)]
     cache: Option<std::path::PathBuf>,
-    #[arg(skip)]
+    /// Inject faults for at least this long, in replicated_database_outlives_faults
+    #[arg(long)]
     minutes: Option<u64>,
 }
 

@@ -28,16 +28,69 @@ pub struct NamedVolume {
     pub nodes: BTreeMap<String, u64>,
     /// The apps whose specs mount it.
     pub apps: Vec<VolumeUser>,
+    /// Absent unless it has two copies. `node` is then its primary.
+    pub replication: Option<Replication>,
+}
+
+/// The state of a replicated volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Replication {
+    /// `healthy`; `degraded` without a second current copy or a witness; or `unavailable`.
+    pub state: String,
+    /// Why it is unavailable, and the ways out.
+    pub reason: String,
+    /// Rises with each change of its members or their roles.
+    pub epoch: u64,
+    pub members: Vec<ReplicaMember>,
+}
+
+/// A copy or the witness of a replicated volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReplicaMember {
+    pub node: String,
+    /// `primary`, `secondary` or `witness`.
+    pub role: String,
+    /// `current`, `syncing`, `outdated`, `unverified`, `failed`, `voting` or `unreachable`.
+    pub state: String,
+    /// The progress of a copy that is `syncing`, in steps of 5.
+    pub synced_percent: Option<u8>,
+    /// Pods can run on it.
+    pub can_serve: bool,
+    /// Its data is usable, though perhaps old.
+    pub is_consistent: bool,
+    /// The size of its copy.
+    pub size_bytes: u64,
+    /// Why its last step failed.
+    pub error: String,
+}
+
+/// Asks the node with a volume's data to copy it into the other form. The operator then signs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ConvertVolume {
+    /// The size of a replicated volume; 0 to make a directory of one.
+    pub replicated_bytes: u64,
+}
+
+/// What the record of a converted volume must say.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Conversion {
+    pub epoch: u64,
+    /// 0 for a directory.
+    pub replica_set: u64,
 }
 
 /// Where a volume on network storage is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkLocation {
-    /// `nfs`, `smb` or `rbd`.
+    /// `nfs`, `smb` or `rbd`; `drbd` for a replicated volume.
     pub protocol: String,
     /// The servers and the path, as mount(8) takes them.
     pub address: String,
-    /// `shared`; `single_node`; or `fenced` for a single node that the server can lock out.
+    /// `shared`; `single_node`; `fenced` for one that the server can lock out; or `replicated`.
     pub access: sched::spec::NetworkAccess,
 }
 
@@ -94,6 +147,8 @@ pub struct WantedVolume {
     pub class: Option<String>,
     /// It is to be abandoned and created again, so it is placed as if it were new.
     pub replace: bool,
+    /// It is to have two copies; the request fails if the flock cannot hold them.
+    pub replicated: bool,
 }
 
 /// An app that is not submitted yet.
@@ -106,6 +161,8 @@ pub struct PlannedApp {
     pub require: Vec<String>,
     /// The names in the spec of its volumes that are on network storage.
     pub network_volumes: Vec<String>,
+    /// Those that are replicated.
+    pub replicated_volumes: Vec<String>,
 }
 
 /// The node of one [`WantedVolume`].
@@ -136,6 +193,8 @@ pub struct CreateVolume {
     pub fill_for: Vec<String>,
     /// On network storage: only one node may mount it at a time.
     pub single_node: bool,
+    /// The copies that it is to have. A node ignores this: `quelea` converts the new volume.
+    pub replicas: Option<u8>,
 }
 
 /// One local volume of a replica in the same namespace.

@@ -7,5 +7,6 @@ mod logs;
 mod named_volumes;
 mod reading;
 mod records;
+mod replicated_volumes;
 mod storage_classes;
 mod volumes;

@@ -88,7 +88,7 @@ fn a_spec_gets_a_network_volume_only_with_the_access_of_its_record() {
         (spec.volumes[0].source, spec.volumes[0].network) =
             (Some("default/data".into()), Some(access));
         assert_eq!(
-            rig.cluster().network_volumes_of(&spec).is_ok(),
+            rig.cluster().network_volumes_of(&spec, 0).is_ok(),
             is_given,
             "{namespace} {access:?}"
         );

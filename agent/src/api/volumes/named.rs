@@ -13,7 +13,7 @@ use client::types::{
 use events::Event;
 use identity::tls::Caller;
 use records::{Grants, Verb};
-use sched::spec::Expr;
+use sched::spec::{Expr, NetworkAccess};
 use sched::volume::{Creation, NewVolume, VolumePlacement, VolumeRecord};
 use sched::{Owner, Spec};
 use storage::volumes;
@@ -52,8 +52,9 @@ pub(in crate::api) async fn place(
 ) -> Answer<Vec<VolumeLocation>> {
     let PlaceVolumes { volumes, apps, node } = json_within(body, PLACE_BYTES_MAX).await?;
     let mut wanted = Vec::new();
-    for WantedVolume { namespace, name, size_bytes, class, replace } in volumes {
-        wanted.push(NewVolume { owner: named(namespace, name)?, size_bytes, class, replace });
+    for WantedVolume { namespace, name, size_bytes, class, replace, replicated } in volumes {
+        let owner = named(namespace, name)?;
+        wanted.push(NewVolume { owner, size_bytes, class, replace, is_replicated: replicated });
     }
     let specs = blocking(move || apps.iter().map(parse).collect::<Result<Vec<_>, _>>()).await??;
     let placed = shared.core.read(move |cluster: &Cluster| {
@@ -62,6 +63,15 @@ pub(in crate::api) async fn place(
         }
         if let Some(first) = wanted.first() {
             cluster.check_volume_support(&first.owner.subject())?;
+        }
+        let is_replicated =
+            |owner| cluster.sched.volume_record(owner).is_some_and(|r| r.is_replicated());
+        let new = wanted
+            .iter()
+            .filter(|it| it.is_replicated && (it.replace || !is_replicated(&it.owner)));
+        for volume in new {
+            cluster.check_replication_support(&volume.owner.subject())?;
+            cluster.sched.check_replication(volume).map_err(Error::from)?;
         }
         let placed = cluster.sched.place_volumes(&specs, &wanted, node.as_deref());
         placed.map_err(|error| ApiError::from(Error::from(error)))
@@ -85,7 +95,9 @@ fn parse(app: &PlannedApp) -> Result<Spec, ApiError> {
     }
     // Which access they have makes no difference to the place of the other volumes.
     for entry in spec.volumes.iter_mut().filter(|entry| app.network_volumes.contains(&entry.name)) {
-        entry.network = Some(sched::spec::NetworkAccess::Shared);
+        let is_replicated = app.replicated_volumes.contains(&entry.name);
+        entry.network =
+            Some(if is_replicated { NetworkAccess::Replicated } else { NetworkAccess::Shared });
     }
     Ok(spec)
 }

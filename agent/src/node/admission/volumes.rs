@@ -1,9 +1,9 @@
 //! Admission of the records of named volumes, and of apps that mount them.
 
 use identity::name_is_valid;
-use sched::spec::Demand;
-use sched::volume::{NewVolume, VolumeRecord};
-use sched::{Owner, Sched, Spec};
+use sched::spec::{Demand, REPLICATION_LEVEL};
+use sched::volume::{NewVolume, REPLICATED_BYTES, VolumeRecord};
+use sched::{Owner, Sched, Spec, VolumeError};
 use storage::volumes::slots::SlotError;
 
 use crate::node::cluster::storage::StorageError;
@@ -14,6 +14,9 @@ pub(super) fn check_mounts(spec: &Spec, cluster: &Cluster) -> Result<(), Error> 
     let app = format!("{}/{}", spec.namespace, spec.app);
     if spec.demands().iter().any(|demand| matches!(demand, Demand::Volumes(_))) {
         cluster.check_volume_support(&format!("app {app}"))?;
+    }
+    if spec.demands().contains(&Demand::Volumes(REPLICATION_LEVEL)) {
+        cluster.check_replication_support(&format!("app {app}"))?;
     }
     for (owner, _) in spec.named_volumes().filter(|(own, _)| own.namespace != spec.namespace) {
         let record = cluster.sched.volume_record(&owner).filter(|record| !record.deleted);
@@ -80,18 +83,56 @@ pub(super) fn check_record(
         return if is_mounted { Err(SlotError::mounted(owner, sched).into()) } else { Ok(()) };
     }
     cluster.check_volume_support(&owner.subject())?;
-    let place = |of: &VolumeRecord| of.on_network.then(|| (of.class.clone(), of.single_node));
+    let place = |of: &VolumeRecord| {
+        (of.on_network && !of.is_replicated()).then(|| (of.class.clone(), of.single_node))
+    };
     let before = sched.volume_record(owner).filter(|before| !before.deleted);
     // An interrupted creation has left data without a record.
     let has_files = sched.holders(owner).any(|(_, files)| files.epoch >= known);
-    if before.map_or(has_files && record.on_network, |before| place(before) != place(&record)) {
+    // Other copies take the place of a volume's data only under a new epoch.
+    let moves = |before: &VolumeRecord| {
+        let is_swapped = before.replica_set != record.replica_set && before.epoch == record.epoch;
+        is_swapped || place(before) != place(&record)
+    };
+    if before.map_or(has_files && record.on_network, moves) {
         return Err(StorageError::Exists { owner: owner.clone() }.into());
+    }
+    if record.is_replicated() {
+        return check_replicated(owner, &record, before, cluster);
     }
     if record.on_network {
         cluster.network_volume(owner, record.class.as_deref().unwrap_or_default())?;
         return Ok(());
     }
     check_size(owner, record.size_bytes, sched)
+}
+
+fn check_replicated(
+    owner: &Owner,
+    record: &VolumeRecord,
+    before: Option<&VolumeRecord>,
+    cluster: &Cluster,
+) -> Result<(), Error> {
+    cluster.check_replication_support(&owner.subject())?;
+    let (sched, size_bytes) = (&cluster.sched, record.size_bytes);
+    let old_bytes = before.filter(|old| old.is_replicated()).map_or(0, |old| old.size_bytes);
+    if size_bytes < old_bytes {
+        return Err(StorageError::ReplicatedShrinks { owner: owner.clone() }.into());
+    }
+    if !REPLICATED_BYTES.contains(&size_bytes) || !record.on_network {
+        return Err(VolumeError::ReplicatedSize { owner: owner.clone() }.into());
+    }
+    let copies = sched.replica_reports(record.replica_set).filter(|(_, it)| it.size_bytes > 0);
+    for (node, _) in copies.filter(|_| size_bytes > old_bytes && old_bytes > 0) {
+        let free_bytes = sched.record_of(node).and_then(|record| record.volume_bytes);
+        if let Some(free_bytes) =
+            free_bytes.map(|free| free + old_bytes).filter(|free| *free < size_bytes)
+        {
+            let (node, owner) = (node.to_owned(), owner.clone());
+            return Err(Error::NoDiskSpace { node, owner, size_bytes, free_bytes });
+        }
+    }
+    check_size(owner, size_bytes, sched)
 }
 
 /// Checks a new size against the namespace's quota and the disk of the volume's node.
@@ -101,7 +142,13 @@ fn check_size(owner: &Owner, size_bytes: u64, sched: &Sched) -> Result<(), Error
     if before == Some(size_bytes) {
         return Ok(());
     }
-    let resized = NewVolume { owner: owner.clone(), size_bytes, class: None, replace: false };
+    let resized = NewVolume {
+        owner: owner.clone(),
+        size_bytes,
+        class: None,
+        replace: false,
+        is_replicated: false,
+    };
     sched.check_volume_quota(&[resized])?;
     // A new volume got its space when it was created, and the use of an unlimited one is unknown.
     let (Some(before @ 1..), Some(node)) = (before, sched.holder(owner)) else { return Ok(()) };

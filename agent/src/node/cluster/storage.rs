@@ -1,13 +1,16 @@
 //! Storage classes, and the network volumes that pods and requests may use.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 
 use pods::network_volumes::{Credential, NetworkVolume};
 use records::Key;
 use records::storage_class::{Protocol, SECRET_NAMESPACE, StorageClass, host_and_port};
+use sched::spec::{Demand, REPLICATION_LEVEL};
 use sched::{Owner, Spec};
 
 use super::Cluster;
+use crate::node::Error;
 
 /// Why a volume on network storage cannot be used or changed.
 #[derive(Debug, thiserror::Error)]
@@ -25,18 +28,29 @@ pub(crate) enum StorageError {
     )]
     NoSecret { class: String },
     #[error(
-        "volume {owner} is not on network storage as the app expects; run the app's file again"
+        "volume {owner} is not replicated or on network storage as the app expects; run the app's \
+         file again"
     )]
     Mismatch { owner: Owner },
     #[error(
-        "volume {owner} is on network storage, so it cannot be treated like one on a node's disk; \
-         see `quelea volume inspect {owner}`"
+        "volume {owner} is on network storage or replicated, so it cannot be treated like a \
+         directory on a node's disk; see `quelea volume inspect {owner}`"
     )]
     OnNetwork { owner: Owner },
     #[error(
         "volume {owner} exists, and cannot change its place; `quelea volume rm {owner}` deletes it"
     )]
     Exists { owner: Owner },
+    #[error(
+        "cannot use {what}: the older build on {nodes} does not support replicated volumes; run \
+         `quelea upgrade --all` first, or `quelea forget` nodes that are gone"
+    )]
+    ReplicationUnsupported { what: String, nodes: String },
+    #[error(
+        "the replicated volume {owner} cannot shrink; convert it with `replicas = 1`, resize it, and \
+         convert it back"
+    )]
+    ReplicatedShrinks { owner: Owner },
     #[error(
         "cannot delete storage class {class}: volume {owner} is on it; delete its volumes first with \
          `quelea volume rm`"
@@ -55,28 +69,48 @@ pub(crate) struct NetworkUsage {
     live: BTreeSet<String>,
     /// The live ones that can run its dump command.
     dumpers: BTreeSet<String>,
+    /// A node that can serve it, if it is replicated.
+    copy: Option<String>,
 }
 
 impl NetworkUsage {
     /// The node that should back it up; `None` if any may. Only one that has an image can read it.
     pub(crate) fn backup_node(&self) -> Option<&str> {
-        self.dumpers.first().or(self.live.first()).map(String::as_str)
+        self.dumpers.first().or(self.live.first()).or(self.copy.as_ref()).map(String::as_str)
     }
 }
 
+/// The link to the device of a replicated volume, while this node is its primary.
+pub(crate) fn device_path(run: &Path, set: u64) -> PathBuf {
+    run.join(format!("replicas/{set:016x}"))
+}
+
 impl Cluster {
+    /// Refuses `what` while a node lacks replicated volumes: it could not read their specs.
+    pub(crate) fn check_replication_support(&self, what: &str) -> Result<(), Error> {
+        let demand = Demand::Volumes(REPLICATION_LEVEL);
+        let old = self.nodes.iter().filter(|(_, record)| !demand.met(&record.features));
+        let nodes = Vec::from_iter(old.map(|(name, _)| name.as_str())).join(", ");
+        match nodes.is_empty() {
+            true => Ok(()),
+            false => Err(StorageError::ReplicationUnsupported { what: what.into(), nodes }.into()),
+        }
+    }
+
     /// `None` unless the volume exists on network storage.
     pub(crate) fn network_usage(&self, owner: &Owner) -> Option<NetworkUsage> {
         let record =
             self.sched.volume_record(owner).filter(|own| own.on_network && !own.deleted)?;
         let class = record.class.clone().unwrap_or_default();
-        let mut usage = NetworkUsage { class, ..NetworkUsage::default() };
+        let copy = self.sched.serving_nodes(owner).first().map(|node| (*node).to_owned());
+        let mut usage = NetworkUsage { class, copy, ..NetworkUsage::default() };
         let scheduler =
             self.sched.copy_schedule(owner).map(|(spec, _)| (&spec.namespace, &spec.app));
         for spec in self.sched.volume_users(owner) {
             let writes = spec.named_volumes().any(|(own, e)| own == *owner && spec.writes(e));
-            for pod in self.sched.claims_of(&spec.namespace, &spec.app, None).filter(|p| p.holds())
-            {
+            let mounts = |slot| spec.network_volumes(slot).any(|(own, _)| own == *owner);
+            let pods = self.sched.claims_of(&spec.namespace, &spec.app, None);
+            for pod in pods.filter(|pod| pod.holds() && mounts(pod.slot)) {
                 let is_live = self.is_live(&pod.node);
                 let dumps = is_live && scheduler == Some((&spec.namespace, &spec.app));
                 let NetworkUsage { users, writers, live, dumpers, .. } = &mut usage;
@@ -101,8 +135,15 @@ impl Cluster {
         owner: &Owner,
         name: &str,
     ) -> Result<NetworkVolume, StorageError> {
+        if let Some(record) = self.sched.volume_record(owner).filter(|own| own.is_replicated()) {
+            let path = device_path(&self.config.run, record.replica_set);
+            let (path, volume) =
+                (path.display().to_string(), format!("{}/{}", owner.namespace, owner.app));
+            let class = StorageClass { path, volume, ..StorageClass::replicated() };
+            return Ok(NetworkVolume { owner: owner.clone(), class, credential: None });
+        }
         let (class, owner) = (self.storage_class(name)?, owner.clone());
-        if !class.admits(&owner) {
+        if !class.admits(&owner) || class.is_replicated() {
             return Err(StorageError::NotAdmitted { class: name.to_owned(), owner });
         }
         let credential = (!class.secret.is_empty()).then(|| {
@@ -120,9 +161,10 @@ impl Cluster {
     pub(crate) fn network_volumes_of(
         &self,
         spec: &Spec,
+        slot: u32,
     ) -> Result<BTreeMap<String, NetworkVolume>, StorageError> {
         let mut volumes = BTreeMap::new();
-        for (owner, entry) in spec.network_volumes() {
+        for (owner, entry) in spec.network_volumes(slot) {
             let mismatch = || StorageError::Mismatch { owner: owner.clone() };
             let record = self.sched.volume_record(&owner).filter(|record| {
                 record.on_network && !record.deleted && record.admits(&owner, &spec.namespace)

@@ -228,6 +228,14 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
         }
         "Report" => rig
             .command(Report { about: "monitor", event: Event::MonitorTaskRecovered { task: to } }),
+        "ReportReplica" => {
+            let report = sched::volume::ReplicaReport { epoch, primary: to, ..Default::default() };
+            rig.command(ReportReplica {
+                set: epoch,
+                owner,
+                report: rng.random::<bool>().then_some(report),
+            });
+        }
         "OldCopiesFound" => rig.command(OldCopiesFound { owners: vec![owner] }),
         "RunBeforeCopy" => {
             let (volume, argv, stdio) =

@@ -2,9 +2,11 @@
 
 use client::types::{FilesOf, NamedVolume, NetworkLocation, VolumeUser};
 use records::Grants;
+use records::storage_class::StorageClass;
 use sched::volume::VolumeRecord;
 use sched::{Owner, Spec};
 
+use crate::node::replicas::replication;
 use crate::node::{Cluster, Page};
 
 /// The named volumes, and the local volumes of current replicas, that would be lost with a node.
@@ -15,7 +17,10 @@ pub(crate) fn files_only_on(cluster: &Cluster, node: &str) -> Vec<FilesOf> {
         (0..spec.replicas).map(move |slot| Owner::replica(&spec.namespace, &spec.app, slot))
     });
     let owners = local.chain(sched.named_volumes().map(|(owner, _)| owner.clone()));
-    let only = owners.filter(|owner| sched.files_from(node, owner).is_ok());
+    let is_only_copy = |owner: &Owner| {
+        sched.newest_report(owner).is_some_and(|it| it.primary == node && !it.is_redundant)
+    };
+    let only = owners.filter(|owner| sched.files_from(node, owner).is_ok() || is_only_copy(owner));
     only.map(|owner| files_of(cluster, &owner)).collect()
 }
 
@@ -66,6 +71,9 @@ fn named_volume(
     let users = cluster.sched.volume_users(owner);
     let class = record.class.as_ref().filter(|_| record.on_network);
     let class = class.map(|name| cluster.storage_class(name).unwrap_or_default());
+    let replication = replication(cluster, owner);
+    let class = if replication.is_some() { Some(StorageClass::replicated()) } else { class };
+    let primary = cluster.sched.newest_report(owner).map(|report| report.primary.as_str());
     let network = class.map(|class| NetworkLocation {
         address: class.address(&class.path_of(owner)),
         access: class.access(record.single_node),
@@ -73,6 +81,7 @@ fn named_volume(
     });
     NamedVolume {
         network,
+        replication,
         namespace: owner.namespace.clone(),
         name: owner.app.clone(),
         size_bytes: record.size_bytes,
@@ -80,7 +89,7 @@ fn named_volume(
         retain_ms: record.retain_ms,
         created_ms: record.created_ms,
         shared_with: record.shared_with.clone(),
-        node: cluster.sched.holder(owner).map(str::to_owned),
+        node: primary.or(cluster.sched.holder(owner)).map(str::to_owned),
         nodes: files_of(cluster, owner).nodes,
         apps: users.filter(|spec| grants.reads(Some(&spec.namespace))).map(user).collect(),
     }

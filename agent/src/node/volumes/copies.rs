@@ -195,7 +195,8 @@ pub(in crate::node) fn hook_request(
     let (spec, entry, pod) = if owner.is_named() {
         let (spec, entry) = cluster.sched.copy_schedule(owner).ok_or_else(unmounted)?;
         let ready = pods.iter().filter(|(_, pod)| pod.ready).map(|(_, pod)| pod.record());
-        let ready = ready.filter(|pod| entry.network.is_some() || pod.uses(owner));
+        let mounts = |slot| spec.network_volumes(slot).any(|(own, _)| own == *owner);
+        let ready = ready.filter(|pod| mounts(pod.slot) || pod.uses(owner));
         let own = ready.filter(|pod| pod.app == spec.app && pod.namespace == spec.namespace);
         let pod = own.min_by_key(|pod| pod.slot).ok_or_else(|| Error::NoPodForHook {
             app: format!("{}/{}", spec.namespace, spec.app),

@@ -63,7 +63,10 @@ impl Volumes {
     ) -> Result<(), Error> {
         cluster.check_volume_support(&owner.subject())?;
         let (sched, node) = (&cluster.sched, self.node.clone());
-        if sched.volume_record(owner).is_some_and(|record| record.on_network && !record.deleted) {
+        let stays_on_network = |record: &sched::volume::VolumeRecord| {
+            record.on_network && !record.deleted && !(request.abandon && record.is_replicated())
+        };
+        if sched.volume_record(owner).is_some_and(stays_on_network) {
             return Err(StorageError::OnNetwork { owner: owner.clone() }.into());
         }
         if let Some(record) = sched.volume_record(owner).filter(|r| !r.deleted && !request.abandon)
@@ -82,7 +85,13 @@ impl Volumes {
             return is_here.then_some(()).ok_or(Error::NothingToAdopt { node, replica });
         }
         let (owner, size_bytes) = (owner.clone(), request.size_bytes);
-        let new = NewVolume { owner: owner.clone(), size_bytes, class: None, replace: false };
+        let new = NewVolume {
+            owner: owner.clone(),
+            size_bytes,
+            class: None,
+            replace: false,
+            is_replicated: false,
+        };
         sched.check_volume_quota(&[new])?;
         match self.available_bytes(cluster).filter(|free| *free < size_bytes) {
             Some(free_bytes) => Err(Error::NoDiskSpace { node, owner, size_bytes, free_bytes }),

@@ -90,6 +90,24 @@ fn stage(
     unpack::unpack(read::Reader::new(stream), staged, &owner.app, volume.bound())
 }
 
+/// Copies the files of `from`, with all that an archive keeps, into the directory `name` of `parent`.
+///
+/// # Errors
+/// They do not fit, or a disk fails.
+pub fn copy(from: &Path, parent: &Path, name: &str) -> Result<(), ImportError> {
+    let (reader, writer) = io::pipe()?;
+    std::thread::scope(|scope| {
+        let exported = std::thread::Builder::new().spawn_scoped(scope, || export(from, writer))?;
+        let mut reader = BufReader::new(reader);
+        let unpacked = unpack::unpack(read::Reader::new(&mut reader), parent, name, None);
+        drop(reader);
+        match exported.join() {
+            Ok(Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
+            _ => unpacked,
+        }
+    })
+}
+
 /// Deletes superseded copies without files, which would only clutter `quelea volume ls`.
 pub(super) fn discard_empty(state: &Path, places: &Places, name: &str) -> io::Result<()> {
     for (dir, mark) in places.all_retained(&Real) {

@@ -42,7 +42,7 @@ impl PodVolumes<'_> {
         let (owner, name) = match volume.owner(&self.spec.namespace) {
             Some(_) if volume.network.is_some() => return None,
             Some(owner) => (owner.clone(), owner.app),
-            None if volume.kind == VolumeKind::Local => (self.replica(), volume.name.clone()),
+            None if volume.is_local() => (self.replica(), volume.name.clone()),
             None => return None,
         };
         let dir = Places::of(self.state, &owner).home().join(name);
@@ -114,7 +114,7 @@ impl PodVolumes<'_> {
     ) -> Result<bool, MountError> {
         let places = Places::of(self.state, &self.replica());
         let home = places.home();
-        let local = || self.spec.volumes.iter().filter(|volume| volume.kind == VolumeKind::Local);
+        let local = || self.spec.volumes.iter().filter(|volume| volume.is_local());
         // Files that an operator has abandoned have a lower epoch; their history ends with them.
         if let Some(mark) = read_mark(&home)?.filter(|mark| mark.epoch >= epoch) {
             let adopted = &mark.history.adopted;
@@ -210,7 +210,7 @@ fn begin(places: &Places, epoch: u64, spec: &Spec) -> Result<(), Error> {
     let error = |error| Error::Directory { dir, error };
     // Named volumes reserve their space themselves.
     let mut local = spec.volumes.clone();
-    local.retain(|volume| volume.kind == VolumeKind::Local);
+    local.retain(|volume| volume.is_local());
     match mark::begin(&Real, places, Mark { epoch, ..promised(&local) }, now_ms).map_err(error)? {
         Some(to) if to.is_empty() => Err(Error::NewerVersion),
         Some(to) => Err(Error::Moved { to }),

@@ -14,6 +14,7 @@ mod network_volumes;
 mod outages;
 mod placement;
 mod plans;
+mod replicated_volumes;
 mod rollback;
 mod seats;
 mod thief;

@@ -33,7 +33,7 @@ fn user(app: &str, top: &str, sources: &[&str], sections: &str) -> Arc<Spec> {
 }
 
 fn new(name: &str, size_bytes: u64) -> NewVolume {
-    NewVolume { owner: volume(name), size_bytes, class: None, replace: false }
+    NewVolume { owner: volume(name), size_bytes, class: None, replace: false, is_replicated: false }
 }
 
 impl Flock {

@@ -20,7 +20,7 @@ mod volume;
 
 pub use choose::{Candidate, Content, Decision, FormatRefusal, Refusal, choose};
 pub use ext4::{Damage, LABEL, Superblock, SuperblockProbe};
-pub use volume::{format_volume, grow_volume};
+pub use volume::{format_new_volume, format_volume, grow_volume};
 
 use super::console::log;
 use super::{mounts, sys};

@@ -26,6 +26,14 @@ pub fn format_volume(device: &Path) -> io::Result<()> {
     }
 }
 
+/// Formats a device whatever it holds: an encrypted one reads as noise, not as blank.
+///
+/// # Errors
+/// It cannot be written.
+pub fn format_new_volume(device: &Path) -> io::Result<()> {
+    write_template(device, false, LABEL)
+}
+
 /// Grows the ext4 that is mounted at `root` to the size of its device. Other file systems, and
 /// read-only mounts, are left alone.
 ///

@@ -1,5 +1,5 @@
-//! A network volume is backed up to S3 and restored in place. Then the machine and the storage
-//! server are lost, and new ones recover from S3 alone.
+//! A network or replicated volume is backed up to S3 and restored in place. Then all machines and
+//! servers are lost, and new ones recover from S3 alone.
 
 use std::path::{Path, PathBuf};
 
@@ -29,14 +29,14 @@ const LISTING: &str = "cd /data; stat -c '%n %u:%g %a %F' . link note private pr
 type Storage = fn(&mut Rack) -> Result<()>;
 
 pub(in crate::scenario) fn nfs(env: &Env, test: &str) -> Result<Outcome> {
-    run(env, test, |rack| {
+    run(env, test, 1, |rack| {
         rack.server.run(server::NFS)?;
         rack.quelea(&["volume", "class", "add", "store", "--nfs", "10.77.0.200:/export"]).map(drop)
     })
 }
 
 pub(in crate::scenario) fn rbd(env: &Env, test: &str) -> Result<Outcome> {
-    run(env, test, |rack| {
+    run(env, test, 1, |rack| {
         let key = rack.server.run(server::CEPH)?;
         rack.ctls[0].write("/tmp/key", &key)?;
         let add = "volume class add store --rbd 10.77.0.200:volumes --user flock --password-file /tmp/key";
@@ -44,15 +44,21 @@ pub(in crate::scenario) fn rbd(env: &Env, test: &str) -> Result<Outcome> {
     })
 }
 
-fn run(env: &Env, test: &str, storage: Storage) -> Result<Outcome> {
+pub(in crate::scenario) fn replicated(env: &Env, test: &str) -> Result<Outcome> {
+    run(env, test, 3, |rack| {
+        rack.quelea(&["volume", "class", "add", "store", "--replicas", "2"]).map(drop)
+    })
+}
+
+fn run(env: &Env, test: &str, nodes: usize, storage: Storage) -> Result<Outcome> {
     let bucket = crate::vm::test_dir(&format!("{test}-s3"))?;
-    let mut old = start(flock!(env, &format!("{test}-old"), 1), &bucket)?;
+    let mut old = start(flock!(env, &format!("{test}-old"), nodes), &bucket)?;
     let listing = storage(&mut old).and_then(|()| back_up_and_restore(&mut old));
     let listing = old.explain(listing)?;
     old.server.run("kill $(cat weed.pid); while pgrep -r R,S,D weed; do sleep 0.2; done")?;
     drop(old.server);
     passed(env, old.cluster, Vec::new());
-    let mut new = start(flock!(env, test, 1), &bucket)?;
+    let mut new = start(flock!(env, test, nodes), &bucket)?;
     let result = recover(&mut new, storage, &listing);
     new.explain(result)?;
     drop(new.server);
@@ -96,13 +102,13 @@ fn backup(rack: &mut Rack, args: &str, code: i32, words: &str) -> Result<()> {
 fn back_up_and_restore(rack: &mut Rack) -> Result<String> {
     let spec = app(
         "app = \"db\"\ndrain = \"0s\"\nfs_group = 34",
-        "source = \"pgdata\"\nclass = \"store\"",
+        "source = \"pgdata\"\nsize = \"128Mi\"\nclass = \"store\"",
         IDLE,
     );
     rack.deploy("db.toml", &(spec + "init = true\n"))?;
     rack.shell("db.0", FILES)?;
     let first = rack.shell("db.0", LISTING)?;
-    backup(rack, &format!("enable {REPOSITORY}"), 0, "network storage has no snapshots")?;
+    backup(rack, &format!("enable {REPOSITORY}"), 0, "have no snapshots")?;
     backup(rack, "volume pgdata --live", 0, "")?;
     backup(rack, "now", 0, "live")?;
     rack.shell("db.0", "cd /data; echo second > note; echo more > private/more; sync")?;
@@ -127,8 +133,11 @@ fn back_up_and_restore(rack: &mut Rack) -> Result<String> {
 
 fn recover(rack: &mut Rack, storage: Storage, listing: &str) -> Result<()> {
     let recover = format!("recover {REPOSITORY} --no-schedule");
-    backup(rack, &recover, 1, "quelea volume class add store")?;
-    storage(rack)?;
+    // A replicated volume, which takes several machines, needs no server.
+    if rack.ctls.len() == 1 {
+        backup(rack, &recover, 1, "quelea volume class add store")?;
+        storage(rack)?;
+    }
     backup(rack, &recover, 0, "restoring volume pgdata")?;
     let recovered = rack.shell("db.0", LISTING)?;
     ensure!(recovered == listing, "before:\n{listing}after:\n{recovered}");

@@ -60,6 +60,14 @@ pub const VOLUME: Section = Section {
             "kind = \"local\"\nclass = \"ssd\"",
         ),
         key(
+            "replicas",
+            "The number of synchronous copies of a `named` or `local` volume, 1 or 2. With 2, its \
+             pods fail over to the other copy and lose no acknowledged write; that needs a `size` \
+             and three nodes. Changing it converts an existing volume while its apps are stopped. \
+             Default: 1 for a new volume, unless its storage class says 2.",
+            "kind = \"named\"\nreplicas = 2",
+        ),
+        key(
             "single_node",
             "Only one node may mount this `named` volume on NFS or SMB at a time, as a database \
              needs it. If that node is lost, its pods wait for it. Volumes on Ceph RBD and on a \
@@ -86,7 +94,7 @@ pub const VOLUME: Section = Section {
             "kind = \"local\"\ncopy = { every = \"24h\" }",
         ),
     ],
-    later: &["keep", "replicas", "snapshot"],
+    later: &["keep", "snapshot"],
 };
 
 /// `copy` of a volume.

@@ -7,7 +7,9 @@ use super::{
     strings,
 };
 use crate::spec::fields::{Cx, Table};
+use crate::spec::units::show_size;
 use crate::spec::{Copies, Kind, VOLUMES_MAX, ValueError, Volume, VolumeKind, keys, template};
+use crate::volume::REPLICATED_BYTES;
 
 /// The bound of `retain` and `every`.
 const YEAR_MS: u64 = 365 * DAY_MS;
@@ -97,7 +99,8 @@ fn kind(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> VolumeKind {
         "bind" | "hostpath" => {
             (VolumeKind::Host, "use kind = \"host\" with `path` for a directory of the node")
         }
-        _ => return table.word(cx, "kind", &KINDS, &["replicated"]).unwrap_or_default(),
+        "replicated" => (VolumeKind::Named, "use kind = \"named\" with replicas = 2"),
+        _ => return table.word(cx, "kind", &KINDS, &[]).unwrap_or_default(),
     };
     cx.error_help(span(table, "kind"), format!("`kind` in [[volume]] cannot be `{word}`"), help);
     kind
@@ -110,7 +113,7 @@ fn check_keys(cx: &mut Cx<'_>, table: &Table<'_, '_>, kind: VolumeKind) {
         (&["path"], kind == VolumeKind::Host, "`kind = \"host\"`"),
         (&["source", "external", "single_node"], is_named, "`kind = \"named\"`"),
         (
-            &["class", "retain", "copy", "fill"],
+            &["class", "retain", "copy", "fill", "replicas"],
             is_named || kind == VolumeKind::Local,
             "`kind = \"local\"` or `kind = \"named\"`",
         ),
@@ -126,7 +129,7 @@ fn check_keys(cx: &mut Cx<'_>, table: &Table<'_, '_>, kind: VolumeKind) {
 
 /// Reports settings that only the volume's creator can apply.
 fn check_external(cx: &mut Cx<'_>, table: &Table<'_, '_>) {
-    for key in ["size", "class", "retain", "single_node"]
+    for key in ["size", "class", "retain", "single_node", "replicas"]
         .into_iter()
         .filter(|key| table.get(key).is_some())
     {
@@ -198,8 +201,22 @@ fn volume(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Volume> {
         source,
         external,
         single_node,
+        replicas: replicas(cx, table, size_bytes),
         network: None,
     })
+}
+
+fn replicas(cx: &mut Cx<'_>, table: &Table<'_, '_>, size_bytes: u64) -> Option<u8> {
+    let replicas = table.number(cx, "replicas", 1, 2)?;
+    if replicas == 2 && table.get("size").is_none() {
+        let message = "a volume with `replicas = 2` needs a `size`: each copy is a block device";
+        cx.error_help(span(table, "replicas"), message, "add size = \"10Gi\"; it can grow later");
+    } else if replicas == 2 && size_bytes > 0 && !REPLICATED_BYTES.contains(&size_bytes) {
+        let [min, max] = [*REPLICATED_BYTES.start(), *REPLICATED_BYTES.end()].map(show_size);
+        let message = format!("a volume with `replicas = 2` needs a `size` from {min} to {max}");
+        cx.error(span(table, "size"), message);
+    }
+    Some(replicas)
 }
 
 /// `NAME` or `NAMESPACE/NAME`.
@@ -271,6 +288,10 @@ mod tests {
             ("", "neither `kind` nor `size`"),
             ("kind = \"local\"\nsize = 5", "expects a size in quotes"),
             ("kind = \"host\"", "`path` is missing"),
+            ("kind = \"named\"\nreplicas = 2", "needs a `size`: each copy"),
+            ("kind = \"local\"\nreplicas = 2\nsize = \"1Mi\"", "needs a `size` from 128Mi"),
+            ("kind = \"named\"\nreplicas = 3\nsize = \"1Gi\"", "between 1 and 2"),
+            ("kind = \"scratch\"\nreplicas = 1", "`replicas` is for a volume with"),
         ] {
             let mistakes = read(volume).unwrap_err();
             assert_eq!(mistakes.len(), 1, "{volume}: {mistakes:?}");

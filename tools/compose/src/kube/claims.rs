@@ -186,6 +186,10 @@ pub(super) fn entry(
     if let Some(size) = declared.and_then(|claim| storage(claim.spec())) {
         table.set("size", size);
     }
+    let replicas = declared.and_then(|claim| network::replicas(cx, claim.spec()));
+    if let Some(replicas) = replicas.filter(|_| object.kind != "DaemonSet") {
+        table.set("replicas", crate::write::Toml::Number(replicas.into()));
+    }
     table.with("fill", false)
 }
 
@@ -236,6 +240,7 @@ pub(super) fn finish(cx: &mut Cx<'_>, objects: &[Object<'_>]) -> Vec<UnmountedVo
         }
         if let Some(class) = spec.text_at("storageClassName").filter(|name| !name.is_empty())
             && !cx.request.flock.classes.contains(&class)
+            && !cx.request.flock.replicated_classes.contains(&class)
             && !cx.request.flock.named.contains(&owner)
         {
             let note = format!(
@@ -252,7 +257,15 @@ pub(super) fn finish(cx: &mut Cx<'_>, objects: &[Object<'_>]) -> Vec<UnmountedVo
             let class = network::class(cx, spec)
                 .filter(|_| !cx.request.flock.is_on_disk(&owner, has_local));
             let single_node = class.is_some() && network::is_single_node(spec);
-            unmounted.push(UnmountedVolume { class, single_node, owner, size_bytes, local_name });
+            let replicas = network::replicas(cx, spec);
+            unmounted.push(UnmountedVolume {
+                class,
+                single_node,
+                replicas,
+                owner,
+                size_bytes,
+                local_name,
+            });
         }
     }
     unmounted

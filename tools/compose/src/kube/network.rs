@@ -39,6 +39,12 @@ pub(super) fn class(cx: &Cx<'_>, claim: &Node) -> Option<String> {
     claim.text_at("storageClassName").filter(|name| cx.request.flock.classes.contains(name))
 }
 
+/// 2 if a claim's storage class is one that replicates.
+pub(super) fn replicas(cx: &Cx<'_>, claim: &Node) -> Option<u8> {
+    let class = claim.text_at("storageClassName")?;
+    cx.request.flock.replicated_classes.contains(&class).then_some(2)
+}
+
 /// Whether a claim is for one node at a time.
 pub(super) fn is_single_node(claim: &Node) -> bool {
     let modes = claim.strings_at("accessModes");

@@ -77,7 +77,10 @@ pub(super) fn pod(
                 cx.notes.change("shares", "volumeClaimTemplates", &object.name, &claim.at, note);
             }
         }
-        let table = local(&name, claim.get("spec").and_then(claims::storage));
+        let mut table = local(&name, claim.get("spec").and_then(claims::storage));
+        if let Some(count) = claim.get("spec").and_then(|spec| super::network::replicas(cx, spec)) {
+            table.set("replicas", crate::write::Toml::Number(count.into()));
+        }
         volumes.insert(name, Source::of_entry(table.with("fill", false)));
     }
     for (section, is_init) in [("initContainers", true), ("containers", false)] {

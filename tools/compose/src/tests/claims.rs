@@ -214,6 +214,17 @@ fn a_claim_goes_to_its_storage_class_if_the_flock_has_it() {
 }
 
 #[test]
+fn a_replicating_storage_class_applies_to_claims_and_to_their_templates() {
+    let flock = Flock { replicated_classes: ["safe".into()].into(), ..Flock::default() };
+    let template = "volumeClaimTemplates: [{ metadata: { name: own }, spec: { storageClassName: safe, \
+                    resources: { requests: { storage: 1Gi } } } }]";
+    let set = workload("StatefulSet", "db", template, "}, { name: own, mountPath: /own");
+    let volumes =
+        objects(&[claim("files", "storageClassName: safe"), set], &flock).spec("db").volumes;
+    assert_eq!(Vec::from_iter(volumes.iter().map(|volume| volume.replicas)), [Some(2); 2]);
+}
+
+#[test]
 fn nfs_and_rbd_volumes_name_their_servers() {
     let secret = "---\napiVersion: v1\nkind: Secret\nmetadata: { name: ceph, namespace: shop }\n\
                   data: { key: QVE9PQ== }\n";

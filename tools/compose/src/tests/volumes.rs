@@ -147,8 +147,9 @@ fn options_and_the_update_order_reach_the_spec() {
     image: i
     volumes: [{ source: v, target: /v, x-quelea: { copy: { every: 1h, keep: 7, run: [sleep, 1] } } }]
   web: { image: i, volumes: [v:/v], deploy: { update_config: { order: start-first } } }
-volumes: { v: { x-quelea: { size: 2Gi, retain: 24h } } }"#);
+volumes: { v: { x-quelea: { size: 2Gi, retain: 24h, replicas: 2 } } }"#);
     let (db, web) = (done.spec("db"), done.spec("web"));
+    assert_eq!(db.volumes[0].replicas, Some(2));
     let copy = db.volumes[0].copy.clone().unwrap();
     assert_eq!((copy.keep, copy.run), (7, vec!["sleep".to_owned(), "1".to_owned()]));
     assert_eq!((web.volumes[0].size_bytes, &web.volumes[0].copy), (2 << 30, &None));

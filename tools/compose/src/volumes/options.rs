@@ -18,15 +18,19 @@ pub(super) fn apply(options: &Node, entry: &mut Table, notes: &mut Notes) {
     for (key, value) in options.entries().iter().filter(|(_, value)| !value.is_null()) {
         let shown = format!("{KEY}.{}", key.name);
         match key.name.as_str() {
-            "size" | "class" | "retain" | "single_node" if entry.get("external").is_some() => {
+            "size" | "class" | "retain" | "single_node" | "replicas"
+                if entry.get("external").is_some() =>
+            {
                 let note = "ignored for a volume that this file does not create";
                 notes.add(Weight::Differs, &shown, "", &key.at, note);
             }
-            "size" | "class" | "retain" | "copy" => entry.set(&key.name, toml(&key.name, value)),
+            "size" | "class" | "retain" | "copy" | "replicas" => {
+                entry.set(&key.name, toml(&key.name, value))
+            }
             "single_node" => entry.set(&key.name, crate::load::is_true(options, &key.name)),
             _ => {
-                let note = "unknown volume option; the options are size, class, single_node, \
-                            retain and copy";
+                let note = "unknown volume option; the options are size, class, replicas, \
+                            single_node, retain and copy";
                 notes.change("unknown-keys", &shown, "", &key.at, note);
             }
         }
@@ -40,7 +44,7 @@ fn toml(key: &str, node: &Node) -> Toml {
         Value::List(list) => Toml::List(list.iter().map(|item| toml(key, item)).collect()),
         _ => {
             let text = node.literal().unwrap_or_default();
-            let count = text.parse().ok().filter(|_| key == "keep");
+            let count = text.parse().ok().filter(|_| ["keep", "replicas"].contains(&key));
             count.map_or_else(|| text.into(), Toml::Number)
         }
     }

@@ -19,10 +19,14 @@ use crate::output::{self, Format, print_result, session};
 mod class;
 mod list;
 mod named;
+mod replicated;
 
 /// `quelea volume`.
 pub(crate) async fn run(context: &Context, typed: &Global, action: &VolumeAction) -> Result<()> {
     let format = typed.output;
+    if replicated::run(context, format, action).await? {
+        return Ok(());
+    }
     if let VolumeAction::Resize { name, .. }
     | VolumeAction::Move { name, .. }
     | VolumeAction::Copy(VolumeCopy { name, .. })
@@ -52,7 +56,7 @@ pub(crate) async fn run(context: &Context, typed: &Global, action: &VolumeAction
             print_first(format, name, moves.iter().map(|moved| (describe(moved), moved)))
         }
         VolumeAction::Copy(args) => copy(context, typed, args).await,
-        VolumeAction::Restore { name, from, kept, path, max_age } => {
+        VolumeAction::Restore { name, from, kept, path, max_age, force: _ } => {
             ensure!(
                 path.is_none() || max_age.is_none(),
                 "--max-age cannot be combined with --path: choose the copy by the time in its \

@@ -176,6 +176,7 @@ mod tests {
                 local_name: "spare".into(),
                 class: None,
                 single_node: false,
+                replicas: None,
             }],
             ..Conversion::default()
         };

@@ -11,6 +11,10 @@ use super::lifecycle::submit_and_wait;
 use super::outcome::Outcome;
 use super::wait::WaitOptions;
 use crate::ops::context::{Context, split_namespace};
+use crate::ops::deploy::volumes::planned_apps;
+use crate::ops::volumes::named::{self, Request};
+use client::types::CreateVolume;
+use sched::spec::Volume;
 
 /// Sets an app's number of replicas.
 pub async fn scale(
@@ -29,7 +33,29 @@ pub async fn scale(
         bail!("cannot scale {name}: {instead}; edit the spec that `quelea spec {name}` prints");
     }
     let document = with_replicas(&now.document, replicas)?;
-    submit_and_wait(context, options, Submission { document, origin: 0, ..now }).await
+    let scaled = Submission { document, origin: 0, ..now };
+    let request = |entry: &Volume, slot| {
+        let Volume { size_bytes, class, retain_ms, .. } = entry.clone();
+        let create = CreateVolume {
+            size_bytes,
+            class,
+            retain_ms,
+            replicas: Some(2),
+            ..CreateVolume::default()
+        };
+        Request {
+            owner: entry.owner_for_slot(&spec, slot),
+            create,
+            node: None,
+            share_with: Vec::new(),
+        }
+    };
+    // Each new replica gets its replicated volumes.
+    let slots = (spec.replicas..replicas)
+        .flat_map(|slot| spec.replicated_local().map(move |it| (it, slot)));
+    let requests: Vec<Request> = slots.map(|(entry, slot)| request(entry, slot)).collect();
+    named::ensure(context, &requests, &planned_apps(std::slice::from_ref(&scaled))).await?;
+    submit_and_wait(context, options, scaled).await
 }
 
 /// Explains what sets the number of pods for apps that do not use `replicas`.

@@ -103,7 +103,7 @@ async fn of(
     let spec = &source.spec;
     let volumes = volume_plan.changes_of(spec);
     // By itself, the node would place this app's new volumes without regard to the other apps.
-    let home = volumes.iter().find(|change| !change.node.is_empty());
+    let home = volumes.iter().find(|change| !change.node.is_empty() && !change.replicated);
     submission.require.extend(home.map(|change| format!("node == {}", change.node)));
     let now = newest(context, &spec.namespace, &spec.app).await?;
     let mut plan: Plan =
@@ -111,7 +111,8 @@ async fn of(
     // The node cannot foresee that an external volume is adopted, or that one is shared.
     let is_unforeseen = |change: &&VolumeChange| {
         let is_external = spec.volumes.iter().any(|volume| volume.external);
-        change.action == Action::Share || (change.action == Action::Adopt && is_external)
+        matches!(change.action, Action::Share | Action::Unreplicate)
+            || (change.action == Action::Adopt && is_external)
     };
     if let Some(change) = volumes.iter().find(is_unforeseen).filter(|_| plan.pending > 0) {
         *plan.start.entry(change.node.clone()).or_default() += plan.pending;

@@ -23,6 +23,7 @@ use crate::ops::app::submit::submit_with;
 use crate::ops::app::wait::{WaitOptions, wait};
 use crate::ops::context::Context;
 use crate::ops::specs::{Input, Source};
+use sched::spec::NetworkAccess;
 
 /// The result of a change of several apps.
 #[derive(Debug)]
@@ -106,10 +107,16 @@ async fn checked(context: &Context, args: &Input) -> Result<(Vec<Submission>, Vo
     volumes.check()?;
     // Volumes that fit nowhere are refused before any image or value is stored.
     let mounting = change.sources.iter().filter(|source| source.spec.has_named_volumes());
+    let names = |source: &Source, is_meant: fn(NetworkAccess) -> bool| {
+        let entries =
+            source.spec.volumes.iter().filter(|entry| entry.network.is_some_and(is_meant));
+        entries.map(|entry| entry.name.clone()).collect()
+    };
     let draft = |s: &Source| PlannedApp {
         document: s.document.clone(),
         require: Vec::new(),
-        network_volumes: s.spec.network_volumes().map(|(_, entry)| entry.name.clone()).collect(),
+        network_volumes: names(s, |_| true),
+        replicated_volumes: names(s, |access| access == NetworkAccess::Replicated),
     };
     volumes.place(context, mounting.map(draft).collect()).await?;
     change.store_dependencies(context, args.pull).await?;

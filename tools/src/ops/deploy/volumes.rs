@@ -10,6 +10,7 @@ mod decide;
 mod guard;
 pub mod inventory;
 pub mod network;
+mod replicas;
 mod stack;
 mod takeover;
 
@@ -21,6 +22,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use client::types::{Nodes, PlaceVolumes, PlannedApp, Volume, VolumeLocation, WantedVolume};
 use client::{ErrorCode, routes};
 use records::{Submission, Verb};
+use sched::spec::NetworkAccess;
 use sched::spec::units::show_size;
 use sched::{Owner, Spec};
 use serde::Serialize;
@@ -51,6 +53,10 @@ pub enum Action {
     Grow,
     /// It is opened to another namespace.
     Share,
+    /// Its files are copied into a replicated volume.
+    Replicate,
+    /// Those of a replicated volume are copied into a directory.
+    Unreplicate,
 }
 
 /// A change to one named volume.
@@ -68,6 +74,9 @@ pub struct VolumeChange {
     /// Its place on network storage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
+    /// It has two copies after the change.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub replicated: bool,
 }
 
 impl VolumeChange {
@@ -86,7 +95,12 @@ impl fmt::Display for VolumeChange {
             Action::Adopt => write!(f, "adopt the files of {}", self.from.as_deref().unwrap_or("")),
             Action::Grow => write!(f, "grow to {size}"),
             Action::Share => write!(f, "share with another namespace"),
+            Action::Replicate => write!(f, "convert to replicas = 2"),
+            Action::Unreplicate => write!(f, "convert to replicas = 1"),
         }?;
+        if self.replicated && matches!(self.action, Action::Create | Action::Adopt) {
+            write!(f, " and replicate it, starting")?;
+        }
         match &self.address {
             Some(address) => write!(f, " at {address}"),
             None if self.node.is_empty() => Ok(()),
@@ -199,9 +213,13 @@ impl VolumePlan {
         {
             check_can_create(context, &first.owner()).await?;
         }
-        let on_disk =
-            self.changes.iter().filter(|c| c.action == Action::Create && c.address.is_none());
-        let on_disk: Vec<Owner> = on_disk.map(VolumeChange::owner).collect();
+        // The flock also checks that it can replicate a volume, before any app is stopped for that.
+        let needs_place = |change: &&VolumeChange| match change.action {
+            Action::Create => change.address.is_none(),
+            action => change.replicated && matches!(action, Action::Adopt | Action::Replicate),
+        };
+        let on_disk: Vec<Owner> =
+            self.changes.iter().filter(needs_place).map(VolumeChange::owner).collect();
         let is_new = |request: &&Request| on_disk.contains(&request.owner);
         let wanted = |request: &Request| WantedVolume {
             namespace: request.owner.namespace.clone(),
@@ -209,6 +227,7 @@ impl VolumePlan {
             size_bytes: request.create.size_bytes,
             class: request.create.class.clone(),
             replace: false,
+            replicated: request.create.replicas == Some(2),
         };
         let volumes: Vec<_> = self.requests.iter().filter(is_new).map(wanted).collect();
         if volumes.is_empty() {
@@ -323,10 +342,18 @@ impl VolumePlan {
 #[must_use]
 pub fn planned_apps(submissions: &[Submission]) -> Vec<PlannedApp> {
     let mounts = |app: &&Submission| app.spec().is_ok_and(|spec| spec.has_named_volumes());
+    let is_replicated =
+        |(_, access): &(&String, &NetworkAccess)| **access == NetworkAccess::Replicated;
     let planned = |app: &Submission| PlannedApp {
         document: app.document.clone(),
         require: app.require.clone(),
         network_volumes: app.network_volumes.keys().cloned().collect(),
+        replicated_volumes: app
+            .network_volumes
+            .iter()
+            .filter(is_replicated)
+            .map(|(name, _)| name.clone())
+            .collect(),
     };
     submissions.iter().filter(mounts).map(planned).collect()
 }

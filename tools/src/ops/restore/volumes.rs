@@ -31,6 +31,7 @@ pub(super) async fn restore(
             continue;
         }
         let create = CreateVolume {
+            replicas: volume.is_replicated().then_some(2),
             size_bytes: volume.size_bytes,
             class: volume.class,
             retain_ms: volume.retain_ms,
@@ -56,7 +57,15 @@ pub(super) async fn restore(
             continue;
         }
         summary.records += 1;
-        if named::record(context, owner).await?.is_some_and(|record| record.on_network) {
+        let record = named::record(context, owner).await?.unwrap_or_default();
+        if record.is_replicated() {
+            context.note(format!(
+                "volume {owner} is new and empty; stop its apps and bring the data back with `quelea \
+                 backup restore {owner} --overwrite`"
+            ));
+            summary.new_volumes.push(owner.to_string());
+        }
+        if record.on_network {
             continue;
         }
         context.note(format!(

@@ -42,6 +42,7 @@ pub fn parse_address(protocol: Protocol, text: &str) -> Result<StorageClass> {
             text.trim_start_matches("smb:").strip_prefix("//").and_then(|t| t.split_once('/')),
             "//SERVER/SHARE",
         ),
+        Protocol::Drbd => return Ok(StorageClass::replicated()),
         Protocol::Rbd => (text.rsplit_once(':'), "MONITOR[,MONITOR...]:POOL"),
     };
     let (servers, path) =

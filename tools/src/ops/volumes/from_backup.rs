@@ -104,7 +104,7 @@ pub async fn restore(context: &Context, request: &Request) -> Result<Summary> {
         let node = restore_on_network(context, target, request.node.as_deref(), &wanted).await?;
         let node = node.with_context(|| {
             format!(
-                "volume {target} has files, and on network storage a restore cannot keep them; \
+                "volume {target} has files, and a restore cannot keep them beside it; \
                  restore beside it with --as NEW_NAME, or in place with --overwrite"
             )
         })?;
@@ -144,9 +144,12 @@ pub async fn restore_on_network(
     node: Option<&str>,
     wanted: &RestoreBackup,
 ) -> Result<Option<String>> {
-    let node = match node {
-        Some(node) => node.to_owned(),
-        None => runners(context).await?.into_iter().next().context("no node can run restic")?.0,
+    let node = match (node, super::replicated::find(context, target).await?) {
+        (Some(node), _) => node.to_owned(),
+        (None, Some(state)) => super::replicated::serving_node(target, &state)?,
+        (None, None) => {
+            runners(context).await?.into_iter().next().context("no node can run restic")?.0
+        }
     };
     let (endpoint, route) = (context.reach(&node).await?, path(routes::restore_backup, target));
     let VolumeEpoch { epoch } = endpoint.post(&route, wanted).await.map_err(or_too_old)?;
@@ -203,7 +206,8 @@ async fn destination(
         );
     }
     let (namespace, name) = (target.namespace.clone(), target.app.clone());
-    let volumes = vec![WantedVolume { namespace, name, size_bytes, class, replace: true }];
+    let volumes =
+        vec![WantedVolume { namespace, name, size_bytes, class, replace: true, replicated: false }];
     let location =
         named::place(context, &PlaceVolumes { volumes, ..Default::default() }).await?.pop();
     Ok((location.with_context(|| format!("no node can hold volume {target}"))?.node, false))

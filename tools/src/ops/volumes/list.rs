@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use client::types::{BackupItem, NamedVolume, Volume};
+use client::types::{BackupItem, NamedVolume, ReplicaMember, Volume};
 use sched::Owner;
 use serde::Serialize;
 
@@ -102,6 +102,17 @@ fn absent(volume: &NamedVolume, found: &[Volume]) -> Vec<Volume> {
         note: note.into(),
         ..Volume::default()
     };
+    if let Some(replication) = &volume.replication {
+        let member = |own: &ReplicaMember| {
+            let progress = own.synced_percent.map(|percent| format!(", {percent} %"));
+            let error = Some(format!(": {}", own.error)).filter(|_| !own.error.is_empty());
+            let note = [Some(own.role.clone()), progress, error].into_iter().flatten();
+            entry(&own.node, 0, &own.state, &String::from_iter(note))
+        };
+        let none =
+            replication.members.is_empty().then(|| entry("", 0, MISSING, &replication.reason));
+        return replication.members.iter().map(member).chain(none).collect();
+    }
     if let Some(network) = &volume.network {
         return vec![entry("", 0, &network.protocol, &network.address)];
     }

@@ -53,6 +53,20 @@ pub async fn abandon(context: &Context, owner: &Owner, to: Option<&str>) -> Resu
     Ok(Abandonment { files, node, copy })
 }
 
+/// Replaces a replicated volume with an empty one, and returns the node of its first copy.
+pub async fn abandon_replicated(
+    context: &Context,
+    owner: &Owner,
+    to: Option<&str>,
+) -> Result<String> {
+    let record = named::record(context, owner).await?.ok_or_else(|| named::not_found(owner))?;
+    let node = replace(context, owner, record, to).await?;
+    let create = CreateVolume { replicas: Some(2), ..CreateVolume::default() };
+    let request =
+        named::Request { owner: owner.clone(), create, node: None, share_with: Vec::new() };
+    super::replicated::convert(context, &request, true).await.map(|()| node)
+}
+
 /// Creates an empty volume in place of a named one, and returns its node.
 pub(super) async fn replace(
     context: &Context,
@@ -66,6 +80,7 @@ pub(super) async fn replace(
         size_bytes: record.size_bytes,
         class: record.class.clone(),
         replace: true,
+        replicated: record.is_replicated(),
     };
     let node = to.map(str::to_owned);
     let request = PlaceVolumes { volumes: vec![wanted], apps: Vec::new(), node };

@@ -113,6 +113,8 @@ pub(super) async fn choose(
     let template = VolumeRecord { created_ms: setup::host::wall_ms(), ..template };
     let chosen = |last: Option<VolumeRecord>| {
         let last = last.unwrap_or_else(|| template.clone());
+        // The data is a directory, even if the volume was replicated.
+        let last = VolumeRecord { on_network: false, replica_set: 0, forked_from: 0, ..last };
         Ok(VolumeRecord { epoch, node: node.to_owned(), deleted: false, ..last })
     };
     update(context, owner, node, chosen).await?;
@@ -121,7 +123,7 @@ pub(super) async fn choose(
 
 /// Waits until the connected node knows of a volume's new data, so that the next placement or
 /// command finds it. The volume is complete without that, so a timeout is no error.
-async fn await_data(context: &Context, owner: &Owner, epoch: u64) -> Result<()> {
+pub(super) async fn await_data(context: &Context, owner: &Owner, epoch: u64) -> Result<()> {
     let start = Instant::now();
     while files_of(context, owner).await?.newest < epoch && start.elapsed() < GOSSIP_TIMEOUT {
         tokio::time::sleep(POLL_INTERVAL / 4).await;

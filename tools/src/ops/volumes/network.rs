@@ -107,6 +107,12 @@ pub(super) async fn remove(
 /// Refuses a command that works only on a node's disk.
 pub(super) fn refuse(volume: &NamedVolume) -> Result<()> {
     let Some(network) = &volume.network else { return Ok(()) };
+    ensure!(
+        volume.replication.is_none(),
+        "volume {} is replicated, and this command is for directories on a node's disk; use `quelea \
+         backup` or `quelea exec` with tar, or convert it with `replicas = 1` first",
+        named::owner_of(volume)
+    );
     bail!(
         "volume {} is on network storage, and this command is for volumes on a node's disk; its \
          files are at {}",

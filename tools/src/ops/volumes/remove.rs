@@ -10,7 +10,8 @@ use hyper::Method;
 use sched::Owner;
 
 use super::{
-    POLL_INTERVAL, all, files_of, is_adopted, named, network, no_files, owner, path, target,
+    POLL_INTERVAL, all, files_of, is_adopted, named, network, no_files, owner, path, replicated,
+    target,
 };
 use crate::ops::context::Context;
 use crate::ops::failure::missing;
@@ -51,13 +52,27 @@ pub async fn remove(
     let volumes = named::list(context).await?;
     let volume = volumes.iter().find(|volume| named::owner_of(volume) == wanted);
     // `--now` also deletes the files that an earlier command has left on a server.
-    let has_none = local.is_empty() && copies.is_empty();
+    let has_none = local.is_empty() && copies.iter().all(|copy| !copy.live);
+    let is_replicated = |record: &sched::volume::VolumeRecord| record.replica_set != 0;
     if wanted.is_named()
         && options.on.is_none()
         && (volume.is_some() || (options.now && has_none))
         && let Some(record) = named::record(context, &wanted).await?.filter(|r| r.on_network)
+        && (volume.is_some() || copies.is_empty() || is_replicated(&record))
     {
         check_unused(&wanted, volume)?;
+        if is_replicated(&record) {
+            replicated::remove(context, &wanted, options.now).await?;
+            if !options.now {
+                context.note(format!(
+                    "`quelea volume restore {wanted}` can bring it back until its `retain` period ends"
+                ));
+            }
+            for copy in one_per_node(&copies).into_iter().filter(|_| options.now) {
+                release(context, &wanted, &copy.node, true).await?;
+            }
+            return on_removed(&without_node(&wanted));
+        }
         let class = record.class.unwrap_or_default();
         if let Some(address) = network::remove(context, &wanted, &class, options.now).await? {
             context.note(format!(

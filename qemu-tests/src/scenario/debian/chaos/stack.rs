@@ -1,4 +1,5 @@
-//! The apps: a web server behind the ingress, Redis, PostgreSQL and a cron job.
+//! The apps: a web server behind the ingress, Redis, PostgreSQL on a replicated volume, and a
+//! cron job.
 
 use std::fs;
 use std::path::Path;
@@ -37,8 +38,9 @@ const DATABASE: &str = r#"app = "db"
 publish = [{ port = 5432 }]
 [[volume]]
 name = "data"
-kind = "local"
-size = "512Mi"
+kind = "named"
+size = "256Mi"
+replicas = 2
 [[container]]
 name = "pg"
 image = "pg"
@@ -119,6 +121,8 @@ fn wait_for_replicas(servers: &Servers) -> Result<String> {
         std::thread::sleep(Duration::from_secs(1));
         let nodes = servers.local("quelea nodes")?;
         ensure!(nodes.matches("alive").count() == ALL.len(), "{nodes}");
+        let volume = servers.local("quelea volume inspect data")?;
+        ensure!(volume.contains("replication  healthy"), "{volume}");
         let ps: Value = serde_json::from_str(&servers.local("quelea ps -o json")?)?;
         let pods = ps["pods"].as_array().context("no pods")?;
         let ready = |app| pods.iter().filter(move |pod| pod["app"] == app && pod["ready"] == true);

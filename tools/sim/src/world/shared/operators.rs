@@ -17,7 +17,7 @@ use crate::world::{S, World};
 const SIZE_BYTES: u64 = 1 << 20;
 
 pub(super) fn new_volume(owner: Owner) -> NewVolume {
-    NewVolume { owner, size_bytes: SIZE_BYTES, class: None, replace: false }
+    NewVolume { owner, size_bytes: SIZE_BYTES, class: None, replace: false, is_replicated: false }
 }
 
 /// What `quelea run` does for these apps.

@@ -54,7 +54,8 @@ pub(super) async fn run(context: &Context, format: Format, action: &ClassAction)
                 .await?;
             let row = rows(context).await?.into_iter().find(|row| row.name == *name);
             let message = format!(
-                "storage class {name} is saved; a named volume with class = \"{name}\" is created at {}",
+                "storage class {name} is saved; a named volume with class = \"{name}\" is created {} {}",
+                if class.is_replicated() { "on" } else { "at" },
                 class.address(&class.path)
             );
             print_result(format, name, &message, &row)
@@ -68,6 +69,9 @@ pub(super) async fn run(context: &Context, format: Format, action: &ClassAction)
 }
 
 fn class_of(args: &ClassAdd) -> Result<StorageClass> {
+    if args.replicas.is_some() {
+        return Ok(StorageClass::replicated());
+    }
     let given =
         [(Protocol::Nfs, &args.nfs), (Protocol::Smb, &args.smb), (Protocol::Rbd, &args.rbd)];
     let given = given.into_iter().find_map(|(protocol, text)| Some((protocol, text.as_ref()?)));

@@ -29,6 +29,7 @@ pub(super) async fn create(context: &Context, format: Format, args: &VolumeCreat
         class: args.class.clone(),
         retain_ms: args.retain.as_deref().map(duration_ms).transpose().context("--retain")?,
         single_node: args.single_node,
+        replicas: args.replicas,
         ..CreateVolume::default()
     };
     for name in args.share_with.iter().chain(&args.class) {
@@ -56,10 +57,11 @@ pub(super) async fn create(context: &Context, format: Format, args: &VolumeCreat
         ));
     }
     let place = match &volume.network {
+        Some(_) if volume.replication.is_some() => "with replicas = 2".to_owned(),
         Some(network) => format!("at {}", network.address),
         None => format!("on node {node}"),
     };
-    if volume.network.is_some() && size_bytes > 0 {
+    if volume.network.is_some() && volume.replication.is_none() && size_bytes > 0 {
         context.note("--size has no effect on network storage; set a quota on the server");
     }
     let message = match outcome.is_new {

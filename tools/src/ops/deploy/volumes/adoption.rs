@@ -63,6 +63,12 @@ pub(super) struct Candidate<'a> {
     is_certain: bool,
 }
 
+impl<'a> Candidate<'a> {
+    pub(super) fn certain(replica: &'a ReplicaData, local: &'a str) -> Self {
+        Self { replica, local, is_certain: true }
+    }
+}
+
 /// Where the files of a missing named volume come from.
 pub(super) enum Origin<'a> {
     Empty,
@@ -76,7 +82,7 @@ pub(super) fn adopted<'a>(stack: &Stack<'a>, owner: &Owner) -> Option<Candidate<
     let replicas = stack.inventory.replicas.iter();
     replicas.filter(|data| data.owner.namespace == owner.namespace).find_map(|replica| {
         let (local, _) = replica.adopted.iter().find(|(_, by)| **by == owner.app)?;
-        Some(Candidate { replica, local, is_certain: true })
+        Some(Candidate::certain(replica, local))
     })
 }
 

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use client::types::{CreateVolume, LocalVolume, NamedVolume};
 use sched::Owner;
-use sched::spec::Volume;
+use sched::spec::{NetworkAccess, Volume, VolumeKind};
 
 use super::adoption::{self, Candidate, Origin};
 use super::stack::Stack;
-use super::{Action, Choices, VolumeChange, VolumePlan, guard, network, takeover};
+use super::{Action, Choices, VolumeChange, VolumePlan, guard, network, replicas, takeover};
 use crate::ops::specs::Source;
 use crate::ops::volumes::named::Request;
 
@@ -53,6 +53,13 @@ impl<'a> Demand<'a> {
                 .or_else(|| self.claim?.class.clone()),
             single_node: entries().any(|entry| entry.single_node)
                 || self.claim.is_some_and(|claim| claim.single_node),
+            replicas: match entries().any(|entry| entry.network == Some(NetworkAccess::Replicated))
+            {
+                true => Some(2),
+                false => {
+                    entries().find_map(|entry| entry.replicas).or_else(|| self.claim?.replicas)
+                }
+            },
             retain_ms: entries().filter_map(|entry| entry.retain_ms).max(),
             fill_for: self.entries.iter().map(|(source, _)| source.app()).collect(),
             ..CreateVolume::default()
@@ -90,6 +97,7 @@ pub(super) fn plan(stack: &Stack<'_>, choices: &Choices) -> VolumePlan {
     }
     plan.join_adopted_volumes(stack);
     network::check(stack, choices.may_add_classes, &mut plan);
+    replicas::check(stack, &mut plan);
     guard::check(stack, choices, &mut plan);
     takeover::find_predecessors(stack, &mut plan);
     plan
@@ -107,6 +115,7 @@ impl VolumePlan {
             size_bytes,
             from,
             address: None,
+            replicated: request.create.replicas == Some(2),
         });
     }
 
@@ -135,6 +144,22 @@ impl VolumePlan {
         }
         request.create.retain_ms = request.create.retain_ms.or(volume.retain_ms);
         let node = volume.node.as_deref().unwrap_or_default();
+        let conversion = match (request.create.replicas, &volume.network) {
+            (Some(2), None) => Some(Action::Replicate),
+            (Some(1), _) if volume.replication.is_some() => Some(Action::Unreplicate),
+            _ => None,
+        };
+        if let Some(action) = conversion {
+            let others = replicas::bystanders(stack, volume).join(", ");
+            if !others.is_empty() {
+                return self.refusals.push(format!(
+                    "cannot convert volume {owner} while {others} may use it; run all its apps in \
+                     one command, or `quelea stop` the others and run their files again afterwards"
+                ));
+            }
+            request.create.size_bytes = request.create.size_bytes.max(volume.size_bytes);
+            self.add_change(&request, action, node, None);
+        }
         if volume.size_bytes > 0 && request.create.size_bytes > volume.size_bytes {
             self.add_change(&request, Action::Grow, node, None);
         }
@@ -158,9 +183,14 @@ impl VolumePlan {
         }
         // Local volumes of its name are the copies that were not kept; they must not come back.
         let was_deleted = stack.inventory.deleted.contains(owner);
-        let on_network = demand.entries.iter().any(|(_, entry)| entry.network.is_some());
+        let has_server = |access: NetworkAccess| access != NetworkAccess::Replicated;
+        let on_network =
+            demand.entries.iter().any(|(_, entry)| entry.network.is_some_and(has_server));
+        let local = demand.entries.iter().find(|(_, entry)| entry.kind == VolumeKind::Local);
         let origin = if was_deleted || on_network {
             Origin::Empty
+        } else if let Some((source, entry)) = local {
+            replicas::local_origin(stack, owner, &source.spec, entry, choices.accepts_empty)
         } else {
             adoption::origin(stack, demand, all, choices)
         };
@@ -210,7 +240,9 @@ impl VolumePlan {
     fn join_adopted_volumes(&mut self, stack: &Stack<'_>) {
         for source in &stack.change.sources {
             let changes = self.changes_of(&source.spec);
-            let Some(home) = changes.iter().find(|c| c.action == Action::Adopt) else { continue };
+            let is_home =
+                |change: &&VolumeChange| change.action == Action::Adopt && !change.replicated;
+            let Some(home) = changes.iter().find(is_home) else { continue };
             let is_new = |change: &&mut VolumeChange| {
                 change.action == Action::Create
                     && change.node.is_empty()

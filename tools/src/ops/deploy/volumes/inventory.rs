@@ -7,7 +7,7 @@ use client::types::{FilesOf, NamedVolume, Nodes, Volume};
 use client::{Error, ErrorCode, PersistentClient, escape, routes};
 use gossip::Record;
 use records::{Key, Submission};
-use sched::spec::VolumeKind;
+use sched::spec::NetworkAccess;
 use sched::{Owner, Spec};
 
 use crate::ops::app::deployment::Deployment;
@@ -75,7 +75,7 @@ impl From<&Volume> for ReplicaData {
 
 /// The names of a spec's local volumes.
 pub(super) fn local_names(spec: &Spec) -> Vec<String> {
-    let local = spec.volumes.iter().filter(|volume| volume.kind == VolumeKind::Local);
+    let local = spec.volumes.iter().filter(|volume| volume.is_local());
     local.map(|volume| volume.name.clone()).collect()
 }
 
@@ -100,7 +100,8 @@ impl Inventory {
             submissions.insert((namespace, app), submission);
         }
         let deployed = inventory.apps.iter().map(|app| &app.spec);
-        let has_named = change.specs().chain(deployed).any(Spec::has_named_volumes);
+        let has_named =
+            change.specs().chain(deployed).any(|spec| spec.has_named_volumes() || spec.has_data());
         if has_named || change.stack.is_some() {
             inventory.named = named_volumes(context).await?;
         }
@@ -139,6 +140,8 @@ impl Inventory {
             let old = deployed().find(|old| old.namespace == new.namespace && old.app == new.app);
             old.map(local_names).unwrap_or_default() != local_names(new)
                 || old.is_some_and(|old| old.has_data() && old.replicas > new.replicas)
+                || (new.has_data()
+                    && new.volumes.iter().any(|it| it.replicas.is_some() || it.class.is_some()))
                 || new.named_volumes().any(|(owner, _)| !self.named.contains_key(&owner))
         })
     }
@@ -177,11 +180,18 @@ impl Inventory {
             }
         }
         let specs = self.apps.iter().map(|app| app.spec.clone()).collect();
-        let on_network = self.named.iter().filter(|(_, volume)| volume.network.is_some());
+        let on_network =
+            self.named.iter().filter(|(_, it)| it.network.is_some() && it.replication.is_none());
+        let classes = |is_replicated: bool| {
+            let meant =
+                self.classes.iter().filter(|(_, class)| class.is_replicated() == is_replicated);
+            meant.map(|(name, _)| name.clone()).collect()
+        };
         compose::Flock {
             named: self.named.keys().cloned().collect(),
             on_network: on_network.map(|(owner, _)| owner.clone()).collect(),
-            classes: self.classes.keys().cloned().collect(),
+            classes: classes(false),
+            replicated_classes: classes(true),
             local,
             specs,
         }
@@ -202,6 +212,15 @@ pub async fn check_volumes_exist(context: &Context, submission: &Submission) -> 
                 "this version of {app} mounts volume {owner}, which does not exist or was deleted; \
                  `quelea volume ls` lists copies to restore, and `quelea volume create {owner}` \
                  creates it empty"
+            );
+        }
+        let is_converted = |(owner, entry): &(Owner, &sched::spec::Volume)| {
+            named[owner].replication.is_some() != (entry.network == Some(NetworkAccess::Replicated))
+        };
+        if let Some((owner, _)) = spec.named_volumes().find(is_converted) {
+            bail!(
+                "volume {owner} was converted since this version of {app} was deployed; run its \
+                 file instead, with the `replicas` that the volume should have"
             );
         }
     }

@@ -62,6 +62,7 @@ pub fn resolve(change: &mut Change, inventory: &Inventory) {
             entry.network = entry.owner(&spec.namespace).and_then(access);
         }
     }
+    super::replicas::resolve(change, inventory);
 }
 
 /// Adds the classes to set, and refuses what a storage class cannot do.
@@ -92,10 +93,12 @@ pub(super) fn check(stack: &Stack<'_>, may_add_classes: bool, plan: &mut VolumeP
                     "the local volume {} of {}/{} cannot be in storage class {name}; use kind = \"named\"",
                     entry.name, spec.namespace, spec.app
                 ),
-                Some(owner) if entry.network.is_none() => format!(
-                    "volume {owner} is on a node's disk, and cannot change to storage class {name}; \
+                Some(owner) if entry.network.is_none_or(|it| it == NetworkAccess::Replicated) => {
+                    format!(
+                        "volume {owner} is on a node's disk, and cannot change to storage class {name}; \
                      remove `class`, or give the new volume another name"
-                ),
+                    )
+                }
                 Some(owner) if !inventory.named.contains_key(&owner) && !class.admits(&owner) => {
                     format!(
                         "storage class {name} is not for volume {owner}; see `quelea volume class ls`"
@@ -111,6 +114,7 @@ pub(super) fn check(stack: &Stack<'_>, may_add_classes: bool, plan: &mut VolumeP
     for change in &mut plan.changes {
         let request = plan.requests.iter().find(|request| request.owner == change.owner());
         let class = request.and_then(|request| classes.get(request.create.class.as_ref()?));
+        let class = class.filter(|class| !class.is_replicated());
         change.address = class.map(|class| class.address(&class.path_of(&change.owner())));
         if change.address.is_some() {
             change.size_bytes = 0;

@@ -42,9 +42,10 @@ pub(super) struct VolumeMount<'a> {
 }
 
 impl VolumeMount<'_> {
-    /// `None` for a local volume.
+    /// `None` for a local volume; for a replicated one, that of the first replica.
     pub(super) fn named(&self) -> Option<Owner> {
-        self.volume.owner(&self.spec.namespace)
+        let first = || self.volume.network.map(|_| self.volume.owner_for_slot(self.spec, 0));
+        self.volume.owner(&self.spec.namespace).or_else(first)
     }
 
     pub(super) fn has_image_of(&self, other: &Self) -> bool {

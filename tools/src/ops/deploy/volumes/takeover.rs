@@ -3,11 +3,12 @@
 
 use std::fmt;
 
+use sched::spec::NetworkAccess;
 use sched::{Owner, Spec};
 
-use super::VolumePlan;
 use super::inventory::{DeployedApp, local_names};
 use super::stack::{Relation, Stack, app_name, mounts};
+use super::{Action, VolumePlan};
 use crate::ops::specs::Source;
 
 /// An app whose data another app or a named volume takes over.
@@ -38,7 +39,14 @@ pub(super) fn find_predecessors(stack: &Stack<'_>, plan: &mut VolumePlan) {
         let (app, relation) =
             (app_name(&old.spec), stack.relation(&old.spec.namespace, &old.spec.app));
         let successor = successor(stack, old);
+        let converted = old.spec.named_volumes().map(|(owner, _)| owner).find(|owner| {
+            matches!(plan.action(owner), Some(Action::Replicate | Action::Unreplicate))
+                || is_converted(stack, old, owner)
+        });
         let reason = match (adopter(stack, plan, old), &successor) {
+            _ if let Some(volume) = converted.filter(|_| relation == Relation::Member) => {
+                format!("volume {volume} is converted")
+            }
             (Some(volume), _) => format!("volume {volume} takes over its files"),
             (None, Some((new, volume))) if relation.is_own() => {
                 format!("{} takes over its volume {volume}", new.app())
@@ -87,6 +95,13 @@ fn adopter(stack: &Stack<'_>, plan: &VolumePlan, old: &DeployedApp) -> Option<Ow
         let earlier = names.iter().filter_map(|name| replica.adopted.get(name));
         planned.or_else(|| earlier.map(|by| Owner::named(namespace, by)).find(is_mounted))
     })
+}
+
+/// Whether an interrupted deployment has converted a volume that this app expects in the old form.
+fn is_converted(stack: &Stack<'_>, old: &DeployedApp, owner: &Owner) -> bool {
+    let mut entries = old.spec.named_volumes().filter(|(own, _)| own == owner);
+    let expects = entries.any(|(_, entry)| entry.network == Some(NetworkAccess::Replicated));
+    stack.inventory.named.get(owner).is_some_and(|volume| volume.replication.is_some() != expects)
 }
 
 fn writes(spec: &Spec, owner: &Owner) -> bool {

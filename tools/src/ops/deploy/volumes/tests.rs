@@ -361,3 +361,53 @@ fn adopted_volumes_draw_new_ones_to_their_node() {
     assert!(steps(&plan).contains(&"volume shop/logs: create on n2".to_owned()));
     assert!(plan.warnings[0].contains("`quelea volume move shop/files --to n1`"));
 }
+
+/// Plans one spec whose only volume has this `replicas`.
+fn with_replicas(case: &Case, mut spec: Spec, replicas: Option<u8>) -> VolumePlan {
+    (spec.volumes[0].replicas, spec.volumes[0].size_bytes) = (replicas, 1 << 30);
+    let mut change =
+        Change { sources: vec![Source::new(String::new(), String::new(), spec)], stack: None };
+    network::resolve(&mut change, &case.inventory);
+    case.plan_as(None, &[change.sources.remove(0).spec])
+}
+
+#[test]
+fn a_volume_is_converted_only_on_request_and_while_all_its_apps_are_stopped() {
+    let mut case = Case::default().with("", service("db", NAMED));
+    let plan = |case: &Case, replicas| with_replicas(case, service("db", NAMED), replicas);
+    let conversion = |to| {
+        ["stop shop/db".to_owned(), format!("volume shop/data: convert to replicas = {to} on n1")]
+    };
+    assert_eq!(steps(&plan(&case, Some(2))), conversion(2));
+    let (access, protocol) = (NetworkAccess::Replicated, "drbd".into());
+    let volume = case.named("data");
+    volume.network =
+        Some(client::types::NetworkLocation { protocol, address: String::new(), access });
+    volume.replication = Some(client::types::Replication::default());
+    assert_eq!(steps(&plan(&case, Some(2))), ["stop shop/db"], "a deployment was interrupted");
+    case.inventory.apps[0].spec.volumes[0].network = Some(access);
+    assert!(steps(&plan(&case, None)).is_empty() && steps(&plan(&case, Some(2))).is_empty());
+    assert_eq!(steps(&plan(&case, Some(1))), conversion(1));
+    let case = case.with("", service("backup", NAMED));
+    assert_refused(&plan(&case, Some(1)), &["while shop/backup may use it"]);
+}
+
+#[test]
+fn each_replica_brings_its_files_into_its_own_replicated_volume() {
+    let replicas = |count| spec("db", &format!("replicas = {count}"), "postgres", LOCAL);
+    let mut case = Case::default().with("", replicas(2));
+    assert_eq!(
+        steps(&with_replicas(&case, replicas(3), Some(2))),
+        [
+            "stop shop/db",
+            "volume shop/data-db-0: adopt the files of shop/db.0 and replicate it, starting on n1",
+            "volume shop/data-db-1: adopt the files of shop/db.1 and replicate it, starting on n1",
+            "volume shop/data-db-2: create with 1Gi and replicate it, starting",
+        ]
+    );
+    case.inventory.replicas[1].is_reachable = false;
+    assert_refused(
+        &with_replicas(&case, replicas(2), Some(2)),
+        &["shop/db.1: no single live node"],
+    );
+}

@@ -88,7 +88,8 @@ impl Volumes<'_> {
             return Ok(None);
         }
         let snapshot = self.snapshot(owner).filter(|_| !progress.skipped.contains(&item_of(owner)));
-        if record.on_network {
+        let is_replicated = record.is_replicated();
+        if record.on_network && !is_replicated {
             let restored = self.restore_on_network(owner, record, snapshot, progress).await;
             return Ok(restored.unwrap_or_else(|error| Some(progress.fail(owner, &error))));
         }
@@ -96,6 +97,7 @@ impl Volumes<'_> {
             return Ok(Some(no_backup(owner, "")));
         }
         let create = CreateVolume {
+            replicas: is_replicated.then_some(2),
             size_bytes: record.size_bytes,
             class: record.class,
             retain_ms: record.retain_ms,
@@ -108,6 +110,12 @@ impl Volumes<'_> {
             let outcome = named::ensure(context, &[request], &planned_apps(apps)).await?.pop();
             let node = outcome.context("it was not created")?.node;
             match snapshot {
+                Some(snapshot) if is_replicated => {
+                    context.note(format!("restoring volume {owner} from {}", snapshot.time));
+                    restore_on_network(context, owner, None, &wanted(snapshot, None)).await?;
+                    progress.summary.volumes.insert(owner.to_string(), snapshot.time.clone());
+                    Ok(())
+                }
                 Some(snapshot) => {
                     self.fill(owner, &node, snapshot, progress.summary).await.map(drop)
                 }

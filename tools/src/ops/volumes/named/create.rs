@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use super::{await_data, code_of, place, record, update};
 use crate::ops::context::Context;
-use crate::ops::volumes::{POLL_INTERVAL, files_of, network};
+use crate::ops::volumes::{POLL_INTERVAL, files_of, network, replicated};
 
 /// How long a creation is retried while another node creates the same volume.
 const CONTENTION_TIMEOUT: Duration = Duration::from_secs(15);
@@ -57,6 +57,7 @@ pub async fn ensure(
     requests: &[Request],
     apps: &[PlannedApp],
 ) -> Result<Vec<Outcome>> {
+    let requests = &replicated::resolve_classes(context, requests).await?;
     let on_network = network::create_missing(context, requests).await?;
     // Volumes whose node is given come first, so that the others of their apps join them.
     let mut batches: BTreeMap<_, Vec<&Request>> = BTreeMap::new();
@@ -109,6 +110,7 @@ async fn attempt(
         if is_new {
             await_data(context, owner, *epoch).await?;
         }
+        replicated::convert(context, request, is_new).await?;
         let outcome = Outcome { owner: owner.clone(), node: node.clone(), is_new };
         outcomes.entry(owner.clone()).or_insert(outcome);
     }
@@ -138,6 +140,7 @@ async fn locate(
                     size_bytes: create.size_bytes,
                     class: create.class.clone(),
                     replace: false,
+                    replicated: create.replicas == Some(2),
                 });
             }
         }
@@ -216,13 +219,17 @@ async fn settle(context: &Context, request: &Request, node: &str, epoch: u64) ->
         !signed.deleted,
         "volume {owner} was deleted a moment ago; run the command again to create it anew"
     );
-    if signed.on_network && create.single_node && !signed.single_node {
+    if signed.on_network && !signed.is_replicated() && create.single_node && !signed.single_node {
         context.note(format!(
             "volume {owner} already exists and may be mounted by several nodes; `single_node` is set \
              only when a volume is created"
         ));
     }
-    if signed.size_bytes == 0 && create.size_bytes > 0 && !signed.on_network {
+    if signed.size_bytes == 0
+        && create.size_bytes > 0
+        && !signed.on_network
+        && create.replicas != Some(2)
+    {
         let size = show_size(create.size_bytes);
         context.note(format!(
             "volume {owner} already exists without a size limit; set one with \

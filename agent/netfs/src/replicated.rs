@@ -1,0 +1,38 @@
+//! Mounts the device of a replicated volume. The file beside the mount point is how a pod asks for
+//! that device: the agent promotes this node's copy, and links the device at the share's path.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use initd::machine::disk;
+use rustix::io::Errno;
+
+use crate::{Cause, Share, helper, options, release};
+
+/// A promotion waits for DRBD's timeouts and for a swap.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(22);
+
+pub(crate) fn mount(share: &Share, target: &Path) -> Result<(), Cause> {
+    let (device, flags) = (Path::new(&share.path), options::flags(share));
+    // The device of the previous pod may be about to be removed.
+    let is_absent = |result: Result<(), Errno>| matches!(result, Err(Errno::NOENT | Errno::NXIO));
+    let mut mounted = Ok(());
+    release::wait(PROMOTION_TIMEOUT, || {
+        mounted = rustix::mount::mount(device, target, "ext4", flags, c"errors=remount-ro,discard");
+        !is_absent(mounted)
+    });
+    if is_absent(mounted) {
+        return Err(Cause::NotPrimary);
+    }
+    mounted.map_err(|errno| Cause::io("mount it")(io::Error::from(errno)))?;
+    helper::report_progress();
+    disk::grow_volume(device, target).map_err(Cause::io("grow its file system"))
+}
+
+/// Fails if this node is no longer the primary. Grows the file system if the device has grown.
+pub(crate) fn probe(device: &Path, target: &Path) -> Result<(), Errno> {
+    // The next probe tries again.
+    let _ = disk::grow_volume(device, target);
+    rustix::fs::stat(device).map(drop)
+}

@@ -1,0 +1,97 @@
+//! The primary's choice of a new secondary or witness.
+
+use std::collections::BTreeMap;
+
+use crate::replica::{Input, Peer};
+use crate::{DataCopy, Layout, Member};
+
+/// A member whose node is down for this long is replaced. A server reboots in less.
+const DOWN_US: u64 = 300_000_000;
+/// So is one whose node is up for this long, but has lost its files or cannot use them.
+const BROKEN_US: u64 = 20_000_000;
+
+/// The next step of a repair.
+pub(crate) enum Repair {
+    /// This node has to announce a membership first.
+    Invite(String),
+    /// It needs a layout that is not paired.
+    Secondary(Layout),
+    Witness(Layout),
+}
+
+/// Watches the other members.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Repairs {
+    /// By token and liveness, since when a member has been down or broken.
+    absent: BTreeMap<(u64, bool), u64>,
+    /// The secondary's files. New ones get new time.
+    files: u64,
+}
+
+/// The membership that a node announces.
+fn member_on(node: &str, input: &Input<'_>) -> Option<Member> {
+    let Peer { report, .. } = input.peer(node)?;
+    report.as_ref().map(|own| Member { node: node.to_owned(), token: own.member, port: own.port })
+}
+
+impl Repairs {
+    /// Whether a member is due to be replaced. It is noted in `absent` if it is of no use now.
+    fn is_lost(
+        &self,
+        member: &Member,
+        input: &Input<'_>,
+        absent: &mut BTreeMap<(u64, bool), u64>,
+    ) -> bool {
+        // A node that was forgotten does not return.
+        let Some(peer) = input.peer(&member.node) else { return true };
+        if peer.is_live && peer.report_of(member).is_some_and(|report| !report.is_broken) {
+            return false;
+        }
+        let key = (member.token, peer.is_live);
+        let since_us =
+            *absent.entry(key).or_insert(*self.absent.get(&key).unwrap_or(&input.now_us));
+        input.now_us >= since_us + if peer.is_live { BROKEN_US } else { DOWN_US }
+    }
+
+    /// What the primary of this layout should change.
+    pub(crate) fn next(&mut self, layout: &Layout, input: &Input<'_>) -> Option<Repair> {
+        let files = layout.secondary.as_ref().map_or(0, |copy| copy.files);
+        if std::mem::replace(&mut self.files, files) != files {
+            self.absent.retain(|(_, is_live), _| !is_live);
+        }
+        let mut absent = BTreeMap::new();
+        let mut is_lost = |member| self.is_lost(member, input, &mut absent);
+        let secondary = layout.secondary.as_ref().map(|copy| &copy.member);
+        let needs_copy = secondary.is_none_or(&mut is_lost) || input.is_misplaced;
+        let needs_witness = layout.witness.as_ref().is_none_or(is_lost);
+        self.absent = absent;
+        let secondary = needs_copy.then(|| new_secondary(layout, input)).flatten();
+        secondary.or_else(|| needs_witness.then(|| new_witness(layout, input)).flatten())
+    }
+}
+
+fn new_secondary(layout: &Layout, input: &Input<'_>) -> Option<Repair> {
+    let old = layout.secondary.as_ref().map(|copy| &copy.member);
+    let is_old = |node: &&String| old.is_some_and(|old| old.node == **node);
+    let mut nodes = input.copy_nodes.iter().filter(|node| **node != layout.primary.member.node);
+    // The same node starts over only if there is no other.
+    let node = nodes.clone().find(|node| !is_old(node));
+    let node = node.or_else(|| nodes.next().filter(|_| !input.is_misplaced))?;
+    let Some(member) = member_on(node, input) else { return Some(Repair::Invite(node.clone())) };
+    // In a flock of three, the witness and the lost copy change places.
+    let witness = match &layout.witness {
+        Some(witness) if witness.node == *node => old.cloned(),
+        witness => witness.clone(),
+    };
+    let secondary = Some(DataCopy { member, files: layout.epoch + 1, attach: 0 });
+    Some(Repair::Secondary(Layout { secondary, witness, ..layout.clone() }))
+}
+
+fn new_witness(layout: &Layout, input: &Input<'_>) -> Option<Repair> {
+    layout.secondary.as_ref()?;
+    let is_free = |node: &&String| layout.copies().all(|copy| copy.member.node != **node);
+    let node = input.witness_nodes.iter().find(is_free)?;
+    let Some(member) = member_on(node, input) else { return Some(Repair::Invite(node.clone())) };
+    let witness = Some(member);
+    (witness != layout.witness).then(|| Repair::Witness(Layout { witness, ..layout.clone() }))
+}

@@ -1,0 +1,331 @@
+//! Replicated volumes as the scheduler sees them (ADR 027).
+//!
+//! Their own voters decide who may write. The scheduler only reads their reports, sends pods to a
+//! copy that can serve them, and ranks the nodes for new copies.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{NewVolume, Owner, VolumeError, VolumeRecord};
+use crate::place::fits;
+use crate::record::NodeRecord;
+use crate::sched::Sched;
+use crate::spec::{Demand, REPLICATION_LEVEL, Spec};
+use crate::view::View;
+
+/// The bounds of a replicated volume's size: ext4's template, and the largest file on ext4.
+pub const REPLICATED_BYTES: std::ops::RangeInclusive<u64> = 128 << 20..=15 << 40;
+/// The volumes of which one node can be a member. Its record lists them and must stay small.
+pub const MEMBERSHIPS_MAX: u16 = 64;
+/// The labels of failure domains, widest first.
+const DOMAINS: [&str; 3] = ["row", "rack", "power"];
+
+/// What a node announces about its membership in a replicated volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaReport {
+    /// Identifies the membership.
+    pub member: u64,
+    /// The TCP port of its copy.
+    pub port: u16,
+    /// The epoch of the layout that it knows. The next four fields are from that layout.
+    pub epoch: u64,
+    pub primary: String,
+    /// Empty if there is none, and so is `witness`.
+    pub secondary: String,
+    pub witness: String,
+    /// The secondary is recorded as current.
+    pub is_redundant: bool,
+    /// It has a copy on a working disk.
+    pub is_attached: bool,
+    /// That copy is usable, though perhaps old.
+    pub is_consistent: bool,
+    /// It has all acknowledged writes.
+    pub is_current: bool,
+    /// It is current, and has not been waiting for the other voters for long.
+    pub can_serve: bool,
+    /// It keeps failing to attach or to connect.
+    pub is_broken: bool,
+    /// Its attach id while it is in sync with its peer; otherwise 0.
+    pub synced_attach: u64,
+    /// The progress of a resynchronisation.
+    pub synced_percent: Option<u8>,
+    /// The size of its copy.
+    pub size_bytes: u64,
+    /// Why its last step failed.
+    pub error: String,
+}
+
+/// Why a node holds no copies. Its record has the number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CopyObstacle {
+    #[error(
+        "its kernel lacks the `drbd` or `dm-crypt` module; install them (on Ubuntu, \
+         `linux-modules-extra`) or upgrade the boot image, then restart the agent"
+    )]
+    NoModule = 1,
+    #[error(
+        "it already uses DRBD, whose helper program is set for the whole machine; remove those \
+         resources and restart the agent, or keep the copies on other nodes"
+    )]
+    InUse = 2,
+    #[error("its `drbd` module is not version 8.4; use the one that comes with the kernel")]
+    OtherVersion = 3,
+    #[error("it keeps its state in memory; give it a state disk")]
+    NoDisk = 4,
+    #[error("it has no cgroup v2, which is needed to kill pods at once; mount it")]
+    NoCgroups = 5,
+}
+
+impl NodeRecord {
+    /// Why the node holds no copies of replicated volumes, if it says so.
+    #[must_use]
+    pub fn copy_obstacle(&self) -> Option<CopyObstacle> {
+        use CopyObstacle::{InUse, NoCgroups, NoDisk, NoModule, OtherVersion};
+        let mut all = [NoModule, InUse, OtherVersion, NoDisk, NoCgroups].into_iter();
+        all.find(|obstacle| *obstacle as u8 == self.no_copies)
+    }
+}
+
+/// The nodes for the members of a replicated volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReplicaNodes {
+    /// For the secondary, best first.
+    pub copies: Vec<String>,
+    /// For the witness, best first.
+    pub witnesses: Vec<String>,
+    /// The volume's apps cannot use its secondary, but could use one on the first of `copies`.
+    pub is_misplaced: bool,
+}
+
+impl VolumeRecord {
+    /// Whether the volume exists, and has two copies.
+    #[must_use]
+    pub fn is_replicated(&self) -> bool {
+        self.replica_set != 0 && !self.deleted
+    }
+}
+
+impl View {
+    fn reports(&self, set: u64) -> impl Iterator<Item = (&str, &ReplicaReport)> + Clone {
+        self.nodes.iter().filter_map(move |(name, node)| {
+            Some((name.as_str(), node.record.as_ref()?.replicas.get(&set)?))
+        })
+    }
+
+    fn newest_report(&self, owner: &Owner) -> Option<&ReplicaReport> {
+        let reports = self.reports(self.volumes.live(owner)?.replica_set);
+        reports.map(|(_, report)| report).max_by_key(|report| report.epoch)
+    }
+
+    /// The live nodes on which pods can use a replicated volume. After `quelea volume move` that
+    /// is only its target, until that has taken over.
+    pub(crate) fn serving_nodes(&self, owner: &Owner) -> BTreeSet<&str> {
+        let (Some(record), Some(newest)) = (self.volumes.live(owner), self.newest_report(owner))
+        else {
+            return BTreeSet::new();
+        };
+        let serves = |(name, report): &(&str, &ReplicaReport)| {
+            // A report that lags counts as far as the newest layout agrees.
+            let is_named =
+                newest.primary == *name || (newest.is_redundant && newest.secondary == *name);
+            report.can_serve && is_named && self.nodes[*name].live()
+        };
+        let mut nodes: BTreeSet<&str> =
+            self.reports(record.replica_set).filter(serves).map(|(name, _)| name).collect();
+        if let Some((target, epoch)) = &record.switch_to
+            && newest.epoch <= *epoch
+            && nodes.contains(target.as_str())
+        {
+            nodes.retain(|node| node == target);
+        }
+        nodes
+    }
+
+    /// Whether this node cannot serve a replicated volume, or an operator moves it away. What other
+    /// nodes report is no cause, and neither is a new agent that has not looked at its copy yet.
+    pub(crate) fn must_hand_over(&self, owner: &Owner) -> bool {
+        let Some(record) = self.volumes.live(owner) else { return false };
+        self.reports(record.replica_set).any(|(name, own)| {
+            let is_moved = |(to, epoch): &(String, u64)| to != name && own.epoch <= *epoch;
+            name == self.me && (!own.can_serve || record.switch_to.as_ref().is_some_and(is_moved))
+        })
+    }
+}
+
+/// How far apart two nodes are: higher for a wider failure domain.
+fn distance(one: &NodeRecord, other: Option<&NodeRecord>) -> [bool; 3] {
+    DOMAINS.map(|key| other.is_some_and(|other| one.labels.get(key) != other.labels.get(key)))
+}
+
+impl Sched {
+    /// The reports of all nodes about a replica set, also those of dead ones.
+    pub fn replica_reports(
+        &self,
+        set: u64,
+    ) -> impl Iterator<Item = (&str, &ReplicaReport)> + Clone {
+        self.view.reports(set)
+    }
+
+    /// The report with the newest layout of a replicated volume.
+    #[must_use]
+    pub fn newest_report(&self, owner: &Owner) -> Option<&ReplicaReport> {
+        self.view.newest_report(owner)
+    }
+
+    /// The live nodes on which pods can use a replicated volume.
+    #[must_use]
+    pub fn serving_nodes(&self, owner: &Owner) -> BTreeSet<&str> {
+        self.view.serving_nodes(owner)
+    }
+
+    /// Checks that the flock has two nodes for the copies of a new volume, and a third that votes.
+    ///
+    /// # Errors
+    /// What is missing, node by node.
+    pub fn check_replication(&self, volume: &NewVolume) -> Result<(), VolumeError> {
+        let owner = volume.owner.clone();
+        if !REPLICATED_BYTES.contains(&volume.size_bytes) {
+            return Err(VolumeError::ReplicatedSize { owner });
+        }
+        let live = self.view.nodes.iter().filter(|(_, node)| node.live());
+        let live = live.filter_map(|(name, node)| Some((name, &**node.record.as_ref()?)));
+        let voters = live.clone().filter(|(_, node)| can_vote(node, 0)).count();
+        if voters < 3 {
+            return Err(VolumeError::TooFewVoters { owner, voters });
+        }
+        let mut by_reason = BTreeMap::<String, Vec<&str>>::new();
+        let mut hosts = 0;
+        for (name, node) in live {
+            let reason = match node.copy_obstacle() {
+                _ if can_hold_copy(node, volume.class.as_ref(), volume.size_bytes) => {
+                    hosts += 1;
+                    continue;
+                }
+                _ if node.tiebreaker => "it runs no pods".to_owned(),
+                Some(obstacle) => obstacle.to_string(),
+                None => "it lacks the disk space or the disk class".to_owned(),
+            };
+            by_reason.entry(reason).or_default().push(name);
+        }
+        let lines = by_reason.iter().map(|(reason, all)| format!("{}: {reason}", all.join(", ")));
+        match hosts {
+            0 | 1 => Err(VolumeError::TooFewCopies { owner, rejections: lines.collect() }),
+            _ => Ok(()),
+        }
+    }
+
+    /// The nodes where the other volumes of this one's pods are. Of several replicated ones, the
+    /// first by name leads.
+    fn anchors(&self, owner: &Owner, spec: &Spec) -> Option<BTreeSet<&str>> {
+        let uses = |slot: &u32| spec.replicated_volumes(*slot).any(|own| own == *owner);
+        let slot = (0..spec.replicas.max(1)).find(uses)?;
+        if let Some(node) = spec.owners(slot).find_map(|other| self.holder(&other)) {
+            return Some(BTreeSet::from([node]));
+        }
+        let leader = spec.replicated_volumes(slot).min().filter(|first| first < owner)?;
+        let report = self.newest_report(&leader)?;
+        Some(BTreeSet::from([report.primary.as_str(), report.secondary.as_str()]))
+    }
+
+    /// Ranks the nodes for a volume whose layout has these three.
+    #[must_use]
+    pub fn replica_nodes(&self, owner: &Owner, layout: [&str; 3]) -> ReplicaNodes {
+        let Some(record) = self.view.volumes.live(owner) else { return ReplicaNodes::default() };
+        let [primary, secondary, witness] = layout;
+        let specs: Vec<&Spec> = self.volume_users(owner).collect();
+        let anchors = specs.iter().find_map(|spec| self.anchors(owner, spec));
+        // A single anchor that the primary satisfies says nothing about the secondary.
+        let anchors = anchors.filter(|nodes| nodes.iter().any(|node| *node != primary));
+        let suits = |name: &str, node: &NodeRecord| {
+            specs.iter().all(|spec| fits(spec, node).is_ok())
+                && anchors.as_ref().is_none_or(|nodes| nodes.contains(name))
+        };
+        let record_of = |name: &str| self.record_of(name).map(|record| &**record);
+        let live = self.view.nodes.iter().filter(|(name, node)| node.live() && *name != primary);
+        let mut nodes: Vec<(&str, &NodeRecord)> = live
+            .filter_map(|(name, node)| Some((name.as_str(), &**node.record.as_ref()?)))
+            .filter(|(_, node)| can_vote(node, record.replica_set))
+            .collect();
+        let rank = |name: &str| crate::hash::rank(&owner.namespace, &owner.app, name);
+        let names = |nodes: &[(&str, &NodeRecord)]| {
+            nodes.iter().take(4).map(|(name, _)| (*name).to_owned()).collect()
+        };
+        nodes.sort_by_cached_key(|(name, node)| {
+            let distances = [primary, secondary].map(|copy| distance(node, record_of(copy)));
+            Reverse((distances[0].min(distances[1]), !node.cordoned(), rank(name)))
+        });
+        let witnesses = names(&nodes);
+        nodes.retain(|(name, node)| {
+            let needed = if *name == secondary { 0 } else { record.size_bytes };
+            can_hold_copy(node, record.class.as_ref(), needed) && !node.cordoned()
+        });
+        nodes.sort_by_cached_key(|(name, node)| {
+            let is_apart = distance(node, record_of(primary));
+            Reverse((suits(name, node), is_apart, *name != witness, rank(name)))
+        });
+        let is_misplaced = record_of(secondary).is_some_and(|node| !suits(secondary, node))
+            && nodes.first().is_some_and(|(name, node)| suits(name, node));
+        ReplicaNodes { copies: names(&nodes), witnesses, is_misplaced }
+    }
+
+    /// Says why a replicated volume serves no pods, and what an operator can do.
+    #[must_use]
+    pub fn replica_wait(&self, owner: &Owner) -> String {
+        let Some(record) = self.view.volumes.live(owner) else {
+            return format!("volume {owner} does not exist; run the app's file again");
+        };
+        let Some(newest) = self.newest_report(owner) else {
+            return format!(
+                "no node reports a copy of volume {owner}; if both are lost, `quelea volume \
+                 abandon {owner}` replaces it with an empty volume"
+            );
+        };
+        let is_live = |name: &str| self.view.nodes.get(name).is_some_and(|node| node.live());
+        let report = |name: &str| {
+            let mut reports = self.view.reports(record.replica_set);
+            reports.find(|(own, _)| *own == name && is_live(name)).map(|(_, report)| report)
+        };
+        let copies = [&newest.primary, &newest.secondary].into_iter().filter(|n| !n.is_empty());
+        let states = copies.clone().map(|name| match report(name) {
+            None if is_live(name) => format!("{name} has lost its copy"),
+            None => format!("{name} is down"),
+            Some(own) if !own.error.is_empty() => format!("{name}: {}", own.error),
+            Some(own) if own.is_current => format!("{name} reaches no other voter"),
+            Some(own) if !own.is_consistent => format!("the copy on {name} is incomplete"),
+            Some(_) if newest.is_redundant || *name == newest.primary => {
+                format!("the copy on {name} was restarted and may have missed writes")
+            }
+            Some(_) => format!("the copy on {name} is outdated"),
+        });
+        let states = states.collect::<Vec<_>>().join(", and ");
+        let mut usable = copies.filter(|name| report(name).is_some_and(|own| own.is_consistent));
+        let choice = match usable.next() {
+            Some(name) => format!(
+                "`quelea volume restore {owner} --from {name}` says what may be lost if you \
+                 continue with that copy"
+            ),
+            None => format!("`quelea volume abandon {owner}` replaces it with an empty volume"),
+        };
+        format!(
+            "no copy of volume {owner} is known to have all writes: {states}. The pod starts when \
+             the nodes are back; if they are lost, {choice}"
+        )
+    }
+}
+
+/// Whether a node can be a member of this replica set. Its votes must survive a reboot.
+fn can_vote(node: &NodeRecord, set: u64) -> bool {
+    let has_room = node.replicas.len() < MEMBERSHIPS_MAX.into() || node.replicas.contains_key(&set);
+    let is_new = Demand::Volumes(REPLICATION_LEVEL).met(&node.features);
+    has_room && is_new && node.state != "memory" && !node.in_maintenance()
+}
+
+/// Whether a node has the kernel modules and the disk for a copy.
+fn can_hold_copy(node: &NodeRecord, class: Option<&String>, size_bytes: u64) -> bool {
+    let mut demands = class.cloned().map(Demand::DiskClass).into_iter().chain([Demand::Drbd]);
+    demands.all(|demand| demand.met(&node.features))
+        && !node.tiebreaker
+        && node.volume_bytes.is_none_or(|free| free >= size_bytes)
+}

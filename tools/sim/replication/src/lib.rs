@@ -1,0 +1,39 @@
+//! Simulates a replicated volume: the shipped decisions on a model of DRBD, from one seed.
+
+mod drbd;
+mod faults;
+mod kernel;
+mod machine;
+mod world;
+
+pub use world::{Marks, Rule, Violation, run};
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_write_is_lost_and_the_volume_recovers() {
+        let mut all = Marks::default();
+        for seed in 0..100 {
+            let (marks, violation) = run(seed, None, false);
+            assert_eq!(violation, None, "cargo run -p sim-replication -- --start {seed} --trace");
+            all.losses += marks.losses;
+            all.failovers += marks.failovers;
+            all.resyncs += marks.resyncs;
+        }
+        assert!(all.losses > 10 && all.failovers > 100 && all.resyncs > 100, "{all:?}");
+        assert_eq!(run(7, None, false), run(7, None, false));
+    }
+
+    #[test]
+    fn a_write_is_lost_without_any_one_rule() {
+        for rule in Rule::ALL {
+            let loses = |seed| {
+                let (_, violation) = run(seed, Some(rule), false);
+                matches!(violation, Some(Violation::LostWrite | Violation::TwoWriters))
+            };
+            assert!((0..500).any(loses), "{rule:?}");
+        }
+    }
+}

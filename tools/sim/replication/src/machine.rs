@@ -1,0 +1,55 @@
+//! One simulated machine: its disk, its kernel and its agent.
+
+use replication::{Device, Durable, Replica, ReplicaReport};
+
+use crate::drbd::{Files, Kernel};
+
+/// What a report says at another node, and when it gets there.
+pub(crate) type Gossip = (u64, Option<ReplicaReport>);
+
+#[derive(Default)]
+pub(crate) struct Machine {
+    pub(crate) is_off: bool,
+    /// Nothing runs until then, neither the agent nor the kernel.
+    pub(crate) paused_until_us: u64,
+    /// The agent does not run until then.
+    pub(crate) agent_us: u64,
+    pub(crate) has_failed_disk: bool,
+    pub(crate) votes: Option<Durable>,
+    pub(crate) files: Option<Files>,
+    pub(crate) kernel: Option<Kernel>,
+    pub(crate) replica: Option<Replica>,
+    /// What the agent saw before it stalled, and acts on afterwards.
+    pub(crate) late_action: Option<replication::Action>,
+    /// A pod is placed here, and whether it has the volume mounted.
+    pub(crate) has_pod: bool,
+    pub(crate) pod_runs: bool,
+    pub(crate) report: Option<ReplicaReport>,
+}
+
+impl Machine {
+    pub(crate) fn runs(&self, now_us: u64) -> bool {
+        !self.is_off && now_us >= self.paused_until_us
+    }
+
+    pub(crate) fn device(&self) -> Device {
+        let (files, file_bytes) = self.files.as_ref().map_or((0, 0), |own| (own.number, own.bytes));
+        Device { files, file_bytes, resource: self.kernel.as_ref().map(|own| own.resource) }
+    }
+
+    /// The files and the kernel's state of an attached copy.
+    pub(crate) fn copy(&mut self) -> Option<(&mut Files, &mut Kernel)> {
+        self.files.as_mut().zip(self.kernel.as_mut())
+    }
+
+    pub(crate) fn cut_power(&mut self) {
+        if let Some((files, kernel)) = self.copy() {
+            files.has_crashed |= kernel.resource.is_primary;
+        }
+        if let Some(files) = &mut self.files {
+            files.cached.take().map(|write| files.writes.remove(&write));
+        }
+        (self.kernel, self.replica, self.late_action) = (None, None, None);
+        (self.is_off, self.pod_runs) = (true, false);
+    }
+}

@@ -1,0 +1,65 @@
+//! The subcommands of `quelea volume` that work differently on a replicated volume.
+
+use anyhow::{Result, ensure};
+use sched::spec::units::{self, show_size};
+
+use crate::cli::VolumeAction;
+use crate::ops::context::Context;
+use crate::ops::volumes::transfer::Move;
+use crate::ops::volumes::{lost, named, replicated, target};
+use crate::output::{Format, print_result};
+
+/// Returns false if the action is not one of those, or its volume is not replicated.
+pub(super) async fn run(context: &Context, format: Format, action: &VolumeAction) -> Result<bool> {
+    use VolumeAction::{Abandon, Move as MoveAction, Resize, Restore};
+
+    let (Resize { name, .. }
+    | MoveAction { name, .. }
+    | Restore { name, .. }
+    | Abandon { name, .. }) = action
+    else {
+        return Ok(false);
+    };
+    let Ok(owner) = target::parse(name) else { return Ok(false) };
+    let message = match (action, replicated::find(context, &owner).await?) {
+        (Restore { from: None, .. }, None) if replicated::undelete(context, &owner).await? => {
+            format!("volume {owner} is restored")
+        }
+        (Resize { size, .. }, Some(_)) => {
+            let bytes = replicated::resize(context, &owner, units::size(size)?).await?.size_bytes;
+            format!(
+                "volume {owner} now has a size of {}; its pods see that within 10 s",
+                show_size(bytes)
+            )
+        }
+        (MoveAction { to, detach, .. }, Some(state)) => {
+            let (from, to) =
+                replicated::switch_over(context, &owner, &state, (to.as_deref(), *detach)).await?;
+            let apps = named::apps_of(&named::get(context, &owner).await?);
+            let moved = Move { from, to, group: vec![owner.to_string()], apps };
+            let message = super::describe_move(name, &owner.subject(), &moved, *detach);
+            return print_result(format, name, &message, &moved).map(|()| true);
+        }
+        (Restore { from, kept, path, max_age, force, .. }, Some(state)) => {
+            ensure!(
+                kept.is_none() && path.is_none() && max_age.is_none(),
+                "volume {owner} is replicated, so only --from and --force apply; for older data, see \
+                 `quelea backup restore`"
+            );
+            let loss =
+                replicated::take_copy(context, &owner, &state, (from.as_deref(), *force)).await?;
+            format!("volume {owner} continues with one copy, and gets a new second one; {loss}")
+        }
+        (Abandon { to, .. }, Some(state)) => {
+            ensure!(
+                state.state == "unavailable",
+                "volume {owner} has a working copy; to start empty, delete it with `quelea volume rm`"
+            );
+            let node = lost::abandon_replicated(context, &owner, to.as_deref()).await?;
+            format!("volume {owner} is now an empty volume on node {node}")
+        }
+        _ => return Ok(false),
+    };
+    let volume = named::get(context, &owner).await?;
+    print_result(format, &owner.to_string(), &message, &volume).map(|()| true)
+}
