@@ -154,13 +154,14 @@ impl Cx<'_> {
         self.parts.of.get(service).is_some_and(|part| part.is_job)
     }
 
-    pub(crate) fn text(&self, path: &Path, at: &At) -> Result<String, Error> {
+    /// The text of an `env_file`.
+    pub(crate) fn env_file(&self, path: &Path, at: &At) -> Result<String, Error> {
         let message = |e: String| Error::at(at, format!("cannot read {}: {e}", path.display()));
         let bytes = self
             .files
             .read(path, crate::yaml::FILE_BYTES_MAX)
             .map_err(|e| message(e.to_string()))?;
-        String::from_utf8(bytes).map_err(|_| message("the file is not UTF-8 text".into()))
+        crate::encoding::decode_env_file(bytes).map_err(|e| message(e.to_string()))
     }
 
     /// Translates a service and the others in its pod into one spec.

@@ -35,9 +35,8 @@ pub(crate) fn parse(
     vars: &Vars,
     more: &dyn Fn(&str) -> Option<String>,
 ) -> Result<Vec<Entry>, LineError> {
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
     let mut entries: Vec<Entry> = Vec::new();
-    let mut rest = text.as_str();
+    let mut rest = text;
     let (mut line, mut counted) = (1, 0);
     loop {
         rest = rest.trim_start();
@@ -197,7 +196,6 @@ mod tests {
             ("A=a\\ #b", "a\\"),
             ("A=\"a\"#c", "a"),
             ("A=\"\\x \\\\\"", "\\x \\"),
-            ("A=crlf\r\n", "crlf"),
         ] {
             assert_eq!(read(line), Ok(vec![("A".into(), Some(value.into()))]), "{line}");
         }

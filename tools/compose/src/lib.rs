@@ -15,6 +15,7 @@ mod depends;
 mod deploy;
 mod devices;
 mod dotenv;
+mod encoding;
 mod flock;
 mod health;
 mod kube;
@@ -40,6 +41,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+pub use encoding::{EncodingError, decode, is_utf16};
 pub use flock::{Flock, LocalVolume};
 pub use note::{Note, Weight};
 pub use shares::Share;
@@ -219,6 +221,11 @@ impl std::error::Error for Error {}
 #[must_use]
 pub fn is_foreign(text: &str) -> bool {
     const KEYS: [&str; 3] = ["services", "include", "apiVersion"];
+    let text = text.trim_start_matches('\u{feff}');
+    // A spec may hold YAML in a multi-line string.
+    if starts_as_toml(text) {
+        return false;
+    }
     let keys = text.lines().filter_map(|line| line.split_once(':').map(|(key, _)| key));
     let mut keys = keys.map(|key| key.trim_matches(['"', '\'']));
     // The lines find a file that is invalid YAML; the parser finds JSON and indented files.
@@ -226,6 +233,16 @@ pub fn is_foreign(text: &str) -> bool {
     keys.any(|key| KEYS.contains(&key))
         || (KEYS.iter().any(|key| text.contains(key))
             && yaml::parse("", text).is_ok_and(|documents| documents.iter().any(has_key)))
+}
+
+/// Whether the first line with content is a key or a table header of TOML.
+fn starts_as_toml(text: &str) -> bool {
+    let mut lines = text.lines().map(str::trim);
+    let first = lines.find(|line| !line.is_empty() && !line.starts_with('#') && *line != "---");
+    let is_key = |c: char| c.is_ascii_alphanumeric() || "_-.\"' \t".contains(c);
+    first.is_some_and(|line| {
+        line.starts_with('[') || line.trim_start_matches(is_key).starts_with('=')
+    })
 }
 
 /// Translates Compose files, or objects of Kubernetes.

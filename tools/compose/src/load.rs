@@ -9,7 +9,7 @@ use crate::merge::{drop_resets, merge};
 use crate::scalar::truth;
 use crate::vars::{Fault, Vars};
 use crate::yaml::{self, At, Key, Node, Value};
-use crate::{Error, Files, Request, kube, shape};
+use crate::{Entry, Error, Files, Request, encoding, kube, shape};
 
 /// Files of one project, including those included or extended.
 const FILES_MAX: usize = 200;
@@ -97,10 +97,7 @@ pub(crate) fn objects(files: &dyn Files, request: &Request) -> Result<Option<Vec
     let mut documents = Vec::new();
     for path in &request.files {
         let text = loader.text(path, None)?;
-        if !text
-            .lines()
-            .any(|line| line.trim_start_matches(['{', '"', ' ']).starts_with("apiVersion"))
-        {
+        if !text.contains("apiVersion") {
             return Ok(None);
         }
         let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -189,6 +186,10 @@ impl Loader<'_> {
     }
 
     fn text(&mut self, path: &Path, at: Option<&At>) -> Result<String, Error> {
+        encoding::decode(self.bytes(path, at)?).map_err(|error| not_text(path, error))
+    }
+
+    fn bytes(&mut self, path: &Path, at: Option<&At>) -> Result<Vec<u8>, Error> {
         let place = |message: String| match at {
             Some(at) => Error::at(at, message),
             None => Error::new(message),
@@ -197,14 +198,13 @@ impl Loader<'_> {
         if self.read > FILES_MAX {
             return Err(place(format!("more than {FILES_MAX} files are included or extended")));
         }
-        let bytes = self.files.read(path, yaml::FILE_BYTES_MAX).map_err(|e| {
+        self.files.read(path, yaml::FILE_BYTES_MAX).map_err(|e| {
             let error = place(format!("cannot read {}: {e}", path.display()));
             match e.kind() {
                 std::io::ErrorKind::FileTooLarge => error.help("split the file into smaller ones"),
                 _ => error,
             }
-        })?;
-        String::from_utf8(bytes).map_err(|_| place(format!("{} is not UTF-8 text", path.display())))
+        })
     }
 
     /// Variables for `${…}`: the caller's own, then those of `.env`.
@@ -216,14 +216,15 @@ impl Loader<'_> {
     ) -> Result<Vars, Error> {
         let mut vars = Vars { values: own, ..Vars::default() };
         let default = dir.join(".env");
-        let found = self.files.stat(&default).is_some();
+        let found = self.files.stat(&default).is_some_and(|entry| entry != Entry::Directory);
         let env_files: Vec<PathBuf> = match env_files {
             [] if found => vec![default],
             named => named.to_vec(),
         };
         let mut values = BTreeMap::new();
         for path in env_files {
-            let text = self.text(&path, None)?;
+            let text = encoding::decode_env_file(self.bytes(&path, None)?)
+                .map_err(|error| not_text(&path, error))?;
             let entries = dotenv::parse(&text, &vars, &|name| values.get(name).cloned());
             for (name, value) in entries.map_err(|mistake| in_env_file(&path, mistake))? {
                 values.extend(value.map(|value| (name, value)));
@@ -419,6 +420,10 @@ impl Loader<'_> {
         }
         Ok(whole)
     }
+}
+
+fn not_text(path: &Path, error: encoding::EncodingError) -> Error {
+    Error::new(format!("cannot read {}: {error}", path.display()))
 }
 
 pub(crate) fn in_env_file(path: &Path, (line, error): dotenv::LineError) -> Error {

@@ -572,7 +572,7 @@ fn environment(cx: &mut Cx<'_>, node: &Node) -> Result<Table, Error> {
             }
             continue;
         }
-        let text = cx.text(&path, &item.at)?;
+        let text = cx.env_file(&path, &item.at)?;
         let entries = match item.get("format").and_then(Node::scalar).as_deref() {
             Some("raw") => raw(&text),
             _ => dotenv::parse(&text, vars, &own_value)

@@ -3,6 +3,7 @@
 
 mod claims;
 mod edits;
+mod reading;
 mod routes;
 mod scheduling;
 mod values;

@@ -322,7 +322,7 @@ fn text(file: &Path) -> Result<String> {
         }
         bytes => bytes.with_context(cannot)?,
     };
-    String::from_utf8(bytes).with_context(cannot)
+    compose::decode(bytes).with_context(cannot)
 }
 
 /// Reads a file, a pipe or standard input (`-`) to its end.

@@ -45,7 +45,7 @@ pub fn is_spec(what: &str) -> bool {
 fn is_text(path: &Path) -> bool {
     let mut start = Vec::new();
     let read = std::fs::File::open(path).map(|file| file.take(PEEK_BYTES).read_to_end(&mut start));
-    !matches!(read, Ok(Ok(_))) || !start.contains(&0)
+    !matches!(read, Ok(Ok(_))) || !start.contains(&0) || compose::is_utf16(&start)
 }
 
 /// Returns the tagged reference that selects the image when a file has the same name.
