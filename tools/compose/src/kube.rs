@@ -103,6 +103,18 @@ pub(crate) fn is_object(document: &Node) -> bool {
     document.get("apiVersion").is_some() && document.get("kind").is_some()
 }
 
+/// Marks dates as text: unlike Docker Compose, Kubernetes passes them on as they are written.
+pub(crate) fn keep_dates(node: &mut Node) {
+    match &mut node.value {
+        Value::Map(map) => map.iter_mut().for_each(|(_, node)| keep_dates(node)),
+        Value::List(list) => list.iter_mut().for_each(keep_dates),
+        Value::Plain(text) if crate::scalar::date(text).is_some() => {
+            node.value = Value::Text(std::mem::take(text));
+        }
+        _ => {}
+    }
+}
+
 /// Flattens `List` objects.
 fn flat<'a>(node: &'a Node, found: &mut Vec<&'a Node>) {
     let kind = node.get("kind").and_then(Node::scalar).unwrap_or_default();
@@ -406,7 +418,7 @@ impl<'a> Cx<'a> {
 }
 
 /// RFC 4648, with or without line breaks and padding. Like Kubernetes, it ignores trailing bits.
-fn decode_base64(text: &str) -> Option<Vec<u8>> {
+pub(crate) fn decode_base64(text: &str) -> Option<Vec<u8>> {
     let config = general_purpose::NO_PAD.with_decode_allow_trailing_bits(true);
     let digits: Vec<u8> = text.bytes().filter(|c| !c.is_ascii_whitespace() && *c != b'=').collect();
     GeneralPurpose::new(&base64::alphabet::STANDARD, config).decode(digits).ok()

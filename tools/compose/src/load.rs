@@ -104,6 +104,7 @@ pub(crate) fn objects(files: &dyn Files, request: &Request) -> Result<Option<Vec
         documents
             .extend(yaml::parse(&name, &text)?.into_iter().filter(|document| !document.is_null()));
     }
+    documents.iter_mut().for_each(kube::keep_dates);
     Ok(documents.iter().all(kube::is_object).then_some(documents).filter(|all| !all.is_empty()))
 }
 

@@ -10,37 +10,43 @@ pub(crate) fn written(text: &str) -> String {
         "-0" => return "-0".into(),
         _ => {}
     }
+    if !text.starts_with(|c: char| c.is_ascii_digit() || matches!(c, '+' | '-' | '.')) {
+        return text.to_owned();
+    }
     integer(text).or_else(|| float(text)).or_else(|| date(text)).unwrap_or_else(|| text.to_owned())
 }
 
+/// A number that fits into 64 bits; a larger decimal one is a float.
 fn integer(text: &str) -> Option<String> {
-    let bare = text.replace('_', "");
-    let (sign, digits) = match bare.strip_prefix('-') {
-        Some(digits) => ("-", digits),
-        None => ("", bare.strip_prefix('+').unwrap_or(&bare)),
+    let bare = text.replace('_', "").to_ascii_lowercase();
+    let unsigned = bare.strip_prefix(['-', '+']).unwrap_or(&bare);
+    let (digits, radix) = match unsigned.split_at_checked(2) {
+        Some(("0x", digits)) => (digits, 16),
+        Some(("0o", digits)) => (digits, 8),
+        Some(("0b", digits)) => (digits, 2),
+        _ => (unsigned, if unsigned.starts_with('0') { 8 } else { 10 }),
     };
-    if !digits.starts_with(|c: char| c.is_ascii_digit()) {
-        return None;
+    let number = u64::from_str_radix(digits, radix).ok().filter(|_| !digits.starts_with('+'))?;
+    match bare.chars().next()? {
+        '-' => 0_i64.checked_sub_unsigned(number).map(|number| number.to_string()),
+        '+' => i64::try_from(number).ok().map(|number| number.to_string()),
+        _ => Some(number.to_string()),
     }
-    let radix = |prefix: &str, radix| {
-        let digits = digits.strip_prefix(prefix)?;
-        u64::from_str_radix(digits, radix).ok()
-    };
-    let number = radix("0x", 16)
-        .or_else(|| radix("0b", 2))
-        .or_else(|| radix("0o", 8))
-        .or_else(|| radix("0", 8))
-        .or_else(|| digits.parse().ok().filter(|_| !digits.starts_with('0') || digits == "0"))?;
-    Some(format!("{sign}{number}"))
 }
 
-/// As Go prints a float: the shortest digits, with an exponent from 21 digits on or where there are
-/// more than the digits themselves.
+/// As Go prints a float: the shortest digits, with an exponent below 0.0001 and from a million on.
 fn float(text: &str) -> Option<String> {
     let bare = text.replace('_', "");
     let begins = bare.trim_start_matches(['-', '+']);
     let fine = |c: char| c.is_ascii_digit() || matches!(c, '.' | 'e' | 'E' | '+' | '-');
     if !begins.starts_with(|c: char| c.is_ascii_digit() || c == '.') || !bare.chars().all(fine) {
+        return None;
+    }
+    // After a leading dot, an underscore counts only between digits.
+    let is_separated = |part: &str| !part.starts_with('_') && !part.ends_with('_');
+    if text.starts_with('.')
+        && (text.contains("__") || !text.split(['.', 'e', 'E', '+', '-']).all(is_separated))
+    {
         return None;
     }
     let number: f64 = bare.parse().ok()?;
@@ -54,21 +60,61 @@ fn float(text: &str) -> Option<String> {
     Some(format!("{digits}e{sign}{:02}", exponent.abs()))
 }
 
-/// `2001-01-01`, alone or with a time.
-fn date(text: &str) -> Option<String> {
-    let (date, time) = match text.split_once(['T', 't', ' ']) {
-        Some((date, time)) => (date, time.trim_end_matches('Z')),
-        None => (text, "00:00:00"),
+/// A date, alone, with a time after a space, or with a time and a zone after a `T`.
+pub(crate) fn date(text: &str) -> Option<String> {
+    let (date, time, zone) = if let Some((date, rest)) = text.split_once(['T', 't']) {
+        let (time, zone) = rest.split_at(rest.find(['Z', '+', '-'])?);
+        (date, time, zone)
+    } else {
+        let (date, time) = text.split_once(' ').unwrap_or((text, "0:0:0"));
+        (date, time.trim_start_matches(' '), "Z")
     };
-    let parts = |text: &str, separator: char, lengths: [usize; 3]| {
-        let parts: Vec<&str> = text.split(separator).collect();
-        parts.len() == 3
-            && parts.iter().zip(lengths).all(|(part, length)| {
-                part.len() == length && part.chars().all(|c| c.is_ascii_digit())
-            })
+    let (time, fraction) = time.split_once(['.', ',']).unwrap_or((time, "0"));
+    let [year, month, day] = fields(date, '-', [4..=4, 1..=2, 1..=2])?;
+    let [hour, minute, second] = fields(time, ':', [1..=2, 1..=2, 1..=2])?;
+    let is_leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
+    let days = match month {
+        2 => 28 + u32::from(is_leap),
+        4 | 6 | 9 | 11 => 30,
+        1..=12 => 31,
+        _ => return None,
     };
-    (parts(date, '-', [4, 2, 2]) && parts(time, ':', [2, 2, 2]))
-        .then(|| format!("{date} {time} +0000 UTC"))
+    if !(1..=days).contains(&day) || hour > 23 || minute > 59 || second > 59 || !is_digits(fraction)
+    {
+        return None;
+    }
+    let fraction = format!(".{fraction:.9}");
+    let fraction = fraction.trim_end_matches('0').trim_end_matches('.');
+    let zone = match zone {
+        "Z" | "+00:00" | "-00:00" => "+0000 UTC".to_owned(),
+        _ => {
+            let (sign, offset) = zone.split_at_checked(1).filter(|(sign, _)| *sign != "Z")?;
+            let [hours, minutes] = fields(offset, ':', [2..=2, 2..=2])?;
+            format!("{sign}{hours:02}{minutes:02} {sign}{hours:02}{minutes:02}")
+        }
+    };
+    Some(format!(
+        "{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}{fraction} {zone}"
+    ))
+}
+
+fn is_digits(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// Exactly `N` numbers, each with a count of digits in its range.
+fn fields<const N: usize>(
+    text: &str,
+    separator: char,
+    lengths: [std::ops::RangeInclusive<usize>; N],
+) -> Option<[u32; N]> {
+    let mut parts = text.split(separator);
+    let mut numbers = [0; N];
+    for (number, length) in numbers.iter_mut().zip(lengths) {
+        let part = parts.next().filter(|part| is_digits(part) && length.contains(&part.len()))?;
+        *number = part.parse().ok()?;
+    }
+    parts.next().is_none().then_some(numbers)
 }
 
 /// A boolean, in the spellings that Compose accepts.
@@ -116,6 +162,17 @@ mod tests {
             ("a#b", "a#b"),
             ("1.2.3", "1.2.3"),
             ("1-2", "1-2"),
+            ("0X1F", "31"),
+            ("-00", "0"),
+            ("_1", "_1"),
+            ("._5", "._5"),
+            ("0x+1", "0x+1"),
+            ("-9223372036854775809", "-9.223372036854776e+18"),
+            ("2001-1-2", "2001-01-02 00:00:00 +0000 UTC"),
+            ("2001-02-30", "2001-02-30"),
+            ("2001-01-01T10:00:00", "2001-01-01T10:00:00"),
+            ("2001-01-01 10:00:00Z", "2001-01-01 10:00:00Z"),
+            ("2001-01-01t1:00:00.50+02:00", "2001-01-01 01:00:00.5 +0200 +0200"),
             ("2001-01-01", "2001-01-01 00:00:00 +0000 UTC"),
             ("2001-01-01 10:00:00", "2001-01-01 10:00:00 +0000 UTC"),
         ] {

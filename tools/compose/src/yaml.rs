@@ -1,7 +1,8 @@
 //! YAML as a tree whose nodes know their positions. Aliases are copied, within bounds.
 
-use std::borrow::Cow;
-use std::collections::BTreeMap;
+mod repair;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -15,10 +16,8 @@ pub const FILE_BYTES_MAX: usize = 32 << 20;
 const COPIES_MAX: usize = 200_000;
 /// A text counts as one more node for each this many bytes.
 const NODE_BYTES: usize = 1024;
-/// How many misplaced closing brackets are re-indented, and by how much.
-const CLOSERS_MAX: usize = 100;
-const CLOSER_INDENT: &str =
-    "                                                                                ";
+/// Nodes of one file, including the copies that are kept of anchored ones.
+const NODES_MAX: usize = 4_000_000;
 /// The deepest nesting of lists and maps.
 const DEPTH_MAX: usize = 64;
 
@@ -175,6 +174,8 @@ struct Open {
     list: Vec<Node>,
     map: Vec<(Key, Node)>,
     key: Option<Key>,
+    /// The line of each key of `map`.
+    lines: BTreeMap<String, usize>,
 }
 
 /// The documents of a file.
@@ -182,72 +183,48 @@ struct Open {
 /// # Errors
 /// It is no YAML, or more than a bound.
 pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Node>, Error> {
-    let mut builder = Builder { file: file.into(), ..Builder::default() };
-    let mut text = Cow::Borrowed(text.trim_start_matches('\u{feff}'));
-    for _ in 0..CLOSERS_MAX {
-        match builder.read(&text) {
-            Err(Fault::Closer(line)) => {
-                text = Cow::Owned(indented(&text, line));
-                builder = Builder { file: builder.file, ..Builder::default() };
-            }
-            Err(Fault::LineError(error)) => return Err(error),
-            Ok(()) => return Ok(builder.done),
-        }
-    }
-    Err(Error::new(format!(
-        "{file}: more than {CLOSERS_MAX} closing brackets are not indented enough; indent them \
-         further than their keys"
-    )))
-}
-
-enum Fault {
-    LineError(Error),
-    /// A closing bracket that is not indented beyond its key. Docker Compose accepts it, YAML does
-    /// not.
-    Closer(usize),
-}
-
-impl From<Error> for Fault {
-    fn from(error: Error) -> Self {
-        Self::LineError(error)
+    let new = || Builder { file: file.into(), ..Builder::default() };
+    let text = text.trim_start_matches('\u{feff}');
+    let mut builder = new();
+    let Some(error) = builder.read(text)? else { return Ok(builder.done) };
+    let Some(text) = repair::repaired(text, 2 * FILE_BYTES_MAX).filter(|other| other != text)
+    else {
+        return Err(builder.broken(&error, text));
+    };
+    builder = new();
+    match builder.read(&text)? {
+        None => Ok(builder.done),
+        Some(error) => Err(builder.broken(&error, &text)),
     }
 }
 
-/// The text with one line (counted from 1) indented.
-fn indented(text: &str, line: usize) -> String {
-    let lines = text.split_inclusive('\n').enumerate();
-    lines.flat_map(|(at, text)| [if at + 1 == line { CLOSER_INDENT } else { "" }, text]).collect()
+/// A value that aliases may copy.
+struct Anchor {
+    node: Node,
+    size: usize,
+    depth: usize,
 }
 
 #[derive(Default)]
 struct Builder {
     file: Arc<str>,
     open: Vec<Open>,
-    anchors: BTreeMap<usize, (Node, usize)>,
+    anchors: BTreeMap<usize, Anchor>,
     copies: usize,
+    nodes: usize,
     done: Vec<Node>,
 }
 
 impl Builder {
-    fn read(&mut self, text: &str) -> Result<(), Fault> {
+    /// Returns the first syntax error, if there is one.
+    fn read(&mut self, text: &str) -> Result<Option<ScanError>, Error> {
         for event in Parser::new_from_str(text) {
             match event {
                 Ok((event, span)) => self.event(event, &span.start)?,
-                Err(error) => {
-                    let line = error.marker().line();
-                    let shown = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
-                    let is_closer = shown.trim_start().starts_with([']', '}']);
-                    if is_closer
-                        && error.info().contains("indentation")
-                        && !shown.starts_with(CLOSER_INDENT)
-                    {
-                        return Err(Fault::Closer(line));
-                    }
-                    return Err(self.broken(&error, text).into());
-                }
+                Err(error) => return Ok(Some(error)),
             }
         }
-        Ok(())
+        Ok(None)
     }
 
     fn place(&self, mark: &Marker) -> At {
@@ -278,14 +255,7 @@ impl Builder {
         match event {
             Event::Scalar(text, style, anchor, tag) => {
                 let suffix = tag.as_ref().map(|tag| tag.suffix.as_str());
-                let is_text = suffix == Some("str");
-                let value = match style {
-                    ScalarStyle::Plain if !is_text => match &*text {
-                        "" | "~" | "null" | "Null" | "NULL" => Value::Null,
-                        text => Value::Plain(text.to_owned()),
-                    },
-                    _ => Value::Text(text.into_owned()),
-                };
+                let value = scalar(text.into_owned(), style, suffix);
                 self.node(Node { at, value, merge: merge(suffix) }, anchor)
             }
             Event::SequenceStart(anchor, tag) => {
@@ -303,13 +273,16 @@ impl Builder {
                 self.node(Node { at: open.at, value, merge: open.merge }, open.anchor)
             }
             Event::Alias(anchor) => {
-                let Some((node, count)) = self.anchors.get(&anchor) else {
+                let Some(Anchor { node, size, depth }) = self.anchors.get(&anchor) else {
                     return Err(Error::at(
                         &at,
                         "a YAML alias refers to a value that contains the alias",
                     ));
                 };
-                self.copies += count;
+                if self.open.len() + depth > DEPTH_MAX {
+                    return Err(too_deep(&at));
+                }
+                self.copies += size;
                 if self.copies > COPIES_MAX {
                     let message =
                         format!("the file's YAML aliases expand to more than {COPIES_MAX} values");
@@ -323,19 +296,23 @@ impl Builder {
 
     fn begin(&mut self, at: At, anchor: usize, merge: Merge, is_map: bool) -> Result<(), Error> {
         if self.open.len() >= DEPTH_MAX {
-            let message = format!("lists and maps are nested more than {DEPTH_MAX} levels deep");
-            return Err(Error::at(&at, message));
+            return Err(too_deep(&at));
         }
-        let (list, map, key) = (Vec::new(), Vec::new(), None);
-        self.open.push(Open { at, anchor, merge, is_map, list, map, key });
+        let (list, map, key, lines) = (Vec::new(), Vec::new(), None, BTreeMap::new());
+        self.open.push(Open { at, anchor, merge, is_map, list, map, key, lines });
         Ok(())
     }
 
     /// Adds a complete value to the list or map that is open.
     fn node(&mut self, node: Node, anchor: usize) -> Result<(), Error> {
+        let size = if anchor > 0 { size(&node) } else { 0 };
+        self.nodes += 1 + size;
+        if self.nodes > NODES_MAX {
+            let error = Error::at(&node.at, format!("the file has more than {NODES_MAX} values"));
+            return Err(error.help("split the file into smaller ones"));
+        }
         if anchor > 0 {
-            let size = size(&node);
-            self.anchors.insert(anchor, (node.clone(), size));
+            self.anchors.insert(anchor, Anchor { node: node.clone(), size, depth: depth(&node) });
         }
         let Some(open) = self.open.last_mut() else {
             self.done.push(node);
@@ -359,12 +336,10 @@ impl Builder {
                 open.key = Some(Key { name, at: node.at });
             }
             Some(key) => {
-                let twice = open.map.iter().find(|(k, _)| k.name == key.name && k.name != "<<");
-                if let Some((first, _)) = twice {
-                    let message = format!(
-                        "duplicate key `{}`; first defined on line {}",
-                        key.name, first.at.line
-                    );
+                let first = open.lines.insert(key.name.clone(), key.at.line);
+                if let Some(line) = first.filter(|_| key.name != "<<") {
+                    let message =
+                        format!("duplicate key `{}`; first defined on line {line}", key.name);
                     return Err(Error::at(&key.at, message));
                 }
                 open.map.push((key, node));
@@ -374,10 +349,38 @@ impl Builder {
     }
 }
 
-fn size(node: &Node) -> usize {
+/// A tag decides the type of a scalar; without one, its quotes do.
+fn scalar(text: String, style: ScalarStyle, tag: Option<&str>) -> Value {
+    let is_plain = style == ScalarStyle::Plain;
+    let is_null = is_plain && matches!(text.as_str(), "" | "~" | "null" | "Null" | "NULL");
+    let decoded = || String::from_utf8(crate::kube::decode_base64(&text)?).ok();
+    match tag {
+        Some("str") => Value::Text(text),
+        Some("null") => Value::Null,
+        _ if is_null => Value::Null,
+        Some("binary") => Value::Text(decoded().unwrap_or(text)),
+        Some("int" | "float" | "bool" | "timestamp") => Value::Plain(text),
+        None | Some("override") if is_plain => Value::Plain(text),
+        _ => Value::Text(text),
+    }
+}
+
+fn too_deep(at: &At) -> Error {
+    Error::at(at, format!("lists and maps are nested more than {DEPTH_MAX} levels deep"))
+}
+
+fn depth(node: &Node) -> usize {
+    let inner = node.items().iter().chain(node.entries().iter().map(|(_, node)| node));
+    inner.map(|node| 1 + depth(node)).max().unwrap_or(0)
+}
+
+/// The cost of copying a value, in nodes.
+pub(crate) fn size(node: &Node) -> usize {
     let inner: usize = match &node.value {
         Value::List(list) => list.iter().map(size).sum(),
-        Value::Map(map) => map.iter().map(|(_, node)| 1 + size(node)).sum(),
+        Value::Map(map) => {
+            map.iter().map(|(key, node)| 1 + key.name.len() / NODE_BYTES + size(node)).sum()
+        }
         Value::Plain(text) | Value::Text(text) => text.len() / NODE_BYTES,
         Value::Null => 0,
     };
@@ -391,6 +394,7 @@ fn merged(map: Vec<(Key, Node)>) -> Result<Vec<(Key, Node)>, Error> {
     }
     let (others, mut own): (Vec<_>, Vec<_>) =
         map.into_iter().partition(|(key, _)| key.name == "<<");
+    let mut names: BTreeSet<String> = own.iter().map(|(key, _)| key.name.clone()).collect();
     for (_, other) in others {
         let maps = match other.value {
             Value::List(list) => list,
@@ -404,7 +408,7 @@ fn merged(map: Vec<(Key, Node)>) -> Result<Vec<(Key, Node)>, Error> {
                 ));
             };
             for (key, node) in entries {
-                if !own.iter().any(|(k, _)| k.name == key.name) {
+                if names.insert(key.name.clone()) {
                     own.push((key, node));
                 }
             }
