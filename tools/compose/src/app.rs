@@ -154,16 +154,6 @@ impl Cx<'_> {
         self.parts.of.get(service).is_some_and(|part| part.is_job)
     }
 
-    /// The text of an `env_file`.
-    pub(crate) fn env_file(&self, path: &Path, at: &At) -> Result<String, Error> {
-        let message = |e: String| Error::at(at, format!("cannot read {}: {e}", path.display()));
-        let bytes = self
-            .files
-            .read(path, crate::yaml::FILE_BYTES_MAX)
-            .map_err(|e| message(e.to_string()))?;
-        crate::encoding::decode_env_file(bytes).map_err(|e| message(e.to_string()))
-    }
-
     /// Translates a service and the others in its pod into one spec.
     fn pod(&mut self, key: &Key) -> Result<App, Error> {
         let project = self.project;
@@ -404,7 +394,10 @@ impl Cx<'_> {
             args.extend(["--target".to_owned(), target]);
         }
         for (key, value) in build.get("args").map(Node::entries).unwrap_or_default() {
-            let value = value.scalar().or_else(|| self.project.vars.values.get(&key.name).cloned());
+            let value = match value.scalar() {
+                None => crate::load::variable(&self.project.vars, &key.name, &key.at)?,
+                value => value,
+            };
             args.extend(
                 value
                     .into_iter()

@@ -1,10 +1,12 @@
 //! Expands the short forms of a service's keys and makes paths absolute, so that services can be
 //! merged.
 
+use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
+use crate::merge::deduplicate;
 use crate::words;
-use crate::yaml::{At, Key, Merge, Node, Value};
+use crate::yaml::{At, Key, Node, Value};
 use crate::{Error, ports};
 
 /// The key of a mount that keeps its `source` as it was before it was made absolute.
@@ -47,20 +49,28 @@ fn map(at: &At, entries: Vec<(&str, Node)>) -> Node {
     Node::new(at, Value::Map(entries.into_iter().map(key).collect()))
 }
 
+/// Turns a list into a map. Of entries with the same key, the last wins.
+fn to_map(node: &mut Node, entry: impl Fn(String, &At) -> (String, Node)) -> Result<(), Error> {
+    let Value::List(list) = &node.value else { return Ok(()) };
+    let (mut entries, mut index) = (Vec::<(Key, Node)>::new(), BTreeMap::new());
+    for item in list {
+        let (name, value) = entry(text(item)?, &item.at);
+        let at = *index.entry(name.clone()).or_insert(entries.len());
+        match entries.get_mut(at) {
+            Some((_, old)) => *old = value,
+            None => entries.push((Key { name, at: item.at.clone() }, value)),
+        }
+    }
+    node.value = Value::Map(entries);
+    Ok(())
+}
+
 /// `["A=b", "C"]` as a map. An entry without a separator gets the value `none`.
 fn pairs(node: &mut Node, signs: &[char], none: &Value) -> Result<(), Error> {
-    let Value::List(list) = &node.value else { return Ok(()) };
-    let mut whole = Node { value: Value::Map(Vec::new()), ..node.clone() };
-    for item in list {
-        let text = text(item)?;
-        let (name, value) = match text.split_once(signs) {
-            Some((name, value)) => (name, Value::Text(value.to_owned())),
-            None => (text.as_str(), none.clone()),
-        };
-        whole.set(name, Node::new(&item.at, value));
-    }
-    *node = whole;
-    Ok(())
+    to_map(node, |text, at| match text.split_once(signs) {
+        Some((name, value)) => (name.to_owned(), Node::text(at, value)),
+        None => (text, Node::new(at, none.clone())),
+    })
 }
 
 /// An entry of a list that has to be a text.
@@ -71,21 +81,13 @@ fn text(item: &Node) -> Result<String, Error> {
 
 /// `[a, b]` as `{ a: …, b: … }`.
 fn names(node: &mut Node, value: impl Fn(&At) -> Node) -> Result<(), Error> {
-    let Value::List(list) = &node.value else { return Ok(()) };
-    let mut whole = Node { value: Value::Map(Vec::new()), ..node.clone() };
-    for item in list {
-        whole.set(&text(item)?, value(&item.at));
-    }
-    *node = whole;
-    Ok(())
+    to_map(node, |name, at| (name, value(at)))
 }
 
 /// `a` as `[a]`.
 fn list(node: &mut Node) {
     if node.scalar().is_some() {
-        let merge = std::mem::take(&mut node.merge);
         node.value = Value::List(vec![node.clone()]);
-        node.merge = merge;
     }
 }
 
@@ -100,9 +102,6 @@ fn each(node: &mut Node, change: impl Fn(&mut Node) -> Result<(), Error>) -> Res
 pub(crate) fn service(service: &mut Node, base: &Base<'_>) -> Result<(), Error> {
     let Value::Map(entries) = &mut service.value else { return Ok(()) };
     for (key, node) in entries {
-        if node.merge == Merge::Reset {
-            continue;
-        }
         match key.name.as_str() {
             "environment" => pairs(node, &['='], &Value::Null)?,
             "labels" | "annotations" | "sysctls" => {
@@ -110,7 +109,10 @@ pub(crate) fn service(service: &mut Node, base: &Base<'_>) -> Result<(), Error> 
             }
             "extra_hosts" => pairs(node, &['=', ':'], &Value::Null)?,
             "depends_on" => {
-                names(node, |at| map(at, vec![("condition", Node::text(at, "service_started"))]))?;
+                names(node, |at| {
+                    let defaults = [("condition", "service_started"), ("required", "true")];
+                    map(at, defaults.map(|(key, text)| (key, Node::text(at, text))).into())
+                })?;
             }
             "networks" => names(node, |at| Node::new(at, Value::Null))?,
             "command" | "entrypoint" => {
@@ -127,6 +129,11 @@ pub(crate) fn service(service: &mut Node, base: &Base<'_>) -> Result<(), Error> 
                 {
                     let words = ["CMD-SHELL".to_owned(), text];
                     test.value = Value::List(words.map(|word| Node::text(&test.at, word)).into());
+                }
+            }
+            "deploy" => {
+                if let Some(labels) = node.get_mut("labels") {
+                    pairs(labels, &['='], &Value::Text(String::new()))?;
                 }
             }
             "build" => build(node, base)?,
@@ -153,6 +160,11 @@ pub(crate) fn service(service: &mut Node, base: &Base<'_>) -> Result<(), Error> 
             "tmpfs" | "dns" | "dns_search" | "dns_opt" | "label_file" => list(node),
             _ => {}
         }
+        if let Value::List(list) = &mut node.value
+            && !matches!(key.name.as_str(), "command" | "entrypoint")
+        {
+            deduplicate(list, &key.name);
+        }
     }
     Ok(())
 }
@@ -160,11 +172,6 @@ pub(crate) fn service(service: &mut Node, base: &Base<'_>) -> Result<(), Error> 
 fn build(node: &mut Node, base: &Base<'_>) -> Result<(), Error> {
     if node.scalar().is_some() {
         *node = map(&node.at, vec![("context", node.clone())]);
-    }
-    let Value::Map(_) = node.value else { return Ok(()) };
-    let at = node.at.clone();
-    if node.get("context").is_none() {
-        node.set("context", Node::text(&at, "."));
     }
     if let Some(context) = node.get_mut("context")
         && !context.scalar().is_some_and(|text| text.contains("://") || text.starts_with("git@"))

@@ -1,9 +1,11 @@
 //! `.env` and `env_file`, in Docker Compose's grammar.
 
-use crate::vars::{Fault, Vars};
+use std::collections::BTreeMap;
 
-/// A variable and its value. `None`: only the name was given, and the caller supplies the value.
-pub(crate) type Entry = (String, Option<String>);
+use crate::vars::{EXPANSION_BYTES_MAX, Fault, Lookup, Vars};
+
+/// Variables of one file.
+const ENTRIES_MAX: usize = 100_000;
 
 /// A line number and what is wrong there.
 pub(crate) type LineError = (usize, EntryError);
@@ -22,66 +24,96 @@ pub(crate) enum EntryError {
     Unset { name: String, message: String },
     #[error("`{text}` is not a valid variable reference; write `$$` for a literal `$`")]
     Reference { text: String },
+    #[error("the project's variables expand to more than {EXPANSION_BYTES_MAX} bytes")]
+    TooLarge,
+    #[error("the file has more than {ENTRIES_MAX} variables")]
+    TooMany,
+}
+
+impl From<Fault> for EntryError {
+    fn from(fault: Fault) -> Self {
+        match fault {
+            Fault::Missing { name, message } => Self::Unset { name, message },
+            Fault::Form(text) => Self::Reference { text },
+            Fault::TooLarge => Self::TooLarge,
+        }
+    }
 }
 
 fn separator(message: &str) -> &'static str {
     if message.is_empty() { "" } else { ": " }
 }
 
-/// Parses `KEY=value` lines. Variables in values resolve from `vars`, then `more`, then earlier
-/// lines.
+/// Adds the `KEY=value` lines of a file to `values`, and returns their names in order. A line with
+/// a name alone takes its value from `vars`, else from `more`. So do references, and after those
+/// from `values`.
 pub(crate) fn parse(
     text: &str,
     vars: &Vars,
-    more: &dyn Fn(&str) -> Option<String>,
-) -> Result<Vec<Entry>, LineError> {
-    let mut entries: Vec<Entry> = Vec::new();
-    let mut rest = text;
-    let (mut line, mut counted) = (1, 0);
-    loop {
-        rest = rest.trim_start();
-        if rest.is_empty() {
-            return Ok(entries);
-        }
-        let start = text.len() - rest.len();
-        line += text[counted..start].matches('\n').count();
-        counted = start;
+    more: Lookup<'_>,
+    values: &mut BTreeMap<String, String>,
+) -> Result<Vec<String>, LineError> {
+    let outer = |name: &str| vars.values.get(name).cloned().or_else(|| more(name));
+    let mut names = Vec::new();
+    let mut rest = text.trim_start();
+    while !rest.is_empty() {
         if rest.starts_with('#') {
-            rest = rest.split_once('\n').map_or("", |(_, next)| next);
+            rest = rest.split_once('\n').map_or("", |(_, next)| next).trim_start();
             continue;
         }
-        let (name, after) = name(rest).map_err(|error| (line, error))?;
-        rest = after;
-        let Some(name) = name else { continue };
-        let Some(after) = rest.strip_prefix(['=', ':']) else {
-            entries.push((name, None));
-            continue;
+        let before = &text[..text.len() - rest.len()];
+        let place = |error: EntryError| (before.matches('\n').count() + 1, error);
+        let (name, after) = name(rest).map_err(place)?;
+        let (value, after) = match after.strip_prefix(['=', ':']) {
+            Some(after) => value(after).map(|(raw, after)| (Some(raw), after)).map_err(place)?,
+            None => (outer(name).map(Raw::Literal), after),
         };
-        let (value, after) = value(after).map_err(|error| (line, error))?;
-        let above = |name: &str| {
-            let of = |(key, value): &Entry| (key == name).then(|| value.clone())?;
-            more(name).or_else(|| entries.iter().rev().find_map(of))
+        rest = after.trim_start();
+        let lookup = |name: &str| outer(name).or_else(|| values.get(name).cloned());
+        let value = match value.filter(|_| !name.is_empty()) {
+            Some(Raw::Plain(text)) => vars.fill_from(&text, &lookup),
+            Some(Raw::Literal(text)) => vars.spend(text.len()).map(|()| text),
+            None => continue,
         };
-        let value = match value {
-            Raw::Plain(text) => vars.fill_with(&text, &above).map_err(|fault| {
-                let error = match fault {
-                    Fault::Missing { name, message } => EntryError::Unset { name, message },
-                    Fault::Form(text) => EntryError::Reference { text },
-                };
-                (line, error)
-            })?,
-            Raw::Literal(text) => text,
-        };
-        entries.push((name, Some(value)));
-        rest = after;
+        values.insert(name.to_owned(), value.map_err(|fault| place(fault.into()))?);
+        names.push(name.to_owned());
+        if names.len() > ENTRIES_MAX {
+            return Err(place(EntryError::TooMany));
+        }
     }
+    Ok(names)
 }
 
-/// A name without its value; none where only `export` stands.
-fn name(text: &str) -> Result<(Option<String>, &str), EntryError> {
+/// As [`parse`], for `format: raw`: lines as `docker run` reads them, without quotes or references.
+pub(crate) fn parse_raw(
+    text: &str,
+    vars: &Vars,
+    more: Lookup<'_>,
+    values: &mut BTreeMap<String, String>,
+) -> Result<Vec<String>, LineError> {
+    let mut names = Vec::new();
+    for (number, line) in (1..).zip(text.lines().map(str::trim_start)) {
+        let (name, value) = match line.split_once('=') {
+            _ if line.starts_with('#') => continue,
+            Some((name, value)) => (name, Some(value.to_owned())),
+            None => (line, vars.values.get(line).cloned().or_else(|| more(line))),
+        };
+        let Some(value) = value.filter(|_| !name.is_empty()) else { continue };
+        vars.spend(value.len()).map_err(|fault| (number, fault.into()))?;
+        values.insert(name.to_owned(), value);
+        names.push(name.to_owned());
+        if names.len() > ENTRIES_MAX {
+            return Err((number, EntryError::TooMany));
+        }
+    }
+    Ok(names)
+}
+
+/// A name, and what follows it. The name is empty where only `export` stands.
+fn name(text: &str) -> Result<(&str, &str), EntryError> {
     let text = match text.strip_prefix("export") {
         Some(after) if after.starts_with([' ', '\t']) => after.trim_start_matches([' ', '\t']),
-        Some(after) if after.is_empty() || after.starts_with('\n') => return Ok((None, after)),
+        Some(after) if after.is_empty() || after.starts_with('\n') => return Ok(("", after)),
         _ => text,
     };
     let end = text.find(['=', ':', '\n']).unwrap_or(text.len());
@@ -93,7 +125,7 @@ fn name(text: &str) -> Result<(Option<String>, &str), EntryError> {
             character => EntryError::Character { name: name.to_owned(), character },
         });
     }
-    Ok((Some(name.to_owned()), rest))
+    Ok((name, rest))
 }
 
 enum Raw {
@@ -104,11 +136,10 @@ enum Raw {
 
 /// A value, and what follows it.
 fn value(text: &str) -> Result<(Raw, &str), EntryError> {
-    let text = text.trim_start_matches([' ', '\t']);
+    let text = text.trim_start_matches([' ', '\t', '\u{a0}']);
     let Some(quote) = text.chars().next().filter(|c| matches!(c, '\'' | '"')) else {
         let (line, next) = text.split_once('\n').unwrap_or((text, ""));
-        let comment = line.match_indices('#').find(|(at, _)| line[..*at].ends_with([' ', '\t']));
-        let value = comment.map_or(line, |(at, _)| &line[..at]).trim();
+        let value = line.split_once(" #").map_or(line, |(value, _)| value).trim_end();
         return Ok((Raw::Plain(value.to_owned()), next));
     };
     let inner = &text[1..];
@@ -150,7 +181,18 @@ fn unescaped(text: &str) -> String {
             Some('f') => done.push('\u{c}'),
             Some('v') => done.push('\u{b}'),
             Some('$') => done.push_str("$$"),
-            Some(c @ ('"' | '\'' | '\\')) => done.push(c),
+            Some(c @ ('"' | '\\')) => done.push(c),
+            // `\0101` is the octal code of `A`. An incomplete one only loses its zero.
+            Some('0') => {
+                let digits = chars.as_str().get(..3).filter(|digits| !digits.starts_with('+'));
+                match digits.and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
+                    Some(code) => {
+                        done.push(code.into());
+                        chars.nth(2);
+                    }
+                    None => done.push('\\'),
+                }
+            }
             Some(c) => done.extend(['\\', c]),
             None => done.push('\\'),
         }
@@ -162,9 +204,10 @@ fn unescaped(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Result<Vec<Entry>, LineError> {
+    fn read(text: &str) -> Result<BTreeMap<String, String>, LineError> {
         let vars = Vars { values: [("OUT".into(), "out".into())].into(), ..Vars::default() };
-        parse(text, &vars, &|_| None)
+        let mut values = BTreeMap::new();
+        parse(text, &vars, &|_| None, &mut values).map(|_| values)
     }
 
     /// Each as `docker compose config` prints it.
@@ -196,15 +239,14 @@ mod tests {
             ("A=a\\ #b", "a\\"),
             ("A=\"a\"#c", "a"),
             ("A=\"\\x \\\\\"", "\\x \\"),
+            ("A=a\t#b", "a\t#b"),
+            ("A=\"\\0101 \\012 \\'\"", "A \\12 \\'"),
+            ("=x\nA=1\nA\n# c\nexport B\nexport", "1"),
         ] {
-            assert_eq!(read(line), Ok(vec![("A".into(), Some(value.into()))]), "{line}");
+            assert_eq!(read(line), Ok([("A".into(), value.into())].into()), "{line}");
         }
-        assert_eq!(
-            read("A\n# c\nexport B\nexport"),
-            Ok(vec![("A".into(), None), ("B".into(), None)])
-        );
         let above = read("A=1\nOUT=2\nB=$A$OUT").unwrap();
-        assert_eq!(above[2].1.as_deref(), Some("1out"), "what the reader has comes first");
+        assert_eq!(above["B"], "1out", "what the reader has comes first");
     }
 
     #[test]

@@ -16,6 +16,7 @@ mod deploy;
 mod devices;
 mod dotenv;
 mod encoding;
+mod environment;
 mod flock;
 mod health;
 mod kube;
@@ -43,6 +44,7 @@ use std::path::{Path, PathBuf};
 
 pub use encoding::{EncodingError, decode, is_utf16};
 pub use flock::{Flock, LocalVolume};
+pub use load::is_project;
 pub use note::{Note, Weight};
 pub use shares::Share;
 pub use values::value_bytes_max;
@@ -85,7 +87,8 @@ pub enum Entry {
 /// The input of a conversion.
 #[derive(Clone, Debug, Default)]
 pub struct Request {
-    /// Absolute paths. Later files override earlier ones.
+    /// Absolute paths. Later files override earlier ones. A directory stands for the files that
+    /// `docker compose` reads when it is started there.
     pub files: Vec<PathBuf>,
     /// The project's name, which becomes the apps' namespace. Default: as in Docker Compose.
     pub project: Option<String>,
@@ -93,6 +96,8 @@ pub struct Request {
     pub profiles: Vec<String>,
     /// Instead of `.env`, absolute.
     pub env_files: Vec<PathBuf>,
+    /// The base of the paths in `COMPOSE_ENV_FILES`, unless a directory is given.
+    pub current_dir: PathBuf,
     /// The caller's own variables.
     pub vars: BTreeMap<String, String>,
     /// The changes of meaning that the user accepts: see [`Note::force`].
@@ -251,9 +256,10 @@ fn starts_as_toml(text: &str) -> bool {
 /// The files are invalid, or their meaning would change in a way that [`Request::force`] does not
 /// accept.
 pub fn convert(files: &dyn Files, request: &Request) -> Result<Conversion, Error> {
-    let converted = match load::objects(files, request)? {
+    let paths = load::paths(files, request)?;
+    let converted = match load::objects(files, request, &paths)? {
         Some(documents) => kube::translate(request, &documents)?,
-        None => app::translate(files, request, load::load(files, request)?)?,
+        None => app::translate(files, request, load::load(files, request, &paths)?)?,
     };
     converted.values.iter().try_for_each(values::check_size)?;
     Ok(converted)

@@ -1,25 +1,35 @@
 //! Loads files, includes and `extends` into one project.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod extends;
+mod settings;
+
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+pub use self::settings::is_project;
+pub(crate) use self::settings::paths;
 use crate::canonical::{self, Base, absolute};
-use crate::dotenv;
-use crate::merge::{drop_resets, merge};
+use crate::merge::{Tags, add_included, merge};
 use crate::scalar::truth;
-use crate::vars::{Fault, Vars};
+use crate::vars::{Fault, Lookup, Vars};
 use crate::yaml::{self, At, Key, Node, Value};
-use crate::{Entry, Error, Files, Request, encoding, kube, shape};
+use crate::{Entry, Error, Files, Request, dotenv, encoding, kube, shape};
 
 /// Files of one project, including those included or extended.
-const FILES_MAX: usize = 200;
-/// The override files that Docker Compose reads by default.
-const OVERRIDES: [&str; 4] = [
-    "compose.override.yaml",
-    "compose.override.yml",
-    "docker-compose.override.yml",
-    "docker-compose.override.yaml",
-];
+const FILES_MAX: usize = 1000;
+/// The size of all those files together.
+const BYTES_MAX: usize = 4 * yaml::FILE_BYTES_MAX;
+/// The longest chain of files that include each other.
+const INCLUDE_DEPTH_MAX: usize = 200;
+/// Values that `include` and `extends` may add to a project.
+const COPIES_MAX: usize = 500_000;
+/// The documents of one Compose file; each is merged into all that precede it.
+const DOCUMENTS_MAX: usize = 1000;
+const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
+
+/// The key of a secret or config that holds the value of its `environment` variable. An included
+/// project has variables of its own.
+pub(crate) const INCLUDED_VALUE: &str = "included value";
 
 /// The merged files, with short forms expanded.
 pub(crate) struct Project {
@@ -60,42 +70,76 @@ impl Project {
 struct Loader<'a> {
     files: &'a dyn Files,
     home: String,
+    /// Empty until the project's name is known.
+    namespace: String,
     read: usize,
+    read_bytes: usize,
+    copies: usize,
 }
 
 /// A file's base path and variables.
+#[derive(Clone, Copy)]
 struct Scope<'a> {
     dir: &'a Path,
     vars: &'a Vars,
+    is_included: bool,
 }
 
-pub(crate) fn load(files: &dyn Files, request: &Request) -> Result<Project, Error> {
-    let first = request.files.first().ok_or_else(|| Error::new("no Compose file was given"))?;
+/// A YAML document, with variables filled in and services in their long form.
+struct Document {
+    root: Node,
+    tags: Tags,
+}
+
+/// Loads the project of `paths`, which are the request's files with directories expanded.
+pub(crate) fn load(
+    files: &dyn Files,
+    request: &Request,
+    paths: &[PathBuf],
+) -> Result<Project, Error> {
+    let first = paths.first().ok_or_else(|| Error::new("no Compose file was given"))?;
     let dir = first.parent().unwrap_or(Path::new("/")).to_owned();
-    let home = request.vars.get("HOME").cloned().unwrap_or_default();
-    let mut loader = Loader { files, home, read: 0 };
-    let mut vars = loader.variables(&dir, &request.env_files, request.vars.clone())?;
-    let name = loader.project_name(request, &vars, &dir)?;
-    // Files may interpolate it.
-    vars.values.insert("COMPOSE_PROJECT_NAME".into(), name.clone());
-    let scope = Scope { dir: &dir, vars: &vars };
-    let mut root = loader.whole(&request.files, &scope, &mut Vec::new())?;
-    drop_resets(&mut root);
-    let off = profiles(request, &mut root, &vars);
-    let ignored_override = (request.files.len() == 1)
-        .then(|| {
-            OVERRIDES.iter().map(|name| dir.join(name)).find(|path| files.stat(path).is_some())
-        })
-        .flatten()
-        .filter(|path| path != first);
-    Ok(Project { name, dir, root, vars, off, ignored_override })
+    let given_dir = request.files.first().filter(|path| files.stat(path) == Some(Entry::Directory));
+    // COMPOSE_FILE may lead from the given directory to another, and both may have a .env.
+    let mut dirs: Vec<&Path> = given_dir.into_iter().chain([&dir]).map(PathBuf::as_path).collect();
+    dirs.dedup();
+    let mut loader = Loader::new(files, request);
+    let current_dir = given_dir.unwrap_or(&request.current_dir);
+    let mut vars = loader.project_variables(request, current_dir, &dirs)?;
+    let name = loader.project_name(request, paths, &vars, &dir)?;
+    loader.namespace = crate::app::name(&name);
+    vars.values.insert(PROJECT_NAME.into(), name_in_docker(&name));
+    let scope = Scope { dir: &dir, vars: &vars, is_included: false };
+    let mut root = loader.whole(paths, &scope, &mut Vec::new())?;
+    let services = root.get("services").map(Node::entries).unwrap_or_default();
+    if services.is_empty() {
+        return Err(Error::new(format!("{} has no `services`", first.display())));
+    }
+    if let Some((key, service)) = services.iter().find(|(_, service)| service.is_null()) {
+        return Err(not_a_service(key, service));
+    }
+    let off = settings::apply_profiles(request, &mut root, &vars);
+    let ignored_override = settings::override_file(files, &dir)
+        .filter(|path| given_dir.is_none() && paths.len() == 1 && path != first);
+    Ok(Project { name: loader.namespace, dir, root, vars, off, ignored_override })
+}
+
+/// A project's name as Docker Compose normalises it. Unlike a namespace, it keeps underscores.
+fn name_in_docker(name: &str) -> String {
+    let is_kept = |c: &char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
+    let name: String = name.to_lowercase().chars().filter(is_kept).collect();
+    name.trim_start_matches(['_', '-']).to_owned()
 }
 
 /// The documents of all files, if they are objects of Kubernetes.
-pub(crate) fn objects(files: &dyn Files, request: &Request) -> Result<Option<Vec<Node>>, Error> {
-    let mut loader = Loader { files, home: String::new(), read: 0 };
+pub(crate) fn objects(
+    files: &dyn Files,
+    request: &Request,
+    paths: &[PathBuf],
+) -> Result<Option<Vec<Node>>, Error> {
+    let mut loader = Loader::new(files, request);
     let mut documents = Vec::new();
-    for path in &request.files {
+    for path in paths {
         let text = loader.text(path, None)?;
         if !text.contains("apiVersion") {
             return Ok(None);
@@ -114,42 +158,25 @@ fn name_line(text: &str) -> Option<&str> {
     Some(line.split(" #").next()?.trim().trim_matches(['"', '\'']))
 }
 
-/// Removes services whose profiles are not enabled.
-fn profiles(request: &Request, root: &mut Node, vars: &Vars) -> BTreeMap<String, Vec<String>> {
-    let more = vars.values.get("COMPOSE_PROFILES").cloned().unwrap_or_default();
-    let on: BTreeSet<&str> =
-        request.profiles.iter().map(String::as_str).chain(more.split(',')).map(str::trim).collect();
-    let mut off = BTreeMap::new();
-    let Some(Node { value: Value::Map(services), .. }) = root.get_mut("services") else {
-        return off;
-    };
-    services.retain(|(key, service)| {
-        let list = service.get("profiles").map(Node::items).unwrap_or_default();
-        let profiles: Vec<String> = list.iter().filter_map(Node::scalar).collect();
-        let is_on = profiles.is_empty()
-            || on.contains("*")
-            || profiles.iter().any(|profile| on.contains(profile.as_str()));
-        if !is_on {
-            off.insert(key.name.clone(), profiles);
-        }
-        is_on
-    });
-    off
-}
+impl<'a> Loader<'a> {
+    fn new(files: &'a dyn Files, request: &Request) -> Self {
+        let home = request.vars.get("HOME").cloned().unwrap_or_default();
+        Self { files, home, namespace: String::new(), read: 0, read_bytes: 0, copies: 0 }
+    }
 
-impl Loader<'_> {
     /// As in Docker Compose: from an option, a variable, the file, or the folder.
     fn project_name(
         &mut self,
         request: &Request,
+        paths: &[PathBuf],
         vars: &Vars,
         dir: &Path,
     ) -> Result<String, Error> {
-        let by_variable = vars.values.get("COMPOSE_PROJECT_NAME").filter(|name| !name.is_empty());
+        let by_variable = vars.values.get(PROJECT_NAME).filter(|name| !name.is_empty());
         let mut name = request.project.clone().or_else(|| by_variable.cloned());
         let mut former = name.clone();
         let filled = |value: &str| vars.fill(value).ok().filter(|name| !name.is_empty());
-        for path in request.files.iter().rev() {
+        for path in paths.iter().rev() {
             if name.is_some() && former.is_some() {
                 break;
             }
@@ -160,7 +187,8 @@ impl Loader<'_> {
             name = name.or_else(|| values.next_back().and_then(filled));
             former = former.or_else(|| name_line(&text).and_then(filled));
         }
-        let of_dir = || dir.file_name().map(|name| name.to_string_lossy().into_owned());
+        let clean = absolute(dir, "", "");
+        let of_dir = || clean.file_name().map(|name| name.to_string_lossy().into_owned());
         let name = name.or_else(of_dir).unwrap_or_default();
         let fine = crate::app::name(&name);
         if fine.is_empty() {
@@ -183,7 +211,7 @@ impl Loader<'_> {
                  {fine}`"
             )));
         }
-        Ok(fine)
+        Ok(name)
     }
 
     fn text(&mut self, path: &Path, at: Option<&At>) -> Result<String, Error> {
@@ -199,228 +227,197 @@ impl Loader<'_> {
         if self.read > FILES_MAX {
             return Err(place(format!("more than {FILES_MAX} files are included or extended")));
         }
-        self.files.read(path, yaml::FILE_BYTES_MAX).map_err(|e| {
+        let bytes = self.files.read(path, yaml::FILE_BYTES_MAX).map_err(|e| {
             let error = place(format!("cannot read {}: {e}", path.display()));
             match e.kind() {
                 std::io::ErrorKind::FileTooLarge => error.help("split the file into smaller ones"),
                 _ => error,
             }
-        })
+        })?;
+        self.read_bytes += bytes.len();
+        if self.read_bytes > BYTES_MAX {
+            return Err(place(format!("the project's files have more than {BYTES_MAX} bytes")));
+        }
+        Ok(bytes)
     }
 
-    /// Variables for `${…}`: the caller's own, then those of `.env`.
-    fn variables(
-        &mut self,
-        dir: &Path,
-        env_files: &[PathBuf],
-        own: BTreeMap<String, String>,
-    ) -> Result<Vars, Error> {
-        let mut vars = Vars { values: own, ..Vars::default() };
-        let default = dir.join(".env");
-        let found = self.files.stat(&default).is_some_and(|entry| entry != Entry::Directory);
-        let env_files: Vec<PathBuf> = match env_files {
-            [] if found => vec![default],
-            named => named.to_vec(),
-        };
-        let mut values = BTreeMap::new();
-        for path in env_files {
-            let text = encoding::decode_env_file(self.bytes(&path, None)?)
-                .map_err(|error| not_text(&path, error))?;
-            let entries = dotenv::parse(&text, &vars, &|name| values.get(name).cloned());
-            for (name, value) in entries.map_err(|mistake| in_env_file(&path, mistake))? {
-                values.extend(value.map(|value| (name, value)));
-            }
+    /// Accounts for a value that `include` or `extends` adds.
+    fn count_copy(&mut self, node: &Node) -> Result<(), Error> {
+        self.copies += yaml::size(node);
+        if self.copies > COPIES_MAX {
+            let message =
+                format!("`include` and `extends` expand to more than {COPIES_MAX} values");
+            return Err(Error::at(&node.at, message));
         }
-        for (name, value) in values {
-            vars.values.entry(name).or_insert(value);
-        }
-        // Unset variables in `.env` itself are not reported.
-        vars.unset.borrow_mut().clear();
-        Ok(vars)
+        Ok(())
     }
 
-    /// Merges several files.
+    /// Merges several files. `above` holds the files that include them.
     fn whole(
         &mut self,
         files: &[PathBuf],
         scope: &Scope<'_>,
         above: &mut Vec<PathBuf>,
     ) -> Result<Node, Error> {
-        let mut whole: Option<Node> = None;
+        let mut whole = Node::new(&At::default(), Value::Null);
         for path in files {
             if above.contains(path) {
                 return Err(Error::new(format!("{} includes itself", path.display())));
             }
             above.push(path.clone());
-            for document in self.documents(path, scope, None)? {
-                let mut document = self.extended(document, path, scope)?;
-                if let Some(include) = document.remove("include") {
-                    let base = self.included(&include, scope, above)?;
-                    add_included(&mut document, base)?;
+            for mut document in self.documents(path, scope, None)? {
+                if scope.is_included {
+                    self.count_copy(&document.root)?;
                 }
-                match &mut whole {
-                    Some(whole) => merge(whole, document, &[]),
-                    None => whole = Some(document),
+                let include = document.root.remove("include");
+                for entry in include.iter().flat_map(Node::items) {
+                    let mut included = self.included(entry, scope, above)?;
+                    document.tags.clear(&mut included);
+                    add_included(&mut document.root, included);
                 }
+                self.extend_all(&mut document, path, scope)?;
+                document.tags.clear(&mut whole);
+                merge(&mut whole, document.root, &[]);
             }
             above.pop();
         }
-        let first = files.first().map(|path| path.display().to_string()).unwrap_or_default();
-        let whole =
-            whole.filter(|whole| whole.get("services").is_some_and(|s| !s.entries().is_empty()));
-        whole.ok_or_else(|| Error::new(format!("{first} has no `services`")))
+        // The default comes last, or it would override the context of an earlier file.
+        for (_, service) in section_mut(&mut whole, "services") {
+            if let Some(build) = service.get_mut("build")
+                && build.get("context").is_none()
+            {
+                build.set("context", Node::text(&build.at, scope.dir.display().to_string()));
+            }
+        }
+        Ok(whole)
     }
 
-    /// The documents of a file, with variables filled in and services in their long form.
     fn documents(
         &mut self,
         path: &Path,
         scope: &Scope<'_>,
         at: Option<&At>,
-    ) -> Result<Vec<Node>, Error> {
+    ) -> Result<Vec<Document>, Error> {
         let text = self.text(path, at)?;
         let name = path.strip_prefix(scope.dir).unwrap_or(path).display().to_string();
-        let mut documents = yaml::parse(&name, &text)?;
-        documents.retain(|document| !document.is_null());
-        for document in &mut documents {
-            check(document)?;
-            fill(document, scope.vars)?;
-            let base = Base { dir: scope.dir, home: &self.home };
-            if let Some(Node { value: Value::Map(services), .. }) = document.get_mut("services") {
-                for (key, service) in services {
-                    if !matches!(service.value, Value::Map(_)) {
-                        let message =
-                            format!("the service `{}` is {}, not a map", key.name, service.kind());
-                        return Err(Error::at(&key.at, message));
-                    }
-                    canonical::service(service, &base)?;
+        let mut roots = yaml::parse(&name, &text)?;
+        roots.retain(|root| !root.is_null());
+        if roots.len() > DOCUMENTS_MAX {
+            return Err(Error::new(format!("{name} has more than {DOCUMENTS_MAX} YAML documents")));
+        }
+        roots.into_iter().map(|root| self.document(root, scope)).collect()
+    }
+
+    fn document(&self, mut root: Node, scope: &Scope<'_>) -> Result<Document, Error> {
+        check(&root)?;
+        let tags = Tags::take(&mut root);
+        // Programs never see a volume's name, and another spelling would select other data.
+        let namespace = |name: &str| (name == PROJECT_NAME).then(|| self.namespace.clone());
+        let mut volumes = root.remove("volumes");
+        volumes.iter_mut().try_for_each(|volumes| fill(volumes, scope.vars, &namespace))?;
+        fill(&mut root, scope.vars, &|_| None)?;
+        volumes.into_iter().for_each(|volumes| root.set("volumes", volumes));
+        if scope.is_included {
+            resolve_included(&mut root, scope.vars)?;
+        }
+        let base = Base { dir: scope.dir, home: &self.home };
+        for (key, service) in section_mut(&mut root, "services") {
+            if !matches!(service.value, Value::Map(_) | Value::Null) {
+                return Err(not_a_service(key, service));
+            }
+            canonical::service(service, &base)?;
+        }
+        for section in ["secrets", "configs"] {
+            for (_, entry) in section_mut(&mut root, section) {
+                if let Some(file) = entry.get_mut("file") {
+                    let path = absolute(scope.dir, &file.scalar().unwrap_or_default(), &self.home);
+                    file.value = Value::Text(path.display().to_string());
                 }
             }
-            for section in ["secrets", "configs"] {
-                let Some(Node { value: Value::Map(entries), .. }) = document.get_mut(section)
-                else {
-                    continue;
-                };
-                for (_, entry) in entries {
-                    if let Some(file) = entry.get_mut("file") {
-                        let path =
-                            absolute(scope.dir, &file.scalar().unwrap_or_default(), &self.home);
-                        file.value = Value::Text(path.display().to_string());
-                    }
-                }
-            }
-            shape::check(document)?;
         }
-        Ok(documents)
+        shape::check(&root)?;
+        Ok(Document { root, tags })
     }
 
-    /// Resolves `extends` in a document.
-    fn extended(
-        &mut self,
-        mut document: Node,
-        path: &Path,
-        scope: &Scope<'_>,
-    ) -> Result<Node, Error> {
-        let services = document.get("services").cloned();
-        let Some(Node { value: Value::Map(entries), .. }) = document.get_mut("services") else {
-            return Ok(document);
-        };
-        let all = services.unwrap_or_else(|| Node::new(&At::default(), Value::Null));
-        for (key, service) in entries {
-            let mut above = vec![(path.to_owned(), key.name.clone())];
-            *service = self.extend(service.clone(), &all, path, scope, &mut above)?;
-        }
-        Ok(document)
-    }
-
-    fn extend(
-        &mut self,
-        mut service: Node,
-        siblings: &Node,
-        path: &Path,
-        scope: &Scope<'_>,
-        above: &mut Vec<(PathBuf, String)>,
-    ) -> Result<Node, Error> {
-        let Some(extends) = service.remove("extends") else { return Ok(service) };
-        let named = extends.scalar().or_else(|| extends.get("service")?.scalar());
-        let named = named.ok_or_else(|| {
-            Error::at(
-                &extends.at,
-                "`extends` is missing its \
-                 `service` key",
-            )
-        })?;
-        let file = extends.get("file").and_then(Node::scalar);
-        let file = file.map_or(path.to_owned(), |file| absolute(scope.dir, &file, &self.home));
-        if above.contains(&(file.clone(), named.clone())) {
-            return Err(Error::at(&extends.at, format!("`{named}` extends itself")));
-        }
-        above.push((file.clone(), named.clone()));
-        let dir = file.parent().unwrap_or(Path::new("/")).to_owned();
-        let other = match file == path {
-            true => None,
-            false => {
-                let scope = Scope { dir: &dir, vars: scope.vars };
-                let documents = self.documents(&file, &scope, Some(&extends.at))?;
-                documents.into_iter().find_map(|mut document| document.remove("services"))
-            }
-        };
-        let siblings = other.as_ref().unwrap_or(siblings);
-        let base = siblings.get(&named).cloned().ok_or_else(|| {
-            Error::at(&extends.at, format!("there is no service `{named}` in {}", file.display()))
-        })?;
-        let inner = if file == path { scope.dir } else { &dir };
-        let scope = Scope { dir: inner, vars: scope.vars };
-        let mut base = self.extend(base, siblings, &file, &scope, above)?;
-        merge(&mut base, service, &["services", &named]);
-        Ok(base)
-    }
-
+    /// Loads the project that an entry of `include` names.
     fn included(
         &mut self,
-        include: &Node,
+        entry: &Node,
         scope: &Scope<'_>,
         above: &mut Vec<PathBuf>,
     ) -> Result<Node, Error> {
-        let mut whole = Node::new(&include.at, Value::Map(Vec::new()));
-        for entry in include.items() {
-            let strings = |node: Option<&Node>| -> Vec<String> {
-                let Some(node) = node else { return Vec::new() };
-                node.scalar()
-                    .into_iter()
-                    .chain(node.items().iter().filter_map(Node::scalar))
-                    .collect()
-            };
-            let paths = match entry.scalar() {
-                Some(path) => vec![path],
-                None => strings(entry.get("path")),
-            };
-            let paths: Vec<PathBuf> =
-                paths.iter().map(|path| absolute(scope.dir, path, &self.home)).collect();
-            let Some(first) = paths.first() else {
-                return Err(Error::at(
-                    &entry.at,
-                    "an entry of `include` is missing its `path` key",
-                ));
-            };
-            if above.contains(first) {
-                return Err(Error::at(&entry.at, format!("{} includes itself", first.display())));
-            }
-            let dir = match strings(entry.get("project_directory")).first() {
-                Some(dir) => absolute(scope.dir, dir, &self.home),
-                None => first.parent().unwrap_or(Path::new("/")).to_owned(),
-            };
-            let env_files: Vec<PathBuf> = strings(entry.get("env_file"))
-                .iter()
-                .map(|path| absolute(scope.dir, path, &self.home))
-                .collect();
-            let vars = self.variables(&dir, &env_files, scope.vars.values.clone())?;
-            let inner = self.whole(&paths, &Scope { dir: &dir, vars: &vars }, above)?;
-            scope.vars.unset.borrow_mut().extend(vars.unset.into_inner());
-            add_included(&mut whole, inner)?;
+        let paths_of = |node: Option<&Node>| -> Vec<PathBuf> {
+            let nodes = node.into_iter().chain(node.map(Node::items).unwrap_or_default());
+            let paths = nodes.filter_map(Node::scalar);
+            paths.map(|path| absolute(scope.dir, &path, &self.home)).collect()
+        };
+        let paths = paths_of(entry.get("path").or(entry.literal().map(|_| entry)));
+        let Some(first) = paths.first() else {
+            return Err(Error::at(&entry.at, "an entry of `include` is missing its `path` key"));
+        };
+        if above.contains(first) {
+            return Err(Error::at(&entry.at, format!("{} includes itself", first.display())));
         }
-        Ok(whole)
+        if above.len() >= INCLUDE_DEPTH_MAX {
+            let message = format!("`include` is nested more than {INCLUDE_DEPTH_MAX} levels deep");
+            return Err(Error::at(&entry.at, message));
+        }
+        let dir = paths_of(entry.get("project_directory")).pop();
+        let dir = dir.unwrap_or_else(|| first.parent().unwrap_or(Path::new("/")).to_owned());
+        let env_files = paths_of(entry.get("env_file"));
+        let mut vars = scope.vars.inherit().map_err(|fault| unfilled(&entry.at, fault))?;
+        match env_files.is_empty() {
+            true => self.add_dot_env(&mut vars, &dir)?,
+            false => self.add_variables(&mut vars, &env_files)?,
+        }
+        let inner = Scope { dir: &dir, vars: &vars, is_included: true };
+        let project = self.whole(&paths, &inner, above)?;
+        scope.vars.unset.borrow_mut().extend(vars.unset.into_inner());
+        Ok(project)
     }
+}
+
+fn section_mut<'a>(root: &'a mut Node, name: &str) -> &'a mut [(Key, Node)] {
+    match root.get_mut(name) {
+        Some(Node { value: Value::Map(entries), .. }) => entries,
+        _ => &mut [],
+    }
+}
+
+/// Looks up the names that an included project takes from its own variables: those of secrets and
+/// configs, and those in the list form of `environment`. Docker Compose leaves the map form to the
+/// including project.
+fn resolve_included(root: &mut Node, vars: &Vars) -> Result<(), Error> {
+    for (_, service) in section_mut(root, "services") {
+        if let Some(Node { value: Value::List(list), .. }) = service.get_mut("environment") {
+            for item in list {
+                let name = item.scalar().unwrap_or_default();
+                if let Some(value) = variable(vars, &name, &item.at)? {
+                    item.value = Value::Text(format!("{name}={value}"));
+                }
+            }
+        }
+    }
+    for section in ["secrets", "configs"] {
+        for (key, entry) in section_mut(root, section) {
+            let Some(name) = entry.text_at("environment") else { continue };
+            if let Some(value) = variable(vars, &name, &key.at)? {
+                entry.set(INCLUDED_VALUE, Node::text(&key.at, value));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The value of a variable that a file names without `$`.
+pub(crate) fn variable(vars: &Vars, name: &str, at: &At) -> Result<Option<String>, Error> {
+    let Some(value) = vars.values.get(name) else { return Ok(None) };
+    vars.spend(value.len()).map_err(|fault| unfilled(at, fault))?;
+    Ok(Some(value.clone()))
+}
+
+fn not_a_service(key: &Key, service: &Node) -> Error {
+    Error::at(&key.at, format!("the service `{}` is {}, not a map", key.name, service.kind()))
 }
 
 fn not_text(path: &Path, error: encoding::EncodingError) -> Error {
@@ -430,54 +427,6 @@ fn not_text(path: &Path, error: encoding::EncodingError) -> Error {
 pub(crate) fn in_env_file(path: &Path, (line, error): dotenv::LineError) -> Error {
     let at = At { file: path.display().to_string().into(), line, column: 1 };
     Error::at(&at, error.to_string())
-}
-
-/// Adds included services beside the file's own, and refuses conflicting definitions.
-fn add_included(whole: &mut Node, included: Node) -> Result<(), Error> {
-    let Value::Map(sections) = included.value else { return Ok(()) };
-    for (section, node) in sections {
-        if section.name == "name" || section.name == "version" {
-            continue;
-        }
-        let Some(old) = whole.get_mut(&section.name) else {
-            whole.set(&section.name, node);
-            continue;
-        };
-        let Value::Map(entries) = node.value else { continue };
-        for (key, node) in entries {
-            match old.get(&key.name) {
-                Some(other) if section.name == "services" && !same(other, &node) => {
-                    let message = format!(
-                        "the service `{}` is also defined in an included file, at {}",
-                        key.name, node.at
-                    );
-                    return Err(Error::at(&other.at, message));
-                }
-                Some(_) => {}
-                None => {
-                    if old.is_null() {
-                        old.value = Value::Map(Vec::new());
-                    }
-                    old.set(&key.name, node);
-                }
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Whether two values are equal, ignoring their positions.
-fn same(one: &Node, other: &Node) -> bool {
-    match (&one.value, &other.value) {
-        (Value::Map(a), Value::Map(b)) => {
-            a.len() == b.len()
-                && a.iter().all(|(key, node)| other.get(&key.name).is_some_and(|o| same(node, o)))
-        }
-        (Value::List(a), Value::List(b)) => {
-            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same(a, b))
-        }
-        _ => one.scalar() == other.scalar() && one.is_null() == other.is_null(),
-    }
 }
 
 /// Refuses a document that is not a Compose file.
@@ -492,13 +441,15 @@ fn check(document: &Node) -> Result<(), Error> {
     Ok(())
 }
 
-/// Interpolates variables in values, but not in keys.
-fn fill(node: &mut Node, vars: &Vars) -> Result<(), Error> {
+/// Interpolates variables in values, but not in keys. `first` overrides `vars`.
+fn fill(node: &mut Node, vars: &Vars, first: Lookup<'_>) -> Result<(), Error> {
     match &mut node.value {
-        Value::Map(map) => map.iter_mut().try_for_each(|(_, node)| fill(node, vars)),
-        Value::List(list) => list.iter_mut().try_for_each(|node| fill(node, vars)),
+        Value::Map(map) => map.iter_mut().try_for_each(|(_, node)| fill(node, vars, first)),
+        Value::List(list) => list.iter_mut().try_for_each(|node| fill(node, vars, first)),
         Value::Plain(text) | Value::Text(text) if text.contains('$') => {
-            let filled = vars.fill(text).map_err(|fault| unfilled(&node.at, fault))?;
+            let lookup = |name: &str| first(name).or_else(|| vars.values.get(name).cloned());
+            let filled =
+                vars.fill_from(text, &lookup).map_err(|fault| unfilled(&node.at, fault))?;
             node.value = Value::Text(filled);
             Ok(())
         }
@@ -519,6 +470,7 @@ fn unfilled(at: &At, fault: Fault) -> Error {
         }
         Fault::Form(form) => Error::at(at, format!("`{form}` is not a valid variable reference"))
             .help("write `$$` for a literal `$`"),
+        Fault::TooLarge => Error::at(at, dotenv::EntryError::TooLarge.to_string()),
     }
 }
 

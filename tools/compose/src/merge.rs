@@ -1,97 +1,154 @@
-//! Merges override files and `extends`.
+//! Merges override files, included files and `extends`.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use crate::yaml::{Key, Merge, Node, Value};
 
-/// Keys of a service whose later value replaces the earlier one whole.
-const REPLACED: [&str; 2] = ["command", "entrypoint"];
+/// The keys that a document marks `!reset` or `!override`. `None` stands for a marked key.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Tags(BTreeMap<String, Option<Tags>>);
 
-/// Merges `over` into `base`. Both are in the long form of `canonical`.
-pub(crate) fn merge(base: &mut Node, over: Node, path: &[&str]) {
-    if over.merge == Merge::Override {
-        *base = Node { merge: Merge::Deep, ..over };
-        return;
-    }
-    let name = path.last().copied().unwrap_or_default();
-    let replaced = path.len() == 3 && path[0] == "services" && REPLACED.contains(&name)
-        || path.ends_with(&["healthcheck", "test"]);
-    let at = over.at.clone();
-    match (&mut base.value, over.value) {
-        (Value::Map(_), Value::Null) => {}
-        (Value::Map(_), Value::Map(map)) => {
-            if name == "logging" && driver(base) != map_driver(&map) {
-                base.value = Value::Map(map);
-                return;
-            }
-            for (key, node) in map {
-                put(base, key, node, path);
-            }
-        }
-        (Value::List(list), Value::List(more)) if !replaced => {
-            for node in more {
-                let same = |old: &&mut Node| identity(old, name) == identity(&node, name);
-                match list.iter_mut().find(same) {
-                    Some(old) => *old = node,
-                    None => list.push(node),
+impl Tags {
+    /// Takes the tags out of a document, together with the values that are `!reset`.
+    pub(crate) fn take(node: &mut Node) -> Self {
+        let mut tags = Self::default();
+        match &mut node.value {
+            Value::Map(map) => map.retain_mut(|(key, node)| {
+                let (merge, inner) = (std::mem::take(&mut node.merge), Self::take(node));
+                if merge != Merge::Deep || !inner.0.is_empty() {
+                    tags.0.insert(key.name.clone(), (merge == Merge::Deep).then_some(inner));
                 }
+                merge != Merge::Reset
+            }),
+            Value::List(list) => list.retain_mut(|node| {
+                Self::take(node);
+                std::mem::take(&mut node.merge) != Merge::Reset
+            }),
+            _ => {}
+        }
+        tags
+    }
+
+    pub(crate) fn below(&self, key: &str) -> Option<&Self> {
+        self.0.get(key)?.as_ref()
+    }
+
+    /// Removes the marked keys from a value that the document is about to override.
+    pub(crate) fn clear(&self, base: &mut Node) {
+        let Value::Map(map) = &mut base.value else { return };
+        map.retain_mut(|(key, node)| match self.0.get(&key.name) {
+            Some(Some(inner)) => {
+                inner.clear(node);
+                true
             }
-        }
-        (old, value) => {
-            *old = value;
-            base.at = at;
-        }
+            Some(None) => false,
+            None => true,
+        });
     }
 }
 
-fn driver(logging: &Node) -> Option<String> {
-    logging.get("driver").and_then(Node::scalar)
-}
-
-fn map_driver(logging: &[(Key, Node)]) -> Option<String> {
-    logging.iter().find(|(key, _)| key.name == "driver").and_then(|(_, node)| node.scalar())
-}
-
-fn put(base: &mut Node, key: Key, node: Node, path: &[&str]) {
-    if node.merge == Merge::Reset {
-        base.remove(&key.name);
-        return;
-    }
-    let mut path = path.to_vec();
-    path.push(&key.name);
-    match base.get_mut(&key.name) {
-        Some(old) => merge(old, node, &path),
-        None => {
-            if let Value::Map(map) = &mut base.value {
-                map.push((key.clone(), node));
-            }
-        }
-    }
-}
-
-/// The merge key of a list entry: a volume's path, or a port with all its fields.
-fn identity(node: &Node, list: &str) -> String {
-    let parts: &[&str] = match list {
-        "volumes" => &["target"],
-        "ports" => &["target", "published", "protocol", "host_ip"],
-        "secrets" | "configs" => &["source", "target"],
-        "env_file" => &["path"],
+/// Merges `over` into `base`. Both are in the long form of `canonical`, at `path` in a document.
+pub(crate) fn merge(base: &mut Node, over: Node, path: &[&str]) {
+    let in_service = match path {
+        ["services", _, rest @ ..] => rest,
         _ => &[],
     };
-    let part = |key: &&str| node.get(key).and_then(Node::scalar).unwrap_or_default();
-    match node.scalar() {
-        Some(text) => text,
-        None if parts.is_empty() => format!("{:?}", node.value),
-        None => parts.iter().map(part).collect::<Vec<_>>().join("\n"),
+    let is_replaced = match in_service {
+        ["command" | "entrypoint"] | ["healthcheck", "test"] | ["ulimits", _] => true,
+        // A variable without a value is taken from the shell.
+        ["environment" | "labels" | "extra_hosts", _] | ["build", "args", _] => true,
+        ["logging"] => {
+            base.text_at("driver").zip(over.text_at("driver")).is_some_and(|(old, new)| old != new)
+        }
+        _ => false,
+    };
+    match (&mut base.value, over.value) {
+        (_, Value::Null) if !is_replaced => {}
+        (Value::Map(map), Value::Map(more)) if !is_replaced => merge_maps(map, more, path),
+        (Value::List(list), Value::List(more)) if !is_replaced => {
+            list.extend(more);
+            deduplicate(list, path.last().copied().unwrap_or_default());
+        }
+        (_, value) => *base = Node::new(&over.at, value),
     }
 }
 
-/// Removes `!reset` values that had nothing to reset.
-pub(crate) fn drop_resets(node: &mut Node) {
-    match &mut node.value {
-        Value::Map(map) => {
-            map.retain(|(_, node)| node.merge != Merge::Reset);
-            map.iter_mut().for_each(|(_, node)| drop_resets(node));
+fn merge_maps(map: &mut Vec<(Key, Node)>, more: Vec<(Key, Node)>, path: &[&str]) {
+    let index = positions(map);
+    for (key, node) in more {
+        match index.get(&key.name) {
+            Some(at) => merge(&mut map[*at].1, node, &[path, &[&key.name]].concat()),
+            None => map.push((key, node)),
         }
-        Value::List(list) => list.iter_mut().for_each(drop_resets),
-        _ => {}
+    }
+}
+
+fn positions(map: &[(Key, Node)]) -> BTreeMap<String, usize> {
+    map.iter().enumerate().map(|(at, (key, _))| (key.name.clone(), at)).collect()
+}
+
+/// Adds the services, volumes and other resources of an included project to a document. Where both
+/// define one, the document overrides the included definition.
+pub(crate) fn add_included(document: &mut Node, included: Node) {
+    let Value::Map(sections) = included.value else { return };
+    for (section, node) in sections {
+        let section = section.name.as_str();
+        if !matches!(section, "services" | "volumes" | "networks" | "secrets" | "configs") {
+            continue;
+        }
+        let Some(Node { value: Value::Map(own), .. }) = document.get_mut(section) else {
+            document.set(section, node);
+            continue;
+        };
+        let Value::Map(entries) = node.value else { continue };
+        let index = positions(own);
+        for (key, node) in entries {
+            match index.get(&key.name) {
+                Some(at) => {
+                    let over = std::mem::replace(&mut own[*at].1, node);
+                    merge(&mut own[*at].1, over, &[section, &key.name]);
+                }
+                None => own.push((key, node)),
+            }
+        }
+    }
+}
+
+/// Of the entries that mean the same thing, keeps the last, in the place of the first. `key` is the
+/// name of the list.
+pub(crate) fn deduplicate(list: &mut Vec<Node>, key: &str) {
+    let mut index = BTreeMap::new();
+    for node in std::mem::take(list) {
+        match identity(&node, key).map(|identity| index.entry(identity)) {
+            Some(Entry::Occupied(place)) => list[*place.get()] = node,
+            Some(Entry::Vacant(place)) => {
+                place.insert(list.len());
+                list.push(node);
+            }
+            None => list.push(node),
+        }
+    }
+}
+
+/// The merge key of a list entry, such as a mount's path in the container.
+fn identity(node: &Node, list: &str) -> Option<String> {
+    let part = |key: &str, default: &str| node.text_at(key).unwrap_or_else(|| default.to_owned());
+    match (list, node.scalar()) {
+        ("devices", Some(text)) => Some(text.split(':').nth(1).unwrap_or(&text).to_owned()),
+        ("tmpfs", Some(text)) => text.split(':').next().map(str::to_owned),
+        (_, Some(text)) => Some(text),
+        ("volumes" | "devices", None) => node.text_at("target"),
+        ("env_file", None) => node.text_at("path"),
+        ("ports", None) => {
+            let (address, protocol) = (part("host_ip", "0.0.0.0"), part("protocol", "tcp"));
+            Some([address, part("published", ""), part("target", ""), protocol].join("\n"))
+        }
+        ("secrets" | "configs", None) => {
+            let target = node.text_at("target").or_else(|| node.text_at("source"))?;
+            let dir = if list == "secrets" { "/run/secrets/" } else { "/" };
+            Some(if target.starts_with('/') { target } else { format!("{dir}{target}") })
+        }
+        _ => None,
     }
 }

@@ -1,17 +1,15 @@
 //! Translates the keys of one Compose service.
 
-use std::path::PathBuf;
-
 use sched::spec::units;
 
 use crate::app::{Cx, caps, name, sysctl};
-use crate::load::is_true;
+use crate::environment::{argument, environment};
 use crate::mounts::{From, mount_entry};
 use crate::note::Weight;
 use crate::scalar::truth;
 use crate::write::{Container, Document, Table, Toml};
 use crate::yaml::{Key, Node};
-use crate::{Error, deploy, devices, dotenv, health, ports};
+use crate::{Error, deploy, devices, health, ports};
 
 /// Keys that can be dropped without loss, or whose meaning is covered elsewhere.
 const NEEDLESS: [&str; 18] = [
@@ -131,9 +129,10 @@ fn program(table: &mut Table, key: &str, node: &Node) {
     if node.is_null() || node.scalar().is_some_and(|text| text.is_empty()) {
         return;
     }
+    let words = || strings(node).iter().map(|word| argument(word)).collect::<Vec<_>>();
     match key {
-        "entrypoint" => table.set("command", strings(node)),
-        "command" => table.set("args", strings(node)),
+        "entrypoint" => table.set("command", words()),
+        "command" => table.set("args", words()),
         "user" => table.set("user", node.scalar().unwrap_or_default()),
         _ => table.set("workdir", node.scalar().unwrap_or_default()),
     }
@@ -551,84 +550,6 @@ fn namespace(cx: &mut Cx<'_>, service: &str, key: &Key, text: &str, document: &m
             "only services in one pod share an IPC namespace; add network_mode: service:NAME";
         cx.notes.add(Weight::Lacking, "ipc: service", service, &key.at, note);
     }
-}
-
-/// The environment: `env_file` first, overridden by `environment`.
-fn environment(cx: &mut Cx<'_>, node: &Node) -> Result<Table, Error> {
-    let mut table = Table::default();
-    let own = node.get("environment").map(Node::entries).unwrap_or_default();
-    let own_value = |name: &str| own.iter().find(|(key, _)| key.name == name)?.1.scalar();
-    let vars = &cx.project.vars;
-    for item in node.get("env_file").map(Node::items).unwrap_or_default() {
-        let path = PathBuf::from(item.get("path").and_then(Node::scalar).unwrap_or_default());
-        if cx.files.stat(&path).is_none() {
-            if item.get("required").is_none() || is_true(item, "required") {
-                let error =
-                    Error::at(&item.at, format!("the env_file {} does not exist", path.display()));
-                return Err(error.help(
-                    "create the file, from the project's example file if there is one; it may be \
-                     empty",
-                ));
-            }
-            continue;
-        }
-        let text = cx.env_file(&path, &item.at)?;
-        let entries = match item.get("format").and_then(Node::scalar).as_deref() {
-            Some("raw") => raw(&text),
-            _ => dotenv::parse(&text, vars, &own_value)
-                .map_err(|mistake| crate::load::in_env_file(&path, mistake))?,
-        };
-        for (name, value) in entries {
-            if let Some(value) = value.or_else(|| vars.values.get(&name).cloned()) {
-                table.set(&name, templated(&value));
-            }
-        }
-    }
-    for (key, value) in own {
-        match value.scalar().or_else(|| vars.values.get(&key.name).cloned()) {
-            Some(value) => table.set(&key.name, templated(&value)),
-            None => {
-                table.remove(&key.name);
-                let note = "the variable is not set in the shell or in .env, so it is not passed \
-                 to the container";
-                cx.notes.add(Weight::Needless, "environment", &key.name, &key.at, note);
-            }
-        }
-    }
-    Ok(table)
-}
-
-/// Lines as Docker itself reads them: no quotes, no variables.
-fn raw(text: &str) -> Vec<dotenv::Entry> {
-    let lines =
-        text.lines().map(str::trim_start).filter(|line| !line.is_empty() && !line.starts_with('#'));
-    lines
-        .map(|line| match line.split_once('=') {
-            Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
-            None => (line.to_owned(), None),
-        })
-        .collect()
-}
-
-/// Translates Swarm's node and task templates, and escapes all other braces.
-fn templated(value: &str) -> String {
-    if !value.contains("{{") {
-        return value.to_owned();
-    }
-    let names = [
-        (".Node.Hostname", "node.name"),
-        (".Node.ID", "node.name"),
-        (".Service.Name", "app.name"),
-        (".Task.Name", "pod.name"),
-        (".Task.ID", "pod.name"),
-    ];
-    let mut value = value.replace("{{", "{{{{");
-    for (theirs, ours) in names {
-        for written in [format!("{{{{{{{{{theirs}}}}}"), format!("{{{{{{{{ {theirs} }}}}")] {
-            value = value.replace(&written, &format!("{{{{ {ours} }}}}"));
-        }
-    }
-    value
 }
 
 fn mounts(cx: &mut Cx<'_>, scope: &mut Scope<'_>, table: &mut Table) -> Result<(), Error> {

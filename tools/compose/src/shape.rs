@@ -1,7 +1,7 @@
 //! Checks the type of each key. A list in place of a map would otherwise be read as empty.
 
 use crate::Error;
-use crate::yaml::{Key, Merge, Node, Value};
+use crate::yaml::{Key, Node, Value};
 
 const TOP: [&str; 9] = [
     "configs", "include", "models", "name", "networks", "secrets", "services", "version", "volumes",
@@ -94,7 +94,7 @@ pub(crate) fn check(document: &Node) -> Result<(), Error> {
         }
         let is_section =
             matches!(name, "configs" | "networks" | "secrets" | "services" | "volumes");
-        if !is_section || section.is_null() || section.merge != Merge::Deep {
+        if !is_section || section.is_null() {
             continue;
         }
         if !matches!(section.value, Value::Map(_)) {
@@ -114,7 +114,7 @@ pub(crate) fn check(document: &Node) -> Result<(), Error> {
 fn service(service: &Node) -> Result<(), Error> {
     for (key, node) in service.entries() {
         let name = key.name.as_str();
-        if node.is_null() || node.merge != Merge::Deep {
+        if node.is_null() {
             continue;
         }
         if WORDS.contains(&name) || TABLES.contains(&name) {

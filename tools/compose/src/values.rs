@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::app::Cx;
-use crate::load::is_true;
+use crate::load::{INCLUDED_VALUE, is_true};
 use crate::note::Weight;
 use crate::write::Table;
 use crate::yaml::{At, Node, Value};
@@ -202,7 +202,8 @@ impl Cx<'_> {
             })?;
             (bytes, Source::File(path))
         } else if let Some(variable) = text("environment") {
-            let bytes = self.project.vars.values.get(&variable).cloned().ok_or_else(|| {
+            let own = || self.project.vars.values.get(&variable).cloned();
+            let bytes = text(INCLUDED_VALUE).or_else(own).ok_or_else(|| {
                 Error::at(
                     &node.at,
                     format!("the variable {variable}, which holds `{name}`, is not set"),
@@ -228,7 +229,7 @@ impl Cx<'_> {
 /// An octal mode; YAML has turned an unquoted one into a number.
 fn mode_text(node: &Node) -> String {
     match &node.value {
-        Value::Plain(text) => match text.strip_prefix('0').or_else(|| text.strip_prefix("0o")) {
+        Value::Plain(text) => match text.strip_prefix("0o").or_else(|| text.strip_prefix('0')) {
             Some(octal) => format!("0{octal}"),
             None => text.parse::<u32>().map_or(text.clone(), |mode| format!("{mode:04o}")),
         },

@@ -1,16 +1,22 @@
 //! Interpolation: `$X`, `${X:-default}`, `${X:?message}` and the other forms, also nested.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 /// The deepest nesting of defaults.
 const DEPTH_MAX: usize = 16;
+/// What the variables of a project may expand to: forty lines that each double a value would
+/// make terabytes.
+pub(crate) const EXPANSION_BYTES_MAX: usize = 64 << 20;
 
 /// The variables, and the names that were looked up but unset.
 #[derive(Debug, Default)]
 pub(crate) struct Vars {
     pub(crate) values: BTreeMap<String, String>,
     pub(crate) unset: RefCell<BTreeSet<String>>,
+    /// Shared with included projects.
+    pub(crate) spent_bytes: Rc<Cell<usize>>,
 }
 
 /// Why a text cannot be filled in.
@@ -22,25 +28,42 @@ pub(crate) enum Fault {
         message: String,
     },
     Form(String),
+    /// [`EXPANSION_BYTES_MAX`] is used up.
+    TooLarge,
 }
 
 impl Vars {
     /// Replaces all variables of a text.
     pub(crate) fn fill(&self, text: &str) -> Result<String, Fault> {
-        fill(text, &|name| self.values.get(name).cloned(), &self.unset, 0)
+        self.fill_from(text, &|name| self.values.get(name).cloned())
     }
 
-    /// As [`fill`](Self::fill), with a further lookup.
-    pub(crate) fn fill_with(
-        &self,
-        text: &str,
-        more: &dyn Fn(&str) -> Option<String>,
-    ) -> Result<String, Fault> {
-        fill(text, &|name| self.values.get(name).cloned().or_else(|| more(name)), &self.unset, 0)
+    /// As [`fill`](Self::fill), with the values of `lookup`.
+    pub(crate) fn fill_from(&self, text: &str, lookup: Lookup<'_>) -> Result<String, Fault> {
+        let fill = |closing| Interpolation { vars: self, lookup, closing }.fill(text, 0);
+        match fill(closing_in_docker) {
+            Err(Fault::Form(_)) => fill(closing_of_reference),
+            result => result,
+        }
+    }
+
+    /// A copy for an included project.
+    pub(crate) fn inherit(&self) -> Result<Self, Fault> {
+        let size =
+            |(name, value): (&String, &String)| 2 * size_of::<String>() + name.len() + value.len();
+        self.spend(self.values.iter().map(size).sum())?;
+        let (values, spent_bytes) = (self.values.clone(), self.spent_bytes.clone());
+        Ok(Self { values, spent_bytes, ..Self::default() })
+    }
+
+    /// Accounts for a copy of a value.
+    pub(crate) fn spend(&self, bytes: usize) -> Result<(), Fault> {
+        self.spent_bytes.set(self.spent_bytes.get().saturating_add(bytes));
+        if self.spent_bytes.get() > EXPANSION_BYTES_MAX { Err(Fault::TooLarge) } else { Ok(()) }
     }
 }
 
-type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
+pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 fn is_name_start(c: char) -> bool {
     c.is_ascii_alphabetic() || c == '_'
@@ -53,8 +76,29 @@ fn name_end(text: &str) -> usize {
     text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len())
 }
 
-/// The byte of the brace that closes the one before `text`.
-fn closing(text: &str) -> Option<usize> {
+/// The byte of the brace that closes the one before `text`, as Docker Compose finds it. It pairs
+/// the braces of one line, but overlooks the character after an opening one. If they do not pair
+/// up, the last closes: `${X:-{}}` has the default `{}`.
+fn closing_in_docker(text: &str) -> Option<usize> {
+    let (mut open, mut last, mut is_overlooked) = (0_usize, None, false);
+    for (at, byte) in text.bytes().enumerate().take_while(|(_, byte)| *byte != b'\n') {
+        if byte == b'}' {
+            last = Some(at);
+        }
+        match byte {
+            _ if is_overlooked => is_overlooked = false,
+            b'{' => (open, is_overlooked) = (open + 1, true),
+            b'}' if open == 0 => break,
+            b'}' => open -= 1,
+            _ => {}
+        }
+    }
+    last
+}
+
+/// The same for a text that Docker Compose refuses, such as a default of several lines. Only the
+/// braces of references count.
+fn closing_of_reference(text: &str) -> Option<usize> {
     let mut open = 0_usize;
     let mut last = ' ';
     for (at, c) in text.char_indices() {
@@ -69,77 +113,69 @@ fn closing(text: &str) -> Option<usize> {
     None
 }
 
-fn fill(
-    text: &str,
-    lookup: Lookup<'_>,
-    unset: &RefCell<BTreeSet<String>>,
-    depth: usize,
-) -> Result<String, Fault> {
-    let mut done = String::with_capacity(text.len());
-    let mut rest = text;
-    let value = |name: &str| {
-        lookup(name).unwrap_or_else(|| {
-            unset.borrow_mut().insert(name.to_owned());
-            String::new()
-        })
-    };
-    while let Some((before, after)) = rest.split_once('$') {
-        done.push_str(before);
-        if let Some(after) = after.strip_prefix('$') {
-            done.push('$');
-            rest = after;
-        } else if let Some(inner) = after.strip_prefix('{') {
-            let form = || Fault::Form(format!("${after}"));
-            let end = closing(inner).ok_or_else(form)?;
-            let (whole, next) = (&inner[..end], &inner[end + 1..]);
-            let (name, way) = whole.split_at(name_end(whole));
-            if name.is_empty() {
-                return Err(Fault::Form(format!("${{{whole}}}")));
-            }
-            done.push_str(&match way {
-                "" => value(name),
-                _ => one(name, way, lookup, unset, depth).map_err(|fault| match fault {
-                    Fault::Form(form) if form.is_empty() => Fault::Form(format!("${{{whole}}}")),
-                    fault => fault,
-                })?,
-            });
-            rest = next;
-        } else if after.starts_with(is_name_start) {
-            let (name, next) = after.split_at(name_end(after));
-            done.push_str(&value(name));
-            rest = next;
-        } else {
-            done.push('$');
-            rest = after;
-        }
-    }
-    done.push_str(rest);
-    Ok(done)
+struct Interpolation<'a> {
+    vars: &'a Vars,
+    lookup: Lookup<'a>,
+    closing: fn(&str) -> Option<usize>,
 }
 
-/// `way` is the text after the name: `:-default`, `?message`.
-fn one(
-    name: &str,
-    way: &str,
-    lookup: Lookup<'_>,
-    unset: &RefCell<BTreeSet<String>>,
-    depth: usize,
-) -> Result<String, Fault> {
-    if depth >= DEPTH_MAX {
-        return Err(Fault::Form(String::new()));
+impl Interpolation<'_> {
+    fn get(&self, name: &str) -> Result<Option<String>, Fault> {
+        let value = (self.lookup)(name);
+        self.vars.spend(value.as_ref().map_or(0, String::len))?;
+        Ok(value)
     }
-    let (also_empty, way) = way.strip_prefix(':').map_or((false, way), |way| (true, way));
-    let mut letters = way.chars();
-    let sign = letters.next();
-    let word = || fill(letters.as_str(), lookup, unset, depth + 1);
-    let there = lookup(name).filter(|value| !also_empty || !value.is_empty());
-    match (sign, there) {
-        (Some('-' | '?'), Some(value)) => Ok(value),
-        (Some('-'), None) => word(),
-        (Some('+'), Some(_)) => word(),
-        (Some('+'), None) => Ok(String::new()),
-        (Some('?'), None) => Err(Fault::Missing { name: name.to_owned(), message: word()? }),
-        _ => Err(Fault::Form(String::new())),
+
+    fn value(&self, name: &str) -> Result<String, Fault> {
+        Ok(self.get(name)?.unwrap_or_else(|| {
+            self.vars.unset.borrow_mut().insert(name.to_owned());
+            String::new()
+        }))
+    }
+
+    fn fill(&self, text: &str, depth: usize) -> Result<String, Fault> {
+        let mut done = String::with_capacity(text.len());
+        let mut rest = text;
+        while let Some((before, after)) = rest.split_once('$') {
+            done.push_str(before);
+            if let Some(inner) = after.strip_prefix('{') {
+                let end = (self.closing)(inner).ok_or_else(|| Fault::Form(format!("${after}")))?;
+                done.push_str(&self.braced(&inner[..end], depth)?);
+                rest = &inner[end + 1..];
+            } else if after.starts_with(is_name_start) {
+                let (name, next) = after.split_at(name_end(after));
+                done.push_str(&self.value(name)?);
+                rest = next;
+            } else {
+                done.push('$');
+                rest = after.strip_prefix('$').unwrap_or(after);
+            }
+        }
+        done.push_str(rest);
+        Ok(done)
+    }
+
+    /// `reference` is the text between the braces: `NAME`, `NAME:-default`, `NAME?message`.
+    fn braced(&self, reference: &str, depth: usize) -> Result<String, Fault> {
+        let invalid = || Fault::Form(format!("${{{reference}}}"));
+        let (name, modifier) = reference.split_at(name_end(reference));
+        if name.is_empty() || (depth >= DEPTH_MAX && !modifier.is_empty()) {
+            return Err(invalid());
+        }
+        if modifier.is_empty() {
+            return self.value(name);
+        }
+        let also_empty = modifier.starts_with(':');
+        let mut letters = modifier[usize::from(also_empty)..].chars();
+        let sign = letters.next();
+        let word = || self.fill(letters.as_str(), depth + 1);
+        match (sign, self.get(name)?.filter(|value| !also_empty || !value.is_empty())) {
+            (Some('-' | '?'), Some(value)) => Ok(value),
+            (Some('-'), None) | (Some('+'), Some(_)) => word(),
+            (Some('+'), None) => Ok(String::new()),
+            (Some('?'), None) => Err(Fault::Missing { name: name.to_owned(), message: word()? }),
+            _ => Err(invalid()),
+        }
     }
 }
 
@@ -162,12 +198,16 @@ mod tests {
             ("${NONE:-${EMPTY:-n}}", "n"),
             ("${NONE-${NONE:-x}-${NONE:-y}}", "x-y"),
             ("${NONE:-a}b}", "ab}"),
+            ("${SET:-{}}", "v"),
+            ("${NONE:-{}}", "{}"),
+            ("${SET:-{a}b}c} ${SET:-{{a}}}", "vc} v}"),
             ("${NONE:-a:b?c}${NONE:-'q'}${NONE:-a$$b}", "a:b?c'q'a$b"),
             ("${NONE:-$2a$14$1l.IozJ}", "$2a$14$1l.IozJ"),
             ("$ a$(x) $1 x$", "$ a$(x) $1 x$"),
         ] {
             assert_eq!(filled(text).as_deref(), Ok(expected), "{text}");
         }
+        assert_eq!(filled("${NONE:-a\nb}").as_deref(), Ok("a\nb"), "Docker Compose refuses it");
         for text in ["${}", "${1x}", "${SET!x}", "${SET", "${SETé}"] {
             assert!(matches!(filled(text), Err(Fault::Form(_))), "{text}");
         }

@@ -156,7 +156,7 @@ fn is_directory(what: &str) -> bool {
     path.is_dir()
         && (is_path
             || imagefs::reference(what).is_err()
-            || !foreign::of_folder(path).is_empty()
+            || foreign::is_project(path, &ComposeOptions::default())
             || {
                 let specs = entries(path).map(|(specs, _)| specs).unwrap_or_default();
                 specs.iter().any(|file| {
@@ -200,8 +200,8 @@ fn note(dir: &Path, others: &[String]) -> String {
     note
 }
 
-/// Expands the arguments to files, without duplicates.
-fn files(what: &[String], reporter: &dyn Reporter) -> Result<Vec<PathBuf>> {
+/// Expands the arguments to files, without duplicates. The directory of a Compose project stays.
+fn files(what: &[String], args: &ComposeOptions, reporter: &dyn Reporter) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for word in what {
         let path = Path::new(word);
@@ -214,9 +214,8 @@ fn files(what: &[String], reporter: &dyn Reporter) -> Result<Vec<PathBuf>> {
             continue;
         }
         let (specs, others) = entries(path)?;
-        let stack = if specs.is_empty() { foreign::of_folder(path) } else { Vec::new() };
-        if !stack.is_empty() {
-            found.extend(stack);
+        if specs.is_empty() && foreign::is_project(path, args) {
+            found.push(path.to_owned());
             continue;
         }
         ensure!(!specs.is_empty(), "{word} contains no *.toml spec");
@@ -236,7 +235,11 @@ fn files(what: &[String], reporter: &dyn Reporter) -> Result<Vec<PathBuf>> {
 /// A file is unreadable or invalid. All errors are reported, not only the first.
 pub fn change(what: &[String], args: &ComposeOptions, reporter: &dyn Reporter) -> Result<Change> {
     let (mut sources, mut errors, mut foreign) = (Vec::new(), Vec::new(), Vec::new());
-    for file in files(what, reporter)? {
+    for file in files(what, args, reporter)? {
+        if file != Path::new("-") && file.is_dir() {
+            foreign.push(file);
+            continue;
+        }
         let name = file.display().to_string();
         let text = match text(&file) {
             Ok(text) if compose::is_foreign(&text) => {

@@ -64,3 +64,175 @@ fn aliases_cannot_nest_beyond_the_limit_or_copy_long_keys() {
         assert!(error.message.contains(message), "{error}");
     }
 }
+
+/// Converts the directory /shop with these variables in the shell.
+fn in_shell(files: &[(&str, &str)], vars: &[(&str, &str)]) -> Result<Conversion, Error> {
+    let vars = vars.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
+    convert(&Memory::new(files), &Request { vars, ..request(&[""]) })
+}
+
+fn env(done: &Conversion, app: &str) -> String {
+    let variables = done.container(app).env.into_iter();
+    variables.map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn settings_select_the_files_of_a_directory() {
+    let files = [
+        ("compose.yaml", "services: { a: { image: i, environment: { A: $A } } }"),
+        ("docker-compose.override.yml", "services: { a: { environment: { B: override } } }"),
+        ("prod.yaml", "services: { a: { environment: { B: prod } } }"),
+        (".env", "A=dot"),
+        ("prod.env", "A=named\nCOMPOSE_FILE=compose.yaml:prod.yaml"),
+        ("sub/c.yaml", "services: { a: { image: i, environment: { A: $A, B: $B } } }"),
+        ("sub/.env", "A=sub\nB=sub-$A"),
+    ];
+    for (vars, expected) in [
+        (&[][..], "A=dot B=override"),
+        (&[("COMPOSE_FILE", "compose.yaml")], "A=dot"),
+        (
+            &[("COMPOSE_FILE", "compose.yaml;prod.yaml"), ("COMPOSE_PATH_SEPARATOR", ";")],
+            "A=dot B=prod",
+        ),
+        (&[("COMPOSE_ENV_FILES", ".env,prod.env")], "A=named B=prod"),
+        (&[("COMPOSE_DISABLE_ENV_FILE", "true")], "A= B=override"),
+        (&[("COMPOSE_FILE", "sub/c.yaml")], "A=dot B=sub-dot"),
+    ] {
+        assert_eq!(env(&in_shell(&files, vars).unwrap(), "a"), expected, "{vars:?}");
+    }
+    let error = in_shell(&files, &[("COMPOSE_FILE", "none.yaml")]).unwrap_err();
+    assert!(error.message.contains("COMPOSE_FILE names `none.yaml`"), "{error}");
+    let is_found = |files| is_project(&Memory::new(files), Path::new("/shop"), &request(&[]));
+    assert!(is_found(&[("a.yaml", ""), (".env", "COMPOSE_FILE=a.yaml")]));
+    assert!(!is_found(&[("a.yaml", "")]));
+}
+
+#[test]
+fn the_profile_option_replaces_the_variable() {
+    let text = "services: { a: { image: i, profiles: [a] }, b: { image: i, profiles: [b] } }";
+    let files = Memory::new(&[("compose.yaml", text), (".env", "COMPOSE_PROFILES=a")]);
+    let done = convert(&files, &Request { profiles: vec!["b".into()], ..request(&[""]) }).unwrap();
+    assert_eq!(done.inactive, ["a".to_owned()].into());
+}
+
+#[test]
+fn programs_get_the_project_name_of_docker_and_volumes_keep_theirs() {
+    let with = |volume: &str| {
+        of(&format!(
+            "  a: {{ image: i, environment: [A=$COMPOSE_PROJECT_NAME], volumes: ['v:/v'] }}\n\
+             name: My_shop.1\nvolumes: {{ v: {{ name: '{volume}-v' }} }}"
+        ))
+    };
+    let done = with("${COMPOSE_PROJECT_NAME}");
+    assert_eq!((done.namespace.as_str(), env(&done, "a").as_str()), ("my-shop-1", "A=my_shop1"));
+    assert_eq!(done.mounts("a"), with("my-shop-1").mounts("a"));
+}
+
+#[test]
+fn an_env_file_sees_the_service_and_earlier_files() {
+    let done = converted(&[
+        ("compose.yaml", "services: { a: { image: i, env_file: [1, 2], environment: [OWN=own] } }"),
+        ("1", "USER=ann\nOWN=file"),
+        ("2", "URL=$USER:$OWN"),
+    ]);
+    assert_eq!(env(&done, "a"), "OWN=own URL=ann:own USER=ann");
+}
+
+#[test]
+fn overrides_merge_by_the_rules_of_each_key() {
+    let base = "services:
+  debug: { image: i }
+  a:
+    build: ./app
+    user: ann
+    command: serve
+    secrets: [{ source: old, target: key }]
+    tmpfs: ['/run:size=1m']
+    logging: { driver: local, options: { max-size: 1m } }
+    ulimits: { nofile: { soft: 1, hard: 2 } }
+secrets: { old: { environment: SET }, new: { environment: SET } }";
+    let over = "services:
+  debug: !reset null
+  a:
+    build: { args: [A=1] }
+    user:
+    command:
+    secrets: [{ source: new, target: key, mode: 0o440 }]
+    tmpfs: ['/run:size=2m']
+    logging: { options: { max-file: 2 } }
+    ulimits: { nofile: 3 }";
+    let files = [("compose.yaml", base), ("compose.override.yaml", over)];
+    let done = in_shell(&files, &[("SET", "v")]).unwrap();
+    assert_eq!((done.apps.len(), done.builds[0].context.as_str()), (1, "/shop/app"));
+    for line in [
+        "user = \"ann\"",
+        "secrets = [{ name = \"new\", path = \"/run/secrets/key\", mode = \"0440\" }]",
+        "tmpfs = [{ path = \"/run\", size = \"2Mi\" }]",
+        "log = { size = \"1Mi\", files = 2 }",
+        "rlimits = { nofile = 3 }",
+    ] {
+        assert!(done.apps[0].text.contains(line), "{line}\n{}", done.apps[0].text);
+    }
+    assert_eq!(done.container("a").args, None);
+}
+
+#[test]
+fn a_reset_applies_to_earlier_files_and_to_the_extended_service() {
+    let files = [
+        ("compose.yaml", "services: { a: { image: i, environment: [A=1] } }"),
+        (
+            "compose.override.yaml",
+            "services:\n  b: { image: i, environment: [B=1] }\n  \
+             a: { extends: b, environment: !override [C=1] }",
+        ),
+    ];
+    assert_eq!(env(&in_shell(&files, &[]).unwrap(), "a"), "C=1");
+}
+
+#[test]
+fn included_projects_are_overridden_and_extended_and_have_their_own_variables() {
+    let done = converted(&[
+        (
+            "compose.yaml",
+            "include: [part/a.yaml, volumes.yaml]\n\
+             services: { a: { environment: [B=2], volumes: ['v:/v'] }, b: { extends: a } }",
+        ),
+        (
+            "part/a.yaml",
+            "services: { a: { image: i, environment: [A, B=1], secrets: [s] } }\n\
+             secrets: { s: { environment: A } }",
+        ),
+        ("part/.env", "A=part"),
+        ("volumes.yaml", "volumes: { v: }"),
+    ]);
+    assert_eq!([env(&done, "a"), env(&done, "b")], ["A=part B=2", "A=part B=2"]);
+    assert_eq!(done.values[0].bytes, b"part");
+}
+
+#[test]
+fn an_extended_file_is_read_once() {
+    let services = (0..2000).map(|n| format!("  s{n}: {{ extends: {{ file: b, service: b }} }}\n"));
+    let text = format!("services:\n{}", services.collect::<String>());
+    let base = "services: { b: { image: i, profiles: [off] } }";
+    assert_eq!(converted(&[("compose.yaml", &text), ("b", base)]).inactive.len(), 2000);
+}
+
+#[test]
+fn files_that_expand_without_bound_are_refused() {
+    let lines = |count, line: fn(usize) -> String| (1..count).map(line).collect::<String>();
+    let refusal = |files: &[(&str, &str)]| in_shell(files, &[]).unwrap_err().message;
+    let doubling = format!("A0=x\n{}", lines(40, |n| format!("A{n}=$A{0}$A{0}\n", n - 1)));
+    assert!(refusal(&[("compose.yaml", ""), (".env", &doubling)]).contains("variables expand"));
+    let chain = lines(600, |n| format!("  s{n}: {{ extends: s{} }}\n", n + 1));
+    assert!(refusal(&[("compose.yaml", &format!("services:\n{chain}"))]).contains("500 services"));
+    let copies = lines(600, |n| format!("  s{n}: {{ extends: b }}\n"));
+    let copies = format!("services:\n  b: {{ command: [{}] }}\n{copies}", "x,".repeat(1000));
+    assert!(refusal(&[("compose.yaml", &copies)]).contains("500000 values"));
+    let includes = (0..40).map(|n| (n.to_string(), format!("include: [{0}, {0}]", n + 1)));
+    let includes: Vec<(String, String)> = includes.collect();
+    let mut files: Vec<(&str, &str)> = includes.iter().map(|(n, text)| (&**n, &**text)).collect();
+    files.extend([("40", "{}"), ("compose.yaml", "include: [0]")]);
+    assert!(refusal(&files).contains("1000 files"));
+    files.push(("40", "include: [./x/../7]"));
+    assert!(refusal(&files).contains("/shop/7 includes itself"));
+}

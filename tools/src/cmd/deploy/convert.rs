@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use compose::{Conversion, Source, ValueObject};
 use sched::spec::units::show_size;
 use serde_json::json;
@@ -13,16 +13,14 @@ use crate::output::{self, Format};
 
 /// Prints the specs on standard output and the conversion notes on standard error.
 pub(crate) fn convert(format: Format, args: &Convert) -> Result<()> {
-    let files: Vec<PathBuf> = args.files.iter().flat_map(|file| foreign::files(file)).collect();
-    ensure!(!files.is_empty(), "there is no Compose file in {}", args.files[0].display());
     let options = foreign::ComposeOptions { is_offline: true, ..(&args.translation).into() };
-    let converted = foreign::convert(&files, &options)?;
+    let converted = foreign::convert(&args.files, &options)?;
     match format {
         Format::Json => output::json(&to_json(&converted))?,
         Format::Name => {
             converted.apps.iter().for_each(|app| println!("{}/{}", converted.namespace, app.name))
         }
-        Format::Table | Format::Wide => print!("{}", text(&files, &converted)),
+        Format::Table | Format::Wide => print!("{}", text(&args.files, &converted)),
     }
     foreign::report_notes(&converted, &output::Stderr);
     Ok(())

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use client::routes;
 use client::types::App;
 use gossip::Record;
@@ -60,10 +60,8 @@ pub(super) async fn records(
     file: &str,
     options: &ComposeOptions,
 ) -> Result<Vec<Record>> {
-    let files = foreign::files(Path::new(file));
-    ensure!(!files.is_empty(), "there is no Compose file in {file}");
     let options = ComposeOptions { force: vec!["all".into()], ..options.clone() };
-    let stack = foreign::convert(&files, &options)?;
+    let stack = foreign::convert(&[file.into()], &options)?;
     let specs = stack.apps.iter().filter_map(|app| Spec::parse(&app.text, file).ok());
     let apps = specs.map(|spec| Key::App(&spec.namespace, &spec.app).to_string());
     let values = stack.values.iter().map(|value| match value.is_secret {

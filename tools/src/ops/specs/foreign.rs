@@ -1,6 +1,5 @@
 //! Reads and converts Compose and Kubernetes files.
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::MetadataExt as _;
@@ -14,13 +13,9 @@ use super::NO_PROJECT;
 use crate::ops::report::Reporter;
 use crate::text::hanging;
 
-/// The default files of `docker compose`, each with its override file.
-const DEFAULTS: [[&str; 2]; 4] = [
-    ["compose.yaml", "compose.override.yaml"],
-    ["compose.yml", "compose.override.yml"],
-    ["docker-compose.yml", "docker-compose.override.yml"],
-    ["docker-compose.yaml", "docker-compose.override.yaml"],
-];
+/// The default files of `docker compose`.
+const DEFAULTS: [&str; 4] =
+    ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 
 /// Options for Compose files.
 #[derive(Clone, Debug, Default)]
@@ -68,16 +63,12 @@ impl Files for Disk {
     }
 }
 
-/// Returns the files that `docker compose up` would use in a directory.
-pub(super) fn of_folder(dir: &Path) -> Vec<PathBuf> {
-    let found = DEFAULTS.iter().find(|names| dir.join(names[0]).is_file());
-    let files = found.into_iter().flatten().map(|name| dir.join(name));
-    files.filter(|path| path.is_file()).collect()
-}
-
-/// Expands a directory to its Compose files; a file stands for itself.
-pub fn files(path: &Path) -> Vec<PathBuf> {
-    if path.is_dir() { of_folder(path) } else { vec![path.to_owned()] }
+/// Whether `docker compose up` would find a project in a directory.
+pub(super) fn is_project(dir: &Path, args: &ComposeOptions) -> bool {
+    let request = request(&[dir.to_owned()], args);
+    request.is_ok_and(|request| {
+        request.files.iter().all(|dir| compose::is_project(&Disk, dir, &request))
+    })
 }
 
 /// Returns the [`project`](super::Source::project) of an app that was converted from `files`, and
@@ -92,8 +83,8 @@ pub(super) fn project(files: &[PathBuf], is_compose: bool, origin: &str) -> Stri
     match own.as_slice() {
         // The namespace is the project, so a stream is as good as the default file.
         [file] if is_compose => match name(file) {
-            name if file.is_file() && DEFAULTS.iter().all(|names| names[0] != name) => name,
-            _ => DEFAULTS[0][0].to_owned(),
+            name if file.is_file() && !DEFAULTS.contains(&name.as_str()) => name,
+            _ => DEFAULTS[0].to_owned(),
         },
         // Manifests of different apps often have one name, in directories of their own.
         [file] if file.is_file() => {
@@ -104,31 +95,32 @@ pub(super) fn project(files: &[PathBuf], is_compose: bool, origin: &str) -> Stri
     }
 }
 
-/// Converts files as one project.
-///
-/// # Errors
-/// A file is invalid; the error says where.
-pub fn convert(files: &[PathBuf], args: &ComposeOptions) -> Result<Conversion> {
+fn request(files: &[PathBuf], args: &ComposeOptions) -> Result<Request> {
     let absolute = |path: &PathBuf| {
         std::path::absolute(path).with_context(|| format!("cannot read {}", path.display()))
     };
-    let environment: Vec<(String, OsString)> =
-        std::env::vars_os().map(|(name, value)| (name.to_string_lossy().into(), value)).collect();
-    let lossy = |(name, value): &(String, OsString)| (name.clone(), value.to_string_lossy().into());
-    let vars: BTreeMap<String, String> = environment.iter().map(lossy).collect();
-    let request = Request {
+    let lossy = |text: OsString| text.to_string_lossy().into_owned();
+    Ok(Request {
         files: files.iter().map(absolute).collect::<Result<_>>()?,
         project: args.project.clone(),
         profiles: args.profile.clone(),
         env_files: args.env_file.iter().map(absolute).collect::<Result<_>>()?,
-        vars,
+        current_dir: std::env::current_dir().unwrap_or_default(),
+        vars: std::env::vars_os().map(|(name, value)| (lossy(name), lossy(value))).collect(),
         force: args.force.iter().cloned().collect(),
         flock: args.flock.clone(),
         is_offline: args.is_offline,
-    };
-    let mut converted = compose::convert(&Disk, &request)?;
-    for (name, value) in environment.into_iter().filter(|(_, value)| value.to_str().is_none()) {
-        restore_bytes(&mut converted, &name, value)?;
+    })
+}
+
+/// Converts files as one project. A directory stands for its Compose files.
+///
+/// # Errors
+/// A file is invalid; the error says where.
+pub fn convert(files: &[PathBuf], args: &ComposeOptions) -> Result<Conversion> {
+    let mut converted = compose::convert(&Disk, &request(files, args)?)?;
+    for (name, value) in std::env::vars_os().filter(|(_, value)| value.to_str().is_none()) {
+        restore_bytes(&mut converted, &name.to_string_lossy(), value)?;
     }
     Ok(converted)
 }
