@@ -9,7 +9,7 @@ use crate::words;
 use crate::yaml::{At, Key, Node, Value};
 use crate::{Error, ports};
 
-/// The key of a mount that keeps its `source` as it was before it was made absolute.
+/// The key of a mount or an `env_file` that keeps its path as it was before it was made absolute.
 pub(crate) const WRITTEN_SOURCE: &str = "written source";
 
 /// Resolves a path against a folder and removes dots. `~` is the user's home.
@@ -143,8 +143,9 @@ pub(crate) fn service(service: &mut Node, base: &Base<'_>) -> Result<(), Error> 
                     if item.scalar().is_some() {
                         *item = map(&item.at, vec![("path", item.clone())]);
                     }
-                    if let Some(path) = item.get_mut("path") {
-                        *path = base.path(path);
+                    if let Some(path) = item.get("path").cloned() {
+                        item.set("path", base.path(&path));
+                        item.set(WRITTEN_SOURCE, path);
                     }
                     Ok(())
                 })?;
@@ -224,7 +225,10 @@ fn volume(item: &mut Node, base: &Base<'_>) -> Result<(), Error> {
     ];
     for option in options.split(',') {
         match option {
-            "ro" => entries.push(("read_only", Node::text(&at, "true"))),
+            "ro" | "rw" => {
+                entries.retain(|(key, _)| *key != "read_only");
+                entries.extend((option == "ro").then(|| ("read_only", Node::text(&at, "true"))));
+            }
             "nocopy" => {
                 entries.push(("volume", map(&at, vec![("nocopy", Node::text(&at, "true"))])))
             }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+use crate::canonical::WRITTEN_SOURCE;
 use crate::yaml::{Key, Merge, Node, Value};
 
 /// The keys that a document marks `!reset` or `!override`. `None` stands for a marked key.
@@ -138,8 +139,9 @@ fn identity(node: &Node, list: &str) -> Option<String> {
         ("devices", Some(text)) => Some(text.split(':').nth(1).unwrap_or(&text).to_owned()),
         ("tmpfs", Some(text)) => text.split(':').next().map(str::to_owned),
         (_, Some(text)) => Some(text),
-        ("volumes" | "devices", None) => node.text_at("target"),
-        ("env_file", None) => node.text_at("path"),
+        ("volumes" | "devices", None) => Some(node.text_at("target")?.trim_end_matches('/').into()),
+        // Docker Compose reads a file once for each spelling of its path.
+        ("env_file", None) => Some([part("path", ""), part(WRITTEN_SOURCE, "")].join("\n")),
         ("ports", None) => {
             let (address, protocol) = (part("host_ip", "0.0.0.0"), part("protocol", "tcp"));
             Some([address, part("published", ""), part("target", ""), protocol].join("\n"))

@@ -419,10 +419,30 @@ fn publish(cx: &mut Cx<'_>, service: &str, value: &Node, document: &mut Document
             }
             address => table.set("address", address),
         }
-        if !document.publish.contains(&table) {
+        if !document.publish.iter().any(|other| covers(other, &table)) {
+            document.publish.retain(|other| !covers(&table, other));
             document.publish.push(table);
         }
     }
+}
+
+/// Whether one `[[publish]]` entry forwards all ports of another, to the same targets.
+fn covers(outer: &Table, inner: &Table) -> bool {
+    let ports = |table: &Table| {
+        let number = |key| match table.get(key) {
+            Some(Toml::Number(number)) => Some(*number),
+            _ => None,
+        };
+        let port = number("port")?;
+        Some((port, number("end_port").unwrap_or(port), number("to").unwrap_or(port)))
+    };
+    let Some(((first, last, to), (port, end, target))) = ports(outer).zip(ports(inner)) else {
+        return false;
+    };
+    ["protocol", "address"].iter().all(|key| outer.get(key) == inner.get(key))
+        && first <= port
+        && end <= last
+        && to + (port - first) == target
 }
 
 fn network_mode(cx: &mut Cx<'_>, service: &str, value: &Node) {
@@ -503,7 +523,8 @@ fn logging(cx: &mut Cx<'_>, service: &str, value: &Node, table: &mut Table) {
 
 fn hosts(cx: &mut Cx<'_>, service: &str, value: &Node, document: &mut Document) {
     for (key, address) in value.entries() {
-        let address = address.scalar().unwrap_or_default();
+        // A spec has one address for each name.
+        let address = address.items().first().unwrap_or(address).scalar().unwrap_or_default();
         if address == "host-gateway" {
             let note = format!(
                 "`host-gateway` is not supported for {}; connect to the node by its own name or \

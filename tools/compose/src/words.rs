@@ -50,7 +50,7 @@ pub(crate) fn split(text: &str) -> Result<Vec<String>, UnclosedQuote> {
             (' ' | '\t' | '\r' | '\n', None) => words.extend(word.take()),
             (';' | '&' | '|' | '<' | '>', None) => {
                 // The number of a stream: `2>&1`.
-                let is_stream = |word: &String| word.starts_with(|c: char| c.is_ascii_digit());
+                let is_stream = |word: &String| word.bytes().all(|byte| byte.is_ascii_digit());
                 word = word.filter(|word| c != '>' || !is_stream(word));
                 break;
             }
@@ -81,6 +81,7 @@ mod tests {
             ("a \"x \\\" y\" z", &["a", "x \" y", "z"]),
             ("x>y z", &["x"]),
             ("a 2>&1", &["a"]),
+            ("a 2b>c", &["a", "2b"]),
             ("a `b c` $(d e)", &["a", "`b c`", "$(d e)"]),
             ("a#b #c 'd'\"e\"", &["a#b", "#c", "de"]),
             ("a \"\\n\"", &["a", "\n"]),

@@ -28,6 +28,11 @@ fn first_file(files: &dyn Files, dir: &Path, names: &[&str]) -> Option<PathBuf> 
     names.iter().map(|name| dir.join(name)).find(|path| is_file(files, path))
 }
 
+fn is_dot_env_disabled(vars: &Vars) -> bool {
+    let value = vars.values.get("COMPOSE_DISABLE_ENV_FILE").map(String::as_str);
+    matches!(value, Some("1" | "t" | "T" | "true" | "True" | "TRUE"))
+}
+
 pub(super) fn override_file(files: &dyn Files, dir: &Path) -> Option<PathBuf> {
     first_file(files, dir, &OVERRIDES)
 }
@@ -89,21 +94,23 @@ impl Loader<'_> {
         current_dir: &Path,
         dirs: &[&Path],
     ) -> Result<Vars, Error> {
-        let setting = |name: &str| request.vars.get(name).map_or("", String::as_str);
         let mut vars = Vars { values: request.vars.clone(), ..Vars::default() };
         let mut named = request.env_files.clone();
         if named.is_empty() {
-            let names = setting("COMPOSE_ENV_FILES").split(',').filter(|name| !name.is_empty());
+            let list = request.vars.get("COMPOSE_ENV_FILES").map_or("", String::as_str);
+            let names = list.split(',').filter(|name| !name.is_empty());
             named.extend(names.map(|name| absolute(current_dir, name, &self.home)));
         }
-        let is_disabled = matches!(
-            setting("COMPOSE_DISABLE_ENV_FILE"),
-            "1" | "t" | "T" | "true" | "True" | "TRUE"
-        );
         if !named.is_empty() {
             self.add_variables(&mut vars, &named)?;
-        } else if !is_disabled {
+        } else if !is_dot_env_disabled(&vars) {
             dirs.iter().try_for_each(|dir| self.add_dot_env(&mut vars, dir))?;
+            // Docker Compose reads its settings first, so a .env can disable the rest of itself.
+            if is_dot_env_disabled(&vars) {
+                let is_kept =
+                    |name: &str| name.starts_with("COMPOSE_") || request.vars.contains_key(name);
+                vars.values.retain(|name, _| is_kept(name));
+            }
         }
         Ok(vars)
     }

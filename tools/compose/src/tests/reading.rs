@@ -131,11 +131,14 @@ fn programs_get_the_project_name_of_docker_and_volumes_keep_theirs() {
 #[test]
 fn an_env_file_sees_the_service_and_earlier_files() {
     let done = converted(&[
-        ("compose.yaml", "services: { a: { image: i, env_file: [1, 2], environment: [OWN=own] } }"),
+        (
+            "compose.yaml",
+            "services: { a: { image: i, env_file: [1, 2, ./2, 2], environment: [OWN=own] } }",
+        ),
         ("1", "USER=ann\nOWN=file"),
-        ("2", "URL=$USER:$OWN"),
+        ("2", "URL=$USER:$OWN\nN=$N+"),
     ]);
-    assert_eq!(env(&done, "a"), "OWN=own URL=ann:own USER=ann");
+    assert_eq!(env(&done, "a"), "N=++ OWN=own URL=ann:own USER=ann");
 }
 
 #[test]
@@ -235,4 +238,28 @@ fn files_that_expand_without_bound_are_refused() {
     assert!(refusal(&files).contains("1000 files"));
     files.push(("40", "include: [./x/../7]"));
     assert!(refusal(&files).contains("/shop/7 includes itself"));
+}
+
+#[test]
+fn a_dot_env_that_disables_itself_keeps_only_its_settings() {
+    let files = [
+        ("compose.yaml", "services: { a: { image: i, environment: [A=$A] } }"),
+        (".env", "A=1\nCOMPOSE_DISABLE_ENV_FILE=1\nCOMPOSE_PROJECT_NAME=blog"),
+    ];
+    let done = in_shell(&files, &[]).unwrap();
+    assert_eq!((done.namespace.as_str(), env(&done, "a").as_str()), ("blog", "A="));
+}
+
+#[test]
+fn rare_forms_of_ports_hosts_and_mounts_are_read() {
+    let done = of("  a:
+    image: i
+    ports: ['8091:91', '8090-8092:90-92', '8092:92', '8092:92/udp']
+    extra_hosts: { db: [10.0.0.1] }
+    volumes: ['/v/', 'v:/v:ro,rw']
+volumes: { v: }");
+    let spec = done.spec("a");
+    assert_eq!(spec.publish.iter().map(|publish| publish.port).collect::<Vec<_>>(), [8090, 8092]);
+    assert_eq!(spec.hosts["db"].to_string(), "10.0.0.1");
+    assert_eq!(done.mounts("a"), ["/v shop/v"]);
 }
