@@ -101,18 +101,26 @@ impl Loader<'_> {
             let names = list.split(',').filter(|name| !name.is_empty());
             named.extend(names.map(|name| absolute(current_dir, name, &self.home)));
         }
-        if !named.is_empty() {
-            self.add_variables(&mut vars, &named)?;
-        } else if !is_dot_env_disabled(&vars) {
-            dirs.iter().try_for_each(|dir| self.add_dot_env(&mut vars, dir))?;
-            // Docker Compose reads its settings first, so a .env can disable the rest of itself.
-            if is_dot_env_disabled(&vars) {
-                let is_kept =
-                    |name: &str| name.starts_with("COMPOSE_") || request.vars.contains_key(name);
-                vars.values.retain(|name, _| is_kept(name));
-            }
-        }
+        // Docker Compose reads the files once for its own settings. All lines then see those, and
+        // a .env can disable the rest of itself.
+        let mut first = Vars { values: request.vars.clone(), ..Vars::default() };
+        self.add_files(&mut first, &named, dirs)?;
+        vars.values
+            .extend(first.values.into_iter().filter(|(name, _)| name.starts_with("COMPOSE_")));
+        self.add_files(&mut vars, &named, dirs)?;
         Ok(vars)
+    }
+
+    fn add_files(
+        &mut self,
+        vars: &mut Vars,
+        named: &[PathBuf],
+        dirs: &[&Path],
+    ) -> Result<(), Error> {
+        if !named.is_empty() || is_dot_env_disabled(vars) {
+            return self.add_variables(vars, named);
+        }
+        dirs.iter().try_for_each(|dir| self.add_dot_env(vars, dir))
     }
 
     pub(super) fn add_dot_env(&mut self, vars: &mut Vars, dir: &Path) -> Result<(), Error> {

@@ -241,13 +241,15 @@ fn files_that_expand_without_bound_are_refused() {
 }
 
 #[test]
-fn a_dot_env_that_disables_itself_keeps_only_its_settings() {
+fn the_settings_in_dot_env_are_read_before_its_variables() {
     let files = [
         ("compose.yaml", "services: { a: { image: i, environment: [A=$A] } }"),
         (".env", "A=1\nCOMPOSE_DISABLE_ENV_FILE=1\nCOMPOSE_PROJECT_NAME=blog"),
     ];
     let done = in_shell(&files, &[]).unwrap();
     assert_eq!((done.namespace.as_str(), env(&done, "a").as_str()), ("blog", "A="));
+    let files = [files[0], (".env", "A=$COMPOSE_PROJECT_NAME\nCOMPOSE_PROJECT_NAME=blog")];
+    assert_eq!(env(&in_shell(&files, &[]).unwrap(), "a"), "A=blog");
 }
 
 #[test]
