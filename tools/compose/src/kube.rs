@@ -1,14 +1,18 @@
 //! Translates Kubernetes objects: workloads become apps, Services names and published ports,
 //! ConfigMaps and Secrets values. Objects that need the Kubernetes API are refused by name.
 
+mod api;
 mod autoscaler;
 mod claims;
 mod container;
+mod environment;
+mod hooks;
 mod ingress;
 mod mounts;
 mod network;
 mod placement;
 mod pod;
+mod projected;
 mod service;
 
 use std::collections::BTreeMap;
@@ -36,11 +40,7 @@ const NEEDLESS: [&str; 6] = [
     "ResourceQuota",
 ];
 /// Kinds that must not be dropped silently, each with its `--force` value and its note.
-const OTHERS: [(&str, &str, &str); 11] = [
-    ("Role", "kubernetes-api", API),
-    ("ClusterRole", "kubernetes-api", API),
-    ("RoleBinding", "kubernetes-api", API),
-    ("ClusterRoleBinding", "kubernetes-api", API),
+const OTHERS: [(&str, &str, &str); 7] = [
     ("APIService", "kubernetes-api", API),
     ("CustomResourceDefinition", "kubernetes-api", API),
     (
@@ -96,6 +96,8 @@ pub(crate) struct Cx<'a> {
     claims: claims::Claims<'a>,
     shares: Vec<crate::Share>,
     needless: Vec<String>,
+    /// The size of all variables and arguments so far.
+    expanded_bytes: usize,
 }
 
 /// Whether a document is an object of Kubernetes.
@@ -149,9 +151,12 @@ pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Convers
             metadata("namespace").map_or_else(|| default.clone(), |name| app::name(&name));
         objects.push(Object { kind, name, namespace, node });
     }
+    let mut notes = Notes::default();
+    objects.retain(|object| hooks::is_installed(&mut notes, object));
     let mut cx = Cx {
         request,
-        notes: Notes::default(),
+        notes,
+        expanded_bytes: 0,
         values: Vec::new(),
         maps: BTreeMap::new(),
         claims: claims::Claims::new(&objects),
@@ -159,6 +164,7 @@ pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Convers
         needless: Vec::new(),
     };
     cx.gather(&objects);
+    api::check(&mut cx, &objects);
     let mut apps = Vec::new();
     for object in &objects {
         if let Some(mut document) = cx.workload(object)? {
@@ -166,6 +172,7 @@ pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Convers
             apps.push((object, document));
         }
     }
+    hooks::order(&mut cx, &mut apps);
     let mut names = service::services(&mut cx, &objects, &mut apps)?;
     ingress::ingresses(&mut cx, &objects, &mut apps);
     autoscaler::autoscalers(&mut cx, &objects, &mut apps);
@@ -255,7 +262,9 @@ impl<'a> Cx<'a> {
                     self.job(job, &mut document)?;
                 }
             }
+            "Pod" if hooks::is_job(object) => document.top.set("kind", "job"),
             "Pod" => {}
+            kind if api::RBAC.contains(&kind) => return Ok(None),
             "ConfigMap"
             | "Secret"
             | "Service"
@@ -385,6 +394,11 @@ impl<'a> Cx<'a> {
             self.notes.change("suspended", "suspend", &object.name, &spec.at, note);
         }
         Ok(())
+    }
+
+    /// Whether a ConfigMap or a Secret is in the input.
+    fn has_map(&self, is_secret: bool, namespace: &str, map: &str) -> bool {
+        self.maps.contains_key(&(is_secret, namespace.to_owned(), map.to_owned()))
     }
 
     /// The value of a key of a ConfigMap or a Secret, as text or bytes.

@@ -243,9 +243,13 @@ impl Reader<'_, '_> {
         let last =
             source.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         if last.ends_with(".sock") && (last.starts_with("docker") || last.starts_with("podman")) {
-            let note = "the Docker socket is not available; programs that use it to discover or \
-                        manage containers will not work";
-            notes.add(Weight::Lacking, "volumes: docker.sock", service, at, note);
+            notes.add(
+                Weight::Blocker,
+                "volumes: docker.sock",
+                service,
+                at,
+                crate::note::DOCKER_SOCKET,
+            );
             return None;
         }
         if is_kernel_path(target) {

@@ -6,9 +6,15 @@ use std::fmt;
 
 use crate::yaml::At;
 
+pub(crate) const DOCKER_SOCKET: &str = "the Docker socket is not available, so programs that \
+    discover or manage containers through it will not work; the built-in ingress routes by labels, \
+    and `quelea ps`, `quelea logs` and Quelea's API show and manage apps";
+
 /// How much a note matters. The first matters most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Weight {
+    /// A service needs something that Quelea does not have, such as the Docker socket.
+    Blocker,
     /// The meaning would change: the conversion fails unless [`Note::force`] is accepted.
     Change,
     /// Something has to be done by hand before it works.
@@ -85,6 +91,23 @@ impl Notes {
     ) {
         let text = text.into();
         self.add(Weight::Change, key, of, at, text.clone());
+        self.require(force, key, &text);
+    }
+
+    /// A service that cannot work, and that is deployed only with `force`.
+    pub(crate) fn blocker(
+        &mut self,
+        force: &'static str,
+        key: &str,
+        of: &str,
+        at: &At,
+        text: &str,
+    ) {
+        self.add(Weight::Blocker, key, of, at, text);
+        self.require(force, key, text);
+    }
+
+    fn require(&mut self, force: &'static str, key: &str, text: &str) {
         for note in self.0.iter_mut().filter(|note| note.key == key && note.text == text) {
             note.force = Some(force);
         }

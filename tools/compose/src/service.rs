@@ -5,7 +5,7 @@ use sched::spec::units;
 use crate::app::{Cx, caps, name, sysctl};
 use crate::environment::{argument, environment};
 use crate::mounts::{From, mount_entry};
-use crate::note::Weight;
+use crate::note::{DOCKER_SOCKET, Weight};
 use crate::scalar::truth;
 use crate::write::{Container, Document, Table, Toml};
 use crate::yaml::{Key, Node};
@@ -45,7 +45,7 @@ const ELSEWHERE: [&str; 9] = [
     "volumes_from",
 ];
 /// Compose keys without an equivalent, each with its alternative.
-const LACKING: [(&str, &str); 14] = [
+const LACKING: [(&str, &str); 13] = [
     ("cpu_rt_period", "real-time CPU scheduling is not supported"),
     ("cpu_rt_runtime", "real-time CPU scheduling is not supported"),
     ("credential_spec", "this Windows-only key is not supported"),
@@ -65,7 +65,6 @@ const LACKING: [(&str, &str); 14] = [
     ("privileged", "privileged containers are not supported; use `cap_add` and `devices`"),
     ("provider", "provider services are not supported; only containers can run"),
     ("runtime", "other container runtimes are not supported; the built-in one is used"),
-    ("use_api_socket", "the Docker API socket is not available"),
 ];
 
 /// The service that is being translated.
@@ -172,7 +171,10 @@ fn other(
                 table.set("stdin", "pipe");
             }
         }
-        "tty" | "stdin_open" => {}
+        "use_api_socket" if truth(&text) == Some(true) => {
+            cx.notes.add(Weight::Blocker, name, service, &key.at, DOCKER_SOCKET);
+        }
+        "tty" | "stdin_open" | "use_api_socket" => {}
         "stop_signal" => stop(table, "signal", text.trim_start_matches("SIG")),
         "stop_grace_period" => stop(table, "grace", &duration(value)?),
         "mem_limit" | "cpus" | "cpu_count" | "cpu_quota" | "cpu_shares" | "shm_size"
@@ -450,7 +452,7 @@ fn network_mode(cx: &mut Cx<'_>, service: &str, value: &Node) {
         "host" => {
             let note = "host networking is not supported: the container sees only its pod's \
                         network; list the ports to publish in `ports`";
-            cx.notes.add(Weight::Lacking, "network_mode: host", service, &value.at, note);
+            cx.notes.add(Weight::Blocker, "network_mode: host", service, &value.at, note);
         }
         "none" => {
             let note = "the pod still has a network; to block all traffic, set from = [] and to = \

@@ -3,6 +3,7 @@
 
 mod claims;
 mod edits;
+mod manifests;
 mod reading;
 mod routes;
 mod scheduling;
@@ -608,16 +609,6 @@ items:
     assert_eq!(done.spec("front").serve.apps.len(), 1, "another name of the same pods");
     assert_eq!(done.spec("clean").kind, sched::spec::Kind::Cron);
     assert!(done.notes_text().contains("web:8080, not web:80"), "{}", done.notes_text());
-
-    let role =
-        "apiVersion: rbac.authorization.k8s.io/v1\nkind: ClusterRole\nmetadata: { name: reader }\n";
-    let refused = convert(&Memory::new(&[("role.yaml", role)]), &request(&["role.yaml"]))
-        .unwrap_err()
-        .to_string();
-    assert!(
-        refused.contains("no Kubernetes API") && refused.ends_with("--force kubernetes-api"),
-        "{refused}"
-    );
 }
 
 #[test]

@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 
 use sched::spec::units;
 
+use super::environment::{Environment, expanded};
 use super::pod::Source;
-use super::{Cx, Object, inline, local, texts};
+use super::{Cx, Object, inline, texts};
 use crate::app::{self, caps};
+use crate::environment::argument;
 use crate::load::is_true;
 use crate::note::Weight;
 use crate::write::{Container, Document, Table, Toml};
 use crate::yaml::Node;
-use crate::{Error, devices, ports, values};
+use crate::{Error, devices, ports};
 
 pub(super) struct Pod<'a> {
     pub(super) object: &'a Object<'a>,
@@ -40,21 +42,12 @@ pub(super) fn container(
         table.set("role", if stays { "sidecar" } else { "init" });
     }
     let named = named_ports(node);
-    container.env = environment(cx, pod, node, &mut container.table);
-    let table = &mut container.table;
-    let known = container.env.clone();
-    for (theirs, ours) in [("command", "command"), ("args", "args")] {
-        if let Some(list) = node.get(theirs) {
-            let words = list
-                .items()
-                .iter()
-                .filter_map(Node::scalar)
-                .map(|word| local(&expanded(&word, &known)));
-            table.set(ours, words.collect::<Vec<_>>());
-        }
-    }
+    let environment = Environment::new(cx, pod, node)?;
+    container.env = environment.write(table);
+    environment.write_program(cx, pod, node, table)?;
     let policy = pod.spec.get("restartPolicy").and_then(Node::scalar);
-    let is_work = matches!(pod.object.kind.as_str(), "Job" | "CronJob");
+    let is_work =
+        matches!(pod.object.kind.as_str(), "Job" | "CronJob") || super::hooks::is_job(pod.object);
     match policy.as_deref() {
         Some("OnFailure") if !is_work => table.set("restart", "on-failure"),
         Some("Never") if !is_work => table.set("restart", "never"),
@@ -86,9 +79,9 @@ pub(super) fn container(
                 }
                 host_ports(value, document);
             }
-            "readinessProbe" => probe(cx, pod, "ready", value, &named, table),
-            "livenessProbe" => probe(cx, pod, "live", value, &named, table),
-            "startupProbe" => probe(cx, pod, "start", value, &named, table),
+            "readinessProbe" => probe(cx, pod, "ready", value, node, table),
+            "livenessProbe" => probe(cx, pod, "live", value, node, table),
+            "startupProbe" => probe(cx, pod, "start", value, node, table),
             "resources" => resources(cx, pod, value, table),
             "workingDir" => table.set("workdir", value.scalar().unwrap_or_default()),
             "tty" if is_true(node, "tty") => table.set("stdin", "terminal"),
@@ -144,16 +137,22 @@ fn probe(
     pod: &Pod<'_>,
     ours: &str,
     node: &Node,
-    named: &BTreeMap<String, u16>,
+    container: &Node,
     table: &mut Table,
 ) {
+    let named = named_ports(container);
     let port = |of: &Node| {
         let text = of.get("port")?.scalar()?;
         named.get(&text).copied().or_else(|| text.parse().ok())
     };
     let mut probe = Table::default();
     if let Some(exec) = node.get("exec").and_then(|exec| exec.get("command")) {
-        probe.set("exec", exec.items().iter().filter_map(Node::scalar).collect::<Vec<_>>());
+        // A probe sees only the variables with a `value`, as they are written.
+        let variable =
+            |item: &Node| Some((item.text_at("name")?, item.get("value")?.literal()?.into()));
+        let env = Table(container.items_at("env").iter().rev().filter_map(variable).collect());
+        let words = exec.items().iter().filter_map(Node::scalar);
+        probe.set("exec", words.map(|word| argument(&expanded(&word, &env))).collect::<Vec<_>>());
     } else if let Some((http, port)) =
         node.get("httpGet").and_then(|http| Some((http, port(http)?)))
     {
@@ -283,113 +282,4 @@ fn security(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) {
             table,
         );
     }
-}
-
-fn environment(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) -> Table {
-    let mut env = Table::default();
-    let namespace = &pod.object.namespace;
-    for from in node.get("envFrom").map(Node::items).unwrap_or_default() {
-        let prefix = from.get("prefix").and_then(Node::scalar).unwrap_or_default();
-        for (kind, is_secret) in [("configMapRef", false), ("secretRef", true)] {
-            let Some(map) = from.get(kind).and_then(|of| of.get("name")?.scalar()) else {
-                continue;
-            };
-            let keys = cx.keys(is_secret, namespace, &map);
-            if keys.is_empty() {
-                let note = "the ConfigMap or Secret is not in the input files, so its variables \
-                            would be missing";
-                cx.notes.change("missing-files", kind, &map, &from.at, note);
-            }
-            for key in keys {
-                let name = format!("{prefix}{key}");
-                variable(cx, pod, &name, (is_secret, &map, &key), &mut env, table);
-            }
-        }
-    }
-    for item in node.get("env").map(Node::items).unwrap_or_default() {
-        let Some(name) = item.get("name").and_then(Node::scalar) else { continue };
-        let from = item.get("valueFrom");
-        let of = |kind: &str, key: &str| from.and_then(|from| from.get(kind)?.get(key)?.scalar());
-        if from.is_none() {
-            let value = item.get("value").and_then(Node::literal).unwrap_or_default();
-            let value = local(&expanded(value, &env)).replace("{{", "{{{{");
-            env.set(&name, value);
-        } else if let Some(path) = of("fieldRef", "fieldPath") {
-            let ours = match path.as_str() {
-                "metadata.name" => "{{ pod.name }}",
-                "metadata.namespace" => "{{ app.namespace }}",
-                "status.podIP" | "status.podIPs" => "{{ pod.ip }}",
-                "spec.nodeName" => "{{ node.name }}",
-                _ => {
-                    let note = format!(
-                        "the field {path} is not available to pods; the variable is not set"
-                    );
-                    cx.notes.add(Weight::Lacking, "fieldRef", &pod.object.name, &item.at, note);
-                    continue;
-                }
-            };
-            env.set(&name, ours);
-        } else if let (Some(map), Some(key)) =
-            (of("configMapKeyRef", "name"), of("configMapKeyRef", "key"))
-        {
-            variable(cx, pod, &name, (false, &map, &key), &mut env, table);
-        } else if let (Some(map), Some(key)) =
-            (of("secretKeyRef", "name"), of("secretKeyRef", "key"))
-        {
-            variable(cx, pod, &name, (true, &map, &key), &mut env, table);
-        } else {
-            let note = "this `valueFrom` source of an environment variable is not supported; set \
-                 `value` instead";
-            cx.notes.add(Weight::Lacking, "env.valueFrom", &pod.object.name, &item.at, note);
-        }
-    }
-    env
-}
-
-/// A variable that a ConfigMap or a Secret holds.
-fn variable(
-    cx: &mut Cx<'_>,
-    pod: &Pod<'_>,
-    name: &str,
-    (is_secret, map, key): (bool, &str, &str),
-    env: &mut Table,
-    table: &mut Table,
-) {
-    let namespace = &pod.object.namespace;
-    if !is_secret
-        && let Some(text) =
-            cx.value(false, namespace, map, key).and_then(|bytes| String::from_utf8(bytes).ok())
-    {
-        env.set(name, local(&text).replace("{{", "{{{{"));
-        return;
-    }
-    let given = cx.given(is_secret, namespace, map, key).unwrap_or_else(|| {
-        let word = if is_secret { "secret" } else { "config" };
-        let given = values::value_name(&format!("{map}.{key}"));
-        let note = format!(
-            "the {word} `{given}` must exist; create it with: quelea {word} set \
-             {namespace}/{given}"
-        );
-        cx.notes.add(
-            Weight::Lacking,
-            &format!("{word}s"),
-            &pod.object.name,
-            &pod.object.node.at,
-            note,
-        );
-        given
-    });
-    let entry = inline(&[("name", given.into()), ("env", name.into())]);
-    table.push(if is_secret { "secrets" } else { "configs" }, entry);
-}
-
-/// Expands `$(NAME)` for earlier variables.
-pub(super) fn expanded(text: &str, env: &Table) -> String {
-    let mut text = text.to_owned();
-    for (name, value) in &env.0 {
-        if let Toml::Text(value) = value {
-            text = text.replace(&format!("$({name})"), value);
-        }
-    }
-    text
 }

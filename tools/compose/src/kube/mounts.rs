@@ -1,7 +1,9 @@
 //! A container's `volumeMounts`.
 
-use super::container::{Pod, expanded};
+use super::container::Pod;
+use super::environment::expanded;
 use super::pod::{Source, Volume};
+use super::projected::File;
 use super::{Cx, Object, claims, inline};
 use crate::app;
 use crate::load::is_true;
@@ -29,9 +31,10 @@ pub(super) fn mounts(
         let subpath = subpath(cx, pod, mount, &container.env);
         let table = &mut container.table;
         match pod.volumes.get(&text("name")) {
-            Some(Source::Values { is_secret, map, items, mode }) => {
+            Some(Source::Values(files)) => {
                 let is_wanted = |below: &String| subpath.as_ref().is_none_or(|part| part == below);
-                for (key, below) in items.iter().filter(|(_, below)| is_wanted(below)) {
+                for file in files.iter().filter(|file| is_wanted(&file.path)) {
+                    let File { is_secret, map, key, path: below, mode } = file;
                     let Some(name) = cx.given(*is_secret, &pod.object.namespace, map, key) else {
                         let note = format!(
                             "{map} has no key `{key}`, or its value is not base64: the file is \

@@ -14,12 +14,7 @@ use crate::{Error, kube};
 pub(super) enum Source {
     Volume(Volume),
     /// Keys of a ConfigMap or a Secret, each with its path below the mount.
-    Values {
-        is_secret: bool,
-        map: String,
-        items: Vec<(String, String)>,
-        mode: Option<u32>,
-    },
+    Values(Vec<super::projected::File>),
     Nothing,
 }
 
@@ -117,6 +112,11 @@ pub(super) fn pod(
                 document.top.set("deadline", format!("{}s", value.scalar().unwrap_or_default()))
             }
             "hostAliases" => hosts(value, document),
+            "hostNetwork" if is_true(spec, name) => {
+                let note = "host networking is not supported: the pod sees only its own network; \
+                            open its ports on the node with `hostPort`";
+                cx.notes.add(Weight::Blocker, name, &object.name, &key.at, note);
+            }
             "hostNetwork" | "hostPID" | "hostIPC" => {
                 if is_true(spec, name) {
                     let note = "host namespaces are not supported; the pod gets its own network, \
@@ -185,26 +185,8 @@ fn source(
     document: &mut Document,
 ) -> Source {
     let text = |kind: &str, key: &str| node.get(kind).and_then(|kind| kind.get(key)?.scalar());
-    for (kind, key) in [("configMap", "name"), ("secret", "secretName")] {
-        let Some(value) = node.get(kind) else { continue };
-        let (is_secret, map) = (kind == "secret", text(kind, key).unwrap_or_default());
-        let item = |item: &Node| {
-            let of = |key: &str| item.get(key).and_then(Node::scalar).unwrap_or_default();
-            (of("key"), of("path"))
-        };
-        let items = value.get("items").map(Node::items).unwrap_or_default().iter().map(item);
-        let mut items: Vec<(String, String)> = items.collect();
-        if items.is_empty() {
-            let keys = cx.keys(is_secret, &object.namespace, &map);
-            items = keys.into_iter().map(|key| (key.clone(), key)).collect();
-        }
-        if items.is_empty() && !is_true(value, "optional") {
-            let note =
-                "the ConfigMap or Secret is not in the input files, so its files would be missing";
-            cx.notes.change("missing-files", kind, &map, &node.at, note);
-        }
-        let mode = value.get("defaultMode").and_then(mode);
-        return Source::Values { is_secret, map, items, mode };
+    if let Some(files) = super::projected::files(cx, object, node) {
+        return Source::Values(files);
     }
     if let Some(claim) = text("persistentVolumeClaim", "claimName") {
         let entry = claims::entry(cx, object, (&claim, node), document);
@@ -232,7 +214,7 @@ fn source(
     let kind = node.entries().iter().find(|(key, _)| key.name != "name");
     let kind = kind.map_or("volume", |(key, _)| key.name.as_str());
     let note = match kind {
-        "projected" | "downwardAPI" | "hostPath" => {
+        "downwardAPI" | "hostPath" => {
             "this volume is not supported and is not mounted; pass the data in `env` instead"
         }
         _ => {
@@ -240,17 +222,12 @@ fn source(
              node's disk"
         }
     };
-    if matches!(kind, "projected" | "downwardAPI" | "hostPath") {
+    if matches!(kind, "downwardAPI" | "hostPath") {
         cx.notes.add(Weight::Lacking, &format!("volumes: {kind}"), &object.name, &node.at, note);
         return Source::Nothing;
     }
     cx.notes.change("shares", &format!("volumes: {kind}"), &object.name, &node.at, note);
     Source::of_entry(local(name, None))
-}
-
-/// Octal where it begins with a 0, as YAML 1.1 has it, else decimal.
-pub(super) fn mode(node: &Node) -> Option<u32> {
-    node.scalar()?.parse().ok().filter(|mode| *mode <= 0o777)
 }
 
 fn hosts(node: &Node, document: &mut Document) {
