@@ -33,6 +33,8 @@ pub(crate) fn absolute(dir: &Path, path: &str, home: &str) -> PathBuf {
 pub(crate) struct Base<'a> {
     pub(crate) dir: &'a Path,
     pub(crate) home: &'a str,
+    /// The file is neither included nor extended.
+    pub(crate) is_main: bool,
 }
 
 impl Base<'_> {
@@ -145,7 +147,9 @@ pub(crate) fn service(service: &mut Node, base: &Base<'_>) -> Result<(), Error> 
                     }
                     if let Some(path) = item.get("path").cloned() {
                         item.set("path", base.path(&path));
-                        item.set(WRITTEN_SOURCE, path);
+                        if base.is_main {
+                            item.set(WRITTEN_SOURCE, path);
+                        }
                     }
                     Ok(())
                 })?;

@@ -83,6 +83,7 @@ struct Scope<'a> {
     dir: &'a Path,
     vars: &'a Vars,
     is_included: bool,
+    is_extended: bool,
 }
 
 /// A YAML document, with variables filled in and services in their long form.
@@ -109,7 +110,7 @@ pub(crate) fn load(
     let name = loader.project_name(request, paths, &vars, &dir)?;
     loader.namespace = crate::app::name(&name);
     vars.values.insert(PROJECT_NAME.into(), name_in_docker(&name));
-    let scope = Scope { dir: &dir, vars: &vars, is_included: false };
+    let scope = Scope { dir: &dir, vars: &vars, is_included: false, is_extended: false };
     let mut root = loader.whole(paths, &scope, &mut Vec::new())?;
     let services = root.get("services").map(Node::entries).unwrap_or_default();
     if services.is_empty() {
@@ -320,7 +321,8 @@ impl<'a> Loader<'a> {
         if scope.is_included {
             resolve_included(&mut root, scope.vars)?;
         }
-        let base = Base { dir: scope.dir, home: &self.home };
+        let is_main = !scope.is_included && !scope.is_extended;
+        let base = Base { dir: scope.dir, home: &self.home, is_main };
         for (key, service) in section_mut(&mut root, "services") {
             if !matches!(service.value, Value::Map(_) | Value::Null) {
                 return Err(not_a_service(key, service));
@@ -370,7 +372,7 @@ impl<'a> Loader<'a> {
             true => self.add_dot_env(&mut vars, &dir)?,
             false => self.add_variables(&mut vars, &env_files)?,
         }
-        let inner = Scope { dir: &dir, vars: &vars, is_included: true };
+        let inner = Scope { dir: &dir, vars: &vars, is_included: true, is_extended: false };
         let project = self.whole(&paths, &inner, above)?;
         scope.vars.unset.borrow_mut().extend(vars.unset.into_inner());
         Ok(project)

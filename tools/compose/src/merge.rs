@@ -140,7 +140,7 @@ fn identity(node: &Node, list: &str) -> Option<String> {
         ("tmpfs", Some(text)) => text.split(':').next().map(str::to_owned),
         (_, Some(text)) => Some(text),
         ("volumes" | "devices", None) => Some(node.text_at("target")?.trim_end_matches('/').into()),
-        // Docker Compose reads a file once for each spelling of its path.
+        // Docker Compose reads a file once for each spelling of its path in the main files.
         ("env_file", None) => Some([part("path", ""), part(WRITTEN_SOURCE, "")].join("\n")),
         ("ports", None) => {
             let (address, protocol) = (part("host_ip", "0.0.0.0"), part("protocol", "tcp"));

@@ -104,7 +104,9 @@ impl Loader<'_> {
         let dir = path.parent().unwrap_or(Path::new("/"));
         let mut whole = Node::new(at, Value::Map(Vec::new()));
         let mut last_tags = Tags::default();
-        for Document { root, tags } in self.documents(path, &Scope { dir, ..*scope }, Some(at))? {
+        for Document { root, tags } in
+            self.documents(path, &Scope { dir, is_extended: true, ..*scope }, Some(at))?
+        {
             self.count_copy(&root)?;
             tags.clear(&mut whole);
             merge(&mut whole, root, &[]);

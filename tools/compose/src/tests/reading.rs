@@ -265,3 +265,13 @@ volumes: { v: }");
     assert_eq!(spec.hosts["db"].to_string(), "10.0.0.1");
     assert_eq!(done.mounts("a"), ["/v shop/v"]);
 }
+
+#[test]
+fn an_extended_service_reads_each_env_file_once() {
+    let done = converted(&[
+        ("compose.yaml", "services: { a: { extends: { file: base.yaml, service: b } } }"),
+        ("base.yaml", "services: { b: { image: i, env_file: [e, ./e] } }"),
+        ("e", "N=$N+"),
+    ]);
+    assert_eq!(env(&done, "a"), "N=+");
+}
