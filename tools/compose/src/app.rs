@@ -9,6 +9,7 @@ use sched::spec::is_cap_without_effect;
 
 use crate::depends::Parts;
 use crate::load::{Project, is_true};
+use crate::networks::Networks;
 use crate::note::{Notes, Weight};
 use crate::routes::Routes;
 use crate::service::{self, Scope};
@@ -44,6 +45,7 @@ pub(crate) struct Cx<'a> {
     pub(crate) values: Vec<ValueObject>,
     /// Names of values by the file that they hold.
     pub(crate) named: BTreeMap<PathBuf, String>,
+    isolation: Networks<'a>,
     builds: Vec<Build>,
     needless: BTreeSet<String>,
 }
@@ -66,6 +68,7 @@ pub(crate) fn translate(
     let routes = Routes::read(project.services(), &mut notes);
     let mut cx = Cx {
         routes,
+        isolation: Networks::new(&project, &parts, &request.flock),
         files,
         project: &project,
         notes,
@@ -176,6 +179,7 @@ impl Cx<'_> {
             document.containers.push(container);
         }
         self.add_local_hosts(key, &mut document);
+        self.isolation.restrict(key, &mut document, &mut self.notes);
         if let Some(retries) = self.retries.take() {
             document.top.set("retries", retries);
         }
@@ -315,17 +319,6 @@ impl Cx<'_> {
     fn project_notes(&mut self) {
         let at = At::default();
         let networks = self.project.section("networks");
-        if let Some((key, _)) = networks.iter().find(|(_, node)| is_true(node, "internal")) {
-            let message = format!(
-                "the network `{}` is not isolated: its services can reach all apps and the \
-                 internet; restrict traffic with [allow]",
-                key.name
-            );
-            self.notes.add(Weight::Differs, "networks: internal", "", &key.at, message);
-        } else if networks.len() > 1 {
-            let message = "networks do not isolate services; restrict traffic with [allow]";
-            self.notes.add(Weight::Differs, "networks", "", &networks[0].0.at, message);
-        }
         for (key, network) in networks {
             let driver = network.get("driver").and_then(Node::scalar).unwrap_or_default();
             if matches!(driver.as_str(), "macvlan" | "ipvlan" | "host") {
@@ -449,8 +442,8 @@ impl Cx<'_> {
                 .iter()
                 .any(|(k, node)| k.name == key.name && is_true(node, "external"))
             {
-                let message =
-                    "external networks are ignored; reach apps of other projects as NAME.NAMESPACE";
+                let message = "an external network stands for all other projects; reach their apps as \
+                     NAME.NAMESPACE";
                 self.notes.add(Weight::Differs, "networks: external", service, &key.at, message);
             }
         }

@@ -12,6 +12,7 @@ mod mounts;
 mod network;
 mod placement;
 mod pod;
+mod policies;
 mod projected;
 mod service;
 
@@ -40,15 +41,9 @@ const NEEDLESS: [&str; 6] = [
     "ResourceQuota",
 ];
 /// Kinds that must not be dropped silently, each with its `--force` value and its note.
-const OTHERS: [(&str, &str, &str); 7] = [
+const OTHERS: [(&str, &str, &str); 6] = [
     ("APIService", "kubernetes-api", API),
     ("CustomResourceDefinition", "kubernetes-api", API),
-    (
-        "NetworkPolicy",
-        "network-policies",
-        "network policies are not converted, so all traffic is allowed; add [allow] to the specs \
-         of the affected apps",
-    ),
     ("IngressRoute", "routes", ROUTES),
     ("IngressRouteUDP", "routes", ROUTES),
     ("Middleware", "routes", ROUTES),
@@ -175,6 +170,7 @@ pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Convers
     hooks::order(&mut cx, &mut apps);
     let mut names = service::services(&mut cx, &objects, &mut apps)?;
     ingress::ingresses(&mut cx, &objects, &mut apps);
+    policies::restrict(&mut cx, &objects, &mut apps);
     autoscaler::autoscalers(&mut cx, &objects, &mut apps);
     let unmounted = claims::finish(&mut cx, &objects);
     let mut done: Vec<App> = Vec::new();
@@ -271,6 +267,7 @@ impl<'a> Cx<'a> {
             | "Ingress"
             | "HorizontalPodAutoscaler"
             | "PriorityClass"
+            | policies::KIND
             | claims::CLAIM
             | claims::VOLUME => {
                 return Ok(None);

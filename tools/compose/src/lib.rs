@@ -9,6 +9,7 @@
 //! mount) → `app` (a service as a spec) → `write` (TOML as a person would write it). Objects of
 //! Kubernetes go from `yaml` to `kube` and `write`.
 
+mod allow;
 mod app;
 mod canonical;
 mod depends;
@@ -23,6 +24,7 @@ mod kube;
 mod load;
 mod merge;
 mod mounts;
+mod networks;
 mod note;
 mod ports;
 mod routes;

@@ -13,6 +13,8 @@ pub(crate) const DOCKER_SOCKET: &str = "the Docker socket is not available, so p
 /// How much a note matters. The first matters most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Weight {
+    /// A deployed app that is open to all gets `[allow]` rules.
+    Restriction,
     /// A service needs something that Quelea does not have, such as the Docker socket.
     Blocker,
     /// The meaning would change: the conversion fails unless [`Note::force`] is accepted.
@@ -69,7 +71,10 @@ impl Notes {
     ) {
         let text = text.into();
         let of: Vec<String> = Some(of.to_owned()).filter(|of| !of.is_empty()).into_iter().collect();
-        let same = |note: &&mut Note| note.key == key && note.text == text;
+        // A restriction names only the apps that change.
+        let is_alike =
+            |note: &Note| (note.weight == Weight::Restriction) == (weight == Weight::Restriction);
+        let same = |note: &&mut Note| note.key == key && note.text == text && is_alike(note);
         if let Some(note) = self.0.iter_mut().find(same) {
             let new = of.into_iter().filter(|of| !note.of.contains(of));
             let new: Vec<String> = new.collect();

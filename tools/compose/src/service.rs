@@ -454,11 +454,6 @@ fn network_mode(cx: &mut Cx<'_>, service: &str, value: &Node) {
                         network; list the ports to publish in `ports`";
             cx.notes.add(Weight::Blocker, "network_mode: host", service, &value.at, note);
         }
-        "none" => {
-            let note = "the pod still has a network; to block all traffic, set from = [] and to = \
-                        [] in [allow]";
-            cx.notes.add(Weight::Differs, "network_mode: none", service, &value.at, note);
-        }
         text if text.starts_with("container:") && cx.is_lead(service) => {
             let note = "only services of the same file can share a network; use network_mode: \
                         service:NAME";

@@ -3,6 +3,7 @@
 
 mod claims;
 mod edits;
+mod isolation;
 mod manifests;
 mod reading;
 mod routes;

@@ -150,6 +150,7 @@ pub fn report_notes(converted: &Conversion, reporter: &dyn Reporter) {
     let mut last = None;
     for note in &converted.notes {
         let heading = match note.weight {
+            Weight::Restriction => "traffic that is allowed now will be blocked",
             Weight::Blocker => "cannot work on Quelea",
             Weight::Change => "forced",
             Weight::Lacking => "needs manual action",
