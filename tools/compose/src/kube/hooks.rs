@@ -47,10 +47,10 @@ pub(super) fn is_job(object: &Object<'_>) -> bool {
 
 /// A hook that only precedes upgrades may need the workloads, so they must not wait for it.
 fn phase(object: &Object<'_>) -> Phase {
-    match is_job(object) {
-        false => Phase::Main,
-        true if has_event(object, "pre-install") => Phase::PreInstall,
-        true => Phase::PostInstall,
+    match annotation(object, "helm.sh/hook") {
+        None => Phase::Main,
+        Some(_) if has_event(object, "pre-install") => Phase::PreInstall,
+        Some(_) => Phase::PostInstall,
     }
 }
 

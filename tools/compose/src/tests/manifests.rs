@@ -136,11 +136,17 @@ fn hooks_are_ordered_jobs() {
         hook("c", "post-install, pre-upgrade", -9),
         hook("wipe", "pre-delete", 0),
         hook("check", "test", 0),
+        "kind: Deployment, metadata: { name: db, annotations: { helm.sh/hook: pre-install } }, \
+         spec: { template: { spec: { containers: [{ name: c, image: i }] } } }"
+            .to_owned(),
         pod(""),
     ];
     let done = objects(&all.each_ref().map(String::as_str), &[]).unwrap();
     let before = |app: &App| format!("{}<{}", app.name, done.spec(&app.name).before.join(","));
-    assert_eq!(done.apps.iter().map(before).collect::<Vec<_>>(), ["a<b", "b<", "c<b,a", "web<b,a"]);
+    assert_eq!(
+        done.apps.iter().map(before).collect::<Vec<_>>(),
+        ["a<b", "b<", "c<b,a", "db<b", "web<b,a"]
+    );
     assert_eq!(done.spec("c").kind, sched::spec::Kind::Job);
 }
 
