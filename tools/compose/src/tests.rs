@@ -473,6 +473,8 @@ fn errors_have_a_position_and_a_hint() {
         ("  a:\n    image: ${TAG:?choose one}\n", &["compose.yaml:3:12", "TAG", "choose one"]),
         ("  a:\n    image: i\n   b: c\n", &["compose.yaml:4:", "invalid YAML"]),
         ("  a:\n    image: i\n    image: j\n", &["compose.yaml:4:5", "duplicate key `image`"]),
+        ("  a:\n    image:\u{a0}i\n    user: u\n", &["no-break space"]),
+        ("  a: { image: i }\n```\n", &["Markdown"]),
         ("  a:\n\timage: i\n", &["compose.yaml:3:", "tabs"]),
         ("  a:\n    image: {{ .Values.image }}\n", &["helm template"]),
         ("  a: { image: i, ports: [\"80:x\"] }\n", &["`80:x` is not a valid port"]),

@@ -242,6 +242,12 @@ impl Builder {
         if line.starts_with('\t') || line.trim_start_matches(' ').starts_with('\t') {
             return error.help("indent YAML with spaces, not tabs");
         }
+        if line.contains('\u{a0}') || before.contains('\u{a0}') {
+            return error.help("replace the no-break space (U+00A0) in this line or the one above");
+        }
+        if line.starts_with("```") {
+            return error.help("delete the Markdown code fence");
+        }
         error
     }
 
