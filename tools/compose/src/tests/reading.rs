@@ -275,3 +275,13 @@ fn an_extended_service_reads_each_env_file_once() {
     ]);
     assert_eq!(env(&done, "a"), "N=+");
 }
+
+#[test]
+fn the_labels_of_deploy_may_be_a_list() {
+    let rule = "traefik.http.routers.a.rule";
+    let port = "traefik.http.services.a.loadbalancer.server.port";
+    let with = |labels: String| of(&format!("  a: {{ image: i, deploy: {{ labels: {labels} }} }}"));
+    let list = with(format!("['{rule}=Host(`a.example.com`)', {port}=80]"));
+    let map = with(format!("{{ {rule}: 'Host(`a.example.com`)', {port}: 80 }}"));
+    assert_eq!((list.spec("a").publish.len(), &list.apps[0].text), (1, &map.apps[0].text));
+}
