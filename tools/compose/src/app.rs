@@ -62,6 +62,7 @@ pub(crate) fn translate(
             services.len()
         )));
     }
+    services.iter().try_for_each(|(_, service)| crate::shape::check_lengths(service))?;
     let mut notes = Notes::default();
     let parts = Parts::new(&project)?;
     let volumes = Volumes::new(files, request, &project, &parts, &mut notes)?;

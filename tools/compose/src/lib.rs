@@ -6,8 +6,8 @@
 //!
 //! The stages, one module each: `yaml` → `vars` (interpolation), `canonical` (short forms written
 //! out), `merge`, `load` (settings, includes, `extends`, profiles) → `volumes` (the volume behind
-//! each mount) → `app` (a service as a spec) → `write` (TOML as a person would write it). Objects
-//! of Kubernetes go from `yaml` to `kube` and `write`.
+//! each mount) → `app` (a service as a spec) → `write` (TOML as a person would write it).
+//! Objects of Kubernetes go from `yaml` to `kube` and `write`.
 //!
 //! The example `differential` compares the results with those of `docker compose config`.
 

@@ -1,7 +1,7 @@
 //! `networks` and `network_mode: none`, as `[allow]` rules.
 //!
-//! Only a pod that its file keeps apart from another one, or from the outside, gets rules. A project
-//! with one ordinary network stays open to the rest of the flock.
+//! Only a pod that its file keeps apart from another one, or from the outside, gets rules. A
+//! project with one ordinary network stays open to the rest of the flock.
 
 use std::collections::{BTreeMap, BTreeSet};
 

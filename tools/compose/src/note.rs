@@ -1,7 +1,7 @@
 //! Notes on keys without an exact equivalent. Each is given once, for all services that have the
 //! key.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use crate::yaml::At;
@@ -58,7 +58,14 @@ impl fmt::Display for Note {
 
 /// The notes of a translation.
 #[derive(Debug, Default)]
-pub(crate) struct Notes(Vec<Note>);
+pub(crate) struct Notes {
+    list: Vec<Note>,
+    /// Positions by key, text, and whether the note is a restriction, which names only the apps
+    /// that change.
+    index: BTreeMap<(String, String, bool), usize>,
+    /// Each position with each name in its `of`.
+    names: BTreeSet<(usize, String)>,
+}
 
 impl Notes {
     pub(crate) fn add(
@@ -69,20 +76,21 @@ impl Notes {
         at: &At,
         text: impl Into<String>,
     ) {
-        let text = text.into();
-        let of: Vec<String> = Some(of.to_owned()).filter(|of| !of.is_empty()).into_iter().collect();
-        // A restriction names only the apps that change.
-        let is_alike =
-            |note: &Note| (note.weight == Weight::Restriction) == (weight == Weight::Restriction);
-        let same = |note: &&mut Note| note.key == key && note.text == text && is_alike(note);
-        if let Some(note) = self.0.iter_mut().find(same) {
-            let new = of.into_iter().filter(|of| !note.of.contains(of));
-            let new: Vec<String> = new.collect();
-            note.of.extend(new);
-            return;
+        self.note(weight, key, of, at, text.into());
+    }
+
+    fn note(&mut self, weight: Weight, key: &str, of: &str, at: &At, text: String) -> &mut Note {
+        let identity = (key.to_owned(), text.clone(), weight == Weight::Restriction);
+        let position = *self.index.entry(identity).or_insert(self.list.len());
+        if position == self.list.len() {
+            let (key, at) = (key.to_owned(), at.clone());
+            self.list.push(Note { weight, key, of: Vec::new(), text, force: None, at });
         }
-        let (key, at) = (key.to_owned(), at.clone());
-        self.0.push(Note { weight, key, of, text, force: None, at });
+        let note = &mut self.list[position];
+        if !of.is_empty() && self.names.insert((position, of.to_owned())) {
+            note.of.push(of.to_owned());
+        }
+        note
     }
 
     /// A change of meaning, which `force` permits.
@@ -94,9 +102,7 @@ impl Notes {
         at: &At,
         text: impl Into<String>,
     ) {
-        let text = text.into();
-        self.add(Weight::Change, key, of, at, text.clone());
-        self.require(force, key, &text);
+        self.note(Weight::Change, key, of, at, text.into()).force = Some(force);
     }
 
     /// A service that cannot work, and that is deployed only with `force`.
@@ -108,23 +114,16 @@ impl Notes {
         at: &At,
         text: &str,
     ) {
-        self.add(Weight::Blocker, key, of, at, text);
-        self.require(force, key, text);
-    }
-
-    fn require(&mut self, force: &'static str, key: &str, text: &str) {
-        for note in self.0.iter_mut().filter(|note| note.key == key && note.text == text) {
-            note.force = Some(force);
-        }
+        self.note(Weight::Blocker, key, of, at, text.to_owned()).force = Some(force);
     }
 
     /// Returns all notes, and those that `force` does not accept.
     pub(crate) fn finish(mut self, force: &BTreeSet<String>) -> (Vec<Note>, Vec<Note>) {
-        self.0.sort_by_key(|note| note.weight);
+        self.list.sort_by_key(|note| note.weight);
         let refused = |note: &&Note| {
             note.force.is_some_and(|word| !force.contains(word) && !force.contains("all"))
         };
-        let refused = self.0.iter().filter(refused).cloned().collect();
-        (self.0, refused)
+        let refused = self.list.iter().filter(refused).cloned().collect();
+        (self.list, refused)
     }
 }

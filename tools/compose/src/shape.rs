@@ -76,6 +76,25 @@ const TEXTS: [&str; 27] = [
     "working_dir",
 ];
 
+/// Entries of one key of a service. A spec takes far fewer, but refuses them only after a
+/// translation that compares each with all others.
+const ENTRIES_MAX: usize = 2000;
+
+/// Checks the lengths of a merged service's lists and maps.
+pub(crate) fn check_lengths(service: &Node) -> Result<(), Error> {
+    let is_free = |name: &str| {
+        name.starts_with("x-")
+            || matches!(name, "annotations" | "environment" | "expose" | "labels")
+    };
+    for (key, node) in service.entries().iter().filter(|(key, _)| !is_free(&key.name)) {
+        if node.items().len().max(node.entries().len()) > ENTRIES_MAX {
+            let message = format!("`{}` has more than {ENTRIES_MAX} entries", key.name);
+            return Err(Error::at(&key.at, message));
+        }
+    }
+    Ok(())
+}
+
 fn wrong(key: &Key, wanted: &str, node: &Node) -> Error {
     Error::at(&node.at, format!("`{}` expects {wanted}, found {}", key.name, node.kind()))
 }

@@ -6,6 +6,8 @@ use std::rc::Rc;
 
 /// The deepest nesting of defaults.
 const DEPTH_MAX: usize = 16;
+/// The characters of an invalid reference that its error shows.
+const SHOWN_MAX: usize = 100;
 /// What the variables of a project may expand to: forty lines that each double a value would
 /// make terabytes.
 pub(crate) const EXPANSION_BYTES_MAX: usize = 64 << 20;
@@ -139,7 +141,8 @@ impl Interpolation<'_> {
         while let Some((before, after)) = rest.split_once('$') {
             done.push_str(before);
             if let Some(inner) = after.strip_prefix('{') {
-                let end = (self.closing)(inner).ok_or_else(|| Fault::Form(format!("${after}")))?;
+                let end = (self.closing)(inner)
+                    .ok_or_else(|| Fault::Form(format!("${after:.SHOWN_MAX$}")))?;
                 done.push_str(&self.braced(&inner[..end], depth)?);
                 rest = &inner[end + 1..];
             } else if after.starts_with(is_name_start) {
@@ -157,7 +160,7 @@ impl Interpolation<'_> {
 
     /// `reference` is the text between the braces: `NAME`, `NAME:-default`, `NAME?message`.
     fn braced(&self, reference: &str, depth: usize) -> Result<String, Fault> {
-        let invalid = || Fault::Form(format!("${{{reference}}}"));
+        let invalid = || Fault::Form(format!("${{{reference:.SHOWN_MAX$}}}"));
         let (name, modifier) = reference.split_at(name_end(reference));
         if name.is_empty() || (depth >= DEPTH_MAX && !modifier.is_empty()) {
             return Err(invalid());

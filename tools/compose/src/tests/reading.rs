@@ -231,6 +231,8 @@ fn files_that_expand_without_bound_are_refused() {
     let copies = lines(600, |n| format!("  s{n}: {{ extends: b }}\n"));
     let copies = format!("services:\n  b: {{ command: [{}] }}\n{copies}", "x,".repeat(1000));
     assert!(refusal(&[("compose.yaml", &copies)]).contains("500000 values"));
+    let ports = format!("services: {{ a: {{ ports: [{}] }} }}", lines(3000, |n| format!("{n},")));
+    assert!(refusal(&[("compose.yaml", &ports)]).contains("`ports` has more than 2000"));
     let includes = (0..40).map(|n| (n.to_string(), format!("include: [{0}, {0}]", n + 1)));
     let includes: Vec<(String, String)> = includes.collect();
     let mut files: Vec<(&str, &str)> = includes.iter().map(|(n, text)| (&**n, &**text)).collect();
