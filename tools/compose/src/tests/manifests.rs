@@ -113,7 +113,7 @@ fn only_rights_that_a_workload_has_need_force() {
 }
 
 #[test]
-fn what_cannot_work_is_the_first_note() {
+fn a_service_that_cannot_work_leads_the_notes() {
     let text = "services: { a: { image: i, typo: 1, privileged: true }, b: { image: i, network_mode: host } }";
     assert_eq!(
         in_flock(text, &Flock::default(), &["all"]).unwrap().notes[0].key,
