@@ -19,7 +19,10 @@ pub(crate) fn mount(share: &Share, target: &Path) -> Result<(), Cause> {
     let is_absent = |result: Result<(), Errno>| matches!(result, Err(Errno::NOENT | Errno::NXIO));
     let mut mounted = Ok(());
     release::wait(PROMOTION_TIMEOUT, || {
-        mounted = rustix::mount::mount(device, target, "ext4", flags, c"errors=remount-ro,discard");
+        // The kernel logs each mount of a device that does not exist.
+        mounted = rustix::fs::stat(device).and_then(|_| {
+            rustix::mount::mount(device, target, "ext4", flags, c"errors=remount-ro,discard")
+        });
         !is_absent(mounted)
     });
     if is_absent(mounted) {

@@ -74,9 +74,12 @@ fn new_secondary(layout: &Layout, input: &Input<'_>) -> Option<Repair> {
     let old = layout.secondary.as_ref().map(|copy| &copy.member);
     let is_old = |node: &&String| old.is_some_and(|old| old.node == **node);
     let mut nodes = input.copy_nodes.iter().filter(|node| **node != layout.primary.member.node);
-    // The same node starts over only if there is no other.
-    let node = nodes.clone().find(|node| !is_old(node));
-    let node = node.or_else(|| nodes.next().filter(|_| !input.is_misplaced))?;
+    let node = match input.is_misplaced {
+        // Only the best node is known to be a better place.
+        true => nodes.next().filter(|node| !is_old(node)),
+        // The same node starts over only if there is no other.
+        false => nodes.clone().find(|node| !is_old(node)).or_else(|| nodes.next()),
+    }?;
     let Some(member) = member_on(node, input) else { return Some(Repair::Invite(node.clone())) };
     // In a flock of three, the witness and the lost copy change places.
     let witness = match &layout.witness {
@@ -94,4 +97,32 @@ fn new_witness(layout: &Layout, input: &Input<'_>) -> Option<Repair> {
     let Some(member) = member_on(node, input) else { return Some(Repair::Invite(node.clone())) };
     let witness = Some(member);
     (witness != layout.witness).then(|| Repair::Witness(Layout { witness, ..layout.clone() }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The flock's view lags behind the layout.
+    #[test]
+    fn a_copy_that_has_just_moved_to_the_best_node_stays_there() {
+        let member = |node: &str| Member { node: node.into(), token: 1, port: 1 };
+        let with_copy_on = |node| Layout {
+            secondary: Some(DataCopy { member: member(node), files: 1, attach: 0 }),
+            ..Layout::first(member("n1"), 1, 1)
+        };
+        let input = Input {
+            now_us: 0,
+            device: crate::Device::default(),
+            is_wanted: true,
+            size_bytes: 1,
+            peers: &[],
+            copy_nodes: &["n2".into(), "n3".into()],
+            witness_nodes: &[],
+            is_misplaced: true,
+        };
+        let moved = new_secondary(&with_copy_on("n3"), &input);
+        assert!(matches!(moved, Some(Repair::Invite(node)) if node == "n2"));
+        assert!(new_secondary(&with_copy_on("n2"), &input).is_none());
+    }
 }

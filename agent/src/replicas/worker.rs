@@ -62,7 +62,8 @@ pub(super) struct Worker<'a> {
     stack: Stack,
     start: Instant,
     view: FlockView,
-    viewed: Option<Instant>,
+    /// When it was taken, and for which epoch.
+    viewed: Option<(Instant, u64)>,
     reported: Option<ReplicaReport>,
     /// The last failure, with its operation and time.
     error: Option<(&'static str, String, Instant)>,
@@ -137,7 +138,7 @@ impl<'a> Worker<'a> {
     fn look_at_flock(&mut self) -> Option<Standing> {
         let layout = self.replica.layout();
         let age = if layout.is_redundant() { VIEW_AGE } else { COPY_TICK };
-        if self.viewed.is_none_or(|at| at.elapsed() >= age) {
+        if self.viewed.is_none_or(|(at, epoch)| at.elapsed() >= age || epoch != layout.epoch) {
             let (owner, set) = (self.file.owner(), self.set);
             let secondary = layout.secondary.as_ref().map(|copy| &copy.member);
             let members = [Some(&layout.primary.member), secondary, layout.witness.as_ref()];
@@ -146,7 +147,7 @@ impl<'a> Worker<'a> {
                 replicas::view(cluster, &owner, set, names.each_ref().map(String::as_str))
             };
             self.view = self.host.runtime.block_on(self.host.core.read(read)).ok()?;
-            self.viewed = Some(Instant::now());
+            self.viewed = Some((Instant::now(), layout.epoch));
         }
         let record = self.view.record.as_ref().filter(|record| record.epoch >= self.file.epoch);
         Some(match record {
@@ -196,7 +197,6 @@ impl<'a> Worker<'a> {
         }
         if before != Some(self.replica.layout().epoch) {
             tracing::info!(volume = %self.file.owner(), layout = ?self.replica.layout(), "new layout");
-            self.viewed = None;
         }
         out.messages.into_iter().for_each(|(to, message)| self.send(to, message));
         self.error.take_if(|(_, _, at)| at.elapsed() > ERROR_AGE);

@@ -32,13 +32,13 @@ impl Flock {
                 _ = Arc::make_mut(&mut it.features).insert(Demand::Drbd.feature(), 1)
             });
         }
-        f.sign(None);
+        f.sign_replicated(None);
         f.lead("n1", "n2", 1, true);
         f.run(25 * S);
         f
     }
 
-    fn sign(&mut self, switch_to: Option<(String, u64)>) {
+    fn sign_replicated(&mut self, switch_to: Option<(String, u64)>) {
         let record = VolumeRecord {
             epoch: 1,
             on_network: true,
@@ -88,7 +88,7 @@ fn a_pod_follows_a_move_a_drain_and_a_power_cut_to_the_other_copy() {
     let mut f = Flock::replicated();
     f.submit(&database(""), false);
     let (first, second) = f.settle();
-    f.sign(Some((second.into(), 1)));
+    f.sign_replicated(Some((second.into(), 1)));
     assert_eq!(f.settle().0, second);
     f.lead(second, first, 2, true);
     f.drain(second, true);
