@@ -22,6 +22,7 @@ mod audit;
 mod backups;
 mod calls;
 pub mod clean;
+pub mod copier;
 pub mod decompressor;
 mod error;
 mod event_loop;

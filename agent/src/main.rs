@@ -57,6 +57,9 @@ fn main() -> ExitCode {
     if all.get(1).is_some_and(|role| role == agent::decompressor::ROLE) {
         return code(agent::decompressor::main());
     }
+    if all.get(1).is_some_and(|role| role == agent::copier::ROLE) {
+        return code(agent::copier::main());
+    }
     if all.get(1).is_some_and(|role| role == netfs::ROLE) {
         return code(netfs::main());
     }

@@ -61,7 +61,7 @@ fn main() {
     let veth = plain(&net);
     let front = Ipv4Addr::new(100, 124, 0, 7);
     let backend = Backend::new(b.addr.ip4, true);
-    let service = Service { backends: [backend].into(), sticky: false };
+    let service = Service { backends: [backend].into(), ..Service::default() };
     let table = Table { services: [(front, service)].into(), ..Table::default() };
     net.nodes[0].overlay().set_services(table).unwrap();
     // Each side has an allow rule for the other, as in a default-deny cluster.

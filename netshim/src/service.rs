@@ -76,6 +76,8 @@ pub struct Service {
     pub backends: Arc<[Backend]>,
     /// Session affinity: a client's connections go to the same replica while that one accepts any.
     pub sticky: bool,
+    /// The ports that pods connect to, each with the replicas' port behind it.
+    pub ports: Box<[(u16, u16)]>,
 }
 
 /// All services of the cluster, and their published ports.
@@ -275,6 +277,12 @@ impl Services {
             return published.iter().find(|(machines, _)| here(machines)).map(|(_, place)| *place);
         }
         self.table.services.contains_key(&to.0).then_some(to)
+    }
+
+    /// The replicas' port for a pod's connection to a service address.
+    pub(crate) fn target_port(&self, (address, port): Place) -> u16 {
+        let ports = self.table.services.get(&address).map_or(&[][..], |service| &service.ports);
+        ports.iter().find(|(own, _)| *own == port).map_or(port, |(_, target)| *target)
     }
 
     /// Handles a local client's packet to `front`, which leads to `service`. `end_of` locates an

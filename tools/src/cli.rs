@@ -122,7 +122,7 @@ pub enum Command {
     ///
     /// The rest of the spec is unchanged. Example: quelea scale web 8
     Scale(Scale),
-    /// Stop an app and keep its spec
+    /// Stop an app or project and keep its specs
     Stop(Stop),
     /// Start an app that is stopped, has completed or has failed
     Start(Start),
@@ -146,17 +146,17 @@ pub enum Command {
     ///
     /// Unsupported settings are reported on standard error.
     Convert(Convert),
-    /// Show an app's rollout history
+    /// Show the rollout history of an app or project
     ///
     /// Lists each change and its result, as far as the node remembers them.
     History {
-        /// App, as [NAMESPACE/]APP
+        /// App, as [NAMESPACE/]APP; or a project, as its name or its file
         app: String,
         /// Print the spec of this generation instead
         #[arg(value_name = "NUMBER")]
         generation: Option<u64>,
     },
-    /// Roll an app back to an earlier spec and its images
+    /// Roll an app or project back to earlier specs, images and config files
     Rollback(Rollback),
     /// Pause an app's rollout
     Pause {
@@ -174,7 +174,7 @@ pub enum Command {
         #[arg(long, value_name = "TIME")]
         at: Option<String>,
     },
-    /// Print the logs of an app or replica
+    /// Print the logs of a replica, an app or a project
     Logs(Logs),
     /// Show a replica's containers and dropped log output
     Pod {
@@ -184,6 +184,25 @@ pub enum Command {
     },
     /// Run a command in a replica
     Exec(Exec),
+    /// Run a one-off command with an app's image, variables and volumes
+    ///
+    /// The command gets a pod of its own, which is deleted afterwards, so it also works while the app
+    /// crashes or is stopped. Example: quelea run-once shop/web -- ./manage.py migrate
+    RunOnce(RunOnce),
+    /// Copy files out of or into a running container
+    ///
+    /// The image needs no tar. Example: quelea cp web.0:/etc/nginx ./nginx
+    Cp {
+        /// A local path, or REPLICA:PATH; DIR/. stands for a directory's contents
+        #[arg(value_name = "SOURCE")]
+        from: String,
+        /// REPLICA:PATH, or a local path
+        #[arg(value_name = "DESTINATION")]
+        to: String,
+        /// Container name [default: the first main container]
+        #[arg(short, long)]
+        container: Option<String>,
+    },
     /// Attach to a running container's output and input
     ///
     /// Input is passed on only if the container's spec sets `stdin`.

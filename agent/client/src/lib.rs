@@ -3,6 +3,7 @@
 
 mod error;
 pub mod exec;
+pub mod files;
 pub mod history;
 pub mod invited;
 pub mod netboot;

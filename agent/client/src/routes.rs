@@ -138,7 +138,12 @@ routes! {
             Read, Never, "" => "[TerminatedPod]";
         /// Runs a program in a container of this node.
         Exec, exec(namespace, pod): POST "/v1/pods/{namespace}/{pod}/exec",
-            Grant(Verb::Exec), Entry("exec", "pod/{namespace}/{pod}"), "Exec" => "HTTP 101 upgrade";
+            Grant(Verb::Exec), Entry("exec", "pod/{namespace}/{pod}"),
+            "?standby Exec" => "HTTP 101 upgrade";
+        /// Copies files out of a container of this node, or `into` it, as a tar in exec frames.
+        Copy, copy(namespace, pod): POST "/v1/pods/{namespace}/{pod}/copy",
+            Grant(Verb::Exec), Entry("copy", "pod/{namespace}/{pod}"),
+            "?path ?container ?into" => "HTTP 101 upgrade";
         /// Attaches to the streams of a container of this node.
         Attach, attach(namespace, pod): POST "/v1/pods/{namespace}/{pod}/attach",
             Grant(Verb::Exec), Entry("attach", "pod/{namespace}/{pod}"),

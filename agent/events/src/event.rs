@@ -196,6 +196,8 @@ Event, EventReason, Type;
         = "container {container} runs without a seccomp filter";
     /// A pod could not be set up, exceeded a disk limit, or failed for good. It is replaced.
     PodFailed: Warning { pod: String, error: String } = "pod {pod} failed: {error}";
+    /// The pod starts once an app that its spec lists in `before` is ready, or after 3 minutes.
+    PodAwaitsDependency: Normal { app: String } = "waiting for the dependency {app} to become ready";
     /// A crashing pod reads the secret or config only at start, so it is replaced.
     PodReplacedForNewValue: Normal { value: String }
         = "replacing the crashing pod to apply a new version of the secret or config {value}";

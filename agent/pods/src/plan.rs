@@ -265,7 +265,14 @@ impl Plan {
 
     /// `/etc/hosts`.
     pub fn hosts(&self) -> String {
-        let name = self.hostname();
+        // The first name is what `hostname -f` prints.
+        let host = self.hostname();
+        let domain = self.claim.spec.domainname.as_deref().map(|domain| self.filled(domain));
+        let name = match (domain, host.split_once('.')) {
+            (Some(domain), _) => format!("{host}.{domain} {host}"),
+            (None, Some((short, _))) => format!("{host} {short}"),
+            (None, None) => host.clone(),
+        };
         let mut text = format!(
             "127.0.0.1 localhost\n::1 localhost ip6-localhost\n{} {name}\n{} {name}\n",
             self.addr.ip4, self.addr.ip6
@@ -283,9 +290,15 @@ impl Plan {
         format!("nameserver {a}.{b}.{c}.1\n")
     }
 
-    /// The pod's host name: its name with a dash for the dot, in at most 63 bytes (RFC 1123).
+    /// The pod's host name: the spec's, or its name with a dash for the dot, in at most 63 bytes
+    /// (RFC 1123).
     pub fn hostname(&self) -> String {
-        host_name(&self.claim.pod_name())
+        let own = self.claim.spec.hostname.as_deref().map(|name| self.filled(name));
+        own.filter(|name| !name.is_empty()).unwrap_or_else(|| host_name(&self.claim.pod_name()))
+    }
+
+    fn filled(&self, text: &str) -> String {
+        spec::template::fill(text, |name| self.lookup(name))
     }
 
     /// Builds the shim's spec from each container's image and mounted root, given in the spec's
@@ -320,7 +333,7 @@ impl Plan {
         let in_memory = |v: &&spec::Volume| v.kind == spec::VolumeKind::Empty;
         pod.volumes = self.claim.spec.volumes.iter().filter(in_memory).map(volume).collect();
         for (container, root) in self.claim.spec.containers.iter().zip(roots) {
-            let spec_of_container = self.container(container, root.as_ref());
+            let spec_of_container = self.container(container, root.as_ref(), given);
             let mut spec_of_container = spec_of_container.map_err(|e| e.of(&container.name))?;
             spec_of_container.volumes.retain(|m| pod.volumes.iter().any(|v| v.name == m.volume));
             for (name, value) in given.of(&container.name) {
@@ -339,8 +352,16 @@ impl Plan {
         &self,
         from: &spec::Container,
         root: Option<&(Image, PathBuf)>,
+        given: &Environment,
     ) -> Result<ContainerSpec, ContainerError> {
-        let from = &container::filled(from, |name| self.lookup(name));
+        let lookup = |name: &str| match name.strip_prefix(spec::template::VARIABLE) {
+            Some(variable) => {
+                let found = given.of(&from.name).filter(|(name, _)| *name == variable).last();
+                found.map(|(_, value)| value.to_owned())
+            }
+            None => self.lookup(name),
+        };
+        let from = &container::filled(from, lookup);
         let image = root.map(|(image, _)| image);
         let mut container = match (root, &from.exec) {
             (Some((image, root)), _) => {
@@ -358,7 +379,7 @@ impl Plan {
             (None, None) => return Err(ContainerError::NoProgram),
         };
         container::fill(&mut container, from, image, &self.grants, &self.disk)?;
-        container.env = self.env(from, image)?;
+        container.env = self.env(from, image, lookup)?;
         container.groups.extend(self.claim.spec.fs_group.map(|group| group.to_string()));
         for bind in self.volumes().binds(from) {
             // Devices do not work through a bind mount, so a granted one gets a node of its own.
@@ -390,6 +411,7 @@ impl Plan {
         &self,
         from: &spec::Container,
         image: Option<&Image>,
+        lookup: impl Fn(&str) -> Option<String>,
     ) -> Result<Vec<(String, String)>, ContainerError> {
         let mut env = BTreeMap::from([("PATH".to_owned(), DEFAULT_PATH.to_owned())]);
         for pair in image.iter().flat_map(|image| &image.config.env) {
@@ -397,7 +419,7 @@ impl Plan {
             env.insert(name.to_owned(), value.to_owned());
         }
         for (name, value) in &from.env {
-            let value = spec::template::render(value, |name| self.lookup(name))
+            let value = spec::template::render(value, &lookup)
                 .map_err(|error| ContainerError::Template { name: name.clone(), error })?;
             env.insert(name.clone(), value);
         }

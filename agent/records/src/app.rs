@@ -66,6 +66,15 @@ sched::tagged! {
         31 => project: String,
         /// The spec's volumes that are on network storage or replicated, by their names in the spec.
         40 => network_volumes: BTreeMap<String, NetworkAccess>,
+        /// The number of the last deployment of several apps that changed this one. It counts within
+        /// the namespace; 0 for none.
+        41 => revision: u64,
+        /// When that deployment had stored its configs, in Unix milliseconds.
+        42 => revision_ms: u64,
+        /// If it was the rollback of a project, the revision that it restored.
+        43 => restores: Option<u64>,
+        /// The secrets that came with its Compose or Kubernetes file.
+        44 => own_secrets: Vec<String>,
         _ => unknown,
     }
 }

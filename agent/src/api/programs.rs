@@ -1,4 +1,4 @@
-//! Exec, attach and port forwarding, on the node that has the pod.
+//! Exec, copying, attach and port forwarding, on the node that has the pod.
 
 use std::os::fd::OwnedFd;
 use std::time::Duration;
@@ -10,7 +10,9 @@ use client::ErrorCode;
 use client::exec::{self, Kind};
 use client::exec::{FORWARD, NO_INPUT_HEADER, TERMINAL_HEADER};
 use client::types;
+use containers::shim::Exit;
 use hyper_util::rt::TokioIo;
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde::Deserialize;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::unix::pipe;
@@ -21,7 +23,7 @@ use super::pods::PodPath;
 use super::relay::upgraded;
 use crate::error::ApiError;
 use crate::node::command::{Attach, CloseStdin, Connect, Exec, ExecKill};
-use crate::node::{AttachSession, ExecEvent, ExecRequest, ExecSession};
+use crate::node::{AttachSession, ExecEvent, ExecRequest, ExecSession, LocalPods};
 use crate::state::ServerState;
 
 /// How long the caller gets to close the connection after the last frame. Closing it here with the
@@ -38,37 +40,43 @@ struct Streams {
     terminal: Option<OwnedFd>,
 }
 
+impl Streams {
+    /// Also returns the program's ends.
+    fn pipes() -> Result<(Self, [OwnedFd; 3]), ApiError> {
+        let failed =
+            |e| ApiError(ErrorCode::Internal, format!("cannot create a pipe for exec: {e}"));
+        let (stdin_read, stdin) = std::io::pipe().map_err(failed)?;
+        let (stdout, stdout_write) = std::io::pipe().map_err(failed)?;
+        let (stderr, stderr_write) = std::io::pipe().map_err(failed)?;
+        let (input, errors) = (Some(stdin.into()), Some(stderr.into()));
+        let ours = Self { input, output: stdout.into(), errors, terminal: None };
+        Ok((ours, [stdin_read.into(), stdout_write.into(), stderr_write.into()]))
+    }
+}
+
+#[derive(Deserialize)]
+pub(super) struct ExecQuery {
+    /// An empty command starts the program of a container with `standby`.
+    #[serde(default)]
+    standby: bool,
+}
+
 pub(super) async fn exec_in(
     State(shared): State<ServerState>,
     Path((namespace, pod)): PodPath,
+    Query(query): Query<ExecQuery>,
     mut request: Request,
 ) -> Result<Response, ApiError> {
     let answer = upgraded(&request, exec::PROTOCOL);
     let upgrade = hyper::upgrade::on(&mut request);
     let exec: types::Exec = json_body(request.into_body()).await?;
-    if exec.argv.is_empty() {
+    if exec.argv.is_empty() && !query.standby {
         return Err(ApiError(
             ErrorCode::InvalidRequest,
             "no program to run: give one after `--`".into(),
         ));
     }
-    let failed = |e: std::io::Error| {
-        ApiError(ErrorCode::Internal, format!("cannot create a pipe for exec: {e}"))
-    };
-    let (ours, stdio) = if exec.terminal {
-        (None, None)
-    } else {
-        let (stdin_read, stdin) = std::io::pipe().map_err(failed)?;
-        let (stdout, stdout_write) = std::io::pipe().map_err(failed)?;
-        let (stderr, stderr_write) = std::io::pipe().map_err(failed)?;
-        let ours = Streams {
-            input: Some(stdin.into()),
-            output: stdout.into(),
-            errors: Some(stderr.into()),
-            terminal: None,
-        };
-        (Some(ours), Some([stdin_read.into(), stdout_write.into(), stderr_write.into()]))
-    };
+    let (ours, stdio) = (!exec.terminal).then(Streams::pipes).transpose()?.unzip();
     let request = ExecRequest {
         namespace,
         pod,
@@ -92,6 +100,43 @@ pub(super) async fn exec_in(
         if result.is_err() {
             let _ = shared.core.patient().command(ExecKill { claim, exec: id }).await;
         }
+    });
+    Ok(answer)
+}
+
+#[derive(Deserialize)]
+pub(super) struct CopyQuery {
+    path: String,
+    container: Option<String>,
+    #[serde(default)]
+    into: bool,
+}
+
+pub(super) async fn copy(
+    State(shared): State<ServerState>,
+    Path((namespace, pod)): PodPath,
+    Query(CopyQuery { path, container, into }): Query<CopyQuery>,
+    mut request: Request,
+) -> Result<Response, ApiError> {
+    let answer = upgraded(&request, exec::PROTOCOL);
+    let upgrade = hyper::upgrade::on(&mut request);
+    let find = move |pods: &LocalPods| pods.process(&namespace, &pod, container.as_deref());
+    let pid = shared.core.read(find).await?.map_err(|it| ApiError::new(ErrorCode::NotFound, it))?;
+    let failed = |e| ApiError(ErrorCode::Internal, format!("cannot start the copy of {path}: {e}"));
+    let (ours, stdio) = Streams::pipes()?;
+    let mut child = crate::copier::spawn(pid, &path, into, stdio).map_err(failed)?;
+    let pidfd = pidfd_open(Pid::from_child(&child), PidfdFlags::empty());
+    let (ended, events) = mpsc::channel(1);
+    tokio::task::spawn_blocking(move || {
+        let code = child.wait().ok().and_then(|status| status.code()).or(Some(1));
+        ended.blocking_send(ExecEvent::Exited(Exit { code, signal: None, oom: false })).is_ok()
+    });
+    tokio::spawn(async move {
+        if let Ok(upgraded) = upgrade.await {
+            let _ = pump_exec(TokioIo::new(upgraded), Some(ours), events).await;
+        }
+        // It still runs if its caller has disconnected.
+        let _ = pidfd.and_then(|pidfd| pidfd_send_signal(pidfd, Signal::KILL));
     });
     Ok(answer)
 }
@@ -324,8 +369,7 @@ async fn pump(
             _ = &mut input => return Err(left()),
         }
     }
-    let over =
-        ExecEvent::Exited(containers::shim::Exit { code: Some(0), signal: None, oom: false });
+    let over = ExecEvent::Exited(Exit { code: Some(0), signal: None, oom: false });
     finish(&mut to, ended.unwrap_or(over)).await?;
     if tokio::time::timeout(LINGER, &mut input).await.is_err() {
         input.abort();

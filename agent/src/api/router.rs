@@ -34,6 +34,7 @@ fn handler(route: Route) -> Option<MethodRouter<ServerState>> {
         Route::Lookup => on(method, lookup::lookup),
         Route::EndedPods => on(method, pods::ended),
         Route::Exec => on(method, programs::exec_in),
+        Route::Copy => on(method, programs::copy),
         Route::Attach => on(method, programs::attach),
         Route::Forward => on(method, programs::forward),
         Route::Images => on(method, images::list),

@@ -9,7 +9,7 @@ use events::Event;
 use identity::hex;
 use imagefs::ImageRecord;
 use records::{Key, KeyRecord, Submission, Writer, chunks, is_self_describing};
-use sched::spec::Allow;
+use sched::spec::{Allow, Demand};
 use sched::volume::VolumeRecord;
 use sched::{Owner, Spec};
 use tokio::sync::oneshot;
@@ -78,6 +78,7 @@ fn check(
                 return Err(Error::InvalidSpec { diagnostics });
             }
             if !submission.stopped {
+                check_pod_features(&spec, cluster)?;
                 volumes::check_mounts(&spec, cluster)?;
             }
             conflicts::check((namespace, app), &submission, cluster, network)
@@ -123,6 +124,17 @@ fn check(
         }
         _ => Err(Error::NotWritable { key: key.into() }),
     }
+}
+
+/// An older node would skip the keys that it does not know, and might still coordinate the app.
+fn check_pod_features(spec: &Spec, cluster: &Cluster) -> Result<(), Error> {
+    let Some(demand) = spec.demands().into_iter().find(|it| matches!(it, Demand::Pods(_))) else {
+        return Ok(());
+    };
+    let old = cluster.nodes.iter().filter(|(_, record)| !demand.met(&record.features));
+    let nodes = Vec::from_iter(old.map(|(name, _)| name.as_str())).join(", ");
+    let (app, needs) = (format!("{}/{}", spec.namespace, spec.app), demand.to_string());
+    if nodes.is_empty() { Ok(()) } else { Err(Error::KeysUnsupported { app, needs, nodes }) }
 }
 
 /// Builds that predate spec levels ignore chunked records.

@@ -254,7 +254,7 @@ impl Shell for Node {
             true => 0,
             false => self.pods.drain_ms(&claim, &self.cluster),
         };
-        self.pods.step(pods::Input::Stop { claim, grace_ms, drain_ms }, &mut self.out);
+        self.pods.stop(claim, grace_ms, drain_ms, &mut self.out);
     }
 
     fn decided(&mut self, event: sched::Event) {

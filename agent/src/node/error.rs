@@ -68,6 +68,11 @@ pub(crate) enum Error {
          `quelea forget` nodes that are gone"
     )]
     BackupsUnsupported { nodes: String },
+    #[error(
+        "app {app} needs {needs}, and {nodes} runs an older one: run `quelea upgrade --all` first, \
+         or `quelea forget` nodes that are gone"
+    )]
+    KeysUnsupported { app: String, needs: String, nodes: String },
     #[error("no app {namespace}/{app} in this flock; see `quelea ps`")]
     AppNotFound { namespace: String, app: String },
 
@@ -365,7 +370,7 @@ impl Error {
             },
             StaleRevision { .. } | StaleVolume { .. } => ErrorCode::StaleRevision,
             ServiceAddressTaken { .. } => ErrorCode::AddressInUse,
-            BackupsUnsupported { .. } => ErrorCode::UpgradeRequired,
+            BackupsUnsupported { .. } | KeysUnsupported { .. } => ErrorCode::UpgradeRequired,
             ChunksUnsupported { .. } | HostsUnsupported { .. } | VolumesUnsupported { .. } => {
                 ErrorCode::UpgradeRequired
             }

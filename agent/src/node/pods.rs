@@ -51,6 +51,9 @@ pub(crate) struct LocalPod {
     notes: BTreeMap<String, String>,
     /// When the servers of its network volumes are checked next; `None` during a check.
     storage_check_us: Option<u64>,
+    pub(super) is_stopping: bool,
+    /// At a shutdown, the claims that stop before it, and the time by which it must have stopped.
+    stops_after: Option<(Vec<String>, u64)>,
 }
 
 /// What a new pod mounts besides its images and the volumes on this node's disk.
@@ -72,6 +75,8 @@ impl LocalPod {
             containers,
             notes,
             storage_check_us: Some(0),
+            is_stopping: false,
+            stops_after: None,
         }
     }
 
@@ -249,6 +254,15 @@ impl LocalPods {
     /// Ends a pod's connection draining if it has no inbound connections. Without cgroups its
     /// processes cannot be found, and it counts as idle.
     pub(super) fn check_idle(&mut self, claim: String, out: &mut Outbox) {
+        if let Some(pod) = self.get(&claim)
+            && let Some((dependents, end_us)) = &pod.stops_after
+        {
+            if !dependents.iter().any(|other| self.get(other).is_some_and(LocalPod::has_shim)) {
+                let left_ms = end_us.saturating_sub(self.clock.now_us()) / 1000;
+                self.stop(claim, left_ms, 0, out);
+            }
+            return;
+        }
         let pid = self.host.pod_cgroup(&claim).and_then(|cgroup| first_pid(&cgroup));
         if pid.map_or(0, netshim::listening::connections) == 0 {
             self.step(Input::Idle { claim }, out);
@@ -301,14 +315,32 @@ impl LocalPods {
         self.pods.values().map(|pod| pod.grace_ms(cluster)).max().unwrap_or(0)
     }
 
+    /// Stops a pod, after it has drained its connections for up to `drain_ms`.
+    pub(super) fn stop(&mut self, claim: String, grace_ms: u64, drain_ms: u64, out: &mut Outbox) {
+        self.pods.get_mut(&claim).into_iter().for_each(|pod| pod.is_stopping = true);
+        self.step(Input::Stop { claim, grace_ms, drain_ms }, out);
+    }
+
+    /// Stops all pods within `grace_ms_max`. Those that others depend on wait for them, for up to
+    /// half of that time.
     pub(super) fn stop_all(&mut self, grace_ms_max: u64, cluster: &Cluster, out: &mut Outbox) {
         out.event("machine", Event::PodsStopping { pods: self.count() });
-        let graces = self.iter().map(|(claim, pod)| (claim.clone(), pod.grace_ms(cluster)));
-        for (claim, grace_ms) in graces.collect::<Vec<_>>() {
-            self.step(
-                Input::Stop { claim, grace_ms: grace_ms.min(grace_ms_max), drain_ms: 0 },
-                out,
-            );
+        let end_us = self.clock.now_us() + grace_ms_max * 1000;
+        let depends = |pod: &sched::ClaimRecord, on: &sched::ClaimRecord| {
+            let spec = cluster.sched.spec_of(&pod.namespace, &pod.app);
+            pod.namespace == on.namespace && spec.is_some_and(|spec| spec.before.contains(&on.app))
+        };
+        let stops = self.iter().map(|(claim, pod)| {
+            let others = self.iter().filter(|(_, other)| depends(other.record(), pod.record()));
+            let dependents: Vec<String> = others.map(|(claim, _)| claim.clone()).collect();
+            (claim.clone(), pod.grace_ms(cluster), dependents)
+        });
+        for (claim, grace_ms, dependents) in stops.collect::<Vec<_>>() {
+            let wait_ms = if dependents.is_empty() { 0 } else { grace_ms_max / 2 };
+            if let Some(pod) = self.pods.get_mut(&claim).filter(|_| wait_ms > 0) {
+                pod.stops_after = Some((dependents, end_us));
+            }
+            self.stop(claim, grace_ms.min(grace_ms_max - wait_ms), wait_ms, out);
         }
     }
 

@@ -224,7 +224,7 @@ impl Services {
         self.paused_until_us = cluster.clock.now_us().saturating_add(pause_us);
         self.backlog.is_due = self.backlog.has_work();
         self.updates += 1;
-        self.start_gate.release(&self.rules, self.backlog.taken_us, cluster, pods)
+        self.start_gate.release(&self.rules, self.backlog.taken_us, cluster, pods, out)
     }
 
     fn update_apps(

@@ -14,7 +14,7 @@
 //! - [`launch`]: the start of one container, with its OCI hooks.
 //! - [`seccomp`], [`userns`], [`cgroup`]: the parts of its isolation.
 //! - [`grants`]: host resources for pods; [`beneath`]: safe paths through granted directories.
-//! - [`log`], [`probe`]: its output and its health.
+//! - [`log`], [`probe`]: its output and its health; [`files`]: access for `quelea cp`.
 //!
 //! Invariants: a pod outlives the agent that started it. The shim has one thread and no unbounded
 //! queue. Nothing allocates between `clone3` and `execve`. Every path inside a root file system is
@@ -27,6 +27,7 @@
 pub mod beneath;
 pub mod cgroup;
 mod error;
+pub mod files;
 pub mod grants;
 pub mod launch;
 pub mod log;

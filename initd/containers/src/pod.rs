@@ -164,6 +164,8 @@ pub struct ContainerSpec {
     pub stop: Stop,
     pub stdin: Stdin,
     pub log: LogPolicy,
+    /// Its program is started only by an exec without arguments. It needs `init`.
+    pub standby: bool,
 }
 
 /// The source of a container's root file system.
@@ -357,6 +359,7 @@ impl ContainerSpec {
             stop: Stop::default(),
             stdin: Stdin::Null,
             log: LogPolicy::default(),
+            standby: false,
         }
     }
 }

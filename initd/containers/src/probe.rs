@@ -5,6 +5,7 @@
 //! response are read. Only the final HTTP status line or the first gRPC message is examined.
 
 mod grpc;
+mod tls;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -35,7 +36,7 @@ pub enum CheckRequest<'a> {
     /// That a connection is accepted.
     Connection,
     /// `GET path`: a status of 200..=399.
-    Http { path: &'a str },
+    Http { path: &'a str, headers: &'a [(String, String)], tls: bool },
     /// `grpc.health.v1.Health/Check`: `SERVING`.
     Grpc {
         /// Which service; empty for the server.
@@ -48,11 +49,14 @@ enum Phase {
     /// What to send, once connected; `None` when a connection is enough.
     Connecting(Option<(Vec<u8>, Kind)>),
     Answering(Kind),
+    /// The session has the request, and sends it after its handshake.
+    Tls(Box<tls::Session>),
 }
 
 #[derive(Debug, Clone, Copy)]
 enum Kind {
     Http,
+    Https,
     Grpc,
 }
 
@@ -81,6 +85,8 @@ pub enum Fault {
     TooLong,
     #[error("the response is not HTTP")]
     NotHttp,
+    #[error("TLS error: {reason}")]
+    Tls { reason: String },
     /// The reason phrase is empty or begins with a space.
     #[error("HTTP status {code}{phrase}")]
     HttpStatus { code: u16, phrase: String },
@@ -133,11 +139,8 @@ impl TcpCheck {
         let socket = connect(&mut others).map_err(|e| Fault::new("connect", e))?;
         let phase = Phase::Connecting(match ask {
             CheckRequest::Connection => None,
-            CheckRequest::Http { path } => {
-                let ask = format!(
-                    "GET {path} HTTP/1.1\r\nHost: localhost\r\nUser-Agent: quelea-probe\r\nConnection: close\r\n\r\n"
-                );
-                Some((ask.into_bytes(), Kind::Http))
+            CheckRequest::Http { path, headers, tls } => {
+                Some((http_request(path, headers), if tls { Kind::Https } else { Kind::Http }))
             }
             CheckRequest::Grpc { service } => Some((grpc::request(service), Kind::Grpc)),
         });
@@ -147,16 +150,25 @@ impl TcpCheck {
     /// What to wait for.
     #[must_use]
     pub fn events(&self) -> PollFlags {
-        match self.phase {
+        match &self.phase {
             Phase::Connecting(_) => PollFlags::OUT,
-            Phase::Answering(_) => PollFlags::IN,
+            Phase::Tls(session) if session.wants_write() => PollFlags::OUT,
+            Phase::Answering(_) | Phase::Tls(_) => PollFlags::IN,
         }
     }
 
     /// Goes on as far as it can without waiting.
     pub fn advance(&mut self) -> Progress {
-        let kind = match &self.phase {
+        let kind = match &mut self.phase {
             Phase::Answering(kind) => *kind,
+            Phase::Tls(session) => {
+                let read = session.advance(&self.socket, &mut self.answer);
+                return match (http(&self.answer), read) {
+                    (Some(Ok(())), _) => Progress::Good,
+                    (Some(Err(fault)), _) | (None, Err(fault)) => Progress::Bad(fault),
+                    (None, Ok(())) => Progress::Pending,
+                };
+            }
             Phase::Connecting(ask) => {
                 match net::sockopt::socket_error(&self.socket) {
                     Ok(Ok(())) => {}
@@ -172,6 +184,15 @@ impl TcpCheck {
                 }
                 let Some((ask, kind)) = ask else { return Progress::Good };
                 let kind = *kind;
+                if let Kind::Https = kind {
+                    return match tls::Session::new(ask) {
+                        Ok(session) => {
+                            self.phase = Phase::Tls(Box::new(session));
+                            self.advance()
+                        }
+                        Err(fault) => Progress::Bad(fault),
+                    };
+                }
                 // An empty socket buffer takes far more than this.
                 match net::send(&self.socket, ask, SendFlags::NOSIGNAL) {
                     Ok(n) if n == ask.len() => self.phase = Phase::Answering(kind),
@@ -191,7 +212,7 @@ impl TcpCheck {
                 Err(e) => return Progress::Bad(Fault::new("read", e)),
             }
             let verdict = match kind {
-                Kind::Http => http(&self.answer),
+                Kind::Http | Kind::Https => http(&self.answer),
                 Kind::Grpc => grpc::answer(&self.answer),
             };
             if let Some(verdict) = verdict {
@@ -205,6 +226,15 @@ impl TcpCheck {
             }
         }
     }
+}
+
+fn http_request(path: &str, headers: &[(String, String)]) -> Vec<u8> {
+    let defaults = [("Host", "localhost"), ("User-Agent", "quelea-probe"), ("Connection", "close")];
+    let is_set = |name: &str| headers.iter().any(|(own, _)| own.eq_ignore_ascii_case(name));
+    let own = headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let all = defaults.into_iter().filter(|(name, _)| !is_set(name)).chain(own);
+    let lines = all.flat_map(|(name, value)| [name, ": ", value, "\r\n"]);
+    format!("GET {path} HTTP/1.1\r\n{}\r\n", String::from_iter(lines)).into_bytes()
 }
 
 /// Pops addresses until a connection attempt does not fail at once.
@@ -304,6 +334,14 @@ mod tests {
         );
     }
 
+    #[test]
+    fn a_header_replaces_the_default_of_its_name() {
+        let request = http_request("/", &[("host".into(), "shop".into())]);
+        let expected =
+            "GET / HTTP/1.1\r\nUser-Agent: quelea-probe\r\nConnection: close\r\nhost: shop\r\n\r\n";
+        assert_eq!(request, expected.as_bytes());
+    }
+
     fn finish(mut c: TcpCheck) -> Progress {
         for _ in 0..100 {
             let mut fds = [rustix::event::PollFd::new(&c.socket, c.events())];
@@ -334,7 +372,14 @@ mod tests {
             }
         });
         let ask = || {
-            finish(TcpCheck::start(&[], port, CheckRequest::Http { path: "/h" }).expect("start"))
+            finish(
+                TcpCheck::start(
+                    &[],
+                    port,
+                    CheckRequest::Http { path: "/h", headers: &[], tls: false },
+                )
+                .expect("start"),
+            )
         };
         assert_eq!(ask(), Progress::Good);
         assert_eq!(ask(), Progress::Bad(Fault::HttpStatus { code: 500, phrase: " No".into() }));
@@ -346,6 +391,32 @@ mod tests {
             matches!(refused, Err(Fault::Refused) | Ok(Progress::Bad(Fault::Refused))),
             "{refused:?}"
         );
+    }
+
+    #[test]
+    fn https_passes_with_a_self_signed_certificate_and_fails_without_tls() {
+        use std::io::BufRead as _;
+        use std::process::{Command, Stdio};
+
+        let dir = scratch::temp_dir("https-probe");
+        let script = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=x -keyout k -out c 2>&- \
+                      && exec openssl s_server -accept 127.0.0.1:0 -cert c -key k -www -naccept 2";
+        let mut command = Command::new("sh");
+        command.args(["-c", script]).current_dir(&dir).stdout(Stdio::piped()).stderr(Stdio::null());
+        let mut server = command.spawn().expect("openssl");
+        let mut lines = std::io::BufReader::new(server.stdout.take().expect("pipe")).lines();
+        let port =
+            lines.find_map(|line| line.ok()?.rsplit_once(':')?.1.parse().ok()).expect("port");
+        let ask = |tls| {
+            finish(
+                TcpCheck::start(&[], port, CheckRequest::Http { path: "/", headers: &[], tls })
+                    .expect("start"),
+            )
+        };
+        assert_eq!(ask(true), Progress::Good);
+        assert!(matches!(ask(false), Progress::Bad(_)));
+        server.wait().expect("wait");
+        std::fs::remove_dir_all(dir).expect("remove");
     }
 
     #[test]

@@ -12,6 +12,8 @@ use crate::service::Backend;
 
 /// The cluster's own top-level domain. Names in it are never forwarded.
 pub const DOMAIN: &str = "quelea";
+/// The endings of names in Kubernetes. An unknown name with one of them is forwarded.
+const KUBERNETES_DOMAINS: [&[&str]; 2] = [&["svc", "cluster", "local"], &["svc"]];
 /// The TTL of a service address, which is stable until the app is deleted.
 const ADDRESS_TTL_S: u32 = 30;
 /// The TTL of replica addresses, which change at any time.
@@ -42,6 +44,10 @@ pub struct App {
     pub pod_labels: Box<[String]>,
     /// The replicas belong to other apps, or are external addresses.
     pub borrowed: bool,
+    /// Its further names within the namespace.
+    pub aliases: Box<[String]>,
+    /// Its names stand for its replicas, not for its address.
+    pub is_headless: bool,
 }
 
 impl App {
@@ -89,7 +95,11 @@ enum Selector<'a> {
     /// The ready replicas, or else those of the next rank.
     Best,
     Slot(&'a str),
+    Index(u32),
 }
+
+/// An app with its namespace and name, and the part of it that a name selects.
+type Match<'a> = (&'a (String, String), &'a App, Selector<'a>);
 
 impl Directory {
     /// Resolves a lower-case name for the client at this address.
@@ -116,8 +126,13 @@ impl Directory {
             let asked = all.filter(|(own, _)| kind == *own || kind == ANY);
             return Resolution::Records(asked.map(|(_, data)| (ADDRESS_TTL_S, data)).collect());
         }
-        match self.find(client_ip, name) {
+        let own = self.client_namespaces.get(&client_ip).map_or("default", String::as_str);
+        let short = KUBERNETES_DOMAINS.iter().find_map(|domain| name.strip_suffix(*domain));
+        let qualified = short.filter(|short| short.len() > 1);
+        let found = self.find(own, name).or_else(|| self.find(own, qualified?));
+        match found {
             Some((key, app, whom)) => answer(key, app, whom, service, kind),
+            None if let Some(records) = self.resolve_alias(own, name, service, kind) => records,
             None if ours && name.is_empty() => Resolution::Records(Vec::new()),
             None if ours || name.len() == 1 && service.is_some() => Resolution::NxDomain,
             None if name.len() == 1 => Resolution::Short,
@@ -125,29 +140,61 @@ impl Directory {
         }
     }
 
-    fn find<'a>(
-        &'a self,
-        client_ip: Ipv4Addr,
-        name: &[&'a str],
-    ) -> Option<(&'a (String, String), &'a App, Selector<'a>)> {
-        let own = self.client_namespaces.get(&client_ip).map_or("default", String::as_str);
+    /// Finds a name for a client in the namespace `own`.
+    fn find<'a>(&'a self, own: &str, name: &[&'a str]) -> Option<Match<'a>> {
         // App names have no underscores, but Compose service names do, and other services use those
         // names.
         let dashed = |name: &str| name.replace('_', "-");
         let app =
             |namespace: &str, app: &str| self.apps.get_key_value(&(dashed(namespace), dashed(app)));
-        let of = |(key, app), first: &'a str| {
-            (key, app, if first == "pods" { Selector::Best } else { Selector::Slot(first) })
+        let whole = |(key, app)| (key, app, Selector::All);
+        let part = |(key, app): (&'a (String, String), &'a App), first: &'a str| {
+            // A pod's host name, as in `db-0.db`.
+            let slot = first.strip_prefix(&key.1).and_then(|rest| rest.strip_prefix('-'));
+            let label = slot.filter(|_| !app.borrowed).unwrap_or(first);
+            let is_all = matches!(first, "pods" | "tasks");
+            Some((key, app, if is_all { Selector::Best } else { Selector::Slot(label) }))
+                .filter(exists)
+        };
+        // A pod's host name alone, or Docker's name for a container, which counts from 1.
+        let replica = |one: &'a str| {
+            let (name, slot) = one.rsplit_once('-')?;
+            app(own, name).and_then(|found| part(found, slot)).or_else(|| {
+                let (key, app) = app(own, dashed(name).strip_prefix(own)?.strip_prefix('-')?)?;
+                let slot = slot.parse::<u32>().ok()?.checked_sub(1)?;
+                Some((key, app, Selector::Index(slot))).filter(exists)
+            })
         };
         match name {
-            [one] => app(own, one).map(|(key, app)| (key, app, Selector::All)),
-            [first, second] => match app(second, first) {
-                Some((key, app)) => Some((key, app, Selector::All)),
-                None => app(own, second).map(|found| of(found, first)).filter(exists),
-            },
-            [first, second, third] => app(third, second).map(|f| of(f, first)).filter(exists),
+            [one] => app(own, one).map(whole).or_else(|| replica(one)),
+            [first, second] => {
+                app(second, first).map(whole).or_else(|| part(app(own, second)?, first))
+            }
+            [first, second, third] => part(app(third, second)?, first),
             _ => None,
         }
+    }
+
+    /// The records of all apps of the namespace that have this alias.
+    fn resolve_alias(
+        &self,
+        namespace: &str,
+        name: &[&str],
+        service: Option<(&str, &str)>,
+        kind: u16,
+    ) -> Option<Resolution> {
+        let apps = self.apps.range((namespace.to_owned(), String::new())..);
+        let apps = apps.take_while(|((own, _), _)| own == namespace);
+        let is_name = |alias: &String| alias.split('.').eq(name.iter().copied());
+        // The mail or TXT records of a public name that a pod has taken are still the public ones.
+        let is_public = name.len() > 1 && service.is_none() && ![A, AAAA, ANY].contains(&kind);
+        let mut found = None;
+        for (key, app) in apps.filter(|(_, app)| !is_public && app.aliases.iter().any(is_name)) {
+            if let Resolution::Records(more) = answer(key, app, Selector::All, service, kind) {
+                found.get_or_insert_with(Vec::new).extend(more);
+            }
+        }
+        found.map(Resolution::Records)
     }
 
     fn reverse(&self, name: &[&str], kind: u16) -> Resolution {
@@ -172,9 +219,10 @@ impl Directory {
 }
 
 /// A slot name exists only while a replica has that slot.
-fn exists((_, app, whom): &(&(String, String), &App, Selector<'_>)) -> bool {
+fn exists((_, app, whom): &Match<'_>) -> bool {
     match whom {
         Selector::Slot(slot) => app.pods_labelled(slot).next().is_some(),
+        Selector::Index(slot) => app.pods.iter().any(|pod| pod.slot == *slot),
         Selector::All | Selector::Best => true,
     }
 }
@@ -199,6 +247,10 @@ fn answer(
             let of_slot = app.pods_labelled(slot);
             of_slot.min_by_key(|pod| pod.rank().unwrap_or(u8::MAX)).into_iter().collect()
         }
+        Selector::Index(slot) => {
+            let of_slot = app.pods.iter().filter(|pod| pod.slot == slot);
+            of_slot.min_by_key(|pod| pod.rank().unwrap_or(u8::MAX)).into_iter().collect()
+        }
     };
     if let Some((port, protocol)) = service {
         let port = port.get(1..).and_then(|port| app.ports.iter().find(|(name, _)| name == port));
@@ -212,7 +264,7 @@ fn answer(
         };
         return records(kind, SRV, || pods.iter().map(target).collect());
     }
-    match (kind, whom, app.address) {
+    match (kind, whom, app.address.filter(|_| !app.is_headless)) {
         (A | ANY, Selector::All, Some(address)) => {
             Resolution::Records(vec![(ADDRESS_TTL_S, RecordData::A(address))])
         }
@@ -251,6 +303,7 @@ mod tests {
             ports: [("http".to_owned(), 80)].into(),
             labels: [("shard".to_owned(), "7".to_owned())].into(),
             pods: [pod(0, 2, true), pod(1, 3, false), pod(2, 4, true)].into(),
+            aliases: ["www.example.com".into(), "front".into()].into(),
             ..App::default()
         };
         let read = App {
@@ -261,6 +314,13 @@ mod tests {
             ..App::default()
         };
         let db = App { pods: [pod(0, 5, false), pod(0, 6, true)].into(), ..App::default() };
+        let all = App { is_headless: true, aliases: [].into(), ..web.clone() };
+        let read = App { aliases: ["front".into()].into(), ..read };
+        let db = App { aliases: ["elsewhere".into()].into(), ..db };
+        directory.apps.insert(
+            ("shop".into(), "web-all".into()),
+            App { address: Some([10, 60, 0, 9].into()), ..all },
+        );
         directory.apps.insert(("shop".into(), "web".into()), web);
         directory.apps.insert(("shop".into(), "read".into()), read);
         directory.apps.insert(("dev".into(), "db".into()), db);
@@ -347,6 +407,24 @@ mod tests {
             ("read", A, "10.60.0.2"),
             ("pods.read", A, "10.1.0.2 10.1.0.4"),
             ("web-2.read", A, "10.1.0.4"),
+            ("web-1", A, "10.1.0.3"),
+            ("web-9", A, "short"),
+            ("web-1.web", A, "10.1.0.3"),
+            ("shop-web-1", A, "10.1.0.2"),
+            ("shop-web-0", A, "short"),
+            ("tasks.web", A, "10.1.0.2 10.1.0.4"),
+            ("web.shop.svc", A, "10.60.0.1"),
+            ("web.shop.svc.cluster.local", A, "10.60.0.1"),
+            ("web-1.web.shop.svc.cluster.local", A, "10.1.0.3"),
+            ("web-2.read.shop.svc.cluster.local", A, "10.1.0.4"),
+            ("_http._tcp.web.shop.svc", SRV, "80 0.web.shop.quelea 80 2.web.shop.quelea"),
+            ("web.svc", A, "outside"),
+            ("kubernetes.default.svc.cluster.local", A, "outside"),
+            ("web-all", A, "10.1.0.2 10.1.0.4"),
+            ("www.example.com", A, "10.60.0.1"),
+            ("www.example.com", TXT, "outside"),
+            ("front", A, "10.60.0.2 10.60.0.1"),
+            ("elsewhere", A, "short"),
             ("db", A, "short"),
             ("db.dev", A, "10.1.0.6"),
             ("0.db.dev", A, "10.1.0.6"),

@@ -72,7 +72,7 @@ pub fn service(bytes: &[u8]) {
             _ => {
                 let takes = |n: u8| flags >> n & 1 == 0;
                 let backends = (0..6).map(|n| Backend::new(self::replica(n), takes(n))).collect();
-                let service = Service { backends, sticky: flags & 0x80 != 0 };
+                let service = Service { backends, sticky: flags & 0x80 != 0, ..Service::default() };
                 let services_of = [(FRONT, service)].into();
                 services.set(Table {
                     services: services_of,

@@ -23,7 +23,8 @@ fn end_of(ip: Ipv4Addr) -> Option<End> {
 
 fn table(replicas: impl IntoIterator<Item = u8>) -> Table {
     let backend = |n| Backend::new(replica(n), true);
-    let service = Service { backends: replicas.into_iter().map(backend).collect(), sticky: false };
+    let service =
+        Service { backends: replicas.into_iter().map(backend).collect(), ..Service::default() };
     Table { services: [(FRONT.0, service)].into(), complete: true, ..Table::default() }
 }
 
@@ -325,7 +326,8 @@ fn near_replicas_are_preferred_and_sticky_clients_stay() {
         (0..6).map(backend).collect::<Vec<_>>()
     };
     let set = |rig: &mut Rig, backends: Vec<Backend>, sticky| {
-        let services = [(FRONT.0, Service { backends: backends.into(), sticky })].into();
+        let services =
+            [(FRONT.0, Service { backends: backends.into(), sticky, ..Service::default() })].into();
         rig.0.set(Table { services, complete: true, ..Table::default() });
     };
     set(&mut rig, backends(|n| n / 2, |n| n > 1), false);
@@ -348,7 +350,7 @@ fn replicas_that_are_not_ready_take_connections_only_while_no_other_does() {
     let mut rig = Rig::new([]);
     let terminating = |n| Backend::new(replica(n), false).with(Condition::Terminating, true);
     let set = |rig: &mut Rig, backends: &[Backend]| {
-        let service = Service { backends: backends.into(), sticky: false };
+        let service = Service { backends: backends.into(), ..Service::default() };
         let services = [(FRONT.0, service)].into();
         rig.0.set(Table { services, complete: true, ..Table::default() });
     };
@@ -374,7 +376,7 @@ fn replicas_that_are_not_ready_take_connections_only_while_no_other_does() {
 fn a_replica_may_have_a_port_of_its_own() {
     let mut rig = Rig::new(0..6);
     let backend = Backend { port: 3307.try_into().ok(), ..Backend::new(replica(4), true) };
-    let service = Service { backends: [backend].into(), sticky: false };
+    let service = Service { backends: [backend].into(), ..Service::default() };
     rig.0.set(Table { services: [(FRONT.0, service)].into(), complete: true, ..Table::default() });
     assert_eq!(chosen(&mut rig, 1), (replica(4), 3307));
     let (inner, bytes) = packet(PROTOCOL_TCP, (replica(4), 3307), client(1), SYN | ACK, 9);

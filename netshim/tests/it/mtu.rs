@@ -187,7 +187,7 @@ fn external_connections_respect_the_nodes_egress_mtu() {
     });
     node.overlay().set_egress(true).unwrap();
     let backends = [Backend::new(pod.addr.ip4, true)].into();
-    let services = [(service, Service { backends, sticky: false })].into();
+    let services = [(service, Service { backends, ..Service::default() })].into();
     node.overlay().set_services(Table { services, ..Table::default() }).unwrap();
 
     let server = SocketAddr::from(([10, 97, 0, 2], 80));

@@ -38,6 +38,22 @@ impl Sched {
         })
     }
 
+    /// A dependency of this app that is not ready, but has a pod on its way.
+    #[must_use]
+    pub fn starting_dependency(&self, namespace: &str, app: &str) -> Option<&str> {
+        use ClaimState::{Admitted, Exited, Pulling, Running, Starting};
+
+        let is_starting = |name: &&String| {
+            let key = AppKey::new(namespace, name);
+            let live = || self.view.claims_of(&key).filter(|it| self.view.is_live(&it.record));
+            !live().any(|claim| self.view.is_ready(&claim.record))
+                && live().any(|it| {
+                    matches!(it.record.state, Admitted | Pulling | Starting | Running | Exited)
+                })
+        };
+        self.spec_of(namespace, app)?.before.iter().find(is_starting).map(String::as_str)
+    }
+
     /// Why an app does not yet satisfy its dependents.
     fn lacks(&self, key: &AppKey) -> Option<String> {
         let name = key.app();

@@ -117,9 +117,23 @@ pub struct Container {
     pub log: Log,
     #[serde(default)]
     pub stdin: Stdin,
+    /// The container is set up, but its program starts only by exec.
+    #[serde(default)]
+    pub standby: bool,
 }
 
 impl Container {
+    /// The variables that its environment and arguments name as `{{ pod.env.NAME }}`.
+    pub fn inserted_variables(&self) -> impl Iterator<Item = String> {
+        let words = [&self.command, &self.args, &self.exec].into_iter().flatten().flatten();
+        words.chain(self.env.values()).flat_map(|text| super::template::variables(text))
+    }
+
+    /// Its probes.
+    pub fn probes(&self) -> impl Iterator<Item = &Probe> {
+        [&self.ready, &self.live, &self.start, &self.primary].into_iter().flatten()
+    }
+
     /// The CDI kinds (`vendor.com/class`) that it asks for, each with its count.
     pub fn counted_devices(&self) -> impl Iterator<Item = (&str, u32)> {
         let entries = self.devices.iter().filter_map(|entry| entry.split_once('='));
@@ -206,6 +220,8 @@ pub enum Check {
     },
     /// A program in the container exits with 0.
     Exec { argv: Vec<String> },
+    /// As [`Check::Http`], with headers or over TLS. The certificate is not verified.
+    Request { port: u16, path: String, tls: bool, headers: BTreeMap<String, String> },
 }
 
 /// How a container is stopped.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::units::show_size;
-use super::{Container, NetworkAccess, Spec, VolumeKind};
+use super::{Check, Container, NetworkAccess, Serve, Spec, VolumeKind};
 
 /// A node's features: name → amount.
 pub type Features = BTreeMap<String, u64>;
@@ -21,12 +21,17 @@ pub const VOLUMES_LEVEL: u64 = 1;
 /// The level of volume features that adds replicated volumes.
 pub const REPLICATION_LEVEL: u64 = 2;
 
+/// The level of pod features that has host names, aliases, mapped ports, headless services, probes
+/// with headers or TLS, `standby` and `{{ pod.env.NAME }}`.
+pub const PODS_LEVEL: u64 = 1;
+
 /// The features that every node of this build has, whatever its machine and configuration.
 #[must_use]
 pub fn built_in_features() -> Features {
     Features::from([
         (Demand::Scheduling(SCHEDULING_LEVEL).feature(), SCHEDULING_LEVEL),
         (Demand::Volumes(REPLICATION_LEVEL).feature(), REPLICATION_LEVEL),
+        (Demand::Pods(PODS_LEVEL).feature(), PODS_LEVEL),
     ])
 }
 
@@ -61,6 +66,8 @@ pub enum Demand {
     Volumes(u64),
     /// The kernel modules and the state disk for a copy of a replicated volume.
     Drbd,
+    /// A build that knows this level of pod features; see [`PODS_LEVEL`].
+    Pods(u64),
 }
 
 impl Demand {
@@ -80,6 +87,7 @@ impl Demand {
             Self::Scheduling(_) => "scheduling".to_owned(),
             Self::Volumes(_) => "volumes".to_owned(),
             Self::Drbd => "drbd".to_owned(),
+            Self::Pods(_) => "pods".to_owned(),
         }
     }
 
@@ -90,7 +98,9 @@ impl Demand {
         let have = |name: &str| features.get(name).copied().unwrap_or(0);
         match self {
             Self::Cpus(n) => have("cpus") >= *n,
-            Self::Scheduling(level) | Self::Volumes(level) => have(&self.feature()) >= *level,
+            Self::Scheduling(level) | Self::Volumes(level) | Self::Pods(level) => {
+                have(&self.feature()) >= *level
+            }
             Self::Hugepages { bytes, .. } => have(&self.feature()) >= *bytes,
             Self::HostTool(path) | Self::HostPath(path) => {
                 let name = self.feature();
@@ -118,7 +128,7 @@ impl Demand {
                      the spec"
                 )
             }
-            Self::Scheduling(_) | Self::Volumes(_) => {
+            Self::Scheduling(_) | Self::Volumes(_) | Self::Pods(_) => {
                 "upgrade the nodes: `quelea upgrade --all`".to_owned()
             }
             Self::Drbd => "install the kernel modules `drbd` and `dm-crypt`".to_owned(),
@@ -199,6 +209,10 @@ impl fmt::Display for Demand {
                 "a Quelea version that supports named and scratch volumes, `subpath` and \
                  `fs_group`",
             ),
+            Self::Pods(_) => f.write_str(
+                "a Quelea version that supports `hostname`, `aliases`, mapped ports, `headless`, \
+                 probes with headers or HTTPS, `standby` and `{{ pod.env.NAME }}`",
+            ),
             Self::Scheduling(_) => f.write_str(
                 "a Quelea version that supports affinity, priorities, autoscaling and \
                  device counts",
@@ -234,6 +248,11 @@ impl Spec {
         }
         if self.uses_scheduling_level_1() {
             list.push(Demand::Scheduling(1));
+        }
+        let Serve { aliases, ports, headless, .. } = &self.serve;
+        let has_name = self.hostname.is_some() || self.domainname.is_some();
+        if has_name || *headless || !aliases.is_empty() || !ports.is_empty() {
+            list.push(Demand::Pods(1));
         }
         list.sort();
         list.dedup();
@@ -277,6 +296,10 @@ fn container_demands(c: &Container) -> Vec<Demand> {
     }
     if c.mounts.iter().any(|mount| mount.subpath.is_some()) {
         list.push(Demand::Volumes(1));
+    }
+    let has_request = c.probes().any(|probe| matches!(probe.check, Check::Request { .. }));
+    if has_request || c.standby || c.inserted_variables().next().is_some() {
+        list.push(Demand::Pods(1));
     }
     list.extend(c.granted_devices().map(|name| Demand::Device(name.to_owned())));
     let raised = INITIAL_RLIMITS

@@ -349,6 +349,10 @@ impl<'a, 'i> Table<'a, 'i> {
         let bare = cx.text.get(name.span()).is_some_and(|text| text == name.get_ref());
         let Some(header) = header.filter(|_| bare && !cx.accepted) else { return false };
         let word: &str = name.get_ref();
+        // These became keys after the releases, whose specs may have variables of such names.
+        if ["domainname", "fs_group", "hostname", "standby"].contains(&word) {
+            return false;
+        }
         let text = cx.text.get(item.span()).unwrap_or_default();
         let takes = |section: &'static Section| {
             section.takes(word, item.get_ref()) || shape::takes(section, word, item.get_ref(), text)

@@ -85,7 +85,7 @@ fn split_container<'a>(
         retries, no_retry, deadline_ms, role, backoff, live, start, primary, cpu_max_milli,
         memory_high_bytes, disk_bytes, io, cpuset, hugepages, rlimits, tmpfs, mounts, secrets,
         configs, devices, profile, seccomp, init, exec, ready_after_ms, stdin, groups, log,
-        oom_score_adj,
+        oom_score_adj, standby,
         // Stored specs with `init = true` have the hash of the default and must keep it.
         init_stays: _,
     } = container;
@@ -123,6 +123,7 @@ fn split_container<'a>(
         ("log", unless_default(log)),
         ("oom_score_adj", unless_default(oom_score_adj)),
         ("subpaths", subpaths.iter().any(Option::is_some).then(|| encode(&subpaths))),
+        ("standby", unless_default(standby)),
     ];
     extensions.extend(later.into_iter().filter_map(|(name, value)| Some((index, name, value?))));
     BaseContainer {
@@ -177,7 +178,8 @@ impl Spec {
     pub fn template(&self) -> u64 {
         #[rustfmt::skip]
         let Spec {
-            containers, volumes, fs_group, share_pid, hosts, sysctls, restarted_ms,
+            containers, volumes, fs_group, share_pid, hosts, sysctls, restarted_ms, hostname,
+            domainname,
             // These name the app. The namespace also resolves the names of volumes.
             namespace, app: _, labels: _, version: _,
             // These decide how many pods run, where and when.
@@ -202,6 +204,8 @@ impl Spec {
             extensions.push((POD, "restarted", restarted_ms.to_le_bytes().to_vec()));
         }
         extensions.extend(unless_default(fs_group).map(|value| (POD, "fs_group", value)));
+        extensions.extend(unless_default(hostname).map(|value| (POD, "hostname", value)));
+        extensions.extend(unless_default(domainname).map(|value| (POD, "domainname", value)));
         if extensions.is_empty() {
             return hash::stable(&[b"template", &encode(&base)]);
         }

@@ -44,7 +44,8 @@ pub use container::{
 };
 pub use containers::Containers;
 pub use demand::{
-    Demand, Features, REPLICATION_LEVEL, SCHEDULING_LEVEL, VOLUMES_LEVEL, built_in_features,
+    Demand, Features, PODS_LEVEL, REPLICATION_LEVEL, SCHEDULING_LEVEL, VOLUMES_LEVEL,
+    built_in_features,
 };
 pub use diag::Diagnostic;
 pub use expr::Expr;
@@ -68,6 +69,8 @@ pub const MOUNTS_MAX: usize = 32;
 pub const DEVICES_MAX: u32 = 64;
 /// Kinds of counted devices of one pod.
 pub const DEVICE_KINDS_MAX: usize = 4;
+/// The label behind [`Spec::runs_as`].
+pub const RUNS_AS_LABEL: &str = "quelea/runs-as";
 /// System call filters that every node has.
 pub const SECCOMP_BUILT_IN: [&str; 3] = ["default", "compat", "i386"];
 
@@ -108,6 +111,12 @@ pub struct Spec {
     /// Extra entries of `/etc/hosts`.
     #[serde(default)]
     pub hosts: BTreeMap<String, IpAddr>,
+    /// The pods' host name, with [`template`]s; `None` is the pod's name with a dash.
+    #[serde(default)]
+    pub hostname: Option<Box<str>>,
+    /// The domain of that name.
+    #[serde(default)]
+    pub domainname: Option<Box<str>>,
     /// How long a leaving replica may finish its connections.
     #[serde(default)]
     pub drain_ms: u64,
@@ -401,6 +410,12 @@ impl Spec {
             "namespace" => Some(&self.namespace),
             _ => self.labels.get(key).map(String::as_str),
         }
+    }
+
+    /// For the job of `quelea run-once`, the app whose network rules apply to it.
+    #[must_use]
+    pub fn runs_as(&self) -> Option<&str> {
+        self.labels.get(RUNS_AS_LABEL).filter(|_| self.kind == Kind::Job).map(String::as_str)
     }
 
     /// Ports of all containers.

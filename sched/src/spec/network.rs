@@ -88,6 +88,15 @@ pub struct Serve {
     pub near: bool,
     /// A client stays with its replica.
     pub sticky: bool,
+    /// Further DNS names within the namespace, in lower case.
+    #[serde(default)]
+    pub aliases: Box<[String]>,
+    /// The ports that pods connect to, each with the replicas' port behind it.
+    #[serde(default)]
+    pub ports: Box<[(u16, u16)]>,
+    /// The app's names resolve to its replicas instead of its address.
+    #[serde(default)]
+    pub headless: bool,
 }
 
 impl Serve {

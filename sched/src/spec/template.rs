@@ -16,12 +16,32 @@ pub const NAMES: [&str; 10] = [
     "app.generation",
 ];
 
+/// The start of a name that stands for a variable from a secret or config.
+pub const VARIABLE: &str = "pod.env.";
+
+fn is_known(name: &str) -> bool {
+    NAMES.contains(&name) || name.strip_prefix(VARIABLE).is_some_and(|name| !name.is_empty())
+}
+
+/// The variables that a text names.
+#[must_use]
+pub fn variables(text: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    if text.contains(VARIABLE) {
+        fill(text, |name| {
+            found.extend(name.strip_prefix(VARIABLE).map(str::to_owned));
+            None
+        });
+    }
+    found
+}
+
 /// Checks every `{{ … }}` of a value.
 ///
 /// # Errors
 /// The text is not valid.
 pub fn check(value: &str) -> Result<(), ValueError> {
-    render(value, |name| NAMES.contains(&name).then(String::new)).map(drop)
+    render(value, |name| is_known(name).then(String::new)).map(drop)
 }
 
 /// Replaces every `{{ name }}` with the result of `lookup`.
@@ -55,8 +75,8 @@ fn is_ours(name: &str) -> bool {
     let word = |part: &str| {
         !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
     };
-    name.split_once('.')
-        .is_some_and(|(of, rest)| matches!(of, "pod" | "node" | "app") && word(rest))
+    let is_scoped = |(of, rest)| matches!(of, "pod" | "node" | "app") && word(rest);
+    is_known(name) || name.split_once('.').is_some_and(is_scoped)
 }
 
 /// Checks our names in an argument and leaves the program's own templates alone.
@@ -66,7 +86,7 @@ fn is_ours(name: &str) -> bool {
 pub fn check_argument(value: &str) -> Result<(), ValueError> {
     let mut wrong = None;
     let _ = fill(value, |name| {
-        if !NAMES.contains(&name) && wrong.is_none() {
+        if !is_known(name) && wrong.is_none() {
             wrong = check(&format!("{{{{ {name} }}}}")).err();
         }
         None
@@ -102,6 +122,21 @@ pub fn fill(value: &str, mut lookup: impl FnMut(&str) -> Option<String>) -> Stri
     done
 }
 
+/// Escapes what a node would take for a placeholder in an argument, such as `{{ app.name }}`. Other
+/// braces need no escape there.
+#[must_use]
+pub fn escape(word: &str) -> String {
+    let is_placeholder =
+        |name: &str| fill(&format!("{{{{{name}}}}}"), |_| Some(String::new())).is_empty();
+    let mut parts = word.split("{{");
+    let mut done = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let is_escaped = part.split_once("}}").is_some_and(|(name, _)| is_placeholder(name));
+        done.extend([if is_escaped { "{{{{" } else { "{{" }, part]);
+    }
+    done
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -124,6 +159,15 @@ mod tests {
                 .to_string()
                 .contains("pod.name")
         );
+    }
+
+    #[test]
+    fn a_program_gets_the_braces_of_escaped_arguments() {
+        let words = ["{{ app.name }}", "{{pod.x}} {{ .A }}", "{{{{ pod.ip }}", "{{{ pod.ip }} {{"];
+        for word in words.into_iter().chain(["{{ pod.env.A }}"]) {
+            assert_eq!(fill(&escape(word), |_| Some("filled".into())), word);
+        }
+        assert_eq!(escape("{{ .Names }}"), "{{ .Names }}");
     }
 
     #[test]

@@ -144,7 +144,7 @@ fn fields_of_later_versions_are_refused_by_name() {
         (with("files = 1"), "`files` in [[container]] is not supported yet"),
         (
             with("[[volume]]\nname = \"d\"\nsize = \"1Mi\"\nkind = \"replicated\""),
-            "`kind = \"replicated\"` is not supported yet",
+            "`kind` in [[volume]] cannot be `replicated`",
         ),
         (with("[place]\nprefer = []"), "`prefer` in [place] is not supported yet"),
         (with("[partition]\nminority = \"stop\""), "`minority = \"stop\"` is not supported yet"),

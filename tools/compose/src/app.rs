@@ -16,7 +16,7 @@ use crate::service::{self, Scope};
 use crate::volumes::Volumes;
 use crate::write::{Document, Table, Toml};
 use crate::yaml::{At, Key, Node};
-use crate::{App, Build, Conversion, Error, Files, Request, ValueObject};
+use crate::{App, Build, Conversion, Error, Files, PullPolicy, Request, ValueObject};
 
 /// Services of one project.
 const SERVICES_MAX: usize = 500;
@@ -47,6 +47,7 @@ pub(crate) struct Cx<'a> {
     pub(crate) named: BTreeMap<PathBuf, String>,
     isolation: Networks<'a>,
     builds: Vec<Build>,
+    pull_policies: BTreeMap<String, PullPolicy>,
     needless: BTreeSet<String>,
 }
 
@@ -79,6 +80,7 @@ pub(crate) fn translate(
         values: Vec::new(),
         named: BTreeMap::new(),
         builds: Vec::new(),
+        pull_policies: BTreeMap::new(),
         needless: BTreeSet::new(),
     };
     let mut apps: Vec<App> = Vec::new();
@@ -92,7 +94,7 @@ pub(crate) fn translate(
     cx.declared_networks()?;
     cx.project_notes();
     let shares = cx.volumes.shares();
-    let Cx { notes, values, builds, .. } = cx;
+    let Cx { notes, values, builds, pull_policies, .. } = cx;
     let (notes, refused) = notes.finish(&request.force);
     if !refused.is_empty() {
         return Err(refusal(&refused));
@@ -104,6 +106,7 @@ pub(crate) fn translate(
         apps,
         values,
         builds,
+        pull_policies,
         unmounted: Vec::new(),
         shares,
         notes,
@@ -140,12 +143,9 @@ pub(crate) fn checked(key: &Key, document: &Document) -> Result<App, Error> {
         );
         return Err(Error::at(&key.at, message));
     }
-    let app = document.top.get("app");
-    let name = match app {
-        Some(Toml::Text(app)) => app.rsplit('/').next().unwrap_or(app).to_owned(),
-        _ => String::new(),
-    };
-    Ok(App { name, at: key.at.clone(), text })
+    let app = document.top.text("app").unwrap_or_default();
+    let (namespace, name) = app.split_once('/').unwrap_or(("default", app));
+    Ok(App { namespace: namespace.into(), name: name.into(), at: key.at.clone(), text })
 }
 
 impl Cx<'_> {
@@ -180,6 +180,7 @@ impl Cx<'_> {
             document.containers.push(container);
         }
         self.add_local_hosts(key, &mut document);
+        self.add_names(key, &mut document);
         self.isolation.restrict(key, &mut document, &mut self.notes);
         if let Some(retries) = self.retries.take() {
             document.top.set("retries", retries);
@@ -226,63 +227,6 @@ impl Cx<'_> {
     /// Whether the pod is named after this service.
     pub(crate) fn is_lead(&self, service: &str) -> bool {
         self.parts.of.get(service).is_some_and(|part| part.pod == service)
-    }
-
-    /// Aliases of services, each as an app that points to the same pods.
-    fn aliases(&mut self, apps: &[App]) -> Result<Vec<App>, Error> {
-        let mut found: BTreeMap<String, (String, Key)> = BTreeMap::new();
-        for (key, node) in self.project.services() {
-            let part = &self.parts.of[&key.name];
-            if part.is_init {
-                continue;
-            }
-            let pod = name(&part.pod);
-            let mut add = |alias: &str, at: &At| {
-                let alias = name(alias);
-                if !alias.is_empty() && alias != pod && !apps.iter().any(|app| app.name == alias) {
-                    let key = Key { name: alias.clone(), at: at.clone() };
-                    found.entry(alias).or_insert((pod.clone(), key));
-                }
-            };
-            for (_, network) in node.get("networks").map(Node::entries).unwrap_or_default() {
-                for alias in network.get("aliases").map(Node::items).unwrap_or_default() {
-                    add(&alias.scalar().unwrap_or_default(), &alias.at);
-                }
-            }
-            // A name that no other service uses needs no address.
-            for word in ["container_name", "hostname"] {
-                let Some(value) = node.get(word) else { continue };
-                let text = value.scalar().unwrap_or_default();
-                let is_used = |app: &App| app.name != pod && mentions(&app.text, &text);
-                if apps.iter().any(is_used) {
-                    add(&text, &value.at);
-                }
-            }
-            if part.pod != key.name
-                && apps.iter().any(|app| app.name != pod && mentions(&app.text, &key.name))
-            {
-                add(&key.name, &key.at);
-            }
-        }
-        for (key, node) in self.project.services() {
-            for link in node.get("links").map(Node::items).unwrap_or_default() {
-                let text = link.scalar().unwrap_or_default();
-                let Some((service, alias)) = text.split_once(':') else { continue };
-                let Some(part) = self.parts.of.get(service) else { continue };
-                let alias = name(alias);
-                if alias != name(&part.pod) && !apps.iter().any(|app| app.name == alias) {
-                    let key = Key { name: alias.clone(), at: key.at.clone() };
-                    found.entry(alias).or_insert((name(&part.pod), key));
-                }
-            }
-        }
-        let alias = |(alias, (pod, key)): (String, (String, Key))| {
-            let mut document = Document::default();
-            document.top.set("app", format!("{}/{alias}", self.project.name));
-            document.table("service").push("apps", format!("app == {pod}"));
-            checked(&key, &document)
-        };
-        found.into_iter().map(alias).collect()
     }
 
     /// Refuses two services whose names become equal.
@@ -364,7 +308,18 @@ impl Cx<'_> {
     /// The image of a service, also of one that is built.
     pub(crate) fn image(&mut self, service: &str, node: &Node) -> Result<String, Error> {
         let named = node.get("image").and_then(Node::scalar).filter(|image| !image.is_empty());
-        let Some(build) = node.get("build").filter(|build| !build.is_null()) else {
+        // `daily`, `weekly` and `every_12h` are checked at each deployment, which is cheap.
+        let policy = node.text_at("pull_policy").and_then(|policy| match policy.as_str() {
+            "" | "build" => None,
+            "never" => Some(PullPolicy::Never),
+            "missing" | "if_not_present" => Some(PullPolicy::Missing),
+            _ => Some(PullPolicy::Always),
+        });
+        let is_pulled = named.is_some() && policy == Some(PullPolicy::Always);
+        let Some(build) = node.get("build").filter(|build| !build.is_null() && !is_pulled) else {
+            if let Some((image, policy)) = named.clone().zip(policy) {
+                self.pull_policies.entry(image).or_insert(policy);
+            }
             return named.ok_or_else(|| {
                 let error = Error::at(
                     &node.at,
@@ -416,6 +371,7 @@ impl Cx<'_> {
                 }
             }
         }
+        self.pull_policies.insert(image.clone(), PullPolicy::Never);
         if !self.builds.iter().any(|other| other.image == image) {
             self.builds.push(Build { image: image.clone(), context, args });
         }
@@ -449,17 +405,6 @@ impl Cx<'_> {
             }
         }
     }
-}
-
-/// Whether a text contains `word` as a host name.
-fn mentions(text: &str, word: &str) -> bool {
-    let part = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
-    !word.is_empty()
-        && text.match_indices(word).any(|(at, _)| {
-            let before = text[..at].chars().next_back();
-            let after = text[at + word.len()..].chars().next();
-            !before.is_some_and(part) && !after.is_some_and(part)
-        })
 }
 
 /// Why a spec with this top-level key would be refused.
@@ -504,7 +449,7 @@ fn refused_cap(cap: &str) -> Option<String> {
     })
 }
 
-/// Applies the `add` and `drop` lists of Docker or Kubernetes to the default capabilities.
+/// Applies the `add` and `drop` lists of Docker or Kubernetes to the capabilities that those give.
 pub(crate) fn caps(
     notes: &mut Notes,
     service: &str,
@@ -520,7 +465,7 @@ pub(crate) fn caps(
     };
     let (add, drop) = (list(add), list(drop));
     let dropped = |cap: &str| drop.iter().any(|(other, _)| other == cap || other == "ALL");
-    let all = sched::spec::DEFAULT_CAPS;
+    let all = [&sched::spec::DEFAULT_CAPS[..], &["SETFCAP", "SETPCAP", "SYS_CHROOT"]].concat();
     let mut caps: Vec<String> =
         all.iter().filter(|cap| !dropped(cap)).map(|cap| (*cap).to_owned()).collect();
     for (cap, at) in add {
@@ -544,6 +489,9 @@ pub(crate) fn caps(
         }
     }
     caps.sort();
+    if caps.iter().any(|cap| cap == "SYS_CHROOT") {
+        table.set("profile", "compat");
+    }
     if caps.len() != all.len() || caps.iter().any(|cap| !all.contains(&cap.as_str())) {
         table.set("caps", caps);
     }

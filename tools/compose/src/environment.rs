@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use sched::spec::template;
-
 use crate::app::Cx;
 use crate::load::{in_env_file, is_true, variable};
 use crate::note::Weight;
@@ -71,7 +69,7 @@ fn env_file(cx: &Cx<'_>, item: &Node) -> Result<Option<(PathBuf, String)>, Error
 }
 
 /// Translates Swarm's node and task templates, and escapes all other braces.
-fn templated(value: &str) -> String {
+pub(crate) fn templated(value: &str) -> String {
     if !value.contains("{{") {
         return value.to_owned();
     }
@@ -89,31 +87,4 @@ fn templated(value: &str) -> String {
         }
     }
     value
-}
-
-/// Escapes what a node would take for a placeholder in an argument, such as `{{ app.name }}`. Other
-/// braces need no escape there.
-pub(crate) fn argument(word: &str) -> String {
-    let is_placeholder =
-        |name: &str| template::fill(&format!("{{{{{name}}}}}"), |_| Some(String::new())).is_empty();
-    let mut parts = word.split("{{");
-    let mut done = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        let is_escaped = part.split_once("}}").is_some_and(|(name, _)| is_placeholder(name));
-        done.extend([if is_escaped { "{{{{" } else { "{{" }, part]);
-    }
-    done
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_program_gets_the_braces_of_its_arguments() {
-        for word in ["{{ app.name }}", "{{pod.x}} {{ .A }}", "{{{{ pod.ip }}", "{{{ pod.ip }} {{"] {
-            assert_eq!(template::fill(&argument(word), |_| Some("filled".into())), word);
-        }
-        assert_eq!(argument("{{ .Names }}"), "{{ .Names }}");
-    }
 }

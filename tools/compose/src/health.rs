@@ -33,7 +33,7 @@ pub(crate) fn ready(
         .unwrap_or_default()
         .iter()
         .filter_map(Node::scalar)
-        .map(|word| crate::environment::argument(&word))
+        .map(|word| sched::spec::template::escape(&word))
         .collect();
     let exec = match test.split_first() {
         Some((word, _)) if word == "NONE" => return Ok(()),

@@ -441,11 +441,6 @@ fn texts(node: Option<&Node>) -> BTreeMap<String, String> {
     entries.iter().filter_map(|(key, value)| Some((key.name.clone(), value.scalar()?))).collect()
 }
 
-/// Strips the cluster domain: apps resolve without it.
-fn local(text: &str) -> String {
-    text.replace(".svc.cluster.local", "").replace(".svc:", ":").replace(".svc/", "/")
-}
-
 fn is_null(value: &Value) -> bool {
     *value == Value::Null
 }

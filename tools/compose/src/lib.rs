@@ -26,6 +26,7 @@ mod kube;
 mod load;
 mod merge;
 mod mounts;
+mod names;
 mod networks;
 mod note;
 mod ports;
@@ -123,6 +124,8 @@ pub struct Conversion {
     pub apps: Vec<App>,
     pub values: Vec<ValueObject>,
     pub builds: Vec<Build>,
+    /// By image. One that is built is never pulled.
+    pub pull_policies: BTreeMap<String, PullPolicy>,
     /// Volumes to create although no app mounts them. The specs describe all others.
     pub unmounted: Vec<UnmountedVolume>,
     /// The servers that the input names. Their classes must exist before their volumes.
@@ -134,6 +137,7 @@ pub struct Conversion {
 /// A spec.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct App {
+    pub namespace: String,
     pub name: String,
     /// The position of the service in its file.
     pub at: At,
@@ -177,6 +181,16 @@ impl fmt::Debug for ValueObject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} from {:?}", self.name, self.source)
     }
+}
+
+/// A service's `pull_policy`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PullPolicy {
+    /// At every deployment, even if the flock has an image of that name.
+    Always,
+    /// Only if neither the flock nor the deployed app has it.
+    Missing,
+    Never,
 }
 
 /// An image that has to be built.

@@ -1,9 +1,9 @@
 //! Translates the keys of one Compose service.
 
-use sched::spec::units;
+use sched::spec::{template, units};
 
 use crate::app::{Cx, caps, name, sysctl};
-use crate::environment::{argument, environment};
+use crate::environment::environment;
 use crate::mounts::{From, mount_entry};
 use crate::note::{DOCKER_SOCKET, Weight};
 use crate::scalar::truth;
@@ -12,29 +12,30 @@ use crate::yaml::{Key, Node};
 use crate::{Error, deploy, devices, health, ports};
 
 /// Keys that can be dropped without loss, or whose meaning is covered elsewhere.
-const NEEDLESS: [&str; 18] = [
+const NEEDLESS: [&str; 15] = [
     "annotations",
     "attach",
     "cgroup",
     "cgroup_parent",
-    "container_name",
     "develop",
-    "domainname",
     "expose",
     "isolation",
     "label_file",
     "mac_address",
     "mem_swappiness",
     "memswap_limit",
-    "pull_policy",
     "pull_refresh_after",
     "storage_opt",
     "userns_mode",
     "uts",
 ];
-/// Keys that `depends`, `volumes` and `load` read.
-const ELSEWHERE: [&str; 9] = [
+/// Keys that other modules read.
+const ELSEWHERE: [&str; 13] = [
     "build",
+    "cap_add",
+    "cap_drop",
+    "container_name",
+    "pull_policy",
     "depends_on",
     "env_file",
     "environment",
@@ -98,6 +99,7 @@ pub(crate) fn container(cx: &mut Cx<'_>, scope: &mut Scope<'_>) -> Result<Contai
     for (key, value) in node.entries() {
         other(cx, scope, &mut container.table, key, value)?;
     }
+    caps(&mut cx.notes, service, (node.get("cap_add"), node.get("cap_drop")), &mut container.table);
     scope.document.publish.extend(cx.routes.of(service));
     mounts(cx, scope, &mut container.table)?;
     container.env = environment(cx, node)?;
@@ -128,7 +130,7 @@ fn program(table: &mut Table, key: &str, node: &Node) {
     if node.is_null() || node.scalar().is_some_and(|text| text.is_empty()) {
         return;
     }
-    let words = || strings(node).iter().map(|word| argument(word)).collect::<Vec<_>>();
+    let words = || strings(node).iter().map(|word| template::escape(word)).collect::<Vec<_>>();
     match key {
         "entrypoint" => table.set("command", words()),
         "command" => table.set("args", words()),
@@ -220,11 +222,6 @@ fn other(
         }
         "oom_score_adj" => oom_score_adj(cx, service, value, table)?,
         "platform" => platform(scope.document, &text),
-        "cap_add" | "cap_drop" if table.get("caps").is_none() => {
-            let lists = (scope.node.get("cap_add"), scope.node.get("cap_drop"));
-            caps(&mut cx.notes, service, lists, table);
-        }
-        "cap_add" | "cap_drop" => {}
         "security_opt" => security(cx, service, value, table),
         // `devices::translate` reads these.
         "devices" | "gpus" => {}
@@ -240,11 +237,7 @@ fn other(
             }
         }
         "group_add" => table.set("groups", strings(value)),
-        "hostname" => {
-            let note = "the host name cannot be set; a container's host name is that of its \
-                        replica, such as web-0";
-            cx.notes.add(Weight::Differs, name, service, &key.at, note);
-        }
+        "hostname" | "domainname" => cx.host_name(service, key, &text, scope.document),
         "mem_reservation" => {
             let note = "memory reservations are ignored; a container is scheduled by its memory limit \
                  or, without one, by its actual use";

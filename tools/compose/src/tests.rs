@@ -186,6 +186,7 @@ address = "127.0.0.1"
 name = "web"
 image = "nginx:1"
 args = ["nginx", "-g", "daemon off;"]
+profile = "compat"
 configs = [{ name = "nginx.conf", path = "/etc/nginx/nginx.conf" }]
 "#,
         r#"app = "shop/db"
@@ -198,6 +199,7 @@ kind = "named"
 name = "db"
 image = "postgres:17"
 ready = { exec = ["sh", "-c", "pg_isready"], every = "5s", timeout = "3s", fail = 5 }
+profile = "compat"
 mounts = [{ volume = "data", path = "/var/lib/postgresql" }]
 
 [container.env]
@@ -593,7 +595,8 @@ items:
     assert_eq!(web.volumes[0].size_bytes, 5 << 30);
     let init = &web.containers[0];
     assert!(
-        init.role == Role::Init && init.command.as_ref().unwrap()[2].contains("nc -z db.shop 5432")
+        init.role == Role::Init
+            && init.command.as_ref().unwrap()[2].contains("db.shop.svc.cluster.local")
     );
     let main = &web.containers[1];
     assert_eq!(
@@ -611,7 +614,11 @@ items:
     assert!(done.values.iter().any(|value| value.is_secret && value.bytes == b"hunter2"));
     assert_eq!(done.spec("front").serve.apps.len(), 1, "another name of the same pods");
     assert_eq!(done.spec("clean").kind, sched::spec::Kind::Cron);
-    assert!(done.notes_text().contains("web:8080, not web:80"), "{}", done.notes_text());
+    assert!(
+        done.apps.iter().any(|app| app.text.contains("ports = { 80 = 8080 }")),
+        "{:?}",
+        web.serve
+    );
 }
 
 #[test]

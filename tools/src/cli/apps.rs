@@ -45,6 +45,9 @@ pub struct Apps {
     /// others are not deleted (repeatable)
     #[arg(long, value_name = "VOLUME=APP.SLOT")]
     pub keep: Vec<String>,
+    /// Delete the apps that came from this file and are no longer in it; their volumes are kept
+    #[arg(long)]
+    pub remove_orphans: bool,
     /// When to resolve image tags at their registry
     #[arg(long, value_enum, env = "QUELEA_PULL", default_value_t = Pull::Missing)]
     pub pull: Pull,
@@ -206,7 +209,7 @@ pub enum SortBy {
 /// `quelea stop`.
 #[derive(Args, Debug)]
 pub struct Stop {
-    /// App, as [NAMESPACE/]APP
+    /// App, as [NAMESPACE/]APP; or a project, as its name or its file
     pub app: String,
     /// Return as soon as the change is submitted
     #[arg(short, long)]
@@ -219,7 +222,7 @@ pub struct Stop {
 /// `quelea start`, `quelea restart` and `quelea resume`.
 #[derive(Args, Debug)]
 pub struct Start {
-    /// App, as [NAMESPACE/]APP
+    /// App, as [NAMESPACE/]APP; start, restart and rollback also take a project's name or file
     pub app: String,
     /// Return as soon as the change is submitted
     #[arg(short, long)]
@@ -242,9 +245,9 @@ pub struct Scale {
 /// `quelea rollback`.
 #[derive(Args, Debug)]
 pub struct Rollback {
-    /// Generation to roll back to, from `quelea history` [default: the last one that was ready on
-    /// all replicas; repeat the command to go further back]
-    #[arg(short, long, value_name = "NUMBER", value_parser = super::spellings::generation)]
+    /// Generation, or a project's revision, from `quelea history` [default: the last one that was
+    /// ready on all replicas; repeat the command to go further back]
+    #[arg(short, long, visible_alias = "revision", value_name = "NUMBER", value_parser = super::spellings::generation)]
     pub generation: Option<u64>,
     #[command(flatten)]
     pub app: Start,
@@ -261,6 +264,9 @@ pub struct Rm {
     /// Delete all apps and secrets of this namespace; configs and volumes are kept
     #[arg(long, value_name = "NAMESPACE")]
     pub namespace: Option<String>,
+    /// With a file, also delete the apps that are no longer in it
+    #[arg(long)]
+    pub remove_orphans: bool,
     /// Do not ask for confirmation before deleting a namespace
     #[arg(short, long)]
     pub yes: bool,
@@ -292,7 +298,7 @@ pub struct Spec {
 /// `quelea logs`.
 #[derive(Args, Debug)]
 pub struct Logs {
-    /// Replica, as [NAMESPACE/]APP.SLOT, or APP for all replicas
+    /// Replica, as [NAMESPACE/]APP.SLOT; APP for all replicas; or a project's name or file
     #[arg(value_name = "REPLICA")]
     pub pod: String,
     /// Container name [default: all containers]
@@ -330,6 +336,16 @@ pub struct Exec {
     /// Container name [default: the first container]
     #[arg(short, long)]
     pub container: Option<String>,
+    #[command(flatten)]
+    pub process: Process,
+    /// Command and its arguments
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub argv: Vec<String>,
+}
+
+/// The options of a command in a container.
+#[derive(Args, Debug)]
+pub struct Process {
     /// Pass standard input to the command
     #[arg(short = 'i', long)]
     pub stdin: bool,
@@ -345,8 +361,27 @@ pub struct Exec {
     /// Set an environment variable; without a value, pass on your own (repeatable)
     #[arg(short, long, value_name = "NAME[=VALUE]")]
     pub env: Vec<String>,
-    /// Command and its arguments
-    #[arg(last = true, required = true, value_name = "COMMAND")]
+}
+
+/// `quelea run-once`.
+#[derive(Args, Debug)]
+#[command(after_help = "Returns the command's exit code, as `quelea exec` does.")]
+pub struct RunOnce {
+    /// App, as [NAMESPACE/]APP
+    pub app: String,
+    /// Container name [default: the first main container]
+    #[arg(short, long)]
+    pub container: Option<String>,
+    /// Use this program instead of the entrypoint; an empty value removes the entrypoint
+    #[arg(long, value_name = "PROGRAM")]
+    pub entrypoint: Option<String>,
+    #[command(flatten)]
+    pub process: Process,
+    /// Seconds to wait for the pod to start
+    #[arg(long, default_value_t = 120, value_name = "SECONDS", value_parser = super::spellings::seconds)]
+    pub timeout: u64,
+    /// Command and its arguments, passed to the entrypoint if there is one [default: the app's]
+    #[arg(last = true, value_name = "COMMAND")]
     pub argv: Vec<String>,
 }
 

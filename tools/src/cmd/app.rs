@@ -14,6 +14,7 @@ use anyhow::{Result, bail, ensure};
 use crate::ops::app::remove::{Selection, remove};
 use crate::ops::app::{lifecycle, spec};
 use crate::ops::context::Context;
+use crate::ops::project::Project;
 use crate::output::{self, Format, rollout};
 use crate::{cli, terminal};
 
@@ -23,6 +24,10 @@ pub(super) async fn start(
     format: Format,
     args: &cli::Start,
 ) -> Result<ExitCode> {
+    if let Some(project) = Project::find(context, &args.app).await? {
+        let options = rollout::show_lines(args.detach, args.timeout);
+        return rollout::summarize(context, format, &project.start(context, &options).await?);
+    }
     let options = rollout::show(args.detach, args.timeout);
     rollout::finish(context, format, &lifecycle::start(context, &args.app, &options).await?)
 }
@@ -33,6 +38,10 @@ pub(super) async fn restart(
     format: Format,
     args: &cli::Start,
 ) -> Result<ExitCode> {
+    if let Some(project) = Project::find(context, &args.app).await? {
+        let options = rollout::show_lines(args.detach, args.timeout);
+        return rollout::summarize(context, format, &project.restart(context, &options).await?);
+    }
     let options = rollout::show(args.detach, args.timeout);
     rollout::finish(context, format, &lifecycle::restart(context, &args.app, &options).await?)
 }
@@ -43,6 +52,11 @@ pub(super) async fn rollback(
     format: Format,
     args: &cli::Rollback,
 ) -> Result<ExitCode> {
+    if let Some(project) = Project::find(context, &args.app.app).await? {
+        let options = rollout::show_lines(args.app.detach, args.app.timeout);
+        let outcomes = project.rollback(context, args.generation, &options).await?;
+        return rollout::summarize(context, format, &outcomes);
+    }
     let options = rollout::show(args.app.detach, args.app.timeout);
     let outcome = lifecycle::rollback(context, &args.app.app, args.generation, &options).await?;
     rollout::finish(context, format, &outcome)
@@ -73,7 +87,10 @@ pub(super) async fn rm(context: &Context, format: Format, args: &cli::Rm) -> Res
             }
             selection
         }
-        (None, Some(name)) => Selection::named(context, name, &(&args.translation).into()).await?,
+        (None, Some(name)) => {
+            Selection::named(context, name, &(&args.translation).into(), args.remove_orphans)
+                .await?
+        }
         (None, None) => bail!("specify an app or --namespace"),
     };
     let timeout = (!args.detach).then_some(Duration::from_secs(args.timeout));

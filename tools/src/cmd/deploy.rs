@@ -12,6 +12,7 @@ use crate::cli;
 use crate::ops::app::stop;
 use crate::ops::context::Context;
 use crate::ops::deploy::{self, reach, together};
+use crate::ops::project::Project;
 use crate::ops::specs::foreign::ComposeOptions;
 use crate::ops::specs::from_image::ImageOptions;
 use crate::ops::specs::{self, Input};
@@ -36,6 +37,9 @@ pub(super) async fn run(context: &Context, format: Format, args: &cli::Run) -> R
 /// `quelea stop`.
 pub(super) async fn stop(context: &Context, format: Format, args: &cli::Stop) -> Result<ExitCode> {
     let timeout = (!args.detach).then_some(Duration::from_secs(args.timeout));
+    if let Some(project) = Project::find(context, &args.app).await? {
+        return rollout::summarize(context, format, &project.stop(context, timeout).await?);
+    }
     rollout::finish(context, format, &stop::stop(context, &args.app, timeout).await?)
 }
 
@@ -58,6 +62,7 @@ impl From<&cli::Apps> for Input {
             gate: (&apps.gate).into(),
             site: apps.at_site.clone(),
             keep: apps.keep.clone(),
+            remove_orphans: apps.remove_orphans,
         }
     }
 }

@@ -178,6 +178,10 @@ fn run_connected(mut cli: Cli) -> Result<ExitCode> {
             Command::Top(args) => top::top(&context, format, &args).await?,
             Command::Logs(args) => logs::logs(&context, &args).await?,
             Command::Exec(args) => return exec::exec(&context, &args).await,
+            Command::RunOnce(args) => return exec::run_once(&context, &args).await,
+            Command::Cp { from, to, container } => {
+                crate::ops::pod::copy::copy(&context, &from, &to, container.as_deref()).await?;
+            }
             Command::Attach(args) => return exec::attach(&context, &args).await,
             Command::PortForward(args) => forward::forward(&context, &args).await?,
             Command::Image(crate::cli::Image::Import { path, tag }) => {

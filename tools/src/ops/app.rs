@@ -9,6 +9,7 @@ pub mod outcome;
 mod program;
 pub mod remove;
 pub mod run_now;
+pub mod run_once;
 pub mod scale;
 pub mod spec;
 pub mod stack;

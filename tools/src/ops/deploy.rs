@@ -80,7 +80,8 @@ async fn several(context: &Context, args: &Input) -> Result<(Change, Inventory)>
         .or_else(|_| specs::change(&what, &args.compose, reporter))?;
     let inventory = Inventory::read(context, &draft).await?;
     let options = ComposeOptions { flock: inventory.for_converter(), ..args.compose.clone() };
-    let change = specs::change(&what, &options, reporter)?;
+    let mut change = specs::change(&what, &options, reporter)?;
+    change.pin_configs(reporter)?;
     if let Some(stack) = &change.stack {
         foreign::report_notes(stack, reporter);
     }

@@ -77,6 +77,14 @@ pub fn undecided(message: impl Into<String>) -> anyhow::Error {
     failure(Code::Undecided, message)
 }
 
+/// Turns Ctrl-C into an error, so that the caller can clean up.
+pub async fn interruptible<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    tokio::select! {
+        result = work => result,
+        Ok(()) = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

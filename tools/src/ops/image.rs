@@ -127,7 +127,8 @@ pub async fn pull(context: &Context, name: &str) -> Result<ImageRecord> {
     let before =
         last.as_ref().and_then(|last| Some((name.to_owned(), last.body.as_ref()?.to_vec())));
     let before = before.into_iter().collect();
-    let mut resolver = Resolver::new(context, "default", Pull::Always).with_previous(before);
+    let mut resolver =
+        Resolver::new(context, "default", Pull::Always).with_previous(before, Default::default());
     let image = ImageRecord::decode(&resolver.resolve(name).await?)?;
     let record = name_record(context, &image);
     context.submit(&operator.record(&key, last.as_ref(), Some(record))).await?;

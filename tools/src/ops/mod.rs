@@ -26,6 +26,7 @@ pub mod monitor;
 pub mod net;
 pub mod node;
 pub mod pod;
+pub mod project;
 pub mod registry;
 pub mod registry_server;
 pub mod remove;

@@ -1,5 +1,6 @@
 //! Operations on a replica: its state, logs, commands and ports.
 
+pub mod copy;
 pub mod exec;
 pub mod forward;
 pub mod logs;

@@ -20,8 +20,9 @@ use sched::spec::Kind;
 use self::foreign::ComposeOptions;
 use self::from_image::ImageOptions;
 pub use self::from_image::is_spec;
+pub use self::stack::{ValueChange, ValueState};
 use crate::ops::context::Context;
-use crate::ops::image::resolve::Pull;
+use crate::ops::image::resolve::{Pull, Resolver};
 use crate::ops::image::scan::Gate;
 use crate::ops::report::Reporter;
 
@@ -49,6 +50,8 @@ pub struct Input {
     pub site: Option<String>,
     /// The local volumes that named ones adopt, each as `VOLUME=APP.SLOT`.
     pub keep: Vec<String>,
+    /// Delete the apps that came from the same file and are no longer in it.
+    pub remove_orphans: bool,
 }
 
 impl Input {
@@ -70,8 +73,12 @@ pub struct Source {
     /// Whether it comes from a Compose or Kubernetes file.
     pub is_converted: bool,
     /// Identifies its file within the namespace, so that a later deployment finds the apps that
-    /// have left the file. Only apps with volumes record it.
+    /// have left the file. Specs that were written as such record it only if they have volumes.
     pub project: String,
+    /// The secrets that it mounts and that come with its file.
+    pub own_secrets: Vec<String>,
+    /// By image, what its file says about pulling it.
+    pub pull_policies: BTreeMap<String, compose::PullPolicy>,
 }
 
 impl Source {
@@ -79,7 +86,18 @@ impl Source {
     #[must_use]
     pub fn new(name: String, document: String, spec: Spec) -> Self {
         let project = NO_PROJECT.to_owned();
-        Self { name, document, spec, is_stale: false, is_converted: false, project }
+        let (own_secrets, pull_policies) = Default::default();
+        let (is_stale, is_converted) = (false, false);
+        Self { name, document, spec, is_stale, is_converted, project, own_secrets, pull_policies }
+    }
+
+    /// A resolver for its images, which knows those of the deployed version.
+    pub async fn resolver<'a>(&'a self, context: &'a Context, pull: Pull) -> Resolver<'a> {
+        let key = records::Key::App(&self.spec.namespace, &self.spec.app).to_string();
+        let body = context.record(&key).await.ok().flatten().and_then(|record| record.body);
+        let last = body.and_then(|body| records::Submission::from_body(&body).ok());
+        let resolver = Resolver::new(context, &self.spec.namespace, pull);
+        resolver.with_previous(last.unwrap_or_default().images, self.pull_policies.clone())
     }
 
     /// `NAMESPACE/APP`.
@@ -115,12 +133,32 @@ impl Change {
         self.specs().map(|spec| spec.namespace.as_str()).chain(volumes).collect()
     }
 
-    /// For `quelea plan`: removes the secrets and configs that would be stored with the apps from
-    /// their specs.
-    pub fn leave_out_own_values(&mut self) {
-        if let Some(stack) = &self.stack {
-            self.sources.iter_mut().for_each(|source| stack::leave_out(&mut source.spec, stack));
+    /// Has the apps mount [versions](crate::ops::values::versions) of their own config files.
+    ///
+    /// # Errors
+    /// A spec has become too long.
+    pub fn pin_configs(&mut self, reporter: &dyn Reporter) -> Result<()> {
+        let Some(stack) = &mut self.stack else { return Ok(()) };
+        for source in self.sources.iter_mut().filter(|source| source.is_converted) {
+            source.document = stack::pin(source, stack);
+            source.spec = parse(&source.document, &source.name, reporter)?;
         }
+        Ok(())
+    }
+
+    /// For `quelea plan`: returns the secrets and configs that would be stored with the apps, and
+    /// removes them from the specs, so that planning does not require them to exist.
+    ///
+    /// # Errors
+    /// The node does not answer.
+    pub async fn plan_values(&mut self, context: &Context) -> Result<Vec<ValueChange>> {
+        let Some(stack) = &self.stack else { return Ok(Vec::new()) };
+        let changes = stack::compare(context, stack).await?;
+        for source in &mut self.sources {
+            source.is_stale = stack::reads(&source.spec, &changes);
+            stack::leave_out(&mut source.spec, stack);
+        }
+        Ok(changes)
     }
 
     /// For `quelea run`: stores the images, secrets and configs of Compose files.
@@ -129,12 +167,14 @@ impl Change {
     /// An image is unavailable, or a value is refused.
     pub async fn store_dependencies(&mut self, context: &Context, pull: Pull) -> Result<()> {
         let Some(stack) = &self.stack else { return Ok(()) };
+        let changes = stack::compare(context, stack).await?;
+        stack::check_rights(&changes)?;
         stack::build(context, stack).await?;
         // Catch a misspelled image before any value is stored.
         stack::check_images(context, pull, &self.sources).await?;
-        let changed = stack::store(context, stack).await?;
+        stack::store(context, &changes).await?;
         for source in &mut self.sources {
-            source.is_stale = stack::reads(&source.spec, &changed);
+            source.is_stale = stack::reads(&source.spec, &changes);
         }
         Ok(())
     }
@@ -270,11 +310,16 @@ pub fn change(what: &[String], args: &ComposeOptions, reporter: &dyn Reporter) -
         }
     };
     let is_compose = stack.as_ref().is_some_and(|stack| stack.is_compose);
-    for app in stack.iter().flat_map(|stack| &stack.apps) {
+    for (stack, app) in
+        stack.iter().flat_map(|stack| stack.apps.iter().map(move |app| (stack, app)))
+    {
         let (name, document) = (app.at.to_string(), app.text.clone());
         let spec = parse(&document, &name, reporter)?;
         let project = foreign::project(&foreign, is_compose, &app.at.file);
-        sources.push(Source { is_converted: true, project, ..Source::new(name, document, spec) });
+        let (own_secrets, pull_policies) =
+            (stack::secrets_of(&spec, stack), stack.pull_policies.clone());
+        let source = Source::new(name, document, spec);
+        sources.push(Source { is_converted: true, project, own_secrets, pull_policies, ..source });
     }
     let mut apps: BTreeMap<String, &str> = BTreeMap::new();
     for source in &sources {

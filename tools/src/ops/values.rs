@@ -1,6 +1,7 @@
 //! Secrets and configs: values for containers that do not belong in an image.
 
 pub mod source;
+pub mod versions;
 
 use std::fmt;
 
@@ -67,9 +68,10 @@ pub async fn secrets(context: &Context) -> Result<Vec<View>> {
     Ok(secrets.filter_map(listed).collect())
 }
 
-/// Lists the configs.
+/// Lists the configs, without their [`versions`].
 pub async fn configs(context: &Context) -> Result<Vec<View>> {
-    Ok(context.records("c/").await?.iter().filter_map(view).collect())
+    let records = context.records("c/").await?;
+    Ok(records.iter().filter_map(view).filter(|view| !versions::is_version(&view.name)).collect())
 }
 
 /// Encrypts a secret for the nodes that `to` selects (see [`circle`]), and returns their names.
@@ -333,19 +335,21 @@ pub async fn delete(context: &Context, last: &Record) -> Result<()> {
 pub async fn remove(context: &Context, kind: Kind, name: &str) -> Result<()> {
     let (namespace, object) = split_namespace(name);
     let last = existing(context, kind, namespace, object).await?;
-    let users = users(context, namespace, kind, |given| given.name == object).await?;
+    let users =
+        users(context, namespace, kind, |given| versions::belongs_to(&given.name, object)).await?;
     ensure!(
         users.is_empty(),
         "{name} is used by {}, whose new pods could not start without it; change or delete these apps first",
         users.join(", ")
     );
     delete(context, &last).await?;
-    Ok(())
+    if kind == Kind::Config { versions::prune(context, namespace).await } else { Ok(()) }
 }
 
 /// Lists the apps that keep the old value until their containers restart.
 async fn report_restarts(context: &Context, namespace: &str, kind: Kind, name: &str) -> Result<()> {
-    let at_start = |given: &ValueMount| given.name == name && given.is_read_at_start();
+    let at_start =
+        |given: &ValueMount| versions::belongs_to(&given.name, name) && given.is_read_at_start();
     for app in users(context, namespace, kind, at_start).await? {
         context.note(format!(
             "{app} reads this {kind} from an environment variable or a custom path, so its containers get the new value only when they restart. `quelea restart {app}` does that now"

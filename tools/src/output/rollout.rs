@@ -98,6 +98,15 @@ pub fn finish_all(context: &Context, format: Format, outcomes: &[Outcome]) -> Re
     Ok(one_code(outcomes.iter().map(|outcome| number(outcome, context))).into())
 }
 
+/// [`print_summary`] and [`finish_all`].
+///
+/// # Errors
+/// Standard output cannot be written.
+pub fn summarize(context: &Context, format: Format, outcomes: &[Outcome]) -> Result<ExitCode> {
+    print_summary(outcomes);
+    finish_all(context, format, outcomes)
+}
+
 /// Prints a failure that the progress has not shown.
 fn print_failure(outcome: &Outcome) {
     if matches!(outcome.outcome, End::Failed | End::Undecided) {

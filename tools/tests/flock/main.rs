@@ -31,6 +31,7 @@ mod named_volumes;
 mod network;
 mod operators;
 mod parity;
+mod projects;
 mod registry;
 mod scheduled_backups;
 mod scheduling;

@@ -14,6 +14,7 @@ mod released;
 mod run;
 mod sim;
 mod spec;
+mod stacks;
 mod style;
 mod test;
 
@@ -86,6 +87,12 @@ enum Task {
         #[arg(default_value = "")]
         only: String,
     },
+    /// Deploy, update, roll back and drain real applications from their files; prints JSON
+    Stacks {
+        /// The applications [default: all]
+        #[arg(value_parser = clap::builder::PossibleValuesParser::new(stacks::names()))]
+        names: Vec<String>,
+    },
     /// Run the tests on QEMU machines, each with a kernel of its own
     Qemu(qemu::Options),
     /// Run a stack on three Debian machines under load and seeded faults; prints JSON
@@ -111,6 +118,7 @@ fn main() -> Result<()> {
         Task::Release(options) => release::release(&options),
         Task::Escape(options) => escape::escape(&options),
         Task::Compat { only } => run::compat(&only),
+        Task::Stacks { names } => stacks::run(&names),
         Task::Qemu(asked) => qemu::qemu(&asked),
         Task::Chaos(options) => qemu::chaos(options),
     }

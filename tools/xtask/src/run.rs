@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
 pub(crate) use testkit::output;
 
-mod images;
+pub(crate) mod images;
 
 /// The root of the clone.
 pub(crate) fn root() -> PathBuf {

@@ -57,6 +57,8 @@ const PROGRAMS: &[(&str, &str)] = &[
     ("ssh", "openssh-client"),
     // An SFTP repository for backups.
     ("/usr/lib/openssh/sftp-server", "openssh-sftp-server"),
+    // Builds the image of the stage `stacks`.
+    ("mmdebstrap", "mmdebstrap"),
     // The tutorial's database.
     ("/usr/lib/postgresql", "postgresql"),
     ("/usr/include/seccomp.h", "libseccomp-dev"),
@@ -83,6 +85,7 @@ const STAGES: &[Stage] = &[
     Stage { name: "unit", what: "all tests, including those that need root", run: unit },
     Stage { name: "spec", what: "the commands of SPECIFICATION.md exist", run: crate::spec::stage },
     Stage { name: "demo", what: "the demo, with its checks", run: demo },
+    Stage { name: "stacks", what: "an etcd cluster from its manifest", run: crate::stacks::stage },
     Stage { name: "dashboard", what: "the page in a browser", run: dashboard::stage },
     Stage {
         name: "released",

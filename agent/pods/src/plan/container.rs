@@ -35,7 +35,8 @@ pub(super) fn fill(
     let own = image.iter().flat_map(|i| i.config.volumes.keys());
     container.writable = own.filter(|p| p.starts_with('/') && p.len() > 1).cloned().collect();
     // A known init system runs as PID 1 itself.
-    container.init = from.init && (from.init_stays || !is_init(&container.argv));
+    container.init = from.standby || (from.init && (from.init_stays || !is_init(&container.argv)));
+    container.standby = from.standby;
     container.init_yields = !from.init_stays;
     container.workdir = from.workdir.clone().unwrap_or_else(|| of_image(|i| &i.config.working_dir));
     container.user = from.user.clone().unwrap_or_else(|| of_image(|i| &i.config.user));
@@ -114,9 +115,10 @@ pub(super) fn filled(
         _ => None,
     });
     let programs = [&mut from.command, &mut from.args, &mut from.exec].into_iter().flatten();
-    for word in programs.chain(probes).flatten() {
-        *word = spec::template::fill(word, &lookup);
-    }
+    programs.flatten().for_each(|word| *word = spec::template::fill(word, &lookup));
+    // The command of a failing probe is shown in events, so it gets no secrets.
+    let public = |name: &str| lookup(name).filter(|_| !name.starts_with(spec::template::VARIABLE));
+    probes.flatten().for_each(|word| *word = spec::template::fill(word, public));
     from
 }
 
@@ -197,6 +199,10 @@ fn narrow(value: u64) -> u32 {
 fn probe(from: &spec::Probe) -> Probe {
     let check = match &from.check {
         spec::Check::Http { port, path } => Check::Http { port: *port, path: path.clone() },
+        spec::Check::Request { port, path, tls, headers } => {
+            let headers = headers.clone().into_iter().collect();
+            Check::Request { port: *port, path: path.clone(), tls: *tls, headers }
+        }
         spec::Check::Tcp { port } => Check::Tcp { port: *port },
         spec::Check::Exec { argv } => Check::Exec { argv: argv.clone() },
         spec::Check::Grpc { port, service } => {

@@ -180,6 +180,21 @@ impl LocalPods {
         Ok(ExecSession { claim, exec, events })
     }
 
+    /// The first process of a running container.
+    pub(crate) fn process(
+        &self,
+        namespace: &str,
+        pod: &str,
+        container: Option<&str>,
+    ) -> Result<u32, Error> {
+        let (claim, container) = self.find_container(namespace, pod, container)?;
+        let info = self.get(&claim).filter(|pod| pod.has_shim());
+        let info = info.and_then(|pod| pod.containers.get(&container));
+        info.filter(|info| info.state == "running")
+            .map(|info| info.pid)
+            .ok_or_else(|| not_running(pod))
+    }
+
     /// Kills a program whose caller went away.
     pub(crate) fn exec_kill(&mut self, claim: &str, exec: ExecId) {
         let connection = self.connection(claim);

@@ -64,6 +64,8 @@ impl Sockets {
 #[derive(Debug, Default)]
 pub(super) struct ContainerInfo {
     pub(super) state: &'static str,
+    /// Its first process; valid while it is running.
+    pub(super) pid: u32,
     pub(super) restarts: u32,
     pub(super) reason: String,
     /// Its last exit.
@@ -152,9 +154,9 @@ impl LocalPods {
                     connection.sessions.status_arrived();
                 }
             }
-            ShimEvent::Started { container, restarts, .. } => {
+            ShimEvent::Started { container, restarts, pid } => {
                 if let Some(info) = self.container(&claim, &container) {
-                    (info.state, info.restarts) = ("running", restarts);
+                    (info.state, info.restarts, info.pid) = ("running", restarts, pid);
                     info.left_processes = false;
                 }
                 failpoint::hit("running");
@@ -489,6 +491,7 @@ pub(super) fn containers_of(status: &PodStatus) -> BTreeMap<String, ContainerInf
         let exit = c.last_exit;
         let info = ContainerInfo {
             state,
+            pid: if let ContainerState::Running { pid, .. } = c.state { pid } else { 0 },
             restarts,
             reason,
             exit,

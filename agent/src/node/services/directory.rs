@@ -47,9 +47,14 @@ pub(super) fn changed_entries(
             Some((served, spec)) => selected_backends(served, spec, cluster, network),
             None => replicas(key, spec.is_some_and(|spec| spec.serve.near), cluster, network),
         };
+        // A service for other apps has their named ports.
+        let served = policy.selected.get(key).into_iter().flatten();
+        let served = served.filter_map(|other| cluster.sched.spec_of(&other.0, &other.1));
         Some(App {
+            aliases: spec.map(|spec| spec.serve.aliases.clone()).unwrap_or_default(),
+            is_headless: spec.is_some_and(|spec| spec.serve.headless),
             address: cluster.apps.address_of(key),
-            ports: spec.into_iter().flat_map(sched::Spec::ports).collect(),
+            ports: spec.into_iter().chain(served).flat_map(sched::Spec::ports).collect(),
             labels: spec.map(|spec| spec.labels.clone()).unwrap_or_default(),
             ..backends
         })

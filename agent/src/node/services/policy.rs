@@ -102,7 +102,7 @@ pub(in crate::node) fn labels_of(
 ) -> BTreeMap<String, String> {
     let spec = cluster.sched.spec_of(namespace, app);
     let mut labels = spec.map(|spec| spec.labels.clone()).unwrap_or_default();
-    labels.insert("app".into(), app.clone());
+    labels.insert("app".into(), spec.and_then(|spec| spec.runs_as()).unwrap_or(app).to_owned());
     labels.insert("namespace".into(), namespace.clone());
     if !site.is_empty() {
         labels.entry(sites::SITE_LABEL.into()).or_insert_with(|| site.to_owned());
@@ -139,6 +139,8 @@ fn compile_selectors(cluster: &Cluster) -> Policy {
         let named = named.flat_map(|named| index.named(&app.0, named).0);
         let named: std::collections::BTreeSet<u32> = named.collect();
         let others = named.into_iter().filter_map(|at| apps.get(usize::try_from(at).ok()?));
+        let spec = |other: &AppKey| cluster.sched.spec_of(&other.0, &other.1);
+        let others = others.filter(|other| spec(other).is_none_or(|it| it.runs_as().is_none()));
         (app.clone(), others.filter(|other| !for_others(other)).cloned().collect())
     });
     let selected = selected.collect();

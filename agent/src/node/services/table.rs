@@ -34,7 +34,7 @@ fn service(app: &App, serve: &Serve) -> Service {
         true => app.pods.iter().map(only_primary).collect(),
         false => app.pods.clone(),
     };
-    Service { backends, sticky: serve.sticky }
+    Service { backends, sticky: serve.sticky, ports: serve.ports.clone() }
 }
 
 /// The ports of these apps, without those that the ingress serves.

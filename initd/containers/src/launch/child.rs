@@ -445,6 +445,20 @@ fn become_program(Program { plan, init, own }: &Program<'_>) -> Infallible {
     }
     // Until then PID 1 is a copy of the shim, which the program must not be able to inspect.
     sys::wait_for_hangup(*init, *own);
+    if plan.standby {
+        stand_by();
+    }
     sys::block_signals(false);
     report(ERRORS, execute(plan))
+}
+
+/// Takes the place of the program until a signal arrives. Like the pause process, it is a copy of
+/// the shim that containers cannot inspect.
+fn stand_by() -> ! {
+    // Closing the error pipe reports the start.
+    if let Err(errno) = sys::set_undumpable().and_then(|()| sys::close_range(0, false)) {
+        report(ERRORS, (Step::Caps, 3, errno));
+    }
+    let _ = sys::wait_signal();
+    sys::exit(0)
 }

@@ -111,6 +111,8 @@ pub(crate) struct Plan<'a> {
     pub(super) init: Option<BorrowedFd<'a>>,
     pub(super) programs: Vec<CString>,
     pub(super) argv: Strings,
+    /// The init's child waits instead of executing the program.
+    pub(super) standby: bool,
     pub(super) envp: Strings,
     /// The program's name as the spec gives it, for messages.
     program: String,
@@ -250,7 +252,8 @@ impl<'a> Plan<'a> {
             env.push((k.clone(), v.clone()));
         }
         let workdir = if exec.workdir.is_empty() { &spec.workdir } else { &exec.workdir };
-        let run = Run { argv: &exec.argv, env, workdir, init: None, terminal };
+        let argv = if exec.argv.is_empty() && spec.standby { &spec.argv } else { &exec.argv };
+        let run = Run { argv, env, workdir, init: None, terminal };
         let space = Namespaces::Join { pidfd: joining.pidfd, own };
         Self::assemble(spec, space, userns, user, run, stdio, Vec::new())
     }
@@ -310,6 +313,7 @@ impl<'a> Plan<'a> {
                 Seccomp::Own { program, .. } => Some(program),
             },
             init: run.init,
+            standby: spec.standby,
             programs,
             argv: Strings::new(run.argv.iter().cloned()),
             envp: Strings::new(env.into_iter().map(|(k, v)| format!("{k}={v}"))),

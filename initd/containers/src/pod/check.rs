@@ -191,7 +191,7 @@ impl Probe {
             Check::Grpc { service, .. } if service.len() > 256 => {
                 Err(("ready/live.grpc.service", "the gRPC service name is longer than 256 bytes"))
             }
-            Check::Http { path, .. }
+            Check::Http { path, .. } | Check::Request { path, .. }
                 if !path.starts_with('/') || path.bytes().any(|b| b <= b' ' || b == 0x7f) =>
             {
                 Err(("ready/live.http.path", "the path must start with / and contain no spaces"))

@@ -49,4 +49,6 @@ pub enum Check {
     },
     /// A command inside the container ends with 0.
     Exec { argv: Vec<String> },
+    /// As [`Check::Http`], with headers or over TLS.
+    Request { port: u16, path: String, tls: bool, headers: Vec<(String, String)> },
 }

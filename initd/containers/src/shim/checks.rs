@@ -85,7 +85,10 @@ fn name(check: &Check) -> String {
     let command =
         |argv: &[String]| plain(&argv.join(" ")).chars().take(COMMAND_CHARS_MAX).collect();
     match check {
-        Check::Http { port, path } => format!("http :{port}{path}"),
+        Check::Http { port, path } | Check::Request { port, path, tls: false, .. } => {
+            format!("http :{port}{path}")
+        }
+        Check::Request { port, path, tls: true, .. } => format!("https :{port}{path}"),
         Check::Tcp { port } => format!("tcp :{port}"),
         Check::Grpc { port, service } if service.is_empty() => format!("grpc :{port}"),
         Check::Grpc { port, service } => format!("grpc :{port}/{service}"),
@@ -95,7 +98,10 @@ fn name(check: &Check) -> String {
 
 fn port(check: &Check) -> Option<u16> {
     match check {
-        Check::Http { port, .. } | Check::Tcp { port } | Check::Grpc { port, .. } => Some(*port),
+        Check::Http { port, .. }
+        | Check::Tcp { port }
+        | Check::Grpc { port, .. }
+        | Check::Request { port, .. } => Some(*port),
         Check::Exec { .. } => None,
     }
 }
@@ -107,7 +113,12 @@ impl Shell {
         let bad = Some(Input::Checked(i, probe_kind, false));
         let start = |port, ask| TcpCheck::start(&self.spec.addresses, port, ask);
         let started = match &probe.check {
-            Check::Http { port, path } => start(*port, CheckRequest::Http { path }),
+            Check::Http { port, path } => {
+                start(*port, CheckRequest::Http { path, headers: &[], tls: false })
+            }
+            Check::Request { port, path, tls, headers } => {
+                start(*port, CheckRequest::Http { path, headers, tls: *tls })
+            }
             Check::Tcp { port } => start(*port, CheckRequest::Connection),
             Check::Grpc { port, service } => start(*port, CheckRequest::Grpc { service }),
             Check::Exec { argv } => {

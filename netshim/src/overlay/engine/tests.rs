@@ -153,7 +153,7 @@ impl World {
     /// Both nodes know a service whose one replica is node 2's pod.
     fn serve(&mut self) {
         let backend = Backend::new(pod4(2), true);
-        let service = Service { backends: [backend].into(), sticky: false };
+        let service = Service { backends: [backend].into(), ..Service::default() };
         let table = Table {
             services: [(FRONT, service)].into(),
             published: [((true, 8_080), vec![(None, (FRONT, 80))])].into(),

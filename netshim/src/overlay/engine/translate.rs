@@ -111,7 +111,11 @@ impl<R: Rng> Engine<R> {
         // The own site's alias of a service has its local backends only.
         let pinned = sites::site_of(service.0) == Some(sites::LOCAL);
         let local = pinned.then(|| sites::unalias(path.routes.range4(), service.0)).flatten();
-        let service = (local.unwrap_or(service.0), service.1);
+        let mut service = (local.unwrap_or(service.0), service.1);
+        // Published ports and the ingress name the replicas' ports.
+        if is_pod && !to_machine {
+            service.1 = self.services.target_port(service);
+        }
         let end_of = |ip| match sites::site_of(ip) {
             Some(_) => {
                 let allowed = filter?.table.may_connect(sent?.0.0, (ip, service.1));

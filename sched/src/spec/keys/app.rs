@@ -90,7 +90,8 @@ pub const SPEC: Section = Section {
             "before",
             "The apps that this app depends on, in the same namespace. A new version of this app \
              starts only after their latest versions are ready (for jobs, have succeeded). Until \
-             then, the old version keeps serving.",
+             then, the old version keeps serving. After a reboot or a failover, a pod waits up to \
+             3 minutes for those that are starting. A node that shuts down stops them last.",
             "before = [\"db\", \"migrate\"]",
         ),
         key(
@@ -128,6 +129,18 @@ pub const SPEC: Section = Section {
             "hosts",
             "Extra `/etc/hosts` entries: host names and their addresses.",
             "hosts = { db = \"10.0.0.9\" }",
+        ),
+        key(
+            "hostname",
+            "The pods' host name, at most 64 bytes; it may contain placeholders such as \
+             `{{ pod.slot }}`. Other pods resolve it only if it is in `service.aliases`. Default: \
+             the app and the replica's index, such as `web-0`.",
+            "hostname = \"mail.example.com\"",
+        ),
+        key(
+            "domainname",
+            "The domain that `hostname -f` appends to the host name. Default: none.",
+            "domainname = \"db.shop.svc.cluster.local\"",
         ),
         key(
             "drain",

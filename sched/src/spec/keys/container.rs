@@ -51,8 +51,9 @@ pub const CONTAINER: Section = Section {
             "env",
             "Environment variables, which override the image's. Values may contain placeholders \
              such as `{{ pod.ip }}`. The others are pod.name, pod.slot, node.name, node.row, \
-             node.rack, node.power, app.name, app.namespace and app.generation. Write `{{{{` for a \
-             literal `{{`. Under a [container.env] header, quote any variable name that is also a \
+             node.rack, node.power, app.name, app.namespace and app.generation. \
+             `{{ pod.env.NAME }}` inserts a variable that a secret or config sets. Write `{{{{` \
+             for a literal `{{`. Under a [container.env] header, quote any variable name that is also a \
              spec key: `\"memory\" = \"1G\"`.",
             "env = { LISTEN = \"{{ pod.ip }}:80\", DEBUG = 1 }",
         ),
@@ -78,6 +79,12 @@ pub const CONTAINER: Section = Section {
              wrapper shell exits, its children get the signals too. Set to false to make your \
              program PID 1. Default: true, except for programs that must be PID 1.",
             "init = false",
+        ),
+        key(
+            "standby",
+            "Sets the container up without starting its program, and keeps it ready for `quelea \
+             exec`. `quelea run-once` uses this. Default: false.",
+            "standby = true",
         ),
         key(
             "stdin",
@@ -307,6 +314,16 @@ const PROBE: &[Key] = &[
         "ready = { http = \":8080/healthz\" }",
     ),
     key(
+        "https",
+        "As `http`, over TLS. The certificate is not verified.",
+        "ready = { https = \":8443/healthz\" }",
+    ),
+    key(
+        "headers",
+        "Request headers for `http` and `https`. `Host` is `localhost` unless it is set here.",
+        "ready = { http = \":80/status\", headers = { Host = \"shop.example.com\" } }",
+    ),
+    key(
         "tcp",
         "`:PORT`; the probe passes if a TCP connection opens.",
         "ready = { tcp = \":5432\" }",
@@ -354,7 +371,7 @@ const PROBE: &[Key] = &[
 /// `ready` of a container.
 pub const READY: Section = Section {
     name: "`ready`",
-    what: "A probe: one of http, tcp, grpc or exec. `live`, `start` and `primary` have the same \
+    what: "A probe: one of http, https, tcp, grpc or exec. `live`, `start` and `primary` have the same \
          keys.",
     place: Place::Container,
     keys: PROBE,

@@ -96,7 +96,6 @@ pub(super) const ELSEWHERE: &[(&str, &str)] = &[
     ("container_name", "`name` in [[container]], `app` for the app's name"),
     ("extra_hosts", "hosts = { db = \"10.0.0.9\" } above all tables"),
     ("hostAliases", "hosts = { db = \"10.0.0.9\" } above all tables"),
-    ("hostname", "not configurable; a pod's host name is its app and replica index: web-0"),
     ("expose", "ports = { http = 80 }"),
     ("hostPort", "[[publish]] with port = 80"),
     (

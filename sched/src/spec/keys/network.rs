@@ -114,6 +114,24 @@ pub const SERVICE: Section = Section {
              Default: false.",
             "sticky = true",
         ),
+        key(
+            "aliases",
+            "Further DNS names of the app for the pods of its namespace. They may contain dots.",
+            "aliases = [\"database\", \"mail.example.com\"]",
+        ),
+        key(
+            "ports",
+            "Maps ports for pods that connect to the service address: first the service's port, \
+             then the replicas'. Other ports pass unchanged. `[allow]` and `[[publish]]` name the \
+             replicas' ports.",
+            "ports = { 80 = 8080 }",
+        ),
+        key(
+            "headless",
+            "The app's names resolve to the addresses of its replicas, not to its service address. \
+             Default: false.",
+            "headless = true",
+        ),
     ],
     later: &["host", "tls"],
 };

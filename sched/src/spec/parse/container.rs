@@ -90,6 +90,19 @@ fn known_volumes(cx: &mut Cx<'_>, table: &Table<'_, '_>, of: &Container, volumes
     }
 }
 
+/// Checks that each `{{ pod.env.NAME }}` has a secret or config behind it.
+fn known_variables(cx: &mut Cx<'_>, table: &Table<'_, '_>, of: &Container) {
+    let is_given = |name: &String| {
+        of.secrets.iter().chain(&of.configs).any(|it| it.env.as_ref() == Some(name))
+    };
+    for name in of.inserted_variables().filter(|name| !is_given(name)) {
+        let message =
+            format!("no secret or config of container `{}` sets the variable `{name}`", of.name);
+        let help = format!("add secrets = [{{ name = \"NAME\", env = \"{name}\" }}]");
+        cx.refuse(table.span.clone(), message, help);
+    }
+}
+
 fn container(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Container> {
     let named = required(cx, table, "name").filter(|at| {
         let fine = name(&at.value);
@@ -164,7 +177,9 @@ fn container(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Container> {
         exec,
         log: log(cx, table),
         stdin: stdin(cx, table),
+        standby: table.boolean(cx, "standby").unwrap_or(false),
     };
+    known_variables(cx, table, &container);
     probe::fits_role(cx, table, &container);
     devices::check_container(cx, table, &container);
     let runs = !container.image.is_empty() || container.exec.is_some();

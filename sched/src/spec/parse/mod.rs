@@ -4,6 +4,7 @@ mod container;
 mod devices;
 mod limits;
 mod named_volume;
+mod names;
 mod network;
 mod place;
 mod probe;
@@ -124,6 +125,8 @@ fn document(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
     let share_pid = top.boolean(cx, "share_pid").unwrap_or(false);
     let sysctls = top.map(cx, "sysctls", security::sysctl);
     let hosts = top.map(cx, "hosts", network::host);
+    let hostname = names::host_name(cx, &top, "hostname");
+    let domainname = names::host_name(cx, &top, "domainname");
     let drain_ms = duration(cx, &top, "drain", 0, DAY_MS).unwrap_or(DRAIN_MS);
     let publish = network::publish(cx, &top);
     let allow = network::allow(cx, &top, !publish.is_empty(), &labels);
@@ -160,6 +163,8 @@ fn document(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
         fs_group,
         sysctls,
         hosts,
+        hostname,
+        domainname,
         drain_ms,
         publish,
         serve,

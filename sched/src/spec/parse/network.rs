@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use toml::Spanned;
 use toml::de::DeValue;
 
-use super::selector_lint;
+use super::{names, selector_lint};
 use crate::spec::fields::{Cx, Table};
 use crate::spec::network::PUBLISHED_PORTS_MAX;
 use crate::spec::{Allow, Expr, Kind, PUBLISH_MAX, PeerSelector, Publish, Serve, ValueError, keys};
@@ -15,12 +15,7 @@ mod web;
 
 /// `db = "10.0.0.9"` of `hosts`.
 pub(super) fn host(cx: &mut Cx<'_>, name: &str, value: &Spanned<DeValue<'_>>) -> Option<IpAddr> {
-    let part = |part: &str| {
-        !part.is_empty()
-            && part.len() <= 63
-            && part.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
-    };
-    if name.len() > 253 || !name.split('.').all(part) {
+    if !names::is_dns_name(name) {
         cx.error(value.span(), format!("`{name}` is not a valid host name"));
         return None;
     }
@@ -109,7 +104,9 @@ pub(super) fn publish(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Vec<Publish> {
 }
 
 /// Keys that are meaningless for an app without containers.
-const POD_KEYS: [&str; 15] = [
+const POD_KEYS: [&str; 17] = [
+    "hostname",
+    "domainname",
     "container",
     "replicas",
     "volume",
@@ -138,6 +135,9 @@ pub(super) fn serve(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> (Serve,
             .unwrap_or_default(),
         near: table.boolean(cx, "near").unwrap_or_default(),
         sticky: table.boolean(cx, "sticky").unwrap_or_default(),
+        aliases: names::aliases(cx, &table),
+        ports: names::ports(cx, &table),
+        headless: table.boolean(cx, "headless").unwrap_or_default(),
         ..Serve::default()
     };
     let (apps, external) = (table.strings(cx, "apps"), table.strings(cx, "external"));

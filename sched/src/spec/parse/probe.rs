@@ -8,7 +8,8 @@ use crate::spec::{Check, Container, Probe, Role, ValueError, keys};
 
 /// Longest name of a gRPC service; a pod's shim takes no more.
 const SERVICE_BYTES_MAX: usize = 256;
-const CHECKS: [&str; 4] = ["http", "tcp", "grpc", "exec"];
+const HEADER_BYTES_MAX: usize = 2048;
+const CHECKS: [&str; 5] = ["http", "https", "tcp", "grpc", "exec"];
 
 /// Parses the probe under `key`.
 pub(super) fn probe(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &'static str) -> Option<Probe> {
@@ -33,6 +34,7 @@ pub(super) fn probe(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &'static str) -
         Some(kind) => probe.read(cx, kind, |text| network(kind, text)),
         None => None,
     };
+    let check = check.map(|check| with_headers(cx, &probe, check));
     let default = |ready: u32, start: u32| if key == "start" { start } else { ready };
     let every_ms = duration(cx, &probe, "every", 100, DAY_MS);
     // `primary` runs more often, because a failover waits for it.
@@ -51,6 +53,39 @@ pub(super) fn probe(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &'static str) -
         cx.error(value.span(), message);
     }
     Some(Probe { check: check?, every_ms, timeout_ms, fail, pass, start_grace_ms })
+}
+
+/// Adds `headers` and TLS to an HTTP check. A plain one keeps the form that older nodes hash.
+fn with_headers(cx: &mut Cx<'_>, probe: &Table<'_, '_>, check: Check) -> Check {
+    let headers = probe.map(cx, "headers", |cx, name, value| {
+        let is_name = !name.is_empty() && name.chars().all(|c| c.is_ascii_graphic() && c != ':');
+        let is_line =
+            |text: &&str| text.len() <= HEADER_BYTES_MAX && !text.contains(char::is_control);
+        let text = value.get_ref().as_str().filter(is_line).filter(|_| is_name);
+        if text.is_none() {
+            let message = format!(
+                "the header `{name}` needs a name without spaces, and one line of at most \
+                 {HEADER_BYTES_MAX} bytes in quotes"
+            );
+            cx.error(value.span(), message);
+        }
+        text.map(str::to_owned)
+    });
+    let tls = probe.get("https").is_some();
+    match check {
+        Check::Http { port, path } if tls || !headers.is_empty() => {
+            Check::Request { port, path, tls, headers }
+        }
+        check => {
+            if !headers.is_empty() {
+                cx.error(
+                    probe.span.clone(),
+                    format!("`headers` in {} needs `http` or `https`", probe.name),
+                );
+            }
+            check
+        }
+    }
 }
 
 fn exec(cx: &mut Cx<'_>, probe: &Table<'_, '_>) -> Option<Check> {
@@ -92,7 +127,7 @@ pub(super) fn network(kind: &str, text: &str) -> Result<Check, ValueError> {
         return Err(ValueError::ProbePath);
     }
     match kind {
-        "http" => {
+        "http" | "https" => {
             let path = if rest.is_empty() { "/" } else { rest };
             Ok(Check::Http { port: self::port(port)?, path: path.to_owned() })
         }

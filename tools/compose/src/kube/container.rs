@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use sched::spec::units;
+use sched::spec::{template, units};
 
 use super::environment::{Environment, expanded};
 use super::pod::Source;
 use super::{Cx, Object, inline, texts};
 use crate::app::{self, caps};
-use crate::environment::argument;
 use crate::load::is_true;
 use crate::note::Weight;
 use crate::write::{Container, Document, Table, Toml};
@@ -44,7 +43,7 @@ pub(super) fn container(
     let named = named_ports(node);
     let environment = Environment::new(cx, pod, node)?;
     container.env = environment.write(table);
-    environment.write_program(cx, pod, node, table)?;
+    environment.write_program(cx, node, table)?;
     let policy = pod.spec.get("restartPolicy").and_then(Node::scalar);
     let is_work =
         matches!(pod.object.kind.as_str(), "Job" | "CronJob") || super::hooks::is_job(pod.object);
@@ -79,9 +78,9 @@ pub(super) fn container(
                 }
                 host_ports(value, document);
             }
-            "readinessProbe" => probe(cx, pod, "ready", value, node, table),
-            "livenessProbe" => probe(cx, pod, "live", value, node, table),
-            "startupProbe" => probe(cx, pod, "start", value, node, table),
+            "readinessProbe" => probe("ready", value, node, table),
+            "livenessProbe" => probe("live", value, node, table),
+            "startupProbe" => probe("start", value, node, table),
             "resources" => resources(cx, pod, value, table),
             "workingDir" => table.set("workdir", value.scalar().unwrap_or_default()),
             "tty" if is_true(node, "tty") => table.set("stdin", "terminal"),
@@ -132,14 +131,7 @@ fn host_ports(list: &Node, document: &mut Document) {
     }
 }
 
-fn probe(
-    cx: &mut Cx<'_>,
-    pod: &Pod<'_>,
-    ours: &str,
-    node: &Node,
-    container: &Node,
-    table: &mut Table,
-) {
+fn probe(ours: &str, node: &Node, container: &Node, table: &mut Table) {
     let named = named_ports(container);
     let port = |of: &Node| {
         let text = of.get("port")?.scalar()?;
@@ -152,20 +144,28 @@ fn probe(
             |item: &Node| Some((item.text_at("name")?, item.get("value")?.literal()?.into()));
         let env = Table(container.items_at("env").iter().rev().filter_map(variable).collect());
         let words = exec.items().iter().filter_map(Node::scalar);
-        probe.set("exec", words.map(|word| argument(&expanded(&word, &env))).collect::<Vec<_>>());
+        probe.set(
+            "exec",
+            words.map(|word| template::escape(&expanded(&word, &env))).collect::<Vec<_>>(),
+        );
     } else if let Some((http, port)) =
         node.get("httpGet").and_then(|http| Some((http, port(http)?)))
     {
         let path = http.get("path").and_then(Node::scalar).unwrap_or_else(|| "/".into());
-        if http.get("scheme").and_then(Node::scalar).as_deref() == Some("HTTPS") {
-            let note = "HTTPS probes are not supported; using a TCP probe";
-            cx.notes.add(Weight::Differs, "httpGet: HTTPS", &pod.object.name, &http.at, note);
-            probe.set("tcp", format!(":{port}"));
-        } else {
-            probe.set("http", format!(":{port}{path}"));
+        let path = if path.starts_with('/') { path } else { format!("/{path}") };
+        let is_tls = http.text_at("scheme").as_deref() == Some("HTTPS");
+        probe.set(if is_tls { "https" } else { "http" }, format!(":{port}{path}"));
+        let mut headers = Table::default();
+        for header in http.items_at("httpHeaders") {
+            let [name, value] =
+                ["name", "value"].map(|key| header.text_at(key).unwrap_or_default());
+            // Equal names are one list (RFC 9110, 5.3).
+            let value =
+                headers.text(&name).map_or(value.clone(), |first| format!("{first}, {value}"));
+            headers.set(&name, value);
         }
-        if http.get("httpHeaders").is_some() {
-            cx.needless("httpHeaders");
+        if !headers.is_empty() {
+            probe.set("headers", headers);
         }
     } else if let Some(port) = node.get("tcpSocket").and_then(port) {
         probe.set("tcp", format!(":{port}"));
@@ -274,12 +274,6 @@ fn security(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) {
     for group in groups.unwrap_or_default().iter().filter_map(Node::scalar) {
         table.push("groups", group);
     }
-    if let Some(capabilities) = own.and_then(|own| own.get("capabilities")) {
-        caps(
-            &mut cx.notes,
-            &pod.object.name,
-            (capabilities.get("add"), capabilities.get("drop")),
-            table,
-        );
-    }
+    let list = |key: &str| own?.get("capabilities")?.get(key);
+    caps(&mut cx.notes, &pod.object.name, (list("add"), list("drop")), table);
 }

@@ -2,20 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use sched::spec::units;
+use sched::spec::{template, units};
 
 use super::container::Pod;
-use super::{Cx, inline, local, texts};
-use crate::environment::argument;
+use super::{Cx, inline, texts};
 use crate::load::is_true;
 use crate::note::Weight;
 use crate::vars::EXPANSION_BYTES_MAX;
 use crate::write::Table;
 use crate::yaml::{At, Node};
-use crate::{Error, Source, ValueObject, values};
+use crate::{Error, values};
 
-const NAMESPACE: &str = "{{ app.namespace }}";
-const SHELLS: [&str; 4] = ["sh", "bash", "ash", "dash"];
 /// Variables of one container; a spec takes far fewer.
 const VARIABLES_MAX: usize = 10_000;
 /// The longest argument that Linux takes.
@@ -27,26 +24,18 @@ enum Piece {
     Text(String),
     /// The node fills it in, such as `{{ pod.ip }}`.
     Placeholder(&'static str),
-    /// The value of this variable, which must not appear in the spec. The text is known if its
-    /// Secret is in the input.
-    Secret {
-        variable: String,
-        text: Option<String>,
-    },
+    /// The value of this variable, which comes from a secret and must not appear in the spec.
+    Secret(String),
 }
 
 impl Piece {
-    /// The text for a spec. A secret stays a reference.
+    /// The text for a spec.
     fn written(&self, escape: fn(&str) -> String) -> String {
         match self {
-            Self::Text(text) => escape(&local(text)),
+            Self::Text(text) => escape(text),
             Self::Placeholder(placeholder) => (*placeholder).to_owned(),
-            Self::Secret { variable, .. } => format!("$({variable})"),
+            Self::Secret(variable) => format!("{{{{ {}{variable} }}}}", template::VARIABLE),
         }
-    }
-
-    fn secret(&self) -> Option<&str> {
-        if let Self::Secret { variable, .. } = self { Some(variable) } else { None }
     }
 }
 
@@ -62,8 +51,8 @@ impl Variable {
         Self { name: name.to_owned(), pieces, object: None }
     }
 
-    fn stored(name: &str, text: Option<String>, object: (&'static str, String)) -> Self {
-        let pieces = vec![Piece::Secret { variable: name.to_owned(), text }];
+    fn stored(name: &str, object: (&'static str, String)) -> Self {
+        let pieces = vec![Piece::Secret(name.to_owned())];
         Self { object: Some(object), ..Self::new(name, pieces) }
     }
 }
@@ -137,8 +126,7 @@ impl Environment {
                 Some(from) => of_source(cx, pod, container, &name, from),
                 None => {
                     let text = item.get("value").and_then(Node::literal).unwrap_or_default();
-                    let pieces = all.expand(cx, text, &item.at)?;
-                    Some(of_pieces(cx, pod, container, Variable::new(&name, pieces), &item.at))
+                    Some(Variable::new(&name, all.expand(cx, text, &item.at)?))
                 }
             };
             variable.into_iter().try_for_each(|variable| all.set(cx, variable, &item.at))?;
@@ -146,8 +134,9 @@ impl Environment {
         Ok(all)
     }
 
-    fn set(&mut self, cx: &mut Cx<'_>, variable: Variable, at: &At) -> Result<(), Error> {
+    fn set(&mut self, cx: &mut Cx<'_>, mut variable: Variable, at: &At) -> Result<(), Error> {
         spend(cx, &variable.pieces, at)?;
+        self.keep_secret(&mut variable);
         let place = *self.index.entry(variable.name.clone()).or_insert(self.variables.len());
         match self.variables.get_mut(place) {
             Some(old) => *old = variable,
@@ -158,6 +147,23 @@ impl Environment {
             }
         }
         Ok(())
+    }
+
+    /// Gives a secret another name if `new` replaces its variable while values still contain it.
+    fn keep_secret(&mut self, new: &mut Variable) {
+        let old = self.index.get(&new.name).and_then(|place| self.variables.get(*place));
+        let Some(object) = old.and_then(|old| old.object.clone()) else { return };
+        let (name, other) = (new.name.clone(), format!("{}_{}", new.name, self.variables.len()));
+        let plain = self.variables.iter_mut().chain([new]).filter(|it| it.object.is_none());
+        let mut is_used = false;
+        for piece in plain.flat_map(|variable| &mut variable.pieces) {
+            if matches!(piece, Piece::Secret(variable) if *variable == name) {
+                (*piece, is_used) = (Piece::Secret(other.clone()), true);
+            }
+        }
+        if is_used {
+            self.variables.push(Variable::stored(&other, object));
+        }
     }
 
     /// A reference to an unknown variable stays as it is written.
@@ -203,7 +209,6 @@ impl Environment {
     pub(super) fn write_program(
         &self,
         cx: &mut Cx<'_>,
-        pod: &Pod<'_>,
         container: &Node,
         table: &mut Table,
     ) -> Result<(), Error> {
@@ -213,40 +218,14 @@ impl Environment {
         };
         let (command, args) = (words("command")?, words("args")?);
         for (key, words) in [("command", &command), ("args", &args)] {
-            let word =
-                |pieces: &Vec<Piece>| pieces.iter().map(|piece| piece.written(argument)).collect();
+            let word = |pieces: &Vec<Piece>| {
+                pieces.iter().map(|piece| piece.written(template::escape)).collect()
+            };
             // Unlike in a spec, an empty list selects the image's default.
             if !words.is_empty() {
                 table.set(key, words.iter().map(word).collect::<Vec<String>>());
             }
         }
-        let words = [command, args].concat();
-        let Some(secret) = words.iter().flatten().find_map(Piece::secret) else { return Ok(()) };
-        let program = container.strings_at("command").into_iter().next();
-        let is_shell = |path: &String| SHELLS.contains(&path.rsplit('/').next().unwrap_or(path));
-        let own_shell = program.clone().filter(is_shell);
-        // A shell may drop the variables that it cannot name.
-        let is_safe = match own_shell {
-            Some(_) => words.iter().flatten().filter_map(Piece::secret).all(is_shell_name),
-            None => program.is_some() && self.index.keys().all(|name| is_shell_name(name)),
-        };
-        let (key, app) = (format!("$({secret})"), &pod.object.name);
-        if !is_safe {
-            let note = format!(
-                "a secret cannot be put into an argument, so the program gets the text {key}; \
-                 start it with `command: [sh, -c, ...]` and use \"${secret}\""
-            );
-            cx.notes.add(Weight::Lacking, &key, app, &container.at, note);
-            return Ok(());
-        }
-        if own_shell.is_none() {
-            let note = "a shell puts this secret into the argument, so the image needs /bin/sh";
-            cx.notes.add(Weight::Differs, &key, app, &container.at, note);
-        }
-        let (script, texts) = launcher(&words);
-        let shell = own_shell.unwrap_or_else(|| "/bin/sh".to_owned());
-        table.set("command", vec![shell, "-c".to_owned(), script, "sh".to_owned()]);
-        table.set("args", texts);
         Ok(())
     }
 }
@@ -255,7 +234,7 @@ fn spend(cx: &mut Cx<'_>, pieces: &[Piece], at: &At) -> Result<(), Error> {
     let bytes = |piece: &Piece| match piece {
         Piece::Text(text) => text.len(),
         Piece::Placeholder(_) => 0,
-        Piece::Secret { variable, text } => variable.len() + text.as_ref().map_or(0, String::len),
+        Piece::Secret(variable) => variable.len(),
     };
     cx.expanded_bytes += size_of_val(pieces) + pieces.iter().map(bytes).sum::<usize>();
     if cx.expanded_bytes > EXPANSION_BYTES_MAX {
@@ -263,66 +242,6 @@ fn spend(cx: &mut Cx<'_>, pieces: &[Piece], at: &At) -> Result<(), Error> {
         return Err(Error::at(at, message));
     }
     Ok(())
-}
-
-fn is_shell_name(name: &str) -> bool {
-    !name.starts_with(|c: char| c.is_ascii_digit())
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
-}
-
-/// A script that starts a program with secrets in its arguments, and the script's own arguments.
-/// All other text is passed in those, so it needs no quoting.
-fn launcher(words: &[Vec<Piece>]) -> (String, Vec<String>) {
-    let (mut script, mut texts) = ("exec".to_owned(), Vec::new());
-    for word in words {
-        let mut reference = |piece: &Piece| match piece.secret() {
-            Some(variable) => format!("${{{variable}}}"),
-            None => {
-                texts.push(piece.written(argument));
-                format!("${{{}}}", texts.len())
-            }
-        };
-        script.push_str(&format!(" \"{}\"", word.iter().map(&mut reference).collect::<String>()));
-    }
-    (script, texts)
-}
-
-/// A variable with a `value`. One that contains a secret becomes a secret itself.
-fn of_pieces(
-    cx: &mut Cx<'_>,
-    pod: &Pod<'_>,
-    container: &Node,
-    variable: Variable,
-    at: &At,
-) -> Variable {
-    let Some(secret) = variable.pieces.iter().find_map(Piece::secret) else { return variable };
-    let (name, namespace) = (&variable.name, &pod.object.namespace);
-    let known = |piece: &Piece| match piece {
-        Piece::Text(text) => Some(local(text)),
-        Piece::Placeholder(placeholder) => (*placeholder == NAMESPACE).then(|| namespace.clone()),
-        Piece::Secret { text, .. } => text.clone(),
-    };
-    let Some(text) = variable.pieces.iter().map(known).collect::<Option<String>>() else {
-        let key = format!("$({secret})");
-        let note = format!(
-            "{name} gets the text {key}: a secret is inserted only if its Secret is in the input \
-             files and the value is the same in every pod; put the whole value into a Secret"
-        );
-        cx.notes.add(Weight::Lacking, &key, &pod.object.name, at, note);
-        return variable;
-    };
-    let value = ValueObject {
-        is_secret: true,
-        namespace: namespace.clone(),
-        name: format!(
-            "{}.{}.{name}",
-            pod.object.name,
-            container.text_at("name").unwrap_or_default()
-        ),
-        bytes: text.clone().into_bytes(),
-        source: Source::Inline,
-    };
-    Variable::stored(name, Some(text), ("secrets", values::add(&mut cx.values, value)))
 }
 
 /// A variable with `valueFrom`; `None` if it stays unset.
@@ -363,8 +282,13 @@ fn of_source(
 
 fn field(pod: &Pod<'_>, path: &str) -> Option<Piece> {
     Some(match path {
-        "metadata.name" => Piece::Placeholder("{{ pod.name }}"),
-        "metadata.namespace" => Piece::Placeholder(NAMESPACE),
+        // The pod's host name, from which programs build the names of their peers.
+        "metadata.name" => Piece::Placeholder(match pod.object.kind.as_str() {
+            "DaemonSet" => "{{ app.name }}-{{ node.name }}",
+            "Pod" => "{{ app.name }}",
+            _ => "{{ app.name }}-{{ pod.slot }}",
+        }),
+        "metadata.namespace" => Piece::Placeholder("{{ app.namespace }}"),
         "status.podIP" | "status.podIPs" => Piece::Placeholder("{{ pod.ip }}"),
         "spec.nodeName" => Piece::Placeholder("{{ node.name }}"),
         "spec.serviceAccountName" => Piece::Text(super::api::service_account(pod.spec)),
@@ -413,7 +337,7 @@ fn of_key(
     let namespace = &pod.object.namespace;
     let text =
         cx.value(is_secret, namespace, map, key).and_then(|bytes| String::from_utf8(bytes).ok());
-    if let Some(text) = text.clone().filter(|_| !is_secret) {
+    if let Some(text) = text.filter(|_| !is_secret) {
         return Variable::new(name, vec![Piece::Text(text)]);
     }
     let (word, list) = if is_secret { ("secret", "secrets") } else { ("config", "configs") };
@@ -425,5 +349,5 @@ fn of_key(
         cx.notes.add(Weight::Lacking, list, &pod.object.name, &pod.object.node.at, note);
         value
     });
-    Variable::stored(name, text, (list, value))
+    Variable::stored(name, (list, value))
 }

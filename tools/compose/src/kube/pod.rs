@@ -34,7 +34,7 @@ impl Source {
 }
 
 /// Pod keys that can be dropped without loss.
-const NEEDLESS: [&str; 14] = [
+const NEEDLESS: [&str; 11] = [
     "automountServiceAccountToken",
     "dnsPolicy",
     "enableServiceLinks",
@@ -42,9 +42,6 @@ const NEEDLESS: [&str; 14] = [
     "schedulerName",
     "serviceAccount",
     "serviceAccountName",
-    "setHostnameAsFQDN",
-    "hostname",
-    "subdomain",
     "topologySpreadConstraints",
     "shareProcessNamespace",
     "os",
@@ -89,6 +86,7 @@ pub(super) fn pod(
         let name = key.name.as_str();
         match name {
             "containers" | "initContainers" | "volumes" | "terminationGracePeriodSeconds" => {}
+            "hostname" | "subdomain" | "setHostnameAsFQDN" => {}
             _ if kube::is_null(&value.value) => {}
             "securityContext" => {
                 if let Some(group) = value.get("fsGroup").filter(|group| !group.is_null()) {
@@ -134,7 +132,38 @@ pub(super) fn pod(
     if is_true(spec, "shareProcessNamespace") {
         document.top.set("share_pid", true);
     }
+    host_name(object, spec, document);
     Ok(())
+}
+
+/// The names that `hostname` and `hostname -f` print, where they differ from a replica's own.
+fn host_name(object: &Object<'_>, spec: &Node, document: &mut Document) {
+    let text = |node: &Node, key: &str| node.text_at(key).filter(|text| !text.is_empty());
+    let (host, subdomain) = match object.kind.as_str() {
+        "StatefulSet" => (None, text(object.spec(), "serviceName")),
+        _ => (text(spec, "hostname"), text(spec, "subdomain")),
+    };
+    let domain = subdomain.map(|name| format!("{name}.{}.svc.cluster.local", object.namespace));
+    if let Some(full) =
+        host.as_ref().zip(domain.as_ref()).map(|(host, domain)| format!("{host}.{domain}"))
+    {
+        // Kubernetes resolves it with or without the rest of the domain.
+        let labels = Vec::from_iter(full.split('.'));
+        let names = [2, 3, 4, 6].map(|len| labels[..len.min(labels.len())].join("."));
+        document.table("service").set("aliases", names.to_vec());
+    }
+    let own = || host.clone().unwrap_or_else(|| "{{ app.name }}-{{ pod.slot }}".into());
+    let (host, domain) = match domain {
+        Some(domain) if is_true(spec, "setHostnameAsFQDN") => {
+            (Some(format!("{}.{domain}", own())), None)
+        }
+        domain => (host, domain),
+    };
+    for (key, name) in [("hostname", host), ("domainname", domain)] {
+        if let Some(name) = name.filter(|name| app::invalid(key, name.as_str()).is_none()) {
+            document.top.set(key, name);
+        }
+    }
 }
 
 fn fs_group(

@@ -3,7 +3,7 @@
 use super::{Cx, Object, inline, texts};
 use crate::app::{self, checked};
 use crate::note::Weight;
-use crate::write::{Document, Toml};
+use crate::write::{Document, Table, Toml};
 use crate::yaml::{Key, Node};
 use crate::{App, Error, ports};
 
@@ -25,9 +25,11 @@ pub(super) fn services(
         let name = app::name(&service.name);
         let own = targets.iter().find(|at| app::name(&apps[**at].0.name) == name);
         for at in &targets {
-            publish(cx, service, &mut apps[*at].1);
+            publish(service, &mut apps[*at].1);
         }
-        if own.is_some() && targets.len() == 1 {
+        let route = routing(service, &apps[targets[0]].1);
+        if let (Some(own), 1) = (own, targets.len()) {
+            apps[*own].1.table("service").0.extend(route.0);
             continue;
         }
         if own.is_some()
@@ -42,6 +44,7 @@ pub(super) fn services(
         }
         let mut document = Document::default();
         document.top.set("app", format!("{}/{name}", service.namespace));
+        *document.table("service") = route;
         for at in targets {
             document
                 .table("service")
@@ -73,19 +76,31 @@ pub(super) fn target_port(item: &Node, document: &Document) -> Option<u16> {
     target.parse().ok().or_else(|| named(document, &target))
 }
 
-fn publish(cx: &mut Cx<'_>, service: &Object<'_>, document: &mut Document) {
+/// The keys of `[service]` for a Service in front of these containers.
+fn routing(service: &Object<'_>, document: &Document) -> Table {
+    // Its clients connect to the pods themselves, so no port is mapped.
+    if service.spec().text_at("clusterIP").as_deref() == Some("None") {
+        return Table::default().with("headless", true);
+    }
+    let mut ports = Table::default();
+    for item in service.spec().items_at("ports") {
+        let port = item.text_at("port").and_then(|port| port.parse::<u16>().ok());
+        if let Some((port, to)) =
+            port.zip(target_port(item, document)).filter(|(port, to)| port != to)
+        {
+            ports.set(&port.to_string(), u64::from(to));
+        }
+    }
+    if ports.is_empty() { ports } else { Table::default().with("ports", ports) }
+}
+
+fn publish(service: &Object<'_>, document: &mut Document) {
     let spec = service.spec();
     let kind = spec.get("type").and_then(Node::scalar).unwrap_or_default();
     for item in spec.get("ports").map(Node::items).unwrap_or_default() {
         let text = |key: &str| item.get(key).and_then(Node::scalar).unwrap_or_default();
         let Some((port, _)) = ports::range(&text("port")) else { continue };
         let to = target_port(item, document).unwrap_or(port);
-        if to != port {
-            let name = &service.name;
-            let note =
-                format!("Service ports are not mapped; connect to {name}:{to}, not {name}:{port}");
-            cx.notes.add(Weight::Lacking, "Service: targetPort", name, &item.at, note);
-        }
         let open = match kind.as_str() {
             "LoadBalancer" => port,
             "NodePort" => ports::range(&text("nodePort")).map_or(port, |(port, _)| port),

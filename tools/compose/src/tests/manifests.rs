@@ -51,26 +51,10 @@ fn a_secret_reaches_variables_and_arguments_but_not_the_spec() {
     let done = objects(&[SECRET, &web], &[]).unwrap();
     assert!(!done.apps[0].text.contains("sesame") && done.notes.is_empty());
     let container = done.container("web");
-    let value = |mount: &sched::spec::ValueMount| {
-        let value = done.values.iter().find(|value| value.name == mount.name).unwrap();
-        (mount.env.clone().unwrap(), String::from_utf8(value.bytes.clone()).unwrap())
-    };
-    let env: BTreeMap<String, String> = container.secrets.iter().map(value).collect();
-    assert_eq!(env.values().collect::<Vec<_>>(), ["sesame", "sesame", "db://ann:sesame@db"]);
-    let words = [container.command.unwrap(), container.args.unwrap()].concat();
-    let output =
-        std::process::Command::new(&words[0]).args(&words[1..]).envs(env).output().unwrap();
-    assert_eq!(output.stdout, b"--pw=sesame it's\n");
-}
-
-#[test]
-fn a_secret_that_cannot_be_inserted_gets_a_note() {
-    let web = pod(&format!("args: ['$(PW)'], env: [{PASSWORD}, {{ name: URL, value: 'x$(PW)' }}]"));
-    let notes = objects(&[&web], &[]).unwrap().notes_text();
-    assert!(
-        notes.contains("URL gets the text $(PW)") && notes.contains("into an argument"),
-        "{notes}"
-    );
+    let variables = container.secrets.iter().map(|secret| secret.env.as_deref().unwrap());
+    assert_eq!(Vec::from_iter(variables), ["PW", "SAME"]);
+    assert_eq!(container.env["URL"], "db://ann:{{ pod.env.PW }}@db");
+    assert_eq!(container.args.unwrap(), ["--pw={{ pod.env.PW }}", "it's"]);
 }
 
 #[test]

@@ -3,7 +3,9 @@
 use anyhow::Result;
 
 use crate::ops::app::history::{self, Version};
-use crate::ops::context::Context;
+use crate::ops::context::{Context, split_namespace};
+use crate::ops::project::Project;
+use crate::ops::project::history::Revision;
 use crate::output::{self, Column, Format, column, wide};
 
 const COLUMNS: &[Column<Version>] = &[
@@ -19,7 +21,30 @@ const COLUMNS: &[Column<Version>] = &[
     wide("WHAT FAILED", |v| v.fault.clone()),
 ];
 
+const PROJECT_COLUMNS: &[Column<Revision>] = &[
+    column("REVISION", |it| it.revision.to_string()),
+    column("TIME", |it| output::time(it.at_ms)),
+    column("BY", |it| it.operator.clone()),
+    column("ENDED", |it| it.ended.clone()),
+    column("WHAT CHANGED", |it| match it.restores {
+        Some(revision) => format!("rollback to revision {revision}"),
+        None => per_app(it, |version| &version.description),
+    }),
+    wide("AGE", |it| output::age(it.at_ms)),
+    wide("WHAT FAILED", |it| per_app(it, |version| &version.fault)),
+];
+
+fn per_app(revision: &Revision, text: fn(&Version) -> &String) -> String {
+    let apps = revision.apps.iter().filter(|(_, version)| !text(version).is_empty());
+    let parts = apps.map(|(app, version)| format!("{}: {}", split_namespace(app).1, text(version)));
+    Vec::from_iter(parts).join("; ")
+}
+
 pub(crate) async fn history(context: &Context, format: Format, app: &str) -> Result<()> {
+    if let Some(project) = Project::find(context, app).await? {
+        let revisions = project.history(context).await?;
+        return output::list(format, &revisions, PROJECT_COLUMNS, |it| it.revision.to_string());
+    }
     let versions = history::history(context, app).await?;
     output::list(format, &versions, COLUMNS, |v| v.generation.to_string())
 }

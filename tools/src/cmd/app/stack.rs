@@ -1,10 +1,12 @@
 //! `quelea ls`.
 
+use std::collections::BTreeSet;
+
 use anyhow::Result;
 
 use crate::ops::app::stack::{self, Stack};
 use crate::ops::context::Context;
-use crate::output::{self, Column, Format, column};
+use crate::output::{self, Column, Format, column, wide};
 
 const COLUMNS: &[Column<Stack>] = &[
     column("STACK", |stack| stack.name.clone()),
@@ -17,8 +19,19 @@ const COLUMNS: &[Column<Stack>] = &[
         ..=6 => stack.apps.join(","),
         count => format!("{} and {} more", stack.apps[..5].join(","), count - 5),
     }),
+    wide("VOLUMES", |stack| list(&stack.volumes)),
+    wide("CONFIGS", |stack| list(&stack.configs)),
+    wide("SECRETS", |stack| list(&stack.secrets)),
 ];
 
+fn list(names: &BTreeSet<String>) -> String {
+    Vec::from_iter(names.iter().map(String::as_str)).join(",")
+}
+
 pub(crate) async fn ls(context: &Context, format: Format) -> Result<()> {
-    output::list(format, &stack::list(context).await?, COLUMNS, |stack| stack.name.clone())
+    let mut stacks = stack::list(context).await?;
+    if matches!(format, Format::Wide | Format::Json) && context.has_bundle() {
+        stack::add_contents(context, &mut stacks).await?;
+    }
+    output::list(format, &stacks, COLUMNS, |stack| stack.name.clone())
 }

@@ -18,7 +18,7 @@ pub(crate) fn convert(format: Format, args: &Convert) -> Result<()> {
     match format {
         Format::Json => output::json(&to_json(&converted))?,
         Format::Name => {
-            converted.apps.iter().for_each(|app| println!("{}/{}", converted.namespace, app.name))
+            converted.apps.iter().for_each(|app| println!("{}/{}", app.namespace, app.name))
         }
         Format::Table | Format::Wide => print!("{}", text(&args.files, &converted)),
     }
@@ -151,6 +151,7 @@ mod tests {
             source,
         };
         let app = |name: &str| compose::App {
+            namespace: "shop".into(),
             name: name.into(),
             at: compose::At::default(),
             text: format!("app = \"shop/{name}\"\n"),

@@ -1,18 +1,22 @@
-//! `quelea exec` runs a command in a replica, and `quelea attach` connects to its main process.
-//! Both relay the output and, on request, the input and the terminal.
+//! `quelea exec` runs a command in a replica, `quelea run-once` in a new pod, and `quelea attach`
+//! connects to a main process. All relay the output and, on request, the input and the terminal.
 
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Result, bail};
+use client::Endpoint;
 use client::exec::{self, Kind};
-use client::types::Exec;
+use client::types::{Exec, Pod};
 use tokio::io::AsyncReadExt as _;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 use crate::cli;
+use crate::ops::app::run_once;
 use crate::ops::context::Context;
+use crate::ops::failure::interruptible;
 use crate::ops::pod::exec::{Exit, Frame, Session};
 use crate::output::session;
 use crate::terminal::{self, Raw};
@@ -25,6 +29,32 @@ const INPUT_MAX: usize = 8;
 /// Runs a command and returns its exit code.
 pub(crate) async fn exec(context: &Context, args: &cli::Exec) -> Result<ExitCode> {
     let (endpoint, pod) = context.find_pod(&args.pod).await?;
+    let request = request(&args.process, args.container.clone(), args.argv.clone())?;
+    let exit = run(endpoint, &pod, &request, args.process.stdin).await?;
+    Ok(session::finish(exit, &args.argv, &pod).into())
+}
+
+/// Runs a command in a pod of its own and returns its exit code.
+pub(crate) async fn run_once(context: &Context, args: &cli::RunOnce) -> Result<ExitCode> {
+    let (app, container, entrypoint) =
+        (args.app.clone(), args.container.clone(), args.entrypoint.clone());
+    let request = request(&args.process, container.clone(), Vec::new())?;
+    let wanted = run_once::Request { app, container, entrypoint, args: args.argv.clone() };
+    let (job, timeout) =
+        (run_once::create(context, &wanted).await?, Duration::from_secs(args.timeout));
+    let code = interruptible(async {
+        let pod = run_once::pod(context, &job, timeout).await?;
+        let exit = run(context.reach(&pod.node).await?, &pod, &request, args.process.stdin).await?;
+        Ok(session::finish(exit, &args.argv, &pod).into())
+    });
+    let code = code.await;
+    if let Err(error) = run_once::delete(context, &job, timeout).await {
+        context.note(format!("{error:#}; delete the job with `quelea rm {job}`"));
+    }
+    code
+}
+
+fn request(args: &cli::Process, container: Option<String>, argv: Vec<String>) -> Result<Exec> {
     let mut env = Vec::new();
     if args.tty {
         let term = std::env::var("TERM").unwrap_or_else(|_| "xterm".to_owned());
@@ -34,21 +64,15 @@ pub(crate) async fn exec(context: &Context, args: &cli::Exec) -> Result<ExitCode
     if !args.workdir.is_empty() && !args.workdir.starts_with('/') {
         bail!("--workdir {} is not an absolute path", args.workdir);
     }
-    let request = Exec {
-        container: args.container.clone(),
-        argv: args.argv.clone(),
-        env,
-        terminal: args.tty,
-        size: args.tty.then(terminal::size),
-        user: args.user.clone(),
-        workdir: args.workdir.clone(),
-    };
-    let raw = args.tty.then(Raw::enter).transpose()?;
-    let started = Session::exec(endpoint, &pod, &request).await?;
-    let ended = relay(started, args.tty, args.stdin).await;
-    // Restore the terminal before printing anything else.
-    drop(raw);
-    Ok(session::finish(ended?, &args.argv, &pod).into())
+    let (user, workdir) = (args.user.clone(), args.workdir.clone());
+    let size = args.tty.then(terminal::size);
+    Ok(Exec { container, argv, env, terminal: args.tty, size, user, workdir })
+}
+
+/// The terminal is restored when it returns.
+async fn run(endpoint: Endpoint, pod: &Pod, request: &Exec, stdin: bool) -> Result<Exit> {
+    let _raw = request.terminal.then(Raw::enter).transpose()?;
+    relay(Session::exec(endpoint, pod, request).await?, request.terminal, stdin).await
 }
 
 /// Parses `NAME=VALUE`; `NAME` alone takes the local value, if it is set.

@@ -9,11 +9,15 @@ use crate::cli;
 use crate::cli::spellings::moment;
 use crate::ops::context::Context;
 use crate::ops::pod::logs::{self, Query};
+use crate::ops::project::Project;
 
 pub(crate) async fn logs(context: &Context, args: &cli::Logs) -> Result<()> {
     let since = args.since.as_deref().map(|text| moment(text, setup::host::wall_ms()));
+    let project = Project::find(context, &args.pod).await?;
+    let mut apps = project.map(|project| project.apps()).unwrap_or_default().into_iter();
     let query = Query {
-        pod: args.pod.clone(),
+        pod: apps.next().unwrap_or_else(|| args.pod.clone()),
+        more: apps.collect(),
         container: args.container.clone(),
         follow: args.follow,
         tail: args.tail,

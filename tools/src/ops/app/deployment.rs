@@ -65,10 +65,11 @@ pub fn rolled_back(failed: &Submission) -> Result<Submission> {
 }
 
 /// Returns an earlier version with the state that belongs to the app, not to a version.
-pub(super) fn restored(before: Submission, now: &Submission) -> Submission {
-    let Submission { generation, stopped, run, .. } = *now;
+pub fn restored(before: Submission, now: &Submission) -> Submission {
+    let Submission { generation, stopped, run, revision, revision_ms, restores, .. } = *now;
     // The newest decisions about volumes are inherited when it is signed.
     let (origin, files) = (original(&before), BTreeMap::new());
+    let before = Submission { revision, revision_ms, restores, ..before };
     Submission { generation, stopped, run, paused: false, origin, files, ..before }
 }
 

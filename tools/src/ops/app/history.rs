@@ -43,7 +43,7 @@ fn read(record: &Record) -> Option<Submission> {
 }
 
 /// Returns the versions in the connected node's history, oldest first.
-async fn versions(context: &Context, namespace: &str, app: &str) -> Result<Vec<Record>> {
+pub async fn versions(context: &Context, namespace: &str, app: &str) -> Result<Vec<Record>> {
     let path = routes::app_history(namespace, app);
     context.decode(&context.endpoint.get::<Records>(&path).await?)
 }

@@ -13,6 +13,7 @@ use super::submit::submit;
 use super::wait::{WaitOptions, wait};
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::deploy::volumes::inventory::check_volumes_exist;
+use crate::ops::values::versions;
 
 /// Starts a stopped app, or runs one that has ended again.
 pub async fn start(context: &Context, app: &str, options: &WaitOptions) -> Result<Outcome> {
@@ -43,6 +44,7 @@ pub async fn start(context: &Context, app: &str, options: &WaitOptions) -> Resul
     }
     let cannot = || format!("cannot start {namespace}/{app}");
     check_volumes_exist(context, &submission).await.with_context(cannot)?;
+    versions::refresh(context, &mut submission).await?;
     submit_and_wait(context, options, submission).await
 }
 
@@ -88,7 +90,8 @@ pub async fn restart(context: &Context, app: &str, options: &WaitOptions) -> Res
             now.origin
         ));
     }
-    let submission = Submission { restarted_ms: deployment.restart_ms(), paused: false, ..now };
+    let mut submission = Submission { restarted_ms: deployment.restart_ms(), paused: false, ..now };
+    versions::refresh(context, &mut submission).await?;
     submit_and_wait(context, options, submission).await
 }
 
@@ -118,6 +121,8 @@ pub async fn rollback(
     let cannot =
         || format!("cannot roll {namespace}/{app} back to generation {}", before.generation);
     check_volumes_exist(context, &before).await.with_context(cannot)?;
+    let configs = versions::needed_by(context, &before).await.with_context(cannot)?;
+    versions::restore(context, namespace, &configs).await?;
     context.note(format!("rolling {namespace}/{app} back to generation {}", before.generation));
     let mut submission = restored(before, &now);
     if generation.is_some() {

@@ -5,15 +5,17 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use gossip::Record;
-use records::{Key, Submission};
+use records::Key;
+use sched::Spec;
 use serde::Serialize;
 
 use super::deployment::no_app;
-use super::stack;
+use super::stack::{self, Member};
 use super::stop::gone;
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::failure::missing;
 use crate::ops::specs::foreign::ComposeOptions;
+use crate::ops::values::versions;
 
 /// The objects that `quelea rm` deleted, each as `NAMESPACE/NAME`.
 #[derive(Debug, Default, Serialize)]
@@ -24,24 +26,53 @@ pub struct Deletions {
     pub kept_volumes: BTreeSet<String>,
 }
 
-/// The records to delete, in order.
-#[derive(Debug)]
+/// The records to delete.
+#[derive(Debug, Default)]
 pub struct Selection {
-    records: Vec<Record>,
-    is_namespace: bool,
+    apps: Vec<Member>,
+    /// Secrets and configs. They go last, because running pods may still read them.
+    values: Vec<Record>,
+    /// A whole namespace, whose pods are all awaited.
+    namespace: Option<String>,
 }
 
 impl Selection {
     /// Selects an app, or everything that a Compose or Kubernetes file created.
-    pub async fn named(context: &Context, name: &str, options: &ComposeOptions) -> Result<Self> {
-        if stack::is_file(name) {
-            let records = stack::records(context, name, options).await?;
-            return Ok(Self { records, is_namespace: false });
+    pub async fn named(
+        context: &Context,
+        name: &str,
+        options: &ComposeOptions,
+        with_orphans: bool,
+    ) -> Result<Self> {
+        if !stack::is_file(name) {
+            return Self::app(context, name).await;
         }
+        let change = stack::read(name, options)?;
+        let members = stack::members(context, change.namespaces()).await?;
+        let mut orphans = stack::orphans(&members, &change);
+        for orphan in orphans.extract_if(.., |_| !with_orphans) {
+            context.note(stack::orphan_warning(&orphan.name()));
+        }
+        let own = members.iter().filter(|member| member.is_in(&change)).cloned();
+        let values = change.stack.iter().flat_map(|stack| &stack.values);
+        let values = values.map(|it| (it.is_secret, it.namespace.clone(), it.name.clone()));
+        let selection =
+            Self::with_values(context, own.chain(orphans).collect(), values.collect(), &members)
+                .await?;
+        if selection.counts() == (0, 0) {
+            let namespaces = Vec::from_iter(change.namespaces()).join(", ");
+            return Err(missing(format!(
+                "nothing from {name} exists in the namespace {namespaces}; see `quelea ls`"
+            )));
+        }
+        Ok(selection)
+    }
+
+    /// Selects `[NAMESPACE/]APP`.
+    pub async fn app(context: &Context, name: &str) -> Result<Self> {
         let (namespace, app) = split_namespace(name);
-        let last = context.record(&Key::App(namespace, app).to_string()).await?;
-        match last.filter(|last| !last.is_tombstone()) {
-            Some(last) => Ok(Self { records: vec![last], is_namespace: false }),
+        match context.record(&Key::App(namespace, app).to_string()).await?.and_then(Member::of) {
+            Some(member) => Ok(Self { apps: vec![member], ..Self::default() }),
             None if stack::exists(context, name).await => Err(missing(format!(
                 "no app {namespace}/{app}; to delete the stack, use `quelea rm --namespace {name}`"
             ))),
@@ -49,65 +80,122 @@ impl Selection {
         }
     }
 
+    /// Selects apps with these values and those that came with their files, except for values that
+    /// another one of `members` mounts.
+    pub async fn with_values(
+        context: &Context,
+        apps: Vec<Member>,
+        mut values: BTreeSet<ValueName>,
+        members: &[Member],
+    ) -> Result<Self> {
+        for Member { submission, .. } in &apps {
+            let namespace = &submission.namespace;
+            values.extend(
+                submission.own_secrets.iter().map(|it| (true, namespace.clone(), it.clone())),
+            );
+            let configs = versions::needed_by(context, submission).await.unwrap_or_default();
+            values.extend(configs.into_iter().map(|(name, _)| (false, namespace.clone(), name)));
+        }
+        let others = members.iter().filter(|it| apps.iter().all(|app| app.name() != it.name()));
+        for spec in others.filter_map(|other| other.spec.as_ref()) {
+            values.retain(|value| !mounts(spec, value));
+        }
+        let mut records = Vec::new();
+        for (is_secret, namespace, name) in &values {
+            let key = if *is_secret {
+                Key::Sealed(namespace, name)
+            } else {
+                Key::Config(namespace, name)
+            };
+            records.extend(context.record(&key.to_string()).await?.filter(|it| !it.is_tombstone()));
+        }
+        Ok(Self { apps, values: records, namespace: None })
+    }
+
+    /// Leaves out the values of a file that is being deployed, and secrets if they need a grant.
+    pub fn keep_values(&mut self, is_kept: impl Fn(Key<'_>) -> bool) {
+        self.values.retain(|record| !Key::parse(&record.key).is_some_and(&is_kept));
+    }
+
     /// Selects all apps and secrets of a namespace.
     pub async fn namespace(context: &Context, namespace: &str) -> Result<Self> {
-        let mut records = context.records(&format!("s/{namespace}/")).await?;
-        // Secrets go last, because running pods may still read them.
-        records.extend(context.records(&format!("x/{namespace}/")).await?);
-        records.retain(|record| !record.is_tombstone());
-        if records.is_empty() {
+        let apps = stack::members(context, [namespace].into()).await?;
+        let mut values = context.records(&format!("x/{namespace}/")).await?;
+        values.retain(|record| !record.is_tombstone());
+        if apps.is_empty() && values.is_empty() {
             return Err(missing(format!(
                 "no apps or secrets in the namespace {namespace}; see `quelea ps`"
             )));
         }
-        Ok(Self { records, is_namespace: true })
+        Ok(Self { apps, values, namespace: Some(namespace.to_owned()) })
     }
 
     /// Returns the numbers of apps and of other records.
     #[must_use]
     pub fn counts(&self) -> (usize, usize) {
-        let is_app = |record: &&Record| matches!(Key::parse(&record.key), Some(Key::App(..)));
-        let apps = self.records.iter().filter(is_app).count();
-        (apps, self.records.len() - apps)
+        (self.apps.len(), self.values.len())
     }
 }
 
-/// The named volumes that an app's record mounts, each as `NAMESPACE/NAME`.
-fn named_volumes(record: &Record) -> Vec<String> {
-    let submission = record.body.as_deref().and_then(|body| Submission::from_body(body).ok());
-    let Some(spec) = submission.and_then(|app| app.spec().ok()) else { return Vec::new() };
-    spec.named_volumes().map(|(owner, _)| format!("{}/{}", owner.namespace, owner.app)).collect()
+/// Whether it is a secret, its namespace, and its name.
+type ValueName = (bool, String, String);
+
+fn mounts(spec: &Spec, (is_secret, namespace, name): &ValueName) -> bool {
+    let mut all =
+        spec.containers.iter().flat_map(|c| if *is_secret { &c.secrets } else { &c.configs });
+    spec.namespace == *namespace && all.any(|given| versions::belongs_to(&given.name, name))
 }
 
-/// Deletes the selection. Without a `timeout` it does not wait for the replicas to terminate.
+/// Deletes the selection, each app after those that depend on it have terminated. Without a
+/// `timeout` it waits for nothing, and so keeps no order.
 pub async fn remove(
     context: &Context,
     selection: &Selection,
     timeout: Option<Duration>,
 ) -> Result<Deletions> {
     let operator = context.operator()?;
-    let mut removed = Deletions::default();
-    for last in &selection.records {
+    let delete = async |last: &Record| {
         context.submit(&operator.record(&last.key, Some(last), None)).await.with_context(|| {
             format!("{} was not deleted; run `quelea rm` again to continue", last.key)
-        })?;
+        })
+    };
+    // A pod that does not terminate holds up the deletions only once.
+    let (mut removed, mut waited) = (Deletions::default(), Ok(()));
+    for group in stack::stop_order(selection.apps.clone()) {
+        for member in &group {
+            delete(&member.record).await?;
+            removed.apps.push(member.name());
+            let volumes = member.spec.iter().flat_map(Spec::named_volumes);
+            removed
+                .kept_volumes
+                .extend(volumes.map(|(it, _)| format!("{}/{}", it.namespace, it.app)));
+        }
+        for Member { submission, .. } in &group {
+            if let (Some(timeout), Ok(())) = (timeout, &waited) {
+                waited =
+                    gone(context, &submission.namespace, Some(&submission.app), timeout.as_secs())
+                        .await;
+            }
+        }
+    }
+    let mut namespaces = BTreeSet::new();
+    for last in &selection.values {
+        delete(last).await?;
         match Key::parse(&last.key) {
             Some(Key::Sealed(namespace, name)) => {
                 removed.sealed.push(format!("{namespace}/{name}"))
             }
-            Some(Key::App(namespace, name)) => {
-                removed.apps.push(format!("{namespace}/{name}"));
-                removed.kept_volumes.extend(named_volumes(last));
-            }
+            Some(Key::Config(namespace, _)) => drop(namespaces.insert(namespace)),
             _ => {}
         }
     }
-    if let Some(timeout) = timeout {
-        for name in &removed.apps {
-            let (namespace, app) = split_namespace(name);
-            let app = (!selection.is_namespace).then_some(app);
-            gone(context, namespace, app, timeout.as_secs()).await?;
-        }
+    for namespace in namespaces {
+        versions::prune(context, namespace).await?;
     }
+    waited?;
+    if let (Some(namespace), Some(timeout)) = (&selection.namespace, timeout) {
+        gone(context, namespace, None, timeout.as_secs()).await?;
+    }
+    removed.apps.sort();
     Ok(removed)
 }

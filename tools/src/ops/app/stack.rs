@@ -1,19 +1,20 @@
-//! Stacks: the apps of one namespace or one file, listed and deleted together.
+//! Stacks: the apps of one namespace or one file, and the order among them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::Result;
 use client::routes;
 use client::types::App;
 use gossip::Record;
-use records::Key;
+use records::{Key, Submission};
 use sched::Spec;
 use serde::Serialize;
 
 use crate::ops::context::Context;
-use crate::ops::failure::missing;
-use crate::ops::specs::foreign::{self, ComposeOptions};
+use crate::ops::report::Silent;
+use crate::ops::specs::foreign::ComposeOptions;
+use crate::ops::specs::{self, Change, NO_PROJECT, Source};
 
 /// The apps of one namespace.
 #[derive(Default, Serialize)]
@@ -25,6 +26,10 @@ pub struct Stack {
     pub desired: u32,
     /// The number of apps in each phase.
     pub phases: BTreeMap<String, usize>,
+    /// What the apps mount; filled in by [`add_contents`].
+    pub volumes: BTreeSet<String>,
+    pub configs: BTreeSet<String>,
+    pub secrets: BTreeSet<String>,
 }
 
 /// Returns all stacks, by name.
@@ -43,40 +48,189 @@ pub async fn list(context: &Context) -> Result<Vec<Stack>> {
     Ok(stacks.into_values().collect())
 }
 
+/// Adds the named volumes, configs and secrets of each stack.
+pub async fn add_contents(context: &Context, stacks: &mut [Stack]) -> Result<()> {
+    let members = context.records("s/").await?.into_iter().filter_map(Member::of);
+    for spec in members.filter_map(|member| member.spec) {
+        let Some(stack) = stacks.iter_mut().find(|it| it.name == spec.namespace) else { continue };
+        stack.volumes.extend(spec.named_volumes().map(|(owner, _)| owner.to_string()));
+        for container in spec.containers.iter() {
+            stack.configs.extend(container.configs.iter().map(|given| given.name.clone()));
+            stack.secrets.extend(container.secrets.iter().map(|given| given.name.clone()));
+        }
+    }
+    Ok(())
+}
+
 pub(super) async fn exists(context: &Context, name: &str) -> bool {
     let apps = context.endpoint.get::<Vec<App>>(&routes::apps()).await;
     apps.is_ok_and(|apps| apps.iter().any(|app| app.namespace == name))
 }
 
 /// App names have no dots.
-pub(super) fn is_file(argument: &str) -> bool {
+pub fn is_file(argument: &str) -> bool {
     argument.contains('.') && Path::new(argument).exists()
 }
 
-/// Returns the live records created by `quelea run FILE`. Apps come first, because they read the
-/// secrets and configs.
-pub(super) async fn records(
-    context: &Context,
-    file: &str,
-    options: &ComposeOptions,
-) -> Result<Vec<Record>> {
+/// Reads the apps of a file or directory, whatever would be different about them.
+pub fn read(file: &str, options: &ComposeOptions) -> Result<Change> {
     let options = ComposeOptions { force: vec!["all".into()], ..options.clone() };
-    let stack = foreign::convert(&[file.into()], &options)?;
-    let specs = stack.apps.iter().filter_map(|app| Spec::parse(&app.text, file).ok());
-    let apps = specs.map(|spec| Key::App(&spec.namespace, &spec.app).to_string());
-    let values = stack.values.iter().map(|value| match value.is_secret {
-        true => Key::Sealed(&value.namespace, &value.name).to_string(),
-        false => Key::Config(&value.namespace, &value.name).to_string(),
-    });
-    let mut records = Vec::new();
-    for key in apps.chain(values) {
-        records.extend(context.record(&key).await?.filter(|record| !record.is_tombstone()));
+    specs::change(&[file.to_owned()], &options, &Silent)
+}
+
+/// A deployed app.
+#[derive(Clone, Debug)]
+pub struct Member {
+    pub record: Record,
+    pub submission: Submission,
+    /// `None` if this version cannot read it.
+    pub spec: Option<Spec>,
+}
+
+impl Member {
+    /// `None` unless the record is that of an app.
+    pub fn of(record: Record) -> Option<Self> {
+        let body = record
+            .body
+            .as_deref()
+            .filter(|_| matches!(Key::parse(&record.key), Some(Key::App(..))));
+        let submission = Submission::from_body(body?).ok()?;
+        Some(Self { spec: submission.spec().ok(), record, submission })
     }
-    if records.is_empty() {
-        return Err(missing(format!(
-            "nothing from {file} exists in the namespace {}; see `quelea ls`",
-            stack.namespace
-        )));
+
+    /// `NAMESPACE/APP`.
+    pub fn name(&self) -> String {
+        format!("{}/{}", self.submission.namespace, self.submission.app)
     }
-    Ok(records)
+
+    /// False for an app that is only a service address.
+    pub fn has_pods(&self) -> bool {
+        self.spec.as_ref().is_none_or(|spec| !spec.containers.is_empty())
+    }
+
+    /// Whether it comes from one of the change's files, but may not be in it any more.
+    pub fn is_from(&self, change: &Change) -> bool {
+        let Submission { namespace, project, .. } = &self.submission;
+        let is_same = |it: &Source| it.spec.namespace == *namespace && it.project == *project;
+        project != NO_PROJECT && change.sources.iter().any(is_same)
+    }
+
+    /// Whether the change has a spec for it.
+    pub fn is_in(&self, change: &Change) -> bool {
+        change.sources.iter().any(|source| source.app() == self.name())
+    }
+
+    fn needs(&self, other: &Self) -> bool {
+        let Submission { namespace, app, .. } = &other.submission;
+        let is_listed = self.spec.as_ref().is_some_and(|spec| spec.before.contains(app));
+        // Any app may use a further name of its dependency.
+        self.submission.namespace == *namespace
+            && (is_listed || (self.has_pods() && !other.has_pods()))
+    }
+}
+
+/// The apps of these namespaces.
+pub async fn members(context: &Context, namespaces: BTreeSet<&str>) -> Result<Vec<Member>> {
+    let mut found = Vec::new();
+    for namespace in namespaces {
+        found.extend(
+            context.records(&format!("s/{namespace}/")).await?.into_iter().filter_map(Member::of),
+        );
+    }
+    Ok(found)
+}
+
+/// The number of the next deployment that changes some of these apps.
+pub fn next_revision(members: &[Member]) -> u64 {
+    members.iter().map(|member| member.submission.revision).max().unwrap_or(0) + 1
+}
+
+/// Those of the apps that have left the change's files. A service in a disabled profile has not.
+pub fn orphans(members: &[Member], change: &Change) -> Vec<Member> {
+    let inactive = || change.stack.iter().flat_map(|stack| &stack.inactive);
+    let is_inactive = |member: &Member| {
+        // A further name of such a service.
+        let served = member.spec.iter().flat_map(|spec| &spec.serve.apps);
+        let served = Vec::from_iter(served.map(ToString::to_string));
+        inactive().any(|app| *app == member.submission.app || served == [format!("`app == {app}`")])
+    };
+    let left = members.iter().filter(|it| it.is_from(change) && !it.is_in(change));
+    left.filter(|member| !is_inactive(member)).cloned().collect()
+}
+
+/// Says that an orphan is kept.
+pub fn orphan_warning(app: &str) -> String {
+    format!(
+        "{app} is no longer in the file and is left as it is; --remove-orphans or `quelea rm {app}` \
+         deletes it and keeps its volumes"
+    )
+}
+
+/// Groups apps for stopping: none is in an earlier group than an app that depends on it. Apps in a
+/// cycle are in one group.
+pub fn stop_order(mut members: Vec<Member>) -> Vec<Vec<Member>> {
+    let mut groups = Vec::new();
+    while !members.is_empty() {
+        let needed =
+            Vec::from_iter(members.iter().map(|it| members.iter().any(|other| other.needs(it))));
+        let (is_cycle, mut needed) = (!needed.contains(&false), needed.into_iter());
+        groups.push(members.extract_if(.., |_| is_cycle || needed.next() == Some(false)).collect());
+    }
+    groups
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member(app: &str, project: &str, keys: &str) -> Member {
+        let containers = if keys.contains("service") {
+            ""
+        } else {
+            "container = [{ name = \"c\", image = \"i\" }]"
+        };
+        let document = format!("app = \"shop/{app}\"\n{keys}\n{containers}");
+        let (namespace, project) = ("shop".into(), project.into());
+        let submission =
+            Submission { namespace, app: app.into(), document, project, ..Submission::default() };
+        let body = Some(submission.encode().into());
+        Member::of(Record::new(&format!("s/shop/{app}"), 1, 1, "ann".into(), 0, body)).unwrap()
+    }
+
+    fn names(members: &[Member]) -> String {
+        Vec::from_iter(members.iter().map(|it| it.submission.app.as_str())).join(" ")
+    }
+
+    #[test]
+    fn dependencies_and_further_names_stop_last() {
+        let order = |apps: &[(&str, &str)]| {
+            let groups = stop_order(apps.iter().map(|(app, keys)| member(app, "", keys)).collect());
+            Vec::from_iter(groups.iter().map(|group| names(group))).join(", ")
+        };
+        let stack = [
+            ("alias", "service = { apps = [\"app == db\"] }"),
+            ("api", "before = [\"db\"]"),
+            ("db", ""),
+            ("mail", ""),
+            ("proxy", "before = [\"api\", \"gone\"]"),
+        ];
+        assert_eq!(order(&stack), "mail proxy, api, db, alias");
+        assert_eq!(order(&[("a", "before = [\"b\"]"), ("b", "before = [\"a\"]")]), "a b");
+    }
+
+    #[test]
+    fn only_apps_that_have_left_the_same_file_are_orphans() {
+        let members = [
+            member("web", "compose.yaml", ""),
+            member("mailer", "compose.yaml", ""),
+            member("debug", "compose.yaml", ""),
+            member("tools", "compose.yaml", "service = { apps = [\"app == debug\"] }"),
+            member("extra", "other.yaml", ""),
+            member("by-hand", "", ""),
+        ];
+        let web = Source::new(String::new(), String::new(), members[0].spec.clone().unwrap());
+        let stack = compose::Conversion { inactive: ["debug".into()].into(), ..Default::default() };
+        let sources = vec![Source { project: "compose.yaml".into(), ..web }];
+        assert_eq!(names(&orphans(&members, &Change { sources, stack: Some(stack) })), "mailer");
+    }
 }

@@ -57,7 +57,7 @@ pub(super) async fn stop_program(
 }
 
 /// Waits until no live node has a replica of an app, or of a whole namespace.
-pub(super) async fn gone(
+pub async fn gone(
     context: &Context,
     namespace: &str,
     app: Option<&str>,

@@ -73,6 +73,12 @@ pub async fn submit_with(
         Some(before) if others_changed(before, &submission) => setup::host::wall_ms(),
         _ => restarted_ms.max(submission.restarted_ms),
     };
+    let (revision, revision_ms, restores) = match &before {
+        Some(it) if it.revision >= submission.revision => {
+            (it.revision, it.revision_ms, it.restores)
+        }
+        _ => (submission.revision, submission.revision_ms, submission.restores),
+    };
     let state = match &before {
         Some(_) => current(&mut context.endpoint.kept(), &namespace, &app).await?,
         None => None,
@@ -96,6 +102,9 @@ pub async fn submit_with(
         restarted_ms,
         ended,
         fault,
+        revision,
+        revision_ms,
+        restores,
         ..submission
     };
     let operator = context.operator()?;

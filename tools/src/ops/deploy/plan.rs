@@ -5,6 +5,7 @@ use client::{full, routes};
 use hyper::Method;
 use records::Submission;
 use sched::Plan;
+use sched::spec::{Container, Kind};
 use serde::Serialize;
 
 use super::resolve::resolve;
@@ -13,9 +14,11 @@ use super::{constraints, load};
 use crate::ops::app::changes::{Change, changes};
 use crate::ops::app::conflict::difference;
 use crate::ops::app::deployment::newest;
+use crate::ops::app::stack;
 use crate::ops::context::Context;
 use crate::ops::failure::Code;
-use crate::ops::specs::{self, Input, Source, from_image};
+use crate::ops::specs::{self, Input, Source, ValueState, from_image};
+use crate::ops::values::versions;
 
 /// The effect that a spec would have.
 #[derive(Serialize)]
@@ -34,12 +37,18 @@ pub struct View {
     pub volumes: Vec<VolumeChange>,
     /// Volumes with data that it mounts now, and that no app would mount afterwards.
     pub unused_volumes: Vec<UnusedVolume>,
+    /// The secrets and configs of its file that it mounts and that would be stored.
+    pub values: Vec<String>,
 }
 
 /// The effect that a change would have.
 pub struct Preview {
     pub apps: Vec<View>,
     pub volumes: VolumePlan,
+    /// What else would happen, one line each: builds, secrets, configs and orphans.
+    pub notes: Vec<String>,
+    /// The orphans that would be deleted.
+    deletions: Vec<String>,
 }
 
 /// Plans each app independently of the others.
@@ -52,26 +61,64 @@ pub async fn plan(context: &Context, args: &Input) -> Result<Preview> {
     }
     let (mut change, mut volumes) = load(context, args).await?;
     volumes.check()?;
-    change.leave_out_own_values();
+    let mounts = Vec::from_iter(change.specs().map(|spec| {
+        let all = spec.containers.iter().flat_map(|c| c.secrets.iter().chain(&c.configs));
+        Vec::from_iter(all.map(|given| given.name.clone()))
+    }));
+    let mut values = change.plan_values(context).await?;
+    values.retain(|change| !versions::is_version(&change.value.name));
+    let builds = change.stack.as_ref().map_or(&[][..], |stack| &stack.builds);
     constraints::warn_unmet(context, &change.specs().collect::<Vec<_>>()).await?;
     let mut submissions = Vec::new();
     for source in &change.sources {
-        submissions.push(resolve(context, args, source).await?);
+        let is_built = |c: &Container| builds.iter().any(|build| build.image == c.image);
+        submissions.push(match resolve(context, args, source).await {
+            Err(_) if source.spec.containers.iter().any(is_built) => None,
+            submission => Some(submission?),
+        });
     }
-    match volumes.place(context, planned_apps(&submissions)).await {
+    let resolved = Vec::from_iter(submissions.iter().flatten().cloned());
+    match volumes.place(context, planned_apps(&resolved)).await {
         // An operator who may not deploy gets the plan without the nodes of new volumes.
         Err(error) if Code::of(&error) == Code::Forbidden => {}
         placed => placed?,
     }
     let mut apps = Vec::new();
-    for (source, submission) in change.sources.iter().zip(submissions) {
-        apps.push(of(context, source, submission, &volumes).await?);
+    for ((source, submission), mounts) in change.sources.iter().zip(submissions).zip(mounts) {
+        let own = values.iter().filter(|it| {
+            let is_mounted = mounts.iter().any(|name| versions::belongs_to(name, &it.value.name));
+            is_mounted
+                && it.value.namespace == source.spec.namespace
+                && it.state != ValueState::Unreadable
+        });
+        let values = own.map(|change| change.value.name.clone()).collect();
+        apps.push(View { values, ..of(context, source, submission, &volumes).await? });
     }
-    Ok(Preview { apps, volumes })
+    let members = if change.stack.is_some() {
+        stack::members(context, change.namespaces()).await?
+    } else {
+        Vec::new()
+    };
+    let mut orphans =
+        Vec::from_iter(stack::orphans(&members, &change).iter().map(stack::Member::name));
+    orphans.retain(|orphan| volumes.deletions().all(|deleted| deleted != orphan));
+    let builds = builds.iter().map(|it| {
+        format!(
+            "image {} is built from {}; if it changes, its pods are replaced",
+            it.image, it.context
+        )
+    });
+    let fates = orphans.iter().map(|app| match args.remove_orphans {
+        true => format!("{app} is no longer in the file and is deleted; its volumes are kept"),
+        false => stack::orphan_warning(app),
+    });
+    let notes = builds.chain(values.iter().map(ToString::to_string)).chain(fates).collect();
+    orphans.retain(|_| args.remove_orphans);
+    Ok(Preview { apps, volumes, notes, deletions: orphans })
 }
 
 /// Fails if a planned app cannot be placed, exceeds a quota or conflicts with another app.
-pub fn check(Preview { apps: views, volumes }: &Preview) -> Result<()> {
+pub fn check(Preview { apps: views, volumes, deletions, .. }: &Preview) -> Result<()> {
     let unplaced = views.iter().filter(|view| view.plan.pending > 0).map(|view| {
         let View { plan, namespace, app, .. } = view;
         let why = plan.why.as_ref().map(ToString::to_string).unwrap_or_default();
@@ -81,7 +128,7 @@ pub fn check(Preview { apps: views, volumes }: &Preview) -> Result<()> {
     // Another app of the same change may release its port.
     let is_planned = |app: &str| {
         views.iter().any(|v| app == format!("{}/{}", v.namespace, v.app))
-            || volumes.deletions().any(|deleted| deleted == app)
+            || volumes.deletions().chain(deletions).any(|deleted| deleted == app)
     };
     let conflicts = views.iter().flat_map(|view| &view.plan.conflicts);
     let conflicts = conflicts.filter(|(app, _)| !is_planned(app)).map(|(_, reason)| reason.clone());
@@ -97,17 +144,27 @@ pub fn check(Preview { apps: views, volumes }: &Preview) -> Result<()> {
 async fn of(
     context: &Context,
     source: &Source,
-    mut submission: Submission,
+    submission: Option<Submission>,
     volume_plan: &VolumePlan,
 ) -> Result<View> {
     let spec = &source.spec;
     let volumes = volume_plan.changes_of(spec);
     // By itself, the node would place this app's new volumes without regard to the other apps.
     let home = volumes.iter().find(|change| !change.node.is_empty() && !change.replicated);
+    let is_resolved = submission.is_some();
+    let unbuilt = || Submission { document: source.document.clone(), ..Submission::default() };
+    let mut submission = submission.unwrap_or_else(unbuilt);
     submission.require.extend(home.map(|change| format!("node == {}", change.node)));
     let now = newest(context, &spec.namespace, &spec.app).await?;
-    let mut plan: Plan =
-        context.endpoint.json(Method::POST, &routes::plan(), full(submission.to_body()?)).await?;
+    let restarts = source.is_stale && spec.kind != Kind::Job;
+    submission.restarted_ms = if restarts { setup::host::wall_ms() } else { 0 };
+    let mut plan = Plan::default();
+    if is_resolved {
+        plan = context
+            .endpoint
+            .json(Method::POST, &routes::plan(), full(submission.to_body()?))
+            .await?;
+    }
     // The node cannot foresee that an external volume is adopted, or that one is shared.
     let is_unforeseen = |change: &&VolumeChange| {
         let is_external = spec.volumes.iter().any(|volume| volume.external);
@@ -123,7 +180,11 @@ async fn of(
         now.document == submission.document && now.digests() == submission.digests()
     };
     let description = match &now {
+        _ if !is_resolved => ": its pods can be planned once its image is built".to_owned(),
         None => " is new".to_owned(),
+        Some(now) if same(now) && restarts => {
+            ": a secret or config that it reads at start changes".into()
+        }
         Some(now) if same(now) => ": the spec and its images are unchanged".into(),
         Some(now) => format!(":{}", difference(&now.document, &submission.document)),
     };
@@ -137,5 +198,6 @@ async fn of(
         description,
         volumes,
         unused_volumes: unused.cloned().collect(),
+        values: Vec::new(),
     })
 }

@@ -11,9 +11,8 @@ use sched::spec::Container;
 
 use super::level::level;
 use super::zone;
-use crate::ops::app::deployment::newest;
 use crate::ops::context::Context;
-use crate::ops::image::resolve::{Resolver, architectures};
+use crate::ops::image::resolve::architectures;
 use crate::ops::image::{scan, signature};
 use crate::ops::specs::{Input, Source};
 use crate::ops::values;
@@ -25,9 +24,7 @@ pub(in crate::ops) async fn resolve(
     source: &Source,
 ) -> Result<Submission> {
     let Source { document, spec, project, .. } = source;
-    let last = newest(context, &spec.namespace, &spec.app).await.ok().flatten();
-    let last = last.map(|last| last.images).unwrap_or_default();
-    let mut resolver = Resolver::new(context, &spec.namespace, args.pull).with_previous(last);
+    let mut resolver = source.resolver(context, args.pull).await;
     let (mut images, mut records) = (BTreeMap::new(), Vec::new());
     for container in spec.containers.iter().filter(|c| c.exec.is_none()) {
         let record = resolver.resolve(&container.image).await?;
@@ -48,7 +45,8 @@ pub(in crate::ops) async fn resolve(
         images,
         level: level(context, spec, document).await?,
         document: document.clone(),
-        project: if spec.has_data() || spec.has_named_volumes() {
+        own_secrets: source.own_secrets.clone(),
+        project: if source.is_converted || spec.has_data() || spec.has_named_volumes() {
             project.clone()
         } else {
             String::new()

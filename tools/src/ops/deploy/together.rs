@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::task::Poll;
+use std::time::Duration;
 
 use anyhow::{Result, bail};
 use client::types::PlannedApp;
 use client::{Error, ErrorCode, full, routes};
 use gossip::Record;
 use hyper::Method;
-use records::{Key, Submission};
+use records::{Key, Submission, Verb};
 use sched::Spec;
 use sched::spec::Kind;
 
@@ -19,10 +20,13 @@ use super::volumes::VolumePlan;
 use super::{constraints, load, rerun_if_failed};
 use crate::ops::app::deployment::{Deployment, current};
 use crate::ops::app::outcome::{End, Outcome};
+use crate::ops::app::remove::{Selection, remove};
+use crate::ops::app::stack;
 use crate::ops::app::submit::submit_with;
 use crate::ops::app::wait::{WaitOptions, wait};
 use crate::ops::context::Context;
-use crate::ops::specs::{Input, Source};
+use crate::ops::specs::{Change, Input, Source};
+use crate::ops::values::versions;
 use sched::spec::NetworkAccess;
 
 /// The result of a change of several apps.
@@ -36,16 +40,74 @@ pub struct Rollouts {
 
 /// Deploys several specs, a directory of them or a Compose file.
 pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Result<Rollouts> {
-    let (submissions, volumes) = checked(context, args).await?;
+    let (change, mut submissions, volumes) = checked(context, args).await?;
+    let members = stack::members(context, change.namespaces()).await?;
     volumes.apply(context, &submissions, options.timeout).await?;
+    handle_orphans(context, args, &change, options.timeout).await?;
+    let (revision, revision_ms) = (stack::next_revision(&members), setup::host::wall_ms());
+    submissions.iter_mut().for_each(|it| (it.revision, it.revision_ms) = (revision, revision_ms));
     let specs: Vec<_> =
         submissions.iter().filter_map(|submission| submission.spec().ok()).collect();
     let (mut outcomes, taken) = submit_all(context, submissions, &volumes).await;
+    for namespace in change.namespaces().into_iter().filter(|_| change.stack.is_some()) {
+        if let Err(error) = versions::prune(context, namespace).await {
+            context.note(format!("old versions of configs were not deleted: {error:#}"));
+        }
+    }
+    outcomes.extend(wait_in_order(context, options, taken).await);
+    outcomes.sort_by_key(Outcome::name);
+    let is_served = |spec: &Spec| {
+        outcomes.iter().any(|o| {
+            (&o.namespace, &o.app) == (&spec.namespace, &spec.app) && o.outcome == End::Served
+        })
+    };
+    let published = specs.into_iter().filter(|spec| !spec.publish.is_empty() && is_served(spec));
+    let published = published.collect();
+    Ok(Rollouts { outcomes, published })
+}
+
+/// Names the apps that have left the file, or deletes them with the values that only they mount.
+async fn handle_orphans(
+    context: &Context,
+    args: &Input,
+    change: &Change,
+    timeout: Duration,
+) -> Result<()> {
+    let members = stack::members(context, change.namespaces()).await?;
+    let orphans = stack::orphans(&members, change);
+    if !args.remove_orphans || orphans.is_empty() {
+        orphans.iter().for_each(|orphan| context.note(stack::orphan_warning(&orphan.name())));
+        return Ok(());
+    }
+    let mut selection = Selection::with_values(context, orphans, BTreeSet::new(), &members).await?;
+    let (ring, operator) = (context.trust().await?, context.operator()?);
+    selection.keep_values(|key| {
+        let mut values = change.stack.iter().flat_map(|stack| &stack.values);
+        let is_allowed = |namespace| ring.allows(operator.name(), Verb::Secret, Some(namespace));
+        match key {
+            Key::Sealed(namespace, _) if !is_allowed(namespace) => true,
+            Key::Sealed(namespace, name) | Key::Config(namespace, name) => {
+                values.any(|value| value.namespace == namespace && value.name == name)
+            }
+            _ => true,
+        }
+    });
+    let removed = remove(context, &selection, Some(timeout)).await?;
+    removed.apps.iter().for_each(|app| context.note(format!("the orphan {app} is deleted")));
+    Ok(())
+}
+
+/// Waits for the rollouts of submitted records.
+pub async fn wait_in_order(
+    context: &Context,
+    options: &WaitOptions,
+    taken: Vec<Record>,
+) -> Vec<Outcome> {
     let names: BTreeSet<String> = taken.iter().map(app_of).collect();
     // An app that waits for a job proceeds only after it, and not at all if the job fails.
     let (later, first): (Vec<Record>, Vec<Record>) =
         taken.into_iter().partition(|record| awaited(record).any(|job| names.contains(&job)));
-    outcomes.extend(wait_for(context, options, first).await);
+    let mut outcomes = wait_for(context, options, first).await;
     let failed = |job: &String| {
         outcomes.iter().any(|other| other.name() == *job && other.outcome == End::Failed)
     };
@@ -62,15 +124,7 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
     }
     outcomes.extend(stuck);
     outcomes.extend(wait_for(context, options, going).await);
-    outcomes.sort_by_key(Outcome::name);
-    let is_served = |spec: &Spec| {
-        outcomes.iter().any(|o| {
-            (&o.namespace, &o.app) == (&spec.namespace, &spec.app) && o.outcome == End::Served
-        })
-    };
-    let published = specs.into_iter().filter(|spec| !spec.publish.is_empty() && is_served(spec));
-    let published = published.collect();
-    Ok(Rollouts { outcomes, published })
+    outcomes
 }
 
 fn app_of(record: &Record) -> String {
@@ -101,7 +155,7 @@ async fn wait_for(context: &Context, options: &WaitOptions, records: Vec<Record>
 }
 
 /// Builds all submissions and plans their volumes, failing if any is invalid.
-async fn checked(context: &Context, args: &Input) -> Result<(Vec<Submission>, VolumePlan)> {
+async fn checked(context: &Context, args: &Input) -> Result<(Change, Vec<Submission>, VolumePlan)> {
     let (mut submissions, mut errors) = (Vec::new(), Vec::new());
     let (mut change, mut volumes) = load(context, args).await?;
     volumes.check()?;
@@ -122,7 +176,11 @@ async fn checked(context: &Context, args: &Input) -> Result<(Vec<Submission>, Vo
     change.store_dependencies(context, args.pull).await?;
     constraints::warn_unmet(context, &change.specs().collect::<Vec<_>>()).await?;
     let apps = change.sources.iter().map(Source::app).chain(volumes.deletions().cloned());
-    let apps: Vec<String> = apps.collect();
+    let mut apps: Vec<String> = apps.collect();
+    if args.remove_orphans {
+        let members = stack::members(context, change.namespaces()).await?;
+        apps.extend(stack::orphans(&members, &change).iter().map(stack::Member::name));
+    }
     for source in &change.sources {
         let name = &source.name;
         match check(context, args, source, &apps).await {
@@ -133,7 +191,7 @@ async fn checked(context: &Context, args: &Input) -> Result<(Vec<Submission>, Vo
     if !errors.is_empty() {
         bail!("{}\nnothing was submitted", errors.join("\n"));
     }
-    Ok((submissions, volumes))
+    Ok((change, submissions, volumes))
 }
 
 /// `apps` are the apps of the same change, which may release their ports.
@@ -240,6 +298,9 @@ fn is_same(last: &Record, submission: &Submission) -> bool {
             run: last.run,
             ended: last.ended.clone(),
             fault: last.fault.clone(),
+            revision: last.revision,
+            revision_ms: last.revision_ms,
+            restores: last.restores,
             ..submission.clone()
         };
         again == last

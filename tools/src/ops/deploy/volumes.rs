@@ -34,7 +34,6 @@ use self::takeover::Predecessor;
 use crate::ops::app::remove::{Selection, remove};
 use crate::ops::app::stop::stop;
 use crate::ops::context::Context;
-use crate::ops::specs::foreign::ComposeOptions;
 use crate::ops::specs::{Change, Input};
 use crate::ops::volumes::classes;
 use crate::ops::volumes::named::{self, Request};
@@ -170,7 +169,7 @@ impl VolumePlan {
         change: &Change,
         mut inventory: Inventory,
     ) -> Result<Self> {
-        let ComposeOptions { force, .. } = &args.compose;
+        let force = &args.compose.force;
         let mut choices = Choices {
             keep: args.keep.iter().map(|text| Keep::parse(text)).collect::<Result<_>>()?,
             accepts_empty: force.iter().any(|word| word == FORCE_WORD),
@@ -329,7 +328,7 @@ impl VolumePlan {
             ));
         }
         for app in self.deletions() {
-            let selection = Selection::named(context, app, &ComposeOptions::default()).await?;
+            let selection = Selection::app(context, app).await?;
             remove(context, &selection, None).await?;
             context
                 .note(format!("{app} is deleted: its successor publishes its port or host name"));

@@ -15,9 +15,10 @@ use crate::ops::context::Context;
 use crate::ops::report::Reporter;
 
 /// Local image stores: the program, its arguments to look an image up, and those to save it.
-const LOCAL_STORES: [(&str, &[&str], &[&str]); 4] = [
+const LOCAL_STORES: [(&str, &[&str], &[&str]); 5] = [
     ("docker", &["image", "inspect"], &["save", "--output"]),
     ("podman", &["image", "inspect"], &["save", "--output"]),
+    ("buildah", &["inspect", "--type", "image"], &["push", "--quiet"]),
     ("nerdctl", &["image", "inspect"], &["save", "--output"]),
     ("ctr", &["images", "list", "--quiet"], &["images", "export"]),
 ];
@@ -152,14 +153,22 @@ fn find(
             continue;
         }
         let file = scratch.join("saved.tar");
-        let saved = Command::new(program).args(save).arg(&file).arg(what).output()?;
+        let mut command = Command::new(program);
+        let saved = match program {
+            "buildah" => command
+                .args(save)
+                .arg(what)
+                .arg(format!("docker-archive:{}:{what}", file.display())),
+            _ => command.args(save).arg(&file).arg(what),
+        };
+        let saved = saved.output()?;
         let stderr = String::from_utf8_lossy(&saved.stderr);
         ensure!(saved.status.success(), "{program} cannot save {what}: {}", stderr.trim());
         return Ok((file, Some(tag.unwrap_or_else(|| what.to_owned()))));
     }
     if tried.is_empty() {
         bail!(
-            "there is no file {what}, and none of docker, podman, nerdctl and ctr is installed to provide such an image"
+            "there is no file {what}, and none of docker, podman, buildah, nerdctl and ctr is installed to provide such an image"
         );
     }
     bail!("there is no file {what}, and no such image in {}", tried.join(" or "))

@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, bail};
 use client::escape;
 use client::routes;
 use client::types::{Image, Nodes};
+use compose::PullPolicy;
 use fetch::registry::Client;
 use imagefs::ImageRecord;
 use imagefs::oci::Platform;
@@ -37,33 +38,69 @@ pub struct Resolver<'a> {
     /// The encoded records that the references last resolved to. The registry is then only asked
     /// whether they changed, which does not count as a pull.
     before: BTreeMap<String, Vec<u8>>,
+    policies: BTreeMap<String, PullPolicy>,
 }
 
 impl<'a> Resolver<'a> {
     pub fn new(context: &'a Context, namespace: &'a str, pull: Pull) -> Self {
         let (architectures, before) = (BTreeSet::new(), BTreeMap::new());
-        Self { context, namespace, pull, client: None, architectures, before }
+        Self {
+            context,
+            namespace,
+            pull,
+            client: None,
+            architectures,
+            before,
+            policies: BTreeMap::new(),
+        }
     }
 
-    /// Sets the previous results.
-    pub fn with_previous(mut self, before: BTreeMap<String, Vec<u8>>) -> Self {
-        self.before = before;
-        self
+    /// Sets the previous results, and what a Compose file says about pulling them again.
+    pub fn with_previous(
+        self,
+        before: BTreeMap<String, Vec<u8>>,
+        policies: BTreeMap<String, PullPolicy>,
+    ) -> Self {
+        Self { before, policies, ..self }
     }
 
     /// Returns the encoded image record. It is signed with the spec, so no node chooses what runs.
     pub async fn resolve(&mut self, reference: &str) -> Result<Vec<u8>> {
+        match (self.pull, self.policies.get(reference)) {
+            (_, Some(PullPolicy::Never)) => self.find(reference, Pull::Never).await,
+            (Pull::Missing, Some(PullPolicy::Always)) => match self.query_registry(reference).await
+            {
+                Ok(record) => Ok(record),
+                Err(error) => {
+                    let Ok(kept) = self.find(reference, Pull::Never).await else {
+                        return Err(error);
+                    };
+                    let cause = error.root_cause();
+                    self.context
+                        .note(format!("cannot pull {reference}: {cause}; using the flock's copy"));
+                    Ok(kept)
+                }
+            },
+            (pull, _) => self.find(reference, pull).await,
+        }
+    }
+
+    async fn find(&mut self, reference: &str, pull: Pull) -> Result<Vec<u8>> {
         let name = imagefs::reference(reference)?;
-        if self.pull != Pull::Always
+        if pull != Pull::Always
             && !name.contains('@')
             && let Some(record) = self.context.record(&Key::ImageName(&name).to_string()).await?
             && let Some(body) = record.body
         {
             return Ok(body.to_vec());
         }
+        let keeps = pull != Pull::Always && self.policies.contains_key(reference);
+        if let Some(before) = self.before.get(reference).filter(|_| keeps) {
+            return Ok(before.clone());
+        }
         match from_node(self.context, reference, &name).await {
-            Ok(bytes) if self.pull != Pull::Always => Ok(bytes),
-            Err(error) if self.pull == Pull::Never => Err(error),
+            Ok(bytes) if pull != Pull::Always => Ok(bytes),
+            Err(error) if pull == Pull::Never => Err(error),
             _ => self.query_registry(reference).await,
         }
     }

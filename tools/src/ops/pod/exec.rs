@@ -43,9 +43,11 @@ pub struct Session {
 }
 
 impl Session {
-    /// Starts a command. `endpoint` is the pod's node.
+    /// Starts a command; an empty one is the program of a container with `standby`. `endpoint` is
+    /// the pod's node.
     pub async fn exec(endpoint: Endpoint, pod: &Pod, request: &Exec) -> Result<Self> {
-        let path = routes::exec(&pod.namespace, &pod.name);
+        let query = if request.argv.is_empty() { "?standby=true" } else { "" };
+        let path = routes::exec(&pod.namespace, &pod.name) + query;
         let body = full(serde_json::to_vec(request)?);
         let response = endpoint.upgrade(&path, body, exec::PROTOCOL).await?;
         Ok(Self { endpoint, response })
@@ -57,7 +59,11 @@ impl Session {
         if let Some(container) = container {
             path.push_str(&format!("?container={}", escape(container)));
         }
-        let response = endpoint.upgrade(&path, empty(), exec::PROTOCOL).await?;
+        Self::open(endpoint, &path).await
+    }
+
+    pub(super) async fn open(endpoint: Endpoint, path: &str) -> Result<Self> {
+        let response = endpoint.upgrade(path, empty(), exec::PROTOCOL).await?;
         Ok(Self { endpoint, response })
     }
 

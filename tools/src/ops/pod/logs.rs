@@ -35,6 +35,8 @@ const QUEUE_MAX: usize = 64;
 pub struct Query {
     /// `[NAMESPACE/]APP.SLOT`, or an app for all of its replicas.
     pub pod: String,
+    /// Further apps, for a project.
+    pub more: Vec<String>,
     /// One container, or all.
     pub container: Option<String>,
     pub follow: bool,
@@ -63,9 +65,17 @@ fn one_each(pods: &mut Vec<Pod>) {
     pods.dedup_by(|later, first| later.name == first.name && later.namespace == first.namespace);
 }
 
+async fn find_pods(context: &Context, args: &Query) -> Result<Vec<Pod>> {
+    let mut pods = context.find_pods(&args.pod).await?;
+    for app in &args.more {
+        pods.extend(context.find_pods(app).await?);
+    }
+    Ok(pods)
+}
+
 /// Reads logs as their nodes send them.
 pub async fn logs(context: &Context, args: &Query, sink: &mut Sink<'_>) -> Result<()> {
-    let mut pods = context.find_pods(&args.pod).await?;
+    let mut pods = find_pods(context, args).await?;
     if !args.follow || args.pod.contains('.') {
         one_each(&mut pods);
     }
@@ -89,7 +99,11 @@ pub async fn logs(context: &Context, args: &Query, sink: &mut Sink<'_>) -> Resul
     }
     let mut sources = Vec::new();
     for pod in &pods {
-        sources.extend(containers(context, pod, args.container.as_deref()).await?);
+        match containers(context, pod, args.container.as_deref()).await {
+            // One app that cannot start must not hide the logs of its project.
+            Err(error) if !args.more.is_empty() => context.note(format!("{}: {error:#}", pod.name)),
+            found => sources.extend(found?),
+        }
     }
     read(context, args, sources, sink).await
 }
@@ -145,9 +159,12 @@ async fn read(
     let mut lines = Vec::new();
     for source in sources {
         let prefix = prefix(&source, several);
-        let log =
-            Lines::open(&source, (args.follow, args.tail), args.since.as_deref(), prefix).await?;
-        lines.push(Lines { grep: args.grep.clone(), ..log });
+        match Lines::open(&source, (args.follow, args.tail), args.since.as_deref(), prefix).await {
+            Err(error) if !args.more.is_empty() => {
+                context.note(format!("{}: {error:#}", source.pod.name))
+            }
+            log => lines.push(Lines { grep: args.grep.clone(), ..log? }),
+        }
     }
     in_order(lines, args.timestamps, sink).await
 }
@@ -326,7 +343,7 @@ async fn follow(
             let mut log = match opened {
                 Ok(log) => Lines { grep: args.grep.clone(), ..log },
                 // The pod may have terminated since it was listed.
-                Err(error) if seen.len() > 1 => {
+                Err(error) if seen.len() > 1 || !args.more.is_empty() => {
                     context.note(format!("{}: {error:#}", source.pod.name));
                     continue;
                 }
@@ -361,7 +378,7 @@ async fn follow(
                 None => return Ok(()),
             },
             _ = poll.tick(), if !one => {
-                for pod in context.find_pods(&args.pod).await? {
+                for pod in find_pods(context, args).await? {
                     let known = seen.iter().any(|(claim, _)| *claim == pod.claim);
                     // A pod has a log only once it has started.
                     if !known && pod.started_ms > 0 {

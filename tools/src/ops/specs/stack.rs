@@ -1,27 +1,67 @@
 //! The dependencies of a Compose file's apps: images to build, secrets and configs.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::io::{self, BufRead as _, BufReader};
 use std::process::{Command, ExitStatus, Stdio};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use compose::{Build, Conversion, ValueObject};
-use records::{ConfigObject, Key};
+use records::{ConfigObject, Key, Verb};
 use sched::{Spec, spec};
 
 use super::Source;
 use crate::ops::context::Context;
+use crate::ops::failure::{Code, failure};
 use crate::ops::image::owners::Owners;
 use crate::ops::image::push;
-use crate::ops::image::resolve::{Pull, Resolver};
-use crate::ops::values;
+use crate::ops::image::resolve::Pull;
+use crate::ops::values::{self, versions};
 
 /// The image builders to try, in order.
 const BUILDERS: [(&str, &str); 3] =
     [("docker", "build"), ("podman", "build"), ("buildah", "build")];
 
-/// Secrets and configs, each as (is a secret, namespace, name).
-pub(super) type Names = BTreeSet<(bool, String, String)>;
+/// A secret or config of a file that the flock does not have like this.
+#[derive(Debug)]
+pub struct ValueChange {
+    pub value: ValueObject,
+    pub state: ValueState,
+}
+
+/// What a deployment does with a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ValueState {
+    New,
+    Changed,
+    /// The secret exists, but this operator may neither compare nor replace it. It is kept.
+    Unreadable,
+    /// This operator may not store the secret.
+    Forbidden,
+}
+
+impl ValueChange {
+    fn subject(&self) -> String {
+        let ValueObject { is_secret, namespace, name, .. } = &self.value;
+        format!("{} {namespace}/{name}", if *is_secret { "secret" } else { "config" })
+    }
+}
+
+impl fmt::Display for ValueChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let fate = match self.state {
+            ValueState::New => "is new",
+            ValueState::Changed => "changes",
+            ValueState::Unreadable => {
+                "is kept as it is: without the grant `secret`, this key can neither compare nor replace it"
+            }
+            ValueState::Forbidden => {
+                "must be stored, which needs the grant `secret`; see `quelea operator grant --help`"
+            }
+        };
+        write!(f, "{} {fate}", self.subject())
+    }
+}
 
 /// Builds a stack's images with a local builder and pushes them to the flock.
 ///
@@ -66,22 +106,51 @@ fn run_builder(context: &Context, command: &mut Command) -> io::Result<ExitStatu
     builder.wait()
 }
 
-/// Stores a stack's new and changed values. Returns those that existed and have changed.
-///
-/// # Errors
-/// The flock refuses a value.
-pub(super) async fn store(context: &Context, stack: &Conversion) -> Result<Names> {
-    let mut changed = Names::new();
-    for given in &stack.values {
-        let ValueObject { is_secret, namespace, name, bytes, .. } = given;
-        let key = match is_secret {
-            true => Key::Sealed(namespace, name).to_string(),
-            false => Key::Config(namespace, name).to_string(),
-        };
+/// Returns a spec's text with versions in place of the stack's configs, and adds those to the stack.
+pub(super) fn pin(source: &Source, stack: &mut Conversion) -> String {
+    let namespace = &source.spec.namespace;
+    versions::rename(&source.document, |name| {
+        let config = find(stack, false, namespace, name)?;
+        let name = versions::name(name, &config.bytes);
+        if find(stack, false, namespace, &name).is_none() {
+            stack.values.push(ValueObject { name: name.clone(), ..config.clone() });
+        }
+        Some(name)
+    })
+}
+
+fn find<'a>(
+    stack: &'a Conversion,
+    is_secret: bool,
+    namespace: &str,
+    name: &str,
+) -> Option<&'a ValueObject> {
+    stack
+        .values
+        .iter()
+        .find(|it| (it.is_secret, &*it.namespace, &*it.name) == (is_secret, namespace, name))
+}
+
+/// The stack's secrets that a spec mounts.
+pub(super) fn secrets_of(spec: &Spec, stack: &Conversion) -> Vec<String> {
+    let names = spec.containers.iter().flat_map(|c| &c.secrets).map(|given| given.name.clone());
+    let own = names.filter(|name| find(stack, true, &spec.namespace, name).is_some());
+    BTreeSet::from_iter(own).into_iter().collect()
+}
+
+/// Returns the stack's values that the flock does not have like this.
+pub(super) async fn compare(context: &Context, stack: &Conversion) -> Result<Vec<ValueChange>> {
+    let mut changes = Vec::new();
+    for value in &stack.values {
+        let key = key(value);
         let last = context.record(&key).await?.filter(|last| last.body.is_some());
+        let may_store = !value.is_secret || {
+            let operator = context.operator()?;
+            context.trust().await?.allows(operator.name(), Verb::Secret, Some(&value.namespace))
+        };
         let old = match &last {
             None => None,
-            Some(last) if *is_secret => {
+            Some(last) if value.is_secret => {
                 let pages = context.records(&format!("{key}/")).await?;
                 // A secret that this operator cannot decrypt is sealed again.
                 values::open(context, last, &pages).ok().map(|value| value.to_vec())
@@ -91,44 +160,69 @@ pub(super) async fn store(context: &Context, stack: &Conversion) -> Result<Names
                 ConfigObject::from_body(body).ok().map(|object| object.bytes.to_vec())
             }
         };
-        if old.as_ref() == Some(bytes) {
+        let state = match (&last, old) {
+            (_, Some(old)) if old == value.bytes => continue,
+            (Some(_), None) if !may_store => ValueState::Unreadable,
+            _ if !may_store => ValueState::Forbidden,
+            (None, _) => ValueState::New,
+            (Some(_), _) => ValueState::Changed,
+        };
+        changes.push(ValueChange { value: value.clone(), state });
+    }
+    Ok(changes)
+}
+
+fn key(ValueObject { is_secret, namespace, name, .. }: &ValueObject) -> String {
+    if *is_secret { Key::Sealed(namespace, name) } else { Key::Config(namespace, name) }.to_string()
+}
+
+/// Refuses a secret that this operator may not store.
+pub(super) fn check_rights(changes: &[ValueChange]) -> Result<()> {
+    match changes.iter().find(|change| change.state == ValueState::Forbidden) {
+        Some(change) => Err(failure(Code::Forbidden, format!("{change}; nothing was submitted"))),
+        None => Ok(()),
+    }
+}
+
+/// Stores the new and changed values.
+///
+/// # Errors
+/// The flock refuses a value.
+pub(super) async fn store(context: &Context, changes: &[ValueChange]) -> Result<()> {
+    for change in changes {
+        let (key, ValueObject { is_secret, name, bytes, .. }) = (key(&change.value), &change.value);
+        if change.state == ValueState::Unreadable {
+            context.note(change);
             continue;
         }
         if *is_secret {
             values::seal_for(context, &key, bytes, values::circle(&[])).await?;
         } else {
-            let body = ConfigObject { bytes: bytes.clone() }.to_body();
-            let record = context.operator()?.record(&key, last.as_ref(), Some(body));
-            context.submit(&record).await?;
+            let (last, body) =
+                (context.record(&key).await?, ConfigObject { bytes: bytes.clone() }.to_body());
+            context.submit(&context.operator()?.record(&key, last.as_ref(), Some(body))).await?;
         }
-        let word = if *is_secret { "secret" } else { "config" };
-        context.note(format!("stored {word} {namespace}/{name} ({} bytes)", bytes.len()));
-        if last.is_some() {
-            changed.insert((*is_secret, namespace.clone(), name.clone()));
+        if !versions::is_version(name) {
+            context.note(format!("stored {} ({} bytes)", change.subject(), bytes.len()));
         }
     }
-    Ok(changed)
+    Ok(())
 }
 
 /// Whether an app reads a changed value only at start, and so must restart as with Compose.
-pub(super) fn reads(spec: &Spec, changed: &Names) -> bool {
-    let is_changed = |(is_secret, given): (bool, &spec::ValueMount)| {
-        let name = (is_secret, spec.namespace.clone(), given.name.clone());
-        given.is_read_at_start() && changed.contains(&name)
-    };
-    spec.containers.iter().any(|container| {
-        let secrets = container.secrets.iter().map(|given| (true, given));
-        let configs = container.configs.iter().map(|given| (false, given));
-        secrets.chain(configs).any(is_changed)
+pub(super) fn reads(spec: &Spec, changes: &[ValueChange]) -> bool {
+    let changed = changes.iter().filter(|change| change.state == ValueState::Changed);
+    changed.map(|change| &change.value).filter(|it| it.namespace == spec.namespace).any(|value| {
+        let lists = spec.containers.iter();
+        let mut mounts = lists.flat_map(|c| if value.is_secret { &c.secrets } else { &c.configs });
+        mounts.any(|given| given.name == value.name && given.is_read_at_start())
     })
 }
 
 /// Removes a stack's own values from a spec, so that planning does not require them to exist.
 pub(super) fn leave_out(spec: &mut Spec, stack: &Conversion) {
     let comes = |is_secret: bool, namespace: &str, given: &spec::ValueMount| {
-        stack.values.iter().any(|value| {
-            value.is_secret == is_secret && value.namespace == namespace && value.name == given.name
-        })
+        find(stack, is_secret, namespace, &given.name).is_some()
     };
     for container in spec.containers.iter_mut() {
         container.secrets.retain(|given| !comes(true, &spec.namespace, given));
@@ -142,7 +236,7 @@ pub(super) fn leave_out(spec: &mut Spec, stack: &Conversion) {
 /// An image is unavailable; the error names its app.
 pub(super) async fn check_images(context: &Context, pull: Pull, sources: &[Source]) -> Result<()> {
     for source in sources {
-        let mut resolver = Resolver::new(context, &source.spec.namespace, pull);
+        let mut resolver = source.resolver(context, pull).await;
         for container in source.spec.containers.iter().filter(|c| c.exec.is_none()) {
             let found = resolver.resolve(&container.image).await;
             found.with_context(|| format!("{}; nothing was submitted", source.name))?;
@@ -161,7 +255,10 @@ mod tests {
                     configs = [{ name = \"a.conf\", path = \"/a\" }, { name = \"live\" }]\n";
         let spec = Spec::parse(text, "").unwrap();
         let reads = |is_secret, namespace: &str, name: &str| {
-            reads(&spec, &[(is_secret, namespace.to_owned(), name.to_owned())].into())
+            let (namespace, name, source) =
+                (namespace.into(), name.into(), compose::Source::Inline);
+            let value = ValueObject { is_secret, namespace, name, bytes: Vec::new(), source };
+            reads(&spec, &[ValueChange { value, state: ValueState::Changed }])
         };
         assert!(reads(false, "shop", "a.conf"));
         for (is_secret, namespace, name) in [

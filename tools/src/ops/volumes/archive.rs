@@ -5,7 +5,7 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, bail};
 use client::types::{CreateVolume, VolumeEpoch};
 use client::{escape, routes};
 use http_body_util::BodyExt as _;
@@ -18,6 +18,7 @@ use serde::Serialize;
 use super::named::{self, Request};
 use super::{current, on_node, owner, remove};
 use crate::ops::context::Context;
+use crate::ops::failure::interruptible;
 use crate::text;
 
 mod input;
@@ -164,12 +165,4 @@ pub(super) async fn discard(context: &Context, wanted: &Owner, node: &str) -> Re
     named::sign_deletion(context, wanted, node).await?;
     // What the node keeps of an earlier volume with this name must stay.
     remove::release(context, wanted, node, own.iter().all(|volume| volume.kept.is_none())).await
-}
-
-/// Turns Ctrl-C into an error, so that the caller can clean up.
-async fn interruptible<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
-    tokio::select! {
-        result = work => result,
-        Ok(()) = tokio::signal::ctrl_c() => Err(anyhow!("interrupted")),
-    }
 }

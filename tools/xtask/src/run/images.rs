@@ -1,21 +1,17 @@
 //! Starts common images with a plain `quelea run IMAGE`. No registry is used: [`stand_ins`] are
 //! built here.
 
-use std::fmt::Write as _;
-use std::fs;
-use std::io::Write as _;
-use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use serde_json::json;
 use testkit::Flock;
 
 use crate::run;
 
-mod stand_ins;
+pub(crate) mod build;
+pub(crate) mod stand_ins;
 
 use stand_ins::{ALL, PACKAGES, StandIn};
 
@@ -35,17 +31,10 @@ pub(super) fn images(only: &str) -> Result<()> {
         let all: Vec<&str> = ALL.iter().map(|image| image.name).collect();
         bail!("there is no image {only}; there are {}", all.join(", "));
     }
-    run::install(&[("mmdebstrap", "mmdebstrap")])?;
     let built = run::build_plain()?;
-    let dir = run::root().join("target/stand-ins");
-    let layer = layer(&dir)?;
+    let layer = build::Layer::build(run::root().join("target/stand-ins"), PACKAGES, ALL)?;
     let flock = Flock::start(&built.dir, 1)?;
-    for (at, image) in wanted.iter().enumerate() {
-        // The node has the shared layer after the first image.
-        let file = pack(&dir, image, &layer, at == 0)?;
-        run::output(flock.command(&["image", "import"]).arg(&file))?;
-        fs::remove_file(file)?;
-    }
+    layer.import(&flock, &wanted)?;
     let queue = Mutex::new(wanted.iter());
     let failed = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
@@ -105,105 +94,4 @@ fn try_one(flock: &Flock, image: &StandIn) -> Result<()> {
         }
     }
     run::output(&mut flock.command(&["rm", name])).map(drop)
-}
-
-/// Builds the shared layer: Debian with all programs and the results of the images' `RUN` lines.
-/// Returns its digest.
-fn layer(dir: &Path) -> Result<String> {
-    let (root, tar, made) = (dir.join("root"), dir.join("layer.tar"), dir.join("made"));
-    let mut recipe = format!("{PACKAGES:?}\n");
-    for StandIn { name, run, entrypoint, .. } in ALL {
-        writeln!(recipe, "{name}\n{run}\n{entrypoint}")?;
-    }
-    let before = fs::read_to_string(&made).unwrap_or_default();
-    if let Some((digest, old)) = before.split_once('\n')
-        && old == recipe
-        && tar.exists()
-    {
-        return Ok(digest.to_owned());
-    }
-    fs::create_dir_all(dir)?;
-    if !root.join("images").exists() {
-        println!("making a root directory of {} packages", PACKAGES.len());
-        let _ = fs::remove_dir_all(&root);
-        let docs = ["doc", "locale", "info"];
-        let docs = docs.map(|part| format!("--dpkgopt=path-exclude=/usr/share/{part}/*"));
-        let include = format!("--include={}", PACKAGES.join(","));
-        // A private mount namespace removes its mounts, even after an interruption.
-        let mut make = Command::new("unshare");
-        make.args([
-            "--mount",
-            "mmdebstrap",
-            "--quiet",
-            "--variant=minbase",
-            "--format=directory",
-            &include,
-        ])
-        .args(docs);
-        run::check(make.arg("bookworm").arg(&root))?;
-    }
-    for image in ALL {
-        let own = root.join("images").join(image.name);
-        fs::create_dir_all(&own)?;
-        if !image.entrypoint.is_empty() {
-            let path = own.join("entrypoint");
-            fs::write(&path, image.entrypoint)?;
-            run::check(Command::new("chmod").arg("755").arg(&path))?;
-        }
-        let mut inside = Command::new("chroot");
-        inside.arg(&root).args(["/bin/sh", "-ec", image.run]).stdout(std::process::Stdio::null());
-        run::check(&mut inside).with_context(|| format!("RUN of {}", image.name))?;
-    }
-    let mut pack = Command::new("tar");
-    pack.args(["--numeric-owner", "--xattrs", "--xattrs-include=*", "--sort=name", "-cf"])
-        .arg(&tar);
-    let left_out = ["./proc/*", "./sys/*", "./dev/*", "./var/cache/*", "./var/lib/apt/*"];
-    pack.args(left_out.map(|path| format!("--exclude={path}"))).arg("-C").arg(&root).arg(".");
-    run::check(&mut pack)?;
-    let sum = run::output(Command::new("sha256sum").arg(&tar))?;
-    let digest = format!("sha256:{}", sum.split_whitespace().next().unwrap_or_default());
-    fs::write(&made, format!("{digest}\n{recipe}"))?;
-    Ok(digest)
-}
-
-/// Writes an image in `docker save` format; the layer is included only if `whole` is set.
-fn pack(dir: &Path, image: &StandIn, layer: &str, whole: bool) -> Result<PathBuf> {
-    let set = |list: &[&str]| -> serde_json::Map<_, _> {
-        list.iter().map(|name| ((*name).to_owned(), json!({}))).collect()
-    };
-    let script = format!("/images/{}/entrypoint", image.name);
-    let entrypoint = if image.entrypoint.is_empty() { None } else { Some([script]) };
-    let path = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-    let env = [&[path], image.env].concat();
-    let health = (!image.healthcheck.is_empty())
-        .then(|| json!({"Test": ["CMD-SHELL", image.healthcheck], "Interval": 5_000_000_000_u64}));
-    let config = json!({
-        "architecture": if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" },
-        "os": "linux",
-        "config": {
-            "Entrypoint": entrypoint,
-            "Cmd": image.cmd,
-            "Env": env,
-            "User": image.user,
-            "WorkingDir": image.workdir,
-            "Volumes": set(image.volumes),
-            "ExposedPorts": set(image.ports),
-            "StopSignal": image.stop_signal,
-            "Healthcheck": health,
-        },
-        "rootfs": {"type": "layers", "diff_ids": [layer]},
-    });
-    let tag = format!("{}:latest", image.name);
-    let manifest = json!([{"Config": "config.json", "RepoTags": [tag], "Layers": ["layer.tar"]}]);
-    for (name, value) in [("config.json", config), ("manifest.json", manifest)] {
-        fs::File::create(dir.join(name))?.write_all(value.to_string().as_bytes())?;
-    }
-    let file = dir.join(format!("{}.tar", image.name));
-    let mut tar = Command::new("tar");
-    tar.arg("-cf").arg(&file).arg("-C").arg(dir).args(["manifest.json", "config.json"]);
-    if whole {
-        tar.arg("layer.tar");
-    }
-    run::check(&mut tar)?;
-    Ok(file)
 }

@@ -62,15 +62,7 @@ pub(super) fn find_predecessors(stack: &Stack<'_>, plan: &mut VolumePlan) {
                 }
                 continue;
             }
-            (None, None) => {
-                if relation == Relation::Orphan && !old.project.is_empty() {
-                    plan.warnings.push(format!(
-                        "{app} is no longer in the file and keeps running; `quelea rm {app}` \
-                         deletes it and keeps its volumes"
-                    ));
-                }
-                continue;
-            }
+            (None, None) => continue,
         };
         let mut wanted = stack.change.specs().flat_map(|spec| &spec.publish);
         let clashes = wanted.any(|new| old.spec.publish.iter().any(|held| held.clashes(new)));

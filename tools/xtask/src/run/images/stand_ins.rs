@@ -4,28 +4,31 @@
 
 /// An image, described in Dockerfile terms.
 #[derive(Clone, Copy)]
-pub(super) struct StandIn {
-    pub(super) name: &'static str,
+pub(crate) struct StandIn {
+    pub(crate) name: &'static str,
+    /// A script that runs first, on this machine, and fills `/images/NAME` from other registries.
+    pub(crate) fetch: &'static str,
     /// `RUN`: the script that runs at build time.
-    pub(super) run: &'static str,
+    pub(crate) run: &'static str,
     /// A script at `/images/NAME/entrypoint` that gets `cmd`. If empty, `cmd` is the program
     /// itself.
-    pub(super) entrypoint: &'static str,
-    pub(super) cmd: &'static [&'static str],
-    pub(super) env: &'static [&'static str],
-    pub(super) user: &'static str,
-    pub(super) workdir: &'static str,
-    pub(super) volumes: &'static [&'static str],
-    pub(super) ports: &'static [&'static str],
-    pub(super) stop_signal: &'static str,
-    pub(super) healthcheck: &'static str,
+    pub(crate) entrypoint: &'static str,
+    pub(crate) cmd: &'static [&'static str],
+    pub(crate) env: &'static [&'static str],
+    pub(crate) user: &'static str,
+    pub(crate) workdir: &'static str,
+    pub(crate) volumes: &'static [&'static str],
+    pub(crate) ports: &'static [&'static str],
+    pub(crate) stop_signal: &'static str,
+    pub(crate) healthcheck: &'static str,
     /// A command that succeeds in the container once the program serves. If empty, the program
     /// exits with 0 by itself.
-    pub(super) serves: &'static str,
+    pub(crate) serves: &'static str,
 }
 
-const NONE: StandIn = StandIn {
+pub(crate) const NONE: StandIn = StandIn {
     name: "",
+    fetch: "",
     run: "",
     entrypoint: "",
     cmd: &[],
@@ -40,7 +43,7 @@ const NONE: StandIn = StandIn {
 };
 
 /// The Debian packages that provide the programs.
-pub(super) const PACKAGES: &[&str] = &[
+pub(crate) const PACKAGES: &[&str] = &[
     "apache2",
     "busybox-static",
     "ca-certificates",
@@ -63,7 +66,7 @@ pub(super) const PACKAGES: &[&str] = &[
     "tomcat10",
 ];
 
-pub(super) const ALL: &[StandIn] = &[
+pub(crate) const ALL: &[StandIn] = &[
     StandIn {
         name: "hello-world",
         cmd: &["/bin/busybox", "echo", "Hello from an image that ends."],
@@ -154,6 +157,11 @@ if [ ! -d /var/lib/mysql/mysql ]; then
     first=$!
     until mariadb-admin --socket=/run/mysqld/first.sock -uroot ping; do sleep 1; done
     echo "CREATE DATABASE first_run" | mariadb --socket=/run/mysqld/first.sock -uroot
+    if [ -n "$MARIADB_USER" ]; then
+        password=${MARIADB_PASSWORD:-$(cat "$MARIADB_PASSWORD_FILE")}
+        mariadb --socket=/run/mysqld/first.sock -uroot -e "CREATE DATABASE $MARIADB_DATABASE;
+            GRANT ALL ON $MARIADB_DATABASE.* TO $MARIADB_USER IDENTIFIED BY '$password'"
+    fi
     kill "$first"
     wait "$first"
 fi

@@ -1,0 +1,231 @@
+//! A one-off command in a pod of its own, with an app's image, variables, volumes and network
+//! rules. The pod belongs to a job whose container stands by; the command is then an exec, so its
+//! streams and its exit code are exact.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use client::routes;
+use client::types::{Pod, Why};
+use records::Submission;
+use sched::Spec;
+use sched::spec::{RUNS_AS_LABEL, Role, VolumeKind, template};
+use toml::{Table, Value};
+
+use super::deployment::Deployment;
+use super::remove::{Selection, remove};
+use super::stop::POLL_INTERVAL;
+use super::submit::submit;
+use super::watch::AppWatcher;
+use crate::ops::context::{Context, split_namespace};
+use crate::ops::failure::undecided;
+
+/// The top-level keys that the job takes from the app.
+const KEPT: [&str; 11] = [
+    "labels",
+    "volume",
+    "container",
+    "place",
+    "allow",
+    "hosts",
+    "hostname",
+    "domainname",
+    "sysctls",
+    "fs_group",
+    "share_pid",
+];
+/// It ends the pod if `quelea` is killed before it has deleted the job.
+const DEADLINE: &str = "24h";
+
+/// What to run.
+#[derive(Debug, Default)]
+pub struct Request {
+    /// `[NAMESPACE/]APP`.
+    pub app: String,
+    /// The default is the first main container.
+    pub container: Option<String>,
+    /// Replaces the entrypoint; empty for none.
+    pub entrypoint: Option<String>,
+    /// Replaces the entrypoint's arguments, unless it is empty.
+    pub args: Vec<String>,
+}
+
+/// Submits the job, and returns its `NAMESPACE/APP`. The caller must [`delete`] it.
+pub async fn create(context: &Context, request: &Request) -> Result<String> {
+    let (namespace, app) = split_namespace(&request.app);
+    let now = Deployment::get(context, namespace, app).await?.in_effect()?;
+    let spec = now.spec().ok().context("this version of quelea cannot read the app's spec")?;
+    let name = format!(
+        "{app:.50}-run-{:06x}",
+        sched::hash::stable(&[
+            &setup::host::wall_ms().to_le_bytes(),
+            &std::process::id().to_le_bytes()
+        ]) >> 40
+    );
+    for volume in spec.volumes.iter().filter(|volume| volume.is_local()) {
+        context.note(format!(
+            "the local volume {} belongs to a replica, so the command gets an empty one",
+            volume.name
+        ));
+    }
+    let document = document(&now.document, &spec, &name, request)?;
+    let Submission { namespace, images, require, level, network_volumes, .. } = now;
+    let job = format!("{namespace}/{name}");
+    let base = Submission { app: name, document, ..Submission::default() };
+    submit(context, Submission { namespace, images, require, level, network_volumes, ..base })
+        .await?;
+    Ok(job)
+}
+
+fn document(text: &str, spec: &Spec, name: &str, request: &Request) -> Result<String> {
+    let app = format!("{}/{}", spec.namespace, spec.app);
+    ensure!(!spec.containers.is_empty(), "{app} is only a service address, and has no image");
+    let wanted = request.container.as_ref();
+    let chosen = spec
+        .containers
+        .iter()
+        .position(|c| wanted.map_or(c.role == Role::Main, |name| c.name == *name));
+    let chosen = chosen.with_context(|| {
+        let names = Vec::from_iter(spec.containers.iter().map(|c| c.name.as_str())).join(", ");
+        format!("{app} has no such container; its containers are: {names}")
+    })?;
+    ensure!(
+        spec.containers[chosen].exec.is_none(),
+        "{app} runs a program of the host; use `quelea exec`"
+    );
+    let mut job: Table = text.parse()?;
+    job.retain(|key, _| KEPT.contains(&key));
+    let mut labels = spec.labels.clone();
+    labels.retain(|key, _| key != "app");
+    labels.insert(RUNS_AS_LABEL.into(), spec.app.clone());
+    let own =
+        [("app", &*format!("{}/{name}", spec.namespace)), ("kind", "job"), ("deadline", DEADLINE)];
+    job.extend(own.map(|(key, value)| (key.to_owned(), value.into())));
+    job.extend([("retries".into(), 0.into()), ("labels".into(), labels.into())]);
+    if let Some(place) = job.get_mut("place").and_then(Value::as_table_mut) {
+        place.retain(|key, _| ["require", "tolerate"].contains(&key));
+    }
+    for (table, volume) in tables(&mut job, "volume").zip(&spec.volumes) {
+        table.remove("copy");
+        if volume.is_local() {
+            table.retain(|key, _| key == "name");
+            table.insert("kind".into(), "scratch".into());
+        } else if volume.kind == VolumeKind::Local {
+            table.insert("kind".into(), "named".into());
+            table.insert("source".into(), volume.owner_for_slot(spec, 0).app.into());
+        }
+    }
+    // Init containers and sidecars may prepare what a main container needs.
+    let is_main = spec.containers[chosen].role == Role::Main;
+    let mut containers = Vec::new();
+    for (at, table) in tables(&mut job, "container").enumerate() {
+        if at == chosen {
+            stand_by(table, request);
+        }
+        if at == chosen || (is_main && spec.containers[at].role != Role::Main) {
+            containers.push(table.clone());
+        }
+    }
+    job.insert("container".into(), containers.into());
+    Ok(job.to_string())
+}
+
+fn tables<'a>(spec: &'a mut Table, key: &str) -> impl Iterator<Item = &'a mut Table> {
+    let list = spec.get_mut(key).and_then(Value::as_array_mut);
+    list.into_iter().flatten().filter_map(Value::as_table_mut)
+}
+
+fn stand_by(container: &mut Table, Request { entrypoint, args, .. }: &Request) {
+    let dropped = ["ready", "live", "start", "primary", "restart", "role", "stdin", "ready_after"];
+    container.retain(|key, _| !dropped.contains(&key));
+    container.insert("standby".into(), true.into());
+    let words = |words: &[String]| Vec::from_iter(words.iter().map(|word| template::escape(word)));
+    if let Some(entrypoint) = entrypoint {
+        let command = Vec::from_iter(Some(entrypoint.clone()).filter(|it| !it.is_empty()));
+        container.insert("command".into(), words(&command).into());
+    }
+    if entrypoint.is_some() || !args.is_empty() {
+        container.insert("args".into(), words(args).into());
+    }
+}
+
+/// Waits until the job's pod runs.
+pub async fn pod(context: &Context, job: &str, timeout: Duration) -> Result<Pod> {
+    let ((namespace, app), start) = (split_namespace(job), Instant::now());
+    let mut watched = AppWatcher::new(&context.endpoint, Some(namespace), Some(app)).await?;
+    while start.elapsed() < timeout {
+        for pod in watched.apps.values().flat_map(|app| &app.pods) {
+            if pod.over {
+                bail!("the pod for the command did not start: {}", pod.reason);
+            }
+            if pod.state == "running" {
+                return Ok(pod.clone());
+            }
+        }
+        watched.next(POLL_INTERVAL).await?;
+    }
+    let why: Why = context.endpoint.get(&routes::why(namespace, app)).await.unwrap_or_default();
+    let (seconds, why) = (timeout.as_secs(), why.text.trim_end());
+    Err(undecided(format!("the pod for the command has not started after {seconds} s\n{why}")))
+}
+
+/// Deletes the job, and waits for its pod, which may hold a volume.
+pub async fn delete(context: &Context, job: &str, timeout: Duration) -> Result<()> {
+    let selection = Selection::app(context, job).await?;
+    remove(context, &selection, Some(timeout)).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const APP: &str = r#"app = "shop/web"
+replicas = 3
+before = ["db"]
+labels = { app = "web", tier = "front" }
+publish = [{ port = 80 }]
+place = { priority = 5, require = ["ssd"] }
+volume = [{ name = "own", kind = "local" }, { name = "media", kind = "named" }]
+[[container]]
+name = "prepare"
+image = "i"
+role = "init"
+[[container]]
+name = "web"
+image = "i"
+command = ["entry"]
+args = ["serve"]
+restart = "always"
+env = { A = "b" }
+ready = { tcp = ":80" }
+[[container]]
+name = "other"
+image = "i"
+"#;
+
+    fn job(request: &Request) -> Result<Spec> {
+        let text = document(APP, &Spec::parse(APP, "").unwrap(), "web-run", request)?;
+        Ok(Spec::parse(&text, "").unwrap())
+    }
+
+    #[test]
+    fn the_job_has_the_environment_of_the_app_but_none_of_its_traffic() {
+        let spec =
+            job(&Request { args: vec!["{{ pod.ip }}".into()], ..Request::default() }).unwrap();
+        assert_eq!((spec.runs_as(), spec.label("tier")), (Some("web"), Some("front")));
+        assert!(spec.publish.is_empty() && spec.before.is_empty() && spec.place.require.len() == 1);
+        let kinds = Vec::from_iter(spec.volumes.iter().map(|volume| volume.kind));
+        assert_eq!(kinds, [VolumeKind::Scratch, VolumeKind::Named]);
+        let [init, web] = &spec.containers[..] else { panic!("{spec:?}") };
+        assert!(!init.standby && web.standby && web.ready.is_none() && web.env.contains_key("A"));
+        assert_eq!(web.command.as_ref().unwrap(), &["entry"]);
+        assert_eq!(web.args.as_ref().unwrap(), &["{{{{ pod.ip }}"]);
+    }
+
+    #[test]
+    fn an_init_container_runs_alone_and_an_unknown_one_is_refused() {
+        let of = |name: &str| job(&Request { container: Some(name.into()), ..Request::default() });
+        assert_eq!(of("prepare").unwrap().containers.len(), 1);
+        assert!(of("db").unwrap_err().to_string().ends_with("prepare, web, other"));
+    }
+}
