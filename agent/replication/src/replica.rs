@@ -441,6 +441,7 @@ impl Replica {
             is_consistent: resource.disk >= Disk::Consistent,
             is_current,
             can_serve: is_current && !(resource.is_frozen && is_stuck),
+            follows_primary: resource.is_in_sync() && resource.peer_is_primary,
             is_broken: own.is_some() && self.attempts > ATTEMPTS_MAX,
             synced_attach: if resource.is_in_sync() { resource.attach } else { 0 },
             // Coarse, because each change is gossiped to all nodes.

@@ -90,6 +90,7 @@ impl Admit {
                 self.explain_wait(turn, owner, error);
                 polls.end(owner);
             }
+            None if turn.view.is_written_by_lost_node(owner) => {}
             None => {
                 let epoch = turn.view.attachment_epoch(owner, access);
                 polls.begin(turn, owner, epoch, access != NetworkAccess::SingleNode);

@@ -45,6 +45,8 @@ pub struct ReplicaReport {
     pub is_current: bool,
     /// It is current, and has not been waiting for the other voters for long.
     pub can_serve: bool,
+    /// Its kernel is connected to a peer that has the device open for writing.
+    pub follows_primary: bool,
     /// It keeps failing to attach or to connect.
     pub is_broken: bool,
     /// Its attach id while it is in sync with its peer; otherwise 0.
@@ -141,6 +143,16 @@ impl View {
             nodes.retain(|node| node == target);
         }
         nodes
+    }
+
+    /// Whether a node that counts as lost still writes to a replicated volume, because only its
+    /// agent is down. An attachment here could not be mounted, and would stop that node's pods.
+    pub(crate) fn is_written_by_lost_node(&self, owner: &Owner) -> bool {
+        let Some(record) = self.volumes.live(owner) else { return false };
+        self.reports(record.replica_set).any(|(name, own)| {
+            let is_lost = self.nodes.get(&own.primary).is_some_and(|node| !node.live());
+            name == self.me && own.follows_primary && is_lost
+        })
     }
 
     /// Whether this node cannot serve a replicated volume, or an operator moves it away. What other

@@ -117,6 +117,22 @@ fn no_pod_starts_on_a_copy_that_the_newest_layout_has_dropped() {
 }
 
 #[test]
+fn a_pod_stays_while_only_its_agent_is_down() {
+    let mut f = Flock::replicated();
+    f.submit(&database(""), false);
+    let ((home, other), starts) = (f.settle(), f.starts.len());
+    f.lead(home, other, 2, true);
+    f.edit(other, |it| it.replicas.values_mut().for_each(|it| it.follows_primary = true));
+    f.pause(home);
+    f.run(10 * S);
+    f.resume(home);
+    assert_eq!((f.settle().0, f.starts.len()), (home, starts));
+    f.kill(home);
+    f.edit(other, |it| it.replicas.values_mut().for_each(|it| it.follows_primary = false));
+    assert_eq!(f.settle().0, other);
+}
+
+#[test]
 fn a_strangers_report_stops_no_pod() {
     let mut f = Flock::replicated();
     f.submit(&database(""), false);
