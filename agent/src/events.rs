@@ -103,8 +103,17 @@ impl Events {
 
     /// The events from a cursor on that these grants show, oldest first.
     pub fn since(&self, cursor: u64, grants: &Grants) -> Vec<Event> {
-        let shown = |stored: &NodeEvent| grants.reads(stored.namespace.as_deref());
-        self.ring.since(cursor).filter(shown).map(|stored| stored.event).collect()
+        self.stored(cursor, grants).map(|stored| stored.event).collect()
+    }
+
+    /// Like [`Self::since`], with the namespace of each.
+    pub fn stored(&self, cursor: u64, grants: &Grants) -> impl Iterator<Item = NodeEvent> {
+        self.ring.since(cursor).filter(|stored| grants.reads(stored.namespace.as_deref()))
+    }
+
+    /// The time of the oldest event, if older ones were dropped.
+    pub fn oldest_ms(&self) -> Option<u64> {
+        self.ring.since(0).next().filter(|it| it.event.cursor > 0).map(|it| it.event.at_ms)
     }
 }
 

@@ -1,17 +1,21 @@
-//! The monitor thread: history, alerts, log forwarding, the scheduler's measurements, backups, and
-//! heap trimming.
+//! The monitor thread: history, alerts, log forwarding, copies of events, the scheduler's
+//! measurements, backups, and heap trimming.
 
-mod alerts;
+pub(crate) mod alerts;
 mod devices;
+mod event_copies;
+mod heartbeat;
 mod history;
 mod load;
 mod logs;
 mod tiebreaker;
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use events::Event;
+use rustls::ClientConfig;
 use setup::config::NodeConfig;
 use tokio::runtime::Handle;
 
@@ -22,7 +26,11 @@ use crate::state::ServerState;
 const TICK: Duration = Duration::from_secs(telemetry::ring::STEP_S);
 
 /// Returns its runtime, on which other threads can send requests.
-pub(crate) fn start(shared: ServerState, config: &NodeConfig) -> io::Result<Handle> {
+pub(crate) fn start(
+    shared: ServerState,
+    config: &NodeConfig,
+    tls: Arc<ClientConfig>,
+) -> io::Result<Handle> {
     let shared = ServerState { core: shared.core.patient(), ..shared };
     let http = quelea_http::Client::new(config.registry.proxy(), false, String::new());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -38,6 +46,8 @@ pub(crate) fn start(shared: ServerState, config: &NodeConfig) -> io::Result<Hand
                 crate::backups::run(&shared),
                 history::run(&shared),
                 alerts::run(&shared, &http),
+                heartbeat::run(&shared, &http),
+                event_copies::run(&shared, tls),
                 logs::run(&shared, &http)
             )
         }))

@@ -324,6 +324,7 @@ fn start(
         strangers: Arc::default(),
         replacing: Arc::default(),
         backups: Arc::default(),
+        disk_trend: Arc::default(),
         replicas: replicas.clone(),
         trust,
         opener,
@@ -331,11 +332,12 @@ fn start(
         journal,
     };
     if !idle {
-        let runtime = crate::monitor::start(shared.clone(), config);
+        let tls = tls::client(&config.credentials, "node")?;
+        let runtime = crate::monitor::start(shared.clone(), config, tls.clone());
         replicas.start(Host {
             core: shared.core.patient(),
             runtime: runtime.context("cannot start the monitor thread")?,
-            tls: tls::client(&config.credentials, "node")?,
+            tls,
             node: config.name.clone(),
             state: config.state.clone(),
             run: config.run.clone(),

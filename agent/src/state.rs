@@ -42,6 +42,8 @@ pub(crate) struct ServerState {
     pub(crate) replacing: Arc<tokio::sync::Mutex<BTreeSet<sched::Owner>>>,
     /// Gives the pod that runs restic to one task at a time.
     pub(crate) backups: Arc<crate::backups::Turns>,
+    /// The hours until the state disk is full, if that is within a day.
+    pub(crate) disk_trend: Arc<Mutex<Option<u64>>>,
     /// The threads of this node's memberships in replicated volumes.
     pub(crate) replicas: Arc<Memberships>,
     /// The provisioning network, for one operator at a time.

@@ -1,6 +1,8 @@
 // Charts of the nodes' history, summed over pods and nodes.
 
-import { bytes, clock, h, note } from './base.js';
+import { view } from './api.js';
+import { bytes, clock, h, note } from './dom.js';
+import { address, control, section, source } from './page.js';
 
 const sum = (points, value) => points.reduce((total, point) => total + value(point), 0);
 const total = (field) => (points) => sum(points, (point) => point[field]);
@@ -17,7 +19,7 @@ const CURVES = [
   ['Restarts', total('restarts'), String],
 ];
 
-export function charts(series, asked) {
+function charts(series, asked) {
   // A busy node widens its steps; all series are brought to the widest.
   const longest = series.flatMap(({ points }) => points).reduce((most, p) => Math.max(most, p.seconds), 0);
   const step = Math.max(asked, Math.floor(longest / asked) * asked);
@@ -45,4 +47,19 @@ export function charts(series, asked) {
       h('svg', { viewBox, preserveAspectRatio: 'none', 'aria-hidden': true }, h('path', { d: d.join('') })),
       h('div', { class: 'top' }, [first, last].map((at) => h('small', {}, clock(at * 1000)))));
   });
+}
+
+/** The usage of an app (`name`) or of a `node`. */
+export function usage(subject) {
+  const history = source(async () => {
+    const [seconds, step_s] = address().query.range ? [86400, 300] : [3600, 10];
+    const since_s = Math.ceil((Date.now() / 1000 - seconds) / step_s) * step_s;
+    return { step_s, ...(await view('usage', { ...subject, since_s, step_s })) };
+  }, 10_000);
+  return section('charts', false,
+    h('div', { class: 'top' }, h('h2', {}, 'Usage'), control('Range', 'range', [['', 'Last hour'], ['day', 'Last day']])),
+    history(({ series, step_s, silent }) => [
+      h('div', { class: 'charts' }, charts(series, step_s)),
+      silent.length > 0 && note(`No answer from ${silent.slice(0, 8).join(', ')}.`),
+    ]));
 }

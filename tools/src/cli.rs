@@ -27,7 +27,7 @@ pub use apps::*;
 pub use backup::*;
 pub use boot::*;
 pub use dev::*;
-pub use help::command;
+pub use help::{command, command_in_project};
 pub use ingress::*;
 pub use machines::*;
 pub use monitor::*;
@@ -74,12 +74,34 @@ pub struct Global {
         value_delimiter = ','
     )]
     pub site: Vec<String>,
+    /// Namespace of the names that have none, and the only one in lists [default:
+    /// $QUELEA_NAMESPACE, or that of `quelea namespace`]
+    #[arg(short = 'n', long = "namespace", global = true, value_name = "NAMESPACE")]
+    pub scope: Option<String>,
+    /// List all namespaces, whatever the default namespace is
+    #[arg(short = 'A', long, global = true)]
+    pub all_namespaces: bool,
     /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t = Format::Table)]
     pub output: Format,
     /// Instead of 1, exit with 5 (timeout), 6 (not found), 7 (forbidden) or 8 (no node reachable)
     #[arg(long, global = true, env = "QUELEA_DETAILED_EXITCODE", value_parser = clap::builder::FalseyValueParser::new())]
     pub detailed_exitcode: bool,
+}
+
+/// `-n` in a command whose `--namespace` means something else.
+#[derive(Args, Debug)]
+pub struct ShortScope {
+    #[arg(short = 'n', global = true, hide = true, value_name = "NAMESPACE")]
+    scope: Option<String>,
+}
+
+/// The option of lists.
+#[derive(Args, Clone, Copy, Debug)]
+pub struct Watch {
+    /// Print the list again whenever it changes, until interrupted
+    #[arg(short, long)]
+    pub watch: bool,
 }
 
 impl Global {
@@ -117,7 +139,19 @@ pub enum Command {
         watch: bool,
     },
     /// List namespaces (Compose projects) and their apps
-    Ls,
+    Ls(Watch),
+    /// Show or set your default namespace
+    ///
+    /// Names without a namespace are then in that one, and lists show only it. Files still name
+    /// their own. The setting is stored on this machine, for all flocks.
+    Namespace {
+        /// The new default
+        #[arg(value_name = "NAMESPACE")]
+        name: Option<String>,
+        /// Have no default
+        #[arg(long, conflicts_with = "name")]
+        unset: bool,
+    },
     /// Set the number of replicas of an app
     ///
     /// The rest of the spec is unchanged. Example: quelea scale web 8
@@ -156,7 +190,7 @@ pub enum Command {
         #[arg(value_name = "NUMBER")]
         generation: Option<u64>,
     },
-    /// Roll an app or project back to earlier specs, images and config files
+    /// Roll an app or project back, with its images and config files
     Rollback(Rollback),
     /// Pause an app's rollout
     Pause {
@@ -213,18 +247,18 @@ pub enum Command {
     ///
     /// Refreshes continuously on a terminal, and prints once otherwise.
     Top(Top),
-    /// List a node's events
-    Events {
-        /// Stream new entries until interrupted
-        #[arg(short, long)]
-        follow: bool,
-        /// Show only events with this reason, such as ContainerExited (repeatable)
-        #[arg(long, value_name = "REASON", value_delimiter = ',')]
-        reason: Vec<String>,
-    },
+    /// List the events of all nodes in time order
+    ///
+    /// They include who changed what, and the last events of nodes that are down. With --node or
+    /// `-o json`, and no options besides --follow and --reason, only one node's events are listed.
+    ///
+    /// Example: quelea events --since 22:00 --warnings
+    Events(Events),
+    /// List current alerts, or silence them
+    Alerts(Alerts),
     /// Open the web dashboard
     Dashboard(Dashboard),
-    /// Configure log forwarding and alerts
+    /// Configure log forwarding, alerts and the heartbeat
     ///
     /// Without options, prints the settings. An empty value turns a destination off.
     Monitor(Monitor),
@@ -259,7 +293,7 @@ pub enum Command {
     Volume(VolumeAction),
 
     /// List nodes
-    Nodes,
+    Nodes(Watch),
     /// Show a node's labels, conditions and hardware
     Node {
         /// Node name
@@ -405,6 +439,8 @@ pub enum Command {
     Restore(Restore),
 
     /// Print a shell completion script
+    ///
+    /// It also completes the names of apps, replicas, nodes, volumes, secrets and configs.
     Completion {
         /// Shell to complete for
         shell: clap_complete::Shell,

@@ -5,16 +5,15 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use clap::FromArgMatches as _;
 
 use crate::cli::{Apps, Cli, Command, Global, Image};
 use crate::cmd;
 use crate::exit::Codes;
 use crate::ops::failure::Code;
+use crate::ops::flocks;
 use crate::ops::site::known;
 use crate::ops::specs::is_spec;
 use crate::ops::specs::sites::{KEY, counts};
-use crate::ops::{flocks, list};
 use crate::output::lists::print_apps_by_site;
 
 /// Runs a command line: at the sites that it selects, or else at one flock.
@@ -69,9 +68,8 @@ fn repeats(command: &mut Command) -> bool {
         }
         Command::Ps { watch, .. } => !*watch,
         Command::Image(Image::Import { path, .. }) => path != Path::new("-"),
-        Command::Image(Image::Ls | Image::Pull { .. } | Image::Push { .. })
-        | Command::Ls
-        | Command::Nodes
+        Command::Image(Image::Ls(list)) | Command::Ls(list) | Command::Nodes(list) => !list.watch,
+        Command::Image(Image::Pull { .. } | Image::Push { .. })
         | Command::Sites
         | Command::Why { .. }
         | Command::Scale(_)
@@ -100,7 +98,7 @@ fn run_at(mut cli: Cli, names: &[String]) -> Result<ExitCode> {
     let mut listed = BTreeMap::new();
     for (at, site) in sites.iter().enumerate() {
         let options = site.options(&typed, is_alone);
-        let (options, context) = match runtime.block_on(known::connect(site, options)) {
+        let (options, mut context) = match runtime.block_on(known::connect(site, options)) {
             Ok(connected) => connected,
             Err(error) if !is_alone && Code::of(&error) == Code::Unreachable => {
                 eprintln!("quelea: {} is skipped: {error:#}", site.name);
@@ -109,15 +107,16 @@ fn run_at(mut cli: Cli, names: &[String]) -> Result<ExitCode> {
             }
             Err(error) => return Err(error.context(site.name.clone())),
         };
-        if let (false, Command::Ps { app, .. }) = (is_alone, &cli.command) {
-            let view = runtime.block_on(list::apps(&context, app.as_deref()));
+        if !is_alone && matches!(cli.command, Command::Ps { .. }) {
+            let view =
+                runtime.block_on(cmd::apps_in_scope(&mut context, &cli.global, &mut cli.command));
             listed.insert(site.name.clone(), view.with_context(|| site.name.clone())?);
             continue;
         }
         if !is_alone {
             eprintln!("{}{}:", if at == 0 { "" } else { "\n" }, site.name);
         }
-        let mut again = Cli::from_arg_matches(&crate::cli::command().get_matches())?;
+        let mut again = cmd::parse()?;
         again.global = Global {
             node: options.node,
             flock: options.flock,

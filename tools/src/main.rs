@@ -2,14 +2,12 @@
 
 use std::process::ExitCode;
 
-use clap::FromArgMatches as _;
-use tools::cli::Cli;
-
 fn main() -> ExitCode {
     client::sys::forbid_backtraces();
     let args = Vec::from_iter(std::env::args_os());
-    let parse = || Cli::from_arg_matches(&tools::cli::command().get_matches());
-    let cli = tools::cli::backup_to_existing_directory(&args, ".".as_ref()).map_or_else(parse, Ok);
+    tools::cmd::complete_if_asked();
+    let cli = tools::cli::backup_to_existing_directory(&args, ".".as_ref())
+        .map_or_else(tools::cmd::parse, Ok);
     let mut cli = match cli {
         Ok(cli) => cli,
         Err(error) => error.exit(),

@@ -10,6 +10,7 @@ pub mod quota;
 pub mod rollout;
 pub mod session;
 pub mod upload;
+pub mod watch;
 
 use std::io::IsTerminal as _;
 
@@ -89,7 +90,9 @@ pub fn list<T: Serialize>(
         Format::Name => rows.iter().map(|row| name(row) + "\n").collect(),
         Format::Table | Format::Wide => table(rows, columns, format == Format::Wide) + "\n",
     };
-    std::io::stdout().write_all(printable(&text).as_bytes())?;
+    if !watch::capture(false, &text) {
+        std::io::stdout().write_all(printable(&text).as_bytes())?;
+    }
     Ok(())
 }
 
@@ -158,12 +161,18 @@ pub fn json(value: &impl Serialize) -> Result<()> {
 pub fn eprint(text: std::fmt::Arguments<'_>) {
     use std::io::Write as _;
 
-    let _ = std::io::stderr().write_all(printable(&text.to_string()).as_bytes());
+    let text = text.to_string();
+    if !watch::capture(true, &text) {
+        let _ = std::io::stderr().write_all(printable(&text).as_bytes());
+    }
 }
 
 /// Writes to standard output. On a closed pipe, as after `head`, the process exits quietly.
 pub fn print(text: std::fmt::Arguments<'_>) {
-    write(&printable(&text.to_string()));
+    let text = text.to_string();
+    if !watch::capture(false, &text) {
+        write(&printable(&text));
+    }
 }
 
 /// Clears the terminal from its first line on (ECMA-48: CUP, ED).

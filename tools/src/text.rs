@@ -1,11 +1,20 @@
 //! Formats names, sizes and times for messages and tables.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
+
+static NAMES_DEFAULT: AtomicBool = AtomicBool::new(false);
+
+/// Has [`name`] write `default/` too, for a user whose bare names are in another namespace.
+pub fn name_default_namespace(is_named: bool) {
+    NAMES_DEFAULT.store(is_named, Ordering::Relaxed);
+}
 
 /// Formats the name of an app or replica as users type it and `-o name` prints it.
 #[must_use]
 pub fn name(namespace: &str, name: &str) -> String {
-    if namespace == "default" { name.to_owned() } else { format!("{namespace}/{name}") }
+    let is_implied = namespace == "default" && !NAMES_DEFAULT.load(Ordering::Relaxed);
+    if is_implied { name.to_owned() } else { format!("{namespace}/{name}") }
 }
 
 /// Indents all lines but the first, so that a line of a value cannot pass for a separate entry.

@@ -24,6 +24,8 @@ pub enum Access {
     Scraper,
     /// Operators who may read the path's `namespace`, or the whole flock if it has none.
     Read,
+    /// Like [`Self::Read`], except keys that may not read logs.
+    Logs,
     /// Operators with this grant in the path's `namespace`, or in the whole flock if it has none.
     Grant(Verb),
     /// Machines that present an invite instead of a certificate.
@@ -129,7 +131,7 @@ routes! {
         Pod, pod(namespace, pod): GET "/v1/pods/{namespace}/{pod}", Read, Never, "" => "PodDetail";
         /// Streams the logs of a pod of this node.
         Logs, logs(namespace, pod): GET "/v1/pods/{namespace}/{pod}/logs",
-            Read, Never, "?container ?tail ?since ?follow ?claim" => "text";
+            Logs, Never, "?container ?tail ?since ?follow ?claim" => "text";
         /// Resolves a name as a pod of this node would.
         Lookup, lookup(namespace, pod): GET "/v1/pods/{namespace}/{pod}/lookup",
             Read, Never, "?name" => "Lookup";
@@ -308,7 +310,7 @@ routes! {
         Retry, retry(): POST "/v1/node/retry",
             Grant(Verb::Node), Entry("retry", "node/{self}"), "" => "Availability";
         /// Returns the tail of this machine's kernel log.
-        Console, console(): GET "/v1/node/console", Read, Never, "" => "Console";
+        Console, console(): GET "/v1/node/console", Logs, Never, "" => "Console";
         /// Gives this machine, which is in maintenance, its own name and credentials.
         Adopt, adopt(): POST "/v1/node/adopt",
             Grant(Verb::Node), Entry("adopt", "node/{self}"), "Adopt" => "AdoptAnswer";
@@ -346,6 +348,11 @@ routes! {
         /// Lists this node's events of one namespace and of the flock.
         NamespaceEvents, namespace_events(namespace): GET "/v1/history/events/{namespace}",
             Operator, Never, "" => "[Event]";
+        /// Returns this node's events and its copies; with `observations`, also what all nodes see.
+        Timeline, timeline(): GET "/v1/timeline",
+            Operator, Never, "?since_ms ?observations" => "Timeline";
+        /// Lists the problems that this node sees; with `own`, those that no other node can see.
+        Alerts, alerts(): GET "/v1/alerts", Operator, Never, "?own" => "[Alert]";
         /// Lists this node's audit log behind the time `after`, oldest first.
         AuditLog, audit_log(): GET "/v1/audit", Operator, Never, "?after" => "[Change]";
         /// Returns the resource usage of this node and its pods.
@@ -389,6 +396,8 @@ routes! {
         /// Internal, between nodes: returns a secret's key, encrypted for the calling node.
         SecretKey, secret_key(namespace, name): GET "/v1/shares/{namespace}/{name}",
             Member, Never, "" => "the secret's key, encrypted for the caller";
+        /// Internal, between nodes: stores copies of the calling node's latest events.
+        EventCopies, event_copies(): POST "/v1/timeline", Member, Never, "events" => "null";
         /// Internal, between nodes: a message among the voters of a replicated volume.
         ReplicaMessage, replica_message(set): POST "/v1/replicas/{set}",
             Member, Never, "a message" => "";
@@ -445,7 +454,7 @@ mod tests {
             // The image is audited when its last blob has arrived.
             let exempt = route == Route::RestoreBlob;
             assert!(!changes || exempt || route.audit() != Audit::Never, "{route:?}");
-            let reads = matches!(route.access(), Access::Read | Access::Scraper);
+            let reads = matches!(route.access(), Access::Read | Access::Logs | Access::Scraper);
             assert!(!reads || route.method() == Method::GET, "{route:?}");
         }
     }

@@ -126,6 +126,9 @@ Event, EventReason, Type;
         = "update failed, rolling {app} back to the previous version: {detail}";
     /// The rollout entered this `phase`, as the API reports it for an app.
     RolloutPhaseChanged: Normal { app: String, phase: String } = "rollout of {app}: {phase}";
+    /// This node accepted a change. `quelea audit` has more of them, and sessions in pods.
+    OperatorAction: Normal { operator: String, action: String, object: String, generation: Option<u64> }
+        = "{operator}: {action} {object}{version}", version = optional(", generation ", *generation);
     /// An operator deleted the app.
     AppDeleted: Normal { app: String, operator: String } = "app {app} was deleted by {operator}";
     /// This build cannot read the spec. Upgrade the node.
@@ -149,6 +152,9 @@ Event, EventReason, Type;
         = "container {container} {exit}";
     /// A container exited with another code, or after a failed probe. See `quelea logs`.
     ContainerExited: Warning { container: String, exit: Termination }
+        = "container {container} {exit}";
+    /// A container ended by SIGTERM or SIGINT while its pod was being stopped.
+    ContainerStopped: Normal { container: String, exit: Termination }
         = "container {container} {exit}";
     /// A signal ended a container.
     ContainerKilled: Warning { container: String, exit: Termination }

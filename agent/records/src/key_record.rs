@@ -66,6 +66,8 @@ sched::tagged! {
         /// Any other empty list grants nothing. In older records, which lack this field, both empty
         /// lists mean all.
         8 => unbound: Vec<String>,
+        /// Keeps the operator from reading logs. Older builds refuse a key that has it.
+        97 => hides_logs: bool,
         _ => unknown,
     }
 }
@@ -75,14 +77,17 @@ const VERBS: &str = "verbs";
 const NAMESPACES: &str = "namespaces";
 
 impl KeyRecord {
+    /// The only verb of a read-only key. It grants nothing: every operator reads.
+    pub const READ: &str = "read";
+
     /// Copies the rights of `granted`, marking unrestricted lists explicitly so that no later
     /// version reads them as wider.
     #[must_use]
     pub fn with_rights_of(self, granted: &Self) -> Self {
-        let KeyRecord { verbs, namespaces, reads_all, .. } = granted.clone();
+        let KeyRecord { verbs, namespaces, reads_all, hides_logs, .. } = granted.clone();
         let all = [(VERBS, verbs.is_empty()), (NAMESPACES, namespaces.is_empty())];
         let unbound = all.into_iter().filter(|(_, all)| *all).map(|(word, _)| word.to_owned());
-        Self { unbound: unbound.collect(), verbs, namespaces, reads_all, ..self }
+        Self { unbound: unbound.collect(), verbs, namespaces, reads_all, hides_logs, ..self }
     }
 }
 
@@ -94,6 +99,7 @@ pub struct Grants {
     /// `None` means all.
     namespaces: Option<Vec<String>>,
     reads_all: bool,
+    hides_logs: bool,
 }
 
 fn holds(list: Option<&Vec<String>>, word: &str) -> bool {
@@ -110,7 +116,7 @@ impl Grants {
             (!all).then(|| list.clone())
         };
         let (verbs, namespaces) = (list(verbs, VERBS), list(namespaces, NAMESPACES));
-        Self { verbs, namespaces, reads_all: *reads_all }
+        Self { verbs, namespaces, reads_all: *reads_all, hides_logs: record.hides_logs }
     }
 
     /// Whether neither verbs nor namespaces are restricted.
@@ -144,6 +150,12 @@ impl Grants {
         self.namespaces.is_none() || self.reads_all || node() || namespace.is_some_and(there)
     }
 
+    /// Whether logs may be read where [`Self::reads`] allows the rest.
+    #[must_use]
+    pub fn reads_logs(&self) -> bool {
+        !self.hides_logs
+    }
+
     /// A description such as `deploy, image in shop`.
     #[must_use]
     pub fn words(&self) -> String {
@@ -152,6 +164,7 @@ impl Grants {
             list => list.join(", "),
         };
         let verbs = self.verbs.as_ref().map_or("everything".to_owned(), list);
+        let verbs = if self.hides_logs { format!("{verbs} (no logs)") } else { verbs };
         match self.namespaces.as_ref().map(list) {
             None => verbs,
             Some(namespaces) if self.reads_all => format!("{verbs} in {namespaces}; reads all"),

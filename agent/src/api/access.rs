@@ -20,6 +20,7 @@ use super::body::small_body;
 use super::files::parse_slot;
 use crate::audit::AuditAction;
 use crate::error::ApiError;
+use crate::node::command::ReportChange;
 use crate::state::ServerState;
 
 /// Checks a request against its route's [`Access`], hands the caller's [`Grants`] to the handler,
@@ -51,7 +52,12 @@ pub(super) async fn guard(
     if (status.is_success() || status == StatusCode::SWITCHING_PROTOCOLS)
         && let Some(action) = by_handler.or_else(|| audit_action(route, &path, &shared.name))
     {
-        shared.journal.change(audit_entry(action, &caller, &shared.name));
+        let change = audit_entry(action, &caller, &shared.name);
+        shared.journal.change(change.clone());
+        // Sessions in pods change nothing, and a script's would displace all other events.
+        if status.is_success() {
+            tokio::spawn(async move { shared.core.command(ReportChange { change }).await });
+        }
     }
     response
 }
@@ -92,7 +98,15 @@ fn authorize(
     }
     match (access, caller) {
         (Access::Member, _) | (Access::Operator | Access::Scraper, Caller::Operator(_)) => {}
-        (Access::Read, Caller::Operator(Peer { name, .. })) => {
+        (Access::Logs, Caller::Operator(Peer { name, .. })) if !grants.reads_logs() => {
+            return Err(ApiError(
+                ErrorCode::Forbidden,
+                format!(
+                    "operator {name} may not read logs; the holder of the flock's ca.key can allow that with `quelea operator grant {name} --read-only`"
+                ),
+            ));
+        }
+        (Access::Read | Access::Logs, Caller::Operator(Peer { name, .. })) => {
             check_reading(&grants, name, route.namespace(path))?
         }
         (Access::Grant(verb), Caller::Operator(Peer { name, .. })) => {

@@ -1,14 +1,21 @@
-//! The events of this node, with long polling.
+//! The events of this node, the copies of other nodes' events, and alerts.
 
 use std::time::Duration;
 
 use axum::Extension;
+use axum::body::Body;
 use axum::extract::{Query, State};
 use axum::response::Json;
+use client::ErrorCode;
+use client::types::{Alert, FlockEvent, Timeline};
+use identity::tls::Caller;
 use records::Grants;
 use serde::Deserialize;
+use storage::journal::NodeEvent;
+use storage::peer_events;
 
-use crate::error::Answer;
+use super::body::small_body;
+use crate::error::{Answer, ApiError};
 use crate::node::Outbox;
 use crate::state::ServerState;
 
@@ -48,4 +55,72 @@ pub(super) async fn list(
             return Ok(Json(events));
         }
     }
+}
+
+#[derive(Deserialize)]
+pub(super) struct TimelineQuery {
+    #[serde(default)]
+    since_ms: u64,
+    #[serde(default)]
+    observations: bool,
+}
+
+pub(super) async fn timeline(
+    State(shared): State<ServerState>,
+    Extension(grants): Extension<Grants>,
+    Query(TimelineQuery { since_ms, observations }): Query<TimelineQuery>,
+) -> Answer<Timeline> {
+    let is_wanted = move |NodeEvent { event, .. }: &NodeEvent| {
+        event.at_ms >= since_ms && (observations || !event.is_observation())
+    };
+    let (now_ms, own_grants) = (setup::host::wall_ms(), grants.clone());
+    let read = move |out: &Outbox| {
+        let own = out.events().stored(0, &own_grants).filter(is_wanted);
+        (Vec::from_iter(own), out.events().oldest_ms().unwrap_or(0))
+    };
+    let (own, oldest_ms) = shared.core.read(read).await?;
+    let dir = shared.journal.peer_events();
+    let copies = tokio::task::spawn_blocking(move || {
+        let is_shown = |it: &NodeEvent| is_wanted(it) && grants.reads(it.namespace.as_deref());
+        Vec::from_iter(peer_events::read(&dir).filter(|(_, it)| is_shown(it)))
+    });
+    let own = own.into_iter().map(|event| (shared.name.to_string(), event));
+    let all = own.chain(copies.await.map_err(ApiError::interrupted)?);
+    let events =
+        all.map(|(node, NodeEvent { event, namespace })| FlockEvent { event, node, namespace });
+    Ok(Json(Timeline { events: events.collect(), now_ms, oldest_ms }))
+}
+
+/// A node can add only to the copies of its own events.
+pub(super) async fn store_copies(
+    State(shared): State<ServerState>,
+    Extension(caller): Extension<Caller>,
+    body: Body,
+) -> Answer<()> {
+    let Caller::Node(peer) = caller else {
+        let message = "permission denied: this API route is for nodes, not operators";
+        return Err(ApiError(ErrorCode::Forbidden, message.into()));
+    };
+    let events: Vec<NodeEvent> = serde_json::from_slice(&small_body(body).await?)
+        .map_err(|error| ApiError::new(ErrorCode::InvalidRequest, error))?;
+    let dir = shared.journal.peer_events();
+    let added = tokio::task::spawn_blocking(move || peer_events::add(&dir, &peer.name, &events));
+    let added = added.await.map_err(ApiError::interrupted)?;
+    added.map(Json).map_err(|error| ApiError::new(ErrorCode::Internal, error))
+}
+
+#[derive(Deserialize)]
+pub(super) struct AlertQuery {
+    #[serde(default)]
+    own: bool,
+}
+
+pub(super) async fn alerts(
+    State(shared): State<ServerState>,
+    Extension(grants): Extension<Grants>,
+    Query(AlertQuery { own }): Query<AlertQuery>,
+) -> Answer<Vec<Alert>> {
+    let mut alerts = crate::monitor::alerts::current(&shared, own).await?;
+    alerts.retain(|it| grants.reads(it.subject.split_once('/').map(|(namespace, _)| namespace)));
+    Ok(Json(alerts))
 }

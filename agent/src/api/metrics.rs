@@ -54,7 +54,7 @@ pub(super) async fn scrape(
 }
 
 fn machine(out: &mut Exposition, shared: &ServerState) {
-    let usage = super::usage::machine();
+    let usage = super::usage::machine(None);
     let net = usage.net.unwrap_or_default();
     let mut add = |name: &str, value: u64, help: &str| out.family(name, help).sample(&[], value);
     add("node_cpus", usage.cpus_milli / 1000, "Number of CPUs of the node.");

@@ -43,7 +43,8 @@ pub(super) async fn usage(
     // A hundred pods mean a thousand small files, so this gets its own thread.
     std::thread::spawn(move || {
         let began = Instant::now();
-        let mut usage = Usage { node: name, at_us, machine: machine(), pods: Vec::new() };
+        let mut usage =
+            Usage { node: name, at_us, machine: machine(shared.disk_space()), pods: Vec::new() };
         usage.pods = pods.into_iter().map(|(known, dir)| pod(known, dir.as_deref())).collect();
         // The midpoint of the reading halves the timing error of a rate.
         let took_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(0);
@@ -97,13 +98,16 @@ pub(super) fn any_process<T>(dir: &Path, look: impl Fn(&str) -> Option<T>) -> Op
     None
 }
 
-pub(crate) fn machine() -> NodeUsage {
+pub(crate) fn machine(disk: Option<(u64, u64)>) -> NodeUsage {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let memory = read("/proc/meminfo");
     let field = |name| host::field_kib(&memory, name).map(|kib| kib << 10);
     let total_bytes = field("MemTotal:").unwrap_or(0);
     let stall = |file: &str| cgroup::pressure(&read(file)).map(|p| p.some.avg10_permyriad);
+    let (disk_total_bytes, disk_free_bytes) = disk.unwrap_or_default();
     NodeUsage {
+        disk_total_bytes,
+        disk_free_bytes,
         cpus_milli: host::cpu_milli(),
         cpu_us: busy_us(&read("/proc/stat")),
         memory_bytes: total_bytes.saturating_sub(field("MemAvailable:").unwrap_or(total_bytes)),
@@ -159,6 +163,6 @@ mod tests {
         let own = traffic(dev, |name| !INNER.contains(&name)).unwrap();
         assert_eq!((own.received_bytes, own.sent_bytes), (100, 30));
         assert!(traffic(dev, |name| name == "eth9").is_none());
-        assert!(machine().memory_total_bytes > 0);
+        assert!(machine(None).memory_total_bytes > 0);
     }
 }

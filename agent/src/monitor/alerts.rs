@@ -2,15 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
+use std::sync::PoisonError;
 use std::time::Instant;
 
-use client::types::{App, IngressRoute, Only};
+use client::types::{Alert, App, IngressRoute, Only};
 use gossip::State;
 use quelea_http::Url;
 use records::Grants;
 use serde_json::{Value, json};
 use storage::volumes::Owner;
-use telemetry::alerts::{Alerts, DiskTrend, Id, Notification, View};
+use telemetry::alerts::{
+    APP, Alerts, BACKUP, CERTIFICATE, CONDITION, COPY, DISK, DiskTrend, Id, NODE, Notification,
+    PUBLISH, REPLICATION, UPDATE, View,
+};
 
 use super::{Health, TICK};
 use crate::error::ApiError;
@@ -18,19 +22,6 @@ use crate::node::command::PublishAlerts;
 use crate::node::replicas::replication;
 use crate::node::{Cluster, Services, metrics, views};
 use crate::state::ServerState;
-
-// Every node observes these.
-const APP: &str = "AppDegraded";
-const BACKUP: &str = "BackupFailing";
-const NODE: &str = "NodeDown";
-const PUBLISH: &str = "PublishFailing";
-const REPLICATION: &str = "VolumeDegraded";
-const UPDATE: &str = "UpdateFailed";
-// One node observes each of these; see `observer`.
-const CERTIFICATE: &str = "CertificateExpiring";
-const CONDITION: &str = "NodeUnhealthy";
-const COPY: &str = "VolumeCopyFailing";
-const DISK: &str = "DiskFilling";
 
 const CERTIFICATE_DAYS: u64 = 7;
 
@@ -46,15 +37,16 @@ pub(super) async fn run(shared: &ServerState, http: &quelea_http::Client) -> Res
     let (mut health, start) = (Health::of("sending alerts"), Instant::now());
     loop {
         tokio::time::sleep(TICK).await;
+        let now_s = start.elapsed().as_secs();
+        let hours_left = shared.disk_space().and_then(|(_, free)| trend.hours_left(now_s, free));
+        *shared.disk_trend.lock().unwrap_or_else(PoisonError::into_inner) = hours_left;
         let settings = shared.core.read(metrics::settings).await?;
         let Ok(url) = Url::parse(&settings.webhook) else {
             alerts = Alerts::new(&shared.name);
             shared.core.command(PublishAlerts { records: BTreeMap::new() }).await?;
             continue;
         };
-        let now_s = start.elapsed().as_secs();
-        let hours_left = shared.disk_space().and_then(|(_, free)| trend.hours_left(now_s, free));
-        let (view, details) = observe(shared, &alerts, hours_left).await?;
+        let (view, details) = observe(shared, alerts.open().cloned().collect(), false).await?;
         for due in alerts.step(now_s, settings.alert_after_s(), &view) {
             let sent =
                 telemetry::sink::post(http, &url, &body(shared, &due, &details).await?).await;
@@ -70,15 +62,48 @@ pub(super) async fn run(shared: &ServerState, http: &quelea_http::Client) -> Res
     }
 }
 
+/// The problems that this node sees now; with `is_own_only`, those that no other node can see.
+pub(crate) async fn current(
+    shared: &ServerState,
+    is_own_only: bool,
+) -> Result<Vec<Alert>, ApiError> {
+    let (mut view, mut details) = observe(shared, BTreeSet::new(), is_own_only).await?;
+    let settings = shared.core.read(metrics::settings).await?;
+    view.published.sort_by_key(|(_, sent)| sent.sequence);
+    let mut open = BTreeMap::from_iter(view.published.iter().map(|(_, it)| (it.id(), it)));
+    open.retain(|_, sent| sent.is_firing);
+    if is_own_only {
+        view.problems.retain(|id, _| view.observers.get(id).is_some_and(|it| **it == *shared.name));
+    } else {
+        // What a dead node has reported stays open until it returns.
+        let is_dead = |node: &String| view.members.get(node) == Some(&false);
+        let left = open.iter().filter(|(id, _)| view.observers.get(id).is_some_and(is_dead));
+        view.problems.extend(left.map(|(id, sent)| (id.clone(), sent.summary.clone())));
+    }
+    let alerts = view.problems.into_iter().map(|(id, summary)| {
+        let state = match () {
+            () if settings.is_silenced(&id.name, &id.subject, setup::host::wall_ms()) => "silenced",
+            () if settings.webhook.is_empty() || open.contains_key(&id) => "firing",
+            () => "pending",
+        };
+        let (detail, summary) =
+            (details.remove(&id).unwrap_or_default(), summary.trim_end().into());
+        Alert { alert: id.name, subject: id.subject, state: state.into(), summary, detail }
+    });
+    Ok(alerts.collect())
+}
+
+/// `open` has the alerts that were sent as firing. `skips_apps` saves the walk over all apps.
 async fn observe(
     shared: &ServerState,
-    alerts: &Alerts,
-    disk_hours_left: Option<u64>,
+    open: BTreeSet<Id>,
+    skips_apps: bool,
 ) -> Result<(View, Details), ApiError> {
-    let apps =
+    let page =
         |cluster: &Cluster, after: Option<&str>| views::apps_page(cluster, &Only::default(), after);
-    let mut problems: BTreeMap<_, _> =
-        shared.core.list(apps).await?.iter().filter_map(app_problem).collect();
+    let apps = if skips_apps { Vec::new() } else { shared.core.list(page).await? };
+    let mut problems: BTreeMap<_, _> = apps.into_iter().filter_map(|it| app_problem(&it)).collect();
+    let disk_hours_left = *shared.disk_trend.lock().unwrap_or_else(PoisonError::into_inner);
     let (node, mut details) = (&*shared.name, Details::new());
     if let Some(hours) = disk_hours_left {
         let summary = format!("the disk of {node} will be full within {} h", hours + 1);
@@ -104,7 +129,6 @@ async fn observe(
         problems.insert(id(BACKUP, &backup.item), summary);
         details.insert(id(BACKUP, &backup.item), backup.error);
     }
-    let open = alerts.open().cloned().collect();
     let read =
         move |cluster: &Cluster, services: &Services| view(cluster, services, problems, open);
     Ok((shared.core.read(read).await?, details))
@@ -165,7 +189,16 @@ fn view(
         Some((id, node))
     });
     let members = metrics::members(cluster).map(|(name, state)| (name.to_owned(), state.is_live()));
-    View { members: members.collect(), published, problems, observers: observers.collect() }
+    let (settings, now_ms) = (metrics::settings(cluster), setup::host::wall_ms());
+    let silenced = problems.keys().filter(|id| settings.is_silenced(&id.name, &id.subject, now_ms));
+    let silenced = silenced.cloned().collect();
+    View {
+        members: members.collect(),
+        published,
+        problems,
+        observers: observers.collect(),
+        silenced,
+    }
 }
 
 /// The only node that can observe a problem. `None` if all can, or if its subject is gone.

@@ -10,7 +10,7 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
 use client::invited::Admission;
-use client::types::{Adopt, CreateVolume, Image, SubmitResponse};
+use client::types::{Adopt, Change, CreateVolume, Image, SubmitResponse};
 use containers::shim::ExecId;
 use events::Event;
 use fetch::registry::known::RegistryAccess;
@@ -114,6 +114,12 @@ commands! { n:
         = n.replicas.report(set, &owner, report, &n.cluster, &mut n.out);
     /// Adds an event.
     Report { about: &'static str, event: Event } -> () = n.out.event(about, event);
+    /// Adds an event for an entry of the audit log.
+    ReportChange { change: Change } -> () = {
+        let Change { who: operator, verb: action, what: object, after, .. } = change;
+        let generation = (after > 0).then_some(after);
+        n.out.event(object.clone(), Event::OperatorAction { operator, action, object, generation })
+    };
 
     /// Registers an image that was imported into the store.
     AddImage { image: ImageRecord } -> Result<Image, Error> = {

@@ -260,6 +260,7 @@ impl Rig {
             strangers: Arc::default(),
             replacing: Arc::default(),
             backups: Arc::default(),
+            disk_trend: Arc::default(),
             replicas: Arc::default(),
             trust,
             opener,

@@ -26,6 +26,7 @@ const FLUSH_AFTER: Duration = Duration::from_secs(5);
 const HISTORY: &str = "history";
 const AUDIT: &str = "audit";
 const EVENTS: &str = "events.log";
+const PEER_EVENTS: &str = "peer-events";
 
 /// Something that happened on the node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -79,6 +80,12 @@ impl Journal {
     #[must_use]
     pub fn audit(&self) -> PathBuf {
         self.dir.join(AUDIT)
+    }
+
+    /// The directory of [`crate::peer_events`].
+    #[must_use]
+    pub fn peer_events(&self) -> PathBuf {
+        self.dir.join(PEER_EVENTS)
     }
 
     /// An app has a new version.

@@ -4,6 +4,7 @@
 //!  disk      limits on what containers and volumes write, by quota or by measuring
 //!  reserve   the space that is kept free for the node's own state
 //!  journal   the thread that writes app `history`, node events and the `audit` log
+//!  peer_events  copies of other nodes' latest events
 //!  volumes   persistent volumes: ownership, backup copies, snapshots, moves between nodes
 //! ```
 
@@ -12,5 +13,6 @@ pub mod disk;
 pub mod history;
 pub mod journal;
 mod lines;
+pub mod peer_events;
 pub mod reserve;
 pub mod volumes;

@@ -51,6 +51,12 @@ impl Lines {
     }
 }
 
+/// Deletes both files, as far as that is possible.
+pub(crate) fn remove(path: &Path) {
+    let _ = std::fs::remove_file(old(path));
+    let _ = std::fs::remove_file(path);
+}
+
 fn append(path: &Path) -> Result<(File, u64), Error> {
     let open = || {
         let file = File::options().create(true).append(true).mode(0o600).open(path)?;

@@ -6,6 +6,21 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+// Every node observes these.
+pub const APP: &str = "AppDegraded";
+pub const BACKUP: &str = "BackupFailing";
+pub const NODE: &str = "NodeDown";
+pub const PUBLISH: &str = "PublishFailing";
+pub const REPLICATION: &str = "VolumeDegraded";
+pub const UPDATE: &str = "UpdateFailed";
+// One node observes each of these.
+pub const CERTIFICATE: &str = "CertificateExpiring";
+pub const CONDITION: &str = "NodeUnhealthy";
+pub const COPY: &str = "VolumeCopyFailing";
+pub const DISK: &str = "DiskFilling";
+pub const NAMES: [&str; 10] =
+    [APP, BACKUP, CERTIFICATE, DISK, NODE, CONDITION, PUBLISH, UPDATE, COPY, REPLICATION];
+
 /// The prefix of the records.
 pub const PREFIX: &str = "w/";
 /// Records of one node. It keeps further notifications in memory only, so they end with its agent.
@@ -58,6 +73,8 @@ pub struct View {
     pub problems: BTreeMap<Id, String>,
     /// For problems that only one node can observe: that node, as long as the subject exists.
     pub observers: BTreeMap<Id, String>,
+    /// The problems that must not fire now. One that has fired is still resolved.
+    pub silenced: BTreeSet<Id>,
 }
 
 impl View {
@@ -103,6 +120,7 @@ impl Alerts {
             let since_s = *self.problems_since_s.entry(id.clone()).or_insert(now_s);
             let last = self.latest.get(id).map(|latest| &latest.notification);
             if now_s - since_s >= hold_s
+                && !view.silenced.contains(id)
                 && last.is_none_or(|last| !last.is_firing)
                 && view.sender(id, None) == Some(&self.node)
             {

@@ -66,7 +66,17 @@ pub async fn post(http: &Client, url: &Url, body: &Value) -> io::Result<()> {
         ([(header::CONTENT_TYPE, "application/json".to_owned())], body.to_string().into());
     let response =
         tokio::time::timeout(TIMEOUT, http.send(Method::POST, url, &headers, &body)).await?;
-    let status = response.map_err(io::Error::other)?.status();
+    check(url, response.map_err(io::Error::other)?.status())
+}
+
+/// Requests a URL, and ignores the response's body.
+pub async fn get(http: &Client, url: &Url) -> io::Result<()> {
+    let body = Default::default();
+    let response = tokio::time::timeout(TIMEOUT, http.send(Method::GET, url, &[], &body)).await?;
+    check(url, response.map_err(io::Error::other)?.status())
+}
+
+fn check(url: &Url, status: StatusCode) -> io::Result<()> {
     let kind = match status {
         _ if status.is_success() => return Ok(()),
         StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE => io::ErrorKind::InvalidData,

@@ -264,6 +264,8 @@ pub struct Rm {
     /// Delete all apps and secrets of this namespace; configs and volumes are kept
     #[arg(long, value_name = "NAMESPACE")]
     pub namespace: Option<String>,
+    #[command(flatten)]
+    pub short_scope: super::ShortScope,
     /// With a file, also delete the apps that are no longer in it
     #[arg(long)]
     pub remove_orphans: bool,

@@ -41,6 +41,8 @@ pub enum BackupAction {
     Ls {
         /// [NAMESPACE/]NAME, [NAMESPACE/]APP.SLOT, or `flock` for the apps, secrets and settings
         volume: Option<String>,
+        #[command(flatten)]
+        watch: super::Watch,
     },
     /// Choose how a volume is backed up
     Volume(BackupVolume),

@@ -27,6 +27,30 @@ Get started:
 
 Run `quelea COMMAND --help` for more information on a command.";
 
+/// The commands that take the project of the current directory, each with that argument.
+const PROJECT_ARGUMENTS: [(&str, &str); 8] = [
+    ("run", "what"),
+    ("plan", "what"),
+    ("stop", "app"),
+    ("start", "app"),
+    ("restart", "app"),
+    ("history", "app"),
+    ("rollback", "app"),
+    ("logs", "pod"),
+];
+
+/// Returns the argument parser for a directory that has a Compose project.
+#[must_use]
+pub fn command_in_project() -> Command {
+    command().mut_subcommands(|sub| {
+        let argument = PROJECT_ARGUMENTS.into_iter().find(|(name, _)| *name == sub.get_name());
+        sub.mut_args(|arg| match argument.is_some_and(|(_, id)| arg.get_id() == id) {
+            true => arg.required(false).default_value("."),
+            false => arg,
+        })
+    })
+}
+
 /// Returns the argument parser of `quelea`.
 #[must_use]
 pub fn command() -> Command {

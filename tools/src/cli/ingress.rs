@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 #[derive(Subcommand, Debug)]
 pub enum Ingress {
     /// List host names with their apps, certificates, traffic and errors
-    Ls,
+    Ls(super::Watch),
     /// Print the CA certificate that clients must trust for `tls = "internal"`
     Ca,
     /// Change and print the ingress settings; an empty value restores the default

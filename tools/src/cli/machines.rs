@@ -44,6 +44,10 @@ pub struct Doctor {
     /// Machines, as `quelea up` takes them [default: this machine]
     #[arg(value_name = "HOST")]
     pub hosts: Vec<String>,
+    /// Also write the state of the flock to this file, for a bug report: JSON without secrets,
+    /// logs, config files, variables and arguments
+    #[arg(long, value_name = "FILE")]
+    pub report: Option<std::path::PathBuf>,
 }
 
 /// `quelea invite`.

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 use super::spellings::InvalidValue;
+use super::{ShortScope, Watch};
 
 /// `quelea operator`.
 #[derive(Subcommand, Debug)]
@@ -39,7 +40,7 @@ pub enum Operator {
 #[derive(Subcommand, Debug)]
 pub enum Secret {
     /// List secrets and the nodes that can read them
-    Ls,
+    Ls(Watch),
     /// Create or update a secret; /run/secrets in running pods is updated at once
     Set {
         /// Name, as [NAMESPACE/]NAME
@@ -67,7 +68,7 @@ pub enum Secret {
 #[derive(Subcommand, Debug)]
 pub enum Config {
     /// List configs
-    Ls,
+    Ls(Watch),
     /// Create or update a config; /run/configs in running pods is updated at once
     Set {
         /// Name, as [NAMESPACE/]NAME
@@ -112,6 +113,8 @@ pub enum Registry {
             hide_default_value = true
         )]
         namespace: String,
+        #[command(flatten)]
+        short_scope: ShortScope,
         /// Comma-separated nodes that may read the login; they pull for the others [default: all]
         #[arg(long, value_delimiter = ',', value_name = "NODE")]
         to: Vec<String>,
@@ -128,6 +131,8 @@ pub enum Registry {
             hide_default_value = true
         )]
         namespace: String,
+        #[command(flatten)]
+        short_scope: ShortScope,
     },
     /// Set the mirrors and CA of a registry, replacing its previous settings
     Set {
@@ -205,13 +210,24 @@ pub struct GrantArgs {
     /// Also allow reading the apps, logs and other data of all other namespaces
     #[arg(long, requires = "namespaces")]
     pub read_all: bool,
+    /// Allow no change and no command in a pod; for a colleague or a wall screen
+    #[arg(long, conflicts_with = "verbs")]
+    pub read_only: bool,
+    /// With --read-only: allow no reading of logs either
+    #[arg(long, requires = "read_only")]
+    pub no_logs: bool,
+    #[command(flatten)]
+    short_scope: ShortScope,
 }
 
 impl GrantArgs {
     /// Returns a key record with these permissions.
     pub fn record(&self) -> records::KeyRecord {
+        let verbs = self.verbs.iter().map(|verb| verb.as_str());
+        let verbs = verbs.chain(self.read_only.then_some(records::KeyRecord::READ));
         records::KeyRecord {
-            verbs: self.verbs.iter().map(|verb| verb.as_str().to_owned()).collect(),
+            verbs: verbs.map(str::to_owned).collect(),
+            hides_logs: self.no_logs,
             namespaces: self.namespaces.clone(),
             reads_all: self.read_all,
             ..records::KeyRecord::default()
@@ -302,7 +318,7 @@ pub enum Image {
         image: String,
     },
     /// List images
-    Ls,
+    Ls(Watch),
     /// Remove images; the nodes free the space shortly after
     Rm {
         /// Image name, or sha256:DIGEST to remove all names of an image

@@ -13,7 +13,7 @@ pub enum VolumeAction {
     /// the size limit, sets the retention and adds to the namespaces that may mount it.
     Create(VolumeCreate),
     /// List volumes, their copies and their nodes
-    Ls,
+    Ls(super::Watch),
     /// Show a named volume's settings, apps, copies and directory
     Inspect {
         /// Named volume, as [NAMESPACE/]NAME

@@ -45,17 +45,20 @@ const COLUMNS: &[Column<IngressRoute>] = &[
     }),
 ];
 
+async fn list(context: &Context, format: Format) -> Result<()> {
+    let mut routes = ingress::routes(context).await?;
+    routes.retain(|route| context.lists_name(&route.app));
+    output::list(format, &routes, COLUMNS, |route| route.host.clone())?;
+    if let Format::Table | Format::Wide = format {
+        let errors: BTreeSet<_> = routes.iter().flat_map(|route| &route.errors).collect();
+        errors.iter().for_each(|error| println!("{error}"));
+    }
+    Ok(())
+}
+
 pub(super) async fn run(context: &Context, format: Format, action: &Ingress) -> Result<()> {
     match action {
-        Ingress::Ls => {
-            let routes = ingress::routes(context).await?;
-            output::list(format, &routes, COLUMNS, |route| route.host.clone())?;
-            if let Format::Table | Format::Wide = format {
-                let errors: BTreeSet<_> = routes.iter().flat_map(|route| &route.errors).collect();
-                errors.iter().for_each(|error| println!("{error}"));
-            }
-            Ok(())
-        }
+        Ingress::Ls(it) => output::watch::repeat(it.watch, format, || list(context, format)).await,
         Ingress::Ca => {
             let certificate = ingress::authority(context).await?;
             if format == Format::Json {

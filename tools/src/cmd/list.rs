@@ -1,7 +1,7 @@
-//! Read-only commands: `nodes`, `ps`, `why`, `events` and `status`.
+//! Read-only commands: `nodes`, `ps`, `why` and `status`.
 
 use anyhow::Result;
-use client::types::{Event, PublishedPort};
+use client::types::PublishedPort;
 use sched::Failover;
 
 use crate::ops::app::watch::AppWatcher;
@@ -9,7 +9,7 @@ use crate::ops::context::{Context, split_namespace};
 use crate::ops::failure::missing;
 use crate::ops::list::{self, AppList, StatusView};
 use crate::ops::volumes;
-use crate::output::{self, Column, Format, column, lists};
+use crate::output::{self, Format, lists};
 
 /// How often `ps --watch` refreshes the ages on a terminal.
 const REFRESH: std::time::Duration = std::time::Duration::from_secs(1);
@@ -44,6 +44,7 @@ pub(super) async fn ps(
 /// `quelea ps --watch`.
 async fn ps_watch(context: &Context, format: Format, app: Option<&str>) -> Result<()> {
     let (namespace, name) = app.map(split_namespace).unzip();
+    let namespace = namespace.or(context.namespace.as_deref());
     let mut watched = AppWatcher::new(&context.endpoint, namespace, name).await?;
     loop {
         let listed = AppList::of(&watched);
@@ -70,44 +71,6 @@ pub(super) async fn why(context: &Context, format: Format, app: &str) -> Result<
     println!("{}", why.text.trim_end());
     for copy in volumes::lost::copies_for(context, &why).await {
         println!("{copy}");
-    }
-    Ok(())
-}
-
-const EVENT_COLUMNS: &[Column<Event>] = &[
-    column("TIME", |e| output::time(e.at_ms)),
-    column("ABOUT", |e| e.about.clone()),
-    column("REASON", reason),
-    column("WHAT", |e| e.message.clone()),
-];
-
-/// Formats an event's reason, which older nodes do not give.
-fn reason(event: &Event) -> String {
-    if event.reason.is_empty() { "-".into() } else { event.reason.clone() }
-}
-
-/// `quelea events`.
-pub(super) async fn events(
-    context: &Context,
-    format: Format,
-    follow: bool,
-    reasons: &[String],
-) -> Result<()> {
-    list::events(context, follow, reasons, &mut |events| print_events(format, follow, events)).await
-}
-
-fn print_events(format: Format, follow: bool, events: &[Event]) -> Result<()> {
-    if !follow && format != Format::Json {
-        return output::list(format, events, EVENT_COLUMNS, |e| e.about.clone());
-    }
-    for event in events {
-        if format == Format::Json {
-            // One object per line, because `--follow` has no end.
-            println!("{}", serde_json::to_string(event)?);
-        } else {
-            let (time, message) = (output::time(event.at_ms), output::hanging(&event.message, 4));
-            println!("{time}  {}  {}  {message}", event.about, reason(event));
-        }
     }
     Ok(())
 }

@@ -59,9 +59,16 @@ pub(super) async fn invite(context: &Context, format: Format, args: &cli::Invite
 }
 
 /// `quelea doctor`. Exits with 1 if a machine cannot be a node.
-pub(super) fn doctor(format: Format, args: &cli::Doctor) -> Result<ExitCode> {
+pub(super) fn doctor(global: &Global, args: &cli::Doctor) -> Result<ExitCode> {
     let Report { rows, unreachable } = doctor::check(&args.hosts, &Stderr)?;
-    match format {
+    if let Some(file) = &args.report {
+        doctor::bug_report::write(file, &rows, super::target(global))?;
+        eprintln!(
+            "the report is in {}; it has names, addresses and error messages, so read it before you share it",
+            file.display()
+        );
+    }
+    match global.output {
         Format::Json => output::json(&rows)?,
         Format::Name => {
             let problems = rows.iter().filter(|row| row.finding.level > Level::Ok);

@@ -3,6 +3,7 @@
 
 mod app;
 mod boot;
+mod completion;
 mod data;
 mod deploy;
 mod dev;
@@ -16,26 +17,58 @@ mod net;
 mod node;
 mod pod;
 mod registry;
+mod scope;
 mod site;
 
 use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
+use clap::FromArgMatches as _;
 use sched::record::CORDON;
 
 use self::app::{history, scale, stack};
+pub use self::completion::complete_if_asked;
 use self::data::{backup, restore, value, volume};
 use self::deploy::{convert, plan};
 use self::flock::{audit, init, keys, operator};
 use self::image::{export, push, scan};
-use self::monitor::{top, usage};
+use self::monitor::{alerts, events, top, usage};
 use self::pod::{exec, forward, logs};
 use crate::cli::{Cli, Command, Global, Init};
 use crate::ops::context::{Context, Target};
 use crate::ops::flocks;
+use crate::ops::list::AppList;
 use crate::ops::node::Power;
 use crate::output::Stderr;
+use crate::output::watch::repeat;
+
+/// Parses the command line, or exits with its usage. Where an app or file is missing, it takes the
+/// Compose project of the current directory.
+///
+/// # Errors
+/// The arguments do not fit their types.
+pub fn parse() -> Result<Cli, clap::Error> {
+    let is_missing = |error: &clap::Error| {
+        error.kind() == clap::error::ErrorKind::MissingRequiredArgument
+            && crate::ops::namespace::has_local_project()
+    };
+    Cli::from_arg_matches(&match crate::cli::command().try_get_matches() {
+        Err(error) if is_missing(&error) => crate::cli::command_in_project().get_matches(),
+        matches => matches.unwrap_or_else(|error| error.exit()),
+    })
+}
+
+/// Returns what `quelea ps` lists at one of several sites.
+pub(crate) async fn apps_in_scope(
+    context: &mut Context,
+    global: &Global,
+    command: &mut Command,
+) -> Result<AppList> {
+    scope::apply(context, global, command).await?;
+    let app = if let Command::Ps { app, .. } = command { app.as_deref() } else { None };
+    crate::ops::list::apps(context, app).await
+}
 
 /// The node and flock that the global options name.
 pub(crate) fn target(global: &Global) -> Target {
@@ -54,7 +87,7 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode> {
         Command::Up(args) => machines::up(global, args)?,
         Command::Remove(args) => machines::remove(global, args)?,
         Command::Upgrade(args) if args.all => machines::upgrade_all(global)?,
-        Command::Doctor(args) => return machines::doctor(format, &args),
+        Command::Doctor(args) => return machines::doctor(global, &args),
         Command::Dev(args) => dev::run(&args)?,
         Command::Convert(args) => convert::convert(format, &args)?,
         Command::Init(Init::Flock { dir, name, operator, pods }) => {
@@ -71,10 +104,8 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode> {
         Command::Spec(crate::cli::Spec { help: Some(key), .. }) => {
             app::explain(format, key.as_deref())?;
         }
-        Command::Completion { shell } => {
-            let mut command = <Cli as clap::CommandFactory>::command();
-            clap_complete::generate(shell, &mut command, "quelea", &mut std::io::stdout());
-        }
+        Command::Completion { shell } => completion::print_script(shell)?,
+        Command::Namespace { name, unset } => scope::default(format, name.as_deref(), unset)?,
         _ => return run_connected(cli),
     }
     Ok(ExitCode::SUCCESS)
@@ -102,10 +133,13 @@ fn run_connected(mut cli: Cli) -> Result<ExitCode> {
             }
             _ => {}
         }
-        let context = Context::find(&chosen)?;
+        let mut context = Context::find(&chosen)?;
+        scope::apply(&mut context, &typed, &mut cli.command).await?;
         match cli.command {
             Command::Invite(args) => machines::invite(&context, format, &args).await?,
-            Command::Nodes => list::nodes(&context, format).await?,
+            Command::Nodes(it) => {
+                repeat(it.watch, format, || list::nodes(&context, format)).await?
+            }
             Command::Node { target } => node::show(&context, format, &target).await?,
             Command::Label { target, labels } => {
                 node::label(&context, format, &target, &labels).await?
@@ -132,9 +166,8 @@ fn run_connected(mut cli: Cli) -> Result<ExitCode> {
             Command::Monitor(args) => monitor::run(&context, format, args).await?,
             Command::Why { app, at: Some(at) } => usage::why(&context, format, &app, &at).await?,
             Command::Why { app, at: None } => list::why(&context, format, &app).await?,
-            Command::Events { follow, reason } => {
-                list::events(&context, format, follow, &reason).await?
-            }
+            Command::Events(args) => events::events(&context, &typed, args).await?,
+            Command::Alerts(args) => alerts::run(&context, format, &args).await?,
             Command::Status => list::status(&context, format).await?,
             Command::Run(args) => return deploy::run(&context, format, &args).await,
             Command::Stop(args) => return deploy::stop(&context, format, &args).await,
@@ -146,7 +179,7 @@ fn run_connected(mut cli: Cli) -> Result<ExitCode> {
             Command::RunNow { app } => return app::run_now::run_now(&context, format, &app).await,
             Command::Pause { app } => return app::pause(&context, format, &app).await,
             Command::Resume(args) => return app::resume(&context, format, &args).await,
-            Command::Ls => stack::ls(&context, format).await?,
+            Command::Ls(it) => repeat(it.watch, format, || stack::ls(&context, format)).await?,
             Command::Rm(args) => app::rm(&context, format, &args).await?,
             Command::Spec(args) => app::spec(&context, format, &args).await?,
             Command::History { app, generation: None } => {
@@ -211,7 +244,9 @@ fn run_connected(mut cli: Cli) -> Result<ExitCode> {
             Command::Image(crate::cli::Image::Rm { images }) => {
                 return image::remove(&context, format, &images).await;
             }
-            Command::Image(crate::cli::Image::Ls) => image::ls(&context, format).await?,
+            Command::Image(crate::cli::Image::Ls(it)) => {
+                repeat(it.watch, format, || image::ls(&context, format)).await?
+            }
             Command::Keys { action: None } => keys::list(&context, format).await?,
             Command::Keys { action: Some(crate::cli::Keys::Rotate(args)) } => {
                 keys::rotate(&context, format, &args).await?;
@@ -227,6 +262,7 @@ fn run_connected(mut cli: Cli) -> Result<ExitCode> {
             | Command::Convert(_)
             | Command::Init(_)
             | Command::Image(crate::cli::Image::Pack(_))
+            | Command::Namespace { .. }
             | Command::Completion { .. } => {}
         }
         Ok(ExitCode::SUCCESS)

@@ -1,5 +1,7 @@
-//! `quelea monitor`, `dashboard`, `top` and `why --at`.
+//! `quelea monitor`, `events`, `alerts`, `dashboard`, `top` and `why --at`.
 
+pub(super) mod alerts;
+pub(super) mod events;
 pub(super) mod top;
 pub(super) mod usage;
 
@@ -25,10 +27,11 @@ fn selection(args: &cli::Top) -> Selection<'_> {
 
 /// `quelea dashboard`. `typed` is the target before a node was selected.
 pub(super) async fn dashboard(
-    context: Context,
+    mut context: Context,
     typed: Target,
     args: &cli::Dashboard,
 ) -> Result<()> {
+    context.namespace = None;
     let ready = |links: &dashboard::Links| {
         if let Some(link) = &links.operator {
             println!("dashboard  {link}");
@@ -55,18 +58,25 @@ fn open_browser(link: &str) -> Result<()> {
 
 /// `quelea monitor`.
 pub(super) async fn run(context: &Context, format: Format, args: Monitor) -> Result<()> {
-    let changes =
-        Changes { logs: args.logs, webhook: args.webhook, alert_after_s: args.alert_after };
+    let changes = Changes {
+        logs: args.logs,
+        webhook: args.webhook,
+        heartbeat: args.heartbeat,
+        alert_after_s: args.alert_after,
+    };
     let new = monitor::configure(context, changes).await?;
     let after_s = new.alert_after_s();
     if format == Format::Json {
         return output::json(
-            &json!({ "logs": new.logs, "webhook": new.webhook, "alert_after_s": after_s }),
+            &json!({ "logs": new.logs, "webhook": new.webhook, "alert_after_s": after_s, "heartbeat": new.heartbeat }),
         );
     }
-    for (name, value) in
-        [("logs", new.logs), ("webhook", new.webhook), ("alert-after", format!("{after_s}s"))]
-    {
+    for (name, value) in [
+        ("logs", new.logs),
+        ("webhook", new.webhook),
+        ("alert-after", format!("{after_s}s")),
+        ("heartbeat", new.heartbeat),
+    ] {
         println!("{name:13}{}", if value.is_empty() { "off" } else { &value });
     }
     Ok(())

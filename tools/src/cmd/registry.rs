@@ -34,7 +34,7 @@ pub(super) async fn run(context: &Context, format: Format, action: &Registry) ->
         Registry::Ls => {
             output::list(format, &registry::list(context).await?, COLUMNS, |v| v.prefix.clone())
         }
-        Registry::Login { prefix, user, source, namespace, to } => {
+        Registry::Login { prefix, user, source, namespace, to, .. } => {
             let prefix = normalize(prefix)?;
             // Fail on a missing key before prompting for a password.
             context.operator()?;
@@ -54,7 +54,7 @@ pub(super) async fn run(context: &Context, format: Format, action: &Registry) ->
             );
             print_result(format, &prefix, &message, &answer)
         }
-        Registry::Logout { prefix, namespace } => {
+        Registry::Logout { prefix, namespace, .. } => {
             let prefix = normalize(prefix)?;
             registry::log_out(context, &prefix, namespace).await?;
             let message = format!("logged out of the registry {prefix}");

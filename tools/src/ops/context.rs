@@ -46,6 +46,8 @@ pub struct Context {
     pub detailed_exitcode: bool,
     /// Receives notes and warnings.
     pub reporter: Arc<dyn Reporter>,
+    /// The one namespace that lists show, if the user has chosen one.
+    pub namespace: Option<String>,
     bundle: Option<PathBuf>,
 }
 
@@ -65,6 +67,7 @@ impl Context {
             endpoint,
             detailed_exitcode: target.detailed_exitcode,
             reporter: target.reporter.clone(),
+            namespace: None,
             bundle: bundle.clone(),
         };
         if let Some(node) = &target.node {
@@ -110,7 +113,25 @@ impl Context {
     #[must_use]
     pub fn at(&self, endpoint: Endpoint) -> Self {
         let (reporter, bundle) = (self.reporter.clone(), self.bundle.clone());
-        Self { endpoint, detailed_exitcode: self.detailed_exitcode, reporter, bundle }
+        Self {
+            endpoint,
+            detailed_exitcode: self.detailed_exitcode,
+            reporter,
+            namespace: None,
+            bundle,
+        }
+    }
+
+    /// Whether lists show this namespace.
+    #[must_use]
+    pub fn lists(&self, namespace: &str) -> bool {
+        self.namespace.as_ref().is_none_or(|own| own == namespace)
+    }
+
+    /// Whether lists show `[NAMESPACE/]NAME`.
+    #[must_use]
+    pub fn lists_name(&self, name: &str) -> bool {
+        self.lists(split_namespace(name).0)
     }
 
     /// Passes a note or warning to the reporter.

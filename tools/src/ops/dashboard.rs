@@ -2,40 +2,56 @@
 //!
 //! Requests carry a token in a header. There is no cookie, so other sites cannot use the session.
 
+mod actions;
+mod terminal;
+mod views;
+
 use std::net::SocketAddr;
-use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, anyhow};
-use axum::extract::{Query, Request, State};
-use axum::http::{Method, StatusCode, Uri, header};
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
-use axum::{Json, Router};
-use client::history::{Range, Series};
 use client::routes::{self, Route};
 use imagefs::Digest;
-use serde::Deserialize;
-use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
 use super::context::{Context, Target};
 use super::flocks;
-use super::monitor::usage;
 
-const ASSETS: [(&str, &str, &str); 6] = [
-    ("/", "text/html", include_str!("../../dashboard/index.html")),
-    ("/style.css", "text/css", include_str!("../../dashboard/style.css")),
-    ("/base.js", "text/javascript", include_str!("../../dashboard/base.js")),
-    ("/overview.js", "text/javascript", include_str!("../../dashboard/overview.js")),
-    ("/detail.js", "text/javascript", include_str!("../../dashboard/detail.js")),
-    ("/charts.js", "text/javascript", include_str!("../../dashboard/charts.js")),
+macro_rules! assets {
+    ($($file:literal),*) => { &[$(($file, include_str!(concat!("../../dashboard/", $file)))),*] };
+}
+const ASSETS: &[(&str, &str)] = assets![
+    "index.html",
+    "style.css",
+    "main.js",
+    "api.js",
+    "dom.js",
+    "flock.js",
+    "page.js",
+    "actions.js",
+    "charts.js",
+    "terminal.js",
+    "views/overview.js",
+    "views/apps.js",
+    "views/nodes.js",
+    "views/volumes.js",
+    "views/objects.js",
+    "views/activity.js",
+    "vendor/xterm.js",
+    "vendor/xterm.css",
+    "vendor/addon-fit.js"
 ];
 /// Longer than a node's long poll for events.
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
-const POLICY: &str =
-    "default-src 'self'; img-src data:; frame-ancestors 'none'; require-trusted-types-for 'script'";
+/// The terminal writes style elements.
+const POLICY: &str = "default-src 'self'; style-src 'self' 'unsafe-inline'; img-src data:; \
+                      frame-ancestors 'none'; require-trusted-types-for 'script'";
 
 /// The links to the page, each with its token.
 pub struct Links {
@@ -43,6 +59,21 @@ pub struct Links {
     pub operator: Option<String>,
     /// The read-only link.
     pub viewer: String,
+}
+
+/// The link that a request came with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    Operator,
+    /// Sees no logs and no specs, and changes nothing.
+    Viewer,
+}
+
+impl Role {
+    fn require_operator(self) -> Reply<()> {
+        let refusal = || (StatusCode::FORBIDDEN, "This link is read-only.".to_owned());
+        (self == Self::Operator).then_some(()).ok_or_else(refusal)
+    }
 }
 
 struct Server {
@@ -66,6 +97,15 @@ impl Server {
             tokio::task::spawn_blocking(|| Context::find(&flocks::choose(target)?)).await??;
         *self.context.lock().await = Arc::new(found);
         Ok(())
+    }
+
+    /// Runs an operation on a thread of its own, because the futures of some are not `Send`.
+    async fn run<T: Send + 'static>(
+        &self,
+        operation: impl AsyncFnOnce(&Context) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let (context, runtime) = (self.context().await, tokio::runtime::Handle::current());
+        tokio::task::spawn_blocking(move || runtime.block_on(operation(&context))).await?
     }
 }
 
@@ -93,7 +133,7 @@ pub async fn serve(
     listen: SocketAddr,
     ready: impl FnOnce(&Links),
 ) -> Result<()> {
-    context.endpoint.get::<Value>(&routes::status()).await?;
+    context.endpoint.get::<serde_json::Value>(&routes::status()).await?;
     let listener = tokio::net::TcpListener::bind(listen).await.with_context(|| {
         format!("cannot listen on {listen}; choose another address with --listen")
     })?;
@@ -109,32 +149,58 @@ pub async fn serve(
         viewer: hash(viewer),
     });
     let mut router = Router::new()
-        .route("/history", get(history))
-        .route("/ingress", get(ingress))
-        .route("/command", post(command));
-    for route in [Route::Status, Route::Nodes, Route::Watch, Route::Events, Route::Why] {
+        .route("/view/{view}", get(views::serve))
+        .route("/command", post(actions::run))
+        .route("/terminal", get(terminal::open));
+    for route in [Route::Nodes, Route::Watch, Route::Events] {
         router = router.route(route.pattern(), get(proxy));
     }
     router = router.layer(middleware::from_fn_with_state(server.clone(), authorize));
-    for (path, kind, text) in ASSETS {
-        router = router.route(
-            path,
-            get(([(header::CONTENT_TYPE, kind), (header::CONTENT_SECURITY_POLICY, POLICY)], text)),
-        );
+    for &(file, text) in ASSETS {
+        let (path, kind) = match file.rsplit('.').next() {
+            Some("html") => ("", "text/html"),
+            Some("css") => (file, "text/css"),
+            _ => (file, "text/javascript"),
+        };
+        let headers = [(header::CONTENT_TYPE, kind), (header::CONTENT_SECURITY_POLICY, POLICY)];
+        router = router.route(&format!("/{path}"), get((headers, text)));
     }
     Ok(axum::serve(listener, router.with_state(server)).await?)
 }
 
-async fn authorize(State(server): ServerState, request: Request, next: Next) -> Response {
-    let token = request
-        .headers()
-        .get(header::AUTHORIZATION)
-        .and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
-    let token = Digest::of(token.unwrap_or_default());
-    if Some(token) == server.operator || token == server.viewer && request.method() == Method::GET {
-        return next.run(request).await;
+/// Whether a browser has sent the request for a page of another site or port.
+fn is_cross_origin(headers: &HeaderMap) -> bool {
+    let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
+    // Browsers send this only to secure origins. It stays right behind a proxy that changes `Host`.
+    if let Some(site) = text("sec-fetch-site") {
+        return site != "same-origin";
     }
-    (StatusCode::FORBIDDEN, "Open the link that `quelea dashboard` printed.").into_response()
+    text("origin").is_some_and(|it| it.split_once("://").map(|(_, host)| host) != text("host"))
+}
+
+async fn authorize(State(server): ServerState, mut request: Request, next: Next) -> Response {
+    let headers = request.headers();
+    if is_cross_origin(headers) {
+        return (StatusCode::FORBIDDEN, "Requests from other origins are refused.").into_response();
+    }
+    let after = |name, prefix: &str| headers.get(name)?.to_str().ok()?.strip_prefix(prefix);
+    // A page cannot add other headers to the request for a WebSocket.
+    let token = after(header::AUTHORIZATION, "Bearer ")
+        .or_else(|| after(header::SEC_WEBSOCKET_PROTOCOL, &format!("{}, ", terminal::PROTOCOL)));
+    let role = match Digest::of(token.unwrap_or_default().as_bytes()) {
+        token if Some(token) == server.operator => Role::Operator,
+        token if token == server.viewer => Role::Viewer,
+        _ => {
+            let text = "Open the link that `quelea dashboard` printed.";
+            return (StatusCode::FORBIDDEN, text).into_response();
+        }
+    };
+    request.extensions_mut().insert(role);
+    let mut response = next.run(request).await;
+    response
+        .headers_mut()
+        .insert(header::CACHE_CONTROL, header::HeaderValue::from_static("no-store"));
+    response
 }
 
 async fn proxy(State(server): ServerState, uri: Uri) -> Reply<Response> {
@@ -147,51 +213,6 @@ async fn proxy(State(server): ServerState, uri: Uri) -> Reply<Response> {
     if response.is_err() {
         server.fail_over().await.map_err(failed)?;
     }
-    let response = response?;
-    Ok((
-        [(header::CONTENT_TYPE, "application/json"), (header::CACHE_CONTROL, "no-store")],
-        axum::body::Body::new(response.into_body()),
-    )
-        .into_response())
-}
-
-#[derive(Deserialize)]
-struct NodeFilter {
-    node: Option<String>,
-}
-
-async fn history(
-    State(server): ServerState,
-    Query(range): Query<Range>,
-    Query(on): Query<NodeFilter>,
-) -> Reply<Json<Value>> {
-    let (series, silent) =
-        usage::gather::<Series>(&*server.context().await, on.node.as_slice(), &range.path())
-            .await
-            .map_err(failed)?;
-    Ok(Json(json!({ "series": series, "silent": silent })))
-}
-
-async fn ingress(State(server): ServerState) -> Reply<Json<Vec<client::types::IngressRoute>>> {
-    super::ingress::routes(&*server.context().await).await.map(Json).map_err(failed)
-}
-
-/// Runs exactly the command that the page displayed.
-async fn command(State(server): ServerState, Json(words): Json<Vec<String>>) -> Reply<String> {
-    let option = match words.first().map(String::as_str) {
-        Some("scale" | "rollback" | "restart" | "drain") => Some("--detach"),
-        Some("logs") => Some("--tail=50"),
-        Some("uncordon") => None,
-        _ => return Err((StatusCode::FORBIDDEN, "The dashboard has no such command.".into())),
-    };
-    let mut command = Command::new("/proc/self/exe");
-    command.envs(server.target.node.iter().map(|node| ("QUELEA_NODE", node)));
-    command.envs(server.target.flock.iter().map(|dir| ("QUELEA_FLOCK", dir)));
-    command.arg(&words[0]).args(option).arg("--").args(&words[1..]).stdin(Stdio::null());
-    let output = tokio::task::spawn_blocking(move || command.output())
-        .await
-        .map_err(failed)?
-        .map_err(failed)?;
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    if output.status.success() { Ok(text) } else { Err((StatusCode::CONFLICT, text)) }
+    let body = axum::body::Body::new(response?.into_body());
+    Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
 }

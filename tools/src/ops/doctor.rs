@@ -1,5 +1,7 @@
 //! Checks whether machines can be nodes, and names a fix for each problem.
 
+pub mod bug_report;
+
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 

@@ -54,6 +54,9 @@ pub async fn apps(context: &Context, app: Option<&str>) -> Result<AppList> {
         let (namespace, name) = split_namespace(wanted);
         apps.retain(|a| a.namespace == namespace && a.app == name);
         pods.retain(|p| p.namespace == namespace && p.app == name);
+    } else {
+        apps.retain(|it| context.lists(&it.namespace));
+        pods.retain(|it| context.lists(&it.namespace));
     }
     Ok(AppList { apps, pods })
 }
@@ -98,7 +101,7 @@ pub async fn events(
     }
 }
 
-fn is_selected(reason: &str, wanted: &[String]) -> bool {
+pub(super) fn is_selected(reason: &str, wanted: &[String]) -> bool {
     wanted.is_empty() || wanted.iter().any(|wanted| wanted.eq_ignore_ascii_case(reason))
 }
 

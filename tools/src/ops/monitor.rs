@@ -1,9 +1,12 @@
 //! The destinations of logs and alerts, and the resource usage of the flock.
 
+pub mod alerts;
+pub mod timeline;
 pub mod top;
 pub mod usage;
 
 use anyhow::{Result, anyhow};
+use gossip::Record;
 use quelea_http::Url;
 use records::{Key, MonitorSettings};
 use telemetry::sink::Sink;
@@ -37,33 +40,67 @@ pub struct Changes {
     pub logs: Option<String>,
     /// The URL that receives alerts.
     pub webhook: Option<String>,
+    /// The URL that is requested while the flock is alive.
+    pub heartbeat: Option<String>,
     /// How long a problem must last before it raises an alert.
     pub alert_after_s: Option<u64>,
 }
 
-/// Changes the settings and returns them.
-pub async fn configure(context: &Context, changes: Changes) -> Result<MonitorSettings> {
+fn decode(record: Option<&Record>) -> Result<MonitorSettings> {
+    let body = record.and_then(|record| record.body.as_deref());
+    Ok(body.map(MonitorSettings::decode).transpose()?.unwrap_or_default())
+}
+
+/// Returns the settings.
+pub async fn settings(context: &Context) -> Result<MonitorSettings> {
+    decode(context.record(&Key::Monitor.to_string()).await?.as_ref())
+}
+
+/// Returns the settings after a change, and whether they differ from those before.
+async fn update(
+    context: &Context,
+    change: impl FnOnce(&mut MonitorSettings) -> Result<()>,
+) -> Result<(MonitorSettings, bool)> {
     let key = Key::Monitor.to_string();
     let last = context.record(&key).await?;
-    let body = last.as_ref().and_then(|last| last.body.as_deref());
-    let old = body.map(MonitorSettings::decode).transpose()?.unwrap_or_default();
+    let old = decode(last.as_ref())?;
     let mut new = old.clone();
-    new.logs = changes.logs.unwrap_or(new.logs);
-    new.webhook = changes.webhook.unwrap_or(new.webhook);
-    new.alert_after_s = changes.alert_after_s.or(new.alert_after_s);
-    if !new.logs.is_empty() {
-        new.logs.parse::<Sink>().map_err(|error| anyhow!("--logs {}: {error}", new.logs))?;
-        if old.logs.is_empty() {
-            new.logs_since = crate::text::time(setup::host::wall_ms());
+    change(&mut new)?;
+    let is_changed = new != old;
+    if is_changed {
+        let record = context.operator()?.record(&key, last.as_ref(), Some(new.encode()));
+        context.submit(&record).await?;
+    }
+    Ok((new, is_changed))
+}
+
+/// Changes the settings and returns them.
+pub async fn configure(context: &Context, changes: Changes) -> Result<MonitorSettings> {
+    let change = |new: &mut MonitorSettings| {
+        if let Some(logs) = changes.logs {
+            if !logs.is_empty() {
+                logs.parse::<Sink>().map_err(|error| anyhow!("--logs {logs}: {error}"))?;
+                if new.logs.is_empty() {
+                    new.logs_since = crate::text::time(setup::host::wall_ms());
+                }
+            }
+            new.logs = logs;
         }
-    }
-    if !new.webhook.is_empty() {
-        Url::parse(&new.webhook).map_err(|error| anyhow!("--webhook: {error}"))?;
-    }
-    if new != old {
-        context
-            .submit(&context.operator()?.record(&key, last.as_ref(), Some(new.encode())))
-            .await?;
+        for (option, url, setting) in [
+            ("--webhook", changes.webhook, &mut new.webhook),
+            ("--heartbeat", changes.heartbeat, &mut new.heartbeat),
+        ] {
+            let Some(url) = url else { continue };
+            if !url.is_empty() {
+                Url::parse(&url).map_err(|error| anyhow!("{option}: {error}"))?;
+            }
+            *setting = url;
+        }
+        new.alert_after_s = changes.alert_after_s.or(new.alert_after_s);
+        Ok(())
+    };
+    let (new, is_changed) = update(context, change).await?;
+    if is_changed {
         context.note(
             "the nodes apply these settings within 10 s; `quelea events` reports a destination that fails"
         );

@@ -254,7 +254,14 @@ fn files(what: &[String], args: &ComposeOptions, reporter: &dyn Reporter) -> Res
             continue;
         }
         let (specs, others) = entries(path)?;
-        if specs.is_empty() && foreign::is_project(path, args) {
+        // A project's directory may have other TOML files, such as pyproject.toml.
+        let is_other = |file: &PathBuf| {
+            let table = std::fs::read_to_string(file).ok().and_then(|it| it.parse().ok());
+            table.is_some_and(|table: toml::Table| {
+                !table.get("app").is_some_and(toml::Value::is_str)
+            })
+        };
+        if specs.iter().all(is_other) && foreign::is_project(path, args) {
             found.push(path.to_owned());
             continue;
         }

@@ -16,6 +16,7 @@ mod compose;
 mod compose_edits;
 mod containers;
 mod crashes;
+mod day_two;
 mod disk_space;
 mod failures;
 mod grants;

@@ -16,6 +16,9 @@ class R(h.BaseHTTPRequestHandler):
     def do_POST(s):
         print(s.path, s.rfile.read(int(s.headers['content-length'])).decode(), flush=True)
         s.send_response_only(204); s.end_headers()
+    def do_GET(s):
+        print('requested', s.path, flush=True)
+        s.send_response_only(204); s.end_headers()
 socketserver.TCPServer(('', 4318), R).serve_forever()";
 
 /// Returns a command that runs on the nodes' network.
@@ -96,9 +99,12 @@ fn logs_and_alerts_reach_a_receiver_that_comes_late() {
         url,
         "--webhook",
         &format!("{url}/hook"),
+        "--heartbeat",
+        &format!("{url}/alive"),
         "--alert-after",
         "0s",
     ]);
+    flock.ok(&["alerts", "silence", "NodeDown", "n2"]);
     flock.ok(&["run", &flock.file("a.toml", &hello_spec(2, ""))]);
     let huge = hello_spec(1, "").replacen("hello", "huge", 1).replace("16Mi", "900Gi");
     flock.ok(&["run", &flock.file("huge.toml", &huge), "--detach"]);
@@ -123,6 +129,11 @@ fn logs_and_alerts_reach_a_receiver_that_comes_late() {
     let count = |text: &str| fs::read_to_string(&log).unwrap().matches(text).count();
     let expected = ["GET /info", "default/huge has 0 of 1"];
     eventually("both arrive", || expected.map(count) == [1, 1]);
+    flock.ok(&["dev", "kill", "n2"]);
+    eventually("n2 is down", || flock.ok(&["alerts"]).contains("silenced"));
     flock.ok(&["rm", "huge"]);
     eventually("the alert resolves", || count("[resolved]") > 0 && expected.map(count) == [1, 2]);
+    assert_eq!((count("requested /alive") > 0, count("NodeDown")), (true, 0));
+    flock.ok(&["alerts", "unsilence", "NodeDown", "n2"]);
+    eventually("the alert fires after its silence", || count("NodeDown") == 1);
 }

@@ -110,6 +110,9 @@ pub(crate) fn notices() -> Result<String> {
             }
         }
     }
+    writeln!(notices, "xterm.js, in the dashboard: MIT")?;
+    let licence = std::fs::read_to_string(run::root().join("tools/dashboard/vendor/LICENSE"))?;
+    texts.entry(licence.trim().to_owned()).or_default().push("xterm.js".into());
     for (text, names) in &mut texts {
         names.dedup();
         write!(notices, "\n\n==== {}\n\n{text}\n", names.join(", "))?;

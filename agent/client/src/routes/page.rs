@@ -22,6 +22,7 @@ parameter. After an \"HTTP 101 upgrade\" the connection carries another protocol
 | operator | any operator; lists hold only what their grants let them read |
 | scraper | any operator, and keys that may only scrape metrics |
 | read | operators who may read the path's namespace, or the whole flock if it has none |
+| logs | like read, except keys that were made with `--no-logs` |
 | `deploy`, `exec`, `image`, `node` | operators with this grant in the path's namespace, or in the whole flock if it has none |
 | invite | a machine without a certificate that presents an invite |
 | unadopted | served by a machine that belongs to no flock yet |
@@ -30,7 +31,7 @@ This page is printed from `agent/client/src/routes.rs` by
 `UPDATE_DOCS=1 cargo test -p client page`.
 ";
 
-const SOURCES: [&str; 14] = [
+const SOURCES: [&str; 15] = [
     include_str!("../types.rs"),
     include_str!("../types/apps.rs"),
     include_str!("../types/pods.rs"),
@@ -42,6 +43,7 @@ const SOURCES: [&str; 14] = [
     include_str!("../types/network.rs"),
     include_str!("../types/sites.rs"),
     include_str!("../types/usage.rs"),
+    include_str!("../types/monitoring.rs"),
     include_str!("../history.rs"),
     include_str!("../invited.rs"),
     include_str!("../strangers.rs"),

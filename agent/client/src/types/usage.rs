@@ -32,6 +32,10 @@ pub struct NodeUsage {
     pub agent_cpu_us: u64,
     /// The agent's resident memory.
     pub agent_rss_bytes: u64,
+    /// The file system of the state directory.
+    pub disk_total_bytes: u64,
+    /// What is free there beyond the node's reserve.
+    pub disk_free_bytes: u64,
 }
 
 /// Usage of one pod. A field is absent if the machine does not report it.

@@ -3,6 +3,7 @@
 use containers::launch::{ExecFault, Step};
 use containers::shim::Exit;
 use events::{Event, Signal, Termination};
+use nix::libc::{SIGINT, SIGTERM};
 
 /// `details` holds what the shim reported before the exit.
 pub(super) fn exit_event(container: &str, exit: Exit, details: Termination) -> Event {
@@ -15,6 +16,20 @@ pub(super) fn exit_event(container: &str, exit: Exit, details: Termination) -> E
         _ if oom => Event::ContainerOOMKilled { container, exit },
         None if signal.is_some() => Event::ContainerKilled { container, exit },
         _ => Event::ContainerExited { container, exit },
+    }
+}
+
+/// The event for the exit of a container that was told to stop. Obeying is no cause for a warning.
+pub(super) fn stop_event(container: &str, exit: Exit, details: Termination) -> Event {
+    // A shell reports the signal of its child as 128 + N.
+    let signal = exit.signal.or(exit.code.map(|code| code - 128));
+    match exit_event(container, exit, details) {
+        Event::ContainerKilled { container, exit } | Event::ContainerExited { container, exit }
+            if matches!(signal, Some(SIGTERM | SIGINT)) && exit.probe_error.is_none() =>
+        {
+            Event::ContainerStopped { container, exit }
+        }
+        event => event,
     }
 }
 
@@ -86,6 +101,17 @@ mod tests {
         check(None, Some(40), false, None, "ContainerKilled", "signal 40");
         check(None, Some(9), true, None, "ContainerOOMKilled", "(OOM); raise `memory`");
         check(Some(0), None, false, Some("status 500"), "ContainerExited", "(status 500)");
+    }
+
+    #[test]
+    fn only_an_obeyed_stop_is_no_warning() {
+        let reason = |(code, signal)| {
+            stop_event("c", Exit { code, signal, oom: false }, Termination::default()).code()
+        };
+        let exits = [(None, Some(15)), (Some(143), None), (None, Some(9)), (Some(1), None)];
+        let reasons =
+            ["ContainerStopped", "ContainerStopped", "ContainerKilled", "ContainerExited"];
+        assert_eq!(exits.map(reason), reasons);
     }
 
     #[test]

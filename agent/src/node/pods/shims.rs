@@ -12,7 +12,7 @@ use mio::{Interest, Token};
 use pods::{Failure, Input};
 use wiring::shutdown::Shutdown;
 
-use super::exits::{exit_event, named_signal, start_failure_event};
+use super::exits::{exit_event, named_signal, start_failure_event, stop_event};
 use super::sessions::Sessions;
 use super::{LocalPod, LocalPods};
 use crate::events::About;
@@ -300,7 +300,8 @@ impl LocalPods {
         let details = Termination { restart_in_ms, ..details.unwrap_or_default() };
         // A container that failed its liveness probe has failed even if it exits with 0.
         let succeeded = exit.success() && details.probe_error.is_none();
-        let event = exit_event(container, exit, details);
+        let is_stopping = self.get(&claim).is_some_and(|pod| pod.is_stopping);
+        let event = if is_stopping { stop_event } else { exit_event }(container, exit, details);
         let reason = event.to_string();
         out.event(about, event);
         if let Some(info) = self.container(&claim, container) {

@@ -17,6 +17,7 @@ struct Flock {
     /// The only node that sees the problem.
     observer: Option<&'static str>,
     webhook_works: bool,
+    is_silenced: bool,
 }
 
 impl Flock {
@@ -26,7 +27,7 @@ impl Flock {
             (name.to_owned(), Node { alerts, uptime_s: 0, is_live: true, records: Vec::new() })
         };
         let nodes = ["n1", "n2", "n3"].map(node).into();
-        Self { nodes, is_broken: true, observer: None, webhook_works: true }
+        Self { nodes, is_broken: true, observer: None, webhook_works: true, is_silenced: false }
     }
 
     fn kill(&mut self, name: &str) {
@@ -48,6 +49,7 @@ impl Flock {
             members: self.nodes.iter().map(|(name, node)| (name.clone(), node.is_live)).collect(),
             published: published.collect(),
             problems: is_seen.then(|| (id(), String::new())).into_iter().collect(),
+            silenced: self.is_silenced.then(id).into_iter().collect(),
             observers: self.observer.map(|node| (id(), node.to_owned())).into_iter().collect(),
         }
     }
@@ -167,4 +169,14 @@ fn steady_growth_is_a_trend_and_one_step_is_not() {
         );
         assert_eq!(step.hours_left(at_s, if at_s < 3000 { 9 << 30 } else { 1 << 30 }), None);
     }
+}
+
+#[test]
+fn a_silence_delays_firing_but_not_resolving() {
+    let mut flock = Flock { is_silenced: true, ..Flock::new() };
+    assert!(flock.run(600).is_empty());
+    flock.is_silenced = false;
+    assert_eq!(flock.run(TICK_S), ["n1 fires"]);
+    (flock.is_silenced, flock.is_broken) = (true, false);
+    assert_eq!(flock.run(TICK_S), ["n1 resolves"]);
 }

@@ -30,6 +30,7 @@ fn list(names: &BTreeSet<String>) -> String {
 
 pub(crate) async fn ls(context: &Context, format: Format) -> Result<()> {
     let mut stacks = stack::list(context).await?;
+    stacks.retain(|stack| context.lists(&stack.name));
     if matches!(format, Format::Wide | Format::Json) && context.has_bundle() {
         stack::add_contents(context, &mut stacks).await?;
     }

@@ -12,6 +12,7 @@ use crate::cli::{self, Config, Secret};
 use crate::ops::context::Context;
 use crate::ops::values::source::{self, Source};
 use crate::ops::values::{self, Kind, View};
+use crate::output::watch::repeat;
 use crate::output::{self, Column, Format, column, print_result};
 use crate::terminal;
 
@@ -35,9 +36,7 @@ const SECRETS: &[Column<View>] = &[
 /// `quelea secret`.
 pub(crate) async fn secret(context: &Context, format: Format, action: &Secret) -> Result<()> {
     match action {
-        Secret::Ls => {
-            output::list(format, &values::secrets(context).await?, SECRETS, |v| v.name.clone())
-        }
+        Secret::Ls(it) => repeat(it.watch, format, || list(context, format, Kind::Secret)).await,
         Secret::Set { name, source, to } => {
             let value = read(source, VALUE_BYTES_MAX)?;
             let nodes = values::set_secret(context, name, &value, to).await?;
@@ -53,9 +52,7 @@ pub(crate) async fn secret(context: &Context, format: Format, action: &Secret) -
 /// `quelea config`.
 pub(crate) async fn config(context: &Context, format: Format, action: &Config) -> Result<()> {
     match action {
-        Config::Ls => {
-            output::list(format, &values::configs(context).await?, CONFIGS, |v| v.name.clone())
-        }
+        Config::Ls(it) => repeat(it.watch, format, || list(context, format, Kind::Config)).await,
         Config::Set { name, source } => {
             let value = read(source, CONFIG_BYTES_MAX)?;
             values::set_config(context, name, &value).await?;
@@ -65,6 +62,15 @@ pub(crate) async fn config(context: &Context, format: Format, action: &Config) -
         Config::Get { name } => get(context, Kind::Config, name).await,
         Config::Rm { name } => remove(context, format, Kind::Config, name).await,
     }
+}
+
+async fn list(context: &Context, format: Format, kind: Kind) -> Result<()> {
+    let (mut values, columns) = match kind {
+        Kind::Secret => (values::secrets(context).await?, SECRETS),
+        Kind::Config => (values::configs(context).await?, CONFIGS),
+    };
+    values.retain(|it| context.lists_name(&it.name));
+    output::list(format, &values, columns, |v| v.name.clone())
 }
 
 fn read(source: &cli::Source, bytes_max: usize) -> Result<Zeroizing<Vec<u8>>> {

@@ -39,7 +39,9 @@ pub(crate) async fn run(context: &Context, typed: &Global, action: &VolumeAction
     match action {
         VolumeAction::Class(action) => class::run(context, format, action).await,
         VolumeAction::Create(args) => named::create(context, format, args).await,
-        VolumeAction::Ls => list::list(context, format).await,
+        VolumeAction::Ls(it) => {
+            output::watch::repeat(it.watch, format, || list::list(context, format)).await
+        }
         VolumeAction::Inspect { name } => list::inspect(context, format, name).await,
         VolumeAction::Resize { name, size } => named::resize(context, format, name, size).await,
         VolumeAction::Rm { name, now, on, named } => {

@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use client::history::{Point, Range, Series};
@@ -10,17 +9,15 @@ use client::routes;
 use client::types::{Event, Nodes};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::task::JoinSet;
 
 use super::{Selection, SortBy};
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::failure::missing;
+use crate::ops::gather::{Responses, from_each};
 
 const DAY_S: u64 = 86_400;
 /// Events within this many seconds of the requested time are shown.
 const NEAR_S: u64 = 300;
-const PARALLEL_MAX: usize = 8;
-const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The total of a series.
 #[derive(Serialize)]
@@ -38,29 +35,16 @@ pub(crate) async fn gather<T: DeserializeOwned + Send + 'static>(
     only: &[String],
     path: &str,
 ) -> Result<(Vec<T>, Vec<String>)> {
-    let Nodes { answered_by, mut nodes } = context.endpoint.get(&routes::nodes()).await?;
-    nodes.retain(|node| only.is_empty() || only.contains(&node.name));
-    ensure!(!nodes.is_empty(), "no node {}; see `quelea nodes`", only.join(", "));
-    let (alive, gone): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| node.state == "alive");
-    let (mut items, mut silent) =
-        (Vec::new(), Vec::from_iter(gone.into_iter().map(|node| node.name)));
-    for nodes in alive.chunks(PARALLEL_MAX) {
-        let mut calls = JoinSet::new();
-        for node in nodes {
-            let (endpoint, name, path) =
-                (context.way_to(&answered_by, &node.name)?, node.name.clone(), path.to_owned());
-            calls.spawn(async move {
-                (name, tokio::time::timeout(NODE_TIMEOUT, endpoint.get::<Vec<T>>(&path)).await)
-            });
-        }
-        for (name, response) in calls.join_all().await {
-            match response {
-                Ok(Ok(list)) => items.extend(list),
-                _ => silent.push(name),
-            }
-        }
-    }
-    Ok((items, silent))
+    let mut nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
+    nodes.nodes.retain(|node| only.is_empty() || only.contains(&node.name));
+    ensure!(!nodes.nodes.is_empty(), "no node {}; see `quelea nodes`", only.join(", "));
+    let call = |endpoint: client::Endpoint, _: &str| {
+        let path = path.to_owned();
+        async move { endpoint.get::<Vec<T>>(&path).await }
+    };
+    let Responses { answers, absent } = from_each(context, &nodes, call).await?;
+    let items = answers.into_iter().flat_map(|(_, list)| list);
+    Ok((items.collect(), absent.into_iter().map(|it| it.node).collect()))
 }
 
 async fn history(
@@ -93,7 +77,7 @@ fn totals(all: Vec<Series>) -> Vec<Total> {
 
 /// Parses a past time into Unix seconds. A time of day means its latest occurrence in the local
 /// zone.
-fn moment(text: &str) -> Result<u64> {
+pub fn moment(text: &str) -> Result<u64> {
     let now_s = setup::host::wall_ms() / 1000;
     if let Ok(ago_ms) = sched::spec::units::duration_ms(text) {
         return Ok(now_s.saturating_sub(ago_ms / 1000));

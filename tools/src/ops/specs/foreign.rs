@@ -64,7 +64,7 @@ impl Files for Disk {
 }
 
 /// Whether `docker compose up` would find a project in a directory.
-pub(super) fn is_project(dir: &Path, args: &ComposeOptions) -> bool {
+pub(crate) fn is_project(dir: &Path, args: &ComposeOptions) -> bool {
     let request = request(&[dir.to_owned()], args);
     request.is_ok_and(|request| {
         request.files.iter().all(|dir| compose::is_project(&Disk, dir, &request))

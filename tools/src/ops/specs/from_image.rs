@@ -102,7 +102,7 @@ fn repository(image: &str) -> &str {
 }
 
 /// Returns the default app name: the last part of the repository, made a valid name.
-fn name_of(image: &str) -> String {
+pub fn name_of(image: &str) -> String {
     let name = repository(image);
     let name = name.rsplit('/').next().unwrap_or(name).to_ascii_lowercase();
     name.replace(['.', '_'], "-").trim_matches('-').to_owned()

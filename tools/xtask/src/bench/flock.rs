@@ -18,7 +18,7 @@ use super::{Better, Figure, Options, Report};
 use crate::run;
 
 /// The prefixes of the metric names.
-pub(crate) const NAMES: &[&str] = &["agents_", "dev_"];
+pub(crate) const NAMES: &[&str] = &["agents_", "dev_", "events_"];
 const NODES: u8 = 128;
 const DEV_NODES: u8 = 64;
 const RACKS: u8 = 10;
@@ -45,6 +45,7 @@ const METRICS: &[(&str, &str, Option<f64>)] = &[
     ("agents_private_memory", "MiB per node", None),
     ("dev_busy_start", "s", None),
     ("dev_busy_stop", "s", Some(30.0)),
+    ("events_merged", "s", Some(2.0)),
 ];
 
 /// The figures of one run. Those after a phase that did not end are missing.
@@ -58,7 +59,8 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
     for samples in &mut runs {
         let agents = is_wanted("agents_").then(|| measure_agents(&built, nodes, samples));
         let dev = is_wanted("dev_").then(|| measure_dev(&built, samples));
-        for error in [agents, dev].into_iter().flatten().filter_map(Result::err) {
+        let events = is_wanted("events_").then(|| measure_events(&built, samples));
+        for error in [agents, dev, events].into_iter().flatten().filter_map(Result::err) {
             eprintln!("{error:#}");
         }
         eprintln!("{samples:.2?}");
@@ -168,6 +170,19 @@ impl Agents {
         pods.map(|pod| (text(&pod["node"]), text(&pod["claim"]))).collect()
     }
 
+    /// Imports the image and writes web.toml, with two replicas a node. Returns their number.
+    fn prepare_app(&self) -> Result<usize> {
+        self.flock.import_hello()?;
+        let replicas = 2 * usize::from(self.nodes);
+        // Dev nodes divide the machine's memory, and each needs room for the pods of a lost rack.
+        let spec = format!(
+            "app = 'web'\nreplicas = {replicas}\n[[container]]\nname = 'web'\nimage = 'hello'\n\
+             cpu = 0.01\nmemory = '16Mi'\nready_after = '200ms'\n"
+        );
+        std::fs::write(self.flock.path("web.toml"), spec)?;
+        Ok(replicas)
+    }
+
     /// Cuts the power of every tenth node, and returns their names.
     fn cut_rack(&self) -> Result<BTreeSet<String>> {
         let cut = |node| {
@@ -189,14 +204,7 @@ fn measure_agents(built: &Path, nodes: u8, samples: &mut Samples) -> Result<()> 
     samples
         .insert("agents_idle_cpu", (agents.cpu_s()? - before_s) / IDLE_TIME.as_secs_f64() * 100.0);
 
-    agents.flock.import_hello()?;
-    let replicas = 2 * usize::from(nodes);
-    // Dev nodes divide the machine's memory, and each needs room for the pods of a lost rack.
-    let spec = format!(
-        "app = 'web'\nreplicas = {replicas}\n[[container]]\nname = 'web'\nimage = 'hello'\n\
-         cpu = 0.01\nmemory = '16Mi'\nready_after = '200ms'\n"
-    );
-    std::fs::write(agents.flock.path("web.toml"), spec)?;
+    let replicas = agents.prepare_app()?;
     let (before_s, start) = (agents.cpu_s()?, Instant::now());
     agents.flock.quelea(&["run", "--detach", &agents.flock.path("web.toml")])?;
     let is_deployed = || agents.ready().len() >= replicas;
@@ -235,5 +243,25 @@ fn measure_dev(built: &Path, samples: &mut Samples) -> Result<()> {
     let start = Instant::now();
     agents.flock.quelea(&["dev", "stop"])?;
     samples.insert("dev_busy_stop", start.elapsed().as_secs_f64());
+    Ok(())
+}
+
+/// The time of `quelea events` after a deployment and the death of a node.
+fn measure_events(built: &Path, samples: &mut Samples) -> Result<()> {
+    let (agents, _) = Agents::start(built, DEV_NODES)?;
+    agents.prepare_app()?;
+    agents.flock.quelea(&["run", &agents.flock.path("web.toml")])?;
+    agents.flock.quelea(&["dev", "kill", "n7"])?;
+    let is_dead = || agents.list(1, "nodes", "nodes").iter().any(|node| node["state"] == "dead");
+    wait("the death", Instant::now(), is_dead)?;
+    let start = Instant::now();
+    let output = agents.flock.command(&["events", "--since", "1h"]).output()?;
+    let took_s = start.elapsed().as_secs_f64();
+    let [events, notes] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+    ensure!(notes.lines().count() == 1 && notes.contains("n7 did not answer"), "{notes}");
+    let nodes =
+        BTreeSet::from_iter(events.lines().skip(1).filter_map(|it| it.split_whitespace().nth(3)));
+    ensure!(nodes.len() == usize::from(DEV_NODES), "there are events of {nodes:?}");
+    samples.insert("events_merged", took_s);
     Ok(())
 }

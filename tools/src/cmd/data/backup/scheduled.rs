@@ -13,6 +13,7 @@ use crate::ops::backup::schedule::{self, Changes, Choice};
 use crate::ops::context::Context;
 use crate::ops::restore::recover;
 use crate::ops::volumes::{from_backup, target};
+use crate::output::watch::repeat;
 use crate::output::{self, Column, Format, column, wide};
 use crate::text;
 
@@ -110,11 +111,16 @@ pub(super) async fn run(context: &Context, format: Format, action: &BackupAction
             output::print_result(format, &settings.repository, message, &settings)
         }
         BackupAction::Now { detach } => now(context, format, *detach).await,
-        BackupAction::Ls { volume: None } => list(context, format).await,
-        BackupAction::Ls { volume: Some(volume) } => {
+        BackupAction::Ls { volume: None, watch } => {
+            repeat(watch.watch, format, || list(context, format)).await
+        }
+        BackupAction::Ls { volume: Some(volume), watch } => {
             let owner = (volume != FLOCK).then(|| target::parse(volume)).transpose()?;
-            let snapshots = from_backup::snapshots(context, owner.as_ref()).await?;
-            output::list(format, &snapshots, SNAPSHOT_COLUMNS, |snapshot| snapshot.id.clone())
+            let list = || async {
+                let snapshots = from_backup::snapshots(context, owner.as_ref()).await?;
+                output::list(format, &snapshots, SNAPSHOT_COLUMNS, |snapshot| snapshot.id.clone())
+            };
+            repeat(watch.watch, format, list).await
         }
         BackupAction::Volume(args) => {
             let (choice, effect) = match (args.live, args.skip) {
@@ -150,7 +156,8 @@ pub(super) async fn run(context: &Context, format: Format, action: &BackupAction
 }
 
 async fn list(context: &Context, format: Format) -> Result<()> {
-    let backups = schedule::overview(context).await?;
+    let mut backups = schedule::overview(context).await?;
+    backups.items.retain(|it| owner_of(&it.item).is_none_or(|it| context.lists(&it.namespace)));
     if !backups.enabled {
         context.note("scheduled backups are off; see `quelea backup enable --help`");
     } else if let Ok(settings) = schedule::settings(context).await {

@@ -82,7 +82,8 @@ fn user(user: &VolumeUser) -> String {
 
 /// `quelea volume ls`.
 pub(super) async fn list(context: &Context, format: Format) -> Result<()> {
-    let (rows, unreachable) = list::rows(context).await?;
+    let (mut rows, unreachable) = list::rows(context).await?;
+    rows.retain(|row| context.lists(&row.volume.namespace));
     for node in unreachable {
         eprintln!("{node} does not answer: its local volumes and copies are not listed");
     }

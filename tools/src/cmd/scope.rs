@@ -1,0 +1,272 @@
+//! Gives the names on a command line their namespace: that of `-n`, the user's default, or the
+//! project of the current directory.
+
+use anyhow::{Result, bail};
+use serde_json::json;
+
+use crate::cli::{
+    self, Apps, BackupAction, Command, Config, Global, Net, Registry, Secret, VolumeAction,
+};
+use crate::ops::context::Context;
+use crate::ops::namespace::{self, has_app};
+use crate::ops::report::Silent;
+use crate::ops::specs::foreign::ComposeOptions;
+use crate::ops::specs::{self, from_image};
+use crate::output::{Format, print_result};
+use crate::text;
+
+/// `quelea namespace`.
+pub(super) fn default(format: Format, name: Option<&str>, unset: bool) -> Result<()> {
+    if name.is_some() || unset {
+        namespace::set_default(name)?;
+        if std::env::var_os(namespace::VARIABLE).is_some() {
+            eprintln!("${} is set, and overrides the stored default", namespace::VARIABLE);
+        }
+    }
+    let namespace = namespace::default();
+    let text = namespace.as_deref().unwrap_or("none: names are in `default`, and lists show all");
+    let name = namespace.as_deref().unwrap_or("default");
+    print_result(format, name, text, &json!({ "namespace": namespace }))
+}
+
+/// What an argument names.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Object {
+    /// An app or replica that exists.
+    App,
+    AppOrProject,
+    /// Something that is created or deleted, or that is no app. It is never looked for.
+    Other,
+}
+
+fn volume_names(action: &mut VolumeAction) -> Vec<&mut String> {
+    match action {
+        VolumeAction::Create(cli::VolumeCreate { name, .. })
+        | VolumeAction::Inspect { name }
+        | VolumeAction::Resize { name, .. }
+        | VolumeAction::Rm { name, .. }
+        | VolumeAction::Move { name, .. }
+        | VolumeAction::Restore { name, .. }
+        | VolumeAction::Abandon { name, .. }
+        | VolumeAction::Export { name, .. }
+        | VolumeAction::Import { name, .. } => vec![name],
+        VolumeAction::Copy(cli::VolumeCopy { name, app, .. }) => {
+            [name].into_iter().chain(app).collect()
+        }
+        VolumeAction::Class(cli::ClassAction::Add(class)) => class.volume.iter_mut().collect(),
+        VolumeAction::Ls(_) | VolumeAction::Class(_) => Vec::new(),
+    }
+}
+
+/// The arguments that may begin with `NAMESPACE/`.
+fn names(command: &mut Command) -> (Object, Vec<&mut String>) {
+    let is_flock = |name: &&mut String| *name == records::backup::FLOCK;
+    match command {
+        Command::Stop(cli::Stop { app, .. })
+        | Command::Start(cli::Start { app, .. })
+        | Command::Restart(cli::Start { app, .. })
+        | Command::Rollback(cli::Rollback { app: cli::Start { app, .. }, .. })
+        | Command::History { app, .. }
+        | Command::Logs(cli::Logs { pod: app, .. }) => (Object::AppOrProject, vec![app]),
+        Command::Scale(cli::Scale { app: cli::Start { app, .. }, .. })
+        | Command::Resume(cli::Start { app, .. })
+        | Command::RunNow { app }
+        | Command::Pause { app }
+        | Command::Why { app, .. }
+        | Command::Pod { target: app }
+        | Command::RunOnce(cli::RunOnce { app, .. })
+        | Command::Exec(cli::Exec { pod: app, .. })
+        | Command::Attach(cli::Attach { pod: app, .. })
+        | Command::PortForward(cli::PortForward { pod: app, .. })
+        | Command::Net(Net::Lookup { pod: app, .. }) => (Object::App, vec![app]),
+        Command::Ps { app, .. }
+        | Command::Spec(cli::Spec { app, .. })
+        | Command::Events(cli::Events { app, .. })
+        | Command::Top(cli::Top { app, .. }) => (Object::App, app.iter_mut().collect()),
+        Command::Net(Net::Trace { from, to }) => {
+            let is_name = |it: &&mut String| it.parse::<std::net::IpAddr>().is_err();
+            (Object::App, [from, to].into_iter().filter(is_name).collect())
+        }
+        Command::Cp { from, to, .. } => {
+            (Object::App, [from, to].into_iter().filter(|it| it.contains(':')).collect())
+        }
+        Command::Rm(cli::Rm { app, .. }) => (Object::Other, app.iter_mut().collect()),
+        Command::Secret(Secret::Set { name, .. } | Secret::Get { name } | Secret::Rm { name })
+        | Command::Config(Config::Set { name, .. } | Config::Get { name } | Config::Rm { name }) => {
+            (Object::Other, vec![name])
+        }
+        Command::Volume(action) => (Object::Other, volume_names(action)),
+        Command::Backup(cli::Backup { action: Some(action), .. }) => match action {
+            BackupAction::Ls { volume, .. } => {
+                (Object::Other, volume.iter_mut().filter(|it| !is_flock(it)).collect())
+            }
+            BackupAction::Volume(cli::BackupVolume { volume, .. })
+            | BackupAction::Restore(cli::RestoreBackup { source: volume, .. }) => {
+                (Object::Other, vec![volume])
+            }
+            _ => (Object::Other, Vec::new()),
+        },
+        _ => (Object::Other, Vec::new()),
+    }
+}
+
+/// The app or object that an argument begins with, unless it has a namespace or is a path.
+fn bare(argument: &str, may_be_file: bool) -> Option<&str> {
+    let name = argument.split(':').next()?;
+    let is_file = may_be_file && crate::ops::app::stack::is_file(argument);
+    let stem = name.split('.').next().filter(|stem| !stem.is_empty());
+    stem.filter(|_| !name.contains('/') && !is_file)
+}
+
+pub(super) async fn apply(
+    context: &mut Context,
+    global: &Global,
+    command: &mut Command,
+) -> Result<()> {
+    let is_typed = global.scope.is_some();
+    if is_typed
+        && matches!(
+            command,
+            Command::Operator(_)
+                | Command::Registry(Registry::Login { .. } | Registry::Logout { .. })
+        )
+    {
+        bail!("-n does not apply to this command; give --namespace after it");
+    }
+    let scope = global.scope.clone().or_else(namespace::default);
+    scope.as_deref().map(namespace::check).transpose()?;
+    context.namespace = scope.clone().filter(|_| !global.all_namespaces);
+    if let Some(scope) = &scope {
+        text::name_default_namespace(scope != "default");
+        if let Command::Run(cli::Run { apps, .. }) | Command::Plan(apps) = command {
+            return deploy_in(context, (scope, is_typed), apps);
+        }
+        if let Command::Rm(rm) = command
+            && is_typed
+            && rm.app.as_deref().is_some_and(crate::ops::app::stack::is_file)
+        {
+            rm.translation.project.get_or_insert_with(|| scope.clone());
+        }
+    }
+    let is_rm = matches!(command, Command::Rm(_));
+    let (object, names) = names(command);
+    for name in names {
+        let takes_project = object == Object::AppOrProject;
+        if let Some(scope) = scope.as_ref().filter(|_| is_typed && takes_project && name == ".") {
+            *name = format!("{scope}/");
+        }
+        let Some(app) = bare(name, takes_project || is_rm) else { continue };
+        let namespace = match &scope {
+            Some(scope)
+                if takes_project && name == scope && !has_app(context, scope, app).await? =>
+            {
+                name.push('/');
+                continue;
+            }
+            Some(scope) => Some(scope.clone()),
+            None if object == Object::Other => None,
+            None => local_project_with(context, app).await?,
+        };
+        if let Some(namespace) = namespace {
+            *name = format!("{namespace}/{name}");
+        }
+    }
+    Ok(())
+}
+
+/// The project of the current directory, if it has this app and the namespace `default` has not.
+async fn local_project_with(context: &Context, app: &str) -> Result<Option<String>> {
+    if !namespace::has_local_project() || has_app(context, "default", app).await? {
+        return Ok(None);
+    }
+    let Some(project) = namespace::local_project() else { return Ok(None) };
+    Ok(has_app(context, &project, app).await?.then_some(project))
+}
+
+/// An image runs in the namespace. A file names its own, which only `-n` overrides.
+fn deploy_in(context: &Context, (scope, is_typed): (&str, bool), apps: &mut Apps) -> Result<()> {
+    if !specs::is_spec(&apps.what) && !specs::are_several(&apps.all()) {
+        let name = apps.options.name.get_or_insert_with(|| from_image::name_of(&apps.what));
+        if !name.contains('/') {
+            *name = format!("{scope}/{name}");
+        }
+        return Ok(());
+    }
+    if is_typed {
+        apps.translation.project.get_or_insert_with(|| scope.to_owned());
+    }
+    let options = ComposeOptions { force: vec!["all".into()], ..(&apps.translation).into() };
+    // The deployment reports the errors of the files.
+    let sources = specs::change(&apps.all(), &options, &Silent).unwrap_or_default().sources;
+    match sources.iter().find(|source| source.spec.namespace != scope) {
+        Some(source) if is_typed => bail!(
+            "{} deploys {}, which is not in the namespace {scope}; change the file, or leave out -n",
+            source.name,
+            source.app()
+        ),
+        Some(source) => context.note(format!(
+            "{} deploys {}; the default namespace {scope} does not apply to files",
+            source.name,
+            source.app()
+        )),
+        None => {}
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::FromArgMatches as _;
+
+    use super::*;
+
+    /// A command line for each argument whose help says that it takes a namespace.
+    fn lines(command: &clap::Command, path: &str, found: &mut Vec<String>) {
+        let help = |arg: &clap::Arg| arg.get_help().map(ToString::to_string).unwrap_or_default();
+        for wanted in command.get_positionals().filter(|arg| help(arg).contains("[NAMESPACE/]")) {
+            let word = |arg: &clap::Arg| match arg.get_long() {
+                _ if arg.get_id() == wanted.get_id() => "wanted".to_owned(),
+                _ if arg.is_last_set() => "-- 1".to_owned(),
+                Some(long) => format!("--{long} 1"),
+                None => "1".to_owned(),
+            };
+            let args = command.get_arguments().filter(|it| it.is_required_set() || *it == wanted);
+            let choice = if path.ends_with("backup volume") { " --skip" } else { "" };
+            found.push(format!("{path} {}{choice}", Vec::from_iter(args.map(word)).join(" ")));
+        }
+        command
+            .get_subcommands()
+            .for_each(|it| lines(it, &format!("{path} {}", it.get_name()), found));
+    }
+
+    #[test]
+    fn every_name_that_takes_a_namespace_is_given_one() {
+        let mut found = Vec::new();
+        lines(&cli::command(), "quelea", &mut found);
+        assert!(found.len() > 35, "{found:?}");
+        for line in found {
+            let matches = cli::command().try_get_matches_from(line.split(' ')).expect(&line);
+            let mut cli = cli::Cli::from_arg_matches(&matches).unwrap();
+            assert!(names(&mut cli.command).1.iter().any(|name| *name == "wanted"), "{line}");
+        }
+    }
+
+    #[test]
+    fn paths_and_qualified_names_are_left_alone() {
+        let arguments =
+            ["web", "web.0", "web.0:/etc", "shop/web", "shop/", "./a:b", ".", "Cargo.toml"];
+        let stems = arguments.map(|it| bare(it, true).unwrap_or("-"));
+        assert_eq!(stems, ["web", "web", "web", "-", "-", "-", "-", "-"]);
+    }
+
+    #[test]
+    fn the_short_option_never_selects_a_namespace_to_delete() {
+        let parse = |line: &str| cli::command().try_get_matches_from(line.split(' '));
+        for line in ["quelea rm -n shop", "quelea -n shop rm", "quelea --namespace shop rm"] {
+            assert!(parse(line).is_err(), "{line}");
+        }
+        let cli = cli::Cli::from_arg_matches(&parse("quelea rm web -n shop").unwrap()).unwrap();
+        assert_eq!(cli.global.scope.as_deref(), Some("shop"));
+        assert!(matches!(cli.command, Command::Rm(cli::Rm { namespace: None, .. })));
+    }
+}

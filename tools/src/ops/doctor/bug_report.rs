@@ -1,0 +1,187 @@
+//! Collects the state of a flock for a bug report, without secret values.
+//!
+//! Logs, config files and the values of variables and arguments are left out. What remains may
+//! quote a program, so every secret that the operator can read is also searched for and replaced.
+
+use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
+use client::types::Status;
+use client::{Endpoint, routes};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::Row;
+use crate::ops::app::stack::Member;
+use crate::ops::backup::schedule;
+use crate::ops::context::{Context, Target};
+use crate::ops::monitor::timeline::{Filter, Reader};
+use crate::ops::monitor::{self, alerts};
+use crate::ops::values::{self, Kind};
+use crate::ops::{flocks, gather, image, ingress, list, volumes};
+
+const REDACTED: &str = "[redacted]";
+/// The spec keys whose values programs get.
+const PRIVATE_KEYS: [&str; 9] =
+    ["env", "args", "command", "exec", "run", "headers", "labels", "http", "https"];
+/// What follows these words in a line is a container's output.
+const OUTPUT: &str = "last output: ";
+/// Shorter values are not searched for: they would match ordinary words.
+const VALUE_BYTES_MIN: usize = 6;
+const EVENTS_MS: u64 = 86_400_000;
+/// The unhealthy apps whose `why` is included.
+const EXPLANATIONS_MAX: usize = 100;
+
+/// A part that cannot be read is replaced by its error, which belongs in the report too.
+fn part<T: Serialize>(result: Result<T>) -> Value {
+    let value = result.and_then(|value| Ok(serde_json::to_value(value)?));
+    value.unwrap_or_else(|error| json!({ "error": format!("{error:#}") }))
+}
+
+/// Writes the report. Without a flock that answers, it has only the findings and that error.
+///
+/// # Errors
+/// The file cannot be written.
+pub fn write(file: &Path, findings: &[Row], target: Target) -> Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let context = flocks::choose(target).and_then(|target| Context::find(&target));
+    let report = json!({
+        "quelea": env!("CARGO_PKG_VERSION"),
+        "time": crate::text::time(setup::host::wall_ms()),
+        "findings": findings,
+        "flock": part(context.map(|context| runtime.block_on(collect(&context)))),
+    });
+    let mut options = std::fs::File::options();
+    let opened = options.write(true).create(true).truncate(true).mode(0o600).open(file);
+    let written = opened.and_then(|mut file| file.write_all(format!("{report:#}\n").as_bytes()));
+    written.with_context(|| format!("cannot write the report to {}", file.display()))
+}
+
+async fn collect(context: &Context) -> Value {
+    let mut private = Vec::new();
+    let since_ms = setup::host::wall_ms().saturating_sub(EVENTS_MS);
+    let mut report = json!({
+        "nodes": part(list::nodes(context).await),
+        "status": part(status(context).await),
+        "apps": part(list::apps(context, None).await),
+        "why": part(explanations(context).await),
+        "specs": part(specs(context, &mut private).await),
+        "volumes": part(volumes::list::rows(context).await.map(|(rows, _)| rows)),
+        "backups": part(schedule::overview(context).await),
+        "images": part(image::list(context).await),
+        "ingress": part(ingress::routes(context).await),
+        "secrets": part(values::secrets(context).await),
+        "alerts": part(alerts::list(context).await),
+        "events": part(Reader::new(Filter { since_ms, ..Filter::default() }).next(context).await),
+    });
+    for secret in values::secrets(context).await.unwrap_or_default() {
+        if let Ok(value) = values::get(context, Kind::Secret, &secret.name).await {
+            private.extend(String::from_utf8_lossy(&value).lines().map(|it| it.trim().to_owned()));
+        }
+    }
+    let settings = monitor::settings(context).await.unwrap_or_default();
+    private.extend([settings.webhook, settings.heartbeat, settings.logs]);
+    private.retain(|value| value.len() >= VALUE_BYTES_MIN);
+    private.sort_by_key(|value| std::cmp::Reverse(value.len()));
+    scrub(&mut report, &private);
+    report
+}
+
+async fn status(context: &Context) -> Result<Value> {
+    let call = |node: Endpoint, _: &str| async move { node.get::<Status>(&routes::status()).await };
+    let responses = gather::from_each(context, &list::nodes(context).await?, call).await?;
+    Ok(json!({ "nodes": BTreeMap::from_iter(responses.answers), "absent": responses.absent }))
+}
+
+async fn explanations(context: &Context) -> Result<BTreeMap<String, Value>> {
+    let apps = list::apps(context, None).await?.apps.into_iter();
+    let mut all = BTreeMap::new();
+    for app in apps.filter(|it| it.is_degraded() || !it.fault.is_empty()).take(EXPLANATIONS_MAX) {
+        let name = format!("{}/{}", app.namespace, app.app);
+        all.insert(name.clone(), part(list::why(context, &name).await));
+    }
+    Ok(all)
+}
+
+/// Returns the specs without their private values. Adds those that look secret to `private`.
+async fn specs(context: &Context, private: &mut Vec<String>) -> Result<BTreeMap<String, Value>> {
+    let mut all = BTreeMap::new();
+    for member in context.records("s/").await?.into_iter().filter_map(Member::of) {
+        // A parse error would quote the text.
+        let table = member.submission.document.parse::<toml::Table>().unwrap_or_default();
+        let mut spec = serde_json::to_value(table)?;
+        redact(&mut spec, "", false, private);
+        all.insert(member.name(), spec);
+    }
+    Ok(all)
+}
+
+fn redact(value: &mut Value, key: &str, is_private: bool, private: &mut Vec<String>) {
+    match value {
+        Value::Object(table) => table.iter_mut().for_each(|(key, value)| {
+            redact(value, key, is_private || PRIVATE_KEYS.contains(&key.as_str()), private);
+        }),
+        Value::Array(items) => items.iter_mut().for_each(|it| redact(it, key, is_private, private)),
+        _ if is_private => {
+            let text = std::mem::replace(value, REDACTED.into());
+            let key = key.to_ascii_lowercase();
+            if ["pass", "secret", "token", "key", "auth"].iter().any(|word| key.contains(word)) {
+                private.extend(text.as_str().map(str::to_owned));
+            }
+        }
+        _ => {}
+    }
+}
+
+/// Removes the output of containers, and `private` values, from every string.
+fn scrub(value: &mut Value, private: &[String]) {
+    match value {
+        Value::Object(table) => {
+            table.remove("last_output");
+            table.values_mut().for_each(|value| scrub(value, private));
+        }
+        Value::Array(items) => items.iter_mut().for_each(|item| scrub(item, private)),
+        Value::String(text) => {
+            let without_output = |line: &str| match line.split_once(OUTPUT) {
+                Some((start, _)) => format!("{start}{OUTPUT}{REDACTED}"),
+                None => line.to_owned(),
+            };
+            *text = Vec::from_iter(text.split('\n').map(without_output)).join("\n");
+            for value in private {
+                if text.contains(value) {
+                    *text = text.replace(value, REDACTED);
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_of_programs_and_their_output_are_removed() {
+        let container = json!({
+            "image": "web:1", "args": ["--pin=1234"], "env": { "DB_PASSWORD": "sesame", "PIN": 1234 },
+        });
+        let (mut spec, mut private) = (json!({ "container": [container] }), Vec::new());
+        redact(&mut spec, "", false, &mut private);
+        let mut report = json!({
+            "spec": spec,
+            "why": "exited; last output: pin 1234\nprobe failed: wrong password sesame",
+            "fields": { "last_output": "pin 1234" },
+        });
+        scrub(&mut report, &private);
+        let text = report.to_string();
+        assert!(!text.contains("1234") && !text.contains("sesame"), "{text}");
+        assert!(
+            ["web:1", "DB_PASSWORD", "probe failed"].iter().all(|it| text.contains(it)),
+            "{text}"
+        );
+    }
+}

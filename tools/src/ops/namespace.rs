@@ -1,0 +1,68 @@
+//! The user's default namespace, and the project of the current directory.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use client::types::App;
+use client::{only, routes};
+
+use super::app::stack;
+use super::context::Context;
+use super::flocks;
+use super::specs::foreign::{self, ComposeOptions};
+
+pub const VARIABLE: &str = "QUELEA_NAMESPACE";
+
+/// No flock can have this name.
+fn file() -> Result<PathBuf> {
+    Ok(flocks::root()?.join("default.namespace"))
+}
+
+/// # Errors
+/// The text cannot be a namespace.
+pub fn check(namespace: &str) -> Result<()> {
+    ensure!(
+        identity::name_is_valid(namespace),
+        "{namespace:?} is not a namespace: use lower-case letters, digits and hyphens; see `quelea ls`"
+    );
+    Ok(())
+}
+
+/// Returns the namespace in [`VARIABLE`], or else the stored one.
+#[must_use]
+pub fn default() -> Option<String> {
+    let stored = || std::fs::read_to_string(file().ok()?).ok();
+    let text = std::env::var(VARIABLE).ok().or_else(stored)?;
+    Some(text.trim().to_owned()).filter(|it| !it.is_empty())
+}
+
+/// Stores the default namespace, or deletes it.
+///
+/// # Errors
+/// The name is invalid, or the file cannot be written.
+pub fn set_default(namespace: Option<&str>) -> Result<()> {
+    namespace.map(check).transpose()?;
+    identity::make_private_dir(&flocks::root()?)?;
+    let file = file()?;
+    std::fs::write(&file, namespace.unwrap_or_default())
+        .with_context(|| format!("cannot write {}", file.display()))
+}
+
+/// Whether `docker compose` would find a project in the current directory.
+#[must_use]
+pub fn has_local_project() -> bool {
+    foreign::is_project(Path::new("."), &ComposeOptions::default())
+}
+
+/// The namespace of that project.
+#[must_use]
+pub fn local_project() -> Option<String> {
+    let change = has_local_project().then(|| stack::read(".", &ComposeOptions::default()))?.ok()?;
+    change.namespaces().first().map(|it| (*it).to_owned())
+}
+
+/// Whether an app is deployed.
+pub async fn has_app(context: &Context, namespace: &str, app: &str) -> Result<bool> {
+    let apps: Vec<App> = context.endpoint.get(&only(&routes::apps(), namespace, app)).await?;
+    Ok(apps.iter().any(|it| it.namespace == namespace && it.app == app))
+}
