@@ -34,6 +34,7 @@ mod monitor;
 pub mod moves;
 pub mod namespace;
 pub mod node;
+mod problems;
 mod replicas;
 #[cfg(test)]
 mod rig;

@@ -1,7 +1,7 @@
 //! The monitor thread: history, alerts, log forwarding, copies of events, the scheduler's
 //! measurements, backups, and heap trimming.
 
-pub(crate) mod alerts;
+mod alerts;
 mod devices;
 mod event_copies;
 mod heartbeat;

@@ -27,7 +27,7 @@ pub use creation::Creation;
 pub use error::VolumeError;
 pub use group::{NewVolume, VolumePlacement};
 pub(crate) use holders::Location;
-pub use replicated::{REPLICATED_BYTES, ReplicaReport};
+pub use replicated::ReplicaReport;
 
 /// The [`Owner::slot`] of a named volume. No replica or cron run has this number.
 pub const NAMED: u32 = u32::MAX;

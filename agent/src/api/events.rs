@@ -120,7 +120,7 @@ pub(super) async fn alerts(
     Extension(grants): Extension<Grants>,
     Query(AlertQuery { own }): Query<AlertQuery>,
 ) -> Answer<Vec<Alert>> {
-    let mut alerts = crate::monitor::alerts::current(&shared, own).await?;
+    let mut alerts = crate::problems::current(&shared, own).await?;
     alerts.retain(|it| grants.reads(it.subject.split_once('/').map(|(namespace, _)| namespace)));
     Ok(Json(alerts))
 }

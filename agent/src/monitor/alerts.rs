@@ -1,36 +1,20 @@
-//! Finds the flock's problems and posts them to the webhook.
+//! Posts the flock's problems to the webhook.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::PoisonError;
 use std::time::Instant;
 
-use client::types::{Alert, App, IngressRoute, Only};
-use gossip::State;
 use quelea_http::Url;
-use records::Grants;
 use serde_json::{Value, json};
-use storage::volumes::Owner;
-use telemetry::alerts::{
-    APP, Alerts, BACKUP, CERTIFICATE, CONDITION, COPY, DISK, DiskTrend, Id, NODE, Notification,
-    PUBLISH, REPLICATION, UPDATE, View,
-};
+use telemetry::alerts::{APP, Alerts, DiskTrend, Notification, PUBLISH, UPDATE};
 
 use super::{Health, TICK};
 use crate::error::ApiError;
 use crate::node::command::PublishAlerts;
-use crate::node::replicas::replication;
 use crate::node::{Cluster, Services, metrics, views};
+use crate::problems::{Details, observe};
 use crate::state::ServerState;
-
-const CERTIFICATE_DAYS: u64 = 7;
-
-/// Explanations that may quote a container's output.
-type Details = BTreeMap<Id, String>;
-
-fn id(name: &str, subject: &str) -> Id {
-    Id { name: name.to_owned(), subject: subject.to_owned() }
-}
 
 pub(super) async fn run(shared: &ServerState, http: &quelea_http::Client) -> Result<(), ApiError> {
     let (mut alerts, mut trend) = (Alerts::new(&shared.name), DiskTrend::default());
@@ -62,191 +46,6 @@ pub(super) async fn run(shared: &ServerState, http: &quelea_http::Client) -> Res
     }
 }
 
-/// The problems that this node sees now; with `is_own_only`, those that no other node can see.
-pub(crate) async fn current(
-    shared: &ServerState,
-    is_own_only: bool,
-) -> Result<Vec<Alert>, ApiError> {
-    let (mut view, mut details) = observe(shared, BTreeSet::new(), is_own_only).await?;
-    let settings = shared.core.read(metrics::settings).await?;
-    view.published.sort_by_key(|(_, sent)| sent.sequence);
-    let mut open = BTreeMap::from_iter(view.published.iter().map(|(_, it)| (it.id(), it)));
-    open.retain(|_, sent| sent.is_firing);
-    if is_own_only {
-        view.problems.retain(|id, _| view.observers.get(id).is_some_and(|it| **it == *shared.name));
-    } else {
-        // What a dead node has reported stays open until it returns.
-        let is_dead = |node: &String| view.members.get(node) == Some(&false);
-        let left = open.iter().filter(|(id, _)| view.observers.get(id).is_some_and(is_dead));
-        view.problems.extend(left.map(|(id, sent)| (id.clone(), sent.summary.clone())));
-    }
-    let alerts = view.problems.into_iter().map(|(id, summary)| {
-        let state = match () {
-            () if settings.is_silenced(&id.name, &id.subject, setup::host::wall_ms()) => "silenced",
-            () if settings.webhook.is_empty() || open.contains_key(&id) => "firing",
-            () => "pending",
-        };
-        let (detail, summary) =
-            (details.remove(&id).unwrap_or_default(), summary.trim_end().into());
-        Alert { alert: id.name, subject: id.subject, state: state.into(), summary, detail }
-    });
-    Ok(alerts.collect())
-}
-
-/// `open` has the alerts that were sent as firing. `skips_apps` saves the walk over all apps.
-async fn observe(
-    shared: &ServerState,
-    open: BTreeSet<Id>,
-    skips_apps: bool,
-) -> Result<(View, Details), ApiError> {
-    let page =
-        |cluster: &Cluster, after: Option<&str>| views::apps_page(cluster, &Only::default(), after);
-    let apps = if skips_apps { Vec::new() } else { shared.core.list(page).await? };
-    let mut problems: BTreeMap<_, _> = apps.into_iter().filter_map(|it| app_problem(&it)).collect();
-    let disk_hours_left = *shared.disk_trend.lock().unwrap_or_else(PoisonError::into_inner);
-    let (node, mut details) = (&*shared.name, Details::new());
-    if let Some(hours) = disk_hours_left {
-        let summary = format!("the disk of {node} will be full within {} h", hours + 1);
-        problems.insert(id(DISK, node), summary);
-    }
-    let failures = shared.core.read(metrics::failures).await?;
-    if !failures.conditions.is_empty() {
-        let summary = format!("{node} is unhealthy\n{}", failures.conditions.join("\n"));
-        problems.insert(id(CONDITION, node), summary);
-    }
-    for (owner, reasons) in failures.copies {
-        let subject = copy_subject(&owner);
-        let summary = format!("scheduled volume copies of {subject} on {node} fail or are overdue");
-        problems.insert(id(COPY, &subject), summary);
-        details.insert(id(COPY, &subject), reasons);
-    }
-    for backup in shared.core.read(crate::node::backups::overview).await?.items {
-        let summary = match backup.state.as_str() {
-            "failed" => format!("the backup of {} has failed", backup.item),
-            "overdue" => format!("the backup of {} is overdue", backup.item),
-            _ => continue,
-        };
-        problems.insert(id(BACKUP, &backup.item), summary);
-        details.insert(id(BACKUP, &backup.item), backup.error);
-    }
-    let read =
-        move |cluster: &Cluster, services: &Services| view(cluster, services, problems, open);
-    Ok((shared.core.read(read).await?, details))
-}
-
-fn app_problem(app: &App) -> Option<(Id, String)> {
-    let subject = format!("{}/{}", app.namespace, app.app);
-    if app.is_degraded() {
-        let App { available, desired, phase, .. } = app;
-        let summary = format!("{subject} has {available} of {desired} replicas ready ({phase})");
-        return Some((id(APP, &subject), summary));
-    }
-    let is_stuck = !app.stopped && !app.fault.is_empty() && !app.undone;
-    let summary = || format!("the update of {subject} has failed and was not rolled back");
-    is_stuck.then(|| (id(UPDATE, &subject), summary()))
-}
-
-/// Adds the problems of nodes, ports and certificates, and the observer of each alert.
-fn view(
-    cluster: &Cluster,
-    services: &Services,
-    mut problems: BTreeMap<Id, String>,
-    mut ids: BTreeSet<Id>,
-) -> View {
-    for (name, state) in metrics::members(cluster).filter(|(_, state)| !state.is_live()) {
-        let summary =
-            format!("{name} {}", if state == State::Dead { "is dead" } else { "has left" });
-        problems.insert(id(NODE, name), summary);
-    }
-    for (app, reason) in Services::publish_failures(cluster) {
-        let summary = format!("a port or host name of {app} is not served\n{reason}");
-        problems.insert(id(PUBLISH, &app), summary);
-    }
-    for (owner, _) in cluster.sched.named_volumes() {
-        let Some(it) = replication(cluster, owner).filter(|it| it.state != "healthy") else {
-            continue;
-        };
-        let members =
-            it.members.iter().map(|own| format!("\n{} {}: {}", own.role, own.node, own.state));
-        let summary = format!("volume {owner} is {}{}", it.state, String::from_iter(members));
-        problems.insert(id(REPLICATION, &copy_subject(owner)), summary);
-    }
-    let routes = services.ingress_routes(&Grants::default(), cluster);
-    // A host may have several routes, on different nodes.
-    let mut hosts = BTreeMap::new();
-    for route in routes.iter().filter(|route| route.tls != "none" && !route.nodes.is_empty()) {
-        hosts.entry(route.host.as_str()).or_insert(route);
-    }
-    for (host, route) in &hosts {
-        if route.nodes.first() == Some(&cluster.config.name) {
-            problems.extend(certificate(route).map(|summary| (id(CERTIFICATE, host), summary)));
-        }
-    }
-    let published = metrics::published_alerts(cluster);
-    ids.extend(published.iter().map(|(_, sent)| sent.id()).chain(problems.keys().cloned()));
-    let observers = ids.into_iter().filter_map(|id| {
-        let node = observer(&id, &hosts, cluster)?.to_owned();
-        Some((id, node))
-    });
-    let members = metrics::members(cluster).map(|(name, state)| (name.to_owned(), state.is_live()));
-    let (settings, now_ms) = (metrics::settings(cluster), setup::host::wall_ms());
-    let silenced = problems.keys().filter(|id| settings.is_silenced(&id.name, &id.subject, now_ms));
-    let silenced = silenced.cloned().collect();
-    View {
-        members: members.collect(),
-        published,
-        problems,
-        observers: observers.collect(),
-        silenced,
-    }
-}
-
-/// The only node that can observe a problem. `None` if all can, or if its subject is gone.
-fn observer<'a>(
-    id: &'a Id,
-    hosts: &BTreeMap<&str, &'a IngressRoute>,
-    cluster: &'a Cluster,
-) -> Option<&'a str> {
-    match id.name.as_str() {
-        CERTIFICATE => hosts.get(id.subject.as_str())?.nodes.first().map(String::as_str),
-        CONDITION | DISK => Some(&id.subject),
-        COPY => metrics::copying_node(cluster, &copy_owner(&id.subject)?),
-        _ => None,
-    }
-}
-
-/// `NAMESPACE/APP.SLOT`, or `NAMESPACE/NAME` for a named volume.
-fn copy_subject(owner: &Owner) -> String {
-    let Owner { namespace, app, slot } = owner;
-    if owner.is_named() {
-        format!("{namespace}/{app}")
-    } else {
-        format!("{namespace}/{app}.{slot}")
-    }
-}
-
-/// The inverse of [`copy_subject`].
-fn copy_owner(subject: &str) -> Option<Owner> {
-    let (namespace, name) = subject.split_once('/')?;
-    match name.rsplit_once('.') {
-        Some((app, slot)) => Some(Owner::replica(namespace, app, slot.parse().ok()?)),
-        None => Some(Owner::named(namespace, name)),
-    }
-}
-
-fn certificate(route: &IngressRoute) -> Option<String> {
-    let days = route
-        .expires_s
-        .map(|at_s| at_s.saturating_sub(setup::host::wall_ms() / 1000).div_ceil(86_400));
-    let state = match days {
-        None => "is missing".into(),
-        Some(0) => "has expired".into(),
-        Some(days @ ..=CERTIFICATE_DAYS) => format!("expires within {days} days"),
-        _ => return None,
-    };
-    Some(format!("the certificate of {} {state}\n{}", route.host, route.errors.join("\n")))
-}
-
 async fn body(
     shared: &ServerState,
     due: &Notification,
@@ -269,18 +68,4 @@ async fn body(
         "status": status, "alert": due.name, "subject": due.subject,
         "flock": flock, "text": text, "why": details.get(&due.id()).unwrap_or(&why),
     }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_subject_of_a_copy_alert_names_its_volumes() {
-        let owners = [Owner::replica("default", "db", 2), Owner::named("default", "db")];
-        assert_eq!(owners.each_ref().map(copy_subject), ["default/db.2", "default/db"]);
-        for owner in owners {
-            assert_eq!(copy_owner(&copy_subject(&owner)), Some(owner));
-        }
-    }
 }

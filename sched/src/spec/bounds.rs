@@ -28,6 +28,9 @@ impl Bounds {
     }
 }
 
+/// The bounds of a replicated volume's size: ext4's template, and the largest file on ext4.
+pub const REPLICATED_BYTES: std::ops::RangeInclusive<u64> = 128 << 20..=15 << 40;
+
 /// Whether this is a valid secret or config name. Names from Compose files are; level 0 nodes
 /// accept only `a-z`, `0-9` and `-`.
 #[must_use]

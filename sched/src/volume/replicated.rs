@@ -12,11 +12,10 @@ use super::{NewVolume, Owner, VolumeError, VolumeRecord};
 use crate::place::fits;
 use crate::record::NodeRecord;
 use crate::sched::Sched;
+use crate::spec::bounds::REPLICATED_BYTES;
 use crate::spec::{Demand, REPLICATION_LEVEL, Spec};
 use crate::view::View;
 
-/// The bounds of a replicated volume's size: ext4's template, and the largest file on ext4.
-pub const REPLICATED_BYTES: std::ops::RangeInclusive<u64> = 128 << 20..=15 << 40;
 /// The volumes of which one node can be a member. Its record lists them and must stay small.
 pub const MEMBERSHIPS_MAX: u16 = 64;
 /// The labels of failure domains, widest first.

@@ -4,13 +4,10 @@
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
-use crate::merge::deduplicate;
+use crate::merge::{WRITTEN_SOURCE, deduplicate};
 use crate::words;
 use crate::yaml::{At, Key, Node, Value};
 use crate::{Error, ports};
-
-/// The key of a mount or an `env_file` that keeps its path as it was before it was made absolute.
-pub(crate) const WRITTEN_SOURCE: &str = "written source";
 
 /// Resolves a path against a folder and removes dots. `~` is the user's home.
 pub(crate) fn absolute(dir: &Path, path: &str, home: &str) -> PathBuf {

@@ -18,12 +18,10 @@ mod service;
 
 use std::collections::BTreeMap;
 
-use base64::Engine as _;
-use base64::engine::{GeneralPurpose, general_purpose};
-
 use crate::app::{self, checked};
 use crate::load::is_true;
 use crate::note::{Notes, Weight};
+use crate::scalar::decode_base64;
 use crate::write::{Document, Table, Toml};
 use crate::yaml::{Key, Node, Value};
 use crate::{App, Conversion, Error, Request, Source, ValueObject, values};
@@ -426,13 +424,6 @@ impl<'a> Cx<'a> {
         let value = ValueObject { is_secret, namespace, name, bytes, source: Source::Inline };
         Some(values::add(&mut self.values, value))
     }
-}
-
-/// RFC 4648, with or without line breaks and padding. Like Kubernetes, it ignores trailing bits.
-pub(crate) fn decode_base64(text: &str) -> Option<Vec<u8>> {
-    let config = general_purpose::NO_PAD.with_decode_allow_trailing_bits(true);
-    let digits: Vec<u8> = text.bytes().filter(|c| !c.is_ascii_whitespace() && *c != b'=').collect();
-    GeneralPurpose::new(&base64::alphabet::STANDARD, config).decode(digits).ok()
 }
 
 /// A table of keys whose value is a scalar, as text.

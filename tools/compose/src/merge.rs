@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use crate::canonical::WRITTEN_SOURCE;
 use crate::yaml::{Key, Merge, Node, Value};
+
+/// The key of a mount or an `env_file` that keeps its path as it was before it was made absolute.
+pub(crate) const WRITTEN_SOURCE: &str = "written source";
 
 /// The keys that a document marks `!reset` or `!override`. `None` stands for a marked key.
 #[derive(Clone, Debug, Default)]

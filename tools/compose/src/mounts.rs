@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::canonical::WRITTEN_SOURCE;
 use crate::load::{Project, is_true};
+use crate::merge::WRITTEN_SOURCE;
 use crate::note::{Notes, Weight};
 use crate::values::{is_private, value_bytes_max};
 use crate::volumes::{Base, Directories, Source};

@@ -1,6 +1,9 @@
 //! Plain YAML scalars as programs get them from Docker Compose, which parses numbers, dates and
 //! booleans and formats them again.
 
+use base64::Engine as _;
+use base64::engine::{GeneralPurpose, general_purpose};
+
 /// The text that a program gets for a plain scalar: `0644` is `420`, `1.10` is `1.1`, and `no`
 /// stays `no`.
 pub(crate) fn written(text: &str) -> String {
@@ -124,6 +127,13 @@ pub(crate) fn truth(text: &str) -> Option<bool> {
         "false" | "no" | "n" | "off" | "0" => Some(false),
         _ => None,
     }
+}
+
+/// RFC 4648, with or without line breaks and padding. Like Kubernetes, it ignores trailing bits.
+pub(crate) fn decode_base64(text: &str) -> Option<Vec<u8>> {
+    let config = general_purpose::NO_PAD.with_decode_allow_trailing_bits(true);
+    let digits: Vec<u8> = text.bytes().filter(|c| !c.is_ascii_whitespace() && *c != b'=').collect();
+    GeneralPurpose::new(&base64::alphabet::STANDARD, config).decode(digits).ok()
 }
 
 #[cfg(test)]

@@ -359,7 +359,7 @@ impl Builder {
 fn scalar(text: String, style: ScalarStyle, tag: Option<&str>) -> Value {
     let is_plain = style == ScalarStyle::Plain;
     let is_null = is_plain && matches!(text.as_str(), "" | "~" | "null" | "Null" | "NULL");
-    let decoded = || String::from_utf8(crate::kube::decode_base64(&text)?).ok();
+    let decoded = || String::from_utf8(crate::scalar::decode_base64(&text)?).ok();
     match tag {
         Some("str") => Value::Text(text),
         Some("null") => Value::Null,

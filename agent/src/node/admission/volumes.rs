@@ -1,8 +1,9 @@
 //! Admission of the records of named volumes, and of apps that mount them.
 
 use identity::name_is_valid;
+use sched::spec::bounds::REPLICATED_BYTES;
 use sched::spec::{Demand, REPLICATION_LEVEL};
-use sched::volume::{NewVolume, REPLICATED_BYTES, VolumeRecord};
+use sched::volume::{NewVolume, VolumeRecord};
 use sched::{Owner, Sched, Spec, VolumeError};
 use storage::volumes::slots::SlotError;
 

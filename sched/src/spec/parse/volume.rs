@@ -6,10 +6,10 @@ use super::{
     DAY_MS, VOLUME_MAX, VOLUME_MIN, duration, name, path, refuse_command_line, required, size,
     strings,
 };
+use crate::spec::bounds::REPLICATED_BYTES;
 use crate::spec::fields::{Cx, Table};
 use crate::spec::units::show_size;
 use crate::spec::{Copies, Kind, VOLUMES_MAX, ValueError, Volume, VolumeKind, keys, template};
-use crate::volume::REPLICATED_BYTES;
 
 /// The bound of `retain` and `every`.
 const YEAR_MS: u64 = 365 * DAY_MS;

@@ -57,7 +57,8 @@ impl Catalog {
         match &split(command).1[..] {
             args @ ["xtask", ..] => self.check_task(args),
             ["nextest", "run", args @ ..] | ["test", args @ ..] => self.check_tests(args),
-            _ => bail!("it is no command of xtask, nextest or cargo test"),
+            ["run", "-p", package, ..] => self.check_tests(&["-p", package]),
+            _ => bail!("it is no command of xtask, nextest, cargo test or cargo run"),
         }
     }
 
