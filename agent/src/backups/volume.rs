@@ -189,7 +189,7 @@ async fn snapshot(
 pub(crate) async fn obstacles(shared: &ServerState) -> Result<Vec<BackupObstacle>, BackupError> {
     let read = |cluster: &Cluster, volumes: &Volumes, pods: &LocalPods| {
         let settings = backups::settings(cluster);
-        let own = backups::items(cluster, volumes).into_iter().filter(|item| {
+        let own = backups::prospective_items(cluster, volumes).into_iter().filter(|item| {
             let is_chosen =
                 settings.live.contains(&item.name) || settings.skip.contains(&item.name);
             item.node.as_deref() == Some(cluster.name()) && !is_chosen

@@ -150,10 +150,16 @@ fn volumes(cluster: &Cluster, known: impl Iterator<Item = Owner>) -> BTreeMap<Ow
 
 /// All items in the order in which a node takes them up: the flock, its volumes, the retention.
 pub(crate) fn items(cluster: &Cluster, own: &super::Volumes) -> Vec<Item> {
-    let settings = settings(cluster);
-    if settings.repository.is_empty() {
-        return Vec::new();
+    if settings(cluster).repository.is_empty() {
+        Vec::new()
+    } else {
+        prospective_items(cluster, own)
     }
+}
+
+/// Like [`items`], also before the settings have reached this node.
+pub(crate) fn prospective_items(cluster: &Cluster, own: &super::Volumes) -> Vec<Item> {
+    let settings = settings(cluster);
     let mut statuses = BTreeMap::<String, BTreeMap<String, BackupStatus>>::new();
     for record in cluster.gossip().range("b/") {
         let Some(Key::BackupStatus(node, _)) = Key::parse(&record.key) else { continue };

@@ -72,6 +72,11 @@ pub(crate) fn compare([one, other]: [(&Files, &Kernel); 2]) -> Direction {
 }
 
 impl Kernel {
+    /// `drbd_uuid_new_current`. It writes to the metadata, so a copy without its disk cannot.
+    pub(crate) fn new_uuid(&self, files: &mut Files, id: u64) {
+        files.history.extend((self.resource.disk > Disk::Diskless).then_some(id));
+    }
+
     /// This end has noticed that the connection is gone, or has dropped it.
     pub(crate) fn lose_peer(&mut self, link: Link) {
         let resource = &mut self.resource;

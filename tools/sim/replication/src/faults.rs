@@ -27,7 +27,9 @@ impl World {
                 own.attach == copy.attach && own.link == replication::Link::Connected
             })
         };
+        // During a resize the secondary is not current.
         self.lost.is_none_or(|lost| lost == at)
+            && layout.size_bytes == self.size_bytes
             && layout.voters().filter(|voter| is_healthy(index(&voter.node))).count() == 3
             && layout.copies().all(is_current)
     }

@@ -9,7 +9,7 @@ use crate::world::{NODES, Rule, S, World, index};
 
 impl World {
     /// The machine with which a copy has a working connection.
-    fn connected_peer(&self, at: usize) -> Option<usize> {
+    pub(crate) fn connected_peer(&self, at: usize) -> Option<usize> {
         let kernel = self.machines[at].kernel.as_ref().filter(|own| own.connection != 0)?;
         let (peer, ..) = kernel.config?;
         let is_same = self.machines[peer].kernel.as_ref()?.connection == kernel.connection;
@@ -35,7 +35,7 @@ impl World {
                 if now_us >= *kernel.timeout_us.get_or_insert(now_us + delay_us) {
                     kernel.lose_peer(Link::Connecting);
                     if kernel.resource.is_primary && !kernel.resource.is_frozen {
-                        files.history.push(id);
+                        kernel.new_uuid(files, id);
                     }
                 }
                 None
@@ -59,10 +59,12 @@ impl World {
             its.synced_us = now_us + S / 2;
         }
         let has_failed = its.resource.disk == Disk::Diskless;
+        // The news follows the last barrier on one socket, and `receive_Barrier` flushes.
+        files.cached.take_if(|_| has_failed);
         if now_us >= own.synced_us || has_failed {
             let is_written = own.resource.is_primary || its.resource.is_primary;
             if has_failed && own.resource.peer_disk != Disk::Diskless && is_written {
-                files.history.push(id);
+                own.new_uuid(files, id);
             }
             own.resource.peer_disk = its.resource.disk;
         }
@@ -218,7 +220,9 @@ impl World {
         match action {
             Action::Disconnect => {
                 kernel.lose_peer(Link::StandAlone);
-                files.history.extend(kernel.resource.is_primary.then_some(id));
+                if kernel.resource.is_primary {
+                    kernel.new_uuid(files, id);
+                }
             }
             Action::Flush => files.cached = None,
             Action::Promote { force: true } if resource.disk > Disk::Diskless => {
@@ -235,7 +239,7 @@ impl World {
             Action::Demote => resource.is_primary = resource.open_bytes > 0 || resource.is_frozen,
             Action::Resume => {
                 resource.is_frozen = false;
-                files.history.push(id);
+                kernel.new_uuid(files, id);
             }
             Action::Open => {
                 resource.open_bytes = if resource.is_primary { resource.bytes } else { 0 }

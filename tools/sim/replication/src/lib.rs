@@ -15,7 +15,7 @@ mod tests {
     #[test]
     fn no_write_is_lost_and_the_volume_recovers() {
         let mut all = Marks::default();
-        for seed in 0..100 {
+        for seed in (0..100).chain([700_048, 701_521, 701_848, 703_453, 703_890, 903_968]) {
             let (marks, violation) = run(seed, None, false);
             assert_eq!(violation, None, "cargo run -p sim-replication -- --start {seed} --trace");
             all.losses += marks.losses;

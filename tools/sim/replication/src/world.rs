@@ -254,13 +254,16 @@ impl World {
     }
 
     fn run_pod(&mut self, at: usize) {
+        let has_peer = self.connected_peer(at).is_some();
         let machine = &mut self.machines[at];
+        // A mount writes the superblock, which hangs on a connection whose loss is yet unnoticed.
+        let hangs = !has_peer && machine.kernel.as_ref().is_some_and(|own| own.connection != 0);
         let resource = machine.device().resource.unwrap_or_default();
         let ran =
             std::mem::replace(&mut machine.pod_runs, machine.has_pod && resource.open_bytes > 0);
         // A frozen device, or one without its disk, delivers no data.
         let reads = !resource.is_frozen && resource.disk > Disk::Diskless;
-        machine.pod_runs &= ran || reads;
+        machine.pod_runs &= ran || (reads && !hangs);
         let has_all = |files: &Files| files.writes.is_superset(&self.acknowledged);
         if machine.pod_runs && !ran && !machine.files.as_ref().is_some_and(has_all) {
             self.violation.get_or_insert(Violation::LostWrite);

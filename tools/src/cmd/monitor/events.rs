@@ -35,10 +35,11 @@ fn reason(event: &Event) -> String {
     if event.reason.is_empty() { "-".into() } else { event.reason.clone() }
 }
 
-/// Adds the namespace to the name of a pod.
+/// Adds the namespace to the name of a pod, and shortens a digest.
 fn about(FlockEvent { event, namespace, .. }: &FlockEvent) -> String {
     match event.about.strip_prefix("pod/").filter(|it| !it.contains('/')).zip(namespace.as_ref()) {
         Some((pod, namespace)) => format!("pod/{}", output::name(namespace, pod)),
+        None if event.about.starts_with("image/sha256:") => event.about.chars().take(25).collect(),
         None => event.about.clone(),
     }
 }
