@@ -52,6 +52,9 @@ fn prometheus_scrapes_all_nodes_and_history_outlives_a_power_cut() {
     let names = RULES
         .split(|c: char| !c.is_alphanumeric() && c != '_')
         .filter(|word| word.starts_with("quelea_"));
+    // Replicated volumes need a kernel module, so only their families are seen here.
+    let (of_volumes, names): (Vec<_>, Vec<_>) =
+        names.partition(|it| it.starts_with("quelea_volume_"));
     for query in
         ["sum(quelea_pod_ready)==2", "sum(quelea_app_ready_replicas)==2"].into_iter().chain(names)
     {
@@ -64,6 +67,11 @@ fn prometheus_scrapes_all_nodes_and_history_outlives_a_power_cut() {
     let curl = "curl -fsS --cacert key/ca.pem --cert key/operator.pem --key key/operator.key --connect-to ::10.77.0.1: https://node.quelea:7402/v1";
     let lint = sh(&format!("{curl}/metrics >metrics && promtool check metrics <metrics"));
     assert_eq!(lint.code, 0, "{lint:?}");
+    let metrics = fs::read_to_string(flock.dir.join("metrics")).unwrap();
+    assert!(
+        of_volumes.iter().all(|name| metrics.contains(&format!("# TYPE {name} "))),
+        "{metrics}"
+    );
     for path in ["records", "status", "pods", "history"] {
         assert!(sh(&format!("{curl}/{path}")).err.contains("403"), "{path}");
     }

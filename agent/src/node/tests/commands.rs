@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::OwnedFd;
 
-use client::types::{Adopt, CreateVolume, LocalVolume};
+use client::types::{Adopt, Change, CreateVolume, LocalVolume};
 use containers::shim::{ExecId, PodPhase};
 use events::Event;
 use rand::rngs::StdRng;
@@ -228,6 +228,9 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
         }
         "Report" => rig
             .command(Report { about: "monitor", event: Event::MonitorTaskRecovered { task: to } }),
+        "ReportChange" => {
+            rig.command(ReportChange { change: Change { what: to, ..Change::default() } })
+        }
         "ReportReplica" => {
             let report = sched::volume::ReplicaReport { epoch, primary: to, ..Default::default() };
             rig.command(ReportReplica {

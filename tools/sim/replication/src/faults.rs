@@ -1,6 +1,7 @@
 //! The faults of a run, and their end.
 
 use rand::RngExt as _;
+use replication::{Disk, Link};
 
 use crate::world::{NODES, S, World, index};
 
@@ -24,7 +25,8 @@ impl World {
         let is_current = |copy: &replication::DataCopy| {
             let resource = self.machines[index(&copy.member.node)].device().resource;
             resource.is_some_and(|own| {
-                own.attach == copy.attach && own.link == replication::Link::Connected
+                own.attach == copy.attach
+                    && (own.link, own.disk) == (Link::Connected, Disk::UpToDate)
             })
         };
         // During a resize the secondary is not current.
