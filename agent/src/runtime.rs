@@ -30,7 +30,7 @@ use setup::config::{NodeConfig, NodeFile};
 use storage::journal::Journal;
 use storage::volumes::slots::{MOVES_MAX, Order};
 use storage::{disk, reserve, volumes};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 
 use crate::api::server;
 use crate::calls::{CALLS_MAX, Core};
@@ -40,7 +40,7 @@ use crate::node::{
     Channels, Exit, Machine, Node, Resources, SurvivingPod, cgroup_condition, find_pods,
 };
 use crate::replicas::{Host, Memberships};
-use crate::state::{ServerState, UPLOADS_MAX, relay_slots};
+use crate::state::ServerState;
 use crate::{stranger, sys};
 
 /// The interval at which the machine is polled for its address.
@@ -317,11 +317,9 @@ fn start(
         store,
         state: config.state.clone(),
         puller,
-        chains: Arc::default(),
-        slots: Arc::new(Semaphore::new(UPLOADS_MAX)),
-        relays: relay_slots(),
+        uploads: Arc::default(),
+        relays: Arc::default(),
         netboot: Arc::default(),
-        strangers: Arc::default(),
         replacing: Arc::default(),
         backups: Arc::default(),
         disk_trend: Arc::default(),

@@ -29,14 +29,8 @@ pub(crate) struct ServerState {
     pub(crate) state: PathBuf,
     /// Gets blobs from registries.
     pub(crate) puller: Arc<fetch::pull::Puller>,
-    /// The chains of nodes that forward layers to each other.
-    pub(crate) chains: Arc<Mutex<fetch::chain::Chains>>,
-    /// Enforces [`UPLOADS_MAX`].
-    pub(crate) slots: Arc<Semaphore>,
-    /// Enforces [`RELAYS_MAX`].
-    pub(crate) relays: Arc<Semaphore>,
-    /// Unadopted machines that answered a search, and when.
-    pub(crate) strangers: Arc<Mutex<BTreeMap<IpAddr, Instant>>>,
+    pub(crate) uploads: Arc<Uploads>,
+    pub(crate) relays: Arc<Relays>,
     /// The volumes whose files a restore or an import is replacing. A handover holds the lock, so
     /// that the two never rename the same directory.
     pub(crate) replacing: Arc<tokio::sync::Mutex<BTreeSet<sched::Owner>>>,
@@ -67,9 +61,32 @@ impl ServerState {
     }
 }
 
-/// The value of [`ServerState::relays`].
-pub(crate) fn relay_slots() -> Arc<Semaphore> {
-    Arc::new(Semaphore::new(RELAYS_MAX))
+/// The blobs that this node sends to others.
+pub(crate) struct Uploads {
+    /// Enforces [`UPLOADS_MAX`].
+    pub(crate) slots: Arc<Semaphore>,
+    /// The chains of nodes that forward layers to each other.
+    pub(crate) chains: Mutex<fetch::chain::Chains>,
+}
+
+impl Default for Uploads {
+    fn default() -> Self {
+        Self { slots: Arc::new(Semaphore::new(UPLOADS_MAX)), chains: Mutex::default() }
+    }
+}
+
+/// The tunnels through this node.
+pub(crate) struct Relays {
+    /// Enforces [`RELAYS_MAX`].
+    pub(crate) slots: Arc<Semaphore>,
+    /// Unadopted machines that answered a search, and when.
+    pub(crate) strangers: Mutex<BTreeMap<IpAddr, Instant>>,
+}
+
+impl Default for Relays {
+    fn default() -> Self {
+        Self { slots: Arc::new(Semaphore::new(RELAYS_MAX)), strangers: Mutex::default() }
+    }
 }
 
 /// The lock that admits one operator at a time, and the connections that wait to be accepted.

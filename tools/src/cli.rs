@@ -220,8 +220,8 @@ pub enum Command {
     Exec(Exec),
     /// Run a one-off command with an app's image, variables and volumes
     ///
-    /// The command gets a pod of its own, which is deleted afterwards, so it also works while the app
-    /// crashes or is stopped. Example: quelea run-once shop/web -- ./manage.py migrate
+    /// The command gets a pod of its own, which is deleted afterwards, so it also works while the
+    /// app crashes or is stopped. Example: quelea run-once shop/web -- ./manage.py migrate
     RunOnce(RunOnce),
     /// Copy files out of or into a running container
     ///

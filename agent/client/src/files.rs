@@ -1,4 +1,4 @@
-//! The two ends of `quelea cp`: a tar with one top-level entry, and Docker's rules for where it goes.
+//! The two ends of `quelea cp`: a tar with one top-level entry, and Docker's rules for its place.
 
 use std::ffi::OsStr;
 use std::fs;

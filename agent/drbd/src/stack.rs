@@ -33,7 +33,7 @@ pub fn stored_bytes(size_bytes: u64) -> u64 {
 pub struct Stack {
     /// Has the files.
     dir: PathBuf,
-    /// Points to the device for pods while that is open. It is in a directory that a reboot empties.
+    /// Points to the device for pods while that is open. A reboot empties its directory.
     link: PathBuf,
     /// The TCP port, which is also the minor number.
     port: u16,

@@ -64,10 +64,10 @@ sched::tagged! {
         30 => files: BTreeMap<u32, (u64, String)>,
         /// The Compose project or Kubernetes manifest that the app came from; otherwise empty.
         31 => project: String,
-        /// The spec's volumes that are on network storage or replicated, by their names in the spec.
+        /// The spec's volumes that are on network storage or replicated, by their names there.
         40 => network_volumes: BTreeMap<String, NetworkAccess>,
-        /// The number of the last deployment of several apps that changed this one. It counts within
-        /// the namespace; 0 for none.
+        /// The number of the last deployment of several apps that changed this one. It counts
+        /// within the namespace; 0 for none.
         41 => revision: u64,
         /// When that deployment had stored its configs, in Unix milliseconds.
         42 => revision_ms: u64,

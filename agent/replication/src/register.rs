@@ -1,7 +1,7 @@
 //! A compare-and-swap register for a [`Layout`].
 //!
-//! Each epoch is one instance of single-decree Paxos among the voters of the epoch before, so a swap
-//! can also replace voters. Every message carries its sender's layout, which is a decided one.
+//! Each epoch is one instance of single-decree Paxos among the voters of the epoch before, so a
+//! swap can also replace voters. Every message carries its sender's layout, which is a decided one.
 //! Messages may be lost, repeated and reordered. The caller stores the [`Votes`] before it sends
 //! what a call has returned.
 

@@ -96,7 +96,7 @@ pub(super) async fn verify(
     let record =
         imagefs::ImageRecord::decode(&bytes).map_err(|e| ApiError::new(ErrorCode::Internal, e))?;
     // Shares the limit of blob uploads: each takes a core and the disk.
-    let slot = shared.slots.clone().acquire_owned().await;
+    let slot = shared.uploads.slots.clone().acquire_owned().await;
     let store = shared.store.clone();
     let read = tokio::task::spawn_blocking(move || {
         let _slot = slot;
@@ -274,7 +274,7 @@ pub(super) async fn hand_on(
         };
         if worth {
             let link = Link { node: peer.name.clone(), addr };
-            let mut chains = shared.chains.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut chains = shared.uploads.chains.lock().unwrap_or_else(PoisonError::into_inner);
             let ask = chains.join(&blob.digest, link, Instant::now());
             drop(chains);
             if ask.is_some() {
@@ -288,7 +288,7 @@ pub(super) async fn hand_on(
 
 /// Streams a blob of this node's store.
 pub(super) async fn send_blob(shared: &ServerState, blob: &BlobRef) -> Result<Response, ApiError> {
-    let slot = shared.slots.clone().acquire_owned().await;
+    let slot = shared.uploads.slots.clone().acquire_owned().await;
     let slot = slot.map_err(|_| ApiError::stopping())?;
     let (mut file, length) = match shared.store.open_blob(blob) {
         Ok(found) => found,

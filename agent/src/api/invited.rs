@@ -79,7 +79,7 @@ pub(super) async fn quelead(
     Path(ticket): Path<String>,
 ) -> Result<Response, ApiError> {
     check(&shared, ticket).await?;
-    let slot = shared.slots.clone().acquire_owned().await;
+    let slot = shared.uploads.slots.clone().acquire_owned().await;
     let slot = slot.map_err(|_| ApiError::stopping())?;
     let opened = std::fs::File::open("/proc/self/exe").and_then(|file| {
         let length = file.metadata()?.len();

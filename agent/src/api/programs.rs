@@ -23,7 +23,7 @@ use super::pods::PodPath;
 use super::relay::upgraded;
 use crate::error::ApiError;
 use crate::node::command::{Attach, CloseStdin, Connect, Exec, ExecKill};
-use crate::node::{AttachSession, ExecEvent, ExecRequest, ExecSession, LocalPods};
+use crate::node::{AttachSession, ExecEvent, ExecRequest, ExecSession, LocalPods, container_pid};
 use crate::state::ServerState;
 
 /// How long the caller gets to close the connection after the last frame. Closing it here with the
@@ -120,7 +120,7 @@ pub(super) async fn copy(
 ) -> Result<Response, ApiError> {
     let answer = upgraded(&request, exec::PROTOCOL);
     let upgrade = hyper::upgrade::on(&mut request);
-    let find = move |pods: &LocalPods| pods.process(&namespace, &pod, container.as_deref());
+    let find = move |pods: &LocalPods| container_pid(pods, &namespace, &pod, container.as_deref());
     let pid = shared.core.read(find).await?.map_err(|it| ApiError::new(ErrorCode::NotFound, it))?;
     let failed = |e| ApiError(ErrorCode::Internal, format!("cannot start the copy of {path}: {e}"));
     let (ours, stdio) = Streams::pipes()?;

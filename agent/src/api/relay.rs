@@ -44,7 +44,7 @@ pub(super) async fn strangers(State(shared): State<ServerState>) -> Answer<Vec<C
     };
     let found = strangers::search().await.map_err(failed)?;
     let now = Instant::now();
-    let mut seen = shared.strangers.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut seen = shared.relays.strangers.lock().unwrap_or_else(PoisonError::into_inner);
     seen.retain(|_, at| now.duration_since(*at) <= SEEN_FOR);
     let room = strangers::STRANGERS_MAX.saturating_sub(seen.len());
     seen.extend(found.iter().take(room).filter_map(|c| Some((c.address.parse().ok()?, now))));
@@ -57,8 +57,13 @@ pub(super) async fn stranger(
     Path(address): Path<IpAddr>,
     mut request: Request,
 ) -> Result<Response, ApiError> {
-    let seen =
-        shared.strangers.lock().unwrap_or_else(PoisonError::into_inner).get(&address).copied();
+    let seen = shared
+        .relays
+        .strangers
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .get(&address)
+        .copied();
     if seen.is_none_or(|at| at.elapsed() > SEEN_FOR) {
         return Err(ApiError(
             ErrorCode::NotFound,
@@ -77,7 +82,7 @@ async fn tunnel(
     addr: SocketAddr,
     request: &mut Request,
 ) -> Result<Response, ApiError> {
-    let slot = shared.relays.clone().try_acquire_owned().map_err(|_| {
+    let slot = shared.relays.slots.clone().try_acquire_owned().map_err(|_| {
         ApiError(
             ErrorCode::Unavailable,
             format!(

@@ -50,8 +50,8 @@ impl Node {
                 }
                 Effect::FetchImage(digest) if images.is_present(&digest) => {}
                 Effect::FetchImage(digest) => images.fetch(digest, cluster, out),
-                Effect::ImageAdded(digest) => pods.image_added(&digest),
-                Effect::ImageRemoved(digest) => pods.image_removed(&digest),
+                Effect::ImageAdded(digest) => pods.image_changed(&digest, true),
+                Effect::ImageRemoved(digest) => pods.image_changed(&digest, false),
                 Effect::PrefixReady(v4, v6) => services.start_dns(v4, v6, network, out),
                 Effect::FailPods(reason) => pods.fail_all(&reason, out),
                 Effect::ServicesChanged => services.changed(),

@@ -75,6 +75,7 @@ pub(crate) use self::pages::Page;
 pub(crate) use self::pods::LocalPods;
 use self::pods::PodHost;
 pub use self::pods::recovery::{SurvivingPod, find_pods};
+pub(crate) use self::pods::sessions::container_pid;
 pub use self::pods::sessions::{AttachSession, ExecEvent, ExecRequest, ExecSession};
 use self::replicas::Replicas;
 pub(crate) use self::services::{Services, ingress_authority};

@@ -160,12 +160,11 @@ impl LocalPods {
         out.queue(actions.into_iter().map(Box::new).map(Output::Pods));
     }
 
-    pub(super) fn image_added(&mut self, digest: &str) {
-        self.reconciler.image_present(digest);
-    }
-
-    pub(super) fn image_removed(&mut self, digest: &str) {
-        self.reconciler.image_removed(digest);
+    pub(super) fn image_changed(&mut self, digest: &str, is_present: bool) {
+        match is_present {
+            true => self.reconciler.image_present(digest),
+            false => self.reconciler.image_removed(digest),
+        }
     }
 
     /// Starts a pod. `epoch` is that of its volumes.

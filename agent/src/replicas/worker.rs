@@ -43,7 +43,7 @@ pub(super) enum Mail {
 }
 
 /// What the volume's record says of a membership.
-enum Standing {
+enum SetStatus {
     /// The record does not name it yet.
     Pending,
     Active,
@@ -112,13 +112,13 @@ impl<'a> Worker<'a> {
             // Without the core thread, the agent is about to end.
             let Some(standing) = self.look_at_flock() else { continue };
             let result = match standing {
-                Standing::Pending => Ok(()),
-                Standing::Active => self.step(out).map(|next| pause = next),
-                Standing::Retired => match self.retire() {
+                SetStatus::Pending => Ok(()),
+                SetStatus::Active => self.step(out).map(|next| pause = next),
+                SetStatus::Retired => match self.retire() {
                     Ok(true) => return None,
                     result => result.map(drop),
                 },
-                Standing::Forked(set) => match self.fork(set) {
+                SetStatus::Forked(set) => match self.fork(set) {
                     Ok(()) => return Some((set, self.file)),
                     failure => failure,
                 },
@@ -135,7 +135,7 @@ impl<'a> Worker<'a> {
         self.error = Some((error.op, text, Instant::now()));
     }
 
-    fn look_at_flock(&mut self) -> Option<Standing> {
+    fn look_at_flock(&mut self) -> Option<SetStatus> {
         let layout = self.replica.layout();
         let age = if layout.is_redundant() { VIEW_AGE } else { COPY_TICK };
         if self.viewed.is_none_or(|(at, epoch)| at.elapsed() >= age || epoch != layout.epoch) {
@@ -151,13 +151,13 @@ impl<'a> Worker<'a> {
         }
         let record = self.view.record.as_ref().filter(|record| record.epoch >= self.file.epoch);
         Some(match record {
-            None => Standing::Pending,
-            Some(VolumeRecord { deleted: true, .. }) => Standing::Retired,
-            Some(record) if record.replica_set == self.set => Standing::Active,
+            None => SetStatus::Pending,
+            Some(VolumeRecord { deleted: true, .. }) => SetStatus::Retired,
+            Some(record) if record.replica_set == self.set => SetStatus::Active,
             Some(record) if record.forked_from == self.set && record.node == self.host.node => {
-                Standing::Forked(record.replica_set)
+                SetStatus::Forked(record.replica_set)
             }
-            Some(_) => Standing::Retired,
+            Some(_) => SetStatus::Retired,
         })
     }
 

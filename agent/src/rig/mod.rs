@@ -30,7 +30,6 @@ use records::{Key, Submission};
 use setup::config::NodeFile;
 use storage::disk::Layer;
 use storage::journal::Journal;
-use tokio::sync::Semaphore;
 use wiring::Shell as _;
 
 use crate::api::router;
@@ -40,7 +39,7 @@ use crate::node::command::{Command, Submit};
 use crate::node::{
     Channels, Cluster, Error, LocalPods, Machine, Node, Outbox, Part, Resources, find_pods, views,
 };
-use crate::state::{ServerState, UPLOADS_MAX, relay_slots};
+use crate::state::ServerState;
 
 pub(crate) use machine::{FakeMachine, FakePod};
 pub(crate) use peer::FakePeer;
@@ -253,11 +252,9 @@ impl Rig {
             store: store.clone(),
             state: config.state.clone(),
             puller: Puller::new(store, fetch::registry::Settings::default(), opener.clone()),
-            chains: Arc::default(),
-            slots: Arc::new(Semaphore::new(UPLOADS_MAX)),
-            relays: relay_slots(),
+            uploads: Arc::default(),
+            relays: Arc::default(),
             netboot: Arc::default(),
-            strangers: Arc::default(),
             replacing: Arc::default(),
             backups: Arc::default(),
             disk_trend: Arc::default(),

@@ -63,7 +63,7 @@ struct Rack {
 }
 
 impl Rack {
-    /// Gives each machine a state disk, and imports the image `box`. The first machine gets `files`.
+    /// Gives each machine a state disk, and imports the image `box`. The first gets `files`.
     fn start(builder: Builder<'_>, mut files: Archive, disk_mib: u64) -> Result<Self> {
         files.file_from(&format!("{IMAGE_DIR}/busybox"), 0o755, "/bin/busybox".as_ref())?;
         files.file(&format!("{IMAGE_DIR}/counter"), 0o755, COUNTER)?;

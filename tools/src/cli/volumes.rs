@@ -45,8 +45,8 @@ pub enum VolumeAction {
     },
     /// Move a named volume, or a replica with its volumes, to another node
     ///
-    /// All apps that mount the volume move along, and so do their other volumes. A replicated volume
-    /// switches over to its other copy.
+    /// All apps that mount the volume move along, and so do their other volumes. A replicated
+    /// volume switches over to its other copy.
     Move {
         /// Named volume or replica, as [NAMESPACE/]NAME or [NAMESPACE/]APP.SLOT
         name: String,

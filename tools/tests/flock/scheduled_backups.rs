@@ -154,9 +154,12 @@ fn power_cuts_and_wrong_credentials_lose_nothing() {
         let traffic = || sh(&flock, "awk '/n1:/ { print $2 + $10 }' /proc/net/dev");
         let bytes = || traffic().trim().parse::<u64>().unwrap();
         flock.slow("16mbit").unwrap();
-        let (before, command) = (bytes(), flock.command(args).stderr(Stdio::null()).spawn());
+        let (before, command) = (bytes(), flock.command(args).spawn());
         let mut command = Server(command.unwrap());
-        within(RESTIC_TIMEOUT, "data flows", || bytes() > before + 3_000_000);
+        within(RESTIC_TIMEOUT, "data flows", || {
+            assert_eq!(command.0.try_wait().unwrap(), None, "{args:?} ended before data flowed");
+            bytes() > before + 3_000_000
+        });
         flock.ok(&["dev", "kill", "n1"]);
         assert!(!command.0.wait().unwrap().success(), "{args:?} ended before the power cut");
         flock.ok(&["dev", "start", "n1"]);
@@ -166,7 +169,9 @@ fn power_cuts_and_wrong_credentials_lose_nothing() {
     let second = listing(&flock);
     cut_during(&["backup", "now"]);
     within(RESTIC_TIMEOUT, "the backup is repeated", || {
-        item(&flock, "shop/files")["snapshot"] != *early
+        let item = item(&flock, "shop/files");
+        println!("{item}");
+        item["snapshot"] != *early
     });
     sh(&flock, &format!("restic -r {S3} check --read-data --no-lock"));
     backup_ok(&flock, "disable");

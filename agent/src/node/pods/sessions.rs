@@ -142,6 +142,19 @@ fn check_limit(waiting: usize, pod: &str) -> Result<(), Error> {
     Err(Error::TooManySessions { pod: pod.into(), max: SESSIONS_MAX })
 }
 
+/// The first process of a running container.
+pub(crate) fn container_pid(
+    pods: &LocalPods,
+    namespace: &str,
+    pod: &str,
+    container: Option<&str>,
+) -> Result<u32, Error> {
+    let (claim, container) = pods.find_container(namespace, pod, container)?;
+    let info = pods.get(&claim).filter(|pod| pod.has_shim());
+    let info = info.and_then(|pod| pod.containers.get(&container));
+    info.filter(|info| info.state == "running").map(|info| info.pid).ok_or_else(|| not_running(pod))
+}
+
 fn not_running(pod: &str) -> Error {
     Error::PodNotRunning { pod: pod.into() }
 }
@@ -178,21 +191,6 @@ impl LocalPods {
         let (sender, events) = mpsc::channel(EXEC_EVENTS_MAX);
         connection.sessions.execs.insert(exec, sender);
         Ok(ExecSession { claim, exec, events })
-    }
-
-    /// The first process of a running container.
-    pub(crate) fn process(
-        &self,
-        namespace: &str,
-        pod: &str,
-        container: Option<&str>,
-    ) -> Result<u32, Error> {
-        let (claim, container) = self.find_container(namespace, pod, container)?;
-        let info = self.get(&claim).filter(|pod| pod.has_shim());
-        let info = info.and_then(|pod| pod.containers.get(&container));
-        info.filter(|info| info.state == "running")
-            .map(|info| info.pid)
-            .ok_or_else(|| not_running(pod))
     }
 
     /// Kills a program whose caller went away.

@@ -90,7 +90,7 @@ fn stage(
     unpack::unpack(read::Reader::new(stream), staged, &owner.app, volume.bound())
 }
 
-/// Copies the files of `from`, with all that an archive keeps, into the directory `name` of `parent`.
+/// Copies the files of `from`, with all that an archive keeps, into `name` below `parent`.
 ///
 /// # Errors
 /// They do not fit, or a disk fails.

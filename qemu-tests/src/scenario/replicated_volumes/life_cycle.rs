@@ -217,7 +217,7 @@ fn local(rack: &mut Rack) -> Result<()> {
         .try_for_each(|it| rack.quelea(&["volume", "rm", it, "--now"]).map(drop))
 }
 
-/// A disk is replaced by a blank one. Then a machine is gone for good, and the witness takes its place.
+/// A disk is replaced. Then a machine is gone for good, and the witness takes its place.
 fn replacement(rack: &mut Rack) -> Result<()> {
     let (primary, _) = rack.healthy("data")?;
     rack.cluster.vms[primary].kill()?;

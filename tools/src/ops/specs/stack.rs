@@ -106,7 +106,7 @@ fn run_builder(context: &Context, command: &mut Command) -> io::Result<ExitStatu
     builder.wait()
 }
 
-/// Returns a spec's text with versions in place of the stack's configs, and adds those to the stack.
+/// Returns a spec's text with versions in place of the stack's configs; the stack gains them.
 pub(super) fn pin(source: &Source, stack: &mut Conversion) -> String {
     let namespace = &source.spec.namespace;
     versions::rename(&source.document, |name| {
