@@ -10,7 +10,7 @@ use containers::pod::Bind;
 use pods::plan::TaskMounts;
 use tokio::sync::OwnedMutexGuard;
 
-use super::BackupError;
+use super::{BackupError, cache_dir};
 use crate::calls::Core;
 use crate::node::backups::{self, BackupPod};
 use crate::node::command::SetBackupTask;
@@ -71,6 +71,9 @@ impl Pod {
                 break turn;
             }
         };
+        // Only now: while backups are disabled, the schedule deletes it between two turns.
+        let cache = std::fs::create_dir_all(cache_dir(&shared.state));
+        cache.map_err(BackupError::io("create restic's cache"))?;
         let pod = Arc::new(Self { core: shared.core.patient(), mounts, turn: Some(turn) });
         pod.start(&shared.name).await?;
         *shared.backups.current.lock().unwrap_or_else(PoisonError::into_inner) =

@@ -201,9 +201,7 @@ impl<'a> Restic<'a> {
         repository: &'a Repository,
         TaskMounts { mut binds, network }: TaskMounts,
     ) -> Result<Self, BackupError> {
-        let cache = cache_dir(&shared.state);
-        std::fs::create_dir_all(&cache).map_err(BackupError::io("create restic's cache"))?;
-        binds.push(bind(cache, CACHE_DIR.into(), false));
+        binds.push(bind(cache_dir(&shared.state), CACHE_DIR.into(), false));
         if repository.is_directory() {
             binds.push(repository.mount(shared, false).await?);
         }

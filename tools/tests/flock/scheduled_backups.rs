@@ -169,9 +169,7 @@ fn power_cuts_and_wrong_credentials_lose_nothing() {
     let second = listing(&flock);
     cut_during(&["backup", "now"]);
     within(RESTIC_TIMEOUT, "the backup is repeated", || {
-        let item = item(&flock, "shop/files");
-        println!("{item}");
-        item["snapshot"] != *early
+        item(&flock, "shop/files")["snapshot"] != *early
     });
     sh(&flock, &format!("restic -r {S3} check --read-data --no-lock"));
     backup_ok(&flock, "disable");
