@@ -26,7 +26,11 @@ fn files_with(dir: &std::path::Path, bytes: &[u8]) -> Vec<std::path::PathBuf> {
         if kind.is_dir() {
             found.extend(files_with(&entry.path(), bytes));
         } else if kind.is_file() {
-            let content = std::fs::read(entry.path()).unwrap();
+            let content = match std::fs::read(entry.path()) {
+                // The agent renames its temporary files meanwhile.
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
+                result => result.unwrap(),
+            };
             if content.windows(bytes.len()).any(|window| window == bytes) {
                 found.push(entry.path());
             }
