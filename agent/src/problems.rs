@@ -142,7 +142,10 @@ fn view(
     }
     for (host, route) in &hosts {
         if route.nodes.first() == Some(&cluster.config.name) {
-            problems.extend(certificate(route).map(|summary| (id(CERTIFICATE, host), summary)));
+            problems.extend(
+                certificate(route, setup::host::wall_ms() / 1000)
+                    .map(|summary| (id(CERTIFICATE, host), summary)),
+            );
         }
     }
     let published = metrics::published_alerts(cluster);
@@ -197,15 +200,15 @@ fn copy_owner(subject: &str) -> Option<Owner> {
     }
 }
 
-fn certificate(route: &IngressRoute) -> Option<String> {
-    let days = route
-        .expires_s
-        .map(|at_s| at_s.saturating_sub(setup::host::wall_ms() / 1000).div_ceil(86_400));
-    let state = match days {
+/// A short-lived certificate is due at two thirds of its lifetime, and late at five sixths.
+fn certificate(route: &IngressRoute, now_s: u64) -> Option<String> {
+    let late_s = route.lifetime_s.map_or(u64::MAX, |it| it / 6).min(CERTIFICATE_DAYS * 86_400);
+    let state = match route.expires_s.map(|at_s| at_s.saturating_sub(now_s)) {
         None => "is missing".into(),
         Some(0) => "has expired".into(),
-        Some(days @ ..=CERTIFICATE_DAYS) => format!("expires within {days} days"),
-        _ => return None,
+        Some(left_s) if left_s > late_s => return None,
+        Some(left_s @ ..86_400) => format!("expires within {} hours", left_s.div_ceil(3600)),
+        Some(left_s) => format!("expires within {} days", left_s.div_ceil(86_400)),
     };
     Some(format!("the certificate of {} {state}\n{}", route.host, route.errors.join("\n")))
 }
@@ -213,6 +216,16 @@ fn certificate(route: &IngressRoute) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_certificate_is_late_by_the_measure_of_its_own_lifetime() {
+        let is_late = |lifetime_h: u64, left_h: u64| {
+            let (lifetime_s, expires_s) = (Some(lifetime_h * 3600), Some(left_h * 3600));
+            certificate(&IngressRoute { lifetime_s, expires_s, ..Default::default() }, 0).is_some()
+        };
+        assert_eq!([is_late(24, 23), is_late(24, 8), is_late(24, 3)], [false, false, true]);
+        assert_eq!([is_late(90 * 24, 20 * 24), is_late(90 * 24, 5 * 24)], [false, true]);
+    }
 
     #[test]
     fn the_subject_of_a_copy_alert_names_its_volumes() {

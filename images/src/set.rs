@@ -66,9 +66,11 @@ const BASE: &[Want] = &[
     Module("ramoops"),
 ];
 
-/// The drivers of network and replicated volumes, and what they ask for by name. They are loaded at
-/// the first use.
-const NETWORK_STORAGE: &[Want] = &[
+/// The drivers of `[lan]`, of network and replicated volumes, and what they ask for by name. They
+/// are loaded at the first use.
+const ON_DEMAND: &[Want] = &[
+    Module("macvlan"),
+    Module("ipvlan"),
     Module("nfsv3"),
     Module("nfsv4"),
     Module("cifs"),
@@ -163,7 +165,7 @@ impl Set {
     /// The modules that the set includes.
     #[must_use]
     pub fn wants(self) -> Vec<Want> {
-        [&self.wants_at_boot(), NETWORK_STORAGE].concat()
+        [&self.wants_at_boot(), ON_DEMAND].concat()
     }
 
     /// Those of them that a machine may load at boot.

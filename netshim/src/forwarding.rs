@@ -102,8 +102,8 @@ pub(crate) struct OwnPrefixes {
     pub(crate) prefix6: Prefix6,
     /// The flock's /48.
     pub(crate) overlay6: Prefix6,
-    /// Whether pods may send outside the overlay, through the host. This is IPv4 only: a machine
-    /// that forwards IPv6 ignores router advertisements and could lose its own default route.
+    /// Whether pods may send outside the overlay, through the host. For IPv6, the policy has
+    /// a switch too.
     pub(crate) egress: bool,
 }
 
@@ -319,6 +319,7 @@ impl Path {
         match addr {
             IpAddr::V4(ip) if self.routes.in_overlay(addr) => Party::Pod(ip),
             IpAddr::V4(ip) => Party::Outside(ip),
+            IpAddr::V6(_) if !self.routes.in_overlay(addr) => Party::OutsideIpv6,
             IpAddr::V6(ip) => {
                 let gateway = if self.routes.is_mine(addr) {
                     self.routes.prefix4.map(|prefix| prefix.gateway())
@@ -423,7 +424,7 @@ impl Path {
             End::Pod(_) if self.routes.is_machine(to) => {
                 Err(Verdict::Refuse(DropReason::Machine, icmp::Reason::Prohibited))
             }
-            End::Pod(_) if self.routes.egress && self.host && to.is_ipv4() => Ok(End::Host),
+            End::Pod(_) if self.routes.egress && self.host => Ok(End::Host),
             End::Pod(_) => Err(Verdict::Refuse(DropReason::NoEgress, icmp::Reason::Prohibited)),
             _ => Err(Verdict::Drop(DropReason::NoEgress)),
         }

@@ -68,6 +68,7 @@ pub mod keys;
 pub mod listening;
 mod mss;
 pub mod names;
+pub mod neighbours;
 pub mod nft;
 pub mod overlay;
 mod pmtu;

@@ -14,9 +14,9 @@
 //! [`Table`] detects that. An owned table would be spared, but then a saved ruleset that names it
 //! could no longer be loaded.
 //!
-//! Only IPv4 is forwarded (see `OwnPrefixes::egress`). IPv6 from pods is rejected, also when it is
-//! addressed to the host.
+//! [`Edge`] adds the rules for floating addresses and for IPv6.
 
+mod edge;
 mod message;
 pub mod replica;
 mod rule;
@@ -29,6 +29,8 @@ use abi::netlink::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, attribute, attributes}
 
 use crate::Error;
 use crate::listening::InUse;
+pub use edge::Edge;
+pub(crate) use edge::forward_ipv6;
 pub(crate) use message::generation;
 use message::{
     Batch, DELETE_TABLE, GET_CHAIN, GET_ELEMENTS, GET_RULE, NEW_CHAIN, NEW_ELEMENTS, NEW_RULE,
@@ -101,7 +103,11 @@ impl PortMapping {
 /// # Errors
 /// [`Error::Netlink`] without privileges or nf_tables. The previous table stays.
 pub fn apply(published: &[PortMapping]) -> Result<(), Error> {
-    table(published).commit().map_err(|errno| failed("write nftables table", errno))
+    write(published, &Edge::default())
+}
+
+fn write(published: &[PortMapping], edge: &Edge) -> Result<(), Error> {
+    table(published, edge).commit().map_err(|errno| failed("write nftables table", errno))
 }
 
 /// Removes the table, which need not be there.
@@ -190,12 +196,12 @@ impl Table {
     ///
     /// # Errors
     /// As [`apply`].
-    pub fn write(&mut self, published: &[PortMapping]) -> Result<(), Error> {
+    pub fn write(&mut self, published: &[PortMapping], edge: &Edge) -> Result<(), Error> {
         let look = |errno| failed("read nftables table", errno);
         self.fingerprint = None;
         for _ in 0..TRIES_MAX {
             let before = message::generation().map_err(look)?;
-            apply(published)?;
+            write(published, edge)?;
             let hash = hash().map_err(look)?;
             // If another transaction came in between, the hash may describe its result. The kernel
             // skips generation 0.
@@ -232,7 +238,7 @@ impl Table {
 fn hash() -> io::Result<u64> {
     let mut hasher = DefaultHasher::new();
     let own = || attribute(1, &text(TABLE));
-    for chain in CHAINS {
+    for chain in CHAINS.into_iter().chain([&edge::HANDOVER]) {
         let name = attribute(3, &text(chain.name));
         let got = message::get(GET_CHAIN, &[own(), name], |body| body.hash(&mut hasher));
         found(got)?;
@@ -303,7 +309,7 @@ const BY_PORT: Map = Map { name: "published", id: 1, key_type: PROTOCOL_AND_PORT
 const BY_ADDRESS: Map =
     Map { name: "published_at", id: 2, key_type: 7 << 12 | PROTOCOL_AND_PORT, key_len: 12 };
 
-fn table(published: &[PortMapping]) -> Batch {
+fn table(published: &[PortMapping], edge: &Edge) -> Batch {
     use Step::{
         Accept, ClampSegments, Drop, Family, FromThisMachine, IcmpType, InterfaceIn, InterfaceOut,
         Masquerade, Protocol, Refuse, Reply, Reset, State, Syn, ToNoLoopback, ToThisMachine,
@@ -324,6 +330,7 @@ fn table(published: &[PortMapping]) -> Batch {
     for chain in CHAINS {
         add_chain(&mut batch, TABLE, chain);
     }
+    edge.add_rules(&mut batch, published);
     let from_pods = InterfaceIn(true);
     let to_pods = InterfaceOut(true);
     // Only replies are accepted, which cuts connections that were opened while the table was

@@ -3,6 +3,7 @@
 
 mod forward_policy;
 mod host_network;
+mod lan;
 mod notices;
 
 use std::fs::OpenOptions;
@@ -22,6 +23,7 @@ use crate::sys;
 
 pub use addr::HOST_INTERFACE;
 pub use host_network::{CheckResult, HostNetwork};
+pub use lan::{LanConfig, add_lan};
 
 /// The name of the interface inside every pod.
 pub const POD_INTERFACE: &str = "eth0";
@@ -441,6 +443,12 @@ fn open_netlink() -> Result<Rtnetlink, Error> {
         object: "rtnetlink".into(),
         errno,
     })
+}
+
+/// Whether the caller's network namespace has an interface of this name.
+#[must_use]
+pub fn has_interface(name: &str) -> bool {
+    index_of(name).is_ok()
 }
 
 fn index_of(name: &str) -> Result<u32, Error> {

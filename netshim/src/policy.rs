@@ -6,7 +6,7 @@
 //! without rules may talk to any other, and replicas of one app can always reach each other.
 
 use std::collections::{BTreeSet, HashMap};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use crate::addr::Prefix4;
@@ -37,6 +37,7 @@ impl AllowList {
     fn names(&self, party: Party, number: Option<u32>, port: Option<u16>) -> bool {
         let named = match (party, number) {
             (Party::Outside(ip), _) => self.ranges.iter().any(|range| range.contains(ip)),
+            (Party::OutsideIpv6, _) => self.ranges.iter().any(|range| range.is_empty()),
             (_, Some(number)) => self.apps.contains(&number),
             (_, None) => false,
         };
@@ -68,6 +69,8 @@ pub struct Rules {
     /// Ports outside the flock that no pod may use, whatever its rules say. NFS servers trust the
     /// node's address, which pods' packets get too.
     pub closed_ports: Vec<u16>,
+    /// Set if pods may use IPv6 outside the flock, except for these addresses of its machines.
+    pub ipv6_egress: Option<BTreeSet<Ipv6Addr>>,
 }
 
 /// Why a packet is dropped.
@@ -88,6 +91,8 @@ pub enum Party {
     Pod(Ipv4Addr),
     /// Outside of the flock.
     Outside(Ipv4Addr),
+    /// The same by IPv6. Only `0.0.0.0/0` selects it.
+    OutsideIpv6,
     /// An unassigned address in the cluster's range.
     Nobody,
 }
@@ -109,7 +114,7 @@ impl Rules {
         let sides = |number: Option<u32>| self.apps.get(usize::try_from(number?).ok()?);
         let names = |side: &AllowList, party, number: Option<u32>, why| match (party, number) {
             _ if side.names(party, number, port) => Ok(()),
-            (Party::Outside(_), _) | (_, Some(_)) => Err(why),
+            (Party::Outside(_) | Party::OutsideIpv6, _) | (_, Some(_)) => Err(why),
             (_, None) => Err(PolicyDenial::Unknown),
         };
         if let Some(side) = sides(sender).and_then(|app| app.to.as_ref()) {
@@ -148,7 +153,7 @@ impl Policy {
         let old = std::mem::replace(&mut self.rules, rules);
         let gone = |party: &Party| match party {
             Party::Pod(ip) => old.pods.contains_key(ip) && !self.rules.pods.contains_key(ip),
-            Party::Outside(_) | Party::Nobody => false,
+            Party::Outside(_) | Party::OutsideIpv6 | Party::Nobody => false,
         };
         self.answers.retain(|_, answer| !answer.parties.iter().any(gone));
     }
@@ -156,6 +161,12 @@ impl Policy {
     /// Whether no app has rules.
     pub(crate) fn is_open(&self) -> bool {
         self.rules.apps.is_empty()
+    }
+
+    /// Whether pods may send to this address outside the flock.
+    pub(crate) fn allows_egress(&self, to: IpAddr) -> bool {
+        let IpAddr::V6(to) = to else { return true };
+        self.rules.ipv6_egress.as_ref().is_some_and(|machines| !machines.contains(&to))
     }
 
     /// Whether a packet that leaves the pod network opens a flow to a closed port.

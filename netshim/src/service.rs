@@ -27,6 +27,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
+use crate::addr::Affinity;
 use crate::forwarding::End;
 use crate::session::PeerId;
 use crate::wire::{Inner, PROTOCOL_TCP, PROTOCOL_UDP};
@@ -306,6 +307,7 @@ impl Services {
         };
         let opens = segment.is_none_or(|s| s.flags & (SYN | ACK | RST) == SYN);
         let known = self.flows.of_client(Key::new(inner.protocol, client, front));
+        let mut failed = None;
         if let Some(at) = known
             && let Some(flow) = self.flows.get_mut(at)
         {
@@ -317,22 +319,26 @@ impl Services {
                 self.flows.end(at, segment.map_or(0, |segment| segment.ends(CLIENT)));
                 return way;
             }
-            let failed = if waits { Some(flow.backend.0) } else { None };
+            failed = waits.then_some(flow.backend.0);
             self.flows.remove(at);
-            return self.open(
-                now_us,
-                from,
-                inner.protocol,
-                (client, front),
-                service,
-                failed,
-                end_of,
-            );
-        }
-        if !opens {
+        } else if !opens {
             return Outward::Unknown;
         }
-        self.open(now_us, from, inner.protocol, (client, front), service, None, end_of)
+        let affinity = match *packet {
+            [_, tos, _, _, _, _, _, _, ttl, ..] if from == End::Host => {
+                Affinity::from_header(tos, ttl)
+            }
+            _ => None,
+        };
+        self.open(
+            now_us,
+            from,
+            inner.protocol,
+            (client, front),
+            service,
+            (affinity, failed),
+            end_of,
+        )
     }
 
     fn open(
@@ -342,10 +348,11 @@ impl Services {
         protocol: u8,
         (client, front): (Place, Place),
         service: Place,
-        failed: Option<Ipv4Addr>,
+        preference: (Option<Affinity>, Option<Ipv4Addr>),
         end_of: impl Fn(Ipv4Addr) -> Option<End>,
     ) -> Outward {
-        let Some((chosen, end)) = self.choose(now_us, (client.0, service.0), failed, end_of) else {
+        let Some((chosen, end)) = self.choose(now_us, (client.0, service.0), preference, end_of)
+        else {
             return if self.table.recovering { Outward::Early } else { Outward::Refused };
         };
         let backend = (chosen.ip, chosen.port.map_or(service.1, u16::from));
@@ -377,7 +384,7 @@ impl Services {
         &mut self,
         now_us: u64,
         (client, service): (Ipv4Addr, Ipv4Addr),
-        failed: Option<Ipv4Addr>,
+        (affinity, failed): (Option<Affinity>, Option<Ipv4Addr>),
         end_of: impl Fn(Ipv4Addr) -> Option<End>,
     ) -> Option<(Backend, End)> {
         self.silent.retain(|_, since_us| now_us < *since_us + SILENT_RETRY_US);
@@ -397,7 +404,9 @@ impl Services {
                 + 2 * u8::from(Some(end) == failed_end)
                 + 4 * u8::from(Some(backend.ip) == failed)
                 + 8 * readiness;
-            let mine = doubt * (FAR + 1) + backend.distance.min(FAR);
+            // A session must find its replica through every node.
+            let distance = if affinity.is_some() { 0 } else { backend.distance.min(FAR) };
+            let mine = doubt * (FAR + 1) + distance;
             if mine < rank {
                 best.clear();
                 rank = mine;
@@ -406,7 +415,8 @@ impl Services {
                 best.push((*backend, end));
             }
         }
-        if service.sticky {
+        let class = affinity.map(|affinity| Ipv4Addr::from_bits(affinity.number().into()));
+        if let Some(client) = class.or(service.sticky.then_some(client)) {
             // Rendezvous hashing gives the same result on every entry node, and a removed replica
             // affects only its own clients.
             return best.into_iter().max_by_key(|(backend, _)| weight(client, backend.ip));

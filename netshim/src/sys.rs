@@ -60,6 +60,46 @@ pub(crate) fn netlink_notices(family: libc::c_int, groups: &[libc::c_int]) -> io
     Ok(socket)
 }
 
+fn raw_socket(family: libc::c_int, protocol: libc::c_int) -> io::Result<OwnedFd> {
+    let kind = libc::SOCK_RAW | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
+    // SAFETY: no pointers.
+    let fd = check(unsafe { libc::socket(family, kind, protocol) })?;
+    // SAFETY: the fd is new and ours.
+    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
+}
+
+/// A non-blocking packet socket for the ARP frames of one interface.
+pub(crate) fn arp_socket(index: u32) -> io::Result<OwnedFd> {
+    // Without a protocol it receives nothing until it is bound.
+    let socket = raw_socket(libc::AF_PACKET, 0)?;
+    // SAFETY: sockaddr_ll is plain C data; all zeroes is a valid value.
+    let mut address: libc::sockaddr_ll = unsafe { mem::zeroed() };
+    address.sll_family = libc::AF_PACKET as libc::sa_family_t;
+    address.sll_protocol = (libc::ETH_P_ARP as u16).to_be();
+    address.sll_ifindex = index.cast_signed();
+    let len = mem::size_of_val(&address) as libc::socklen_t;
+    // SAFETY: the address has the length that is given, and outlives the call.
+    check(unsafe { libc::bind(socket.as_raw_fd(), std::ptr::from_ref(&address).cast(), len) })?;
+    Ok(socket)
+}
+
+/// A non-blocking ICMPv6 socket on one interface that receives only neighbour advertisements.
+pub(crate) fn discovery_socket(index: u32) -> io::Result<OwnedFd> {
+    /// linux/icmpv6.h. A set bit blocks its message type.
+    const ICMPV6_FILTER: libc::c_int = 1;
+    const ADVERTISEMENT: usize = 136;
+    let socket = raw_socket(libc::AF_INET6, libc::IPPROTO_ICMPV6)?;
+    let filter: [u32; 8] = std::array::from_fn(|word| {
+        !(u32::from(word == ADVERTISEMENT / 32) << (ADVERTISEMENT % 32))
+    });
+    setsockopt(&socket, libc::IPPROTO_ICMPV6, ICMPV6_FILTER, &filter)?;
+    set_option(&socket, libc::SOL_SOCKET, libc::SO_BINDTOIFINDEX, index.cast_signed())?;
+    // Receivers accept neighbour discovery only with the full hop limit (RFC 4861, section 7.1).
+    set_option(&socket, libc::IPPROTO_IPV6, libc::IPV6_MULTICAST_HOPS, 255)?;
+    set_option(&socket, libc::IPPROTO_IPV6, libc::IPV6_MULTICAST_LOOP, 0)?;
+    Ok(socket)
+}
+
 /// The index of an interface in the calling thread's network namespace.
 pub(crate) fn interface_index(name: &str) -> io::Result<u32> {
     let name = CString::new(name)?;

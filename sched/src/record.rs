@@ -10,7 +10,7 @@
 //! Of several rollout records, a reader uses that of the node that it considers the coordinator.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -123,6 +123,46 @@ tagged! {
         67 => replicas: BTreeMap<u64, crate::volume::ReplicaReport>,
         /// See [`copy_obstacle`](Self::copy_obstacle); 0 for none.
         68 => no_copies: u8,
+        /// Its part in each of the flock's floating addresses.
+        69 => floating: BTreeMap<IpAddr, FloatingReport>,
+        /// The IPv6 addresses of its machine, while pods may use IPv6 outside the flock.
+        70 => addresses6: Vec<Ipv6Addr>,
+    }
+}
+
+/// A node's part in one floating address.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FloatingReport {
+    pub role: FloatingRole,
+    /// Of its interface on the address's link; zero if it has none.
+    pub mac: [u8; 6],
+    /// Why it would rather not hold the address. The lower the better.
+    pub penalty: u8,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FloatingRole {
+    /// It has no working interface in the address's subnet.
+    #[default]
+    OffLink,
+    /// The machine with this MAC address has the address as its own.
+    InUse([u8; 6]),
+    Standby,
+    Holder,
+    /// It holds the address only until another node has taken it.
+    Releasing,
+}
+
+impl FloatingRole {
+    /// Its name in the API.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::OffLink => "off-link",
+            Self::InUse(_) => "in-use",
+            Self::Standby => "standby",
+            Self::Holder | Self::Releasing => "holder",
+        }
     }
 }
 

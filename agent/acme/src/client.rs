@@ -110,17 +110,18 @@ fn order(
     let (url, order) = new_order(&mut session, &job.host, previous)?;
     if order["status"] == "pending" {
         let authorization = text(&order["authorizations"][0]);
-        challenge = authorize(job, &mut session, authorization, &types)?.unwrap_or(challenge);
+        challenge =
+            authorize(job, &mut session, authorization, (&types, failures))?.unwrap_or(challenge);
         session.wait(&url)?;
     }
     let key = KeyPair::generate()?;
     let request = json!({ "csr": base64url(&key.signing_request(&job.host)?) });
-    session.post(text(&order["finalize"]), Some(&request))?;
+    session.advance((text(&order["finalize"]), &request), (&url, "ready"))?;
     let order = session.wait(&url)?;
     if order["status"] != "valid" {
         return Err(diagnosis::problem(&order["error"]));
     }
-    let chain = session.post(text(&order["certificate"]), None)?.body;
+    let chain = session.fetch(text(&order["certificate"]))?.body;
     let chain = pki::pem::chain(&chain);
     let pem = format!("{chain}{}", key.pem());
     chain::check(pem.as_bytes(), std::slice::from_ref(&job.host))
@@ -168,12 +169,12 @@ fn authorize(
     job: &Job,
     session: &mut Session<'_>,
     url: &str,
-    types: &[&'static str],
+    (types, failures): (&[&'static str], u32),
 ) -> Result<Option<&'static str>, Failure> {
     let find = |authorization: &Value, kind: &str| {
         authorization["challenges"].as_array()?.iter().find(|c| c["type"] == kind).cloned()
     };
-    let authorization = session.post(url, None)?.json();
+    let authorization = session.fetch(url)?.json();
     if authorization["status"] == "valid" {
         return Ok(None);
     }
@@ -190,14 +191,14 @@ fn authorize(
     let answer = format!("{}.{}", text(&challenge["token"]), session.signer.thumbprint());
     let mut _record = None;
     match kind {
-        DNS => _record = Some(hook::present(job, base64url(&sha256(&answer)))?),
+        DNS => _record = Some(hook::present(job, base64url(&sha256(&answer)), failures)?),
         ALPN => {
             (job.report)(Event::Challenge(answer));
             std::thread::sleep(3 * GOSSIP_DELAY);
         }
         _ => std::thread::sleep(GOSSIP_DELAY),
     }
-    session.post(text(&challenge["url"]), Some(&json!({})))?;
+    session.advance((text(&challenge["url"]), &json!({})), (url, "pending"))?;
     let authorization = session.wait(url)?;
     if authorization["status"] == "valid" {
         return Ok(Some(kind));

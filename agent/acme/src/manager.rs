@@ -187,7 +187,7 @@ impl Manager {
     fn events(&mut self) -> (String, Vec<Event>) {
         let Some((host, receiver)) = &self.task else { return Default::default() };
         let (host, events) = (host.clone(), receiver.try_iter().collect::<Vec<_>>());
-        if events.iter().any(|event| !matches!(event, Event::Challenge(_))) {
+        if events.iter().any(|event| !matches!(event, Event::Challenge(_) | Event::Progress)) {
             self.task = None;
         }
         (host, events)

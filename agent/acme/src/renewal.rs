@@ -16,7 +16,7 @@ const SETTLE_S: u64 = 10;
 const UNCERTAIN_S: u64 = 60;
 /// An operator's change younger than this is acted on at once.
 const FRESH_S: u64 = 30;
-/// Between one node's turn and the next node's; longer than any order takes.
+/// Between one node's turn and the next node's. A slower order reports [`Event::Progress`].
 const TAKEOVER_S: u64 = 900;
 /// After consecutive failures. Let's Encrypt allows five failed validations an hour.
 const BACKOFF_S: [u64; 5] = [5, 120, 600, 1200, 1800];
@@ -100,6 +100,8 @@ pub(crate) enum Task {
 pub(crate) enum Event {
     /// All ingress nodes have to answer this TLS-ALPN-01 challenge. The task goes on.
     Challenge(String),
+    /// The CA is slow, and no other node should order meanwhile. The task goes on.
+    Progress,
     /// A certificate and its private key.
     Issued(Certificate, String),
     Failed(Failure),
@@ -115,6 +117,8 @@ pub(crate) struct Failure {
     /// The ACME problem type without its prefix; empty for other errors.
     pub(crate) kind: String,
     pub(crate) retry_after_s: Option<u64>,
+    /// The CA was unreachable or busy, or has not found an object that it may have just made.
+    pub(crate) is_transient: bool,
 }
 
 /// A change of this node's records.
@@ -158,7 +162,7 @@ impl Renewal {
         let Some(peer) = cx.host.peers.iter().find(|peer| peer.name == writer) else { return };
         match entry {
             Entry::Attempt(new) => {
-                let version = |a: &Attempt| (a.seq, !a.running, a.alpn.is_some());
+                let version = |a: &Attempt| (a.seq, !a.running, a.at_s, a.alpn.is_some());
                 if self.attempt.as_ref().is_none_or(|(old, ..)| version(new) > version(old)) {
                     self.attempt = Some((new.clone(), writer.to_owned(), cx.now_s));
                 }
@@ -342,7 +346,10 @@ impl Renewal {
                     attempt.limited_by = Some(cx.directory.to_owned());
                 }
             }
-            (Event::Challenge(_) | Event::Failed(_), None) => {}
+            (Event::Progress, Some((attempt, _, seen_s))) => {
+                (attempt.at_s, *seen_s) = (cx.now_s, cx.now_s)
+            }
+            (Event::Challenge(_) | Event::Progress | Event::Failed(_), None) => {}
             (Event::Issued(certificate, key), own) => {
                 let seq = own.map_or(cx.now_s * 1000, |(attempt, ..)| attempt.seq);
                 let certificate = Certificate { seq, request_ms: self.request_ms, ..certificate };

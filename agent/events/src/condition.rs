@@ -95,6 +95,13 @@ Condition, ConditionReason, Impact;
     /// An older app or a host program has an app's port or host name, or the ingress fails. The
     /// message lists `APP is not reached by this node: CAUSE`. Clears when the conflict ends.
     PortConflict: Limitation { conflicts: String } = "{conflicts}";
+    /// Another machine uses a floating address, or the kernel or the address hook fails. Clears
+    /// when that ends, or when the address is removed.
+    FloatingAddressFailed: Failure { address: String, error: String }
+        = "cannot hold the floating address {address}: {error}; change it with `quelea ingress set`";
+    /// A published port is not served to IPv6 clients. It is retried every 5 s.
+    Ipv6PortsFailed: Limitation { error: String }
+        = "published ports are not open for IPv6: {error}";
     /// Images or volumes have used the disk's reserve, so no images are fetched. Clears when space
     /// is freed.
     DiskPressure: Limitation { error: String }
@@ -136,6 +143,10 @@ Condition, ConditionReason, Impact;
     HostPathMissing: Limitation { path: String }
         = "the host path {path}, which [grants] in node.toml lets pods mount, is missing on this \
            node; create it or remove the entry, then restart the agent";
+    /// Pods that need the interface are placed elsewhere. Correct its name, or remove the grant.
+    InterfaceMissing: Limitation { interface: String }
+        = "the network interface {interface}, which [grants] in node.toml offers to pods, is \
+           missing on this node; correct or remove the entry, then restart the agent";
     /// Pods that need the tool are placed elsewhere. Install it, or remove the grant.
     HostToolMissing: Limitation { path: String }
         = "the host tool {path}, which [grants] in node.toml offers to pods, is missing on this \

@@ -396,6 +396,12 @@ Event, EventReason, Type;
     /// The operator disconnected.
     NetbootStopped: Normal { operator: String, interface: String }
         = "{operator} stopped serving network boot on interface {interface} of this node";
+    /// The address had no holder, or its holder handed it over.
+    FloatingAddressAcquired: Normal { address: String }
+        = "this node now holds the floating address {address}";
+    /// The node drains, stops, has lost its link or gateway, or has met another holder.
+    FloatingAddressReleased: Normal { address: String }
+        = "this node no longer holds the floating address {address}";
     /// The machine got another address, as from DHCP.
     NodeAddressChanged: Normal { old: String, new: String }
         = "the node's address changed from {old} to {new}; restarting the agent, pods keep running";

@@ -6,7 +6,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use abi::dns::{self, A, AAAA};
+use abi::dns::{self, A, AAAA, TXT};
 use abi::resolv::ResolvConf;
 use ring::rand::SecureRandom as _;
 use tokio::net::{TcpStream, UdpSocket};
@@ -55,12 +55,24 @@ pub async fn addresses(host: &str) -> io::Result<Vec<IpAddr>> {
     look_up(&conf, host).await
 }
 
+/// The TXT records of a fully qualified name; `None` if no server answers.
+pub async fn texts(name: &str) -> Option<Vec<String>> {
+    let conf = ResolvConf::read();
+    dns::is_name(name).then_some(())?;
+    query(&conf, name, TXT).await.map(|reply| dns::texts(&reply))
+}
+
 async fn look_up(conf: &ResolvConf, host: &str) -> io::Result<Vec<IpAddr>> {
     let mut answered = false;
     for name in conf.candidates(host).iter().filter(|name| dns::is_name(name)) {
         let (v4, v6) = tokio::join!(query(conf, name, A), query(conf, name, AAAA));
         answered |= v4.is_some() || v6.is_some();
-        let found: Vec<IpAddr> = [v4, v6].into_iter().flatten().flatten().collect();
+        let found: Vec<IpAddr> = [v4, v6]
+            .iter()
+            .flatten()
+            .flat_map(|reply| dns::addresses(reply))
+            .filter_map(|(_, data)| data.ip())
+            .collect();
         if !found.is_empty() {
             return Ok(found);
         }
@@ -74,7 +86,7 @@ async fn look_up(conf: &ResolvConf, host: &str) -> io::Result<Vec<IpAddr>> {
 }
 
 /// `None`: no server gave a final answer.
-async fn query(conf: &ResolvConf, name: &str, kind: u16) -> Option<Vec<IpAddr>> {
+async fn query(conf: &ResolvConf, name: &str, kind: u16) -> Option<Vec<u8>> {
     for _ in 0..ATTEMPTS {
         for server in &conf.servers {
             let reply = tokio::time::timeout(QUERY_TIMEOUT, query_server(*server, name, kind));
@@ -87,11 +99,7 @@ async fn query(conf: &ResolvConf, name: &str, kind: u16) -> Option<Vec<IpAddr>> 
 }
 
 /// `None`: the server failed or refused.
-async fn query_server(
-    server: SocketAddr,
-    name: &str,
-    kind: u16,
-) -> io::Result<Option<Vec<IpAddr>>> {
+async fn query_server(server: SocketAddr, name: &str, kind: u16) -> io::Result<Option<Vec<u8>>> {
     let any: SocketAddr = match server.ip() {
         IpAddr::V4(_) => ([0, 0, 0, 0], 0).into(),
         IpAddr::V6(_) => ([0u16; 8], 0).into(),
@@ -111,8 +119,7 @@ async fn query_server(
         let reply = packet.get(..length).unwrap_or_default();
         if dns::is_reply_to(reply, &query) {
             let is_final = dns::rcode(reply).is_some_and(|code| FINAL_RCODES.contains(&code));
-            let found = dns::addresses(reply).into_iter().filter_map(|(_, data)| data.ip());
-            return Ok(is_final.then(|| found.collect()));
+            return Ok(is_final.then(|| reply.to_vec()));
         }
     }
 }

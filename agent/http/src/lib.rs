@@ -19,7 +19,7 @@ pub use crate::client::{Client, Error};
 pub use crate::connection::{
     BodyError, IDLE_TIMEOUT, Stream, handshake, read_body, read_body_within, serve,
 };
-pub use crate::dns::{addresses, connect};
+pub use crate::dns::{addresses, connect, texts};
 pub use crate::proxy::{Proxy, ProxyError};
 pub use crate::url::{Url, UrlError};
 

@@ -3,11 +3,16 @@
 //!
 //! Like pods, the process outlives the agent, and the next agent reconnects to its socket. It runs
 //! only while there are routes.
+//!
+//! [`floating`] and [`ipv6_ports`] are the other ways in, each with a thread while it is used.
 
 mod certificates;
+pub mod floating;
+pub mod ipv6_ports;
 mod process;
 mod role;
 mod traffic;
+mod users;
 
 use std::collections::BTreeMap;
 use std::io::{self, Read as _, Write as _};
@@ -21,7 +26,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use client::opener::Opener;
 use client::types::HttpTraffic;
 use ingress::routes::Route;
-use ingress::wire::{Certificate, Setup};
+use ingress::wire::{Certificate, DEFAULT_HOST, Setup};
 use pki::authority::Authority;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
@@ -31,6 +36,7 @@ pub use role::main;
 use certificates::Certificates;
 use process::Process;
 use traffic::TrafficFile;
+use users::UserFiles;
 
 /// The reconcile interval while healthy. `RETRY_INTERVAL` applies after an error.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(60);
@@ -58,6 +64,8 @@ pub struct Plan {
     pub routes: Vec<Route>,
     /// By host.
     pub issuers: BTreeMap<String, Issuer>,
+    /// The secrets that routes name in `basic_auth`, by `NAMESPACE/NAME`.
+    pub users: BTreeMap<String, Result<Secret, MissingSecret>>,
     pub acme: Arc<acme::View>,
     /// The key of the ACME external account.
     pub eab: Option<Result<Secret, MissingSecret>>,
@@ -68,6 +76,10 @@ pub struct Plan {
 pub struct State {
     /// By host, when its certificate expires.
     pub expires_s: BTreeMap<String, u64>,
+    /// By host, for how long its certificate was issued.
+    pub lifetimes_s: BTreeMap<String, u64>,
+    /// By secret, why users of `basic_auth` cannot log in.
+    pub user_errors: BTreeMap<String, String>,
     /// By host, the last certificate error.
     pub errors: BTreeMap<String, String>,
     /// By app, its slot in the counters.
@@ -111,6 +123,7 @@ impl Keeper {
             process: Process::new(config.run.join("ingress"), config.cgroup),
             mailbox: mailbox.clone(),
             acme: config.acme,
+            users: UserFiles::default(),
             thumbprint: None,
             traffic: traffic.clone(),
         };
@@ -157,6 +170,7 @@ struct Supervisor {
     thumbprint: Option<([u8; 32], String)>,
     traffic: Option<Arc<TrafficFile>>,
     certificates: Certificates,
+    users: UserFiles,
     process: Process,
     mailbox: Arc<Mutex<Mailbox>>,
 }
@@ -166,8 +180,10 @@ impl Supervisor {
         loop {
             let plan = self.mailbox.lock().unwrap_or_else(PoisonError::into_inner).plan.clone();
             let state = self.reconcile(plan);
-            let healthy =
-                state.failed.is_none() && state.closed.is_empty() && state.errors.is_empty();
+            let healthy = state.failed.is_none()
+                && state.closed.is_empty()
+                && state.errors.is_empty()
+                && state.user_errors.is_empty();
             self.mailbox.lock().unwrap_or_else(PoisonError::into_inner).state = Some(state);
             let socket = self.process.socket();
             let mut fds = vec![
@@ -203,7 +219,9 @@ impl Supervisor {
             return state;
         }
         setup.routes = plan.routes;
-        setup.proxies.clone_from(&plan.acme.settings.proxies);
+        state.user_errors = self.users.fill(&mut setup.routes, &plan.users, &self.certificates);
+        setup.proxies = plan.acme.settings.all_proxies();
+        setup.trusted_proxies.clone_from(&plan.acme.settings.trusted_proxies);
         setup.client_timeout_ms = plan.acme.settings.client_timeout_ms;
         if let Some(traffic) = &self.traffic {
             state.slots = traffic.assign(&mut setup.routes);
@@ -234,14 +252,20 @@ impl Supervisor {
             let derive = || (account, acme::thumbprint(&account).unwrap_or_default());
             setup.thumbprint.clone_from(&self.thumbprint.get_or_insert_with(derive).1);
         }
-        self.certificates.retain(&plan.issuers);
-        for (host, issuer) in &plan.issuers {
+        let mut issuers = plan.issuers.clone();
+        // A scanner that sends no server name learns none from this certificate.
+        issuers.extend((!issuers.is_empty()).then(|| (DEFAULT_HOST.to_owned(), Issuer::Internal)));
+        self.certificates.retain(&issuers);
+        for (host, issuer) in &issuers {
             let mut status = statuses.remove(host).unwrap_or_default();
             setup.challenges.extend(status.challenge.take().map(|answer| (host.clone(), answer)));
             let (bundle, error) = self.certificates.get(host, issuer, status, now_s);
             state.errors.extend(error.map(|error| (host.clone(), error)));
             if let Some((pem, expires_s)) = bundle.cloned() {
                 state.expires_s.insert(host.clone(), expires_s);
+                let summary = pki::chain::Summary::of_pem(&pem);
+                let lifetime_s = summary.map(|it| it.not_after_s.saturating_sub(it.not_before_s));
+                state.lifetimes_s.extend(lifetime_s.map(|lifetime_s| (host.clone(), lifetime_s)));
                 setup.certificates.push(Certificate { hosts: vec![host.clone()], pem });
             }
         }

@@ -52,6 +52,7 @@ impl TrafficFile {
             latency_counts: slot.latency.iter().map(|count| count.load(Relaxed)).collect(),
             latency_sum_us: slot.latency_sum_us.load(Relaxed),
             waits: slot.waits.load(Relaxed),
+            open_s: slot.open_s.load(Relaxed),
         })
     }
 }

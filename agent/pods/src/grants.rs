@@ -52,6 +52,7 @@ impl HostGrants {
         opened.add_host_paths(file);
         opened.add_devices(file);
         opened.add_host_tools(file);
+        opened.add_interfaces(file);
         opened.add_filters(file);
         opened
     }
@@ -122,6 +123,17 @@ impl HostGrants {
         }
     }
 
+    fn add_interfaces(&mut self, file: &GrantsFile) {
+        for (name, interface) in &file.interfaces {
+            if !netshim::podnet::has_interface(interface) {
+                self.conditions.push(Condition::InterfaceMissing { interface: interface.clone() });
+                continue;
+            }
+            self.grants.interfaces.insert(name.clone(), interface.clone());
+            self.features.insert(Demand::Interface(name.clone()).feature(), 1);
+        }
+    }
+
     fn add_filters(&mut self, file: &GrantsFile) {
         for (name, path) in &file.seccomp {
             let compiled = std::fs::read_to_string(path)
@@ -146,6 +158,12 @@ pub fn directories(features: &Features) -> Vec<PathBuf> {
     let kind = Demand::HostPath(String::new()).feature();
     let paths = features.keys().filter_map(|name| name.strip_prefix(&kind));
     paths.filter(|path| path.ends_with('/')).map(PathBuf::from).collect()
+}
+
+/// The names under which a node with these features grants network interfaces.
+pub fn interfaces(features: &Features) -> Vec<String> {
+    let kind = Demand::Interface(String::new()).feature();
+    features.keys().filter_map(|name| name.strip_prefix(&kind)).map(str::to_owned).collect()
 }
 
 /// The device at a path, or those in a directory such as /dev/dri. Links in it are not followed.

@@ -152,6 +152,16 @@ pub struct TaskMounts {
 }
 
 impl Plan {
+    /// `None` if the node does not grant the interface.
+    pub(crate) fn lan(&self, lan: &sched::spec::Lan) -> Option<netshim::podnet::LanConfig> {
+        let sched::spec::Lan { address, gateway, .. } = *lan;
+        // As in Docker. It is the same on every node, so neighbours' caches stay right.
+        let [a, b, c, d] = address.0.octets();
+        let mac = (!lan.is_ipvlan).then(|| lan.mac.unwrap_or([0x02, 0x42, a, b, c, d]));
+        let parent = self.grants.interfaces.get(&lan.interface)?.clone();
+        Some(netshim::podnet::LanConfig { parent, address, gateway, mac })
+    }
+
     /// The digest part of a container's `image`, `REFERENCE@DIGEST`.
     pub fn digest_of(image: &str) -> &str {
         image.rsplit_once('@').map_or(image, |(_, digest)| digest)

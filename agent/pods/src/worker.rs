@@ -177,6 +177,8 @@ enum PrepareError {
     NetworkNamespace(containers::Error),
     #[error("cannot set up the pod network: {0}")]
     Network(netshim::Error),
+    #[error("this node grants no network interface as {0}; see [grants] in its node.toml")]
+    Interface(String),
     #[error("cannot set up the pod network: dup() of the pod's TUN device failed: {0}")]
     Tun(io::Error),
     #[error("cannot add the pod to the overlay network: {0}")]
@@ -379,6 +381,10 @@ impl Worker {
             resolver: true,
         })
         .map_err(PrepareError::Network)?;
+        if let Some(lan) = &plan.claim.spec.lan {
+            let config = plan.lan(lan).ok_or(PrepareError::Interface(lan.interface.clone()))?;
+            podnet::add_lan(&net.netns, plan.addr.ip4, &config).map_err(PrepareError::Network)?;
+        }
         failpoint::hit("network");
         let missing = net.missing.iter().map(ToString::to_string);
         conditions.extend(missing.map(|error| Condition::PodNetworkFeatureMissing { error }));

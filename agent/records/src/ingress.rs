@@ -1,7 +1,9 @@
 //! The flock's ingress settings: the body of `g/ingress`.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use sched::spec::IpRange;
 
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
@@ -23,11 +25,28 @@ sched::tagged! {
         8 => client_timeout_ms: Option<u64>,
         /// By host, the revision of the latest request to renew.
         9 => renew: BTreeMap<String, u64>,
+        /// The floating addresses.
+        10 => addresses: Vec<IpAddr>,
+        /// A program on the nodes that has a provider route one of them there.
+        11 => address_hook: String,
+        /// Peers whose `X-Forwarded-For` and `X-Forwarded-Proto` count.
+        12 => trusted_proxies: Vec<IpRange>,
+        /// Ports are published for IPv6 too, and pods reach the outside by it.
+        13 => ipv6: bool,
+        /// Like `proxies`.
+        14 => proxies6: Vec<(Ipv6Addr, u8)>,
         _ => unknown,
     }
 }
 
 impl IngressSettings {
+    /// The load balancers that send a PROXY header.
+    #[must_use]
+    pub fn all_proxies(&self) -> Vec<IpRange> {
+        let v4 = self.proxies.iter().map(|(ip, len)| ((*ip).into(), *len));
+        v4.chain(self.proxies6.iter().map(|(ip, len)| ((*ip).into(), *len))).collect()
+    }
+
     #[must_use]
     pub fn directory(&self) -> &str {
         if self.directory.is_empty() { LETS_ENCRYPT } else { &self.directory }

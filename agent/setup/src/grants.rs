@@ -29,6 +29,9 @@ pub struct GrantsFile {
     pub host_paths: Vec<PathBuf>,
     /// Name → device nodes, or directories of them.
     pub devices: BTreeMap<String, Vec<PathBuf>>,
+    /// Name → network interface on which pods may have a link.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub interfaces: BTreeMap<String, String>,
     /// Name → file of a system call filter.
     pub seccomp: BTreeMap<String, PathBuf>,
 }
@@ -58,6 +61,7 @@ impl GrantsFile {
             ("devices", self.devices.len()),
             ("host_tools", self.host_tools.len()),
             ("host_paths", self.host_paths.len()),
+            ("interfaces", self.interfaces.len()),
             ("seccomp", self.seccomp.len()),
         ];
         if let Some((key, _)) = lengths.into_iter().find(|(_, len)| *len > GRANTS_MAX) {

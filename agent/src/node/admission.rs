@@ -128,7 +128,7 @@ fn check(
 
 /// An older node would skip the keys that it does not know, and might still coordinate the app.
 fn check_pod_features(spec: &Spec, cluster: &Cluster) -> Result<(), Error> {
-    let Some(demand) = spec.demands().into_iter().find(|it| matches!(it, Demand::Pods(_))) else {
+    let Some(demand) = spec.demands().into_iter().rfind(|it| matches!(it, Demand::Pods(_))) else {
         return Ok(());
     };
     let old = cluster.nodes.iter().filter(|(_, record)| !demand.met(&record.features));

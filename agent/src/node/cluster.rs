@@ -288,7 +288,9 @@ impl Cluster {
         let old = self.nodes.get(name);
         let maintenance = old.is_some_and(|old| old.in_maintenance() != record.in_maintenance());
         let same = |old: &Arc<NodeRecord>| {
-            old.labels == record.labels && old.addresses == record.addresses
+            old.labels == record.labels
+                && old.addresses == record.addresses
+                && old.addresses6 == record.addresses6
         };
         let placement = maintenance || !old.is_some_and(same);
         let overlay = old.is_none_or(|old| old.overlay != record.overlay);

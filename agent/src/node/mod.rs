@@ -446,7 +446,7 @@ impl Handler for Node {
         }
         self.update_derived();
         self.network.watch_host(&mut self.out);
-        self.services.poll_ingress(&self.cluster, &mut self.out);
+        self.services.poll(&self.cluster, &mut self.machine, &mut self.out);
         self.apply_effects();
     }
 

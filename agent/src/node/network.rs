@@ -111,6 +111,7 @@ impl Network {
         record.v4_prefix = self.ipam.prefix4().map(|prefix| prefix.to_string()).unwrap_or_default();
         record.v6_prefix = self.ipam.prefix6().to_string();
         record.addresses = self.host_addresses().to_vec();
+        record.addresses6 = self.host_addresses6().to_vec();
     }
 
     pub(super) fn next_deadline(&self) -> Option<u64> {

@@ -4,7 +4,9 @@
 mod backlog;
 pub(super) mod conflicts;
 mod directory;
+mod floating;
 mod ingress;
+mod ipv6;
 mod policy;
 mod ports;
 mod start_gate;
@@ -27,14 +29,16 @@ use sched::spec::Allow;
 use wiring::ports::{Conflicts, Firewall};
 
 use self::backlog::Backlog;
+use self::floating::FloatingAddresses;
 use self::ingress::Ingress;
 pub(crate) use self::ingress::ingress_authority;
+use self::ipv6::Ipv6;
 use self::policy::Policy;
 pub(super) use self::policy::{effective, labels_of};
 pub(super) use self::ports::unpublished;
 use self::start_gate::StartGate;
 use super::cluster::AppKey;
-use super::{Cluster, LocalPods, Network, Outbox};
+use super::{Cluster, LocalPods, Machine, Network, Outbox};
 
 /// The pause after an update is this many times its duration, within the bounds below. Constant
 /// churn then costs a twentieth of the core thread, and less in a large flock.
@@ -67,13 +71,27 @@ pub(crate) struct Services {
     policy: Option<Policy>,
     /// The apps that publish ports or host names, with their service addresses.
     publishing: BTreeMap<AppKey, Ipv4Addr>,
-    /// The apps that have a fenced pod on a live node.
-    fenced: BTreeSet<AppKey>,
-    failover_until_us: Option<u64>,
+    failover: Failover,
     firewall: Firewall,
     conflicts: Conflicts,
     ingress: Ingress,
+    edge: Edge,
     start_gate: StartGate,
+}
+
+/// Why clients of an app without replicas wait instead of being refused.
+#[derive(Default)]
+struct Failover {
+    /// The apps that have a fenced pod on a live node.
+    fenced: BTreeSet<AppKey>,
+    until_us: Option<u64>,
+}
+
+/// The optional ways in and out of the flock.
+#[derive(Default)]
+struct Edge {
+    floating: FloatingAddresses,
+    ipv6: Ipv6,
 }
 
 impl Services {
@@ -130,7 +148,7 @@ impl Services {
 
     pub(super) fn member_changed(&mut self, member: &gossip::Member, cluster: &Cluster) {
         if member.state == gossip::State::Dead {
-            self.failover_until_us = Some(cluster.clock.now_us() + FAILOVER_US);
+            self.failover.until_us = Some(cluster.clock.now_us() + FAILOVER_US);
         }
         let claims = cluster.sched.claims_on(&member.name);
         self.apps_changed(claims.map(|claim| (claim.namespace.clone(), claim.app.clone())));
@@ -157,7 +175,8 @@ impl Services {
     }
 
     pub(super) fn next_deadline(&self, now_us: u64) -> Option<u64> {
-        self.next_update().into_iter().chain(self.ingress.next_deadline(now_us)).min()
+        let polls = [self.ingress.next_deadline(now_us), self.edge.floating.next_deadline()];
+        self.next_update().into_iter().chain(polls.into_iter().flatten()).min()
     }
 
     /// A pod that waits does not wait for the pause too.
@@ -172,7 +191,7 @@ impl Services {
         let Table { services, complete, recovering, .. } = &self.table;
         let warming_up = !complete && (*recovering || !services.is_empty());
         let due = warming_up.then_some(WARM_UP_US).into_iter().chain(self.firewall.next_deadline());
-        due.chain(self.failover_until_us).min().map(|at| at.max(self.paused_until_us))
+        due.chain(self.failover.until_us).min().map(|at| at.max(self.paused_until_us))
     }
 
     /// Starts the DNS server at the gateway address of these prefixes, replacing the previous one.
@@ -210,7 +229,7 @@ impl Services {
             return Vec::new();
         }
         let began = Instant::now();
-        self.failover_until_us.take_if(|until_us| *until_us <= cluster.clock.now_us());
+        self.failover.until_us.take_if(|until_us| *until_us <= cluster.clock.now_us());
         self.update_apps(cluster, network, pods, out);
         if !self.backlog.rest.is_empty() {
             (self.backlog.is_due, self.paused_until_us) = (true, 0);
@@ -290,7 +309,7 @@ impl Services {
         }
         self.policy.take_if(|policy| apps.iter().any(|app| policy.is_outdated_by(app, cluster)));
         let directory = self.shelf.get();
-        let known = cluster.apps.keys().chain(directory.apps.keys()).chain(&self.fenced);
+        let known = cluster.apps.keys().chain(directory.apps.keys()).chain(&self.failover.fenced);
         let all_apps = self.policy.is_none();
         if all_apps {
             self.backlog.cancel_sweep();
@@ -311,8 +330,8 @@ impl Services {
         };
         let mut claims = cluster.sched.claims_of(&key.0, &key.1, None);
         match claims.any(|pod| pod.fenced && cluster.is_live(&pod.node)) {
-            true => self.fenced.insert(key.clone()),
-            false => self.fenced.remove(key),
+            true => self.failover.fenced.insert(key.clone()),
+            false => self.failover.fenced.remove(key),
         };
     }
 
@@ -324,8 +343,8 @@ impl Services {
             published: table::published_ports(&self.publishing, cluster, network),
             complete,
             recovering: has_restarted
-                || !self.fenced.is_empty()
-                || self.failover_until_us.is_some(),
+                || !self.failover.fenced.is_empty()
+                || self.failover.until_us.is_some(),
         }
     }
 
@@ -387,8 +406,14 @@ impl Services {
         assert_eq!(before, state(self));
     }
 
-    pub(super) fn poll_ingress(&mut self, cluster: &Cluster, out: &mut Outbox) {
+    /// Takes the state of the threads for the ingress, floating addresses and IPv6.
+    pub(super) fn poll(&mut self, cluster: &Cluster, machine: &mut Machine, out: &mut Outbox) {
         self.backlog.is_due |= self.ingress.poll(cluster, out);
+        self.edge.ipv6.poll(out);
+        self.edge.floating.poll(cluster, machine, out);
+        if self.edge.floating.delays_shutdown(cluster.clock.now_us()) {
+            machine.shutdown.postpone(cluster.clock.now_us() + wiring::shutdown::ANNOUNCE_US);
+        }
     }
 }
 

@@ -80,6 +80,12 @@ pub(crate) fn node(cluster: &Cluster, name: &str, grants: &Grants) -> Option<Nod
         devices: record.devices.clone(),
         devices_used: cluster.sched.devices_used(name),
         tiebreaker: record.tiebreaker,
+        floating: record
+            .floating
+            .iter()
+            .map(|(ip, it)| (ip.to_string(), it.role.name().into()))
+            .collect(),
+        interfaces: ::pods::grants::interfaces(&record.features),
     })
 }
 

@@ -13,6 +13,7 @@
 
 pub mod addresses;
 mod app;
+pub mod floating;
 pub mod images;
 pub mod ports;
 pub mod shutdown;

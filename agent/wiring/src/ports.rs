@@ -99,7 +99,7 @@ struct Owners<'a> {
     ports: BTreeMap<(bool, u16), Vec<Claim<'a>>>,
     /// The length of the longest range: a conflicting one starts at most this far before a port.
     longest: u16,
-    hosts: BTreeMap<(&'a str, &'a str), Claim<'a>>,
+    hosts: BTreeMap<(&'a str, (&'a str, bool)), Claim<'a>>,
 }
 
 impl<'a> Owners<'a> {
@@ -111,7 +111,7 @@ impl<'a> Owners<'a> {
             near.copied().find(|owner| owner.publish.clashes(publish))
         };
         let Some(web) = &publish.web else { return near(publish.port, publish.end_port) };
-        let same = |host: &String| self.hosts.get(&(host.as_str(), web.path.as_str())).copied();
+        let same = |host: &String| self.hosts.get(&(host.as_str(), web.paths())).copied();
         web.hosts.iter().find_map(same).or_else(|| web.ports().iter().find_map(|p| near(*p, *p)))
     }
 
@@ -122,7 +122,7 @@ impl<'a> Owners<'a> {
             return self.ports.entry((publish.tcp, publish.port)).or_default().push(claim);
         };
         for host in &web.hosts {
-            self.hosts.insert((host, &web.path), claim);
+            self.hosts.insert((host, web.paths()), claim);
         }
         for port in web.ports() {
             let owner = self.ports.entry((true, *port)).or_default();

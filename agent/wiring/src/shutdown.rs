@@ -127,6 +127,13 @@ impl Shutdown {
         }
     }
 
+    /// Keeps the node in the flock until then, if it was about to leave.
+    pub fn postpone(&mut self, at_us: u64) {
+        if let State::Telling { until_us } = &mut self.state {
+            *until_us = at_us.max(*until_us);
+        }
+    }
+
     /// Handles one input and appends the resulting actions.
     pub fn step(&mut self, now_us: u64, input: Input, out: &mut Vec<Action>) {
         match (input, self.state) {

@@ -290,6 +290,19 @@ pub fn addresses(message: &[u8]) -> Vec<(u32, RecordData)> {
     found
 }
 
+/// The first string of each TXT record in a reply.
+pub fn texts(message: &[u8]) -> Vec<String> {
+    let mut found = Vec::new();
+    // The records before a malformed one are still usable.
+    let _ = walk(message, |_, kind, _, data| {
+        let text = data.split_first().and_then(|(length, rest)| rest.get(..usize::from(*length)));
+        found.extend(
+            text.filter(|_| kind == TXT).map(|it| String::from_utf8_lossy(it).into_owned()),
+        );
+    });
+    found
+}
+
 /// Calls `each` with the TTL offset, type, TTL and data of every record. Returns the end offset of
 /// the last one.
 fn walk(message: &[u8], mut each: impl FnMut(usize, u16, u32, &[u8])) -> Option<usize> {

@@ -2,11 +2,15 @@
 //!
 //! Every request fails with the errno that the kernel reports for it, and then changes nothing.
 
+mod lan;
+mod queries;
+
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
+pub use self::queries::Address;
 use crate::netlink::{
     self, NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REPLACE, attributes,
     find_attribute, u32_at,
@@ -20,6 +24,7 @@ const RTM_DELADDR: u16 = 21;
 const RTM_GETADDR: u16 = 22;
 const RTM_NEWROUTE: u16 = 24;
 const RTM_DELROUTE: u16 = 25;
+const IFLA_ADDRESS: u16 = 1;
 const IFLA_MTU: u16 = 4;
 const IFLA_TXQLEN: u16 = 13;
 const IFLA_GSO_MAX_SEGS: u16 = 40;
@@ -139,25 +144,25 @@ impl Rtnetlink {
         self.execute(request)
     }
 
+    /// Adds or renews a host address that is never chosen as a source. The kernel removes it after
+    /// `lifetime_s`.
+    pub fn deprecated_address_add(
+        &mut self,
+        index: u32,
+        addr: IpAddr,
+        lifetime_s: u32,
+    ) -> io::Result<()> {
+        let flags = NLM_F_CREATE | NLM_F_REPLACE;
+        let mut request = address_request(RTM_NEWADDR, flags, index, addr, host_len(addr));
+        request.attribute(IFA_FLAGS, &(IFA_F_NODAD | IFA_F_NOPREFIXROUTE).to_ne_bytes());
+        let lifetimes = [0, lifetime_s, 0, 0].map(u32::to_ne_bytes);
+        request.attribute(IFA_CACHEINFO, lifetimes.as_flattened());
+        self.execute(request)
+    }
+
     /// Removes an address and the routes that depend on it.
     pub fn address_delete(&mut self, index: u32, addr: IpAddr, len: u8) -> io::Result<()> {
         self.execute(address_request(RTM_DELADDR, 0, index, addr, len))
-    }
-
-    /// The addresses of one link with their prefix lengths.
-    pub fn addresses(&mut self, index: u32) -> io::Result<Vec<(IpAddr, u8)>> {
-        let mut request = Request::new(RTM_GETADDR, NLM_F_DUMP);
-        request.address_header(0, 0, 0);
-        let mut found = Vec::new();
-        self.exchange(request, |kind, body| {
-            if kind == RTM_NEWADDR
-                && let Some((at, addr, len)) = parse_address(body)
-                && at == index
-            {
-                found.push((addr, len));
-            }
-        })?;
-        Ok(found)
     }
 
     /// Adds a route through a link, replacing any route to the same prefix.
@@ -305,20 +310,20 @@ impl Request {
     }
 }
 
+fn parse_ip(bytes: &[u8]) -> Option<IpAddr> {
+    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+}
+
 /// The link, address and prefix length of an RTM_NEWADDR body.
 fn parse_address(body: &[u8]) -> Option<(u32, IpAddr, u8)> {
     let len = *body.get(1)?;
     let index = u32_at(body, 4)?;
     let mut found = None;
     for (kind, value) in attributes(body.get(8..)?) {
-        let addr = match value.len() {
-            4 => value.first_chunk::<4>().map(|b| IpAddr::from(*b)),
-            16 => value.first_chunk::<16>().map(|b| IpAddr::from(*b)),
-            _ => None,
-        };
         // IFA_LOCAL is the own address on point-to-point links, IFA_ADDRESS the other end.
         if kind == IFA_LOCAL || (kind == IFA_ADDRESS && found.is_none()) {
-            found = addr.or(found);
+            found = parse_ip(value).or(found);
         }
     }
     Some((index, found?, len))

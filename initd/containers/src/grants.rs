@@ -20,6 +20,8 @@ pub struct Grants {
     pub host_paths: BTreeMap<String, Vec<PathBuf>>,
     /// Directories that pods may mount, and write in.
     pub directories: Vec<PathBuf>,
+    /// The network interface for each name.
+    pub interfaces: BTreeMap<String, String>,
     /// Pods may run in the node's own network.
     pub host_network: bool,
     /// System call filters, compiled by [`seccomp::own::compile`](crate::seccomp::own::compile).
@@ -138,6 +140,7 @@ mod tests {
             ]),
             directories: Vec::new(),
             host_network: false,
+            interfaces: BTreeMap::new(),
             seccomp: BTreeMap::from([("db".into(), crate::seccomp::COMPAT.to_vec())]),
             assigned: BTreeMap::new(),
         }

@@ -1,10 +1,14 @@
 //! Prefixes of the overlay: a /24 of the flock's IPv4 range and a /96 of its ULA/48 for every node.
 
+mod affinity;
+
 use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+
+pub use affinity::Affinity;
 
 /// The name of the interface between a node and the overlay.
 pub const HOST_INTERFACE: &str = "mesh0";

@@ -2,16 +2,25 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
+use hyper::header::{EXPECT, HeaderValue};
+use hyper::{Request, StatusCode};
+use tokio::sync::mpsc;
 use tokio::time::Sleep;
 
+use crate::compress::Gzip;
 use crate::connection::{BusyGuard, Client};
 use crate::counters::Meter;
 use crate::headers;
 use crate::pages::Page;
+
+/// How long a replica may take to answer `Expect: 100-continue`. Some never do.
+const CONTINUE_TIMEOUT: Duration = Duration::from_secs(3);
 
 fn data_bytes<E>(frame: Option<&Result<Frame<Bytes>, E>>) -> u64 {
     frame.and_then(|frame| frame.as_ref().ok()?.data_ref()).map_or(0, |data| data.len() as u64)
@@ -26,6 +35,28 @@ pub(crate) struct Upload {
     client_timeout: Option<Duration>,
     timer: Option<Pin<Box<Sleep>>>,
     meter: Meter,
+    pub(crate) drops_trailers: bool,
+    /// Set until the replica wants the body.
+    gate: Option<(mpsc::Receiver<()>, Arc<AtomicBool>)>,
+}
+
+/// Holds back a body that the client has only announced (RFC 9110, section 10.1.1). hyper sends
+/// `100 Continue` when the body is first read. Dropping a closed gate fails the upload.
+pub(crate) struct Gate {
+    opener: mpsc::Sender<()>,
+    /// The body has been asked for, or the replica has answered without it.
+    is_settled: Arc<AtomicBool>,
+}
+
+impl Gate {
+    /// Takes the status of the replica's answer. Returns whether the client was told to send.
+    pub(crate) fn settle(&self, status: StatusCode) -> bool {
+        // A replica that accepts may go on reading.
+        if status.is_success() {
+            let _ = self.opener.try_send(());
+        }
+        self.is_settled.swap(true, Relaxed)
+    }
 }
 
 impl Upload {
@@ -35,7 +66,37 @@ impl Upload {
         client_timeout: Option<Duration>,
         meter: Meter,
     ) -> Self {
-        Self { body: Some(body), remaining_bytes: bytes_max, client_timeout, timer: None, meter }
+        let (body, remaining_bytes) = (Some(body), bytes_max);
+        Self { body, remaining_bytes, client_timeout, meter, ..Self::default() }
+    }
+
+    /// Passes a client's `Expect: 100-continue` on to the replica.
+    pub(crate) fn await_continue(request: &mut Request<Self>) -> Gate {
+        let ((opener, opened), is_settled) = (mpsc::channel(1), Arc::<AtomicBool>::default());
+        request.headers_mut().insert(EXPECT, const { HeaderValue::from_static("100-continue") });
+        request.body_mut().gate = Some((opened, is_settled.clone()));
+        let weak = opener.downgrade();
+        hyper::ext::on_informational(request, move |response| {
+            if let Some(opener) = weak.upgrade().filter(|_| response.status() == 100) {
+                let _ = opener.try_send(());
+            }
+        });
+        Gate { opener, is_settled }
+    }
+
+    fn poll_gate(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Page>> {
+        let Some((opened, is_settled)) = &mut self.gate else { return Poll::Ready(Ok(())) };
+        match opened.poll_recv(cx) {
+            Poll::Ready(signal) => signal.ok_or(Page::BadGateway)?,
+            Poll::Pending if is_settled.load(Relaxed) => return Poll::Pending,
+            Poll::Pending => {
+                let start = || Box::pin(tokio::time::sleep(CONTINUE_TIMEOUT));
+                ready!(self.timer.get_or_insert_with(start).as_mut().poll(cx));
+            }
+        }
+        is_settled.store(true, Relaxed);
+        (self.gate, self.timer) = (None, None);
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -48,6 +109,7 @@ impl Body for Upload {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Page>>> {
         let this = &mut *self;
+        ready!(this.poll_gate(cx))?;
         let Some(body) = &mut this.body else { return Poll::Ready(None) };
         if let Poll::Ready(mut frame) = Pin::new(body).poll_frame(cx) {
             // Some servers merge trailers into the headers.
@@ -55,6 +117,7 @@ impl Body for Upload {
                 && let Some(trailers) = frame.trailers_mut()
             {
                 headers::strip_reserved(trailers);
+                headers::remove_if(trailers, |name| this.drops_trailers || name == "authorization");
             }
             let bytes = data_bytes(frame.as_ref());
             this.meter.received(bytes);
@@ -77,18 +140,36 @@ impl Body for Upload {
     }
 }
 
+/// What a request holds until its response has ended.
+#[derive(Default)]
+pub(crate) struct Resources {
+    pub(crate) gate: Option<Gate>,
+    /// Its place on a shared HTTP/2 connection.
+    pub(crate) stream: Option<Arc<()>>,
+    /// See [`Meter::keep_active`].
+    pub(crate) activity: Option<Arc<()>>,
+}
+
 /// A response body. It is polled only while the client reads, which distinguishes a slow client
 /// from a slow replica.
 pub(crate) struct Download {
     body: Incoming,
+    gzip: Option<Box<Gzip>>,
     client: Arc<Client>,
     busy: Option<BusyGuard>,
     meter: Meter,
+    _resources: Resources,
 }
 
 impl Download {
-    pub(crate) fn new(body: Incoming, client: Arc<Client>, meter: Meter) -> Self {
-        Self { body, client, busy: None, meter }
+    pub(crate) fn new(
+        body: Incoming,
+        gzip: Option<Gzip>,
+        client: Arc<Client>,
+        meter: Meter,
+        resources: Resources,
+    ) -> Self {
+        Self { body, gzip: gzip.map(Box::new), client, busy: None, meter, _resources: resources }
     }
 }
 
@@ -100,7 +181,12 @@ impl Body for Download {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        let poll = Pin::new(&mut self.body).poll_frame(cx);
+        let Self { body, gzip, .. } = &mut *self;
+        let mut source = || Pin::new(&mut *body).poll_frame(cx);
+        let poll = match gzip {
+            Some(gzip) => gzip.poll_frame(source),
+            None => source(),
+        };
         self.busy = poll.is_pending().then(|| self.client.busy());
         if let Poll::Ready(frame) = &poll {
             self.client.mark_progress();
@@ -110,10 +196,10 @@ impl Body for Download {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.gzip.is_none() && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        if self.gzip.is_some() { SizeHint::new() } else { self.body.size_hint() }
     }
 }

@@ -1,29 +1,26 @@
 //! One client connection: PROXY header, TLS handshake, HTTP, and the timeouts of each.
 
 use std::net::IpAddr;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use hyper::header::HeaderValue;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustix::net::sockopt;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_rustls::LazyConfigAcceptor;
 
 use crate::server::{Permit, ProcessState};
-use crate::tls::ACME_TLS;
+use crate::streams::Stream;
+use crate::tls::{ACME_TLS, Identity};
 use crate::upstream::Pool;
-use crate::{proxy_protocol, request, routes};
+use crate::{options, proxy_protocol, request};
 
 /// For PROXY header and TLS handshake together.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,13 +29,14 @@ const HEAD_BYTES_MAX: usize = 64 << 10;
 const STREAMS_MAX: u32 = 128;
 /// Buffered response data per HTTP/2 stream.
 const STREAM_BUFFER_BYTES: usize = 64 << 10;
-/// TCP keepalive finds vanished clients of WebSockets and event streams.
-const KEEPALIVE: Duration = Duration::from_secs(45);
+/// NAT gateways forget connections that are silent for longer.
+const KEEPALIVE_MAX: Duration = Duration::from_secs(45);
+/// How a client of HTTP/2 without TLS begins (RFC 9113, section 3.4).
+const HTTP2_PREFACE: [u8; 4] = *b"PRI ";
+/// The pause while only a part of that has arrived.
+const PREFACE_PAUSE: Duration = Duration::from_millis(20);
 
-/// One type for plain and TLS streams, so that hyper is compiled once.
-trait Stream: AsyncRead + AsyncWrite + Send {}
-impl<T: AsyncRead + AsyncWrite + Send> Stream for T {}
-type Io = TokioIo<Pin<Box<dyn Stream>>>;
+type Io = TokioIo<Stream>;
 
 /// The context of one listener on one thread.
 #[derive(Clone)]
@@ -56,9 +54,9 @@ pub(crate) struct Client {
     pub(crate) server: Server,
     /// The name in the TLS handshake.
     pub(crate) sni: Option<String>,
-    /// The CA that verified the client's certificate, and the certificate as a `Client-Cert` value
-    /// (RFC 9440).
-    pub(crate) identity: Option<(Arc<str>, HeaderValue)>,
+    pub(crate) identity: Option<Box<Identity>>,
+    /// The last HTTP/1 request had a body, of which a part may be unread.
+    pub(crate) is_uploading: Arc<AtomicBool>,
     /// Requests waiting for a replica. That time does not count as client idleness.
     waiting: AtomicU32,
     progress: AtomicBool,
@@ -102,17 +100,20 @@ pub(crate) async fn serve(stream: TcpStream, peer: IpAddr, server: Server, permi
     // These fail only on a closed connection. The user timeout ends a client that stops reading.
     let _ = stream.set_nodelay(true);
     let _ = sockopt::set_tcp_user_timeout(&stream, client_timeout.as_millis() as u32);
-    let _ = sockopt::set_tcp_keepidle(&stream, KEEPALIVE);
+    // Keepalive finds vanished clients of WebSockets and event streams. The user timeout also ends
+    // a connection whose probes go unanswered, so many must fit into it.
+    let share = |parts: u32| (client_timeout / parts).clamp(Duration::from_secs(1), KEEPALIVE_MAX);
+    let _ = sockopt::set_tcp_keepidle(&stream, share(4));
+    let _ = sockopt::set_tcp_keepintvl(&stream, share(12));
     let _ = sockopt::set_socket_keepalive(&stream, true);
-    let handshake = Box::pin(handshake(stream, peer, server, permit));
-    match timeout(HANDSHAKE_TIMEOUT.min(client_timeout), handshake).await {
-        Ok(Some((io, client, true))) => Box::pin(serve_http2(io, client, client_timeout)).await,
-        Ok(Some((io, client, false))) => Box::pin(serve_http1(io, client, client_timeout)).await,
-        Ok(None) | Err(_) => {}
+    match Box::pin(handshake(stream, peer, server, permit)).await {
+        Some((io, client, true)) => Box::pin(serve_http2(io, client, client_timeout)).await,
+        Some((io, client, false)) => Box::pin(serve_http1(io, client, client_timeout)).await,
+        None => {}
     }
 }
 
-/// Also returns whether HTTP/2 was negotiated.
+/// Also returns whether the client speaks HTTP/2.
 async fn handshake(
     mut stream: TcpStream,
     peer: IpAddr,
@@ -120,29 +121,47 @@ async fn handshake(
     permit: Permit,
 ) -> Option<(Io, Arc<Client>, bool)> {
     let snapshot = server.shared.snapshot();
-    let ip = match routes::contains(&snapshot.proxies, peer) {
-        true => proxy_protocol::read(&mut stream, peer).await?.to_canonical(),
+    let client_timeout = snapshot.client_timeout;
+    let deadline = Instant::now() + HANDSHAKE_TIMEOUT.min(client_timeout);
+    let ip = match options::contains(&snapshot.proxies, peer) {
+        true => timeout_at(deadline, proxy_protocol::read(&mut stream, peer)).await.ok()??,
         false => peer,
     };
-    let (sni, identity, waiting, progress) = Default::default();
-    let mut client =
-        Client { ip, server, sni, identity, waiting, progress, _permit: permit.of_client(ip)? };
+    let (ip, (sni, identity, is_uploading, waiting, progress)) =
+        (ip.to_canonical(), Default::default());
+    let _permit = permit.of_client(ip)?;
+    let mut client = Client { ip, server, sni, identity, is_uploading, waiting, progress, _permit };
+    let is_uploading = client.is_uploading.clone();
     if !client.server.https {
-        return Some((TokioIo::new(Box::pin(stream)), Arc::new(client), false));
+        drop(snapshot);
+        let http2 = timeout(client_timeout, has_http2_preface(&stream)).await.ok()??;
+        return Some((Io::new(Stream::to_client(stream, is_uploading)), Arc::new(client), http2));
     }
-    let hello = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await.ok()?;
-    let (config, ca) = snapshot.tls.choose(&hello.client_hello())?;
-    let stream = hello.into_stream(config).await.ok()?;
+    let hello = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream);
+    let hello = timeout_at(deadline, hello).await.ok()?.ok()?;
+    let (config, verifier) = snapshot.tls.choose(&hello.client_hello())?;
+    let stream = timeout_at(deadline, hello.into_stream(config)).await.ok()?.ok()?;
     let session = stream.get_ref().1;
     if session.alpn_protocol() == Some(ACME_TLS) {
         return None;
     }
-    let leaf = session.peer_certificates().and_then(<[_]>::first);
-    client.identity =
-        ca.zip(leaf.and_then(|der| format!(":{}:", STANDARD.encode(der)).try_into().ok()));
+    let chain = verifier.zip(session.peer_certificates());
+    client.identity = chain.and_then(|(verifier, chain)| verifier.identify(chain)).map(Box::new);
     client.sni = session.server_name().map(str::to_owned);
     let http2 = session.alpn_protocol() == Some(b"h2");
-    Some((TokioIo::new(Box::pin(stream)), Arc::new(client), http2))
+    Some((Io::new(Stream::to_client(stream, is_uploading)), Arc::new(client), http2))
+}
+
+/// `None` if the client has gone.
+async fn has_http2_preface(stream: &TcpStream) -> Option<bool> {
+    let mut start = [0; HTTP2_PREFACE.len()];
+    loop {
+        let length = stream.peek(&mut start).await.ok().filter(|length| *length > 0)?;
+        if length == start.len() || !HTTP2_PREFACE.starts_with(start.get(..length)?) {
+            return Some(start == HTTP2_PREFACE);
+        }
+        sleep(PREFACE_PAUSE).await;
+    }
 }
 
 async fn serve_http1(io: Io, client: Arc<Client>, client_timeout: Duration) {

@@ -32,7 +32,9 @@ pub struct Slot {
     pub latency_sum_us: AtomicU64,
     /// Rises while requests wait for a first replica; the agent wakes the app by it.
     pub waits: AtomicU64,
-    _spare: [AtomicU64; 9],
+    /// Rises each second while an app that scales to zero has open requests or tunnels.
+    pub open_s: AtomicU64,
+    _spare: [AtomicU64; 8],
 }
 
 /// The mapped file.
@@ -60,7 +62,7 @@ impl Counters {
             let index = owners().position(|other| !in_use(other))?;
             let slot = self.slot(index)?;
             let sums = [&slot.received_bytes, &slot.sent_bytes, &slot.latency_sum_us, &slot.waits];
-            let all = slot.responses.iter().chain(&slot.latency).chain(sums);
+            let all = slot.responses.iter().chain(&slot.latency).chain(sums).chain([&slot.open_s]);
             all.for_each(|counter| counter.store(0, Relaxed));
             slot.owner.store(owner, Relaxed);
             Some(index)
@@ -90,6 +92,19 @@ impl Meter {
 
     pub(crate) fn waiting(&self) {
         self.add(1, |slot| Some(&slot.waits));
+    }
+
+    /// Counts the app as in use until the result is dropped.
+    pub(crate) fn keep_active(&self) -> Arc<()> {
+        let (meter, guard) = (self.clone(), Arc::new(()));
+        let weak = Arc::downgrade(&guard);
+        tokio::spawn(async move {
+            while weak.strong_count() > 0 {
+                meter.add(1, |slot| Some(&slot.open_s));
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+        });
+        guard
     }
 
     pub(crate) fn response(&self, status: u16, latency: Duration) {

@@ -5,6 +5,7 @@
 //! the connection afterwards. Forwarded requests are serialized anew with exactly one framing,
 //! which prevents request smuggling.
 
+use std::borrow::Cow;
 use std::net::{IpAddr, Ipv6Addr};
 
 use hyper::header::{self, HeaderName, HeaderValue};
@@ -14,7 +15,7 @@ use hyper::{HeaderMap, Request, Version};
 /// Hop-by-hop headers (RFC 9110, section 7.6.1).
 const HOP_BY_HOP: [HeaderName; 8] = [
     header::CONNECTION,
-    // The ingress sends `100 Continue` itself when it reads the body.
+    // It is added again for replicas that speak HTTP/1.1.
     header::EXPECT,
     HeaderName::from_static("keep-alive"),
     HeaderName::from_static("proxy-connection"),
@@ -24,9 +25,10 @@ const HOP_BY_HOP: [HeaderName; 8] = [
     header::PROXY_AUTHENTICATE,
 ];
 /// Headers that describe the client. A client's own values are untrusted.
-const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
-const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+pub(crate) const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+pub(crate) const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 pub(crate) const CLIENT_CERT: HeaderName = HeaderName::from_static("client-cert");
 
 /// A request's host name, in lower case and without the port. `None` if it has none, or several,
@@ -94,19 +96,45 @@ pub(crate) fn strip_reserved(headers: &mut HeaderMap) {
     });
 }
 
-/// CGI reads `X_Forwarded_For` as `X-Forwarded-For`, so both spellings are removed.
-fn remove_if(headers: &mut HeaderMap, is_unwanted: fn(&str) -> bool) {
-    let is_unwanted = |name: &&HeaderName| match name.as_str() {
-        name if name.contains('_') => is_unwanted(&name.replace('_', "-")),
-        name => is_unwanted(name),
-    };
+/// CGI and PHP read `X_Forwarded_For` and `X.Forwarded.For` as `X-Forwarded-For`.
+pub(crate) fn canonical(name: &str) -> Cow<'_, str> {
+    match name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
+        true => name.into(),
+        false => name.replace(|c: char| !c.is_ascii_alphanumeric(), "-").into(),
+    }
+}
+
+/// Sets headers, or removes those with an empty value, in all their spellings.
+pub(crate) fn apply(headers: &mut HeaderMap, changes: &[(String, String)]) {
+    for (name, value) in changes {
+        remove_if(headers, |other| other == canonical(name));
+        if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value))
+            && !value.is_empty()
+        {
+            headers.insert(name, value);
+        }
+    }
+}
+
+/// Whether the client waits for `100 Continue` before it sends the body.
+pub(crate) fn expects<B>(request: &Request<B>) -> bool {
+    let expect = request.headers().get(header::EXPECT);
+    expect.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"))
+}
+
+/// Removes headers by their [`canonical`] names.
+pub(crate) fn remove_if(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
+    let is_unwanted = |name: &&HeaderName| is_unwanted(&canonical(name.as_str()));
     let unwanted: Vec<_> = headers.keys().filter(is_unwanted).cloned().collect();
     for name in unwanted {
         headers.remove(name);
     }
 }
 
-fn tokens<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> {
+pub(crate) fn tokens<'a>(
+    headers: &'a HeaderMap,
+    name: &HeaderName,
+) -> impl Iterator<Item = &'a str> {
     let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).map(str::trim)
 }

@@ -8,6 +8,7 @@
 //!
 //! - [`routes`]: routing by host and path; `path`: how apps read a path; `headers`: header
 //!   rewriting. All are without IO.
+//! - [`options`]: what else a route does; `guards`: who may pass.
 //! - [`wire`]: the control protocol; [`control`]: the agent's client for it.
 //! - [`counters`]: traffic per app, in shared memory.
 //! - [`server`]: the process. It outlives the agent, and hands its sockets to the next build.
@@ -16,17 +17,25 @@
 //! connection.
 
 mod body;
+mod compress;
 mod connection;
 pub mod control;
 pub mod counters;
+mod guards;
 mod headers;
+pub mod options;
 mod pages;
 mod path;
 mod proxy_protocol;
 mod request;
+mod rewrite;
 pub mod routes;
 pub mod server;
+mod sticky;
+mod streams;
 mod sys;
 mod tls;
 mod upstream;
 pub mod wire;
+
+pub use guards::basic_auth::{UsersError, check_users};

@@ -2,8 +2,12 @@
 
 use http_body_util::Full;
 use hyper::body::Bytes;
-use hyper::header::{CONNECTION, CONTENT_TYPE, HeaderValue, LOCATION, RETRY_AFTER};
-use hyper::{Response, StatusCode, Uri};
+use hyper::header::{
+    CONNECTION, CONTENT_TYPE, HeaderValue, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE,
+};
+use hyper::{Response, StatusCode};
+
+const BASIC: &str = "Basic realm=\"Restricted\", charset=\"UTF-8\"";
 
 /// An error page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,7 +24,7 @@ pub(crate) enum Page {
     Forbidden,
     /// No replica accepts connections.
     NoReplica,
-    /// A replica closed the connection or sent invalid HTTP.
+    /// A replica closed the connection.
     BadGateway,
     /// The client paused its upload for too long.
     UploadTimeout,
@@ -30,6 +34,17 @@ pub(crate) enum Page {
     NoCertificate,
     /// The route requires a client certificate, but the handshake was for another name.
     Misdirected,
+    /// The route requires a user and password.
+    Unauthorized,
+    /// The authentication service is unknown, down or too slow.
+    AuthUnavailable,
+    TooManyRequests {
+        wait_s: u64,
+    },
+    /// A replica's response is not HTTP, or its head is too large.
+    InvalidResponse,
+    /// The TLS handshake with a replica failed.
+    BackendTls,
 }
 
 impl std::fmt::Display for Page {
@@ -69,6 +84,19 @@ impl Page {
                 "This TLS connection was opened for another host \
                     name. Reconnect and try again.",
             ),
+            Self::Unauthorized => (StatusCode::UNAUTHORIZED, "This app needs a user and password."),
+            Self::AuthUnavailable => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "The authentication service of this app does not answer. Try again soon.",
+            ),
+            Self::TooManyRequests { .. } => {
+                (StatusCode::TOO_MANY_REQUESTS, "Too many requests. Try again later.")
+            }
+            Self::InvalidResponse => (
+                StatusCode::BAD_GATEWAY,
+                "The app's answer is not valid HTTP, or its headers are too large.",
+            ),
+            Self::BackendTls => (StatusCode::BAD_GATEWAY, "The TLS handshake with the app failed."),
             Self::UploadTimeout => (StatusCode::REQUEST_TIMEOUT, "The request timed out."),
         }
     }
@@ -81,27 +109,23 @@ impl Page {
         let headers = response.headers_mut();
         headers
             .insert(CONTENT_TYPE, const { HeaderValue::from_static("text/plain; charset=utf-8") });
-        if self == Self::Malformed {
+        headers.extend(match self {
             // The following bytes may be part of the malformed request.
-            headers.insert(CONNECTION, const { HeaderValue::from_static("close") });
-        }
-        if self == Self::NoReplica {
-            headers.insert(RETRY_AFTER, const { HeaderValue::from_static("2") });
-        }
+            Self::Malformed => Some((CONNECTION, const { HeaderValue::from_static("close") })),
+            Self::NoReplica | Self::AuthUnavailable => Some((RETRY_AFTER, 2.into())),
+            Self::TooManyRequests { wait_s } => Some((RETRY_AFTER, wait_s.into())),
+            Self::Unauthorized => {
+                Some((WWW_AUTHENTICATE, const { HeaderValue::from_static(BASIC) }))
+            }
+            _ => None,
+        });
         response
     }
 }
 
-/// Redirects from HTTP to HTTPS, preserving the method.
-pub(crate) fn redirect(host: &str, uri: &Uri) -> Response<Full<Bytes>> {
-    let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    let Ok(location) = format!("https://{host}{path}").try_into() else {
-        return Page::Malformed.response();
-    };
-    let mut response = Response::new(Full::default());
-    *response.status_mut() = StatusCode::PERMANENT_REDIRECT;
-    response.headers_mut().insert(LOCATION, location);
-    response
+pub(crate) fn redirect(status: u16, location: String) -> Result<Response<Full<Bytes>>, Page> {
+    let response = Response::builder().status(status).header(LOCATION, location);
+    response.body(Full::default()).map_err(|_| Page::Malformed)
 }
 
 /// The answer to any HTTP-01 challenge (RFC 8555, section 8.3). Only base64url is echoed.

@@ -71,9 +71,11 @@ impl Readings {
         self.0.iter().take(segments(prefix).count()).any(|segment| segment.is_removable)
     }
 
-    /// Whether an app may see a path at or below a prefix.
-    pub(crate) fn may_enter(&self, prefix: &str, case: Case) -> bool {
+    /// Whether an app may see a path at or below a prefix. With `is_partial`, the prefix's last
+    /// name may be the start of a longer one.
+    pub(crate) fn may_enter(&self, prefix: &str, case: Case, is_partial: bool) -> bool {
         let names = || segments(prefix).take(DEPTH_MAX);
+        let partial = names().count().checked_sub(1).filter(|_| is_partial);
         // Bit n: some reading so far consists of the first n names.
         let (mut matched, all) = (1_u64, 1 << names().count());
         for segment in &self.0 {
@@ -82,7 +84,10 @@ impl Readings {
             }
             let next = names()
                 .enumerate()
-                .filter(|(n, name)| matched >> n & 1 == 1 && segment.spells(name, case))
+                .filter(|(n, _)| matched >> n & 1 == 1)
+                .filter(|(n, name)| {
+                    segment.after(name, case).is_some_and(|it| Some(*n) == partial || is_suffix(it))
+                })
                 .fold(0, |next, (n, _)| next | 2 << n);
             matched = next | if segment.is_optional || segment.is_removable { matched } else { 0 };
         }
@@ -91,10 +96,6 @@ impl Readings {
 }
 
 impl Segment {
-    fn spells(&self, name: &str, case: Case) -> bool {
-        self.after(name, case).is_some_and(is_suffix)
-    }
-
     fn is_parent(&self) -> bool {
         self.after("..", Case::Exact).is_some_and(|rest| !rest.starts_with('.') && is_suffix(rest))
     }
@@ -254,7 +255,8 @@ mod tests {
             let (bound, readings) = (Readings::of(&path), all_readings(&path));
             for prefix in ["/a", "/a/b"] {
                 let inside = readings.iter().filter(|seen| is_below(seen, prefix)).count();
-                assert!(inside == 0 || bound.may_enter(prefix, Case::Exact), "{path} in {prefix}");
+                let may_enter = bound.may_enter(prefix, Case::Exact, false);
+                assert!(inside == 0 || may_enter, "{path} in {prefix}");
                 let leaves = is_below(&path, prefix) && inside < readings.len();
                 assert!(!leaves || bound.may_leave(prefix), "{path} out of {prefix}");
             }

@@ -1,14 +1,27 @@
 //! Routing: by host name, then by the longest matching path prefix.
 
 use std::collections::{HashMap, HashSet};
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddrV4};
 use std::sync::Arc;
 
 use pki::chain::covering;
 use serde::{Deserialize, Serialize};
 
+use crate::options::{Options, Range, contains};
 use crate::pages::Page;
 use crate::path::{self, Case, Readings};
+
+/// How a route's path is compared with a request's.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PathMatch {
+    /// The path and everything below it.
+    #[default]
+    Segments,
+    /// Only the path, with or without a trailing slash. Such a route has no guards.
+    Exact,
+    /// Every path that begins with this text.
+    Text,
+}
 
 /// A route from host names and a path prefix to one app.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,6 +30,8 @@ pub struct Route {
     pub hosts: Vec<String>,
     /// A path prefix: `/api` matches itself and everything below.
     pub path: String,
+    #[serde(default)]
+    pub path_match: PathMatch,
     /// `NAMESPACE/APP`.
     pub app: String,
     /// The app's service address.
@@ -24,9 +39,9 @@ pub struct Route {
     /// Redirect HTTP to HTTPS.
     #[serde(default)]
     pub redirect: bool,
-    /// Allowed client ranges, as address and prefix length. `None` allows all.
+    /// The clients that the app's network policy allows. `None` allows all.
     #[serde(default)]
-    pub from: Option<Vec<(Ipv4Addr, u8)>>,
+    pub from: Option<Vec<Range>>,
     /// The ingress answers HTTP-01 challenges for these hosts itself.
     #[serde(default)]
     pub acme: bool,
@@ -41,6 +56,8 @@ pub struct Route {
     /// Requests are held while the app has no replica.
     #[serde(default)]
     pub scales_to_zero: bool,
+    #[serde(default)]
+    pub options: Options,
 }
 
 impl Route {
@@ -48,10 +65,11 @@ impl Route {
     #[must_use]
     pub fn new(hosts: Vec<String>, path: String, app: String, to: SocketAddrV4) -> Self {
         let (redirect, from, acme, client_ca, body_bytes_max, slot) = Default::default();
-        let scales_to_zero = false;
+        let (path_match, scales_to_zero, options) = Default::default();
         Self {
             hosts,
             path,
+            path_match,
             app,
             to,
             redirect,
@@ -61,6 +79,7 @@ impl Route {
             body_bytes_max,
             slot,
             scales_to_zero,
+            options,
         }
     }
 
@@ -77,14 +96,26 @@ impl Route {
             || self.from.is_some() && self.from != other.from
             || self.redirect && !other.redirect
             || limit(self) < limit(other)
+            || self.options.guards.are_stricter_than(&other.options.guards)
     }
-}
 
-pub(crate) fn contains(ranges: &[(Ipv4Addr, u8)], ip: IpAddr) -> bool {
-    let IpAddr::V4(ip) = ip.to_canonical() else { return false };
-    ranges
-        .iter()
-        .any(|(base, len)| (ip.to_bits() ^ base.to_bits()).leading_zeros() >= (*len).into())
+    /// Whether a path literally matches.
+    fn matches(&self, path: &str) -> bool {
+        match (self.path_match, path.strip_prefix(self.path.trim_end_matches('/'))) {
+            (_, None) => false,
+            (PathMatch::Exact, Some(rest)) => rest.is_empty() || rest == "/",
+            (PathMatch::Text, Some(_)) => true,
+            (_, Some(rest)) => self.path == "/" || rest.is_empty() || rest.starts_with('/'),
+        }
+    }
+
+    /// Whether it takes some of the paths that `other` would have.
+    fn is_narrower_than(&self, other: &Self) -> bool {
+        let depth = |route: &Self| path::segments(&route.path).count();
+        let has_text = [self, other].iter().any(|route| route.path_match == PathMatch::Text);
+        depth(self) > depth(other)
+            || has_text && depth(self) == depth(other) && self.path.len() > other.path.len()
+    }
 }
 
 /// Routes by host name, each list with the longest path first.
@@ -103,7 +134,10 @@ impl Table {
                 hosts.entry(host.clone()).or_default().push(route.clone());
             }
         }
-        hosts.values_mut().for_each(|all| all.sort_by_key(|r| std::cmp::Reverse(r.path.len())));
+        let order = |route: &Arc<Route>| {
+            (std::cmp::Reverse(route.path.len()), route.path_match != PathMatch::Exact)
+        };
+        hosts.values_mut().for_each(|all| all.sort_by_key(order));
         Self { hosts }
     }
 
@@ -123,11 +157,7 @@ impl Table {
 
     /// The route with the longest prefix that a path literally begins with.
     fn longest_match(&self, host: &str, path: &str) -> Option<&Route> {
-        let fits = |route: &&Route| {
-            let rest = path.strip_prefix(&route.path);
-            route.path == "/" || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-        };
-        self.of_host(host).iter().map(|route| &**route).find(fits)
+        self.of_host(host).iter().map(|route| &**route).find(|route| route.matches(path))
     }
 
     /// Finds a request's route, and the path to forward if that is not the client's.
@@ -150,11 +180,12 @@ impl Table {
             return Ok(route);
         }
         let readings = Readings::of(path);
-        let depth = |route: &Route| path::segments(&route.path).count();
         let is_candidate = |other: &Arc<Route>| {
             // Paths are case-sensitive, but an app that ignores case must not undo a restriction.
             let case = if other.is_stricter_than(route) { Case::Ignored } else { Case::Exact };
-            depth(other) > depth(route) && readings.may_enter(&other.path, case)
+            other.path_match != PathMatch::Exact
+                && other.is_narrower_than(route)
+                && readings.may_enter(&other.path, case, other.path_match == PathMatch::Text)
         };
         match readings.may_leave(&route.path) || self.of_host(host).iter().any(is_candidate) {
             true => Err(Page::AmbiguousPath),
@@ -162,14 +193,17 @@ impl Table {
         }
     }
 
-    /// For a path where an app requires client certificates: a route that refuses all clients, if
-    /// this table lacks that rule and would lead there by a more general route of the app.
+    /// For a guarded route that other nodes serve: a route that refuses all clients, if this table
+    /// would lead there by a more general route of the same app.
     #[must_use]
-    pub fn missing_guard(&self, app: &str, host: &str, path: &str) -> Option<Route> {
-        let open = self.longest_match(host, path)?;
-        (open.app == app && open.client_ca.is_none()).then(|| Route {
+    pub fn missing_guard(&self, host: &str, guarded: &Route) -> Option<Route> {
+        let mut prefixes = self.of_host(host).iter().filter(|it| it.path_match != PathMatch::Exact);
+        let open = prefixes.find(|route| route.matches(&guarded.path))?;
+        let is_here = self.hosts.contains_key(host) && open.path == guarded.path;
+        (open.app == guarded.app && !is_here).then(|| Route {
             from: Some(Vec::new()),
-            ..Route::new(vec![host.to_owned()], path.to_owned(), app.to_owned(), open.to)
+            path_match: guarded.path_match,
+            ..Route::new(vec![host.to_owned()], guarded.path.clone(), open.app.clone(), open.to)
         })
     }
 }
@@ -309,12 +343,35 @@ mod tests {
     fn a_guarded_path_of_other_nodes_is_not_served_by_a_more_general_route() {
         let table = guarded();
         for (host, path) in [("one.com", "/admin"), ("staff.a.com", "/")] {
-            let guard = table.missing_guard("web", host, path).unwrap();
+            let guard = table.missing_guard(host, &route(&[], path, "web")).unwrap();
             assert_eq!((&*guard.hosts[0], &*guard.path), (host, path));
-            assert!(!guard.admits(Ipv4Addr::LOCALHOST.into()));
+            assert!(!guard.admits([127, 0, 0, 1].into()));
         }
         for (host, path) in [("a.com", "/admin"), ("a.com", "/api/x"), ("other.com", "/")] {
-            assert_eq!(table.missing_guard("web", host, path), None, "{host}{path}");
+            assert_eq!(table.missing_guard(host, &route(&[], path, "web")), None, "{host}{path}");
+        }
+    }
+
+    #[test]
+    fn exact_and_partial_paths_match_as_they_say() {
+        let with = |path_match, path, app| Route { path_match, ..route(&["a.com"], path, app) };
+        let table = Table::new([
+            route(&["a.com"], "/", "web"),
+            with(PathMatch::Exact, "/", "home"),
+            with(PathMatch::Exact, "/up", "up"),
+            Route { from: Some(Vec::new()), ..with(PathMatch::Text, "/wp-login", "login") },
+        ]);
+        for (path, app) in [
+            ("/", Some("home")),
+            ("/x", Some("web")),
+            ("/up/", Some("up")),
+            ("/up/x", Some("web")),
+            ("/wp-login.php", Some("login")),
+            ("/x/../wp-login.php", Some("login")),
+            ("/%77p-login.php", None),
+            ("/WP-login.php", None),
+        ] {
+            assert_eq!(table.find("a.com", path).ok().map(|(it, _)| &*it.app), app, "{path}");
         }
     }
 

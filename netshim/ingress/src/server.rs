@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,6 +16,9 @@ use tokio::sync::watch;
 
 use crate::connection::{self, Server};
 use crate::counters::Counters;
+use crate::guards::basic_auth::Passwords;
+use crate::guards::rate_limit::Rates;
+use crate::options::{Range, client_network};
 use crate::routes::Table;
 use crate::tls::Configs;
 use crate::upstream::Pool;
@@ -41,7 +44,8 @@ pub(crate) struct Snapshot {
     pub(crate) routes: Table,
     pub(crate) tls: Configs,
     pub(crate) thumbprint: String,
-    pub(crate) proxies: Vec<(Ipv4Addr, u8)>,
+    pub(crate) proxies: Vec<Range>,
+    pub(crate) trusted_proxies: Vec<Range>,
     pub(crate) client_timeout: Duration,
 }
 
@@ -52,6 +56,7 @@ impl Snapshot {
             routes: Table::new(setup.routes),
             thumbprint: setup.thumbprint,
             proxies: setup.proxies,
+            trusted_proxies: setup.trusted_proxies,
             client_timeout: Duration::from_millis(
                 setup.client_timeout_ms.unwrap_or(CLIENT_TIMEOUT_MS),
             ),
@@ -64,6 +69,8 @@ impl Snapshot {
 pub(crate) struct ProcessState {
     snapshot: RwLock<Arc<Snapshot>>,
     pub(crate) counters: OnceLock<Arc<Counters>>,
+    pub(crate) rates: Rates,
+    pub(crate) passwords: Passwords,
     connections: AtomicU64,
     /// Connections by client.
     clients: Mutex<HashMap<IpAddr, u32>>,
@@ -90,10 +97,7 @@ pub(crate) struct Permit {
 impl Permit {
     /// Counts it for a client, too; `None` at that client's limit. In IPv6 a client is a /64.
     pub(crate) fn of_client(mut self, client: IpAddr) -> Option<Self> {
-        let client = match client {
-            IpAddr::V4(_) => client,
-            IpAddr::V6(ip) => IpAddr::V6((ip.to_bits() >> 64 << 64).into()),
-        };
+        let client = client_network(client);
         let mut clients = self.shared.clients.lock().unwrap_or_else(PoisonError::into_inner);
         let count = *clients.entry(client).and_modify(|count| *count += 1).or_insert(1);
         drop(clients);

@@ -1,29 +1,34 @@
 //! Chooses certificate and TLS configuration by the ClientHello.
 
+mod clients;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use pki::chain::{self, covering};
+use rustls::ServerConfig;
 use rustls::crypto::ring::{Ticketer, default_provider};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, ProducesTickets, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
-use rustls::{RootCertStore, ServerConfig};
 
-use crate::wire::Setup;
+pub(crate) use self::clients::Identity;
+use self::clients::Verifier;
+use crate::wire::{DEFAULT_HOST, Setup};
 
 /// The ALPN protocol of TLS-ALPN-01.
 pub(crate) const ACME_TLS: &[u8] = b"acme-tls/1";
 
-/// A configuration, and the CA that it verifies client certificates with.
-pub(crate) type Choice = (Arc<ServerConfig>, Option<Arc<str>>);
+/// A configuration, and its verifier of client certificates.
+pub(crate) type Choice = (Arc<ServerConfig>, Option<Arc<Verifier>>);
 
 #[derive(Debug)]
 struct Resolver(HashMap<String, Arc<CertifiedKey>>);
 
 impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        covering(hello.server_name()?).find_map(|name| self.0.get(&*name).cloned())
+        covering(hello.server_name().unwrap_or(DEFAULT_HOST))
+            .find_map(|name| self.0.get(&*name).cloned())
     }
 }
 
@@ -50,15 +55,21 @@ impl Configs {
                 config.ticketer = ticketer.clone().unwrap_or(config.ticketer);
                 Arc::new(config)
             });
-        let mut mutual = HashMap::new();
+        let mut authorities = HashMap::<&String, Vec<Arc<str>>>::new();
         for route in &setup.routes {
-            let Some(ca) = &route.client_ca else { continue };
-            let config = verifier(ca).and_then(|verifier| config(resolver.clone(), verifier));
-            let Some(config) = config.map(Arc::new) else { continue };
-            for host in &route.hosts {
-                mutual.entry(host.clone()).or_insert_with(|| (config.clone(), Some(ca.clone())));
+            for (host, ca) in
+                route.hosts.iter().filter_map(|it| Some(it).zip(route.client_ca.as_ref()))
+            {
+                let known = authorities.entry(host).or_default();
+                known.extend(Some(ca).filter(|ca| !known.contains(ca)).cloned());
             }
         }
+        let mutual = authorities.into_iter().filter_map(|(host, authorities)| {
+            let verifier = Arc::new(Verifier::new(&authorities)?);
+            let config = Arc::new(config(resolver.clone(), verifier.clone())?);
+            Some((host.clone(), (config, Some(verifier))))
+        });
+        let mutual = mutual.collect();
         Self { ticketer, public, challenge: challenge_config(setup), mutual }
     }
 
@@ -81,15 +92,6 @@ fn config(resolver: Arc<Resolver>, verifier: Arc<dyn ClientCertVerifier>) -> Opt
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
     config.send_tls13_tickets = 1;
     Some(config)
-}
-
-/// A client without a certificate passes the handshake: other paths of the host may be public.
-fn verifier(ca: &str) -> Option<Arc<dyn ClientCertVerifier>> {
-    let mut roots = RootCertStore::empty();
-    pki::roots::add(&mut roots, pki::pem::chain(ca.as_bytes()));
-    let builder =
-        WebPkiClientVerifier::builder_with_provider(roots.into(), default_provider().into());
-    builder.allow_unauthenticated().build().ok()
 }
 
 fn challenge_config(setup: &Setup) -> Option<Arc<ServerConfig>> {

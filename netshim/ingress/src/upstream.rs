@@ -3,19 +3,21 @@
 //! The node picks the replica for each connection, and a terminating replica gets no new ones. A
 //! connection is reused for at most [`REUSE`], so requests stop before that replica is stopped.
 
+mod connect;
+
 use std::collections::HashMap;
 use std::error::Error;
-use std::io;
 use std::net::SocketAddrV4;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use addr::Affinity;
 use hyper::body::{Body as _, Incoming};
 use hyper::client::conn::{http1, http2};
 use hyper::{Method, Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use tokio::net::TcpStream;
 
+use self::connect::connect;
 use crate::body::Upload;
 use crate::counters::Meter;
 use crate::pages::Page;
@@ -24,13 +26,14 @@ use crate::pages::Page;
 const REUSE: Duration = Duration::from_secs(2);
 /// Idle connections per app; further ones are closed.
 const IDLE_MAX: usize = 256;
-/// Attempts when a connection is refused. Each goes to the next replica.
-const TRIES: u32 = 4;
-/// The pause before the last attempt, in case the app's only replica is restarting.
-const PAUSE: Duration = Duration::from_millis(250);
-/// Long enough for SYN retransmissions to reach four replicas, and to outlast a restart of the
-/// agent, which carries the packets. The fourth is sent after 15 s.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(16);
+/// Header lines of a response.
+const HEADERS_MAX: usize = 400;
+/// Open streams on one HTTP/2 connection; further ones get a new connection. Servers should allow
+/// at least 100 (RFC 9113, section 6.5.2).
+const STREAMS_MAX: usize = 64;
+/// The connection's window has room for those of all its streams, so that clients which stop
+/// reading do not stall the others.
+const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 /// Retries of a safe request whose connection broke before a response.
 const RETRIES_MAX: u32 = 2;
 
@@ -40,26 +43,49 @@ const COLD_START_TIMEOUT: Duration = Duration::from_secs(60);
 type Http1 = http1::SendRequest<Upload>;
 type Http2 = http2::SendRequest<Upload>;
 
-/// Idle connections by app, each with its creation time.
-type Idle = HashMap<SocketAddrV4, Vec<(Instant, Http1)>>;
+/// Where a request goes. Only requests with equal targets share connections.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Target {
+    pub(crate) address: SocketAddrV4,
+    pub(crate) affinity: Option<Affinity>,
+    /// Set if the replicas speak TLS.
+    pub(crate) server_name: Option<Arc<str>>,
+}
+
+impl Target {
+    pub(crate) fn plain(address: SocketAddrV4) -> Self {
+        Self { address, affinity: None, server_name: None }
+    }
+}
+
+/// Idle connections, each with its creation time.
+type Idle = HashMap<Target, Vec<(Instant, Http1)>>;
+
+/// An HTTP/2 connection. Each of its open streams holds a clone of `streams`.
+#[derive(Clone)]
+struct SharedConnection {
+    since: Instant,
+    sender: Http2,
+    streams: Arc<()>,
+}
 
 /// Connections of one thread.
 #[derive(Clone, Default)]
 pub(crate) struct Pool {
     idle: Arc<Mutex<Idle>>,
-    shared: Arc<Mutex<HashMap<SocketAddrV4, (Instant, Http2)>>>,
+    shared: Arc<Mutex<HashMap<Target, SharedConnection>>>,
 }
 
 impl Pool {
-    fn take(&self, to: SocketAddrV4) -> Option<(Instant, Http1)> {
+    fn take(&self, to: &Target) -> Option<(Instant, Http1)> {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        let of_app = idle.get_mut(&to)?;
+        let of_app = idle.get_mut(to)?;
         std::iter::from_fn(|| of_app.pop())
             .find(|(since, sender)| since.elapsed() < REUSE && sender.is_ready())
     }
 
     /// Returns a connection to the pool once its response has been read.
-    fn keep(&self, to: SocketAddrV4, since: Instant, mut sender: Http1) {
+    fn keep(&self, to: Target, since: Instant, mut sender: Http1) {
         if sender.is_ready() {
             return self.put(to, since, sender);
         }
@@ -71,7 +97,7 @@ impl Pool {
         });
     }
 
-    fn put(&self, to: SocketAddrV4, since: Instant, sender: Http1) {
+    fn put(&self, to: Target, since: Instant, sender: Http1) {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         let of_app = idle.entry(to).or_default();
         if of_app.len() < IDLE_MAX {
@@ -87,43 +113,57 @@ impl Pool {
             !of_app.is_empty()
         });
         let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
-        shared.retain(|_, (since, _)| since.elapsed() < REUSE);
+        shared.retain(|_, connection| connection.since.elapsed() < REUSE);
     }
 
     /// Waits until an app accepts a connection, which is kept for the request.
-    pub(crate) async fn await_replica(&self, to: SocketAddrV4, meter: &Meter) -> Result<(), Page> {
+    pub(crate) async fn await_replica(
+        &self,
+        to: &Target,
+        http2: bool,
+        meter: &Meter,
+    ) -> Result<(), Page> {
         let began = Instant::now();
-        let (since, sender) = loop {
-            if let Some(idle) = self.take(to) {
-                break idle;
+        loop {
+            match self.prepare(to, http2, meter).await {
+                Err(Page::NoReplica) if began.elapsed() < COLD_START_TIMEOUT => {}
+                result => return result,
             }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    /// Makes sure that there is a connection for the next request.
+    async fn prepare(&self, to: &Target, http2: bool, meter: &Meter) -> Result<(), Page> {
+        if http2 {
             meter.waiting();
-            match connect_http1(to).await {
-                Ok((since, mut sender)) => {
-                    sender.ready().await.map_err(|_| Page::BadGateway)?;
-                    break (since, sender);
-                }
-                Err(page) if began.elapsed() > COLD_START_TIMEOUT => return Err(page),
-                Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+            return self.shared_connection(to).await.map(drop);
+        }
+        let (since, mut sender) = match self.take(to) {
+            Some(idle) => idle,
+            None => {
+                meter.waiting();
+                connect_http1(to).await?
             }
         };
-        self.put(to, since, sender);
+        sender.ready().await.map_err(|_| Page::BadGateway)?;
+        self.put(to.clone(), since, sender);
         Ok(())
     }
 
     /// Sends a request over HTTP/1.1, retrying if that is safe.
     pub(crate) async fn send_http1(
         &self,
-        to: SocketAddrV4,
+        to: Target,
         mut request: Request<Upload>,
     ) -> Result<Response<Incoming>, Page> {
         let mut retries = 0;
         loop {
             // After one failure, the other idle connections may lead to the same dead replica.
-            let idle = if retries == 0 { self.take(to) } else { None };
+            let idle = if retries == 0 { self.take(&to) } else { None };
             let (since, mut sender) = match idle {
                 Some(idle) => idle,
-                None => Box::pin(connect_http1(to)).await?,
+                None => Box::pin(connect_http1(&to)).await?,
             };
             let again = copy(&request);
             let mut error = match sender.try_send_request(request).await {
@@ -141,30 +181,37 @@ impl Pool {
         }
     }
 
-    /// Sends a request over a shared HTTP/2 connection.
+    /// Sends a request over a shared HTTP/2 connection. The stream counts against that
+    /// connection's limit until the second result is dropped.
     pub(crate) async fn send_http2(
         &self,
-        to: SocketAddrV4,
+        to: Target,
         request: Request<Upload>,
-    ) -> Result<Response<Incoming>, Page> {
-        let known = {
-            let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
-            shared.retain(|_, (since, sender)| since.elapsed() < REUSE && !sender.is_closed());
-            shared.get(&to).map(|(_, sender)| sender.clone())
+    ) -> Result<(Response<Incoming>, Arc<()>), Page> {
+        let SharedConnection { mut sender, streams, .. } = self.shared_connection(&to).await?;
+        Ok((sender.send_request(request).await.map_err(|error| error_page(&error))?, streams))
+    }
+
+    async fn shared_connection(&self, to: &Target) -> Result<SharedConnection, Page> {
+        let all = || self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_usable = |known: &&SharedConnection| {
+            known.since.elapsed() < REUSE
+                && !known.sender.is_closed()
+                && Arc::strong_count(&known.streams) <= STREAMS_MAX
         };
-        let mut sender = match known {
-            Some(sender) => sender,
-            None => {
-                let io = TokioIo::new(connect(to).await?);
-                let made = http2::handshake(TokioExecutor::new(), io).await;
-                let (sender, connection) = made.map_err(|_| Page::BadGateway)?;
-                tokio::spawn(connection);
-                let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
-                shared.insert(to, (Instant::now(), sender.clone()));
-                sender
-            }
-        };
-        sender.send_request(request).await.map_err(|error| error_page(&error))
+        if let Some(known) = all().get(to).filter(is_usable) {
+            return Ok(known.clone());
+        }
+        let io = TokioIo::new(connect(to, true).await?);
+        let handshake = http2::Builder::new(TokioExecutor::new())
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(2 * STREAMS_MAX as u32 * STREAM_WINDOW_BYTES)
+            .handshake(io);
+        let (sender, connection) = handshake.await.map_err(|_| Page::BadGateway)?;
+        tokio::spawn(connection);
+        let new = SharedConnection { since: Instant::now(), sender, streams: Arc::default() };
+        all().insert(to.clone(), new.clone());
+        Ok(new)
     }
 }
 
@@ -190,37 +237,18 @@ fn error_page(error: &hyper::Error) -> Page {
         }
         cause = error.source();
     }
-    Page::BadGateway
+    if error.is_parse() { Page::InvalidResponse } else { Page::BadGateway }
 }
 
-async fn connect_http1(to: SocketAddrV4) -> Result<(Instant, Http1), Page> {
-    let io = TokioIo::new(connect(to).await?);
-    let (sender, connection) = http1::handshake(io).await.map_err(|_| Page::BadGateway)?;
+async fn connect_http1(to: &Target) -> Result<(Instant, Http1), Page> {
+    let io = TokioIo::new(connect(to, false).await?);
+    // A proxy repairs both (RFC 9112, sections 5.1 and 5.2).
+    let handshake = http1::Builder::new()
+        .allow_spaces_after_header_name_in_responses(true)
+        .allow_obsolete_multiline_headers_in_responses(true)
+        .max_headers(HEADERS_MAX)
+        .handshake(io);
+    let (sender, connection) = handshake.await.map_err(|_| Page::BadGateway)?;
     tokio::spawn(connection.with_upgrades());
     Ok((Instant::now(), sender))
-}
-
-async fn connect(to: SocketAddrV4) -> Result<TcpStream, Page> {
-    let tried = async {
-        let mut tries = 1;
-        loop {
-            match TcpStream::connect(to).await {
-                Err(error)
-                    if tries == TRIES || error.kind() != io::ErrorKind::ConnectionRefused =>
-                {
-                    return Err(error);
-                }
-                Err(_) if tries + 1 == TRIES => tokio::time::sleep(PAUSE).await,
-                Err(_) => {}
-                Ok(stream) => {
-                    // Only an optimization, so errors are ignored.
-                    let _ = stream.set_nodelay(true);
-                    return Ok(stream);
-                }
-            }
-            tries += 1;
-        }
-    };
-    let tried = tokio::time::timeout(CONNECT_TIMEOUT, tried).await;
-    tried.ok().and_then(Result::ok).ok_or(Page::NoReplica)
 }

@@ -16,12 +16,16 @@ use rustix::net::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::options::Range;
 use crate::routes::Route;
 
 /// Listening sockets in one message.
 const SOCKETS_MAX: usize = 8;
 /// Enough for several thousand certificates.
 const MESSAGE_BYTES_MAX: u32 = 64 << 20;
+
+/// The name of the certificate for clients that send no server name.
+pub const DEFAULT_HOST: &str = "default.invalid";
 
 /// A message from the agent.
 #[derive(Default, Serialize, Deserialize)]
@@ -57,7 +61,9 @@ pub struct Setup {
     /// Pending TLS-ALPN-01 challenges: host and key authorization.
     pub challenges: Vec<(String, String)>,
     /// Connections from these ranges start with a PROXY header.
-    pub proxies: Vec<(std::net::Ipv4Addr, u8)>,
+    pub proxies: Vec<Range>,
+    /// Peers whose `X-Forwarded-For` and `X-Forwarded-Proto` count on all routes.
+    pub trusted_proxies: Vec<Range>,
     /// How long a client may idle, take for a request head, or pause in a body.
     pub client_timeout_ms: Option<u64>,
 }

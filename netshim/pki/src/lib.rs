@@ -8,6 +8,7 @@
 //! | [`ecdsa`] | P-256 keys: of host certificates, ACME accounts and image signatures |
 //! | [`chain`] | reading and checking a host's certificate chain |
 //! | [`roots`] | the CAs that the machine trusts |
+//! | [`version1`] | client certificates without extensions |
 //! | [`mod@pem`] | PEM files |
 //!
 //! Keys that are derived from a secret never change, and whatever a release wrote stays readable.
@@ -20,6 +21,7 @@ pub mod ed25519;
 pub mod flock;
 pub mod pem;
 pub mod roots;
+pub mod version1;
 
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;

@@ -9,7 +9,7 @@ use super::message::{nested, number, text, value};
 use crate::podnet::HOST_INTERFACE;
 
 pub(super) const NFPROTO_IPV4: u8 = 2;
-const NFPROTO_IPV6: u8 = 10;
+pub(super) const NFPROTO_IPV6: u8 = 10;
 pub(super) const ESTABLISHED: u32 = 1 << 1;
 pub(super) const RELATED: u32 = 1 << 2;
 pub(super) const TCP: u8 = 6;
@@ -40,6 +40,8 @@ pub(super) enum Step {
     Destination(IpAddr),
     /// The destination port of TCP or UDP.
     Port(u16),
+    /// The same from the first to the last of these.
+    Ports(u16, u16),
     Accept,
     Drop,
     /// Reject with an ICMP error or a reset.
@@ -95,6 +97,8 @@ const REGISTER: u32 = 1;
 const WORDS: u32 = 8;
 const EQUAL: u32 = 0;
 const UNEQUAL: u32 = 1;
+const AT_MOST: u32 = 3;
+const AT_LEAST: u32 = 5;
 const NETWORK: u32 = 1;
 const TRANSPORT: u32 = 2;
 
@@ -172,6 +176,10 @@ impl Step {
             Step::Source(ip) => is_address(ip, (12, 8)),
             Step::Destination(ip) => is_address(ip, (16, 24)),
             Step::Port(number) => vec![port(REGISTER), compare(EQUAL, &number.to_be_bytes())],
+            Step::Ports(first, last) => {
+                let (first, last) = (first.to_be_bytes(), last.to_be_bytes());
+                vec![port(REGISTER), compare(AT_LEAST, &first), compare(AT_MOST, &last)]
+            }
             Step::InterfaceIn(same) => interface(6, same),
             Step::InterfaceOut(same) => interface(7, same),
             Step::State(mask) => flags(0, mask, true),

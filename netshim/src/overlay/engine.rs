@@ -271,6 +271,12 @@ impl<R: Rng> Engine<R> {
         if to == End::Host && gateway(inner.destination) && self.connects_to_host(inner, packet) {
             return Verdict::Refuse(DropReason::Machine, icmp::Reason::Prohibited);
         }
+        if to == End::Host
+            && !gateway(inner.destination)
+            && !self.policy.allows_egress(inner.destination)
+        {
+            return Verdict::Refuse(DropReason::NoEgress, icmp::Reason::Prohibited);
+        }
         if to == End::Host && self.policy.is_closed(inner, packet) {
             return Verdict::Refuse(DropReason::Policy, icmp::Reason::Prohibited);
         }

@@ -11,7 +11,9 @@
 //! forwarding, and systemd-networkd removes addresses from every link that it manages.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt as _;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
@@ -35,11 +37,18 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// The host's firewall, forwarding and `mesh0`. All instances in one network namespace share their
 /// state. Calls are serialised and may block for milliseconds.
 pub struct HostNetwork {
-    state: Arc<Mutex<State>>,
+    shared: Arc<NetworkState>,
+}
+
+#[derive(Default)]
+struct NetworkState {
+    state: Mutex<State>,
+    /// Whether pods may use IPv6. It is apart from the state so that setting it never blocks.
+    ipv6: AtomicBool,
 }
 
 /// By the inode of their network namespace.
-static STATES: Mutex<BTreeMap<u64, Weak<Mutex<State>>>> = Mutex::new(BTreeMap::new());
+static STATES: Mutex<BTreeMap<u64, Weak<NetworkState>>> = Mutex::new(BTreeMap::new());
 
 impl Default for HostNetwork {
     /// The instance for the calling thread's network namespace.
@@ -47,9 +56,9 @@ impl Default for HostNetwork {
         let netns = std::fs::metadata("/proc/thread-self/ns/net").map_or(0, |netns| netns.ino());
         let mut states = STATES.lock().unwrap_or_else(PoisonError::into_inner);
         states.retain(|_, state| state.strong_count() > 0);
-        let state = states.get(&netns).and_then(Weak::upgrade).unwrap_or_default();
-        states.insert(netns, Arc::downgrade(&state));
-        Self { state }
+        let shared = states.get(&netns).and_then(Weak::upgrade).unwrap_or_default();
+        states.insert(netns, Arc::downgrade(&shared));
+        Self { shared }
     }
 }
 
@@ -60,6 +69,9 @@ struct State {
     ports: Vec<PortMapping>,
     /// Loopback ports reserved for host programs; see [`listening::on_loopback`].
     own: Vec<PortMapping>,
+    edge: nft::Edge,
+    /// The table has an older `edge`.
+    is_stale: bool,
     /// Whether a UDP port was ever published.
     datagrams: bool,
     table: nft::Table,
@@ -124,6 +136,22 @@ impl HostNetwork {
         Ok(in_use)
     }
 
+    /// Sets the floating addresses of [`nft::Edge`]. After a failure the next check tries again.
+    pub fn set_floating(&self, floating: Vec<(IpAddr, bool)>) {
+        let mut state = self.state();
+        if state.edge.floating != floating {
+            (state.edge.floating, state.is_stale) = (floating, true);
+            if state.wanted.is_some() && state.closed.is_none() {
+                let _ = state.write_table();
+            }
+        }
+    }
+
+    /// Lets the pods' IPv6 leave the machine, from the next check on. It does not block.
+    pub fn set_ipv6(&self, is_enabled: bool) {
+        self.shared.ipv6.store(is_enabled, Ordering::Relaxed);
+    }
+
     /// Checks the setup and repairs any changes.
     pub fn check(&self) -> CheckResult {
         self.check_and_repair(None)
@@ -137,6 +165,8 @@ impl HostNetwork {
             *state = State::default();
             return CheckResult::default();
         };
+        let ipv6 = self.shared.ipv6.load(Ordering::Relaxed);
+        state.is_stale |= std::mem::replace(&mut state.edge.ipv6, ipv6) != ipv6;
         let mut repaired = Vec::new();
         let guarded = state.repair_firewall(by, &mut repaired);
         let result = if guarded.is_err() || state.closed.is_some() {
@@ -194,7 +224,7 @@ impl HostNetwork {
 
     fn state(&self) -> MutexGuard<'_, State> {
         // The next check repairs whatever a panicking holder left.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -202,7 +232,8 @@ impl State {
     fn write_table(&mut self) -> Result<(), Error> {
         self.own = listening::on_loopback(&self.ports);
         let ports = [&self.ports[..], &self.own].concat();
-        self.table.write(&ports)?;
+        self.table.write(&ports, &self.edge)?;
+        self.is_stale = false;
         self.datagrams |= ports.iter().any(|port| !port.tcp);
         if let Some((config, _)) = self.wanted.as_ref().filter(|_| self.datagrams) {
             // After a failure clients wait for their entries to expire; the ports are published
@@ -224,8 +255,11 @@ impl State {
                 let by = by.map(|by| format!(" by {by}")).unwrap_or_default();
                 repaired.push(format!("nftables table `inet {}` was changed{by}", nft::TABLE));
             }
-        } else if listening::on_loopback(&self.ports) != self.own {
+        } else if self.is_stale || listening::on_loopback(&self.ports) != self.own {
             self.write_table()?;
+        }
+        if self.edge.ipv6 {
+            nft::forward_ipv6()?;
         }
         if nft::forward()? {
             repaired.push("IP forwarding was off (net.ipv4.ip_forward was 0)".into());

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::units::show_size;
-use super::{Check, Container, NetworkAccess, Serve, Spec, VolumeKind};
+use super::{Check, Container, NetworkAccess, RouteOptions, Serve, Spec, VolumeKind};
 
 /// A node's features: name → amount.
 pub type Features = BTreeMap<String, u64>;
@@ -21,9 +21,10 @@ pub const VOLUMES_LEVEL: u64 = 1;
 /// The level of volume features that adds replicated volumes.
 pub const REPLICATION_LEVEL: u64 = 2;
 
-/// The level of pod features that has host names, aliases, mapped ports, headless services, probes
-/// with headers or TLS, `standby` and `{{ pod.env.NAME }}`.
-pub const PODS_LEVEL: u64 = 1;
+/// The level of pod features of this build. 1: host names, aliases, mapped ports, headless
+/// services, probes with headers or TLS, `standby` and `{{ pod.env.NAME }}`. 2: route options and
+/// `[lan]`.
+pub const PODS_LEVEL: u64 = 2;
 
 /// The features that every node of this build has, whatever its machine and configuration.
 #[must_use]
@@ -66,6 +67,8 @@ pub enum Demand {
     Volumes(u64),
     /// The kernel modules and the state disk for a copy of a replicated volume.
     Drbd,
+    /// A network interface that the node grants under this name.
+    Interface(String),
     /// A build that knows this level of pod features; see [`PODS_LEVEL`].
     Pods(u64),
 }
@@ -87,6 +90,7 @@ impl Demand {
             Self::Scheduling(_) => "scheduling".to_owned(),
             Self::Volumes(_) => "volumes".to_owned(),
             Self::Drbd => "drbd".to_owned(),
+            Self::Interface(name) => format!("interface.{name}"),
             Self::Pods(_) => "pods".to_owned(),
         }
     }
@@ -144,6 +148,10 @@ impl Demand {
                 let path = if name == "tun" { "net/tun".into() } else { name.replace('-', "/") };
                 let line = format!("[grants] devices = {{ {name} = [\"/dev/{path}\"] }}");
                 format!("check the device's path on a node, {}", in_node_toml(&line))
+            }
+            Self::Interface(name) => {
+                let line = format!("[grants] interfaces = {{ {name:?} = \"eth0\" }}");
+                format!("look up the interface's name on a node, {}", in_node_toml(&line))
             }
             Self::HostTool(path) => {
                 let line =
@@ -209,6 +217,10 @@ impl fmt::Display for Demand {
                 "a Quelea version that supports named and scratch volumes, `subpath` and \
                  `fs_group`",
             ),
+            Self::Interface(name) => write!(f, "a network interface granted as {name}"),
+            Self::Pods(2..) => f.write_str(
+                "a Quelea version that supports route options in [[publish]], and [lan]",
+            ),
             Self::Pods(_) => f.write_str(
                 "a Quelea version that supports `hostname`, `aliases`, mapped ports, `headless`, \
                  probes with headers or HTTPS, `standby` and `{{ pod.env.NAME }}`",
@@ -254,6 +266,11 @@ impl Spec {
         if has_name || *headless || !aliases.is_empty() || !ports.is_empty() {
             list.push(Demand::Pods(1));
         }
+        let mut webs = self.publish.iter().filter_map(|publish| publish.web.as_ref());
+        if self.lan.is_some() || webs.any(|web| *web.options != RouteOptions::default()) {
+            list.push(Demand::Pods(2));
+        }
+        list.extend(self.lan.as_ref().map(|lan| Demand::Interface(lan.interface.clone())));
         list.sort();
         list.dedup();
         list

@@ -179,7 +179,7 @@ impl Spec {
         #[rustfmt::skip]
         let Spec {
             containers, volumes, fs_group, share_pid, hosts, sysctls, restarted_ms, hostname,
-            domainname,
+            domainname, lan,
             // These name the app. The namespace also resolves the names of volumes.
             namespace, app: _, labels: _, version: _,
             // These decide how many pods run, where and when.
@@ -206,6 +206,7 @@ impl Spec {
         extensions.extend(unless_default(fs_group).map(|value| (POD, "fs_group", value)));
         extensions.extend(unless_default(hostname).map(|value| (POD, "hostname", value)));
         extensions.extend(unless_default(domainname).map(|value| (POD, "domainname", value)));
+        extensions.extend(unless_default(lan).map(|value| (POD, "lan", value)));
         if extensions.is_empty() {
             return hash::stable(&[b"template", &encode(&base)]);
         }

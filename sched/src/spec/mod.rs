@@ -49,7 +49,10 @@ pub use demand::{
 };
 pub use diag::Diagnostic;
 pub use expr::Expr;
-pub use network::{Allow, PUBLISH_MAX, PeerSelector, Publish, Serve, Tls, Web};
+pub use network::{
+    Allow, ForwardAuth, IpRange, Lan, PUBLISH_MAX, PathMatch, PeerSelector, Publish, RouteOptions,
+    Scheme, Serve, Tls, Web, ip_range,
+};
 pub use placement::{AFFINITIES_MAX, Affinity, PRIORITY_MAX, Place, Spread, TAINT_PREFIX};
 pub use scale::{Scale, ScaleMetric};
 pub use schedule::{Overlap, Schedule};
@@ -123,6 +126,9 @@ pub struct Spec {
     /// Published ports and host names.
     #[serde(default)]
     pub publish: Vec<Publish>,
+    /// A link on a network of the node.
+    #[serde(default)]
+    pub lan: Option<Box<Lan>>,
     /// Jobs: the most pods at a time.
     #[serde(default)]
     pub parallelism: Option<u32>,

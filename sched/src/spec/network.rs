@@ -2,15 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 
 use serde::{Deserialize, Serialize};
 
 use super::fields::Origin;
 use super::{Expr, ValueError};
 
+mod route;
 mod web;
 
+pub use route::{ForwardAuth, IpRange, PathMatch, RouteOptions, Scheme, ip_range};
 pub(super) use web::HOSTS_MAX;
 pub use web::{Tls, Web};
 
@@ -74,6 +76,19 @@ impl Publish {
         let meet = self.port <= other.end_port && other.port <= self.end_port;
         self.tcp == other.tcp && meet && !apart
     }
+}
+
+/// `[lan]`: a link of the pod on a network of its node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lan {
+    /// The name under which nodes grant the interface.
+    pub interface: String,
+    /// The pod's address and the length of its subnet.
+    pub address: (Ipv4Addr, u8),
+    pub gateway: Option<Ipv4Addr>,
+    /// `None` is derived from the address.
+    pub mac: Option<[u8; 6]>,
+    pub is_ipvlan: bool,
 }
 
 /// `[service]`: the backends of an app's address.
@@ -177,6 +192,17 @@ impl PeerSelector {
             return Ok(Self::Range(address, len));
         }
         text.split(" and ").map(Expr::parse).collect::<Result<_, _>>().map(Self::Apps)
+    }
+
+    /// The addresses outside the flock that it selects on a port. `0.0.0.0/0` includes IPv6.
+    #[must_use]
+    pub fn ranges_on(&self, port: u16) -> Vec<IpRange> {
+        match self {
+            Self::Range(ip, 0) => vec![((*ip).into(), 0), (Ipv6Addr::UNSPECIFIED.into(), 0)],
+            Self::Range(ip, len) => vec![((*ip).into(), *len)],
+            Self::On(peer, ports) if ports.contains(&port) => peer.ranges_on(port),
+            Self::On(..) | Self::Apps(_) => Vec::new(),
+        }
     }
 
     /// Whether it selects an app with these labels, which include `app` and `namespace`. `home` is

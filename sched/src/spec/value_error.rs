@@ -48,6 +48,34 @@ pub enum ValueError {
     Cidr(String),
     #[error("`{text}` is not a valid IPv4 address; {help}")]
     Address { text: String, help: &'static str },
+    #[error("`{0}` is not a valid header name")]
+    HeaderName(String),
+    #[error("the header `{0}` belongs to the ingress and cannot be set")]
+    ReservedHeader(String),
+    #[error(
+        "the value of the header `{0}` must be a string of at most 4096 bytes, without line breaks \
+         or other control characters"
+    )]
+    HeaderValue(String),
+    #[error("`{0}` is not a valid cookie name")]
+    CookieName(String),
+    #[error("`{0}` is not a valid URL or absolute path; write `https://example.com/` or `/login`")]
+    Location(String),
+    #[error(
+        "`{0}` is not the URL of an app of the flock; write `http://APP:PORT/PATH`, or \
+         `http://APP.NAMESPACE:PORT/PATH`"
+    )]
+    AuthUrl(String),
+    #[error(
+        "write `secret:NAME`, and store the users with `htpasswd -nB USER | quelea secret set NAME`"
+    )]
+    BasicAuth,
+    #[error("`{0}` is not a valid rate; write `100/s`, `20/m` or `5/10m`")]
+    Rate(String),
+    #[error("`{0}` is not a valid interface name; use letters, digits, `-`, `_` and `.`")]
+    Interface(String),
+    #[error("`{0}` is not a valid unicast MAC address; write it like `02:42:c0:a8:01:32`")]
+    Mac(String),
     #[error("a placeholder starts with `{{{{` but has no closing `}}}}`")]
     UnclosedPlaceholder,
     #[error(

@@ -45,6 +45,7 @@ pub(crate) struct Cx<'a> {
     pub(crate) values: Vec<ValueObject>,
     /// Names of values by the file that they hold.
     pub(crate) named: BTreeMap<PathBuf, String>,
+    flock: &'a crate::Flock,
     isolation: Networks<'a>,
     builds: Vec<Build>,
     pull_policies: BTreeMap<String, PullPolicy>,
@@ -67,7 +68,8 @@ pub(crate) fn translate(
     let mut notes = Notes::default();
     let parts = Parts::new(&project)?;
     let volumes = Volumes::new(files, request, &project, &parts, &mut notes)?;
-    let routes = Routes::read(project.services(), &mut notes);
+    let mut values = Vec::new();
+    let routes = Routes::read(&project, &mut notes, &mut values);
     let mut cx = Cx {
         routes,
         isolation: Networks::new(&project, &parts, &request.flock),
@@ -77,7 +79,8 @@ pub(crate) fn translate(
         volumes,
         retries: None,
         parts,
-        values: Vec::new(),
+        values,
+        flock: &request.flock,
         named: BTreeMap::new(),
         builds: Vec::new(),
         pull_policies: BTreeMap::new(),
@@ -178,6 +181,8 @@ impl Cx<'_> {
             let mut scope = Scope { service: &other.name, node, document: &mut document, is_init };
             let container = service::container(self, &mut scope)?;
             document.containers.push(container);
+            let service = (other.name.as_str(), node);
+            crate::lan::translate((project, self.flock), service, &mut document, &mut self.notes);
         }
         self.add_local_hosts(key, &mut document);
         self.add_names(key, &mut document);
@@ -266,7 +271,7 @@ impl Cx<'_> {
         let networks = self.project.section("networks");
         for (key, network) in networks {
             let driver = network.get("driver").and_then(Node::scalar).unwrap_or_default();
-            if matches!(driver.as_str(), "macvlan" | "ipvlan" | "host") {
+            if driver == "host" {
                 let message = "this network driver is not supported: pods get no address on the \
                                host's network; open their ports with [[publish]]";
                 self.notes.add(
@@ -380,9 +385,9 @@ impl Cx<'_> {
 
     pub(crate) fn networks(&mut self, service: &str, value: &Node) {
         for (key, network) in value.entries() {
-            if let Some(address) =
-                network.get("ipv4_address").or_else(|| network.get("ipv6_address"))
-            {
+            let is_lan = crate::lan::driver(self.project, &key.name).is_some();
+            let ipv4 = network.get("ipv4_address").filter(|_| !is_lan);
+            if let Some(address) = ipv4.or_else(|| network.get("ipv6_address")) {
                 let message =
                     "static IP addresses are not supported; connect to the service by name";
                 self.notes.add(

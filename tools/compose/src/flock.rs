@@ -21,6 +21,8 @@ pub struct Flock {
     pub local: Vec<LocalVolume>,
     /// The deployed apps. Only those in the namespaces of the input are needed.
     pub specs: Vec<Spec>,
+    /// The names under which nodes grant network interfaces; `None` if that is unknown.
+    pub interfaces: Option<BTreeSet<String>>,
 }
 
 /// One `kind = "local"` volume of an app, whichever replicas have it.

@@ -7,13 +7,13 @@ mod claims;
 mod container;
 mod environment;
 mod hooks;
-mod ingress;
 mod mounts;
 mod network;
 mod placement;
 mod pod;
 mod policies;
 mod projected;
+mod routes;
 mod service;
 
 use std::collections::BTreeMap;
@@ -39,13 +39,10 @@ const NEEDLESS: [&str; 6] = [
     "ResourceQuota",
 ];
 /// Kinds that must not be dropped silently, each with its `--force` value and its note.
-const OTHERS: [(&str, &str, &str); 6] = [
+const OTHERS: [(&str, &str, &str); 3] = [
     ("APIService", "kubernetes-api", API),
     ("CustomResourceDefinition", "kubernetes-api", API),
-    ("IngressRoute", "routes", ROUTES),
     ("IngressRouteUDP", "routes", ROUTES),
-    ("Middleware", "routes", ROUTES),
-    ("HTTPRoute", "routes", ROUTES),
 ];
 const API: &str = "Quelea has no Kubernetes API; programs that depend on this object will not work";
 const ROUTES: &str = "this route is not converted; set `host` and `path` in [[publish]]";
@@ -167,7 +164,7 @@ pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Convers
     }
     hooks::order(&mut cx, &mut apps);
     let mut names = service::services(&mut cx, &objects, &mut apps)?;
-    ingress::ingresses(&mut cx, &objects, &mut apps);
+    routes::publish(&mut cx, &objects, &mut apps);
     policies::restrict(&mut cx, &objects, &mut apps);
     autoscaler::autoscalers(&mut cx, &objects, &mut apps);
     let unmounted = claims::finish(&mut cx, &objects);
@@ -258,11 +255,10 @@ impl<'a> Cx<'a> {
             }
             "Pod" if hooks::is_job(object) => document.top.set("kind", "job"),
             "Pod" => {}
-            kind if api::RBAC.contains(&kind) => return Ok(None),
+            kind if api::RBAC.contains(&kind) || routes::KINDS.contains(&kind) => return Ok(None),
             "ConfigMap"
             | "Secret"
             | "Service"
-            | "Ingress"
             | "HorizontalPodAutoscaler"
             | "PriorityClass"
             | policies::KIND

@@ -23,6 +23,7 @@ mod environment;
 mod flock;
 mod health;
 mod kube;
+mod lan;
 mod load;
 mod merge;
 mod mounts;

@@ -1,59 +1,30 @@
 //! Host names for the ingress, from Uncloud's `x-ports` and the labels of proxies that watch
 //! Docker.
 //!
-//! A route that the ingress cannot serve alike (authentication, rewrites) stays unpublished.
+//! A service whose routes the ingress cannot serve alike stays unpublished.
 
+mod caddy;
 mod error;
-mod traefik;
+mod route;
+pub(crate) mod traefik;
 
 use std::collections::BTreeMap;
 
 pub(crate) use error::RouteError;
+pub(crate) use route::{
+    PathMatch, REQUEST_HEADERS, RESPONSE_HEADERS, Route, Secrets, list, merge, publish,
+};
 
-use crate::app::invalid;
+use crate::load::Project;
 use crate::note::{Notes, Weight};
-use crate::ports;
-use crate::write::{Table, Toml};
-use crate::yaml::{Key, Node};
+use crate::write::Table;
+use crate::yaml::Node;
+use crate::{ValueObject, ports};
 
 const WEB_PORTS: [u16; 2] = [80, 443];
 
-/// Labels, with keys in lower case.
-type Labels = BTreeMap<String, String>;
-
-/// One entry of `[[publish]]` with `host`.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Route {
-    pub(crate) host: String,
-    pub(crate) path: String,
-    pub(crate) port: u16,
-    /// Empty for the default.
-    pub(crate) tls: String,
-    /// HTTP is served beside HTTPS.
-    pub(crate) also_http: bool,
-}
-
-impl Route {
-    pub(crate) fn new(host: &str, port: u16, is_https: bool) -> Self {
-        let tls = if is_https { "" } else { "none" }.to_owned();
-        Self { host: host.to_ascii_lowercase(), port, tls, ..Self::default() }
-    }
-
-    pub(crate) fn table(&self) -> Result<Table, RouteError> {
-        let mut table = Table::default().with("host", self.host.as_str());
-        for (key, value) in [("path", self.path.trim_end_matches('/')), ("tls", &self.tls)] {
-            if !value.is_empty() {
-                table.set(key, value);
-            }
-        }
-        table.set("to", u64::from(self.port));
-        if self.also_http {
-            table.set("redirect", false);
-        }
-        invalid("publish", Toml::List(vec![table.clone().into()]))
-            .map_or(Ok(table), |diagnostic| Err(RouteError::InvalidEntry { diagnostic }))
-    }
-}
+/// Labels or other settings. Their keys are in lower case, unless it is said otherwise.
+pub(crate) type Labels = BTreeMap<String, String>;
 
 /// The routes of a project.
 #[derive(Default)]
@@ -68,36 +39,49 @@ pub(crate) fn reads(label: &str) -> bool {
 }
 
 impl Routes {
-    pub(crate) fn read(services: &[(Key, Node)], notes: &mut Notes) -> Self {
-        let mut routes = Self::default();
-        let all_labels: Labels = services.iter().flat_map(|(_, node)| labels(node)).collect();
+    pub(crate) fn read(
+        project: &Project,
+        notes: &mut Notes,
+        values: &mut Vec<ValueObject>,
+    ) -> Self {
+        let (mut routes, services) = (Self::default(), project.services());
+        let nodes = || services.iter().map(|(_, node)| node);
+        let all_labels: Labels = nodes().flat_map(|node| lower_case(labels(node))).collect();
+        let proxy: Labels = nodes().filter(|node| is_proxy(node)).flat_map(flags).collect();
+        let traefik = traefik::Project { labels: &all_labels, proxy: &proxy };
+        let routers = nodes()
+            .map(|node| traefik.routes(&lower_case(labels(node)).collect(), default_port(node)));
+        let routers = Vec::from_iter(routers);
+        let all_routers = Vec::from_iter(routers.iter().flatten().flatten().cloned());
         let obstacle = services.iter().find_map(|(key, node)| obstacle(&key.name, node));
-        for (key, node) in services {
+        for ((key, node), routers) in services.iter().zip(routers) {
             routes.proxies.extend(is_proxy(node).then(|| key.name.clone()));
-            let labels = labels(node);
             for (source, found) in [
-                ("labels: traefik", traefik::routes(&labels, &all_labels, default_port(node))),
-                ("labels: caddy", caddy(&labels)),
+                ("labels: traefik", routers.and_then(|own| traefik::effective(own, &all_routers))),
+                ("labels: caddy", caddy::routes(&labels(node))),
                 ("x-ports", items(node, "x-ports").iter().map(x_port).collect()),
             ] {
-                let tables =
-                    found.into_iter().map(|route| obstacle.clone().map_or(route, Err)?.table());
-                match tables.collect::<Result<Vec<_>, _>>() {
-                    Ok(tables) if tables.is_empty() => {}
-                    Ok(tables) => {
+                if found.as_ref().is_ok_and(Vec::is_empty) {
+                    continue;
+                }
+                let mut entries = routes.of(&key.name);
+                let mut secrets = Secrets { values, namespace: &project.name, owner: &key.name };
+                let found = obstacle.clone().map_or(found, Err);
+                match found.and_then(|found| publish(&found, &mut entries, &mut secrets)) {
+                    Ok(()) => {
                         let text = "the built-in ingress serves these host names on ports 80 and \
-                                    443 of every node, without the proxy's own settings; the \
+                                    443 of every node, without the proxy's configuration file; the \
                                     target port is 80 unless the file names one";
                         if source != "x-ports" {
                             notes.add(Weight::Differs, source, &key.name, &key.at, text);
                         }
-                        routes.by_service.entry(key.name.clone()).or_default().extend(tables);
+                        routes.by_service.insert(key.name.clone(), entries);
                     }
                     // All or none: an open route could cover the path of a guarded one.
                     Err(cause) => {
                         let text = format!(
                             "the service is not published: {cause}. To publish the service \
-                 anyway, add x-ports: [HOST:PORT/https]"
+                             anyway, add x-ports: [HOST:PORT/https]"
                         );
                         notes.add(Weight::Lacking, source, &key.name, &key.at, text);
                     }
@@ -127,12 +111,28 @@ fn text(node: &Node, key: &str) -> String {
     node.get(key).and_then(Node::scalar).unwrap_or_default()
 }
 
+/// With their keys as they were written.
 fn labels(service: &Node) -> Labels {
     let owners = [Some(service), service.get("deploy")].into_iter();
     let entries = owners.filter_map(|owner| owner?.get("labels")).flat_map(Node::entries);
-    entries
-        .map(|(key, value)| (key.name.to_ascii_lowercase(), value.scalar().unwrap_or_default()))
-        .collect()
+    entries.map(|(key, value)| (key.name.clone(), value.scalar().unwrap_or_default())).collect()
+}
+
+fn lower_case(labels: Labels) -> impl Iterator<Item = (String, String)> {
+    labels.into_iter().map(|(key, value)| (key.to_ascii_lowercase(), value))
+}
+
+/// The `--key=value` arguments of a service, and its `TRAEFIK_` variables in the same form.
+fn flags(service: &Node) -> Labels {
+    let arguments = service.strings_at("command").into_iter().filter_map(|argument| {
+        let (key, value) = argument.strip_prefix("--")?.split_once('=')?;
+        Some((key.to_owned(), value.to_owned()))
+    });
+    let variables = service.get("environment").map(Node::entries).unwrap_or_default();
+    let variables = variables.iter().filter_map(|(key, value)| {
+        Some((key.name.strip_prefix("TRAEFIK_")?.replace('_', "."), value.scalar()?))
+    });
+    lower_case(arguments.chain(variables).collect()).collect()
 }
 
 fn is_proxy(service: &Node) -> bool {
@@ -152,10 +152,11 @@ fn obstacle(name: &str, service: &Node) -> Option<RouteError> {
             .then(|| RouteError::PortTaken { service: name.to_owned() });
     }
     let is_private = |port: &Node| !matches!(text(port, "host_ip").as_str(), "" | "0.0.0.0" | "::");
-    let mut flags = items(service, "command").iter().filter_map(Node::scalar);
+    let arguments = service.strings_at("command").into_iter().chain(flags(service).into_keys());
+    let is_guard = |flag: String| flag.contains(".middlewares") || flag.contains(".tls.options");
     let guarded = ports.len() == 0
         || ports.any(|port| is_web(port, "target") && is_private(port))
-        || flags.any(|flag| flag.contains(".middlewares"));
+        || arguments.map(|flag| flag.to_ascii_lowercase()).any(is_guard);
     guarded.then(|| RouteError::RestrictedProxy { service: name.to_owned() })
 }
 
@@ -174,41 +175,7 @@ fn x_port(item: &Node) -> Result<Route, RouteError> {
         let (host, path) = outer.split_at(outer.find('/').unwrap_or(outer.len()));
         let route = Route::new(host, port.parse().ok()?, scheme == "https");
         (matches!(scheme, "http" | "https") && host.contains(char::is_alphabetic))
-            .then(|| Route { path: path.to_owned(), ..route })
+            .then(|| route.at(path, PathMatch::Segments))
     });
     route.ok_or(RouteError::XPort { entry: text })
-}
-
-/// `caddy: HOST` with `caddy.reverse_proxy: "{{upstreams PORT}}"`, also as `caddy_0`.
-fn caddy(labels: &Labels) -> Vec<Result<Route, RouteError>> {
-    let mut routes = Vec::new();
-    for (site, hosts) in
-        labels.iter().filter(|(key, _)| key.starts_with("caddy") && !key.contains('.'))
-    {
-        let (mut port, mut tls) = (None, "");
-        for (key, value) in labels {
-            match key.strip_prefix(&format!("{site}.")) {
-                None | Some("encode" | "log") => {}
-                Some("tls") if value == "internal" => tls = "internal",
-                Some("reverse_proxy") => {
-                    let argument = value.trim_matches(['{', '}', ' ']).strip_prefix("upstreams");
-                    port = argument.and_then(|port| {
-                        if port.is_empty() { Some(80) } else { port.trim().parse().ok() }
-                    });
-                }
-                Some(_) => routes.push(Err(RouteError::Label { label: key.clone() })),
-            }
-        }
-        routes.extend(hosts.split([',', ' ']).filter(|host| !host.is_empty()).map(|host| {
-            let port = port.ok_or(RouteError::CaddyUpstream)?;
-            Ok(match host.strip_prefix("http://") {
-                Some(host) => Route::new(host, port, false),
-                None => Route {
-                    tls: tls.into(),
-                    ..Route::new(host.trim_start_matches("https://"), port, true)
-                },
-            })
-        }));
-    }
-    routes
 }

@@ -444,7 +444,8 @@ fn network_mode(cx: &mut Cx<'_>, service: &str, value: &Node) {
     match value.scalar().unwrap_or_default().as_str() {
         "host" => {
             let note = "host networking is not supported: the container sees only its pod's \
-                        network; list the ports to publish in `ports`";
+                        network; list the ports to publish in `ports`. For broadcasts and an \
+                        address on the local network, use a `macvlan` network instead";
             cx.notes.add(Weight::Blocker, "network_mode: host", service, &value.at, note);
         }
         text if text.starts_with("container:") && cx.is_lead(service) => {

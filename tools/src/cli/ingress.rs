@@ -10,6 +10,8 @@ use clap::{Args, Subcommand};
 pub enum Ingress {
     /// List host names with their apps, certificates, traffic and errors
     Ls(super::Watch),
+    /// List the floating addresses and the nodes that hold them
+    Addresses(super::Watch),
     /// Print the CA certificate that clients must trust for `tls = "internal"`
     Ca,
     /// Change and print the ingress settings; an empty value restores the default
@@ -24,6 +26,18 @@ pub enum Ingress {
 /// `quelea ingress set`.
 #[derive(Args, Debug)]
 pub struct IngressSet {
+    /// Floating addresses, IPv4 or IPv6: one live node holds each. The list replaces the old one
+    #[arg(long, value_name = "IP,...", value_delimiter = ',')]
+    pub address: Option<Vec<String>>,
+    /// Program on the nodes that moves a routed address, run as PROGRAM acquire ADDRESS NODE
+    #[arg(long, value_name = "PROGRAM")]
+    pub address_hook: Option<String>,
+    /// Open published ports to IPv6 clients, and let pods use IPv6 outside [default: off]
+    #[arg(long, value_name = "on|off", value_parser = ["on", "off", ""], hide_possible_values = true)]
+    pub ipv6: Option<String>,
+    /// Addresses or ranges of proxies whose X-Forwarded-For and X-Forwarded-Proto are believed
+    #[arg(long, value_name = "CIDR,...", value_delimiter = ',')]
+    pub trusted_proxies: Option<Vec<String>>,
     /// URL of the ACME directory, or `staging` for Let's Encrypt's test CA [default: Let's Encrypt]
     #[arg(long, value_name = "URL")]
     pub acme_directory: Option<String>,
@@ -42,7 +56,7 @@ pub struct IngressSet {
     /// DNS-01 hook on the ingress nodes, run as PROGRAM present|cleanup FQDN VALUE
     #[arg(long, value_name = "PROGRAM")]
     pub dns_hook: Option<String>,
-    /// IPv4 addresses or ranges of load balancers that send the PROXY protocol
+    /// Addresses or ranges of load balancers that send the PROXY protocol
     #[arg(long, value_name = "CIDR,...", value_delimiter = ',')]
     pub proxy_protocol: Option<Vec<String>>,
     /// Idle timeout of client connections [default: 60s]

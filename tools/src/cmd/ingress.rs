@@ -6,10 +6,11 @@ use std::io::IsTerminal as _;
 use anyhow::Result;
 use client::types::IngressRoute;
 use records::IngressSettings;
-use sched::spec::units;
+use sched::spec::{IpRange, units};
 
 use crate::cli::{Ingress, IngressSet};
 use crate::ops::context::Context;
+use crate::ops::ingress::floating::{self, FloatingAddress};
 use crate::ops::ingress::{self, Changes};
 use crate::output::{self, Column, Format, column, print_result, wide};
 
@@ -29,6 +30,7 @@ const COLUMNS: &[Column<IngressRoute>] = &[
             None if r.errors.is_empty() => "pending".into(),
             None => "missing".into(),
             Some(None) => "expired".into(),
+            Some(Some(left_s @ ..172_800)) => format!("in {} hours", left_s / 3600),
             Some(Some(left_s)) => format!("in {} days", left_s / 86_400),
         }
     }),
@@ -45,6 +47,18 @@ const COLUMNS: &[Column<IngressRoute>] = &[
     }),
 ];
 
+const ADDRESS_COLUMNS: &[Column<FloatingAddress>] = &[
+    column("ADDRESS", |it| it.address.clone()),
+    column("HOLDER", |it| if it.holders.is_empty() { "-".into() } else { it.holders.join(",") }),
+    column("STANDBY", |it| format!("{} nodes", it.standby.len())),
+    column("PROBLEM", |it| it.problem.clone()),
+];
+
+async fn list_addresses(context: &Context, format: Format) -> Result<()> {
+    let addresses = floating::list(context, &ingress::settings(context).await?.addresses).await?;
+    output::list(format, &addresses, ADDRESS_COLUMNS, |it| it.address.clone())
+}
+
 async fn list(context: &Context, format: Format) -> Result<()> {
     let mut routes = ingress::routes(context).await?;
     routes.retain(|route| context.lists_name(&route.app));
@@ -59,6 +73,9 @@ async fn list(context: &Context, format: Format) -> Result<()> {
 pub(super) async fn run(context: &Context, format: Format, action: &Ingress) -> Result<()> {
     match action {
         Ingress::Ls(it) => output::watch::repeat(it.watch, format, || list(context, format)).await,
+        Ingress::Addresses(it) => {
+            output::watch::repeat(it.watch, format, || list_addresses(context, format)).await
+        }
         Ingress::Ca => {
             let certificate = ingress::authority(context).await?;
             if format == Format::Json {
@@ -85,6 +102,10 @@ pub(super) async fn run(context: &Context, format: Format, action: &Ingress) -> 
 
 fn changes(args: &IngressSet) -> Changes {
     Changes {
+        addresses: args.address.clone(),
+        address_hook: args.address_hook.clone(),
+        ipv6: args.ipv6.as_ref().map(|switch| switch == "on"),
+        trusted_proxies: args.trusted_proxies.clone(),
         acme_directory: args.acme_directory.clone(),
         acme_ca: args.acme_ca.clone(),
         email: args.email.clone(),
@@ -97,15 +118,20 @@ fn changes(args: &IngressSet) -> Changes {
 }
 
 fn show(format: Format, settings: &IngressSettings) -> Result<()> {
-    let proxies: Vec<_> = settings.proxies.iter().map(|(ip, len)| format!("{ip}/{len}")).collect();
+    let ranges =
+        |all: &[IpRange]| Vec::from_iter(all.iter().map(|(ip, len)| format!("{ip}/{len}")));
     let rows = [
+        ("address", Vec::from_iter(settings.addresses.iter().map(ToString::to_string)).join(",")),
+        ("address_hook", settings.address_hook.clone()),
+        ("ipv6", if settings.ipv6 { "on" } else { "" }.to_owned()),
+        ("trusted_proxies", ranges(&settings.trusted_proxies).join(",")),
         ("acme_directory", settings.directory().to_owned()),
         ("acme_ca", if settings.roots.is_empty() { "" } else { "set" }.to_owned()),
         ("email", settings.email.clone()),
         ("eab_kid", settings.eab_kid.clone()),
         ("eab_secret", settings.eab_secret.clone()),
         ("dns_hook", settings.dns_hook.clone()),
-        ("proxy_protocol", proxies.join(",")),
+        ("proxy_protocol", ranges(&settings.all_proxies()).join(",")),
         (
             "client_timeout",
             settings.client_timeout_ms.map(units::show_duration).unwrap_or_default(),

@@ -79,7 +79,13 @@ async fn several(context: &Context, args: &Input) -> Result<(Change, Inventory)>
         // Once more, to report the details.
         .or_else(|_| specs::change(&what, &args.compose, reporter))?;
     let inventory = Inventory::read(context, &draft).await?;
-    let options = ComposeOptions { flock: inventory.for_converter(), ..args.compose.clone() };
+    let mut flock = inventory.for_converter();
+    if draft.specs().any(|spec| spec.lan.is_some()) {
+        let client::types::Nodes { nodes, .. } =
+            context.endpoint.get(&client::routes::nodes()).await?;
+        flock.interfaces = Some(nodes.into_iter().flat_map(|node| node.interfaces).collect());
+    }
+    let options = ComposeOptions { flock, ..args.compose.clone() };
     let mut change = specs::change(&what, &options, reporter)?;
     change.pin_configs(reporter)?;
     if let Some(stack) = &change.stack {

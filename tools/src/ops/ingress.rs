@@ -1,7 +1,9 @@
 //! Host names, certificates and their settings.
 
+pub mod floating;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -9,7 +11,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use client::routes;
 use client::types::{HttpTraffic, IngressRoute, Nodes};
 use records::{IngressSettings, Key};
-use sched::spec::units;
+use sched::spec::{IpRange, ip_range, units};
 use tokio::task::JoinSet;
 
 use super::context::{Context, split_namespace};
@@ -27,6 +29,13 @@ const REQUESTS_MAX: usize = 32;
 /// Changes to the ingress settings. `None` keeps a setting, and an empty value resets it.
 #[derive(Debug, Default)]
 pub struct Changes {
+    /// The floating addresses.
+    pub addresses: Option<Vec<String>>,
+    /// The path on the nodes of the program that moves them.
+    pub address_hook: Option<String>,
+    pub ipv6: Option<bool>,
+    /// The ranges whose `X-Forwarded-*` headers count.
+    pub trusted_proxies: Option<Vec<String>>,
     /// The URL of the ACME directory, or `staging`.
     pub acme_directory: Option<String>,
     /// A PEM file with the CA of a private ACME directory.
@@ -39,7 +48,7 @@ pub struct Changes {
     pub eab_secret: Option<String>,
     /// The DNS-01 program's path on the nodes.
     pub dns_hook: Option<String>,
-    /// The IPv4 ranges that send the PROXY protocol.
+    /// The ranges that send the PROXY protocol.
     pub proxy_protocol: Option<Vec<String>>,
     /// The idle timeout of client connections.
     pub client_timeout: Option<String>,
@@ -55,7 +64,34 @@ pub async fn set(context: &Context, args: &Changes) -> Result<IngressSettings> {
             "--eab-secret is not the name of a secret: store the HMAC key with `quelea secret set NAME`",
         )?;
     }
+    let old = settings(context).await?;
+    let mut new = old.clone();
+    apply(&mut new, args)?;
+    let added =
+        Vec::from_iter(new.addresses.iter().filter(|ip| !old.addresses.contains(ip)).copied());
+    if !added.is_empty() {
+        floating::check(context, &added).await?;
+        // The old addresses go on serving until the new ones have holders.
+        set_addresses(context, [&old.addresses[..], &added].concat(), new.address_hook).await?;
+        if let Err(error) = floating::await_holders(context, &added).await {
+            set_addresses(context, old.addresses, old.address_hook).await?;
+            return Err(error.context("the ingress settings are unchanged"));
+        }
+    }
     update(context, |settings, _| apply(settings, args)).await
+}
+
+async fn set_addresses(context: &Context, addresses: Vec<IpAddr>, hook: String) -> Result<()> {
+    let change = |settings: &mut IngressSettings, _| {
+        (settings.addresses, settings.address_hook) = (addresses, hook);
+        Ok(())
+    };
+    update(context, change).await.map(drop)
+}
+
+pub async fn settings(context: &Context) -> Result<IngressSettings> {
+    let body = context.record(&Key::Ingress.to_string()).await?.and_then(|record| record.body);
+    Ok(body.as_deref().map(IngressSettings::decode).transpose()?.unwrap_or_default())
 }
 
 /// Returns the certificate of the flock's own CA, as PEM.
@@ -202,18 +238,22 @@ fn apply(settings: &mut IngressSettings, args: &Changes) -> Result<()> {
     set(&mut settings.eab_kid, &args.eab_kid);
     set(&mut settings.eab_secret, &args.eab_secret);
     set(&mut settings.dns_hook, &args.dns_hook);
+    set(&mut settings.address_hook, &args.address_hook);
+    settings.ipv6 = args.ipv6.unwrap_or(settings.ipv6);
     if settings.directory == "staging" {
         settings.directory = STAGING.into();
     }
     if !settings.eab_secret.is_empty() && !settings.eab_secret.contains('/') {
         settings.eab_secret.insert_str(0, "default/");
     }
-    let IngressSettings { email, dns_hook, .. } = &settings;
+    let IngressSettings { email, dns_hook, address_hook, .. } = &settings;
     ensure!(email.is_empty() || email.contains('@'), "--email {email:?} is not an email address");
-    ensure!(
-        dns_hook.is_empty() || dns_hook.starts_with('/'),
-        "--dns-hook needs the program's absolute path on the nodes"
-    );
+    for (flag, program) in [("--dns-hook", dns_hook), ("--address-hook", address_hook)] {
+        ensure!(
+            program.is_empty() || program.starts_with('/'),
+            "{flag} needs the program's absolute path on the nodes"
+        );
+    }
     ensure!(
         settings.directory().starts_with("https://"),
         "--acme-directory needs an https:// URL, or `staging`"
@@ -228,9 +268,20 @@ fn apply(settings: &mut IngressSettings, args: &Changes) -> Result<()> {
         }
         None => {}
     }
-    if let Some(ranges) = &args.proxy_protocol {
-        let ranges = ranges.iter().map(|text| text.trim()).filter(|text| !text.is_empty());
-        settings.proxies = ranges.map(range).collect::<Result<_>>()?;
+    if let Some(texts) = &args.addresses {
+        settings.addresses = floating::parse(texts)?;
+    }
+    if let Some(texts) = &args.trusted_proxies {
+        settings.trusted_proxies = ranges("--trusted-proxies", texts)?;
+    }
+    if let Some(texts) = &args.proxy_protocol {
+        (settings.proxies, settings.proxies6) = Default::default();
+        for (ip, len) in ranges("--proxy-protocol", texts)? {
+            match ip {
+                IpAddr::V4(ip) => settings.proxies.push((ip, len)),
+                IpAddr::V6(ip) => settings.proxies6.push((ip, len)),
+            }
+        }
     }
     match args.client_timeout.as_deref() {
         Some("") => settings.client_timeout_ms = None,
@@ -247,10 +298,7 @@ fn apply(settings: &mut IngressSettings, args: &Changes) -> Result<()> {
     Ok(())
 }
 
-fn range(text: &str) -> Result<(Ipv4Addr, u8)> {
-    let (ip, len) = text.split_once('/').unwrap_or((text, "32"));
-    let range = ip.parse().ok().zip(len.parse().ok().filter(|len| *len <= 32));
-    range.with_context(|| {
-        format!("--proxy-protocol: {text:?} is not an IPv4 range such as 10.0.0.0/24")
-    })
+fn ranges(flag: &str, texts: &[String]) -> Result<Vec<IpRange>> {
+    let texts = texts.iter().filter(|text| !text.trim().is_empty());
+    texts.map(|text| ip_range(text).map_err(|why| anyhow!("{flag}: {why}"))).collect()
 }

@@ -1,5 +1,7 @@
 //! A dev flock for one test, benchmark or demo, driven through `quelea` as a user would.
 
+pub mod link;
+
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -165,7 +167,20 @@ impl Flock {
     /// # Errors
     /// /proc cannot be read.
     pub fn agents(&self) -> Result<Vec<String>> {
-        let nodes = self.run_dir().join("nodes").display().to_string();
+        self.agents_below(&self.run_dir().join("nodes"))
+    }
+
+    /// Returns the PID of a node's agent.
+    ///
+    /// # Errors
+    /// It is not running.
+    pub fn agent_of(&self, node: &str) -> Result<String> {
+        let found = self.agents_below(&self.run_dir().join("nodes").join(node).join(""))?.pop();
+        found.with_context(|| format!("{node} has no agent"))
+    }
+
+    fn agents_below(&self, dir: &Path) -> Result<Vec<String>> {
+        let nodes = dir.display().to_string();
         let mut pids = Vec::new();
         for entry in std::fs::read_dir("/proc")?.flatten() {
             let line = std::fs::read(entry.path().join("cmdline")).unwrap_or_default();

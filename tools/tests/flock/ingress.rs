@@ -112,3 +112,60 @@ fn own_and_client_certificates_work_and_each_mistake_is_named() {
     why("the private key does not match");
     assert!(get(&as_staff).starts_with("HTTP/2 200"), "the last good certificate stays");
 }
+
+/// Made by `htpasswd -nbm bob sesame`.
+const BOB: &str = "bob:$apr1$4XpNU08H$ik0eoHke/aIKLSc4g74CW/";
+
+#[test]
+fn a_traefik_project_keeps_its_guards_and_sessions_through_any_node() {
+    let flock = Flock::up("guards", 2);
+    let compose = |users: &str| {
+        let labels = [
+            "routers.web.rule=Host(`shop.test`)",
+            "services.web.loadbalancer.server.port=8080",
+            "services.web.loadbalancer.sticky.cookie.name=seat",
+            "routers.staff.rule=Host(`shop.test`) && PathPrefix(`/staff`)",
+            "routers.staff.middlewares=staff,bare",
+            &format!("middlewares.staff.basicauth.users={}", users.replace('$', "$$")),
+            "middlewares.bare.stripprefix.prefixes=/staff",
+            "routers.sso.rule=Host(`sso.test`)",
+            "routers.sso.middlewares=sso",
+            "middlewares.sso.forwardauth.address=http://auth:8080/healthz",
+        ]
+        .map(|label| format!("traefik.http.{label}"));
+        let text = format!(
+            "name: shop\nservices:\n  auth: {{ image: hello, networks: [own] }}\n  \
+             web: {{ image: hello, deploy: {{ replicas: 4, labels: {labels:?} }} }}\nnetworks: {{ own: {{}} }}"
+        );
+        flock.file("compose.yaml", &text)
+    };
+    flock.ok(&["run", &compose(BOB)]);
+    let status =
+        |node, args: &[&str]| curl(&flock, node, args).get(9..12).unwrap_or_default().to_owned();
+    let staff = |user| status(2, &["-u", user, "http://shop.test/staff/info"]);
+    for node in 1..=2 {
+        eventually("the service admits", || status(node, &["http://sso.test/"]) == "200");
+    }
+    assert_eq!([staff("bob:sesame"), staff("bob:x")], ["200", "401"]);
+    assert_eq!(status(1, &["http://shop.test/staffroom"]), "401");
+
+    let pod = |node, session: u32| {
+        let answer = curl(&flock, node, &["-b", &format!("seat={session}"), "http://shop.test/"]);
+        answer.split("hello from ").nth(1).unwrap().to_owned()
+    };
+    let pods = Vec::from_iter((0..16).map(|session| (pod(1, session), pod(2, session))));
+    assert!(pods.iter().all(|(one, two)| one == two), "{pods:?}");
+    assert!(pods.iter().any(|other| *other != pods[0]), "{pods:?}");
+
+    flock.ok(&["run", &compose(&BOB.replace("bob", "ann")), "--remove-orphans"]);
+    eventually("the users have changed", || {
+        [staff("ann:sesame"), staff("bob:sesame")] == ["200", "401"]
+    });
+    flock.ok(&["stop", "shop/auth"]);
+    eventually("without its service the route is closed", || {
+        status(1, &["http://sso.test/"]) == "503"
+    });
+    let endless = "[[publish]]\nhost = 'loop.test'\nredirect_to = '/login'";
+    let said = flock.say(&["run", &flock.file("loop.toml", &hello_spec(1, endless))]);
+    assert!(said.code == 1 && said.err.contains("redirect loop"), "{said:?}");
+}

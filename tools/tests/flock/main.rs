@@ -18,6 +18,7 @@ mod containers;
 mod crashes;
 mod day_two;
 mod disk_space;
+mod edge;
 mod failures;
 mod grants;
 mod images;

@@ -25,7 +25,7 @@ pub(super) fn problem(problem: &Value) -> Failure {
         _ => "the ACME CA rejected the request",
     };
     let message = format!("{cause}: {}", text(&problem["detail"]));
-    Failure { message, kind: kind.to_owned(), retry_after_s: None }
+    Failure { message, kind: kind.to_owned(), ..Failure::default() }
 }
 
 /// Explains a failed challenge by the CA's view of DNS, which may differ from the node's.

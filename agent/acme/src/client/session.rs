@@ -14,14 +14,18 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use super::{Job, diagnosis};
-use crate::renewal::Failure;
+use crate::renewal::{Event, Failure};
 
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// Any nonce may be rejected (section 6.5).
 const NONCE_RETRIES_MAX: u32 = 10;
 const POLL_FIRST: Duration = Duration::from_millis(50);
-const POLL_MAX: Duration = Duration::from_secs(10);
-const PENDING_MAX: Duration = Duration::from_secs(90);
+const POLL_MAX: Duration = Duration::from_secs(30);
+/// How long the CA may take for one step. Some take hours to issue at busy times.
+const PENDING_MAX: Duration = Duration::from_secs(2 * 3600);
+/// How long transient errors may last without an answer in between.
+const OUTAGE_MAX: Duration = Duration::from_secs(600);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(300);
 /// With a larger clock skew, a node would keep renewing at the wrong time.
 const SKEW_MAX: Duration = Duration::from_secs(2 * 3600);
 /// Used for a rate limit without `Retry-After`.
@@ -187,22 +191,63 @@ impl<'a> Session<'a> {
 
     /// Polls an order or an authorization until the CA has decided.
     pub(super) fn wait(&mut self, url: &str) -> Result<Value, Failure> {
+        let is_decided = |response: &Response| {
+            !matches!(response.json()["status"].as_str(), Some("pending" | "processing"))
+        };
+        self.poll(url, is_decided).map(|response| response.json())
+    }
+
+    /// Reads an object that the CA has named.
+    pub(super) fn fetch(&mut self, url: &str) -> Result<Response, Failure> {
+        self.poll(url, |_| true)
+    }
+
+    /// Outlasts transient errors, because an abandoned order counts against the CA's limits.
+    fn poll(&mut self, url: &str, is_final: fn(&Response) -> bool) -> Result<Response, Failure> {
         let (start, mut pause) = (Instant::now(), POLL_FIRST);
+        let (mut answered, mut reported) = (start, start);
         while start.elapsed() < PENDING_MAX {
-            std::thread::sleep(pause);
-            let response = self.post(url, None)?;
-            let object = response.json();
-            if object["status"] != "pending" && object["status"] != "processing" {
-                return Ok(object);
+            let retry_after_s = match self.post(url, None) {
+                Ok(response) if is_final(&response) => return Ok(response),
+                Ok(response) => {
+                    answered = Instant::now();
+                    response.retry_after_s()
+                }
+                Err(failure) if failure.is_transient && answered.elapsed() < OUTAGE_MAX => {
+                    failure.retry_after_s
+                }
+                Err(failure) => return Err(failure),
+            };
+            if reported.elapsed() >= PROGRESS_INTERVAL {
+                reported = Instant::now();
+                (self.job.report)(Event::Progress);
             }
-            let asked = Duration::from_secs(response.retry_after_s().unwrap_or(0));
-            pause = asked.max(pause * 2).min(POLL_MAX);
+            pause = Duration::from_secs(retry_after_s.unwrap_or(0)).max(pause * 2).min(POLL_MAX);
+            std::thread::sleep(pause);
         }
-        Err(format!(
-            "the ACME CA has not issued the certificate: the order is still pending after \
-            {PENDING_MAX:?}"
-        )
-        .into())
+        let hours = PENDING_MAX.as_secs() / 3600;
+        Err(format!("the ACME CA has not issued the certificate within {hours} hours").into())
+    }
+
+    /// Moves an order or a challenge on from `status`. If the answer is lost, the CA may have
+    /// acted all the same, so the object at `state_url` decides whether to ask again.
+    pub(super) fn advance(
+        &mut self,
+        (url, payload): (&str, &Value),
+        (state_url, status): (&str, &str),
+    ) -> Result<(), Failure> {
+        let (start, mut pause) = (Instant::now(), POLL_FIRST);
+        loop {
+            match self.post(url, Some(payload)) {
+                Err(failure) if failure.is_transient && start.elapsed() < OUTAGE_MAX => {}
+                result => return result.map(drop),
+            }
+            pause = (pause * 4).min(POLL_MAX);
+            std::thread::sleep(pause);
+            if self.fetch(state_url)?.json()["status"] != status {
+                return Ok(());
+            }
+        }
     }
 
     fn send(&mut self, method: Method, url: &str, body: Bytes) -> Result<Response, Failure> {
@@ -210,7 +255,10 @@ impl<'a> Session<'a> {
             Url::parse(url).map_err(|error| format!("invalid URL of the ACME CA: {error}"))?;
         let headers = [(header::CONTENT_TYPE, "application/jose+json".to_owned())];
         let node = &self.job.node;
-        let unreachable = |error: &dyn Display| format!("{node} cannot reach the CA: {error}");
+        let unreachable = |error: &dyn Display| Failure {
+            is_transient: true,
+            ..format!("{node} cannot reach the CA: {error}").into()
+        };
         let response = self.runtime.block_on(self.http.send(method, &url, &headers, &body));
         let (head, body) = response.map_err(|error| unreachable(&error))?.into_parts();
         let body = self.runtime.block_on(async { read_body(body, RESPONSE_BYTES_MAX).await });
@@ -227,6 +275,8 @@ impl<'a> Session<'a> {
         }
         let limited =
             failure.kind == "rateLimited" || response.status == StatusCode::TOO_MANY_REQUESTS;
+        failure.is_transient =
+            response.status == StatusCode::NOT_FOUND || response.status.is_server_error();
         failure.retry_after_s =
             response.retry_after_s().or(limited.then_some(RETRY_AFTER_DEFAULT_S));
         Err(failure)

@@ -2,6 +2,7 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::SystemTime;
 
@@ -72,6 +73,32 @@ fn a_rate_limit_carries_its_time() {
     let failure = order(&job, 0, None).unwrap_err();
     assert_eq!(failure.message, "the ACME CA's rate limit is reached: too many");
     assert_eq!(failure.retry_after_s, Some(7200));
+}
+
+#[test]
+fn an_order_outlasts_a_lost_answer_a_slow_ca_and_a_late_replica() {
+    static CALLS: AtomicUsize = AtomicUsize::new(0);
+    let (job, requests) = mock(|path| {
+        let step = || CALLS.fetch_add(1, Ordering::Relaxed);
+        let (status, state) = match path {
+            "/finalize" => ("502 X", ""),
+            "/order" => {
+                [("404 X", ""), ("200 OK", "processing"), ("503 X", ""), ("200 OK", "processing")]
+                    .get(step())
+                    .map_or(("200 OK", "valid"), |answer| *answer)
+            }
+            "/forbidden" => ("403 X", ""),
+            _ => ("200 OK", ""),
+        };
+        (status.into(), json!({ "status": state }))
+    });
+    let (directory, signer) = (job.settings.directory(), Signer::from_seed(&job.account).unwrap());
+    let mut session = Session::open(&job, directory, signer).unwrap();
+    let url = |path: &str| directory.replace("/directory", path);
+    session.advance((&url("/finalize"), &json!({})), (&url("/order"), "ready")).unwrap();
+    assert_eq!(session.wait(&url("/order")).unwrap()["status"], "valid");
+    assert_eq!(requests.try_iter().filter(|(path, _)| path == "/finalize").count(), 1);
+    assert!(session.fetch(&url("/forbidden")).is_err());
 }
 
 #[test]

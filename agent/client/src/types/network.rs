@@ -79,6 +79,8 @@ pub struct IngressRoute {
     pub nodes: Vec<String>,
     /// When this node's certificate expires, in seconds since 1970.
     pub expires_s: Option<u64>,
+    /// For how long that certificate was issued.
+    pub lifetime_s: Option<u64>,
     pub errors: Vec<String>,
     /// The app's traffic through this node since the machine started.
     pub traffic: HttpTraffic,
@@ -98,6 +100,8 @@ pub struct HttpTraffic {
     pub latency_sum_us: u64,
     /// Rises while requests are held for an app that has scaled to zero.
     pub waits: u64,
+    /// Rises while an app that may scale to zero has open requests or WebSockets.
+    pub open_s: u64,
 }
 
 /// The IPv4 addresses that a pod gets for a name.

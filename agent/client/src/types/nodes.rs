@@ -72,6 +72,10 @@ pub struct Node {
     pub devices_used: BTreeMap<String, u32>,
     /// It runs no pods: `[capacity] pods = 0`.
     pub tiebreaker: bool,
+    /// Its part in each floating address: `holder`, `standby`, `off-link` or `in-use`.
+    pub floating: BTreeMap<String, String>,
+    /// The names under which it grants network interfaces to pods.
+    pub interfaces: Vec<String>,
 }
 
 /// A current problem of a node.

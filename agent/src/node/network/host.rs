@@ -1,6 +1,7 @@
 //! The host's side of the pod network, which other programs on the machine may change.
 
-use std::net::Ipv4Addr;
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
@@ -35,11 +36,13 @@ impl Drop for Watch {
     }
 }
 
-/// The machine's IPv4 addresses. They come and go, such as a virtual IP that two machines share.
+type Reading = (Vec<Ipv4Addr>, Vec<Ipv6Addr>);
+
+/// The machine's addresses. They come and go, such as a virtual IP that two machines share.
 pub(super) struct Addresses {
-    all: Vec<Ipv4Addr>,
+    all: Reading,
     /// The latest reading, until it is taken.
-    latest: Arc<Mutex<Option<Vec<Ipv4Addr>>>>,
+    latest: Arc<Mutex<Option<Reading>>>,
 }
 
 impl Addresses {
@@ -68,20 +71,26 @@ impl Addresses {
     }
 }
 
-/// Leaves out loopback addresses, which every machine has.
-fn read_addresses() -> Vec<Ipv4Addr> {
+/// Leaves out loopback and link-local addresses, which every machine has.
+fn read_addresses() -> Reading {
+    fn bounded<T: Ord>(all: impl Iterator<Item = T>) -> Vec<T> {
+        BTreeSet::from_iter(all).into_iter().take(ADDRESSES_MAX).collect()
+    }
     let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let addresses = interfaces.filter_map(|one| Some(one.address?.as_sockaddr_in()?.ip()));
-    let mut all: Vec<Ipv4Addr> = addresses.filter(|ip| !ip.is_loopback()).collect();
-    all.sort_unstable();
-    all.dedup();
-    all.truncate(ADDRESSES_MAX);
-    all
+    let all = Vec::from_iter(interfaces.filter_map(|one| one.address));
+    let v4 = all.iter().filter_map(|one| Some(one.as_sockaddr_in()?.ip()));
+    let v6 = all.iter().filter_map(|one| Some(one.as_sockaddr_in6()?.ip()));
+    let v6 = v6.filter(|ip| !ip.is_loopback() && !ip.is_unicast_link_local());
+    (bounded(v4.filter(|ip| !ip.is_loopback())), bounded(v6))
 }
 
 impl Network {
     pub(crate) fn host_addresses(&self) -> &[Ipv4Addr] {
-        &self.host_addresses.all
+        &self.host_addresses.all.0
+    }
+
+    pub(super) fn host_addresses6(&self) -> &[Ipv6Addr] {
+        &self.host_addresses.all.1
     }
 
     /// Starts the watch once there is a prefix, and reports its findings.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use records::Submission;
-use sched::spec::{Expr, Publish};
+use sched::spec::{Expr, Publish, Web};
 
 use crate::node::{Cluster, Error, Network};
 
@@ -38,9 +38,29 @@ pub(crate) fn check(
     if let Some(publish) = spec.publish.iter().find(|publish| publish.web.is_some()) {
         check_host_support(publish, cluster)?;
     }
+    if let Some(conflict) = redirect_loop(&spec, cluster).filter(|_| !submission.stopped) {
+        return Err(Error::PublishConflict { conflict });
+    }
     with_other_apps(&spec, cluster)
         .pop_first()
         .map_or(Ok(()), |(_, conflict)| Err(Error::PublishConflict { conflict }))
+}
+
+/// Describes a redirect of `spec` that leads back to itself, perhaps through other apps.
+fn redirect_loop(spec: &sched::Spec, cluster: &Cluster) -> Option<String> {
+    fn webs(spec: &sched::Spec) -> impl Iterator<Item = &Web> {
+        spec.publish.iter().filter_map(|publish| publish.web.as_ref())
+    }
+    webs(spec).find(|web| web.options.redirect_to.is_some())?;
+    let is_other = |it: &&sched::Spec| (&it.namespace, &it.app) != (&spec.namespace, &spec.app);
+    let others = cluster.sched.publishing().filter(is_other);
+    let all = Vec::from_iter(others.flat_map(webs).chain(webs(spec)));
+    let (host, web) = webs(spec).find_map(|web| Some((web.redirect_loop(&all)?, web)))?;
+    Some(format!(
+        "`redirect_to` of {host}{} is a redirect loop: publish its target first, or add `match = \
+         \"exact\"` to redirect only that path",
+        web.path
+    ))
 }
 
 /// By `NAMESPACE/APP`, a port or host name of `spec` that this other app publishes.

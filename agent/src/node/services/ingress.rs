@@ -1,10 +1,11 @@
 //! The ingress: turns the host names that apps own here into a plan for the keeper thread.
 
 mod acme_view;
+pub(super) mod routes;
 mod status;
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use client::opener::Opener;
@@ -13,10 +14,11 @@ use events::Condition;
 use identity::tls;
 use ingress::routes::Route;
 use keeper::{Config, Issuer, Keeper, MissingSecret, Plan, Secret, State};
-use records::{ConfigObject, IngressSettings, Key};
-use sched::spec::{PeerSelector, Publish, Tls};
+use records::{IngressSettings, Key};
+use sched::spec::{Publish, Tls};
 
-use super::{WARM_UP_US, policy};
+use self::routes::{add_missing_guards, route};
+use super::WARM_UP_US;
 use crate::node::cluster::AppKey;
 use crate::node::outbox::Effect;
 use crate::node::{Cluster, Error, LocalPods, Outbox};
@@ -48,6 +50,11 @@ impl Ingress {
         (now_us < self.poll_until_us).then_some((now_us / POLL_US + 1) * POLL_US)
     }
 
+    /// Whether the process is not running, or lacks a port.
+    pub(super) fn is_failing(&self) -> bool {
+        self.state.failed.is_some() || !self.state.closed.is_empty()
+    }
+
     pub(super) fn invalidate(&mut self) {
         self.acme_hosts = None;
     }
@@ -59,6 +66,9 @@ impl Ingress {
         for (publish, app, address) in claims {
             let Some(web) = &publish.web else { continue };
             let route = route(publish, web, app, *address, cluster);
+            if let Some(name) = &web.options.basic_auth {
+                plan.users.insert(format!("{}/{name}", app.0), secret(&app.0, name, cluster));
+            }
             for host in &web.hosts {
                 let issuer = match tls_mode(&web.tls, host, &settings, cluster) {
                     Tls::None => None,
@@ -147,7 +157,7 @@ impl super::Services {
 }
 
 /// The ingress settings and their revision.
-fn settings(cluster: &Cluster) -> (IngressSettings, u64) {
+pub(super) fn settings(cluster: &Cluster) -> (IngressSettings, u64) {
     let record = cluster.gossip().record(&Key::Ingress.to_string());
     let settings = record.as_ref().and_then(|r| IngressSettings::decode(r.body.as_deref()?).ok());
     (settings.unwrap_or_default(), record.map_or(0, |record| record.rev))
@@ -161,57 +171,6 @@ fn tls_mode(tls: &Tls, host: &str, settings: &IngressSettings, cluster: &Cluster
         Tls::Auto => Tls::Internal,
         tls => tls.clone(),
     }
-}
-
-fn route(
-    publish: &Publish,
-    web: &sched::spec::Web,
-    app: &AppKey,
-    ip: Ipv4Addr,
-    cluster: &Cluster,
-) -> Route {
-    let range = |named: &PeerSelector| match named {
-        PeerSelector::Range(ip, len) => Some((*ip, *len)),
-        PeerSelector::On(who, ports) if ports.contains(&publish.to) => match **who {
-            PeerSelector::Range(ip, len) => Some((ip, len)),
-            _ => None,
-        },
-        _ => None,
-    };
-    let (name, to) = (format!("{}/{}", app.0, app.1), SocketAddrV4::new(ip, publish.to));
-    let spec = cluster.sched.spec_of(&app.0, &app.1);
-    Route {
-        redirect: web.redirect,
-        from: policy::effective(app, cluster)
-            .allow
-            .from
-            .map(|from| from.iter().filter_map(range).collect()),
-        client_ca: web.client_ca.as_ref().map(|name| client_ca(&app.0, name, cluster)),
-        scales_to_zero: spec.and_then(|spec| spec.scale.as_ref()).is_some_and(|s| s.min == 0),
-        body_bytes_max: web.body_bytes_max,
-        ..Route::new(Vec::new(), web.path.clone(), name, to)
-    }
-}
-
-/// A path with `client_ca` may be published on other nodes only. It stays closed on this one.
-fn add_missing_guards(routes: &mut Vec<Route>, cluster: &Cluster) {
-    let mut table = None;
-    for spec in cluster.sched.publishing() {
-        let webs = spec.publish.iter().filter_map(|publish| publish.web.as_ref());
-        for web in webs.filter(|web| web.client_ca.is_some()) {
-            let table = table.get_or_insert_with(|| ingress::routes::Table::new(routes.clone()));
-            let app = format!("{}/{}", spec.namespace, spec.app);
-            let guard = |host: &String| table.missing_guard(&app, host, &web.path);
-            routes.extend(web.hosts.iter().filter_map(guard));
-        }
-    }
-}
-
-/// Empty if the config object is missing or holds no certificate: then no client passes.
-fn client_ca(namespace: &str, name: &str, cluster: &Cluster) -> Arc<str> {
-    let record = cluster.signed_record(&Key::Config(namespace, name).to_string());
-    let object = record.and_then(|r| ConfigObject::from_body(&cluster.assemble(&r)?.body?).ok());
-    pki::pem::chain(&object.map(|object| object.bytes).unwrap_or_default()).into()
 }
 
 fn secret(namespace: &str, name: &str, cluster: &Cluster) -> Result<Secret, MissingSecret> {

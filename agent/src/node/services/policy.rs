@@ -14,6 +14,7 @@ use records::Key;
 use sched::spec::{Allow, PeerSelector, Serve};
 
 use self::index::Index;
+use super::ingress::{self, routes::named_app};
 use crate::node::cluster::AppKey;
 use crate::node::{Cluster, Network};
 
@@ -36,6 +37,8 @@ struct Source {
     serve: Serve,
     labels: Vec<(String, String)>,
     has_hosts: bool,
+    /// The names in its `forward_auth` keys.
+    auth_services: Vec<String>,
 }
 
 impl Source {
@@ -46,6 +49,9 @@ impl Source {
             serve: spec.serve.clone(),
             labels: spec.labels.clone().into_iter().collect(),
             has_hosts: spec.publish.iter().any(|publish| publish.web.is_some()),
+            auth_services: (spec.publish.iter())
+                .filter_map(|it| Some(it.web.as_ref()?.options.forward_auth.as_ref()?.name.clone()))
+                .collect(),
         };
         Some(cluster.sched.spec_of(&key.0, &key.1).map(source).unwrap_or_default())
     }
@@ -76,8 +82,10 @@ impl Policy {
         network: &Network,
     ) -> Rules {
         let closed_ports = self.closed_ports.clone();
+        let machines = || cluster.nodes.values().flat_map(|node| node.addresses6.clone()).collect();
+        let ipv6_egress = ingress::settings(cluster).0.ipv6.then(machines);
         if self.sides.is_empty() {
-            return Rules { closed_ports, ..Rules::default() };
+            return Rules { closed_ports, ipv6_egress, ..Rules::default() };
         }
         // The ingress gets its own number. It applies the rules to its external clients itself.
         let ingress = u32::try_from(self.sides.len()).unwrap_or(u32::MAX);
@@ -89,7 +97,7 @@ impl Policy {
                 pods.extend(entry.pods.iter().map(|pod| (pod.ip, *number)));
             }
         }
-        Rules { pods, apps: self.sides.clone(), closed_ports }
+        Rules { pods, apps: self.sides.clone(), closed_ports, ipv6_egress }
     }
 }
 
@@ -143,10 +151,11 @@ fn compile_selectors(cluster: &Cluster) -> Policy {
         let others = others.filter(|other| spec(other).is_none_or(|it| it.runs_as().is_none()));
         (app.clone(), others.filter(|other| !for_others(other)).cloned().collect())
     });
-    let selected = selected.collect();
+    let selected: BTreeMap<AppKey, Vec<AppKey>> = selected.collect();
     if open {
         return Policy { apps: numbered, selected, ..Policy::default() };
     }
+    let ingress = u32::try_from(apps.len()).ok();
     // Apps of a namespace often have the same rules, so lists are shared.
     let mut lists: HashMap<(String, String), Arc<AllowList>> = HashMap::new();
     let mut side = |namespace: &'_ str, named: &Option<Vec<PeerSelector>>, web: Option<u32>| {
@@ -155,14 +164,21 @@ fn compile_selectors(cluster: &Cluster) -> Policy {
         text.extend(web.map(|_| "ingress".to_owned()));
         let list = lists.entry((namespace.to_owned(), text.join("\n")));
         let make = || {
-            let mut allowed = allowed(&index, namespace, named);
+            let mut allowed = allowed(&index, namespace, named, ingress);
             allowed.apps.extend(web);
             Arc::new(allowed)
         };
         Some(list.or_insert_with(make).clone())
     };
-    let ingress = u32::try_from(apps.len()).ok();
-    let has_web = |app: &AppKey| numbered.get(app).is_some_and(|(_, source)| source.has_hosts);
+    let auth_services = numbered.iter().flat_map(|((namespace, _), (_, source))| {
+        source.auth_services.iter().filter_map(|name| named_app(name, namespace, cluster))
+    });
+    let with_backends = |app| selected.get(&app).cloned().unwrap_or_else(|| vec![app]);
+    let auth_services =
+        std::collections::BTreeSet::from_iter(auth_services.flat_map(with_backends));
+    let has_web = |app: &AppKey| {
+        auth_services.contains(app) || numbered.get(app).is_some_and(|(_, source)| source.has_hosts)
+    };
     let sides = apps.iter().zip(&rules);
     let sides = sides.map(|(app, allow)| Sides {
         from: side(&app.0, &allow.from, ingress.filter(|_| has_web(app))),
@@ -193,15 +209,19 @@ pub(in crate::node) fn effective((namespace, app): &AppKey, cluster: &Cluster) -
     }
 }
 
-/// Resolves selectors for an app in the namespace `home`.
-fn allowed(index: &Index<'_>, home: &str, named: &[PeerSelector]) -> AllowList {
+/// Resolves selectors for an app in the namespace `home`. `nodes` is the number of the nodes
+/// themselves, through which IPv6 clients come.
+fn allowed(index: &Index<'_>, home: &str, named: &[PeerSelector], nodes: Option<u32>) -> AllowList {
     let mut allowed = AllowList::default();
     for named in named {
         match named {
             PeerSelector::Apps(_) => allowed.apps.extend(index.named(home, named).0),
-            PeerSelector::Range(ip, len) => allowed.ranges.extend(Prefix4::new(*ip, *len)),
+            PeerSelector::Range(ip, len) => {
+                allowed.ranges.extend(Prefix4::new(*ip, *len));
+                allowed.apps.extend(nodes.filter(|_| *len == 0));
+            }
             PeerSelector::On(who, ports) => {
-                let who = self::allowed(index, home, std::slice::from_ref(who));
+                let who = self::allowed(index, home, std::slice::from_ref(who), nodes);
                 allowed.on_ports.push((ports.clone(), who));
             }
         }

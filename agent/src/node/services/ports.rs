@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use client::types::PublishedPort;
 use events::{Condition, ConditionReason};
@@ -14,7 +14,7 @@ use sched::NodeRecord;
 use sched::spec::Publish;
 use wiring::ports::{Allocation, Conflicts, FirewallFailure, allocate};
 
-use super::Services;
+use super::{Edge, Services, ingress};
 use crate::node::cluster::AppKey;
 use crate::node::{Cluster, LocalPods, Network, Outbox};
 
@@ -44,6 +44,12 @@ impl Services {
             conflicts.entry(app).or_default().extend(reasons);
         }
         self.ingress.update(&hosts, cluster, pods, out);
+        let (settings, Edge { floating, ipv6 }) = (ingress::settings(cluster).0, &mut self.edge);
+        floating.configure(&settings, self.ingress.is_failing(), cluster);
+        if std::mem::replace(&mut ipv6.is_enabled, settings.ipv6) != settings.ipv6 {
+            out.republish();
+        }
+        ipv6.update(&self.firewall, floating.addresses(), cluster, out);
         // A job, because scanning host sockets and updating the kernel each take milliseconds.
         if let Some(rules) = self.firewall.request(cluster.clock.now_us(), ports)
             && let Err(error) = out.submit_job(Job::Publish(rules))
@@ -80,8 +86,13 @@ impl Services {
         self.schedule_update();
     }
 
-    /// Tells other nodes why apps lack ports here.
+    /// Tells other nodes why apps lack ports here, and the state of floating addresses.
     pub(crate) fn describe(&self, record: &mut NodeRecord) {
+        self.edge.floating.describe(record);
+        let floating = self.edge.floating.addresses();
+        let is_needed =
+            |ip: &Ipv6Addr| self.edge.ipv6.is_enabled && !floating.contains(&(*ip).into());
+        record.addresses6.retain(is_needed);
         let bytes_max = CONDITION_BYTES_MAX / self.conflicts.len().clamp(1, NAMED_MAX);
         for ((namespace, app), why) in self.conflicts.iter().take(NAMED_MAX) {
             let mut why = why.join("; ");
@@ -217,7 +228,9 @@ fn why_unpublished(port: &Publish, cluster: &Cluster) -> Option<String> {
 /// Earlier builds publish only their overlay address.
 fn has_address(record: &NodeRecord, ip: Ipv4Addr) -> bool {
     let overlay = record.overlay.parse().ok().map(|at: SocketAddr| at.ip());
-    record.addresses.contains(&ip) || overlay == Some(ip.into())
+    record.addresses.contains(&ip)
+        || record.floating.contains_key(&ip.into())
+        || overlay == Some(ip.into())
 }
 
 #[cfg(test)]

@@ -80,7 +80,7 @@ fn only_listed_load_balancers_name_the_client() {
     assert!(get(v1).starts_with("HTTP/1.1 400"));
     ingress
         .control
-        .serve(Setup { proxies: vec![(Ipv4Addr::LOCALHOST, 32)], ..impatient(to) })
+        .serve(Setup { proxies: vec![(Ipv4Addr::LOCALHOST.into(), 32)], ..impatient(to) })
         .unwrap();
     assert!(get(v1).contains("x-forwarded-for: 192.0.2.7\r\n"));
     assert!(get(v2).contains("x-forwarded-for: 192.0.2.8\r\n"));

@@ -1,8 +1,11 @@
 //! The whole process in threads, with browsers and replicas on the loopback.
 #![allow(clippy::unwrap_used)]
 
+mod guards;
 mod http2;
 mod limits;
+mod options;
+mod protocol;
 mod requests;
 
 use std::io::{BufReader, Read as _, Write as _};

@@ -161,6 +161,11 @@ pub const SPEC: Section = Section {
             "service = { sticky = true }",
         ),
         key(
+            "lan",
+            "An address on a network of the node: see [lan]. Default: none.",
+            "lan = { interface = \"home\", address = \"192.168.1.50/24\" }",
+        ),
+        key(
             "allow",
             "Network policy: see [allow]. Default: all traffic is allowed.",
             "allow = { from = [\"app == web\"] }",

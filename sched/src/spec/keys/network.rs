@@ -1,4 +1,4 @@
-//! The keys of `[[publish]]`, `[service]` and `[allow]`.
+//! The keys of `[[publish]]`, `[lan]`, `[service]` and `[allow]`.
 
 use super::{Place, Section, key};
 
@@ -72,6 +72,140 @@ pub const PUBLISH: Section = Section {
             "max_body",
             "The largest request body; larger ones get 413. Default: no limit.",
             "host = \"shop.example.com\"\nto = 8080\nmax_body = \"100Mi\"",
+        ),
+        key(
+            "match",
+            "How `path` is compared. `segments`: that path and everything below it. `exact`: only \
+             that path. `text`: every path that begins with it, as in Traefik. Default: \
+             `segments`.",
+            "host = \"shop.example.com\"\nto = 8080\nmatch = \"exact\"",
+        ),
+        key(
+            "rewrite",
+            "Replaces the `path` prefix before the request is forwarded; `/` strips it. Default: \
+             the path is not changed.",
+            "host = \"shop.example.com\"\nto = 8080\npath = \"/api\"\nrewrite = \"/\"",
+        ),
+        key(
+            "redirect_to",
+            "Answers with a redirect to this URL or path instead of forwarding; `to` is then not \
+             needed. A final `/*` stands for the rest of the path and the query.",
+            "host = \"www.example.com\"\nredirect_to = \"https://example.com/*\"",
+        ),
+        key(
+            "redirect_status",
+            "The status of `redirect_to`: 301, 302, 303, 307 or 308. Default: 302.",
+            "host = \"shop.example.com\"\nto = 8080\nredirect_to = \"/new\"\nredirect_status = 301",
+        ),
+        key(
+            "request_headers",
+            "Headers to set on requests. An empty value removes the header.",
+            "host = \"shop.example.com\"\nto = 8080\nrequest_headers = { X-Env = \"production\" }",
+        ),
+        key(
+            "response_headers",
+            "Headers to set on responses. An empty value removes the header.",
+            "host = \"shop.example.com\"\nto = 8080\nresponse_headers = { X-Frame-Options = \"DENY\" }",
+        ),
+        key(
+            "from",
+            "The IPv4 and IPv6 ranges of the allowed clients; others get 403. `from` in [allow] \
+             applies too. Default: all.",
+            "host = \"shop.example.com\"\nto = 8080\nfrom = [\"10.0.0.0/8\", \"fd00::/8\"]",
+        ),
+        key(
+            "trusted_proxies",
+            "The ranges of CDNs, tunnels or load balancers whose `X-Forwarded-For` and \
+             `X-Forwarded-Proto` are believed, besides those of `quelea ingress set \
+             --trusted-proxies`. Default: none.",
+            "host = \"shop.example.com\"\nto = 8080\ntrusted_proxies = [\"192.0.2.0/24\"]",
+        ),
+        key(
+            "basic_auth",
+            "Requires a user and password. Name a secret that holds an htpasswd file.",
+            "host = \"shop.example.com\"\nto = 8080\nbasic_auth = \"secret:staff\"",
+        ),
+        key(
+            "forward_auth",
+            "Asks this app, such as Authelia or oauth2-proxy, about each request. Only a 2xx \
+             answer lets the request pass.",
+            "host = \"shop.example.com\"\nto = 8080\nforward_auth = \"http://auth:9091/check\"",
+        ),
+        key(
+            "auth_headers",
+            "The headers of the `forward_auth` answer that the app receives. A client's own are \
+             removed. Default: none.",
+            "host = \"shop.example.com\"\nto = 8080\nforward_auth = \"http://auth\"\nauth_headers = [\"Remote-User\"]",
+        ),
+        key(
+            "auth_signin",
+            "Where a client is redirected when `forward_auth` answers 401. The parameter `rd` \
+             with the requested URL is added. Default: the client gets the 401.",
+            "host = \"shop.example.com\"\nto = 8080\nforward_auth = \"http://auth\"\nauth_signin = \"/login\"",
+        ),
+        key(
+            "rate_limit",
+            "The most requests of one client address through one node; further ones get 429. \
+             Default: no limit.",
+            "host = \"shop.example.com\"\nto = 8080\nrate_limit = \"100/s\"",
+        ),
+        key(
+            "rate_burst",
+            "How many requests may come at once. Default: the number in `rate_limit`.",
+            "host = \"shop.example.com\"\nto = 8080\nrate_limit = \"10/s\"\nrate_burst = 50",
+        ),
+        key(
+            "sticky_cookie",
+            "Keeps a browser with its replica by a cookie of this name. Default: none.",
+            "host = \"shop.example.com\"\nto = 8080\nsticky_cookie = \"route\"",
+        ),
+        key(
+            "scheme",
+            "The protocol that the replicas speak: `http`, `https` (with any certificate) or \
+             `h2c`. Default: `http`, and `h2c` for gRPC.",
+            "host = \"shop.example.com\"\nto = 8080\nscheme = \"https\"",
+        ),
+        key(
+            "compress",
+            "Compress text responses with gzip. Default: false.",
+            "host = \"shop.example.com\"\nto = 8080\ncompress = true",
+        ),
+    ],
+    later: &[],
+};
+
+/// `[lan]`.
+pub const LAN: Section = Section {
+    name: "[lan]",
+    what: "Gives the app's only pod a second interface, `lan0`, with its own address on a network \
+         of the node. It receives broadcasts and multicasts there. See network.md.",
+    place: Place::Table("[lan]", "interface = \"home\"\naddress = \"192.168.1.50/24\""),
+    keys: &[
+        key(
+            "interface",
+            "The name of an entry of `interfaces` in the node's `[grants]`. Required.",
+            "interface = \"home\"",
+        ),
+        key(
+            "address",
+            "The pod's IPv4 address with the length of its subnet. Required.",
+            "address = \"192.168.1.53/24\"",
+        ),
+        key(
+            "gateway",
+            "The router through which the pod answers clients from other subnets. Default: none.",
+            "gateway = \"192.168.1.1\"",
+        ),
+        key(
+            "mode",
+            "`macvlan`, or `ipvlan` where a port may have only one MAC address. Default: \
+             `macvlan`.",
+            "mode = \"ipvlan\"",
+        ),
+        key(
+            "mac",
+            "The MAC address of a macvlan link. Default: derived from `address`.",
+            "mac = \"02:42:c0:a8:01:35\"",
         ),
     ],
     later: &[],

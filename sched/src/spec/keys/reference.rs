@@ -89,8 +89,8 @@ pub fn page() -> String {
         );
         let cell = |text: &str| text.replace('|', "\\|");
         for key in section.keys {
-            let _ =
-                writeln!(out, "| `{}` | {} | `{}` |", key.name, cell(key.what), cell(key.example));
+            let example = cell(key.example).replace('\n', "`<br>`");
+            let _ = writeln!(out, "| `{}` | {} | `{example}` |", key.name, cell(key.what));
         }
         if !section.later.is_empty() {
             let _ = write!(out, "\nNot supported yet: `{}`.\n", section.later.join("`, `"));

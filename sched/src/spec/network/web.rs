@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::{PathMatch, RouteOptions};
+
 /// Host names of one entry of `[[publish]]`.
 pub(in crate::spec) const HOSTS_MAX: usize = 32;
 
@@ -20,6 +22,8 @@ pub struct Web {
     /// The config object with the CA of client certificates.
     pub client_ca: Option<String>,
     pub body_bytes_max: Option<u64>,
+    #[serde(default)]
+    pub options: Box<RouteOptions>,
 }
 
 /// Where the certificate of a host name comes from.
@@ -80,7 +84,13 @@ impl Web {
     /// conflict: the exact name wins.
     #[must_use]
     pub fn clashes(&self, other: &Self) -> bool {
-        self.path == other.path && self.hosts.iter().any(|host| other.hosts.contains(host))
+        self.paths() == other.paths() && self.hosts.iter().any(|host| other.hosts.contains(host))
+    }
+
+    /// Its path, and whether it has only that. One name may have both kinds for one path.
+    #[must_use]
+    pub fn paths(&self) -> (&str, bool) {
+        (&self.path, self.options.path_match == PathMatch::Exact)
     }
 }
 

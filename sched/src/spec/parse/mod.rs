@@ -173,6 +173,7 @@ fn document(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
         schedule,
         before,
         scale: None,
+        lan: None,
         files: Default::default(),
         restarted_ms: 0,
         version: 0,
@@ -180,6 +181,7 @@ fn document(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
     devices::check_pod(cx, &top, &spec);
     if !for_others {
         scale::read(cx, &top, &mut spec);
+        network::lan::read(cx, &top, &mut spec);
         named_volume::limit_surge(cx, &top, &mut spec);
         named_volume::check_placement(cx, &top, &spec);
     }

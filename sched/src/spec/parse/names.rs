@@ -7,7 +7,7 @@ use crate::spec::template;
 const HOSTNAME_BYTES_MAX: usize = 64;
 
 /// Whether a text is a DNS name. Underscores pass, as they do in Docker.
-pub(super) fn is_dns_name(name: &str) -> bool {
+pub(in crate::spec) fn is_dns_name(name: &str) -> bool {
     let is_label = |label: &str| {
         (1..=63).contains(&label.len())
             && label.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))

@@ -11,6 +11,8 @@ use crate::spec::fields::{Cx, Table};
 use crate::spec::network::PUBLISHED_PORTS_MAX;
 use crate::spec::{Allow, Expr, Kind, PUBLISH_MAX, PeerSelector, Publish, Serve, ValueError, keys};
 
+pub(super) mod lan;
+mod route;
 mod web;
 
 /// `db = "10.0.0.9"` of `hosts`.
@@ -104,7 +106,8 @@ pub(super) fn publish(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Vec<Publish> {
 }
 
 /// Keys that are meaningless for an app without containers.
-const POD_KEYS: [&str; 17] = [
+const POD_KEYS: [&str; 18] = [
+    "lan",
     "hostname",
     "domainname",
     "container",

@@ -28,11 +28,33 @@ pub(crate) enum RouteError {
         built-in ingress is open to all clients"
     )]
     EntryPoint { name: String },
-    #[error("the Traefik middleware `{name}` is not supported")]
-    Middleware { name: String },
+    #[error("`{setting}` of the Traefik middleware `{name}` is not supported")]
+    Middleware { name: String, setting: String },
+    #[error(
+        "the Traefik middleware `{name}` is not defined in the input files, and may be a guard"
+    )]
+    UnknownMiddleware { name: String },
+    #[error("a route would need `{key}` twice")]
+    Repeated { key: String },
+    #[error("two different routes lead from {place}")]
+    Conflict { place: String },
+    #[error("the Secret {name} is not in the input files, or lacks the expected key")]
+    Secret { name: String },
+    #[error("`{field}` is not supported")]
+    Field { field: String },
+    #[error("the {kind} {name} may guard the route, and is not converted")]
+    Policy { kind: String, name: String },
+    #[error("a route needs exactly one backend")]
+    SeveralBackends,
+    #[error("the backend {name} is no Service of the same namespace")]
+    ForeignBackend { name: String },
+    #[error("a redirect needs a workload in its namespace to belong to")]
+    NoApp,
     #[error("Traefik's `tls.options` is not supported, and may require client certificates")]
     TlsOptions,
-    #[error("the Traefik rule {rule} uses more than `Host` and `PathPrefix`")]
+    #[error(
+        "the Traefik rule {rule} needs a `Host`, and can use only `Path`, `PathPrefix` and `ClientIP` besides"
+    )]
     Rule { rule: String },
     #[error("`{name}` is an internal service of Traefik, so its route cannot be converted")]
     InternalService { name: String },
@@ -41,16 +63,14 @@ pub(crate) enum RouteError {
     #[error("the annotation {key} is not supported")]
     Annotation { key: String },
     #[error(
-        "the ingress class {class} may be meant for internal traffic only, but the built-in \
+        "the ingress class or Gateway {class} may be meant for internal traffic only, but the built-in \
         ingress is open to all clients"
     )]
     Class { class: String },
     #[error("an Ingress with a default backend is not supported")]
     DefaultBackend,
-    #[error("an Ingress rule without `host` is not supported")]
+    #[error("a rule without a host name is not supported")]
     NoHost,
-    #[error("`pathType: Exact` is not supported")]
-    ExactPath,
     #[error("the backend {service}:{port} does not match exactly one workload in the input files")]
     Backend { service: String, port: String },
 }

@@ -1,149 +1,232 @@
-//! The HTTP routers of Traefik 2 and 3.
+//! The HTTP routers of Traefik 2 and 3, from labels or from IngressRoute objects.
 
-use super::{Labels, Route, RouteError};
+mod middleware;
+mod rule;
+
+use self::middleware::Middleware;
+use super::{Labels, PathMatch, Route, RouteError, list, merge};
 use crate::scalar::truth;
 
 const ROUTERS: &str = "traefik.http.routers.";
+/// Middlewares of one router, with those in chains.
+const MIDDLEWARES_MAX: usize = 64;
+/// The cookie for a sticky service that names none.
+pub(crate) const STICKY_COOKIE: &str = "route";
 
-/// The routes of one service. Middlewares may be defined by any service of the `project`.
-pub(super) fn routes(
-    labels: &Labels,
-    project: &Labels,
-    default_port: u16,
-) -> Vec<Result<Route, RouteError>> {
-    if labels.get("traefik.enable").is_some_and(|enable| truth(enable) == Some(false)) {
-        return Vec::new();
-    }
-    let mut routes: Vec<Route> = Vec::new();
-    for key in labels.keys().filter(|key| key.starts_with("traefik.")) {
-        let Some(prefix) = key.strip_suffix(".rule") else { continue };
-        let found = match prefix.starts_with(ROUTERS) {
-            true => Router { prefix, labels, project }.routes(default_port),
-            false => Err(RouteError::NotHttp { label: key.clone() }),
-        };
-        match found {
-            Ok(found) => found.into_iter().for_each(|route| merge(&mut routes, route)),
-            Err(cause) => return vec![Err(cause)],
-        }
-    }
-    if routes.is_empty() && labels.keys().any(|key| key.starts_with("traefik.")) {
-        return vec![Err(RouteError::NoRouter)];
-    }
-    routes.into_iter().map(Ok).collect()
-}
+/// The settings of a middleware by its name, with keys such as `stripprefix.prefixes`. They are
+/// empty if there is no such middleware.
+pub(crate) type Definitions<'a> = &'a dyn Fn(&str) -> Labels;
 
-/// Traefik has one router per scheme, the ingress one route for both.
-fn merge(routes: &mut Vec<Route>, route: Route) {
-    match routes.iter_mut().find(|other| (&other.host, &other.path) == (&route.host, &route.path)) {
-        Some(other) if other.tls != route.tls => {
-            (other.tls, other.also_http) = (String::new(), true)
-        }
-        Some(_) => {}
-        None => routes.push(route),
-    }
-}
-
-struct Router<'a> {
-    prefix: &'a str,
-    labels: &'a Labels,
-    project: &'a Labels,
+/// A router and its backend.
+pub(crate) struct Router<'a> {
+    pub(crate) rule: &'a str,
+    /// 0 for the default.
+    pub(crate) priority: i64,
+    pub(crate) middlewares: Vec<String>,
+    pub(crate) port: u16,
+    pub(crate) is_https: bool,
 }
 
 impl Router<'_> {
-    fn get(&self, key: &str) -> &str {
-        self.labels.get(&format!("{}.{key}", self.prefix)).map_or("", |value| value.trim())
-    }
-
-    fn list(&self, key: &str) -> impl Iterator<Item = String> {
-        let names = self.get(key).split(',').map(|name| name.trim().trim_end_matches("@docker"));
-        names.filter(|name| !name.is_empty()).map(str::to_ascii_lowercase)
-    }
-
-    fn routes(&self, default_port: u16) -> Result<Vec<Route>, RouteError> {
-        let mut is_https =
-            truth(self.get("tls")) == Some(true) || !self.get("tls.certresolver").is_empty();
-        for entrypoint in self.list("entrypoints") {
-            match entrypoint.as_str() {
-                "web" | "http" => {}
-                "websecure" | "web-secure" | "https" => is_https = true,
-                _ => return Err(RouteError::EntryPoint { name: entrypoint }),
+    /// The routes, each with the router's priority.
+    pub(crate) fn routes(
+        &self,
+        definitions: Definitions<'_>,
+    ) -> Result<Vec<(i64, Route)>, RouteError> {
+        let priority = if self.priority == 0 { self.rule.len() as i64 } else { self.priority };
+        let mut routes = Vec::new();
+        for mut route in rule::routes(self.rule, self.port, self.is_https)? {
+            if apply(&self.middlewares, definitions, &mut route)? {
+                routes.push((priority, route));
             }
         }
-        for middleware in self.list("middlewares") {
-            let prefix = format!("traefik.http.middlewares.{middleware}.");
-            let kind =
-                self.project.keys().find_map(|key| key.strip_prefix(&prefix)?.split('.').next());
-            match kind {
-                // The ingress redirects by itself.
-                Some("redirectscheme") | None
-                    if !is_https && (kind.is_some() || middleware.contains("redirect")) =>
-                {
-                    return Ok(Vec::new());
-                }
-                Some("redirectscheme" | "compress") => {}
-                _ => return Err(RouteError::Middleware { name: middleware }),
-            }
-        }
-        if !self.get("tls.options").is_empty() {
-            return Err(RouteError::TlsOptions);
-        }
-        let (port, rule) = (self.port(default_port)?, self.get("rule"));
-        let pairs =
-            hosts_and_paths(rule).ok_or_else(|| RouteError::Rule { rule: rule.to_owned() })?;
-        Ok(pairs
-            .into_iter()
-            .map(|(host, path)| Route { path: path.into(), ..Route::new(host, port, is_https) })
-            .collect())
-    }
-
-    fn port(&self, default: u16) -> Result<u16, RouteError> {
-        let service = self.list("service").next();
-        if let Some(service) = service.as_ref().filter(|service| service.contains('@')) {
-            return Err(RouteError::InternalService { name: service.clone() });
-        }
-        let prefix = format!(
-            "traefik.http.services.{}",
-            service.map_or_else(String::new, |name| name + ".")
-        );
-        let mut port = default;
-        for (key, value) in self.labels.iter().filter(|(key, _)| key.starts_with(&prefix)) {
-            match (key.split_once(".loadbalancer.").map_or("", |(_, option)| option), value.trim())
-            {
-                ("server.port", value) => {
-                    port = value.parse().map_err(|_| RouteError::Port { text: value.to_owned() })?
-                }
-                ("server.scheme", "http" | "h2c") | ("passhostheader", "true") => {}
-                _ => return Err(RouteError::Label { label: key.clone() }),
-            }
-        }
-        Ok(port)
+        Ok(routes)
     }
 }
 
-/// Alternatives of `Host(…)`, each perhaps with `&& PathPrefix(…)`.
-fn hosts_and_paths(rule: &str) -> Option<Vec<(&str, &str)>> {
-    let mut pairs = Vec::new();
-    for alternative in rule.split("||").map(str::trim) {
-        let bare = alternative
-            .strip_prefix('(')
-            .map_or(Some(alternative), |rest| rest.strip_suffix(')'))?;
-        let (mut hosts, mut paths) = (None, None);
-        for matcher in bare.split("&&") {
-            let (name, arguments) = matcher.trim().strip_suffix(')')?.split_once('(')?;
-            let arguments = arguments
-                .split(',')
-                .map(|text| text.trim().strip_prefix(['`', '"'])?.strip_suffix(['`', '"']));
-            let arguments: Vec<&str> = arguments.collect::<Option<_>>()?;
-            match name {
-                "Host" if hosts.is_none() => hosts = Some(arguments),
-                "PathPrefix" if paths.is_none() => paths = Some(arguments),
-                _ => return None,
+/// Applies middlewares in their order. Returns `false` if the route only leads to HTTPS, which the
+/// ingress does by itself.
+pub(crate) fn apply(
+    names: &[String],
+    definitions: Definitions<'_>,
+    route: &mut Route,
+) -> Result<bool, RouteError> {
+    let (mut names, is_plain) = (Vec::from_iter(names.iter().rev().cloned()), route.tls == "none");
+    for count in 0.. {
+        let Some(name) = names.pop() else { break };
+        match Middleware::new(&name, &definitions(&name)).filter(|_| count < MIDDLEWARES_MAX) {
+            None if is_plain && name.contains("redirect") => return Ok(false),
+            None => return Err(RouteError::UnknownMiddleware { name }),
+            Some(it) if is_plain && it.kind == "redirectscheme" => return Ok(false),
+            Some(mut it) if it.kind == "chain" => {
+                names.extend(it.take_list("middlewares").into_iter().rev())
             }
-        }
-        let paths = paths.unwrap_or_else(|| vec![""]);
-        for host in hosts? {
-            pairs.extend(paths.iter().map(|path| (host, path.trim_end_matches('/'))));
+            Some(it) => it.apply(route)?,
         }
     }
-    Some(pairs)
+    Ok(true)
+}
+
+/// Whether a guarded router of higher priority takes all requests of this route. The ingress goes
+/// by the longest path, and would let them past the guard.
+pub(crate) fn is_shadowed((priority, route): &(i64, Route), all: &[(i64, Route)]) -> bool {
+    all.iter().any(|(other_priority, other)| {
+        let rest = route.path.strip_prefix(&other.path).filter(|_| other.place() != route.place());
+        let covers = |rest: &str| match other.matching {
+            PathMatch::Segments => rest.is_empty() || rest.starts_with('/'),
+            PathMatch::Text => true,
+            PathMatch::Exact => false,
+        };
+        other_priority > priority
+            && other.is_guarded()
+            && other.host == route.host
+            && rest.is_some_and(covers)
+    })
+}
+
+/// Whether an entry point is one for HTTPS. `proxy` has the flags of the project's Traefik.
+pub(crate) fn is_secure(entry_point: &str, proxy: &Labels) -> Result<bool, RouteError> {
+    let address = proxy.get(&format!("entrypoints.{entry_point}.address"));
+    match (entry_point, address.map(String::as_str)) {
+        ("web" | "http", _) | (_, Some(":80")) => Ok(false),
+        ("websecure" | "web-secure" | "https", _) | (_, Some(":443")) => Ok(true),
+        _ => Err(RouteError::EntryPoint { name: entry_point.to_owned() }),
+    }
+}
+
+/// The labels of a Compose project.
+pub(super) struct Project<'a> {
+    /// Of all services, since any of them may define a middleware.
+    pub(super) labels: &'a Labels,
+    /// The flags of its Traefik, without dashes and in lower case.
+    pub(super) proxy: &'a Labels,
+}
+
+impl Project<'_> {
+    /// The routes of one service's routers, each with its priority.
+    pub(super) fn routes(
+        &self,
+        own: &Labels,
+        default_port: u16,
+    ) -> Result<Vec<(i64, Route)>, RouteError> {
+        if own.get("traefik.enable").is_some_and(|enable| truth(enable) == Some(false)) {
+            return Ok(Vec::new());
+        }
+        let mut routes = Vec::new();
+        for key in own.keys().filter(|key| key.starts_with("traefik.")) {
+            let Some(prefix) = key.strip_suffix(".rule") else { continue };
+            if !prefix.starts_with(ROUTERS) {
+                return Err(RouteError::NotHttp { label: key.clone() });
+            }
+            routes.extend(self.router(prefix, own, default_port)?);
+        }
+        // A service may only define middlewares for others.
+        let is_own = |key: &String| key.starts_with("traefik.") && !key.contains(".middlewares.");
+        match routes.is_empty() && own.keys().any(is_own) {
+            true => Err(RouteError::NoRouter),
+            false => Ok(routes),
+        }
+    }
+
+    fn router(
+        &self,
+        prefix: &str,
+        own: &Labels,
+        port: u16,
+    ) -> Result<Vec<(i64, Route)>, RouteError> {
+        let get = |key: &str| own.get(&format!("{prefix}.{key}")).map_or("", |value| value.trim());
+        if !get("tls.options").is_empty() {
+            return Err(RouteError::TlsOptions);
+        }
+        let indexed =
+            own.iter().filter(|(key, _)| key.starts_with(&format!("{prefix}.middlewares[")));
+        let middlewares =
+            indexed.flat_map(|(_, names)| list(names)).chain(list(get("middlewares")));
+        let entry_points = list(&get("entrypoints").to_ascii_lowercase());
+        let mut is_https = truth(get("tls")) == Some(true) || !get("tls.certresolver").is_empty();
+        for name in &entry_points {
+            is_https |= is_secure(name, self.proxy)?;
+        }
+        let backend = backend(own, get("service"), port)?;
+        let router = Router {
+            rule: get("rule"),
+            priority: get("priority").parse().unwrap_or(0),
+            middlewares: middlewares.collect(),
+            port: backend.port,
+            is_https,
+        };
+        let mut routes = router.routes(&|name| self.middleware(name))?;
+        let trusted = self.trusted_proxies(&entry_points);
+        for (_, route) in &mut routes {
+            route.options.0.extend(backend.options.0.clone());
+            if !trusted.is_empty() {
+                route.options.set("trusted_proxies", trusted.clone());
+            }
+        }
+        Ok(routes)
+    }
+
+    fn middleware(&self, name: &str) -> Labels {
+        let name = name.trim_end_matches("@docker").trim_end_matches("@swarm").to_ascii_lowercase();
+        let prefix = format!("traefik.http.middlewares.{name}.");
+        let own = self
+            .labels
+            .range(prefix.clone()..)
+            .map_while(|(key, value)| Some((key.strip_prefix(&prefix)?.to_owned(), value.clone())));
+        own.collect()
+    }
+
+    /// A router without entry points is on all of them.
+    fn trusted_proxies(&self, entry_points: &[String]) -> Vec<String> {
+        let ranges = self.proxy.iter().filter_map(|(key, value)| {
+            let name =
+                key.strip_prefix("entrypoints.")?.strip_suffix(".forwardedheaders.trustedips")?;
+            (entry_points.is_empty() || entry_points.iter().any(|own| own == name))
+                .then(|| list(value))
+        });
+        std::collections::BTreeSet::from_iter(ranges.flatten()).into_iter().collect()
+    }
+}
+
+/// Joins the routes of one service, without those that `all` routers of the project hide.
+pub(super) fn effective(
+    own: Vec<(i64, Route)>,
+    all: &[(i64, Route)],
+) -> Result<Vec<Route>, RouteError> {
+    let mut routes = Vec::new();
+    let mut visible = own.into_iter().filter(|route| !is_shadowed(route, all));
+    visible.try_for_each(|(_, route)| merge(&mut routes, route)).map(|()| routes)
+}
+
+/// The port and options of a router's service, as a route without a host.
+fn backend(labels: &Labels, service: &str, port: u16) -> Result<Route, RouteError> {
+    let service =
+        service.trim_end_matches("@docker").trim_end_matches("@swarm").to_ascii_lowercase();
+    if service.contains('@') {
+        return Err(RouteError::InternalService { name: service });
+    }
+    let prefix =
+        format!("traefik.http.services.{service}{}", if service.is_empty() { "" } else { "." });
+    let mut backend = Route { port, ..Route::default() };
+    for (key, value) in labels.iter().filter(|(key, _)| key.starts_with(&prefix)) {
+        match (key.split_once(".loadbalancer.").map_or("", |(_, option)| option), value.trim()) {
+            ("server.port", text) => {
+                backend.port =
+                    text.parse().map_err(|_| RouteError::Port { text: text.to_owned() })?;
+            }
+            ("server.scheme", scheme @ ("https" | "h2c")) => backend.options.set("scheme", scheme),
+            ("sticky.cookie.name", name) => backend.options.set("sticky_cookie", name),
+            ("sticky" | "sticky.cookie", "false") | ("server.scheme", "http") => {}
+            (sticky, _) if sticky.starts_with("sticky") => {
+                let name =
+                    backend.options.text("sticky_cookie").unwrap_or(STICKY_COOKIE).to_owned();
+                backend.options.set("sticky_cookie", name);
+            }
+            // Readiness probes stand in for health checks, and replicas may have any certificate.
+            (other, _) if other.starts_with("healthcheck.") || other == "serverstransport" => {}
+            ("passhostheader", "true") | ("responseforwarding.flushinterval", _) => {}
+            _ => return Err(RouteError::Label { label: key.clone() }),
+        }
+    }
+    Ok(backend)
 }

@@ -3,17 +3,21 @@
 
 mod changes;
 mod cost;
+mod floating;
 mod proxies;
 
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use testkit::Flock;
 
 use super::{Better, Figure, Options, Report};
 use crate::run;
 
 /// The prefixes of the metric names.
-pub(crate) const NAMES: [&str; 7] = ["binary", "first", "lost", "cpu", "p99", "memory", "orders"];
+pub(crate) const NAMES: [&str; 8] =
+    ["binary", "first", "lost", "floating", "cpu", "p99", "memory", "orders"];
 const HOST: &str = "shop.example.com";
 
 pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
@@ -34,6 +38,9 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
     if wanted("first") || wanted("lost") {
         changes::run(&built, wanted("lost"), report)?;
     }
+    if wanted("floating") {
+        floating::run(&built, report)?;
+    }
     if wanted("cpu") || wanted("p99") {
         cost::compare(&built, if options.quick { 1 } else { 3 }, report)?;
     }
@@ -49,6 +56,23 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
         report.add(lower("orders_per_year", orders, "orders").goal(7.0))?;
     }
     Ok(())
+}
+
+/// Copies a program by rename, as a package manager does, so that running ones keep their file.
+/// Returns the directory of the copy.
+fn install(built: &Path, name: &str) -> Result<PathBuf> {
+    let dir = run::root().join("target/bench-ingress");
+    std::fs::create_dir_all(&dir)?;
+    std::fs::copy(built.join(name), dir.join("new"))?;
+    std::fs::rename(dir.join("new"), dir.join(name))?;
+    Ok(dir)
+}
+
+/// A flock of three nodes with the image `hello`, whose `quelead` can be installed again.
+fn upgradable_flock(built: &Path) -> Result<Flock> {
+    install(built, "quelea").and(install(built, "hello"))?;
+    let flock = Flock::start(&install(built, "quelead")?, 3)?;
+    flock.import_hello().map(|()| flock)
 }
 
 fn lower(metric: &str, value: f64, unit: &str) -> Figure {

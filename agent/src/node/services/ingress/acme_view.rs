@@ -43,10 +43,10 @@ pub(super) fn build(
         hosts: hosts.collect(),
         records: gossip.range("e/").collect(),
         evicted: ended.filter_map(|r| r.key.strip_prefix("k/n/").map(str::to_owned)).collect(),
+        addresses: addresses.map(|ip| (*ip).into()).chain(settings.addresses.clone()).collect(),
         settings,
         settings_ms: revision,
         account: cluster.derive_key(ACCOUNT),
-        addresses: addresses.map(|ip| (*ip).into()).collect(),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use client::types::IngressRoute;
-use ingress::routes::Route;
+use ingress::routes::{PathMatch, Route};
 use records::Grants;
 use sched::spec::Tls;
 
@@ -38,6 +38,16 @@ impl Ingress {
                  contains no PEM certificate"
             ));
         }
+        let guards = &route.options.guards;
+        let users = guards.basic_auth.as_deref().and_then(|name| self.state.user_errors.get(name));
+        errors.extend(users.map(|error| format!("{host}: `basic_auth`: {error}")));
+        if let Some(auth) = guards.forward_auth.as_ref().filter(|auth| auth.to.is_none()) {
+            errors.push(format!(
+                "{host}: all clients are refused: `forward_auth` names {}, which is no app, or one \
+                 of another namespace whose [allow] does not admit {}",
+                auth.host, route.app
+            ));
+        }
         errors
     }
 
@@ -53,21 +63,26 @@ impl Ingress {
     }
 
     /// Adds this node's own state of a route.
-    fn describe(&self, view: &mut IngressRoute) {
-        let same = |route: &&Route| route.hosts.contains(&view.host) && route.path == view.path;
-        let Some(route) = self.plan.routes.iter().find(same) else { return };
+    fn describe(&self, mut view: IngressRoute, is_exact: bool) -> IngressRoute {
+        let same = |route: &&Route| {
+            route.hosts.contains(&view.host)
+                && (&route.path, route.path_match == PathMatch::Exact) == (&view.path, is_exact)
+        };
+        let Some(route) = self.plan.routes.iter().find(same) else { return view };
         if route.app != view.app {
             view.errors.push(format!(
                 "{} is already published by an older app; change `host` or `path` in [[publish]]",
                 view.host
             ));
-            return;
+            return view;
         }
         view.expires_s = self.state.expires_s.get(&view.host).copied();
+        view.lifetime_s = self.state.lifetimes_s.get(&view.host).copied();
         view.errors = self.errors(route);
         let traffic =
             self.keeper.as_ref().and_then(|keeper| keeper.traffic(&self.state, &view.app));
         view.traffic = traffic.unwrap_or_default();
+        view
     }
 }
 
@@ -83,7 +98,7 @@ impl Services {
                     live.contains(*name) && publish.nodes.iter().all(|e| e.holds(&node.labels))
                 });
                 let nodes: Vec<String> = nodes.map(|(name, _)| name.clone()).collect();
-                routes.extend(web.hosts.iter().map(|host| IngressRoute {
+                let views = web.hosts.iter().map(|host| IngressRoute {
                     host: host.clone(),
                     path: web.path.clone(),
                     app: format!("{}/{}", spec.namespace, spec.app),
@@ -96,10 +111,10 @@ impl Services {
                     },
                     nodes: nodes.clone(),
                     ..IngressRoute::default()
-                }));
+                });
+                routes.extend(views.map(|view| self.ingress.describe(view, web.paths().1)));
             }
         }
-        routes.iter_mut().for_each(|route| self.ingress.describe(route));
         routes
     }
 }

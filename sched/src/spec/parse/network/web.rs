@@ -1,5 +1,6 @@
 //! `[[publish]]` with `host`.
 
+use super::route;
 use crate::spec::ValueError;
 use crate::spec::fields::{At, Cx, Table};
 use crate::spec::network::{HOSTS_MAX, Tls, Web};
@@ -13,7 +14,7 @@ const PATH_BYTES_MAX: usize = 1024;
 /// `None`: the entry has no `host`.
 pub(super) fn web(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Web> {
     let Some(value) = table.get("host") else {
-        for key in HOST_KEYS {
+        for key in HOST_KEYS.into_iter().chain(route::KEYS) {
             if let Some(value) = table.get(key) {
                 let help = "add host = \"shop.example.com\"";
                 cx.error_help(
@@ -35,7 +36,7 @@ pub(super) fn web(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Web> {
             cx.error_help(value.span(), message, help);
         }
     }
-    if table.get("to").is_none() {
+    if table.get("to").is_none() && table.get("redirect_to").is_none() {
         let help = "add the port that the containers listen on: to = 8080";
         cx.error_help(
             table.span.clone(),
@@ -78,7 +79,8 @@ pub(super) fn web(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Web> {
     });
     let body_bytes_max = table.read(cx, "max_body", crate::spec::units::size);
     let redirect = redirect.unwrap_or(tls != Tls::None);
-    Some(Web { hosts, path, tls, redirect, client_ca, body_bytes_max })
+    let options = Box::new(route::options(cx, table));
+    Some(Web { hosts, path, tls, redirect, client_ca, body_bytes_max, options })
 }
 
 fn tls(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Tls {
@@ -98,7 +100,7 @@ fn tls(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Tls {
 }
 
 /// Whether a secret or config object may have this name.
-fn is_secret_name(name: &str) -> bool {
+pub(super) fn is_secret_name(name: &str) -> bool {
     let known = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     !name.is_empty() && name.len() <= 63 && name.chars().all(known)
 }
@@ -152,7 +154,7 @@ fn host(text: &str) -> Result<String, InvalidHost> {
 }
 
 /// Parses a path prefix and drops a trailing slash.
-fn path(text: &str) -> Result<String, ValueError> {
+pub(super) fn path(text: &str) -> Result<String, ValueError> {
     let known = |c: char| c.is_ascii_graphic() && !"?#%\\*".contains(c);
     let parts =
         text.strip_prefix('/').ok_or_else(|| ValueError::RelativePrefix(text.to_owned()))?;

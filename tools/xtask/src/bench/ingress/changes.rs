@@ -8,27 +8,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
 use pebble::Pebble;
-use testkit::Flock;
 
 use super::super::Report;
 use super::proxies::ingress_processes;
-use super::{HOST, lower, until};
+use super::{HOST, install, lower, until, upgradable_flock};
 use crate::run;
 
 /// Requests on each connection.
 const REQUESTS: usize = 20;
 
 pub(super) fn run(built: &Path, changes: bool, report: &mut Report) -> Result<()> {
-    let dir = run::root().join("target/bench-ingress");
-    std::fs::create_dir_all(&dir)?;
-    // Replace by rename, as a package manager does, so that running programs keep their file.
-    let install = |name: &str| {
-        std::fs::copy(built.join(name), dir.join("new"))?;
-        std::fs::rename(dir.join("new"), dir.join(name))
-    };
-    ["quelea", "quelead", "hello"].into_iter().try_for_each(install)?;
-    let flock = Flock::start(&dir, 3)?;
-    flock.import_hello()?;
+    let flock = upgradable_flock(built)?;
     let pebble = Pebble::start(&flock.run_dir(), &flock.dir, &[])?;
     pebble.point(HOST, "10.77.0.1")?;
     flock.quelea(&pebble.settings())?;
@@ -59,7 +49,7 @@ pub(super) fn run(built: &Path, changes: bool, report: &mut Report) -> Result<()
     })?;
     measure("agent_and_ingress_upgrade", 3, "POST", &|| {
         let old = ingress_processes(&flock)?;
-        install("quelead")?;
+        install(built, "quelead")?;
         for agent in flock.agents()? {
             run::check(Command::new("kill").arg(agent))?;
             sleep(Duration::from_secs(5));

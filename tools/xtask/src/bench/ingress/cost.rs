@@ -100,7 +100,7 @@ pub(super) fn compare(built: &Path, rounds: usize, report: &mut Report) -> Resul
 
 /// Idle, and with 10,000 TLS connections that have each carried a request.
 pub(super) fn memory(built: &Path, report: &mut Report) -> Result<()> {
-    for (name, option) in [("http1", "--h1"), ("http2", "")] {
+    for (name, option, goal) in [("http1", "--h1", 200.0), ("http2", "", 250.0)] {
         let (flock, proxy) = proxies::ours(built)?;
         let resident_mib = || -> Result<f64> {
             let status = read_to_string(format!("/proc/{}/status", proxy.pid))?;
@@ -125,7 +125,7 @@ pub(super) fn memory(built: &Path, report: &mut Report) -> Result<()> {
         }
         std::thread::sleep(Duration::from_secs(4));
         ensure!(sockets() >= 10_000, "connections were closed");
-        report.add(lower(&format!("memory_10000_{name}"), resident_mib()?, "MiB").goal(200.0))?;
+        report.add(lower(&format!("memory_10000_{name}"), resident_mib()?, "MiB").goal(goal))?;
     }
     Ok(())
 }

@@ -1,0 +1,231 @@
+//! Published ports for IPv6 clients. Service addresses are IPv4, and so are many apps' listeners,
+//! so a thread relays each connection and each datagram, as Docker's proxy does.
+
+use std::collections::{BTreeMap, HashMap};
+use std::io::{self, IoSlice, IoSliceMut};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4, SocketAddrV6};
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use nix::sys::socket::{self as raw, ControlMessage, ControlMessageOwned, MsgFlags, SockaddrIn6};
+use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
+use tokio::io::Interest;
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+
+/// Each has a socket. Further ones are reported.
+const PORTS_MAX: usize = 1024;
+/// Connections and UDP clients together. Further ones are dropped.
+const SESSIONS_MAX: usize = 4096;
+/// As for services.
+const UDP_IDLE: Duration = Duration::from_secs(180);
+const KEEPALIVE: Duration = Duration::from_secs(60);
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The interval for binding ports that were in use.
+const RETRY: Duration = Duration::from_secs(5);
+const DATAGRAM_BYTES_MAX: usize = 65_535;
+const STACK_BYTES: usize = 1 << 20;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Plan {
+    /// By whether it is TCP, and by port: the service.
+    pub ports: BTreeMap<(bool, u16), SocketAddrV4>,
+    /// The machine's addresses at which clients are served; `None` for all.
+    pub addresses: Option<Vec<IpAddr>>,
+}
+
+/// The handle of the thread. Dropping it closes all ports and connections.
+pub struct Relay {
+    plan: watch::Sender<Plan>,
+    problem: Arc<Mutex<Option<String>>>,
+}
+
+impl Relay {
+    /// # Errors
+    /// The thread cannot be created.
+    pub fn start(plan: Plan) -> io::Result<Self> {
+        let ((plan, receiver), problem) = (watch::channel(plan), Arc::<Mutex<_>>::default());
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let work = run(receiver, problem.clone());
+        let thread = std::thread::Builder::new().name("ipv6-ports".into()).stack_size(STACK_BYTES);
+        thread.spawn(move || runtime.block_on(work))?;
+        Ok(Self { plan, problem })
+    }
+
+    pub fn apply(&self, plan: Plan) {
+        self.plan.send_if_modified(|old| std::mem::replace(old, plan) != *old);
+    }
+
+    /// Why a port is not served.
+    #[must_use]
+    pub fn problem(&self) -> Option<String> {
+        self.problem.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+/// What the task of one port shares with the others.
+#[derive(Clone)]
+struct Port {
+    key: (bool, u16),
+    plan: watch::Receiver<Plan>,
+    sessions: Arc<Semaphore>,
+}
+
+impl Port {
+    /// The service for a new client of this local address.
+    fn admit(&self, local: IpAddr) -> Option<(SocketAddrV4, OwnedSemaphorePermit)> {
+        let plan = self.plan.borrow();
+        let is_served = plan.addresses.as_ref().is_none_or(|all| all.contains(&local));
+        let service = *plan.ports.get(&self.key).filter(|_| is_served)?;
+        Some((service, self.sessions.clone().try_acquire_owned().ok()?))
+    }
+}
+
+async fn run(mut plan: watch::Receiver<Plan>, problem: Arc<Mutex<Option<String>>>) {
+    let sessions = Arc::new(Semaphore::new(SESSIONS_MAX));
+    let mut tasks = BTreeMap::<(bool, u16), JoinHandle<()>>::new();
+    loop {
+        let mut wanted = Vec::from_iter(plan.borrow_and_update().ports.keys().copied());
+        let mut failure = (wanted.len() > PORTS_MAX)
+            .then(|| format!("only {PORTS_MAX} of {} ports are served", wanted.len()));
+        wanted.truncate(PORTS_MAX);
+        let closed = tasks.extract_if(.., |key, _| wanted.binary_search(key).is_err());
+        closed.for_each(|(_, task)| task.abort());
+        wanted.retain(|key| !tasks.contains_key(key));
+        for key @ (is_tcp, number) in wanted {
+            match open(Port { key, plan: plan.clone(), sessions: sessions.clone() }) {
+                Ok(task) => drop(tasks.insert(key, task)),
+                Err(error) => {
+                    let protocol = if is_tcp { "tcp" } else { "udp" };
+                    failure = Some(format!("cannot listen on {number}/{protocol}: {error}"));
+                }
+            }
+        }
+        let pause = if failure.is_some() { RETRY } else { Duration::MAX };
+        *problem.lock().unwrap_or_else(PoisonError::into_inner) = failure;
+        if matches!(timeout(pause, plan.changed()).await, Ok(Err(_))) {
+            return;
+        }
+    }
+}
+
+fn open(port: Port) -> io::Result<JoinHandle<()>> {
+    let (is_tcp, number) = port.key;
+    let kind = if is_tcp { SocketType::STREAM } else { SocketType::DGRAM };
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let socket: OwnedFd = net::socket_with(AddressFamily::INET6, kind, flags, None)?;
+    sockopt::set_ipv6_v6only(&socket, true)?;
+    sockopt::set_socket_reuseaddr(&socket, is_tcp)?;
+    net::bind(&socket, &SocketAddrV6::new(Ipv6Addr::UNSPECIFIED, number, 0, 0))?;
+    if is_tcp {
+        net::listen(&socket, i32::MAX)?;
+        return Ok(tokio::spawn(accept(TcpListener::from_std(socket.into())?, port)));
+    }
+    raw::setsockopt(&socket, raw::sockopt::Ipv6RecvPacketInfo, &true)?;
+    Ok(tokio::spawn(receive(UdpSocket::from_std(socket.into())?.into(), port)))
+}
+
+async fn accept(listener: TcpListener, port: Port) {
+    loop {
+        let Ok((mut client, _)) = listener.accept().await else {
+            sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        let session = client.local_addr().ok().and_then(|local| port.admit(local.ip()));
+        let Some((service, permit)) = session else { continue };
+        tokio::spawn(async move {
+            let (mut replica, _permit) = (TcpStream::connect(service).await?, permit);
+            sockopt::set_tcp_keepidle(&client, KEEPALIVE)?;
+            sockopt::set_socket_keepalive(&client, true)?;
+            client.set_nodelay(true).and(replica.set_nodelay(true))?;
+            tokio::io::copy_bidirectional(&mut client, &mut replica).await
+        });
+    }
+}
+
+/// A UDP client, and the address of this machine that it sends to.
+type Flow = (SocketAddrV6, Ipv6Addr);
+
+async fn receive(socket: Arc<UdpSocket>, port: Port) {
+    let mut flows = HashMap::<Flow, Weak<UdpSocket>>::new();
+    let mut forward = || {
+        let (mut buffer, mut space) = ([0; DATAGRAM_BYTES_MAX], [0; 64]);
+        let (length, flow) = read_datagram(&socket, &mut buffer, &mut space)?;
+        let Some(flow) = flow else { return Ok(()) };
+        let replica = flows.get(&flow).and_then(Weak::upgrade).or_else(|| {
+            let (service, permit) = port.admit(flow.1.into())?;
+            let replica = Arc::new(connect_udp(service).ok()?);
+            if flows.len() >= 2 * SESSIONS_MAX {
+                flows.retain(|_, replica| replica.strong_count() > 0);
+            }
+            flows.insert(flow, Arc::downgrade(&replica));
+            tokio::spawn(reply(replica.clone(), Arc::downgrade(&socket), flow, permit));
+            Some(replica)
+        });
+        if let Some(replica) = replica {
+            // Like any datagram, it may be lost.
+            let _ = net::send(&replica, &buffer[..length], net::SendFlags::DONTWAIT);
+        }
+        Ok(())
+    };
+    loop {
+        // An error concerns one datagram.
+        let _ = socket.async_io(Interest::READABLE, &mut forward).await;
+        tokio::task::consume_budget().await;
+    }
+}
+
+fn read_datagram(
+    socket: &UdpSocket,
+    buffer: &mut [u8],
+    space: &mut [u8],
+) -> io::Result<(usize, Option<Flow>)> {
+    let parts = &mut [IoSliceMut::new(buffer)];
+    let message =
+        raw::recvmsg::<SockaddrIn6>(socket.as_raw_fd(), parts, Some(space), MsgFlags::empty())?;
+    let local = message.cmsgs()?.find_map(|control| match control {
+        ControlMessageOwned::Ipv6PacketInfo(info) => Some(info.ipi6_addr.s6_addr.into()),
+        _ => None,
+    });
+    let local = local.filter(|local: &Ipv6Addr| !local.is_multicast());
+    Ok((message.bytes, message.address.map(SocketAddrV6::from).zip(local)))
+}
+
+fn connect_udp(service: SocketAddrV4) -> io::Result<UdpSocket> {
+    let socket = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+    socket.connect(service)?;
+    socket.set_nonblocking(true)?;
+    UdpSocket::from_std(socket)
+}
+
+/// Sends the replica's datagrams to the client, from the address that the client knows.
+async fn reply(
+    replica: Arc<UdpSocket>,
+    socket: Weak<UdpSocket>,
+    (client, local): Flow,
+    _permit: OwnedSemaphorePermit,
+) {
+    let info = libc::in6_pktinfo {
+        ipi6_addr: libc::in6_addr { s6_addr: local.octets() },
+        ipi6_ifindex: 0,
+    };
+    let mut forward = || {
+        let mut buffer = [0; DATAGRAM_BYTES_MAX];
+        let (length, _) = net::recv(&replica, &mut buffer[..], net::RecvFlags::empty())?;
+        let socket = socket.upgrade().ok_or(io::ErrorKind::NotConnected)?;
+        let (parts, control) =
+            ([IoSlice::new(&buffer[..length])], [ControlMessage::Ipv6PacketInfo(&info)]);
+        let to = SockaddrIn6::from(client);
+        // Like any datagram, it may be lost.
+        let _ = raw::sendmsg(socket.as_raw_fd(), &parts, &control, MsgFlags::empty(), Some(&to));
+        Ok(())
+    };
+    while let Ok(Ok(())) =
+        timeout(UDP_IDLE, replica.async_io(Interest::READABLE, &mut forward)).await
+    {
+        tokio::task::consume_budget().await;
+    }
+}

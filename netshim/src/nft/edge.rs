@@ -1,0 +1,80 @@
+//! The firewall's rules for floating addresses and for the pods' IPv6.
+
+use std::net::IpAddr;
+use std::path::Path;
+
+use super::message::Batch;
+use super::rule::Step::{
+    Accept, Destination, Drop, Family, InterfaceIn, InterfaceOut, Masquerade, Port, Ports,
+    Protocol, Refuse, Reply, Reset, State, Syn,
+};
+use super::rule::{ESTABLISHED, NFPROTO_IPV6, RELATED, TCP, UDP};
+use super::{Chain, INPUT, POSTROUTING, PortMapping, TABLE, add_chain, add_rule};
+use crate::Error;
+
+/// It comes before connection tracking, and exists only while it has rules.
+pub(super) const HANDOVER: Chain =
+    Chain { name: "handover", kind: "filter", hook: 0, priority: -300 };
+const INGRESS_PORTS: [u16; 2] = [80, 443];
+const SYSCTLS: &str = "/proc/sys/net/ipv6/conf";
+
+/// The default adds no rule.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Edge {
+    /// Each with whether it is being handed over. They lead only to the ingress and to published
+    /// ports, never to the machine's other services.
+    pub floating: Vec<(IpAddr, bool)>,
+    /// Pods reach the outside by IPv6.
+    pub ipv6: bool,
+}
+
+impl Edge {
+    /// They must come before the other rules of their chains.
+    pub(super) fn add_rules(&self, batch: &mut Batch, published: &[PortMapping]) {
+        if self.floating.iter().any(|(_, is_closed)| *is_closed) {
+            add_chain(batch, TABLE, &HANDOVER);
+        }
+        let mut add = |chain: &Chain, rule: &[_]| add_rule(batch, TABLE, chain, rule);
+        for (ip, is_closed) in &self.floating {
+            let (to, tcp) = (Destination(*ip), Protocol(TCP));
+            if *is_closed {
+                add(&HANDOVER, &[to, tcp, Syn, Drop]);
+            }
+            add(&INPUT, &[to, State(ESTABLISHED | RELATED), Reply, Accept]);
+            INGRESS_PORTS.iter().for_each(|port| add(&INPUT, &[to, tcp, Port(*port), Accept]));
+            // IPv4 packets for these were translated, and do not get here.
+            for mapping in published.iter().filter(|it| ip.is_ipv6() && it.address.is_none()) {
+                let protocol = Protocol(if mapping.tcp { TCP } else { UDP });
+                let ports = Ports(mapping.port, mapping.end_port);
+                add(&INPUT, &[to, InterfaceIn(false), protocol, ports, Accept]);
+            }
+            add(&INPUT, &[to, tcp, Reset]);
+            add(&INPUT, &[to, Protocol(UDP), Refuse]);
+        }
+        if self.ipv6 {
+            let v6 = Family(NFPROTO_IPV6);
+            add(&POSTROUTING, &[v6, InterfaceIn(true), InterfaceOut(false), Masquerade]);
+        }
+    }
+}
+
+/// Enables IPv6 forwarding, if the kernel has IPv6. A machine that forwards ignores router
+/// advertisements and would lose its default route, so its interfaces are first told to go on
+/// accepting them (ip-sysctl.rst, `accept_ra`).
+pub(crate) fn forward_ipv6() -> Result<(), Error> {
+    let is =
+        |path: &Path, value| std::fs::read_to_string(path).is_ok_and(|now| now.trim() == value);
+    let write = |path: &Path, value: &str| {
+        let failed = |errno| Error::File { op: "write", path: path.display().to_string(), errno };
+        std::fs::write(path, value).map_err(failed)
+    };
+    let forwarding = Path::new(SYSCTLS).join("all/forwarding");
+    if !is(&forwarding, "0") {
+        return Ok(());
+    }
+    let interfaces = std::fs::read_dir(SYSCTLS).into_iter().flatten().flatten();
+    for path in interfaces.map(|entry| entry.path().join("accept_ra")).filter(|it| is(it, "1")) {
+        write(&path, "2")?;
+    }
+    write(&forwarding, "1")
+}

@@ -1,0 +1,105 @@
+//! Traefik's IngressRoute and Middleware objects.
+
+use super::{Routes, Scope, check_class, text};
+use crate::kube::{Cx, texts};
+use crate::routes::traefik::{Router, STICKY_COOKIE, is_secure, is_shadowed};
+use crate::routes::{Labels, RouteError};
+use crate::yaml::{Node, Value};
+
+pub(super) fn routes(cx: &mut Cx<'_>, scope: &Scope<'_, '_>) -> Result<Routes, RouteError> {
+    let (spec, home) = (scope.object.spec(), &scope.object.namespace);
+    let annotations = texts(scope.object.node.at_path("metadata.annotations"));
+    check_class(annotations.get("kubernetes.io/ingress.class").map_or("", String::as_str))?;
+    // The one named `default` applies without being named.
+    if spec.at_path("tls.options").is_some()
+        || scope.objects.iter().any(|it| it.kind == "TLSOption")
+    {
+        return Err(RouteError::TlsOptions);
+    }
+    let mut is_https = spec.get("tls").is_some();
+    for name in spec.strings_at("entryPoints") {
+        is_https |= is_secure(&name, &Labels::new())?;
+    }
+    let tls = is_https.then(|| scope.tls(cx, text(spec, &["tls.secretName"])));
+    let (mut ranked, mut apps) = (Vec::new(), Vec::new());
+    for entry in spec.items_at("routes") {
+        let (app, port, backend) = scope.only_backend(entry.items_at("services"))?;
+        let router = Router {
+            rule: &text(entry, &["match"]),
+            priority: text(entry, &["priority"]).parse().unwrap_or(0),
+            middlewares: entry
+                .items_at("middlewares")
+                .iter()
+                .map(|it| reference(it, home))
+                .collect(),
+            port,
+            is_https,
+        };
+        let is_port_443 =
+            text(backend, &["port"]) == "443" || text(backend, &["port"]).starts_with("https");
+        let scheme = backend.text_at("scheme").or(is_port_443.then(|| "https".into()));
+        for (priority, mut route) in router.routes(&|name| middleware(cx, scope, name))? {
+            route.tls = tls.clone().unwrap_or(route.tls);
+            if let Some(scheme) = scheme.clone().filter(|scheme| scheme != "http") {
+                route.options.set("scheme", scheme);
+            }
+            if let Some(sticky) = backend.get("sticky") {
+                let name = sticky.text_at("cookie.name").unwrap_or_else(|| STICKY_COOKIE.into());
+                route.options.set("sticky_cookie", name);
+            }
+            ranked.push((priority, route));
+            apps.push(app);
+        }
+    }
+    let visible = ranked.iter().zip(apps).filter(|(route, _)| !is_shadowed(route, &ranked));
+    Ok(visible.map(|((_, route), app)| (Some(app), route.clone())).collect())
+}
+
+/// Traefik's name for an entry with `name` and `namespace`.
+pub(super) fn reference(entry: &Node, home: &str) -> String {
+    match text(entry, &["name"]) {
+        name if name.contains('@') => name,
+        name => format!(
+            "{}-{name}@kubernetescrd",
+            entry.text_at("namespace").as_deref().unwrap_or(home)
+        ),
+    }
+}
+
+/// The settings of a Middleware, with the keys that its labels would have.
+pub(super) fn middleware(cx: &Cx<'_>, scope: &Scope<'_, '_>, name: &str) -> Labels {
+    let mut all = scope.objects.iter().filter(|object| object.kind == "Middleware");
+    let mut settings = Labels::new();
+    let Some(object) = all.find(|it| format!("{}-{}@kubernetescrd", it.namespace, it.name) == name)
+    else {
+        return settings;
+    };
+    for (kind, node) in object.spec().entries() {
+        flatten(kind.name.to_ascii_lowercase(), node, &object.namespace, &mut settings);
+    }
+    let secret = settings.get("basicauth.secret").cloned().unwrap_or_default();
+    if let [key] = &cx.keys(true, &object.namespace, &secret)[..]
+        && let Some(users) = cx.value(true, &object.namespace, &secret, key)
+    {
+        settings.remove("basicauth.secret");
+        settings
+            .insert("basicauth.users".into(), String::from_utf8_lossy(&users).replace('\n', ","));
+    }
+    settings
+}
+
+fn flatten(key: String, node: &Node, home: &str, settings: &mut Labels) {
+    match &node.value {
+        Value::Map(entries) if !entries.is_empty() => {
+            for (name, node) in entries {
+                flatten(format!("{key}.{}", name.name.to_ascii_lowercase()), node, home, settings);
+            }
+        }
+        Value::List(items) => {
+            let items =
+                items.iter().map(|item| item.scalar().unwrap_or_else(|| reference(item, home)));
+            settings.insert(key, Vec::from_iter(items).join(","));
+        }
+        _ => drop(settings.insert(key, node.scalar().unwrap_or_default())),
+    }
+}
