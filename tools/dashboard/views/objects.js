@@ -23,7 +23,7 @@ export function hosts() {
     title('Host names', filter('host names')),
     section('hosts', false, source(() => view('hosts'), 10_000)((routes) => table(shown(routes), empty, {
       Host: (route) => route.host + route.path.replace(/\/$/, ''),
-      App: (route) => [named('apps', route.app), `:${route.to}`],
+      App: (route) => [named('apps', route.app), route.to ? `:${route.to}` : ' (redirect)'],
       Certificate: certificate,
       Nodes: (route) => nodeLinks(route.nodes),
       Requests: (route) => route.traffic.responses.reduce((sum, n) => sum + n),

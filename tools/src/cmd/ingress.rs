@@ -18,7 +18,10 @@ const TRUST: &str = "to trust this CA, save it as quelea.crt, then use `curl --c
 
 const COLUMNS: &[Column<IngressRoute>] = &[
     column("HOST", |r| format!("{}{}", r.host, r.path.trim_end_matches('/'))),
-    column("APP", |r| format!("{}:{}", r.app, r.to)),
+    column("APP", |r| match r.to {
+        0 => format!("{} (redirect)", r.app),
+        to => format!("{}:{to}", r.app),
+    }),
     column("NODES", |r| match r.nodes.len() {
         1..=3 => r.nodes.join(","),
         count => format!("{count} nodes"),

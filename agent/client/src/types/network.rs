@@ -71,7 +71,7 @@ pub struct IngressRoute {
     pub path: String,
     /// `NAMESPACE/APP`.
     pub app: String,
-    /// The replicas' port.
+    /// The replicas' port; 0 if the route redirects.
     pub to: u16,
     /// `acme`, `internal`, `secret:NAME` or `none`.
     pub tls: String,

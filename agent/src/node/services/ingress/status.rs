@@ -102,7 +102,7 @@ impl Services {
                     host: host.clone(),
                     path: web.path.clone(),
                     app: format!("{}/{}", spec.namespace, spec.app),
-                    to: publish.to,
+                    to: if web.options.redirect_to.is_some() { 0 } else { publish.to },
                     tls: match tls_mode(&web.tls, host, &settings, cluster) {
                         Tls::None => "none".into(),
                         Tls::Acme => "acme".into(),
