@@ -12,18 +12,6 @@ use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::http::uri::Authority;
 use hyper::{HeaderMap, Request, Version};
 
-/// Hop-by-hop headers (RFC 9110, section 7.6.1).
-const HOP_BY_HOP: [HeaderName; 8] = [
-    header::CONNECTION,
-    // It is added again for replicas that speak HTTP/1.1.
-    header::EXPECT,
-    HeaderName::from_static("keep-alive"),
-    HeaderName::from_static("proxy-connection"),
-    header::TE,
-    header::TRANSFER_ENCODING,
-    header::UPGRADE,
-    header::PROXY_AUTHENTICATE,
-];
 /// Headers that describe the client. A client's own values are untrusted.
 pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
@@ -145,9 +133,26 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
         tokens(headers, &header::CONNECTION).filter_map(|token| token.parse().ok()).collect();
     // A client must not be able to strip headers that identify or frame the request.
     let kept = [header::HOST, header::CONTENT_LENGTH, header::AUTHORIZATION, header::COOKIE];
-    for name in named.iter().filter(|name| !kept.contains(name)).chain(&HOP_BY_HOP) {
+    // One pass costs less than a lookup for each name.
+    let always: Vec<_> = headers.keys().filter(|name| is_hop_by_hop(name)).cloned().collect();
+    for name in named.iter().filter(|name| !kept.contains(name)).chain(&always) {
         headers.remove(name);
     }
+}
+
+/// RFC 9110, section 7.6.1. `Expect` is added again for replicas that speak HTTP/1.1.
+fn is_hop_by_hop(name: &HeaderName) -> bool {
+    matches!(
+        name.as_str(),
+        "connection"
+            | "expect"
+            | "keep-alive"
+            | "proxy-authenticate"
+            | "proxy-connection"
+            | "te"
+            | "transfer-encoding"
+            | "upgrade"
+    )
 }
 
 /// HTTP/2 may split cookies over several headers, but HTTP/1.1 needs one (RFC 9113, section 8.2.3).

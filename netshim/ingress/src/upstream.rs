@@ -26,8 +26,8 @@ use crate::pages::Page;
 const REUSE: Duration = Duration::from_secs(2);
 /// Idle connections per app; further ones are closed.
 const IDLE_MAX: usize = 256;
-/// Header lines of a response.
-const HEADERS_MAX: usize = 400;
+/// Header lines of a response. hyper allocates 64 bytes for each, in every response.
+const HEADERS_MAX: usize = 250;
 /// Open streams on one HTTP/2 connection; further ones get a new connection. Servers should allow
 /// at least 100 (RFC 9113, section 6.5.2).
 const STREAMS_MAX: usize = 64;
