@@ -3,6 +3,7 @@
 mod boot;
 mod data;
 mod debian;
+mod edge;
 mod fence;
 mod flock;
 mod kernels;
@@ -188,6 +189,18 @@ pub const ALL: &[Scenario] = &[
         about: "the same for a machine whose clock jumps when it resumes",
         smoke: false,
         run: fence::stopped_then_resumed_node_fenced,
+    },
+    Scenario {
+        name: "floating_address_outlives_power",
+        about: "the holder of a floating address loses power: a published port answers there again",
+        smoke: false,
+        run: edge::floating_address,
+    },
+    Scenario {
+        name: "pod_on_the_local_network",
+        about: "a pod has a macvlan link, then an ipvlan link: the modules load, and another machine reaches it",
+        smoke: false,
+        run: edge::lan,
     },
     Scenario {
         name: "small_guest_runs_three_pods",
