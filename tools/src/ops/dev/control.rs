@@ -3,19 +3,22 @@
 use std::io::Write as _;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use abi::file::read_whole;
 use anyhow::{Context as _, Result, bail};
 use serde::{Deserialize, Serialize};
 
-use crate::ops::dev_flocks::run_dir;
+use crate::ops::dev_flocks::{self, run_dir};
 use crate::ops::report::Reporter;
 
 /// The longest request or answer, in bytes.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
 /// How long the supervisor may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the API of a started node may take to listen.
+const API_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A request to the supervisor.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -56,9 +59,26 @@ pub fn send(request: &Request, reporter: &dyn Reporter) -> Result<()> {
     {
         Answer::Done(message) => {
             reporter.note(&message);
+            if let Request::Start(name) = request {
+                await_api(name, reporter);
+            }
             Ok(())
         }
         Answer::Failed(message) => bail!("{message}"),
+    }
+}
+
+/// Waits until a started node listens, so that the next command can use it.
+fn await_api(name: &str, reporter: &dyn Reporter) {
+    let Some(flock) = dev_flocks::read() else { return };
+    let Some(node) = flock.node(name) else { return };
+    let start = Instant::now();
+    while UnixStream::connect(node.socket()).is_err() {
+        if start.elapsed() > API_TIMEOUT {
+            let log = node.dir().join("agent.log");
+            return reporter.note(&format!("{name} does not answer yet; see {}", log.display()));
+        }
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
