@@ -30,6 +30,7 @@ pub mod events;
 pub mod gateway;
 pub mod join;
 pub mod logging;
+pub mod machine;
 mod monitor;
 pub mod moves;
 pub mod namespace;

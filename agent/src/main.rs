@@ -5,6 +5,8 @@
 //! quelead init [--config FILE]      PID 1: of a machine, or of a namespace of `quelea dev`
 //! quelead join INVITE NODE...       makes this machine a node
 //! quelead clean [--config FILE]     removes a stopped node's pods, mounts and links
+//! quelead install DIR               installs a node on this machine's disks
+//! quelead netboot                   boots other machines; started by the agent only
 //! quelead shim ID                   one pod; started by the agent only
 //! quelead ingress                   the HTTPS proxy for apps; started by the agent only
 //! quelead exchange                  the gossip with one other site; started by the agent only
@@ -29,6 +31,9 @@ usage: quelead agent [--config FILE] [--maintenance] [--reason TEXT]
        quelead join INVITE KEY@ADDRESS...
                                         join this machine to a flock; `quelea invite` prints the command
        quelead clean [--config FILE]    remove the pods, mounts and network interfaces of a stopped node
+       quelead install DIR [--disk SERIAL]... [--wipe]
+                                        install DIR/boot and DIR/node on blank disks, or erase the named
+                                        ones; `quelea install --ssh` runs this in a rescue system
        quelead --version | --help
 
 SIGTERM stops the agent gracefully: its pods keep running, and the next agent takes them over.
@@ -66,6 +71,13 @@ fn main() -> ExitCode {
     if all.get(1).is_some_and(|role| role == agent::gateway::process::ROLE) {
         return code(agent::gateway::process::main());
     }
+    if all.get(1).is_some_and(|role| role == agent::machine::peer_server::ROLE) {
+        return code(agent::machine::peer_server::main());
+    }
+    if all.first().is_some_and(|name| name == initd::machine::SHUTDOWN_HOOK) {
+        let saved = installer::carry::run(&setup::config::NodeFile::default().state);
+        return code(i32::from(saved.inspect_err(|error| eprintln!("quelead: {error}")).is_err()));
+    }
     // `modprobe`, `poweroff`, `reboot`: by the name it is called by.
     if let Some(status) = initd::machine::personality(all.iter().map(OsString::as_os_str)) {
         return code(status);
@@ -92,6 +104,7 @@ enum Role {
     Init { config: PathBuf, namespace: bool },
     Clean { config: PathBuf },
     Join { ticket: String, nodes: Vec<String> },
+    Install { dir: PathBuf, disks: Vec<String>, wipe: bool },
     Help,
     Version,
 }
@@ -112,6 +125,7 @@ fn parse(
         "--version" | "-V" => return Ok(Role::Version),
         "agent" | "init" | "clean" => {}
         "join" => return join(args),
+        "install" => return install(args),
         "" => return Err("missing command".into()),
         other => return Err(format!("unknown command {other:?}").into()),
     }
@@ -154,6 +168,31 @@ fn join(args: impl Iterator<Item = OsString>) -> Result<Role, lexopt::Error> {
     Ok(Role::Join { ticket, nodes })
 }
 
+fn install(args: impl Iterator<Item = OsString>) -> Result<Role, lexopt::Error> {
+    use lexopt::prelude::*;
+
+    let (mut dir, mut disks, mut wipe) = (None, Vec::new(), false);
+    let mut parser = lexopt::Parser::from_args(args);
+    while let Some(arg) = parser.next()? {
+        match arg {
+            Value(path) if dir.is_none() => dir = Some(path.into()),
+            Long("disk") => disks.push(parser.value()?.string()?),
+            Long("wipe") => wipe = true,
+            other => return Err(other.unexpected()),
+        }
+    }
+    Ok(Role::Install { dir: dir.ok_or("missing DIR")?, disks, wipe })
+}
+
+/// Prints the result of a command.
+fn finish(result: anyhow::Result<String>) -> ExitCode {
+    match &result {
+        Ok(message) => println!("{}", printable(message)),
+        Err(error) => eprintln!("quelead: {}", printable(&format!("{error:#}"))),
+    }
+    ExitCode::from(u8::from(result.is_err()))
+}
+
 fn run(role: Role) -> ExitCode {
     match role {
         Role::Help => print!("{USAGE}"),
@@ -165,13 +204,10 @@ fn run(role: Role) -> ExitCode {
                 return ExitCode::FAILURE;
             }
         }
-        Role::Join { ticket, nodes } => match agent::join::run(&ticket, &nodes) {
-            Ok(message) => println!("{}", printable(&message)),
-            Err(error) => {
-                eprintln!("quelead: {}", printable(&format!("{error:#}")));
-                return ExitCode::FAILURE;
-            }
-        },
+        Role::Join { ticket, nodes } => return finish(agent::join::run(&ticket, &nodes)),
+        Role::Install { dir, disks, wipe } => {
+            return finish(agent::machine::rescue::run(&dir, &disks, wipe));
+        }
         Role::Stranger { config } => {
             agent::logging::start();
             if let Err(error) = agent::stranger::run(&config, &setup::config::NodeFile::default()) {

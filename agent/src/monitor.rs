@@ -1,5 +1,5 @@
 //! The monitor thread: history, alerts, log forwarding, copies of events, the scheduler's
-//! measurements, backups, and heap trimming.
+//! measurements, backups, the machine's disks, and heap trimming.
 
 mod alerts;
 mod devices;
@@ -41,6 +41,7 @@ pub(crate) fn start(
             tokio::try_join!(
                 trim_heap(),
                 devices::run(&shared),
+                crate::machine::watch::run(&shared),
                 load::run(&shared),
                 tiebreaker::run(&shared),
                 crate::backups::run(&shared),

@@ -35,6 +35,8 @@ use tokio::sync::oneshot;
 use crate::api::server;
 use crate::calls::{CALLS_MAX, Core};
 use crate::event_loop::{self, Handler as _, INIT, Inbox, SIGNALS, WAKER, signalled};
+use crate::machine::MachineState;
+use crate::machine::start::{self, Next};
 use crate::moves::{MOVERS, Mover};
 use crate::node::{
     Channels, Exit, Machine, Node, Resources, SurvivingPod, cgroup_condition, find_pods,
@@ -75,6 +77,15 @@ pub fn run(config_path: &Path, maintenance: Option<&str>) -> anyhow::Result<Exit
     let signals = initd::init::end_signals()?;
     let link =
         AgentEnd::from_env().context("cannot open the socket to the init process (PID 1)")?;
+    if let Some((link_end, dir)) = link.as_ref().zip(config_path.parent()) {
+        match start::prepare(&file, dir, link_end)? {
+            Next::Start => {}
+            Next::Exit => return Ok(Exit::Quit),
+            Next::AwaitAdoption => {
+                return stranger::await_adoption(config_path, &file, link).map(|()| Exit::Quit);
+            }
+        }
+    }
     if file.maintenance && adopt::install(&file, config_path)? {
         tracing::info!("this machine was adopted earlier; using the configuration on its disk");
         let Some(link) = link.filter(|_| maintenance.is_some()) else { return Ok(Exit::Serve) };
@@ -297,6 +308,7 @@ fn start(
     };
     let replicas = Arc::new(Memberships::default());
     let pod_cgroups = cgroup.clone();
+    let machine_state = Arc::new(MachineState::new(machine.config_path(), &config.run));
     let resources = Resources {
         credentials,
         trust: trust.clone(),
@@ -320,6 +332,7 @@ fn start(
         uploads: Arc::default(),
         relays: Arc::default(),
         netboot: Arc::default(),
+        machine: machine_state,
         replacing: Arc::default(),
         backups: Arc::default(),
         disk_trend: Arc::default(),

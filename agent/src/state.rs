@@ -42,6 +42,7 @@ pub(crate) struct ServerState {
     pub(crate) replicas: Arc<Memberships>,
     /// The provisioning network, for one operator at a time.
     pub(crate) netboot: Arc<NetbootSession>,
+    pub(crate) machine: Arc<crate::machine::MachineState>,
     /// The current keys and grants of nodes and operators.
     pub(crate) trust: Arc<records::Keyring>,
     /// Decrypts secrets for this node.

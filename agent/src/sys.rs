@@ -1,4 +1,4 @@
-//! Calls of the C library that need `unsafe`.
+//! Calls that need `unsafe`.
 
 #![allow(unsafe_code)]
 
@@ -10,4 +10,11 @@ pub(crate) fn share_heap() {
     unsafe {
         nix::libc::mallopt(nix::libc::M_ARENA_MAX, 1);
     }
+}
+
+/// Maps a part of a disk for reading.
+pub(crate) fn map(disk: &std::fs::File, at: u64, len: u64) -> std::io::Result<memmap2::Mmap> {
+    // SAFETY: the bytes are only copied to sockets. They are those of the default boot slot, which
+    // is not written, and a disk that fails ends only the process that serves them.
+    unsafe { memmap2::MmapOptions::new().offset(at).len(len as usize).map(disk) }
 }

@@ -7,31 +7,95 @@ use std::{
     process::Command,
 };
 
-/// The unpacked package `name`: from the cache when it holds it, otherwise by apt.
+/// In an unpacked package, the name of the file that it came from, which has its version.
+const ORIGIN: &str = ".package";
+
+/// apt with the build machine's sources, or with others.
+#[derive(Debug, Clone, Default)]
+pub struct Apt {
+    options: Vec<String>,
+}
+
+impl Apt {
+    /// The component `non-free-firmware` of the build machine's Debian mirrors, which few machines
+    /// enable. Its package lists are in the cache, so this needs no root and changes no setting.
+    /// Without a network the cache still serves.
+    #[must_use]
+    pub fn non_free_firmware(cache: &Path) -> Self {
+        let format = "$(ORIGIN) $(REPO_URI) $(RELEASE)";
+        let targets = run(Self::default().get().args(["indextargets", "--format", format]));
+        let targets = targets.unwrap_or_default();
+        let mirrors = targets.lines().filter_map(|line| line.strip_prefix("Debian "));
+        let mirrors = std::collections::BTreeSet::from_iter(mirrors).into_iter();
+        let sources: String = mirrors.map(|it| format!("deb {it} non-free-firmware\n")).collect();
+        let dir = std::path::absolute(cache.join("apt")).unwrap_or_default();
+        let _ = std::fs::create_dir_all(dir.join("lists/partial"));
+        let _ = crate::image::put(&dir.join("sources.list"), sources.as_bytes());
+        let places = [
+            ("Etc::SourceList", "sources.list"),
+            ("Etc::SourceParts", "none"),
+            ("State::Lists", "lists"),
+            ("Cache", ""),
+        ];
+        let option = |(key, name)| format!("-oDir::{key}={}", dir.join(name).display());
+        let apt = Self { options: places.map(option).into() };
+        let _ = run(apt.get().arg("update"));
+        apt
+    }
+
+    fn get(&self) -> Command {
+        let mut command = Command::new("apt-get");
+        command.arg("-q").args(&self.options);
+        command
+    }
+
+    /// The unpacked package `name`, in the version that apt offers. If apt offers none or cannot
+    /// download it, that of the cache.
+    ///
+    /// # Errors
+    /// [`Error::Tool`] when apt or dpkg-deb fail, [`Error::Io`].
+    pub fn unpacked(&self, name: &str, cache: &Path) -> Result<PathBuf> {
+        let place = cache.join(name);
+        // An empty directory, so that the only .deb in it is the download.
+        let thread = format!("{}-{:?}", std::process::id(), std::thread::current().id());
+        let staging = cache.join(format!(".{name}.{thread}"));
+        let _ = std::fs::remove_dir_all(&staging);
+        std::fs::create_dir_all(&staging).map_err(Error::io("create", &staging))?;
+        let made = self.refresh(name, &place, &staging);
+        let _ = std::fs::remove_dir_all(&staging);
+        // Without a network, or if another process has unpacked the same package first.
+        if place.is_dir() { Ok(place) } else { made.map(|()| place) }
+    }
+
+    fn refresh(&self, name: &str, place: &Path, staging: &Path) -> Result<()> {
+        let uri = run(self.get().args(["download", "--print-uris", name]).current_dir(staging))?;
+        let offered = uri.split(' ').nth(1).unwrap_or_default();
+        let is_current =
+            || std::fs::read_to_string(place.join(ORIGIN)).is_ok_and(|it| it == offered);
+        if is_current() {
+            return Ok(());
+        }
+        run(self.get().args(["download", name]).current_dir(staging))?;
+        let root = extract(staging)?;
+        std::fs::write(root.join(ORIGIN), offered).map_err(Error::io("write", &root))?;
+        if is_current() {
+            return Ok(());
+        }
+        let _ = std::fs::rename(place, staging.join("old"));
+        std::fs::rename(&root, place).map_err(Error::io("rename", &root))
+    }
+}
+
+/// As [`Apt::unpacked`], from the build machine's sources.
 ///
 /// # Errors
 /// [`Error::Tool`] when apt or dpkg-deb fail, [`Error::Io`].
 pub fn unpacked(name: &str, cache: &Path) -> Result<PathBuf> {
-    let place = cache.join(name);
-    if place.is_dir() {
-        return Ok(place);
-    }
-    std::fs::create_dir_all(cache).map_err(Error::io("create", cache))?;
-    // An empty directory, so that the only .deb in it is the download.
-    let staging = cache.join(format!(".{name}.{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&staging);
-    std::fs::create_dir_all(&staging).map_err(Error::io("create", &staging))?;
-    let made = download(name, &staging).and_then(|root| match std::fs::rename(&root, &place) {
-        // Another process unpacked the same package first.
-        Err(_) if place.is_dir() => Ok(place),
-        other => other.map(|()| place).map_err(Error::io("rename", &root)),
-    });
-    let _ = std::fs::remove_dir_all(&staging);
-    made
+    Apt::default().unpacked(name, cache)
 }
 
-fn download(name: &str, staging: &Path) -> Result<PathBuf> {
-    run(Command::new("apt-get").args(["-q", "download", name]).current_dir(staging))?;
+/// Unpacks the only package of a directory there.
+fn extract(staging: &Path) -> Result<PathBuf> {
     let deb = std::fs::read_dir(staging)
         .map_err(Error::io("list", staging))?
         .filter_map(|entry| Some(entry.ok()?.path()))

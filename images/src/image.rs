@@ -1,10 +1,9 @@
-//! The products: initramfs, kernel, iPXE script, and a node's own small archive.
+//! The initramfs, and its kernel and iPXE script.
 
 use crate::{
     Error, Result,
-    bootdir::hex,
+    bootdir::sha256,
     cpio::Archive,
-    ipxe,
     kernel::Kernel,
     modinfo,
     modules::{Closure, Tree},
@@ -12,7 +11,7 @@ use crate::{
     set::{ALWAYS, Set},
     vmlinux,
 };
-use sha2::{Digest, Sha256};
+use netboot::ipxe;
 use std::path::{Path, PathBuf};
 
 /// Where the node binary lives in the image; `/init` and the personalities point at it.
@@ -20,6 +19,8 @@ pub const QUELEAD: &str = "usr/bin/quelead";
 /// Names under which PID 1, the kernel and operators call the node binary.
 pub const PERSONALITIES: [&str; 4] = ["init", "sbin/modprobe", "sbin/poweroff", "sbin/reboot"];
 
+/// What PID 1 and the agent know of their image, as `key=value` lines.
+pub(crate) const FACTS: &str = "etc/quelea/image";
 /// The highest level that needs at most 8 MiB to decompress.
 const ZSTD_LEVEL: i32 = 19;
 
@@ -71,7 +72,7 @@ impl Initramfs {
     /// Builds the tree: `quelead`, the set's modules with all they need, and the index PID 1 reads.
     ///
     /// # Errors
-    /// [`Error::NoModule`], [`Error::Incomplete`], [`Error::BadModule`], [`Error::Cpio`],
+    /// [`Error::NoModule`], [`Error::Incomplete`], [`Error::BadModule`], [`Error::Archive`],
     /// [`Error::Io`].
     pub fn build(set: Set, kernel: &Kernel, quelead: &Path, extra: &[Extra]) -> Result<Self> {
         let tree = Tree::open(&kernel.modules)?;
@@ -109,7 +110,7 @@ impl Initramfs {
             .file(&format!("{dir}/modules.softdep"), 0o644, closure.modules_softdep())?
             .file_from(&format!("{dir}/modules.builtin"), 0o644, &builtin)?
             .file("etc/modules-load.d/quelea.conf", 0o644, ALWAYS.join("\n") + "\n")?
-            .file("etc/quelea/image", 0o644, facts(set, kernel)?)?;
+            .file(FACTS, 0o644, facts(set, kernel)?)?;
         for Extra { path, mode, source } in extra {
             archive.file_from(path, *mode, source)?;
         }
@@ -179,11 +180,11 @@ impl Initramfs {
             ipxe: dir.join("boot.ipxe"),
             vmlinuz_bytes: bz.len() as u64,
             initramfs_bytes: bytes.len() as u64,
-            initramfs_sha256: hex(&Sha256::digest(&bytes)),
+            initramfs_sha256: sha256(&bytes),
         };
         put(&product.initramfs, &bytes)?;
         put(&product.vmlinuz, &bz)?;
-        put(&product.ipxe, ipxe::for_any_server(set_cmdline).as_bytes())?;
+        put(&product.ipxe, ipxe::for_any_server(set_cmdline, false).as_bytes())?;
         // The name includes the release, so an existing file is up to date.
         if let Some(path) = product.vmlinux.as_ref().filter(|path| !path.exists()) {
             put(path, &vmlinux::extract(&bz)?)?;

@@ -56,15 +56,19 @@ pub struct Kernel {
 }
 
 impl Kernel {
-    /// The newest kernel of that flavour: from the cache when it holds one, otherwise by apt.
+    /// The kernel of that flavour that apt offers; without one, the newest in the cache.
     ///
     /// # Errors
     /// [`Error::NoKernel`] when neither has it, [`Error::Tool`] when apt or dpkg-deb fail,
     /// [`Error::Io`].
     pub fn fetch(flavour: Flavour, cache: &Path) -> Result<Self> {
-        if let Some(kernel) = Self::cached(flavour, cache)? {
-            return Ok(kernel);
+        match Self::current(flavour, cache) {
+            Ok(kernel) => Ok(kernel),
+            Err(error) => Self::cached(flavour, cache)?.ok_or(error),
         }
+    }
+
+    fn current(flavour: Flavour, cache: &Path) -> Result<Self> {
         for meta in flavour.meta_packages() {
             let depends = match run(Command::new("apt-cache").args(["depends", meta])) {
                 Err(Error::Tool { status, .. }) if status.starts_with("exit") => continue,

@@ -66,9 +66,12 @@ const BASE: &[Want] = &[
     Module("ramoops"),
 ];
 
-/// The drivers of `[lan]`, of network and replicated volumes, and what they ask for by name. They
-/// are loaded at the first use.
+/// The drivers of `[lan]`, bonds, VLANs, mirrors, network and replicated volumes, and what they ask
+/// for by name. They are loaded at the first use.
 const ON_DEMAND: &[Want] = &[
+    Module("bonding"),
+    Module("8021q"),
+    Module("raid1"),
     Module("macvlan"),
     Module("ipvlan"),
     Module("nfsv3"),
@@ -87,8 +90,6 @@ const ON_DEMAND: &[Want] = &[
     Module("aesni_intel"),
 ];
 
-/// Left out: bnx2, bnx2x and qed, which do nothing without firmware that is not in Debian's kernel
-/// package.
 const RACK: &[Want] = &[
     Dir("drivers/net/ethernet/amazon"),
     Dir("drivers/net/ethernet/amd/xgbe"),
@@ -106,8 +107,10 @@ const RACK: &[Want] = &[
     Module("sfc"),
     Dir("drivers/net/vmxnet3"),
     Module("hv_netvsc"),
-    Module("bonding"),
-    Module("8021q"),
+    Module("bnx2"),
+    Module("bnx2x"),
+    Module("qede"),
+    Module("vmd"),
     Module("ata_piix"),
     Module("mpt3sas"),
     Module("mpi3mr"),
@@ -126,9 +129,20 @@ const RACK: &[Want] = &[
     Module("ipmi_si"),
     Module("ipmi_devintf"),
     Module("ipmi_watchdog"),
+    // Intel's watchdog is a device of one of the two bridges.
     Module("iTCO_wdt"),
+    Module("lpc_ich"),
+    Module("i2c_i801"),
     Module("sp5100_tco"),
     Module("hpwdt"),
+    // Memory errors and temperatures.
+    Module("sb_edac"),
+    Module("skx_edac"),
+    Module("i10nm_edac"),
+    Module("ie31200_edac"),
+    Module("amd64_edac"),
+    Module("coretemp"),
+    Module("k10temp"),
     Module("vfat"),
     Module("nls_ascii"),
     Module("nls_cp437"),
@@ -195,8 +209,8 @@ impl Set {
     #[must_use]
     pub fn initramfs_bytes_max(self) -> u64 {
         match self {
-            Self::Qemu => 4_000_000,
-            Self::Rack => 12_000_000,
+            Self::Qemu => 6_000_000,
+            Self::Rack => 16_000_000,
         }
     }
 }

@@ -18,7 +18,7 @@ pub fn extract(bz: &[u8]) -> Result<Vec<u8>> {
     let bad = |what| Error::BzImage { what };
     let u32_at = |at: usize| {
         let bytes = bz.get(at..at + 4).ok_or_else(|| bad("the file is truncated"))?;
-        Ok(u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]) as usize)
+        Ok::<_, Error>(u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]) as usize)
     };
     if bz.get(0x202..0x206) != Some(b"HdrS") {
         return Err(bad("the file is not an x86 Linux kernel (no bzImage boot signature)"));

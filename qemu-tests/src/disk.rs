@@ -130,6 +130,11 @@ impl Disk {
         arguments
     }
 
+    /// Moves it to another controller, or unplugs it, for the next start of its machine.
+    pub fn attach(&mut self, bus: Bus) {
+        self.bus = bus;
+    }
+
     /// Grows the disk while the machine is off.
     ///
     /// # Errors

@@ -5,7 +5,7 @@ use anyhow::{Context as _, Result, ensure};
 use std::path::Path;
 
 const CODE: &str = "/usr/share/OVMF/OVMF_CODE_4M.fd";
-const VARIABLES: &str = "/usr/share/OVMF/OVMF_VARS_4M.fd";
+const SECURE_CODE: &str = "/usr/share/OVMF/OVMF_CODE_4M.secboot.fd";
 
 /// Marks the arguments of a device that selects its own ROM.
 pub(crate) const ROM: &str = "rombar=1";
@@ -20,6 +20,12 @@ pub enum Firmware {
     BiosUndi,
     UefiPxe,
     UefiHttp,
+    /// Disks first, then PXE.
+    Uefi,
+    /// As [`Self::Uefi`], with Secure Boot and Microsoft's keys.
+    SecureBoot,
+    /// Disks first, then HTTP boot, with Secure Boot and only OVMF's published test key.
+    OwnKey,
 }
 
 impl Firmware {
@@ -41,23 +47,36 @@ impl Firmware {
             Self::Bios | Self::BiosUndi => "virtio-net-pci,bootindex=1,rombar=1",
             // Without a ROM it is OVMF's stack that boots.
             Self::UefiPxe | Self::UefiHttp => "virtio-net-pci,bootindex=1,rombar=1,romfile=",
+            Self::Uefi | Self::SecureBoot | Self::OwnKey => "virtio-net-pci,rombar=1,romfile=",
         }
     }
 
-    /// QEMU's arguments; the machine starts paused. `variables` is the file for its UEFI variables.
+    /// QEMU's arguments; the machine starts paused. `variables` keeps its UEFI variables.
     pub(crate) fn arguments(self, variables: &Path) -> Result<Vec<String>> {
         let mut arguments = vec!["-S".to_owned()];
         if self.is_bios() {
             return Ok(arguments);
         }
         ensure!(self.missing().is_none(), "{CODE} is not there: apt-get install ovmf");
-        std::fs::copy(VARIABLES, variables).with_context(|| format!("copy {VARIABLES}"))?;
+        let (code, keys) = match self {
+            Self::SecureBoot => (SECURE_CODE, ".ms"),
+            Self::OwnKey => (SECURE_CODE, ".snakeoil"),
+            _ => (CODE, ""),
+        };
+        if !variables.exists() {
+            let factory = format!("/usr/share/OVMF/OVMF_VARS_4M{keys}.fd");
+            std::fs::copy(&factory, variables).with_context(|| format!("copy {factory}"))?;
+        }
+        if code == SECURE_CODE {
+            let protected = "driver=cfi.pflash01,property=secure,value=on";
+            arguments.extend(["-M", "smm=on", "-global", protected].map(str::to_owned));
+        }
         let drive = |unit: u8, rest: String| format!("if=pflash,format=raw,unit={unit},{rest}");
         let no = |what: &str| format!("name=opt/org.tianocore/{what},string=n");
-        arguments.extend(["-drive".into(), drive(0, format!("readonly=on,file={CODE}"))]);
+        arguments.extend(["-drive".into(), drive(0, format!("readonly=on,file={code}"))]);
         arguments.extend(["-drive".into(), drive(1, format!("file={}", variables.display()))]);
         arguments.extend(["-fw_cfg".into(), no("IPv6PXESupport")]);
-        if self == Self::UefiHttp {
+        if matches!(self, Self::UefiHttp | Self::OwnKey) {
             arguments.extend(["-fw_cfg".into(), no("IPv4PXESupport")]);
         }
         Ok(arguments)

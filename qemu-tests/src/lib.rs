@@ -20,6 +20,7 @@ pub mod env;
 pub mod fabric;
 pub mod figures;
 pub mod firmware;
+mod host;
 pub mod pace;
 pub mod qmp;
 pub mod scenario;

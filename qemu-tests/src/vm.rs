@@ -327,6 +327,27 @@ impl Vm {
         self.qmp()?.command("system_powerdown", serde_json::json!({})).map(drop)
     }
 
+    /// Bytes that the guest has written to its disks since QEMU started.
+    ///
+    /// # Errors
+    /// When QMP refuses.
+    pub fn written_bytes(&self) -> Result<u64> {
+        let disks = self.qmp()?.command("query-blockstats", serde_json::json!({}))?;
+        let disks = disks.as_array().into_iter().flatten();
+        let disks =
+            disks.filter(|it| it["device"].as_str().is_some_and(|it| it.starts_with("disk")));
+        Ok(disks.filter_map(|disk| disk["stats"]["wr_bytes"].as_u64()).sum())
+    }
+
+    /// Makes every further request to a disk fail.
+    ///
+    /// # Errors
+    /// When QMP refuses.
+    pub fn break_disk(&self, index: usize) -> Result<()> {
+        let line = serde_json::json!({"command-line": format!("drive_del disk{index}")});
+        self.qmp()?.command("human-monitor-command", line).map(drop)
+    }
+
     /// Plugs the network cable in or pulls it.
     ///
     /// # Errors

@@ -28,6 +28,8 @@ pub const CORDON: &str = "cordon";
 /// [`NodeRecord::availability`]: no new pods; those here are moved away, also after the agent
 /// started anew.
 pub const DRAIN: &str = "drain";
+/// [`NodeRecord::availability`]: as [`DRAIN`], but volumes stay, and it ends with the agent.
+pub const REBOOT: &str = "reboot";
 /// How long pods of a node whose agent left without them are taken for running, milliseconds.
 pub const STAYS_MS: u64 = 60_000;
 /// How long a replacement must have been ready before it is kept in favour of the original pod.
@@ -69,7 +71,7 @@ tagged! {
         17 => state: String,
         /// Wall clock when the kernel started, milliseconds since 1970.
         18 => booted_ms: u64,
-        /// Set by an operator: empty, [`CORDON`] or [`DRAIN`].
+        /// Set by an operator: empty, [`CORDON`], [`DRAIN`] or [`REBOOT`].
         19 => availability: String,
         /// Its agent left, its pods run on: they are not replaced for [`STAYS_MS`].
         20 => stays: bool,
@@ -127,6 +129,20 @@ tagged! {
         69 => floating: BTreeMap<IpAddr, FloatingReport>,
         /// The IPv6 addresses of its machine, while pods may use IPv6 outside the flock.
         70 => addresses6: Vec<Ipv6Addr>,
+        /// The id of its boot image's contents.
+        71 => build: String,
+        /// It has a boot partition on its disk.
+        72 => installed: bool,
+        /// The slot of that disk which runs; empty if it has booted from elsewhere.
+        73 => slot: String,
+        /// That slot is not yet the default.
+        74 => on_trial: bool,
+        /// It can boot the machines of `rack.toml`.
+        75 => boots_peers: bool,
+        /// The DHCP server that it needs at a boot; empty if none.
+        76 => dhcp_server: String,
+        /// Its firmware has no UEFI, and cannot boot its disk.
+        77 => bios: bool,
     }
 }
 

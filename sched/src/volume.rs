@@ -220,7 +220,8 @@ impl Spec {
 
     /// Whether a pod must stop before one on another node can use its volumes. Its own node then
     /// moves it in a drain, not its coordinator.
-    pub(crate) fn is_bound_to_node(&self) -> bool {
+    #[must_use]
+    pub fn is_bound_to_node(&self) -> bool {
         self.is_pinned() || self.attachments(0).next().is_some()
     }
 

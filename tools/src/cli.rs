@@ -6,6 +6,7 @@ mod apps;
 mod backup;
 mod boot;
 mod dev;
+mod disks;
 mod help;
 mod ingress;
 mod machines;
@@ -27,6 +28,7 @@ pub use apps::*;
 pub use backup::*;
 pub use boot::*;
 pub use dev::*;
+pub use disks::*;
 pub use help::{command, command_in_project};
 pub use ingress::*;
 pub use machines::*;
@@ -349,10 +351,22 @@ pub enum Command {
     Reboot(Power),
     /// Drain a node and power it off
     Poweroff(Power),
-    /// Upgrade a node's kernel, or quelead on all nodes
+    /// Upgrade the kernel and quelead of one node or of all
     ///
-    /// The kernel and initramfs are signed with your operator key.
+    /// With --boot, an installed node writes its idle slot, boots it once, and keeps it only if it
+    /// is healthy; any other machine that boots Quelea starts the image by kexec. The image is
+    /// signed with your operator key.
+    ///
+    /// Example: quelea upgrade --all --boot boot
     Upgrade(Upgrade),
+    /// Install a node on its disk, so that it boots without a server
+    ///
+    /// The node keeps its name, keys and volumes, and reboots. Two disks become a mirror. Only blank
+    /// disks are taken, unless you name a disk and give --wipe.
+    Install(Install),
+    /// List, wipe, replace or repair the disks of nodes
+    #[command(subcommand)]
+    Disk(DiskAction),
     /// Print the end of a node's kernel and init log
     Console {
         /// Node name
@@ -396,6 +410,9 @@ pub enum Command {
     /// Build boot images and boot machines over the network
     #[command(subcommand)]
     Boot(Boot),
+    /// Show or change the rack.toml of running nodes
+    #[command(subcommand)]
+    Rack(RackAction),
     /// List unconfigured machines waiting to be adopted
     ///
     /// Searches the node's local networks. The list is not authenticated: before you adopt a

@@ -318,6 +318,16 @@ routes! {
         Upgrade, upgrade(): POST "/v1/node/upgrade",
             Grant(Verb::Node), Entry("upgrade", "node/{self}"),
             "a signed boot image" => "UpgradeResponse";
+        /// Returns this machine's disks and boot slots.
+        MachineDetail, machine_detail(): GET "/v1/node/machine", Read, Never, "" => "MachineDetail";
+        /// Installs, upgrades a boot slot, or wipes, replaces or repairs a disk.
+        MachineOrder, machine_order(): POST "/v1/node/orders",
+            Grant(Verb::Node), ByHandler, "a signed order, with boot files" => "OrderResponse";
+        /// Returns this node's copy of `rack.toml`.
+        Rack, rack(): GET "/v1/node/rack", Read, Never, "" => "RackFile";
+        /// Replaces this node's copy of `rack.toml`.
+        SetRack, set_rack(): PUT "/v1/node/rack",
+            Grant(Verb::Node), Entry("configure", "node/{self}"), "RackFile" => "RackFile";
         /// Returns the state of this node's gossip keys, without secrets.
         Keys, keys(): GET "/v1/keys", Read, Never, "" => "the gossip keys' status";
         /// Internal to `quelea keys rotate`: takes one step of the key rotation on this node.

@@ -48,6 +48,8 @@ pub struct Card {
     pub mac: String,
     /// SMBIOS UUID, or one made from a hardware address.
     pub uuid: String,
+    /// The name that `rack.toml` has for it; empty if it has none.
+    pub name: String,
     pub cpus: usize,
     pub memory_mib: u64,
     /// The number of disks.
@@ -167,6 +169,7 @@ mod tests {
 
     fn a_card() -> Card {
         Card {
+            name: "n".repeat(63),
             fingerprint: Fingerprint([7; 16]).to_string(),
             address: "255.255.255.255".into(),
             mac: "52:54:00:71:00:01".into(),

@@ -4,6 +4,7 @@
 mod apps;
 mod backups;
 mod images;
+mod machines;
 mod monitoring;
 mod named_volumes;
 mod network;
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 pub use self::apps::*;
 pub use self::backups::*;
 pub use self::images::*;
+pub use self::machines::*;
 pub use self::monitoring::*;
 pub use self::named_volumes::*;
 pub use self::network::*;

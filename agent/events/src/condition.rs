@@ -45,6 +45,18 @@ Condition, ConditionReason, Impact;
     Maintenance: Failure { cause: String } = "maintenance: {cause}";
     /// PID 1 found a fault while booting. Clears when the machine boots without it.
     BootFault: Failure { error: String } = "boot: {error}";
+    /// A boot partition cannot be read or written, or its default slot does not boot. `quelea
+    /// upgrade` writes a slot anew. Clears when a retry succeeds, or the default slot runs.
+    BootDiskFailed: Failure { error: String } = "boot partition: {error}";
+    /// One disk of the state mirror has failed or is missing. Clears when another is rebuilt.
+    MirrorDegraded: Failure { state: String } = "only one disk of the state mirror is current; {state}";
+    /// `install` of `rack.toml` finds no blank disk or no boot files. It is retried every minute.
+    InstallPending: Limitation { error: String } = "not installed: {error}";
+    /// The boot server for other machines has ended. It is started again every minute.
+    NetbootServerFailed: Limitation { error: String }
+        = "this node cannot boot other machines: {error}";
+    /// The node's copy of `rack.toml` has keys of a newer build. Clears with `quelea rack apply`.
+    RackFileInvalid: Limitation { error: String } = "the node's rack.toml is ignored: {error}";
     /// A CDI device spec is invalid or names a missing file. Clears when the spec is corrected.
     DeviceSpecInvalid: Failure { error: String }
         = "invalid CDI device spec: {error}; correct the spec file";

@@ -385,6 +385,9 @@ Event, EventReason, Type;
     /// The machine drains and boots the new image.
     UpgradeStarted: Normal { operator: String, image: String }
         = "{operator} is upgrading this node to the boot image {image}";
+    /// The node was installed, a boot slot was written or confirmed, or a disk was wiped, repaired
+    /// or added to the mirror.
+    DisksChanged: Normal { result: String } = "{result}";
     /// A machine in maintenance got its own name and credentials.
     MachineAdopted: Normal { node: String, location: String }
         = "machine adopted as node {node}; {location}";

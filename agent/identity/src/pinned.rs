@@ -1,5 +1,5 @@
-//! TLS clients that pin the server's key: an unadopted machine by its fingerprint, a node by its
-//! public key.
+//! TLS with a pinned server key: an unadopted machine or a boot server by its fingerprint, a node
+//! by its public key.
 
 use std::sync::Arc;
 
@@ -48,6 +48,31 @@ impl std::fmt::Display for Fingerprint {
             write!(f, "{}{}", if at == 0 { "" } else { "-" }, hex::encode(pair))?;
         }
         Ok(())
+    }
+}
+
+/// A server with a new raw public key (RFC 7250).
+pub struct Server {
+    pub tls: Arc<rustls::ServerConfig>,
+    pub fingerprint: Fingerprint,
+}
+
+impl Server {
+    pub fn generate() -> Result<Self, Error> {
+        let random = ring::rand::SystemRandom::new();
+        let pkcs8 = ring::signature::Ed25519KeyPair::generate_pkcs8(&random);
+        let pkcs8 = pkcs8.map_err(|_| Error::Random)?;
+        let key = rustls::pki_types::PrivatePkcs8KeyDer::from(pkcs8.as_ref().to_vec());
+        let signer = rustls::crypto::ring::sign::any_eddsa_type(&key)?;
+        let spki = signer.public_key().ok_or(Error::Random)?.to_vec();
+        let fingerprint = Fingerprint::of(&spki);
+        let certified = rustls::sign::CertifiedKey::new(vec![CertificateDer::from(spki)], signer);
+        let resolver = rustls::server::AlwaysResolvesServerRawPublicKeys::new(Arc::new(certified));
+        let tls = rustls::ServerConfig::builder_with_provider(crate::tls::provider())
+            .with_protocol_versions(&[&rustls::version::TLS13])?
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::new(resolver));
+        Ok(Self { tls: Arc::new(tls), fingerprint })
     }
 }
 

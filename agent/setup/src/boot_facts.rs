@@ -28,6 +28,12 @@ pub struct Net {
     pub device: String,
     /// This machine's address; the IPv6 one where there is no other.
     pub address: Option<IpAddr>,
+    /// The prefix length of its IPv4 address.
+    pub prefix: u8,
+    /// The DHCP server that the machine needs to get its address at a boot; empty if none.
+    pub dhcp_server: String,
+    /// Its DHCP lease is infinite, as those of `quelea boot serve --dhcp` are.
+    pub has_infinite_lease: bool,
     /// Labels (DHCP option 224).
     pub labels: Vec<(String, String)>,
     /// Gossip addresses of running nodes.
@@ -41,6 +47,12 @@ pub struct Boot {
     pub labels: Vec<(String, String)>,
     /// `disk` or `memory`; empty if unknown.
     pub state: String,
+    /// The block device of the state directory; empty if there is none.
+    pub state_device: String,
+    /// The slot of an installed disk that was booted, `a` or `b`; else empty.
+    pub slot: String,
+    /// That slot was booted once, on trial.
+    pub is_trial: bool,
     /// The SMBIOS UUID; empty if it is missing or not unique.
     pub uuid: String,
     /// The value of `quelea.discover`, if the kernel command line has one.
@@ -57,9 +69,14 @@ impl Net {
         for (key, value) in lines(text) {
             match key {
                 "device" => value.clone_into(&mut net.device),
-                // A prefix length may follow.
-                "address" => net.address = address(value),
+                "address" => {
+                    net.address = address(value);
+                    net.prefix =
+                        value.rsplit('/').next().and_then(|it| it.parse().ok()).unwrap_or(32);
+                }
                 "address6" if address6.is_none() => address6 = address(value),
+                "via" => net.dhcp_server = value.strip_prefix("dhcp:").unwrap_or_default().into(),
+                "lease_s" => net.has_infinite_lease = value.parse() == Ok(u32::MAX),
                 "label" => take_label(value, &mut net.labels),
                 "seed" if net.seeds.len() < SEEDS_MAX => {
                     net.seeds.extend(value.parse::<SocketAddr>())
@@ -68,6 +85,9 @@ impl Net {
             }
         }
         net.address = net.address.or(address6);
+        if net.has_infinite_lease {
+            net.dhcp_server.clear();
+        }
         net
     }
 
@@ -86,6 +106,9 @@ impl Boot {
                 "label" => take_label(value, &mut boot.labels),
                 "discover" => boot.discover = Discover::parse(value),
                 "state" => value.clone_into(&mut boot.state),
+                "state_device" => value.clone_into(&mut boot.state_device),
+                "slot" => value.clone_into(&mut boot.slot),
+                "trial" => boot.is_trial = value == "true",
                 "uuid" if uuid_is_own(value) => boot.uuid = value.to_ascii_lowercase(),
                 "fault" if boot.faults.len() < FAULTS_MAX => boot.faults.push(value.to_owned()),
                 _ => {}
@@ -98,6 +121,12 @@ impl Boot {
     pub fn read(run: &Path) -> Self {
         Self::parse(&read(&run.join("boot")))
     }
+}
+
+/// The id of the boot image that runs; empty if it has none. `dir` is `/etc/quelea`.
+pub fn build(dir: &Path) -> String {
+    let text = read(&dir.join("image"));
+    lines(&text).find(|(key, _)| *key == "build").map(|(_, id)| id.to_owned()).unwrap_or_default()
 }
 
 /// Parses a file of `K=V` lines; `#` begins a comment.

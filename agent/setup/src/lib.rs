@@ -1,6 +1,6 @@
 //! How a machine becomes a node: configuration ([`config`]), facts from boot ([`boot_facts`]) and
-//! about the host ([`host`], [`uplink`]), adoption ([`adopt`]), the systemd service ([`service`])
-//! and kernel upgrades ([`upgrade`]).
+//! about the host ([`host`], [`uplink`]), adoption ([`adopt`]), the systemd service ([`service`]),
+//! kernel upgrades ([`upgrade`]) and orders for disks ([`order`]).
 
 pub mod adopt;
 pub mod boot_facts;
@@ -8,6 +8,7 @@ pub mod config;
 pub mod grants;
 pub mod host;
 mod join;
+pub mod order;
 pub mod service;
 mod units;
 pub mod unknown_keys;

@@ -63,6 +63,24 @@ fn bad(reason: impl Into<String>) -> Error {
     Error::Malformed { what: "upgrade", reason: reason.into() }
 }
 
+/// Checks the kernel command line and the trial of an upgrade.
+pub(crate) fn check_arguments(cmdline: Option<&str>, trial_s: u32) -> Result<(), Error> {
+    let cmdline = cmdline.unwrap_or_default();
+    if cmdline.len() > CMDLINE_BYTES_MAX || cmdline.chars().any(char::is_control) {
+        return Err(bad(format!(
+            "the kernel command line must be one line of at most {CMDLINE_BYTES_MAX} bytes"
+        )));
+    }
+    if trial_s > 0 && !TRIAL_S.contains(&trial_s.into()) {
+        let (least, most) = (TRIAL_S.start(), TRIAL_S.end());
+        return Err(bad(format!(
+            "--trial (the time until an unhealthy upgrade is rolled back) must be {least} to \
+             {most} s, or 0 for no rollback"
+        )));
+    }
+    Ok(())
+}
+
 impl Order {
     fn check(&self) -> Result<(), Error> {
         for (name, part) in [("kernel", self.kernel), ("initramfs", self.initramfs)] {
@@ -73,20 +91,7 @@ impl Order {
                 )));
             }
         }
-        let cmdline = self.cmdline.as_deref().unwrap_or_default();
-        if cmdline.len() > CMDLINE_BYTES_MAX || cmdline.chars().any(char::is_control) {
-            return Err(bad(format!(
-                "the kernel command line must be one line of at most {CMDLINE_BYTES_MAX} bytes"
-            )));
-        }
-        if self.trial_s > 0 && !TRIAL_S.contains(&self.trial_s.into()) {
-            let (least, most) = (TRIAL_S.start(), TRIAL_S.end());
-            return Err(bad(format!(
-                "--trial (the time until an unhealthy upgrade is rolled back) must be {least} to \
-                 {most} s, or 0 for no rollback"
-            )));
-        }
-        Ok(())
+        check_arguments(self.cmdline.as_deref(), self.trial_s)
     }
 
     /// The head of the request: the length of the signed order, and the order.
@@ -125,7 +130,7 @@ impl Order {
 
     /// The complete kernel command line; `running` is the current one.
     pub fn full_cmdline(&self, running: &str) -> String {
-        let own = [IMAGE_WORD, TRIAL_ARGUMENT, "BOOT_IMAGE=", "initrd="];
+        let own = [IMAGE_WORD, TRIAL_ARGUMENT, "BOOT_IMAGE=", "initrd=", "quelea.slot="];
         let words = self.cmdline.as_deref().unwrap_or(running).split_ascii_whitespace();
         let mut words: Vec<String> =
             words.filter(|w| !own.iter().any(|o| w.starts_with(o))).map(str::to_owned).collect();

@@ -47,7 +47,7 @@ pub(super) async fn json_within<T: DeserializeOwned>(
 }
 
 /// The next chunk of an upload; `None` at its end. Fails if none arrives within `timeout`.
-pub(super) async fn next_chunk(
+pub(crate) async fn next_chunk(
     body: &mut Body,
     timeout: Duration,
 ) -> Result<Option<Bytes>, ApiError> {

@@ -8,6 +8,7 @@ mod access;
 mod apps;
 mod backups;
 pub(crate) mod body;
+mod disks;
 mod events;
 mod files;
 mod images;

@@ -73,6 +73,7 @@ pub(super) async fn open(
     })?;
     let own = shared.core.read(|cluster: &Cluster| cluster.config.address).await?;
     let link = find_interface(query.interface.as_deref(), own)?;
+    shared.machine.stop_peer_server();
     let sockets = bind(&link, query.http).await?;
     let answer = upgraded(&request, PROTOCOL);
     let upgrade = hyper::upgrade::on(&mut request);

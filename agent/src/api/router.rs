@@ -8,9 +8,9 @@ use client::ErrorCode;
 use client::routes::{Access, Route};
 
 use super::{
-    access, apps, events, files, images, invited, keys, lookup, machine, metrics, net, netboot,
-    pod_list, pods, programs, pulls, records, relay, restore, shares, site_copies, usage, volumes,
-    watch,
+    access, apps, disks, events, files, images, invited, keys, lookup, machine, metrics, net,
+    netboot, pod_list, pods, programs, pulls, records, relay, restore, shares, site_copies, usage,
+    volumes, watch,
 };
 use crate::error::ApiError;
 use crate::state::ServerState;
@@ -80,6 +80,10 @@ fn handler(route: Route) -> Option<MethodRouter<ServerState>> {
         Route::Console => on(method, machine::console),
         Route::Adopt => on(method, machine::adopt),
         Route::Upgrade => on(method, machine::upgrade),
+        Route::MachineDetail => on(method, disks::detail),
+        Route::MachineOrder => on(method, disks::order),
+        Route::Rack => on(method, disks::rack),
+        Route::SetRack => on(method, disks::set_rack),
         Route::Keys => on(method, keys::stand),
         Route::RotateKeys => on(method, keys::step),
         Route::Relay => on(method, relay::relay),

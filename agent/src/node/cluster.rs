@@ -428,7 +428,7 @@ impl Cluster {
     }
 
     /// Counts the starts of this node's agent.
-    pub(super) fn boot(&self) -> u64 {
+    pub(crate) fn boot(&self) -> u64 {
         self.gossip().me().generation
     }
 
@@ -436,7 +436,7 @@ impl Cluster {
         self.join.joined
     }
 
-    pub(super) fn is_waiting_for_seeds(&self) -> bool {
+    pub(crate) fn is_waiting_for_seeds(&self) -> bool {
         self.join.deadline_us.is_some()
     }
 

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use client::invited::Admission;
 use client::types::{Adopt, Change, CreateVolume, Image, SubmitResponse};
 use containers::shim::ExecId;
-use events::Event;
+use events::{Condition, ConditionReason, Event};
 use fetch::registry::known::RegistryAccess;
 use identity::rotation::{KeyStatus, Ring};
 use imagefs::ImageRecord;
@@ -33,8 +33,8 @@ use super::cluster::AppKey;
 use super::pods::sessions::Answer;
 use super::volumes::hook_request;
 use super::{
-    AttachSession, CopyTarget, CreationResult, Error, ExecRequest, ExecSession, MoveTarget, Node,
-    TransferError, admission,
+    AttachSession, BootReport, CopyTarget, CreationResult, Error, ExecRequest, ExecSession,
+    MoveTarget, Node, TransferError, admission,
 };
 use crate::audit::AuditAction;
 
@@ -144,6 +144,13 @@ commands! { n:
     /// Gives a machine in maintenance its own name and credentials.
     AdoptMachine { given: Adopt } -> Result<String, Error>
         = n.machine.adopt(&given, &n.cluster, &mut n.out);
+    ReportBoot { report: BootReport } -> () = {
+        n.machine.report = report;
+        n.out.republish()
+    };
+    /// Replaces all conditions that have one of these reasons.
+    SetConditions { reasons: &'static [ConditionReason], conditions: Vec<Condition> } -> ()
+        = n.out.replace_conditions(reasons, conditions);
     /// Boots an image that is staged and verified.
     StartUpgrade { dir: PathBuf, order: Order, by: String } -> Result<(u64, InitError), Error>
         = n.machine.start_upgrade(dir, &order, &by, &n.cluster, &mut n.out);

@@ -44,6 +44,18 @@ struct Facts {
     memory_bytes: u64,
 }
 
+/// How the machine boots. The fields are those of [`NodeRecord`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct BootReport {
+    pub(crate) build: String,
+    pub(crate) slot: String,
+    pub(crate) is_installed: bool,
+    pub(crate) is_on_trial: bool,
+    pub(crate) boots_peers: bool,
+    pub(crate) dhcp_server: String,
+    pub(crate) is_bios: bool,
+}
+
 /// The process that keeps the agent running.
 struct Supervisor {
     /// Set if PID 1 is Quelea's.
@@ -84,6 +96,7 @@ pub struct Machine {
     facts: Facts,
     /// The findings of PID 1.
     boot: Boot,
+    pub(super) report: BootReport,
     /// `node.toml` as written, and its path.
     file: NodeFile,
     file_path: PathBuf,
@@ -110,6 +123,15 @@ impl Machine {
         let mut words = cmdline.split_ascii_whitespace();
         let image = words.find_map(|word| word.strip_prefix(setup::upgrade::IMAGE_WORD));
         let service = if link.is_none() { Service::from_env() } else { None };
+        let boot = Boot::read(&file.run);
+        // The monitor completes this; until then a trial must not look confirmed.
+        let report = BootReport {
+            build: file_path.parent().map(boot_facts::build).unwrap_or_default(),
+            slot: boot.slot.clone(),
+            is_installed: !boot.slot.is_empty(),
+            is_on_trial: boot.is_trial,
+            ..BootReport::default()
+        };
         Self {
             shutdown: Shutdown::default(),
             supervisor: Supervisor { link, service, waiters: Vec::new(), phase: String::new() },
@@ -120,7 +142,8 @@ impl Machine {
                 cpu_milli: host::cpu_milli(),
                 memory_bytes: host::memory_bytes(),
             },
-            boot: Boot::read(&file.run),
+            boot,
+            report,
             file,
             file_path,
             maintenance: maintenance.map(str::to_owned),
@@ -144,6 +167,19 @@ impl Machine {
 
     pub(super) fn is_draining(&self) -> bool {
         self.availability.as_deref() == Some(sched::record::DRAIN)
+    }
+
+    /// Whether its pods move away, with or without their volumes.
+    pub(super) fn is_evicting(&self) -> bool {
+        self.is_draining() || self.availability.as_deref() == Some(sched::record::REBOOT)
+    }
+
+    pub(crate) fn is_kernel_confirmed(&self) -> bool {
+        self.kernel_confirmed
+    }
+
+    pub(crate) fn config_path(&self) -> &std::path::Path {
+        &self.file_path
     }
 
     /// Set when the event loop has to end.
@@ -178,6 +214,11 @@ impl Machine {
         record.stays = self.shutdown.stays();
         record.phase = self.supervisor.phase.clone();
         record.kernel_confirmed = self.kernel_confirmed;
+        let report = self.report.clone();
+        (record.build, record.slot, record.dhcp_server) =
+            (report.build, report.slot, report.dhcp_server);
+        (record.installed, record.on_trial) = (report.is_installed, report.is_on_trial);
+        (record.boots_peers, record.bios) = (report.boots_peers, report.is_bios);
     }
 
     pub(super) fn next_deadline(&self) -> u64 {
@@ -388,7 +429,9 @@ impl Machine {
         let roster = others().filter(|m| m.state != gossip::State::Left).count() + 1;
         let live = others().filter(|m| m.state.is_live()).count() + 1;
         let healthy = cluster.has_joined() && live * 2 > roster && self.shutdown.serves();
-        if !healthy || self.in_maintenance() {
+        // An installed machine has a state disk, unless its new kernel cannot use it.
+        let lacks_disk = self.boot.is_trial && self.boot.state != "disk";
+        if !healthy || lacks_disk || self.in_maintenance() {
             self.healthy_since_us = None;
             return;
         }

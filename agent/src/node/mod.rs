@@ -68,6 +68,7 @@ pub(crate) use self::cluster::storage::{NetworkUsage, StorageError};
 pub(crate) use self::conditions::cgroup_condition;
 pub(crate) use self::error::{Error, TransferError};
 pub(crate) use self::images::Images;
+pub(crate) use self::machine::BootReport;
 pub use self::machine::Machine;
 pub(crate) use self::network::Network;
 pub(crate) use self::outbox::Outbox;

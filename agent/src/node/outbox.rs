@@ -182,6 +182,14 @@ impl Outbox {
         changed
     }
 
+    /// Replaces all conditions that have one of these reasons, with an event for each new one.
+    pub(super) fn replace_conditions(&mut self, reasons: &[ConditionReason], new: Vec<Condition>) {
+        let texts: Vec<String> = new.iter().map(Condition::to_string).collect();
+        self.conditions.retain(|(reason, text)| !reasons.contains(reason) || texts.contains(text));
+        new.into_iter().for_each(|condition| self.add_condition(condition));
+        self.republish();
+    }
+
     pub(super) fn clear_condition(&mut self, reason: ConditionReason) {
         self.conditions.retain(|(other, _)| *other != reason);
     }

@@ -77,6 +77,14 @@ pub(crate) fn node(cluster: &Cluster, name: &str, grants: &Grants) -> Option<Nod
         phase: record.phase.clone(),
         image: record.image.clone(),
         kept: record.kernel_confirmed,
+        build: record.build.clone(),
+        installed: record.installed,
+        slot: record.slot.clone(),
+        on_trial: record.on_trial,
+        boots_peers: record.boots_peers,
+        dhcp_server: record.dhcp_server.clone(),
+        bios: record.bios,
+        behind: false,
         devices: record.devices.clone(),
         devices_used: cluster.sched.devices_used(name),
         tiebreaker: record.tiebreaker,
@@ -220,6 +228,16 @@ pub(crate) fn why(
         unpublished: Some(unpublished(namespace, app, cluster).into_iter().collect()),
         awaiting_volumes: Some(awaiting.collect()),
     })
+}
+
+/// The number of local pods that a drain moves without moving a volume.
+pub(crate) fn movable_pods(cluster: &Cluster, pods: &LocalPods) -> u32 {
+    let is_movable = |record: &&ClaimRecord| {
+        let spec = cluster.sched.spec_of(&record.namespace, &record.app);
+        let is_bound = !record.volumes.is_empty() || spec.is_some_and(|it| it.is_bound_to_node());
+        !record.daemon && !record.state.is_over() && !is_bound
+    };
+    pods.iter().map(|(_, pod)| pod.record()).filter(is_movable).count() as u32
 }
 
 /// The local pods with their limits, and the cgroups from which their usage is read.

@@ -255,6 +255,7 @@ impl Rig {
             uploads: Arc::default(),
             relays: Arc::default(),
             netboot: Arc::default(),
+            machine: Arc::default(),
             replacing: Arc::default(),
             backups: Arc::default(),
             disk_trend: Arc::default(),

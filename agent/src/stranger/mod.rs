@@ -20,17 +20,12 @@
 mod server;
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use client::strangers::Card;
-use identity::Error;
-use identity::pinned::Fingerprint;
+use identity::pinned::{Fingerprint, Server};
 use initd::init::link::{self, AgentEnd, ToAgent, ToInit};
-use ring::signature::Ed25519KeyPair;
-use rustls::ServerConfig;
-use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use setup::adopt;
 use setup::boot_facts::{self, Boot, Net};
 use setup::config::NodeFile;
@@ -39,7 +34,7 @@ use setup::config::NodeFile;
 const ADDRESS_POLL: Duration = Duration::from_millis(200);
 
 /// This machine's description.
-fn card(fingerprint: Fingerprint, net: &Net, run: &Path) -> Card {
+fn card(fingerprint: Fingerprint, net: &Net, file: &NodeFile) -> Card {
     let line = |path: String| boot_facts::read(path.as_ref()).trim().to_owned();
     let memory = line("/proc/meminfo".into());
     let total = memory.lines().find_map(|l| l.strip_prefix("MemTotal:"));
@@ -49,37 +44,14 @@ fn card(fingerprint: Fingerprint, net: &Net, run: &Path) -> Card {
         fingerprint: fingerprint.to_string(),
         address: net.address.map(|a| a.to_string()).unwrap_or_default(),
         mac: line(format!("/sys/class/net/{}/address", net.device)),
-        uuid: Boot::read(run).uuid,
+        uuid: Boot::read(&file.run).uuid,
+        name: file.name.clone().unwrap_or_default(),
         cpus: std::thread::available_parallelism().map_or(1, usize::from),
         memory_mib: kib.unwrap_or(0u64) / 1024,
         // Virtual block devices have no `device` link.
         disks: blocks.filter(|b| b.path().join("device").exists()).count(),
         kernel: line("/proc/sys/kernel/osrelease".into()),
         version: env!("CARGO_PKG_VERSION").into(),
-    }
-}
-
-/// A key for this boot.
-struct Identity {
-    tls: Arc<ServerConfig>,
-    fingerprint: Fingerprint,
-}
-
-impl Identity {
-    fn fresh() -> Result<Self, Error> {
-        let random = ring::rand::SystemRandom::new();
-        let pkcs8 = Ed25519KeyPair::generate_pkcs8(&random).map_err(|_| Error::Random)?;
-        let key = PrivatePkcs8KeyDer::from(pkcs8.as_ref().to_vec());
-        let signer = rustls::crypto::ring::sign::any_eddsa_type(&key)?;
-        let spki = signer.public_key().ok_or(Error::Random)?.to_vec();
-        let fingerprint = Fingerprint::of(&spki);
-        let certified = rustls::sign::CertifiedKey::new(vec![CertificateDer::from(spki)], signer);
-        let resolver = rustls::server::AlwaysResolvesServerRawPublicKeys::new(Arc::new(certified));
-        let tls = ServerConfig::builder_with_provider(identity::tls::provider())
-            .with_protocol_versions(&[&rustls::version::TLS13])?
-            .with_no_client_auth()
-            .with_cert_resolver(Arc::new(resolver));
-        Ok(Self { tls: Arc::new(tls), fingerprint })
     }
 }
 
@@ -91,6 +63,15 @@ impl Identity {
 pub fn run(config_path: &Path, file: &NodeFile) -> anyhow::Result<()> {
     let link =
         AgentEnd::from_env().context("cannot open the socket to the init process (PID 1)")?;
+    await_adoption(config_path, file, link)
+}
+
+/// As [`run`], for an agent that already has its link to PID 1.
+pub(crate) fn await_adoption(
+    config_path: &Path,
+    file: &NodeFile,
+    link: Option<AgentEnd>,
+) -> anyhow::Result<()> {
     // An adoption at an earlier boot is on the disk.
     if adopt::install(file, config_path)? {
         tracing::info!("this machine was adopted earlier; using the configuration on its disk");
@@ -124,7 +105,7 @@ fn notify(link: Option<&AgentEnd>, message: &ToInit) -> anyhow::Result<()> {
 }
 
 /// Sends heartbeats to PID 1 until it asks for a drain.
-async fn heartbeat(link: Option<&AgentEnd>) -> anyhow::Result<()> {
+pub(crate) async fn heartbeat(link: Option<&AgentEnd>) -> anyhow::Result<()> {
     let mut every = tokio::time::interval(Duration::from_millis(link::ALIVE_EVERY_MS));
     loop {
         every.tick().await;
@@ -142,7 +123,7 @@ async fn serve(file: &NodeFile, config_path: &Path, closed: bool) -> anyhow::Res
         );
         return std::future::pending().await;
     }
-    let identity = Identity::fresh()?;
+    let identity = Server::generate()?;
     let net = loop {
         let net = Net::read(&file.run);
         if net.address.is_some() {
@@ -150,7 +131,7 @@ async fn serve(file: &NodeFile, config_path: &Path, closed: bool) -> anyhow::Res
         }
         tokio::time::sleep(ADDRESS_POLL).await;
     };
-    let card = card(identity.fingerprint, &net, &file.run);
+    let card = card(identity.fingerprint, &net, file);
     server::serve(identity, card, file, config_path).await
 }
 
@@ -160,12 +141,12 @@ mod tests {
 
     #[test]
     fn fingerprints_are_parsed_as_shown_and_as_typed() {
-        let one = Identity::fresh().unwrap().fingerprint;
+        let one = Server::generate().unwrap().fingerprint;
         let text = one.to_string();
         assert_eq!((text.len(), text.matches('-').count()), (39, 7), "{text}");
         assert_eq!(Fingerprint::parse(&text), Some(one));
         assert_eq!(Fingerprint::parse(&text.to_uppercase().replace('-', " ")), Some(one));
-        assert_ne!(Identity::fresh().unwrap().fingerprint, one);
+        assert_ne!(Server::generate().unwrap().fingerprint, one);
         for bad in ["", "00", &text[1..], &format!("{text}0"), &text.replace('-', "g")] {
             assert_eq!(Fingerprint::parse(bad), None, "{bad}");
         }

@@ -20,7 +20,6 @@ use setup::config::NodeFile;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{Notify, Semaphore};
 
-use super::Identity;
 use crate::api::body::json_body;
 use crate::api::server::connection;
 use crate::error::{Answer, ApiError};
@@ -46,7 +45,7 @@ struct Adoption {
 
 /// Listens until the machine is adopted.
 pub(super) async fn serve(
-    identity: Identity,
+    identity: identity::pinned::Server,
     card: Card,
     file: &NodeFile,
     path: &Path,
@@ -59,9 +58,10 @@ pub(super) async fn serve(
     let socket =
         UdpSocket::bind(any).await.with_context(|| format!("cannot listen on UDP {any}"))?;
     tracing::info!(
-        "no configuration: to adopt this machine, type: quelea adopt {} --fingerprint {} --name NAME",
+        "no configuration: to adopt this machine, type: quelea adopt {} --fingerprint {} --name {}",
         card.address,
-        card.fingerprint
+        card.fingerprint,
+        file.name.as_deref().unwrap_or("NAME")
     );
     let state = Arc::new(Adoption {
         card,
@@ -188,7 +188,7 @@ mod tests {
             labels: [("rack".to_owned(), "r1".to_owned())].into(),
             files: identity::transfer::files_of(&dir.join("n7")).unwrap(),
         };
-        let identity = Identity::fresh().unwrap();
+        let identity = pinned::Server::generate().unwrap();
         let fingerprint = identity.fingerprint;
         let state = Arc::new(Adoption {
             card: Card { fingerprint: fingerprint.to_string(), ..Card::default() },

@@ -124,6 +124,7 @@ fn boot_dir(test: &str, set: Set) -> Option<(PathBuf, images::BuildReport)> {
         authorities: PRIVATE_CA.into(),
         extra: Vec::new(),
         out: out.clone(),
+        options: images::BuildOptions::default(),
     };
     match build.run() {
         Ok(built) => Some((out, built)),

@@ -53,11 +53,13 @@ impl Esp {
         let Some(at) = table::esp_offset(&device.read_vec(0, 512)?, sector_bytes) else {
             return Ok(None);
         };
-        let Some(BootSector { geometry, id, label }) = BootSector::parse(&device.read_vec(at, 512)?)
+        let Some(BootSector { geometry, id, label }) =
+            BootSector::parse(&device.read_vec(at, 512)?)
         else {
             return Ok(None);
         };
-        let purpose = [Purpose::Installation, Purpose::Medium].into_iter().find(|it| it.label() == label);
+        let purpose =
+            [Purpose::Installation, Purpose::Medium].into_iter().find(|it| it.label() == label);
         Ok(purpose.map(|purpose| Self { device, at, geometry, id, purpose }))
     }
 
@@ -152,7 +154,9 @@ impl Esp {
     }
 
     fn write_table(&self, first: u32, entries: &[u8]) -> io::Result<()> {
-        (0..2).try_for_each(|copy| self.write(self.geometry.fat(copy) + u64::from(first) * 4, entries))
+        (0..2).try_for_each(|copy| {
+            self.write(self.geometry.fat(copy) + u64::from(first) * 4, entries)
+        })
     }
 
     /// Allocates adjacent files.

@@ -56,8 +56,10 @@ impl Esp {
     pub fn write_loader(&self, files: &BootFiles) -> io::Result<()> {
         let (files, entries) = (files.loader()?, self.content(cluster::EFI_BOOT, 512).to_vec()?);
         let current = |name: &str| {
-            let (at, len) = fat::find(&entries, name.replace('.', " ").as_bytes().try_into().ok()?)?;
-            let is_inside = (self.geometry.loader(0).start..self.geometry.loader(1).end).contains(&at);
+            let (at, len) =
+                fat::find(&entries, name.replace('.', " ").as_bytes().try_into().ok()?)?;
+            let is_inside =
+                (self.geometry.loader(0).start..self.geometry.loader(1).end).contains(&at);
             is_inside.then_some((at, len))
         };
         let is_same = |(name, new): &(&str, &Content)| {

@@ -42,7 +42,8 @@ pub struct Member {
 
 fn checksum(block: &[u8]) -> u32 {
     let roles = u32::from_le_bytes(field(block, 220)) as usize;
-    let words = (0..(ROLES_AT + 2 * roles).min(block.len())).step_by(4).filter(|at| *at != CHECKSUM_AT);
+    let words =
+        (0..(ROLES_AT + 2 * roles).min(block.len())).step_by(4).filter(|at| *at != CHECKSUM_AT);
     let end = ROLES_AT + 2 * roles;
     let word = |at: usize| match end - at {
         2 => u64::from(u16::from_le_bytes(field(block, at))),
@@ -147,7 +148,15 @@ mod tests {
 
     fn member(number: u32, events: u64, active: [bool; 2]) -> Member {
         let (array, data_bytes) = ([7; 16], 1 << 30);
-        Member { array, data_bytes, number, events, updated_s: events, active, is_rebuilding: false }
+        Member {
+            array,
+            data_bytes,
+            number,
+            events,
+            updated_s: events,
+            active,
+            is_rebuilding: false,
+        }
     }
 
     #[test]

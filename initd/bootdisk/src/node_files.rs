@@ -55,10 +55,18 @@ impl NodeFiles {
     pub fn write(&self, dir: &Path) -> io::Result<()> {
         for (name, (mode, content)) in &self.0 {
             let path = dir.join(name);
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(dir))?;
+            fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(path.parent().unwrap_or(dir))?;
             let _ = fs::remove_file(&path);
             let mut options = fs::File::options();
-            options.write(true).create_new(true).mode((*mode).into()).open(&path)?.write_all(content)?;
+            options
+                .write(true)
+                .create_new(true)
+                .mode((*mode).into())
+                .open(&path)?
+                .write_all(content)?;
         }
         Ok(())
     }
@@ -81,7 +89,8 @@ impl NodeFiles {
         while !bytes.is_empty() {
             let (head, rest) = bytes.split_at_checked(8)?;
             let (name, rest) = rest.split_at_checked(u16::from_le_bytes(field(head, 2)).into())?;
-            let (content, rest) = rest.split_at_checked(u32::from_le_bytes(field(head, 4)) as usize)?;
+            let (content, rest) =
+                rest.split_at_checked(u32::from_le_bytes(field(head, 4)) as usize)?;
             let name = std::str::from_utf8(name).ok()?;
             if !Path::new(name).components().all(|part| matches!(part, Component::Normal(_))) {
                 return None;

@@ -68,7 +68,9 @@ impl Esp {
         let initrds = INITRDS.iter().filter(|name| image.get(name).is_some());
         let initrds: String = initrds.map(|name| format!(" {dir}/{name}")).collect();
         let words = words.join(" ");
-        Ok(format!("if linux {dir}/{KERNEL} {words} $more; then\n  if initrd{initrds}; then\n    boot\n  fi\nfi\n"))
+        Ok(format!(
+            "if linux {dir}/{KERNEL} {words} $more; then\n  if initrd{initrds}; then\n    boot\n  fi\nfi\n"
+        ))
     }
 
     /// Replaces a slot's files. Until that is complete, the slot is empty.
@@ -86,7 +88,8 @@ impl Esp {
         }
         let _ = writeln!(index, "{CHECKSUM}{}", crc32fast::hash(index.as_bytes()));
         let area = self.geometry.slot(slot);
-        let clusters = files.iter().map(|(_, it)| u64::from(self.geometry.clusters(it.size_bytes())));
+        let clusters =
+            files.iter().map(|(_, it)| u64::from(self.geometry.clusters(it.size_bytes())));
         if clusters.sum::<u64>() >= area.len() as u64 || index.len() >= 512 {
             return Err(self.too_large(&area, &files));
         }

@@ -95,7 +95,12 @@ fn mbr(kind: u8, first: u32, sectors: u32, signature: u32) -> [u8; 512] {
 
 /// Makes a range of a disk its only partition, the boot partition. This needs only the first
 /// sector, which ext4 leaves unused.
-pub fn commit_mbr(device: &dyn Device, range: Range<u64>, sector_bytes: u32, id: u32) -> io::Result<()> {
+pub fn commit_mbr(
+    device: &dyn Device,
+    range: Range<u64>,
+    sector_bytes: u32,
+    id: u32,
+) -> io::Result<()> {
     let sector = |at: u64| {
         let number = u32::try_from(at / u64::from(sector_bytes));
         number.map_err(|_| invalid("the boot partition lies beyond what an MBR can address"))
@@ -115,7 +120,8 @@ impl Table {
         let sector = u64::from(self.sector_bytes);
         let mut entries = vec![0; (ENTRIES * ENTRY_BYTES) as usize];
         for (entry, partition) in entries.chunks_mut(ENTRY_BYTES as usize).zip(&self.partitions) {
-            let ((kind, name), Range { start, end }) = (partition.kind.describe(), &partition.range);
+            let ((kind, name), Range { start, end }) =
+                (partition.kind.describe(), &partition.range);
             put(entry, 0, [kind.to_be_bytes(), partition.guid].as_flattened());
             put(entry, 32, [start / sector, end / sector - 1].map(u64::to_le_bytes).as_flattened());
             put(entry, 56, &Vec::from_iter(name.encode_utf16().flat_map(u16::to_le_bytes)));

@@ -20,6 +20,8 @@ const TERM_MS: u64 = 5_000;
 /// The machine's own drain timeout is this much later than ours, which signals first and then
 /// kills.
 const DRAIN_MARGIN_MS: u64 = 2_000;
+/// The shutdown hook may copy half of the machine's memory to a disk.
+const HOOK_US: u64 = 3_600_000_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Input {
@@ -42,6 +44,8 @@ pub(crate) enum Input {
     Recovered(Phase),
     /// No process but PID 1 is left.
     AllExited,
+    /// A shutdown hook runs before the file systems are unmounted.
+    HookStarted,
     /// The file systems are unmounted.
     Unmounted,
 }
@@ -187,6 +191,7 @@ impl Core {
                     self.feed(now_ms, Event::Done { ok: true }, out);
                 }
             }
+            Input::HookStarted => self.machine.extend(HOOK_US),
             Input::Unmounted => {
                 if self.phase() == Phase::Unmounting {
                     self.feed(now_ms, Event::Done { ok: true }, out);

@@ -249,11 +249,12 @@ impl<'a> Shell<'a> {
         }
         // A dead disk blocks sync(2) and umount(2) forever, and the core's deadline must still
         // fire.
+        let hook = machine::has_shutdown_hook().then_some(Input::HookStarted);
         match std::thread::Builder::new().spawn(machine::sync_and_unmount) {
             Ok(thread) => self.unmounting = Some(thread),
             Err(_) => return Some(Input::Unmounted),
         }
-        None
+        hook
     }
 
     fn end(&mut self, power: Power) -> i32 {

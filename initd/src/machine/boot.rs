@@ -22,6 +22,9 @@ use std::{
 
 /// A helper's report line is truncated to this length.
 const REPORT_BYTES_MAX: usize = 4096;
+/// The entry that systemd-boot has started (the Boot Loader Interface).
+const LOADER_ENTRY: &str =
+    "/sys/firmware/efi/efivars/LoaderEntrySelected-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
 /// How often the watchdog is fed while waiting for a helper.
 const PET_SLICE: Duration = Duration::from_secs(1);
 
@@ -37,6 +40,7 @@ pub fn boot() -> BootState {
         plugd: Helper::new(uevent::PLUGD),
         netd_stdout: None,
         disk: None,
+        outcome: None,
         hostname: None,
         watchdog: Watchdog::none(),
         facts: String::new(),
@@ -71,6 +75,8 @@ struct Boot {
     /// The pipe for the disk helper's report line and its timeout, or why it did not start. `None`
     /// keeps state in memory.
     disk: Option<std::result::Result<(ChildStdout, Duration), disk::Error>>,
+    /// What the disk helper has reported.
+    outcome: Option<Outcome>,
     hostname: Option<String>,
     watchdog: Watchdog,
     /// Lines of [`BOOT_FILE`].
@@ -87,8 +93,10 @@ impl Boot {
                 let mut coldplug = coldplug::Coldplug::open();
                 let first = coldplug.run_network();
                 // The DHCP server, the switch and the disk need time, so the other modules load
-                // meanwhile.
-                self.begin_network();
+                // meanwhile. But an installed machine has its network settings on its disk.
+                if self.cmdline.slot.is_none() {
+                    self.begin_network();
+                }
                 let report = coldplug.run().and(&first);
                 let coldplug::Report { loaded, failed, took_ms } = report;
                 log!("coldplug: {loaded} modules in {took_ms} ms, {failed} failed");
@@ -97,6 +105,10 @@ impl Boot {
                 self.begin_disk();
                 self.watchdog = Watchdog::open(self.cmdline.watchdog);
                 self.watchdog.tend(monotonic_ms(), true);
+                if self.cmdline.slot.is_some() {
+                    self.await_disk();
+                    self.begin_network();
+                }
                 if failed > 0 {
                     self.fault(phase, format!("{failed} kernel modules could not be loaded"));
                 }
@@ -104,6 +116,8 @@ impl Boot {
             }
             Phase::NetUp => self.network(),
             Phase::State => {
+                // An installed machine has its host name on its disk.
+                self.await_disk();
                 let mut faults = state::settle(&self.cmdline, self.hostname.as_deref());
                 faults.extend(self.mount_state());
                 let now_s = clock_gettime(ClockId::Realtime).tv_sec;
@@ -152,6 +166,7 @@ impl Boot {
         }
         mounts::limits();
         self.cmdline = Cmdline::parse(&read("/proc/cmdline"));
+        self.cmdline.take_loader_entry(&std::fs::read(LOADER_ENTRY).unwrap_or_default());
         for warning in &self.cmdline.warnings {
             log!("cmdline: {warning}");
         }
@@ -163,8 +178,19 @@ impl Boot {
     }
 
     fn begin_disk(&mut self) {
-        let wish = disk::wish(self.cmdline.state.as_ref());
-        self.disk = (wish != Wish::Memory).then(|| disk::start(&wish, self.cmdline.state_wait_s));
+        let wish = disk::wish(&self.cmdline);
+        self.disk = (wish != Wish::Memory).then(|| disk::start(&wish, &self.cmdline));
+    }
+
+    fn await_disk(&mut self) {
+        match self.disk.take() {
+            None => {}
+            Some(Ok((stdout, limit))) => {
+                let line = read_line(stdout, limit, &mut self.watchdog);
+                self.outcome = Some(disk::handle_report(line.as_deref()));
+            }
+            Some(Err(why)) => self.outcome = Some(Outcome::Fault(why.to_string())),
+        }
     }
 
     fn network(&mut self) -> bool {
@@ -200,18 +226,11 @@ impl Boot {
 
     /// Mounts the disk or a tmpfs at `/var/lib/quelea`, and returns the failures.
     fn mount_state(&mut self) -> Vec<String> {
-        let outcome = match self.disk.take() {
-            None => Outcome::Memory,
-            Some(Ok((stdout, limit))) => {
-                let line = read_line(stdout, limit, &mut self.watchdog);
-                disk::handle_report(line.as_deref())
-            }
-            Some(Err(why)) => Outcome::Fault(why.to_string()),
-        };
+        let outcome = self.outcome.take().unwrap_or(Outcome::Memory);
         let mut faults = Vec::new();
         if let Outcome::Disk(name) = &outcome {
             log!("state: on {name}");
-            self.facts += "state=disk\n";
+            self.facts += &format!("state=disk\nstate_device={name}\n");
             return faults;
         }
         self.facts += "state=memory\n";
@@ -234,6 +253,10 @@ impl Boot {
     fn write_facts(&mut self) {
         for fault in &self.faults {
             self.facts += &format!("fault={}\n", one_line(fault));
+        }
+        if let Some(slot) = self.cmdline.slot {
+            self.facts +=
+                &format!("slot={}\ntrial={}\n", slot.slot.name(), self.cmdline.trial_s.is_some());
         }
         self.facts += &identity::boot_lines(&self.cmdline);
         let _ = std::fs::create_dir_all("/run/quelea");

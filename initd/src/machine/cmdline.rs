@@ -18,12 +18,14 @@
 //!                              default auto: the hardware watchdog, if there is one
 //! quelea.trial=SECONDS         reboot by then unless the agent confirms this kernel
 //! quelea.adopt=on | off        for the agent: whether it may be adopted; default on
+//! quelea.slot=SLOT-ID | off    set by the loader of an installed disk
 //! quelea.image=ID              for the agent: the boot image, as an upgrade named it
 //! ```
 //!
 //! Bonds and VLANs are not supported: the switch must send untagged frames on a single port.
 
 use abi::boot::{InvalidWish, TRIAL_S, Wish};
+use bootdisk::SlotArgument;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use self::ArgumentError::Expected;
@@ -115,6 +117,8 @@ pub struct Cmdline {
     pub watchdog: WatchdogMode,
     /// The uptime by which the agent must confirm this kernel.
     pub trial_s: Option<u64>,
+    /// The slot that this kernel came from.
+    pub slot: Option<SlotArgument>,
     /// `key=value` labels in order.
     pub labels: Vec<String>,
     /// Seed nodes, in order.
@@ -140,6 +144,7 @@ impl Default for Cmdline {
             state_wait_s: None,
             watchdog: WatchdogMode::Auto,
             trial_s: None,
+            slot: None,
             labels: Vec::new(),
             seeds: Vec::new(),
             discover: None,
@@ -164,6 +169,21 @@ impl Cmdline {
             }
         }
         line
+    }
+
+    /// Adds what the name of systemd-boot's entry says. `variable` is `LoaderEntrySelected`: four
+    /// bytes of attributes, then UTF-16.
+    pub(super) fn take_loader_entry(&mut self, variable: &[u8]) {
+        let name: String =
+            variable.iter().skip(4).step_by(2).map(|byte| char::from(*byte)).collect();
+        // The variable outlives a kexec, and a medium's id is 0.
+        let is_direct =
+            self.slot.is_none() && !super::read("/proc/cmdline").contains("quelea.image=");
+        if let Some((slot, trial_s)) = SlotArgument::of_entry(&name).filter(|(it, _)| it.id != 0)
+            && is_direct
+        {
+            (self.slot, self.trial_s) = (Some(slot), trial_s.map(u64::from));
+        }
     }
 
     fn take(&mut self, key: &str, value: &str) -> Result<(), ArgumentError> {
@@ -214,6 +234,11 @@ impl Cmdline {
                 self.trial_s = Some(trial);
             }
             "image" => {}
+            "slot" if value == "off" => {}
+            "slot" => {
+                let slot = SlotArgument::parse(value);
+                self.slot = Some(slot.ok_or(Expected("off, or a slot such as a-1a2b3c4d"))?);
+            }
             "adopt" => {
                 if !["on", "off"].contains(&value) {
                     return Err(Expected("on or off"));

@@ -55,10 +55,12 @@ pub use boot::boot;
 pub use booted::BootState;
 pub use phase::Power;
 pub use power::halt;
-pub(crate) use power::{kill_cgroups, sync_and_unmount};
+pub(crate) use power::{has_shutdown_hook, kill_cgroups, sync_and_unmount};
 
 /// The node's configuration file. Without it the machine is in maintenance.
 pub const NODE_CONFIG: &str = "/etc/quelea/node.toml";
+/// If this program exists, it runs when all processes have ended, before anything is unmounted.
+pub const SHUTDOWN_HOOK: &str = "/run/quelea/quelea-save-state";
 /// What the boot found, for the agent: `key=value` lines.
 pub const BOOT_FILE: &str = "/run/quelea/boot";
 

@@ -198,6 +198,11 @@ impl Machine {
         self.drain_us = drain_us;
     }
 
+    /// Gives the current phase more time.
+    pub fn extend(&mut self, by_us: u64) {
+        self.deadline_us = self.deadline_us.map(|at| at.saturating_add(by_us));
+    }
+
     /// The kind of shutdown that was requested.
     #[must_use]
     pub fn power(&self) -> Power {

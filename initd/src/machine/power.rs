@@ -8,6 +8,7 @@ use rustix::{
 };
 use std::{
     path::Path,
+    process::{Command, Stdio},
     time::{Duration, Instant},
 };
 
@@ -55,8 +56,19 @@ pub(super) fn end(power: Power) -> ! {
     }
 }
 
-/// Syncs, then unmounts every file system or at least makes it read-only.
+pub(crate) fn has_shutdown_hook() -> bool {
+    Path::new(super::SHUTDOWN_HOOK).exists()
+}
+
+/// Runs the shutdown hook, syncs, then unmounts every file system or makes it read-only.
 pub(crate) fn sync_and_unmount() {
+    if has_shutdown_hook() {
+        // Not waited for by its status: PID 1's loop reaps it.
+        let hook = Command::new(super::SHUTDOWN_HOOK).stdout(Stdio::piped()).spawn();
+        if let Some(mut output) = hook.ok().and_then(|mut child| child.stdout.take()) {
+            let _ = std::io::copy(&mut output, &mut std::io::sink());
+        }
+    }
     rustix::fs::sync();
     mounts::unmount_all();
 }

@@ -46,6 +46,7 @@ pub struct Fabric {
 struct FabricState {
     state: Mutex<State>,
     end: AtomicBool,
+    captures_all: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -85,8 +86,8 @@ impl Fabric {
         let pcap = Pcap::create(&dir.join("fabric.pcap"))?;
         // The server in the switch has the last port.
         let state = State { switch: Switch::new(ports + 1), dhcp, time: None, router: None };
-        let shared =
-            Arc::new(FabricState { state: Mutex::new(state), end: AtomicBool::new(false) });
+        let (end, captures_all) = Default::default();
+        let shared = Arc::new(FabricState { state: Mutex::new(state), end, captures_all });
         let carrier = Carrier {
             shared: Arc::clone(&shared),
             peers: (0..ports).map(|port| machine_path(dir, port)).collect(),
@@ -125,6 +126,11 @@ impl Fabric {
     pub fn delay(&self, by: Duration) {
         let us = u64::try_from(by.as_micros()).unwrap_or(u64::MAX);
         self.change_all(|rule| rule.delay_us = us);
+    }
+
+    /// Lifts or restores the capture file's size limit.
+    pub fn capture_all(&self, on: bool) {
+        self.shared.captures_all.store(on, Ordering::Relaxed);
     }
 
     /// Removes all faults.
@@ -231,6 +237,7 @@ impl Carrier {
     fn run(mut self) {
         let mut buffer = vec![0; switch::FRAME_BYTES_MAX + 1];
         while !self.shared.end.load(Ordering::Relaxed) {
+            self.pcap.is_unlimited = self.shared.captures_all.load(Ordering::Relaxed);
             let wait = self.wait();
             let timeout = Timespec { tv_sec: 0, tv_nsec: i64::from(wait.subsec_nanos()) };
             let mut fds: Vec<PollFd<'_>> =

@@ -14,12 +14,14 @@ const CAPTURE_BYTES_MAX: u64 = 64 << 20;
 pub(super) struct Pcap {
     file: BufWriter<File>,
     written: u64,
+    /// Ignore [`CAPTURE_BYTES_MAX`].
+    pub(super) is_unlimited: bool,
 }
 
 impl Pcap {
     pub(super) fn create(path: &Path) -> Result<Self> {
         let file = File::create(path).with_context(|| format!("create {}", path.display()))?;
-        let mut pcap = Self { file: BufWriter::new(file), written: 0 };
+        let mut pcap = Self { file: BufWriter::new(file), written: 0, is_unlimited: false };
         // Magic (microseconds), version 2.4, zone, accuracy, snap length, Ethernet.
         for word in [0xa1b2_c3d4_u32, 0x0004_0002, 0, 0, 65_550, 1] {
             pcap.file.write_all(&word.to_le_bytes())?;
@@ -29,7 +31,7 @@ impl Pcap {
 
     /// Errors are ignored: a full disk must not change what a test finds.
     pub(super) fn write(&mut self, now_us: u64, frame: &[u8]) {
-        if self.written > CAPTURE_BYTES_MAX {
+        if self.written > CAPTURE_BYTES_MAX && !self.is_unlimited {
             return;
         }
         let len = u32::try_from(frame.len()).unwrap_or(u32::MAX);

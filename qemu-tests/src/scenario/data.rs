@@ -143,6 +143,14 @@ pub(super) fn files_and_secrets(env: &Env, test: &str) -> Result<Outcome> {
 /// The shell script `additions` may change the image's root, which it gets as `$1`.
 pub(super) fn postgres(env: &Env, test: &str, additions: &str) -> Result<Archive> {
     let dir = crate::vm::test_dir(&format!("{test}-image"))?;
+    let mut files = Archive::new();
+    files.file_from(IMAGE, 0o644, &postgres_archive(env, &dir, additions)?)?;
+    crate::vm::remove_dir(&dir);
+    Ok(files)
+}
+
+/// The same image as `pg.tar` in `dir`.
+pub(super) fn postgres_archive(env: &Env, dir: &Path, additions: &str) -> Result<PathBuf> {
     let (root, layout) = (dir.join("root"), dir.join("layout"));
     let run = |command: &mut Command| -> Result<()> {
         let out = command.output().with_context(|| format!("start {command:?}"))?;
@@ -158,10 +166,7 @@ pub(super) fn postgres(env: &Env, test: &str, additions: &str) -> Result<Archive
     // A directory would be packed in the guest's memory once more.
     let archive = dir.join("pg.tar");
     run(Command::new("tar").arg("-C").arg(&layout).arg("-cf").arg(&archive).arg("."))?;
-    let mut files = Archive::new();
-    files.file_from(IMAGE, 0o644, &archive)?;
-    crate::vm::remove_dir(&dir);
-    Ok(files)
+    Ok(archive)
 }
 
 /// Cuts PostgreSQL's power during inserts. It starts on no other node, and has every committed row

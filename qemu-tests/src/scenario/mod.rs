@@ -6,6 +6,7 @@ mod debian;
 mod edge;
 mod fence;
 mod flock;
+mod installed;
 mod kernels;
 mod limits;
 mod netboot;
@@ -16,6 +17,7 @@ mod power;
 mod rack;
 mod replicated_volumes;
 mod shared_volumes;
+mod site;
 mod state;
 mod stranger;
 mod suites;
@@ -405,6 +407,72 @@ pub const ALL: &[Scenario] = &[
         about: "machines without a configuration are found by a node and adopted by their fingerprint, once; a disk remembers it",
         smoke: false,
         run: stranger::is_adopted,
+    },
+    Scenario {
+        name: "install_boots_from_disk",
+        about: "a netbooted machine installs itself, starts without its server, and is upgraded; another disk is unchanged",
+        smoke: true,
+        run: installed::basic::boots_from_disk,
+    },
+    Scenario {
+        name: "install_rack_runs_alone",
+        about: "three machines with used disks serve HTTPS and a database, lose all power, boot a fourth, and are upgraded under load",
+        smoke: false,
+        run: installed::rack::run,
+    },
+    Scenario {
+        name: "install_outlives_power_cuts",
+        about: "the power fails at five points of an installation, and the machine is installed all the same",
+        smoke: false,
+        run: installed::faults::installation,
+    },
+    Scenario {
+        name: "install_upgrade_outlives_faults",
+        about: "a kernel that panics, an agent that is never healthy, and ten power cuts: the old or the new slot boots",
+        smoke: false,
+        run: installed::faults::upgrade,
+    },
+    Scenario {
+        name: "install_mirror_outlives_disks",
+        about: "either disk of a mirror fails while running, is missing at boot, and is replaced",
+        smoke: false,
+        run: installed::disks::mirror,
+    },
+    Scenario {
+        name: "install_repairs_state",
+        about: "a damaged state file system is refused, and repaired on its own machine",
+        smoke: false,
+        run: installed::disks::repair,
+    },
+    Scenario {
+        name: "install_secure_boot",
+        about: "the rack image boots with Microsoft's keys, from the network and from disk",
+        smoke: false,
+        run: installed::secure_boot::factory_keys,
+    },
+    Scenario {
+        name: "install_own_key",
+        about: "a UKI signed with the operator's key boots from the network and from disk; an unsigned upgrade is refused",
+        smoke: false,
+        run: installed::secure_boot::own_key,
+    },
+    Scenario {
+        name: "install_from_usb",
+        about: "a machine boots the USB image, is adopted, and is installed without a boot server",
+        smoke: false,
+        run: installed::basic::from_usb,
+    },
+    Scenario {
+        name: "install_from_rescue",
+        about: "`quelea install --ssh` writes a disk from another Linux, and the machine boots it",
+        smoke: false,
+        run: installed::basic::from_rescue,
+    },
+    Scenario {
+        name: "install_previous_build",
+        about: "machines of the last release, with and without a state disk, are installed in place with their volumes",
+        smoke: false,
+        run: installed::previous::in_place,
     },
     Scenario {
         name: "debian_servers",

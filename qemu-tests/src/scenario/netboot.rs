@@ -81,6 +81,7 @@ fn boot_dir(env: &Env, test: &str, rack: String) -> Result<Archive> {
         authorities: String::new(),
         extra: Vec::new(),
         out: out.clone(),
+        options: images::BuildOptions::default(),
     }
     .run()?;
     let mut archive = Archive::new();
@@ -156,8 +157,8 @@ fn netboot(env: &Env, test: &str, firmware: Firmware) -> Result<Outcome> {
     let metric = match firmware {
         Firmware::Bios => "pxe_bios_power_to_joined_s",
         Firmware::BiosUndi => "pxe_bios_undi_power_to_joined_s",
-        Firmware::UefiPxe => "pxe_uefi_power_to_joined_s",
         Firmware::UefiHttp => "uefi_http_power_to_joined_s",
+        _ => "pxe_uefi_power_to_joined_s",
     };
     let figures = vec![Figure::lower("qemu_netboot", metric, took.as_secs_f64(), "s", Some(30.0))];
     Ok(passed(env, cluster, figures))
@@ -296,13 +297,13 @@ fn check_log(log: &str, firmware: Firmware) -> Result<()> {
             "\"event\":\"script\"",
             "\"detail\":\"vmlinuz\"",
         ],
-        Firmware::UefiPxe => &[
+        Firmware::UefiHttp => &["\"event\":\"http-boot\""],
+        _ => &[
             "\"event\":\"pxe\"",
             "\"detail\":\"downloaded snponly.efi\"",
             "\"event\":\"ipxe\"",
             "\"event\":\"script\"",
         ],
-        Firmware::UefiHttp => &["\"event\":\"http-boot\""],
     };
     for text in wanted {
         ensure!(log.contains(text), "boot serve did not say {text}:\n{log}");

@@ -2,7 +2,6 @@
 
 pub(super) mod backup;
 pub(super) mod rbd;
-mod server;
 pub(super) mod shared;
 pub(super) mod silence;
 
@@ -12,13 +11,16 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use images::cpio::Archive;
 
-use self::server::Server;
 use super::operator::*;
 use crate::Cluster;
 use crate::cluster::{Builder, name};
 use crate::ctl::Ctl;
+use crate::host::Host;
 use crate::pace::{self, eventually};
 
+const NFS_SERVER: &str = include_str!("network_volumes/nfs.sh");
+const SMB_SERVER: &str = include_str!("network_volumes/smb.sh");
+const CEPH_SERVER: &str = include_str!("network_volumes/ceph.sh");
 const QUELEA: &str = "/usr/bin/quelea";
 const COMMAND_TIMEOUT_MS: u64 = 400_000;
 /// Bad input must be refused within this time.
@@ -38,7 +40,7 @@ done | nc 10.77.0.200 9000
 
 /// Machines beside a storage server. The first has the operator's keys, and never fails.
 struct Rack {
-    server: Server,
+    server: Host,
     cluster: Cluster,
     ctls: Vec<Ctl>,
     /// The command that starts the command line.
@@ -53,7 +55,7 @@ impl Rack {
         files.file(&format!("{IMAGE_DIR}/writer"), 0o755, WRITER)?;
         files.file(&format!("{IMAGE_DIR}/seeded/file"), 0o644, "from the image\n")?;
         let mut cluster = builder.extra_of(0, files).spare_port().start()?;
-        let mut server = Server::start(&cluster.dir, cluster.vms.len())?;
+        let mut server = Host::start(&cluster.dir, cluster.vms.len())?;
         server.run(servers)?;
         let mut ctls = up(&mut cluster)?;
         import(&mut ctls[0], "box", &format!("/{IMAGE_DIR}"), "/busybox")?;

@@ -211,3 +211,20 @@ pub(super) fn agent(ctl: &mut Ctl) -> Result<i32> {
     }
     anyhow::bail!("no agent runs")
 }
+
+pub(super) fn add_tree(
+    archive: &mut images::cpio::Archive,
+    dir: &Path,
+    inside: &str,
+) -> Result<()> {
+    for entry in std::fs::read_dir(dir)? {
+        let entry = entry?;
+        let (path, name) = (entry.path(), format!("{inside}/{}", entry.file_name().display()));
+        if path.is_dir() {
+            add_tree(archive, &path, &name)?;
+        } else {
+            archive.file_from(&name, 0o755, &path)?;
+        }
+    }
+    Ok(())
+}

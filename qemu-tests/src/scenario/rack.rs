@@ -33,6 +33,7 @@ pub(super) fn image_boots(env: &Env, test: &str) -> Result<Outcome> {
         authorities: String::new(),
         extra: Vec::new(),
         out: out.clone(),
+        options: images::BuildOptions::default(),
     }
     .run()?;
     let bytes = built.files["initramfs.cpio"];
@@ -68,7 +69,7 @@ pub(super) fn image_boots(env: &Env, test: &str) -> Result<Outcome> {
     }
     vm::remove_dir(&out);
     let figures = vec![
-        Figure::lower("image", "initramfs_rack_bytes", bytes as f64, "B", Some(12e6)),
+        Figure::lower("image", "initramfs_rack_bytes", bytes as f64, "B", Some(16e6)),
         Figure::lower("qemu_rack", "joined_5_s", joined, "s", None),
     ];
     Ok(passed(env, cluster, figures))

@@ -7,19 +7,18 @@ use clap::{Args, Subcommand, ValueEnum};
 /// `quelea boot`.
 #[derive(Subcommand, Debug)]
 pub enum Boot {
-    /// Build a boot directory: kernel, initramfs, iPXE script and unified kernel image
-    Build(Build),
+    /// Build a boot directory: kernel, initramfs, firmware, loaders and unified kernel image
+    Build(Box<Build>),
     /// Boot machines over their network: DHCP, TFTP and HTTP from this machine, or through a
     /// running node
     ///
     /// Runs as a proxy beside the site's DHCP server, or with --dhcp as the only one. BIOS and UEFI
     /// machines boot by PXE (iPXE by TFTP, the rest by HTTP); UEFI machines can also use HTTP boot.
-    /// Each machine gets its name, labels and keys with its image.
+    /// Each machine gets its name and labels with its image.
     ///
-    /// Keys are sent once per DHCP request, shortly after it, to the address that ARP maps to the
-    /// machine's MAC, under a one-time URL. They travel in plain HTTP: anyone who can sniff the
-    /// network, or impersonate the machine while it boots, gets them. Provision on a network that
-    /// only the rack is on, or use --no-credentials.
+    /// A machine fetches its keys over TLS, once, by a one-time URL that comes with its image.
+    /// Anyone who can impersonate the machine or this server while it boots gets them, so provision
+    /// on a network that only the rack is on.
     Serve(Box<Serve>),
 }
 
@@ -68,6 +67,10 @@ pub struct Serve {
     /// Send no credentials, for machines that already have them on a state disk
     #[arg(long)]
     pub no_credentials: bool,
+    /// Send keys with the image, in plain HTTP: for machines that cannot reach this server once
+    /// they have booted
+    #[arg(long, conflicts_with = "no_credentials")]
+    pub plain_keys: bool,
     /// How long after its DHCP request a machine can fetch its configuration
     #[arg(long, value_name = "SECONDS", default_value_t = 180, value_parser = clap::value_parser!(u64).range(10..=3600))]
     pub window: u64,
@@ -116,6 +119,21 @@ pub struct Build {
     /// A private CA that nodes trust beside the public ones, as PEM; may be repeated
     #[arg(long, value_name = "FILE")]
     pub ca: Vec<PathBuf>,
+    /// Leave out CPU microcode and drivers' firmware, which need about 80 MiB during the boot
+    #[arg(long)]
+    pub no_firmware: bool,
+    /// A directory like /lib/firmware whose files are taken before Debian's
+    #[arg(long, value_name = "DIR", conflicts_with = "no_firmware")]
+    pub firmware_dir: Option<PathBuf>,
+    /// Also write usb.img, a disk image for a USB stick or a BMC's virtual media
+    #[arg(long)]
+    pub usb: bool,
+    /// Sign the unified kernel image for Secure Boot with this private key (PEM); needs sbsign
+    #[arg(long, value_name = "FILE", requires = "sign_cert")]
+    pub sign_key: Option<PathBuf>,
+    /// The certificate of --sign-key (PEM), as it is enrolled in the machines' firmware
+    #[arg(long, value_name = "FILE", requires = "sign_key")]
+    pub sign_cert: Option<PathBuf>,
     /// Where unpacked packages are kept [default: $XDG_CACHE_HOME/quelea, or ~/.cache/quelea]
     #[arg(long, value_name = "DIR")]
     pub cache: Option<PathBuf>,

@@ -74,15 +74,18 @@ pub struct Upgrade {
     /// Node name
     #[arg(value_name = "NODE", required_unless_present = "all")]
     pub target: Option<String>,
-    /// Instead, upgrade quelead on all nodes installed by `quelea up`, one at a time while the
-    /// flock is healthy; uses the quelead next to this quelea
+    /// Upgrade all nodes, one at a time while the flock is healthy. Without --boot: those installed
+    /// by `quelea up`, to the quelead next to this quelea
     #[arg(long, conflicts_with_all = ["target", "kernel", "initramfs"])]
     pub all: bool,
-    /// Kernel image
-    #[arg(long, value_name = "FILE", required_unless_present = "all")]
+    /// The boot directory to upgrade to, made by `quelea boot build`
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["kernel", "initramfs"])]
+    pub boot: Option<PathBuf>,
+    /// Instead, a kernel image to run until the next reboot
+    #[arg(long, value_name = "FILE", required_unless_present_any = ["all", "boot"])]
     pub kernel: Option<PathBuf>,
-    /// Initramfs image
-    #[arg(long, value_name = "FILE", required_unless_present = "all")]
+    /// The initramfs for --kernel
+    #[arg(long, value_name = "FILE", required_unless_present_any = ["all", "boot"])]
     pub initramfs: Option<PathBuf>,
     /// Kernel command line [default: the current one]
     #[arg(long, value_name = "WORDS")]

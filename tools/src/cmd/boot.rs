@@ -5,9 +5,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Result;
 use client::printable::printable;
-use images::serve::rack::Dhcp;
-use images::serve::{Event, UnlistedPolicy};
-use images::{BuildReport, Set};
+use images::{BuildOptions, BuildReport, Set, SigningKey};
+use netboot::serve::rack::Dhcp;
+use netboot::serve::{Delivery, Event, UnlistedPolicy};
 use serde::Serialize;
 
 use crate::cli::{Boot, Build, Global, Serve, SetName, UnknownName};
@@ -23,6 +23,7 @@ pub(super) fn run(global: &Global, boot: Boot) -> Result<()> {
 }
 
 fn build(format: Format, args: &Build) -> Result<()> {
+    let signing = args.sign_key.clone().zip(args.sign_cert.clone());
     let options = build::Options {
         quelead: args.quelead.clone(),
         out: args.out.clone(),
@@ -34,6 +35,12 @@ fn build(format: Format, args: &Build) -> Result<()> {
         cmdline: args.cmdline.clone(),
         ca: args.ca.clone(),
         cache: args.cache.clone(),
+        more: BuildOptions {
+            firmware: args.set == SetName::Rack && !args.no_firmware,
+            firmware_dir: args.firmware_dir.clone(),
+            medium: args.usb,
+            signing: signing.map(|(key, certificate)| SigningKey { key, certificate }),
+        },
     };
     print_build(&build::build(&options)?, args, format)
 }
@@ -54,6 +61,7 @@ const COLUMNS: &[Column<Row>] = &[
 ];
 
 fn print_build(built: &BuildReport, args: &Build, format: Format) -> Result<()> {
+    built.warnings.iter().for_each(|warning| eprintln!("warning: the image has {warning}"));
     if format == Format::Json {
         return output::json(built);
     }
@@ -104,6 +112,7 @@ fn serve(global: &Global, args: Serve) -> Result<()> {
             lease: args.lease,
         },
         no_credentials: args.no_credentials,
+        plain_keys: args.plain_keys,
         window: Duration::from_secs(args.window),
         cmdline: args.cmdline,
         state: args.state,
@@ -118,7 +127,7 @@ fn serve(global: &Global, args: Serve) -> Result<()> {
     )?;
     if format != Format::Json {
         println!(
-            "stopped; running nodes keep their addresses, but need this server to boot from the network again"
+            "stopped; running nodes keep their addresses, but those that are not installed need this server to boot again"
         );
     }
     Ok(())
@@ -149,9 +158,9 @@ fn banner(ready: &Ready<'_>, on: Option<&str>, format: Format) {
         1 => println!("1 machine is listed in rack.toml; {others}"),
         named => println!("{named} machines are listed in rack.toml; {others}"),
     }
-    if config.credentials {
+    if config.credentials && config.delivery == Delivery::Plain {
         println!(
-            "node keys cross this network in plain HTTP, once per boot, to the MAC address that requested them: use a network that only the rack is on, or give --no-credentials"
+            "node keys cross this network in plain HTTP, once per boot, to the MAC address that requested them: use a network that only the rack is on. A boot directory with this release's quelead sends them over TLS, unless you give --plain-keys"
         );
     }
     println!("ready; switch the machines on (network boot first); press Ctrl-C to stop");

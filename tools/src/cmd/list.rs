@@ -95,7 +95,7 @@ fn describe_failover(Failover { node, replaced, waiting }: &Failover) -> String 
 /// `quelea status`.
 pub(super) async fn status(context: &Context, format: Format) -> Result<()> {
     let view = list::status(context).await?;
-    let StatusView { status, failover } = &view;
+    let StatusView { status, failover, cold_start } = &view;
     match format {
         Format::Json => return output::json(&view),
         Format::Name => {
@@ -120,6 +120,11 @@ pub(super) async fn status(context: &Context, format: Format) -> Result<()> {
     }
     for node in failover {
         println!("failover    {}", output::hanging(&describe_failover(node), 12));
+    }
+    if let Some(cold_start) = cold_start {
+        let verdict = if cold_start.starts { "starts" } else { "does not start" };
+        println!("power cut   the flock {verdict} by itself");
+        cold_start.reasons.iter().for_each(|reason| println!("              {reason}"));
     }
     for condition in &status.conditions {
         println!("condition   {}", output::hanging(condition, 12));

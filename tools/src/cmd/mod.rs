@@ -7,6 +7,7 @@ mod completion;
 mod data;
 mod deploy;
 mod dev;
+mod disks;
 mod flock;
 mod image;
 mod ingress;
@@ -86,7 +87,8 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode> {
     match cli.command {
         Command::Up(args) => machines::up(global, args)?,
         Command::Remove(args) => machines::remove(global, args)?,
-        Command::Upgrade(args) if args.all => machines::upgrade_all(global)?,
+        Command::Upgrade(args) if args.all && args.boot.is_none() => machines::upgrade_all(global)?,
+        Command::Install(args) if args.ssh.is_some() => disks::install_by_ssh(global, &args)?,
         Command::Doctor(args) => return machines::doctor(global, &args),
         Command::Dev(args) => dev::run(&args)?,
         Command::Convert(args) => convert::convert(format, &args)?,
@@ -155,6 +157,9 @@ fn run_connected(mut cli: Cli) -> Result<ExitCode> {
             Command::Reboot(args) => node::power(&context, format, &args, Power::Reboot).await?,
             Command::Poweroff(args) => node::power(&context, format, &args, Power::Off).await?,
             Command::Upgrade(args) => node::upgrade(&context, format, &args).await?,
+            Command::Install(args) => disks::install(&context, format, &args).await?,
+            Command::Disk(action) => disks::run(&context, format, action).await?,
+            Command::Rack(action) => disks::rack(&context, format, &action).await?,
             Command::Console { target } => node::console(&context, format, &target).await?,
             Command::Retry { target } => node::retry(&context, format, &target).await?,
             Command::Forget { target } => node::forget(&context, format, &target).await?,

@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use client::strangers::Card;
+use client::types::MachineDetail;
 use sched::rebalance::Move;
 use sched::record::DRAIN;
 
 use crate::cli::{self, Global};
 use crate::ops::context::Context;
+use crate::ops::machine::{self, rolling};
 use crate::ops::node::adopt::{self, Adoption, Machine};
 use crate::ops::node::{self, Labels, Power, rebalance};
 use crate::ops::upgrade::{self, BootImage};
@@ -30,16 +32,30 @@ const CARDS: &[Column<Card>] = &[
     column("CPUS", |c| c.cpus.to_string()),
     column("MEMORY", |c| output::bytes(c.memory_mib << 20)),
     column("DISKS", |c| c.disks.to_string()),
+    column("NAME", |c| c.name.clone()),
     wide("UUID", |c| c.uuid.clone()),
     wide("KERNEL", |c| c.kernel.clone()),
     wide("VERSION", |c| c.version.clone()),
 ];
 
+const DETAIL_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(serde::Serialize)]
+struct NodeView {
+    #[serde(flatten)]
+    node: client::types::Node,
+    machine: Option<MachineDetail>,
+}
+
 /// `quelea node NAME`.
 pub(super) async fn show(context: &Context, format: Format, name: &str) -> Result<()> {
     let node = node::get(context, name).await?;
+    // Only the node itself knows its machine, and it may be out of reach.
+    let asked = tokio::time::timeout(DETAIL_TIMEOUT, machine::detail(context, name));
+    let is_asked = node.state == "alive" && format != Format::Name;
+    let detail = if is_asked { asked.await.ok().and_then(Result::ok).flatten() } else { None };
     match format {
-        Format::Json => return output::json(&node),
+        Format::Json => return output::json(&NodeView { node, machine: detail }),
         Format::Name => {
             println!("{}", node.name);
             return Ok(());
@@ -58,12 +74,23 @@ pub(super) async fn show(context: &Context, format: Format, name: &str) -> Resul
     line("pods", &format!("{}, addresses from {}", node.pods, node.prefix));
     line("kernel", &node.kernel);
     line("image", &node.image);
+    line("build", &node.build);
     line("phase", &node.phase);
     line("state", &node.boot_state);
     if node.booted_ms > 0 {
         line("up since", &output::time(node.booted_ms));
     }
     line("uuid", &node.uuid);
+    let detail = detail.unwrap_or_default();
+    for (slot, image) in &detail.slots {
+        let default = if *slot == detail.default_slot { ", default" } else { "" };
+        let running = if node.on_trial { ", running on trial" } else { ", running" };
+        line(
+            "slot",
+            &format!("{slot}: {image}{default}{}", if *slot == node.slot { running } else { "" }),
+        );
+    }
+    detail.disks.iter().for_each(|disk| line("disk", &super::disks::describe(disk)));
     for (key, value) in &node.labels {
         let from = node.label_from.get(key).map_or("unknown", String::as_str);
         line("label", &format!("{key}={value} (from {from})"));
@@ -121,12 +148,16 @@ pub(super) async fn power(
 
 /// `quelea upgrade NODE`.
 pub(super) async fn upgrade(context: &Context, format: Format, args: &cli::Upgrade) -> Result<()> {
+    if let Some(dir) = &args.boot {
+        return upgrade_from(context, format, args, &machine::open_image(dir)?).await;
+    }
     let (Some(name), Some(kernel), Some(initramfs)) = (&args.target, &args.kernel, &args.initramfs)
     else {
         bail!(
-            "give a node with --kernel and --initramfs, or --all to upgrade quelead on systemd nodes"
+            "give a node or --all with --boot DIR, or --all alone to upgrade quelead on systemd nodes"
         );
     };
+    let (kernel, initramfs) = (upgrade::read(kernel)?, upgrade::read(initramfs)?);
     let image = BootImage { kernel, initramfs, cmdline: args.cmdline.clone(), trial_s: args.trial };
     let upgrade::Outcome { before, after, rolled_back } =
         upgrade::boot_into(context, name, image, args.timeout).await?;
@@ -146,7 +177,36 @@ pub(super) async fn upgrade(context: &Context, format: Format, args: &cli::Upgra
             after.kernel, before.kernel, after.version, before.version
         );
     }
+    if before.installed {
+        context.note(format!(
+            "{name} returns to its installed image at a reboot; --boot DIR replaces that"
+        ));
+    }
     Ok(())
+}
+
+/// `quelea upgrade --boot DIR`.
+async fn upgrade_from(
+    context: &Context,
+    format: Format,
+    args: &cli::Upgrade,
+    image: &netboot::BootDir,
+) -> Result<()> {
+    let options = rolling::Options {
+        cmdline: args.cmdline.clone(),
+        trial_s: args.trial,
+        timeout_s: args.timeout,
+    };
+    let Some(name) = &args.target else {
+        return output::lists::print_nodes(format, &rolling::all(context, image, &options).await?);
+    };
+    let before = node::get(context, name).await?;
+    let after = rolling::one(context, &before, image, &options).await?;
+    let message = format!(
+        "{name} runs kernel {} (was {}) and quelead {} (was {})",
+        after.kernel, before.kernel, after.version, before.version
+    );
+    print_result(format, name, &message, &after)
 }
 
 /// `quelea console`.

@@ -10,13 +10,16 @@ use serde::Serialize;
 
 use super::app::watch::AppWatcher;
 use super::context::{Context, split_namespace};
+use super::machine::cold_start::{self, ColdStart};
 
 /// The minimum interval between requests for events.
 const FOLLOW_EVERY: Duration = Duration::from_millis(300);
 
 /// Returns the nodes as the connected node sees them.
 pub async fn nodes(context: &Context) -> Result<Nodes> {
-    Ok(context.endpoint.get(&routes::nodes()).await?)
+    let mut nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
+    cold_start::mark_behind(&mut nodes.nodes);
+    Ok(nodes)
 }
 
 /// Apps and their replicas.
@@ -111,6 +114,8 @@ pub struct StatusView {
     #[serde(flatten)]
     pub status: Status,
     pub failover: Vec<Failover>,
+    /// `None` unless Quelea boots a machine of the flock.
+    pub cold_start: Option<ColdStart>,
 }
 
 /// Returns the connected node's status.
@@ -119,7 +124,8 @@ pub async fn status(context: &Context) -> Result<StatusView> {
     // An older node has no forecast, and an operator bound to namespaces may not read it.
     let failover: Vec<Failover> =
         context.endpoint.get(&routes::failover()).await.unwrap_or_default();
-    Ok(StatusView { status, failover })
+    let cold_start = nodes(context).await.ok().and_then(|all| cold_start::judge(&all.nodes));
+    Ok(StatusView { status, failover, cold_start })
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@ pub mod image;
 pub mod ingress;
 pub mod invite;
 pub mod list;
+pub mod machine;
 pub mod monitor;
 pub mod namespace;
 pub mod net;

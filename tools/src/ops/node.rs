@@ -1,6 +1,7 @@
 //! Operations on one node: its availability, power, labels and membership.
 
 pub mod adopt;
+pub(crate) mod health;
 pub mod rebalance;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -141,13 +141,18 @@ fn outcome(Machine { ssh, facts, plan, host }: &Machine, labels: bool) -> String
     text
 }
 
+/// Reads `quelead` from the directory of `quelea`.
+pub(crate) fn read_quelead() -> Result<Vec<u8>> {
+    let path = std::env::current_exe()?.with_file_name("quelead");
+    std::fs::read(&path).with_context(|| {
+        format!("cannot read {}: it must be in the same directory as `quelea`", path.display())
+    })
+}
+
 impl Files {
-    /// Reads `quelead` from the directory of `quelea` and adds the units and settings.
+    /// Reads `quelead` and adds the units and settings.
     fn read() -> Result<Self> {
-        let path = std::env::current_exe()?.with_file_name("quelead");
-        let quelead = std::fs::read(&path).with_context(|| {
-            format!("cannot read {}: it must be in the same directory as `quelea`", path.display())
-        })?;
+        let quelead = read_quelead()?;
         let glibc = required_glibc(&quelead);
         let settings = FILES.map(|(path, text)| (path.to_owned(), text.as_bytes().to_vec()));
         let bytes: BTreeMap<_, _> =

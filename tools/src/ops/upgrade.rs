@@ -1,4 +1,4 @@
-//! Boots a node into another kernel and initramfs.
+//! Boots a node into another kernel and initramfs by kexec.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -14,11 +14,9 @@ use super::context::Context;
 use super::node::{self, until};
 
 /// What a node is to boot.
-pub struct BootImage<'a> {
-    /// The kernel's file.
-    pub kernel: &'a Path,
-    /// The initramfs file.
-    pub initramfs: &'a Path,
+pub struct BootImage {
+    pub kernel: Vec<u8>,
+    pub initramfs: Vec<u8>,
     /// The kernel command line; `None` keeps the current one.
     pub cmdline: Option<String>,
     /// The node rolls back unless it is healthy after this time; 0 disables that.
@@ -39,12 +37,11 @@ pub struct Outcome {
 pub async fn boot_into(
     context: &Context,
     target: &str,
-    image: BootImage<'_>,
+    image: BootImage,
     timeout_s: u64,
 ) -> Result<Outcome> {
     let BootImage { kernel, initramfs, cmdline, trial_s } = image;
     let key = context.operator()?;
-    let (kernel, initramfs) = (read(kernel)?, read(initramfs)?);
     let before = node::get(context, target).await?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let order = Order {
@@ -77,6 +74,7 @@ pub async fn boot_into(
     Ok(Outcome { before, rolled_back: node.image != started.image, after: node })
 }
 
-fn read(path: &Path) -> Result<Vec<u8>> {
+/// Reads a kernel or an initramfs.
+pub fn read(path: &Path) -> Result<Vec<u8>> {
     std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))
 }

@@ -43,6 +43,8 @@ const NODE_COLUMNS: &[Column<Node>] = &[
     wide("ADDRESS", |n| n.address.clone()),
     wide("VERSION", |n| n.version.clone()),
     wide("KERNEL", |n| n.kernel.clone()),
+    wide("BUILD", |n| or_dash(&n.build)),
+    wide("SLOT", |n| or_dash(&n.slot)),
     wide("PHASE", |n| or_dash(&n.phase)),
     wide("BOOT STATE", |n| or_dash(&n.boot_state)),
     wide("UP", |n| output::age(n.booted_ms)),

@@ -16,6 +16,9 @@ pub fn states(node: &Node) -> String {
     } else if node.wish == CORDON {
         text.push_str(", cordoned");
     }
+    if node.behind {
+        text.push_str(", behind");
+    }
     if node.tiebreaker {
         text.push_str(", tiebreaker");
     }

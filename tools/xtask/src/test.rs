@@ -26,6 +26,7 @@ const PROGRAMS: &[(&str, &str)] = &[
     ("mkfs.vfat", "dosfstools"),
     ("mkfs.xfs", "xfsprogs"),
     ("parted", "parted"),
+    ("sfdisk", "fdisk"),
     ("losetup", "mount"),
     // Create and enter user and mount namespaces from outside.
     ("unshare", "util-linux"),

@@ -66,6 +66,22 @@ pub struct Node {
     pub image: String,
     /// The running kernel is confirmed: the node has been healthy for long enough.
     pub kept: bool,
+    /// The id of the boot image's contents; empty for an older image or another init.
+    pub build: String,
+    /// It has a boot partition on its disk.
+    pub installed: bool,
+    /// The slot of that disk which runs, `a` or `b`; empty if it has booted from elsewhere.
+    pub slot: String,
+    /// That slot is not yet the default.
+    pub on_trial: bool,
+    /// It can boot the machines of `rack.toml`.
+    pub boots_peers: bool,
+    /// The DHCP server that it needs at a boot; empty if none.
+    pub dhcp_server: String,
+    /// Its firmware has no UEFI, and cannot boot its disk.
+    pub bios: bool,
+    /// Set by `quelea`: another node that Quelea boots has a newer kernel or `quelead`.
+    pub behind: bool,
     /// Counted devices by kind.
     pub devices: BTreeMap<String, u32>,
     /// How many of them pods hold.
@@ -90,7 +106,7 @@ pub struct NodeCondition {
 /// The requested availability of a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Availability {
-    /// Empty, `cordon` or `drain`.
+    /// Empty, `cordon`, `drain`, or `reboot`: a drain that leaves volumes and ends with the agent.
     pub wish: String,
 }
 

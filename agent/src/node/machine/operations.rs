@@ -6,7 +6,7 @@ use client::types::Adopt;
 use events::Event;
 use initd::init::link::ToInit;
 use initd::machine::Power;
-use sched::record::{CORDON, DRAIN};
+use sched::record::{CORDON, DRAIN, REBOOT};
 use setup::adopt;
 use setup::boot_facts;
 use setup::upgrade::{Order, UpgradeReceiver};
@@ -24,7 +24,7 @@ impl Machine {
     fn apply_availability(&mut self, wish: &str, out: &mut Outbox) {
         self.availability = Some(wish.to_owned());
         out.push(Effect::Drain(
-            wish == DRAIN || self.in_maintenance() || self.shutdown.moves_away(),
+            self.is_evicting() || self.in_maintenance() || self.shutdown.moves_away(),
         ));
         out.republish();
     }
@@ -33,7 +33,10 @@ impl Machine {
     pub(crate) fn restore_availability(&mut self, cluster: &Cluster, out: &mut Outbox) {
         let Some(record) = cluster.nodes.get(cluster.name()) else { return };
         let wish = &record.availability;
-        if record.boot < cluster.boot() && self.availability.is_none() && !wish.is_empty() {
+        if record.boot < cluster.boot()
+            && self.availability.is_none()
+            && !["", REBOOT].contains(&&**wish)
+        {
             out.event("machine", Event::AvailabilityRestored { availability: wish.clone() });
             self.apply_availability(wish, out);
         }
@@ -44,7 +47,7 @@ impl Machine {
         let event = match wish {
             "" => Event::NodeUncordoned {},
             CORDON => Event::NodeCordoned {},
-            DRAIN => Event::NodeDraining {},
+            DRAIN | REBOOT => Event::NodeDraining {},
             _ => return Err(Error::InvalidAvailability { text: wish.into() }),
         };
         if self.availability.as_deref().unwrap_or_default() != wish {
@@ -142,6 +145,18 @@ impl Machine {
         );
         self.end_maintenance(cluster, out)?;
         Ok(location)
+    }
+
+    /// The keys and names of the operators whose orders for disks count.
+    pub(crate) fn order_signers(
+        &self,
+        cluster: &Cluster,
+    ) -> Result<Vec<([u8; 32], String)>, Error> {
+        // The PID 1 of a development node shares its disks with the host.
+        if self.link().is_none() || self.boot.state.is_empty() {
+            return Err(Error::ForeignInit { node: cluster.name().into() });
+        }
+        Ok(operators_with(records::Verb::Node, cluster))
     }
 
     /// The receiver that stages and verifies a boot image.

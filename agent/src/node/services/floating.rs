@@ -110,7 +110,7 @@ impl FloatingAddresses {
         let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
         let is_tiebreaker = cluster.nodes.get(cluster.name()).is_some_and(|own| own.tiebreaker);
         let penalty = flag(!machine.shutdown.serves(), LEAVING)
-            | flag(machine.is_draining(), DRAINING)
+            | flag(machine.is_evicting(), DRAINING)
             | flag(is_tiebreaker, LACKS_ROUTES);
         let of = |ip: &IpAddr| {
             let others = cluster.nodes.iter().filter(|(name, _)| *name != cluster.name());

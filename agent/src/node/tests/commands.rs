@@ -276,7 +276,7 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
         "TiebreakerReplied" => rig.command(TiebreakerReplied {}),
         "SetDevices" => rig.command(SetDevices { inventory: Default::default() }),
         // It needs Quelea's PID 1 and a signed boot image.
-        "StartUpgrade" => {}
+        "StartUpgrade" | "ReportBoot" | "SetConditions" => {}
         other => panic!("{other} is not tried here"),
     }
     for _ in 0..rng.random_range(1..20) {

@@ -14,7 +14,8 @@ const ID: u32 = 0x1a2b_3c4d;
 
 /// Boot files whose bytes all depend on the version.
 fn image(version: u8) -> BootFiles {
-    let sizes = [("vmlinuz", 5000), ("initramfs.cpio", 4096), ("shimx64.efi", 700), ("grubx64.efi", 2049)];
+    let sizes =
+        [("vmlinuz", 5000), ("initramfs.cpio", 4096), ("shimx64.efi", 700), ("grubx64.efi", 2049)];
     let file = |(name, len): (&str, usize)| {
         let bytes = vec![version ^ len as u8; len + 900 * usize::from(version)];
         (name.to_owned(), Content::Bytes(bytes))

@@ -79,7 +79,8 @@ impl Device for Memory {
 impl Memory {
     fn take_cuts(&self) -> Vec<Arc<Self>> {
         let cuts = std::mem::take(&mut self.0.lock().unwrap().cuts).into_iter();
-        cuts.map(|durable| Arc::new(Self(Mutex::new(State { durable, ..State::default() })))).collect()
+        cuts.map(|durable| Arc::new(Self(Mutex::new(State { durable, ..State::default() }))))
+            .collect()
     }
 }
 
@@ -102,12 +103,15 @@ fn read(disk: &Memory, path: &str) -> Option<Vec<u8>> {
         let mut long = String::new();
         for entry in directory.chunks(32).take_while(|entry| entry[0] != 0) {
             if entry[11] == 0x0f {
-                let characters = [1, 3, 5, 7, 9, 14, 16, 18, 20, 22, 24, 28, 30].map(|at| entry[at]);
+                let characters =
+                    [1, 3, 5, 7, 9, 14, 16, 18, 20, 22, 24, 28, 30].map(|at| entry[at]);
                 long.insert_str(0, &String::from_utf8_lossy(characters.split(|c| *c == 0).next()?));
                 continue;
             }
             let short = String::from_utf8_lossy(&entry[..11]).replace(' ', "");
-            if std::mem::take(&mut long) == wanted || short.eq_ignore_ascii_case(&wanted.replace('.', "")) {
+            if std::mem::take(&mut long) == wanted
+                || short.eq_ignore_ascii_case(&wanted.replace('.', ""))
+            {
                 let mut bytes = chain(number(&entry[20..22]) << 16 | number(&entry[26..28]));
                 if entry[11] & 0x10 == 0 {
                     bytes.truncate(number(&entry[28..32]) as usize);
@@ -135,7 +139,8 @@ fn check_bootable(disk: &Arc<Memory>) -> u8 {
     let of_slot = |slot: Slot| {
         let path = |name| format!("quelea/{}/{name}", slot.name());
         let (kernel, initramfs) = (path("vmlinuz"), path("initramfs.cpio"));
-        let version = version(disk, [(&kernel, "vmlinuz"), (&initramfs, "initramfs.cpio")]).unwrap();
+        let version =
+            version(disk, [(&kernel, "vmlinuz"), (&initramfs, "initramfs.cpio")]).unwrap();
         let script = String::from_utf8(read(disk, &path("boot.cfg")).unwrap()).unwrap();
         assert!(script.contains(&format!("'version={version}'")), "{script}");
         version
@@ -146,7 +151,9 @@ fn check_bootable(disk: &Arc<Memory>) -> u8 {
     }
     for slot in Slot::BOTH {
         let Some(files) = esp.read_slot(slot).unwrap() else { continue };
-        let kernel = |files: &bootdisk::BootFiles| files.get("vmlinuz").map(Content::to_vec).unwrap().unwrap();
+        let kernel = |files: &bootdisk::BootFiles| {
+            files.get("vmlinuz").map(Content::to_vec).unwrap().unwrap()
+        };
         assert_eq!(kernel(&files), kernel(&image(of_slot(slot))), "a listed slot is whole");
     }
     let (generation, files) = esp.node_files().unwrap().unwrap();

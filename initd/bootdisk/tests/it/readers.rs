@@ -12,7 +12,8 @@ use crate::{image, install};
 fn run(test: &str, line: &str) -> Option<String> {
     let mut words = line.split(' ');
     let output = Command::new(format!("/sbin/{}", words.next()?)).args(words).output();
-    let output = output.inspect_err(|error| skip::because(test, format_args!("{line}: {error}"))).ok()?;
+    let output =
+        output.inspect_err(|error| skip::because(test, format_args!("{line}: {error}"))).ok()?;
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(output.status.success(), "{line}: {text}");
     Some(text)
@@ -27,17 +28,23 @@ fn fsck_and_sfdisk_find_no_fault_after_upgrades() {
         let esp = install(Arc::new(disk), bytes, sector_bytes);
         esp.write_slot(Slot::B, &image(2)).unwrap();
         esp.write_loader(&image(2)).unwrap();
-        esp.select(&Selection { trial: Some(Trial { seconds: 3600 }), ..Selection::default() }).unwrap();
+        esp.select(&Selection { trial: Some(Trial { seconds: 3600 }), ..Selection::default() })
+            .unwrap();
         if sector_bytes == 512 {
-            let Some(table) = run("sfdisk", &format!("sfdisk -V -l {}", path.display())) else { return };
+            let Some(table) = run("sfdisk", &format!("sfdisk -V -l {}", path.display())) else {
+                return;
+            };
             let expected = ["No errors detected", "EFI System", "Linux RAID"];
             assert!(expected.iter().all(|text| table.contains(text)), "{table}");
         }
         // fsck.fat takes no offset, and reads only the tables and directories.
         let copy = File::create(&partition).unwrap();
-        copy.write(0, &File::open(&path).unwrap().read_vec(esp.range().start, 4 << 20).unwrap()).unwrap();
+        copy.write(0, &File::open(&path).unwrap().read_vec(esp.range().start, 4 << 20).unwrap())
+            .unwrap();
         copy.set_len(bytes).unwrap();
-        let Some(report) = run("fsck", &format!("fsck.fat -n -l {}", partition.display())) else { return };
+        let Some(report) = run("fsck", &format!("fsck.fat -n -l {}", partition.display())) else {
+            return;
+        };
         for name in ["/EFI/BOOT/GRUBX64.EFI", "/B/initramfs.cpio", "/2-b-1a2b3c4d-3600+1.conf"] {
             assert!(report.contains(name), "{report}");
         }

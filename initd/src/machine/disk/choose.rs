@@ -11,6 +11,10 @@ pub enum Content {
     Blank,
     /// An ext file system or its remains.
     Ext(SuperblockProbe),
+    /// Half of a state mirror.
+    Mirror(bootdisk::md::Member),
+    /// The remains of the installation with this id, which was interrupted.
+    Unfinished(u32),
     Other(String),
     /// The device is unreadable, with the reason.
     Unreadable(String),
@@ -27,6 +31,8 @@ pub struct Candidate {
     pub whole: bool,
     /// Partitions the kernel has found on it.
     pub partitions: usize,
+    /// The disk that a partition is on.
+    pub parent: Option<String>,
     pub content: Content,
 }
 
@@ -46,12 +52,17 @@ impl Candidate {
             Content::Ext(_) => {
                 format!("disk {} is a state disk (it holds a Quelea node's data)", self.name)
             }
+            Content::Mirror(_) => format!("disk {} is half of a state mirror", self.name),
+            Content::Unfinished(_) => {
+                format!("disk {} holds an unfinished installation", self.name)
+            }
             Content::Other(what) => format!("disk {} holds {what}", self.name),
             Content::Unreadable(why) => format!("disk {} cannot be read: {why}", self.name),
         }
     }
 
-    fn is_blank(&self) -> bool {
+    #[must_use]
+    pub fn is_blank(&self) -> bool {
         self.content == Content::Blank && self.partitions == 0
     }
 }

@@ -9,12 +9,16 @@
 //! no untrusted data. If the helper does not report in time, the machine keeps state in memory, and
 //! a late mount stays unused.
 //!
-//! A disk with any content is never formatted, whatever the settings. Nothing is ever repaired: a
-//! node has no fsck, only the journal replay at mount time.
+//! On an installed machine it also restores `/etc/quelea` and starts the mirror.
+//!
+//! A disk with any content is never formatted here, whatever the settings, and nothing is repaired
+//! beyond the journal's replay. Both take an operator's order to the agent.
 
 mod choose;
 mod ext4;
-mod scan;
+pub mod installation;
+pub mod mirror;
+pub mod scan;
 mod template;
 mod volume;
 
@@ -22,6 +26,7 @@ pub use choose::{Candidate, Content, Decision, FormatRefusal, Refusal, choose};
 pub use ext4::{Damage, LABEL, Superblock, SuperblockProbe};
 pub use volume::{format_new_volume, format_volume, grow_volume};
 
+use super::cmdline::Cmdline;
 use super::console::log;
 use super::{mounts, sys};
 use abi::boot::{Selector, Wish};
@@ -66,7 +71,7 @@ pub(super) enum Outcome {
 
 /// Why the state disk is not mounted.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Error {
+pub enum Error {
     #[error("cannot start {DISK}, the process that mounts the state disk: {0}")]
     Start(std::io::Error),
     #[error(transparent)]
@@ -83,6 +88,8 @@ pub(super) enum Error {
     NoQuotaModule { name: String, error: std::io::Error },
     #[error("state disk {name} could only be mounted read-only")]
     MountedReadOnly { name: String },
+    #[error("the state mirror cannot start: {0} lacks some of its data; attach the other disk")]
+    MirrorIncomplete(String),
     #[error("state disk {name} is full ({mib} MiB)")]
     Full { name: String, mib: u64 },
 }
@@ -94,9 +101,9 @@ impl Error {
 }
 
 /// The policy from the command line, else from the file, else [`Wish::Auto`].
-pub(super) fn wish(cmdline: Option<&Wish>) -> Wish {
-    if let Some(wish) = cmdline {
-        return wish.clone();
+pub(super) fn wish(cmdline: &Cmdline) -> Wish {
+    if let Some(wish) = cmdline.state.clone().or(cmdline.slot.map(|_| Wish::Disk)) {
+        return wish;
     }
     let text = super::read(FILE);
     if text.trim().is_empty() {
@@ -109,12 +116,13 @@ pub(super) fn wish(cmdline: Option<&Wish>) -> Wish {
 }
 
 /// Starts the helper. Pass its first line to [`handle_report`].
-pub(super) fn start(wish: &Wish, wait_s: Option<u32>) -> Result<(ChildStdout, Duration), Error> {
-    let wait_s = wait_s.unwrap_or(if wish.expects() { WAIT_S } else { AUTO_WAIT_S });
+pub(super) fn start(wish: &Wish, cmdline: &Cmdline) -> Result<(ChildStdout, Duration), Error> {
+    let wait_s = cmdline.state_wait_s.unwrap_or(if wish.expects() { WAIT_S } else { AUTO_WAIT_S });
     let mut child = Command::new("/proc/self/exe")
         .arg0(DISK)
         .arg(text(wish))
         .arg(wait_s.to_string())
+        .args(cmdline.slot.map(|slot| slot.id.to_string()))
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn()
@@ -157,9 +165,13 @@ fn text(wish: &Wish) -> String {
 pub(super) fn main<'a>(mut args: impl Iterator<Item = &'a OsStr>) -> i32 {
     let wish = args.next().and_then(OsStr::to_str).and_then(|w| Wish::parse(w).ok());
     let wait_s = args.next().and_then(OsStr::to_str).and_then(|s| s.parse().ok()).unwrap_or(0);
-    let chosen = find_device(&wish.unwrap_or_default(), Duration::from_secs(wait_s));
+    let mut id = args.next().and_then(OsStr::to_str).and_then(|id| id.parse().ok());
+    let chosen = find_device(&wish.unwrap_or_default(), Duration::from_secs(wait_s), &mut id);
+    if let Some(id) = id {
+        installation::restore(id);
+    }
     let mounted = chosen.and_then(|chosen| match chosen {
-        Some(name) => mount(&name).map(|(superblock, root)| Some((name, superblock, root))),
+        Some(name) => mount(&name, STAGE).map(|(superblock, root)| Some((name, superblock, root))),
         None => Ok(None),
     });
     match mounted {
@@ -179,9 +191,10 @@ pub(super) fn main<'a>(mut args: impl Iterator<Item = &'a OsStr>) -> i32 {
     }
 }
 
-/// Finds the device to mount, and formats it if the policy says so.
-fn find_device(wish: &Wish, wait: Duration) -> Result<Option<String>, Error> {
-    let start = Instant::now();
+/// Finds the device to mount, and formats it if the policy says so. `id` is the installation that
+/// the machine has booted from, or becomes the only one on its disks.
+fn find_device(wish: &Wish, wait: Duration, id: &mut Option<u32>) -> Result<Option<String>, Error> {
+    let (start, booted) = (Instant::now(), *id);
     let (mut names, mut changed) = (Vec::new(), start);
     let mut logged = false;
     loop {
@@ -191,8 +204,17 @@ fn find_device(wish: &Wish, wait: Duration) -> Result<Option<String>, Error> {
         }
         let settled = start.elapsed() >= wait
             || !names.is_empty() && changed.elapsed() >= Duration::from_millis(SETTLED_MS);
-        let devices: Vec<Candidate> =
+        let mut devices: Vec<Candidate> =
             names.iter().filter_map(|name| scan::candidate(name, &names)).collect();
+        *id = installation::narrow(&mut devices, booted);
+        let members = mirror::members(&devices);
+        if !members.is_empty() {
+            if mirror::awaits_member(&members, settled) && start.elapsed() < wait {
+                std::thread::sleep(Duration::from_millis(LOOK_EVERY_MS));
+                continue;
+            }
+            return mirror::start(&members).map(Some);
+        }
         // A labelled disk may appear at any time until the timeout. A disk is formatted only once
         // the scan has settled.
         let settled = match wish {
@@ -248,13 +270,25 @@ fn write_template(path: &Path, quota: bool, label: &str) -> std::io::Result<()> 
     // O_EXCL fails while the device is mounted or part of a volume.
     let flags = OFlags::RDWR | OFlags::EXCL | OFlags::CLOEXEC;
     let device = File::from(rustix::fs::open(path, flags, Mode::empty())?);
+    write_copies(&[(&device, 0)], quota, label)
+}
+
+/// Writes one new state file system to each of these disks, at an offset.
+///
+/// # Errors
+/// A disk cannot be written.
+pub fn format_state(places: &[(&File, u64)]) -> std::io::Result<()> {
+    write_copies(places, true, LABEL)
+}
+
+fn write_copies(places: &[(&File, u64)], quota: bool, label: &str) -> std::io::Result<()> {
     let (mut uuid, mut seed) = (random()?, random()?);
     for id in [&mut uuid, &mut seed] {
         // Version 4 (RFC 9562, 5.4).
         id[6] = id[6] & 0x0f | 0x40;
         id[8] = id[8] & 0x3f | 0x80;
     }
-    template::write(&device, quota, label, uuid, seed)
+    places.iter().try_for_each(|place| template::write(*place, quota, label, uuid, seed))
 }
 
 /// Whether the kernel can mount a file system with quotas, which needs a module.
@@ -268,9 +302,16 @@ fn random() -> std::io::Result<[u8; 16]> {
     Ok(bytes)
 }
 
-/// Mounts the device at [`STAGE`]. The returned descriptor of its root stays valid when PID 1 moves
-/// the mount.
-fn mount(name: &str) -> Result<(Superblock, OwnedFd), Error> {
+/// Mounts a state file system somewhere else than the state directory, and grows it.
+///
+/// # Errors
+/// It is damaged, or the kernel refuses it.
+pub fn mount_at(name: &str, point: &str) -> Result<(), Error> {
+    mount(name, point).map(|(superblock, root)| grow(name, &superblock, root))
+}
+
+/// The returned descriptor of the root stays valid when PID 1 moves the mount.
+fn mount(name: &str, point: &str) -> Result<(Superblock, OwnedFd), Error> {
     let device = Path::new("/dev").join(name);
     let bytes = device_bytes(&device).map_err(|e| Error::io("read", name, e))?;
     // The superblock is read again, as the disk may just have been formatted.
@@ -284,12 +325,12 @@ fn mount(name: &str) -> Result<(Superblock, OwnedFd), Error> {
     if superblock.replay {
         log!("state: disk {name} was not cleanly unmounted; replaying its journal");
     }
-    let _ = std::fs::create_dir_all(STAGE);
+    let _ = std::fs::create_dir_all(point);
     let flags = MountFlags::NOATIME | MountFlags::NODEV | MountFlags::NOSUID;
     // Without `prjquota`, usage is counted but limits are not enforced.
     let options =
         if superblock.quota { c"errors=remount-ro,prjquota" } else { c"errors=remount-ro" };
-    rustix::mount::mount(&device, STAGE, "ext4", flags, options).map_err(|e| {
+    rustix::mount::mount(&device, point, "ext4", flags, options).map_err(|e| {
         if superblock.quota && !supports_quotas() {
             Error::NoQuotaModule { name: name.to_owned(), error: e.into() }
         } else {
@@ -297,10 +338,10 @@ fn mount(name: &str) -> Result<(Superblock, OwnedFd), Error> {
         }
     })?;
     let refuse = |why: Error| {
-        let _ = rustix::mount::unmount(STAGE, UnmountFlags::NOFOLLOW);
+        let _ = rustix::mount::unmount(point, UnmountFlags::NOFOLLOW);
         Err(why)
     };
-    match rustix::fs::statvfs(STAGE) {
+    match rustix::fs::statvfs(point) {
         Ok(stat) if stat.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY) => {
             return refuse(Error::MountedReadOnly { name: name.to_owned() });
         }
@@ -314,9 +355,9 @@ fn mount(name: &str) -> Result<(Superblock, OwnedFd), Error> {
         Ok(_) => {}
         Err(e) => return refuse(Error::io("read the free space of", name, e)),
     }
-    let _ = rustix::fs::chmod(STAGE, Mode::from_raw_mode(0o700));
+    let _ = rustix::fs::chmod(point, Mode::from_raw_mode(0o700));
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    match rustix::fs::open(STAGE, flags, Mode::empty()) {
+    match rustix::fs::open(point, flags, Mode::empty()) {
         Ok(root) => Ok((superblock, root)),
         Err(e) => Err(Error::io("open", name, e)),
     }

@@ -13,9 +13,30 @@ pub(super) const END_BYTES: usize = 1 << 20;
 /// The offsets of ext4's first backup superblock, for blocks of 4 KiB and of 1 KiB.
 const BACKUPS_AT: [u64; 2] = [32_768 * 4096, 8_193 * 1024];
 /// Name prefixes of stacked, memory-backed and removable-media devices.
-const NOT_DISKS: [&str; 9] = ["loop", "ram", "zram", "dm-", "md", "sr", "fd", "nbd", "mtd"];
+const NOT_DISKS: [&str; 11] =
+    ["loop", "ram", "zram", "dm-", "md", "sr", "fd", "nbd", "mtd", "drbd", "rbd"];
 
 const CLASS: &str = "/sys/class/block";
+
+/// All disks and partitions.
+#[must_use]
+pub fn all() -> Vec<Candidate> {
+    let names = names(None);
+    names.iter().filter_map(|name| candidate(name, &names)).collect()
+}
+
+/// An attribute of a disk or partition in sysfs; `None` if it is missing or empty.
+#[must_use]
+pub fn attribute(name: &str, file: &str) -> Option<String> {
+    let text = std::fs::read_to_string(Path::new(CLASS).join(name).join(file)).ok()?;
+    Some(text.trim().to_owned()).filter(|text| !text.is_empty())
+}
+
+/// The size of a disk's logical sectors.
+#[must_use]
+pub fn sector_bytes(name: &str) -> u32 {
+    attribute(name, "queue/logical_block_size").and_then(|it| it.parse().ok()).unwrap_or(512)
+}
 
 /// The sorted names of disks and partitions. `more` admits one further prefix (`loop`, for tests).
 pub(super) fn names(more: Option<&str>) -> Vec<String> {
@@ -27,7 +48,8 @@ pub(super) fn names(more: Option<&str>) -> Vec<String> {
         .flatten()
         .flatten()
         .filter_map(|entry| entry.file_name().into_string().ok())
-        .filter(|name| !skipped(name))
+        // NVMe multipath has a hidden device for each path, with the same serial number.
+        .filter(|name| !skipped(name) && attribute(name, "hidden").is_none_or(|it| it == "0"))
         .take(DEVICES_MAX)
         .collect();
     names.sort();
@@ -77,10 +99,9 @@ pub(super) fn searching(sys: &Path) -> Vec<String> {
 /// disappeared.
 pub(super) fn candidate(name: &str, all: &[String]) -> Option<Candidate> {
     let sys = Path::new(CLASS).join(name);
-    let fact = |file: &str| {
-        let text = std::fs::read_to_string(sys.join(file)).ok()?;
-        Some(text.trim().to_owned()).filter(|t| !t.is_empty())
-    };
+    let fact = |file: &str| attribute(name, file);
+    let above = std::fs::canonicalize(sys.join("..")).ok();
+    let above = above.and_then(|dir| Some(dir.file_name()?.to_str()?.to_owned()));
     let bytes = fact("size")?.parse::<u64>().ok()?.checked_mul(512).filter(|bytes| *bytes > 0)?;
     let parts = |other: &&String| **other != name && sys.join(other).join("partition").exists();
     Some(Candidate {
@@ -88,6 +109,7 @@ pub(super) fn candidate(name: &str, all: &[String]) -> Option<Candidate> {
         bytes,
         read_only: fact("ro").is_some_and(|ro| ro != "0"),
         whole: !sys.join("partition").exists(),
+        parent: above.filter(|_| sys.join("partition").exists()),
         partitions: all.iter().filter(parts).count(),
         content: content(&Path::new("/dev").join(name), bytes),
         name: name.to_owned(),
@@ -126,6 +148,12 @@ pub(super) fn classify(
     backups: &[[u8; ext4::BYTES]],
     bytes: u64,
 ) -> Content {
+    if let Some(id) = bootdisk::table::unfinished(first) {
+        return Content::Unfinished(id);
+    }
+    if let Some(member) = bootdisk::md::Member::parse(first) {
+        return Content::Mirror(member);
+    }
     let block = first.get(ext4::OFFSET..ext4::OFFSET + ext4::BYTES).unwrap_or_default();
     match ext4::parse(block, bytes) {
         SuperblockProbe::None => {}

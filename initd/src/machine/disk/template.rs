@@ -29,7 +29,7 @@ const FILL: u16 = 0x8000;
 /// # Errors
 /// Write errors. A partly written disk still looks blank, unless the last write was interrupted.
 pub(super) fn write(
-    device: &File,
+    (device, base): (&File, u64),
     quota: bool,
     label: &str,
     uuid: [u8; 16],
@@ -48,7 +48,7 @@ pub(super) fn write(
     let mut at = HEAD_BYTES as u64;
     while at < used {
         let len = usize::try_from(used - at).unwrap_or(HEAD_BYTES).min(HEAD_BYTES);
-        device.write_all_at(zeros.get(..len).unwrap_or_default(), at)?;
+        device.write_all_at(zeros.get(..len).unwrap_or_default(), base + at)?;
         at += len as u64;
     }
     let mut head = zeros;
@@ -58,7 +58,7 @@ pub(super) fn write(
         let at = usize::try_from(run.offset).map_err(|_| bad())?;
         match head.get_mut(at..at + run.bytes.len()) {
             Some(place) => place.copy_from_slice(&run.bytes),
-            None => device.write_all_at(&run.bytes, u64::from(run.offset))?,
+            None => device.write_all_at(&run.bytes, base + u64::from(run.offset))?,
         }
     }
     let superblock = head.get_mut(ext4::OFFSET..ext4::OFFSET + ext4::BYTES).ok_or_else(bad)?;
@@ -66,7 +66,7 @@ pub(super) fn write(
         return Err(bad());
     }
     device.sync_all()?;
-    device.write_all_at(&head, 0)?;
+    device.write_all_at(&head, base)?;
     device.sync_all()
 }
 

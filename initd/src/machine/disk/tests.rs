@@ -184,7 +184,7 @@ fn template_is_whole(quota: bool) {
     // Stale data in the middle of the disk.
     image.put(2 << 20, &vec![0xa5; 60 << 20]);
     let (uuid, seed) = ([0x11; 16], [0x22; 16]);
-    template::write(&image.file, quota, LABEL, uuid, seed).expect("write");
+    template::write((&image.file, 0), quota, LABEL, uuid, seed).expect("write");
     let Content::Ext(SuperblockProbe::Ours(superblock)) = image.content() else {
         panic!("{:?}", image.content())
     };
@@ -208,7 +208,7 @@ fn template_is_whole(quota: bool) {
 fn a_format_cut_before_its_end_leaves_a_blank_disk() {
     // Everything but the last write, which is the head.
     let image = Image::new("cut", 300);
-    template::write(&image.file, true, LABEL, [1; 16], [2; 16]).expect("write");
+    template::write((&image.file, 0), true, LABEL, [1; 16], [2; 16]).expect("write");
     image.put(0, &[0; 1 << 20]);
     assert_eq!(image.content(), Content::Blank);
 }
@@ -238,7 +238,7 @@ impl Loop {
     }
 
     fn mount(&self) -> Result<(Superblock, OwnedFd), String> {
-        mount(&self.name).map_err(|error| error.to_string())
+        mount(&self.name, STAGE).map_err(|error| error.to_string())
     }
 }
 
@@ -397,6 +397,7 @@ fn disk(name: &str, content: Content) -> Candidate {
         read_only: false,
         whole: true,
         partitions: 0,
+        parent: None,
         content,
     }
 }
@@ -434,8 +435,8 @@ fn the_labelled_disk_is_taken_and_only_if_it_is_good() {
     let broken = disk("vda", Content::Ext(SuperblockProbe::Broken(Damage::Checksum)));
     assert_eq!(
         refused(&Wish::Auto, std::slice::from_ref(&broken)),
-        "state disk vda: the ext4 superblock is damaged: wrong checksum; run fsck.ext4 on another \
-         machine"
+        "state disk vda: the ext4 superblock is damaged: wrong checksum; run \
+         `quelea disk repair NODE`"
     );
     let two = refused(&Wish::Format(Selector::Only(0)), &[broken, ours]);
     assert!(two.starts_with("disks vda, vdb are all labelled quelea-state, so none is used"));

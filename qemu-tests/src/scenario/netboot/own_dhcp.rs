@@ -17,7 +17,7 @@ use crate::{
 };
 use anyhow::{Context as _, Result, ensure};
 use images::{bootdir, cpio::Archive, deb};
-use std::{net::Ipv4Addr, path::Path, process::Command};
+use std::{net::Ipv4Addr, process::Command};
 
 const NODE: &str = "10.77.0.100";
 const OUTSIDE: &str = "10.78.0.2";
@@ -135,19 +135,6 @@ fn files(env: &Env, test: &str) -> Result<(Archive, Archive)> {
     .file_from(images::roots::BUNDLE, 0o644, &dir.join("root/srv/ca.pem"))?;
     vm::remove_dir(&dir);
     Ok((own, outside))
-}
-
-fn add_tree(archive: &mut Archive, dir: &Path, inside: &str) -> Result<()> {
-    for entry in std::fs::read_dir(dir)? {
-        let entry = entry?;
-        let (path, name) = (entry.path(), format!("{inside}/{}", entry.file_name().display()));
-        if path.is_dir() {
-            add_tree(archive, &path, &name)?;
-        } else {
-            archive.file_from(&name, 0o755, &path)?;
-        }
-    }
-    Ok(())
 }
 
 fn start_router(vm: &mut Vm) -> Result<Ctl> {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, ensure};
 use images::cpio::Archive;
 
-use super::{COMMAND_TIMEOUT_MS, QUELEA, Rack, app, server};
+use super::{COMMAND_TIMEOUT_MS, QUELEA, Rack, app};
 use crate::cluster::Builder;
 use crate::scenario::{Outcome, operator::*, passed};
 use crate::{Disk, Env};
@@ -30,14 +30,14 @@ type Storage = fn(&mut Rack) -> Result<()>;
 
 pub(in crate::scenario) fn nfs(env: &Env, test: &str) -> Result<Outcome> {
     run(env, test, 1, |rack| {
-        rack.server.run(server::NFS)?;
+        rack.server.run(super::NFS_SERVER)?;
         rack.quelea(&["volume", "class", "add", "store", "--nfs", "10.77.0.200:/export"]).map(drop)
     })
 }
 
 pub(in crate::scenario) fn rbd(env: &Env, test: &str) -> Result<Outcome> {
     run(env, test, 1, |rack| {
-        let key = rack.server.run(server::CEPH)?;
+        let key = rack.server.run(super::CEPH_SERVER)?;
         rack.ctls[0].write("/tmp/key", &key)?;
         let add = "volume class add store --rbd 10.77.0.200:volumes --user flock --password-file /tmp/key";
         rack.quelea(&Vec::from_iter(add.split(' '))).map(drop)

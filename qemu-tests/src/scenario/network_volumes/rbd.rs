@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::{Rack, server};
+use super::Rack;
 use crate::cluster::name;
 use crate::figures::Figure;
 use crate::pace::eventually;
@@ -65,7 +65,7 @@ pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
 }
 
 fn deploy(rack: &mut Rack) -> Result<()> {
-    let key = rack.server.run(server::CEPH)?;
+    let key = rack.server.run(super::CEPH_SERVER)?;
     rack.ctls[0].write("/tmp/right", &key)?;
     rack.ctls[0].write("/tmp/wrong", &rack.server.run("ceph-authtool --gen-print-key")?)?;
     let add = |file| {

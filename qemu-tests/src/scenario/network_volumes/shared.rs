@@ -6,7 +6,7 @@ use std::thread::sleep;
 use anyhow::{Result, ensure};
 use images::cpio::Archive;
 
-use super::{Rack, app, server};
+use super::{Rack, app};
 use crate::Env;
 use crate::cluster::name;
 use crate::figures::Figure;
@@ -31,13 +31,13 @@ volumes:
 "#;
 
 pub(in crate::scenario) fn nfs(env: &Env, test: &str) -> Result<Outcome> {
-    let mut rack = Rack::start(flock!(env, test, 3), Archive::new(), server::NFS)?;
+    let mut rack = Rack::start(flock!(env, test, 3), Archive::new(), super::NFS_SERVER)?;
     let result = use_nfs(&mut rack);
     finish(env, test, rack, result)
 }
 
 pub(in crate::scenario) fn smb(env: &Env, test: &str) -> Result<Outcome> {
-    let mut rack = Rack::start(flock!(env, test, 3), Archive::new(), server::SMB)?;
+    let mut rack = Rack::start(flock!(env, test, 3), Archive::new(), super::SMB_SERVER)?;
     let result = use_smb(&mut rack);
     finish(env, test, rack, result)
 }

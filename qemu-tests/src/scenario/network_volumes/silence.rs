@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use images::cpio::Archive;
 
-use super::{Rack, app, server};
+use super::{Rack, app};
 use crate::Env;
 use crate::cluster::name;
 use crate::figures::Figure;
@@ -35,7 +35,7 @@ command = ["/busybox", "sh", "-c", "while sleep 1; do timeout 10 wget -qO- http:
 "#;
 
 pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
-    let mut rack = Rack::start(flock!(env, test, 3), Archive::new(), server::NFS)?;
+    let mut rack = Rack::start(flock!(env, test, 3), Archive::new(), super::NFS_SERVER)?;
     // It shares one emulated CPU with an agent, which would miss probes whenever it starts.
     let nice = "/usr/lib/box/busybox renice 19 -p $$ >/dev/null && exec \"$0\" \"$@\"";
     rack.operator = vec!["/usr/lib/box/busybox", "sh", "-c", nice, super::QUELEA];

@@ -21,6 +21,8 @@ pub struct Options {
     pub ca: Vec<PathBuf>,
     /// Where unpacked packages are kept; `None` for the user's cache directory.
     pub cache: Option<PathBuf>,
+    /// Firmware, a USB image, a signature.
+    pub more: images::BuildOptions,
 }
 
 /// Builds the directory and returns what it contains.
@@ -39,6 +41,7 @@ pub fn build(args: &Options) -> Result<BuildReport> {
         authorities: args.ca.iter().map(|path| authorities(path)).collect::<Result<_>>()?,
         extra: Vec::new(),
         out: args.out.clone(),
+        options: args.more.clone(),
     }
     .run()
     .with_context(|| format!("cannot build {}", args.out.display()))

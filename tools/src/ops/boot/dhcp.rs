@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use client::netboot::Uplink;
-use images::serve::Interface;
-use images::serve::lease::{LEASE, Options, Pool};
-use images::serve::rack::Dhcp;
+use netboot::serve::Interface;
+use netboot::serve::lease::{LEASE, Options, Pool};
+use netboot::serve::rack::Dhcp;
 
 /// As many as a node uses. More are refused.
 const DNS_MAX: usize = abi::resolv::SERVERS_MAX;

@@ -7,7 +7,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use images::serve::{Interface, Mac, lease::Pool};
+use netboot::serve::{Interface, Mac, lease::Pool};
 
 const HEAD: &str =
     "# Addresses that nodes keep. To free one, stop `quelea boot serve` and delete its line.\n";

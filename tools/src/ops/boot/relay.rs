@@ -8,9 +8,9 @@ use anyhow::{Context as _, Result, bail};
 use client::netboot::{Frame, PATH, PING_EVERY, PORTS, PROTOCOL, Peer, SESSION_FIRST, Uplink};
 use client::{Endpoint, empty};
 use hyper_util::rt::TokioIo;
-use images::serve::Interface;
-use images::serve::TFTP_SESSIONS_MAX;
-use images::serve::ports::{
+use netboot::serve::Interface;
+use netboot::serve::TFTP_SESSIONS_MAX;
+use netboot::serve::ports::{
     Connection, Datagram, Neighbours, Opener, Port, Ports, RelayNeighbours, RelaySocket, Reports,
     Web,
 };
@@ -158,14 +158,14 @@ async fn read(
             Frame::Datagram(socket, peer, bytes) => {
                 let inboxes = inboxes.lock().unwrap_or_else(PoisonError::into_inner);
                 if let Some(inbox) = inboxes.get(&socket) {
-                    let mac = peer.mac.map(images::serve::Mac);
+                    let mac = peer.mac.map(netboot::serve::Mac);
                     let _ = inbox.try_send(Datagram { from: peer.at, mac, bytes });
                 }
             }
             Frame::Connection(number, peer) => {
                 tokio::spawn(fetch(endpoint.clone(), number, peer, accepted.clone()));
             }
-            Frame::Probe(peer) => reports.learn(*peer.at.ip(), peer.mac.map(images::serve::Mac)),
+            Frame::Probe(peer) => reports.learn(*peer.at.ip(), peer.mac.map(netboot::serve::Mac)),
             Frame::Hello(_) | Frame::Close(_) | Frame::Ping => {}
         }
     }
@@ -178,7 +178,7 @@ async fn fetch(endpoint: Endpoint, number: u32, peer: Peer, accepted: mpsc::Send
     let Ok(response) = endpoint.upgrade(&path, empty(), PROTOCOL).await else { return };
     let Ok(upgraded) = hyper::upgrade::on(response).await else { return };
     let stream = Box::new(TokioIo::new(upgraded));
-    let mac = peer.mac.map(images::serve::Mac);
+    let mac = peer.mac.map(netboot::serve::Mac);
     let _ = accepted.send(Connection { stream, from: peer.at, mac }).await;
 }
 

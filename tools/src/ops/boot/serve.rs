@@ -7,10 +7,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use bundle::Bundle;
 use client::netboot::Uplink;
-use images::BootDir;
-use images::serve::{
-    Config, Event, Interface, Keys, Mac, Ports, Rack, Server, UnlistedPolicy, lease,
-    ports::Neighbours, rack,
+use netboot::BootDir;
+use netboot::serve::{
+    Config, Delivery, Event, ImageTraits, Interface, Keys, Mac, Ports, Rack, Server,
+    UnlistedPolicy, lease, ports::Neighbours, rack,
 };
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
@@ -45,6 +45,8 @@ pub struct Options {
     pub dhcp_settings: rack::Dhcp,
     /// Whether machines get no keys.
     pub no_credentials: bool,
+    /// Whether they get them in their initramfs, also if they could fetch them over TLS.
+    pub plain_keys: bool,
     /// How long after its DHCP request a machine can fetch its configuration.
     pub window: Duration,
     /// Additional kernel arguments.
@@ -77,14 +79,8 @@ pub fn serve(
     events: impl Fn(Event) + 'static,
 ) -> Result<()> {
     let dir = BootDir::open(&args.dir)?;
-    let rack = match &args.rack {
-        Some(path) => {
-            let text = std::fs::read_to_string(path)
-                .with_context(|| format!("cannot read {}", path.display()))?;
-            Rack::parse(&text).with_context(|| path.display().to_string())?
-        }
-        None => Rack::default(),
-    };
+    let rack =
+        args.rack.as_deref().map(crate::ops::machine::rack::read).transpose()?.unwrap_or_default();
     let sample = args.names.replace("{mac}", "000000000000");
     let sample = sample.replace("{mac6}", "000000").replace("{mac4}", "0000");
     if sample == args.names || !rack::name_is_valid(&sample) {
@@ -137,6 +133,7 @@ pub fn serve(
                 .into(),
         );
     }
+    let is_plain = args.plain_keys || dir.manifest.build.is_empty();
     let config = Config {
         server: interface.address,
         prefix: interface.prefix,
@@ -147,7 +144,9 @@ pub fn serve(
         window: args.window,
         pool,
         options,
-        cmdline: images::bootdir::join(&dir.manifest.cmdline, &args.cmdline),
+        cmdline: netboot::bootdir::join(&dir.manifest.cmdline, &args.cmdline),
+        delivery: if is_plain { Delivery::Plain } else { Delivery::Tls },
+        image: ImageTraits::of(&dir),
     };
     // Before "ready" is printed: a script may stop the server as soon as it reads that.
     let stop = stop_signal(&runtime).context(
@@ -164,7 +163,7 @@ pub fn serve(
     let save_leases = Box::new(move |all: &[_]| leases.save(all));
     let events = Box::new(events);
     let server = Server { dir, rack, config, keys, save_leases, events };
-    let served = runtime.block_on(images::serve::run(server, ports, stop));
+    let served = runtime.block_on(netboot::serve::run(server, ports, stop));
     match &args.on {
         Some(node) => {
             served.with_context(|| format!("node {node} stopped relaying network boot traffic"))?

@@ -92,7 +92,7 @@ pub async fn in_maintenance(
 }
 
 /// Issues node credentials, like `quelea init node`, without writing them to this machine's disk.
-fn issue(bundle: &Bundle, name: &str) -> Result<BTreeMap<String, String>> {
+pub(crate) fn issue(bundle: &Bundle, name: &str) -> Result<BTreeMap<String, String>> {
     let dir = std::path::Path::new("/dev/shm").join(format!("quelea-{}", std::process::id()));
     let issued = bundle.issue_node(name, &dir).and_then(|()| files_of(&dir));
     let removed = std::fs::remove_dir_all(&dir);

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use bundle::Bundle;
 use client::routes;
-use client::types::{App, Nodes};
+use client::types::Nodes;
 use setup::service;
 use tokio::runtime::Runtime;
 
@@ -16,13 +16,14 @@ use super::ready::wait;
 use super::{Files, Machine, inspect_hosts};
 use crate::ops::context::{Context, Target};
 use crate::ops::flocks::{self, Hosts};
+use crate::ops::node::health;
 use crate::ops::ssh::Sockets;
 
 /// The rollback timer; longer than the wait for readiness.
 const ROLLBACK_AFTER_S: u32 = 240;
 /// How long apps may take to be healthy again after a node's upgrade.
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const ALONE: &str = "`quelea up --upgrade HOST` upgrades one machine regardless";
 /// Cancels the rollback.
 const COMMIT: &str = "\
 printf -- '--- quelea\\n'
@@ -49,7 +50,7 @@ pub fn all(target: &Target) -> Result<Nodes> {
     let (flock, hosts) = (Bundle::open(&dir)?, Hosts::read(&dir)?);
     if hosts.nodes.is_empty() {
         bail!(
-            "the bundle {} has no SSH addresses of nodes: add them with `quelea up HOST...`",
+            "the bundle {} has no SSH addresses of nodes: add them with `quelea up HOST...`, or pass --boot DIR for machines that boot Quelea",
             dir.display()
         );
     }
@@ -58,7 +59,7 @@ pub fn all(target: &Target) -> Result<Nodes> {
     let context = || Context::find(&flocks::choose(options.clone())?);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let unchanged = "no node was upgraded";
-    runtime.block_on(check_health(&context()?)).context(unchanged)?;
+    runtime.block_on(health::check(&context()?, ALONE)).context(unchanged)?;
     let sockets = Sockets::new()?;
     let named: Vec<String> = hosts.nodes.iter().map(|host| host.ssh.clone()).collect();
     let mut machines = inspect_hosts(&sockets, &named, reporter, |facts| {
@@ -88,7 +89,7 @@ pub fn all(target: &Target) -> Result<Nodes> {
     for (at, machine) in due.iter().enumerate() {
         let name = machine.host.name.as_str();
         let result = one(&runtime, &dir, machine, &hosts, &files).and_then(|()| {
-            runtime.block_on(wait_until_healthy(&context()?)).with_context(|| {
+            runtime.block_on(health::wait(&context()?, HEALTHY_TIMEOUT, ALONE)).with_context(|| {
                 format!("the flock has been unhealthy since node {name} was upgraded")
             })
         });
@@ -114,7 +115,7 @@ async fn report_skipped_nodes(context: &Context, known: &BTreeSet<String>) -> Re
         let way = if node.phase.is_empty() {
             format!("`quelea up --upgrade root@{address}`, or upgrade its package")
         } else {
-            format!("`quelea upgrade {} --kernel FILE --initramfs FILE`", node.name)
+            "`quelea upgrade --all --boot DIR`".to_owned()
         };
         context.note(format!("node {} was not upgraded; run {way}", node.name));
     }
@@ -152,43 +153,4 @@ pub(super) fn one(
         }
     }
     ssh.script(&(values + COMMIT)).map(drop)
-}
-
-/// Checks that all nodes are alive and all apps have their replicas.
-///
-/// # Errors
-/// Names the first unhealthy node or app.
-async fn check_health(context: &Context) -> Result<()> {
-    let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
-    if let Some(node) = nodes.nodes.iter().find(|node| node.state != "alive") {
-        let name = &node.name;
-        bail!(
-            "the node {name} is {}: bring it back, or run `quelea forget {name}`; `quelea up --upgrade HOST` upgrades one machine regardless",
-            node.state
-        );
-    }
-    let apps: Vec<App> = context.endpoint.get(&routes::apps()).await?;
-    let lacks =
-        |app: &&App| !app.stopped && app.serving() < app.desired && app.phase != "completed";
-    if let Some(app) = apps.iter().find(lacks) {
-        let name = crate::text::name(&app.namespace, &app.app);
-        bail!(
-            "app {name} has only {} of {} replicas ready: see `quelea why {name}`; `quelea up --upgrade HOST` upgrades one machine regardless",
-            app.serving(),
-            app.desired
-        );
-    }
-    Ok(())
-}
-
-async fn wait_until_healthy(context: &Context) -> Result<()> {
-    let started = Instant::now();
-    loop {
-        match check_health(context).await {
-            Err(_) if started.elapsed() < HEALTHY_TIMEOUT => {
-                tokio::time::sleep(POLL_INTERVAL).await
-            }
-            done => return done,
-        }
-    }
 }

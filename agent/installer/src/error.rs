@@ -1,0 +1,94 @@
+//! The errors of this crate.
+
+use std::io;
+
+/// Why an installation, a wipe or a repair did not happen. Only `Disk`, `Io` and `Unrepaired` may
+/// follow a write. `found` describes the machine's disks.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    #[error("no disk has the serial number {wanted}: {found}")]
+    NoSuchDisk { wanted: String, found: String },
+    #[error("several disks have the serial number {wanted}; detach all but one: {found}")]
+    AmbiguousDisk { wanted: String, found: String },
+    #[error("name one disk, or two different ones for a mirror")]
+    DiskCount,
+    #[error(
+        "no disk of 1 GiB or more is blank: {found}; `quelea disk wipe NODE SERIAL` erases one"
+    )]
+    NoneBlank { found: String },
+    #[error(
+        "more than two disks are blank: {found}; name one by its serial number, or two for a mirror"
+    )]
+    ManyBlank { found: String },
+    #[error(
+        "{disk} is not blank; to erase it, repeat the command with --wipe, or run `quelea disk wipe`"
+    )]
+    NotBlank { disk: String },
+    #[error("{disk} is in use by this node ({role}), and is never erased")]
+    OwnDisk { disk: String, role: String },
+    #[error("disk {disk} is mounted or part of a running RAID or LVM volume; stop that first")]
+    Busy { disk: String },
+    #[error("{disk} is too small: at least {mib} MiB are needed")]
+    TooSmall { disk: String, mib: u64 },
+    #[error(
+        "{disk} holds a node's state that is not in use; repair it with `quelea disk repair`, or \
+         erase it with `quelea disk wipe`"
+    )]
+    OtherState { disk: String },
+    #[error(
+        "the state disk {disk} has no {mib} MiB of free space in one piece for a boot partition; \
+         free some, or name a blank disk for the boot partition"
+    )]
+    NoRoomInPlace { disk: String, mib: u64 },
+    #[error("invalid boot files: {0}; make new ones with `quelea boot build`")]
+    Image(io::Error),
+    #[error("the quelead in these boot files is too old to be installed; build them with this one")]
+    OldImage,
+    #[error("this node has no boot files to use; pass a boot directory with --boot DIR")]
+    NoImage,
+    #[error("this node is not installed on a disk; see `quelea install`")]
+    NotInstalled,
+    #[error("the last upgrade is still on trial; wait until `quelea node` shows it as confirmed")]
+    OnTrial,
+    #[error(
+        "only one of the old and the new boot image is signed with your key, and a trial cannot \
+         test the change of the loader; use `quelea install --boot DIR`"
+    )]
+    OtherLoader,
+    #[error("this node's state is not on a mirror")]
+    NoMirror,
+    #[error("both disks of the mirror work or are being rebuilt; detach the one to replace first")]
+    MirrorComplete,
+    #[error("no disk has a state file system: {found}")]
+    NoState { found: String },
+    #[error(
+        "the state file system is mounted; if it has errors, `quelea reboot` leaves it unmounted"
+    )]
+    StateMounted,
+    #[error("e2fsck could not repair {device}:\n{output}")]
+    Unrepaired { device: String, output: String },
+    #[error("the kernel's random number generator failed")]
+    Random,
+    /// `op` is a verb.
+    #[error("cannot {op} disk {disk}: {source}")]
+    Disk { op: &'static str, disk: String, source: io::Error },
+    /// `what` is a verb with its object.
+    #[error("cannot {what}: {source}")]
+    Io { what: &'static str, source: io::Error },
+    #[error(transparent)]
+    State(#[from] initd::machine::disk::Error),
+}
+
+impl Error {
+    pub(crate) fn disk(op: &'static str, disk: &str) -> impl FnOnce(io::Error) -> Self {
+        let disk = disk.to_owned();
+        move |source| Self::Disk { op, disk, source }
+    }
+
+    pub fn io(what: &'static str) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::Io { what, source }
+    }
+}
+
+pub type Result<T, E = Error> = std::result::Result<T, E>;

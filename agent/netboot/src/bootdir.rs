@@ -1,0 +1,159 @@
+//! A boot directory: everything that a set of machines boots from, with a manifest that names and
+//! hashes it.
+//!
+//! ```text
+//! vmlinuz initramfs.cpio      kernel and initramfs
+//! firmware.cpio               microcode and the drivers' firmware; loaded before the initramfs
+//! uki.efi                     all three in one, for UEFI
+//! boot.ipxe                   for iPXE and any web server
+//! linuxx64.efi.stub           what uki.efi is made of; images for one machine are made with it
+//! undionly.kpxe snponly.efi   iPXE for BIOS and for UEFI
+//! shimx64.efi grubx64.efi grubnetx64.efi    Debian's signed loaders, for a disk and the network
+//! systemd-bootx64.efi         the loader for a disk, if uki.efi is signed with an operator's key
+//! e2fsck                      repairs a state partition
+//! boot.toml                   set, kernel release, arguments, sha256 of the files; written last
+//! ```
+
+use crate::{Error, Result, uki};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use std::{collections::BTreeMap, io, path::Path};
+
+/// Largest file of a boot directory that is read. Larger ones are refused.
+pub const FILE_BYTES_MAX: u64 = 256 << 20;
+
+pub const MANIFEST: &str = "boot.toml";
+pub const FIRMWARE: &str = "firmware.cpio";
+pub const FSCK: &str = "e2fsck";
+pub const UKI: &str = "uki.efi";
+/// The files that every boot directory has.
+pub const FILES: [&str; 5] =
+    ["vmlinuz", "initramfs.cpio", "linuxx64.efi.stub", "undionly.kpxe", "snponly.efi"];
+/// The files that only some have.
+pub const OPTIONAL: [&str; 6] =
+    [FIRMWARE, "shimx64.efi", "grubx64.efi", "grubnetx64.efi", "systemd-bootx64.efi", FSCK];
+
+/// `boot.toml`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manifest {
+    /// `qemu` or `rack`.
+    pub set: String,
+    /// `uname -r` of the kernel.
+    pub release: String,
+    /// Kernel arguments of every machine.
+    pub cmdline: String,
+    /// Names the image's contents, as its nodes report it. Empty if its `quelead` is from before
+    /// installations, and expects its keys in the initramfs.
+    #[serde(default)]
+    pub build: String,
+    /// `uki.efi` is signed with an operator's key, and must be served as it is.
+    #[serde(default)]
+    pub signed: bool,
+    /// Name of each file, and its sha256 in hex.
+    pub sha256: BTreeMap<String, String>,
+}
+
+impl Manifest {
+    pub fn parse(bytes: &[u8]) -> io::Result<Self> {
+        let parsed = toml::from_str(&String::from_utf8_lossy(bytes));
+        parsed.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    }
+
+    #[must_use]
+    pub fn to_text(&self) -> String {
+        // Strings and a table of strings: serialising them cannot fail.
+        toml::to_string(self).unwrap_or_default()
+    }
+
+    /// The listed files that a server or a boot slot needs.
+    pub fn needed(&self) -> impl Iterator<Item = &'static str> + '_ {
+        let all = FILES.into_iter().chain(OPTIONAL).chain(self.signed.then_some(UKI));
+        all.filter(|name| FILES.contains(name) || self.sha256.contains_key(*name))
+    }
+}
+
+/// A boot directory in memory, its bytes checked against its manifest.
+#[derive(Debug, Clone)]
+pub struct BootDir {
+    /// It lists only the files that are there.
+    pub manifest: Manifest,
+    pub files: BTreeMap<&'static str, Bytes>,
+}
+
+impl BootDir {
+    /// Reads and checks a directory.
+    ///
+    /// # Errors
+    /// [`Error::BootDir`] when there is no manifest, or a file is missing, too large or altered.
+    pub fn open(dir: &Path) -> Result<Self> {
+        Self::load(dir, |name| {
+            let file = std::fs::File::open(dir.join(name))?;
+            abi::file::read_whole(file, FILE_BYTES_MAX as usize).map(Bytes::from)
+        })
+    }
+
+    /// As [`Self::open`], of the files that `read` returns. `place` is for messages.
+    pub fn load(place: &Path, read: impl Fn(&str) -> io::Result<Bytes>) -> Result<Self> {
+        let bad = |what: String| Error::BootDir { path: place.into(), what };
+        let text =
+            read(MANIFEST).map_err(|error| bad(format!("cannot read {MANIFEST}: {error}")))?;
+        let mut manifest =
+            Manifest::parse(&text).map_err(|error| bad(format!("{MANIFEST}: {error}")))?;
+        let mut files = BTreeMap::new();
+        for name in manifest.needed() {
+            let bytes = match read(name) {
+                Err(e) if e.kind() == io::ErrorKind::NotFound && OPTIONAL.contains(&name) => {
+                    continue;
+                }
+                other => other.map_err(|error| bad(format!("{name}: {error}")))?,
+            };
+            match manifest.sha256.get(name) {
+                Some(sum) if *sum == sha256(&bytes) => files.insert(name, bytes),
+                Some(_) => {
+                    let what = "the file has changed since it was built (SHA-256 mismatch)";
+                    return Err(bad(format!("{name}: {what}")));
+                }
+                None => return Err(bad(format!("{name}: the file is not listed in {MANIFEST}"))),
+            };
+        }
+        manifest.sha256.retain(|name, _| files.contains_key(name.as_str()));
+        Ok(Self { manifest, files })
+    }
+
+    /// The bytes of a file; none if it is missing.
+    #[must_use]
+    pub fn file(&self, name: &str) -> Bytes {
+        self.files.get(name).cloned().unwrap_or_default()
+    }
+
+    /// The archives that the kernel unpacks, in their order.
+    #[must_use]
+    pub fn initrds(&self) -> Vec<&'static str> {
+        [FIRMWARE, "initramfs.cpio"].into_iter().filter(|it| self.files.contains_key(it)).collect()
+    }
+
+    /// The parts of one machine's UKI, with extra kernel arguments and its node archive.
+    #[must_use]
+    pub fn parts(&self, cmdline: &str, own: Option<Bytes>) -> uki::Parts {
+        uki::Parts {
+            stub: self.file("linuxx64.efi.stub"),
+            release: self.manifest.release.clone(),
+            cmdline: join(&self.manifest.cmdline, cmdline),
+            linux: self.file("vmlinuz"),
+            initrds: self.initrds().into_iter().map(|name| self.file(name)).chain(own).collect(),
+        }
+    }
+}
+
+/// Concatenates two kernel command lines.
+#[must_use]
+pub fn join(one: &str, other: &str) -> String {
+    format!("{} {}", one.trim(), other.trim()).trim().to_owned()
+}
+
+/// In hex.
+#[must_use]
+pub fn sha256(bytes: &[u8]) -> String {
+    identity::hex::encode(&Sha256::digest(bytes))
+}

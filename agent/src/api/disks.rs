@@ -1,0 +1,73 @@
+//! The machine's disks, the signed orders for them, and the node's copy of `rack.toml`.
+
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::State;
+use axum::response::Json;
+use client::ErrorCode;
+use client::types::{MachineDetail, OrderResponse, RackFile};
+use netboot::serve::{Rack, rack};
+use setup::order::{self, Order};
+
+use super::body::json_within;
+use crate::audit::AuditAction;
+use crate::error::{Answer, ApiError};
+use crate::machine::orders::{self, BodyReader, Staging};
+use crate::node::{Machine, views};
+use crate::state::ServerState;
+
+/// Room for the most machines that a `rack.toml` may list.
+const RACK_BYTES_MAX: usize = 1 << 20;
+/// How long an order waits for the one before it.
+const TURN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
+
+pub(super) async fn detail(State(shared): State<ServerState>) -> Answer<MachineDetail> {
+    let movable_pods = shared.core.read(views::movable_pods).await?;
+    Ok(Json(MachineDetail { movable_pods, ..orders::detail(&shared).await? }))
+}
+
+pub(super) async fn order(
+    State(shared): State<ServerState>,
+    body: Body,
+) -> Result<(Extension<AuditAction>, Json<OrderResponse>), ApiError> {
+    let operators = shared.core.read(Machine::order_signers).await??;
+    let turn = tokio::time::timeout(TURN_TIMEOUT, shared.machine.turn()).await.map_err(|_| {
+        ApiError(
+            ErrorCode::Conflict,
+            format!("{} is busy with another order for its disks", shared.name),
+        )
+    })?;
+    let mut body = BodyReader::new(body);
+    let len = body.take(4).await?.try_into().map_or(0, u32::from_be_bytes) as usize;
+    let signed = body.take(len.min(order::BYTES_MAX)).await?;
+    let verified = Order::verify(&signed, (&shared.name, &shared.machine.challenge()), &operators);
+    let (Order { action, upload, .. }, signer) = verified.map_err(|error| match error {
+        identity::Error::Untrusted { .. } => ApiError::new(ErrorCode::Forbidden, error),
+        _ => ApiError::new(ErrorCode::InvalidRequest, error),
+    })?;
+    shared.machine.end_challenge();
+    let audit =
+        AuditAction { signer: Some(signer), ..AuditAction::on(&shared.name, &action.describe()) };
+    let staging = match &upload {
+        Some(upload) => Some(Staging::receive(&shared.state, upload, &mut body).await?),
+        None => None,
+    };
+    // A task of its own goes on if the operator disconnects.
+    let shared = ServerState { core: shared.core.patient(), ..shared };
+    let done = tokio::spawn(async move { orders::run(&shared, turn, action, staging).await });
+    Ok((Extension(audit), Json(done.await.map_err(ApiError::interrupted)??)))
+}
+
+pub(super) async fn rack(State(shared): State<ServerState>) -> Answer<RackFile> {
+    Ok(Json(RackFile { text: shared.machine.rack_text() }))
+}
+
+pub(super) async fn set_rack(State(shared): State<ServerState>, body: Body) -> Answer<RackFile> {
+    shared.core.read(Machine::order_signers).await??;
+    let RackFile { text } = json_within(body, RACK_BYTES_MAX).await?;
+    Rack::parse(&text).map_err(|error| ApiError::new(ErrorCode::InvalidRequest, error))?;
+    identity::write_public(&shared.machine.config_dir.join(rack::FILE), text.as_bytes())
+        .map_err(|error| ApiError::new(ErrorCode::Internal, error))?;
+    shared.machine.changed.notify_one();
+    Ok(Json(RackFile { text }))
+}

@@ -1,0 +1,110 @@
+//! What the agent does on a machine that Quelea boots: its keys and installed kernel before the
+//! node starts, operators' orders for its disks, and network boot for its peers.
+//!
+//! On any other machine none of this runs. What blocks on disks runs on threads of its own, one
+//! task at a time.
+
+mod boot_files;
+pub(crate) mod orders;
+pub mod peer_server;
+pub mod rescue;
+pub(crate) mod start;
+pub(crate) mod watch;
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bootdisk::Slot;
+use client::ErrorCode;
+use netboot::serve::{Mac, Rack, rack};
+use setup::boot_facts::{self, Boot};
+use tokio::sync::{Notify, OwnedMutexGuard};
+
+use crate::error::ApiError;
+
+/// What the API and the monitor share of the machine.
+#[derive(Default)]
+pub(crate) struct MachineState {
+    /// The node's `/etc/quelea`.
+    pub(crate) config_dir: PathBuf,
+    pub(crate) run: PathBuf,
+    /// Held while disks are changed.
+    turn: Arc<tokio::sync::Mutex<()>>,
+    /// Empty until it is asked for, and after each order.
+    challenge: Mutex<String>,
+    /// Wakes the monitor's task after an order or a new `rack.toml`.
+    pub(crate) changed: Notify,
+    /// The boot server for other machines, while this node runs one.
+    pub(crate) peer_server: Mutex<Option<peer_server::Process>>,
+}
+
+/// The permission to change disks.
+pub(crate) type Turn = OwnedMutexGuard<()>;
+
+impl MachineState {
+    pub(crate) fn new(config_path: &Path, run: &Path) -> Self {
+        let config_dir = config_path.parent().unwrap_or(Path::new("/")).to_owned();
+        Self { config_dir, run: run.to_owned(), ..Self::default() }
+    }
+
+    pub(crate) fn boot(&self) -> Boot {
+        Boot::read(&self.run)
+    }
+
+    pub(crate) async fn turn(&self) -> Turn {
+        self.turn.clone().lock_owned().await
+    }
+
+    pub(crate) fn challenge(&self) -> String {
+        let mut challenge = self.challenge.lock().unwrap_or_else(PoisonError::into_inner);
+        if challenge.is_empty() {
+            *challenge = identity::hex::encode(&rand::random::<[u8; 16]>());
+        }
+        challenge.clone()
+    }
+
+    pub(crate) fn end_challenge(&self) {
+        self.challenge.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    }
+
+    /// Frees the ports of network boot.
+    pub(crate) fn stop_peer_server(&self) {
+        self.peer_server.lock().unwrap_or_else(PoisonError::into_inner).take();
+    }
+
+    pub(crate) fn rack_text(&self) -> String {
+        boot_facts::read(&self.config_dir.join(rack::FILE))
+    }
+}
+
+/// This machine's entry of a `rack.toml`.
+fn own_settings(rack: &Rack, node: &str) -> Option<rack::Machine> {
+    let ports = std::fs::read_dir("/sys/class/net").into_iter().flatten().flatten();
+    let mac = |port: std::fs::DirEntry| {
+        // A bond gives its members one address.
+        let files = ["bonding_slave/perm_hwaddr", "address"].map(|file| port.path().join(file));
+        let mac = files.iter().find_map(|file| boot_facts::read(file).trim().parse::<Mac>().ok());
+        mac.filter(|_| port.path().join("device").exists())
+    };
+    rack.settings_of(node, &Vec::from_iter(ports.filter_map(mac)))
+}
+
+/// The slot that the machine has booted.
+fn booted_slot(boot: &Boot) -> Option<Slot> {
+    Slot::parse(&boot.slot)
+}
+
+/// Runs work that blocks on disks. It goes on if its caller disconnects.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> installer::Result<T> + Send + 'static,
+) -> Result<T, ApiError> {
+    tokio::task::spawn_blocking(work).await.map_err(ApiError::interrupted)?.map_err(|error| {
+        use installer::Error::{Disk, Io, NoSuchDisk, State, Unrepaired};
+        let code = match error {
+            Disk { .. } | Io { .. } | State(_) | Unrepaired { .. } => ErrorCode::Internal,
+            NoSuchDisk { .. } => ErrorCode::NotFound,
+            _ => ErrorCode::Conflict,
+        };
+        ApiError::new(code, error)
+    })
+}

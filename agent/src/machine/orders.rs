@@ -1,0 +1,181 @@
+//! Carries out orders for the machine's disks: an operator's, and `install` of `rack.toml`.
+
+use std::path::PathBuf;
+
+use bootdisk::{NodeFiles, Trial};
+use client::types::{MachineDetail, OrderResponse};
+use events::Event;
+use installer::{Error, Image, Installation, Payload, Plan, carry, disks, mirror};
+use netboot::bootdir::{FSCK, MANIFEST, Manifest};
+use setup::boot_facts::{self, Boot};
+use setup::order::Action;
+
+pub(crate) use super::boot_files::{BodyReader, Staging};
+use super::{Turn, blocking, booted_slot};
+use crate::error::ApiError;
+use crate::node::Cluster;
+use crate::node::command::{Report, RequestPower};
+use crate::state::ServerState;
+
+/// The disks and slots. A machine of another init has no slots.
+pub(crate) async fn detail(shared: &ServerState) -> Result<MachineDetail, ApiError> {
+    let (boot, challenge) = (shared.machine.boot(), shared.machine.challenge());
+    blocking(move || {
+        let disks = disks::list(&boot.state_device);
+        let mut detail = MachineDetail { disks, challenge, ..MachineDetail::default() };
+        if let Ok(installation) = Installation::open() {
+            detail.default_slot = installation.selection.default.name().into();
+            for slot in bootdisk::Slot::BOTH {
+                let Some(Manifest { build, release, .. }) = installation.manifest(slot) else {
+                    continue;
+                };
+                detail.slots.insert(slot.name().into(), format!("{build} ({release})"));
+            }
+        }
+        Ok(detail)
+    })
+    .await
+}
+
+/// One order and what it needs of the node.
+struct Job {
+    action: Action,
+    staging: Option<Staging>,
+    boot: Boot,
+    config_dir: PathBuf,
+    state: PathBuf,
+}
+
+/// Carries out an order, and reboots the machine if the order needs that.
+pub(crate) async fn run(
+    shared: &ServerState,
+    turn: Turn,
+    action: Action,
+    staging: Option<Staging>,
+) -> Result<OrderResponse, ApiError> {
+    let (config_dir, state) = (shared.machine.config_dir.clone(), shared.state.clone());
+    let job = Job { action, staging, boot: shared.machine.boot(), config_dir, state };
+    let (job, needs_files) =
+        blocking(move || job.check().map(|needs_files| (job, needs_files))).await?;
+    let staging = match job.staging {
+        None if needs_files => Staging::fetch(&job.state, &job.config_dir).await?,
+        staging => staging,
+    };
+    let job = Job { staging, ..job };
+    let reboots = !matches!(job.action, Action::Wipe { .. } | Action::Replace { .. });
+    let message = blocking(move || job.run()).await;
+    shared.machine.changed.notify_one();
+    let message = message?;
+    let result = message.lines().last().unwrap_or_default().to_owned();
+    shared.core.command(Report { about: "machine", event: Event::DisksChanged { result } }).await?;
+    let boot = shared.core.read(|cluster: &Cluster| cluster.boot()).await?;
+    if reboots {
+        shared.core.command(RequestPower { power: "reboot".into() }).await??;
+        // No other order may begin now.
+        tokio::spawn(async move {
+            let _turn = turn;
+            std::future::pending::<()>().await;
+        });
+    }
+    Ok(OrderResponse { message, reboots, boot })
+}
+
+impl Job {
+    /// Refuses what can be refused before files are fetched. Returns whether the boot server has
+    /// to provide them.
+    fn check(&self) -> installer::Result<bool> {
+        let is_installed = Installation::own_id().is_some();
+        match &self.action {
+            Action::Install { disks, wipe } if !is_installed => drop(self.plan(disks, *wipe)?),
+            Action::Repair if self.boot.state == "disk" => return Err(Error::StateMounted),
+            Action::Repair => {}
+            _ => return Ok(false),
+        }
+        Ok(self.staging.is_none() && !is_installed && Image::of_medium().is_none())
+    }
+
+    fn plan(&self, wanted: &[String], wipe: bool) -> installer::Result<Plan> {
+        let device = self.boot.state_device.as_str();
+        let state = (!device.is_empty()).then_some((device, self.state.as_path()));
+        let plan = Plan::new(&disks::list(device), wanted, wipe, state)?;
+        carry::check_room(&plan, &self.state).map(|()| plan)
+    }
+
+    fn image(&self) -> installer::Result<Image> {
+        if let Some(staging) = &self.staging {
+            return Image::open(&staging.0);
+        }
+        match Installation::open() {
+            Ok(own) => Image::check(own.slot(own.selection.default)?),
+            Err(_) => Image::of_medium().unwrap_or(Err(Error::NoImage)),
+        }
+    }
+
+    fn run(self) -> installer::Result<String> {
+        let listed = || disks::list(&self.boot.state_device);
+        match &self.action {
+            Action::Install { .. } if Installation::own_id().is_some() => {
+                self.write_slot(None, None)
+            }
+            Action::Install { disks, wipe } => self.install(disks, *wipe),
+            Action::Upgrade { trial_s, cmdline } => {
+                let trial = (*trial_s > 0).then_some(Trial { seconds: *trial_s });
+                self.write_slot(trial, cmdline.as_deref())
+            }
+            Action::Wipe { disks: wanted } => {
+                let (all, mut names) = (listed(), Vec::new());
+                for disk in wanted.iter().map(|it| disks::find(&all, it)) {
+                    let disk = disk?;
+                    disks::check_spare(disk)?;
+                    names.push(disk.name.clone());
+                }
+                names.sort();
+                names.dedup();
+                disks::wipe(&names).map(|()| format!("wiped {}", names.join(" and ")))
+            }
+            Action::Replace { disk, wipe } => {
+                let all = listed();
+                let disk = disks::find(&all, disk)?;
+                mirror::replace(disk, *wipe)?;
+                Ok(format!("the mirror is being rebuilt on {}", disk.name))
+            }
+            Action::Repair => {
+                installer::repair(self.image()?.files.get(FSCK).ok_or(Error::NoImage)?)
+            }
+        }
+    }
+
+    fn install(&self, wanted: &[String], wipe: bool) -> installer::Result<String> {
+        let served = std::fs::read(self.config_dir.join(MANIFEST)).unwrap_or_default();
+        let shared = Manifest::parse(&served).unwrap_or_default().cmdline;
+        let cmdline = boot_facts::read("/proc/cmdline".as_ref());
+        let payload = Payload {
+            boot: self.image()?.for_machine(&cmdline, &shared),
+            node: NodeFiles::read(&self.config_dir).map_err(Error::io("read the node's files"))?,
+        };
+        let plan = self.plan(wanted, wipe)?;
+        let (id, message) = installer::install(&plan, &payload)?;
+        Installation::set_own_id(id)?;
+        carry::prepare(&plan).map(|()| message)
+    }
+
+    fn write_slot(&self, trial: Option<Trial>, cmdline: Option<&str>) -> installer::Result<String> {
+        let mut own = Installation::open()?;
+        let (default, booted) = (own.selection.default, booted_slot(&self.boot));
+        if self.boot.is_trial && booted != Some(default) {
+            return Err(Error::OnTrial);
+        }
+        let image = Image::open(&self.staging.as_ref().ok_or(Error::NoImage)?.0)?;
+        let current = booted.unwrap_or(default);
+        let old = own.slot(current).map(|files| files.cmdline).unwrap_or_default();
+        let (build, shared) =
+            (image.manifest.build.clone(), own.manifest(current).unwrap_or_default().cmdline);
+        let files = match cmdline {
+            Some(given) => image.for_machine(given, ""),
+            None => image.for_machine(&old, &shared),
+        };
+        let running = boot_facts::build(&self.config_dir);
+        let slot = own.write(&files, trial, booted.map(|slot| (slot, running.as_str())))?;
+        Ok(format!("wrote the boot image {build} to slot {}", slot.name()))
+    }
+}

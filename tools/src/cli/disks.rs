@@ -1,0 +1,95 @@
+//! Arguments of `quelea install`, `quelea disk` and `quelea rack`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+
+/// `quelea install`.
+#[derive(Args, Debug)]
+pub struct Install {
+    /// Node name
+    #[arg(value_name = "NODE")]
+    pub target: String,
+    /// Serial number of the disk, from `quelea disk ls`; twice for a mirror [default: the state
+    /// disk in use, else the only one or two blank disks]
+    #[arg(long = "disk", value_name = "SERIAL")]
+    pub disks: Vec<String>,
+    /// Erase the named disks if they are not blank
+    #[arg(long, requires = "disks")]
+    pub wipe: bool,
+    /// The boot directory to install [default: that of the machine's boot server or USB stick]
+    #[arg(long, value_name = "DIR")]
+    pub boot: Option<PathBuf>,
+    /// Install a new node from a rescue system that runs at [USER@]HOST
+    #[arg(long, value_name = "HOST", requires = "boot")]
+    pub ssh: Option<String>,
+    /// With --ssh: the rack.toml that has the node's labels, seeds and network
+    #[arg(long, value_name = "FILE", requires = "ssh")]
+    pub rack: Option<PathBuf>,
+    /// Seconds to wait for the node to boot from its disk
+    #[arg(long, default_value_t = 900, value_name = "SECONDS", value_parser = super::spellings::seconds)]
+    pub timeout: u64,
+}
+
+/// `quelea disk`.
+#[derive(Subcommand, Debug)]
+pub enum DiskAction {
+    /// List the disks of all nodes, or of one
+    Ls {
+        /// Node name
+        #[arg(value_name = "NODE")]
+        target: Option<String>,
+    },
+    /// Erase the partition tables and signatures of disks, so that they count as blank
+    ///
+    /// This cannot be undone, but it is no secure erase either: most of the data stays readable.
+    /// A disk that the node uses is refused.
+    Wipe {
+        /// Node name
+        #[arg(value_name = "NODE")]
+        target: String,
+        /// Serial numbers; the device name only for a disk that has none
+        #[arg(required = true, value_name = "SERIAL")]
+        disks: Vec<String>,
+    },
+    /// Rebuild a degraded mirror onto a new disk, and make that disk bootable
+    Replace {
+        /// Node name
+        #[arg(value_name = "NODE")]
+        target: String,
+        /// Serial number of the new disk
+        #[arg(value_name = "SERIAL")]
+        disk: String,
+        /// Erase the new disk if it is not blank
+        #[arg(long)]
+        wipe: bool,
+    },
+    /// Run e2fsck on a state file system that the node has refused to mount, then reboot
+    Repair {
+        /// Node name
+        #[arg(value_name = "NODE")]
+        target: String,
+        /// A boot directory to take e2fsck from [default: the node's disk or boot server]
+        #[arg(long, value_name = "DIR")]
+        boot: Option<PathBuf>,
+    },
+}
+
+/// `quelea rack`.
+#[derive(Subcommand, Debug)]
+pub enum RackAction {
+    /// Give a changed rack.toml to the running nodes, one at a time
+    ///
+    /// Installed nodes then boot the machines that it lists, and each node follows its own `install`
+    /// and `network`. A node that loses its flock with a new network goes back to the old one.
+    Apply {
+        /// The rack.toml
+        file: PathBuf,
+    },
+    /// Print the rack.toml that a node has
+    Show {
+        /// Node name [default: the connected node]
+        #[arg(value_name = "NODE")]
+        target: Option<String>,
+    },
+}

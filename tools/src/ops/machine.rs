@@ -1,0 +1,130 @@
+//! Machines that Quelea boots: signed orders for their disks, installation, and `rack.toml`.
+
+pub mod cold_start;
+pub mod install;
+pub mod rack;
+pub mod rescue;
+pub mod rolling;
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use client::types::{Disk, MachineDetail, Node, OrderResponse};
+use client::{ErrorCode, full, routes};
+use hyper::Method;
+use netboot::BootDir;
+use serde::Serialize;
+use setup::order::{Action, Order, Upload};
+
+use super::context::Context;
+use super::node;
+
+/// Whether Quelea is the PID 1 of this node's own machine.
+#[must_use]
+pub fn is_machine(node: &Node) -> bool {
+    !node.boot_state.is_empty()
+}
+
+/// Opens a boot directory whose `quelead` can be installed.
+pub fn open_image(dir: &Path) -> Result<BootDir> {
+    let image = BootDir::open(dir)?;
+    if image.manifest.build.is_empty() {
+        bail!(
+            "the quelead in {} is from before installations; run `quelea boot build` with this one",
+            dir.display()
+        );
+    }
+    Ok(image)
+}
+
+/// A node's disks and slots; `None` if its build cannot tell.
+pub async fn detail(context: &Context, name: &str) -> Result<Option<MachineDetail>> {
+    match context.reach(name).await?.get(&routes::machine_detail()).await {
+        Err(error) if error.code() == Some(ErrorCode::NoSuchRoute) => Ok(None),
+        other => Ok(Some(other?)),
+    }
+}
+
+/// A disk with its node.
+#[derive(Serialize)]
+pub struct NodeDisk {
+    pub node: String,
+    #[serde(flatten)]
+    pub disk: Disk,
+}
+
+/// The disks of one node, or of all that are alive.
+pub async fn disks(context: &Context, only: Option<&str>) -> Result<Vec<NodeDisk>> {
+    let nodes = match only {
+        Some(name) => vec![node::get(context, name).await?],
+        None => super::list::nodes(context).await?.nodes,
+    };
+    let mut all = Vec::new();
+    for Node { name, .. } in nodes.iter().filter(|node| only.is_some() || node.state == "alive") {
+        match detail(context, name).await {
+            Ok(Some(it)) => {
+                all.extend(it.disks.into_iter().map(|disk| NodeDisk { node: name.clone(), disk }))
+            }
+            Ok(None) => context.note(format!("{name} runs a build that does not list its disks")),
+            Err(error) if only.is_none() => context.note(format!("{name}: {error:#}")),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(all)
+}
+
+/// Signs an order and has the node carry it out.
+pub async fn order(
+    context: &Context,
+    name: &str,
+    action: Action,
+    image: Option<&BootDir>,
+) -> Result<OrderResponse> {
+    let key = context.operator()?;
+    let MachineDetail { challenge, .. } = detail(context, name).await?.with_context(|| {
+        format!("{name} runs a build that takes no orders for its disks; see `quelea upgrade {name} --boot DIR`")
+    })?;
+    let upload = image.map(|image| Upload {
+        manifest: image.manifest.to_text(),
+        files: image
+            .files
+            .iter()
+            .map(|(name, bytes)| ((*name).to_owned(), bytes.len() as u64))
+            .collect(),
+    });
+    let mut body = Order { node: name.to_owned(), challenge, action, upload }.sign(&key)?;
+    image
+        .iter()
+        .flat_map(|image| image.files.values())
+        .for_each(|bytes| body.extend_from_slice(bytes));
+    Ok(context.reach(name).await?.json(Method::POST, &routes::machine_order(), full(body)).await?)
+}
+
+/// Waits until a node has booted again after an order, and has ended any trial.
+pub async fn await_reboot(
+    context: &Context,
+    name: &str,
+    response: &OrderResponse,
+    timeout_s: u64,
+) -> Result<Node> {
+    context.note(format!("{name}: {}; rebooting", response.message));
+    let is_back =
+        |node: &Node| node.boot > response.boot && node.state == "alive" && !node.on_trial;
+    node::until(context, name, Duration::from_secs(timeout_s), is_back).await?.with_context(|| {
+        format!("{name} is not back after {timeout_s} s; see its console, and `quelea node {name}`")
+    })
+}
+
+/// Repairs a node's state file system, and waits until the node has booted with it.
+pub async fn repair(context: &Context, name: &str, boot: Option<&Path>) -> Result<Node> {
+    const TIMEOUT_S: u64 = 900;
+    let image = boot.map(open_image).transpose()?;
+    let response = order(context, name, Action::Repair, image.as_ref()).await?;
+    context.note(format!("{}; rebooting {name}", response.message));
+    // Its boot counter is on the disk that was not mounted.
+    let is_back = |node: &Node| node.boot_state == "disk" && node.state == "alive";
+    node::until(context, name, Duration::from_secs(TIMEOUT_S), is_back).await?.with_context(|| {
+        format!("{name} does not use its state disk after {TIMEOUT_S} s; see `quelea node {name}`")
+    })
+}
