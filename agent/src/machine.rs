@@ -1,10 +1,14 @@
 //! What the agent does on a machine that Quelea boots: its keys and installed kernel before the
-//! node starts, operators' orders for its disks, and network boot for its peers.
+//! node starts, operators' orders for its disks, its network and hardware, and network boot for its
+//! peers.
 //!
 //! On any other machine none of this runs. What blocks on disks runs on threads of its own, one
 //! task at a time.
 
 mod boot_files;
+mod cabling;
+pub(crate) mod health;
+mod network;
 pub(crate) mod orders;
 pub mod peer_server;
 pub mod rescue;
@@ -13,6 +17,7 @@ pub(crate) mod watch;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
 
 use bootdisk::Slot;
 use client::ErrorCode;
@@ -21,6 +26,7 @@ use setup::boot_facts::{self, Boot};
 use tokio::sync::{Notify, OwnedMutexGuard};
 
 use crate::error::ApiError;
+use crate::node::BootReport;
 
 /// What the API and the monitor share of the machine.
 #[derive(Default)]
@@ -36,6 +42,9 @@ pub(crate) struct MachineState {
     pub(crate) changed: Notify,
     /// The boot server for other machines, while this node runs one.
     pub(crate) peer_server: Mutex<Option<peer_server::Process>>,
+    hardware: Mutex<hardware::Sample>,
+    /// When an operator last asked for `rack.toml`.
+    asked: Mutex<Option<Instant>>,
 }
 
 /// The permission to change disks.
@@ -72,6 +81,18 @@ impl MachineState {
         self.peer_server.lock().unwrap_or_else(PoisonError::into_inner).take();
     }
 
+    pub(crate) fn network(&self) -> network::Files<'_> {
+        network::Files { dir: &self.config_dir, run: &self.run }
+    }
+
+    pub(crate) fn note_request(&self) {
+        *self.asked.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
+    fn was_asked(&self, since: Instant) -> bool {
+        self.asked.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| at > since)
+    }
+
     pub(crate) fn rack_text(&self) -> String {
         boot_facts::read(&self.config_dir.join(rack::FILE))
     }
@@ -79,14 +100,29 @@ impl MachineState {
 
 /// This machine's entry of a `rack.toml`.
 fn own_settings(rack: &Rack, node: &str) -> Option<rack::Machine> {
-    let ports = std::fs::read_dir("/sys/class/net").into_iter().flatten().flatten();
-    let mac = |port: std::fs::DirEntry| {
-        // A bond gives its members one address.
-        let files = ["bonding_slave/perm_hwaddr", "address"].map(|file| port.path().join(file));
-        let mac = files.iter().find_map(|file| boot_facts::read(file).trim().parse::<Mac>().ok());
-        mac.filter(|_| port.path().join("device").exists())
-    };
-    rack.settings_of(node, &Vec::from_iter(ports.filter_map(mac)))
+    let ports = hardware::ports::all(health::SYS.as_ref(), "");
+    rack.settings_of(
+        node,
+        &Vec::from_iter(ports.iter().filter_map(|it| it.mac.parse::<Mac>().ok())),
+    )
+}
+
+/// The settings that a `rack.toml` has for this machine's network; `None` if it is invalid.
+pub(crate) fn wanted_network(rack: &str, node: &str) -> Option<String> {
+    Some(own_settings(&Rack::parse(rack).ok()?, node)?.network.to_text())
+}
+
+/// What a node publishes of its machine before the monitor has run. `dir` is its `/etc/quelea`.
+pub(crate) fn first_report(dir: Option<&Path>) -> BootReport {
+    let Some(dir) = dir else { return BootReport::default() };
+    let table = Rack::parse(&boot_facts::read(&dir.join(rack::FILE))).unwrap_or_default().switches;
+    let switches = cabling::remembered(dir);
+    BootReport {
+        tries_network: dir.join(abi::network::TRIAL_FILE).exists(),
+        rack: cabling::rack(&table, &switches),
+        switches,
+        ..BootReport::default()
+    }
 }
 
 /// The slot that the machine has booted.

@@ -1,5 +1,5 @@
 //! The monitor thread: history, alerts, log forwarding, copies of events, the scheduler's
-//! measurements, backups, the machine's disks, and heap trimming.
+//! measurements, backups, the machine's hardware, and heap trimming.
 
 mod alerts;
 mod devices;
@@ -42,6 +42,7 @@ pub(crate) fn start(
                 trim_heap(),
                 devices::run(&shared),
                 crate::machine::watch::run(&shared),
+                crate::machine::health::run(&shared),
                 load::run(&shared),
                 tiebreaker::run(&shared),
                 crate::backups::run(&shared),

@@ -126,6 +126,9 @@ impl Build {
     /// # Errors
     /// As [`Kernel::fetch`] and [`Initramfs::build`]; [`Error::Io`].
     pub fn run(&self) -> Result<BuildReport> {
+        if self.options.signing.is_some() && self.set.strips_modules() {
+            return Err(Error::UnsignedModules);
+        }
         let kernel = self.kernel()?;
         let mut image = Initramfs::build(self.set, &kernel, &self.quelead, &self.extra)?
             .with_roots(&self.cache, &self.authorities)?;

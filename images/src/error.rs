@@ -38,6 +38,8 @@ pub enum Error {
          with --firmware-dir DIR, or build with --no-firmware"
     )]
     NoFirmware { module: String, file: String },
+    #[error("the qemu set has unsigned modules, which Secure Boot refuses; sign the rack set")]
+    UnsignedModules,
     /// A bzImage that cannot be turned into a vmlinux.
     #[error("cannot unpack the kernel's bzImage: {what}")]
     BzImage { what: &'static str },

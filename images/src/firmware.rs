@@ -1,5 +1,5 @@
 //! The second archive of the rack set: CPU microcode, and the firmware that its drivers ask for.
-//! PID 1 deletes the files after the boot.
+//! After the boot, a machine deletes the files that its drivers do not use.
 
 use crate::{Error, Result, cpio::Archive, deb, modules::Closure};
 use std::path::{Path, PathBuf};
@@ -72,12 +72,13 @@ impl Sources {
                 files.iter().map(|file| std::fs::read(file).map_err(Error::io("read", file)));
             microcode.file(path, 0o644, parts.collect::<Result<Vec<_>>>()?.concat())?;
         }
-        let mut firmware = Archive::new();
+        let (mut firmware, mut index) = (Archive::new(), String::new());
         for (module, entry) in &modules.modules {
             for file in &entry.info.firmware {
                 match self.find(file) {
                     Some(path) => {
                         firmware.file_from(&format!("lib/firmware/{file}"), 0o644, &path)?;
+                        index.extend([module, " ", file, "\n"]);
                     }
                     None if EXCEPTIONS.iter().any(|start| file.starts_with(start)) => {}
                     None => {
@@ -89,6 +90,7 @@ impl Sources {
                 }
             }
         }
+        firmware.file("lib/firmware/index", 0o644, index)?;
         let packed = zstd::bulk::compress(&firmware.to_bytes(), 9);
         let mut bytes = microcode.to_bytes();
         bytes.extend(packed.map_err(Error::io("compress", "the firmware"))?);

@@ -71,7 +71,7 @@ pub struct Builder<'e> {
     files: Vec<Files>,
     extra: Option<Archive>,
     reboots: bool,
-    spare_port: bool,
+    spare_ports: usize,
     machines: Vec<Machine>,
 }
 
@@ -113,7 +113,7 @@ impl Cluster {
             files: Vec::new(),
             extra: None,
             reboots: false,
-            spare_port: false,
+            spare_ports: 0,
             machines: Vec::new(),
         }
     }
@@ -253,7 +253,7 @@ impl Builder<'_> {
     pub fn start(self) -> Result<Cluster> {
         let dir = vm::test_dir(&self.name)?;
         let second = self.machines.iter().any(|machine| machine.second_nic.is_some());
-        let ports = if second { 2 * self.nodes } else { self.nodes + usize::from(self.spare_port) };
+        let ports = if second { 2 * self.nodes } else { self.nodes + self.spare_ports };
         let fabric = Fabric::start(&dir, ports, self.dhcp.then(|| self.server()), self.env.seed)?;
         let mut vms = Vec::new();
         for n in 0..self.nodes {
@@ -262,10 +262,10 @@ impl Builder<'_> {
         Ok(Cluster { vms, fabric, dir })
     }
 
-    /// The switch gets a port after the machines', for a server on the host.
+    /// The switch gets ports after the machines', for servers on the host.
     #[must_use]
-    pub fn spare_port(mut self) -> Self {
-        self.spare_port = true;
+    pub fn spare_ports(mut self, ports: usize) -> Self {
+        self.spare_ports = ports;
         self
     }
 

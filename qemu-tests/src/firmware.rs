@@ -21,8 +21,10 @@ pub enum Firmware {
     UefiPxe,
     UefiHttp,
     /// Disks first, then PXE.
-    Uefi,
-    /// As [`Self::Uefi`], with Secure Boot and Microsoft's keys.
+    DiskOrPxe,
+    /// Disks first, then HTTP boot, which is faster.
+    DiskOrHttp,
+    /// As [`Self::DiskOrPxe`], with Secure Boot and Microsoft's keys.
     SecureBoot,
     /// Disks first, then HTTP boot, with Secure Boot and only OVMF's published test key.
     OwnKey,
@@ -47,7 +49,7 @@ impl Firmware {
             Self::Bios | Self::BiosUndi => "virtio-net-pci,bootindex=1,rombar=1",
             // Without a ROM it is OVMF's stack that boots.
             Self::UefiPxe | Self::UefiHttp => "virtio-net-pci,bootindex=1,rombar=1,romfile=",
-            Self::Uefi | Self::SecureBoot | Self::OwnKey => "virtio-net-pci,rombar=1,romfile=",
+            _ => "virtio-net-pci,rombar=1,romfile=",
         }
     }
 
@@ -76,7 +78,7 @@ impl Firmware {
         arguments.extend(["-drive".into(), drive(0, format!("readonly=on,file={code}"))]);
         arguments.extend(["-drive".into(), drive(1, format!("file={}", variables.display()))]);
         arguments.extend(["-fw_cfg".into(), no("IPv6PXESupport")]);
-        if matches!(self, Self::UefiHttp | Self::OwnKey) {
+        if matches!(self, Self::UefiHttp | Self::DiskOrHttp | Self::OwnKey) {
             arguments.extend(["-fw_cfg".into(), no("IPv4PXESupport")]);
         }
         Ok(arguments)

@@ -21,7 +21,7 @@ pub(crate) struct Host {
 impl Host {
     /// Plugs into this port of the switch in `test_dir`.
     pub(crate) fn start(test_dir: &Path, port: usize) -> Result<Self> {
-        let dir = test_dir.join("server");
+        let dir = test_dir.join(format!("host{port}"));
         std::fs::create_dir(&dir)?;
         let mut command = Command::new("unshare");
         command.args(["--net", "--pid", "--fork", "--kill-child", "--mount-proc", "sh"]);

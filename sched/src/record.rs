@@ -143,6 +143,13 @@ tagged! {
         76 => dhcp_server: String,
         /// Its firmware has no UEFI, and cannot boot its disk.
         77 => bios: bool,
+        /// It tries new network settings: if it falls silent, its pods are not replaced for
+        /// [`STAYS_MS`].
+        78 => tries_network: bool,
+        /// The switches that carry its traffic, by LLDP.
+        79 => switches: Vec<String>,
+        /// Its state disk predicts its failure, so `volume_bytes` is 0.
+        80 => disk_failing: bool,
     }
 }
 

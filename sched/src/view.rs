@@ -143,9 +143,13 @@ impl Node {
         self.record.as_deref().is_some_and(NodeRecord::in_maintenance)
     }
 
-    /// Its agent said that it leaves and its pods stay.
+    /// Its agent said that it leaves or may be cut off, and that its pods stay.
     pub(crate) fn stays(&self) -> bool {
-        self.state == Some(MemberState::Left) && self.record.as_ref().is_some_and(|r| r.stays)
+        self.record.as_ref().is_some_and(|record| match self.state {
+            Some(MemberState::Left) => record.stays,
+            Some(MemberState::Dead) => record.tries_network,
+            _ => false,
+        })
     }
 
     pub(crate) fn label(&self, key: &str) -> &str {

@@ -388,6 +388,10 @@ impl Sched {
                 let best = nodes.iter().filter_map(|n| Some((free(n)?, n))).max();
                 let need = show_size(spec.volume_bytes());
                 best.map_or_else(String::new, |(have, best)| {
+                    let record = self.view.nodes.get(*best).and_then(|it| it.record.as_ref());
+                    if record.is_some_and(|it| it.disk_failing) {
+                        return format!("the disk of {best} is failing, and gets no new volumes");
+                    }
                     format!(
                         "need {need} for volumes; best node {best} has {} free",
                         show_size(have)

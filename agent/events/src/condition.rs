@@ -50,6 +50,28 @@ Condition, ConditionReason, Impact;
     BootDiskFailed: Failure { error: String } = "boot partition: {error}";
     /// One disk of the state mirror has failed or is missing. Clears when another is rebuilt.
     MirrorDegraded: Failure { state: String } = "only one disk of the state mirror is current; {state}";
+    /// NVMe's critical warning or SATA's SMART status, of a disk with the node's state. Move its
+    /// volumes with `quelea drain`, or replace that disk of a mirror. Clears with the warning.
+    StateDiskFailing: Failure { disk: String, warning: String }
+        = "the state disk {disk} is failing: {warning}; the node gets no new volumes; replace the disk";
+    /// The same of another disk.
+    DiskFailing: Failure { disk: String, warning: String } = "the disk {disk} is failing: {warning}";
+    /// The memory's ECC reports errors. Corrected ones clear after a day, the others at a reboot.
+    MemoryErrors: Failure { errors: String }
+        = "the memory has had {errors}; `quelea console` names the module to replace";
+    /// A sensor is within 5 °C of its critical limit. Clears when it has cooled by 3 °C.
+    TemperatureHigh: Failure { sensor: String, limit: u64 }
+        = "{sensor} has reached {limit} °C; check the fans and the airflow";
+    /// A port has lost its link five times in ten minutes. Clears when that has stopped.
+    LinkFlapping: Failure { port: String }
+        = "the port {port} keeps losing its link; check its cable and transceiver";
+    /// A port of a bond is down, or is not in the bond's LACP group. Clears when it is back.
+    BondDegraded: Failure { bond: String, cause: String } = "the bond {bond} is degraded: {cause}";
+    /// A network, storage or USB controller has no driver or no firmware in the boot image.
+    DriverMissing: Limitation { device: String, cause: String } = "{device}: {cause}";
+    /// `network` of `rack.toml` does not fit the machine, or has cut it off from its flock. Clears
+    /// with `quelea rack apply` of settings that work.
+    NetworkSettingsFailed: Failure { error: String } = "`network` of rack.toml is not in effect: {error}";
     /// `install` of `rack.toml` finds no blank disk or no boot files. It is retried every minute.
     InstallPending: Limitation { error: String } = "not installed: {error}";
     /// The boot server for other machines has ended. It is started again every minute.

@@ -388,6 +388,8 @@ Event, EventReason, Type;
     /// The node was installed, a boot slot was written or confirmed, or a disk was wiped, repaired
     /// or added to the mirror.
     DisksChanged: Normal { result: String } = "{result}";
+    /// The node has reached its flock with new network settings, and keeps them.
+    NetworkChanged: Normal {} = "the network settings of rack.toml have passed their trial";
     /// A machine in maintenance got its own name and credentials.
     MachineAdopted: Normal { node: String, location: String }
         = "machine adopted as node {node}; {location}";

@@ -63,12 +63,27 @@ pub fn run(state: &Path) -> Result<()> {
     copy(state, Path::new(TARGET)).map_err(Error::io("copy the node's state to its disk"))
 }
 
+/// What cannot be copied does not take the rest with it.
 fn copy(state: &Path, target: &Path) -> io::Result<()> {
-    fs::create_dir(target.join(PARTIAL))?;
-    storage::volumes::archive::copy(state, target, PARTIAL).map_err(io::Error::other)?;
+    let partial = target.join(PARTIAL);
+    fs::create_dir(&partial)?;
+    let copy_one = |entry: io::Result<fs::DirEntry>| {
+        let entry = entry?;
+        let (name, kind) = (entry.file_name().to_string_lossy().into_owned(), entry.file_type()?);
+        if kind.is_dir() {
+            fs::create_dir(partial.join(&name))?;
+            storage::volumes::archive::copy(&entry.path(), &partial, &name)
+                .map_err(io::Error::other)?;
+        } else if kind.is_file() {
+            fs::copy(entry.path(), partial.join(name))?;
+        }
+        Ok(())
+    };
+    let copied: Vec<io::Result<()>> = fs::read_dir(state)?.map(copy_one).collect();
     rustix::fs::syncfs(File::open(target)?)?;
-    fs::rename(target.join(PARTIAL), target.join(COMPLETE))?;
-    finish(target)
+    fs::rename(partial, target.join(COMPLETE))?;
+    finish(target)?;
+    copied.into_iter().collect()
 }
 
 /// Completes or discards a copy that a power cut has interrupted. Call it before the state is used.
@@ -86,6 +101,16 @@ pub fn finish(state: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn volumes_and_files_are_copied() {
+        let [state, target] = ["carry-from", "carry-to"].map(scratch::temp_dir);
+        let files = ["volumes/db/.mark", "volumes/db/data/rows", "subnet"];
+        fs::create_dir_all(state.join("volumes/db/data")).unwrap();
+        files.iter().for_each(|file| fs::write(state.join(file), file).unwrap());
+        copy(&state, &target).unwrap();
+        assert_eq!(files.map(|file| fs::read_to_string(target.join(file)).unwrap()), files);
+    }
 
     #[test]
     fn an_interrupted_copy_is_whole_or_gone() {

@@ -10,8 +10,6 @@ pub struct ServerInfo {
     /// The server's time, in seconds since 1970. Without a time server this is all that corrects
     /// a clock with a flat battery.
     pub floor_s: u64,
-    /// The port that the machine booted from.
-    pub mac: String,
     /// The web server with the boot files.
     pub address: Option<SocketAddrV4>,
     /// Where the machine gets its keys, once, by TLS on the web server's port.
@@ -28,7 +26,7 @@ pub struct KeySource {
 impl ServerInfo {
     #[must_use]
     pub fn to_text(&self) -> String {
-        let mut text = format!("floor_s={}\nmac={}\n", self.floor_s, self.mac);
+        let mut text = format!("floor_s={}\n", self.floor_s);
         if let Some(address) = self.address {
             let _ = writeln!(text, "server={address}");
         }
@@ -45,7 +43,6 @@ impl ServerInfo {
         let keys = value("keys=").zip(value("fingerprint="));
         Self {
             floor_s: value("floor_s=").and_then(|it| it.parse().ok()).unwrap_or(0),
-            mac: value("mac=").unwrap_or_default().to_owned(),
             address: value("server=").and_then(|it| it.parse().ok()),
             keys: keys.map(|(path, it)| KeySource { path: path.into(), fingerprint: it.into() }),
         }

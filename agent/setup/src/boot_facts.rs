@@ -34,6 +34,8 @@ pub struct Net {
     pub dhcp_server: String,
     /// Its DHCP lease is infinite, as those of `quelea boot serve --dhcp` are.
     pub has_infinite_lease: bool,
+    /// `rack.toml` has chosen the device, so its address overrides that of `node.toml`.
+    pub has_settings: bool,
     /// Labels (DHCP option 224).
     pub labels: Vec<(String, String)>,
     /// Gossip addresses of running nodes.
@@ -76,6 +78,7 @@ impl Net {
                 }
                 "address6" if address6.is_none() => address6 = address(value),
                 "via" => net.dhcp_server = value.strip_prefix("dhcp:").unwrap_or_default().into(),
+                "settings" => net.has_settings = true,
                 "lease_s" => net.has_infinite_lease = value.parse() == Ok(u32::MAX),
                 "label" => take_label(value, &mut net.labels),
                 "seed" if net.seeds.len() < SEEDS_MAX => {

@@ -342,11 +342,12 @@ impl NodeFile {
         boot: &Boot,
         net: &Net,
     ) -> Option<NodeConfig> {
-        let (address, address_from) = match (self.address, net.address) {
-            (Some(address), _) => (address, "node.toml".to_owned()),
-            (None, Some(address)) => (address, format!("the network, {}", net.device)),
-            (None, None) => return None,
-        };
+        let (address, address_from) =
+            match (self.address.filter(|_| !net.has_settings), net.address) {
+                (Some(address), _) => (address, "node.toml".to_owned()),
+                (None, Some(address)) => (address, format!("the network, {}", net.device)),
+                (None, None) => return None,
+            };
         let own: Vec<(String, String)> = self.labels.clone().into_iter().collect();
         let mut labels = BTreeMap::new();
         let mut label_from = BTreeMap::new();

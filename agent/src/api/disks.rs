@@ -59,15 +59,20 @@ pub(super) async fn order(
 }
 
 pub(super) async fn rack(State(shared): State<ServerState>) -> Answer<RackFile> {
-    Ok(Json(RackFile { text: shared.machine.rack_text() }))
+    shared.machine.note_request();
+    let (text, files) = (shared.machine.rack_text(), shared.machine.network());
+    let wanted = crate::machine::wanted_network(&text, &shared.name);
+    let network_pending = wanted.is_some_and(|wanted| files.is_pending(&wanted));
+    Ok(Json(RackFile { text, network_pending, network_error: files.error() }))
 }
 
 pub(super) async fn set_rack(State(shared): State<ServerState>, body: Body) -> Answer<RackFile> {
     shared.core.read(Machine::order_signers).await??;
-    let RackFile { text } = json_within(body, RACK_BYTES_MAX).await?;
+    let RackFile { text, .. } = json_within(body, RACK_BYTES_MAX).await?;
     Rack::parse(&text).map_err(|error| ApiError::new(ErrorCode::InvalidRequest, error))?;
     identity::write_public(&shared.machine.config_dir.join(rack::FILE), text.as_bytes())
         .map_err(|error| ApiError::new(ErrorCode::Internal, error))?;
+    shared.machine.network().note_operator();
     shared.machine.changed.notify_one();
-    Ok(Json(RackFile { text }))
+    rack(State(shared)).await
 }

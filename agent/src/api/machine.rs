@@ -128,7 +128,7 @@ pub(super) async fn console() -> Answer<types::Console> {
         .map_err(|error| ApiError(ErrorCode::Internal, format!("cannot read /dev/kmsg: {error}")))
 }
 
-fn read_console() -> std::io::Result<types::Console> {
+pub(crate) fn read_console() -> std::io::Result<types::Console> {
     let mut kmsg = std::fs::OpenOptions::new()
         .read(true)
         .custom_flags(nix::fcntl::OFlag::O_NONBLOCK.bits())

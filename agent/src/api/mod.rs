@@ -37,3 +37,5 @@ mod tests;
 pub(crate) mod usage;
 mod volumes;
 mod watch;
+
+pub(crate) use machine::read_console;

@@ -17,12 +17,14 @@ use crate::node::Cluster;
 use crate::node::command::{Report, RequestPower};
 use crate::state::ServerState;
 
-/// The disks and slots. A machine of another init has no slots.
+/// The hardware and slots. A machine of another init has no slots.
 pub(crate) async fn detail(shared: &ServerState) -> Result<MachineDetail, ApiError> {
     let (boot, challenge) = (shared.machine.boot(), shared.machine.challenge());
+    let sample = shared.machine.sample();
     blocking(move || {
         let disks = disks::list(&boot.state_device);
         let mut detail = MachineDetail { disks, challenge, ..MachineDetail::default() };
+        super::health::describe(&mut detail, sample);
         if let Ok(installation) = Installation::open() {
             detail.default_slot = installation.selection.default.name().into();
             for slot in bootdisk::Slot::BOTH {

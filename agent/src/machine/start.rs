@@ -1,9 +1,9 @@
-//! Before the node starts: gets the keys of a machine that has booted without them, and switches an
-//! installed machine that has booted from elsewhere to its own kernel.
+//! Before the node starts: gets the keys of a machine that has booted without them, switches an
+//! installed machine that has booted from elsewhere to its own kernel, and sets up its network.
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use client::Endpoint;
@@ -20,6 +20,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Failed attempts between two messages.
 const ATTEMPTS_PER_MESSAGE: u32 = 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const NETWORK_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What the agent does next.
 pub(crate) enum Next {
@@ -48,7 +49,7 @@ pub(crate) fn prepare(file: &NodeFile, config_dir: &Path, link: &AgentEnd) -> an
     }
     let server = ServerInfo::parse(&boot_facts::read(&config_dir.join(served::FILE)));
     if file.credentials.join("node.pem").exists() || server.address.is_none() {
-        return Ok(Next::Start);
+        return try_network(file, config_dir, link);
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -57,10 +58,26 @@ pub(crate) fn prepare(file: &NodeFile, config_dir: &Path, link: &AgentEnd) -> an
             files = fetch_keys(&server) => {
                 let Some(files) = files else { return Ok(Next::AwaitAdoption) };
                 identity::transfer::write(&file.credentials, &files)?;
-                Ok(Next::Start)
+                try_network(file, config_dir, link)
             }
         }
     })
+}
+
+/// Begins the trial of the machine's `network` before the node takes its address. It comes after
+/// the keys, since the boot server may be on another network.
+fn try_network(file: &NodeFile, dir: &Path, link: &AgentEnd) -> anyhow::Result<Next> {
+    let (files, start) = (super::network::Files { dir, run: &file.run }, Instant::now());
+    let rack = boot_facts::read(&dir.join(netboot::serve::rack::FILE));
+    let wanted = super::wanted_network(&rack, file.name.as_deref().unwrap_or_default());
+    if let Some(wanted) = wanted.filter(|it| !file.maintenance && files.is_pending(it)) {
+        files.begin_trial(&wanted);
+    }
+    while files.is_changing() && start.elapsed() < NETWORK_TIMEOUT {
+        link.send(&ToInit::Alive)?;
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(Next::Start)
 }
 
 /// Asks until the server answers. `None` if it has no keys for this machine.

@@ -1,5 +1,5 @@
 //! The monitor's task for a machine that Quelea boots: confirms a slot on trial, keeps the boot
-//! partitions and the mirror current, installs if `rack.toml` says so, and boots peers.
+//! partitions and the mirror current, follows `rack.toml`, and boots peers.
 
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
@@ -8,19 +8,19 @@ use bootdisk::{NodeFiles, Slot};
 use events::{Condition, ConditionReason, Event};
 use installer::mirror::{self, Health};
 use installer::{Error, Installation};
-use netboot::serve::rack::{Install, Rack};
+use netboot::serve::rack::{Install, Rack, Switches};
 use setup::boot_facts::{self, Boot, Net};
 use setup::order::Action;
 
 use super::peer_server::{Plan, Process};
-use super::{blocking, booted_slot, orders, own_settings};
+use super::{blocking, booted_slot, cabling, network, orders, own_settings};
 use crate::error::ApiError;
 use crate::node::command::{Report, ReportBoot, SetConditions};
 use crate::node::{BootReport, Cluster, Machine};
 use crate::state::ServerState;
 
 const INTERVAL: Duration = Duration::from_secs(5);
-/// While a slot is on trial.
+/// While a slot or a network is on trial.
 const TRIAL_INTERVAL: Duration = Duration::from_millis(500);
 /// A failed installation or boot server is tried again after this time, or after an order.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -32,6 +32,7 @@ const REASONS: &[ConditionReason] = &[
     ConditionReason::InstallPending,
     ConditionReason::NetbootServerFailed,
     ConditionReason::RackFileInvalid,
+    ConditionReason::NetworkSettingsFailed,
 ];
 
 /// The boot partitions as last seen.
@@ -44,12 +45,22 @@ struct Disks {
     files: NodeFiles,
 }
 
+/// What `rack.toml` says of this machine.
+#[derive(Default)]
+struct Settings {
+    text: String,
+    install: Install,
+    /// `None` without a valid file.
+    network: Option<String>,
+    switches: Switches,
+}
+
 #[derive(Default)]
 struct Watcher {
     boot: Boot,
     disks: Option<Disks>,
-    /// The text of `rack.toml`, and this machine's `install` there.
-    rack: (String, Install),
+    rack: Settings,
+    network: network::Trial,
     rack_error: Option<Condition>,
     /// The last failures, which count until they are retried.
     install_error: Option<(Instant, Condition)>,
@@ -64,7 +75,8 @@ pub(crate) async fn run(shared: &ServerState) -> Result<(), ApiError> {
     let mut last = None;
     loop {
         let now = watcher.turn(shared).await?;
-        let pause = if now.0.is_on_trial { TRIAL_INTERVAL } else { INTERVAL };
+        let pause =
+            if now.0.is_on_trial || now.0.tries_network { TRIAL_INTERVAL } else { INTERVAL };
         if last.as_ref() != Some(&now) {
             let (report, conditions) = last.insert(now).clone();
             shared.core.command(ReportBoot { report }).await?;
@@ -88,12 +100,18 @@ impl Watcher {
     ) -> Result<(BootReport, Vec<Condition>), ApiError> {
         let (net, mut conditions) = (Net::read(&shared.machine.run), Vec::new());
         self.read_rack(shared);
+        let is_changing = match &self.rack.network {
+            Some(wanted) => self.network.turn(shared, wanted).await?,
+            None => false,
+        };
+        let error = Some(shared.machine.network().error()).filter(|it| !it.is_empty());
+        conditions.extend(error.map(|error| Condition::NetworkSettingsFailed { error }));
         let is_installed = Installation::own_id().is_some();
         if is_installed {
             if let Err(ApiError(_, error)) = self.tend_disks(shared, &mut conditions).await {
                 conditions.push(Condition::BootDiskFailed { error });
             }
-        } else {
+        } else if !is_changing {
             self.install(shared).await?;
         }
         let (booted, default) = (booted_slot(&self.boot), self.disks.as_ref().map(|it| it.default));
@@ -102,7 +120,12 @@ impl Watcher {
             let error = "the default slot could not be booted, and the other one runs".into();
             conditions.push(Condition::BootDiskFailed { error });
         }
+        let switches =
+            cabling::switches(&shared.machine.config_dir, &shared.machine.run, &net.device);
         let report = BootReport {
+            tries_network: self.network.is_on(),
+            rack: cabling::rack(&self.rack.switches, &switches),
+            switches,
             build: boot_facts::build(&shared.machine.config_dir),
             slot: self.boot.slot.clone(),
             is_installed,
@@ -118,19 +141,25 @@ impl Watcher {
 
     fn read_rack(&mut self, shared: &ServerState) {
         let text = shared.machine.rack_text();
-        if text == self.rack.0 {
+        if text == self.rack.text {
             return;
         }
         let parsed = Some(&text).filter(|it| !it.is_empty()).map(|it| Rack::parse(it)).transpose();
         self.rack_error =
             parsed.as_ref().err().map(|it| Condition::RackFileInvalid { error: it.to_string() });
-        let own = parsed.ok().flatten().and_then(|rack| own_settings(&rack, &shared.name));
-        self.rack = (text, own.map(|own| own.install).unwrap_or_default());
+        let rack = parsed.ok().flatten();
+        let own = rack.as_ref().and_then(|rack| own_settings(rack, &shared.name));
+        self.rack = Settings {
+            text,
+            network: own.as_ref().map(|own| own.network.to_text()),
+            install: own.map(|own| own.install).unwrap_or_default(),
+            switches: rack.map(|rack| rack.switches).unwrap_or_default(),
+        };
     }
 
     async fn install(&mut self, shared: &ServerState) -> Result<(), ApiError> {
         self.install_error.take_if(|(at, _)| at.elapsed() >= RETRY_INTERVAL);
-        let disks = match &self.rack.1 {
+        let disks = match &self.rack.install {
             _ if self.install_error.is_some() => return Ok(()),
             Install::Off => return Ok(()),
             Install::Auto => Vec::new(),
@@ -186,7 +215,7 @@ impl Watcher {
     /// Starts or stops the boot server. Returns whether this node can run one.
     async fn serve_peers(&mut self, shared: &ServerState, net: &Net) -> Result<bool, ApiError> {
         let is_able = self.disks.is_some()
-            && !self.rack.0.is_empty()
+            && !self.rack.text.is_empty()
             && net.address.is_some_and(|it| it.is_ipv4());
         let prefix = net.prefix;
         let elect = move |cluster: &Cluster| {
@@ -202,7 +231,7 @@ impl Watcher {
         let plan = seed.zip(self.disks.as_ref()).filter(|_| is_free).map(|(seed, disks)| Plan {
             disk: disks.first.clone(),
             slot: disks.default.name().into(),
-            rack: self.rack.0.clone(),
+            rack: self.rack.text.clone(),
             interface: net.device.clone(),
             seed,
             leases: net.has_infinite_lease,

@@ -54,6 +54,10 @@ pub(crate) struct BootReport {
     pub(crate) boots_peers: bool,
     pub(crate) dhcp_server: String,
     pub(crate) is_bios: bool,
+    pub(crate) tries_network: bool,
+    pub(crate) switches: Vec<String>,
+    /// The label `rack` by those, unless the node has another; empty if none.
+    pub(crate) rack: String,
 }
 
 /// The process that keeps the agent running.
@@ -130,7 +134,7 @@ impl Machine {
             slot: boot.slot.clone(),
             is_installed: !boot.slot.is_empty(),
             is_on_trial: boot.is_trial,
-            ..BootReport::default()
+            ..crate::machine::first_report(file_path.parent().filter(|_| !boot.state.is_empty()))
         };
         Self {
             shutdown: Shutdown::default(),
@@ -219,6 +223,14 @@ impl Machine {
             (report.build, report.slot, report.dhcp_server);
         (record.installed, record.on_trial) = (report.is_installed, report.is_on_trial);
         (record.boots_peers, record.bios) = (report.boots_peers, report.is_bios);
+        (record.tries_network, record.switches) = (report.tries_network, report.switches);
+        if !report.rack.is_empty() && !record.labels.contains_key("rack") {
+            record.labels.insert("rack".into(), report.rack);
+            let from =
+                record.label_from.iter().map(|(key, from)| (key.to_string(), from.to_string()));
+            let from = from.chain([("rack".into(), "its switch".into())]);
+            record.label_from = std::collections::BTreeMap::from_iter(from).into();
+        }
     }
 
     pub(super) fn next_deadline(&self) -> u64 {
@@ -387,10 +399,13 @@ impl Machine {
 
     /// Restarts the agent if the machine got another address: its sockets are bound to the old one.
     fn check_address(&self, cluster: &Cluster, out: &mut Outbox) {
-        if self.file.address.is_some() || !self.shutdown.serves() {
+        let is_fixed = self.file.address.is_some() && self.boot.state.is_empty();
+        if is_fixed || !self.shutdown.serves() {
             return;
         }
-        if let Some(address) = Net::read(&cluster.config.run).address
+        let net = Net::read(&cluster.config.run);
+        if let Some(address) =
+            net.address.map(|own| self.file.address.filter(|_| !net.has_settings).unwrap_or(own))
             && address != cluster.config.address
         {
             let (old, new) = (cluster.config.address.to_string(), address.to_string());

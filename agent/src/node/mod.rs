@@ -330,6 +330,9 @@ impl Node {
         self.sites.describe(&mut record);
         self.backups.describe(&mut record);
         self.volumes.describe(&self.cluster, &mut record);
+        if self.out.has_condition(events::ConditionReason::StateDiskFailing) {
+            (record.disk_failing, record.volume_bytes) = (true, Some(0));
+        }
         self.replicas.describe(&self.cluster, &mut record, &mut self.out);
         self.services.describe(&mut record);
         (record.condition_reasons, record.conditions) = self.out.conditions().unzip();

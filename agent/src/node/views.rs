@@ -84,6 +84,7 @@ pub(crate) fn node(cluster: &Cluster, name: &str, grants: &Grants) -> Option<Nod
         boots_peers: record.boots_peers,
         dhcp_server: record.dhcp_server.clone(),
         bios: record.bios,
+        switches: record.switches.clone(),
         behind: false,
         devices: record.devices.clone(),
         devices_used: cluster.sched.devices_used(name),

@@ -57,12 +57,16 @@ pub(super) async fn serve(
         TcpListener::bind(any).await.with_context(|| format!("cannot listen on TCP {any}"))?;
     let socket =
         UdpSocket::bind(any).await.with_context(|| format!("cannot listen on UDP {any}"))?;
-    tracing::info!(
+    let advice = format!(
         "no configuration: to adopt this machine, type: quelea adopt {} --fingerprint {} --name {}",
         card.address,
         card.fingerprint,
         file.name.as_deref().unwrap_or("NAME")
     );
+    tracing::info!("{advice}");
+    if !setup::boot_facts::Boot::read(&file.run).state.is_empty() {
+        initd::machine::write_kernel_log(&advice);
+    }
     let state = Arc::new(Adoption {
         card,
         file: file.clone(),

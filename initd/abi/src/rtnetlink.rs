@@ -2,6 +2,7 @@
 //!
 //! Every request fails with the errno that the kernel reports for it, and then changes nothing.
 
+mod host;
 mod lan;
 mod queries;
 
@@ -25,8 +26,11 @@ const RTM_GETADDR: u16 = 22;
 const RTM_NEWROUTE: u16 = 24;
 const RTM_DELROUTE: u16 = 25;
 const IFLA_ADDRESS: u16 = 1;
+const IFLA_IFNAME: u16 = 3;
 const IFLA_MTU: u16 = 4;
+const IFLA_LINK: u16 = 5;
 const IFLA_TXQLEN: u16 = 13;
+const IFLA_LINKINFO: u16 = 18;
 const IFLA_GSO_MAX_SEGS: u16 = 40;
 const IFA_ADDRESS: u16 = 1;
 const IFA_LOCAL: u16 = 2;
@@ -137,7 +141,9 @@ impl Rtnetlink {
     ) -> io::Result<()> {
         let flags = NLM_F_CREATE | NLM_F_REPLACE;
         let mut request = address_request(RTM_NEWADDR, flags, index, addr.into(), len);
-        request.attribute(IFA_BROADCAST, &broadcast(addr, len).octets());
+        if len < 31 {
+            request.attribute(IFA_BROADCAST, &broadcast(addr, len).octets());
+        }
         // `struct ifa_cacheinfo`: preferred and valid lifetime, then two timestamps.
         let lifetime = lifetime_s.unwrap_or(u32::MAX).to_ne_bytes();
         request.attribute(IFA_CACHEINFO, [lifetime, lifetime, [0; 4], [0; 4]].as_flattened());
@@ -195,17 +201,6 @@ impl Rtnetlink {
         }
     }
 
-    /// Adds or replaces the IPv4 default route.
-    pub fn default_route_add(&mut self, index: u32, gateway: Ipv4Addr) -> io::Result<()> {
-        let request = Request::new(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_REPLACE);
-        self.execute(request.default_route(RTPROT_STATIC, RTN_UNICAST, index, gateway))
-    }
-
-    pub fn default_route_delete(&mut self, index: u32, gateway: Ipv4Addr) -> io::Result<()> {
-        // Zero matches any protocol and type.
-        self.execute(Request::new(RTM_DELROUTE, 0).default_route(0, 0, index, gateway))
-    }
-
     fn route(
         &mut self,
         flags: u16,
@@ -239,6 +234,13 @@ impl Rtnetlink {
         self.socket.write_all(&netlink::request(kind, flags, self.sequence, &body))?;
         netlink::read_replies(&mut self.socket, self.sequence, each)
     }
+}
+
+fn new_link(name: &str) -> Request {
+    let mut request = Request::new(RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL);
+    request.link_header(0, 0, 0);
+    request.attribute(IFLA_IFNAME, format!("{name}\0").as_bytes());
+    request
 }
 
 fn address_request(kind: u16, flags: u16, index: u32, addr: IpAddr, len: u8) -> Request {
@@ -299,14 +301,6 @@ impl Request {
             IpAddr::V4(v4) => self.attribute(kind, &v4.octets()),
             IpAddr::V6(v6) => self.attribute(kind, &v6.octets()),
         }
-    }
-
-    fn default_route(mut self, protocol: u8, kind: u8, index: u32, gateway: Ipv4Addr) -> Self {
-        self.bytes(&[AF_INET, 0, 0, 0, RT_TABLE_MAIN, protocol, RT_SCOPE_UNIVERSE, kind]);
-        self.bytes(&0u32.to_ne_bytes());
-        self.attribute(RTA_GATEWAY, &gateway.octets());
-        self.attribute(RTA_OIF, &index.to_ne_bytes());
-        self
     }
 }
 

@@ -165,6 +165,7 @@ impl Boot {
             }
         }
         mounts::limits();
+        Helper::serial();
         self.cmdline = Cmdline::parse(&read("/proc/cmdline"));
         self.cmdline.take_loader_entry(&std::fs::read(LOADER_ENTRY).unwrap_or_default());
         for warning in &self.cmdline.warnings {

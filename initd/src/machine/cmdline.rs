@@ -22,7 +22,7 @@
 //! quelea.image=ID              for the agent: the boot image, as an upgrade named it
 //! ```
 //!
-//! Bonds and VLANs are not supported: the switch must send untagged frames on a single port.
+//! Bonds and VLANs are set in `rack.toml`, which then overrides `quelea.ip`.
 
 use abi::boot::{InvalidWish, TRIAL_S, Wish};
 use bootdisk::SlotArgument;

@@ -3,7 +3,7 @@
 use super::{
     console::log,
     missing,
-    modules::{Index, Load},
+    modules::{Index, Load, canonical},
 };
 use rustix::{
     fs::{Mode, OFlags},
@@ -11,6 +11,7 @@ use rustix::{
 };
 use std::{
     collections::BTreeSet,
+    ffi::CString,
     path::{Path, PathBuf},
     time::Instant,
 };
@@ -164,7 +165,11 @@ impl Coldplug {
                 // The module is already loaded, or the hardware of a soft dependency is absent.
                 Err(Errno::EXIST) => {}
                 Err(_) if load.soft => {}
-                Err(Errno::NODEV) => {}
+                // The modules that depend on it would lack its symbols.
+                Err(Errno::NODEV) => break,
+                Err(Errno::PERM) if super::read("/proc/cmdline").contains("module_blacklist=") => {
+                    break;
+                }
                 Err(e) => {
                     report.failed += 1;
                     log!("coldplug: {}: {e}", load.path);
@@ -181,8 +186,32 @@ impl Coldplug {
         let path = self.dir.join(&load.path);
         let fd = rustix::fs::open(&path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;
         let flags = if load.path.ends_with(".ko") { 0 } else { COMPRESSED_FILE };
-        rustix::system::finit_module(fd, c"", flags)
+        let parameters = parameters(&load.name, &super::read("/proc/cmdline"));
+        rustix::system::finit_module(fd, &CString::new(parameters).unwrap_or_default(), flags)
     }
+}
+
+/// The `KEY=VALUE` of each `MODULE.KEY=VALUE` on the kernel command line, as modprobe(8) has it.
+fn parameters(module: &str, cmdline: &str) -> String {
+    // Or the driver would create a bond0 of its own.
+    let defaults = (module == "bonding").then_some("max_bonds=0");
+    let words = cmdline.split_ascii_whitespace().filter_map(|word| word.split_once('.'));
+    let given = words.filter(|(name, _)| canonical(name) == module).map(|(_, rest)| rest);
+    Vec::from_iter(defaults.into_iter().chain(given)).join(" ")
+}
+
+/// The devices that matter to a node and have no driver, each with the reason.
+#[must_use]
+pub fn unusable_devices() -> Vec<(String, String)> {
+    let coldplug = Coldplug::open();
+    let explain = |device: missing::DriverlessDevice| {
+        let reason = match coldplug.index.matching(&device.alias).first() {
+            Some(module) => format!("the driver {module} has not started it; see `quelea console`"),
+            None => "the boot image has no driver for it".into(),
+        };
+        (device.to_string(), reason)
+    };
+    missing::unbound().into_iter().map(explain).collect()
 }
 
 /// Names in `/etc/modules-load.d/*.conf`, in file and line order (modules-load.d(5)).
@@ -220,6 +249,15 @@ fn aliases(buses: &Path, elsewhere: &[&str]) -> BTreeSet<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_module_gets_its_own_parameters() {
+        let cmdline =
+            "quiet ixgbe.allow_unsupported_sfp=1 nvme-core.multipath=N ixgbe.x=1.5 a=b.c\n";
+        assert_eq!(parameters("ixgbe", cmdline), "allow_unsupported_sfp=1 x=1.5");
+        assert_eq!(parameters("nvme_core", cmdline), "multipath=N");
+        assert_eq!(parameters("nvme", cmdline), "");
+    }
 
     #[test]
     fn devices_of_all_buses_are_named_once() {

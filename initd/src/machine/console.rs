@@ -16,11 +16,16 @@ pub(crate) fn write_line(line: fmt::Arguments<'_>) {
     }
     // Untrusted text (host names, DHCP options) must not send control sequences to a terminal.
     let mut text: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+    write_kernel_log(&text);
+    text.push('\n');
+    let _ = rustix::io::write(rustix::stdio::stderr(), text.as_bytes());
+}
+
+/// Adds a line to the kernel log, which `quelea console` and the firmware's serial console show.
+pub fn write_kernel_log(text: &str) {
     let _ = std::fs::OpenOptions::new().write(true).open("/dev/kmsg").and_then(|mut kmsg| {
         std::io::Write::write_all(&mut kmsg, format!("<7>{text}\n").as_bytes())
     });
-    text.push('\n');
-    let _ = rustix::io::write(rustix::stdio::stderr(), text.as_bytes());
 }
 
 macro_rules! log {

@@ -8,6 +8,7 @@ mod gate;
 mod replay;
 
 use super::cmdline::NTP_MAX;
+use abi::network::{Prefix, Route};
 use gate::Gate;
 use smoltcp::{
     iface::{Config, Interface, SocketHandle, SocketSet},
@@ -16,7 +17,7 @@ use smoltcp::{
     time::{Duration, Instant},
     wire::{DhcpPacket, EthernetAddress, IpCidr},
 };
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 /// The most frames handled in one poll. The rest stay in the socket, which drops them when its
 /// buffer is full.
@@ -33,10 +34,11 @@ const OPT_ROUTER: u8 = 3;
 const OPT_NTP: u8 = 42;
 const OPT_HOSTNAME: u8 = 12;
 const OPT_LEASE: u8 = 51;
-/// The requested options: subnet mask, router, DNS, host name, time servers, lease time, labels and
-/// seeds.
+/// Classless static routes (RFC 3442).
+const OPT_ROUTES: u8 = 121;
+/// The requested options. 1 is the subnet mask, and 6 has the name servers.
 const REQUESTED_OPTIONS: &[u8] =
-    &[1, OPT_ROUTER, 6, OPT_HOSTNAME, OPT_NTP, OPT_LEASE, OPT_LABELS, OPT_SEEDS];
+    &[1, OPT_ROUTES, OPT_ROUTER, 6, OPT_HOSTNAME, OPT_NTP, OPT_LEASE, OPT_LABELS, OPT_SEEDS];
 /// The backoff after the first NAK; each further one doubles it.
 const NAK_BACKOFF_US: u64 = 1_000_000;
 /// The longest backoff after a NAK.
@@ -56,6 +58,8 @@ pub(super) struct Lease {
     pub(super) address: Ipv4Addr,
     pub(super) prefix: u8,
     pub(super) gateway: Option<Ipv4Addr>,
+    /// Without the default route.
+    pub(super) routes: Vec<Route>,
     pub(super) dns: Vec<Ipv4Addr>,
     pub(super) server: Ipv4Addr,
     pub(super) lease_s: Option<u32>,
@@ -69,6 +73,18 @@ impl Lease {
     /// RFC 2131 §3.3.
     pub(super) fn is_infinite(&self) -> bool {
         self.lease_s == Some(u32::MAX)
+    }
+
+    /// All routes. A gateway outside the subnet is taken to be on the link, as it is for a rented
+    /// server's /32.
+    pub(super) fn all_routes(&self, metric: u32) -> impl Iterator<Item = Route> {
+        let own = Prefix { address: self.address.into(), len: self.prefix };
+        let default = self.gateway.map(|gateway| route(Prefix::all(own.address), gateway));
+        self.routes.iter().copied().chain(default).map(move |it| Route {
+            metric,
+            on_link: it.via.is_some_and(|via| !own.contains(via)),
+            ..it
+        })
     }
 }
 
@@ -131,11 +147,20 @@ impl Client {
             dhcpv4::Event::Configured(config) => {
                 let option = |kind| config.packet.as_ref().and_then(|packet| find(packet, kind));
                 let text = |kind| option(kind).and_then(printable);
+                let mut routes = option(OPT_ROUTES).and_then(routes).unwrap_or_default();
+                let default = routes.iter().find_map(|it| match it.via {
+                    Some(IpAddr::V4(via)) if it.to.len == 0 => Some(via),
+                    _ => None,
+                });
+                routes.retain(|it| it.to.len > 0);
+                // smoltcp ignores the option if it lists several routers.
+                let router = option(OPT_ROUTER).and_then(|all| addresses(all).first().copied());
                 Change::Granted(Lease {
                     address: config.address.address(),
                     prefix: config.address.prefix_len(),
-                    // smoltcp ignores the option if it lists several routers.
-                    gateway: option(OPT_ROUTER).and_then(|all| addresses(all).first().copied()),
+                    // Many sites leave the default route out of the list, against the RFC.
+                    gateway: default.or(router),
+                    routes,
                     dns: config.dns_servers.iter().copied().collect(),
                     server: config.server.identifier,
                     lease_s: option(OPT_LEASE)
@@ -233,6 +258,24 @@ fn addresses(bytes: &[u8]) -> Vec<Ipv4Addr> {
         .filter(|ip| !ip.is_unspecified() && !ip.is_multicast() && !ip.is_broadcast())
         .take(NTP_MAX)
         .collect()
+}
+
+fn route(to: Prefix, via: Ipv4Addr) -> Route {
+    Route { to, via: (!via.is_unspecified()).then_some(via.into()), metric: 0, on_link: false }
+}
+
+/// Parses untrusted routes: a prefix length, the significant bytes of the prefix, and a router.
+fn routes(mut bytes: &[u8]) -> Option<Vec<Route>> {
+    let mut all = Vec::new();
+    while let Some((len, rest)) = bytes.split_first() {
+        let (significant, rest) = rest.split_at_checked(usize::from(len.div_ceil(8)))?;
+        let mut address = [0; 4];
+        address.get_mut(..significant.len())?.copy_from_slice(significant);
+        let via: &[u8; 4];
+        (via, bytes) = rest.split_first_chunk()?;
+        all.push(route(Prefix { address: address.into(), len: *len }.subnet(), (*via).into()));
+    }
+    Some(all)
 }
 
 /// Whether smoltcp may see a frame: ARP answers, and UDP to port 68 in an unfragmented IPv4 packet.

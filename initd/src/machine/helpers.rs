@@ -1,6 +1,6 @@
 //! PID 1's helper processes. Each runs under its own name and is restarted after a crash.
 
-use super::{console::log, netd, uevent};
+use super::{console::log, netd, serial, uevent};
 use std::{
     os::unix::process::CommandExt as _,
     process::{ChildStdout, Command, Stdio},
@@ -33,6 +33,14 @@ impl Helper {
         let mut helper = Self::new(uevent::PLUGD);
         let _ = helper.spawn(0);
         helper
+    }
+
+    /// Starts the helper for the firmware's serial console, if there is one. It is not restarted.
+    pub(super) fn serial() {
+        if let Some((port, _)) = serial::port() {
+            log!("console: also on {port}, which the firmware names");
+            let _ = Self::new(serial::SERIAL).spawn(0);
+        }
     }
 
     /// Call this for every reaped child. Returns whether it was this helper, which is then

@@ -24,9 +24,13 @@ impl fmt::Display for DriverlessDevice {
 /// The label for network devices in messages.
 pub(super) const NETWORK: &str = "network device";
 
-/// Devices on the PCI and virtio buses that matter to a node, have no driver, and for which `index`
-/// has no module.
+/// Those of [`unbound`] for which `index` has no module.
 pub(super) fn find(index: &Index) -> Vec<DriverlessDevice> {
+    unbound().into_iter().filter(|it| index.matching(&it.alias).is_empty()).collect()
+}
+
+/// Devices on the PCI and virtio buses that matter to a node and have no driver.
+pub(super) fn unbound() -> Vec<DriverlessDevice> {
     let mut found = Vec::new();
     for bus in ["pci", "virtio"] {
         let dir = Path::new("/sys/bus").join(bus).join("devices");
@@ -37,9 +41,7 @@ pub(super) fn find(index: &Index) -> Vec<DriverlessDevice> {
             }
             let alias = std::fs::read_to_string(path.join("modalias")).unwrap_or_default();
             let alias = alias.trim();
-            let Some(class) = class(alias).filter(|_| index.matching(alias).is_empty()) else {
-                continue;
-            };
+            let Some(class) = class(alias) else { continue };
             let address = entry.file_name().to_string_lossy().into_owned();
             found.push(DriverlessDevice { class, address, alias: alias.to_owned() });
         }

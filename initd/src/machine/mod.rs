@@ -12,6 +12,7 @@
 //! - [`phase`]: the machine's state machine. [`cmdline`], `modules`, `smbios`: parsers.
 //! - `netd`: the helper process for the network and the clock.
 //! - `coldplug`: loads drivers at boot. `uevent`: the helper process that loads them later.
+//! - `serial`: the helper process for the firmware's serial console.
 //! - [`disk`]: the helper process for the state disk.
 //! - `watchdog`, `button`, `kexec`: resetting, powering off and replacing the kernel.
 //!
@@ -30,6 +31,7 @@ mod coldplug;
 pub(crate) mod console;
 mod dhcp;
 pub mod disk;
+mod firmware;
 mod helpers;
 mod identity;
 pub(crate) mod kexec;
@@ -41,6 +43,7 @@ mod netlink;
 pub mod phase;
 mod power;
 mod pstore;
+mod serial;
 mod smbios;
 mod sntp;
 mod state;
@@ -53,6 +56,8 @@ use std::{ffi::OsStr, path::Path, time::Duration};
 
 pub use boot::boot;
 pub use booted::BootState;
+pub use coldplug::unusable_devices;
+pub use console::write_kernel_log;
 pub use phase::Power;
 pub use power::halt;
 pub(crate) use power::{has_shutdown_hook, kill_cgroups, sync_and_unmount};
@@ -68,7 +73,7 @@ pub const BOOT_FILE: &str = "/run/quelea/boot";
 ///
 /// - `modprobe`: called by the kernel for a missing file system or protocol.
 /// - `poweroff`, `reboot`: signal PID 1.
-/// - `quelea-netd`, `quelea-plugd`, `quelea-disk`, `quelea-kexec`: started by PID 1.
+/// - `quelea-netd`, `quelea-plugd`, `quelea-disk`, `quelea-kexec`, `quelea-serial`: started by PID 1.
 #[must_use]
 pub fn personality<'a>(mut args: impl Iterator<Item = &'a OsStr>) -> Option<i32> {
     let name = Path::new(args.next()?).file_name()?.to_str()?;
@@ -82,6 +87,7 @@ pub fn personality<'a>(mut args: impl Iterator<Item = &'a OsStr>) -> Option<i32>
         }
         "poweroff" => Some(signal_init(Signal::POWER)),
         "reboot" => Some(signal_init(Signal::INT)),
+        serial::SERIAL => Some(serial::main()),
         disk::DISK => Some(disk::main(args)),
         kexec::LOADER => Some(kexec::main(args.next().map(Path::new))),
         netd::NETD | uevent::PLUGD => {

@@ -12,8 +12,8 @@ use rustix::{
 };
 use std::io;
 
-/// `RTMGRP_LINK` and `RTMGRP_IPV6_IFADDR`.
-const CHANGES: u32 = 0x1 | 0x100;
+/// `RTMGRP_LINK`, `RTMGRP_IPV6_IFADDR` and `RTNLGRP_ND_USEROPT`.
+const CHANGES: u32 = 0x1 | 0x100 | 1 << 19;
 /// Messages drained in one go; the rest makes the next poll return at once.
 const DRAIN_MAX: usize = 1024;
 
@@ -38,13 +38,19 @@ impl Listener {
         self.0.as_fd()
     }
 
-    /// Discards queued notifications. Returns whether there were any, or the queue overflowed.
-    pub(super) fn drain(&self) -> bool {
+    /// Passes the type and body of queued notifications to `each`. Returns whether there were any,
+    /// or the queue overflowed.
+    pub(super) fn drain(&self, mut each: impl FnMut(u16, &[u8])) -> bool {
         let mut changed = false;
         for _ in 0..DRAIN_MAX {
             let mut message = [0; 512];
             match recv(&self.0, &mut message[..], RecvFlags::DONTWAIT) {
-                Ok(_) | Err(Errno::NOBUFS) => changed = true,
+                Ok((len, _)) => {
+                    changed = true;
+                    let messages = abi::netlink::messages(message.get(..len).unwrap_or_default());
+                    messages.for_each(|message| each(message.kind, message.body));
+                }
+                Err(Errno::NOBUFS) => changed = true,
                 Err(Errno::INTR) => {}
                 Err(_) => break,
             }

@@ -8,13 +8,14 @@ use rustix::{
     thread::{CapabilitySet, CapabilitySets, set_capabilities, set_no_new_privs},
 };
 
-/// A raw packet socket on one device: every frame it receives, each send a whole frame (packet(7)).
-/// Nonblocking, close-on-exec.
+pub(super) const ALL_FRAMES: u16 = libc::ETH_P_ALL as u16;
+
+/// A raw packet socket on one device, for the frames of one EtherType or [`ALL_FRAMES`]
+/// (packet(7)). Nonblocking, close-on-exec.
 ///
 /// # Errors
 /// `EPERM` without `CAP_NET_RAW`; `ENODEV` when the device is gone; `ENETDOWN` when it is down.
-pub(super) fn packet_socket(device_index: u32) -> Result<OwnedFd, Errno> {
-    let every_protocol = u16::try_from(libc::ETH_P_ALL).unwrap_or(3).to_be();
+pub(super) fn packet_socket(device_index: u32, ethertype: u16) -> Result<OwnedFd, Errno> {
     let index = i32::try_from(device_index).map_err(|_| Errno::NODEV)?;
     // With protocol 0, nothing is received until `bind` sets the device and the protocol together.
     let socket = socket_with(
@@ -25,7 +26,7 @@ pub(super) fn packet_socket(device_index: u32) -> Result<OwnedFd, Errno> {
     )?;
     let address = libc::sockaddr_ll {
         sll_family: libc::AF_PACKET as u16,
-        sll_protocol: every_protocol,
+        sll_protocol: ethertype.to_be(),
         sll_ifindex: index,
         sll_hatype: 0,
         sll_pkttype: 0,
@@ -45,6 +46,27 @@ pub(super) fn packet_socket(device_index: u32) -> Result<OwnedFd, Errno> {
     } else {
         Err(Errno::from_io_error(&std::io::Error::last_os_error()).unwrap_or(Errno::IO))
     }
+}
+
+/// Has a device receive the frames to a multicast address for as long as the socket is open.
+pub(super) fn join_link_group(socket: impl AsFd, index: u32, group: [u8; 6]) -> Result<(), Errno> {
+    let [a, b, c, d, e, f] = group;
+    let request = libc::packet_mreq {
+        mr_ifindex: i32::try_from(index).map_err(|_| Errno::NODEV)?,
+        mr_type: libc::PACKET_MR_MULTICAST as u16,
+        mr_alen: 6,
+        mr_address: [a, b, c, d, e, f, 0, 0],
+    };
+    // SAFETY: the pointer is to a live packet_mreq, and the length is its size.
+    done(libc::c_long::from(unsafe {
+        libc::setsockopt(
+            socket.as_fd().as_raw_fd(),
+            libc::SOL_PACKET,
+            libc::PACKET_ADD_MEMBERSHIP,
+            (&raw const request).cast(),
+            size_of::<libc::packet_mreq>() as libc::socklen_t,
+        )
+    }))
 }
 
 /// Has the kernel slew an offset of at most half a second, with updates expected every 2^`poll_exp`

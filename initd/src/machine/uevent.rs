@@ -45,6 +45,7 @@ pub(crate) fn main() -> i32 {
     };
     // Devices may have appeared since coldplug.
     log_report("late", &Coldplug::open().run_quietly());
+    super::firmware::free("/".as_ref());
     loop {
         let mut aliases = BTreeSet::new();
         let whole = gather(&socket, &mut aliases);

@@ -43,15 +43,18 @@ impl Watchdog {
             log!("watchdog: off, as configured on the kernel command line");
             return Self::none();
         }
-        let there = DEVICES.into_iter().find(|path| Path::new(path).exists());
-        if there.is_none() && mode == WatchdogMode::Soft {
+        let find = || DEVICES.into_iter().find(|path| Path::new(path).exists());
+        // The BMC's watchdog is no device with a modalias.
+        if find().is_none() && Path::new("/dev/ipmi0").exists() {
+            coldplug::Coldplug::open().modprobe("ipmi_watchdog");
+        }
+        if find().is_none() && mode == WatchdogMode::Soft {
             let report = coldplug::Coldplug::open().modprobe("softdog");
             if report.failed > 0 {
                 log!("watchdog: the softdog module could not be loaded");
             }
         }
-        let Some(path) = there.or_else(|| DEVICES.into_iter().find(|p| Path::new(p).exists()))
-        else {
+        let Some(path) = find() else {
             log!("watchdog: no device found; this machine will not reboot by itself if it hangs");
             return Self::none();
         };

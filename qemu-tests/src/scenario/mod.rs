@@ -16,6 +16,7 @@ mod operator;
 mod power;
 mod rack;
 mod replicated_volumes;
+mod servers;
 mod shared_volumes;
 mod site;
 mod state;
@@ -473,6 +474,42 @@ pub const ALL: &[Scenario] = &[
         about: "machines of the last release, with and without a state disk, are installed in place with their volumes",
         smoke: false,
         run: installed::previous::in_place,
+    },
+    Scenario {
+        name: "server_bond_and_vlan",
+        about: "LACP, a VLAN and MTU 9000: a cut leg loses no request, and wrong settings are reverted without touching pods",
+        smoke: false,
+        run: servers::bond::run,
+    },
+    Scenario {
+        name: "server_rented_address",
+        about: "nodes with a /32 and an on-link gateway, by DHCP and by rack.toml, join and serve",
+        smoke: true,
+        run: servers::addresses::rented,
+    },
+    Scenario {
+        name: "server_ipv6_only",
+        about: "nodes with static IPv6 addresses and no IPv4 join and serve",
+        smoke: false,
+        run: servers::addresses::ipv6_only,
+    },
+    Scenario {
+        name: "server_behind_dhcp_relay",
+        about: "a machine boots from a server in another subnet, joins and serves",
+        smoke: false,
+        run: servers::addresses::relay,
+    },
+    Scenario {
+        name: "server_rack_by_lldp",
+        about: "six nodes on two lldpd switches get their racks, replicas spread over both, and doctor finds a wrong label",
+        smoke: false,
+        run: servers::lldp::run,
+    },
+    Scenario {
+        name: "server_hardware",
+        about: "an NVMe warning, a missing driver, the firmware's console, module parameters, and the watchdogs of board and BMC",
+        smoke: false,
+        run: servers::hardware::run,
     },
     Scenario {
         name: "debian_servers",

@@ -54,7 +54,7 @@ impl Rack {
         files.file_from(&format!("{IMAGE_DIR}/busybox"), 0o755, "/bin/busybox".as_ref())?;
         files.file(&format!("{IMAGE_DIR}/writer"), 0o755, WRITER)?;
         files.file(&format!("{IMAGE_DIR}/seeded/file"), 0o644, "from the image\n")?;
-        let mut cluster = builder.extra_of(0, files).spare_port().start()?;
+        let mut cluster = builder.extra_of(0, files).spare_ports(1).start()?;
         let mut server = Host::start(&cluster.dir, cluster.vms.len())?;
         server.run(servers)?;
         let mut ctls = up(&mut cluster)?;

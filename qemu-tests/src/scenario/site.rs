@@ -48,7 +48,7 @@ impl<'e> Site<'e> {
     /// Also creates a flock, whose first node the commands connect to.
     pub(super) fn start(env: &'e Env, test: &str, machines: &[Machine]) -> Result<Self> {
         let builder = Cluster::builder(env, test).nodes(machines.len()).given_addresses();
-        let builder = builder.reboots().spare_port().each(|n, it| it.clone_from(&machines[n]));
+        let builder = builder.reboots().spare_ports(1).each(|n, it| it.clone_from(&machines[n]));
         let cluster = builder.start()?;
         let host = Host::start(&cluster.dir, machines.len())?;
         std::fs::create_dir(host.dir.join("bin"))?;

@@ -427,6 +427,9 @@ fn disk_rejection(node: &Node, needs: &Needs<'_>, reserved_bytes: u64) -> Option
     if record.data.len() >= NODE_VOLUMES_MAX {
         return Some(format!("has the maximum of {NODE_VOLUMES_MAX} volumes"));
     }
+    if record.disk_failing {
+        return Some("its disk is failing".into());
+    }
     // A volume without a size needs some free space.
     let needed = needs.bytes.saturating_add(reserved_bytes).max(1);
     record.volume_bytes.filter(|free| *free < needed).map(|_| "not enough disk space".to_owned())

@@ -41,7 +41,8 @@ pub struct Remove {
 /// `quelea doctor`.
 #[derive(Args, Debug)]
 pub struct Doctor {
-    /// Machines, as `quelea up` takes them [default: this machine]
+    /// Machines, as `quelea up` takes them [default: this machine, and the cabling and hardware of
+    /// the flock's machines that boot Quelea]
     #[arg(value_name = "HOST")]
     pub hosts: Vec<String>,
     /// Also write the state of the flock to this file, for a bug report: JSON without secrets,

@@ -60,7 +60,7 @@ pub(super) async fn invite(context: &Context, format: Format, args: &cli::Invite
 
 /// `quelea doctor`. Exits with 1 if a machine cannot be a node.
 pub(super) fn doctor(global: &Global, args: &cli::Doctor) -> Result<ExitCode> {
-    let Report { rows, unreachable } = doctor::check(&args.hosts, &Stderr)?;
+    let Report { rows, unreachable } = doctor::check(&args.hosts, &super::target(global), &Stderr)?;
     if let Some(file) = &args.report {
         doctor::bug_report::write(file, &rows, super::target(global))?;
         eprintln!(

@@ -82,6 +82,10 @@ pub(super) async fn show(context: &Context, format: Format, name: &str) -> Resul
     }
     line("uuid", &node.uuid);
     let detail = detail.unwrap_or_default();
+    line("machine", format!("{} {}", detail.vendor, detail.model).trim());
+    line("serial", &detail.serial);
+    line("bmc", &detail.bmc);
+    detail.ports.iter().for_each(|it| line("port", &output::node::port(it)));
     for (slot, image) in &detail.slots {
         let default = if *slot == detail.default_slot { ", default" } else { "" };
         let running = if node.on_trial { ", running on trial" } else { ", running" };

@@ -1,6 +1,7 @@
 //! Checks whether machines can be nodes, and names a fix for each problem.
 
 pub mod bug_report;
+mod rack;
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -32,8 +33,12 @@ pub struct Report {
     pub unreachable: Vec<anyhow::Error>,
 }
 
-/// Checks machines over SSH, or this machine if `hosts` is empty.
-pub fn check(hosts: &[String], reporter: &dyn Reporter) -> Result<Report> {
+/// Checks machines over SSH, or this machine and those that boot Quelea if `hosts` is empty.
+pub fn check(
+    hosts: &[String],
+    target: &super::context::Target,
+    reporter: &dyn Reporter,
+) -> Result<Report> {
     let script = service::facts_script();
     let mut rows = Vec::new();
     let mut add = |host: &str, facts: &Facts, clock_s: i64| {
@@ -51,6 +56,9 @@ pub fn check(hosts: &[String], reporter: &dyn Reporter) -> Result<Report> {
             Ok(output) => add(host, &Facts::parse(&output), now_s()),
             Err(error) => unreachable.push(error.context(host.clone())),
         }
+    }
+    if hosts.is_empty() {
+        rows.extend(rack::check(target));
     }
     Ok(Report { rows, unreachable })
 }

@@ -31,6 +31,23 @@ pub fn states(node: &Node) -> String {
     text
 }
 
+/// A network port in one line.
+#[must_use]
+pub fn port(port: &client::types::Port) -> String {
+    let mut parts = vec![format!("{}: {}", port.name, port.mac), port.driver.clone()];
+    parts.push(match (port.up, port.speed_mbit) {
+        (false, _) => "no link".into(),
+        (true, 0) => "up".into(),
+        (true, speed) => format!("{speed} Mbit/s"),
+    });
+    parts.push(format!("MTU {}", port.mtu));
+    parts.extend((!port.bond.is_empty()).then(|| format!("in {}", port.bond)));
+    parts.extend(
+        (!port.switch.is_empty()).then(|| format!("to {} port {}", port.switch, port.switch_port)),
+    );
+    parts.join(", ")
+}
+
 #[cfg(test)]
 mod tests {
     use client::types::NodeCondition;

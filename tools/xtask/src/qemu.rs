@@ -17,6 +17,9 @@ pub(crate) const PACKAGES: &[(&str, &str)] = &[
     ("/usr/lib/x86_64-linux-gnu/ganesha/libfsalvfs.so", "nfs-ganesha-vfs"),
     ("busybox", "busybox-static"),
     ("ip", "iproute2"),
+    // The router and the client of the `server_*` and `install_*` scenarios.
+    ("dnsmasq", "dnsmasq-base"),
+    ("curl", "curl"),
     // Firmware for network boot.
     ("/usr/share/OVMF/OVMF_CODE_4M.fd", "ovmf"),
     ("/usr/lib/ipxe/qemu/efi-virtio.rom", "ipxe-qemu"),
@@ -142,7 +145,15 @@ pub(crate) fn qemu(options: &Options) -> Result<()> {
         // For `database_outlives_power`.
         run::install(&[("/usr/share/postgresql", "postgresql"), ("ldd", "libc-bin")])?;
         // For `pxe_own_dhcp_serves_https`.
-        run::install(&[("curl", "curl"), ("openssl", "openssl")])?;
+        run::install(&[("openssl", "openssl")])?;
+        // For `install_*` and `server_rack_by_lldp`.
+        run::install(&[
+            ("sbsign", "sbsigntool"),
+            ("sfdisk", "fdisk"),
+            ("ssh", "openssh-client"),
+            ("/usr/lib/x86_64-linux-gnu/libnetsnmp.so.40", "libsnmp40"),
+            ("/usr/lib/x86_64-linux-gnu/libevent-2.1.so.7", "libevent-2.1-7"),
+        ])?;
         // For `backup_of_nfs_volume`.
         crate::test::install_backup_programs()?;
         // For `smb_volume_is_shared` and `rbd_volume_is_fenced`.

@@ -1,4 +1,4 @@
-//! A node's machine: its disks and boot slots, and the results of orders for them.
+//! A node's machine: its hardware and boot slots, and the results of orders for them.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,15 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MachineDetail {
+    /// From SMBIOS.
+    pub vendor: String,
+    pub model: String,
+    pub serial: String,
+    /// The IPv4 address of the BMC; empty if unknown.
+    pub bmc: String,
     pub disks: Vec<Disk>,
+    /// Empty unless Quelea boots the machine.
+    pub ports: Vec<Port>,
     /// The image in each boot slot, as `BUILD (KERNEL)`; empty unless the node is installed.
     pub slots: BTreeMap<String, String>,
     /// The slot of an ordinary boot.
@@ -39,6 +47,27 @@ pub struct Disk {
     pub health: String,
 }
 
+/// A network port.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Port {
+    pub name: String,
+    pub mac: String,
+    pub driver: String,
+    /// It has a link.
+    pub up: bool,
+    /// 0 if unknown.
+    pub speed_mbit: u64,
+    pub mtu: u64,
+    /// Since the boot.
+    pub link_losses: u64,
+    /// The bond that it is a member of, or empty.
+    pub bond: String,
+    /// By LLDP; empty if the switch does not send it.
+    pub switch: String,
+    pub switch_port: String,
+}
+
 /// The result of an order.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -56,4 +85,8 @@ pub struct OrderResponse {
 pub struct RackFile {
     /// Empty if the node has none.
     pub text: String,
+    /// In a response: its `network` has neither passed nor failed its trial yet.
+    pub network_pending: bool,
+    /// In a response: why its `network` is not in effect.
+    pub network_error: String,
 }

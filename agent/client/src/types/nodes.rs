@@ -80,6 +80,8 @@ pub struct Node {
     pub dhcp_server: String,
     /// Its firmware has no UEFI, and cannot boot its disk.
     pub bios: bool,
+    /// The switches that carry its traffic, by LLDP.
+    pub switches: Vec<String>,
     /// Set by `quelea`: another node that Quelea boots has a newer kernel or `quelead`.
     pub behind: bool,
     /// Counted devices by kind.

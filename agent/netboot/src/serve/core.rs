@@ -331,8 +331,13 @@ impl Core {
             client @ (Client::Pxe(7 | 9) | Client::Http(16))
                 if machine.secure_boot || is_signed =>
             {
-                if !is_signed && !has_shim {
-                    let detail = "secure_boot: the boot directory has no shim; run `quelea boot build` again";
+                if !is_signed && (!has_shim || client == Client::Http(16)) {
+                    let detail = match has_shim {
+                        true => "secure_boot: Debian's signed GRUB has no HTTP; boot by PXE",
+                        false => {
+                            "secure_boot: the boot directory has no shim; run `quelea boot build` again"
+                        }
+                    };
                     return (None, None, self.deduplicate(now, asks("error", detail.into())));
                 }
                 self.open(now, mac, new_token);

@@ -391,3 +391,67 @@ proptest::proptest! {
         }
     }
 }
+
+const UEFI: &[u8] = b"PXEClient:Arch:00007:UNDI:003016";
+
+/// Boots the first machine by iPXE from the address 50; returns what it is handed.
+fn configure(world: &mut World, mac: Option<u8>) -> Answer {
+    let url = world.ipxe(s(0), 1).unwrap();
+    let Answer::Text(script) = world.get(s(1), 50, mac, &url) else { return Answer::File("") };
+    let node =
+        script.split_whitespace().find(|word| word.contains("/node.cpio") && word.contains("/m/"));
+    world.get(s(2), 50, mac, node.unwrap())
+}
+
+#[test]
+fn keys_go_once_over_tls_to_their_own_machine() {
+    let mut world = World::new(|config| config.delivery = Delivery::Tls);
+    let Answer::Node(given) = configure(&mut world, Some(1)) else { panic!() };
+    assert!(!given.credentials);
+    let path = given.keys_path.unwrap();
+    let plain =
+        http::Request { path: path.clone(), head: false, resumes: false, is_private: false };
+    let (answer, _) = world.core.http(s(3), ip(50), Some(Mac(raw(1))), &plain, &mut || [0; 16]);
+    assert!(matches!(answer, Answer::Refuse(403, why) if why.contains("TLS")));
+    assert!(matches!(world.get(s(4), 51, Some(2), &path), Answer::Refuse(403, _)));
+    assert!(matches!(world.get(s(5), 52, Some(1), &path), Answer::Keys(_, name) if name == "n1"));
+    assert!(matches!(world.get(s(6), 52, Some(1), &path), Answer::Refuse(403, _)));
+}
+
+#[test]
+fn a_node_boots_its_peers_without_keys() {
+    let mut world =
+        World::new(|config| (config.delivery, config.credentials) = (Delivery::Adoption, false));
+    let Answer::Node(given) = configure(&mut world, Some(1)) else { panic!() };
+    assert!(!given.credentials && given.keys_path.is_none());
+    assert!(given.node_toml.contains("maintenance = true"), "{}", given.node_toml);
+}
+
+#[test]
+fn a_relay_gets_the_offer_and_only_its_machines_boot_from_afar() {
+    let mut world = World::new(|config| config.delivery = Delivery::Tls);
+    assert!(matches!(configure(&mut world, None), Answer::File(_)), "it has not come by a relay");
+    let mut request = message(raw(1), &[(53, &[1]), (60, BIOS), (77, b"iPXE")]);
+    request[24..28].copy_from_slice(&[10, 1, 0, 1]);
+    let offer = world.dhcp(s(3), false, &request).unwrap();
+    assert_eq!(offer.to, "10.1.0.1:67".parse().unwrap());
+    let url = String::from_utf8_lossy(&offer.bytes[108..236]).trim_end_matches('\0').to_owned();
+    assert!(matches!(world.get(s(4), 50, None, &url), Answer::Text(_)));
+}
+
+#[test]
+fn secure_boot_goes_through_shim_and_a_script_of_the_machine() {
+    let mut world = World::new(|config| config.image.has_shim = true);
+    let rack = Rack::parse(&format!("[defaults]\nsecure_boot = true\n{RACK}")).unwrap();
+    world.core = Core::new(world.core.config.clone(), rack);
+    let script = "/grub/52:54:00:00:00:01";
+    assert!(matches!(world.get(s(0), 50, Some(1), script), Answer::Refuse(403, _)));
+    assert_eq!(world.file(s(0), 1, &[(60, HTTP)]), None);
+    assert_eq!(world.file(s(0), 1, &[(60, UEFI)]).unwrap(), "shim/shimx64.efi");
+    assert!(matches!(world.get(s(1), 51, Some(2), script), Answer::Refuse(403, _)));
+    let Answer::Text(text) = world.get(s(2), 50, Some(1), script) else { panic!() };
+    assert!(
+        text.contains("linux /vmlinuz 'panic=30' 'quiet'") && text.contains("/node.cpio"),
+        "{text}"
+    );
+}

@@ -67,7 +67,7 @@ pub fn target(path: &str) -> Option<Target> {
         return Some(Target::File(name));
     }
     if let Some(name) = path.strip_prefix("grub/") {
-        return Some(Target::Grub(if path == crate::grub::FIRST {
+        return Some(Target::Grub(if path == crate::grub::FIRST_PATH {
             None
         } else {
             Some(name.parse().ok()?)

@@ -55,7 +55,7 @@ use std::{
 use tokio::{io::AsyncBufReadExt as _, sync::Semaphore};
 
 /// Downloads by TFTP at a time. Further requests are not answered; clients request again.
-pub const TFTP_SESSIONS_MAX: usize = 64;
+pub const TFTP_SESSIONS_MAX: usize = 256;
 /// Web connections at a time. Further ones wait.
 pub const CONNECTIONS_MAX: usize = 256;
 /// Longest that a web client may take for its request's head.
@@ -183,14 +183,28 @@ impl ServerState {
         Ok(cached.clone())
     }
 
-    /// A file served by TFTP.
-    fn loader(&self, path: &str) -> Option<Bytes> {
-        if path == crate::grub::FIRST {
-            return Some(self.core.borrow().grub_script().into());
+    /// A file served by TFTP. GRUB also gets its machine's files this way.
+    fn tftp_file(&self, peer: Ipv4Addr, path: &str) -> Option<Bytes> {
+        if let Some(name) = http::public(path) {
+            return self.dir.files.get(name).cloned();
         }
-        let name = http::public(path).filter(|it| it.ends_with(".efi") || it.ends_with(".kpxe"))?;
-        self.dir.files.get(name).cloned()
+        let path = format!("/{path}");
+        let request = http::Request { path, head: false, resumes: false, is_private: false };
+        match self.http(peer, self.neighbours.find(peer), &request) {
+            Answer::Text(script) => Some(script.into()),
+            Answer::Node(given) => {
+                let failed = |error: &crate::Error| {
+                    self.emit_error(given.mac, &given.machine.name, &error.to_string())
+                };
+                web::node(self, &given).inspect_err(failed).ok().map(whole)
+            }
+            Answer::File(_) | Answer::Keys(..) | Answer::Refuse(..) => None,
+        }
     }
+}
+
+fn whole(parts: Vec<Bytes>) -> Bytes {
+    <[Bytes; 1]>::try_from(parts).map_or_else(|parts| parts.concat().into(), |[only]| only)
 }
 
 /// A random token. `getrandom` blocks only in early boot, when waiting beats a guessable token.
@@ -224,7 +238,7 @@ async fn answer_tftp(shared: &Rc<ServerState>, port: &mut Port) -> std::io::Erro
         if busy || shared.sessions.borrow().contains(&from) {
             continue;
         }
-        match tftp::start(shared.now(), &buffer[..len], |name| shared.loader(name)) {
+        match tftp::start(shared.now(), &buffer[..len], |name| shared.tftp_file(*from.ip(), name)) {
             tftp::Start::Ignore => {}
             tftp::Start::Refuse(packet, why) => {
                 // shim and GRUB ask for a dozen optional files.
@@ -237,8 +251,10 @@ async fn answer_tftp(shared: &Rc<ServerState>, port: &mut Port) -> std::io::Erro
                 shared.sessions.borrow_mut().insert(from);
                 let shared = Rc::clone(shared);
                 tokio::task::spawn_local(async move {
-                    let (name, end) =
-                        (session.name().to_owned(), transfer(&shared, session, first, from).await);
+                    // The path of a machine's own file has its token.
+                    let name = session.name().trim_start_matches("m/");
+                    let name = if name == session.name() { name } else { "node.cpio" }.to_owned();
+                    let end = transfer(&shared, session, first, from).await;
                     shared.sessions.borrow_mut().remove(&from);
                     match end {
                         Ok(()) => emit_tftp(&shared, from, "tftp", &format!("downloaded {name}")),

@@ -28,7 +28,7 @@
 //! ```
 
 use super::dhcp::Mac;
-use abi::boot::Wish;
+use abi::{boot::Wish, network::Network};
 use records::{check_named, check_not_misplaced_setting, trimmed};
 use sched::spec::explained;
 use serde::Deserialize;
@@ -39,9 +39,12 @@ use std::{
 
 mod error;
 mod install;
+mod network;
+mod switches;
 
 pub use error::{MachineError, RackError};
 pub use install::Install;
+pub use switches::Switches;
 
 /// Its name in a node's `/etc/quelea`.
 pub const FILE: &str = "rack.toml";
@@ -61,6 +64,7 @@ const GOSSIP_PORT: u16 = 7400;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rack {
     pub dhcp: Dhcp,
+    pub switches: Switches,
     /// The file as written, which nodes get with their configuration.
     pub text: String,
     defaults: Settings,
@@ -88,6 +92,7 @@ struct Settings {
     state: Option<String>,
     install: Option<Install>,
     secure_boot: bool,
+    network: network::Table,
 }
 
 #[derive(Debug, Deserialize)]
@@ -95,6 +100,8 @@ struct Settings {
 struct File {
     #[serde(default)]
     dhcp: Dhcp,
+    #[serde(default)]
+    switches: Switches,
     #[serde(default)]
     defaults: Settings,
     #[serde(default)]
@@ -116,6 +123,8 @@ struct Entry {
     install: Option<Install>,
     secure_boot: Option<bool>,
     address: Option<IpAddr>,
+    #[serde(default)]
+    network: network::Table,
 }
 
 /// One machine's effective settings.
@@ -129,6 +138,7 @@ pub struct Machine {
     pub address: Option<IpAddr>,
     pub cmdline: String,
     pub install: Install,
+    pub network: Network,
     /// Its firmware starts only signed loaders.
     pub secure_boot: bool,
     /// Why it must not run pods; such a machine is given no credentials.
@@ -149,18 +159,26 @@ impl Rack {
         if file.machine.len() > MACHINES_MAX {
             return Err(RackError::TooManyMachines { count: file.machine.len() });
         }
-        let (dhcp, defaults) = (file.dhcp, file.defaults);
-        let mut rack = Self { dhcp, defaults, text: text.to_owned(), ..Self::default() };
+        let (dhcp, switches, defaults) = (file.dhcp, file.switches, file.defaults);
+        let mut rack = Self { dhcp, switches, defaults, text: text.to_owned(), ..Self::default() };
         join(&rack.defaults.join).map_err(RackError::Defaults)?;
+        // Otherwise the machines may complete them.
+        if file.machine.is_empty() {
+            rack.network(&Entry::default()).map_err(RackError::Defaults)?;
+        }
         let (mut names, mut addresses) = (BTreeSet::new(), BTreeSet::new());
         for entry in file.machine {
             let of = |error| RackError::Machine { mac: entry.mac.clone(), error };
             let pattern = pattern(&entry.mac).map_err(of)?;
-            let machine = rack.machine(&entry).map_err(of)?;
+            let machine =
+                rack.network(&entry).and_then(|it| rack.machine(&entry, it)).map_err(of)?;
             if !names.insert(machine.name.clone()) {
                 return Err(of(MachineError::DuplicateName { name: machine.name }));
             }
-            if let Some(address) = machine.address.filter(|address| !addresses.insert(*address)) {
+            let fixed = machine.network.interfaces.iter().flat_map(|it| &it.addresses);
+            let fixed = BTreeSet::from_iter(fixed.map(|it| it.address).chain(machine.address));
+            if let Some(address) = fixed.iter().copied().find(|address| !addresses.insert(*address))
+            {
                 return Err(of(MachineError::DuplicateAddress { address }));
             }
             let whole: Option<Vec<u8>> = pattern.iter().copied().collect();
@@ -173,7 +191,7 @@ impl Rack {
                 None if !machine.name.contains("{mac") => {
                     return Err(of(MachineError::SharedName));
                 }
-                None if machine.address.is_some() => {
+                None if !fixed.is_empty() => {
                     return Err(of(MachineError::SharedAddress));
                 }
                 None => rack.globs.push((pattern, machine)),
@@ -182,7 +200,16 @@ impl Rack {
         Ok(rack)
     }
 
-    fn machine(&self, entry: &Entry) -> Result<Machine, MachineError> {
+    fn network(&self, entry: &Entry) -> Result<Network, MachineError> {
+        entry.network.over(&self.defaults.network).resolve().map_err(
+            |network::Mistake { at, what }| {
+                let line = self.text.bytes().take(at).filter(|byte| *byte == b'\n').count() + 1;
+                MachineError::Network { line, what }
+            },
+        )
+    }
+
+    fn machine(&self, entry: &Entry, network: Network) -> Result<Machine, MachineError> {
         let mut labels = trimmed(&self.defaults.labels);
         labels.extend(trimmed(&entry.labels));
         if labels.len() > LABELS_MAX {
@@ -228,6 +255,7 @@ impl Rack {
             address: entry.address,
             cmdline: cmdline.split_whitespace().collect::<Vec<_>>().join(" "),
             install,
+            network,
             secure_boot: entry.secure_boot.unwrap_or(self.defaults.secure_boot),
             maintenance: None,
         })
@@ -292,7 +320,7 @@ impl Rack {
         maintenance: Option<&str>,
     ) -> Result<Machine, MachineError> {
         let entry = Entry { mac: mac.to_string(), name: template.into(), ..Entry::default() };
-        let machine = self.machine(&entry)?;
+        let machine = self.machine(&entry, self.network(&entry).unwrap_or_default())?;
         Ok(Machine {
             name: expand(template, mac),
             maintenance: maintenance.map(str::to_owned),
@@ -302,17 +330,23 @@ impl Rack {
 }
 
 impl Machine {
+    /// Its address in the flock, if that is fixed. With interfaces, `address` is only its lease.
+    #[must_use]
+    pub fn node_address(&self) -> Option<IpAddr> {
+        if self.network.interfaces.is_empty() { self.address } else { self.network.node_address() }
+    }
+
     /// Its `node.toml`. `peers` are further nodes to join: machines that were booted before it.
     #[must_use]
     pub fn node_toml(&self, peers: &[SocketAddr]) -> String {
         let (mut table, mut head) = (toml::Table::new(), String::new());
         table.insert("name".into(), self.name.clone().into());
-        if let Some(address) = self.address {
+        if let Some(address) = self.address.filter(|_| self.network.interfaces.is_empty()) {
             table.insert("address".into(), address.to_string().into());
         }
         let mut join: Vec<SocketAddr> = self.join.clone();
         join.extend(peers.iter().filter(|peer| !self.join.contains(peer)));
-        let mine = self.address;
+        let mine = self.node_address();
         let join: Vec<toml::Value> = join
             .iter()
             .filter(|peer| Some(peer.ip()) != mine)

@@ -1,5 +1,5 @@
 //! A read-only TFTP state machine without IO (RFC 1350, 2347, 2348, 2349). One block is in flight
-//! at a time, which suffices for loading iPXE once per boot.
+//! at a time, as firmware and GRUB expect.
 
 use bytes::Bytes;
 use std::time::Duration;
@@ -18,6 +18,9 @@ pub const PACKET_BYTES_MAX: usize = 512;
 pub const TIMEOUT_S_MAX: usize = 10;
 
 const RETRY: Duration = Duration::from_secs(1);
+/// GRUB opens all its initrds, and leaves each after this many blocks until the one before is read.
+const GRUB_BLOCKS_AHEAD: std::ops::RangeInclusive<u64> = 20..=100;
+const GRUB_PAUSE: Duration = Duration::from_secs(600);
 
 /// The response to a client's first packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -156,6 +159,9 @@ impl Session {
     /// Retransmits or gives up.
     pub fn timeout(&mut self, now: Duration) -> Step {
         if now < self.deadline {
+            Step::Wait
+        } else if self.sends == SENDS_MAX && GRUB_BLOCKS_AHEAD.contains(&self.block) {
+            (self.sends, self.deadline) = (SENDS_MAX + 1, now + GRUB_PAUSE);
             Step::Wait
         } else if self.sends >= SENDS_MAX {
             Step::Failed(TransferError::Timeout)

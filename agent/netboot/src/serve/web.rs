@@ -120,11 +120,13 @@ fn keys_as_json(shared: &ServerState, mac: Mac, name: &str) -> std::io::Result<V
 }
 
 /// A machine's own archive, or the image with it inside.
-fn node(shared: &ServerState, given: &super::core::ConfigHandout) -> crate::Result<Vec<Bytes>> {
+pub(super) fn node(
+    shared: &ServerState,
+    given: &super::core::ConfigHandout,
+) -> crate::Result<Vec<Bytes>> {
     let fingerprint = shared.tls.fingerprint.to_string();
     let server = ServerInfo {
         floor_s: std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs(),
-        mac: given.mac.to_string(),
         address: Some(shared.web),
         keys: given.keys_path.clone().map(|path| KeySource { path, fingerprint }),
     };
@@ -132,6 +134,7 @@ fn node(shared: &ServerState, given: &super::core::ConfigHandout) -> crate::Resu
         (served::FILE.to_owned(), server.to_text().into_bytes()),
         (MANIFEST.to_owned(), shared.dir.manifest.to_text().into_bytes()),
         ("node.toml".to_owned(), given.node_toml.clone().into_bytes()),
+        (abi::network::BOOT_PORT_FILE.to_owned(), given.mac.to_string().into_bytes()),
         ("hostname".to_owned(), format!("{}\n", given.machine.name).into_bytes()),
     ];
     if !given.rack_toml.is_empty() {

@@ -5,9 +5,6 @@ use std::os::fd::AsRawFd as _;
 use super::*;
 
 const RTM_NEWRULE: u16 = 32;
-const IFLA_IFNAME: u16 = 3;
-const IFLA_LINK: u16 = 5;
-const IFLA_LINKINFO: u16 = 18;
 const IFLA_NET_NS_FD: u16 = 28;
 const MACVLAN_MODE_BRIDGE: u32 = 4;
 const IPVLAN_MODE_L2: u16 = 0;
@@ -23,9 +20,7 @@ impl Rtnetlink {
         (name, netns): (&str, BorrowedFd<'_>),
         mac: Option<[u8; 6]>,
     ) -> io::Result<()> {
-        let mut request = Request::new(RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL);
-        request.link_header(0, 0, 0);
-        request.attribute(IFLA_IFNAME, format!("{name}\0").as_bytes());
+        let mut request = new_link(name);
         request.attribute(IFLA_LINK, &parent.to_ne_bytes());
         request.attribute(IFLA_NET_NS_FD, &netns.as_raw_fd().to_ne_bytes());
         let (kind, mode) = match mac {

@@ -203,6 +203,7 @@ fn a_lease_with_all_options_is_granted_and_renewed() {
     let (mut client, mut server, mut now) = (client(), Server::default(), 0);
     let changes = run(&mut client, &mut server, &mut now, 1_000_000);
     let lease = Lease {
+        routes: Vec::new(),
         address: OFFERED,
         prefix: 24,
         gateway: Some(SERVER),
@@ -403,4 +404,17 @@ fn only_dhcp_and_arp_answers_are_seen() {
     for len in 0..60 {
         let _ = is_relevant(&udp[..len]);
     }
+}
+
+#[test]
+fn classless_routes_are_parsed_whole_or_not_at_all() {
+    let option = [32, 172, 31, 1, 1, 0, 0, 0, 0, 0, 172, 31, 1, 1, 12, 10, 31, 10, 0, 0, 2];
+    let text = |it: &Route| format!("{} {:?}", it.to, it.via);
+    let found = Vec::from_iter(routes(&option).unwrap().iter().map(text));
+    assert_eq!(
+        found,
+        ["172.31.1.1/32 None", "0.0.0.0/0 Some(172.31.1.1)", "10.16.0.0/12 Some(10.0.0.2)"]
+    );
+    assert_eq!(routes(&option[..20]), None);
+    assert_eq!(routes(&[33, 1, 2, 3, 4, 5, 1, 1, 1, 1]), None);
 }

@@ -67,7 +67,7 @@ pub fn start(members: &[(String, Member)]) -> Result<String, Error> {
         std::fs::write("/sys/module/md_mod/parameters/new_array", DEVICE)?;
         set("metadata_version", "1.2")?;
         chosen.iter().try_for_each(|partition| add(partition))?;
-        set("array_state", "clean")
+        set("array_state", "active")
     };
     assemble().map_err(|error| Error::io("assemble", DEVICE, error))?;
     let alone = if chosen.len() < 2 { " alone" } else { "" };

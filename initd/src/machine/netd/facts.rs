@@ -13,6 +13,7 @@
 //! label=rack=a3                repeated, each key once; DHCP option 224 before SMBIOS type 11
 //! other=eth1,10.1.0.5/24       further devices with an address, repeated
 //! lease_s=3600
+//! settings=rack                the device is the `flock` of rack.toml
 //! ```
 //!
 //! Labels from the command line are in `/run/quelea/boot` and override these. Labels in the node's
@@ -37,8 +38,9 @@ pub(super) struct Facts<'a> {
     pub(super) via: String,
     /// From the command line.
     pub(super) seeds: &'a [SocketAddr],
-    /// From the command line.
-    pub(super) ntp: &'a [SocketAddr],
+    /// From the settings and the command line.
+    pub(super) ntp: Vec<SocketAddr>,
+    pub(super) has_settings: bool,
     pub(super) labels: &'a [String],
     /// Further devices and their leases.
     pub(super) others: Vec<(&'a str, &'a Lease)>,
@@ -60,6 +62,9 @@ impl Facts<'_> {
             line("address6", &format_args!("{address}/{prefix}"));
         }
         line("via", &self.via);
+        if self.has_settings {
+            line("settings", &"rack");
+        }
         if let Some(lease) = self.lease {
             lease.gateway.iter().for_each(|ip| line("gateway", ip));
             lease.dns.iter().for_each(|ip| line("dns", ip));
@@ -115,6 +120,7 @@ mod tests {
             address: [10, 0, 0, 5].into(),
             prefix: 24,
             gateway: Some([10, 0, 0, 1].into()),
+            routes: Vec::new(),
             dns: vec![[10, 0, 0, 3].into()],
             server: [10, 0, 0, 1].into(),
             lease_s: Some(60),
@@ -134,7 +140,8 @@ mod tests {
             address6: Some(("fd00::5".parse().unwrap(), 64)),
             via: "dhcp:10.0.0.1".into(),
             seeds: &["10.0.0.1:7400".parse().unwrap()],
-            ntp: &["10.0.0.8:123".parse().unwrap()],
+            ntp: vec!["10.0.0.8:123".parse().unwrap()],
+            has_settings: false,
             labels: &["row=9".into(), "height=12".into()],
             others: vec![("eth1", &lease)],
         };

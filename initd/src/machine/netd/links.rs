@@ -6,21 +6,20 @@ use super::super::{
     netlink::{Listener, request},
 };
 use rustix::fd::BorrowedFd;
-use std::{
-    collections::BTreeMap,
-    net::Ipv6Addr,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeMap, net::Ipv6Addr, path::Path};
 
 /// Further devices are left alone.
 pub(crate) const DEVICES_MAX: usize = 16;
 
-/// A network device with hardware behind it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// A port, a bond or a VLAN.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Link {
     pub(super) name: String,
     pub(super) index: u32,
+    /// A port's own, also in a bond.
     pub(super) mac: [u8; 6],
+    /// Empty unless it is a port.
+    pub(super) driver: String,
     pub(super) carrier: bool,
 }
 
@@ -35,26 +34,26 @@ impl Link {
     }
 }
 
-/// Devices with hardware behind them (`/sys/class/net/*/device`), by name.
+pub(super) fn by_name(name: &str) -> Option<Link> {
+    let dir = Path::new("/sys/class/net").join(name);
+    let read = |file| std::fs::read_to_string(dir.join(file)).unwrap_or_default();
+    let mac = |file| parse_mac(read(file).trim());
+    let driver = std::fs::read_link(dir.join("device/driver")).unwrap_or_default();
+    Some(Link {
+        name: name.into(),
+        index: read("ifindex").trim().parse().ok()?,
+        mac: mac("bonding_slave/perm_hwaddr").or_else(|| mac("address"))?,
+        driver: driver.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+        // Unreadable (EINVAL) while the device is down.
+        carrier: read("carrier").trim() == "1",
+    })
+}
+
+/// The ports, which are the devices with hardware behind them, by name.
 fn links() -> Vec<Link> {
-    let read = |path: PathBuf| std::fs::read_to_string(path).unwrap_or_default();
-    let mut links: Vec<Link> = std::fs::read_dir("/sys/class/net")
-        .into_iter()
-        .flatten()
-        .filter_map(|entry| {
-            let entry = entry.ok()?;
-            let dir = entry.path();
-            let name = entry.file_name().into_string().ok()?;
-            if !dir.join("device").exists() {
-                return None;
-            }
-            let index = read(dir.join("ifindex")).trim().parse().ok()?;
-            let mac = parse_mac(read(dir.join("address")).trim())?;
-            // Unreadable (EINVAL) while the device is down.
-            let carrier = read(dir.join("carrier")).trim() == "1";
-            Some(Link { name, index, mac, carrier })
-        })
-        .collect();
+    let entries = std::fs::read_dir("/sys/class/net").into_iter().flatten().flatten();
+    let ports = entries.filter(|entry| entry.path().join("device").exists());
+    let mut links = Vec::from_iter(ports.filter_map(|it| by_name(it.file_name().to_str()?)));
     links.sort_by(|a, b| a.name.cmp(&b.name));
     links.truncate(DEVICES_MAX);
     links
@@ -92,18 +91,18 @@ impl LinkWatcher {
     }
 
     /// Whether a device, a carrier or an IPv6 address has changed since the last call.
-    pub(super) fn has_changed(&self) -> bool {
-        self.listener.as_ref().is_some_and(Listener::drain)
+    pub(super) fn has_changed(&self, each: impl FnMut(u16, &[u8])) -> bool {
+        self.listener.as_ref().is_some_and(|listener| listener.drain(each))
     }
 
-    /// Brings each new device up once, and logs carrier changes.
-    pub(super) fn scan(&mut self) -> Vec<Link> {
+    /// Brings each new port up once, and logs carrier changes.
+    pub(super) fn scan(&mut self, accept_ra: bool) -> Vec<Link> {
         let links = links();
         self.known.retain(|index, _| links.iter().any(|link| link.index == *index));
         for link in &links {
             match self.known.insert(link.index, link.carrier) {
                 None => {
-                    autoconfigure(&link.name);
+                    autoconfigure(&link.name, accept_ra);
                     if let Err(e) = request("link up", &link.name, |rt| {
                         rt.link_up(link.index, Default::default())
                     }) {
@@ -120,13 +119,14 @@ impl LinkWatcher {
     }
 }
 
-/// Enables SLAAC, which the kernel handles alone. Addresses derive from the prefix and the MAC
+/// Sets up SLAAC, which the kernel handles alone. Addresses derive from the prefix and the MAC
 /// address, so they are stable across boots. The value 2 accepts advertisements even while
 /// forwarding (ip-sysctl.rst).
-fn autoconfigure(device: &str) {
+pub(super) fn autoconfigure(device: &str, accept_ra: bool) {
+    let accept_ra = if accept_ra { "2" } else { "0" };
     let dir = Path::new("/proc/sys/net/ipv6/conf").join(device);
     for (name, value) in
-        [("accept_ra", "2"), ("autoconf", "1"), ("addr_gen_mode", "0"), ("use_tempaddr", "0")]
+        [("accept_ra", accept_ra), ("autoconf", "1"), ("addr_gen_mode", "0"), ("use_tempaddr", "0")]
     {
         // A kernel without IPv6 lacks these files.
         let _ = std::fs::write(dir.join(name), value);
@@ -177,7 +177,8 @@ mod tests {
 
     #[test]
     fn a_device_is_selected_by_name_or_mac_address() {
-        let link = Link { name: "eth0".into(), index: 2, mac: [2, 0, 0, 0, 0, 1], carrier: true };
+        let link =
+            Link { name: "eth0".into(), index: 2, mac: [2, 0, 0, 0, 0, 1], ..Link::default() };
         assert!(link.is(None));
         assert!(link.is(Some(&Device::Name("eth0".into()))));
         assert!(!link.is(Some(&Device::Name("eth1".into()))));

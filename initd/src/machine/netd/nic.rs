@@ -7,6 +7,7 @@ use super::super::{
     sys,
 };
 use super::{LISTEN_US, SCAN_US, links::Link, seed, via};
+use abi::network::Route;
 use rustix::{
     fd::OwnedFd,
     net::{RecvFlags, SendFlags, recv, send},
@@ -23,6 +24,10 @@ pub(super) struct Nic {
     pub(super) lease: Option<Lease>,
     /// The order in which devices got their leases.
     pub(super) order: u64,
+    /// A VLAN has its link's MAC address, but a lease of its own.
+    pub(super) vlan: Option<u16>,
+    /// Those of the lease that are in the kernel.
+    routes: Vec<Route>,
 }
 
 pub(super) struct Packets(pub(super) OwnedFd);
@@ -41,6 +46,29 @@ impl Wire for Packets {
 }
 
 impl Nic {
+    pub(super) fn new(link: Link, vlan: Option<u16>) -> Self {
+        let (client, socket, lease, routes) = Default::default();
+        Self { link, client, socket, closes_at_us: 0, lease, order: 0, vlan, routes }
+    }
+
+    /// Adds the lease's routes with this metric; `None` removes them.
+    pub(super) fn set_routes(&mut self, metric: Option<u32>) {
+        let lease = self.lease.as_ref().zip(metric);
+        let new = Vec::from_iter(lease.into_iter().flat_map(|(it, metric)| it.all_routes(metric)));
+        let Link { name, index, .. } = &self.link;
+        for route in self.routes.iter().filter(|old| !new.contains(old)) {
+            let _ = request("delete route", name, |rt| rt.route_delete(*index, route));
+        }
+        // The kernel removes them with a link that goes down, so they are always added.
+        for route in &new {
+            let added = request("add route to", name, |rt| rt.route_set(*index, route));
+            if let Some(e) = added.err().filter(|_| !self.routes.contains(route)) {
+                log!("net: {e}");
+            }
+        }
+        self.routes = new;
+    }
+
     /// Starts the DHCP client. Returns the lease if an infinite one is stored.
     pub(super) fn start_client(&mut self, now_us: u64) -> Option<Lease> {
         let mac = self.link.mac;
@@ -60,7 +88,8 @@ impl Nic {
     /// takes `/etc/quelea` along to the next kernel.
     fn lease_file(&self) -> PathBuf {
         let mac: String = self.link.mac.iter().map(|byte| format!("{byte:02x}")).collect();
-        format!("/etc/quelea/lease-{mac}").into()
+        let vlan = self.vlan.map(|id| format!(".{id}")).unwrap_or_default();
+        format!("/etc/quelea/lease-{mac}{vlan}").into()
     }
 
     fn store_lease(&self) {
@@ -82,7 +111,8 @@ impl Nic {
             if self.socket.is_none() {
                 // This fails for a device that is gone or down, and is retried when the next
                 // message is due.
-                self.socket = sys::packet_socket(self.link.index).ok().map(Packets);
+                self.socket =
+                    sys::packet_socket(self.link.index, sys::ALL_FRAMES).ok().map(Packets);
             }
             self.closes_at_us = now_us + LISTEN_US;
         }
@@ -121,11 +151,6 @@ impl Nic {
         }) {
             log!("net: {e}");
         }
-        if let Some(gateway) = old.and_then(|old| old.gateway).filter(|_| lease.gateway.is_none()) {
-            let _ = request("default route", &link.name, |rt| {
-                rt.default_route_delete(link.index, gateway)
-            });
-        }
         if old.is_none_or(|old| old.address != address) {
             let via = via(&lease);
             log!("net: up device={} address={address}/{prefix} via={via}", link.name);
@@ -138,14 +163,15 @@ impl Nic {
     }
 
     pub(super) fn lose(&mut self, why: &str) {
-        let Some(old) = self.lease.take() else { return };
+        self.release(why);
         self.store_lease();
+    }
+
+    /// Removes the address, but keeps a stored lease for when the device is used again.
+    pub(super) fn release(&mut self, why: &str) {
+        let Some(old) = self.lease.take() else { return };
+        self.set_routes(None);
         let link = &self.link;
-        if let Some(gateway) = old.gateway {
-            let _ = request("default route", &link.name, |rt| {
-                rt.default_route_delete(link.index, gateway)
-            });
-        }
         let _ = request("address", &link.name, |rt| {
             rt.address_delete(link.index, old.address.into(), old.prefix)
         });

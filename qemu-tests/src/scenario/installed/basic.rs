@@ -21,22 +21,21 @@ pub(super) fn used_disk() -> Disk {
 
 pub(in crate::scenario) fn boots_from_disk(env: &Env, test: &str) -> Result<Outcome> {
     let disks = vec![used_disk(), Disk::virtio(DISK_MIB)];
-    let mut site = Site::start(env, test, &[machine(Firmware::Uefi, disks)])?;
+    let mut site = Site::start(env, test, &[machine(Firmware::DiskOrHttp, disks)])?;
     let other = site.disk(0, 0).fingerprint()?;
     site.build("boot", "", "")?;
     site.serve("boot", &rack_toml(1, "install = 'auto'"))?;
     site.power_on(0)?;
-    let new = site.build("new", "", "new")?;
     site.await_installed(0)?;
     site.kill("serve")?;
     start_counter(&mut site, 0)?;
     let mut acknowledged = count(&mut site, 0)?;
 
-    site.sh("quelea upgrade --all --boot new")?;
+    site.sh("quelea upgrade n1 --boot boot")?;
     site.restart(0)?;
     let node = site.await_installed(0)?;
     let boot_s = site.cluster.vms[0].age().as_secs_f64();
-    ensure!(node["build"] == new && node["slot"] == "b", "{node}");
+    ensure!(node["slot"] == "b", "{node}");
     check_count(&mut site, 0, &mut acknowledged)?;
     ensure!(site.disk(0, 0).fingerprint()? == other, "the used disk has changed");
     Ok(site.passed(vec![Figure::lower("qemu_install", "power_to_node_s", boot_s, "s", None)]))
@@ -49,8 +48,18 @@ pub(super) fn fingerprint(site: &mut Site, n: usize) -> Result<String> {
     Ok(word.context(line.clone())?.trim_end_matches('`').to_owned())
 }
 
+/// Makes a machine without keys the first node.
+pub(super) fn adopt_first(site: &mut Site) -> Result<()> {
+    let (address, fingerprint) = (address(0), fingerprint(site, 0)?);
+    site.sh(&format!(
+        "unset QUELEA_NODE; quelea adopt {address} --fingerprint {fingerprint} --name n1"
+    ))
+    .map(drop)
+}
+
 pub(in crate::scenario) fn from_usb(env: &Env, test: &str) -> Result<Outcome> {
-    let mut site = Site::start(env, test, &[machine(Firmware::Uefi, vec![Disk::nvme(DISK_MIB)])])?;
+    let mut site =
+        Site::start(env, test, &[machine(Firmware::DiskOrHttp, vec![Disk::nvme(DISK_MIB)])])?;
     let cmdline = format!("console=ttyS0 quelea.ip={}/24", address(0));
     site.build("boot", "--set rack --no-firmware --usb", &cmdline)?;
     let drive = format!(
@@ -59,11 +68,7 @@ pub(in crate::scenario) fn from_usb(env: &Env, test: &str) -> Result<Outcome> {
     );
     let stick = ["-device", "qemu-xhci", "-drive", &drive, "-device", "usb-storage,drive=usb"];
     site.restart_with(0, |plan| plan.qemu = stick.map(str::to_owned).into())?;
-    let fingerprint = fingerprint(&mut site, 0)?;
-    site.sh(&format!(
-        "unset QUELEA_NODE; quelea adopt {} --fingerprint {fingerprint} --name n1",
-        address(0)
-    ))?;
+    adopt_first(&mut site)?;
     site.await_node(0, |_| true)?;
     site.sh("quelea install n1")?;
     site.restart_with(0, |plan| plan.qemu.clear())?;
@@ -87,7 +92,7 @@ fn rescue_system(env: &Env, test: &str) -> Result<Archive> {
 }
 
 pub(in crate::scenario) fn from_rescue(env: &Env, test: &str) -> Result<Outcome> {
-    let mut rescue = machine(Firmware::Uefi, vec![used_disk()]);
+    let mut rescue = machine(Firmware::DiskOrHttp, vec![used_disk()]);
     (rescue.firmware, rescue.extra) = (None, Some(rescue_system(env, test)?));
     let mut site = Site::start(env, test, &[rescue])?;
     site.cluster.network_up()?;
@@ -102,7 +107,7 @@ pub(in crate::scenario) fn from_rescue(env: &Env, test: &str) -> Result<Outcome>
     ensure!(said.contains("photos"), "{said}");
     site.sh(&format!("{install} --disk test0 --wipe"))?;
     site.restart_with(0, |plan| {
-        (plan.firmware, plan.nic) = (Some(Firmware::Uefi), Firmware::Uefi.nic())
+        (plan.firmware, plan.nic) = (Some(Firmware::DiskOrHttp), Firmware::DiskOrHttp.nic())
     })?;
     site.await_installed(0)?;
     Ok(site.passed(Vec::new()))

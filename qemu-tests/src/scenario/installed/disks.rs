@@ -14,7 +14,7 @@ const DEGRADED: &str = "MirrorDegraded";
 /// One installed machine with a counter, and no boot server.
 fn installed<'e>(env: &'e Env, test: &str, disks: usize) -> Result<(Site<'e>, u64)> {
     let disks = vec![Disk::virtio(DISK_MIB); disks];
-    let mut site = Site::start(env, test, &[machine(Firmware::Uefi, disks)])?;
+    let mut site = Site::start(env, test, &[machine(Firmware::DiskOrHttp, disks)])?;
     site.build("boot", "", "")?;
     site.serve("boot", &rack_toml(1, "install = 'auto'"))?;
     site.power_on(0)?;

@@ -55,7 +55,7 @@ fn slot_kib(site: &mut Site) -> Result<u64> {
 
 pub(in crate::scenario) fn installation(env: &Env, test: &str) -> Result<Outcome> {
     let mut site =
-        Site::start(env, test, &[machine(Firmware::Uefi, vec![Disk::virtio(DISK_MIB)])])?;
+        Site::start(env, test, &[machine(Firmware::DiskOrHttp, vec![Disk::virtio(DISK_MIB)])])?;
     site.build("boot", "", "")?;
     site.serve("boot", &rack_toml(1, ""))?;
     site.power_on(0)?;
@@ -74,7 +74,7 @@ pub(in crate::scenario) fn installation(env: &Env, test: &str) -> Result<Outcome
 
 pub(in crate::scenario) fn upgrade(env: &Env, test: &str) -> Result<Outcome> {
     let mut site =
-        Site::start(env, test, &[machine(Firmware::Uefi, vec![Disk::virtio(DISK_MIB)])])?;
+        Site::start(env, test, &[machine(Firmware::DiskOrHttp, vec![Disk::virtio(DISK_MIB)])])?;
     let builds = [site.build("boot", "", "")?, site.build("new", "", "new")?];
     site.serve("boot", &rack_toml(1, "install = 'auto'"))?;
     site.power_on(0)?;

@@ -13,7 +13,7 @@ use crate::{Disk, Env};
 pub(in crate::scenario) fn in_place(env: &Env, test: &str) -> Result<Outcome> {
     let old = previous::quelead(previous::Profile::Fast)?;
     let mut site =
-        Site::start(env, test, &vec![machine(Firmware::Uefi, vec![Disk::virtio(2048)]); 2])?;
+        Site::start(env, test, &vec![machine(Firmware::DiskOrHttp, vec![Disk::virtio(2048)]); 2])?;
     site.build("old", &format!("--quelead {}", old.display()), "")?;
     let rack = rack_toml(2, "").replace("name = 'n1'", "name = 'n1'\nstate = 'format:auto'");
     site.serve("old", &rack)?;

@@ -50,8 +50,8 @@ to = 8080
 "#;
 
 pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
-    let mut machines = vec![machine(Firmware::Uefi, vec![used_disk(), used_disk()]); FIRST];
-    machines.push(machine(Firmware::Uefi, vec![Disk::virtio(DISK_MIB)]));
+    let mut machines = vec![machine(Firmware::DiskOrPxe, vec![used_disk(), used_disk()]); FIRST];
+    machines.push(machine(Firmware::DiskOrPxe, vec![Disk::virtio(DISK_MIB)]));
     let mut site = Site::start(env, test, &machines)?;
     let others =
         |site: &Site| (0..FIRST).map(|n| site.disk(n, 0).fingerprint()).collect::<Result<Vec<_>>>();

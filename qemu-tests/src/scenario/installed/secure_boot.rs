@@ -7,7 +7,8 @@ use crate::scenario::Outcome;
 use crate::scenario::site::{Site, machine, rack_toml};
 use crate::{Disk, Env};
 
-const OWN_KEY: &str = "--sign-key db.key --sign-cert /usr/share/ovmf/PkKek-1-snakeoil.pem";
+const OWN_KEY: &str =
+    "--set rack --no-firmware --sign-key db.key --sign-cert /usr/share/ovmf/PkKek-1-snakeoil.pem";
 
 /// Boots from the network, installs, upgrades, and starts again without a server.
 fn boot_and_upgrade(site: &mut Site, flags: &str, defaults: &str) -> Result<()> {
@@ -16,9 +17,13 @@ fn boot_and_upgrade(site: &mut Site, flags: &str, defaults: &str) -> Result<()> 
     site.serve("boot", &rack_toml(1, defaults))?;
     site.power_on(0)?;
     let new = site.build("new", flags, "console=ttyS0 new")?;
+    // A signed image is the same for all machines.
+    if flags == OWN_KEY {
+        super::basic::adopt_first(site)?;
+    }
     site.await_node(0, |_| true)?;
     check(site)?;
-    site.sh("quelea install n1")?;
+    site.sh("quelea install n1 --boot boot")?;
     site.kill("serve")?;
     site.sh("quelea upgrade --all --boot new")?;
     site.restart(0)?;

@@ -1,6 +1,7 @@
 //! Reads `rack.toml`, and gives it to running nodes.
 
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use client::types::RackFile;
@@ -10,6 +11,12 @@ use netboot::serve::Rack;
 
 use crate::ops::context::Context;
 use crate::ops::list;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A request to a node that is cut off would hang.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// A trial, and the node's return after it.
+const TRIAL_TIMEOUT: Duration = Duration::from_secs(3 * abi::network::TRIAL_S);
 
 /// Reads and checks a file.
 pub fn read(path: &Path) -> Result<Rack> {
@@ -24,7 +31,7 @@ pub async fn show(context: &Context, name: Option<&str>) -> Result<String> {
         Some(name) => context.reach(name).await?,
         None => context.endpoint.clone(),
     };
-    let RackFile { text } = endpoint.get(&routes::rack()).await?;
+    let RackFile { text, .. } = endpoint.get(&routes::rack()).await?;
     if text.is_empty() {
         bail!("the node has no rack.toml; `quelea rack apply FILE` gives it one");
     }
@@ -33,7 +40,7 @@ pub async fn show(context: &Context, name: Option<&str>) -> Result<String> {
 
 /// Sends the file to each machine that Quelea boots, and returns their names.
 pub async fn apply(context: &Context, rack: &Rack) -> Result<Vec<String>> {
-    let body = serde_json::to_vec(&RackFile { text: rack.text.clone() })?;
+    let body = serde_json::to_vec(&RackFile { text: rack.text.clone(), ..RackFile::default() })?;
     let mut done = Vec::new();
     for node in list::nodes(context).await?.nodes.iter().filter(|node| super::is_machine(node)) {
         let name = &node.name;
@@ -48,9 +55,9 @@ pub async fn apply(context: &Context, rack: &Rack) -> Result<Vec<String>> {
                 context.note(format!("{name} runs a build that takes no rack.toml; upgrade it"));
             }
             other => {
-                other.with_context(|| {
-                    format!("node {name} has not taken the file; {} before it have", done.len())
-                })?;
+                let taken = async { await_network(context, name, other?).await }.await;
+                let before = if done.is_empty() { "none".into() } else { done.join(", ") };
+                taken.with_context(|| format!("stopped at node {name} (done: {before})"))?;
                 done.push(name.clone());
             }
         }
@@ -59,4 +66,28 @@ pub async fn apply(context: &Context, rack: &Rack) -> Result<Vec<String>> {
         bail!("no node has taken the file: it is only for machines that boot Quelea");
     }
     Ok(done)
+}
+
+/// Waits for the end of a node's trial of its network, and fails if it has reverted.
+async fn await_network(context: &Context, name: &str, mut state: RackFile) -> Result<()> {
+    if state.network_pending {
+        context.note(format!("{name}: trying its new network settings"));
+    }
+    let start = Instant::now();
+    while state.network_pending {
+        if start.elapsed() > TRIAL_TIMEOUT {
+            bail!(
+                "it does not answer; if its address has changed, repeat the command with --node {name}@ADDRESS"
+            );
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let ask = async { anyhow::Ok(context.reach(name).await?.get(&routes::rack()).await?) };
+        if let Ok(Ok(now)) = tokio::time::timeout(REQUEST_TIMEOUT, ask).await {
+            state = now;
+        }
+    }
+    if !state.network_error.is_empty() {
+        bail!("{}; correct the file and apply it again", state.network_error);
+    }
+    Ok(())
 }

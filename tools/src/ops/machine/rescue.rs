@@ -44,6 +44,7 @@ fn node_files(target: &Target, options: &Options<'_>) -> Result<(Vec<(String, St
     files.push(("node.toml".into(), machine.node_toml(&seeds)));
     files.push(("hostname".into(), format!("{name}\n")));
     files.extend((!rack.text.is_empty()).then(|| (rack::FILE.into(), rack.text.clone())));
+    files.push((abi::network::FILE.into(), machine.network.to_text()));
     Ok((files, machine.cmdline))
 }
 

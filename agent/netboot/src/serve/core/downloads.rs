@@ -66,7 +66,9 @@ impl Core {
         let (mac, token, file) = match http::target(&request.path) {
             None => return not_found("file"),
             Some(Target::Index) => return (Answer::Text(self.index()), Vec::new()),
-            Some(Target::Grub(None)) => return (Answer::Text(self.grub_script()), Vec::new()),
+            Some(Target::Grub(None)) => {
+                return (Answer::Text(grub::FIRST_SCRIPT.into()), Vec::new());
+            }
             Some(Target::File(name)) => {
                 let who = peer_mac.filter(|mac| self.seen.contains_key(mac) && !request.head);
                 let event = who.map(|mac| {
@@ -81,12 +83,6 @@ impl Core {
         let Some(machine) = self.machine(mac) else { return not_found("machine") };
         let download = Download { now, peer, peer_mac, mac, machine, token, file, request };
         if file == KEYS { self.keys(&download) } else { self.own(download, new_token) }
-    }
-
-    /// GRUB's first script.
-    #[must_use]
-    pub fn grub_script(&self) -> String {
-        grub::first(self.config.web())
     }
 
     fn gets_keys(&self, machine: &Machine) -> bool {
@@ -226,8 +222,9 @@ impl Core {
         let in_flock =
             others.filter(|(m, _)| self.machine(**m).is_some_and(|m| m.maintenance.is_none()));
         let own = |(m, seen): (&Mac, &MachineState)| {
-            let fixed = self.machine(*m).and_then(|machine| machine.address);
-            fixed.or(seen.address.map(IpAddr::V4))
+            let machine = self.machine(*m)?;
+            let lease = seen.address.filter(|_| machine.network.interfaces.is_empty());
+            machine.node_address().or(lease.map(IpAddr::V4))
         };
         in_flock.filter_map(own).map(|ip| SocketAddr::new(ip, 7400)).take(PEERS_MAX).collect()
     }
@@ -240,7 +237,7 @@ impl Core {
             let node = own_path(*mac, token, "node.cpio");
             let initrds: Vec<&str> =
                 firmware.into_iter().chain(["initramfs.cpio", &node]).collect();
-            return grub::script(web, &initrds, &cmdline);
+            return grub::script(&initrds, &cmdline);
         }
         ipxe::Script {
             kernel: &format!("http://{web}/vmlinuz"),

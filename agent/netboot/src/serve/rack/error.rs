@@ -54,7 +54,7 @@ pub enum MachineError {
     )]
     SharedName,
     /// All machines of a pattern would get one address.
-    #[error("a `mac` with wildcards cannot have a fixed `address`")]
+    #[error("a `mac` with wildcards cannot have a fixed `address` or `addresses`")]
     SharedAddress,
     /// `name` is not a valid node name.
     #[error(
@@ -77,6 +77,9 @@ pub enum MachineError {
     /// Such a machine would not find its own installation.
     #[error("`install` cannot be combined with state = \"memory\"")]
     InstallInMemory,
+    /// `network` has a mistake.
+    #[error("line {line}: {what}")]
+    Network { line: usize, what: String },
     /// The kernel arguments would break the iPXE script.
     #[error("`cmdline` and `state` must be one line without $ characters")]
     Cmdline,

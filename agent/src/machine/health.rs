@@ -1,0 +1,155 @@
+//! The monitor's task for the hardware of a machine that Quelea boots.
+
+use std::path::Path;
+use std::sync::PoisonError;
+use std::time::{Duration, Instant};
+
+use client::types::{MachineDetail, Port};
+use hardware::{Monitor, Sample};
+use setup::boot_facts;
+use telemetry::exposition::Exposition;
+
+use super::MachineState;
+use crate::error::ApiError;
+use crate::node::command::SetConditions;
+use crate::state::ServerState;
+
+pub(super) const SYS: &str = "/sys";
+const INTERVAL: Duration = Duration::from_secs(5);
+/// Disks, sensors and drivers are checked at every so many turns.
+const TURNS_PER_CHECK: u64 = 6;
+/// Devices beyond this are left out of the node's record.
+const UNUSABLE_MAX: usize = 4;
+
+fn lldp(run: &Path) -> String {
+    boot_facts::read(&run.join(abi::network::LLDP_FILE))
+}
+
+pub(super) fn ports(run: &Path) -> Vec<Port> {
+    hardware::ports::all(SYS.as_ref(), &lldp(run))
+}
+
+/// The device and the file of a kernel message about missing firmware.
+fn missing_firmware(line: &str) -> Option<(String, String)> {
+    let (device, rest) = line.split_once(": Direct firmware load for ")?;
+    let device = device.rsplit("] ").next()?.trim();
+    let file = rest.split(' ').next()?;
+    Some((
+        device.into(),
+        format!("the firmware {file} is missing; see `quelea boot build --firmware-dir`"),
+    ))
+}
+
+pub(crate) async fn run(shared: &ServerState) -> Result<(), ApiError> {
+    let (boot, start) = (shared.machine.boot(), Instant::now());
+    if boot.state.is_empty() {
+        return Ok(());
+    }
+    // Drivers ask for their firmware at the boot.
+    let log = crate::api::read_console().map(|it| it.text).unwrap_or_default();
+    let lacking = Vec::from_iter(log.lines().filter_map(missing_firmware));
+    drop(log);
+    let (mut monitor, mut sample, mut last) = (Monitor::default(), Sample::default(), Vec::new());
+    for turn in 0u64.. {
+        sample.read_links(SYS.as_ref(), &lldp(&shared.machine.run));
+        if turn % TURNS_PER_CHECK == 0 {
+            let (device, lacking) = (boot.state_device.clone(), lacking.clone());
+            let check = move || {
+                sample.read_parts(SYS.as_ref(), &device);
+                sample.unusable = [lacking, initd::machine::unusable_devices()].concat();
+                sample.unusable.truncate(UNUSABLE_MAX);
+                sample
+            };
+            sample = tokio::task::spawn_blocking(check).await.map_err(ApiError::interrupted)?;
+        }
+        let conditions = monitor.judge(start.elapsed().as_secs(), &sample);
+        shared.machine.hardware.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&sample);
+        if conditions != last {
+            last.clone_from(&conditions);
+            shared.core.command(SetConditions { reasons: hardware::REASONS, conditions }).await?;
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+    Ok(())
+}
+
+impl MachineState {
+    pub(super) fn sample(&self) -> Sample {
+        self.hardware.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+/// Adds the machine's identity, its ports and the health of its disks. It may block on the BMC.
+pub(super) fn describe(detail: &mut MachineDetail, sample: Sample) {
+    [detail.vendor, detail.model, detail.serial] = hardware::identity(SYS.as_ref());
+    detail.bmc = hardware::bmc::address().map(|it| it.to_string()).unwrap_or_default();
+    for health in sample.disks {
+        if let Some(disk) = detail.disks.iter_mut().find(|disk| disk.name == health.disk) {
+            disk.health = if health.warning.is_empty() { "ok".into() } else { health.warning };
+        }
+    }
+    detail.ports = sample.ports;
+}
+
+pub(crate) fn metrics(out: &mut Exposition, machine: &MachineState) {
+    let Sample { disks, memory, temperatures, ports, .. } = machine.sample();
+    let mut add = |name: &str, key: &str, samples: Vec<(&str, u64)>, help: &str| {
+        out.family(name, help);
+        samples.into_iter().for_each(|(label, value)| out.sample(&[(key, label)], value));
+    };
+    let failing = disks.iter().map(|it| (it.disk.as_str(), (!it.warning.is_empty()).into()));
+    add("disk_failing", "disk", failing.collect(), "1 if the disk warns of its own failure.");
+    let used = disks.iter().filter_map(|it| Some((it.disk.as_str(), it.used_percent?.into())));
+    add(
+        "disk_endurance_used_percent",
+        "disk",
+        used.collect(),
+        "Share of an NVMe disk's rated writes that is used.",
+    );
+    let errors = memory
+        .into_iter()
+        .flat_map(|it| [("corrected", it.corrected), ("uncorrected", it.uncorrected)]);
+    add("node_memory_errors_total", "kind", errors.collect(), "ECC errors since the boot.");
+    let celsius = temperatures.iter().map(|it| (it.chip.as_str(), it.celsius));
+    add(
+        "node_temperature_celsius",
+        "sensor",
+        celsius.collect(),
+        "Temperature of a chip's sensor that is closest to its limit.",
+    );
+    let of =
+        |value: fn(&Port) -> u64| ports.iter().map(|it| (it.name.as_str(), value(it))).collect();
+    add("node_link_up", "port", of(|it| it.up.into()), "1 if the network port has a link.");
+    add(
+        "node_link_losses_total",
+        "port",
+        of(|it| it.link_losses),
+        "Times that the network port has lost its link.",
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failing_disk_is_a_metric() {
+        let (machine, mut out) = (MachineState::default(), Exposition::default());
+        let health = hardware::disk::Health {
+            disk: "sda".into(),
+            warning: "worn".into(),
+            used_percent: None,
+        };
+        machine.hardware.lock().unwrap().disks.push(health);
+        metrics(&mut out, &machine);
+        assert!(out.text.contains("disk_failing{disk=\"sda\"} 1\n"), "{}", out.text);
+    }
+
+    #[test]
+    fn a_failed_firmware_load_names_device_and_file() {
+        let line = "[    3.100000] ice 0000:3b:00.0: Direct firmware load for intel/ice/ddp/ice.pkg failed with error -2";
+        let (device, cause) = missing_firmware(line).unwrap();
+        assert_eq!(device, "ice 0000:3b:00.0");
+        assert!(cause.starts_with("the firmware intel/ice/ddp/ice.pkg is missing"), "{cause}");
+    }
+}
