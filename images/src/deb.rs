@@ -68,7 +68,12 @@ impl Apt {
     }
 
     fn refresh(&self, name: &str, place: &Path, staging: &Path) -> Result<()> {
-        let uri = run(self.get().args(["download", "--print-uris", name]).current_dir(staging))?;
+        // Container images turn apt's own index off, and building it takes a second each time.
+        let index =
+            std::path::absolute(place.with_file_name(format!("apt-{}.bin", self.options.len())));
+        let index = format!("-oDir::Cache::pkgcache={}", index.unwrap_or_default().display());
+        let uri =
+            run(self.get().args([&index, "download", "--print-uris", name]).current_dir(staging))?;
         let offered = uri.split(' ').nth(1).unwrap_or_default();
         let is_current =
             || std::fs::read_to_string(place.join(ORIGIN)).is_ok_and(|it| it == offered);

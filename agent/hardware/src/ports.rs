@@ -46,6 +46,15 @@ pub fn carries(sys: &Path, port: &str, device: &str) -> bool {
             .any(|lower| carries(sys, port, lower))
 }
 
+/// The link of a VLAN; any other device itself.
+#[must_use]
+pub fn untagged(sys: &Path, device: &str) -> String {
+    let dir = sys.join("class/net").join(device);
+    let files = entries(&dir);
+    let link = files.iter().find_map(|(file, _)| file.strip_prefix("lower_"));
+    link.filter(|_| text(&dir, "uevent").contains("DEVTYPE=vlan")).unwrap_or(device).to_owned()
+}
+
 /// The bonds that have lost their redundancy, each with the cause.
 pub(crate) fn degraded_bonds(sys: &Path, ports: &[Port]) -> Vec<(String, String)> {
     let net = sys.join("class/net");

@@ -85,7 +85,11 @@ fn rebuild(disk: &str) -> Result<()> {
     let add = || {
         let (partition, _) = members_on(&scan::all(), disk).pop().ok_or(io::ErrorKind::NotFound)?;
         md::add(&partition)?;
-        md::set("sync_action", "recover")
+        match md::set("sync_action", "recover") {
+            // The kernel has begun by itself.
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => Ok(()),
+            started => started,
+        }
     };
     add().map_err(Error::disk("add to the mirror the", disk))
 }

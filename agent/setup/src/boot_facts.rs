@@ -32,8 +32,6 @@ pub struct Net {
     pub prefix: u8,
     /// The DHCP server that the machine needs to get its address at a boot; empty if none.
     pub dhcp_server: String,
-    /// Its DHCP lease is infinite, as those of `quelea boot serve --dhcp` are.
-    pub has_infinite_lease: bool,
     /// `rack.toml` has chosen the device, so its address overrides that of `node.toml`.
     pub has_settings: bool,
     /// Labels (DHCP option 224).
@@ -67,7 +65,7 @@ impl Net {
     /// Reads `key=value` lines.
     pub fn parse(text: &str) -> Self {
         let mut net = Self::default();
-        let mut address6 = None;
+        let (mut address6, mut has_infinite_lease) = (None, false);
         for (key, value) in lines(text) {
             match key {
                 "device" => value.clone_into(&mut net.device),
@@ -79,7 +77,7 @@ impl Net {
                 "address6" if address6.is_none() => address6 = address(value),
                 "via" => net.dhcp_server = value.strip_prefix("dhcp:").unwrap_or_default().into(),
                 "settings" => net.has_settings = true,
-                "lease_s" => net.has_infinite_lease = value.parse() == Ok(u32::MAX),
+                "lease_s" => has_infinite_lease = value.parse() == Ok(u32::MAX),
                 "label" => take_label(value, &mut net.labels),
                 "seed" if net.seeds.len() < SEEDS_MAX => {
                     net.seeds.extend(value.parse::<SocketAddr>())
@@ -88,7 +86,7 @@ impl Net {
             }
         }
         net.address = net.address.or(address6);
-        if net.has_infinite_lease {
+        if has_infinite_lease {
             net.dhcp_server.clear();
         }
         net

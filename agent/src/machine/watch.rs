@@ -8,12 +8,13 @@ use bootdisk::{NodeFiles, Slot};
 use events::{Condition, ConditionReason, Event};
 use installer::mirror::{self, Health};
 use installer::{Error, Installation};
+use netboot::serve::Interface;
 use netboot::serve::rack::{Install, Rack, Switches};
 use setup::boot_facts::{self, Boot, Net};
 use setup::order::Action;
 
 use super::peer_server::{Plan, Process};
-use super::{blocking, booted_slot, cabling, network, orders, own_settings};
+use super::{blocking, booted_slot, cabling, health, network, orders, own_settings};
 use crate::error::ApiError;
 use crate::node::command::{Report, ReportBoot, SetConditions};
 use crate::node::{BootReport, Cluster, Machine};
@@ -214,9 +215,10 @@ impl Watcher {
 
     /// Starts or stops the boot server. Returns whether this node can run one.
     async fn serve_peers(&mut self, shared: &ServerState, net: &Net) -> Result<bool, ApiError> {
+        let interface = hardware::ports::untagged(health::SYS.as_ref(), &net.device);
         let is_able = self.disks.is_some()
             && !self.rack.text.is_empty()
-            && net.address.is_some_and(|it| it.is_ipv4());
+            && Interface::find(Some(&interface)).is_ok();
         let prefix = net.prefix;
         let elect = move |cluster: &Cluster| {
             is_server(cluster, prefix).then(|| cluster.config.gossip_addr())
@@ -232,9 +234,14 @@ impl Watcher {
             disk: disks.first.clone(),
             slot: disks.default.name().into(),
             rack: self.rack.text.clone(),
-            interface: net.device.clone(),
+            interface,
             seed,
-            leases: net.has_infinite_lease,
+            // `quelea-netd` stores only the infinite leases of `boot serve --dhcp`.
+            leases: disks
+                .files
+                .0
+                .keys()
+                .any(|name| name.starts_with("lease-") && !name.contains('.')),
         });
         let mut server = shared.machine.peer_server.lock().unwrap_or_else(PoisonError::into_inner);
         self.server_error.take_if(|(at, _)| at.elapsed() >= RETRY_INTERVAL);

@@ -1,6 +1,6 @@
 //! Images against the real kernel package. Skips, by name, where neither cache nor apt has one.
 
-use images::{Initramfs, Kernel, Set};
+use images::{Initramfs, Kernel, Set, firmware::Sources};
 use std::path::{Path, PathBuf};
 
 fn cache() -> PathBuf {
@@ -66,7 +66,7 @@ fn qemu_set_is_complete_small_and_reproducible() {
     for name in MACHINE {
         assert!(one.closure.has(name), "{name} is missing");
     }
-    assert!(one.module_bytes < 8_000_000, "{} B of modules", one.module_bytes);
+    assert!(one.module_bytes < 8_500_000, "{} B of modules", one.module_bytes);
     let dep = one.closure.modules_dep();
     let line = dep.lines().find(|l| l.contains("/virtio_net.ko:")).unwrap();
     assert!(line.ends_with("kernel/net/core/failover.ko"), "{line}");
@@ -96,7 +96,14 @@ fn rack_set_has_its_soft_dependencies() {
     // Without it mounting erofs or ext4 fails with ENOENT: libcrc32c asks for `crc32c`, an alias.
     assert!(image.closure.modules.contains_key("crc32c_generic"));
     assert!(image.closure.modules_softdep().contains("softdep libcrc32c pre:"));
-    assert!(image.module_bytes < 10_000_000, "{} B of modules", image.module_bytes);
+    assert!(image.module_bytes < 11_500_000, "{} B of modules", image.module_bytes);
+
+    // Each driver has its firmware or is an exception, and the microcode comes first.
+    let lacking = Sources(Vec::new()).archive(&image.closure).unwrap_err().to_string();
+    assert!(lacking.contains("asks for the firmware"), "{lacking}");
+    let archive = Sources::fetch(None, &cache()).unwrap().archive(&image.closure).unwrap();
+    let start = String::from_utf8_lossy(&archive[..1024]);
+    assert!(start.starts_with("070701") && start.contains("kernel/x86/microcode"), "{start}");
 }
 
 #[test]

@@ -112,19 +112,20 @@ impl Index {
             return;
         }
         let hard = files.needs.iter().rev().chain([&files.path]);
+        let mut after = Vec::new();
         for path in hard {
             let own = module_name(path);
             if !loaded.insert(own.clone()) {
                 continue;
             }
-            let (pre, _) = self.soft_of(&own);
+            let (pre, post) = self.soft_of(&own);
+            after.extend(post);
             for need in pre {
                 self.plan_into(need, true, depth + 1, loaded, out);
             }
             out.push(Load { name: own, path: path.clone(), soft });
         }
-        let (_, post) = self.soft_of(name);
-        for need in post {
+        for need in after {
             self.plan_into(need, true, depth + 1, loaded, out);
         }
     }

@@ -6,6 +6,7 @@ pub(super) mod hardware;
 pub(super) mod lldp;
 
 use anyhow::{Result, ensure};
+use images::cpio::Archive;
 
 use super::operator::*;
 use crate::cluster::{Builder, name};
@@ -24,6 +25,14 @@ fn with_rack<'e>(builder: Builder<'e>, nodes: usize, seed: &str, rack: &str) -> 
     })
 }
 
+/// A shell, which `quelea doctor` needs too.
+fn busybox() -> Result<Archive> {
+    let mut files = Archive::new();
+    files.file_from("bin/busybox", 0o755, "/usr/bin/busybox".as_ref())?;
+    files.symlink("bin/sh", "busybox")?;
+    Ok(files)
+}
+
 /// The start of a machine's entry in `rack.toml`.
 fn entry(n: usize) -> String {
     let mac = crate::vm::mac(n).map(|byte| format!("{byte:02x}")).join(":");
@@ -40,6 +49,12 @@ fn await_text(ctl: &mut Ctl, args: &str, text: &str, is_wanted: bool) -> Result<
         ensure!(said.contains(text) == is_wanted, "{text:?} in: {said}");
         Ok(())
     })
+}
+
+/// What `quelea doctor` says. Its checks of the guest itself are slow, and may fail.
+fn doctor(ctl: &mut Ctl) -> Result<String> {
+    let answer = ctl.exec_for(&[QUELEA, "doctor"], 120_000)?;
+    Ok(answer.out + &answer.err)
 }
 
 /// Runs `hello` on all nodes with the port 81, and checks at `host` that its pods reach each other.

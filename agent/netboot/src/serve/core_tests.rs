@@ -434,7 +434,7 @@ fn a_relay_gets_the_offer_and_only_its_machines_boot_from_afar() {
     let mut request = message(raw(1), &[(53, &[1]), (60, BIOS), (77, b"iPXE")]);
     request[24..28].copy_from_slice(&[10, 1, 0, 1]);
     let offer = world.dhcp(s(3), false, &request).unwrap();
-    assert_eq!(offer.to, "10.1.0.1:67".parse().unwrap());
+    assert_eq!((offer.to, offer.bytes[10]), ("10.1.0.1:67".parse().unwrap(), 0x80));
     let url = String::from_utf8_lossy(&offer.bytes[108..236]).trim_end_matches('\0').to_owned();
     assert!(matches!(world.get(s(4), 50, None, &url), Answer::Text(_)));
 }

@@ -266,6 +266,10 @@ impl Reply<'_> {
         out[..3].copy_from_slice(&[2, 1, 6]);
         out[4..8].copy_from_slice(&to.xid.to_be_bytes());
         out[10..12].copy_from_slice(&to.flags.to_be_bytes());
+        // A relay has no address to send this to, so it must broadcast it (RFC 2131, 4.1).
+        if !to.giaddr.is_unspecified() && self.yiaddr.is_unspecified() {
+            out[10] |= 0x80;
+        }
         if self.verdict == Verdict::Ack {
             out[12..16].copy_from_slice(&to.ciaddr.octets());
         }

@@ -91,6 +91,8 @@ pub(in crate::scenario) fn upgrade(env: &Env, test: &str) -> Result<Outcome> {
         site.refuses(&format!("upgrade --all --boot {image} --trial 60"), "rolled back")?;
         site.cluster.vms[0].line_after(mark, sign, seconds(1))?;
         ensure!(site.await_installed(0)?["build"] == builds[0], "{image} runs");
+        check_count(&mut site, 0, &mut acknowledged)?;
+        site.await_text("ps", "running", true)?;
     }
 
     // The files are written twice: as they arrive, and to the slot.

@@ -50,6 +50,7 @@ pub(in crate::scenario) fn ipv6_only(env: &Env, test: &str) -> Result<Outcome> {
     let mut cluster = builder.given_addresses().args("quelea.ip=dhcp quelea.net.wait=1").start()?;
     cluster.vms[0].line("the agent has started", seconds(90))?;
     let mut ctl = cluster.vms[0].ctl()?;
+    query(&mut ctl, &["ingress", "set", "--ipv6", "on"])?;
     serve(&mut ctl, 2, "[fd77::11]")?;
     cluster.vms[1].line("have passed their trial", seconds(10))?;
     let (net, resolver) = (ctl.read("/run/quelea/net")?, ctl.read("/etc/resolv.conf")?);

@@ -8,10 +8,9 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use images::cpio::Archive;
 use serde_json::{Value, json};
 
-use super::{QUELEA, await_text, entry, serve, with_rack};
+use super::{QUELEA, await_text, busybox, doctor, entry, serve, with_rack};
 use crate::ctl::Ctl;
 use crate::env::HELLO;
 use crate::figures::Figure;
@@ -57,11 +56,9 @@ fn shell(ctl: &mut Ctl, script: &str) -> Result<String> {
 
 pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
     let (cables, rack) = (vm::test_dir(&format!("{test}-cables"))?, entry(NODE) + NETWORK);
-    let mut busybox = Archive::new();
-    busybox.file_from("bin/busybox", 0o755, "/usr/bin/busybox".as_ref())?;
     let builder =
         with_rack(flock!(env, test, 3), 3, "10.77.0.10", &rack).nodes(4).given_addresses();
-    let builder = builder.extra(busybox).each(|n, machine| match n {
+    let builder = builder.extra(busybox()?).each(|n, machine| match n {
         NODE => machine.qemu = ports(&cables, (NODE, PARTNER)),
         PARTNER => {
             machine.qemu = ports(&cables, (PARTNER, NODE));
@@ -75,13 +72,17 @@ pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
     shell(&mut ctls[PARTNER], PARTNER_SETUP)?;
     serve(&mut ctls[0], 3, "10.77.20.11")?;
     cluster.vms[NODE].line("have passed their trial", seconds(60))?;
-    await_text(&mut ctls[0], "doctor", "bond0", false)?;
+    await_text(&mut ctls[0], "node n2", "degraded", false)?;
     shell(
         &mut ctls[PARTNER],
         "ping -c 1 -W 10 -s 8972 10.77.20.11; grep -q '^Ip:.* 0 0 0 0 0 0 0 [0-9]*$' /proc/net/snmp",
     )?;
     let requests = cut_each_leg(&mut cluster, &mut ctls)?;
     let revert_s = refuse_bad_settings(&mut ctls[0], &rack)?;
+    cluster.vms[NODE].qmp()?.command("set_link", json!({"name": "leg1", "up": false}))?;
+    await_text(&mut ctls[0], "node n2", "bond0 is degraded", true)?;
+    let said = doctor(&mut ctls[0])?;
+    ensure!(said.contains("eth2 has no link"), "{said}");
     vm::remove_dir(&cables);
     let figures = vec![
         Figure::lower("qemu_servers", "requests_across_cut_legs", requests as f64, "", None),
@@ -94,7 +95,7 @@ pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
 fn cut_each_leg(cluster: &mut Cluster, ctls: &mut [Ctl]) -> Result<u64> {
     let marks = Vec::from_iter(cluster.vms.iter().map(vm::Vm::mark));
     let load = format!(
-        "until test -e /tmp/stop; do /{HELLO} load http://10.77.20.11:81/kilobyte 40; done"
+        "until test -e /tmp/stop; do /{HELLO} load http://10.77.20.11:81/kilobyte 20; sleep 0.2; done"
     );
     let job = ctls[PARTNER].spawn(&["/bin/busybox", "sh", "-c", &load], "/tmp/load")?;
     for (leg, is_up) in [(0, false), (0, true), (1, false), (1, true)] {
@@ -103,7 +104,7 @@ fn cut_each_leg(cluster: &mut Cluster, ctls: &mut [Ctl]) -> Result<u64> {
                 .qmp()?
                 .command("set_link", json!({"name": format!("leg{leg}"), "up": is_up}))?;
         }
-        await_text(&mut ctls[0], "doctor", "bond0 is degraded", !is_up)?;
+        await_text(&mut ctls[0], "node n2", "bond0 is degraded", !is_up)?;
     }
     ctls[PARTNER].write("/tmp/stop", "")?;
     pace::eventually(seconds(60), "the load ends", || {

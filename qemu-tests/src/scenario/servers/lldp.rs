@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Result, ensure};
 use images::deb;
 
-use super::{await_text, with_rack};
+use super::{await_text, busybox, doctor, with_rack};
 use crate::Env;
 use crate::cluster::name;
 use crate::host::Host;
@@ -18,7 +18,7 @@ pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
     // Unpacked, not installed: the package would start a service.
     let lldpd = std::path::absolute(deb::unpacked("lldpd", &env.cache)?)?;
     let builder = with_rack(flock!(env, test, NODES), NODES, "10.77.0.10", RACK);
-    let mut cluster = builder.given_addresses().spare_ports(2).start()?;
+    let mut cluster = builder.extra_of(0, busybox()?).given_addresses().spare_ports(2).start()?;
     cluster.fabric.cut(&[NODES], &[3, 4, 5, NODES + 1]);
     cluster.fabric.cut(&[NODES + 1], &[0, 1, 2]);
     let mut switches = Vec::new();
@@ -55,9 +55,10 @@ pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
         let racks = BTreeSet::from_iter((0..NODES).filter(|n| on.contains(&name(*n))).map(rack_of));
         ensure!(racks.len() == 2, "{app} runs on {on:?}");
     }
-    await_text(ctl, "doctor", "has the label", false)?;
     query(ctl, &["label", "n2", "rack=b"])?;
-    await_text(ctl, "doctor", "has the label rack=b, but is plugged into tor-a1 of rack a", true)?;
+    await_text(ctl, "node n2", "rack=b", true)?;
+    let (said, wrong) = (doctor(ctl)?, "rack=b, but is plugged into tor-a1 of rack a");
+    ensure!(said.contains(wrong) && said.matches("has the label").count() == 1, "{said}");
     drop(switches);
     Ok(passed(env, cluster, Vec::new()))
 }
