@@ -92,7 +92,7 @@ pub(in crate::scenario) fn upgrade(env: &Env, test: &str) -> Result<Outcome> {
         site.cluster.vms[0].line_after(mark, sign, seconds(1))?;
         ensure!(site.await_installed(0)?["build"] == builds[0], "{image} runs");
         check_count(&mut site, 0, &mut acknowledged)?;
-        site.await_text("ps", "running", true)?;
+        site.await_text("ps", "1/1", true)?;
     }
 
     // The files are written twice: as they arrive, and to the slot.

@@ -43,7 +43,7 @@ image = "hello"
 memory = "32Mi"
 env = { DATABASE = "http://db:8080/cgi-bin/order" }
 ports = { http = 8080 }
-ready = { http = "/healthz", every = "1s", timeout = "10s" }
+ready = { http = ":8080/healthz", every = "1s", timeout = "10s" }
 [[publish]]
 host = "shop.internal"
 to = 8080
@@ -147,7 +147,7 @@ fn add_machine(site: &mut Site) -> Result<()> {
     site.power_on(FIRST)?;
     let fingerprint = fingerprint(site, FIRST)?;
     site.await_text("strangers", &fingerprint, true)?;
-    site.sh(&format!("quelea adopt {} --fingerprint {fingerprint}", address(FIRST)))?;
+    site.sh(&format!("quelea adopt {} --fingerprint {fingerprint} --name n4", address(FIRST)))?;
     site.await_installed(FIRST).map(drop)
 }
 

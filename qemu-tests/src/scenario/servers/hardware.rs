@@ -76,7 +76,7 @@ pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
     let left = [ctl.list("/")?, ctl.list("/lib/firmware/bnx2x")?];
     ensure!(!left[0].contains(&"kernel".into()) && left[1].is_empty(), "{left:?}");
 
-    let warning = json!({"path": "dev0", "property": "smart_critical_warning", "value": 4});
+    let warning = json!({"path": "/machine/peripheral/dev0", "property": "smart_critical_warning", "value": 4});
     cluster.vms[0].qmp()?.command("qom-set", warning)?;
     await_text(ctl, "alerts", "the state disk nvme0n1 is failing", true)?;
     import(ctl, "hello", &hello_dir(), "/hello")?;
