@@ -40,6 +40,8 @@ pub(crate) struct MachineState {
     challenge: Mutex<String>,
     /// Wakes the monitor's task after an order or a new `rack.toml`.
     pub(crate) changed: Notify,
+    /// The provisioning network, for one operator at a time.
+    pub(crate) netboot: Arc<crate::state::NetbootSession>,
     /// The boot server for other machines, while this node runs one.
     pub(crate) peer_server: Mutex<Option<peer_server::Process>>,
     hardware: Mutex<hardware::Sample>,

@@ -331,7 +331,6 @@ fn start(
         puller,
         uploads: Arc::default(),
         relays: Arc::default(),
-        netboot: Arc::default(),
         machine: machine_state,
         replacing: Arc::default(),
         backups: Arc::default(),

@@ -40,8 +40,6 @@ pub(crate) struct ServerState {
     pub(crate) disk_trend: Arc<Mutex<Option<u64>>>,
     /// The threads of this node's memberships in replicated volumes.
     pub(crate) replicas: Arc<Memberships>,
-    /// The provisioning network, for one operator at a time.
-    pub(crate) netboot: Arc<NetbootSession>,
     pub(crate) machine: Arc<crate::machine::MachineState>,
     /// The current keys and grants of nodes and operators.
     pub(crate) trust: Arc<records::Keyring>,

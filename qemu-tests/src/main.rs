@@ -15,9 +15,9 @@ usage: qemu-tests [NAME...] [--smoke] [--list] [options]
   NAME            run these (a prefix is enough); all when none is given
   --smoke         run the short set; what is skipped in it counts as failed
   --list          list the scenarios
-  --only STEP     run only this step of debian_servers, shared_volumes_outlive_faults or
-                  replicated_volume_life_cycle, or this fault of debian_chaos or
-                  replicated_database_outlives_faults; may be repeated
+  --only STEP     run only this step of debian_servers, shared_volumes_outlive_faults,
+                  replicated_volume_life_cycle or install_rack_runs_alone (`upgrade`), or this
+                  fault of debian_chaos or replicated_database_outlives_faults; may be repeated
   --minutes N     how long debian_chaos injects faults (default 5)
   --quelead FILE  the node binary (default: cargo build --release -p quelead)
   --quelea FILE   the operator's binary (default: cargo build --release -p quelea)

@@ -361,8 +361,8 @@ pub enum Command {
     Upgrade(Upgrade),
     /// Install a node on its disk, so that it boots without a server
     ///
-    /// The node keeps its name, keys and volumes, and reboots. Two disks become a mirror. Only blank
-    /// disks are taken, unless you name a disk and give --wipe.
+    /// The node keeps its name, keys and volumes, and reboots. Two disks become a mirror. Only
+    /// blank disks are taken, unless you name a disk and give --wipe.
     Install(Install),
     /// List, wipe, replace or repair the disks of nodes
     #[command(subcommand)]

@@ -1,8 +1,9 @@
 //! An operator's signed order for a machine's disks: install, upgrade, wipe, replace, repair.
 //!
 //! The request body is one stream: the length of the signed order (4 bytes, big endian), the order,
-//! then the files that it lists. An order names its node's current challenge, which the node changes
-//! when it accepts one. So an order is carried out once, and only in the boot it was made for.
+//! then the files that it lists. An order names its node's current challenge, which the node
+//! changes when it accepts one. So an order is carried out once, and only in the boot it was made
+//! for.
 
 use identity::{Error, OperatorKey, SignedOrder};
 use serde::{Deserialize, Serialize};

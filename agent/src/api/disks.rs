@@ -12,7 +12,7 @@ use setup::order::{self, Order};
 use super::body::json_within;
 use crate::audit::AuditAction;
 use crate::error::{Answer, ApiError};
-use crate::machine::orders::{self, BodyReader, Staging};
+use crate::machine::orders::{self, BodyReader, StagingDir};
 use crate::node::{Machine, views};
 use crate::state::ServerState;
 
@@ -49,7 +49,7 @@ pub(super) async fn order(
     let audit =
         AuditAction { signer: Some(signer), ..AuditAction::on(&shared.name, &action.describe()) };
     let staging = match &upload {
-        Some(upload) => Some(Staging::receive(&shared.state, upload, &mut body).await?),
+        Some(upload) => Some(StagingDir::receive(&shared.state, upload, &mut body).await?),
         None => None,
     };
     // A task of its own goes on if the operator disconnects.

@@ -65,7 +65,7 @@ pub(super) async fn open(
     caller: Extension<Caller>,
     mut request: Request,
 ) -> Result<Response, ApiError> {
-    let turn = shared.netboot.turn.clone().try_acquire_owned().map_err(|_| {
+    let turn = shared.machine.netboot.turn.clone().try_acquire_owned().map_err(|_| {
         ApiError(
             ErrorCode::Conflict,
             "another network boot session (`quelea boot serve`) already uses this node".into(),
@@ -86,7 +86,7 @@ pub(super) async fn open(
     shared.core.command(Report { about: "machine", event }).await?;
     tokio::spawn(async move {
         if let Ok(upgraded) = upgrade.await {
-            let state = shared.netboot.clone();
+            let state = shared.machine.netboot.clone();
             // An error only means that the operator has disconnected.
             let _ = tunnel(TokioIo::new(upgraded), &state, link, sockets).await;
             state.pending().clear();
@@ -107,7 +107,7 @@ pub(super) async fn take(
         let text = format!("the booting machine's network boot connection {number} is closed");
         ApiError(ErrorCode::NotFound, text)
     };
-    let mut guest = shared.netboot.pending().remove(&number).ok_or_else(gone)?;
+    let mut guest = shared.machine.netboot.pending().remove(&number).ok_or_else(gone)?;
     let answer = upgraded(&request, PROTOCOL);
     let upgrade = hyper::upgrade::on(&mut request);
     tokio::spawn(async move {

@@ -59,15 +59,15 @@ fn unwritable(error: io::Error) -> ApiError {
 }
 
 /// An unchecked boot directory, which is deleted when this is dropped.
-pub(crate) struct Staging(pub(super) PathBuf);
+pub(crate) struct StagingDir(pub(super) PathBuf);
 
-impl Drop for Staging {
+impl Drop for StagingDir {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
 }
 
-impl Staging {
+impl StagingDir {
     fn begin(state: &Path, manifest: &str) -> Result<(Self, Vec<&'static str>), ApiError> {
         let parsed = Manifest::parse(manifest.as_bytes());
         let parsed = parsed.map_err(|error| ApiError::new(ErrorCode::InvalidRequest, error))?;

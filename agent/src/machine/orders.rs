@@ -10,7 +10,7 @@ use netboot::bootdir::{FSCK, MANIFEST, Manifest};
 use setup::boot_facts::{self, Boot};
 use setup::order::Action;
 
-pub(crate) use super::boot_files::{BodyReader, Staging};
+pub(crate) use super::boot_files::{BodyReader, StagingDir};
 use super::{Turn, blocking, booted_slot};
 use crate::error::ApiError;
 use crate::node::Cluster;
@@ -42,7 +42,7 @@ pub(crate) async fn detail(shared: &ServerState) -> Result<MachineDetail, ApiErr
 /// One order and what it needs of the node.
 struct Job {
     action: Action,
-    staging: Option<Staging>,
+    staging: Option<StagingDir>,
     boot: Boot,
     config_dir: PathBuf,
     state: PathBuf,
@@ -53,14 +53,14 @@ pub(crate) async fn run(
     shared: &ServerState,
     turn: Turn,
     action: Action,
-    staging: Option<Staging>,
+    staging: Option<StagingDir>,
 ) -> Result<OrderResponse, ApiError> {
     let (config_dir, state) = (shared.machine.config_dir.clone(), shared.state.clone());
     let job = Job { action, staging, boot: shared.machine.boot(), config_dir, state };
     let (job, needs_files) =
         blocking(move || job.check().map(|needs_files| (job, needs_files))).await?;
     let staging = match job.staging {
-        None if needs_files => Staging::fetch(&job.state, &job.config_dir).await?,
+        None if needs_files => StagingDir::fetch(&job.state, &job.config_dir).await?,
         staging => staging,
     };
     let job = Job { staging, ..job };

@@ -229,7 +229,7 @@ impl Watcher {
             None
         };
         // An operator's `boot serve --on` has the ports.
-        let is_free = shared.netboot.turn.available_permits() > 0;
+        let is_free = shared.machine.netboot.turn.available_permits() > 0;
         let plan = seed.zip(self.disks.as_ref()).filter(|_| is_free).map(|(seed, disks)| Plan {
             disk: disks.first.clone(),
             slot: disks.default.name().into(),

@@ -254,7 +254,6 @@ impl Rig {
             puller: Puller::new(store, fetch::registry::Settings::default(), opener.clone()),
             uploads: Arc::default(),
             relays: Arc::default(),
-            netboot: Arc::default(),
             machine: Arc::default(),
             replacing: Arc::default(),
             backups: Arc::default(),

@@ -73,7 +73,7 @@ pub const BOOT_FILE: &str = "/run/quelea/boot";
 ///
 /// - `modprobe`: called by the kernel for a missing file system or protocol.
 /// - `poweroff`, `reboot`: signal PID 1.
-/// - `quelea-netd`, `quelea-plugd`, `quelea-disk`, `quelea-kexec`, `quelea-serial`: started by PID 1.
+/// - `quelea-netd`, `quelea-plugd`, `quelea-disk`, `quelea-kexec`, `quelea-serial`: run by PID 1.
 #[must_use]
 pub fn personality<'a>(mut args: impl Iterator<Item = &'a OsStr>) -> Option<i32> {
     let name = Path::new(args.next()?).file_name()?.to_str()?;

@@ -5,10 +5,10 @@
 //! Untrusted packets are parsed here with minimal capabilities, never in PID 1. After a crash PID 1
 //! restarts it, and pods keep running.
 //!
-//! Every port is brought up. Without network settings, each one with a carrier requests a lease, the
-//! boot port before the others. The first to get one is the primary: its routes, host name, servers
-//! and labels apply until its lease ends. The others get only their address. With settings, the
-//! primary is their `flock`.
+//! Every port is brought up. Without network settings, each one with a carrier requests a lease,
+//! the boot port before the others. The first to get one is the primary: its routes, host name,
+//! servers and labels apply until its lease ends. The others get only their address. With settings,
+//! the primary is their `flock`.
 
 mod clock;
 mod devices;

@@ -29,7 +29,7 @@ fn with_rack<'e>(builder: Builder<'e>, nodes: usize, seed: &str, rack: &str) -> 
 fn busybox() -> Result<Archive> {
     let mut files = Archive::new();
     files.file_from("bin/busybox", 0o755, "/usr/bin/busybox".as_ref())?;
-    files.symlink("bin/sh", "busybox")?;
+    files.symlink("usr/bin/sh", "/bin/busybox")?;
     Ok(files)
 }
 

@@ -80,8 +80,9 @@ pub enum DiskAction {
 pub enum RackAction {
     /// Give a changed rack.toml to the running nodes, one at a time
     ///
-    /// Installed nodes then boot the machines that it lists, and each node follows its own `install`
-    /// and `network`. A node that loses its flock with a new network goes back to the old one.
+    /// Installed nodes then boot the machines that it lists, and each node follows its own
+    /// `install` and `network`. A node that loses its flock with a new network goes back to the old
+    /// one.
     Apply {
         /// The rack.toml
         file: PathBuf,

@@ -124,7 +124,8 @@ impl Responder<'_> {
         }
         match send {
             Some(send) => {
-                // The sleep holds up other clients, so those that come right after it are not delayed.
+                // The sleep holds up other clients, so those that come right after it are not
+                // delayed.
                 let is_offer = Request::parse(&bytes).is_ok_and(|it| it.kind == Kind::Discover);
                 if shared.is_second_choice
                     && is_offer

@@ -12,10 +12,11 @@
 //! them.
 //!
 //! **Security.** A configuration is sent once per DHCP request of the machine, within
-//! [`core::Config::window`], to the address that ARP maps to its MAC, under a one-time URL. It names
-//! another one-time URL and this server's TLS key, by which the machine's agent fetches its keys.
-//! That stops mistakes, other subnets, late requests and sniffers. It does not stop an attacker on
-//! the same network who impersonates the machine or this server while the machine boots.
+//! [`core::Config::window`], to the address that ARP maps to its MAC, under a one-time URL. It
+//! names another one-time URL and this server's TLS key, by which the machine's agent fetches its
+//! keys. That stops mistakes, other subnets, late requests and sniffers. It does not stop an
+//! attacker on the same network who impersonates the machine or this server while the machine
+//! boots.
 //!
 //! Invariants: the server serves only fixed names and takes no uploads; a datagram gets at most one
 //! reply, sent only to its sender; a proxy never assigns addresses.

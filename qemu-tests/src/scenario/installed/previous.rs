@@ -27,11 +27,12 @@ pub(in crate::scenario) fn in_place(env: &Env, test: &str) -> Result<Outcome> {
         count(&mut site, n)?;
         acknowledged.push(count(&mut site, n)?);
     }
-    site.kill("serve")?;
     site.refuses("install n1", "--boot")?;
     for n in 0..2 {
         site.sh(&format!("quelea install {} --boot boot", name(n)))?;
     }
+    // That release stores no lease, so the first new kernel has needed the server.
+    site.kill("serve")?;
     (0..2).try_for_each(|n| site.restart(n))?;
     for (n, acknowledged) in acknowledged.iter_mut().enumerate() {
         ensure!(site.await_installed(n)?["build"] == new, "n{n} runs another build");

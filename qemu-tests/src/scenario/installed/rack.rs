@@ -50,6 +50,9 @@ to = 8080
 "#;
 
 pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
+    if env.options.only.iter().any(|step| step == "upgrade") {
+        return only_upgrade(env, test);
+    }
     let mut machines = vec![machine(Firmware::DiskOrPxe, vec![used_disk(), used_disk()]); FIRST];
     machines.push(machine(Firmware::DiskOrPxe, vec![Disk::virtio(DISK_MIB)]));
     let mut site = Site::start(env, test, &machines)?;
@@ -57,14 +60,29 @@ pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
         |site: &Site| (0..FIRST).map(|n| site.disk(n, 0).fingerprint()).collect::<Result<Vec<_>>>();
     let before = others(&site)?;
     site.cluster.fabric.capture_all(true);
+    let new = site.build("new", "", "new")?;
     install(&mut site)?;
     deploy(env, &mut site)?;
     let mut figures = lose_all_power(&mut site, FIRST)?;
     add_machine(&mut site)?;
     site.cluster.fabric.capture_all(false);
     check_capture(&mut site)?;
-    figures.extend(upgrade(&mut site)?);
+    figures.extend(upgrade(&mut site, &new)?);
     ensure!(others(&site)? == before, "a disk that no order named has changed");
+    Ok(site.passed(figures))
+}
+
+/// The last step, on machines that install themselves.
+fn only_upgrade(env: &Env, test: &str) -> Result<Outcome> {
+    let machines = vec![machine(Firmware::DiskOrHttp, vec![Disk::virtio(DISK_MIB)]); FIRST];
+    let mut site = Site::start(env, test, &machines)?;
+    site.build("boot", "", "")?;
+    site.serve("boot", &rack_toml(FIRST, "install = 'auto'"))?;
+    (0..FIRST).try_for_each(|n| site.power_on(n))?;
+    let new = site.build("new", "", "new")?;
+    (0..FIRST).try_for_each(|n| site.await_installed(n).map(drop))?;
+    deploy(env, &mut site)?;
+    let figures = upgrade(&mut site, &new)?;
     Ok(site.passed(figures))
 }
 
@@ -166,8 +184,9 @@ fn check_capture(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
-fn upgrade(site: &mut Site) -> Result<Vec<Figure>> {
-    let new = site.build("new", "", "new")?;
+/// It needs idle cores: a machine that stalls for seconds loses the floating address.
+fn upgrade(site: &mut Site, new: &str) -> Result<Vec<Figure>> {
+    let machines = site.cluster.vms.len();
     let load = format!("while sleep 0.1; do {CURL}/ || echo lost at $(date +%T); done");
     site.spawn("load", &format!("sh -c '{load}'"))?;
     let start = Instant::now();
@@ -177,8 +196,8 @@ fn upgrade(site: &mut Site) -> Result<Vec<Figure>> {
     let log = site.read("load.log");
     let (served, lost): (Vec<&str>, Vec<&str>) = log.lines().partition(|it| it.contains("web."));
     ensure!(lost.is_empty() && served.len() > 100, "{} served, but {lost:?}", served.len());
-    lose_all_power(site, FIRST + 1)?;
-    for n in 0..=FIRST {
+    lose_all_power(site, machines)?;
+    for n in 0..machines {
         let node = site.await_installed(n)?;
         ensure!(node["build"] == new, "{node}");
     }
