@@ -154,7 +154,7 @@ impl Netd {
     /// One iteration of the main loop.
     fn turn(&mut self) {
         let now = now_us();
-        if let Some(network) = self.settings.poll(now) {
+        while let Some(network) = self.settings.poll(now) {
             self.reconfigure(network, now);
         }
         if self.watch.has_changed(|kind, body| self.dns6.take(now, kind, body))

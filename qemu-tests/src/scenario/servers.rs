@@ -61,7 +61,9 @@ fn doctor(ctl: &mut Ctl) -> Result<String> {
 fn serve(ctl: &mut Ctl, nodes: usize, host: &str) -> Result<()> {
     one_view(&mut [&mut *ctl], nodes, seconds(120))?;
     import(ctl, "hello", &hello_dir(), "/hello")?;
-    submit(ctl, "hello", &(hello(nodes) + "[[publish]]\nport = 81\nto = 8080\n"))?;
+    let rest =
+        "[[publish]]\nport = 81\nto = 8080\n[place]\nspread = [{ by = 'node', mode = 'hard' }]\n";
+    submit(ctl, "hello", &(hello(nodes) + rest))?;
     let mut on = ready(ctl, "hello", nodes, seconds(120))?;
     on.sort();
     on.dedup();

@@ -20,7 +20,7 @@ fn on(
 
 fn index(name: &str) -> Result<u32> {
     let link =
-        links::by_name(name).ok_or_else(|| Error::sys("find", name, rustix::io::Errno::NODEV));
+        links::by_name(name).ok_or_else(|| Error::sys("finding", name, rustix::io::Errno::NODEV));
     Ok(link?.index)
 }
 
@@ -77,37 +77,37 @@ fn create(Device { name, interface }: &Device) -> Result<()> {
         Kind::Ethernet(_) => Ok(()),
         Kind::Vlan { id } => interface.lower.iter().try_for_each(|link| {
             let link = index(link)?;
-            request("create VLAN", name, |rt| rt.vlan_add(name, link, *id))
+            request("creating the VLAN", name, |rt| rt.vlan_add(name, link, *id))
         }),
         Kind::Bond { options } => {
-            request("create bond", name, |rt| rt.bond_add(name))?;
+            request("creating the bond", name, |rt| rt.bond_add(name))?;
             for (option, value) in options.iter().filter(|(_, value)| !value.is_empty()) {
                 let path = format!("/sys/class/net/{name}/bonding/{option}");
-                std::fs::write(&path, value)
-                    .map_err(|e| Error::io("set bond option", &path, &e))?;
+                std::fs::write(&path, value).map_err(|e| Error::io("setting", &path, &e))?;
             }
             let bond = index(name)?;
-            let join = |port: &String| on(port, "add to bond", |rt, port| rt.bond_join(bond, port));
+            let join = |port: &String| on(port, "bonding", |rt, port| rt.bond_join(bond, port));
             interface.lower.iter().try_for_each(join)
         }
     }
 }
 
 fn set_mtu(name: &str, mtu: Option<u16>) -> Result<()> {
-    let op = if mtu.is_some() { "set the MTU of" } else { "link up" };
+    let op = if mtu.is_some() { "setting the MTU of" } else { "link up" };
     on(name, op, |rt, index| rt.link_up(index, LinkSettings { mtu, ..LinkSettings::default() }))
 }
 
 fn configure(Device { name, interface }: &Device) -> Result<()> {
     links::autoconfigure(name, interface.accept_ra);
     set_mtu(name, interface.mtu)?;
-    let add = |it: &_| on(name, "add address to", |rt, index| rt.static_address_add(index, *it));
+    let add =
+        |it: &_| on(name, "adding an address to", |rt, index| rt.static_address_add(index, *it));
     interface.addresses.iter().try_for_each(add)
 }
 
 pub(super) fn add_routes(Device { name, interface }: &Device) -> Result<()> {
     // A gateway may be reached by one of the others.
     let (direct, rest): (Vec<_>, Vec<_>) = interface.routes.iter().partition(|it| it.via.is_none());
-    let add = |route| on(name, "add route to", |rt, index| rt.route_set(index, route));
+    let add = |route| on(name, "adding a route to", |rt, index| rt.route_set(index, route));
     direct.into_iter().chain(rest).try_for_each(add)
 }

@@ -61,7 +61,7 @@ impl Nic {
         }
         // The kernel removes them with a link that goes down, so they are always added.
         for route in &new {
-            let added = request("add route to", name, |rt| rt.route_set(*index, route));
+            let added = request("adding a route to", name, |rt| rt.route_set(*index, route));
             if let Some(e) = added.err().filter(|_| !self.routes.contains(route)) {
                 log!("net: {e}");
             }

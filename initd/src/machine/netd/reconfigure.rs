@@ -78,15 +78,16 @@ impl Netd {
         (self.configuration.since_us, self.scan_at_us) = (now_us, 0);
         let is_trial = self.settings.is_trial();
         let error = match layout::resolve(&network, &ports, boot_port, is_trial) {
-            // Nothing has changed yet, so the previous settings simply stay.
-            Err(error) if is_trial => return self.settings.failed(&error.to_string()),
             Err(error) => error.to_string(),
             Ok(new) => match self.switch(network, new, &ports) {
                 Ok(()) => return self.settings.applied(),
                 Err(error) => error.to_string(),
             },
         };
-        let _ = self.switch(Network::default(), Vec::new(), &ports);
+        // After a trial the previous settings follow at once, and keep what has not changed.
+        if !is_trial {
+            let _ = self.switch(Network::default(), Vec::new(), &ports);
+        }
         self.settings.failed(&error);
     }
 

@@ -27,6 +27,8 @@ pub(in crate::scenario) fn in_place(env: &Env, test: &str) -> Result<Outcome> {
         count(&mut site, n)?;
         acknowledged.push(count(&mut site, n)?);
     }
+    // The volume in memory goes to the other node while its own starts the new kernel.
+    site.sh("sed -i '/place/,$d' counter1.toml; quelea run counter1.toml")?;
     site.refuses("install n1", "--boot")?;
     for n in 0..2 {
         site.sh(&format!("quelea install {} --boot boot", name(n)))?;
