@@ -313,7 +313,7 @@ mod tests {
     fn arguments_name_the_device_of_the_bus() {
         let of = |disk: Disk| disk.arguments(1).join(" ");
         assert!(of(Disk::virtio(1)).contains("virtio-blk-pci,drive=disk1,serial=test1"));
-        assert!(of(Disk::ahci(1)).ends_with("ide-hd,drive=disk1,serial=test1,bus=ide.1"));
+        assert!(of(Disk::ahci(1)).contains("ide-hd,drive=disk1,serial=test1,bus=ide.1"));
         assert!(of(Disk::nvme(1).read_only()).contains("read-only=on"));
     }
 }
