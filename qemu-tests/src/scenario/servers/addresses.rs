@@ -12,7 +12,7 @@ use crate::scenario::{Outcome, operator::*, passed};
 const ROUTER: &str = "cd /proc/sys/net/ipv4
     echo 1 >ip_forward; echo 0 >conf/all/send_redirects; echo 0 >conf/lan/send_redirects; cd - >/dev/null";
 const DNSMASQ: &str =
-    "dnsmasq --conf-file=/dev/null --port=0 --pid-file= --user=root --bind-interfaces";
+    "/usr/sbin/dnsmasq --conf-file=/dev/null --port=0 --pid-file= --user=root --bind-interfaces";
 
 /// Each node has a /32, and only the router is on its link: the first by DHCP with classless
 /// routes, the second by `rack.toml`.
