@@ -11,7 +11,7 @@ const CHANNELS: std::ops::RangeInclusive<u8> = 1..=11;
 pub fn address() -> Option<Ipv4Addr> {
     let bmc = std::fs::File::options().read(true).write(true).open("/dev/ipmi0").ok()?;
     let answers =
-        CHANNELS.map_while(|it| crate::ioctl::ipmi_lan_parameter(&bmc, it, IP_ADDRESS).ok());
+        CHANNELS.map_while(|it| crate::sys::ipmi_lan_parameter(&bmc, it, IP_ADDRESS).ok());
     let address = |answer: Vec<u8>| match answer[..] {
         // Success, and the parameter's revision.
         [0, _, a, b, c, d] => Some(Ipv4Addr::new(a, b, c, d)),

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::path::Path;
 
-use crate::{entries, ioctl, text};
+use crate::{entries, sys, text};
 
 /// The bits of NVMe's critical warning.
 const WARNINGS: [&str; 5] = [
@@ -54,8 +54,8 @@ pub fn all(sys: &Path) -> Vec<Health> {
     let ask = |(disk, dir): (String, std::path::PathBuf)| {
         let open = || File::open(Path::new("/dev").join(&disk)).ok();
         let health = match text(&dir, "device/vendor").as_str() {
-            _ if disk.starts_with("nvme") => of_nvme(&ioctl::nvme_health_log(&open()?).ok()?),
-            "ATA" => of_ata(&ioctl::ata_smart_status(&open()?).ok()?)?,
+            _ if disk.starts_with("nvme") => of_nvme(&sys::nvme_health_log(&open()?).ok()?),
+            "ATA" => of_ata(&sys::ata_smart_status(&open()?).ok()?)?,
             _ => return None,
         };
         Some(Health { disk, ..health })

@@ -6,9 +6,9 @@
 pub mod bmc;
 pub mod disk;
 mod health;
-mod ioctl;
 pub mod ports;
 pub mod sensors;
+mod sys;
 
 use std::path::{Path, PathBuf};
 
