@@ -208,7 +208,7 @@ impl Disk {
             return Ok(());
         }
         if let Some(durable) = self.mark.take() {
-            Entry::Mark { durable, wall_ms: crate::driver::wall_ms() }.write(&mut self.batch);
+            Entry::Mark { durable, wall_ms: crate::wall_ms() }.write(&mut self.batch);
         }
         entry.write(&mut self.batch);
         Ok(())
@@ -218,7 +218,7 @@ impl Disk {
     pub(crate) fn touch(&mut self) {
         if !self.broken {
             let durable = self.mark.take().unwrap_or(0);
-            Entry::Mark { durable, wall_ms: crate::driver::wall_ms() }.write(&mut self.batch);
+            Entry::Mark { durable, wall_ms: crate::wall_ms() }.write(&mut self.batch);
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
 
 use mio::net::UdpSocket;
 use mio::{Interest, Registry, Token};
@@ -50,12 +50,6 @@ pub struct DriverConfig {
     /// Directory of the log; `None`: diskless, the boot counter is the wall clock.
     pub dir: Option<PathBuf>,
     pub gossip: Config,
-}
-
-/// The multicast group for [`Config::discover`], given a node's address and gossip port. All flocks
-/// share it and are separated by their keys. `None` for a loopback address.
-pub fn group_for(local: std::net::IpAddr, port: u16) -> Option<SocketAddr> {
-    crate::sys::group_for(local, port)
 }
 
 /// Counters since start.
@@ -143,7 +137,7 @@ impl Driver {
             }
         };
         crate::sys::set_dont_fragment(&socket, addr, false);
-        let wall_ms = wall_ms();
+        let wall_ms = crate::wall_ms();
         let (disk, restored, generation) = match &cfg.dir {
             None => (None, None, wall_ms.max(1)),
             Some(dir) => {
@@ -222,7 +216,7 @@ impl Driver {
     /// datagrams are only counted.
     pub fn readable(&mut self, now_us: u64, events: &mut Vec<Event>) -> Result<(), Error> {
         let start = Instant::now();
-        let wall_ms = wall_ms();
+        let wall_ms = crate::wall_ms();
         let mut bytes = [0; PACKET_MAX_BYTES + 1];
         self.unread = false;
         for socket in [Some(&self.socket), self.group.as_ref()].into_iter().flatten() {
@@ -274,7 +268,7 @@ impl Driver {
         events: &mut Vec<Event>,
     ) -> Result<(), Error> {
         let start = Instant::now();
-        let wall_ms = wall_ms();
+        let wall_ms = crate::wall_ms();
         self.gossip.step(now_us, wall_ms, input, &mut self.rng, &mut self.out);
         self.finish(now_us, wall_ms, start, events)
     }
@@ -307,7 +301,7 @@ impl Driver {
     pub fn flush(&mut self) -> Result<(), Error> {
         let Some(disk) = &mut self.disk else { return Ok(()) };
         if disk.is_failing() {
-            snapshot(disk, &self.gossip, wall_ms());
+            snapshot(disk, &self.gossip, crate::wall_ms());
         }
         disk.finish()
     }
@@ -432,12 +426,6 @@ impl Driver {
 /// Replaces the log with a snapshot of the current state.
 fn snapshot(disk: &mut Worker, gossip: &Gossip, wall_ms: u64) {
     disk.snapshot(wall_ms, gossip.records(), gossip.roster().collect());
-}
-
-/// Milliseconds since the Unix epoch; 0 if the clock is set before it.
-#[must_use]
-pub fn wall_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64)
 }
 
 #[cfg(test)]

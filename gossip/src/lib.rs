@@ -48,23 +48,32 @@
 //! fragmentation, name resolution, replies to unauthenticated senders. The gossip key alone does
 //! not authenticate a name, except with [`TrustAll`] in tests.
 
+// Elsewhere the command line needs only the records.
+#![cfg_attr(not(target_os = "linux"), allow(dead_code, unused_imports))]
+
 mod api;
 mod config;
 mod core;
+#[cfg(target_os = "linux")]
 mod disk;
+#[cfg(target_os = "linux")]
 pub mod driver;
 mod error;
 mod frame;
+#[cfg(target_os = "linux")]
 #[doc(hidden)]
 pub mod fuzz;
+mod host;
 mod map;
 mod member;
 mod message;
 mod outbox;
 mod pmtu;
+#[cfg(target_os = "linux")]
 #[doc(hidden)]
 pub mod rig;
 mod swim;
+#[cfg(target_os = "linux")]
 mod sys;
 mod timers;
 mod trust;
@@ -78,6 +87,7 @@ pub use config::{
 pub use core::{Gossip, PersistedState, Stats};
 pub use error::{Corruption, Error};
 pub use frame::{KEYS_MAX, KeyRing, SecretKey};
+pub use host::{group_for, wall_ms};
 pub use map::{BodyParts, Codec, Record, Rev};
 pub use member::{Identity, Member, MemberInfo, MemberProof, State};
 pub use trust::{Delivery, PROOF_BYTES, Proof, Trust, TrustAll};

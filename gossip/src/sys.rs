@@ -2,7 +2,7 @@
 #![allow(unsafe_code)]
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
 use mio::net::UdpSocket;
@@ -120,19 +120,6 @@ fn set_option(socket: &impl AsRawFd, level: i32, name: i32, value: i32) -> io::R
     if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// The discovery group for a node's address: administratively scoped (RFC 2365) or link-local (RFC
-/// 4291). With the default TTL of one it never leaves the link.
-pub(crate) fn group_for(local: IpAddr, port: u16) -> Option<SocketAddr> {
-    if local.is_loopback() || local.is_unspecified() {
-        return None;
-    }
-    let group = match local {
-        IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::new(239, 255, 74, 0)),
-        IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0x7175, 0x656c)),
-    };
-    Some(SocketAddr::new(group, port))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -144,14 +131,5 @@ mod tests {
         assert_eq!(interface_of(table, "fe80::242:acff:fe11:2".parse().unwrap()), Some(31));
         assert_eq!(interface_of(table, "fe80::1".parse().unwrap()), None);
         assert_eq!(interface_of("", Ipv6Addr::LOCALHOST), None);
-    }
-
-    #[test]
-    fn loopback_has_no_link() {
-        let group = |text: &str| group_for(text.parse().unwrap(), 7400);
-        assert_eq!(group("127.0.0.1"), None);
-        assert_eq!(group("::1"), None);
-        assert_eq!(group("10.0.0.1"), "239.255.74.0:7400".parse().ok());
-        assert_eq!(group("fd00::1"), "[ff02::7175:656c]:7400".parse().ok());
     }
 }

@@ -11,8 +11,6 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Advice, fadvise};
-
 use crate::error::{Error, Result};
 
 /// Zeros of this length, at a multiple of it, are left out of a sparse file. Shorter holes would
@@ -80,6 +78,7 @@ impl NewFile {
     pub(crate) fn start_writeback(&mut self) {
         let end = self.size_bytes - self.size_bytes % WRITEBACK_BYTES;
         if end > self.flushed_bytes {
+            #[cfg(target_os = "linux")]
             crate::sys::start_writeback(&self.file, self.flushed_bytes, end - self.flushed_bytes);
             self.flushed_bytes = end;
         }
@@ -89,7 +88,15 @@ impl NewFile {
     pub(crate) fn drop_cache(&self, range: Range<u64>) {
         if let Some(length) = NonZeroU64::new(range.end - range.start) {
             // It is only advice.
-            let _ = fadvise(&self.file, range.start, Some(length), Advice::DontNeed);
+            #[cfg(target_os = "linux")]
+            let _ = rustix::fs::fadvise(
+                &self.file,
+                range.start,
+                Some(length),
+                rustix::fs::Advice::DontNeed,
+            );
+            #[cfg(not(target_os = "linux"))]
+            let _ = length;
         }
     }
 
@@ -175,6 +182,7 @@ pub(crate) fn remove_tree_or_file(path: &Path) -> Result<()> {
 }
 
 /// Whether a directory's files are in memory.
+#[cfg(target_os = "linux")]
 pub(crate) fn is_in_memory(dir: &Path) -> bool {
     /// `TMPFS_MAGIC` and `RAMFS_MAGIC` of linux/magic.h.
     const MEMORY: [i64; 2] = [0x0102_1994, 0x8584_58f6];

@@ -49,6 +49,9 @@
 //! [`Store::open_blob`]. Lazy loading and fs-verity. Limiting an upper directory on a file system
 //! without project quotas: `storage::disk` measures those.
 
+// Elsewhere the command line imports and packs images, but nothing mounts them.
+#![cfg_attr(not(target_os = "linux"), allow(dead_code))]
+
 mod decompress;
 mod digest;
 mod disk;
@@ -57,10 +60,12 @@ mod error;
 #[doc(hidden)]
 pub mod fuzz;
 mod import;
+#[cfg(target_os = "linux")]
 mod mount;
 mod name;
 pub mod oci;
 mod pack;
+#[cfg(target_os = "linux")]
 pub mod quota;
 mod record;
 mod sandbox;
@@ -73,6 +78,7 @@ mod tree;
 pub use digest::Digest;
 pub use error::{Error, Result};
 pub use import::Progress;
+#[cfg(target_os = "linux")]
 pub use mount::{LayerBackend, Mounts, Rootfs, SweepReport, Upper, namespace_is_private};
 pub use name::{DOCKER, Remote, reference};
 pub use pack::{PackOptions, PackSummary, pack};

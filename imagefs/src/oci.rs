@@ -106,12 +106,7 @@ impl Platform {
 
     /// This binary's architecture, without a variant.
     pub fn plain() -> Platform {
-        let architecture = match std::env::consts::ARCH {
-            "x86_64" => "amd64",
-            "aarch64" => "arm64",
-            other => other,
-        };
-        Platform::of(architecture)
+        Platform::of(abi::Arch::HOST.name())
     }
 
     /// An architecture (by its Go name), without a variant.

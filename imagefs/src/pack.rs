@@ -312,7 +312,8 @@ impl<W: Write> Packer<'_, W> {
         let (root_uid, root_gid) = as_root.unwrap_or_default();
         let owner = |id, root| if keep_owners && id != root { id } else { 0 };
         let size = if kind == b'0' { meta.len() } else { 0 };
-        let (major, minor) = (rustix::fs::major(meta.rdev()), rustix::fs::minor(meta.rdev()));
+        let number = meta.rdev() as rustix::fs::Dev;
+        let (major, minor) = (rustix::fs::major(number), rustix::fs::minor(number));
         let xattrs =
             if kind == b'1' { Vec::new() } else { xattrs(path, keep_owners && as_root.is_none())? };
         let device = matches!(kind, b'3' | b'4');

@@ -37,7 +37,9 @@ use rustix::io::Errno;
 pub use gc::{GcReport, Pin};
 pub use ingest::Ingest;
 pub(crate) use ingest::IngestDir;
-pub(crate) use layer::{LayerFiles, LayerWriter};
+#[cfg(target_os = "linux")]
+pub(crate) use layer::LayerFiles;
+pub(crate) use layer::LayerWriter;
 pub use partial::PartialLayer;
 
 use crate::digest::Digest;

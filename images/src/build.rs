@@ -2,12 +2,14 @@
 //! `quelead`, the UKI.
 
 use crate::{
-    BootDir, Error, Extra, Flavour, Initramfs, Kernel, Result, Set, Uki,
-    bootdir::{self, FIRMWARE, FSCK, MANIFEST, Manifest, UKI, sha256},
-    deb, firmware,
+    BootDir, Error, Extra, Initramfs, Kernel, Result, Set, Uki,
+    bootdir::{self, FIRMWARE, FSCK, IPXE, MANIFEST, Manifest, UKI, sha256},
+    deb::{self, Apt},
+    firmware,
     image::{FACTS, put},
     medium, roots,
 };
+use abi::{Arch, EfiNames};
 use netboot::ipxe;
 use serde::Serialize;
 use std::{
@@ -16,28 +18,22 @@ use std::{
     process::Command,
 };
 
-/// A file of the boot directory, its Debian package, and its path there.
-type Source = (&'static str, &'static str, &'static str);
+/// The Debian package that has a file of the boot directory, and its path there.
+fn source(arch: Arch, name: &str) -> (String, String) {
+    let EfiNames { shim, grub, grub_net, .. } = arch.efi();
+    let grub_platform = if arch == Arch::Amd64 { "x86_64" } else { "arm64" };
+    match name {
+        FSCK => ("e2fsck-static".into(), "sbin/e2fsck.static".into()),
+        _ if IPXE.contains(&name) => ("ipxe".into(), format!("usr/lib/ipxe/{name}")),
+        _ if name == shim => ("shim-signed".into(), format!("usr/lib/shim/{name}.signed")),
+        _ if name == grub || name == grub_net => (
+            format!("grub-efi-{arch}-signed"),
+            format!("usr/lib/grub/{grub_platform}-efi-signed/{name}.signed"),
+        ),
+        _ => ("systemd-boot-efi".into(), format!("usr/lib/systemd/boot/efi/{name}")),
+    }
+}
 
-const NETWORK_LOADERS: [Source; 3] = [
-    ("linuxx64.efi.stub", "systemd-boot-efi", "usr/lib/systemd/boot/efi/linuxx64.efi.stub"),
-    ("undionly.kpxe", "ipxe", "usr/lib/ipxe/undionly.kpxe"),
-    ("snponly.efi", "ipxe", "usr/lib/ipxe/snponly.efi"),
-];
-/// For disks, and for Secure Boot with the factory keys.
-const DISK_FILES: [Source; 4] = [
-    ("shimx64.efi", "shim-signed", "usr/lib/shim/shimx64.efi.signed"),
-    ("grubx64.efi", "grub-efi-amd64-signed", "usr/lib/grub/x86_64-efi-signed/grubx64.efi.signed"),
-    (
-        "grubnetx64.efi",
-        "grub-efi-amd64-signed",
-        "usr/lib/grub/x86_64-efi-signed/grubnetx64.efi.signed",
-    ),
-    (FSCK, "e2fsck-static", "sbin/e2fsck.static"),
-];
-/// With an operator's key it takes the place of shim and GRUB, which would boot any initramfs.
-const OWN_LOADER: Source =
-    ("systemd-bootx64.efi", "systemd-boot-efi", "usr/lib/systemd/boot/efi/systemd-bootx64.efi");
 /// The usage text of a `quelead` that can be installed and fetches its keys over TLS has this.
 const CAN_INSTALL: &str = "quelead install DIR";
 const MEDIUM: &str = "usb.img";
@@ -85,6 +81,8 @@ pub struct Build {
 pub struct BuildReport {
     /// `qemu` or `rack`.
     pub set: String,
+    /// `amd64` or `arm64`: that of quelead.
+    pub arch: &'static str,
     /// `uname -r` of the kernel.
     pub release: String,
     pub cmdline: String,
@@ -112,10 +110,11 @@ impl Set {
     /// Kernel arguments for every machine of the set. Racks get no `console=`: probing a missing
     /// serial port takes minutes, and firmware announces the right one (SPCR).
     #[must_use]
-    pub fn cmdline(self) -> &'static str {
-        match self {
-            Self::Qemu => "console=ttyS0 panic=30",
-            Self::Rack => "panic=30",
+    pub fn cmdline(self, arch: Arch) -> &'static str {
+        match (self, arch) {
+            (Self::Qemu, Arch::Amd64) => "console=ttyS0 panic=30",
+            (Self::Qemu, Arch::Arm64) => "console=ttyAMA0 panic=30",
+            (Self::Rack, _) => "panic=30",
         }
     }
 }
@@ -129,11 +128,17 @@ impl Build {
         if self.options.signing.is_some() && self.set.strips_modules() {
             return Err(Error::UnsignedModules);
         }
-        let kernel = self.kernel()?;
+        let arch = Arch::of_elf(&read(&self.quelead)?);
+        let apt =
+            Apt::new(arch.ok_or_else(|| Error::NoProgram(self.quelead.clone()))?, &self.cache);
+        let kernel = self.kernel(&apt)?;
+        if kernel.arch != apt.arch {
+            return Err(Error::OtherArchitecture { kernel: kernel.arch, quelead: apt.arch });
+        }
         let mut image = Initramfs::build(self.set, &kernel, &self.quelead, &self.extra)?
             .with_roots(&self.cache, &self.authorities)?;
         std::fs::create_dir_all(&self.out).map_err(Error::io("create", &self.out))?;
-        let (mut dir, warnings) = self.gather(&kernel, &image)?;
+        let (mut dir, warnings) = self.gather(&apt, &kernel, &image)?;
         let manifest = &mut dir.manifest;
         let quelead = image.archive.get(crate::image::QUELEAD).unwrap_or_default();
         if String::from_utf8_lossy(quelead).contains(CAN_INSTALL) {
@@ -167,6 +172,7 @@ impl Build {
         let Manifest { set, release, cmdline, build, sha256, .. } = dir.manifest;
         Ok(BuildReport {
             set,
+            arch: kernel.arch.name(),
             release,
             cmdline,
             build,
@@ -183,43 +189,44 @@ impl Build {
 
     /// All files but the initramfs and those made of it. What only some machines need is left out
     /// with a warning if apt fails, so that a build without a network still boots the others.
-    fn gather(&self, kernel: &Kernel, image: &Initramfs) -> Result<(BootDir, Vec<String>)> {
+    fn gather(
+        &self,
+        apt: &Apt,
+        kernel: &Kernel,
+        image: &Initramfs,
+    ) -> Result<(BootDir, Vec<String>)> {
         let manifest = Manifest {
             set: self.set.name().into(),
+            arch: kernel.arch,
             release: kernel.release.clone(),
-            cmdline: bootdir::join(self.set.cmdline(), &self.cmdline),
+            cmdline: bootdir::join(self.set.cmdline(kernel.arch), &self.cmdline),
             signed: self.options.signing.is_some(),
             ..Manifest::default()
         };
         let mut files = BTreeMap::from([("vmlinuz", read(&kernel.vmlinuz)?)]);
         let mut warnings = Vec::new();
-        for source in NETWORK_LOADERS {
-            files.insert(source.0, self.packaged(source)?);
+        let EfiNames { stub, shim, grub, grub_net, systemd_boot, .. } = kernel.arch.efi();
+        for name in bootdir::required(kernel.arch).filter(|it| *it == stub || IPXE.contains(it)) {
+            files.insert(name, packaged(apt, name)?);
         }
+        // With an operator's key it takes the place of shim and GRUB, which boot any initramfs.
         if manifest.signed {
-            files.insert(OWN_LOADER.0, self.sign(self.packaged(OWN_LOADER)?)?);
+            files.insert(systemd_boot, self.sign(packaged(apt, systemd_boot)?)?);
         }
-        for source in DISK_FILES.into_iter().filter(|(name, ..)| !manifest.signed || *name == FSCK)
-        {
-            match self.packaged(source) {
-                Ok(bytes) => drop(files.insert(source.0, bytes)),
-                Err(error) => warnings.push(format!("no {}, which disks need: {error}", source.0)),
+        for name in [shim, grub, grub_net].into_iter().filter(|_| !manifest.signed).chain([FSCK]) {
+            match packaged(apt, name) {
+                Ok(bytes) => drop(files.insert(name, bytes)),
+                Err(error) => warnings.push(format!("no {name}, which disks need: {error}")),
             }
         }
         if self.options.firmware {
-            match firmware::Sources::fetch(self.options.firmware_dir.as_deref(), &self.cache) {
+            match firmware::Sources::fetch(self.options.firmware_dir.as_deref(), apt) {
                 Ok(sources) => drop(files.insert(FIRMWARE, sources.archive(&image.closure)?)),
                 Err(error) => warnings.push(format!("no firmware and no microcode: {error}")),
             }
         }
         let files = files.into_iter().map(|(name, bytes)| (name, bytes.into())).collect();
         Ok((BootDir { manifest, files }, warnings))
-    }
-
-    fn packaged(&self, (_, package, path): Source) -> Result<Vec<u8>> {
-        let root = deb::unpacked(package, &self.cache)?;
-        // Debian 13 has moved /sbin below /usr.
-        read(&root.join(path)).or_else(|error| read(&root.join("usr").join(path)).or(Err(error)))
     }
 
     /// Signs an EFI program with `sbsign`, if there is a key.
@@ -236,17 +243,20 @@ impl Build {
         signed
     }
 
-    fn kernel(&self) -> Result<Kernel> {
+    fn kernel(&self, apt: &Apt) -> Result<Kernel> {
         match &self.kernel {
-            None => Kernel::fetch(self.flavour(), &self.cache),
+            None => Kernel::fetch(self.set.flavour(), apt),
             Some(path) if path.is_dir() => Kernel::open(path),
             Some(path) => Kernel::open(&deb::unpack(path, &self.cache)?),
         }
     }
+}
 
-    fn flavour(&self) -> Flavour {
-        self.set.flavour()
-    }
+fn packaged(apt: &Apt, name: &str) -> Result<Vec<u8>> {
+    let (package, path) = source(apt.arch, name);
+    let root = apt.unpacked(&package)?;
+    // Debian 13 has moved /sbin below /usr.
+    read(&root.join(&path)).or_else(|error| read(&root.join("usr").join(path)).or(Err(error)))
 }
 
 fn read(path: &Path) -> Result<Vec<u8>> {

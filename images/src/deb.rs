@@ -2,6 +2,7 @@
 //! installed.
 
 use crate::{Error, Result};
+use abi::Arch;
 use std::{
     path::{Path, PathBuf},
     process::Command,
@@ -10,37 +11,61 @@ use std::{
 /// In an unpacked package, the name of the file that it came from, which has its version.
 const ORIGIN: &str = ".package";
 
-/// apt with the build machine's sources, or with others.
-#[derive(Debug, Clone, Default)]
+/// apt with the build machine's sources, or with others, and the place of its packages.
+#[derive(Debug, Clone)]
 pub struct Apt {
     options: Vec<String>,
+    pub(crate) arch: Arch,
+    pub(crate) cache: PathBuf,
 }
 
 impl Apt {
-    /// The component `non-free-firmware` of the build machine's Debian mirrors, which few machines
-    /// enable. Its package lists are in the cache, so this needs no root and changes no setting.
-    /// Without a network the cache still serves.
+    /// The packages of an architecture. The lists of a foreign one are in the cache, so this needs
+    /// no root and changes no setting. Without a network the cache still serves.
     #[must_use]
-    pub fn non_free_firmware(cache: &Path) -> Self {
+    pub fn new(arch: Arch, cache: &Path) -> Self {
+        if arch == Arch::HOST {
+            return Self { options: Vec::new(), arch, cache: cache.into() };
+        }
+        let options = vec![
+            format!("-oAPT::Architecture={arch}"),
+            format!("-oAPT::Architectures={arch}"),
+            "-oDir::State::status=/dev/null".into(),
+        ];
+        Self { options, arch, cache: cache.join(arch.name()) }.with_own_lists("apt-main", &[])
+    }
+
+    /// The component `non-free-firmware` of the build machine's Debian mirrors, which few machines
+    /// enable.
+    #[must_use]
+    pub fn non_free_firmware(&self) -> Self {
         let format = "$(ORIGIN) $(REPO_URI) $(RELEASE)";
-        let targets = run(Self::default().get().args(["indextargets", "--format", format]));
+        let targets = run(self.get().args(["indextargets", "--format", format]));
         let targets = targets.unwrap_or_default();
         let mirrors = targets.lines().filter_map(|line| line.strip_prefix("Debian "));
         let mirrors = std::collections::BTreeSet::from_iter(mirrors).into_iter();
         let sources: String = mirrors.map(|it| format!("deb {it} non-free-firmware\n")).collect();
-        let dir = std::path::absolute(cache.join("apt")).unwrap_or_default();
+        let _ = std::fs::create_dir_all(self.cache.join("apt"));
+        let _ = crate::image::put(&self.cache.join("apt/sources.list"), sources.as_bytes());
+        let places = [("Etc::SourceList", "sources.list"), ("Etc::SourceParts", "none")];
+        self.clone().with_own_lists("apt", &places)
+    }
+
+    /// Downloads the package lists to a directory of the cache, which also has these `places`.
+    fn with_own_lists(mut self, dir: &str, places: &[(&str, &str)]) -> Self {
+        let dir = std::path::absolute(self.cache.join(dir)).unwrap_or_default();
         let _ = std::fs::create_dir_all(dir.join("lists/partial"));
-        let _ = crate::image::put(&dir.join("sources.list"), sources.as_bytes());
-        let places = [
-            ("Etc::SourceList", "sources.list"),
-            ("Etc::SourceParts", "none"),
-            ("State::Lists", "lists"),
-            ("Cache", ""),
-        ];
-        let option = |(key, name)| format!("-oDir::{key}={}", dir.join(name).display());
-        let apt = Self { options: places.map(option).into() };
-        let _ = run(apt.get().arg("update"));
-        apt
+        let places = places.iter().chain(&[("State::Lists", "lists"), ("Cache", "")]);
+        let option =
+            |(key, name): &(&str, &str)| format!("-oDir::{key}={}", dir.join(name).display());
+        self.options.extend(places.map(option));
+        let _ = run(self.get().arg("update"));
+        self
+    }
+
+    /// What `apt-cache depends` prints of a package.
+    pub(crate) fn depends(&self, name: &str) -> Result<String> {
+        run(Command::new("apt-cache").args(&self.options).args(["depends", name]))
     }
 
     fn get(&self) -> Command {
@@ -54,11 +79,11 @@ impl Apt {
     ///
     /// # Errors
     /// [`Error::Tool`] when apt or dpkg-deb fail, [`Error::Io`].
-    pub fn unpacked(&self, name: &str, cache: &Path) -> Result<PathBuf> {
-        let place = cache.join(name);
+    pub fn unpacked(&self, name: &str) -> Result<PathBuf> {
+        let place = self.cache.join(name);
         // An empty directory, so that the only .deb in it is the download.
         let thread = format!("{}-{:?}", std::process::id(), std::thread::current().id());
-        let staging = cache.join(format!(".{name}.{thread}"));
+        let staging = self.cache.join(format!(".{name}.{thread}"));
         let _ = std::fs::remove_dir_all(&staging);
         std::fs::create_dir_all(&staging).map_err(Error::io("create", &staging))?;
         let made = self.refresh(name, &place, &staging);
@@ -91,12 +116,12 @@ impl Apt {
     }
 }
 
-/// As [`Apt::unpacked`], from the build machine's sources.
+/// As [`Apt::unpacked`], for the build machine's architecture.
 ///
 /// # Errors
 /// [`Error::Tool`] when apt or dpkg-deb fail, [`Error::Io`].
 pub fn unpacked(name: &str, cache: &Path) -> Result<PathBuf> {
-    Apt::default().unpacked(name, cache)
+    Apt::new(Arch::HOST, cache).unpacked(name)
 }
 
 /// Unpacks the only package of a directory there.

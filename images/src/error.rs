@@ -40,6 +40,12 @@ pub enum Error {
     NoFirmware { module: String, file: String },
     #[error("the qemu set has unsigned modules, which Secure Boot refuses; sign the rack set")]
     UnsignedModules,
+    #[error("{} is not a Linux program for x86-64 or arm64; --quelead takes the quelead binary", .0.display())]
+    NoProgram(PathBuf),
+    #[error(
+        "the kernel is for {kernel}, but quelead is for {quelead}; give both for one architecture"
+    )]
+    OtherArchitecture { kernel: abi::Arch, quelead: abi::Arch },
     /// A bzImage that cannot be turned into a vmlinux.
     #[error("cannot unpack the kernel's bzImage: {what}")]
     BzImage { what: &'static str },

@@ -2,18 +2,18 @@
 //! After the boot, a machine deletes the files that its drivers do not use.
 
 use crate::{Error, Result, cpio::Archive, deb, modules::Closure};
+use abi::Arch;
 use std::path::{Path, PathBuf};
 
 /// Of the component `non-free-firmware`. Debian 13 has moved Intel's files to the last one.
-const PACKAGES: [&str; 7] = [
-    "intel-microcode",
-    "amd64-microcode",
+const PACKAGES: [&str; 5] = [
     "firmware-bnx2",
     "firmware-bnx2x",
     "firmware-qlogic",
     "firmware-realtek",
     "firmware-misc-nonfree",
 ];
+const X86_PACKAGES: [&str; 2] = ["intel-microcode", "amd64-microcode"];
 const OPTIONAL_PACKAGES: [&str; 1] = ["firmware-intel-misc"];
 /// The directories of microcode, and the files in which the kernel looks for it at its start
 /// (Documentation/arch/x86/microcode.rst).
@@ -39,12 +39,12 @@ impl Sources {
     ///
     /// # Errors
     /// [`Error::Tool`] when apt fails and the cache lacks a package.
-    pub fn fetch(own: Option<&Path>, cache: &Path) -> Result<Self> {
-        let apt = deb::Apt::non_free_firmware(cache);
-        let optional = OPTIONAL_PACKAGES.iter().filter_map(|name| apt.unpacked(name, cache).ok());
+    pub fn fetch(own: Option<&Path>, apt: &deb::Apt) -> Result<Self> {
+        let apt = apt.non_free_firmware();
+        let optional = OPTIONAL_PACKAGES.iter().filter_map(|name| apt.unpacked(name).ok());
         let mut roots: Vec<PathBuf> = optional.collect();
-        for package in PACKAGES {
-            roots.push(apt.unpacked(package, cache)?);
+        for package in X86_PACKAGES.iter().filter(|_| apt.arch == Arch::Amd64).chain(&PACKAGES) {
+            roots.push(apt.unpacked(package)?);
         }
         let dirs = roots
             .iter()

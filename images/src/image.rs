@@ -76,8 +76,8 @@ impl Initramfs {
     /// [`Error::Io`].
     pub fn build(set: Set, kernel: &Kernel, quelead: &Path, extra: &[Extra]) -> Result<Self> {
         let tree = Tree::open(&kernel.modules)?;
-        let mut closure = tree.closure(&set.wants())?;
-        let at_boot = tree.closure(&set.wants_at_boot())?;
+        let mut closure = tree.closure(&set.wants(kernel.arch))?;
+        let at_boot = tree.closure(&set.wants_at_boot(kernel.arch))?;
         let mut archive = Archive::new();
         for dir in ["dev", "proc", "sys", "run", "etc/quelea", "var/lib/quelea", "root"] {
             archive.dir(dir, 0o755)?;
@@ -172,7 +172,7 @@ impl Initramfs {
         std::fs::create_dir_all(dir).map_err(Error::io("create", dir))?;
         let bytes = self.to_bytes()?;
         let bz = std::fs::read(&kernel.vmlinuz).map_err(Error::io("read", &kernel.vmlinuz))?;
-        let set_cmdline = self.set.cmdline();
+        let set_cmdline = self.set.cmdline(kernel.arch);
         let product = Product {
             vmlinuz: dir.join("vmlinuz"),
             vmlinux: unpack.then(|| dir.join(format!("vmlinux-{}", kernel.release))),

@@ -20,7 +20,8 @@ use std::{
 const DEPTH_MAX: usize = 12;
 
 /// Directories whose modules may answer a soft dependency on a service rather than on a module.
-const SERVICE_DIRS: [&str; 3] = ["kernel/crypto/", "kernel/lib/", "kernel/arch/x86/crypto/"];
+const SERVICE_DIRS: [&str; 4] =
+    ["kernel/crypto/", "kernel/lib/", "kernel/arch/x86/crypto/", "kernel/arch/arm64/crypto/"];
 
 /// All modules of one kernel.
 #[derive(Debug)]

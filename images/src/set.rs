@@ -1,5 +1,7 @@
 //! The two module sets: QEMU's devices, and server hardware.
 
+use abi::Arch;
+
 use crate::{kernel::Flavour, modules::Want};
 
 /// Which machines an image is for.
@@ -56,8 +58,7 @@ const BASE: &[Want] = &[
     Module("nvme"),
     Module("ahci"),
     Module("sd_mod"),
-    // QEMU's watchdog, the one firmware describes, and the kernel's own where there is none.
-    Module("i6300esb"),
+    // The watchdog that firmware describes, and the kernel's own where there is none.
     Module("wdat_wdt"),
     Module("softdog"),
     // Firmware variables and what is kept of a crash. ERST is built in.
@@ -87,7 +88,6 @@ const ON_DEMAND: &[Want] = &[
     Module("drbd"),
     Module("dm_crypt"),
     Module("xts"),
-    Module("aesni_intel"),
 ];
 
 const RACK: &[Want] = &[
@@ -110,7 +110,6 @@ const RACK: &[Want] = &[
     Module("bnx2"),
     Module("bnx2x"),
     Module("qede"),
-    Module("vmd"),
     Module("ata_piix"),
     Module("mpt3sas"),
     Module("mpi3mr"),
@@ -118,7 +117,6 @@ const RACK: &[Want] = &[
     Module("hpsa"),
     Module("smartpqi"),
     Module("aacraid"),
-    Module("vmw_pvscsi"),
     Module("hv_storvsc"),
     Module("usb_storage"),
     Module("uas"),
@@ -129,25 +127,77 @@ const RACK: &[Want] = &[
     Module("ipmi_si"),
     Module("ipmi_devintf"),
     Module("ipmi_watchdog"),
-    // Intel's watchdog is a device of one of the two bridges.
-    Module("iTCO_wdt"),
-    Module("lpc_ich"),
-    Module("i2c_i801"),
-    Module("sp5100_tco"),
-    Module("hpwdt"),
-    // Memory errors and temperatures.
-    Module("sb_edac"),
-    Module("skx_edac"),
-    Module("i10nm_edac"),
-    Module("ie31200_edac"),
-    Module("amd64_edac"),
-    Module("coretemp"),
-    Module("k10temp"),
     Module("vfat"),
     Module("nls_ascii"),
     Module("nls_cp437"),
     Module("zram"),
 ];
+
+/// What differs between architectures.
+struct OfArch {
+    base: &'static [Want],
+    on_demand: &'static [Want],
+    rack: &'static [Want],
+}
+
+const AMD64: OfArch = OfArch {
+    // QEMU's watchdog.
+    base: &[Module("i6300esb")],
+    on_demand: &[Module("aesni_intel")],
+    rack: &[
+        Module("vmd"),
+        Module("vmw_pvscsi"),
+        // Intel's watchdog is a device of one of the two bridges.
+        Module("iTCO_wdt"),
+        Module("lpc_ich"),
+        Module("i2c_i801"),
+        Module("sp5100_tco"),
+        Module("hpwdt"),
+        // Memory errors and temperatures.
+        Module("sb_edac"),
+        Module("skx_edac"),
+        Module("i10nm_edac"),
+        Module("ie31200_edac"),
+        Module("amd64_edac"),
+        Module("coretemp"),
+        Module("k10temp"),
+    ],
+};
+
+const ARM64: OfArch = OfArch {
+    base: &[Module("sbsa_gwdt")],
+    on_demand: &[Module("aes_ce_blk"), Module("aes_neon_bs")],
+    rack: &[
+        // Ampere's BMC interface and temperatures.
+        Module("ipmi_ssif"),
+        Module("i2c_designware_platform"),
+        Module("xgene_hwmon"),
+        // The controllers in Kunpeng and ThunderX processors.
+        Module("hns3"),
+        Module("hclge"),
+        Module("hisi_sas_v3_hw"),
+        Module("nicpf"),
+        Module("nicvf"),
+        Module("ahci_platform"),
+        // Raspberry Pi 4: network, USB, SD card and watchdog.
+        Module("genet"),
+        Module("mdio_bcm_unimac"),
+        Module("broadcom"),
+        Module("pcie_brcmstb"),
+        Module("reset_raspberrypi"),
+        Module("xhci_plat_hcd"),
+        Module("sdhci_iproc"),
+        Module("mmc_block"),
+        Module("bcm2835_wdt"),
+    ],
+};
+
+fn of_arch(arch: Arch) -> OfArch {
+    match arch {
+        Arch::Amd64 => AMD64,
+        Arch::Arm64 => ARM64,
+    }
+}
 
 impl Set {
     pub const ALL: [Self; 2] = [Self::Qemu, Self::Rack];
@@ -178,19 +228,18 @@ impl Set {
 
     /// The modules that the set includes.
     #[must_use]
-    pub fn wants(self) -> Vec<Want> {
-        [&self.wants_at_boot(), ON_DEMAND].concat()
+    pub fn wants(self, arch: Arch) -> Vec<Want> {
+        [&self.wants_at_boot(arch), ON_DEMAND, of_arch(arch).on_demand].concat()
     }
 
     /// Those of them that a machine may load at boot.
     #[must_use]
-    pub fn wants_at_boot(self) -> Vec<Want> {
-        let mut wants = BASE.to_vec();
+    pub fn wants_at_boot(self, arch: Arch) -> Vec<Want> {
+        let OfArch { base, rack, .. } = of_arch(arch);
         match self {
-            Self::Qemu => {}
-            Self::Rack => wants.extend_from_slice(RACK),
+            Self::Qemu => [BASE, base].concat(),
+            Self::Rack => [BASE, base, RACK, rack].concat(),
         }
-        wants
     }
 
     /// Whether the modules for the boot are stored decompressed and without Debian's signature.

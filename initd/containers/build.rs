@@ -22,6 +22,9 @@ fn main() {
         rustc.args(["-C", option]);
     }
     rustc.arg("-C").arg(format!("link-args={links}"));
+    // A cross build may have its standard library outside the toolchain.
+    let flags = var("CARGO_ENCODED_RUSTFLAGS");
+    rustc.args(flags.split('\x1f').filter(|flag| flag.starts_with("--sysroot=")));
     if let Ok(linker) = std::env::var("RUSTC_LINKER") {
         rustc.arg("-C").arg(format!("linker={linker}"));
     }

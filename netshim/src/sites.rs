@@ -23,8 +23,7 @@ use crate::wire::{Inner, PROTOCOL_TCP};
 
 /// The number of the local site. Its aliases are service addresses that never fail over.
 pub const LOCAL: u8 = 0;
-/// The highest number of another site.
-pub const NUMBER_MAX: u8 = 61;
+pub use addr::SITE_NUMBER_MAX as NUMBER_MAX;
 /// The number under which apps without a local spec get one address for all their sites. It is not
 /// 63, whose last alias is the broadcast address.
 pub const ANYCAST: u8 = 62;

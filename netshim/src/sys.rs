@@ -139,7 +139,7 @@ pub(crate) fn tun_info(fd: BorrowedFd<'_>) -> io::Result<TunInfo> {
     // SAFETY: TUNGETIFF has filled in the flags; every bit pattern is a valid integer.
     let flags = libc::c_int::from(unsafe { request.ifr_ifru.ifru_flags });
     let name: Vec<u8> =
-        request.ifr_name.iter().map(|c| c.cast_unsigned()).take_while(|c| *c != 0).collect();
+        request.ifr_name.iter().map(|c| c.to_ne_bytes()[0]).take_while(|c| *c != 0).collect();
     Ok(TunInfo {
         name: String::from_utf8_lossy(&name).into_owned(),
         vnet_hdr: flags & libc::IFF_VNET_HDR != 0,
@@ -174,7 +174,7 @@ fn ifreq(name: &str) -> io::Result<libc::ifreq> {
         return Err(Error::from_raw_os_error(libc::ENAMETOOLONG));
     }
     for (to, from) in request.ifr_name.iter_mut().zip(name.bytes()) {
-        *to = from.cast_signed();
+        *to = libc::c_char::from_ne_bytes([from]);
     }
     Ok(request)
 }

@@ -8,6 +8,7 @@ use crate::{
     pace,
     vm::{self, Plan, Vm},
 };
+use abi::Arch;
 use anyhow::{Context as _, Result};
 use images::cpio::Archive;
 use std::{
@@ -19,21 +20,14 @@ use std::{
 /// The memory of a machine, unless its scenario asks for more.
 const SMALL_MIB: u32 = 128;
 
-/// Compresses an initramfs as the product's is. The kernel holds it twice while it unpacks it, and
-/// a small machine has no room for two plain copies. Larger ones boot faster without compression.
-fn compressed(archive: &[u8]) -> Result<Vec<u8>> {
-    let mut bytes = zstd::bulk::compress(archive, 3).context("compress the initramfs")?;
-    // A plain archive after it must start at a multiple of four.
-    bytes.resize(bytes.len().next_multiple_of(4), 0);
-    Ok(bytes)
-}
-
 /// Files for `/etc/quelea` of one machine.
 pub type Files = Vec<(String, Vec<u8>)>;
 
 /// One machine's overrides.
 #[derive(Debug, Clone, Default)]
 pub struct Machine {
+    /// An arm64 machine needs `firmware` or `image`.
+    pub arch: Arch,
     /// Memory, if it differs from the cluster's.
     pub memory_mib: Option<u32>,
     /// Its own kernel arguments, after those of all.
@@ -283,8 +277,7 @@ impl Builder<'_> {
             &env.bare
         };
         let memory_mib = own.memory_mib.unwrap_or(self.memory_mib);
-        let is_tight = self.agent && !product && memory_mib <= SMALL_MIB;
-        let mut initrds = vec![if is_tight { compressed(base)? } else { base.clone() }];
+        let mut initrds = vec![base.clone()];
         let extra = self.extra.iter().chain(&own.extra);
         initrds.extend(extra.map(Archive::to_bytes));
         if index < self.files.len() {
@@ -301,6 +294,7 @@ impl Builder<'_> {
             own.second_nic.map(|mac| vm::nic("virtio-net-pci", "n1", dir, self.nodes + index, mac));
         Ok(Plan {
             index,
+            arch: own.arch,
             kernel: match own.image {
                 Some((kernel, _)) => kernel,
                 None if product => env.vmlinuz.clone(),

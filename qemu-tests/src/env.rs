@@ -1,7 +1,8 @@
 //! What every test shares: kernel, image, helper binaries; built once a run.
 
+use abi::Arch;
 use anyhow::{Context as _, Result, bail};
-use images::{Extra, Flavour, Initramfs, Kernel, Set};
+use images::{Extra, Flavour, Initramfs, Kernel, Set, deb::Apt};
 use std::{
     path::{Path, PathBuf},
     process::Command,
@@ -21,6 +22,8 @@ pub struct Options {
     pub quelea: Option<PathBuf>,
     /// The example workload; built when absent.
     pub hello: Option<PathBuf>,
+    /// The directory with the programs for arm64 machines.
+    pub arm64: Option<PathBuf>,
     /// Cargo profile for what is built.
     pub profile: Option<String>,
     /// Where kernels are kept.
@@ -84,7 +87,7 @@ impl Env {
         let target = bin_dir.parent().context("target directory")?;
         let cache = options.cache.clone().unwrap_or_else(|| target.join("kernels"));
         let flavour = if options.oldest { Flavour::Oldest } else { Set::Qemu.flavour() };
-        let kernel = Kernel::fetch(flavour, &cache)?;
+        let kernel = Kernel::fetch(flavour, &Apt::new(Arch::HOST, &cache))?;
         let profile = options.profile.as_deref().unwrap_or("release");
         let guest = built(&bin_dir, "quelea-guest", profile)?;
         let find = |given: &Option<PathBuf>, name: &str| match given {
@@ -162,7 +165,7 @@ impl Env {
     }
 }
 
-fn with_helper(mut image: Initramfs, guest: &Path) -> Result<Vec<u8>> {
+pub(crate) fn with_helper(mut image: Initramfs, guest: &Path) -> Result<Vec<u8>> {
     image.archive.file_from(GUEST, 0o755, guest)?;
     Ok(image.archive.to_bytes())
 }

@@ -1,11 +1,13 @@
 //! Machines that are given no kernel: SeaBIOS with iPXE in the network card's ROM, or OVMF with its
 //! own network stack.
 
+use abi::Arch;
 use anyhow::{Context as _, Result, ensure};
 use std::path::Path;
 
 const CODE: &str = "/usr/share/OVMF/OVMF_CODE_4M.fd";
 const SECURE_CODE: &str = "/usr/share/OVMF/OVMF_CODE_4M.secboot.fd";
+const ARM64_CODE: &str = "/usr/share/AAVMF/AAVMF_CODE.fd";
 
 /// Marks the arguments of a device that selects its own ROM.
 pub(crate) const ROM: &str = "rombar=1";
@@ -54,7 +56,7 @@ impl Firmware {
     }
 
     /// QEMU's arguments; the machine starts paused. `variables` keeps its UEFI variables.
-    pub(crate) fn arguments(self, variables: &Path) -> Result<Vec<String>> {
+    pub(crate) fn arguments(self, arch: Arch, variables: &Path) -> Result<Vec<String>> {
         let mut arguments = vec!["-S".to_owned()];
         if self.is_bios() {
             return Ok(arguments);
@@ -65,8 +67,11 @@ impl Firmware {
             Self::OwnKey => (SECURE_CODE, ".snakeoil"),
             _ => (CODE, ""),
         };
+        let (code, factory) = match arch {
+            Arch::Amd64 => (code, format!("/usr/share/OVMF/OVMF_VARS_4M{keys}.fd")),
+            Arch::Arm64 => (ARM64_CODE, format!("/usr/share/AAVMF/AAVMF_VARS{keys}.fd")),
+        };
         if !variables.exists() {
-            let factory = format!("/usr/share/OVMF/OVMF_VARS_4M{keys}.fd");
             std::fs::copy(&factory, variables).with_context(|| format!("copy {factory}"))?;
         }
         if code == SECURE_CODE {

@@ -22,6 +22,7 @@ usage: qemu-tests [NAME...] [--smoke] [--list] [options]
   --quelead FILE  the node binary (default: cargo build --release -p quelead)
   --quelea FILE   the operator's binary (default: cargo build --release -p quelea)
   --hello FILE    the example workload (default: cargo build --release -p hello)
+  --arm64 DIR     the programs for arm64_*, which `cargo xtask qemu` builds
   --oldest        on the oldest kernel that nodes run on, Debian 12's own
   --stand-in      the test helper is PID 1 and keeps quelead's agent running
   --profile NAME  cargo profile of what is built (default release)
@@ -71,6 +72,7 @@ fn parse() -> Result<Option<Args>> {
             Long("quelead") => args.options.quelead = Some(parser.value()?.into()),
             Long("quelea") => args.options.quelea = Some(parser.value()?.into()),
             Long("hello") => args.options.hello = Some(parser.value()?.into()),
+            Long("arm64") => args.options.arm64 = Some(parser.value()?.into()),
             Long("oldest") => args.options.oldest = true,
             Long("stand-in") => args.options.stand_in = true,
             Long("profile") => args.options.profile = Some(parser.value()?.string()?),

@@ -10,6 +10,7 @@ use crate::{
     qmp::Qmp,
     sys,
 };
+use abi::Arch;
 use anyhow::{Context as _, Result, anyhow};
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
@@ -35,11 +36,32 @@ pub const KERNEL_ARGS: &str = "console=ttyS0 panic=-1 quiet mitigations=off no_t
     lsm=capability audit=0 rodata=off cryptomgr.notests \
     initcall_blacklist=jent_mod_init,trace_eval_init,tracer_init_tracefs,init_kprobe_trace";
 
+/// [`KERNEL_ARGS`] with the console of an architecture.
+pub(crate) fn kernel_args(arch: Arch) -> String {
+    match arch {
+        Arch::Amd64 => KERNEL_ARGS.into(),
+        Arch::Arm64 => KERNEL_ARGS.replace("ttyS0", "ttyAMA0"),
+    }
+}
+
+/// QEMU for an architecture, with its board and CPU.
+pub(crate) fn emulator(arch: Arch) -> Command {
+    let (program, board, cpu) = match arch {
+        Arch::Amd64 => ("qemu-system-x86_64", "q35", CPU),
+        // An Ampere Altra's core. `max` has pointer authentication, which is slow to emulate.
+        Arch::Arm64 => ("qemu-system-aarch64", "virt,gic-version=3", "neoverse-n1"),
+    };
+    let mut command = Command::new(program);
+    command.args(["-M", board, "-cpu", cpu]);
+    command
+}
+
 /// What a machine is made of.
 #[derive(Debug, Clone)]
 pub struct Plan {
     /// Number in its cluster: port of the switch, last byte of the MAC.
     pub index: usize,
+    pub arch: Arch,
     pub kernel: PathBuf,
     /// Initramfs, then further archives; given to the kernel as one.
     pub initrds: Vec<Vec<u8>>,
@@ -106,13 +128,13 @@ impl Vm {
         for stale in [fabric::machine_path(&plan.dir, n), path("qmp"), path("ctl")] {
             let _ = std::fs::remove_file(stale);
         }
+        let mut command = emulator(plan.arch);
         // A blank machine's firmware speaks on the serial line.
-        let machine = if plan.firmware.is_some() { "q35,graphics=off" } else { "q35" };
-        let mut command = Command::new("qemu-system-x86_64");
+        command.args(["-M", "graphics=off"].iter().filter(|_| plan.firmware.is_some()));
         command
             // One thread for all CPUs: with one each, a CPU may meet the breakpoint by which the
             // kernel changes its own code after it is gone, and the kernel falls (`Oops: int3`).
-            .args(["-accel", "tcg,thread=single,tb-size=64", "-M", machine, "-cpu", CPU])
+            .args(["-accel", "tcg,thread=single,tb-size=64"])
             .arg("-nodefaults")
             .args(["-no-user-config", "-display", "none"])
             .args(if plan.reboots { &[][..] } else { &["-no-reboot"] })
@@ -132,14 +154,14 @@ impl Vm {
             .stdout(Stdio::piped())
             .stderr(File::create(path("qemu.err"))?);
         if let Some(firmware) = plan.firmware {
-            command.args(firmware.arguments(&path("vars"))?);
+            command.args(firmware.arguments(plan.arch, &path("vars"))?);
         } else {
             command.arg("-kernel").arg(&plan.kernel).arg("-initrd").arg(&initrd);
-            command.args(["-append", &format!("{KERNEL_ARGS} {}", plan.args)]);
+            command.args(["-append", &format!("{} {}", kernel_args(plan.arch), plan.args)]);
         }
         sys::die_with_us(&mut command);
         let started = Instant::now();
-        let mut child = command.spawn().context("start qemu-system-x86_64")?;
+        let mut child = command.spawn().context("start QEMU")?;
         let lines = Lines::default();
         let serial = child.stdout.take().context("QEMU has no stdout")?;
         let log = File::options().create(true).append(true).open(path("serial"))?;
@@ -385,13 +407,18 @@ pub fn mac(n: usize) -> [u8; 6] {
     [0x52, 0x54, 0, 0x71, 0, n as u8]
 }
 
+/// The usual notation of a hardware address.
+pub(crate) fn mac_text(mac: [u8; 6]) -> String {
+    mac.map(|byte| format!("{byte:02x}")).join(":")
+}
+
 /// QEMU's arguments for a network device on a port of the switch.
 pub(crate) fn nic(device: &str, id: &str, dir: &Path, port: usize, mac: [u8; 6]) -> [String; 4] {
     let (ours, theirs) = (fabric::machine_path(dir, port), fabric::switch_path(dir, port));
     let (ours, theirs) = (ours.display(), theirs.display());
     let sockets =
         format!("local.type=unix,local.path={ours},remote.type=unix,remote.path={theirs}");
-    let mac = mac.map(|byte| format!("{byte:02x}")).join(":");
+    let mac = mac_text(mac);
     // An option ROM only costs time when a kernel is given.
     let rom = if device.contains(firmware::ROM) { "" } else { ",romfile=" };
     [

@@ -26,6 +26,8 @@ pub(crate) enum Reject {
     Cordoned,
     /// It only votes: `[capacity] pods = 0`.
     Tiebreaker,
+    /// An image has no variant for its architecture.
+    Architecture,
     /// Index into `place.require`.
     Require(usize),
     /// It has a taint that the spec does not tolerate.
@@ -54,6 +56,7 @@ pub(crate) enum Reject {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Misfit {
     Tiebreaker,
+    Architecture,
     /// Index into `place.require`.
     Require(usize),
     Taint,
@@ -74,6 +77,10 @@ fn fits_with(
 ) -> Result<(), Misfit> {
     if node.tiebreaker {
         return Err(Misfit::Tiebreaker);
+    }
+    let is_own = |arch: abi::Arch| node.labels.get("arch").is_some_and(|own| own == arch.name());
+    if spec.place.no_image_for.is_some_and(is_own) {
+        return Err(Misfit::Architecture);
     }
     if let Some(at) = spec.place.require.iter().position(|e| !e.holds(&node.labels)) {
         return Err(Misfit::Require(at));
@@ -136,6 +143,7 @@ impl Constraints<'_> {
         }
         match fits_with(self.placement.spec, &self.demands, record, node.is_tainted) {
             Err(Misfit::Tiebreaker) => Err(Reject::Tiebreaker),
+            Err(Misfit::Architecture) => Err(Reject::Architecture),
             Err(Misfit::Require(at)) => Err(Reject::Require(at)),
             Err(Misfit::Taint) => Err(Reject::Taint),
             Err(Misfit::Lacks(at)) => Err(Reject::Lacks(at)),

@@ -80,6 +80,9 @@ pub(crate) fn reject_text(reject: &Reject, spec: &Spec, tally: &Tally) -> String
         Reject::Draining => "draining".into(),
         Reject::Cordoned => "cordoned".into(),
         Reject::Tiebreaker => "runs no pods".into(),
+        Reject::Architecture => {
+            format!("no image for {}", spec.place.no_image_for.map_or("", abi::Arch::name))
+        }
         Reject::Taint => "taint".into(),
         Reject::Affinity(at) => tally.rule(*at).into(),
         Reject::Devices(at) => spec.devices().into_keys().nth(*at).unwrap_or_default(),

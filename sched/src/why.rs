@@ -185,6 +185,9 @@ fn general_advice(reject: &Reject) -> &'static str {
         }
         Reject::Draining | Reject::Cordoned => "run `quelea uncordon NODE`, or add nodes",
         Reject::Tiebreaker => "add a node, or raise `pods` under [capacity] in a node's node.toml",
+        Reject::Architecture => {
+            "use an image that also has this architecture, or add a node of the image's own"
+        }
         Reject::Require(_) => "change `require` in [place], or add a node whose labels match it",
         Reject::Taint => "add the taint to `tolerate` in [place], or add an untainted node",
         Reject::Lacks(_) => "add a node that has the missing feature",

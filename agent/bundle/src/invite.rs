@@ -42,7 +42,7 @@ impl Bundle {
         let keys = self.keys()?;
         let record: Record =
             self.certify(Key::NodeKey(name), Some(&KeyRecord { labels, ..key_record(&key) }))?;
-        let expires_ms = gossip::driver::wall_ms().saturating_add(valid_ms);
+        let expires_ms = gossip::wall_ms().saturating_add(valid_ms);
         let ticket = Invite::new(expires_ms, other, cert, &record).seal(&keys)?;
         Ok(InviteBundle { ticket, half, expires_ms })
     }

@@ -89,7 +89,7 @@ impl Bundle {
         let mut known = read_keyring(&self.dir)?;
         let key = key.to_string();
         let last = known.iter().position(|r| *r.key == key).map(|at| known.remove(at));
-        let now_ms = gossip::driver::wall_ms();
+        let now_ms = gossip::wall_ms();
         // Revisions follow the clock, so a reissued record wins even if the keyring file was lost.
         let rev = last.as_ref().map_or(0, |last| last.rev + 1).max(now_ms);
         let prev = last.map_or(0, |last| last.hash);

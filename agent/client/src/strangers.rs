@@ -96,9 +96,11 @@ pub async fn search() -> std::io::Result<Vec<Card>> {
     ring::rand::SecureRandom::fill(&random, &mut nonce)
         .map_err(|_| std::io::Error::other("cannot get random bytes from the kernel"))?;
     let mut sockets = Vec::new();
-    for (name, address) in interfaces()? {
+    for (_name, address) in interfaces()? {
         let socket = UdpSocket::bind((address, 0)).await?;
-        socket.bind_device(Some(name.as_bytes()))?;
+        // macOS chooses the interface by the source address.
+        #[cfg(target_os = "linux")]
+        socket.bind_device(Some(_name.as_bytes()))?;
         socket.set_broadcast(true)?;
         sockets.push(socket);
     }

@@ -41,7 +41,7 @@ pub use error::Error;
 pub use files::{make_private_dir, read, read_text, write_public, write_secret};
 
 /// The clock for signed records.
-pub use gossip::driver::wall_ms;
+pub use gossip::wall_ms;
 pub use operator::{OperatorKey, SignedOrder};
 pub use records::hex;
 

@@ -67,7 +67,7 @@ impl OperatorKey {
 
     /// The revision for a record that replaces `last`, for bodies that must contain it.
     pub fn next_rev(&self, last: Option<&Record>) -> u64 {
-        last.map_or(0, |last| last.rev + 1).max(gossip::driver::wall_ms())
+        last.map_or(0, |last| last.rev + 1).max(gossip::wall_ms())
     }
 
     /// The key that opens values sealed for this operator.
@@ -86,7 +86,7 @@ impl OperatorKey {
         last: Option<&Record>,
         body: Option<Vec<u8>>,
     ) -> Record {
-        let now_ms = gossip::driver::wall_ms();
+        let now_ms = gossip::wall_ms();
         let prev = last.map_or(0, |last| last.hash);
         self.sign(Record::new(key, rev, now_ms, "".into(), prev, body.map(Into::into)))
     }

@@ -48,7 +48,7 @@ fn load_option(disk: &str, esp: &Esp) -> io::Result<Vec<u8>> {
     };
     let place =
         [range.start, range.end - range.start].map(|it| (it / u64::from(sector)).to_le_bytes());
-    let file = utf16("\\EFI\\BOOT\\BOOTX64.EFI");
+    let file = utf16(&format!("\\EFI\\BOOT\\{}", abi::Arch::HOST.efi().on_disk));
     let drive =
         [&[4, 1, 42, 0, 1, 0, 0, 0][..], place.as_flattened(), &signature, &[kind, kind]].concat();
     let nodes = [&drive[..], &[4, 4, 4 + file.len() as u8, 0], &file, &[0x7f, 0xff, 4, 0]].concat();

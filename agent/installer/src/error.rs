@@ -45,6 +45,11 @@ pub enum Error {
     Image(io::Error),
     #[error("the quelead in these boot files is too old to be installed; build them with this one")]
     OldImage,
+    #[error(
+        "these boot files are for {0}, but this machine is {own}; build them from a quelead for {own}",
+        own = abi::Arch::HOST
+    )]
+    OtherArchitecture(abi::Arch),
     #[error("this node has no boot files to use; pass a boot directory with --boot DIR")]
     NoImage,
     #[error("this node is not installed on a disk; see `quelea install`")]

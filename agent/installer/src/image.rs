@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
+use abi::Arch;
 use bootdisk::{BootFiles, Content, Purpose, Slot};
 use initd::machine::disk::{installation, scan};
 use netboot::bootdir::{MANIFEST, Manifest};
@@ -49,6 +50,9 @@ impl Image {
     /// Reads every file, and compares it with the manifest.
     pub fn check(files: BootFiles) -> Result<Self> {
         let manifest = Self::manifest_of(&files).map_err(Error::Image)?;
+        if manifest.arch != Arch::HOST {
+            return Err(Error::OtherArchitecture(manifest.arch));
+        }
         for name in manifest.needed() {
             let mut sum = Sha256::new();
             let add = |_, piece: &[u8]| {
@@ -84,6 +88,14 @@ impl Image {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_image_of_another_architecture_is_refused() {
+        let arch = Arch::ALL.into_iter().find(|it| *it != Arch::HOST).unwrap();
+        let manifest = Content::Bytes(Manifest { arch, ..Manifest::default() }.to_text().into());
+        let files = BootFiles { files: vec![(MANIFEST.into(), manifest)], cmdline: String::new() };
+        assert!(matches!(Image::check(files), Err(Error::OtherArchitecture(it)) if it == arch));
+    }
 
     #[test]
     fn a_machine_keeps_its_own_arguments_and_gets_those_of_the_new_image() {

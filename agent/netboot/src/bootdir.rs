@@ -13,10 +13,13 @@
 //! e2fsck                      repairs a state partition
 //! boot.toml                   set, kernel release, arguments, sha256 of the files; written last
 //! ```
+//!
+//! A directory is for one architecture. Those for arm64 have `aa64` in place of `x64`, and no iPXE.
 
 use crate::{Error, Result, uki};
+use abi::{Arch, EfiNames};
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::{Digest, Sha256};
 use std::{collections::BTreeMap, io, path::Path};
 
@@ -27,18 +30,29 @@ pub const MANIFEST: &str = "boot.toml";
 pub const FIRMWARE: &str = "firmware.cpio";
 pub const FSCK: &str = "e2fsck";
 pub const UKI: &str = "uki.efi";
-/// The files that every boot directory has.
-pub const FILES: [&str; 5] =
-    ["vmlinuz", "initramfs.cpio", "linuxx64.efi.stub", "undionly.kpxe", "snponly.efi"];
+/// iPXE for BIOS and for UEFI. Debian 12 has it only for x86-64.
+pub const IPXE: [&str; 2] = ["undionly.kpxe", "snponly.efi"];
+
+/// The files that every boot directory of an architecture has.
+pub fn required(arch: Arch) -> impl Iterator<Item = &'static str> {
+    let ipxe = IPXE.into_iter().filter(move |_| arch == Arch::Amd64);
+    ["vmlinuz", "initramfs.cpio", arch.efi().stub].into_iter().chain(ipxe)
+}
+
 /// The files that only some have.
-pub const OPTIONAL: [&str; 6] =
-    [FIRMWARE, "shimx64.efi", "grubx64.efi", "grubnetx64.efi", "systemd-bootx64.efi", FSCK];
+#[must_use]
+pub fn optional(arch: Arch) -> [&'static str; 6] {
+    let EfiNames { shim, grub, grub_net, systemd_boot, .. } = arch.efi();
+    [FIRMWARE, shim, grub, grub_net, systemd_boot, FSCK]
+}
 
 /// `boot.toml`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     /// `qemu` or `rack`.
     pub set: String,
+    #[serde(default, serialize_with = "write_arch", deserialize_with = "read_arch")]
+    pub arch: Arch,
     /// `uname -r` of the kernel.
     pub release: String,
     /// Kernel arguments of every machine.
@@ -52,6 +66,15 @@ pub struct Manifest {
     pub signed: bool,
     /// Name of each file, and its sha256 in hex.
     pub sha256: BTreeMap<String, String>,
+}
+
+fn write_arch<S: Serializer>(arch: &Arch, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(arch.name())
+}
+
+fn read_arch<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arch, D::Error> {
+    let arch = Arch::parse(&String::deserialize(deserializer)?);
+    arch.ok_or_else(|| serde::de::Error::custom("unknown architecture; expected amd64 or arm64"))
 }
 
 impl Manifest {
@@ -68,8 +91,8 @@ impl Manifest {
 
     /// The listed files that a server or a boot slot needs.
     pub fn needed(&self) -> impl Iterator<Item = &'static str> + '_ {
-        let all = FILES.into_iter().chain(OPTIONAL).chain(self.signed.then_some(UKI));
-        all.filter(|name| FILES.contains(name) || self.sha256.contains_key(*name))
+        let more = optional(self.arch).into_iter().chain(self.signed.then_some(UKI));
+        required(self.arch).chain(more.filter(|name| self.sha256.contains_key(*name)))
     }
 }
 
@@ -100,10 +123,10 @@ impl BootDir {
             read(MANIFEST).map_err(|error| bad(format!("cannot read {MANIFEST}: {error}")))?;
         let mut manifest =
             Manifest::parse(&text).map_err(|error| bad(format!("{MANIFEST}: {error}")))?;
-        let mut files = BTreeMap::new();
+        let (mut files, optional) = (BTreeMap::new(), optional(manifest.arch));
         for name in manifest.needed() {
             let bytes = match read(name) {
-                Err(e) if e.kind() == io::ErrorKind::NotFound && OPTIONAL.contains(&name) => {
+                Err(e) if e.kind() == io::ErrorKind::NotFound && optional.contains(&name) => {
                     continue;
                 }
                 other => other.map_err(|error| bad(format!("{name}: {error}")))?,
@@ -137,7 +160,7 @@ impl BootDir {
     #[must_use]
     pub fn parts(&self, cmdline: &str, own: Option<Bytes>) -> uki::Parts {
         uki::Parts {
-            stub: self.file("linuxx64.efi.stub"),
+            stub: self.file(self.manifest.arch.efi().stub),
             release: self.manifest.release.clone(),
             cmdline: join(&self.manifest.cmdline, cmdline),
             linux: self.file("vmlinuz"),

@@ -8,9 +8,9 @@ pub const FIRST_SCRIPT: &str = "source /grub/$net_default_mac\nexit 1\n";
 
 /// Boots a machine.
 #[must_use]
-pub fn script(initrds: &[&str], cmdline: &str) -> String {
+pub fn script(kernel: &str, initrds: &[&str], cmdline: &str) -> String {
     let words = cmdline.split_whitespace().map(|word| format!(" '{}'", word.replace('\'', "")));
     let initrds = initrds.iter().map(|path| format!(" /{path}"));
     let (words, initrds) = (String::from_iter(words), String::from_iter(initrds));
-    format!("if linux /vmlinuz{words}; then\n  if initrd{initrds}; then\n    boot\n  fi\nfi\n")
+    format!("if linux /{kernel}{words}; then\n  if initrd{initrds}; then\n    boot\n  fi\nfi\n")
 }

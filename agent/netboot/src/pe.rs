@@ -42,7 +42,7 @@ pub struct Layout {
 /// program's last section is dropped, and the checksum, which firmware does not read, is cleared.
 ///
 /// # Errors
-/// [`Error::Pe`] when `program` is not an unsigned x86-64 EFI program or has no room for another
+/// [`Error::Pe`] when `program` is not an unsigned 64-bit EFI program or has no room for another
 /// section header, or when a section's name or the whole is too long.
 pub fn append(program: &[u8], sections: &[(&str, u64)]) -> Result<Layout> {
     let headers = parse(program)?;
@@ -119,8 +119,8 @@ fn parse(program: &[u8]) -> Result<Headers> {
         return Err(bad("the EFI stub is not an EFI program (no PE signature)"));
     }
     let (coff, optional) = (pe + 4, pe + 24);
-    if u16_at(program, coff)? != 0x8664 || u16_at(program, optional)? != 0x20b {
-        return Err(bad("the EFI stub is not for x86-64"));
+    if ![0x8664, 0xaa64].contains(&u16_at(program, coff)?) || u16_at(program, optional)? != 0x20b {
+        return Err(bad("the EFI stub is for neither x86-64 nor arm64"));
     }
     let optional_bytes = usize::from(u16_at(program, coff + 16)?);
     let headers = Headers {
@@ -224,7 +224,7 @@ pub(crate) mod tests {
         assert_eq!(refused(b"ELF", &[]), "the EFI stub is not an EFI program (no MZ signature)");
         let mut p = program();
         p[0x44] = 0x4c;
-        assert_eq!(refused(&p, &[]), "the EFI stub is not for x86-64");
+        assert_eq!(refused(&p, &[]), "the EFI stub is for neither x86-64 nor arm64");
         let mut p = program();
         put(&mut p, 0x58 + 108, 16);
         put(&mut p, 0x58 + 112 + 36, 1);

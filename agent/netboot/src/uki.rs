@@ -11,7 +11,7 @@ pub const CMDLINE_BYTES_MAX: usize = 2047;
 /// What goes into an image.
 #[derive(Debug, Clone)]
 pub struct Parts {
-    /// systemd's `linuxx64.efi.stub`.
+    /// systemd's EFI stub.
     pub stub: Bytes,
     /// `uname -r` of the kernel.
     pub release: String,
@@ -82,7 +82,7 @@ impl Uki {
     }
 }
 
-fn total(bytes: &[Bytes]) -> u64 {
+pub(crate) fn total(bytes: &[Bytes]) -> u64 {
     bytes.iter().map(|b| b.len() as u64).sum()
 }
 

@@ -49,7 +49,7 @@ pub use key_record::{Grants, KeyRecord, Verb};
 pub use keyring::{Keyring, Sign, Signatures};
 pub use label::{LabelError, check_named, check_not_misplaced_setting, parse_label, trimmed};
 pub use monitor::{MonitorSettings, Silence};
-pub use sites::{Contact, PEER_SITES_MAX, PeerSite, SiteSettings};
+pub use sites::{Contact, PEER_SITES_MAX, PeerSite, SITE_PORT, SiteSettings, verify_contact};
 
 /// Bounds of the map for a flock of 1,000 nodes with 250 pods each.
 #[must_use]

@@ -1,10 +1,25 @@
 //! A flock's name as a site, and the sites that it has joined: the body of `g/sites`.
 
+use gossip::{Record, Trust as _};
+
+use crate::{Key, Keyring, Signatures};
+
+/// The UDP port of the links between gateways.
+pub const SITE_PORT: u16 = 7403;
 /// The sites that one flock can join. All of them must fit one record.
 pub const PEER_SITES_MAX: usize = 12;
 
 /// A node's key record as its CA signed it, and the address of its links.
 pub type Contact = (Vec<u8>, String);
+
+/// The node and the record of a contact, if this CA has signed it.
+#[must_use]
+pub fn verify_contact(authority: [u8; 32], signed: &[u8]) -> Option<(String, Record)> {
+    let record = Record::decode(signed)?;
+    let Some(Key::NodeKey(node)) = Key::parse(&record.key) else { return None };
+    let node = node.to_owned();
+    Keyring::new(authority, Signatures::ed25519(None)).admits(&record).then_some((node, record))
+}
 
 sched::tagged! {
     /// Without a name the flock is no site.

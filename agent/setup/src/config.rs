@@ -422,7 +422,7 @@ impl NodeConfig {
             Discover::Auto => self.join.is_empty(),
             Discover::Off => false,
         };
-        let group = gossip::driver::group_for(self.address, self.ports.gossip);
+        let group = gossip::group_for(self.address, self.ports.gossip);
         group.filter(|_| discovers)
     }
 

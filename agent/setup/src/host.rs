@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-pub use gossip::driver::wall_ms;
+pub use gossip::wall_ms;
 
 /// Memory reserved for the kernel and the agent: 256 MiB or a sixteenth, whichever is less.
 const RESERVE_BYTES_MAX: u64 = 256 << 20;
@@ -94,7 +94,8 @@ pub fn too_old(release: &str, system: &str) -> Option<OldKernel> {
     };
     let fix = match (field("ID").as_str(), field("VERSION_CODENAME").as_str()) {
         ("debian", codename @ "bullseye") => {
-            format!("run `apt-get install -t {codename}-backports linux-image-amd64` and reboot")
+            let arch = if release.ends_with("-arm64") { "arm64" } else { "amd64" };
+            format!("run `apt-get install -t {codename}-backports linux-image-{arch}` and reboot")
         }
         ("ubuntu", "jammy") => {
             "run `apt-get install linux-generic-hwe-22.04` and reboot".to_owned()
@@ -144,15 +145,6 @@ pub fn booted_ms() -> u64 {
     let text = std::fs::read_to_string("/proc/uptime").unwrap_or_default();
     let seconds = text.split_ascii_whitespace().next().and_then(|s| s.parse::<f64>().ok());
     seconds.map_or(0, |s| Clock::start().wall_ms().saturating_sub((s * 1000.0) as u64))
-}
-
-/// The architecture as OCI images name it.
-pub fn arch() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
 }
 
 #[cfg(test)]

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use gossip::{Record, Trust as _};
+use gossip::Record;
 use netshim::keys::PublicKey;
-use records::{Contact, Key, KeyRecord, Keyring, Signatures};
+use records::{Contact, KeyRecord, verify_contact};
 
 /// The contacts that are read from one list, and that are kept of one site.
 pub(crate) const LIST_MAX: usize = 32;
@@ -19,15 +19,6 @@ pub struct Peer {
     pub node: String,
     pub key: PublicKey,
     pub endpoint: SocketAddr,
-}
-
-/// The node and the record of a contact, if this CA has signed it.
-#[must_use]
-pub fn verify(authority: [u8; 32], signed: &[u8]) -> Option<(String, Record)> {
-    let record = Record::decode(signed)?;
-    let Some(Key::NodeKey(node)) = Key::parse(&record.key) else { return None };
-    let node = node.to_owned();
-    Keyring::new(authority, Signatures::ed25519(None)).admits(&record).then_some((node, record))
 }
 
 /// The newest key record of a node.
@@ -69,7 +60,7 @@ impl Verifier {
         if self.checked.len() >= CHECKED_MAX {
             self.checked.clear();
         }
-        let result = verify(self.authority, signed);
+        let result = verify_contact(self.authority, signed);
         self.checked.insert(signed.to_vec(), result.clone());
         result
     }

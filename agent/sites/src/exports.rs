@@ -4,13 +4,10 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use netshim::sites::Ports;
-use sched::spec::expr::Op;
-use sched::spec::{Expr, PeerSelector};
+use sched::spec::{Expr, PeerSelector, SITE_LABEL};
 
 use crate::{App, Replica};
 
-/// The label by which a rule names a site.
-pub const SITE_LABEL: &str = "site";
 /// The apps that one site exports to another; further ones are left out, in order of their names.
 pub(crate) const EXPORTS_MAX: usize = 1024;
 /// The size of one export. An app with more rules than fit is not exported.
@@ -97,26 +94,11 @@ impl Export {
 /// The conditions of a rule besides those on the site, and its ports.
 pub(crate) type Rule = (Vec<Expr>, Ports);
 
-fn conditions(selector: &PeerSelector) -> (&[Expr], &[u16]) {
-    match selector {
-        PeerSelector::Apps(all) => (all, &[]),
-        PeerSelector::On(peer, ports) => (conditions(peer).0, ports),
-        PeerSelector::Range(..) => (&[], &[]),
-    }
-}
-
-/// The sites that a selector names with `==` or `in`. No other operator opens an app to a site, so
-/// joining one never widens a rule such as `site != test`.
-pub fn named_sites(selector: &PeerSelector) -> impl Iterator<Item = &str> {
-    let naming = |expr: &&Expr| expr.key == SITE_LABEL && matches!(expr.op, Op::Eq | Op::In);
-    conditions(selector).0.iter().filter(naming).flat_map(|expr| &expr.values).map(String::as_str)
-}
-
 /// The rules of a list that apply to another site.
 pub(crate) fn rules_for(site: &str, list: &[PeerSelector]) -> impl Iterator<Item = Rule> {
-    let naming = list.iter().filter(move |rule| named_sites(rule).any(|name| name == site));
+    let naming = list.iter().filter(move |rule| rule.named_sites().any(|name| name == site));
     naming.filter_map(move |selector| {
-        let (all, ports) = conditions(selector);
+        let (all, ports) = selector.conditions();
         let labels = BTreeMap::from([(SITE_LABEL.to_owned(), site.to_owned())]);
         let (on_site, others): (Vec<Expr>, _) =
             all.iter().cloned().partition(|expr| expr.key == SITE_LABEL);

@@ -33,15 +33,13 @@ use gossip::Record;
 use records::{Key, PeerSite};
 use sched::spec::Allow;
 
-pub use self::contacts::{Peer, verify};
+pub use self::contacts::Peer;
 pub use self::election::{GATEWAYS, LABEL, rank};
-pub use self::exports::{Export, SITE_LABEL, named_sites};
+pub use self::exports::Export;
 use self::link::Link;
 pub use self::link::{LinkPlan, LinkRecord};
 pub use self::view::{SiteSummary, View};
 
-/// The UDP port of a gateway's links.
-pub const PORT: u16 = 7403;
 /// A node that is no longer elected serves this much longer, so that the other sites learn of its
 /// successor from it.
 const HANDOVER_US: u64 = 20_000_000;

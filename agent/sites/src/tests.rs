@@ -15,7 +15,7 @@ fn candidate(name: &str, rev: u64, rack: &str) -> Candidate {
     Candidate {
         name: name.into(),
         key: Record::new("k", rev, 0, "ca".into(), 0, None),
-        endpoint: SocketAddr::from(([198, 18, 0, 1], PORT)),
+        endpoint: SocketAddr::from(([198, 18, 0, 1], records::SITE_PORT)),
         address: Ipv4Addr::new(10, 128, 1, 1),
         rack: rack.into(),
         preferred: false,

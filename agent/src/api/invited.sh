@@ -6,10 +6,10 @@ main() {
     }
     [ "$(id -u)" = 0 ] || fail 'joining a flock needs root: put `sudo -E` before `sh`'
     [ -n "${QUELEA_INVITE-}" ] || fail '$QUELEA_INVITE is empty: copy the whole join command again'
-    [ "$(uname -m)" = "$arch" ] ||
-        fail "this machine's architecture is $(uname -m), but the node at $at has quelead for $arch: install the package for this machine, then run the join command again"
     quelead=$(command -v quelead) && "$quelead" --help | grep -q 'quelead join' || {
         [ -z "$refused" ] || fail "$refused"
+        [ "$(uname -m)" = "$arch" ] ||
+            fail "this machine's architecture is $(uname -m), but the node at $at has quelead for $arch: install the package for this machine, then run the join command again"
         mkdir -p /usr/local/bin
         quelead=$(mktemp /usr/local/bin/quelead.XXXXXX)
         trap 'rm -f "$quelead"' EXIT

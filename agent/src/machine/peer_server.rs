@@ -126,13 +126,13 @@ fn serve() -> anyhow::Result<()> {
         window: WINDOW,
         pool,
         options,
-        cmdline: dir.manifest.cmdline.clone(),
+        cmdline: String::new(),
         delivery: Delivery::Adoption,
-        image: ImageTraits::of(&dir),
+        images: vec![ImageTraits::of(&dir)],
     };
     let server = Server {
         rack: Rack::parse(&plan.rack)?.with_seed(plan.seed),
-        dir,
+        dirs: vec![dir],
         config,
         keys: None,
         save_leases: Box::new(|_| Ok(())),

@@ -1,23 +1,22 @@
-//! The monitor's task for a machine that Quelea boots: confirms a slot on trial, keeps the boot
-//! partitions and the mirror current, follows `rack.toml`, and boots peers.
+//! The monitor's task for a machine that Quelea boots: follows `rack.toml`, and gives the disks
+//! and the boot server their turns.
 
-use std::sync::PoisonError;
+mod disks;
+mod peers;
+
 use std::time::{Duration, Instant};
 
-use bootdisk::{NodeFiles, Slot};
-use events::{Condition, ConditionReason, Event};
-use installer::mirror::{self, Health};
-use installer::{Error, Installation};
-use netboot::serve::Interface;
+use events::{Condition, ConditionReason};
+use installer::Installation;
 use netboot::serve::rack::{Install, Rack, Switches};
 use setup::boot_facts::{self, Boot, Net};
 use setup::order::Action;
 
-use super::peer_server::{Plan, Process};
-use super::{blocking, booted_slot, cabling, health, network, orders, own_settings};
+use self::disks::Disks;
+use super::{booted_slot, cabling, network, orders, own_settings};
 use crate::error::ApiError;
-use crate::node::command::{Report, ReportBoot, SetConditions};
-use crate::node::{BootReport, Cluster, Machine};
+use crate::node::command::{ReportBoot, SetConditions};
+use crate::node::{BootReport, Cluster};
 use crate::state::ServerState;
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -25,8 +24,6 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const TRIAL_INTERVAL: Duration = Duration::from_millis(500);
 /// A failed installation or boot server is tried again after this time, or after an order.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
-/// How many nodes of a subnet answer machines that boot.
-const SERVERS_MAX: usize = 3;
 const REASONS: &[ConditionReason] = &[
     ConditionReason::BootDiskFailed,
     ConditionReason::MirrorDegraded,
@@ -35,16 +32,6 @@ const REASONS: &[ConditionReason] = &[
     ConditionReason::RackFileInvalid,
     ConditionReason::NetworkSettingsFailed,
 ];
-
-/// The boot partitions as last seen.
-#[derive(Clone)]
-struct Disks {
-    /// The names in `/sys/block`.
-    devices: Vec<std::ffi::OsString>,
-    first: String,
-    default: Slot,
-    files: NodeFiles,
-}
 
 /// What `rack.toml` says of this machine.
 #[derive(Default)]
@@ -87,11 +74,6 @@ pub(crate) async fn run(shared: &ServerState) -> Result<(), ApiError> {
             (watcher.disks, watcher.install_error, watcher.server_error) = (None, None, None);
         }
     }
-}
-
-fn block_devices() -> Vec<std::ffi::OsString> {
-    let entries = std::fs::read_dir("/sys/block").into_iter().flatten().flatten();
-    entries.filter(|it| it.path().join("device").exists()).map(|it| it.file_name()).collect()
 }
 
 impl Watcher {
@@ -181,137 +163,4 @@ impl Watcher {
         }
         Ok(())
     }
-
-    /// Touches the disks only if something has changed.
-    async fn tend_disks(
-        &mut self,
-        shared: &ServerState,
-        conditions: &mut Vec<Condition>,
-    ) -> Result<(), ApiError> {
-        let Ok(turn) = tokio::time::timeout(TRIAL_INTERVAL, shared.machine.turn()).await else {
-            conditions.extend(mirror_condition(mirror::check()));
-            return Ok(());
-        };
-        let is_confirmed = shared.core.read(Machine::is_kernel_confirmed).await?;
-        let confirmed = booted_slot(&self.boot).filter(|_| self.boot.is_trial && is_confirmed);
-        let (old, config_dir) = (self.disks.take(), shared.machine.config_dir.clone());
-        let tended = blocking(move || {
-            let _turn = turn;
-            let files = NodeFiles::read(&config_dir).map_err(Error::io("read the node's files"))?;
-            tend(old, files, confirmed)
-        });
-        let tended = tended.await;
-        conditions.extend(mirror_condition(mirror::check()));
-        let (disks, results) = tended?;
-        self.disks = Some(disks);
-        for result in results {
-            shared
-                .core
-                .command(Report { about: "machine", event: Event::DisksChanged { result } })
-                .await?;
-        }
-        Ok(())
-    }
-
-    /// Starts or stops the boot server. Returns whether this node can run one.
-    async fn serve_peers(&mut self, shared: &ServerState, net: &Net) -> Result<bool, ApiError> {
-        let interface = hardware::ports::untagged(health::SYS.as_ref(), &net.device);
-        let is_able = self.disks.is_some()
-            && !self.rack.text.is_empty()
-            && Interface::find(Some(&interface)).is_ok();
-        let prefix = net.prefix;
-        let elect = move |cluster: &Cluster| {
-            is_server(cluster, prefix).then(|| cluster.config.gossip_addr())
-        };
-        let seed = if is_able && self.rack_error.is_none() {
-            shared.core.read(elect).await?
-        } else {
-            None
-        };
-        // An operator's `boot serve --on` has the ports.
-        let is_free = shared.machine.netboot.turn.available_permits() > 0;
-        let plan = seed.zip(self.disks.as_ref()).filter(|_| is_free).map(|(seed, disks)| Plan {
-            disk: disks.first.clone(),
-            slot: disks.default.name().into(),
-            rack: self.rack.text.clone(),
-            interface,
-            seed,
-            // `quelea-netd` stores only the infinite leases of `boot serve --dhcp`.
-            leases: disks
-                .files
-                .0
-                .keys()
-                .any(|name| name.starts_with("lease-") && !name.contains('.')),
-        });
-        let mut server = shared.machine.peer_server.lock().unwrap_or_else(PoisonError::into_inner);
-        self.server_error.take_if(|(at, _)| at.elapsed() >= RETRY_INTERVAL);
-        let mut error = server.as_mut().and_then(Process::failure);
-        server.take_if(|running| error.is_some() || Some(&running.plan) != plan.as_ref());
-        if let Some(plan) =
-            plan.filter(|_| server.is_none() && error.is_none() && self.server_error.is_none())
-        {
-            *server = Process::start(plan).inspect_err(|it| error = Some(it.to_string())).ok();
-        }
-        if let Some(error) = error {
-            self.server_error = Some((Instant::now(), Condition::NetbootServerFailed { error }));
-        }
-        Ok(is_able && self.server_error.is_none())
-    }
-}
-
-/// Returns the disks' state, and a sentence for each change that an operator should learn of.
-fn tend(
-    old: Option<Disks>,
-    files: NodeFiles,
-    confirmed: Option<Slot>,
-) -> installer::Result<(Disks, Vec<String>)> {
-    let devices = block_devices();
-    let are_same = old.as_ref().is_some_and(|old| old.devices == devices);
-    let is_current =
-        |old: &Disks| old.files == files && confirmed.is_none_or(|it| it == old.default);
-    if let Some(old) = old.filter(|old| are_same && is_current(old)) {
-        return Ok((old, Vec::new()));
-    }
-    let (mut own, mut results) = (Installation::open()?, Vec::new());
-    own.settle()?;
-    own.save(&files)?;
-    if let Some(slot) = confirmed.filter(|slot| *slot != own.selection.default) {
-        own.confirm(slot)?;
-        results.push(format!("slot {} has passed its trial and is now the default", slot.name()));
-    }
-    // Not at every turn, or a failing disk would be added again and again.
-    if !are_same && mirror::check() == Some(Health::Degraded) {
-        match mirror::rejoin(&mut own) {
-            Ok(disk) => {
-                results.extend(disk.map(|it| format!("the mirror is being rebuilt on {it}")))
-            }
-            Err(error) => results.push(error.to_string()),
-        }
-    }
-    let (first, default) = (own.first_disk().to_owned(), own.selection.default);
-    Ok((Disks { devices, first, default, files }, results))
-}
-
-fn mirror_condition(health: Option<Health>) -> Option<Condition> {
-    let state = match health? {
-        Health::Complete => return None,
-        Health::Rebuilding => "the other is being rebuilt",
-        Health::Degraded => "replace the other with `quelea disk replace NODE SERIAL`",
-    };
-    Some(Condition::MirrorDegraded { state: state.into() })
-}
-
-/// Whether this node is among the first live ones of its subnet that can boot others.
-fn is_server(cluster: &Cluster, prefix: u8) -> bool {
-    let subnet = |address: std::net::IpAddr| match address {
-        std::net::IpAddr::V4(ip) => ip.to_bits().checked_shr(32 - u32::from(prefix.min(32))),
-        std::net::IpAddr::V6(_) => None,
-    };
-    let is_before = |member: &&gossip::Member| {
-        *member.name < *cluster.name()
-            && member.state.is_live()
-            && subnet(member.addr.ip()) == subnet(cluster.config.address)
-            && cluster.nodes.get(&*member.name).is_some_and(|record| record.boots_peers)
-    };
-    cluster.gossip().members().filter(is_before).nth(SERVERS_MAX - 1).is_none()
 }

@@ -24,7 +24,7 @@ use records::{Key, Keyring, NodeLabels, SiteSettings, chunks};
 use sched::spec::{Demand, VOLUMES_LEVEL, defaults};
 use sched::{NodeRecord, Sched};
 use setup::config::NodeConfig;
-use setup::host::{self, Clock};
+use setup::host::Clock;
 use tokio::sync::{Notify, oneshot, watch};
 pub(crate) use wiring::addresses::AppKey;
 
@@ -346,7 +346,7 @@ impl Cluster {
         let mut label_from = self.config.label_from.clone();
         labels.entry("arch".into()).or_insert_with(|| {
             label_from.insert("arch".into(), "measured".into());
-            host::arch().into()
+            abi::Arch::HOST.name().into()
         });
         for (key, value) in self.operator_labels(self.name()) {
             label_from.insert(key.clone(), "an operator".into());

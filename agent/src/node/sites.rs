@@ -58,7 +58,7 @@ impl Sites {
     }
 
     pub(super) fn describe(&self, record: &mut NodeRecord) {
-        record.site_port = if self.name.is_empty() { 0 } else { sites::PORT };
+        record.site_port = if self.name.is_empty() { 0 } else { records::SITE_PORT };
     }
 
     pub(super) fn next_deadline(&self, now_us: u64) -> Option<u64> {
@@ -132,7 +132,7 @@ impl Sites {
                 SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
                 SocketAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
             };
-            let config = network.links_config(SocketAddr::new(any, sites::PORT), cluster);
+            let config = network.links_config(SocketAddr::new(any, records::SITE_PORT), cluster);
             match config.and_then(|config| Ok(Gateway::start(config, network.overlay().clone())?)) {
                 Ok(gateway) => self.gateway = Some(gateway),
                 Err(error) => report_failure(&format!("{error:#}"), out),

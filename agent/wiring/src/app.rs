@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use abi::Arch;
 use imagefs::ImageRecord;
+use imagefs::oci::Platform;
 use records::{Submission, SubmissionError};
 use sched::Spec;
 use sched::spec::{Diagnostic, EpochOverride, Expr, ValueError};
@@ -105,6 +107,14 @@ fn decode(
             .ok_or_else(|| AppError::Unpinned { image: container.image.clone() })?;
         container.image = pinned(&container.image, &image.manifest_digest.to_string());
     }
+    let runs = |arch: &Arch| {
+        let machine = Platform::newest(arch.name());
+        images.values().all(|image| image.for_machine(&machine).is_some())
+    };
+    // If its images fit no architecture, the pods start and name the program that does not run.
+    if Arch::ALL.iter().any(runs) {
+        spec.place.no_image_for = Arch::ALL.into_iter().find(|arch| !runs(arch));
+    }
     spec.containers.pack();
     spec.place.spread.shrink_to_fit();
     Ok((submission, spec, images))
@@ -171,6 +181,11 @@ mod tests {
         let digest = Digest::of(b"nginx:2").to_string();
         assert!(app.spec.containers[0].image.ends_with(&format!("@{digest}")));
         assert_eq!(app.spec.place.require.len(), 1, "who may read its secrets");
+        assert_eq!(
+            app.spec.place.no_image_for,
+            Some(Arch::Arm64),
+            "also if such a node joins later"
+        );
         let (fallback, images) = app.fallback.unwrap();
         assert_ne!(fallback.template(), app.spec.template());
         assert!(images.contains_key("nginx:1"));

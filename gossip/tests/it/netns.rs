@@ -9,7 +9,8 @@ use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use gossip::driver::{Driver, DriverConfig, DriverStats, group_for};
+use gossip::driver::{Driver, DriverConfig, DriverStats};
+use gossip::group_for;
 use gossip::{Config, Expect, Input, KeyRing, Profile, SecretKey};
 use mio::{Events, Poll, Token};
 

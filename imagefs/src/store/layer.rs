@@ -220,6 +220,7 @@ impl LayerWriter {
             other => other?,
         }
         lock(&store.shared.suspect).remove(&diff_id);
+        #[cfg(target_os = "linux")]
         if store.unpacks() && !store.has_unpacked(&diff_id) {
             // The layer is stored regardless. Its first mount retries and reports the error.
             let _ = store.make_directory(&diff_id, &verified);

@@ -1,6 +1,7 @@
 //! Images against the real kernel package. Skips, by name, where neither cache nor apt has one.
 
-use images::{Initramfs, Kernel, Set, firmware::Sources};
+use abi::Arch;
+use images::{Initramfs, Kernel, Set, deb::Apt, firmware::Sources};
 use std::path::{Path, PathBuf};
 
 fn cache() -> PathBuf {
@@ -9,7 +10,7 @@ fn cache() -> PathBuf {
 }
 
 fn kernel(test: &str, set: Set) -> Option<Kernel> {
-    match Kernel::fetch(set.flavour(), &cache()) {
+    match Kernel::fetch(set.flavour(), &Apt::new(Arch::HOST, &cache())) {
         Ok(kernel) => Some(kernel),
         Err(why) => {
             skip::because(test, why);
@@ -101,7 +102,10 @@ fn rack_set_has_its_soft_dependencies() {
     // Each driver has its firmware or is an exception, and the microcode comes first.
     let lacking = Sources(Vec::new()).archive(&image.closure).unwrap_err().to_string();
     assert!(lacking.contains("asks for the firmware"), "{lacking}");
-    let archive = Sources::fetch(None, &cache()).unwrap().archive(&image.closure).unwrap();
+    let archive = Sources::fetch(None, &Apt::new(Arch::HOST, &cache()))
+        .unwrap()
+        .archive(&image.closure)
+        .unwrap();
     let start = String::from_utf8_lossy(&archive[..1024]);
     assert!(start.starts_with("070701") && start.contains("kernel/x86/microcode"), "{start}");
 }

@@ -4,6 +4,7 @@
 //! sockets. Something belongs here only if a kernel header, an RFC, a man page,
 //! `docs/kernel-arguments.md` or `docs/formats.md` defines it and at least two crates use it.
 
+mod arch;
 pub mod boot;
 mod crc32c;
 pub mod dns;
@@ -15,4 +16,5 @@ pub mod rlimit;
 pub mod rtnetlink;
 pub mod signal;
 
+pub use arch::{Arch, EfiNames};
 pub use crc32c::{crc32c, crc32c_from};

@@ -2,6 +2,8 @@
 
 use std::io;
 
+use abi::EfiNames;
+
 use crate::fat::{self, Directory};
 use crate::geometry::cluster;
 use crate::{BootFiles, Content, Esp, Slot, invalid};
@@ -34,9 +36,10 @@ pub(crate) fn entry(slot: Slot) -> String {
 impl BootFiles {
     /// The files of `EFI/BOOT`.
     fn loader(&self) -> io::Result<Vec<(&'static str, &Content)>> {
+        let EfiNames { on_disk, grub_on_disk, systemd_boot, shim, grub, .. } = self.efi();
         let names: &[(&str, &str)] = match self.is_signed() {
-            true => &[("BOOTX64.EFI", "systemd-bootx64.efi")],
-            false => &[("BOOTX64.EFI", "shimx64.efi"), ("GRUBX64.EFI", "grubx64.efi")],
+            true => &[(on_disk, systemd_boot)],
+            false => &[(on_disk, shim), (grub_on_disk, grub)],
         };
         let file = |(to, from): &(&'static str, &str)| {
             Ok((*to, self.get(from).ok_or_else(|| invalid(format!("the boot files lack {from}")))?))
@@ -54,10 +57,12 @@ impl Esp {
     /// Makes the loader that of these files. shim and GRUB change together, because a newer shim
     /// may revoke an older GRUB.
     pub fn write_loader(&self, files: &BootFiles) -> io::Result<()> {
+        let on_disk = files.efi().on_disk;
         let (files, entries) = (files.loader()?, self.content(cluster::EFI_BOOT, 512).to_vec()?);
         let current = |name: &str| {
-            let (at, len) =
-                fat::find(&entries, name.replace('.', " ").as_bytes().try_into().ok()?)?;
+            let (stem, extension) = name.split_once('.')?;
+            let short = format!("{stem:8}{extension}");
+            let (at, len) = fat::find(&entries, short.as_bytes().try_into().ok()?)?;
             let is_inside =
                 (self.geometry.loader(0).start..self.geometry.loader(1).end).contains(&at);
             is_inside.then_some((at, len))
@@ -71,7 +76,7 @@ impl Esp {
             return Ok(());
         }
         let first = self.geometry.loader(0);
-        let half = usize::from(current("BOOTX64.EFI").is_some_and(|(at, _)| first.contains(&at)));
+        let half = usize::from(current(on_disk).is_some_and(|(at, _)| first.contains(&at)));
         let directory = Directory::new(cluster::EFI_BOOT, cluster::EFI);
         let directory = self.write_area(self.geometry.loader(half), &files, directory)?;
         let old = self.geometry.loader(1 - half);

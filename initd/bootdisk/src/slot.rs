@@ -6,6 +6,8 @@
 use std::fmt::Write as _;
 use std::io;
 
+use abi::{Arch, EfiNames};
+
 use crate::fat::Directory;
 use crate::geometry::cluster;
 use crate::{Content, Esp, Purpose, Slot, SlotArgument, invalid};
@@ -35,7 +37,13 @@ impl BootFiles {
     /// Whether it boots as a unified kernel image that is signed with an operator's key.
     #[must_use]
     pub fn is_signed(&self) -> bool {
-        self.get("systemd-bootx64.efi").is_some()
+        self.get(self.efi().systemd_boot).is_some()
+    }
+
+    /// The names of its architecture, which its EFI stub tells.
+    pub(crate) fn efi(&self) -> EfiNames {
+        let arch = Arch::ALL.into_iter().find(|arch| self.get(arch.efi().stub).is_some());
+        arch.unwrap_or_default().efi()
     }
 }
 

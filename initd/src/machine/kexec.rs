@@ -1,7 +1,10 @@
-//! Checks a staged kernel and loads it with `kexec_file_load(2)`.
+//! Checks a staged kernel and loads it with `kexec_file_load(2)`, or else with `kexec_load(2)`.
 //!
 //! This runs in a helper process, because the kernel reads and hashes tens of megabytes and PID 1
 //! must not block.
+
+mod arm64;
+mod fdt;
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -10,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::{ChildStdout, Command, Stdio};
 
 use rustix::io::Errno;
+use rustix::rand::GetRandomFlags;
 
 use super::{monotonic_ms, sys};
 
@@ -51,8 +55,10 @@ enum KernelError {
     CmdlineTooLong { path: PathBuf },
     #[error("the kernel command line in {path} has more than one line")]
     CmdlineLines { path: PathBuf },
-    #[error("kexec_file_load of the kernel in {dir} failed: {errno}{}", hint(*errno))]
-    Load { dir: PathBuf, errno: Errno },
+    #[error("{call} of the kernel in {dir} failed: {errno}{}", hint(*errno))]
+    Load { call: &'static str, dir: PathBuf, errno: Errno },
+    #[error(transparent)]
+    Layout(#[from] arm64::LayoutError),
 }
 
 fn hint(errno: Errno) -> &'static str {
@@ -122,8 +128,20 @@ pub(super) fn main(dir: Option<&Path>) -> i32 {
 
 fn load(dir: &Path) -> Result<(), KernelError> {
     let staged = check(dir)?;
-    sys::kexec_file_load(&staged.kernel, &staged.initrd, &staged.cmdline)
-        .map_err(|errno| KernelError::Load { dir: dir.to_owned(), errno })
+    let failed = |call| move |errno| KernelError::Load { call, dir: dir.to_owned(), errno };
+    match sys::kexec_file_load(&staged.kernel, &staged.initrd, &staged.cmdline) {
+        Err(Errno::NOSYS) if cfg!(target_arch = "aarch64") => {}
+        result => return result.map_err(failed("kexec_file_load")),
+    }
+    let read =
+        |path: PathBuf| std::fs::read(&path).map_err(|error| KernelError::Read { path, error });
+    let (map, tree) = (read("/proc/iomem".into())?, read("/sys/firmware/fdt".into())?);
+    let mut seed = [0; 8];
+    rustix::rand::getrandom(&mut seed, GetRandomFlags::empty()).map_err(failed("getrandom"))?;
+    let board = arm64::Board { memory_map: &String::from_utf8_lossy(&map), tree: &tree, seed };
+    let (kernel, initrd) = (read(dir.join("kernel"))?, read(dir.join("initrd"))?);
+    let segments = arm64::segments(&board, kernel, initrd, &staged.cmdline)?;
+    sys::kexec_load(&segments).map_err(failed("kexec_load"))
 }
 
 fn check(dir: &Path) -> Result<StagedKernel, KernelError> {

@@ -143,6 +143,19 @@ pub(super) fn join_netlink_group(socket: impl AsFd, group: u32) -> Result<(), Er
     }))
 }
 
+/// As [`kexec_file_load`], of bytes and their physical addresses (kexec_load(2)). Execution begins
+/// at the last segment.
+pub(super) fn kexec_load(segments: &[(Vec<u8>, std::ops::Range<u64>); 4]) -> Result<(), Errno> {
+    // struct kexec_segment: buf, bufsz, mem, memsz.
+    let list = segments.each_ref().map(|(bytes, at)| {
+        [bytes.as_ptr().expose_provenance() as u64, bytes.len() as u64, at.start, at.end - at.start]
+    });
+    // SAFETY: the list and the buffers that it names outlive the call, which only reads them.
+    done(unsafe {
+        libc::syscall(libc::SYS_kexec_load, list[3][2], list.len(), list.as_ptr(), 0_usize)
+    })
+}
+
 /// Loads a kernel for a later `reboot(LINUX_REBOOT_CMD_KEXEC)` (kexec_file_load(2)). One that was
 /// loaded is replaced.
 pub(super) fn kexec_file_load(

@@ -12,6 +12,8 @@ pub use affinity::Affinity;
 
 /// The name of the interface between a node and the overlay.
 pub const HOST_INTERFACE: &str = "mesh0";
+/// The highest number of another site, which selects its range of aliases.
+pub const SITE_NUMBER_MAX: u8 = 61;
 /// How many node prefixes the largest IPv4 range holds.
 pub const PREFIX4_COUNT: u16 = 16_384;
 /// The default range of clusters created before the range was configurable: the shared address

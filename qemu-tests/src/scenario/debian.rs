@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use abi::Arch;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use serde_json::Value;
 
@@ -61,7 +62,7 @@ pub(super) fn servers(env: &Env, test: &str) -> Result<Outcome> {
         package.args(["xtask", "package", "--quick", "--built"]).arg(&build);
         output(package.arg("--out").arg(&build).current_dir(env!("CARGO_MANIFEST_DIR")))?;
     }
-    with_servers(env, &dir, ALL.len(), |servers| {
+    with_servers(env, &dir, &[Arch::Amd64; ALL.len()], |servers| {
         let mut figures = install(servers)?;
         // Booting takes minutes, so a failed step does not end the run.
         let mut failed = Vec::new();
@@ -99,10 +100,38 @@ pub(super) fn cargo_install(env: &Env, test: &str) -> Result<Outcome> {
     // Symbols would take minutes to copy into an emulated machine.
     install.env("CARGO_PROFILE_DEV_DEBUG", "false").env("CARGO_PROFILE_DEV_STRIP", "true");
     output(install.current_dir(&dir))?;
-    with_servers(env, &dir, 1, |servers| {
+    with_servers(env, &dir, &[Arch::Amd64; 1], |servers| {
         servers.local(&format!("quelea up {}", login(0)))?;
         servers.local("quelea image import hello.oci; quelea run hello -p 80:8080 --detach")?;
         wait_for_app(0).map(|()| Vec::new())
+    })
+}
+
+/// An operator on x86-64 installs and upgrades both architectures with one command.
+pub(super) fn mixed(env: &Env, test: &str) -> Result<Outcome> {
+    let dir = operator_home(env, test)?;
+    for name in ["quelead", "hello"] {
+        fs::copy(super::arm64::program(env, name)?, dir.join(format!("{name}-linux-arm64")))?;
+    }
+    with_servers(env, &dir, &[Arch::Amd64, Arch::Arm64], |servers| {
+        let up = format!("quelea up {} {}", login(0), login(1));
+        let refused = servers.local(&up).err().context("up succeeded without an arm64 binary")?;
+        ensure!(refused.to_string().contains("put quelead-linux-arm64"), "{refused}");
+        servers.local(&format!(
+            "mv quelead-linux-arm64 bin; {up}; quelea doctor {}
+             mkdir arm; mv hello-linux-arm64 arm/hello
+             quelea image pack arm --out arm.oci --tag arm --entrypoint /hello
+             quelea image import arm.oci; quelea run arm -p 80:8080
+             for binary in bin/quelead*; do echo next >>$binary; done; quelea upgrade --all",
+            login(1)
+        ))?;
+        for (n, machine) in ["x86_64", "aarch64"].into_iter().enumerate() {
+            wait_for_app(n)?;
+            let running = "uname -m; tail -c 5 /proc/$(systemctl show -P MainPID quelea)/exe";
+            let running = servers.on(n, running)?;
+            ensure!(running == format!("{machine}\nnext\n"), "{running}");
+        }
+        Ok(Vec::new())
     })
 }
 
@@ -117,15 +146,17 @@ fn operator_home(env: &Env, test: &str) -> Result<PathBuf> {
     Ok(dir)
 }
 
-/// Boots `count` servers and runs `test` on its own thread, which gets a new network namespace.
+/// Boots a server of each architecture, and runs `test` on its own thread, which gets a new network
+/// namespace.
 fn with_servers(
     env: &Env,
     dir: &Path,
-    count: usize,
+    architectures: &[Arch],
     test: impl FnOnce(&Servers) -> Result<Vec<Figure>> + Send,
 ) -> Result<Outcome> {
-    let image = servers::image(&env.cache)?;
-    let run = || test(&Servers::boot(&image, dir, count)?);
+    let images = architectures.iter().map(|arch| servers::image(&env.cache, *arch));
+    let images = images.collect::<Result<Vec<_>>>()?;
+    let run = || test(&Servers::boot(&images, dir)?);
     let figures = std::thread::scope(|scope| scope.spawn(run).join())
         .map_err(|_| anyhow!("a step panicked"))??;
     if !env.keep {

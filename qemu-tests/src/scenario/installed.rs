@@ -15,10 +15,10 @@ use super::site::Site;
 use crate::pace::eventually;
 
 /// The smallest disk that takes an installation, and a little more.
-const DISK_MIB: u64 = 1100;
+pub(super) const DISK_MIB: u64 = 1100;
 
 /// Runs `hello` with a counter in a volume, on one node and one port of it.
-fn start_counter(site: &mut Site, n: usize) -> Result<()> {
+pub(super) fn start_counter(site: &mut Site, n: usize) -> Result<()> {
     let (app, node) = (format!("counter{n}"), crate::cluster::name(n));
     let spec = format!(
         "app = '{app}'\n[[volume]]\nname = 'data'\nkind = 'local'\nsize = '16Mi'\n\
@@ -32,7 +32,7 @@ fn start_counter(site: &mut Site, n: usize) -> Result<()> {
 }
 
 /// Counts one more, which the counter has synced to its disk when this returns.
-fn count(site: &mut Site, n: usize) -> Result<u64> {
+pub(super) fn count(site: &mut Site, n: usize) -> Result<u64> {
     let url = format!("http://{}:{}/visits", crate::cluster::address(n), 8000 + n);
     let text = eventually(seconds(90), "the counter answers", || {
         site.sh(&format!("curl -fsSm 20 {url}"))
@@ -41,7 +41,7 @@ fn count(site: &mut Site, n: usize) -> Result<u64> {
 }
 
 /// Checks that the counter has kept `acknowledged`, and raises that.
-fn check_count(site: &mut Site, n: usize, acknowledged: &mut u64) -> Result<()> {
+pub(super) fn check_count(site: &mut Site, n: usize, acknowledged: &mut u64) -> Result<()> {
     let now = count(site, n)?;
     ensure!(now > *acknowledged, "the counter was at {acknowledged}, and now answers {now}");
     *acknowledged = now;

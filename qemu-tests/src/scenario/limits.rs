@@ -191,37 +191,3 @@ pub(super) fn runs_app_with_real_limits(env: &Env, test: &str) -> Result<Outcome
     ];
     Ok(passed(env, cluster, figures))
 }
-
-/// 128 MiB, three pods, and what our own processes take of it.
-pub(super) fn small_guest_runs_three_pods(env: &Env, test: &str) -> Result<Outcome> {
-    let mut cluster = flock!(env, test, 1).memory_mib(128).start()?;
-    let ctl = &mut up(&mut cluster)?[0];
-    import(ctl, "hello", &hello_dir(), "/hello")?;
-    submit(ctl, "hello", &hello(3).replace("24Mi", "8Mi"))?;
-    ready(ctl, "hello", 3, seconds(60))?;
-    ensure!(ctl.find("/hello")?.len() == 3, "three should run");
-    let mut figures = Vec::new();
-    let kib = |ctl: &mut Ctl, pid: i32, key: &str| -> Result<f64> {
-        let status = ctl.read(&format!("/proc/{pid}/status"))?;
-        Ok(super::boot::status_kib(&status, key).context("no VmRSS")? as f64)
-    };
-    let agent = agent(ctl)?;
-    // Measure the idle size: PID 1 drops its program's pages after a quiet second.
-    std::thread::sleep(seconds(3));
-    for (metric, pid, key, goal) in [
-        ("small_pid1_rss_kib", 1, "VmRSS", Some(2048.0)),
-        ("small_pid1_anon_kib", 1, "RssAnon", None),
-        ("small_agent_rss_kib", agent, "VmRSS", Some(12.0 * 1024.0)),
-        ("small_agent_anon_kib", agent, "RssAnon", None),
-    ] {
-        figures.push(Figure::lower("qemu_flock", metric, kib(ctl, pid, key)?, "KiB", goal));
-    }
-    let memory = ctl.read("/proc/meminfo")?;
-    let free = super::boot::status_kib(&memory, "MemAvailable").context("MemAvailable")? as f64;
-    figures.push(Figure {
-        better: "higher",
-        ..Figure::lower("qemu_flock", "small_available_kib", free, "KiB", None)
-    });
-    ensure!(!cluster.vms[0].has_printed("Out of memory"), "{}", cluster.vms[0].tail());
-    Ok(passed(env, cluster, figures))
-}

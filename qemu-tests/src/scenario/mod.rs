@@ -1,5 +1,6 @@
 //! The scenarios, by name.
 
+mod arm64;
 mod boot;
 mod data;
 mod debian;
@@ -19,6 +20,7 @@ mod replicated_volumes;
 mod servers;
 mod shared_volumes;
 mod site;
+mod small;
 mod state;
 mod stranger;
 mod suites;
@@ -207,9 +209,9 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "small_guest_runs_three_pods",
-        about: "128 MiB of memory: three pods run; what PID 1 and the agent take",
+        about: "the qemu and the rack image, without firmware, boot by PXE in 128 MiB and run three pods",
         smoke: false,
-        run: limits::small_guest_runs_three_pods,
+        run: small::guest_runs_three_pods,
     },
     Scenario {
         name: "older_kernel_runs_apps",
@@ -482,6 +484,12 @@ pub const ALL: &[Scenario] = &[
         run: servers::bond::run,
     },
     Scenario {
+        name: "server_active_backup",
+        about: "a bond without LACP: each leg is cut under load, and no request is lost",
+        smoke: false,
+        run: servers::bond::active_backup,
+    },
+    Scenario {
         name: "server_rented_address",
         about: "nodes with a /32 and an on-link gateway, by DHCP and by rack.toml, join and serve",
         smoke: true,
@@ -534,6 +542,36 @@ pub const ALL: &[Scenario] = &[
         about: "web, cache, database and cron under load and seeded faults: no write or request is lost",
         smoke: false,
         run: debian::chaos,
+    },
+    Scenario {
+        name: "arm64_mixed_flock",
+        about: "one arm64 and two x86-64 machines: PXE, a build for both, traffic, a volume, an upgrade, failover",
+        smoke: false,
+        run: arm64::mixed::flock,
+    },
+    Scenario {
+        name: "arm64_escape_suite",
+        about: "the escape suite and the seccomp tests on an arm64 kernel",
+        smoke: false,
+        run: arm64::escape_suite,
+    },
+    Scenario {
+        name: "arm64_large_pages",
+        about: "UEFI HTTP boot, installation and upgrade of the rack set with pages of 16 KiB",
+        smoke: false,
+        run: arm64::installed::large_pages,
+    },
+    Scenario {
+        name: "arm64_secure_boot",
+        about: "the same by PXE through shim and GRUB, with Microsoft's keys",
+        smoke: false,
+        run: arm64::installed::secure_boot,
+    },
+    Scenario {
+        name: "arm64_debian_up",
+        about: "`quelea up` and `upgrade --all` on an arm64 and an x86-64 Debian server",
+        smoke: false,
+        run: debian::mixed,
     },
 ];
 

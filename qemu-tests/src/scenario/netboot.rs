@@ -43,7 +43,7 @@ pub(super) fn uefi_http(env: &Env, test: &str) -> Result<Outcome> {
 }
 
 fn mac_text(n: usize) -> String {
-    vm::mac(n).map(|byte| format!("{byte:02x}")).join(":")
+    vm::mac_text(vm::mac(n))
 }
 
 /// What the blank machine is to become. Its rack is not the one that the site's DHCP server says.
@@ -85,7 +85,7 @@ fn boot_dir(env: &Env, test: &str, rack: String) -> Result<Archive> {
     }
     .run()?;
     let mut archive = Archive::new();
-    for name in bootdir::FILES.iter().chain(&[bootdir::MANIFEST]) {
+    for name in bootdir::required(abi::Arch::Amd64).chain([bootdir::MANIFEST]) {
         archive.file_from(&format!("{DIR}/{name}"), 0o644, &out.join(name))?;
     }
     archive.file(&format!("{DIR}/rack.toml"), 0o644, rack)?;

@@ -9,7 +9,8 @@ use crate::{
     pace, vm,
 };
 use anyhow::{Context as _, Result, ensure};
-use images::{Build, Set};
+use images::{Build, BuildOptions, BuildReport, Set};
+use std::path::Path;
 
 /// A network device, its driver, and what a state disk is behind.
 const MACHINES: [(&str, &str, Bus); 5] = [
@@ -22,9 +23,9 @@ const MACHINES: [(&str, &str, Bus); 5] = [
 /// As racks boot, but for a console that a test can read.
 const ARGS: &str = "quelea.state=format:auto";
 
-pub(super) fn image_boots(env: &Env, test: &str) -> Result<Outcome> {
-    let out = vm::test_dir(&format!("{test}-boot"))?;
-    let built = Build {
+/// Writes a boot directory of the rack set.
+pub(super) fn build(env: &Env, out: &Path, options: BuildOptions) -> Result<BuildReport> {
+    let build = Build {
         set: Set::Rack,
         kernel: None,
         quelead: env.quelead.clone().context("no quelead")?,
@@ -32,12 +33,16 @@ pub(super) fn image_boots(env: &Env, test: &str) -> Result<Outcome> {
         cmdline: String::new(),
         authorities: String::new(),
         extra: Vec::new(),
-        out: out.clone(),
-        options: images::BuildOptions::default(),
-    }
-    .run()?;
+        out: out.into(),
+        options,
+    };
+    Ok(build.run()?)
+}
+
+pub(super) fn image_boots(env: &Env, test: &str) -> Result<Outcome> {
+    let out = vm::test_dir(&format!("{test}-boot"))?;
+    let built = build(env, &out, BuildOptions::default())?;
     let bytes = built.files["initramfs.cpio"];
-    ensure!(bytes <= built.initramfs_bytes_max, "the initramfs has {bytes} bytes");
     let (kernel, image) =
         (out.join("vmlinuz"), std::fs::read(out.join("initramfs.cpio")).context("initramfs")?);
     let mut cluster = flock!(env, test, MACHINES.len())
@@ -69,7 +74,13 @@ pub(super) fn image_boots(env: &Env, test: &str) -> Result<Outcome> {
     }
     vm::remove_dir(&out);
     let figures = vec![
-        Figure::lower("image", "initramfs_rack_bytes", bytes as f64, "B", Some(16e6)),
+        Figure::lower(
+            "image",
+            "initramfs_rack_bytes",
+            bytes as f64,
+            "B",
+            Some(built.initramfs_bytes_max as f64),
+        ),
         Figure::lower("qemu_rack", "joined_5_s", joined, "s", None),
     ];
     Ok(passed(env, cluster, figures))

@@ -35,7 +35,7 @@ fn busybox() -> Result<Archive> {
 
 /// The start of a machine's entry in `rack.toml`.
 fn entry(n: usize) -> String {
-    let mac = crate::vm::mac(n).map(|byte| format!("{byte:02x}")).join(":");
+    let mac = crate::vm::mac_text(crate::vm::mac(n));
     format!("[[machine]]\nmac = '{mac}'\nname = '{}'\n", name(n))
 }
 

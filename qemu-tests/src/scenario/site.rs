@@ -36,7 +36,7 @@ pub(super) fn machine(firmware: Firmware, disks: Vec<Disk>) -> Machine {
 pub(super) fn rack_toml(machines: usize, defaults: &str) -> String {
     let mut text = format!("[defaults]\njoin = ['{}']\n{defaults}\n", address(0));
     for n in 0..machines {
-        let mac = vm::mac(n).map(|byte| format!("{byte:02x}")).join(":");
+        let mac = vm::mac_text(vm::mac(n));
         let (name, address) = (name(n), address(n));
         let _ =
             writeln!(text, "[[machine]]\nmac = '{mac}'\nname = '{name}'\naddress = '{address}'");

@@ -11,13 +11,13 @@ use anyhow::{Context as _, Result, bail, ensure};
 use images::cpio::Archive;
 
 use super::{Outcome, passed};
-use crate::{Cluster, Env, disk::Disk, env::GUEST, figures::Figure};
+use crate::{Cluster, Env, cluster::Builder, disk::Disk, env::GUEST, figures::Figure};
 
 /// How long one module of tests may take on an idle machine.
 const SUITE_MS: u64 = 240_000;
 
 /// Where the programs are in the guest: a clone may lie below a directory that it covers.
-const SUITE: &str = "usr/lib/suite";
+pub(super) const SUITE: &str = "usr/lib/suite";
 
 /// The name of the integration test binary of `containers`.
 const TESTS: &str = "it";
@@ -36,7 +36,8 @@ pub(super) const SUITES: &[(&str, &[&str])] = &[
 
 /// The tests' environment: they are alone on the machine, repeat less because emulation is slow,
 /// may write to a disk, and have three spare 2 MiB pages.
-const ARGS: &str = "QUELEA_ALONE=1 QUELEA_TEST_PERCENT=16 QUELEA_TEST_DISK=/dev/vda hugepages=7";
+pub(super) const ARGS: &str =
+    "QUELEA_ALONE=1 QUELEA_TEST_PERCENT=16 QUELEA_TEST_DISK=/dev/vda hugepages=7";
 
 /// A program without debug information, because emulated machines have little memory.
 fn stripped(path: &Path) -> Result<Vec<u8>> {
@@ -82,12 +83,17 @@ pub(super) fn escape_suite_real_cgroups(env: &Env, test: &str) -> Result<Outcome
     build(&mut files)?;
     files.symlink("usr/bin/ip", &format!("/{GUEST}"))?;
     let builder = Cluster::builder(env, test).memory_mib(384).args(ARGS).extra(files);
+    run(env, builder, SUITES)
+}
+
+/// Boots a machine that has the test programs in [`SUITE`], and runs these modules.
+pub(super) fn run(env: &Env, builder: Builder<'_>, suites: &[(&str, &[&str])]) -> Result<Outcome> {
     // Two processors, for those that may use one only.
     let mut cluster = builder.qemu(&["-smp", "2"]).disk(&Disk::virtio(16)).start()?;
     cluster.network_up()?;
     let mut ctl = cluster.vms[0].ctl()?;
     let (mut count, mut times) = (0, Vec::new());
-    for (name, tests) in SUITES {
+    for (name, tests) in suites {
         let path = format!("/{SUITE}/{TESTS}");
         let starts = if tests.is_empty() { &[""] } else { *tests };
         let filters = Vec::from_iter(starts.iter().map(|start| format!("{name}::{start}")));

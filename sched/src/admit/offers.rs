@@ -166,7 +166,7 @@ impl Admit {
         }
         fits(spec, record).map_err(|misfit| match misfit {
             Misfit::Tiebreaker => Refusal::Pods,
-            Misfit::Require(_) | Misfit::Taint => Refusal::Require,
+            Misfit::Architecture | Misfit::Require(_) | Misfit::Taint => Refusal::Require,
             Misfit::Lacks(_) => Refusal::Lacks,
         })?;
         if spec.place.unique_host && self.local_pods.values().any(|m| of_app(&m)) {

@@ -51,7 +51,7 @@ pub use diag::Diagnostic;
 pub use expr::Expr;
 pub use network::{
     Allow, ForwardAuth, IpRange, Lan, PUBLISH_MAX, PathMatch, PeerSelector, Publish, RouteOptions,
-    Scheme, Serve, Tls, Web, ip_range,
+    SITE_LABEL, Scheme, Serve, Tls, Web, ip_range,
 };
 pub use placement::{AFFINITIES_MAX, Affinity, PRIORITY_MAX, Place, Spread, TAINT_PREFIX};
 pub use scale::{Scale, ScaleMetric};

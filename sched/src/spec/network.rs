@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use serde::{Deserialize, Serialize};
 
+use super::expr::Op;
 use super::fields::Origin;
 use super::{Expr, ValueError};
 
@@ -164,7 +165,27 @@ impl Allow {
     }
 }
 
+/// The label by which a rule names a site.
+pub const SITE_LABEL: &str = "site";
+
 impl PeerSelector {
+    /// Its conditions on apps, and its ports; no ports means all.
+    #[must_use]
+    pub fn conditions(&self) -> (&[Expr], &[u16]) {
+        match self {
+            Self::Apps(all) => (all, &[]),
+            Self::On(peer, ports) => (peer.conditions().0, ports),
+            Self::Range(..) => (&[], &[]),
+        }
+    }
+
+    /// The sites that it names with `==` or `in`. No other operator opens an app to a site, so
+    /// joining one never widens a rule such as `site != test`.
+    pub fn named_sites(&self) -> impl Iterator<Item = &str> {
+        let naming = |expr: &&Expr| expr.key == SITE_LABEL && matches!(expr.op, Op::Eq | Op::In);
+        self.conditions().0.iter().filter(naming).flat_map(|expr| &expr.values).map(String::as_str)
+    }
+
     /// Reads `app == web`, `tier == front and namespace == shop` or `192.0.2.0/24`; each may end
     /// with ` on 80,443`.
     ///

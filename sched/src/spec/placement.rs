@@ -37,6 +37,10 @@ pub struct Place {
     /// A pod that fits nowhere may preempt pods of a lower priority.
     #[serde(default)]
     pub priority: i32,
+    /// An architecture for which an image of the app has no variant. It is no key of a spec: each
+    /// node derives it from the submission.
+    #[serde(skip)]
+    pub no_image_for: Option<abi::Arch>,
 }
 
 impl Place {

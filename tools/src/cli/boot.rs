@@ -25,8 +25,9 @@ pub enum Boot {
 /// `quelea boot serve`.
 #[derive(Args, Debug)]
 pub struct Serve {
-    /// The boot directory, made by `quelea boot build`
-    pub dir: PathBuf,
+    /// The boot directory, made by `quelea boot build`; one for each architecture of the machines
+    #[arg(required = true, value_name = "DIR")]
+    pub dirs: Vec<PathBuf>,
     /// Names and labels of machines, by MAC address (TOML)
     #[arg(long, value_name = "FILE")]
     pub rack: Option<PathBuf>,
@@ -78,7 +79,7 @@ pub struct Serve {
     #[arg(long, value_name = "ARGS", default_value = "")]
     pub cmdline: String,
     /// Where credentials and leases are stored, so that they persist across boots [default:
-    /// DIR/machines]
+    /// machines in the first DIR]
     #[arg(long, value_name = "DIR")]
     pub state: Option<PathBuf>,
     /// Port of the web server
@@ -100,7 +101,7 @@ pub enum UnknownName {
 /// `quelea boot build`.
 #[derive(Args, Debug)]
 pub struct Build {
-    /// The statically linked quelead that the machines run
+    /// The statically linked quelead that the machines run; it decides the architecture
     #[arg(long, value_name = "FILE")]
     pub quelead: PathBuf,
     /// The directory to write

@@ -78,9 +78,10 @@ pub struct Upgrade {
     /// by `quelea up`, to the quelead next to this quelea
     #[arg(long, conflicts_with_all = ["target", "kernel", "initramfs"])]
     pub all: bool,
-    /// The boot directory to upgrade to, made by `quelea boot build`
+    /// The boot directory to upgrade to, made by `quelea boot build`; repeat it for a second
+    /// architecture
     #[arg(long, value_name = "DIR", conflicts_with_all = ["kernel", "initramfs"])]
-    pub boot: Option<PathBuf>,
+    pub boot: Vec<PathBuf>,
     /// Instead, a kernel image to run until the next reboot
     #[arg(long, value_name = "FILE", required_unless_present_any = ["all", "boot"])]
     pub kernel: Option<PathBuf>,

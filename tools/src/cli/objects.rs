@@ -359,6 +359,9 @@ pub struct Pack {
     /// Owners of the files in the image
     #[arg(long, value_enum, default_value_t)]
     pub owners: Owners,
+    /// The image's architecture [default: that of the programs in DIR, else this machine's]
+    #[arg(long, value_parser = ["amd64", "arm64"])]
+    pub arch: Option<String>,
 }
 
 /// The owners of the files in an image that is made from a directory.

@@ -1,100 +1,40 @@
 //! `quelea boot`.
 
+#[cfg(target_os = "linux")]
+mod build;
+
 use std::io::Write as _;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Result;
 use client::printable::printable;
-use images::{BuildOptions, BuildReport, Set, SigningKey};
 use netboot::serve::rack::Dhcp;
 use netboot::serve::{Delivery, Event, UnlistedPolicy};
 use serde::Serialize;
 
-use crate::cli::{Boot, Build, Global, Serve, SetName, UnknownName};
-use crate::ops::boot::build;
+use crate::cli::{Boot, Global, Serve, UnknownName};
 use crate::ops::boot::serve::{self, Ready};
-use crate::output::{self, Column, Format, column, wide};
+use crate::output::{self, Format};
 
 pub(super) fn run(global: &Global, boot: Boot) -> Result<()> {
     match boot {
-        Boot::Build(args) => build(global.output, &args),
+        #[cfg(target_os = "linux")]
+        Boot::Build(args) => build::run(global.output, &args),
+        #[cfg(not(target_os = "linux"))]
+        Boot::Build(_) => super::needs_linux(
+            "boot build",
+            "use the boot directory of a release, or build one on Debian",
+        ),
+        Boot::Serve(args) if args.on.is_none() && !cfg!(target_os = "linux") => {
+            super::needs_linux("boot serve", "serve through a node, with --on NODE")
+        }
         Boot::Serve(args) => serve(global, *args),
     }
 }
 
-fn build(format: Format, args: &Build) -> Result<()> {
-    let signing = args.sign_key.clone().zip(args.sign_cert.clone());
-    let options = build::Options {
-        quelead: args.quelead.clone(),
-        out: args.out.clone(),
-        set: match args.set {
-            SetName::Qemu => Set::Qemu,
-            SetName::Rack => Set::Rack,
-        },
-        kernel: args.kernel.clone(),
-        cmdline: args.cmdline.clone(),
-        ca: args.ca.clone(),
-        cache: args.cache.clone(),
-        more: BuildOptions {
-            firmware: args.set == SetName::Rack && !args.no_firmware,
-            firmware_dir: args.firmware_dir.clone(),
-            medium: args.usb,
-            signing: signing.map(|(key, certificate)| SigningKey { key, certificate }),
-        },
-    };
-    print_build(&build::build(&options)?, args, format)
-}
-
-/// One file of a boot directory.
-#[derive(serde::Serialize)]
-struct Row {
-    name: String,
-    bytes: u64,
-    sha256: String,
-}
-
-const COLUMNS: &[Column<Row>] = &[
-    column("FILE", |r| r.name.clone()),
-    column("SIZE", |r| output::bytes(r.bytes)),
-    column("BYTES", |r| r.bytes.to_string()),
-    wide("SHA256", |r| r.sha256.clone()),
-];
-
-fn print_build(built: &BuildReport, args: &Build, format: Format) -> Result<()> {
-    built.warnings.iter().for_each(|warning| eprintln!("warning: the image has {warning}"));
-    if format == Format::Json {
-        return output::json(built);
-    }
-    let rows: Vec<Row> = built
-        .files
-        .iter()
-        .map(|(name, bytes)| Row {
-            name: name.clone(),
-            bytes: *bytes,
-            sha256: built.sha256.get(name).cloned().unwrap_or_default(),
-        })
-        .collect();
-    output::list(format, &rows, COLUMNS, |r| r.name.clone())?;
-    if format != Format::Name {
-        println!(
-            "built the boot image with the {} module set for Linux {}: {} kernel modules ({}) \
-             including their dependencies; quelead {}",
-            built.set,
-            built.release,
-            built.modules,
-            output::bytes(built.modules_bytes),
-            output::bytes(built.quelead_bytes)
-        );
-        println!("nodes trust {} root certificates", built.root_certificates);
-        println!("kernel arguments: {}", built.cmdline);
-        println!("the boot files are in {}; next: quelea boot serve {0}", args.out.display());
-    }
-    Ok(())
-}
-
 fn serve(global: &Global, args: Serve) -> Result<()> {
     let options = serve::Options {
-        dir: args.dir,
+        dirs: args.dirs,
         rack: args.rack,
         on: args.on,
         interface: args.interface,
@@ -134,7 +74,7 @@ fn serve(global: &Global, args: Serve) -> Result<()> {
 }
 
 fn banner(ready: &Ready<'_>, on: Option<&str>, format: Format) {
-    let Ready { config, dir, rack, network, interface } = *ready;
+    let Ready { config, dirs, rack, network, interface } = *ready;
     if format == Format::Json {
         // Standard output is for events only.
         if config.pool.is_some() {
@@ -142,12 +82,13 @@ fn banner(ready: &Ready<'_>, on: Option<&str>, format: Format) {
         }
         return;
     }
-    let manifest = &dir.manifest;
     let of = on.map(|node| format!(" of {node}")).unwrap_or_default();
-    println!(
-        "serving the boot image ({} module set, Linux {}) on interface {}{of} {}/{}",
-        manifest.set, manifest.release, interface.name, interface.address, interface.prefix
-    );
+    for manifest in dirs.iter().map(|dir| &dir.manifest) {
+        println!(
+            "serving the boot image ({} module set, Linux {}) on interface {}{of} {}/{}",
+            manifest.set, manifest.release, interface.name, interface.address, interface.prefix
+        );
+    }
     network.iter().for_each(|line| println!("{line}"));
     let others = match config.unknown {
         UnlistedPolicy::Maintenance => "unlisted machines boot into maintenance mode",

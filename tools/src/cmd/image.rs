@@ -50,6 +50,7 @@ pub(super) fn pack(args: &cli::Pack, format: Format) -> Result<()> {
         user: args.user.clone(),
         workdir: args.workdir.clone(),
         stop_signal: args.stop_signal.clone(),
+        architecture: args.arch.clone(),
         ..PackOptions::default()
     };
     let view = image::pack(&args.dir, &args.out, options, args.owners.into(), &output::Stderr)?;

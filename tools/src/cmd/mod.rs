@@ -6,6 +6,7 @@ mod boot;
 mod completion;
 mod data;
 mod deploy;
+#[cfg(target_os = "linux")]
 mod dev;
 mod disks;
 mod flock;
@@ -81,16 +82,29 @@ pub(crate) fn target(global: &Global) -> Target {
     }
 }
 
+/// The error of a command on another operating system.
+fn needs_linux(command: &str, instead: &str) -> Result<()> {
+    anyhow::bail!("`quelea {command}` needs Linux; {instead}")
+}
+
 /// Runs one command, at one flock if it needs any.
 pub(crate) fn run(cli: Cli) -> Result<ExitCode> {
     let (global, format) = (&cli.global, cli.global.output);
     match cli.command {
         Command::Up(args) => machines::up(global, args)?,
         Command::Remove(args) => machines::remove(global, args)?,
-        Command::Upgrade(args) if args.all && args.boot.is_none() => machines::upgrade_all(global)?,
+        Command::Upgrade(args) if args.all && args.boot.is_empty() => {
+            machines::upgrade_all(global)?
+        }
         Command::Install(args) if args.ssh.is_some() => disks::install_by_ssh(global, &args)?,
         Command::Doctor(args) => return machines::doctor(global, &args),
+        #[cfg(target_os = "linux")]
         Command::Dev(args) => dev::run(&args)?,
+        #[cfg(not(target_os = "linux"))]
+        Command::Dev(_) => needs_linux(
+            "dev",
+            "run it in a Linux virtual machine, or install nodes with `quelea up HOST`",
+        )?,
         Command::Convert(args) => convert::convert(format, &args)?,
         Command::Init(Init::Flock { dir, name, operator, pods }) => {
             init::flock(format, &dir, (&name, &operator), pods.as_deref())?;

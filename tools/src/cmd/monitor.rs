@@ -47,11 +47,15 @@ pub(super) async fn dashboard(
 
 /// Opens the link through a private file: a command line would show the token to all local users.
 fn open_browser(link: &str) -> Result<()> {
-    let dir = std::env::var_os("XDG_RUNTIME_DIR")
-        .context("cannot open a browser: $XDG_RUNTIME_DIR is not set")?;
+    let (variable, program) = match cfg!(target_os = "macos") {
+        true => ("TMPDIR", "open"),
+        false => ("XDG_RUNTIME_DIR", "xdg-open"),
+    };
+    let dir = std::env::var_os(variable)
+        .with_context(|| format!("cannot open a browser: ${variable} is not set"))?;
     let page = std::path::Path::new(&dir).join("quelea-dashboard.html");
     std::fs::write(&page, format!("<meta http-equiv=refresh content='0;url={link}'>"))?;
-    let mut open = Command::new("xdg-open");
+    let mut open = Command::new(program);
     std::thread::spawn(move || open.arg(page).output());
     Ok(())
 }

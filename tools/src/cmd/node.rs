@@ -152,8 +152,11 @@ pub(super) async fn power(
 
 /// `quelea upgrade NODE`.
 pub(super) async fn upgrade(context: &Context, format: Format, args: &cli::Upgrade) -> Result<()> {
-    if let Some(dir) = &args.boot {
-        return upgrade_from(context, format, args, &machine::open_image(dir)?).await;
+    if !args.boot.is_empty() {
+        let images: Vec<_> =
+            args.boot.iter().map(|dir| machine::open_image(dir)).collect::<Result<_>>()?;
+        machine::check_distinct(&images)?;
+        return upgrade_from(context, format, args, &images).await;
     }
     let (Some(name), Some(kernel), Some(initramfs)) = (&args.target, &args.kernel, &args.initramfs)
     else {
@@ -194,7 +197,7 @@ async fn upgrade_from(
     context: &Context,
     format: Format,
     args: &cli::Upgrade,
-    image: &netboot::BootDir,
+    images: &[netboot::BootDir],
 ) -> Result<()> {
     let options = rolling::Options {
         cmdline: args.cmdline.clone(),
@@ -202,10 +205,11 @@ async fn upgrade_from(
         timeout_s: args.timeout,
     };
     let Some(name) = &args.target else {
-        return output::lists::print_nodes(format, &rolling::all(context, image, &options).await?);
+        return output::lists::print_nodes(format, &rolling::all(context, images, &options).await?);
     };
     let before = node::get(context, name).await?;
-    let after = rolling::one(context, &before, image, &options).await?;
+    let after =
+        rolling::one(context, &before, machine::image_for(&before, images)?, &options).await?;
     let message = format!(
         "{name} runs kernel {} (was {}) and quelead {} (was {})",
         after.kernel, before.kernel, after.version, before.version

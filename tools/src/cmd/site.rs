@@ -104,7 +104,7 @@ pub(super) async fn list(context: &Context, format: Format) -> Result<()> {
              UDP port {2} is open between the gateways",
             site.name,
             all.name,
-            sites::PORT
+            records::SITE_PORT
         );
     }
     Ok(())

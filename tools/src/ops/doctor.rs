@@ -45,7 +45,9 @@ pub fn check(
         let all = findings(facts, clock_s).into_iter().chain([installation(facts)]);
         rows.extend(all.map(|finding| Row { host: host.into(), finding }));
     };
-    if hosts.is_empty() {
+    if hosts.is_empty() && !cfg!(target_os = "linux") {
+        reporter.note("this machine is not checked, because nodes need Linux; `quelea doctor HOST` checks one");
+    } else if hosts.is_empty() {
         let facts = Facts::parse(&run_locally(&script, reporter)?);
         add("", &facts, facts.clock_s);
     }

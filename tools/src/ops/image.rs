@@ -1,5 +1,6 @@
 //! Operations on images. This module packs, imports, pulls, lists and removes them.
 
+mod architecture;
 pub mod export;
 pub mod owners;
 pub mod push;
@@ -44,7 +45,8 @@ pub fn pack(
     reporter: &dyn Reporter,
 ) -> Result<PackedView> {
     let PackOptions { keep_owners, as_root, .. } = owners::options(dir, owners, reporter)?;
-    let options = PackOptions { keep_owners, as_root, ..options };
+    let architecture = options.architecture.clone().or_else(|| architecture::of_programs(dir));
+    let options = PackOptions { keep_owners, as_root, architecture, ..options };
     if let Some(bad) = options.env.iter().find(|pair| !pair.contains('=')) {
         bail!("invalid --env {bad:?}: expected KEY=VALUE");
     }
@@ -94,6 +96,17 @@ pub async fn remove(context: &Context, name: &str) -> Result<Image> {
 /// Imports an OCI layout or a `docker save` archive, and names the image.
 pub async fn import(context: &Context, path: &Path, tag: Option<&str>) -> Result<Image> {
     let file = open(path)?;
+    // A node would keep only the variant for its own architecture.
+    if push::flock_architectures(context).await.len() > 1 {
+        let mut upload = push::Upload::begin(context).await?;
+        match path.canonicalize().ok().filter(|path| path.is_dir() || path.is_file()) {
+            Some(path) => upload.read(&path, tag)?,
+            None => upload.read_pipe(file, tag)?,
+        }
+        let name = upload.finish().await?.0.reference;
+        let path = format!("{}?reference={}", routes::resolve_image(), escape(&name));
+        return Ok(context.endpoint.get(&path).await?);
+    }
     // An image in a layout may have only a tag; it is then named after the layout.
     let layout_name = path.canonicalize().ok();
     let layout_name =
@@ -199,12 +212,10 @@ fn open(path: &Path) -> Result<File> {
 fn unnamed_file() -> Result<File> {
     use std::os::unix::fs::OpenOptionsExt as _;
 
-    let dir = std::env::temp_dir();
-    File::options()
-        .read(true)
-        .write(true)
-        .custom_flags(nix::fcntl::OFlag::O_TMPFILE.bits())
-        .mode(0o600)
-        .open(&dir)
-        .with_context(|| format!("cannot create a temporary file in {}", dir.display()))
+    let mut id = [0; 8];
+    identity::random(&mut id)?;
+    let path = std::env::temp_dir().join(format!("quelea-{}", identity::hex::encode(&id)));
+    let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path);
+    let file = file.and_then(|file| std::fs::remove_file(&path).map(|()| file));
+    file.with_context(|| format!("cannot create the temporary file {}", path.display()))
 }

@@ -9,6 +9,7 @@ pub mod rolling;
 use std::path::Path;
 use std::time::Duration;
 
+use abi::Arch;
 use anyhow::{Context as _, Result, bail};
 use client::types::{Disk, MachineDetail, Node, OrderResponse};
 use client::{ErrorCode, full, routes};
@@ -36,6 +37,34 @@ pub fn open_image(dir: &Path) -> Result<BootDir> {
         );
     }
     Ok(image)
+}
+
+/// Fails if two boot directories are for the same architecture.
+pub fn check_distinct(images: &[BootDir]) -> Result<()> {
+    let count = |arch| images.iter().filter(|image| image.manifest.arch == arch).count();
+    match Arch::ALL.into_iter().find(|arch| count(*arch) > 1) {
+        Some(arch) => bail!("several boot directories are for {arch}; give one per architecture"),
+        None => Ok(()),
+    }
+}
+
+/// Fails if a machine of the architecture `arch` cannot boot the image.
+fn check_arch(machine: &str, arch: &str, image: &BootDir) -> Result<()> {
+    let built = image.manifest.arch;
+    if let Some(own) = Arch::parse(arch).filter(|own| *own != built) {
+        bail!(
+            "{machine} is {own}, but the boot directory is for {built}; build one from a quelead for {own}"
+        );
+    }
+    Ok(())
+}
+
+/// The image that a node can boot.
+pub fn image_for<'a>(node: &Node, images: &'a [BootDir]) -> Result<&'a BootDir> {
+    let arch = node.labels.get("arch").map_or("", String::as_str);
+    let own = images.iter().find(|image| Arch::parse(arch) == Some(image.manifest.arch));
+    let image = own.or(images.first()).context("no boot directory is given")?;
+    check_arch(&node.name, arch, image).map(|()| image)
 }
 
 /// A node's disks and slots; `None` if its build cannot tell.

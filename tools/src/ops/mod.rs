@@ -12,6 +12,7 @@ pub mod context;
 pub mod cosign;
 pub mod dashboard;
 pub mod deploy;
+#[cfg(target_os = "linux")]
 pub mod dev;
 pub mod dev_flocks;
 pub mod doctor;
@@ -28,6 +29,7 @@ pub mod monitor;
 pub mod namespace;
 pub mod net;
 pub mod node;
+mod node_binary;
 pub mod pod;
 pub mod project;
 pub mod registry;

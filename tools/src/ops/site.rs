@@ -6,11 +6,11 @@ mod token;
 
 use std::time::{Duration, Instant};
 
+use addr::SITE_NUMBER_MAX as NUMBER_MAX;
 use anyhow::{Result, bail, ensure};
 use client::routes;
 use client::types::{Nodes, Site, Sites};
 use gossip::Record;
-use netshim::sites::NUMBER_MAX;
 use records::{Key, PEER_SITES_MAX, PeerSite, SiteSettings};
 
 use super::context::Context;

@@ -1,5 +1,6 @@
 //! Loads the specs of a command line from files, directories, standard input and Compose files.
 
+mod build;
 pub mod foreign;
 pub mod from_image;
 mod names;
@@ -169,7 +170,7 @@ impl Change {
         let Some(stack) = &self.stack else { return Ok(()) };
         let changes = stack::compare(context, stack).await?;
         stack::check_rights(&changes)?;
-        stack::build(context, stack).await?;
+        build::all(context, &stack.builds, &self.sources).await?;
         // Catch a misspelled image before any value is stored.
         stack::check_images(context, pull, &self.sources).await?;
         stack::store(context, &changes).await?;

@@ -3,6 +3,7 @@
 //! All machines are checked before any is changed; `setup::service::plan` decides the changes.
 //! Every step is idempotent, so an interrupted call can be repeated.
 
+mod files;
 mod ready;
 pub mod renew;
 mod start;
@@ -17,16 +18,16 @@ use bundle::Bundle;
 use client::routes;
 use client::types::Nodes;
 use identity::range;
+use setup::service;
 use setup::service::check::{Level, findings};
 use setup::service::facts::Facts;
-use setup::service::libc::{GlibcVersion, required_glibc};
-use setup::service::plan::{self, InstallRequest, Plan};
-use setup::service::{self, FILES, QUELEAD};
+use setup::service::plan::{self, Plan};
 
+use self::files::Files;
 use super::context::{Context, Target};
 use super::flocks::{self, Host, Hosts};
 use super::report::Reporter;
-use super::ssh::{self, File, Sockets, Ssh, now_s, sha256};
+use super::ssh::{self, Sockets, Ssh, now_s};
 
 /// The name of a new flock if `--name` is not given.
 const DEFAULT_NAME: &str = "flock";
@@ -51,13 +52,6 @@ struct Machine {
     host: Host,
 }
 
-/// What is copied to each machine, by path.
-struct Files {
-    bytes: BTreeMap<String, Vec<u8>>,
-    sha256: BTreeMap<String, String>,
-    glibc: Option<GlibcVersion>,
-}
-
 /// Installs and starts the nodes, and returns the member list once they are on it.
 ///
 /// # Errors
@@ -65,7 +59,7 @@ struct Files {
 pub fn install(args: &Options, target: &Target) -> Result<Nodes> {
     let reporter = &*target.reporter;
     let labels = super::node::labels(&args.labels)?;
-    let files = Files::read()?;
+    let files = Files::read();
     // Two concurrent calls would overwrite each other's list of hosts.
     let _lock = flocks::lock(target.flock.as_deref().filter(|_| args.name.is_none()), reporter)?;
     let (dir, flock) = find_flock(args, target)?;
@@ -139,53 +133,6 @@ fn outcome(Machine { ssh, facts, plan, host }: &Machine, labels: bool) -> String
         );
     }
     text
-}
-
-/// Reads `quelead` from the directory of `quelea`.
-pub(crate) fn read_quelead() -> Result<Vec<u8>> {
-    let path = std::env::current_exe()?.with_file_name("quelead");
-    std::fs::read(&path).with_context(|| {
-        format!("cannot read {}: it must be in the same directory as `quelea`", path.display())
-    })
-}
-
-impl Files {
-    /// Reads `quelead` and adds the units and settings.
-    fn read() -> Result<Self> {
-        let quelead = read_quelead()?;
-        let glibc = required_glibc(&quelead);
-        let settings = FILES.map(|(path, text)| (path.to_owned(), text.as_bytes().to_vec()));
-        let bytes: BTreeMap<_, _> =
-            settings.into_iter().chain([(QUELEAD.to_owned(), quelead)]).collect();
-        let sha256 = bytes.iter().map(|(path, bytes)| (path.clone(), sha256(bytes))).collect();
-        Ok(Self { bytes, sha256, glibc })
-    }
-
-    /// Decides what to install on a machine, or lists why it cannot be a node.
-    fn plan(
-        &self,
-        facts: &Facts,
-        flock: Option<&Bundle>,
-        nodes: &BTreeSet<String>,
-        upgrade: bool,
-    ) -> Result<Plan, Vec<String>> {
-        let (flock, sha256) = (flock.map(|flock| &flock.info), &self.sha256);
-        let request = InstallRequest { flock, nodes, sha256, upgrade, clock_s: now_s() };
-        let plan = plan::plan(facts, &request)?;
-        plan::missing_glibc(facts, &plan, self.glibc).map_or(Ok(plan), |reason| Err(vec![reason]))
-    }
-
-    /// Writes the files of a machine's plan, and its credentials.
-    fn install(&self, machine: &Machine, credentials: &[NodeFile]) -> Result<()> {
-        let own = machine.plan.files.iter().map(|path| {
-            let mode = if path == QUELEAD { 0o755 } else { 0o644 };
-            File { path, mode, bytes: self.bytes.get(path).map_or(&[][..], Vec::as_slice) }
-        });
-        let credentials =
-            credentials.iter().map(|(path, mode, bytes)| File { path, mode: *mode, bytes });
-        let files: Vec<File<'_>> = own.chain(credentials).collect();
-        if files.is_empty() { Ok(()) } else { machine.ssh.install(&files) }
-    }
 }
 
 impl Machine {

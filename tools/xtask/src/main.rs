@@ -2,6 +2,7 @@
 
 mod bench;
 mod check;
+mod cross;
 mod demo;
 mod deps;
 mod escape;
@@ -32,7 +33,14 @@ struct Cli {
 #[derive(Subcommand)]
 enum Task {
     /// Build the release binaries
-    Build,
+    Build {
+        /// Build for another machine. `quelea` then finds that quelead beside itself
+        #[arg(long, value_enum, default_value_t = cross::Platform::HOST)]
+        platform: cross::Platform,
+        /// Cargo profile: `fast` builds in a tenth of the time
+        #[arg(long, default_value = "release")]
+        profile: String,
+    },
     /// Start three nodes on this machine and demonstrate the main features
     Demo {
         /// Leave the flock up at the end
@@ -75,7 +83,7 @@ enum Task {
         #[arg(long, default_value = "rack", value_parser = ["qemu", "rack"])]
         set: String,
     },
-    /// Build a Debian package and a tarball in target/package
+    /// Build Debian packages and tarballs in target/package
     Package(package::Options),
     /// Build the files of a release in target/dist, with SBOMs and checksums
     Release(release::Options),
@@ -101,7 +109,7 @@ enum Task {
 
 fn main() -> Result<()> {
     match Cli::parse().task {
-        Task::Build => run::build().map(drop),
+        Task::Build { platform, profile } => run::build_for(platform, &profile).map(drop),
         Task::Demo { keep, json } => demo::demo(keep, json),
         Task::Check(options) => check::check(&options),
         Task::Test { list: true, .. } => {

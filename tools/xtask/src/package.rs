@@ -1,4 +1,5 @@
-//! `cargo xtask package`: a Debian package and a tarball with the files that `quelea up` installs.
+//! `cargo xtask package`: for each architecture a Debian package and a tarball with the files
+//! that `quelea up` installs.
 //!
 //! The output is reproducible: timestamps come from the commit, or from `SOURCE_DATE_EPOCH`.
 
@@ -10,6 +11,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result};
 use clap::Args;
 
+use crate::cross::Platform;
 use crate::{deps, run};
 
 /// Included by path, because the `setup` crate takes a minute to build.
@@ -36,10 +38,14 @@ const COMPLETIONS: [(&str, &str); 3] = [
 /// `cargo xtask package`.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Take `quelea` and `quelead` from this directory instead of building them
+    /// Package only the `quelea` and `quelead` of this directory, for this machine
     #[arg(long, value_name = "DIR")]
     built: Option<PathBuf>,
-    /// Where the packages are written [default: target/package]
+    /// Leave out the other architecture, which halves the time
+    #[arg(long, conflicts_with = "built")]
+    native: bool,
+    /// Where the packages are written, those of the other architecture in a subdirectory [default:
+    /// target/package]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
     /// Compress less, in a tenth of the time
@@ -55,32 +61,72 @@ struct Release {
     epoch_s: String,
 }
 
-/// Builds both packages and prints their paths.
-pub(crate) fn package(options: &Options) -> Result<()> {
-    let built = match &options.built {
-        Some(dir) => std::path::absolute(dir)?,
-        None => run::build()?.dir,
-    };
-    let out = options.out.clone().unwrap_or_else(|| run::root().join("target/package"));
-    write_packages(&built, &std::path::absolute(out)?, options.quick)
+/// The directory of each platform's programs, this machine's first. The paths are absolute.
+pub(crate) type Builds = [(Platform, PathBuf)];
+
+pub(crate) fn build_linux() -> Result<Vec<(Platform, PathBuf)>> {
+    let mut all = Platform::LINUX;
+    all.sort_by_key(|platform| *platform != Platform::HOST);
+    all.into_iter().map(|it| Ok((it, run::build_for(it, "release")?.dir))).collect()
 }
 
-/// Both paths are absolute.
-pub(crate) fn write_packages(built: &Path, out: &Path, quick: bool) -> Result<()> {
-    let release = Release::read()?;
+/// Builds the packages and prints their paths.
+pub(crate) fn package(options: &Options) -> Result<()> {
+    let builds = match &options.built {
+        Some(dir) => vec![(Platform::HOST, std::path::absolute(dir)?)],
+        None if options.native => vec![(Platform::HOST, run::build()?.dir)],
+        None => build_linux()?,
+    };
+    let out = options.out.clone().unwrap_or_else(|| run::root().join("target/package"));
+    let out = std::path::absolute(out)?;
+    builds.iter().try_for_each(|(platform, _)| {
+        let out = if *platform == Platform::HOST { out.clone() } else { out.join(platform.arch()) };
+        write_packages(*platform, &builds, &out, options.quick)
+    })
+}
+
+/// Packs the directory `top` of `tree`.
+fn tarball(tree: &Path, top: &str, release: &Release, quick: bool) -> Result<()> {
+    let tarball = format!("{}.tar.gz", tree.display());
+    let pack = "tar --sort=name --owner=0 --group=0 --numeric-owner --mtime=\"@$1\" -C \"$2\" -c \"$3\" | gzip -n \"$5\" >\"$4\"";
+    let mut sh = Command::new("sh");
+    sh.args(["-ec", pack, "sh", &release.epoch_s]).arg(tree);
+    run::check(sh.args([top, &tarball, if quick { "-1" } else { "-9" }]))?;
+    println!("{tarball}");
+    Ok(())
+}
+
+/// The tarball for macOS: `quelea`, and the `quelead` of each architecture for `quelea up`.
+pub(crate) fn write_for_macos(builds: &Builds, out: &Path) -> Result<()> {
+    let built = run::build_for(Platform::DarwinArm64, "release")?;
+    let release = Release::read(Platform::DarwinArm64);
+    let tree = out.join(format!("quelea_{}_darwin_{}", release.version, release.arch));
+    let top = tree.join("quelea");
+    write(&top.join("quelea"), &fs::read(built.quelea())?, 0o755)?;
+    for (platform, dir) in builds {
+        write(&top.join(platform.quelead()), &fs::read(dir.join("quelead"))?, 0o755)?;
+    }
+    write(&top.join("LICENSE"), &fs::read(run::root().join("LICENSE"))?, 0o644)?;
+    write(&top.join("notices"), deps::notices()?.as_bytes(), 0o644)?;
+    tarball(&tree, "quelea", &release, false)?;
+    Ok(fs::remove_dir_all(&tree)?)
+}
+
+/// The Debian package and the tarball of one architecture.
+pub(crate) fn write_packages(
+    platform: Platform,
+    builds: &Builds,
+    out: &Path,
+    quick: bool,
+) -> Result<()> {
+    let release = Release::read(platform);
     let name = format!("quelea_{}_{}", release.version, release.arch);
     let tree = out.join(&name);
     if tree.exists() {
         fs::remove_dir_all(&tree)?;
     }
-    fill(&tree, built)?;
-
-    let tarball = out.join(format!("{name}.tar.gz"));
-    let pack = "tar --sort=name --owner=0 --group=0 --numeric-owner --mtime=\"@$1\" -C \"$2\" -c usr | gzip -n \"$4\" >\"$3\"";
-    let (gzip, deb_level) = if quick { ("-1", "-z0") } else { ("-9", "-z9") };
-    let args = [release.epoch_s.as_ref(), tree.as_os_str(), tarball.as_os_str(), gzip.as_ref()];
-    run::check(Command::new("sh").args(["-ec", pack, "sh"]).args(args))?;
-    println!("{}", tarball.display());
+    fill(&tree, platform, builds)?;
+    tarball(&tree, "usr", &release, quick)?;
 
     if !run::is_there("dpkg-deb") {
         println!("dpkg-deb is not installed: skipping the Debian package");
@@ -93,7 +139,7 @@ pub(crate) fn write_packages(built: &Path, out: &Path, quick: bool) -> Result<()
         write(&control.join(name), script.as_bytes(), 0o755)?;
     }
     let deb = out.join(format!("{name}.deb"));
-    let mut build = Command::new("dpkg-deb");
+    let (mut build, deb_level) = (Command::new("dpkg-deb"), if quick { "-z0" } else { "-z9" });
     build.args(["--root-owner-group", "-Zxz", deb_level, "--build"]).arg(&tree).arg(&deb);
     run::output(build.env("SOURCE_DATE_EPOCH", &release.epoch_s))?;
     println!("{}", deb.display());
@@ -102,7 +148,7 @@ pub(crate) fn write_packages(built: &Path, out: &Path, quick: bool) -> Result<()
 
 impl Release {
     /// A later commit has a higher version.
-    fn read() -> Result<Self> {
+    fn read(platform: Platform) -> Self {
         let git = |format: &str| {
             let format = format!("--format={format}");
             let mut git = Command::new("git");
@@ -113,12 +159,7 @@ impl Release {
         let number = env!("CARGO_PKG_VERSION");
         let version = git("%cd").map_or_else(|| number.into(), |date| format!("{number}+{date}"));
         let epoch_s = std::env::var("SOURCE_DATE_EPOCH").ok().or_else(|| git("%ct"));
-        let arch = match std::env::consts::ARCH {
-            "x86_64" => "amd64",
-            "aarch64" => "arm64",
-            other => anyhow::bail!("Quelea runs on x86-64 and ARM64, and this is {other}"),
-        };
-        Ok(Self { version, arch, epoch_s: epoch_s.unwrap_or_else(|| "0".into()) })
+        Self { version, arch: platform.arch(), epoch_s: epoch_s.unwrap_or_else(|| "0".into()) }
     }
 
     fn control(&self, tree: &Path) -> Result<String> {
@@ -144,13 +185,23 @@ impl Release {
 }
 
 /// Writes the package's files below `tree`, which stands for a machine's root.
-fn fill(tree: &Path, built: &Path) -> Result<()> {
+fn fill(tree: &Path, platform: Platform, builds: &Builds) -> Result<()> {
     let bin = Path::new(files::QUELEAD.trim_start_matches('/')).parent().unwrap_or(Path::new(""));
-    for program in PROGRAMS {
-        let bytes = fs::read(built.join(program))
-            .with_context(|| format!("{} lacks {program}", built.display()))?;
-        write(&tree.join(bin).join(program), &bytes, 0o755)?;
+    for (of, dir) in builds {
+        let copy = |program: &str, to: PathBuf| {
+            let bytes = fs::read(dir.join(program))
+                .with_context(|| format!("{} lacks {program}", dir.display()))?;
+            write(&tree.join(to), &bytes, 0o755)
+        };
+        if *of == platform {
+            PROGRAMS.iter().try_for_each(|program| copy(program, bin.join(program)))?;
+        } else {
+            // For `quelea up` to machines of that architecture.
+            copy("quelead", Path::new("usr/lib/quelea").join(of.quelead()))?;
+        }
     }
+    // The programs that run here print the completions and the manual.
+    let built = &builds.first().context("nothing was built")?.1;
     for (path, text) in files::FILES {
         write(&tree.join(path.trim_start_matches('/')), text.as_bytes(), 0o644)?;
     }

@@ -7,6 +7,8 @@ use clap::Args;
 
 use crate::run;
 
+mod arm64;
+
 /// Required programs and files, each with its Debian package.
 pub(crate) const PACKAGES: &[(&str, &str)] = &[
     ("qemu-system-x86_64", "qemu-system-x86"),
@@ -169,6 +171,10 @@ pub(crate) fn qemu(options: &Options) -> Result<()> {
             ("ssh", "openssh-client"),
             ("redis-check-rdb", "redis-tools"),
         ])?;
+    }
+    let is_arm64 = |name: &String| name.starts_with("arm64") || "arm64".starts_with(name.as_str());
+    if options.names.iter().any(is_arm64) || (options.names.is_empty() && !options.smoke) {
+        command.arg("--arm64").arg(arm64::programs(&options.profile)?);
     }
     command.args(["--profile", &options.profile, "--seed", &options.seed.to_string()]);
     // Shared with `cargo xtask image`; CI keeps it between runs.

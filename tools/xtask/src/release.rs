@@ -10,6 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use serde_json::{Value, json};
 
+use crate::cross::Platform;
 use crate::{package, run};
 
 const PROGRAMS: [&str; 2] = ["quelea", "quelead"];
@@ -37,15 +38,25 @@ pub(crate) fn release(options: &Options) -> Result<()> {
     if out.exists() {
         fs::remove_dir_all(&out)?;
     }
-    let built = run::build()?;
-    package::write_packages(&built.dir, &out, false)?;
+    let builds = package::build_linux()?;
+    package::write_for_macos(&builds, &out)?;
     for program in PROGRAMS {
-        fs::copy(built.dir.join(program), out.join(program))?;
         fs::write(out.join(format!("{program}.cdx.json")), format!("{:#}\n", sbom(program)?))?;
     }
-    let mut boot = Command::new(built.quelea());
-    boot.args(["boot", "build", "--set", "rack", "--quelead"]).arg(built.dir.join("quelead"));
-    run::output(boot.arg("--cache").arg(&cache).arg("--out").arg(out.join("boot")))?;
+    for (platform, dir) in &builds {
+        package::write_packages(*platform, &builds, &out, false)?;
+        // The names of x86-64 are from before there was another architecture.
+        let name = |plain: &str, system: &str| match platform {
+            Platform::LinuxAmd64 => out.join(plain),
+            _ => out.join(format!("{plain}{system}-{}", platform.arch())),
+        };
+        for program in PROGRAMS {
+            fs::copy(dir.join(program), name(program, "-linux"))?;
+        }
+        let mut boot = Command::new(builds[0].1.join("quelea"));
+        boot.args(["boot", "build", "--set", "rack", "--quelead"]).arg(dir.join("quelead"));
+        run::output(boot.arg("--cache").arg(&cache).arg("--out").arg(name("boot", "")))?;
+    }
     let list = "sums=$(find * -type f | LC_ALL=C sort | xargs sha256sum); echo \"$sums\" | tee $0";
     let sums = run::output(Command::new("sh").args(["-ec", list, CHECKSUMS]).current_dir(&out))?;
     print!("{}:\n{sums}", out.display());
@@ -79,7 +90,10 @@ fn rebuild(cache: &Path) -> Result<String> {
 fn sbom(program: &str) -> Result<Value> {
     let tree =
         ["tree", "--locked", "-e", "normal,no-proc-macro", "--prefix", "none", "-p", program];
-    let tree = run::output(run::cargo(&tree).args(["--format", "{p}|{l}"]))?;
+    let targets = Platform::LINUX.map(|platform| ["--target", platform.triple()]);
+    let tree = run::output(
+        run::cargo(&tree).args(["--format", "{p}|{l}"]).args(targets.into_iter().flatten()),
+    )?;
     let crates: BTreeSet<&str> = tree.lines().map(|line| line.trim_end_matches(" (*)")).collect();
     let version = env!("CARGO_PKG_VERSION");
     Ok(json!({

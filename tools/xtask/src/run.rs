@@ -9,6 +9,8 @@ use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
 pub(crate) use testkit::output;
 
+use crate::cross::Platform;
+
 pub(crate) mod images;
 
 /// The root of the clone.
@@ -78,7 +80,7 @@ struct Diagnostic {
     level: String,
 }
 
-/// Flags added to those of `.cargo/config.toml` for release builds, which save 0.8 MB. Unwind
+/// Flags added to those of `.cargo/config.toml` for release builds, which save 2.7 MB. Unwind
 /// tables are dropped, because these builds abort on panic (tests do unwind). Relocations are
 /// packed, which needs glibc 2.36. Symbols are stripped by a flag, because cargo keeps those of a
 /// package with its own optimisation level.
@@ -102,19 +104,36 @@ fn small() -> String {
 
 /// Builds the release binaries, prints their sizes and returns their directory.
 pub(crate) fn build() -> Result<Binaries> {
+    build_for(Platform::HOST, "release")
+}
+
+/// Builds the programs of a platform, prints their sizes and returns their directory.
+pub(crate) fn build_for(platform: Platform, profile: &str) -> Result<Binaries> {
     let start = Instant::now();
-    let small = small();
-    let packages = ["-p", "quelead", "-p", "quelea", "-p", "hello"];
-    let args = [&["--config", &small, "build", "--release", "--locked"], &packages[..]].concat();
-    check(&mut cargo(&args))?;
+    let build = || -> Result<Command> {
+        let mut build = platform.cargo("build")?;
+        build.args(["--profile", profile, "--locked"]);
+        build.args(platform.packages().iter().flat_map(|package| ["-p", package]));
+        if profile == "release" {
+            build.args(["--config", &small()]);
+        }
+        Ok(build)
+    };
+    check(&mut build()?)?;
     // The second call only reports the paths of what the first built.
-    let built = built(cargo(&args).arg("--quiet"))?;
-    let dir = &built.dir;
-    for name in ["quelead", "quelea", "hello"] {
-        let bytes = std::fs::metadata(dir.join(name))?.len();
-        println!("  {name:8} {:6.2} MB, static", bytes as f64 / 1e6);
+    let built = built(build()?.arg("--quiet"))?;
+    for name in platform.packages() {
+        let bytes = std::fs::metadata(built.dir.join(name))?.len();
+        println!("  {name:8} {:6.2} MB", bytes as f64 / 1e6);
     }
-    println!("  built in {:.1} s", start.elapsed().as_secs_f64());
+    println!("  built in {:.1} s: {}", start.elapsed().as_secs_f64(), built.dir.display());
+    if platform != Platform::HOST && Platform::LINUX.contains(&platform) {
+        let target = built.dir.ancestors().nth(2).context("cargo built outside its directory")?;
+        let beside =
+            target.join(Platform::HOST.triple()).join(built.dir.file_name().unwrap_or_default());
+        std::fs::create_dir_all(&beside)?;
+        std::fs::copy(built.dir.join("quelead"), beside.join(platform.quelead()))?;
+    }
     Ok(built)
 }
 
@@ -156,22 +175,21 @@ pub(crate) fn build_tests() -> Result<usize> {
 }
 
 fn build_as(profile: &str) -> Result<Binaries> {
-    if let Some(dir) = std::env::var_os("QUELEA_BUILT") {
-        return Ok(Binaries { dir: dir.into() });
+    match std::env::var_os("QUELEA_BUILT") {
+        Some(dir) => Ok(Binaries { dir: dir.into() }),
+        None => build_for(Platform::HOST, profile),
     }
-    let start = Instant::now();
-    let packages = ["-p", "quelead", "-p", "quelea", "-p", "hello"];
-    let args = [&["build", "--profile", profile, "--locked"], &packages[..]].concat();
-    check(&mut cargo(&args))?;
-    // The second call only reports the paths of what the first built.
-    let built = built(cargo(&args).arg("--quiet"))?;
-    println!("  built in {:.1} s", start.elapsed().as_secs_f64());
-    Ok(built)
 }
 
-/// Runs a build that includes `quelead` and returns the directory of its binaries.
+/// Runs a build that includes `quelead` or `quelea`, and returns the directory of its binaries.
 pub(crate) fn built(build: &mut Command) -> Result<Binaries> {
     binaries(&messages(build)?)
+}
+
+/// Runs a build and returns the paths of its programs.
+pub(crate) fn executables(build: &mut Command) -> Result<Vec<PathBuf>> {
+    check(build)?;
+    Ok(messages(build)?.into_iter().filter_map(|message| message.executable).collect())
 }
 
 fn messages(build: &mut Command) -> Result<Vec<Message>> {
@@ -181,8 +199,8 @@ fn messages(build: &mut Command) -> Result<Vec<Message>> {
 
 fn binaries(messages: &[Message]) -> Result<Binaries> {
     let mut executables = messages.iter().filter_map(|message| message.executable.as_deref());
-    let quelead = executables.find(|path| path.ends_with("quelead"));
-    let dir = quelead.and_then(Path::parent).context("cargo built no quelead")?;
+    let program = executables.find(|path| path.ends_with("quelead") || path.ends_with("quelea"));
+    let dir = program.and_then(Path::parent).context("cargo built neither quelea nor quelead")?;
     Ok(Binaries { dir: dir.to_owned() })
 }
 

@@ -94,6 +94,11 @@ const STAGES: &[Stage] = &[
         run: crate::released::stage,
     },
     Stage { name: "qemu", what: "the smoke tests on QEMU machines", run: qemu::smoke },
+    Stage {
+        name: "cross",
+        what: "arm64 and macOS builds have no warnings",
+        run: crate::cross::check,
+    },
     Stage { name: "sim", what: "whole clusters on virtual time, from fixed seeds", run: sim },
 ];
 

@@ -8,14 +8,15 @@
 //! ```
 
 mod downloads;
+mod loaders;
 
 use super::{
     dhcp::{Client, Kind, Mac, Reply, Request, Verdict},
     event::Event,
-    http,
     lease::{INFINITE, Options, Pool},
     rack::{Machine, Rack},
 };
+use abi::Arch;
 use std::{
     collections::BTreeMap,
     net::{IpAddr, Ipv4Addr, SocketAddrV4},
@@ -64,10 +65,11 @@ pub struct Config {
     pub pool: Option<Pool>,
     /// Sent with each lease; unused without a pool.
     pub options: Options,
-    /// Kernel arguments of every machine.
+    /// Kernel arguments of every machine, after those of its image.
     pub cmdline: String,
     pub delivery: Delivery,
-    pub image: ImageTraits,
+    /// One for each architecture that is served.
+    pub images: Vec<ImageTraits>,
 }
 
 /// How a node gets its keys.
@@ -82,9 +84,11 @@ pub enum Delivery {
     Adoption,
 }
 
-/// What the boot directory offers beside iPXE and an unsigned UKI.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+/// What the server has to know of a boot directory.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ImageTraits {
+    pub arch: Arch,
+    pub cmdline: String,
     pub has_firmware: bool,
     pub has_shim: bool,
     /// UEFI machines get the UKI as it is, without their own files.
@@ -94,10 +98,12 @@ pub struct ImageTraits {
 impl ImageTraits {
     #[must_use]
     pub fn of(dir: &crate::BootDir) -> Self {
-        let has = |name| dir.files.contains_key(name);
+        let (has, arch) = (|name| dir.files.contains_key(name), dir.manifest.arch);
         Self {
+            arch,
+            cmdline: dir.manifest.cmdline.clone(),
             has_firmware: has(crate::bootdir::FIRMWARE),
-            has_shim: has("shimx64.efi") && has("grubnetx64.efi"),
+            has_shim: has(arch.efi().shim) && has(arch.efi().grub_net),
             is_signed: dir.manifest.signed,
         }
     }
@@ -106,6 +112,20 @@ impl ImageTraits {
 impl Config {
     pub(super) fn web(&self) -> SocketAddrV4 {
         SocketAddrV4::new(self.server, self.http_port)
+    }
+
+    fn image(&self, arch: Arch) -> Option<&ImageTraits> {
+        self.images.iter().find(|image| image.arch == arch)
+    }
+
+    /// That of the boot directory whose files also have paths without an architecture.
+    pub(super) fn first_arch(&self) -> Arch {
+        self.images.first().map(|image| image.arch).unwrap_or_default()
+    }
+
+    /// The path of a public file.
+    fn path(&self, arch: Arch, name: &str) -> String {
+        if arch == self.first_arch() { name.to_owned() } else { format!("{arch}/{name}") }
     }
 
     fn mask(&self) -> Ipv4Addr {
@@ -131,8 +151,8 @@ pub struct Send {
 /// The response to an HTTP request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// A file of the boot directory.
-    File(&'static str),
+    /// A file of an architecture's boot directory.
+    File(Arch, &'static str),
     Text(String),
     /// A machine's own archive, or the image with it inside.
     Node(Box<ConfigHandout>),
@@ -146,6 +166,7 @@ pub enum Answer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigHandout {
     pub mac: Mac,
+    pub arch: Arch,
     pub machine: Machine,
     /// Its `node.toml`.
     pub node_toml: String,
@@ -174,6 +195,7 @@ enum Stage {
 #[derive(Debug, Clone, Default)]
 struct MachineState {
     opened: Duration,
+    arch: Arch,
     stage: Option<Stage>,
     address: Option<Ipv4Addr>,
     configured: bool,
@@ -313,85 +335,6 @@ impl Core {
         (send, events)
     }
 
-    /// The client's boot file, and the vendor class of the reply.
-    fn boot_file(
-        &mut self,
-        now: Duration,
-        request: &Request,
-        machine: &Machine,
-        new_token: &mut dyn FnMut() -> Token,
-    ) -> (Option<String>, Option<&'static str>, Vec<Event>) {
-        let mac = request.mac;
-        let asks = |what: &'static str, detail: String| {
-            Event::new(what, mac).machine(&machine.name).detail(&detail)
-        };
-        let ImageTraits { has_shim, is_signed, .. } = self.config.image;
-        let (file, class, event) = match request.client {
-            Client::Other => return (None, None, Vec::new()),
-            client @ (Client::Pxe(7 | 9) | Client::Http(16))
-                if machine.secure_boot || is_signed =>
-            {
-                if !is_signed && (!has_shim || client == Client::Http(16)) {
-                    let detail = match has_shim {
-                        true => "secure_boot: Debian's signed GRUB has no HTTP; boot by PXE",
-                        false => {
-                            "secure_boot: the boot directory has no shim; run `quelea boot build` again"
-                        }
-                    };
-                    return (None, None, self.deduplicate(now, asks("error", detail.into())));
-                }
-                self.open(now, mac, new_token);
-                let (path, what) = match is_signed {
-                    true => (crate::bootdir::UKI.to_owned(), "the signed boot image"),
-                    false => (format!("{}shimx64.efi", http::SHIM_DIR), "shim and GRUB"),
-                };
-                if client == Client::Http(16) {
-                    let event =
-                        asks("http-boot", format!("UEFI HTTP boot request: offering {what}"));
-                    (format!("http://{}/{path}", self.config.web()), "HTTPClient", event)
-                } else {
-                    (
-                        path,
-                        "PXEClient",
-                        asks("pxe", format!("UEFI PXE request: offering {what} over TFTP")),
-                    )
-                }
-            }
-            Client::Pxe(0) => {
-                let file = "undionly.kpxe".to_owned();
-                (file, "PXEClient", asks("pxe", "BIOS PXE request: offering iPXE over TFTP".into()))
-            }
-            Client::Pxe(7 | 9) => {
-                let file = "snponly.efi".to_owned();
-                (file, "PXEClient", asks("pxe", "UEFI PXE request: offering iPXE over TFTP".into()))
-            }
-            Client::Ipxe => {
-                let token = self.open(now, mac, new_token);
-                let file = self.url(mac, token, "boot.ipxe");
-                (
-                    file,
-                    "PXEClient",
-                    asks("ipxe", "iPXE request: offering the boot script over HTTP".into()),
-                )
-            }
-            Client::Http(16) => {
-                let token = self.open(now, mac, new_token);
-                let file = self.url(mac, token, "uki.efi");
-                (
-                    file,
-                    "HTTPClient",
-                    asks("http-boot", "UEFI HTTP boot request: offering the boot image".into()),
-                )
-            }
-            Client::Pxe(arch) | Client::Http(arch) => {
-                let event =
-                    asks("pxe", format!("no boot image for PXE client architecture {arch}"));
-                return (None, None, self.deduplicate(now, event));
-            }
-        };
-        (Some(file), Some(class), self.deduplicate(now, event))
-    }
-
     fn lease(
         &mut self,
         now: Duration,
@@ -504,9 +447,15 @@ impl Core {
     }
 
     /// The token of a machine's open window; opens one if necessary.
-    fn open(&mut self, now: Duration, mac: Mac, new_token: &mut dyn FnMut() -> Token) -> Token {
+    fn open(
+        &mut self,
+        now: Duration,
+        (mac, arch): (Mac, Arch),
+        new_token: &mut dyn FnMut() -> Token,
+    ) -> Token {
         let window = self.config.window;
         let seen = self.seen.entry(mac).or_default();
+        seen.arch = arch;
         match seen.stage {
             // A retransmitted DHCP request gets the same token.
             Some(Stage::Open(token)) if now - seen.opened <= window => token,
@@ -517,10 +466,6 @@ impl Core {
                 token
             }
         }
-    }
-
-    fn url(&self, mac: Mac, token: Token, file: &str) -> String {
-        format!("http://{}/{}", self.config.web(), own_path(mac, token, file))
     }
 
     /// Returns the event unless it repeats the machine's last one.

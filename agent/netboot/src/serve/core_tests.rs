@@ -1,7 +1,7 @@
 //! Tests of the boot server's state machine.
 
 use super::*;
-use crate::serve::dhcp::tests::message;
+use crate::serve::{dhcp::tests::message, http};
 
 const RACK: &str = r#"
     [[machine]]
@@ -50,7 +50,7 @@ impl World {
             options: Options::default(),
             cmdline: "panic=30".into(),
             delivery: Delivery::Plain,
-            image: ImageTraits::default(),
+            images: vec![ImageTraits::default()],
         };
         change(&mut config);
         let core = Core::new(config, Rack::parse(RACK).unwrap());
@@ -397,7 +397,9 @@ const UEFI: &[u8] = b"PXEClient:Arch:00007:UNDI:003016";
 /// Boots the first machine by iPXE from the address 50; returns what it is handed.
 fn configure(world: &mut World, mac: Option<u8>) -> Answer {
     let url = world.ipxe(s(0), 1).unwrap();
-    let Answer::Text(script) = world.get(s(1), 50, mac, &url) else { return Answer::File("") };
+    let Answer::Text(script) = world.get(s(1), 50, mac, &url) else {
+        return Answer::File(Arch::Amd64, "");
+    };
     let node =
         script.split_whitespace().find(|word| word.contains("/node.cpio") && word.contains("/m/"));
     world.get(s(2), 50, mac, node.unwrap())
@@ -430,7 +432,7 @@ fn a_node_boots_its_peers_without_keys() {
 #[test]
 fn a_relay_gets_the_offer_and_only_its_machines_boot_from_afar() {
     let mut world = World::new(|config| config.delivery = Delivery::Tls);
-    assert!(matches!(configure(&mut world, None), Answer::File(_)), "it has not come by a relay");
+    assert!(matches!(configure(&mut world, None), Answer::File(..)), "it has not come by a relay");
     let mut request = message(raw(1), &[(53, &[1]), (60, BIOS), (77, b"iPXE")]);
     request[24..28].copy_from_slice(&[10, 1, 0, 1]);
     let offer = world.dhcp(s(3), false, &request).unwrap();
@@ -441,7 +443,7 @@ fn a_relay_gets_the_offer_and_only_its_machines_boot_from_afar() {
 
 #[test]
 fn secure_boot_goes_through_shim_and_a_script_of_the_machine() {
-    let mut world = World::new(|config| config.image.has_shim = true);
+    let mut world = World::new(|config| config.images[0].has_shim = true);
     let rack = Rack::parse(&format!("[defaults]\nsecure_boot = true\n{RACK}")).unwrap();
     world.core = Core::new(world.core.config.clone(), rack);
     let script = "/grub/52:54:00:00:00:01";
@@ -454,4 +456,47 @@ fn secure_boot_goes_through_shim_and_a_script_of_the_machine() {
         text.contains("linux /vmlinuz 'panic=30' 'quiet'") && text.contains("/node.cpio"),
         "{text}"
     );
+}
+
+const ARM_PXE: &[u8] = b"PXEClient:Arch:00011:UNDI:003000";
+const ARM_HTTP: &[u8] = b"HTTPClient:Arch:00019:UNDI:003000";
+
+fn arm64() -> ImageTraits {
+    ImageTraits { arch: Arch::Arm64, cmdline: "console=ttyAMA0".into(), ..ImageTraits::default() }
+}
+
+#[test]
+fn a_machine_gets_no_image_of_another_architecture() {
+    let mut world = World::new(|_| {});
+    assert_eq!(world.file(s(0), 1, &[(60, ARM_PXE)]), None);
+    assert!(world.events.last().unwrap().line().contains("no boot image for arm64"));
+    assert_eq!(world.file(s(0), 1, &[(60, ARM_PXE), (77, b"iPXE")]), None);
+    let mut world = World::new(|config| config.images = vec![arm64()]);
+    for class in [BIOS, UEFI, HTTP] {
+        assert_eq!(world.file(s(0), 1, &[(60, class)]), None);
+    }
+}
+
+#[test]
+fn each_machine_of_a_mixed_rack_gets_its_own_architecture() {
+    let mut world = World::new(|config| config.images.push(arm64()));
+    assert_eq!(world.file(s(0), 2, &[(60, UEFI)]).unwrap(), "snponly.efi");
+    for (at, class) in [(0, ARM_PXE), (1000, ARM_HTTP)] {
+        let file = world.file(s(at), 1, &[(60, class)]).unwrap();
+        let path = file.get(file.find("m/").unwrap()..).unwrap();
+        let Answer::Node(given) = world.get(s(at), 50, Some(1), &format!("/{path}")) else {
+            panic!()
+        };
+        assert_eq!((given.arch, given.uki), (Arch::Arm64, true));
+        assert!(given.cmdline.starts_with("console=ttyAMA0 panic=30"), "{}", given.cmdline);
+    }
+    let url = world.file(s(2000), 1, &[(60, ARM_PXE), (77, b"iPXE")]).unwrap();
+    let Answer::Text(script) = world.get(s(2000), 50, Some(1), &url) else { panic!() };
+    assert!(
+        script.contains(":7403/arm64/vmlinuz ") && script.contains("/arm64/initramfs"),
+        "{script}"
+    );
+    for (path, arch) in [("/arm64/vmlinuz", Arch::Arm64), ("/vmlinuz", Arch::Amd64)] {
+        assert_eq!(world.get(s(2000), 50, Some(1), path), Answer::File(arch, "vmlinuz"));
+    }
 }

@@ -1,5 +1,6 @@
 //! DHCP messages for a boot server (RFC 2131, 2132, 3004, 4578; UEFI 2.10, 24.7 for HTTP boot).
 
+use abi::Arch;
 use std::{fmt, net::Ipv4Addr, str::FromStr};
 
 /// Longest message read or written; longer ones are cut by the socket and refused here.
@@ -85,6 +86,8 @@ pub struct Request {
     /// Its own hardware address.
     pub mac: Mac,
     pub client: Client,
+    /// The architecture of its firmware, unless no node has that.
+    pub arch: Option<Arch>,
     /// Echoed in the reply.
     pub xid: u32,
     /// Echoed in the reply.
@@ -159,6 +162,7 @@ impl Request {
             kind,
             mac,
             client: options.client(),
+            arch: options.arch(),
             xid: u32::from_be_bytes([fixed[4], fixed[5], fixed[6], fixed[7]]),
             flags: u16::from_be_bytes([fixed[10], fixed[11]]),
             ciaddr: at(12),
@@ -203,12 +207,26 @@ impl<'a> Options<'a> {
         self.0.iter().find(|(c, _)| *c == code).map(|(_, value)| *value)
     }
 
+    /// IANA's "Processor Architecture Type".
+    fn arch_type(&self) -> Option<u16> {
+        let class = self.get(60).unwrap_or_default();
+        self.get(93)
+            .and_then(|v| Some(u16::from_be_bytes(v.get(..2)?.try_into().ok()?)))
+            .or_else(|| arch_of_class(class))
+    }
+
+    fn arch(&self) -> Option<Arch> {
+        match self.arch_type() {
+            // BIOS, UEFI by both of its numbers, and UEFI HTTP boot.
+            None | Some(0 | 7 | 9 | 16) => Some(Arch::Amd64),
+            Some(11 | 19) => Some(Arch::Arm64),
+            Some(_) => None,
+        }
+    }
+
     fn client(&self) -> Client {
         let class = self.get(60).unwrap_or_default();
-        let arch = self
-            .get(93)
-            .and_then(|v| Some(u16::from_be_bytes(v.get(..2)?.try_into().ok()?)))
-            .or_else(|| arch_of_class(class));
+        let arch = self.arch_type();
         if class.starts_with(b"HTTPClient") {
             return Client::Http(arch.unwrap_or(u16::MAX));
         }

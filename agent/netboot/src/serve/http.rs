@@ -2,7 +2,8 @@
 //! anywhere else.
 
 use super::{core::Token, dhcp::Mac};
-use crate::bootdir::{FILES, OPTIONAL, UKI};
+use crate::bootdir::{UKI, optional, required};
+use abi::Arch;
 
 /// Longest path looked at.
 pub const PATH_BYTES_MAX: usize = 256;
@@ -25,8 +26,8 @@ pub struct Request {
 pub enum Target {
     /// The status page.
     Index,
-    /// A file of the boot directory.
-    File(&'static str),
+    /// A file of an architecture's boot directory, or of the first one.
+    File(Option<Arch>, &'static str),
     /// GRUB's first script, or with a hardware address the script of that machine.
     Grub(Option<Mac>),
     /// A file of one machine.
@@ -45,15 +46,23 @@ pub const KEYS: &str = "keys";
 /// Below it, GRUB is the build for the network. shim looks for it beside itself.
 pub const SHIM_DIR: &str = "shim/";
 
-/// The file of a boot directory that a path names. None holds anything specific to a machine.
+/// The file of a boot directory that a path names: `vmlinuz` is that of the first directory, and
+/// `arm64/vmlinuz` that of an architecture. None holds anything specific to a machine.
 #[must_use]
-pub fn public(path: &str) -> Option<&'static str> {
-    match path.strip_prefix(SHIM_DIR).map(|name| name.trim_start_matches('/')) {
-        Some("shimx64.efi") => Some("shimx64.efi"),
-        Some("grubx64.efi") => Some("grubnetx64.efi"),
-        Some(_) => None,
-        None => FILES.into_iter().chain(OPTIONAL).chain([UKI]).find(|name| *name == path),
+pub fn public(path: &str) -> Option<(Option<Arch>, &'static str)> {
+    if let Some(name) = path.strip_prefix(SHIM_DIR).map(|name| name.trim_start_matches('/')) {
+        return Arch::ALL.into_iter().find_map(|arch| {
+            let efi = arch.efi();
+            let mut files = [(efi.shim, efi.shim), (efi.grub, efi.grub_net)].into_iter();
+            files.find(|(asked, _)| *asked == name).map(|(_, file)| (Some(arch), file))
+        });
     }
+    let (arch, name) = match path.split_once('/') {
+        Some((arch, name)) => (Some(Arch::parse(arch)?), name),
+        None => (None, path),
+    };
+    let all = Arch::ALL.into_iter().flat_map(|arch| required(arch).chain(optional(arch)));
+    Some((arch, all.chain([UKI]).find(|known| *known == name)?))
 }
 
 /// Resolves a path; `None` if it is unknown.
@@ -63,8 +72,8 @@ pub fn target(path: &str) -> Option<Target> {
     if path.is_empty() {
         return Some(Target::Index);
     }
-    if let Some(name) = public(path) {
-        return Some(Target::File(name));
+    if let Some((arch, name)) = public(path) {
+        return Some(Target::File(arch, name));
     }
     if let Some(name) = path.strip_prefix("grub/") {
         return Some(Target::Grub(if path == crate::grub::FIRST_PATH {
@@ -134,7 +143,7 @@ mod tests {
     #[test]
     fn only_known_paths_resolve() {
         assert_eq!(target("/"), Some(Target::Index));
-        assert_eq!(target("/vmlinuz"), Some(Target::File("vmlinuz")));
+        assert_eq!(target("/vmlinuz"), Some(Target::File(None, "vmlinuz")));
         let token = "0123456789abcdef0123456789abcdef";
         let path = format!("/m/52-54-00-12-34-56/{token}/node.cpio");
         let Some(Target::Machine { mac, token: read, file }) = target(&path) else { panic!() };

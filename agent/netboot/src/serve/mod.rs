@@ -4,6 +4,7 @@
 //! ```text
 //!  BIOS        ─DHCP▶ undionly.kpxe ─TFTP▶ iPXE ─DHCP▶ boot.ipxe ─HTTP▶ kernel, initramfs, node
 //!  UEFI PXE    ─DHCP▶ snponly.efi   ─TFTP▶ iPXE ─DHCP▶ boot.ipxe ─HTTP▶ the same
+//!  arm64 PXE   ─DHCP▶ uki.efi ─TFTP▶ as below
 //!  UEFI HTTP   ─DHCP▶ uki.efi ─HTTP▶ one file with the machine's own archive inside
 //!  Secure Boot ─DHCP▶ shim, GRUB ─HTTP▶ its script ─HTTP▶ kernel, initramfs, node
 //! ```
@@ -41,13 +42,14 @@ pub use ports::Ports;
 pub use rack::Rack;
 
 use self::core::{Answer, Core, Token};
-use crate::{BootDir, Error, Result, Uki};
+use crate::{BootDir, Error, Result, Uki, bootdir::UKI};
+use abi::Arch;
 use bytes::Bytes;
 use dhcp_port::answer_dhcp;
 use ports::{Connection, Neighbours, Opener, Port, Web};
 use std::{
     cell::RefCell,
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     net::{Ipv4Addr, SocketAddr, SocketAddrV4},
     rc::Rc,
     sync::Arc,
@@ -78,7 +80,8 @@ pub type SaveLeases = Box<dyn Fn(&[(Ipv4Addr, Mac)]) -> std::io::Result<()>>;
 
 /// A boot server's files, configuration and event sink.
 pub struct Server {
-    pub dir: BootDir,
+    /// One for each of [`Config::images`].
+    pub dirs: Vec<BootDir>,
     pub rack: Rack,
     pub config: Config,
     /// Keys for machines; `None`: none are given.
@@ -89,7 +92,8 @@ pub struct Server {
 
 struct ServerState {
     core: RefCell<Core>,
-    dir: BootDir,
+    dirs: Vec<BootDir>,
+    first_arch: Arch,
     keys: Option<Box<dyn Keys>>,
     save_leases: SaveLeases,
     events: RefCell<Box<dyn FnMut(Event)>>,
@@ -97,7 +101,7 @@ struct ServerState {
     web: SocketAddrV4,
     /// A node answers late, so that an operator's server, which has keys to give, is chosen.
     is_second_choice: bool,
-    public_uki: RefCell<Option<Vec<Bytes>>>,
+    public_ukis: RefCell<BTreeMap<Arch, Vec<Bytes>>>,
     start: Instant,
     opener: Opener,
     neighbours: Neighbours,
@@ -115,12 +119,13 @@ pub async fn run(server: Server, ports: Ports, stop: impl Future<Output = ()>) -
         tls: tls.map_err(|error| serve_error("TLS", std::io::Error::other(error)))?,
         web: server.config.web(),
         is_second_choice: server.config.delivery == Delivery::Adoption,
+        first_arch: server.config.first_arch(),
         core: RefCell::new(Core::new(server.config, server.rack)),
-        dir: server.dir,
+        dirs: server.dirs,
         keys: server.keys,
         save_leases: server.save_leases,
         events: RefCell::new(server.events),
-        public_uki: RefCell::default(),
+        public_ukis: RefCell::default(),
         start: Instant::now(),
         opener,
         neighbours,
@@ -172,50 +177,60 @@ impl ServerState {
         }
     }
 
-    /// A public file; `None` if the boot directory lacks it.
-    fn file(&self, name: &str) -> Result<Option<Vec<Bytes>>> {
-        if name != crate::bootdir::UKI || self.dir.manifest.signed {
-            return Ok(self.dir.files.get(name).map(|file| vec![file.clone()]));
-        }
-        let mut cached = self.public_uki.borrow_mut();
-        if cached.is_none() {
-            *cached = Some(Uki::new(&self.dir.parts("", None))?.segments);
-        }
-        Ok(cached.clone())
+    fn dir(&self, arch: Arch) -> Option<&BootDir> {
+        self.dirs.iter().find(|dir| dir.manifest.arch == arch)
     }
 
-    /// A file served by TFTP. GRUB also gets its machine's files this way.
-    fn tftp_file(&self, peer: Ipv4Addr, path: &str) -> Option<Bytes> {
-        if let Some(name) = http::public(path) {
-            return self.dir.files.get(name).cloned();
+    /// A public file; `None` if no boot directory has it.
+    fn file(&self, arch: Arch, name: &str) -> Result<Option<Vec<Bytes>>> {
+        let Some(dir) = self.dir(arch) else { return Ok(None) };
+        if name != UKI || dir.manifest.signed {
+            return Ok(dir.files.get(name).map(|file| vec![file.clone()]));
         }
-        let path = format!("/{path}");
-        let request = http::Request { path, head: false, resumes: false, is_private: false };
+        Ok(Some(match self.public_ukis.borrow_mut().entry(arch) {
+            Entry::Occupied(made) => made.get().clone(),
+            Entry::Vacant(place) => place.insert(Uki::new(&dir.parts("", None))?.segments).clone(),
+        }))
+    }
+
+    /// A file served by TFTP. GRUB and arm64 firmware also get their machine's files this way.
+    fn tftp_file(&self, peer: Ipv4Addr, path: &str) -> Option<Vec<Bytes>> {
+        if let Some((arch, name)) = http::public(path) {
+            let file = self.dir(arch.unwrap_or(self.first_arch))?.files.get(name)?;
+            return Some(vec![file.clone()]);
+        }
+        // UEFI asks for the size in a transfer that it aborts, and then for the file.
+        let (resumes, path) = (path.ends_with(UKI), format!("/{path}"));
+        let request = http::Request { path, head: false, resumes, is_private: false };
         match self.http(peer, self.neighbours.find(peer), &request) {
-            Answer::Text(script) => Some(script.into()),
+            Answer::Text(script) => Some(vec![script.into()]),
             Answer::Node(given) => {
                 let failed = |error: &crate::Error| {
                     self.emit_error(given.mac, &given.machine.name, &error.to_string())
                 };
-                web::node(self, &given).inspect_err(failed).ok().map(whole)
+                web::node(self, &given).inspect_err(failed).ok()
             }
-            Answer::File(_) | Answer::Keys(..) | Answer::Refuse(..) => None,
+            Answer::File(..) | Answer::Keys(..) | Answer::Refuse(..) => None,
         }
     }
 }
 
-fn whole(parts: Vec<Bytes>) -> Bytes {
-    <[Bytes; 1]>::try_from(parts).map_or_else(|parts| parts.concat().into(), |[only]| only)
+/// The bytes from `from` to before `to` of a file in parts.
+fn cut(parts: &[Bytes], from: u64, to: u64) -> impl Iterator<Item = Bytes> {
+    let mut at = 0u64;
+    parts.iter().filter_map(move |part| {
+        let start = at;
+        at += part.len() as u64;
+        // Both lie within the part.
+        let [a, b] = [from, to].map(|offset| (offset.clamp(start, at) - start) as usize);
+        (a < b).then(|| part.slice(a..b))
+    })
 }
 
 /// A random token. `getrandom` blocks only in early boot, when waiting beats a guessable token.
 fn random_token() -> Token {
     let mut token = [0; 16];
-    let mut have = 0;
-    while have < token.len() {
-        have += rustix::rand::getrandom(&mut token[have..], rustix::rand::GetRandomFlags::empty())
-            .unwrap_or(0);
-    }
+    while identity::random(&mut token).is_err() {}
     token
 }
 
@@ -248,17 +263,19 @@ async fn answer_tftp(shared: &Rc<ServerState>, port: &mut Port) -> std::io::Erro
                 }
                 let _ = port.send(&packet, from).await;
             }
-            tftp::Start::Serve(session, first) => {
+            tftp::Start::Serve(mut session, first) => {
                 shared.sessions.borrow_mut().insert(from);
                 let shared = Rc::clone(shared);
                 tokio::task::spawn_local(async move {
                     // The path of a machine's own file has its token.
-                    let name = session.name().trim_start_matches("m/");
-                    let name = if name == session.name() { name } else { "node.cpio" }.to_owned();
-                    let end = transfer(&shared, session, first, from).await;
+                    let own = session.name().strip_prefix("m/").and_then(|it| it.rsplit_once('/'));
+                    let name = own.map_or(session.name(), |(_, name)| name).to_owned();
+                    let end = transfer(&shared, &mut session, first, from).await;
+                    let is_probe = session.has_only_told_size();
                     shared.sessions.borrow_mut().remove(&from);
                     match end {
                         Ok(()) => emit_tftp(&shared, from, "tftp", &format!("downloaded {name}")),
+                        Err(_) if is_probe => {}
                         Err(why) => emit_tftp(
                             &shared,
                             from,
@@ -275,7 +292,7 @@ async fn answer_tftp(shared: &Rc<ServerState>, port: &mut Port) -> std::io::Erro
 /// One download, from a port of its own (RFC 1350, 4).
 async fn transfer(
     shared: &ServerState,
-    mut session: tftp::Session,
+    session: &mut tftp::Session,
     first: Vec<u8>,
     to: SocketAddrV4,
 ) -> std::io::Result<()> {

@@ -81,6 +81,17 @@ fn interfaces() -> Result<Vec<Interface>> {
     Ok(found)
 }
 
+#[cfg(target_os = "linux")]
+fn bind_device(socket: &Socket, interface: &str) -> std::io::Result<()> {
+    socket.bind_device(Some(interface.as_bytes()))
+}
+
+/// Other systems serve only through a node, which has the sockets.
+#[cfg(not(target_os = "linux"))]
+fn bind_device(_: &Socket, _: &str) -> std::io::Result<()> {
+    Err(std::io::ErrorKind::Unsupported.into())
+}
+
 /// A UDP socket of one interface: `address` unspecified hears broadcasts, too.
 ///
 /// # Errors
@@ -89,7 +100,7 @@ pub fn udp(interface: &str, address: Ipv4Addr, port: u16) -> Result<tokio::net::
     let make = || {
         let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
         socket.set_broadcast(true)?;
-        socket.bind_device(Some(interface.as_bytes()))?;
+        bind_device(&socket, interface)?;
         socket.set_nonblocking(true)?;
         socket.bind(&SocketAddrV4::new(address, port).into())?;
         tokio::net::UdpSocket::from_std(socket.into())
@@ -155,7 +166,7 @@ fn inodes(table: &str, port: u16) -> impl Iterator<Item = &str> {
 /// ARP is answered by a machine with a firewall too.
 pub(super) fn solicit(interface: &str, address: Ipv4Addr) -> std::io::Result<()> {
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
-    socket.bind_device(Some(interface.as_bytes()))?;
+    bind_device(&socket, interface)?;
     socket.set_nonblocking(true)?;
     socket.send_to(&[], &SocketAddrV4::new(address, 9).into()).map(drop)
 }

@@ -103,7 +103,7 @@ impl TestServer {
             let interface = Interface::find(None).unwrap();
             assert_eq!((interface.name.as_str(), interface.prefix), ("v0", 24));
             let server = Server {
-                dir: boot_dir(),
+                dirs: vec![boot_dir()],
                 rack: Rack::parse("[[machine]]\nmac = \"52:54:00:09:00:02\"\nname = \"n1\"\n[[machine]]\nmac = \"52:54:00:09:00:03\"\nname = \"n2\"").unwrap(),
                 config: Config {
                     server: interface.address,
@@ -117,7 +117,7 @@ impl TestServer {
                     options: lease::Options::default(),
                     cmdline: "panic=30".into(),
                     delivery: Delivery::Plain,
-                    image: ImageTraits::default(),
+                    images: vec![ImageTraits::default()],
                 },
                 keys: Some(Box::new(FixedKeys)),
                 save_leases: Box::new(|_| Ok(())),

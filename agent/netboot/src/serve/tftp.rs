@@ -48,7 +48,7 @@ pub enum Step {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Session {
     name: String,
-    file: Bytes,
+    file: Vec<Bytes>,
     block_bytes: usize,
     /// The block in flight; 0 while options are negotiated.
     block: u64,
@@ -59,7 +59,7 @@ pub struct Session {
 }
 
 /// Handles a client's first packet. `find` looks up the files that may be served.
-pub fn start(now: Duration, packet: &[u8], find: impl Fn(&str) -> Option<Bytes>) -> Start {
+pub fn start(now: Duration, packet: &[u8], find: impl Fn(&str) -> Option<Vec<Bytes>>) -> Start {
     let (opcode, rest) = match packet {
         [0, opcode @ (1 | 2), rest @ ..] => (*opcode, rest),
         _ => return Start::Ignore,
@@ -121,6 +121,12 @@ impl Session {
         &self.name
     }
 
+    /// Whether no data has been sent. Firmware that only wants the size aborts here.
+    #[must_use]
+    pub fn has_only_told_size(&self) -> bool {
+        self.block == 0
+    }
+
     /// When [`Session::timeout`] is due.
     #[must_use]
     pub fn deadline(&self) -> Duration {
@@ -134,7 +140,7 @@ impl Session {
                 if u64::from(u16::from_be_bytes([*high, *low])) == self.block & 0xffff =>
             {
                 let sent = self.block.saturating_mul(self.block_bytes as u64);
-                if self.block > 0 && sent > self.file.len() as u64 {
+                if self.block > 0 && sent > crate::uki::total(&self.file) {
                     return Step::Done;
                 }
                 self.block += 1;
@@ -185,7 +191,7 @@ impl Session {
                     self.block_bytes = n.min(BLOCK_BYTES_MAX);
                     say("blksize", self.block_bytes);
                 }
-                ("tsize", Ok(_)) => say("tsize", self.file.len()),
+                ("tsize", Ok(_)) => say("tsize", crate::uki::total(&self.file) as usize),
                 // A longer timeout is ignored (RFC 2349): the session would hold its slot for
                 // hours.
                 ("timeout", Ok(n @ 1..=TIMEOUT_S_MAX)) => {
@@ -200,11 +206,10 @@ impl Session {
 
     fn data(&self) -> Vec<u8> {
         let number = (self.block & 0xffff) as u16;
-        let skip =
-            usize::try_from(self.block - 1).unwrap_or(usize::MAX).saturating_mul(self.block_bytes);
-        let rest = self.file.get(skip..).unwrap_or_default();
-        let body = &rest[..rest.len().min(self.block_bytes)];
-        [&[0, 3][..], &number.to_be_bytes(), body].concat()
+        let [from, to] = [self.block - 1, self.block].map(|n| n * self.block_bytes as u64);
+        let mut packet = [[0, 3], number.to_be_bytes()].concat();
+        super::cut(&self.file, from, to).for_each(|part| packet.extend_from_slice(&part));
+        packet
     }
 
     fn send(&mut self, now: Duration) -> Vec<u8> {
@@ -235,8 +240,8 @@ mod tests {
         packet
     }
 
-    fn find(name: &str) -> Option<Bytes> {
-        (name == "snponly.efi").then(|| Bytes::from(vec![7; 3000]))
+    fn find(name: &str) -> Option<Vec<Bytes>> {
+        (name == "snponly.efi").then(|| vec![Bytes::from(vec![7; 3000])])
     }
 
     fn begin(words: &[&str]) -> (Session, Vec<u8>) {
@@ -281,7 +286,7 @@ mod tests {
 
     #[test]
     fn a_file_of_whole_blocks_ends_with_an_empty_one() {
-        let whole = |_: &str| Some(Bytes::from(vec![1; 1024]));
+        let whole = |_: &str| Some(vec![Bytes::from(vec![1; 1024])]);
         let Start::Serve(mut session, _) = start(ZERO, &request(&["x", "octet"]), whole) else {
             panic!()
         };
@@ -333,7 +338,7 @@ mod tests {
         #[test]
         fn arbitrary_packets_never_panic(first in proptest::collection::vec(0u8.., 0..100), then in proptest::collection::vec(proptest::collection::vec(0u8.., 0..8), 0..20)) {
             let _ = start(ZERO, &first, find);
-            let _ = start(ZERO, &[&[0, 1], &first[..], &[0]].concat(), |_| Some(Bytes::new()));
+            let _ = start(ZERO, &[&[0, 1], &first[..], &[0]].concat(), |_| Some(Vec::new()));
             let (mut session, _) = begin(&["snponly.efi", "octet"]);
             for packet in then {
                 let _ = session.input(ZERO, &packet);
@@ -346,7 +351,7 @@ mod tests {
             let file = Bytes::from((0..size).map(|n| n as u8).collect::<Vec<_>>());
             let asked = block.to_string();
             let packet = request(&["f", "octet", "blksize", &asked]);
-            let Start::Serve(mut session, first) = start(ZERO, &packet, |_| Some(file.clone())) else { panic!() };
+            let Start::Serve(mut session, first) = start(ZERO, &packet, |_| Some(vec![file.slice(..size / 3), file.slice(size / 3..)])) else { panic!() };
             let (mut got, mut expected, mut now) = (Vec::new(), 0u16, ZERO);
             let mut inbox = vec![first];
             let mut lose = lose.into_iter();

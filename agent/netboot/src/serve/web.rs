@@ -3,6 +3,7 @@
 use super::{
     ServerState,
     core::Answer,
+    cut,
     dhcp::Mac,
     http::{self, Range, range},
 };
@@ -47,22 +48,6 @@ impl Body for Parts {
     }
 }
 
-/// The bytes from `from` to before `to` of a file in parts.
-fn cut(parts: &[Bytes], from: u64, to: u64) -> VecDeque<Bytes> {
-    let mut out = VecDeque::new();
-    let mut at = 0u64;
-    for part in parts {
-        let end = at + part.len() as u64;
-        let (a, b) = (from.clamp(at, end) - at, to.clamp(at, end) - at);
-        if a < b {
-            // Both lie within the part.
-            out.push_back(part.slice(a as usize..b as usize));
-        }
-        at = end;
-    }
-    out
-}
-
 pub(super) fn answer<B>(
     shared: &ServerState,
     (peer, mac): (Ipv4Addr, Option<Mac>),
@@ -86,7 +71,7 @@ pub(super) fn answer<B>(
             return text(status, why + "\n", head);
         }
         Answer::Text(body) => return text(StatusCode::OK, body, head),
-        Answer::File(name) => match shared.file(name) {
+        Answer::File(arch, name) => match shared.file(arch, name) {
             Ok(Some(parts)) => (kind_of(name), parts),
             Ok(None) => return text(StatusCode::NOT_FOUND, "file not found\n".into(), head),
             Err(error) => {
@@ -124,6 +109,7 @@ pub(super) fn node(
     shared: &ServerState,
     given: &super::core::ConfigHandout,
 ) -> crate::Result<Vec<Bytes>> {
+    let dir = shared.dir(given.arch).expect("internal error: an image that is not served");
     let fingerprint = shared.tls.fingerprint.to_string();
     let server = ServerInfo {
         floor_s: std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs(),
@@ -132,7 +118,7 @@ pub(super) fn node(
     };
     let mut files = vec![
         (served::FILE.to_owned(), server.to_text().into_bytes()),
-        (MANIFEST.to_owned(), shared.dir.manifest.to_text().into_bytes()),
+        (MANIFEST.to_owned(), dir.manifest.to_text().into_bytes()),
         ("node.toml".to_owned(), given.node_toml.clone().into_bytes()),
         (abi::network::BOOT_PORT_FILE.to_owned(), given.mac.to_string().into_bytes()),
         ("hostname".to_owned(), format!("{}\n", given.machine.name).into_bytes()),
@@ -150,7 +136,7 @@ pub(super) fn node(
         return Ok(vec![archive]);
     }
     let cmdline = given.cmdline.clone();
-    let parts = uki::Parts { cmdline, ..shared.dir.parts("", Some(archive)) };
+    let parts = uki::Parts { cmdline, ..dir.parts("", Some(archive)) };
     Uki::new(&parts).map(|uki| uki.segments)
 }
 
@@ -176,7 +162,7 @@ fn file(kind: &str, parts: &[Bytes], wanted: Option<&str>, head: bool) -> Respon
     } else if status == StatusCode::RANGE_NOT_SATISFIABLE {
         builder = builder.header(header::CONTENT_RANGE, format!("bytes */{len}"));
     }
-    let body = if head { VecDeque::new() } else { cut(parts, from, to) };
+    let body = if head { VecDeque::new() } else { cut(parts, from, to).collect() };
     finish(builder, body)
 }
 
@@ -201,8 +187,7 @@ mod tests {
     #[test]
     fn ranges_cross_parts() {
         let parts = [Bytes::from_static(b"abc"), Bytes::new(), Bytes::from_static(b"defg")];
-        let joined =
-            |from, to| cut(&parts, from, to).iter().flat_map(|b| b.to_vec()).collect::<Vec<u8>>();
+        let joined = |from, to| cut(&parts, from, to).flat_map(|b| b.to_vec()).collect::<Vec<u8>>();
         assert_eq!(joined(0, 7), b"abcdefg");
         assert_eq!(joined(2, 5), b"cde");
         assert_eq!(joined(3, 4), b"d");

@@ -1,5 +1,6 @@
 //! Preflight checks of `quelea doctor` and `quelea up`. Each problem comes with a fix. No IO.
 
+use abi::Arch;
 use serde::Serialize;
 
 use super::facts::Facts;
@@ -103,20 +104,14 @@ pub fn findings(facts: &Facts, clock_s: i64) -> Vec<Finding> {
 }
 
 fn system(facts: &Facts, check: &mut Check) {
-    let own = std::env::consts::ARCH;
-    if facts.arch != own {
-        let bits = if matches!(&*facts.arch, "i386" | "i586" | "i686" | "armv6l" | "armv7l") {
-            "32-bit systems are not supported"
-        } else {
-            "use a `quelea` built for that architecture"
+    if Arch::parse(&facts.arch).is_none() {
+        let fix = match &*facts.arch {
+            "i386" | "i586" | "i686" | "armv6l" | "armv7l" | "armv8l" => {
+                "32-bit systems are not supported; install a 64-bit one, such as Raspberry Pi OS (64-bit)"
+            }
+            _ => "nodes run on x86-64 and arm64",
         };
-        check.fault(
-            format!(
-                "the host's architecture is {:?}, but this `quelead` is built for {own}",
-                facts.arch
-            ),
-            bits,
-        );
+        check.fault(format!("the host's architecture is {:?}", facts.arch), fix);
     }
     if facts.first_process != "systemd" {
         check.fault(
@@ -149,7 +144,11 @@ fn cgroup(facts: &Facts, check: &mut Check) {
     let has = |wanted: &&str| facts.controllers.split(' ').any(|held| held == *wanted);
     let missing: Vec<&str> = CONTROLLERS.into_iter().filter(|wanted| !has(wanted)).collect();
     if !missing.is_empty() {
-        let mend = if missing.contains(&"memory") {
+        let mend = if missing.contains(&"memory") && facts.model.starts_with("Raspberry Pi") {
+            "a Raspberry Pi boots with the memory controller off: append ` cgroup_enable=memory` \
+             to the one line of /boot/firmware/cmdline.txt (before Raspberry Pi OS 12: \
+             /boot/cmdline.txt) and reboot"
+        } else if missing.contains(&"memory") {
             "add `cgroup_enable=memory` to the kernel command line and reboot"
         } else {
             "remove `cgroup_disable=` from the kernel command line and reboot"
@@ -336,7 +335,12 @@ free_kib=9000000 /var/lib
 
         let cases = [
             ("arch=i686\n", Fault, "32-bit"),
-            ("arch=aarch64\n", Fault, "built for that architecture"),
+            ("arch=riscv64\n", Fault, "x86-64 and arm64"),
+            (
+                "arch=aarch64\nmodel=Raspberry Pi 4 Model B\ncontrollers=cpu io pids\n",
+                Warning,
+                "cmdline.txt",
+            ),
             ("tun=no\n", Fault, "`modprobe tun`"),
             ("controllers=cpu io pids\n", Warning, "`cgroup_enable=memory`"),
             ("free_kib=204800 /var/lib\n", Fault, "free some space"),

@@ -13,6 +13,8 @@ pub struct Facts {
     pub hostname: String,
     /// The output of `uname -m`.
     pub arch: String,
+    /// The board's name in its device tree; empty without one.
+    pub model: String,
     pub kernel: String,
     /// `None` on a system with another C library, such as musl.
     pub glibc: Option<GlibcVersion>,
@@ -81,6 +83,7 @@ impl Facts {
             match name {
                 "hostname" => facts.hostname = value.into(),
                 "arch" => facts.arch = value.into(),
+                "model" => facts.model = value.into(),
                 "kernel" => facts.kernel = value.into(),
                 "libc" => facts.glibc = value.strip_prefix("glibc ").and_then(libc::parse),
                 "first_process" => facts.first_process = value.into(),

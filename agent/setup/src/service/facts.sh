@@ -7,6 +7,7 @@ lines() { [ -r "$2" ] && sed "s/^/$1=/" "$2" && echo; }
 fact clock_s "$(date +%s)"
 fact hostname "$(cat /proc/sys/kernel/hostname)"
 fact arch "$(uname -m)"
+[ -r /proc/device-tree/model ] && fact model "$(tr -d '\000' </proc/device-tree/model)"
 fact kernel "$(uname -r)"
 fact libc "$(getconf GNU_LIBC_VERSION 2>/dev/null)"
 fact first_process "$(cat /proc/1/comm)"

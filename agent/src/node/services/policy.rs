@@ -113,7 +113,7 @@ pub(in crate::node) fn labels_of(
     labels.insert("app".into(), spec.and_then(|spec| spec.runs_as()).unwrap_or(app).to_owned());
     labels.insert("namespace".into(), namespace.clone());
     if !site.is_empty() {
-        labels.entry(sites::SITE_LABEL.into()).or_insert_with(|| site.to_owned());
+        labels.entry(sched::spec::SITE_LABEL.into()).or_insert_with(|| site.to_owned());
     }
     labels
 }

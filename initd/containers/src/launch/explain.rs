@@ -122,16 +122,18 @@ fn head(root: &OwnedFd, path: &str) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// Explains why a program would crash at once: an x86-64 kernel runs 32-bit x86 programs, but the
-/// default seccomp filter rejects all their system calls.
+/// Explains why a program would crash at once: a 64-bit kernel runs its family's 32-bit programs,
+/// but the default seccomp filter rejects all their system calls.
 pub(super) fn without_calls(root: &OwnedFd, programs: &[CString]) -> Option<String> {
     let found = programs.iter().find_map(|p| Some((p, head(root, p.to_str().ok()?)?)));
     let (program, bytes) = found?;
-    let machine = foreign(&bytes).filter(|machine| machine == "i386")?;
-    Some(format!(
-        "{program:?} is built for {machine}, whose system calls are blocked by default; set \
-         seccomp = \"i386\", or use an amd64 image"
-    ))
+    let machine = foreign(&bytes)?;
+    let problem = match (abi::Arch::HOST, machine.as_str()) {
+        (abi::Arch::Amd64, "i386") => " by default; set seccomp = \"i386\", or use an amd64 image",
+        (abi::Arch::Arm64, "arm") => "; use an arm64 image",
+        _ => return None,
+    };
+    Some(format!("{program:?} is built for {machine}, whose system calls are blocked{problem}"))
 }
 
 /// `#!/x` or an ELF interpreter that is not there.

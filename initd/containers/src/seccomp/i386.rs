@@ -62,6 +62,9 @@ const NAMES: &str = "
 
 /// Both tables of system calls.
 pub static FILTER: LazyLock<Vec<Insn>> = LazyLock::new(|| {
+    if cfg!(not(target_arch = "x86_64")) {
+        return DEFAULT.into();
+    }
     let program = compile(&translated())
         .expect("internal error: the built-in i386 seccomp profile does not compile");
     // Without its check for the native architecture.

@@ -50,15 +50,29 @@ const EVERYWHERE: &[(&str, libc::c_long)] = named! {
     SYS_utimensat SYS_vhangup SYS_vmsplice SYS_wait4 SYS_waitid SYS_write SYS_writev
 };
 
+/// Ordinary calls of every architecture, for which the libc crate has no constants on arm64.
+#[cfg(target_arch = "x86_64")]
+pub(super) const NOT_IN_LIBC: &[(&str, libc::c_long)] =
+    named! { SYS_fchmodat2 SYS_getrlimit SYS_renameat SYS_setrlimit SYS_sync_file_range };
+/// The numbers of asm-generic/unistd.h.
+#[cfg(target_arch = "aarch64")]
+pub(super) const NOT_IN_LIBC: &[(&str, libc::c_long)] = &[
+    ("SYS_fchmodat2", 452),
+    ("SYS_getrlimit", 163),
+    ("SYS_renameat", 38),
+    ("SYS_setrlimit", 164),
+    ("SYS_sync_file_range", 84),
+];
+
 /// Calls that exist only in the legacy numbering.
 #[cfg(target_arch = "x86_64")]
 const HERE: &[(&str, libc::c_long)] = named! {
     SYS__sysctl SYS_access SYS_afs_syscall SYS_alarm SYS_arch_prctl SYS_chmod SYS_chown SYS_creat SYS_dup2
-    SYS_epoll_create SYS_epoll_ctl_old SYS_epoll_wait SYS_epoll_wait_old SYS_eventfd SYS_fchmodat2 SYS_fork
-    SYS_futimesat SYS_get_thread_area SYS_getdents SYS_getpgrp SYS_getpmsg SYS_getrlimit SYS_inotify_init
+    SYS_epoll_create SYS_epoll_ctl_old SYS_epoll_wait SYS_epoll_wait_old SYS_eventfd SYS_fork
+    SYS_futimesat SYS_get_thread_area SYS_getdents SYS_getpgrp SYS_getpmsg SYS_inotify_init
     SYS_ioperm SYS_iopl SYS_lchown SYS_link SYS_lstat SYS_mkdir SYS_mknod SYS_modify_ldt SYS_open SYS_pause
-    SYS_pipe SYS_poll SYS_putpmsg SYS_readlink SYS_rename SYS_renameat SYS_rmdir SYS_security SYS_select
-    SYS_set_thread_area SYS_setrlimit SYS_signalfd SYS_stat SYS_symlink SYS_sync_file_range SYS_sysfs SYS_time
+    SYS_pipe SYS_poll SYS_putpmsg SYS_readlink SYS_rename SYS_rmdir SYS_security SYS_select
+    SYS_set_thread_area SYS_signalfd SYS_stat SYS_symlink SYS_sysfs SYS_time
     SYS_tuxcall SYS_unlink SYS_uselib SYS_ustat SYS_utime SYS_utimes SYS_vfork SYS_vserver
 };
 /// Calls that exist only in the legacy numbering.
@@ -90,7 +104,7 @@ const NEW: &[(&str, libc::c_long)] = &[
 #[must_use]
 pub fn number(name: &str) -> Option<usize> {
     let is = |(n, _): &&(&str, libc::c_long)| n.strip_prefix("SYS_") == Some(name);
-    let found = EVERYWHERE.iter().chain(HERE).chain(NEW).find(is)?;
+    let found = EVERYWHERE.iter().chain(NOT_IN_LIBC).chain(HERE).chain(NEW).find(is)?;
     usize::try_from(found.1).ok()
 }
 
@@ -99,5 +113,5 @@ pub fn all() -> impl Iterator<Item = (&'static str, usize)> {
     let plain = |(n, nr): &(&'static str, libc::c_long)| {
         Some((n.strip_prefix("SYS_")?, usize::try_from(*nr).ok()?))
     };
-    EVERYWHERE.iter().chain(HERE).chain(NEW).filter_map(plain)
+    EVERYWHERE.iter().chain(NOT_IN_LIBC).chain(HERE).chain(NEW).filter_map(plain)
 }

@@ -1,5 +1,7 @@
 //! Which system call gets which verdict.
 
+use super::names::NOT_IN_LIBC;
+
 /// What is done with a system call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
@@ -33,12 +35,12 @@ const ALLOWED: &[libc::c_long] = numbers! {
     // files by descriptor
     SYS_read SYS_write SYS_pread64 SYS_pwrite64 SYS_readv SYS_writev SYS_preadv SYS_pwritev SYS_preadv2 SYS_pwritev2
     SYS_close SYS_close_range SYS_lseek SYS_fstat SYS_fcntl SYS_flock SYS_fsync SYS_fdatasync SYS_ftruncate
-    SYS_fallocate SYS_fadvise64 SYS_readahead SYS_sync_file_range SYS_syncfs SYS_sync SYS_dup SYS_dup3 SYS_pipe2
+    SYS_fallocate SYS_fadvise64 SYS_readahead SYS_syncfs SYS_sync SYS_dup SYS_dup3 SYS_pipe2
     SYS_sendfile SYS_splice SYS_tee SYS_vmsplice SYS_copy_file_range SYS_getdents64 SYS_fchmod SYS_fchown SYS_fchdir
     SYS_fsetxattr SYS_fgetxattr SYS_flistxattr SYS_fremovexattr SYS_fstatfs SYS_memfd_create SYS_memfd_secret
     // files by path
     SYS_openat SYS_openat2 SYS_newfstatat SYS_statx SYS_faccessat SYS_faccessat2 SYS_readlinkat SYS_mkdirat
-    SYS_unlinkat SYS_renameat SYS_renameat2 SYS_linkat SYS_symlinkat SYS_fchmodat SYS_fchmodat2 SYS_fchownat
+    SYS_unlinkat SYS_renameat2 SYS_linkat SYS_symlinkat SYS_fchmodat SYS_fchownat
     SYS_utimensat SYS_truncate SYS_statfs SYS_chdir SYS_getcwd SYS_umask SYS_mknodat SYS_execve SYS_execveat
     SYS_setxattr SYS_lsetxattr SYS_getxattr SYS_lgetxattr SYS_listxattr SYS_llistxattr SYS_removexattr
     SYS_lremovexattr SYS_name_to_handle_at SYS_inotify_init1 SYS_inotify_add_watch SYS_inotify_rm_watch
@@ -54,7 +56,7 @@ const ALLOWED: &[libc::c_long] = numbers! {
     // processes
     SYS_exit SYS_exit_group SYS_wait4 SYS_waitid SYS_kill SYS_tkill SYS_tgkill SYS_getpid SYS_getppid SYS_gettid
     SYS_getpgid SYS_setpgid SYS_getsid SYS_setsid SYS_set_tid_address SYS_set_robust_list SYS_get_robust_list
-    SYS_futex SYS_futex_waitv SYS_rseq SYS_prctl SYS_getrusage SYS_prlimit64 SYS_getrlimit SYS_setrlimit
+    SYS_futex SYS_futex_waitv SYS_rseq SYS_prctl SYS_getrusage SYS_prlimit64
     SYS_getpriority SYS_setpriority SYS_ioprio_get SYS_ioprio_set SYS_sched_yield SYS_sched_setparam
     SYS_sched_getparam SYS_sched_setscheduler SYS_sched_getscheduler SYS_sched_get_priority_max
     SYS_sched_get_priority_min SYS_sched_rr_get_interval SYS_sched_setaffinity SYS_sched_getaffinity
@@ -152,6 +154,11 @@ pub const fn profile(compat: bool) -> Profile {
     allow(&mut p, ALLOWED);
     allow(&mut p, ALLOWED_HERE);
     allow(&mut p, ALLOWED_NEW);
+    let mut i = 0;
+    while i < NOT_IN_LIBC.len() {
+        allow(&mut p, &[NOT_IN_LIBC[i].1]);
+        i += 1;
+    }
     if compat {
         allow(&mut p, &[libc::SYS_chroot]);
     }

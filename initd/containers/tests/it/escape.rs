@@ -83,6 +83,7 @@ const REFUSED: &[(&str, &[&str])] = &[
     ("delete_module", &[EPERM]),
     ("kexec_load", &[EPERM]),
     ("reboot", &[EPERM]),
+    #[cfg(target_arch = "x86_64")]
     ("iopl", &[EPERM]),
     ("io_uring_setup", &[EPERM]),
     ("userfaultfd", &[EPERM]),
@@ -182,6 +183,7 @@ const REFUSED: &[(&str, &[&str])] = &[
     ("quotactl", &[EPERM]),
     ("quotactl_fd", &[EPERM]),
     ("vhangup", &[EPERM]),
+    #[cfg(target_arch = "x86_64")]
     ("ioperm", &[EPERM]),
     ("clock_settime", &[EPERM]),
     ("setdomainname", &[EPERM]),
@@ -194,9 +196,14 @@ const REFUSED: &[(&str, &[&str])] = &[
     ("io_uring_register", &[EPERM]),
     ("adjtimex_set", &[EPERM]),
     ("clock_adjtime_set", &[EPERM]),
+    #[cfg(target_arch = "x86_64")]
     ("x32", &[ENOSYS]),
     // Or SIGSEGV, where the kernel has no such table.
+    #[cfg(target_arch = "x86_64")]
     ("int80", &[ENOSYS, "11"]),
+    // SIGTRAP, by which the program reports ENOSYS.
+    #[cfg(target_arch = "aarch64")]
+    ("arm32", &["5"]),
     ("no_new_privs_off", &[EINVAL]),
     ("seccomp_off", &[EINVAL]),
     ("ambient_admin", &[EPERM]),
@@ -481,7 +488,10 @@ fn each_rule_of_the_filter_is_what_the_kernel_does() {
     // `seccomp` with zeroes is strict mode, which a filter rules out; 335 and 336, `uretprobe` and
     // `uprobe`, answer by themselves before a filter is asked, with a signal or an errno unless a
     // probe's code calls.
+    #[cfg(target_arch = "x86_64")]
     let left_out = [libc::SYS_sync, libc::SYS_vfork, libc::SYS_seccomp, 335, 336];
+    #[cfg(not(target_arch = "x86_64"))]
+    let left_out = [libc::SYS_sync, libc::SYS_seccomp];
     let table = containers::seccomp::table::profile(false);
     let above = [table.len(), 500, 1000, 65_535];
     let numbers = |wanted: Verdict| {

@@ -2,6 +2,7 @@
 //! run by one interpreter for every number and the arguments that matter.
 
 use std::io::Write as _;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use containers::seccomp::table::{NUMBERS, Verdict, profile};
@@ -99,17 +100,26 @@ fn rules(compat: bool) -> String {
     text
 }
 
+/// Compiles `seccomp_oracle.c` in `dir`. A machine without a compiler has it in
+/// `$QUELEA_SECCOMP_ORACLE`.
+fn oracle_program(dir: &Path) -> Option<PathBuf> {
+    if let Some(path) = std::env::var_os("QUELEA_SECCOMP_ORACLE") {
+        return Some(path.into());
+    }
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/seccomp_oracle.c");
+    let exe = dir.join("oracle");
+    let built = Command::new("cc").arg("-o").arg(&exe).args([source, "-lseccomp"]).output();
+    built.is_ok_and(|o| o.status.success()).then_some(exe)
+}
+
 /// libseccomp's program for the rules. Returns `None` and skips the test if it cannot be built.
 fn oracle(compat: bool) -> Option<Vec<Insn>> {
     let dir = std::env::temp_dir().join(format!("quelea-seccomp-{}-{compat}", std::process::id()));
     std::fs::create_dir_all(&dir).expect("directory");
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/seccomp_oracle.c");
-    let exe = dir.join("oracle");
-    let built = Command::new("cc").arg("-o").arg(&exe).args([source, "-lseccomp"]).output();
-    if !built.as_ref().is_ok_and(|o| o.status.success()) {
+    let Some(exe) = oracle_program(&dir) else {
         skip::because("libseccomp", "cc and libseccomp-dev are needed");
         return None;
-    }
+    };
     let mut child = Command::new(&exe)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

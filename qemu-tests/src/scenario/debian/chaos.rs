@@ -39,7 +39,7 @@ pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
     ensure!(env.options.only.iter().all(is_known), "the faults are {names:?}");
     let dir = operator_home(env, test)?;
     stack::prepare(&dir)?;
-    with_servers(env, &dir, ALL.len(), |servers| {
+    with_servers(env, &dir, &[abi::Arch::Amd64; ALL.len()], |servers| {
         stack::deploy(servers)?;
         let clients = Clients::new(&dir);
         let mut incidents = Vec::new();

@@ -1,11 +1,19 @@
 #!/bin/sh
 # Builds a Debian 13 server in the current directory: disk, vmlinuz, initrd, and root's SSH key.
+# $1 is its architecture.
 set -eu
 rm -rf root disk key key.pub
-mmdebstrap --quiet --variant=minbase --format=directory \
+more=,docker.io,wireguard-tools
+if [ "$1" = arm64 ]; then
+    more=
+    # In a user namespace the emulator is registered for this script alone.
+    mount -t binfmt_misc binfmt_misc /proc/sys/fs/binfmt_misc
+    cat /usr/lib/binfmt.d/qemu-aarch64.conf >/proc/sys/fs/binfmt_misc/register
+fi
+mmdebstrap --architectures="$1" --skip=check/qemu --quiet --variant=minbase --format=directory \
     --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
-    --include=systemd-sysv,udev,dbus,openssh-server,linux-image-cloud-amd64,zstd \
-    --include=nftables,iproute2,procps,docker.io,wireguard-tools trixie root
+    --include=systemd-sysv,udev,dbus,openssh-server,linux-image-cloud-"$1",zstd \
+    --include=nftables,iproute2,procps$more trixie root
 ssh-keygen -q -t ed25519 -N '' -f key
 install -D -m 600 key.pub root/root/.ssh/authorized_keys
 for n in 0 1 2; do

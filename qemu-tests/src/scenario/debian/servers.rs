@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use abi::Arch;
 use anyhow::{Context as _, Result, ensure};
 use nix::sched::{CloneFlags, unshare};
 
@@ -16,6 +17,8 @@ use crate::{pace, sys, vm};
 pub(super) const ALL: [usize; 3] = [0, 1, 2];
 pub(super) const OPERATOR: &str = "10.77.0.1";
 const RECIPE: &str = include_str!("image.sh");
+/// Waits until its user namespace has ids, which makes the next program root there.
+const OWN_IDS: &str = r#"cat; exec "$@""#;
 
 pub(super) fn output(command: &mut Command) -> Result<String> {
     let what = format!("{:?}", command.get_args().collect::<Vec<_>>());
@@ -27,53 +30,67 @@ pub(super) fn output(command: &mut Command) -> Result<String> {
 }
 
 /// The directory of the disk image, built once per recipe.
-pub(super) fn image(cache: &Path) -> Result<PathBuf> {
-    let dir = cache.join("debian-13");
+pub(super) fn image(cache: &Path, arch: Arch) -> Result<(Arch, PathBuf)> {
+    let dir = std::path::absolute(cache.join(format!("debian-13-{arch}")))?;
     if fs::read_to_string(dir.join("recipe")).ok().as_deref() != Some(RECIPE) {
         fs::create_dir_all(&dir)?;
-        output(Command::new("unshare").args(["--mount", "sh", "-c", RECIPE]).current_dir(&dir))?;
+        let mut unshare = Command::new("unshare");
+        if arch != Arch::HOST {
+            unshare.args(["--user", "sh", "-c", OWN_IDS, "sh", "unshare"]);
+        }
+        unshare.args(["--mount", "sh", "-c", RECIPE, "sh", arch.name()]).current_dir(&dir);
+        let mut script = unshare.stdin(Stdio::piped()).spawn()?;
+        for map in ["uid_map", "gid_map"].iter().filter(|_| arch != Arch::HOST) {
+            let path = format!("/proc/{}/{map}", script.id());
+            pace::eventually(Duration::from_secs(5), map, || Ok(fs::write(&path, "0 0 65536")?))?;
+        }
+        // It closes the standard input first.
+        ensure!(script.wait()?.success(), "image.sh has failed");
         fs::write(dir.join("recipe"), RECIPE)?;
     }
-    Ok(dir)
+    Ok((arch, dir))
 }
 
 pub(super) struct Servers {
     dir: PathBuf,
-    image: PathBuf,
+    /// The image of each machine.
+    images: Vec<(Arch, PathBuf)>,
     machines: Vec<RefCell<Child>>,
 }
 
 impl Servers {
-    /// Boots `count` servers. `dir` is the operator's home, with `quelea` in `bin`.
-    pub(super) fn boot(image: &Path, dir: &Path, count: usize) -> Result<Self> {
+    /// Boots a server from each image. `dir` is the operator's home, with `quelea` in `bin`.
+    pub(super) fn boot(images: &[(Arch, PathBuf)], dir: &Path) -> Result<Self> {
         unshare(CloneFlags::CLONE_NEWNET)?;
         let mut servers =
-            Self { dir: dir.to_owned(), image: image.to_owned(), machines: Vec::new() };
+            Self { dir: dir.to_owned(), images: images.to_owned(), machines: Vec::new() };
         // ssh ignores $HOME.
+        let keys = images.iter().map(|(_, image)| format!("-i '{}/key' ", image.display()));
         let ssh = format!(
-            "#!/bin/sh\nexec /usr/bin/ssh -F none -i '{}/key' -o UserKnownHostsFile=\"$HOME/known\" \
+            "#!/bin/sh\nexec /usr/bin/ssh -F none {}-o UserKnownHostsFile=\"$HOME/known\" \
              -o StrictHostKeyChecking=accept-new -o KexAlgorithms=curve25519-sha256 -o ServerAliveInterval=10 \"$@\"\n",
-            image.display()
+            String::from_iter(keys)
         );
         fs::write(dir.join("bin/ssh"), ssh)?;
         fs::set_permissions(dir.join("bin/ssh"), fs::Permissions::from_mode(0o755))?;
         servers.local(&format!("ip link set lo up; ip link add lan up address 52:54:00:71:01:00 type bridge; ip addr add {OPERATOR}/24 dev lan"))?;
-        for n in 0..count {
+        for (n, (_, image)) in images.iter().enumerate() {
             servers.local(&format!(
                 "ip tuntap add tap{n} mode tap; ip link set tap{n} master lan up"
             ))?;
             output(Command::new("cp").arg(image.join("disk")).arg(dir.join(format!("disk{n}"))))?;
             servers.machines.push(servers.power_on(n)?.into());
         }
-        for n in 0..count {
+        for n in 0..images.len() {
             pace::eventually(Duration::from_secs(240), "sshd answers", || servers.on(n, "true"))?;
         }
         Ok(servers)
     }
 
     fn power_on(&self, n: usize) -> Result<Child> {
+        let (arch, image) = &self.images[n];
         let hardware = format!(
-            "-accel tcg,tb-size=512 -M q35 -cpu max,la57=off -m 1024 -nodefaults -display none -serial stdio \
+            "-accel tcg,tb-size=512 -m 1024 -nodefaults -display none -serial stdio \
                  -no-reboot -drive file=disk{n},format=raw,if=virtio,cache=unsafe -device virtio-rng-pci \
                  -netdev tap,id=lan,ifname=tap{n},script=no,downscript=no,vnet_hdr=off \
                  -device virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:71:00:0{n}"
@@ -82,15 +99,12 @@ impl Servers {
         let tsc = sys::tsc_khz().map(|khz| format!("tsc_early_khz={khz}")).unwrap_or_default();
         let args = format!(
             "{} {tsc} root=/dev/vda rw systemd.hostname={} systemd.journald.forward_to_console",
-            vm::KERNEL_ARGS,
+            vm::kernel_args(*arch),
             name(n)
         );
-        let mut qemu = Command::new("qemu-system-x86_64");
+        let mut qemu = vm::emulator(*arch);
         qemu.args(hardware.split(' ')).args(["-append", &args]).current_dir(&self.dir);
-        qemu.arg("-kernel")
-            .arg(self.image.join("vmlinuz"))
-            .arg("-initrd")
-            .arg(self.image.join("initrd"));
+        qemu.arg("-kernel").arg(image.join("vmlinuz")).arg("-initrd").arg(image.join("initrd"));
         qemu.stdin(Stdio::null()).stdout(
             fs::File::options()
                 .create(true)

@@ -21,7 +21,7 @@ const PINGS: u32 = 1000;
 const IDLE_SAMPLE: Duration = Duration::from_secs(10);
 
 pub(in crate::scenario) fn compare(env: &Env, test: &str) -> Result<Outcome> {
-    with_servers(env, &operator_home(env, test)?, 2, |servers| {
+    with_servers(env, &operator_home(env, test)?, &[abi::Arch::Amd64; 2], |servers| {
         servers.local(&format!("quelea up {} {}", login(0), login(1)))?;
         servers.local("quelea image import hello.oci; quelea run probe.toml")?;
         let pod_address = set_up(servers, 1)?;

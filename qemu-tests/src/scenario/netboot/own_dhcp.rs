@@ -121,7 +121,7 @@ fn files(env: &Env, test: &str) -> Result<(Archive, Archive)> {
     build.arg("quiet mitigations=off no_timer_check tsc=reliable");
     run(build.arg("--quelead").arg(quelead).arg("--cache").arg(cache))?;
     let mut own = Archive::new();
-    for name in bootdir::FILES.iter().chain(&[bootdir::MANIFEST]) {
+    for name in bootdir::required(abi::Arch::Amd64).chain([bootdir::MANIFEST]) {
         own.file_from(&format!("{DIR}/{name}"), 0o644, &dir.join("boot").join(name))?;
     }
     let rack = format!("[[machine]]\nmac = \"{}\"\nname = \"blank\"\n", mac_text(1));

@@ -11,6 +11,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::{QUELEA, await_text, busybox, doctor, entry, serve, with_rack};
+use crate::cluster::Builder;
 use crate::ctl::Ctl;
 use crate::env::HELLO;
 use crate::figures::Figure;
@@ -54,14 +55,18 @@ fn shell(ctl: &mut Ctl, script: &str) -> Result<String> {
     ctl.run(&["/bin/busybox", "sh", "-ec", script])
 }
 
-pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
-    let (cables, rack) = (vm::test_dir(&format!("{test}-cables"))?, entry(NODE) + NETWORK);
-    let builder =
-        with_rack(flock!(env, test, 3), 3, "10.77.0.10", &rack).nodes(4).given_addresses();
+/// Boots the flock and the partner, and waits until both legs carry jumbo frames.
+fn start(
+    flock: Builder<'_>,
+    cables: &Path,
+    rack: &str,
+    partner: &str,
+) -> Result<(Cluster, Vec<Ctl>)> {
+    let builder = with_rack(flock, 3, "10.77.0.10", rack).nodes(4).given_addresses();
     let builder = builder.extra(busybox()?).each(|n, machine| match n {
-        NODE => machine.qemu = ports(&cables, (NODE, PARTNER)),
+        NODE => machine.qemu = ports(cables, (NODE, PARTNER)),
         PARTNER => {
-            machine.qemu = ports(&cables, (PARTNER, NODE));
+            machine.qemu = ports(cables, (PARTNER, NODE));
             machine.args = "quelea.adopt=off quelea.ip=10.77.0.1/24,dev=eth0".into();
         }
         _ => {}
@@ -69,7 +74,7 @@ pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
     let mut cluster = builder.start()?;
     cluster.network_up()?;
     let mut ctls = controls(&cluster)?;
-    shell(&mut ctls[PARTNER], PARTNER_SETUP)?;
+    shell(&mut ctls[PARTNER], partner)?;
     serve(&mut ctls[0], 3, "10.77.20.11")?;
     cluster.vms[NODE].line("have passed their trial", seconds(60))?;
     await_text(&mut ctls[0], "node n2", "degraded", false)?;
@@ -77,6 +82,26 @@ pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
         &mut ctls[PARTNER],
         "ping -c 1 -W 10 -s 8972 10.77.20.11; grep -q '^Ip:.* 0 0 0 0 0 0 0 [0-9]*$' /proc/net/snmp",
     )?;
+    Ok((cluster, ctls))
+}
+
+/// The partner sends on both legs and receives on both, as a switch without LACP would.
+pub(in crate::scenario) fn active_backup(env: &Env, test: &str) -> Result<Outcome> {
+    let lacp = "'802.3ad', lacp-rate = 'fast', transmit-hash-policy = 'layer3+4'";
+    let rack = entry(NODE) + &NETWORK.replace(lacp, "'active-backup'");
+    let partner = PARTNER_SETUP.replace("802.3ad", "broadcast").replace(" lacp_rate=fast", "");
+    let cables = vm::test_dir(&format!("{test}-cables"))?;
+    let (mut cluster, mut ctls) = start(flock!(env, test, 3), &cables, &rack, &partner)?;
+    let mode = ctls[NODE].read("/sys/class/net/bond0/bonding/mode")?;
+    ensure!(mode.starts_with("active-backup"), "{mode}");
+    cut_each_leg(&mut cluster, &mut ctls)?;
+    vm::remove_dir(&cables);
+    Ok(passed(env, cluster, Vec::new()))
+}
+
+pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
+    let (cables, rack) = (vm::test_dir(&format!("{test}-cables"))?, entry(NODE) + NETWORK);
+    let (mut cluster, mut ctls) = start(flock!(env, test, 3), &cables, &rack, PARTNER_SETUP)?;
     let requests = cut_each_leg(&mut cluster, &mut ctls)?;
     let revert_s = refuse_bad_settings(&mut ctls[0], &rack)?;
     cluster.vms[NODE].qmp()?.command("set_link", json!({"name": "leg1", "up": false}))?;

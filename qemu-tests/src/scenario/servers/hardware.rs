@@ -1,12 +1,12 @@
 //! The rack image with its firmware archive, on a machine whose parts fail.
 
 use anyhow::{Context as _, Result, ensure};
-use images::{Build, BuildOptions, Set};
+use images::BuildOptions;
 use serde_json::json;
 
 use super::await_text;
 use crate::figures::Figure;
-use crate::scenario::{Outcome, operator::*, passed};
+use crate::scenario::{Outcome, operator::*, passed, rack};
 use crate::{Disk, Env, vm};
 
 const ARGS: &str = "quelea.state=format:serial:test0 unknown_nmi_panic=1 panic=0 \
@@ -23,18 +23,7 @@ fn console_table() -> [u8; 44] {
 
 pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
     let out = vm::test_dir(&format!("{test}-boot"))?;
-    let built = Build {
-        set: Set::Rack,
-        kernel: None,
-        quelead: env.quelead.clone().context("no quelead")?,
-        cache: env.cache.clone(),
-        cmdline: String::new(),
-        authorities: String::new(),
-        extra: Vec::new(),
-        out: out.clone(),
-        options: BuildOptions { firmware: true, ..BuildOptions::default() },
-    }
-    .run()?;
+    let built = rack::build(env, &out, BuildOptions { firmware: true, ..BuildOptions::default() })?;
     let read = |name| std::fs::read(out.join(name));
     // The last adds the test's own programs.
     let image =

@@ -45,6 +45,7 @@ pub(super) fn place(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> Place {
         }
     }
     Place {
+        no_image_for: None,
         require,
         spread,
         unique_host,

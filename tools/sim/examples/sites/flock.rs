@@ -104,7 +104,7 @@ impl Flock {
         let candidate = Candidate {
             key: self.certify(&name, Some(overlay_key)),
             name,
-            endpoint: SocketAddr::from(([198, 18, self.number, index], sites::PORT)),
+            endpoint: SocketAddr::from(([198, 18, self.number, index], records::SITE_PORT)),
             // All sites have the same range.
             address: Ipv4Addr::new(10, 128, index, 1),
             rack: format!("r{}", index % 3),

@@ -187,7 +187,7 @@ impl World {
                 .from
                 .iter()
                 .flatten()
-                .flat_map(sites::named_sites)
+                .flat_map(sched::spec::PeerSelector::named_sites)
                 .any(|name| name == NAMES[site])
         };
         let truth: BTreeMap<String, BTreeSet<Ipv4Addr>> = (self.flocks[other].apps.values())

@@ -1,5 +1,6 @@
 //! Builds boot images and serves them over the network.
 
+#[cfg(target_os = "linux")]
 pub mod build;
 mod dhcp;
 mod leases;

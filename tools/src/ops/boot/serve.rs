@@ -27,8 +27,8 @@ const STATE_DIR: &str = "machines";
 
 /// What to serve, and to whom.
 pub struct Options {
-    /// The boot directory.
-    pub dir: PathBuf,
+    /// The boot directories, one for each architecture.
+    pub dirs: Vec<PathBuf>,
     /// The file with the names and labels of machines.
     pub rack: Option<PathBuf>,
     /// The node that relays, as `NAME` or `NAME@ADDRESS`; `None` serves from this machine.
@@ -51,7 +51,7 @@ pub struct Options {
     pub window: Duration,
     /// Additional kernel arguments.
     pub cmdline: String,
-    /// Where credentials and leases are stored; `None` for the boot directory.
+    /// Where credentials and leases are stored; `None` for the first boot directory.
     pub state: Option<PathBuf>,
     /// The port of the web server.
     pub http_port: u16,
@@ -61,8 +61,8 @@ pub struct Options {
 pub struct Ready<'a> {
     /// Its settings.
     pub config: &'a Config,
-    /// The boot directory.
-    pub dir: &'a BootDir,
+    /// The boot directories.
+    pub dirs: &'a [BootDir],
     /// The listed machines.
     pub rack: &'a Rack,
     /// Lines that describe the DHCP settings and their origins.
@@ -78,7 +78,8 @@ pub fn serve(
     ready: impl FnOnce(&Ready<'_>),
     events: impl Fn(Event) + 'static,
 ) -> Result<()> {
-    let dir = BootDir::open(&args.dir)?;
+    let dirs: Vec<_> = args.dirs.iter().map(|dir| BootDir::open(dir)).collect::<Result<_, _>>()?;
+    crate::ops::machine::check_distinct(&dirs)?;
     let rack =
         args.rack.as_deref().map(crate::ops::machine::rack::read).transpose()?.unwrap_or_default();
     let sample = args.names.replace("{mac}", "000000000000");
@@ -133,7 +134,7 @@ pub fn serve(
                 .into(),
         );
     }
-    let is_plain = args.plain_keys || dir.manifest.build.is_empty();
+    let is_plain = args.plain_keys || dirs.iter().any(|dir| dir.manifest.build.is_empty());
     let config = Config {
         server: interface.address,
         prefix: interface.prefix,
@@ -144,9 +145,9 @@ pub fn serve(
         window: args.window,
         pool,
         options,
-        cmdline: netboot::bootdir::join(&dir.manifest.cmdline, &args.cmdline),
+        cmdline: args.cmdline.clone(),
         delivery: if is_plain { Delivery::Plain } else { Delivery::Tls },
-        image: ImageTraits::of(&dir),
+        images: dirs.iter().map(ImageTraits::of).collect(),
     };
     // Before "ready" is printed: a script may stop the server as soon as it reads that.
     let stop = stop_signal(&runtime).context(
@@ -155,14 +156,14 @@ pub fn serve(
     )?;
     ready(&Ready {
         config: &config,
-        dir: &dir,
+        dirs: &dirs,
         rack: &rack,
         network: &network,
         interface: &interface,
     });
     let save_leases = Box::new(move |all: &[_]| leases.save(all));
     let events = Box::new(events);
-    let server = Server { dir, rack, config, keys, save_leases, events };
+    let server = Server { dirs, rack, config, keys, save_leases, events };
     let served = runtime.block_on(netboot::serve::run(server, ports, stop));
     match &args.on {
         Some(node) => {
@@ -222,7 +223,10 @@ fn keys(args: &Options, target: &Target) -> Result<Option<Box<dyn Keys>>> {
 }
 
 fn state_dir(args: &Options) -> PathBuf {
-    args.state.clone().unwrap_or_else(|| args.dir.join(STATE_DIR))
+    // Whatever their order, the directories of an earlier run keep its machines' keys.
+    let mut all = args.dirs.iter().map(|dir| dir.join(STATE_DIR));
+    let state = args.state.clone().or_else(|| all.clone().find(|dir| dir.exists()));
+    state.or_else(|| all.next()).unwrap_or_default()
 }
 
 /// Credentials by hardware address: issued at the first boot, the same at every later one.

@@ -48,7 +48,11 @@ pub(super) async fn run(
     if !is_allowed(&words) {
         return Err((StatusCode::FORBIDDEN, "The dashboard has no such command.".into()));
     }
-    let mut command = Command::new("/proc/self/exe");
+    // Linux's link still works after an upgrade has replaced the file.
+    let mut command = Command::new(match cfg!(target_os = "linux") {
+        true => "/proc/self/exe".into(),
+        false => std::env::current_exe().map_err(failed)?,
+    });
     command.envs(server.target.node.iter().map(|node| ("QUELEA_NODE", node)));
     command.envs(server.target.flock.iter().map(|dir| ("QUELEA_FLOCK", dir)));
     command.env(crate::ops::namespace::VARIABLE, "").args(&words).stdin(Stdio::null());

@@ -85,7 +85,7 @@ fn unmet_by_apps(spec: &Spec, apps: &[App]) -> Vec<String> {
     let mut warnings = Vec::new();
     for (named, all) in app_selectors(spec) {
         // Only that site knows its apps' labels.
-        let names_site = sites::named_sites(named).next().is_some();
+        let names_site = named.named_sites().next().is_some();
         if !names_site && !apps.iter().any(|app| named.admits(&spec.namespace, &app.labels)) {
             warnings.push(format!(
                 "{named} matches no app: {}",

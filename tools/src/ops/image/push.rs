@@ -1,5 +1,6 @@
 //! Uploads a local image to a node, sending only the missing blobs.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -53,23 +54,74 @@ pub async fn push(
     tag: Option<&str>,
     owners: Owners,
 ) -> Result<(ImageRecord, u64)> {
-    // Fail on a missing key before the slow part.
-    context.operator()?;
-    let scratch = Scratch::make()?;
-    let (source, tag) = find(what, tag, owners, &scratch.0, context.reporter())?;
-    let store = Store::open(scratch.0.join("store"))?;
-    let mut progress = |progress| {
-        if let Progress::Image { reference, layers } = progress {
-            context.reporter().detail(&format!("reading {reference}, {layers} layers"));
+    let mut upload = Upload::begin(context).await?;
+    upload.add(what, tag, owners)?;
+    upload.finish().await
+}
+
+/// Collects the variants of one image for the flock's architectures.
+pub(in crate::ops) struct Upload<'a> {
+    context: &'a Context,
+    pub(in crate::ops) architectures: Vec<String>,
+    records: Vec<ImageRecord>,
+    store: Store,
+    scratch: Scratch,
+}
+
+impl<'a> Upload<'a> {
+    pub(in crate::ops) async fn begin(context: &'a Context) -> Result<Self> {
+        // Fail on a missing key before the slow part.
+        context.operator()?;
+        let (architectures, scratch) = (flock_architectures(context).await, Scratch::make()?);
+        let store = Store::open(scratch.0.join("store"))?;
+        Ok(Self { context, architectures, records: Vec::new(), store, scratch })
+    }
+
+    /// Adds a file, a directory or an image of a local container engine.
+    pub(in crate::ops) fn add(
+        &mut self,
+        what: &str,
+        tag: Option<&str>,
+        owners: Owners,
+    ) -> Result<()> {
+        let (dir, reporter) = (&self.scratch.0, self.context.reporter());
+        let (source, tag) = find(what, tag, owners, self.architectures.first(), dir, reporter)?;
+        self.read(&source, tag.as_deref())
+    }
+
+    /// Adds an archive or a layout.
+    pub(super) fn read(&mut self, source: &Path, tag: Option<&str>) -> Result<()> {
+        let mut progress = |progress| {
+            if let Progress::Image { reference, layers } = progress {
+                self.context.reporter().detail(&format!("reading {reference}, {layers} layers"));
+            }
+        };
+        for record in read_all(&self.store, source, tag, &self.architectures, &mut progress)? {
+            if self.records.iter().all(|it| it.manifest_digest != record.manifest_digest) {
+                self.records.push(record);
+            }
         }
-    };
-    let architectures = flock_architectures(context).await;
-    let records = read_all(&store, &source, tag.as_deref(), &architectures, &mut progress)?;
-    let named = records.first().map(|first| first.manifest_digest).unwrap_or_default();
-    let image = ImageRecord::of_platforms(records, &named, &architectures);
-    let image = image.with_context(|| format!("{what} contains no image"))?;
-    let sent = upload_and_name(context, &store, &image).await?;
-    Ok((image, sent))
+        Ok(())
+    }
+
+    /// Adds an archive that can be read only once.
+    pub(super) fn read_pipe(&mut self, mut pipe: File, tag: Option<&str>) -> Result<()> {
+        let path = self.scratch.0.join("stdin");
+        let copied = File::create(&path).and_then(|mut file| std::io::copy(&mut pipe, &mut file));
+        copied.with_context(|| format!("cannot copy the archive to {}", path.display()))?;
+        self.read(&path, tag)
+    }
+
+    /// Returns the image's record and the bytes sent.
+    pub(in crate::ops) async fn finish(mut self) -> Result<(ImageRecord, u64)> {
+        // The first determines the pods' identity, whichever machine has built them.
+        self.records.sort_by_key(|record| record.platform.starts_with("linux/arm64"));
+        let named = self.records.first().map(|first| first.manifest_digest).unwrap_or_default();
+        let image = ImageRecord::of_platforms(self.records, &named, &self.architectures);
+        let image = image.context("there is no image to push")?;
+        let sent = upload_and_name(self.context, &self.store, &image).await?;
+        Ok((image, sent))
+    }
 }
 
 /// The architectures of all nodes.
@@ -114,11 +166,13 @@ pub async fn upload_and_name(context: &Context, store: &Store, image: &ImageReco
     Ok(sent)
 }
 
-/// Returns the path of an archive or layout with the image, and the image's name.
+/// Returns the path of an archive or layout with the image, and the image's name. A directory
+/// without programs gets the architecture `fallback`.
 fn find(
     what: &str,
     tag: Option<&str>,
     owners: Owners,
+    fallback: Option<&String>,
     scratch: &Path,
     reporter: &dyn Reporter,
 ) -> Result<(PathBuf, Option<String>)> {
@@ -131,8 +185,12 @@ fn find(
             format!("{what} is a root file system, which has no image name: pass --tag")
         })?;
         let layout = scratch.join("layout");
-        let options =
-            PackOptions { reference: tag.clone(), ..owners::options(path, owners, reporter)? };
+        let architecture = super::architecture::of_programs(path).or(fallback.cloned());
+        let options = PackOptions {
+            reference: tag.clone(),
+            architecture,
+            ..owners::options(path, owners, reporter)?
+        };
         imagefs::pack(path, &layout, &options).with_context(|| format!("cannot pack {what}"))?;
         return Ok((layout, Some(tag)));
     }
@@ -153,6 +211,8 @@ fn find(
             continue;
         }
         let file = scratch.join("saved.tar");
+        // buildah and podman refuse to replace the archive of an earlier variant.
+        let _ = std::fs::remove_file(&file);
         let mut command = Command::new(program);
         let saved = match program {
             "buildah" => command

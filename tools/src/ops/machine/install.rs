@@ -28,6 +28,9 @@ pub async fn install(
         );
     }
     let image = boot.map(super::open_image).transpose()?;
+    if image.is_some() {
+        super::image_for(&before, image.as_slice())?;
+    }
     if super::detail(context, name).await?.is_none() {
         let image = image.as_ref().with_context(|| {
             format!("{name} runs a build from before installations: pass a new boot directory with --boot DIR")

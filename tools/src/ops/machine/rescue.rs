@@ -11,7 +11,7 @@ use netboot::serve::{Rack, rack};
 use crate::ops::context::{Context, Target};
 use crate::ops::node::{self, adopt};
 use crate::ops::ssh::{File, Sockets, Ssh};
-use crate::ops::{flocks, list};
+use crate::ops::{flocks, list, node_binary};
 
 /// In the rescue system's memory.
 const DIR: &str = "/dev/shm/quelea-install";
@@ -51,7 +51,7 @@ fn node_files(target: &Target, options: &Options<'_>) -> Result<(Vec<(String, St
 /// Returns the installer's report.
 pub fn install(target: &Target, options: &Options<'_>) -> Result<String> {
     let image = super::open_image(options.boot)?;
-    let quelead = crate::ops::up::read_quelead()?;
+    let quelead = node_binary::read(image.manifest.arch)?;
     let mut command =
         format!("{DIR}/quelead install {DIR}{}", if options.wipe { " --wipe" } else { "" });
     for disk in options.disks {
@@ -62,6 +62,8 @@ pub fn install(target: &Target, options: &Options<'_>) -> Result<String> {
     }
     let sockets = Sockets::new()?;
     let ssh = Ssh::open(&sockets, 0, options.host)?;
+    let machine = ssh.script("printf -- '--- quelea\\n'; uname -m")?;
+    super::check_arch(options.host, machine.trim(), &image)?;
     let ((node, cmdline), manifest) = (node_files(target, options)?, image.manifest.to_text());
     let boot = image
         .files

@@ -129,13 +129,18 @@ async fn evict_and_upgrade(
 
 /// Upgrades every machine that Quelea boots and that runs another image. Stops at the first that
 /// rolls back.
-pub async fn all(context: &Context, image: &BootDir, options: &Options) -> Result<Nodes> {
+pub async fn all(context: &Context, images: &[BootDir], options: &Options) -> Result<Nodes> {
     health::check(context, ALONE).await.context("no node was upgraded")?;
     let nodes = list::nodes(context).await?.nodes;
     let is_alone = nodes.iter().filter(|node| !node.tiebreaker).count() == 1;
     let (machines, others): (Vec<Node>, Vec<Node>) = nodes.into_iter().partition(super::is_machine);
-    let (mut done, due): (Vec<Node>, Vec<Node>) =
-        machines.into_iter().partition(|it| it.build == image.manifest.build);
+    let (machines, without_image): (Vec<Node>, Vec<Node>) =
+        machines.into_iter().partition(|it| super::image_for(it, images).is_ok());
+    if let Some(node) = without_image.first().filter(|_| machines.is_empty()) {
+        super::image_for(node, images).context("no node was upgraded")?;
+    }
+    let is_current = |it: &Node| images.iter().any(|image| it.build == image.manifest.build);
+    let (mut done, due): (Vec<Node>, Vec<Node>) = machines.into_iter().partition(is_current);
     let names = |nodes: &[Node]| match nodes {
         [] => "none".to_owned(),
         _ => Vec::from_iter(nodes.iter().map(|node| node.name.as_str())).join(", "),
@@ -143,6 +148,7 @@ pub async fn all(context: &Context, image: &BootDir, options: &Options) -> Resul
     for (at, node) in due.iter().enumerate() {
         let name = &node.name;
         let step = async {
+            let image = super::image_for(node, images)?;
             done.push(evict_and_upgrade(context, node, is_alone, image, options).await?);
             let recovered =
                 health::wait(context, Duration::from_secs(options.timeout_s), ALONE).await;
@@ -161,6 +167,12 @@ pub async fn all(context: &Context, image: &BootDir, options: &Options) -> Resul
         let until =
             if node.installed { "" } else { " until it reboots, because it is not installed" };
         context.note(format!("{name}: upgraded{until}"));
+    }
+    if !without_image.is_empty() {
+        context.note(format!(
+            "not upgraded, because of their architecture: {}; add a second --boot DIR for them",
+            names(&without_image)
+        ));
     }
     if !others.is_empty() {
         context.note(format!("{} run on another operating system; `quelea upgrade --all` without --boot upgrades them", names(&others)));

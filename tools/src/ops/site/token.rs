@@ -25,7 +25,7 @@ pub(super) fn decode(text: &str) -> Result<PeerSite> {
     let site =
         site.context("the site token is damaged or incomplete: copy the whole line again")?;
     let is_signed =
-        |(signed, _): &records::Contact| sites::verify(site.authority, signed).is_some();
+        |(signed, _): &records::Contact| records::verify_contact(site.authority, signed).is_some();
     ensure!(
         !site.contacts.is_empty() && site.contacts.iter().all(is_signed),
         "the gateways in the site token are not certified by that site's CA: make a new one with `quelea site token`"

@@ -1,26 +1,18 @@
-//! The dependencies of a Compose file's apps: images to build, secrets and configs.
+//! The dependencies of a Compose file's apps: images, secrets and configs.
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::io::{self, BufRead as _, BufReader};
-use std::process::{Command, ExitStatus, Stdio};
 
-use anyhow::{Context as _, Result, bail, ensure};
-use compose::{Build, Conversion, ValueObject};
+use anyhow::{Context as _, Result};
+use compose::{Conversion, ValueObject};
 use records::{ConfigObject, Key, Verb};
 use sched::{Spec, spec};
 
 use super::Source;
 use crate::ops::context::Context;
 use crate::ops::failure::{Code, failure};
-use crate::ops::image::owners::Owners;
-use crate::ops::image::push;
 use crate::ops::image::resolve::Pull;
 use crate::ops::values::{self, versions};
-
-/// The image builders to try, in order.
-const BUILDERS: [(&str, &str); 3] =
-    [("docker", "build"), ("podman", "build"), ("buildah", "build")];
 
 /// A secret or config of a file that the flock does not have like this.
 #[derive(Debug)]
@@ -61,49 +53,6 @@ impl fmt::Display for ValueChange {
         };
         write!(f, "{} {fate}", self.subject())
     }
-}
-
-/// Builds a stack's images with a local builder and pushes them to the flock.
-///
-/// # Errors
-/// No builder is installed, or a build fails.
-pub(super) async fn build(context: &Context, stack: &Conversion) -> Result<()> {
-    for Build { image, context: dir, args } in &stack.builds {
-        let is_installed = |program: &str| {
-            let output = Command::new(program).arg("--version").stdin(Stdio::null()).output();
-            output.is_ok_and(|answer| answer.status.success())
-        };
-        let Some((program, verb)) = BUILDERS.iter().find(|(program, _)| is_installed(program))
-        else {
-            let name = Key::ImageName(&imagefs::reference(image)?).to_string();
-            let known = context.record(&name).await?.is_some_and(|record| record.body.is_some());
-            ensure!(
-                known,
-                "{image} must be built from {dir}, but docker, podman and buildah are not installed: build it elsewhere, then use `quelea image push {image}` or `quelea image import FILE`"
-            );
-            context.note(format!("using the image {image} that the flock already has: docker, podman and buildah are not installed to rebuild it"));
-            continue;
-        };
-        context.note(format!("building {image} from {dir} with {program}"));
-        let status = run_builder(context, Command::new(program).arg(verb).args(args).arg(dir));
-        let status = status.with_context(|| format!("cannot run {program}"))?;
-        if !status.success() {
-            bail!("{program} cannot build {image}: {status}");
-        }
-        push::push(context, image, None, Owners::Auto).await?;
-    }
-    Ok(())
-}
-
-/// Runs a builder and reports its output as notes, so that it does not mix with our results.
-fn run_builder(context: &Context, command: &mut Command) -> io::Result<ExitStatus> {
-    let mut builder = command.stdout(Stdio::piped()).spawn()?;
-    if let Some(output) = builder.stdout.take() {
-        for line in BufReader::new(output).split(b'\n').map_while(Result::ok) {
-            context.note(String::from_utf8_lossy(&line).trim_end());
-        }
-    }
-    builder.wait()
 }
 
 /// Returns a spec's text with versions in place of the stack's configs; the stack gains them.

@@ -44,7 +44,7 @@ systemctl stop quelea-back.timer 2>/dev/null
 /// The flock is unhealthy or an upgrade failed. The message lists the nodes already upgraded.
 pub fn all(target: &Target) -> Result<Nodes> {
     let reporter = &*target.reporter;
-    let files = Files::read()?;
+    let files = Files::read();
     let dir = flocks::directory(target)?;
     let _lock = flocks::lock(Some(&dir), reporter)?;
     let (flock, hosts) = (Bundle::open(&dir)?, Hosts::read(&dir)?);

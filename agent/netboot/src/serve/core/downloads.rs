@@ -11,6 +11,7 @@ use crate::serve::{
     rack::Machine,
 };
 use crate::{grub, ipxe};
+use abi::Arch;
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
     time::Duration,
@@ -28,6 +29,7 @@ struct Download<'a> {
     peer: Ipv4Addr,
     peer_mac: Option<Mac>,
     mac: Mac,
+    arch: Arch,
     machine: Machine,
     /// GRUB has none: it does not see the DHCP reply of a proxy.
     token: Option<Token>,
@@ -69,19 +71,21 @@ impl Core {
             Some(Target::Grub(None)) => {
                 return (Answer::Text(grub::FIRST_SCRIPT.into()), Vec::new());
             }
-            Some(Target::File(name)) => {
+            Some(Target::File(arch, name)) => {
                 let who = peer_mac.filter(|mac| self.seen.contains_key(mac) && !request.head);
                 let event = who.map(|mac| {
                     let machine = self.name_of(mac);
                     Event::new("fetch", mac).machine(&machine).address(peer.into()).detail(name)
                 });
-                return (Answer::File(name), event.into_iter().collect());
+                let arch = arch.unwrap_or(self.config.first_arch());
+                return (Answer::File(arch, name), event.into_iter().collect());
             }
             Some(Target::Grub(Some(mac))) => (mac, None, GRUB_SCRIPT),
             Some(Target::Machine { mac, token, file }) => (mac, Some(token), file),
         };
         let Some(machine) = self.machine(mac) else { return not_found("machine") };
-        let download = Download { now, peer, peer_mac, mac, machine, token, file, request };
+        let arch = self.seen.get(&mac).map(|seen| seen.arch).unwrap_or_default();
+        let download = Download { now, peer, peer_mac, mac, arch, machine, token, file, request };
         if file == KEYS { self.keys(&download) } else { self.own(download, new_token) }
     }
 
@@ -111,8 +115,7 @@ impl Core {
     fn keys(&mut self, download: &Download<'_>) -> (Answer, Vec<Event>) {
         let Download { now, peer, mac, machine, request, .. } = download;
         let is_fixed = machine.address == Some((*peer).into())
-            || bootdir::join(&self.config.cmdline, &machine.cmdline)
-                .contains(&format!("quelea.ip={peer}/"));
+            || self.cmdline(download).contains(&format!("quelea.ip={peer}/"));
         let is_known = is_fixed || self.seen.get(mac).is_some_and(|it| it.address == Some(*peer));
         if let Some(why) = self.impostor(download).filter(|_| !is_known) {
             return download.refuse(&why);
@@ -198,7 +201,8 @@ impl Core {
     }
 
     fn handout(&self, download: Download<'_>, keys_path: Option<String>) -> ConfigHandout {
-        let Download { mac, mut machine, file, .. } = download;
+        let cmdline = self.cmdline(&download);
+        let Download { mac, arch, mut machine, file, .. } = download;
         let credentials = self.gets_keys(&machine) && self.config.delivery == Delivery::Plain;
         let is_node = machine.maintenance.is_none();
         if self.config.delivery == Delivery::Adoption {
@@ -206,7 +210,8 @@ impl Core {
         }
         ConfigHandout {
             node_toml: machine.node_toml(&self.peers(mac)),
-            cmdline: bootdir::join(&self.config.cmdline, &machine.cmdline),
+            cmdline,
+            arch,
             rack_toml: if is_node { self.rack.text.clone() } else { String::new() },
             uki: file == UKI,
             mac,
@@ -229,21 +234,32 @@ impl Core {
         in_flock.filter_map(own).map(|ip| SocketAddr::new(ip, 7400)).take(PEERS_MAX).collect()
     }
 
-    fn script(&self, Download { mac, machine, file, .. }: &Download<'_>, token: Token) -> String {
-        let (web, cmdline) =
-            (self.config.web(), bootdir::join(&self.config.cmdline, &machine.cmdline));
-        let firmware = self.config.image.has_firmware.then_some(FIRMWARE);
-        if *file == GRUB_SCRIPT {
-            let node = own_path(*mac, token, "node.cpio");
-            let initrds: Vec<&str> =
-                firmware.into_iter().chain(["initramfs.cpio", &node]).collect();
-            return grub::script(&initrds, &cmdline);
+    /// All kernel arguments of a machine.
+    fn cmdline(&self, Download { arch, machine, .. }: &Download<'_>) -> String {
+        let image = self.config.image(*arch).map_or("", |image| &image.cmdline);
+        bootdir::join(&bootdir::join(image, &self.config.cmdline), &machine.cmdline)
+    }
+
+    fn script(&self, download: &Download<'_>, token: Token) -> String {
+        let (&Download { mac, arch, file, .. }, cmdline) = (download, self.cmdline(download));
+        let has_firmware = self.config.image(arch).is_some_and(|image| image.has_firmware);
+        let place = |path: String| match file {
+            GRUB_SCRIPT => path,
+            _ => format!("http://{}/{path}", self.config.web()),
+        };
+        let public = |name| place(self.config.path(arch, name));
+        let (kernel, initramfs) = (&public("vmlinuz"), &public("initramfs.cpio"));
+        let firmware = has_firmware.then(|| public(FIRMWARE));
+        let (firmware, node) = (firmware.as_deref(), &place(own_path(mac, token, "node.cpio")));
+        if file == GRUB_SCRIPT {
+            let initrds = Vec::from_iter(firmware.into_iter().chain([&**initramfs, node]));
+            return grub::script(kernel, &initrds, &cmdline);
         }
         ipxe::Script {
-            kernel: &format!("http://{web}/vmlinuz"),
-            initramfs: &format!("http://{web}/initramfs.cpio"),
-            firmware: firmware.map(|name| format!("http://{web}/{name}")).as_deref(),
-            node: &self.url(*mac, token, "node.cpio"),
+            kernel,
+            initramfs,
+            firmware,
+            node,
             node_is_optional: false,
             cmdline: &cmdline,
         }

@@ -122,8 +122,22 @@ fn namespaces() {
 }
 
 fn files() {
-    call!("mknod_char", SYS_mknod, c"/tmp/mem".as_ptr(), libc::S_IFCHR | 0o600, 0x101);
-    call!("mknod_block", SYS_mknod, c"/tmp/vda".as_ptr(), libc::S_IFBLK | 0o600, 0xfe00);
+    call!(
+        "mknod_char",
+        SYS_mknodat,
+        libc::AT_FDCWD,
+        c"/tmp/mem".as_ptr(),
+        libc::S_IFCHR | 0o600,
+        0x101
+    );
+    call!(
+        "mknod_block",
+        SYS_mknodat,
+        libc::AT_FDCWD,
+        c"/tmp/vda".as_ptr(),
+        libc::S_IFBLK | 0o600,
+        0xfe00
+    );
     for dev in ["mem", "kmsg", "fuse", "vda", "kvm", "console", "loop-control"] {
         open(&format!("dev_{dev}"), &format!("/dev/{dev}"), libc::O_RDWR);
     }

@@ -159,7 +159,7 @@ pub(super) fn files() {
     open("cgroup_memory_max", "/sys/fs/cgroup/memory.max", libc::O_WRONLY);
     open("cgroup_kill", "/sys/fs/cgroup/cgroup.kill", libc::O_WRONLY);
     open("notify_on_release", "/sys/fs/cgroup/notify_on_release", libc::O_WRONLY);
-    call!("cgroup_mkdir", SYS_mkdir, c"/sys/fs/cgroup/own".as_ptr(), 0o755);
+    call!("cgroup_mkdir", SYS_mkdirat, libc::AT_FDCWD, c"/sys/fs/cgroup/own".as_ptr(), 0o755);
     own_files();
 }
 
@@ -223,7 +223,37 @@ pub(super) fn kernel() {
             Err(e) => println!("{table} none {e}"),
         }
     }
+    #[cfg(target_arch = "aarch64")]
+    match call_arm32() {
+        Ok(signal) => println!("arm32 {signal}"),
+        Err(e) => println!("arm32 none {e}"),
+    }
     rights();
+}
+
+/// Runs a 32-bit ARM program that calls `getpid`. It ends by SIGTRAP if that gives ENOSYS, and by
+/// SIGILL if the call went through.
+#[cfg(target_arch = "aarch64")]
+fn call_arm32() -> std::io::Result<i32> {
+    use std::io::Write as _;
+    use std::os::fd::AsRawFd as _;
+    use std::os::unix::process::ExitStatusExt as _;
+
+    const BASE: u32 = 0x1_0000;
+    const HEADERS: u32 = 52 + 32;
+    // mov r7, #20; svc #0; cmn r0, #38; bne +0; bkpt; udf
+    let code = [0xe3a0_7014, 0xef00_0000, 0xe370_0026, 0x1a00_0000, 0xe120_0070, 0xe7f0_00f0];
+    // An executable for EM_ARM and version 5 of the EABI, with one segment.
+    let identity = [0x464c_457f, 0x01_0101, 0, 0];
+    let header = [2 | 40 << 16, 1, BASE + HEADERS, 52, 0, 5 << 24, 52 | 32 << 16, 1, 0];
+    let segment = [1, 0, BASE, BASE, HEADERS + 24, HEADERS + 24, 5, BASE];
+    let words: Vec<u32> = [&identity[..], &header, &segment, &code].concat();
+    let file = rustix::fs::memfd_create("arm32", rustix::fs::MemfdFlags::empty())?;
+    let mut file = std::fs::File::from(file);
+    file.write_all(&Vec::from_iter(words.into_iter().flat_map(u32::to_le_bytes)))?;
+    let status =
+        std::process::Command::new(format!("/proc/self/fd/{}", file.as_raw_fd())).status()?;
+    Ok(status.signal().unwrap_or(0))
 }
 
 /// Ends with the errno of `getpid` by a number of the x32 table, 0 when it went through.
