@@ -329,7 +329,8 @@ impl Core {
             let to = relay.map_or(BROADCAST, |relay| SocketAddrV4::new(relay, 67));
             wanted.then(|| self.reply(&request, Verdict::Offer, None, file.as_deref(), class, to))
         };
-        if send.is_none() {
+        // An offer that is not sent is no event, but the reason for having none is.
+        if send.is_none() && file.is_some() {
             events.clear();
         }
         (send, events)
