@@ -17,7 +17,9 @@ pub struct ColdStart {
 #[must_use]
 pub fn judge(nodes: &[Node]) -> Option<ColdStart> {
     let machines: Vec<&Node> = nodes.iter().filter(|node| is_machine(node)).collect();
-    let has_server = machines.iter().any(|node| node.boots_peers && !node.bios);
+    // A node boots only peers of its architecture, and only x86-64 has a BIOS.
+    let is_arm64 = |node: &Node| node.labels.get("arch").is_some_and(|arch| arch == "arm64");
+    let has_server = machines.iter().any(|node| node.boots_peers && !node.bios && !is_arm64(node));
     let mut reasons = Vec::new();
     let mut add = |applies: &dyn Fn(&Node) -> bool, reason: &str| {
         let names = machines.iter().filter(|node| applies(node)).map(|node| node.name.as_str());
@@ -51,7 +53,7 @@ pub fn mark_behind(nodes: &mut [Node]) {
     let numbers = |text: &str| -> Vec<u64> {
         text.split(|c: char| !c.is_ascii_digit()).filter_map(|it| it.parse().ok()).collect()
     };
-    let versions = |node: &Node| [numbers(&node.kernel), numbers(&node.version)];
+    let versions = |node: &Node| [numbers(node.kernel.trim_end_matches("-16k")), numbers(&node.version)];
     let machines = || nodes.iter().filter(|node| is_machine(node)).map(versions);
     let newest = [0, 1].map(|part| machines().map(|it| it[part].clone()).max().unwrap_or_default());
     for node in nodes.iter_mut().filter(|node| is_machine(node)) {
@@ -83,6 +85,9 @@ mod tests {
         nodes.push(Node { bios: true, boots_peers: true, ..installed("b") });
         assert!(!judge(&nodes).unwrap().starts, "a BIOS machine cannot boot itself");
         nodes[0].boots_peers = true;
+        nodes[0].labels.insert("arch".into(), "arm64".into());
+        assert!(!judge(&nodes).unwrap().starts, "nor can an arm64 machine boot it");
+        nodes[0].labels.clear();
         nodes[0].dhcp_server = "10.0.0.1".into();
         let ColdStart { starts, reasons } = judge(&nodes).unwrap();
         assert!(starts && reasons[1] == "a: waits for the DHCP server 10.0.0.1", "{reasons:?}");
@@ -100,8 +105,9 @@ mod tests {
             old_kernel,
             Node { version: "0.1.9".into(), ..installed("c") },
             debian,
+            Node { kernel: "6.12.100+deb12-arm64-16k".into(), ..installed("d") },
         ];
         mark_behind(&mut nodes);
-        assert_eq!(nodes.map(|node| node.behind), [false, true, true, false]);
+        assert_eq!(nodes.map(|node| node.behind), [false, true, true, false, false]);
     }
 }
