@@ -19,7 +19,8 @@ fn read_beside(dir: &Path, arch: Arch) -> Result<Vec<u8>> {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
             other => other.with_context(|| format!("cannot read {}", path.display()))?,
         };
-        if Arch::of_elf(&bytes) == Some(arch) {
+        // A `quelead` that is a script, such as a wrapper, is taken to be for this machine.
+        if Arch::of_elf(&bytes).or(path.ends_with("quelead").then_some(Arch::HOST)) == Some(arch) {
             return Ok(bytes);
         }
         if path.ends_with(&name) {

@@ -53,7 +53,8 @@ pub fn mark_behind(nodes: &mut [Node]) {
     let numbers = |text: &str| -> Vec<u64> {
         text.split(|c: char| !c.is_ascii_digit()).filter_map(|it| it.parse().ok()).collect()
     };
-    let versions = |node: &Node| [numbers(node.kernel.trim_end_matches("-16k")), numbers(&node.version)];
+    let versions =
+        |node: &Node| [numbers(node.kernel.trim_end_matches("-16k")), numbers(&node.version)];
     let machines = || nodes.iter().filter(|node| is_machine(node)).map(versions);
     let newest = [0, 1].map(|part| machines().map(|it| it[part].clone()).max().unwrap_or_default());
     for node in nodes.iter_mut().filter(|node| is_machine(node)) {
