@@ -7,10 +7,11 @@ use std::fmt;
 const CORES: [&str; 5] = ["gossip", "sched", "netshim", "imagefs", "initd"];
 
 /// Small crates that every folder may import.
-const SHARED: [&str; 6] = [
+const SHARED: [&str; 7] = [
     "gossip/compact",
     "initd/abi",
     "initd/failpoint",
+    "initd/fstree",
     "initd/skip",
     "initd/scratch",
     "initd/corpus",

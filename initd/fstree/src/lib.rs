@@ -1,0 +1,1 @@
+//! Walks directory trees that a container has written.
