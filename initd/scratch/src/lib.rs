@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a failure is a failed test")]
 
+#[cfg(target_os = "linux")]
+pub mod trees;
+
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};

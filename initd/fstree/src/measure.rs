@@ -1,0 +1,54 @@
+//! Measures the disk space of a tree.
+
+use std::io;
+use std::path::Path;
+
+use rustix::fs::FileType;
+
+use crate::{Cursor, Entry, Limit, Walk};
+
+/// What is below a directory, without other file systems.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// Allocated bytes. Each name of a file counts its share.
+    pub bytes: u64,
+    /// The same for the lengths of files, which include holes.
+    pub apparent_bytes: u64,
+    pub entries: u64,
+    /// The latest modification, in milliseconds since 1970.
+    pub written_ms: u64,
+    /// Why a part is not counted. Code that enforces a size must then assume the worst.
+    pub limit: Option<Limit>,
+}
+
+/// Measures up to `entries_max` entries of a tree that may change meanwhile.
+pub fn measure(dir: &Path, entries_max: u64) -> io::Result<Usage> {
+    let mut walk = Walk::new(Cursor::open(dir)?).at_most(entries_max);
+    let mut usage = Usage::default();
+    loop {
+        let Entry { name, kind, stat } = match walk.entry() {
+            Ok(Some(entry)) => entry,
+            Ok(None) => return Ok(usage),
+            Err(error) => {
+                return Ok(Usage { limit: Some(Limit::of(&error).ok_or(error)?), ..usage });
+            }
+        };
+        let names = if kind == FileType::Directory { 1 } else { (stat.st_nlink as u64).max(1) };
+        let bytes = (stat.st_blocks as u64).saturating_mul(512);
+        usage.bytes = usage.bytes.saturating_add(bytes.div_ceil(names));
+        usage.entries += 1;
+        let ms = u64::try_from(stat.st_mtime).unwrap_or(0).saturating_mul(1000);
+        let ms = ms.saturating_add(stat.st_mtime_nsec as u64 / 1_000_000);
+        usage.written_ms = usage.written_ms.max(ms);
+        if kind != FileType::Directory {
+            usage.apparent_bytes = usage.apparent_bytes.saturating_add(stat.st_size as u64 / names);
+            continue;
+        }
+        let entered = walk.enter(&name);
+        match entered.as_ref().err().and_then(Limit::of) {
+            Some(Limit::Mount) => {}
+            Some(limit) => usage.limit = Some(limit),
+            None => _ = walk.unless_gone(&name, entered)?,
+        }
+    }
+}
