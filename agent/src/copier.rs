@@ -6,6 +6,8 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::process::{Child, Command};
 
+use client::files::{self, Side};
+
 /// The first argument of `quelead` that selects this role.
 pub const ROLE: &str = "copy";
 
@@ -25,8 +27,8 @@ pub fn main() -> i32 {
         let [pid, direction, path] = arguments.map_err(|_| io::ErrorKind::InvalidInput)?;
         containers::files::enter(pid.parse().map_err(io::Error::other)?)?;
         match direction.as_str() {
-            "in" => client::files::unpack(io::stdin().lock(), Path::new(&path), None),
-            _ => client::files::pack(Path::new(&path), io::BufWriter::new(io::stdout().lock())),
+            "in" => files::unpack(io::stdin().lock(), Path::new(&path), Side::Container),
+            _ => files::pack(Path::new(&path), io::BufWriter::new(io::stdout().lock())),
         }
     };
     run().inspect_err(|error| eprintln!("{error}")).map_or(1, |()| 0)

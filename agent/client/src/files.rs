@@ -1,11 +1,18 @@
 //! The two ends of `quelea cp`: a tar with one top-level entry, and Docker's rules for its place.
 
+mod replace;
+mod unpack;
+
 use std::ffi::OsStr;
-use std::fs;
-use std::io::{self, Read, Write};
+use std::io::{self, Read as _, Write};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
+
+use fstree::{Cursor, Entry, Walk};
+use rustix::fs::{FileType, Stat};
+use tar::{Builder, EntryType, Header};
+
+pub use unpack::{Side, unpack};
 
 /// The name of the top-level entry: `.` for a path such as `DIR/.`, which stands for its contents.
 #[must_use]
@@ -18,147 +25,73 @@ pub fn top_name(path: &Path) -> &OsStr {
 ///
 /// # Errors
 /// It cannot be read, or `to` fails.
-pub fn pack(path: &Path, to: impl Write) -> io::Result<()> {
+pub fn pack(path: &Path, mut to: impl Write) -> io::Result<()> {
     // A builder that is dropped ends its tar, which would then pass for complete.
-    let mut tar = std::mem::ManuallyDrop::new(tar::Builder::new(to));
-    let mut pending = vec![(path.to_owned(), Path::new(top_name(path)).to_owned())];
-    while let Some((path, name)) = pending.pop() {
-        let (metadata, mut header) = (path.symlink_metadata()?, tar::Header::new_gnu());
-        header.set_metadata(&metadata);
-        if metadata.is_dir() {
-            tar.append_data(&mut header, &name, io::empty())?;
-            for entry in fs::read_dir(&path)? {
-                let own = entry?.file_name();
-                pending.push((path.join(&own), name.join(own)));
+    let mut tar = std::mem::ManuallyDrop::new(Builder::new(&mut to as &mut dyn Write));
+    let (name, stat) = (top_name(path).as_bytes(), rustix::fs::lstat(path)?);
+    let top = Entry { name: name.to_vec(), kind: FileType::from_raw_mode(stat.st_mode), stat };
+    let is_dir = top.kind == FileType::Directory;
+    let root = if is_dir { Cursor::open(path) } else { Cursor::open(&path.with_file_name(".")) };
+    // A container's volumes are among its files.
+    let mut walk = Walk::new(root?.with_mounts(usize::MAX));
+    append(&mut tar, &walk, &top, name)?;
+    let prefix = [name, b"/"].concat();
+    while is_dir && let Some(entry) = walk.entry()? {
+        let appended = walk.archive_path(&prefix, &entry.name).and_then(|path| {
+            if entry.kind == FileType::Directory {
+                walk.enter(&entry.name)?;
             }
-        } else if metadata.is_symlink() {
-            tar.append_link(&mut header, &name, fs::read_link(&path)?)?;
-        } else if metadata.is_file() {
-            // A file that changes meanwhile must still have the size in its header.
-            let bytes = fs::File::open(&path)?.chain(io::repeat(0)).take(metadata.len());
-            tar.append_data(&mut header, &name, bytes)?;
-        }
+            append(&mut tar, &walk, &entry, &path)
+        });
+        walk.unless_gone(&entry.name, appended)?;
     }
     std::mem::ManuallyDrop::into_inner(tar).into_inner()?.flush()
 }
 
-/// Unpacks into `to` if that is a directory, and otherwise under that name. No entry can end up
-/// elsewhere, or beside the one named `expected`.
-///
-/// # Errors
-/// The tar is empty or invalid, or a file cannot be written.
-pub fn unpack(from: impl Read, to: &Path, expected: Option<&OsStr>) -> io::Result<()> {
-    let mut archive = tar::Archive::new(from);
-    let mut entries = archive.entries()?;
-    let nothing = || io::Error::other("the source is not a file, a directory or a link");
-    let mut first = entries.next().ok_or_else(nothing)??;
-    let top = first.path()?.components().collect::<std::path::PathBuf>();
-    let top = if top.as_os_str().is_empty() { ".".into() } else { top };
-    let unexpected = |path: &Path| io::Error::other(format!("unexpected entry {}", path.display()));
-    if top.as_os_str() != expected.unwrap_or(top_name(&top)) {
-        return Err(unexpected(&top));
-    }
-    let (kind, is_contents) = (first.header().entry_type(), top.as_os_str() == ".");
-    let target = if to.is_dir() && !is_contents { to.join(&top) } else { to.to_owned() };
-    if kind.is_file() {
-        // Written in place, because a mounted file cannot be replaced.
-        let mut options = fs::File::options();
-        options.write(true).create(true).truncate(true).mode(first.header().mode()? & 0o777);
-        let copied = io::copy(&mut first, &mut options.open(&target)?)?;
-        return if copied == first.size() {
-            Ok(())
-        } else {
-            Err(io::ErrorKind::UnexpectedEof.into())
-        };
-    }
-    if !kind.is_dir() {
-        return if kind.is_symlink() {
-            first.unpack(&target).map(drop)
-        } else {
-            Err(unexpected(&top))
-        };
-    }
-    if !target.is_dir() {
-        fs::create_dir(&target)?;
-    }
-    let root = target.canonicalize()?;
-    for entry in entries {
-        let mut entry = entry?;
-        let path = entry.path()?.into_owned();
-        let below = if is_contents { Some(&*path) } else { path.strip_prefix(&top).ok() };
-        let place = below.and_then(|below| {
-            let parent = root.join(below.parent()?).canonicalize().ok()?;
-            parent.starts_with(&root).then_some(parent.join(below.file_name()?))
-        });
-        let kind = entry.header().entry_type();
-        let place = place.filter(|_| kind.is_file() || kind.is_dir() || kind.is_symlink());
-        let place = place.ok_or_else(|| unexpected(&path))?;
-        if !kind.is_dir() {
-            entry.unpack(place)?;
-        } else if !place.is_dir() {
-            // Its own mode might forbid the files that follow.
-            let mode = entry.header().mode()? & 0o777 | 0o700;
-            std::os::unix::fs::DirBuilderExt::mode(&mut fs::DirBuilder::new(), mode)
-                .create(place)?;
+type Tar<'a> = Builder<&'a mut dyn Write>;
+
+fn append(tar: &mut Tar<'_>, at: &Cursor, entry: &Entry, path: &[u8]) -> io::Result<()> {
+    let Entry { name, kind, stat } = entry;
+    let (kind, link, file) = match kind {
+        FileType::Directory => (EntryType::Directory, Vec::new(), None),
+        FileType::Symlink => (EntryType::Symlink, at.read_link(name)?, None),
+        FileType::RegularFile => (EntryType::Regular, Vec::new(), Some(at.open_file(name)?)),
+        _ => return Ok(()),
+    };
+    let bytes = file.as_ref().map_or(0, |(_, stat)| stat.st_size.cast_unsigned());
+    let mut own = header(kind, stat, bytes);
+    let fields = own.as_old_mut();
+    for (field, value, extension) in [
+        (&mut fields.name, path, EntryType::GNULongName),
+        (&mut fields.linkname, &link[..], EntryType::GNULongLink),
+    ] {
+        field.iter_mut().zip(value).for_each(|(to, from)| *to = *from);
+        if value.len() > field.len() {
+            let mut long = header(extension, stat, value.len() as u64 + 1);
+            long.set_path("@LongLink")?;
+            long.set_cksum();
+            tar.append(&long, value.chain(&[0][..]))?;
         }
     }
-    Ok(())
+    own.set_cksum();
+    let Some((file, _)) = file else { return tar.append(&own, io::empty()) };
+    // A file that changes meanwhile must still have the size in its header. Once that is written,
+    // no error may pass for that of a vanished file, which is skipped.
+    let appended = tar.append(&own, file.chain(io::repeat(0)).take(bytes));
+    appended.map_err(|error| io::Error::new(error.kind(), error))
+}
+
+#[allow(clippy::useless_conversion, reason = "a mode has 16 bits on macOS")]
+fn header(kind: EntryType, stat: &Stat, bytes: u64) -> Header {
+    let mut header = Header::new_gnu();
+    header.set_entry_type(kind);
+    header.set_size(bytes);
+    header.set_mode(u32::from(stat.st_mode) & 0o7777);
+    header.set_uid(stat.st_uid.into());
+    header.set_gid(stat.st_gid.into());
+    header.set_mtime(stat.st_mtime.try_into().unwrap_or(0));
+    header
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn files_arrive_where_docker_cp_puts_them() {
-        let dir = scratch::temp_dir("cp");
-        fs::create_dir_all(dir.join("a/sub")).unwrap();
-        fs::create_dir(dir.join("there")).unwrap();
-        fs::write(dir.join("a/sub/f"), "text").unwrap();
-        std::os::unix::fs::symlink("/etc/passwd", dir.join("a/link")).unwrap();
-        for (from, to, result) in [
-            ("a/sub/f", "there", "there/f"),
-            ("a/sub/f", "renamed", "renamed"),
-            ("a", "there", "there/a/sub/f"),
-            ("a/", "new", "new/sub/f"),
-            ("a/.", "there", "there/sub/f"),
-        ] {
-            let (from, mut tar) = (dir.join(from), Vec::new());
-            pack(&from, &mut tar).unwrap();
-            unpack(&tar[..], &dir.join(to), Some(top_name(&from))).unwrap();
-            assert_eq!(fs::read(dir.join(result)).unwrap(), b"text", "{result}");
-        }
-        assert!(dir.join("new/link").is_symlink());
-        fs::remove_dir_all(dir).unwrap();
-    }
-
-    #[test]
-    fn a_container_cannot_write_outside_the_destination() {
-        let dir = scratch::temp_dir("cp-hostile");
-        let names: [&[&str]; 4] =
-            [&["other"], &["a/", "b"], &["a/", "a/up@", "a/up/escaped"], &["a/", "a/../escaped"]];
-        for entries in names {
-            let mut tar = tar::Builder::new(Vec::new());
-            for name in entries {
-                let mut header = tar::Header::new_gnu();
-                let path = name.trim_end_matches('@').as_bytes();
-                header.as_old_mut().name[..path.len()].copy_from_slice(path);
-                header.set_size(0);
-                header.set_mode(0o755);
-                if name.ends_with('/') {
-                    header.set_entry_type(tar::EntryType::Directory);
-                } else if name.ends_with('@') {
-                    header.set_entry_type(tar::EntryType::Symlink);
-                    header.set_link_name("..").unwrap();
-                }
-                header.set_cksum();
-                tar.append(&header, io::empty()).unwrap();
-            }
-            let error =
-                unpack(&tar.into_inner().unwrap()[..], &dir, Some("a".as_ref())).unwrap_err();
-            assert!(error.to_string().starts_with("unexpected entry"), "{entries:?}: {error}");
-            assert!(fs::read_dir(&dir).unwrap().all(|entry| entry.unwrap().file_name() == "a"));
-        }
-        fs::remove_dir_all(dir).unwrap();
-    }
-}
+mod tests;

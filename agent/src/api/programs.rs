@@ -135,7 +135,8 @@ pub(super) async fn copy(
         if let Ok(upgraded) = upgrade.await {
             let _ = pump_exec(TokioIo::new(upgraded), Some(ours), events).await;
         }
-        // It still runs if its caller has disconnected.
+        // If its caller has disconnected, it gets a moment to delete its partial file.
+        tokio::time::sleep(LINGER).await;
         let _ = pidfd.and_then(|pidfd| pidfd_send_signal(pidfd, Signal::KILL));
     });
     Ok(answer)

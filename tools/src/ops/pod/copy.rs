@@ -10,8 +10,11 @@ use tokio::sync::mpsc;
 
 use super::exec::{Frame, Session, Stream};
 use crate::ops::context::Context;
+use crate::ops::failure::interruptible;
 
 const CHUNK_BYTES: usize = 16 * 1024;
+/// Further error output is dropped.
+const ERRORS_BYTES_MAX: usize = 4096;
 
 /// Splits `REPLICA:PATH`. A local path with a colon begins with `/` or `.`.
 fn remote(argument: &str) -> Option<(&str, &str)> {
@@ -41,7 +44,7 @@ pub async fn copy(context: &Context, from: &str, to: &str, container: Option<&st
         let mut input = Input(sender);
         let result = match into {
             true => files::pack(&local, io::BufWriter::with_capacity(CHUNK_BYTES, &mut input)),
-            false => files::unpack(&tar, &local, Some(files::top_name(&path)))
+            false => files::unpack(&tar, &local, files::Side::Operator(files::top_name(&path)))
                 .and_then(|()| io::copy(&mut &tar, &mut io::sink()).map(drop)),
         };
         let _ = input.0.blocking_send((Kind::Stdin, Vec::new()));
@@ -50,12 +53,15 @@ pub async fn copy(context: &Context, from: &str, to: &str, container: Option<&st
     let mut errors = Vec::new();
     let mut sink = |stream, bytes: &[u8]| match stream {
         Stream::Stdout => tar_input.write_all(bytes),
-        Stream::Stderr => errors.write_all(bytes),
+        Stream::Stderr if errors.len() < ERRORS_BYTES_MAX => errors.write_all(bytes),
+        Stream::Stderr => Ok(()),
     };
-    let exit = session.relay(frames, &mut sink).await;
+    let relay = session.relay(frames, &mut sink);
+    // The side that unpacks deletes its partial file when the stream ends.
+    let exit = if into { relay.await } else { interruptible(relay).await };
     drop(tar_input);
     let (local, _) = work.await?;
-    let errors = String::from_utf8_lossy(&errors);
+    let errors = String::from_utf8_lossy(&errors).replace(char::is_control, " ");
     let is_sent = local.as_ref().err().is_none_or(|it| it.kind() == io::ErrorKind::BrokenPipe);
     ensure!(
         errors.is_empty() || (into && !is_sent),
@@ -64,7 +70,10 @@ pub async fn copy(context: &Context, from: &str, to: &str, container: Option<&st
         pod.name,
         errors.trim_end()
     );
-    local.with_context(cannot)?;
+    let is_cut = local.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::UnexpectedEof);
+    if !is_cut || exit.is_ok() {
+        local.with_context(cannot)?;
+    }
     ensure!(exit.with_context(cannot)?.code == 0, "{}: {} has ended", cannot(), pod.name);
     Ok(())
 }
