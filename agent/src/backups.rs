@@ -61,7 +61,7 @@ pub(crate) async fn run(shared: &ServerState) -> Result<(), ApiError> {
                 if cache.exists() {
                     let turn = shared.backups.wait().await;
                     // What remains is removed the next time.
-                    let _ = blocking(move || std::fs::remove_dir_all(cache)).await;
+                    let _ = blocking(move || fstree::remove(cache)).await;
                     drop(turn);
                 }
                 changed.notified().await;

@@ -241,7 +241,11 @@ impl Mover {
         let (give, pieces) = mpsc::channel::<std::io::Result<Bytes>>(PIECES_MAX);
         let unreadable = at(&dir);
         let read = tokio::task::spawn_blocking(move || {
-            send_pass(&mut sender, &dir, still, &give).map(|passed| (sender, passed))
+            // The receiver must not mistake an aborted stream for a complete one.
+            let abort = |error: &io::Error| drop(give.blocking_send(Err(error.kind().into())));
+            send_pass(&mut sender, &dir, still, &give)
+                .inspect_err(abort)
+                .map(|passed| (sender, passed))
         });
         let step = if still { routes::send_last_files } else { routes::send_files };
         let path = path(owner, step, epoch);
@@ -252,6 +256,8 @@ impl Mover {
         };
         match (read.await?, answer) {
             (Ok(done), Ok(())) => Ok(done),
+            // The receiver has only seen the stream break off.
+            (Err(error), _) if error.kind() != io::ErrorKind::BrokenPipe => Err(unreadable(error)),
             // The receiver's error says more than the broken pipe that it causes.
             (_, Err(error)) => Err(error),
             (Err(error), Ok(())) => Err(unreadable(error)),
@@ -304,12 +310,10 @@ pub(crate) fn send_pass(
     quiescent: bool,
     give: &mpsc::Sender<io::Result<Bytes>>,
 ) -> io::Result<PassSummary> {
-    let gone = |_| io::Error::other("the node receiving the volumes closed the connection");
+    let closed = "the node receiving the volumes closed the connection";
+    let gone = |_| io::Error::new(io::ErrorKind::BrokenPipe, closed);
     let mut each = |piece: Vec<u8>| give.blocking_send(Ok(piece.into())).map_err(gone);
-    // The receiver must not mistake an aborted stream for a complete one.
-    let abort =
-        |error: &io::Error| drop(give.blocking_send(Err(io::Error::other(error.to_string()))));
-    sender.pass(dir, quiescent, &mut each).inspect_err(abort)
+    sender.pass(dir, quiescent, &mut each)
 }
 
 fn read_mark(owner: &Owner, home: &Path) -> Result<Mark, TransferError> {

@@ -262,6 +262,10 @@ fn start(
             adopted.iter().any(|pod| pod.claim == id) || remains.iter().any(|own| own == id)
         };
         network_volumes::sweep(&config.run, is_pod, &background);
+        let trash = vec![store.upper_trash(), volumes::trash_dir(&config.state)];
+        let report = background.report.clone();
+        storage::trash::start(trash, move |leftover| report(JobResult::TrashEmptied(leftover)))
+            .context("cannot start the trash thread")?;
         let opener = opener.clone();
         let mut worker =
             Worker::new(store.clone(), mounts, cgroup.clone(), upper, &quelead, opener, background);

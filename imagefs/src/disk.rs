@@ -161,24 +161,10 @@ pub(crate) fn remove_file(path: &Path) -> Result<bool> {
     }
 }
 
-/// Removes a tree without following symlinks. A missing one is not an error.
+/// Removes a file or a tree without following symlinks. A missing one is not an error.
 pub(crate) fn remove_tree(path: &Path) -> Result<()> {
     log::op(|| log::Op::Remove(path.into()))?;
-    match fs::remove_dir_all(path) {
-        Err(e) if e.kind() != ErrorKind::NotFound => Err(Error::io("remove", path, e)),
-        _ => Ok(()),
-    }
-}
-
-/// [`remove_tree`] for what may be a file.
-pub(crate) fn remove_tree_or_file(path: &Path) -> Result<()> {
-    match fs::symlink_metadata(path) {
-        Ok(m) if !m.is_dir() => {
-            log::op(|| log::Op::Remove(path.into()))?;
-            fs::remove_file(path).map_err(|e| Error::io("unlink", path, e))
-        }
-        _ => remove_tree(path),
-    }
+    fstree::remove(path).map_err(|e| Error::io("remove", path, e))
 }
 
 /// Whether a directory's files are in memory.

@@ -306,6 +306,7 @@ impl Mounts {
     }
 
     /// Takes a root filesystem down and its upper with it; layers nobody else uses are unmounted.
+    /// An upper directory that is large or cannot be deleted stays, for the caller to discard.
     /// Unknown directories are no error. After an error it can be called again.
     pub fn release(&mut self, ctr_dir: &Path) -> Result<()> {
         // A deleted directory cannot be canonicalised, but may still be known under this path.

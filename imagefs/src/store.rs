@@ -163,7 +163,7 @@ impl Store {
         }
         for dir in ["ingest", "trash"] {
             for name in disk::names(&root.join(dir))? {
-                disk::remove_tree_or_file(&root.join(dir).join(name))?;
+                disk::remove_tree(&root.join(dir).join(name))?;
             }
         }
         disk::sync_dir(&root.join("blobs"))?;
@@ -223,14 +223,20 @@ impl Store {
         self.shared.root.join("up").join(name.replace(['/', '\0'], "_").trim_start_matches('.'))
     }
 
-    /// Removes upper directories left from before a reboot: all below `up/` but those in `keep`,
+    /// Where upper directories go that are large or cannot be deleted. The caller empties it.
+    pub fn upper_trash(&self) -> PathBuf {
+        self.shared.root.join("discarded")
+    }
+
+    /// Discards upper directories left from before a reboot: all below `up/` but those in `keep`,
     /// which are paths that [`upper_dir`](Self::upper_dir) gave. Returns how many went. To be
     /// called when no other container runs.
     pub fn sweep_uppers(&self, keep: &[PathBuf]) -> Result<usize> {
         let up = self.shared.root.join("up");
         let mut removed = 0;
         for path in disk::names(&up)?.iter().map(|n| up.join(n)).filter(|p| !keep.contains(p)) {
-            disk::remove_tree_or_file(&path)?;
+            fstree::discard(&path, &self.upper_trash())
+                .map_err(|e| Error::io("remove", &path, e))?;
             removed += 1;
         }
         Ok(removed)

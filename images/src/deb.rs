@@ -84,10 +84,10 @@ impl Apt {
         // An empty directory, so that the only .deb in it is the download.
         let thread = format!("{}-{:?}", std::process::id(), std::thread::current().id());
         let staging = self.cache.join(format!(".{name}.{thread}"));
-        let _ = std::fs::remove_dir_all(&staging);
+        let _ = fstree::remove(&staging);
         std::fs::create_dir_all(&staging).map_err(Error::io("create", &staging))?;
         let made = self.refresh(name, &place, &staging);
-        let _ = std::fs::remove_dir_all(&staging);
+        let _ = fstree::remove(&staging);
         // Without a network, or if another process has unpacked the same package first.
         if place.is_dir() { Ok(place) } else { made.map(|()| place) }
     }
@@ -147,12 +147,7 @@ pub fn unpack(deb: &Path, cache: &Path) -> Result<PathBuf> {
     let name = deb.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     // The prefix keeps an operator's package from being mistaken for Debian's newest kernel.
     let root = cache.join(format!("file-{name}"));
-    match std::fs::remove_dir_all(&root) {
-        Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-            return Err(Error::io("remove", &root)(e));
-        }
-        _ => {}
-    }
+    fstree::remove(&root).map_err(Error::io("remove", &root))?;
     std::fs::create_dir_all(&root).map_err(Error::io("create", &root))?;
     run(Command::new("dpkg-deb").arg("-x").arg(deb).arg(&root))?;
     Ok(root)

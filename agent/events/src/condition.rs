@@ -140,6 +140,11 @@ Condition, ConditionReason, Impact;
     /// is freed.
     DiskPressure: Limitation { error: String }
         = "low disk space: {error}; no images are fetched until space is freed";
+    /// Files of a terminated pod or a deleted volume are set aside, and still take disk space. The
+    /// usual causes are a mount, `chattr +i` and a failing disk. Clears when a retry deletes them.
+    FileCleanupFailed: Failure { path: String, error: String }
+        = "cannot delete {path}, which a terminated pod or a deleted volume has left: {error}; fix \
+           the cause; this is retried every 30 s";
     /// The node exceeds its quota of records, or a record is too large. Clears when the records
     /// are written.
     RecordsRejected: Failure { records: u32 }
@@ -206,6 +211,9 @@ Condition, ConditionReason, Impact;
     LayerCleanupFailed: Limitation { error: String }
         = "cannot delete the writable layers of terminated pods: {error}; their files still take \
            disk space";
+    /// Processes, mounts or files of a terminated pod remain. Other pods are not affected.
+    PodCleanupFailed: Failure { error: String }
+        = "a terminated pod was not cleaned up: {error}; fix the cause, then restart the agent";
     /// A volume operation that a crash interrupted cannot be completed. Check the disk.
     VolumeRecoveryFailed: Limitation { error: String }
         = "volume recovery failed: {error}; an interrupted volume operation is unfinished; check \

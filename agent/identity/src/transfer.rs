@@ -79,12 +79,5 @@ pub fn write(dir: &Path, files: &BTreeMap<String, String>) -> Result<(), Error> 
 /// # Errors
 /// The removal failed.
 pub fn remove(path: &Path) -> Result<(), Error> {
-    let removed =
-        if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };
-    match removed {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(Error::io("remove", path, error))
-        }
-        _ => Ok(()),
-    }
+    fstree::remove(path).map_err(|error| Error::io("remove", path, error))
 }

@@ -89,7 +89,7 @@ fn copy(state: &Path, target: &Path) -> io::Result<()> {
 /// Completes or discards a copy that a power cut has interrupted. Call it before the state is used.
 pub fn finish(state: &Path) -> io::Result<()> {
     if state.join(PARTIAL).exists() {
-        fs::remove_dir_all(state.join(PARTIAL))?;
+        fstree::remove(state.join(PARTIAL))?;
     }
     let Ok(entries) = fs::read_dir(state.join(COMPLETE)) else { return Ok(()) };
     for entry in entries.collect::<io::Result<Vec<_>>>()? {

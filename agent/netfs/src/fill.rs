@@ -3,16 +3,16 @@
 //! Pods on other nodes may use the volume meanwhile, and may fill it too. So the files are copied
 //! into a hidden directory, and then renamed into place unless something is there.
 
-use std::fs;
 use std::io;
 use std::path::Path;
 use std::time::SystemTime;
 
 use containers::userns::IdMap;
+use fstree::{Cursor, Walk};
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use storage::volumes::prepare::Seed;
 
-use crate::tree::{self, DIRECTORY, Owners, STAGING, is_empty, names, publish, remove_leftovers};
+use crate::tree::{self, DIRECTORY, Owners, STAGING, is_empty, publish, remove_leftovers};
 
 /// Returns whether files were added. `offset` is added to the pod's ids in the volume.
 pub(crate) fn fill(dir: &Path, seed: &Seed, ids: IdMap, offset: u32) -> io::Result<bool> {
@@ -27,16 +27,17 @@ pub(crate) fn fill(dir: &Path, seed: &Seed, ids: IdMap, offset: u32) -> io::Resu
     let from = rustix::fs::openat2(root, &seed.path, flags, Mode::empty(), ResolveFlags::IN_ROOT)?;
     let (volume, owners) =
         (rustix::fs::open(dir, DIRECTORY, Mode::empty())?, Owners { ids: Some(ids), offset });
-    let (stat, entries) = (rustix::fs::fstat(&from)?, names(&from)?);
+    let stat = rustix::fs::fstat(&from)?;
+    let has_files = Walk::new(Cursor::at(&from)?).entry()?.is_some();
     remove_leftovers(dir)?;
-    if !entries.is_empty() {
+    if has_files {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
         let name = format!("{STAGING}{now:x}.{}", std::process::id());
         rustix::fs::mkdirat(&volume, &name, Mode::RWXU)?;
         let staging = rustix::fs::openat(&volume, &name, DIRECTORY, Mode::empty())?;
         let filled = tree::copy(&from, &staging, owners).and_then(|()| publish(&staging, &volume));
         drop(staging);
-        let removed = fs::remove_dir_all(dir.join(name));
+        let removed = fstree::remove(dir.join(name));
         filled.and(removed)?;
     }
     // A mount point that only root can write to does not lock out a user who has the volume.
@@ -44,11 +45,12 @@ pub(crate) fn fill(dir: &Path, seed: &Seed, ids: IdMap, offset: u32) -> io::Resu
     if !is_for_root || rustix::fs::fstat(&volume)?.st_uid == offset {
         owners.apply(&volume, &stat);
     }
-    Ok(!entries.is_empty())
+    Ok(has_files)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
 
     use super::*;

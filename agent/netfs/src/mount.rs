@@ -160,10 +160,7 @@ pub(crate) fn delete(mounts: &Mounts, share: &Share) -> Result<(), Cause> {
     let dir = directory(share, &mounts.path(TEMPORARY));
     let dir = dir.ok_or_else(|| failed(io::Error::other("it is a whole share or image")))?;
     mount(mounts, TEMPORARY, share, &share.class_path, false)?;
-    match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(error)),
-        _ => Ok(()),
-    }
+    fstree::remove(dir).map_err(failed)
 }
 
 /// Makes a request that no cache answers.

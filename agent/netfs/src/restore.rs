@@ -3,10 +3,12 @@
 //! A whole share or image has no place beside it, so the exchange takes several steps. The new
 //! files are complete before the first of them, and no pod starts until the last.
 
-use std::fs;
+use std::ffi::OsStr;
 use std::io;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+use fstree::{Cursor, Walk, remove};
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 
@@ -26,16 +28,6 @@ pub struct Restore {
 
 pub(crate) fn is_interrupted(dir: &Path) -> bool {
     dir.join(MARKER).symlink_metadata().is_ok()
-}
-
-/// Removes a file or a tree, if it exists.
-fn remove(path: &Path) -> io::Result<()> {
-    match path.symlink_metadata() {
-        Ok(seen) if seen.is_dir() => fs::remove_dir_all(path),
-        Ok(_) => fs::remove_file(path),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(error),
-    }
 }
 
 impl Restore {
@@ -59,26 +51,49 @@ impl Restore {
     pub(crate) fn commit(&self, dir: &Path, offset: u32) -> io::Result<()> {
         let open = |path: &Path| rustix::fs::open(path, DIRECTORY, Mode::empty());
         let (volume, staging) = (open(dir)?, open(&self.staging(dir))?);
-        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        drop(rustix::fs::openat(&volume, MARKER, flags, Mode::RUSR | Mode::WUSR)?);
+        // A pod may have left a FIFO with this name, so an existing one is not opened.
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        match rustix::fs::openat(&volume, MARKER, flags, Mode::RUSR | Mode::WUSR) {
+            Err(rustix::io::Errno::EXIST) => {}
+            created => drop(created?),
+        }
         rustix::fs::syncfs(&volume)?;
-        for name in tree::names(&volume)?.iter().filter(|n| tree::is_data(n) && *n != MARKER) {
-            remove(&dir.join(name))?;
+        let mut old = Walk::new(Cursor::at(&volume)?);
+        while let Some(entry) = old.entry()? {
+            let name = OsStr::from_bytes(&entry.name);
+            if tree::is_data(name) && name != MARKER {
+                fstree::remove_at(&volume, &entry.name)?;
+            }
         }
         tree::publish(&staging, &volume)?;
         drop(staging);
-        remove(&self.staging(dir))?;
+        remove(self.staging(dir))?;
         Owners { ids: None, offset }.apply(&volume, &rustix::fs::stat(&self.from)?);
-        remove(&dir.join(MARKER))?;
+        remove(dir.join(MARKER))?;
         Ok(rustix::fs::syncfs(&volume)?)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 
     use super::*;
+
+    #[test]
+    fn hostile_trees_are_restored_and_replaced() {
+        scratch::trees::check("netfs", |case| {
+            let restore = Restore { node: "n1".into(), from: case.tree.clone() };
+            let marker = case.spare.join(MARKER);
+            rustix::fs::mkfifoat(rustix::fs::CWD, marker, Mode::RWXU).unwrap();
+            for _ in 0..2 {
+                let staged = restore.stage(&case.spare, 0);
+                case.expect(staged.and_then(|()| restore.commit(&case.spare, 0)));
+                case.assert_copy(&case.spare);
+            }
+        });
+    }
 
     #[test]
     fn the_old_files_stay_until_the_new_ones_are_complete_and_a_restore_can_be_repeated() {

@@ -1,23 +1,23 @@
 //! Copies files into a hidden directory of a volume, and from there into place. Pods may change the
 //! volume meanwhile, so every step goes by descriptor and follows no link.
 
-use std::collections::BTreeMap;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::OwnedFd;
-use std::path::{Path, PathBuf};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::path::Path;
 use std::time::Duration;
 
-use containers::beneath::path_of;
 use containers::userns::IdMap;
-use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Stat, Timespec, Timestamps, Uid};
+use fstree::{Cursor, Entry, HardLinks, Step, Walk};
+use rustix::fs::{
+    AtFlags, FileType, Gid, Mode, OFlags, Stat, Timespec, Timestamps, Uid, XattrFlags,
+};
 
 /// The start of a hidden directory's name.
 pub(crate) const STAGING: &str = ".quelea-fill.";
 /// A hidden directory of this age was left by a power cut.
 const STAGING_AGE: Duration = Duration::from_secs(3600);
-const DEPTH_MAX: usize = 256;
 const ENTRY: OFlags = OFlags::NOFOLLOW.union(OFlags::CLOEXEC);
 pub(crate) const DIRECTORY: OFlags = ENTRY.union(OFlags::DIRECTORY);
 
@@ -40,10 +40,6 @@ pub(crate) fn is_empty(dir: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-pub(crate) fn names(dir: &OwnedFd) -> io::Result<Vec<OsString>> {
-    fs::read_dir(path_of(dir))?.map(|entry| Ok(entry?.file_name())).collect()
-}
-
 /// Translates the owners of the source to those in the volume.
 #[derive(Clone, Copy)]
 pub(crate) struct Owners {
@@ -53,16 +49,18 @@ pub(crate) struct Owners {
 }
 
 impl Owners {
+    fn stored(self, id: u32) -> u32 {
+        let inside = self.ids.map_or(id, |ids| ids.inside(id).unwrap_or(0));
+        inside.min(IdMap::RANGE - 1) + self.offset
+    }
+
     fn of(self, stat: &Stat) -> (Option<Uid>, Option<Gid>) {
-        let stored = |id: u32| {
-            let inside = self.ids.map_or(id, |ids| ids.inside(id).unwrap_or(0));
-            inside.min(IdMap::RANGE - 1) + self.offset
-        };
-        (Some(Uid::from_raw(stored(stat.st_uid))), Some(Gid::from_raw(stored(stat.st_gid))))
+        let [uid, gid] = [stat.st_uid, stat.st_gid].map(|id| self.stored(id));
+        (Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)))
     }
 
     /// Sets the owner, mode and times, as far as the server keeps them and lets this node do so.
-    pub(crate) fn apply(self, to: &OwnedFd, stat: &Stat) {
+    pub(crate) fn apply(self, to: &impl AsFd, stat: &Stat) {
         let (uid, gid) = self.of(stat);
         let is_owned = rustix::fs::fchown(to, uid, gid).is_ok();
         // With another owner than the source's, the pod needs the rights of that owner as "other".
@@ -72,6 +70,38 @@ impl Owners {
         let at = Timespec { tv_sec: stat.st_mtime, tv_nsec: nanoseconds };
         let _ = rustix::fs::futimens(to, &Timestamps { last_access: at, last_modification: at });
     }
+
+    /// Like [`Self::apply`], and with the extended attributes that a container can set.
+    fn copy_metadata(self, from: BorrowedFd<'_>, to: BorrowedFd<'_>) -> io::Result<()> {
+        self.apply(&to, &rustix::fs::fstat(from)?);
+        for (name, value) in fstree::attributes(from)? {
+            if let Some(value) = self.attribute(&name, value) {
+                let _ = rustix::fs::fsetxattr(to, name, &value, XattrFlags::empty());
+            }
+        }
+        Ok(())
+    }
+
+    /// Translates the ids in an attribute; see acl(5) and capabilities(7).
+    fn attribute(self, name: &[u8], mut value: Vec<u8>) -> Option<Vec<u8>> {
+        const ACL_USER: u8 = 2;
+        const ACL_GROUP: u8 = 8;
+        if name.starts_with(b"system.posix_acl_") {
+            for entry in value.get_mut(4..)?.as_chunks_mut::<8>().0 {
+                if let [ACL_USER | ACL_GROUP, _, _, _, id @ ..] = entry {
+                    *id = self.stored(u32::from_le_bytes(*id)).to_le_bytes();
+                }
+            }
+        } else if name == b"security.capability" {
+            // Revision 3 ends with the root for which it holds, so it gives nothing on the server.
+            value.resize(20, 0);
+            value[3] = 3;
+            value.extend(self.offset.to_le_bytes());
+        } else if !name.starts_with(b"user.") {
+            return None;
+        }
+        Some(value)
+    }
 }
 
 pub(crate) fn remove_leftovers(dir: &Path) -> io::Result<()> {
@@ -79,77 +109,98 @@ pub(crate) fn remove_leftovers(dir: &Path) -> io::Result<()> {
         let changed = entry.metadata().and_then(|metadata| metadata.modified());
         if changed.is_ok_and(|at| at.elapsed().is_ok_and(|age| age > STAGING_AGE)) {
             // Another node may be removing it too.
-            let _ = fs::remove_dir_all(entry.path());
+            let _ = fstree::remove(entry.path());
         }
     }
     Ok(())
 }
 
-/// Copies directories, files, and symbolic and hard links.
+/// Copies directories, files with their holes, symbolic and hard links, and FIFOs.
 pub(crate) fn copy(from: &OwnedFd, to: &OwnedFd, owners: Owners) -> io::Result<()> {
-    Copier { root: to, owners, linked: BTreeMap::new() }.directory(from, to, Path::new(""))
+    let (from, to) = (Walk::new(Cursor::at(from)?).strict(true), Cursor::at(to)?);
+    let mut copier = Copier { from, to, owners, links: HardLinks::default() };
+    while let Some(step) = copier.from.step()? {
+        let (copied, name) = match step {
+            Step::Entry(entry) => (copier.entry(&entry), entry.name),
+            Step::End if copier.from.depth() == 0 => break,
+            Step::End => (copier.end_directory(), Vec::new()),
+        };
+        copier.from.unless_gone(&name, copied)?;
+    }
+    Ok(())
 }
 
-struct Copier<'a> {
-    root: &'a OwnedFd,
+struct Copier {
+    from: Walk,
+    to: Cursor,
     owners: Owners,
-    /// The first copy of each inode that has several names, relative to `root`.
-    linked: BTreeMap<u64, PathBuf>,
+    links: HardLinks,
 }
 
-impl Copier<'_> {
-    fn directory(&mut self, from: &OwnedFd, to: &OwnedFd, path: &Path) -> io::Result<()> {
-        if path.components().count() > DEPTH_MAX {
-            return Err(io::Error::other(format!(
-                "directories are nested deeper than {DEPTH_MAX}"
-            )));
-        }
-        for name in &names(from)? {
-            let open = |dir, flags| rustix::fs::openat(dir, name, flags, Mode::RUSR | Mode::WUSR);
-            let stat = rustix::fs::statat(from, name, AtFlags::SYMLINK_NOFOLLOW)?;
-            match FileType::from_raw_mode(stat.st_mode) {
-                FileType::Directory => {
-                    rustix::fs::mkdirat(to, name, Mode::RWXU)?;
-                    let new = open(to, DIRECTORY)?;
-                    self.directory(&open(from, DIRECTORY)?, &new, &path.join(name))?;
-                    self.owners.apply(&new, &stat);
-                }
-                FileType::RegularFile if self.link(&stat, to, path, name) => {}
-                FileType::RegularFile => {
-                    let flags = ENTRY | OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL;
-                    let mut new = File::from(open(to, flags)?);
-                    io::copy(&mut File::from(open(from, ENTRY)?), &mut new)?;
-                    new.sync_all()?;
-                    self.owners.apply(&new.into(), &stat);
-                }
-                FileType::Symlink => {
-                    rustix::fs::symlinkat(rustix::fs::readlinkat(from, name, [])?, to, name)?;
-                    let (uid, gid) = self.owners.of(&stat);
-                    let _ = rustix::fs::chownat(to, name, uid, gid, AtFlags::SYMLINK_NOFOLLOW);
-                }
-                _ => {}
+impl Copier {
+    fn entry(&mut self, Entry { name, kind, stat }: &Entry) -> io::Result<()> {
+        let (name, to) = (name.as_slice(), self.to.dir()?);
+        match kind {
+            FileType::Directory => {
+                rustix::fs::mkdirat(to, name, Mode::RWXU)?;
+                self.to.enter(name)?;
+                self.from.enter(name)?;
             }
+            FileType::RegularFile => {
+                let first = self.links.earlier(stat, &self.from.path_of(name))?;
+                // A server without hard links gets another copy.
+                if first.is_none_or(|first| self.link(&first, name).is_err()) {
+                    self.file(name)?;
+                }
+            }
+            FileType::Symlink => {
+                rustix::fs::symlinkat(self.from.read_link(name)?, to, name)?;
+                let (uid, gid) = self.owners.of(stat);
+                let _ = rustix::fs::chownat(to, name, uid, gid, AtFlags::SYMLINK_NOFOLLOW);
+            }
+            // Not every server has them.
+            FileType::Fifo if rustix::fs::mknodat(to, name, *kind, Mode::RUSR, 0).is_ok() => {
+                self.owners.apply(&self.to.open_entry(name, OFlags::NONBLOCK)?, stat);
+            }
+            _ => {}
         }
         Ok(())
     }
 
-    /// Returns false if the file is the first of its inode, or the server has no hard links.
-    fn link(&mut self, stat: &Stat, to: &OwnedFd, path: &Path, name: &OsStr) -> bool {
-        if stat.st_nlink < 2 {
-            return false;
-        }
-        let first = self.linked.entry(stat.st_ino).or_insert_with(|| path.join(name));
-        rustix::fs::linkat(self.root, &*first, to, name, AtFlags::empty()).is_ok()
+    fn file(&self, name: &[u8]) -> io::Result<()> {
+        let (old, _) = self.from.open_file(name)?;
+        let flags = ENTRY | OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL;
+        let new =
+            File::from(rustix::fs::openat(self.to.dir()?, name, flags, Mode::RUSR | Mode::WUSR)?);
+        fstree::copy_data(&old, &new)?;
+        new.sync_all()?;
+        self.owners.copy_metadata(old.as_fd(), new.as_fd())
+    }
+
+    fn link(&self, first: &[u8], name: &[u8]) -> io::Result<()> {
+        let (parent, first) = fstree::split(first);
+        let parent = self.to.open_dir(parent)?;
+        Ok(rustix::fs::linkat(parent, first, self.to.dir()?, name, AtFlags::empty())?)
+    }
+
+    fn end_directory(&mut self) -> io::Result<()> {
+        // With its own mode the directory may no longer let this node out.
+        let new = self.to.dir()?.try_clone_to_owned()?;
+        self.to.leave()?;
+        self.owners.copy_metadata(self.from.dir()?, new.as_fd())
     }
 }
 
 /// Moves the entries that the volume lacks. NFS has no `RENAME_NOREPLACE`, so this looks first.
 pub(crate) fn publish(staging: &OwnedFd, volume: &OwnedFd) -> io::Result<()> {
-    let exists = |name| rustix::fs::statat(volume, name, AtFlags::SYMLINK_NOFOLLOW).is_ok();
-    for name in names(staging)?.iter().filter(|name| !exists(*name)) {
-        match rustix::fs::renameat(staging, name, volume, name) {
-            Err(errno) if !exists(name) => return Err(errno.into()),
-            _ => {}
+    let exists = |name: &[u8]| rustix::fs::statat(volume, name, AtFlags::SYMLINK_NOFOLLOW).is_ok();
+    let mut walk = Walk::new(Cursor::at(staging)?);
+    while let Some(Entry { name, .. }) = walk.entry()? {
+        if !exists(&name)
+            && let Err(errno) = rustix::fs::renameat(staging, &name[..], volume, &name[..])
+            && !exists(&name)
+        {
+            return Err(fstree::with_path(&name, errno));
         }
     }
     Ok(rustix::fs::syncfs(volume)?)

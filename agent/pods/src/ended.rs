@@ -72,7 +72,7 @@ pub fn tidy(run: &Path, logs: &Path) {
     let told = |own: &PathBuf| all.iter().any(|ended| ended.logs.parent() == Some(own));
     let silent = directories(logs).filter(|own| !is_live(run, own) && !told(own));
     for own in surplus.map(Path::to_owned).chain(silent) {
-        if let Err(error) = std::fs::remove_dir_all(&own) {
+        if let Err(error) = fstree::remove(&own) {
             tracing::warn!(path = %own.display(), %error, "cannot remove old logs");
         }
     }

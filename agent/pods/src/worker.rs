@@ -23,8 +23,8 @@ use netshim::listening::InUse;
 use netshim::podnet::{self, HostNetwork, PodConfig, PodNet};
 use netshim::{Overlay, nft};
 use storage::disk::{self, QuotaMode};
-use storage::reserve;
 use storage::volumes::prepare::{self, Roots};
+use storage::{reserve, trash};
 
 use crate::Failure;
 use crate::ended;
@@ -133,6 +133,8 @@ pub enum JobResult {
     Collected(imagefs::Result<u64>),
     /// The disk usage of the containers' writable layers. A separate thread sends this, not a job.
     Measured(storage::disk::UsageScan),
+    /// What the trash thread cannot delete, if anything.
+    TrashEmptied(Option<trash::Leftover>),
     /// [`Job::WritePeerFiles`].
     PeerFilesWritten {
         /// Claims whose files could not be written.
@@ -531,11 +533,8 @@ impl Worker {
         }
         if left.is_empty() {
             for dir in [dir, &self.upper.join(claim)] {
-                match fs::remove_dir_all(dir) {
-                    Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                        left.push(format!("cannot remove {}: {error}", dir.display()));
-                    }
-                    _ => {}
+                if let Err(error) = trash::discard(dir, &self.store.upper_trash()) {
+                    left.push(format!("cannot remove {}: {error}", dir.display()));
                 }
             }
         }

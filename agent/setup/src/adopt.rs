@@ -6,7 +6,6 @@
 //! `node.toml`, and [`install`] replaces it with the adopted one.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use client::types::Adopt;
@@ -70,7 +69,7 @@ pub fn adopt(
         identity::rotation::Ring::read(&trial.join(identity::rotation::FILE))?;
         Ok(credentials)
     });
-    let removed = fs::remove_dir_all(&trial);
+    let removed = fstree::remove(&trial);
     let credentials = read?;
     removed.map_err(|e| Error::io("remove", &trial, e))?;
     if credentials.node != request.name {
@@ -135,6 +134,8 @@ fn forget_former(state: &Path) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use bundle::Bundle;
 
     use super::*;

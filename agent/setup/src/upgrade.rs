@@ -175,7 +175,7 @@ impl Drop for StagingDir {
     /// Deletes an incomplete image, which would use memory on a tmpfs.
     fn drop(&mut self) {
         if !self.complete {
-            let _ = fs::remove_dir_all(&self.dir);
+            let _ = fstree::remove(&self.dir);
         }
     }
 }
@@ -253,12 +253,7 @@ impl UpgradeReceiver {
             fs::TryLockError::Error(e) => Error::io("lock", &path, e),
         })?;
         self.staging = Some(StagingDir { dir: self.dir.clone(), _lock: lock, complete: false });
-        match fs::remove_dir_all(&self.dir) {
-            Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-                return Err(Error::io("remove", &self.dir, e));
-            }
-            _ => {}
-        }
+        fstree::remove(&self.dir).map_err(|e| Error::io("remove", &self.dir, e))?;
         identity::make_private_dir(&self.dir)
     }
 

@@ -16,7 +16,7 @@ use storage::volumes::mark::{self, Places, Real};
 use storage::volumes::retention::{CopySource, History};
 use storage::volumes::{self, Owner, receive};
 
-use super::body::{consume, small_body};
+use super::body::{consume, linger, small_body};
 use crate::error::{Answer, ApiError};
 use crate::moves::quota_mode;
 use crate::node::command::{ExpectFiles, TakeFiles};
@@ -181,7 +181,10 @@ async fn receive_pass(
         // Syncing now leaves little to write back while the pod is stopped.
         mark::Disk::sync_all(&Real, &dir)
     });
-    written.await?.map(Json).map_err(|error| {
+    let written = written.await;
+    // A sender that is cut off would not read the cause.
+    linger(body);
+    written?.map(Json).map_err(|error| {
         ApiError(
             ErrorCode::InsufficientStorage,
             format!("node {} cannot store {}: {error}", shared.name, owner.subject()),

@@ -15,7 +15,7 @@ use storage::volumes::mark::Places;
 use storage::volumes::retention::CopySource;
 use storage::volumes::send::Sender;
 
-use super::body::{UPLOAD_IDLE, consume, json_body};
+use super::body::{UPLOAD_IDLE, consume, json_body, linger};
 use super::files::{Slot, owner};
 use super::volumes::lock::stream_copy;
 use crate::error::{Answer, ApiError};
@@ -30,8 +30,7 @@ pub(super) async fn export(
 ) -> Result<Body, ApiError> {
     let (owner, CopyFiles { to, volume, whole }) = (owner(slot)?, json_body(body).await?);
     let streamed = stream_copy(shared, owner, to, whole, |home, give| {
-        // The stream reports a failure.
-        let _ = send_pass(&mut Sender::of(volume), home, true, give);
+        send_pass(&mut Sender::of(volume), home, true, give).map(drop)
     });
     streamed.await
 }
@@ -65,7 +64,9 @@ pub(super) async fn import(
         let taken = CopySource { volume: Some(volume), by_hand: true, bytes: None };
         volumes::import(&state, &places, &format!("site {from}"), taken, stream)
     });
-    kept.await?.map(Json).map_err(|error| {
+    let kept = kept.await;
+    linger(body);
+    kept?.map(Json).map_err(|error| {
         ApiError(
             ErrorCode::InsufficientStorage,
             format!("node {} cannot store a copy of {}: {error}", shared.name, owner.subject()),

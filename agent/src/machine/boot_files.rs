@@ -63,7 +63,7 @@ pub(crate) struct StagingDir(pub(super) PathBuf);
 
 impl Drop for StagingDir {
     fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
+        let _ = fstree::remove(&self.0);
     }
 }
 
@@ -72,7 +72,7 @@ impl StagingDir {
         let parsed = Manifest::parse(manifest.as_bytes());
         let parsed = parsed.map_err(|error| ApiError::new(ErrorCode::InvalidRequest, error))?;
         let staging = Self(state.join(installer::carry::STAGING));
-        let _ = fs::remove_dir_all(&staging.0);
+        let _ = fstree::remove(&staging.0);
         fs::create_dir_all(&staging.0).map_err(unwritable)?;
         fs::write(staging.0.join(MANIFEST), manifest).map_err(unwritable)?;
         Ok((staging, parsed.needed().collect()))

@@ -39,7 +39,7 @@ pub(crate) fn prepare(file: &NodeFile, config_dir: &Path, link: &AgentEnd) -> an
     carry::finish(&file.state)
         .context("cannot complete the copy of the node's state to its disk")?;
     let staging = file.state.join(carry::STAGING);
-    let _ = std::fs::remove_dir_all(&staging);
+    let _ = fstree::remove(&staging);
     if wants_own_kernel(&boot, &file.run) {
         match switch(&staging, link) {
             Ok(true) => return Ok(Next::Exit),

@@ -187,6 +187,9 @@ commands! { n:
     /// Keeps volumes here while a client reads them, until [`UnlockFiles`].
     BeginExport { owner: Owner, to: String } -> Result<CopyTarget, Error>
         = n.volumes.begin_export(&owner, &to, &n.cluster, &n.pods, &mut n.out);
+    /// Shows why an export broke off, as the volumes' `fault`.
+    FailExport { owner: Owner, cause: String } -> ()
+        = n.volumes.fail_export(&owner, cause, &n.cluster);
     /// Keeps pods away from volumes until [`UnlockFiles`], and returns the epoch for new files.
     LockFiles { owner: Owner, status: &'static str } -> Result<u64, Error>
         = n.volumes.lock(&owner, status, &n.cluster, &n.pods, &mut n.out);

@@ -51,7 +51,7 @@ use ::pods::cdi::{self, Inventory};
 use ::pods::worker::{Job, JobResult};
 use containers::cgroup::NodeCgroup;
 use crossbeam_channel::Sender;
-use events::Condition;
+use events::{Condition, ConditionReason};
 use fetch::FetchResult;
 use identity::Credentials;
 use imagefs::Store;
@@ -397,6 +397,10 @@ impl Handler for Node {
                 pods.prepared(claim, result, &machine.shutdown, out);
             }
             JobResult::TornDown { claim, left } => {
+                if let Some(error) = left.first().cloned() {
+                    out.set_condition(&Condition::PodCleanupFailed { error });
+                    out.republish();
+                }
                 if let Some(checkpoint) = pods.torn_down(&claim, &left, out) {
                     // A pod that had ended before a move began reports nothing more.
                     volumes.pod_stopped_for_move(&claim);
@@ -415,6 +419,16 @@ impl Handler for Node {
                 usage.scan_done(&scan, cluster);
                 volumes.measured(&scan);
                 pods.measured(scan, out);
+            }
+            JobResult::TrashEmptied(leftover) => {
+                let failure = leftover.map(|leftover| Condition::FileCleanupFailed {
+                    path: leftover.path.display().to_string(),
+                    error: leftover.error.to_string(),
+                });
+                out.replace_conditions(
+                    &[ConditionReason::FileCleanupFailed],
+                    Vec::from_iter(failure),
+                );
             }
             JobResult::PeerFilesWritten { failed } => pods.peer_files_written(&failed),
             JobResult::Published(result) => services.firewall_updated(result, cluster, out),

@@ -58,7 +58,7 @@ impl Memberships {
             })??;
             Ok(file.store(&dir).map_err(&failed)?)
         };
-        fill().inspect_err(|_: &ConversionError| drop(fs::remove_dir_all(&dir)))?;
+        fill().inspect_err(|_: &ConversionError| drop(fstree::remove(&dir)))?;
         self.spawn(set, file);
         Ok(set)
     }

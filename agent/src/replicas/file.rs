@@ -71,7 +71,7 @@ pub(super) fn list(state: &Path) -> Vec<(u64, MemberFile)> {
 /// Deletes what interrupted conversions have left.
 pub(super) fn remove_drafts(state: &Path) {
     for (set, _) in list(state).iter().filter(|(_, file)| file.is_draft) {
-        let _ = fs::remove_dir_all(dir(state, *set));
+        let _ = fstree::remove(dir(state, *set));
     }
 }
 

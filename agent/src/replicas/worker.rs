@@ -337,7 +337,7 @@ impl<'a> Worker<'a> {
             return self.store(MemberFile { retired_ms, ..self.file.clone() }).map(|()| false);
         }
         self.stack.delete()?;
-        fs::remove_dir_all(self.dir()).map(|()| true).map_err(Error::of("delete its votes"))
+        fstree::remove(self.dir()).map(|()| true).map_err(Error::of("delete its votes"))
     }
 
     /// Makes this copy the only member of a new set, so that the old voters have no say in it.

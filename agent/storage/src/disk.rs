@@ -8,14 +8,14 @@
 //! Not counted: files that are deleted and still open.
 
 use std::collections::BTreeMap;
-use std::ffi::CStr;
 use std::fmt;
-use std::os::fd::{BorrowedFd, OwnedFd};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use fstree::{DEPTH_MAX, Limit, Usage};
 use imagefs::quota::{self, Quota};
-use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags};
+use rustix::fs::Mode;
 use rustix::io::{Errno, Result};
 use sched::spec::units::show_size;
 
@@ -33,8 +33,8 @@ const DEFAULT_PART: u64 = 4;
 pub const ENTRIES_MAX: u64 = 1 << 20;
 /// Capacity of the scan queue: the next scan is scheduled only after the last has finished.
 pub const SCANS_MAX: usize = 1;
-/// Deepest nesting; each level takes a file descriptor during a walk.
-pub const DEPTH_MAX: usize = 128;
+/// The entries of a volume that are counted one by one.
+const VOLUME_ENTRIES_MAX: u64 = 1 << 23;
 const SCAN_INTERVAL_US: u64 = 10_000_000;
 /// The pause after a scan is at least this many times its duration.
 const IDLE_FACTOR: u64 = 20;
@@ -210,9 +210,23 @@ pub enum Over {
     Entries,
     /// Its directories are nested deeper than [`DEPTH_MAX`].
     Depth,
+    /// Its deep directories are renamed so often that no walk gets through.
+    Changes,
 }
 
 impl Over {
+    /// A tree that cannot be measured in full is over its limit, or data could hide in it.
+    fn of(usage: Usage, allowed: u64) -> Option<Self> {
+        if usage.bytes > allowed {
+            return Some(Self::Bytes { held: usage.bytes, allowed });
+        }
+        usage.limit.map(|limit| match limit {
+            Limit::Entries(_) => Self::Entries,
+            Limit::Depth => Self::Depth,
+            _ => Self::Changes,
+        })
+    }
+
     /// The excess of a scratch volume, for an operator.
     #[must_use]
     pub fn of_scratch(self, volume: &str) -> String {
@@ -228,6 +242,7 @@ impl Over {
             }
             Self::Entries => format!("{subject} has more than {ENTRIES_MAX} files"),
             Self::Depth => format!("{subject} has directories nested deeper than {DEPTH_MAX}"),
+            Self::Changes => format!("{subject} changes too fast to be measured"),
         }
     }
 }
@@ -236,30 +251,6 @@ impl Over {
 impl fmt::Display for Over {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.describe("the writable layer", "disk"))
-    }
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LayerUsage {
-    /// Bytes on disk; a file with several names counts once.
-    pub bytes: u64,
-    /// Files and directories, at most [`ENTRIES_MAX`] and one.
-    pub entries: u64,
-    /// Something is deeper than [`DEPTH_MAX`] and not counted.
-    pub deep: bool,
-}
-
-impl LayerUsage {
-    /// The limit that is exceeded, if any.
-    #[must_use]
-    pub fn over(self, allowed: u64) -> Option<Over> {
-        if self.bytes > allowed {
-            Some(Over::Bytes { held: self.bytes, allowed })
-        } else if self.entries > ENTRIES_MAX {
-            Some(Over::Entries)
-        } else {
-            self.deep.then_some(Over::Depth)
-        }
     }
 }
 
@@ -346,13 +337,14 @@ impl UsageMonitor {
         let mut left = u64::MAX;
         let mut excess = |dir: &Path, asked: Option<u64>| {
             let measured = file_system(dir.parent().unwrap_or(dir))
+                .map_err(io::Error::from)
                 .and_then(|disk| Ok((measure(dir)?, allowed_bytes(asked, disk.bytes))));
             match measured {
                 Ok((held, allowed)) => {
                     left = left.min(allowed.saturating_sub(held.bytes));
-                    held.over(allowed)
+                    Over::of(held, allowed)
                 }
-                Err(Errno::NOENT) => None,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => None,
                 Err(error) => {
                     tracing::warn!(path = %dir.display(), %error, "cannot measure a container's disk usage");
                     None
@@ -369,7 +361,7 @@ impl UsageMonitor {
             }
         }
         let measured = volumes.iter().map(|volume| {
-            let held = measure(&volume.dir).map_or(0, |held| held.bytes);
+            let held = used_bytes(&volume.dir).unwrap_or(0);
             if let Some(bytes) = volume.bytes {
                 left = left.min(bytes.saturating_sub(held).max(FULL_BYTES));
             }
@@ -414,64 +406,29 @@ fn pids_limit_hit(layer: &Layer) -> Option<String> {
     ))
 }
 
-/// Measures a tree that a container may change concurrently. Symlinks are not followed.
+/// Measures a layer or a scratch volume.
+fn measure(dir: &Path) -> io::Result<Usage> {
+    fstree::measure(dir, ENTRIES_MAX)
+}
+
+/// Measures a volume. One that is beyond a walk's limits counts with all that its file system has
+/// in use, which is exact under a project quota and never too little.
+pub(crate) fn measure_volume(dir: &Path) -> io::Result<Usage> {
+    let mut usage = fstree::measure(dir, VOLUME_ENTRIES_MAX)?;
+    if usage.limit.is_some() {
+        let disk = rustix::fs::statvfs(dir)?;
+        let blocks = disk.f_blocks.saturating_sub(disk.f_bfree);
+        usage.bytes = usage.bytes.max(blocks.saturating_mul(disk.f_frsize));
+    }
+    Ok(usage)
+}
+
+/// The disk space of a volume's files, or an upper bound for it.
 ///
 /// # Errors
 /// The directory, or one in it, cannot be read.
-pub fn measure(dir: &Path) -> Result<LayerUsage> {
-    let mut held = LayerUsage::default();
-    let mut above = vec![Dir::new(rustix::fs::open(dir, DIRECTORY, Mode::empty())?)?];
-    loop {
-        let depth = above.len();
-        let Some(here) = above.last_mut() else { return Ok(held) };
-        let entry = match here.read() {
-            Some(Ok(entry)) => entry,
-            // Removed meanwhile.
-            None | Some(Err(Errno::NOENT)) => {
-                above.pop();
-                continue;
-            }
-            Some(Err(error)) => return Err(error),
-        };
-        if matches!(entry.file_name().to_bytes(), b"." | b"..") {
-            continue;
-        }
-        let at = here.fd()?;
-        let stat = match rustix::fs::statat(at, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW) {
-            Ok(stat) => stat,
-            Err(Errno::NOENT) => continue,
-            Err(error) => return Err(error),
-        };
-        held.entries += 1;
-        if held.entries > ENTRIES_MAX {
-            return Ok(held);
-        }
-        let directory = FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
-        // All hard links of a file are within the layer, so each can count its share of the size.
-        let names = if directory { 1 } else { u64::from(stat.st_nlink as u32).max(1) };
-        let blocks = u64::try_from(stat.st_blocks).unwrap_or(0);
-        held.bytes = held.bytes.saturating_add(blocks.saturating_mul(512) / names);
-        if !directory {
-            continue;
-        }
-        if depth >= DEPTH_MAX {
-            held.deep = true;
-        } else if let Some(below) = enter(at, entry.file_name())? {
-            above.push(Dir::new(below)?);
-        }
-    }
-}
-
-const DIRECTORY: OFlags =
-    OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
-
-/// `None` if the entry is no longer a directory.
-fn enter(at: BorrowedFd<'_>, name: &CStr) -> Result<Option<OwnedFd>> {
-    match rustix::fs::openat(at, name, DIRECTORY, Mode::empty()) {
-        Ok(fd) => Ok(Some(fd)),
-        Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Ok(None),
-        Err(error) => Err(error),
-    }
+pub fn used_bytes(dir: &Path) -> io::Result<u64> {
+    measure_volume(dir).map(|usage| usage.bytes)
 }
 
 #[cfg(test)]
@@ -490,7 +447,7 @@ mod tests {
 
     impl Drop for TempDir {
         fn drop(&mut self) {
-            let _ = std::fs::remove_dir_all(&self.0);
+            let _ = fstree::remove(&self.0);
         }
     }
 
@@ -512,13 +469,14 @@ mod tests {
 
     #[test]
     fn exceeded_limits_are_reported_with_sizes() {
-        let held = |bytes, entries, deep| LayerUsage { bytes, entries, deep };
-        assert_eq!(held(1 << 20, ENTRIES_MAX, false).over(1 << 20), None);
-        let over = held(1_288_490_188, 3, false).over(1 << 30).unwrap();
-        assert_eq!(over.to_string(), "the writable layer uses 1.2Gi of 1Gi allowed (`disk`)");
-        assert_eq!(held(1, ENTRIES_MAX + 1, false).over(1), Some(Over::Entries));
-        assert_eq!(held(1, 1, true).over(1), Some(Over::Depth));
-        assert!(held(2, ENTRIES_MAX + 1, true).over(1).unwrap().to_string().contains("uses 2B"));
+        let over =
+            |bytes, limit, allowed| Over::of(Usage { bytes, limit, ..Usage::default() }, allowed);
+        assert_eq!(over(1 << 20, None, 1 << 20), None);
+        let text = over(1_288_490_188, None, 1 << 30).unwrap().to_string();
+        assert_eq!(text, "the writable layer uses 1.2Gi of 1Gi allowed (`disk`)");
+        assert_eq!(over(1, Some(Limit::Entries(ENTRIES_MAX)), 1), Some(Over::Entries));
+        assert_eq!(over(1, Some(Limit::Depth), 1), Some(Over::Depth));
+        assert!(over(2, Some(Limit::Depth), 1).unwrap().to_string().contains("uses 2B"));
     }
 
     #[test]
@@ -547,18 +505,20 @@ mod tests {
         assert_eq!(held.entries, empty.entries + 7);
         let more = held.bytes - empty.bytes;
         assert!((1 << 20..(1 << 20) + 64 * 1024).contains(&more), "{more} bytes");
-        assert_eq!(measure(&layer.join("u/big")), Err(Errno::NOTDIR));
-        assert_eq!(measure(&scratch.0.join("none")), Err(Errno::NOENT));
+        assert_eq!(measure(&layer.join("u/big")).unwrap_err().kind(), io::ErrorKind::NotADirectory);
+        assert_eq!(measure(&scratch.0.join("none")).unwrap_err().kind(), io::ErrorKind::NotFound);
     }
 
     #[test]
-    fn excessive_depth_is_reported() {
-        let scratch = TempDir::new("deep");
-        let nest = |n: usize| scratch.0.join(vec!["d"; n].join("/"));
-        std::fs::create_dir_all(nest(DEPTH_MAX - 1)).unwrap();
-        assert!(!measure(&scratch.0).unwrap().deep);
-        std::fs::create_dir_all(nest(DEPTH_MAX + 5)).unwrap();
-        assert_eq!(measure(&scratch.0).unwrap().over(u64::MAX), Some(Over::Depth));
+    fn depth_hides_no_data() {
+        for depth in [3000, DEPTH_MAX + 1] {
+            let dir = TempDir(scratch::trees::memory_dir("deep"));
+            let bottom = scratch::trees::nest(&dir.0, "d", depth);
+            std::fs::write(scratch::trees::path_of(&bottom).join("f"), vec![1; 2 << 20]).unwrap();
+            assert!(used_bytes(&dir.0).unwrap() >= 2 << 20);
+            let over = Over::of(measure(&dir.0).unwrap(), 1 << 20).unwrap();
+            assert_eq!(over == Over::Depth, depth > DEPTH_MAX);
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //!  reserve   the space that is kept free for the node's own state
 //!  journal   the thread that writes app `history`, node events and the `audit` log
 //!  peer_events  copies of other nodes' latest events
+//!  trash     the thread that deletes large trees, and reports those that stay
 //!  volumes   persistent volumes: ownership, backup copies, snapshots, moves between nodes
 //! ```
 
@@ -15,4 +16,5 @@ pub mod journal;
 mod lines;
 pub mod peer_events;
 pub mod reserve;
+pub mod trash;
 pub mod volumes;

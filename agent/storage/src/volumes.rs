@@ -5,7 +5,6 @@
 //! describes how they move between nodes.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use identity::name_is_valid;
@@ -13,9 +12,11 @@ use sched::spec::{self, VolumeKind};
 
 use self::mark::{Mark, Places, Real, State};
 use self::retention::History;
-use crate::disk::QuotaMode;
+use crate::disk::{self, QuotaMode};
+use crate::trash;
 
 pub mod archive;
+mod destination;
 mod directory;
 mod error;
 mod fill;
@@ -152,11 +153,25 @@ pub fn purge_deleted(state: &Path, now_ms: u64) -> std::io::Result<()> {
     sweep(state)
 }
 
-/// Frees the space of discarded directories.
+/// The [trash](crate::trash) of volumes.
+#[must_use]
+pub fn trash_dir(state: &Path) -> PathBuf {
+    state.join(DIR).join(mark::REMOVED)
+}
+
+/// Frees the space of discarded directories. Files that cannot be deleted raise an alert, and fail
+/// no work on other volumes.
 pub fn sweep(state: &Path) -> std::io::Result<()> {
-    match fs::remove_dir_all(state.join(DIR).join(mark::REMOVED)) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
+    if trash::empty(&trash_dir(state))?.is_some() {
+        trash::wake();
+    }
+    Ok(())
+}
+
+/// Gets rid of a temporary directory without waiting long.
+fn discard(state: &Path, dir: &Path) {
+    if let Err(error) = trash::discard(dir, &trash_dir(state)) {
+        tracing::warn!(path = %dir.display(), %error, "cannot delete a temporary copy of a volume");
     }
 }
 
@@ -169,26 +184,13 @@ pub struct DiskUsage {
     pub bytes: u64,
 }
 
-/// Measures a slot's volumes; it stops descending after about a million entries.
+/// Measures a slot's volumes.
 #[must_use]
 pub fn disk_usage(dir: &Path) -> DiskUsage {
-    const ENTRIES_MAX: usize = 1 << 20;
-    let mut todo: Vec<PathBuf> = names(dir).into_iter().map(|name| dir.join(name)).collect();
-    let (mut usage, mut entries) = (DiskUsage::default(), 0);
-    while let Some(dir) = todo.pop() {
-        for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
-            let Ok(metadata) = entry.metadata() else { continue };
-            entries += 1;
-            let ms = metadata
-                .mtime()
-                .saturating_mul(1000)
-                .saturating_add(metadata.mtime_nsec() / 1_000_000);
-            usage.written_ms = usage.written_ms.max(u64::try_from(ms).unwrap_or(0));
-            usage.bytes += metadata.blocks() * 512;
-            if metadata.is_dir() && entries < ENTRIES_MAX {
-                todo.push(entry.path());
-            }
-        }
+    let mut usage = DiskUsage::default();
+    for own in names(dir).iter().filter_map(|name| disk::measure_volume(&dir.join(name)).ok()) {
+        usage.written_ms = usage.written_ms.max(own.written_ms);
+        usage.bytes = usage.bytes.saturating_add(own.bytes);
     }
     usage
 }
@@ -242,6 +244,8 @@ fn promised(volumes: &[spec::Volume]) -> Mark {
     Mark { bytes, retain_ms: kept().filter_map(|volume| volume.retain_ms).max(), ..Mark::default() }
 }
 
+#[cfg(test)]
+mod hostile_tests;
 #[cfg(test)]
 mod transfer_tests;
 

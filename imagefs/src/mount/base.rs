@@ -101,7 +101,7 @@ fn set_owner_and_mode(fd: &impl AsFd, mode: u32, owner: Owner) -> Result<(), Err
 }
 
 /// Gives `to` the attributes of `from`: files or directories.
-pub(super) fn copy_attributes(from: &File, to: &impl AsFd) -> Result<(), Errno> {
+pub(super) fn copy_attributes(from: &impl AsFd, to: &impl AsFd) -> Result<(), Errno> {
     let s: Stat = fstat(from)?;
     // First, since a change of owner takes a file's capabilities away.
     set_owner_and_mode(to, s.st_mode & 0o7777, Owner { uid: s.st_uid, gid: s.st_gid })?;
@@ -117,7 +117,7 @@ pub(super) fn copy_attributes(from: &File, to: &impl AsFd) -> Result<(), Errno> 
 
 type Xattr = (Vec<u8>, Vec<u8>);
 
-fn xattrs(file: &File) -> Result<Vec<Xattr>, Errno> {
+fn xattrs(file: &impl AsFd) -> Result<Vec<Xattr>, Errno> {
     let mut names = vec![0u8; 64 << 10];
     let len = match flistxattr(file, &mut names[..]) {
         Ok(n) => n,

@@ -116,7 +116,8 @@ pub(super) fn take_down(holder: &Holder) -> Result<()> {
     match &holder.upper_dir {
         Some(dir) => {
             let project = quota::project(dir);
-            disk::remove_tree(dir)?;
+            // What stays must not keep the layers mounted; see `Mounts::release`.
+            let _ = fstree::remove_small(dir);
             quota::forget(dir.parent().unwrap_or(dir), project);
             Ok(())
         }

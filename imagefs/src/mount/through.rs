@@ -2,21 +2,20 @@
 //! points to `usr/bin`, as built by tools that never see the base. Overlayfs would hide the
 //! symlink, so it is restored and the layer's files are copied to its target.
 
-use std::ffi::CStr;
 use std::fs::File;
+use std::io;
+use std::os::fd::AsFd;
 
+use fstree::{Cursor, Entry, Walk, remove_at};
 use rustix::fs::{
-    AtFlags, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, Uid, mkdirat, openat, readlinkat,
-    statat, symlinkat, unlinkat,
+    AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Uid, mkdirat, openat, readlinkat, statat,
+    symlinkat,
 };
 use rustix::io::Errno;
 
 use super::base::{copy_attributes, open_plain};
 use super::fs::openat2;
 use super::inherit::Lower;
-
-/// Deepest nesting that is copied.
-const DEPTH_MAX: usize = 64;
 
 /// A symlink for which higher layers have an implicit directory.
 pub(super) struct SymlinkWrite {
@@ -36,7 +35,7 @@ impl SymlinkWrite {
     }
 
     /// Restores the symlink in the merged root and copies the layers' files to its target.
-    pub(super) fn mend(&self, root: &File, lowers: &[Lower]) -> Result<(), Errno> {
+    pub(super) fn mend(&self, root: &File, lowers: &[Lower]) -> io::Result<()> {
         let (above, name) = match self.link.iter().rposition(|b| *b == b'/') {
             Some(at) => self.link.split_at(at),
             None => (&b""[..], self.link.as_slice()),
@@ -44,7 +43,7 @@ impl SymlinkWrite {
         let name = name.strip_prefix(b"/").unwrap_or(name);
         let above = if above.is_empty() { b"." } else { above };
         let parent = open_plain(root, above)?;
-        remove(&parent, name, 0)?;
+        remove_at(&parent, name)?;
         let owner = lowers.get(self.owner).ok_or(Errno::NOENT)?;
         let from = open_plain(&owner.root, above)?;
         copy_link(&from, name, &parent)?;
@@ -54,7 +53,10 @@ impl SymlinkWrite {
             };
             let target = self.target(&from, name)?;
             let copy = Copy { root, newer, layer };
-            copy.directory(&open_plain(&layer.root, &self.link)?, &self.link, &target, 0)?;
+            let mut walk = Walk::new(Cursor::at(open_plain(&layer.root, &self.link)?)?);
+            while let Some(entry) = walk.entry()? {
+                copy.entry(&mut walk, &entry, &self.link, &target)?;
+            }
         }
         Ok(())
     }
@@ -88,54 +90,41 @@ struct Copy<'a> {
 }
 
 impl Copy<'_> {
-    /// `path` leads there through the link, `real` is where that is.
-    fn directory(&self, from: &File, path: &[u8], real: &[u8], depth: usize) -> Result<(), Errno> {
-        if depth > DEPTH_MAX {
-            return Err(Errno::LOOP);
+    /// The walk began at `link`, which leads to `target`.
+    fn entry(&self, walk: &mut Walk, entry: &Entry, link: &[u8], target: &[u8]) -> io::Result<()> {
+        let name = entry.name.as_slice();
+        let [path, real] = [link, target].map(|top| [top, b"/", &walk.path_of(name)].concat());
+        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let kept = |lower: &Lower| {
+            openat2(&lower.root, real.as_slice(), flags, Mode::empty(), IN_ROOT).is_ok()
+        };
+        if entry.kind != FileType::Directory && self.newer.iter().any(kept) {
+            return Ok(());
         }
-        let to = self.open(path)?;
-        for entry in Dir::read_from(from)? {
-            let entry = entry?;
-            let name = entry.file_name();
-            if matches!(name.to_bytes(), b"." | b"..") {
-                continue;
-            }
-            let join = |above: &[u8]| [above, b"/", name.to_bytes()].concat();
-            let (path, real) = (join(path), join(real));
-            let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-            let kept = |lower: &Lower| {
-                openat2(&lower.root, real.as_slice(), flags, Mode::empty(), IN_ROOT).is_ok()
-            };
-            let stat = statat(from, name, AtFlags::SYMLINK_NOFOLLOW)?;
-            let kind = FileType::from_raw_mode(stat.st_mode);
-            if kind != FileType::Directory && self.newer.iter().any(kept) {
-                continue;
-            }
-            match kind {
-                FileType::Directory => {
-                    let below = open_dir(from, name)?;
-                    match mkdirat(&to, name, Mode::from_raw_mode(0o755)) {
-                        Ok(()) => copy_attributes(&below, &open_dir(&to, name)?)?,
-                        Err(Errno::EXIST) if self.layer.inherit.contains(&path) => {}
-                        Err(Errno::EXIST) => copy_attributes(&below, &self.open(&path)?)?,
-                        Err(e) => return Err(e),
+        let to = self.open(fstree::split(&path).0)?;
+        match entry.kind {
+            FileType::Directory => {
+                walk.enter(name)?;
+                match mkdirat(&to, name, Mode::from_raw_mode(0o755)) {
+                    Err(Errno::EXIST) if self.layer.inherit.contains(&path) => {}
+                    Ok(()) | Err(Errno::EXIST) => {
+                        copy_attributes(&walk.dir()?, &self.open(&path)?)?
                     }
-                    self.directory(&below, &path, &real, depth + 1)?;
+                    Err(errno) => return Err(errno.into()),
                 }
-                FileType::RegularFile => {
-                    remove(&to, name.to_bytes(), 0)?;
-                    copy_file(from, name, &to)?;
-                }
-                FileType::Symlink => {
-                    remove(&to, name.to_bytes(), 0)?;
-                    copy_link(from, name.to_bytes(), &to)?;
-                }
-                // A whiteout.
-                FileType::CharacterDevice if stat.st_rdev == 0 => remove(&to, name.to_bytes(), 0)?,
-                // Devices and pipes of images are of no use in a container, whose root has no
-                // devices.
-                _ => {}
             }
+            FileType::RegularFile => {
+                remove_at(&to, name)?;
+                copy_file(&walk.open_file(name)?.0, name, &to)?;
+            }
+            FileType::Symlink => {
+                remove_at(&to, name)?;
+                copy_link(&walk.dir()?, name, &to)?;
+            }
+            // A whiteout.
+            FileType::CharacterDevice if entry.stat.st_rdev == 0 => remove_at(&to, name)?,
+            // Devices and pipes of images are of no use in a container, whose root has no devices.
+            _ => {}
         }
         Ok(())
     }
@@ -149,42 +138,17 @@ impl Copy<'_> {
 /// Links are followed, and stay in the root.
 const IN_ROOT: ResolveFlags = ResolveFlags::IN_ROOT.union(ResolveFlags::NO_MAGICLINKS);
 
-fn open_dir(above: &File, name: &CStr) -> Result<File, Errno> {
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    openat(above, name, flags, Mode::empty()).map(File::from)
-}
-
-fn copy_file(from: &File, name: &CStr, to: &File) -> Result<(), Errno> {
-    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let mut source = File::from(openat(from, name, flags, Mode::empty())?);
+fn copy_file(source: &File, name: &[u8], to: &File) -> io::Result<()> {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-    let mut made = File::from(openat(to, name, flags, Mode::from_raw_mode(0o600))?);
-    std::io::copy(&mut source, &mut made)
-        .map_err(|e| e.raw_os_error().map_or(Errno::IO, Errno::from_raw_os_error))?;
-    copy_attributes(&source, &made)
+    let made = File::from(openat(to, name, flags, Mode::from_raw_mode(0o600))?);
+    fstree::copy_data(source, &made)?;
+    Ok(copy_attributes(source, &made)?)
 }
 
-fn copy_link(from: &File, name: &[u8], to: &File) -> Result<(), Errno> {
+fn copy_link(from: &impl AsFd, name: &[u8], to: &File) -> Result<(), Errno> {
     let target = readlinkat(from, name, Vec::new())?;
     symlinkat(target.as_c_str(), to, name)?;
     let stat = statat(from, name, AtFlags::SYMLINK_NOFOLLOW)?;
     let (uid, gid) = (Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid));
     rustix::fs::chownat(to, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)
-}
-
-/// Removes what has this name, with all that is in it; nothing there is fine.
-fn remove(parent: &File, name: &[u8], depth: usize) -> Result<(), Errno> {
-    match unlinkat(parent, name, AtFlags::empty()) {
-        Ok(()) | Err(Errno::NOENT) => return Ok(()),
-        Err(Errno::ISDIR) if depth < DEPTH_MAX => {}
-        Err(e) => return Err(e),
-    }
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let dir = File::from(openat(parent, name, flags, Mode::empty())?);
-    let names: Result<Vec<_>, Errno> =
-        Dir::read_from(&dir)?.map(|entry| Ok(entry?.file_name().to_owned())).collect();
-    for name in names?.iter().filter(|name| !matches!(name.to_bytes(), b"." | b"..")) {
-        remove(&dir, name.to_bytes(), depth + 1)?;
-    }
-    unlinkat(parent, name, AtFlags::REMOVEDIR)
 }

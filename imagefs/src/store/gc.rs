@@ -114,7 +114,7 @@ impl Store {
                 trash.push(self.trash(&path)?);
             }
         }
-        trash.iter().try_for_each(|path| disk::remove_tree_or_file(path))?;
+        trash.iter().try_for_each(|path| disk::remove_tree(path))?;
         Ok(report)
     }
 
@@ -140,6 +140,5 @@ fn size_of(path: &Path) -> u64 {
     if !found.is_dir() {
         return found.len() / found.nlink().max(1);
     }
-    let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
-    entries.map(|entry| size_of(&entry.path())).sum()
+    fstree::measure(path, fstree::ENTRIES_MAX).map_or(0, |usage| usage.apparent_bytes)
 }

@@ -9,7 +9,7 @@ const INDEX: &str = "lib/firmware/index";
 /// Keeps the files of loaded drivers, which ask for them again when a port comes up or is reset.
 pub(super) fn free(root: &Path) {
     // The kernel has its own copy of the microcode.
-    let _ = std::fs::remove_dir_all(root.join("kernel"));
+    let _ = fstree::remove(root.join("kernel"));
     let Ok(index) = std::fs::read_to_string(root.join(INDEX)) else { return };
     let entries = || index.lines().filter_map(|line| line.split_once(' '));
     let is_loaded = |module: &str| root.join("sys/module").join(module).exists();

@@ -68,7 +68,7 @@ fn prune(kept: &Path) -> io::Result<()> {
         if count <= 1 || count <= BOOTS_MAX && all <= KEPT_BYTES_MAX {
             break;
         }
-        fs::remove_dir_all(path)?;
+        fstree::remove(path)?;
         all -= bytes;
         count -= 1;
     }

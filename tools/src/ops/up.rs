@@ -29,6 +29,8 @@ use super::flocks::{self, Host, Hosts};
 use super::report::Reporter;
 use super::ssh::{self, Sockets, Ssh, now_s};
 
+/// The largest file of credentials.
+const FILE_BYTES_MAX: usize = 64 << 20;
 /// The name of a new flock if `--name` is not given.
 const DEFAULT_NAME: &str = "flock";
 
@@ -300,10 +302,7 @@ fn issue(
     node_file: String,
 ) -> Result<Vec<NodeFile>> {
     let dir = flock.dir().join("issued");
-    let remove = || match std::fs::remove_dir_all(&dir) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    };
+    let remove = || fstree::remove(&dir);
     remove()?;
     flock.issue_node_with(&host.name, labels.clone(), &dir)?;
     let mut files = vec![("node.toml".into(), 0o644, node_file.into())];
@@ -313,7 +312,7 @@ fn issue(
         files.push((
             entry.file_name().to_string_lossy().into_owned(),
             mode,
-            std::fs::read(entry.path())?,
+            abi::file::read_whole(std::fs::File::open(entry.path())?, FILE_BYTES_MAX)?,
         ));
     }
     remove()?;

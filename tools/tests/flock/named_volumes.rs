@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Stdio;
 
+use scratch::trees::{nest, path_of};
 use serde_json::Value;
 
 use crate::disk_space::SmallDisk;
@@ -285,4 +286,40 @@ fn a_lost_volume_is_restored_abandoned_or_deleted() {
     assert_eq!(shell(&flock, "n1", "db", "cat /dump/all"), "rows\n");
     ok(&flock, "volume rm spare");
     assert_eq!(ok(&flock, "volume ls").matches("diverged").count(), 2);
+}
+
+#[test]
+fn a_deep_volume_moves_and_beyond_the_limit_each_transfer_names_the_cause() {
+    let flock = Flock::named("deep");
+    ok(&flock, "dev --nodes 2 --detach");
+    ok(&flock, "volume create v --on n1");
+    let bottom = |depth| {
+        nest(inspect(&flock, "v")["path"].as_str().unwrap().as_ref(), &"d".repeat(255), depth)
+    };
+    std::fs::write(path_of(&bottom(200)).join("file"), "deep").unwrap();
+    let tar = flock.path("v.tar");
+    ok(&flock, &format!("volume export v {tar}"));
+    ok(&flock, &format!("volume import v {tar} --replace"));
+    ok(&flock, "volume move v --to n2");
+    assert_eq!(std::fs::read(path_of(&bottom(200)).join("file")).unwrap(), b"deep");
+    bottom(1030);
+    for command in ["move v --to n1", "copy v --to n1", "export v /dev/null"] {
+        refused(&flock, &format!("volume {command}"), "a path exceeds 256 KiB");
+    }
+}
+
+#[test]
+fn files_that_cannot_be_deleted_are_set_aside_and_reported() {
+    let flock = one_node("undeletable");
+    ok(&flock, "volume create v");
+    let dir = inspect(&flock, "v")["path"].as_str().unwrap().to_owned();
+    let file = std::fs::File::create(format!("{dir}/stuck")).unwrap();
+    let flags = rustix::fs::ioctl_getflags(&file).unwrap();
+    rustix::fs::ioctl_setflags(&file, flags | rustix::fs::IFlags::IMMUTABLE).unwrap();
+    ok(&flock, "volume rm v --now");
+    let is_reported = || ok(&flock, "node n1").contains("v/stuck: Operation not permitted");
+    eventually("the condition", is_reported);
+    ok(&flock, "volume create v");
+    ok(&flock, "volume rm v --now");
+    rustix::fs::ioctl_setflags(&file, flags).unwrap();
 }

@@ -20,6 +20,9 @@ const FIELDS_MAX: usize = 15;
 const METHODS_MAX: usize = 60;
 const AGENT_SOURCES: &str = "agent/src";
 const XTASK: &str = "tools/xtask";
+/// Crates that are in no released program.
+const DEVELOPMENT_CRATES: [&str; 5] =
+    [XTASK, "tools/testkit", "tools/previous", "tools/pebble", "initd/scratch"];
 /// The only production code that may spell out an API path.
 const ROUTE_TABLE: &str = "agent/client/src/routes";
 /// Directories whose code is not production code, at any depth.
@@ -130,6 +133,12 @@ fn report(files: &BTreeMap<PathBuf, String>) -> Result<Report> {
                 Fact::StringError if is_production(*line) && !path.starts_with(XTASK) => {
                     flag("string_error", path, *line, "return an error type, not a string");
                 }
+                Fact::RemoveDirAll
+                    if is_production(*line)
+                        && !DEVELOPMENT_CRATES.iter().any(|dir| path.starts_with(dir)) =>
+                {
+                    flag("remove_dir_all", path, *line, "it recurses; use `fstree::remove`");
+                }
                 Fact::ApiPath(text) if is_production(*line) && !module.starts_with(ROUTE_TABLE) => {
                     flag("api_path_literal", path, *line, text);
                 }
@@ -173,6 +182,8 @@ enum Fact {
     ApiPath(String),
     /// `Result<_, String>` or `Result<_, &str>`.
     StringError,
+    /// A deep tree overflows the stack of this function of `std::fs`.
+    RemoveDirAll,
 }
 
 /// The parts of one file's syntax tree that the rules need.
@@ -220,7 +231,8 @@ impl Scan {
                 TokenTree::Ident(name) if follows_fn => {
                     self.add(name.span(), Fact::Test(name.to_string()));
                 }
-                _ => {}
+                TokenTree::Ident(name) => self.visit_ident(name),
+                TokenTree::Punct(_) => {}
             }
             follows_fn = matches!(token, TokenTree::Ident(word) if word == "fn");
         }
@@ -296,6 +308,12 @@ impl<'ast> Visit<'ast> for Scan {
         visit::visit_path_segment(self, segment);
     }
 
+    fn visit_ident(&mut self, name: &'ast syn::Ident) {
+        if name == "remove_dir_all" {
+            self.add(name.span(), Fact::RemoveDirAll);
+        }
+    }
+
     fn visit_macro(&mut self, call: &'ast syn::Macro) {
         self.scan_tokens(call.tokens.clone());
     }
@@ -333,6 +351,7 @@ mod tests {
             ("agent/client/src/routes.rs", call),
             ("tools/src/lib.rs", call),
             ("sched/src/a.rs", "type A = Result<u8, String>; type B = Result<String, Error>;"),
+            ("sched/src/c.rs", "use std::fs::remove_dir_all as a; b!(fs::remove_dir_all(c));"),
             ("sched/src/b.rs", "fn a() -> Option<Result<(), &'static str>> {}"),
         ]);
         let counts: Vec<_> = report.violations.iter().map(|(rule, at)| (*rule, at.len())).collect();
@@ -340,6 +359,7 @@ mod tests {
             ("api_path_literal", 1),
             ("long_comment", 1),
             ("participle_type", 2),
+            ("remove_dir_all", 2),
             ("string_error", 2),
             ("test_name", 1),
             ("too_many_fields", 1),

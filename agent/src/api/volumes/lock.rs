@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::api::body::{PIECES_MAX, streamed};
 use crate::error::ApiError;
 use crate::moves::snapshot;
-use crate::node::command::{BeginExport, LockFiles, UnlockFiles};
+use crate::node::command::{BeginExport, FailExport, LockFiles, UnlockFiles};
 use crate::state::ServerState;
 
 /// The sending end of a response body. An error aborts the body.
@@ -54,12 +54,13 @@ pub(in crate::api) async fn replace<F: Future<Output = Result<Mark, ApiError>>>(
 
 /// Streams a consistent copy of volumes: from a snapshot if pods write to them, unless they are
 /// `whole` anyway. `write` gets the directory that holds them, on a thread that may block.
+/// A body has no room for its error, which the client finds as the volume's `fault`.
 pub(in crate::api) async fn stream_copy(
     shared: ServerState,
     owner: Owner,
     to: String,
     whole: bool,
-    write: impl FnOnce(&Path, &BodySender) + Send + 'static,
+    write: impl FnOnce(&Path, &BodySender) -> io::Result<()> + Send + 'static,
 ) -> Result<Body, ApiError> {
     let (respond, response) = oneshot::channel();
     tokio::spawn(async move {
@@ -73,7 +74,7 @@ pub(in crate::api) async fn stream_copy(
             None => Ok(None),
         };
         let (core, home) = (shared.core.patient(), Places::of(&shared.state, &owner).home());
-        let unlock = core.command(UnlockFiles { owner, new: None });
+        let unlock = core.command(UnlockFiles { owner: owner.clone(), new: None });
         let snapshot = match taken {
             Ok(snapshot) => snapshot,
             Err(reason) => {
@@ -87,11 +88,15 @@ pub(in crate::api) async fn stream_copy(
         let open = give.clone();
         let written =
             blocking(move || write(snapshot.as_ref().map_or(&*home, Snapshot::dir), &give));
-        let written = written.await;
+        let written = written.await.unwrap_or_else(|error| Err(io::Error::other(error.1)));
         let _ = unlock.await;
-        if let Err(ApiError(_, reason)) = written {
-            let _ = open.send(Err(io::Error::other(reason))).await;
+        let Err(error) = written else { return };
+        tracing::warn!(%owner, %error, "the export of a volume was aborted");
+        if error.kind() != io::ErrorKind::BrokenPipe {
+            let _ = core.command(FailExport { owner, cause: error.to_string() }).await;
         }
+        // The client must not mistake the part that it has for the whole.
+        let _ = open.send(Err(error)).await;
     });
     response.await.map_err(|_| ApiError::stopping())?
 }

@@ -48,12 +48,7 @@ pub(in crate::api) async fn export(
     let volume = owner.clone();
     let body = stream_copy(shared, owner, "a tar archive".into(), false, move |home, give| {
         let mut writer = BufWriter::with_capacity(CHUNK_BYTES, BodyWriter(give));
-        let written = archive::export(&home.join(&volume.app), &mut writer);
-        if let Err(error) = written.and_then(|()| writer.flush()) {
-            tracing::warn!(%volume, %error, "the export of a volume was aborted");
-            // The client must not mistake the part that it has for the whole archive.
-            let _ = give.blocking_send(Err(error));
-        }
+        archive::export(&home.join(&volume.app), &mut writer).and_then(|()| writer.flush())
     });
     Ok(([(header::CONTENT_TYPE, "application/x-tar")], body.await?))
 }

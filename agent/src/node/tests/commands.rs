@@ -157,6 +157,7 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
                 rig.command(UnlockFiles { owner, new: None });
             }
         }
+        "FailExport" => rig.command(FailExport { owner, cause: "the disk fails".into() }),
         "LockFiles" => {
             if rig.command(LockFiles { owner: owner.clone(), status: "being restored" }).is_ok() {
                 rig.settle();

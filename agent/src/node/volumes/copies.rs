@@ -93,6 +93,10 @@ impl Volumes {
         self.copy_target(owner, None, cluster, pods, out)
     }
 
+    pub(in crate::node) fn fail_export(&mut self, owner: &Owner, cause: String, cluster: &Cluster) {
+        self.slots().defer_move(owner, cause, cluster.clock.now_us());
+    }
+
     fn copy_target(
         &mut self,
         owner: &Owner,

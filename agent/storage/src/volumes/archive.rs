@@ -63,11 +63,11 @@ pub fn import(
         mark::install(&Real, &places, &staged, &mark)?;
         Ok(mark)
     });
-    // What remains is removed at the agent's next start, or by the next sweep.
-    let _ = match &installed {
-        Ok(_) => discard_empty(state, &places, &owner.app),
-        Err(_) => fs::remove_dir_all(&staged),
-    };
+    match &installed {
+        // An empty copy that stays does no harm.
+        Ok(_) => drop(discard_empty(state, &places, &owner.app)),
+        Err(_) => super::discard(state, &staged),
+    }
     installed
 }
 
@@ -97,7 +97,8 @@ fn stage(
 pub fn copy(from: &Path, parent: &Path, name: &str) -> Result<(), ImportError> {
     let (reader, writer) = io::pipe()?;
     std::thread::scope(|scope| {
-        let exported = std::thread::Builder::new().spawn_scoped(scope, || export(from, writer))?;
+        let export = move || write::export_with(from, &mut &writer, 0);
+        let exported = std::thread::Builder::new().spawn_scoped(scope, export)?;
         let mut reader = BufReader::new(reader);
         let unpacked = unpack::unpack(read::Reader::new(&mut reader), parent, name, None);
         drop(reader);

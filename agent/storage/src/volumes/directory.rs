@@ -47,10 +47,7 @@ pub fn copy_to(
     let dir = rustix::fs::open(root, flags, rustix::fs::Mode::empty())?;
     let dir = beneath::make_below(&dir, &place).map_err(io::Error::other)?;
     let all = beneath::path_of(&dir);
-    match fs::remove_dir_all(all.join(PARTIAL)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    fstree::remove(all.join(PARTIAL))?;
     let made = beneath::make_below(&dir, Path::new(PARTIAL)).map_err(io::Error::other)?;
     let partial = beneath::path_of(&made);
     let bytes = copy(from, volume, &partial)?;
@@ -78,7 +75,7 @@ pub fn copy_to(
         }
     }
     for (old, _) in mark::outdated_copies(&copies, keep as usize) {
-        fs::remove_dir_all(old)?;
+        fstree::remove(old)?;
     }
     Ok((root.join(place).join(name), bytes))
 }
@@ -165,12 +162,22 @@ pub(super) fn pipe_pass(
     to: &Path,
     quiescent: bool,
 ) -> io::Result<u64> {
+    pipe_into(sender, from, quiescent, &|stream| receive(to, stream))
+}
+
+/// Runs one pass on another thread, and gives its stream to `receive`.
+pub(super) fn pipe_into(
+    sender: &mut Sender,
+    from: &Path,
+    quiescent: bool,
+    receive: &dyn Fn(BufReader<io::PipeReader>) -> io::Result<u64>,
+) -> io::Result<u64> {
     let (reader, mut writer) = io::pipe()?;
     std::thread::scope(|scope| {
         let sent = scope.spawn(move || {
             sender.pass(from, quiescent, &mut |piece: Vec<u8>| writer.write_all(&piece))
         });
-        let received = receive(to, BufReader::new(reader));
+        let received = receive(BufReader::new(reader));
         let sent = sent.join().map_err(|_| {
             io::Error::other(
                 "internal error: the thread that copies the \

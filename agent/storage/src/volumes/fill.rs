@@ -167,7 +167,7 @@ pub(super) fn make(
     let name = &volume.name;
     let error = |error| Error::Create { volume: name.clone(), dir: home.to_owned(), error };
     let new = home.join(NEW);
-    remove(&new).map_err(error)?;
+    fstree::remove(&new).map_err(error)?;
     let dir = new.join(name);
     fs::create_dir_all(&dir).map_err(error)?;
     // Set the quota first: files are counted under the project that they are created in.
@@ -201,9 +201,8 @@ pub(super) fn follow_image(
 /// Whether the image's files fit the volume, and the disk beside its reserve.
 fn fits(disk: &Path, volume: &Volume, from: &Path) -> Result<(), Error> {
     let name = || volume.name.clone();
-    let image_bytes = disk::measure(from)
-        .map_err(|errno| Error::Fill { volume: name(), error: errno.into() })?
-        .bytes;
+    let image_bytes =
+        disk::used_bytes(from).map_err(|error| Error::Fill { volume: name(), error })?;
     if let Some(size_bytes) = volume.bound().filter(|size| image_bytes > *size) {
         return Err(Error::TooSmall { volume: name(), image_bytes, size_bytes });
     }
@@ -213,14 +212,6 @@ fn fits(disk: &Path, volume: &Volume, from: &Path) -> Result<(), Error> {
 
 fn is_empty(dir: &Path) -> io::Result<bool> {
     Ok(fs::read_dir(dir)?.next().transpose()?.is_none())
-}
-
-/// Removes a tree, if it exists.
-fn remove(dir: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::mark::{self, Disk as _, Mark, Places, Real, State};
 use super::receive::receive;
 use super::retention::CopySource;
-use super::{DIR, sweep};
+use super::{DIR, discard, sweep};
 
 const STAGING: &str = ".importing";
 
@@ -39,15 +39,14 @@ pub fn import(
         mark::retain(&Real, places, &dir, &own, mark::COPIES as usize)
     });
     if kept.is_err() {
-        // What remains is removed at the agent's next start.
-        let _ = fs::remove_dir_all(&dir);
+        discard(state, &dir);
     }
     kept.and_then(|()| sweep(state))
 }
 
 /// Removes the imports that the last agent left unfinished.
 pub(super) fn forget_all(state: &Path) {
-    let _ = fs::remove_dir_all(state.join(DIR).join(STAGING));
+    discard(state, &state.join(DIR).join(STAGING));
 }
 
 #[cfg(test)]

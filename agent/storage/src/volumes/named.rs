@@ -130,9 +130,8 @@ pub fn resize(
 fn check_fits(owner: &Owner, dir: &Path, before_bytes: u64, volume: &Volume) -> Result<(), Error> {
     let shrinks = |size: &u64| before_bytes == 0 || *size < before_bytes;
     let Some(size_bytes) = volume.bound().filter(shrinks) else { return Ok(()) };
-    let error =
-        |errno: rustix::io::Errno| Error::Directory { dir: dir.into(), error: errno.into() };
-    let used_bytes = disk::measure(dir).map_err(error)?.bytes;
+    let error = |error| Error::Directory { dir: dir.into(), error };
+    let used_bytes = disk::used_bytes(dir).map_err(error)?;
     if used_bytes > size_bytes {
         return Err(Error::BelowUse { owner: owner.clone(), used_bytes, size_bytes });
     }

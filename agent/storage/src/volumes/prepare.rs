@@ -156,7 +156,7 @@ impl PodVolumes<'_> {
 ///
 /// # Errors
 /// A file cannot be changed; the next call starts over.
-pub fn give_to_group(dir: &Path, group: u32, has_new_files: bool) -> rustix::io::Result<()> {
+pub fn give_to_group(dir: &Path, group: u32, has_new_files: bool) -> std::io::Result<()> {
     if has_new_files || !group::is_applied(dir, group)? {
         group::apply(dir, group)?;
     }

@@ -5,22 +5,21 @@
 //! only if the page was clean, so each pass starts with a sync.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read as _};
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt as _;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd as _, BorrowedFd};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use containers::userns::IdMap;
-use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Stat};
-use rustix::io::Errno;
+use fstree::{Cursor, HardLinks, Step, Walk};
+use rustix::fs::{FileType, Stat};
 
-use super::wire::{BLOCK_BYTES, Control, Entry, Frame, Kind, put};
+use super::wire::{BLOCK_BYTES, Control, Entry, Frame, Kind, PARENT_BYTES_MAX, put};
 
 /// Files and directories of one slot.
-pub(super) const ENTRIES_MAX: usize = 1 << 21;
-/// Deepest nesting; each level takes a file descriptor.
-pub(super) const DEPTH_MAX: usize = 128;
+pub(super) const ENTRIES_MAX: u64 = 1 << 21;
 /// File timestamps are coarse, and the clock may be adjusted during a pass.
 const CTIME_MARGIN: Duration = Duration::from_secs(2);
 /// Frames are flushed in batches of this size.
@@ -29,15 +28,27 @@ const BATCH_BYTES: usize = 256 << 10;
 /// Size of a revision 3 `security.capability`, which includes a root uid.
 const CAPABILITY_3_BYTES: usize = 24;
 
+static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
+
 type Hash = [u8; 16];
+/// The offsets and hashes of a file's blocks, in order. All others hold zeros.
+type Blocks = Vec<(u64, Hash)>;
+/// By the number of the directory and the name, since whole paths can be very long.
+type RemoteTree = BTreeMap<(u64, Vec<u8>), Remote>;
 
 /// The receiver's version of a path.
-#[derive(Debug, Default)]
-struct RemoteFile {
-    /// Hashes of a file's blocks.
-    blocks: Option<Vec<Hash>>,
-    inode: u64,
-    changed: (i64, i64),
+#[derive(Debug)]
+enum Remote {
+    Directory {
+        number: u64,
+    },
+    File {
+        blocks: Blocks,
+        inode: u64,
+        changed: (i64, i64),
+    },
+    /// Each pass sends it anew.
+    Other,
 }
 
 /// Remembers what the receiver has, from one pass to the next.
@@ -45,7 +56,9 @@ struct RemoteFile {
 pub struct Sender {
     /// The volume to send; `None` for all.
     only: Option<String>,
-    sent: BTreeMap<Vec<u8>, RemoteFile>,
+    sent: RemoteTree,
+    /// The last number that a directory got; the root has 0.
+    directories: u64,
     /// The start of the previous pass.
     since: Option<SystemTime>,
     /// Send no file contents.
@@ -72,16 +85,15 @@ pub struct PassSummary {
 }
 
 struct Pass<'a> {
-    only: Option<Vec<u8>>,
-    before: BTreeMap<Vec<u8>, RemoteFile>,
-    now: BTreeMap<Vec<u8>, RemoteFile>,
-    /// The first path of each hard-linked file, by device (each image layer has its own) and inode.
-    linked: BTreeMap<(u64, u64), Vec<u8>>,
-    since: Option<SystemTime>,
-    metadata_only: bool,
-    image: Option<&'a ImageDir>,
-    /// Nothing writes to the files, so a vanished file is an error.
-    quiescent: bool,
+    sender: &'a mut Sender,
+    /// What the receiver has, and this pass has not come to yet.
+    before: RemoteTree,
+    /// The numbers of the directories that the walk is in.
+    parents: Vec<u64>,
+    /// The start of every path.
+    prefix: Vec<u8>,
+    links: HardLinks,
+    block: Vec<u8>,
     out: Vec<u8>,
     sink: &'a mut dyn FnMut(Vec<u8>) -> io::Result<()>,
     done: PassSummary,
@@ -122,46 +134,34 @@ impl Sender {
         quiescent: bool,
         sink: &mut dyn FnMut(Vec<u8>) -> io::Result<()>,
     ) -> io::Result<PassSummary> {
-        let root = rustix::fs::open(dir, DIRECTORY, Mode::empty())?;
+        // A volume may be a file system of its own.
+        let root = Cursor::open(dir)?.with_mounts(1);
         let began = SystemTime::now();
         if !self.metadata_only && !self.is_ending && self.image.is_none() {
-            rustix::fs::syncfs(&root)?;
+            rustix::fs::syncfs(root.dir()?)?;
         }
-        let mut pass = Pass {
-            metadata_only: self.metadata_only,
-            image: self.image.as_ref(),
-            only: self.only.clone().map(String::into_bytes),
+        let pass = Pass {
             before: std::mem::take(&mut self.sent),
-            now: BTreeMap::new(),
-            linked: BTreeMap::new(),
-            since: self.since.take(),
-            quiescent,
+            sender: self,
+            parents: Vec::new(),
+            prefix: Vec::new(),
+            links: HardLinks::default(),
+            block: vec![0; BLOCK_BYTES],
             out: Vec::with_capacity(BATCH_BYTES + BLOCK_BYTES),
             sink,
             done: PassSummary::default(),
         };
-        match &self.image {
-            Some(ImageDir { volume, .. }) => {
-                pass.send_entry(volume, Kind::Dir, &rustix::fs::fstat(&root)?, Some(&root))?;
-                pass.directory(root.as_fd(), volume, 1)?;
-            }
-            None => pass.directory(root.as_fd(), &[], 0)?,
-        }
-        // Remove a directory's contents before the directory.
-        for path in std::mem::take(&mut pass.before).into_keys().rev() {
-            pass.frame(&Frame::Control(Control::Gone { path }))?;
-        }
-        pass.frame(&Frame::Control(Control::End))?;
-        pass.flush()?;
-        self.sent = pass.now;
-        let done = pass.done;
+        let done = pass.run(Walk::new(root).at_most(ENTRIES_MAX).strict(quiescent));
         self.since = Some(began);
-        Ok(done)
+        done.inspect_err(|_| self.sent.clear())
+    }
+
+    /// Whether an entry of the top directory is sent. A slot's dot files belong to the node.
+    fn includes(&self, name: &[u8]) -> bool {
+        let is_wanted = self.only.as_ref().is_none_or(|only| only.as_bytes() == name);
+        self.image.is_some() || is_wanted && !name.starts_with(b".")
     }
 }
-
-const DIRECTORY: OFlags =
-    OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
 impl Pass<'_> {
     fn frame(&mut self, frame: &Frame<'_>) -> io::Result<()> {
@@ -174,92 +174,77 @@ impl Pass<'_> {
         if full.is_empty() { Ok(()) } else { (self.sink)(full) }
     }
 
-    fn directory(&mut self, dir: BorrowedFd<'_>, path: &[u8], depth: usize) -> io::Result<()> {
-        if depth > DEPTH_MAX {
-            return Err(with_path(
-                path,
-                "cannot copy the volume: directories are nested too deeply",
-            ));
+    fn run(mut self, mut walk: Walk) -> io::Result<PassSummary> {
+        if let Some(ImageDir { volume, .. }) = self.sender.image.clone() {
+            let root = walk.dir()?;
+            self.send_entry(&volume, Kind::Dir, &rustix::fs::fstat(root)?, Some(root))?;
+            self.prefix = [&volume[..], b"/"].concat();
         }
-        let mut names = Vec::new();
-        for entry in Dir::read_from(dir)? {
-            let name = entry?.file_name().to_bytes().to_vec();
-            // Top-level dot files belong to the node.
-            let included = depth > 0
-                || !name.starts_with(b".") && self.only.as_ref().is_none_or(|only| *only == name);
-            if name != b"." && name != b".." && included {
-                names.push(name);
+        while let Some(step) = walk.step()? {
+            match step {
+                Step::Entry(entry) if walk.depth() == 0 && !self.sender.includes(&entry.name) => {}
+                Step::Entry(entry) => {
+                    let sent = self.entry(&mut walk, &entry);
+                    walk.unless_gone(&entry.name, sent)?;
+                }
+                Step::End => self.end_directory(&walk)?,
             }
         }
-        names.sort();
-        for name in names {
-            let mut inner = path.to_vec();
-            if !inner.is_empty() {
-                inner.push(b'/');
-            }
-            inner.extend(&name);
-            match self.entry(dir, &name, &inner, depth) {
-                // Deleted during the walk.
-                Err(error) if !self.quiescent && error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => return Err(with_path(&inner, error)),
-                Ok(()) => {}
-            }
-        }
-        Ok(())
+        self.frame(&Frame::Control(Control::End))?;
+        self.flush().map(|()| self.done)
     }
 
-    fn entry(
-        &mut self,
-        dir: BorrowedFd<'_>,
-        name: &[u8],
-        path: &[u8],
-        depth: usize,
-    ) -> io::Result<()> {
-        let name = Path::new(std::ffi::OsStr::from_bytes(name));
-        let stat = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
-        if self.now.len() >= ENTRIES_MAX {
-            return Err(io::Error::other(format!(
-                "cannot copy a volume with more than {ENTRIES_MAX} files"
-            )));
+    /// Removes what only the receiver has in this directory, with everything below.
+    fn end_directory(&mut self, walk: &Walk) -> io::Result<()> {
+        let number = self.parents.pop().unwrap_or(0);
+        let entries = (number, Vec::new())..(number + 1, Vec::new());
+        let gone: Vec<_> = self.before.extract_if(entries, |_, _| true).collect();
+        gone.into_iter().try_for_each(|((_, name), _)| {
+            let path = walk.archive_path(&self.prefix, &name)?;
+            self.frame(&Frame::Control(Control::Gone { path }))
+        })
+    }
+
+    fn entry(&mut self, walk: &mut Walk, entry: &fstree::Entry) -> io::Result<()> {
+        let fstree::Entry { name, kind, stat } = entry;
+        let key = (self.parents.last().copied().unwrap_or(0), name.clone());
+        // A name that is created again during the listing can come twice.
+        if self.sender.sent.contains_key(&key) {
+            return Ok(());
         }
-        let open = |flags| rustix::fs::openat(dir, name, flags | OFlags::NONBLOCK, Mode::empty());
-        match FileType::from_raw_mode(stat.st_mode) {
+        let path = walk.archive_path(&self.prefix, name)?;
+        let remote = match kind {
             FileType::Directory => {
-                let fd = open(DIRECTORY)?;
-                self.send_entry(path, Kind::Dir, &stat, Some(&fd))?;
-                self.remember(path, RemoteFile::default());
-                self.directory(fd.as_fd(), path, depth + 1)
-            }
-            FileType::RegularFile if self.linked.contains_key(&inode(&stat)) => {
-                let to = self.linked[&inode(&stat)].clone();
-                self.send_entry(path, Kind::Link { to }, &stat, None)?;
-                self.remember(path, RemoteFile::default());
-                Ok(())
+                walk.enter(name)?;
+                self.sender.directories += 1;
+                let number = match self.before.get(&key) {
+                    Some(Remote::Directory { number }) => *number,
+                    _ => self.sender.directories,
+                };
+                self.parents.push(number);
+                self.send_entry(&path, Kind::Dir, stat, Some(walk.dir()?))?;
+                Remote::Directory { number }
             }
             FileType::RegularFile => {
-                let fd = open(OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC)?;
-                self.file(fd, path)
+                let (file, stat) = walk.open_file(name)?;
+                let before = self.before.remove(&key);
+                self.file(&file, &stat, &path, before)?
             }
             FileType::Symlink => {
-                let to = rustix::fs::readlinkat(dir, name, Vec::new())?.into_bytes();
-                self.send_entry(path, Kind::Symlink { to }, &stat, None)?;
-                self.remember(path, RemoteFile::default());
-                Ok(())
+                self.send_entry(&path, Kind::Symlink { to: walk.read_link(name)? }, stat, None)?;
+                Remote::Other
             }
             FileType::Fifo => {
-                self.send_entry(path, Kind::Fifo, &stat, None)?;
-                self.remember(path, RemoteFile::default());
-                Ok(())
+                self.send_entry(&path, Kind::Fifo, stat, None)?;
+                Remote::Other
             }
             // Sockets are recreated by their listeners, and containers have their own device nodes.
-            _ => Ok(()),
-        }
-    }
-
-    fn remember(&mut self, path: &[u8], sent: RemoteFile) {
-        self.before.remove(path);
-        self.now.insert(path.to_vec(), sent);
+            _ => return Ok(()),
+        };
+        self.before.remove(&key);
+        self.sender.sent.insert(key, remote);
         self.done.entries += 1;
+        Ok(())
     }
 
     fn send_entry(
@@ -267,7 +252,7 @@ impl Pass<'_> {
         path: &[u8],
         kind: Kind,
         stat: &Stat,
-        fd: Option<&OwnedFd>,
+        fd: Option<BorrowedFd<'_>>,
     ) -> io::Result<()> {
         let mut entry = Entry {
             path: path.to_vec(),
@@ -276,98 +261,104 @@ impl Pass<'_> {
             uid: stat.st_uid,
             gid: stat.st_gid,
             modified: (stat.st_mtime, stat.st_mtime_nsec as i64),
-            attributes: fd.map(attributes).transpose()?.unwrap_or_default(),
+            attributes: fd.map(fstree::attributes).transpose()?.unwrap_or_default(),
         };
-        if let Some(ImageDir { ids, .. }) = self.image {
+        if let Some(ImageDir { ids, .. }) = &self.sender.image {
             entry.uid = ids.inside(entry.uid).unwrap_or(0);
             entry.gid = ids.inside(entry.gid).unwrap_or(0);
             entry.attributes = entry.attributes.into_iter().filter_map(of_volume).collect();
         }
-        self.frame(&Frame::Control(Control::Entry(entry)))
+        // The previous entry was this one's directory, or was in it.
+        let control = match fstree::split(path).0.len() {
+            0..=PARENT_BYTES_MAX => Control::Entry(entry),
+            shared => {
+                entry.path.drain(..shared);
+                Control::Nested { shared, entry }
+            }
+        };
+        self.frame(&Frame::Control(control))
     }
 
-    fn file(&mut self, fd: OwnedFd, path: &[u8]) -> io::Result<()> {
-        let stat = rustix::fs::fstat(&fd)?;
+    fn file(
+        &mut self,
+        file: &File,
+        stat: &Stat,
+        path: &[u8],
+        before: Option<Remote>,
+    ) -> io::Result<Remote> {
+        if let Some(to) = self.links.earlier(stat, path)? {
+            return self.send_entry(path, Kind::Link { to }, stat, None).map(|()| Remote::Other);
+        }
         let bytes = u64::try_from(stat.st_size).unwrap_or(0);
         let changed = (stat.st_ctime, stat.st_ctime_nsec as i64);
-        let before = self
-            .before
-            .remove(path)
-            .and_then(|sent| Some((sent.blocks?, sent.inode, sent.changed)));
-        let linked = stat.st_nlink > 1;
         // Always resend a hard-linked file: the receiver may have one of its names as a separate
         // file.
-        let old = before.filter(|_| !linked);
-        let kind = Kind::File { bytes, fresh: old.is_none() };
-        self.send_entry(path, kind, &stat, Some(&fd))?;
-        if linked {
-            self.linked.insert(inode(&stat), path.to_vec());
-        }
-        let (old, same) = match old {
-            Some((blocks, inode, at)) => {
-                let same = inode == stat.st_ino && at == changed && self.is_old(changed);
-                (blocks, same)
+        let linked = stat.st_nlink > 1;
+        let (old, same) = match before {
+            Some(Remote::File { blocks, inode, changed: at }) if !linked => {
+                (Some(blocks), inode == stat.st_ino && at == changed && self.is_old(changed))
             }
-            None => (Vec::new(), false),
+            _ => (None, false),
         };
-        let blocks =
-            if same || self.metadata_only { Some(old) } else { self.blocks(fd, bytes, &old)? };
-        let blocks = blocks.filter(|_| !linked);
-        self.remember(path, RemoteFile { blocks, inode: stat.st_ino, changed });
-        Ok(())
+        let kind = Kind::File { bytes, fresh: old.is_none() };
+        self.send_entry(path, kind, stat, Some(file.as_fd()))?;
+        let blocks = match same || self.sender.metadata_only {
+            true => old,
+            false => self.blocks(file, bytes, &old.unwrap_or_default())?,
+        };
+        let remote = |blocks| Remote::File { blocks, inode: stat.st_ino, changed };
+        Ok(blocks.filter(|_| !linked).map_or(Remote::Other, remote))
     }
 
     /// Whether a change at this ctime was covered by the previous pass.
     fn is_old(&self, changed: (i64, i64)) -> bool {
         let at =
             UNIX_EPOCH + Duration::new(u64::try_from(changed.0).unwrap_or(0), changed.1 as u32);
-        self.since.and_then(|since| since.checked_sub(CTIME_MARGIN)).is_some_and(|since| at < since)
+        self.sender
+            .since
+            .and_then(|since| since.checked_sub(CTIME_MARGIN))
+            .is_some_and(|since| at < since)
     }
 
     /// Sends the blocks that the receiver lacks and returns all block hashes. `None`: the file
     /// shrank meanwhile, so the receiver's tail is unknown.
-    fn blocks(&mut self, fd: OwnedFd, bytes: u64, old: &[Hash]) -> io::Result<Option<Vec<Hash>>> {
-        let mut left = bytes;
-        let mut file = std::fs::File::from(fd).take(bytes);
-        let mut block = vec![0; BLOCK_BYTES];
-        let mut hashes = Vec::new();
-        loop {
-            let mut len = 0;
-            while len < BLOCK_BYTES {
-                match file.read(&mut block[len..]) {
-                    Ok(0) => break,
-                    Ok(n) => len += n,
-                    Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                    Err(error) => return Err(error),
+    fn blocks(&mut self, file: &File, bytes: u64, old: &Blocks) -> io::Result<Option<Blocks>> {
+        const BLOCK: u64 = BLOCK_BYTES as u64;
+        let len_at = |offset: u64| (bytes - offset).min(BLOCK) as usize;
+        let (mut new, mut offset) = (Blocks::new(), 0);
+        while let Some(data) = fstree::next_data(file, offset..bytes)? {
+            offset = data.start - data.start % BLOCK;
+            while offset < data.end {
+                let len = len_at(offset);
+                match file.read_exact_at(&mut self.block[..len], offset) {
+                    Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
+                    read => read?,
                 }
-            }
-            if len == 0 {
-                return Ok(Some(hashes).filter(|_| left == 0));
-            }
-            left -= len as u64;
-            let bytes = &block[..len];
-            let hash = hash(bytes);
-            let at = hashes.len();
-            // Beyond its old length the receiver has a hole.
-            let same = match old.get(at) {
-                Some(old) => *old == hash,
-                None => bytes.iter().all(|byte| *byte == 0),
-            };
-            if !same {
-                let offset = (at * BLOCK_BYTES) as u64;
-                put(&mut self.out, &Frame::Data { offset, bytes })?;
-                self.done.bytes += len as u64;
-                if self.out.len() >= BATCH_BYTES {
-                    self.flush()?;
+                if self.block[..len] != ZEROS[..len] {
+                    let block = (offset, hash(&self.block[..len]));
+                    if old.binary_search(&block).is_err() {
+                        self.send_block(offset, len)?;
+                    }
+                    new.push(block);
                 }
+                offset += BLOCK;
             }
-            hashes.push(hash);
         }
+        for (offset, _) in old.iter().filter(|(offset, _)| *offset < bytes) {
+            if new.binary_search_by_key(offset, |(offset, _)| *offset).is_err() {
+                self.block.copy_from_slice(&ZEROS);
+                self.send_block(*offset, len_at(*offset))?;
+            }
+        }
+        new.shrink_to_fit();
+        Ok(Some(new))
     }
-}
 
-fn inode(stat: &Stat) -> (u64, u64) {
-    (stat.st_dev, stat.st_ino)
+    fn send_block(&mut self, offset: u64, len: usize) -> io::Result<()> {
+        put(&mut self.out, &Frame::Data { offset, bytes: &self.block[..len] })?;
+        self.done.bytes += len as u64;
+        if self.out.len() >= BATCH_BYTES { self.flush() } else { Ok(()) }
+    }
 }
 
 /// Converts an xattr of an image file for a volume. Only capabilities are kept: programs depend on
@@ -390,31 +381,6 @@ fn hash(bytes: &[u8]) -> Hash {
     let mut hash = Hash::default();
     hash.copy_from_slice(&digest.as_ref()[..16]);
     hash
-}
-
-/// Extended attributes; none where the file system has no such thing.
-pub(super) fn attributes(fd: &OwnedFd) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
-    let mut names = vec![0; 64 << 10];
-    let len = match rustix::fs::flistxattr(fd, &mut names) {
-        Err(Errno::OPNOTSUPP) => return Ok(Vec::new()),
-        len => len?,
-    };
-    let names = names[..len].split(|byte| *byte == 0).filter(|name| !name.is_empty());
-    let mut attributes = Vec::new();
-    for name in names {
-        let mut value = vec![0; 64 << 10];
-        match rustix::fs::fgetxattr(fd, name, &mut value) {
-            Ok(len) => attributes.push((name.to_vec(), value[..len].to_vec())),
-            Err(Errno::NODATA) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Ok(attributes)
-}
-
-/// An error that names the file.
-pub(super) fn with_path(path: &[u8], error: impl std::fmt::Display) -> io::Error {
-    io::Error::other(format!("{}: {error}", String::from_utf8_lossy(path)))
 }
 
 #[cfg(test)]

@@ -13,9 +13,10 @@ use std::time::{Duration, Instant};
 use containers::cgroup;
 
 pub use self::copy::{Draft, SnapshotError};
-use super::DIR;
+use super::directory::pipe_into;
 use super::receive::share;
 use super::send::Sender;
+use super::{DIR, discard};
 
 /// Below the directory of all volumes.
 const SNAPSHOTS: &str = ".snapshots";
@@ -27,6 +28,7 @@ static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 /// A snapshot; it is deleted when dropped.
 #[derive(Debug)]
 pub struct Snapshot {
+    state: PathBuf,
     dir: PathBuf,
     /// How long the pods were frozen.
     pub pause: Duration,
@@ -89,12 +91,8 @@ impl Snapshot {
         let began = Instant::now();
         let frozen = FreezeGuard::new(cgroups)?;
         failpoint::hit("frozen");
-        let mut stream = Vec::new();
-        Sender::metadata_only().pass(home, true, &mut |piece: Vec<u8>| {
-            stream.extend(piece);
-            Ok(())
-        })?;
-        share(&snapshot.dir, stream.as_slice(), &root)?;
+        let receive = |stream| share(&snapshot.dir, stream, home);
+        pipe_into(&mut Sender::metadata_only(), home, true, &receive)?;
         drop(frozen);
         snapshot.pause = began.elapsed();
         Ok(snapshot)
@@ -106,7 +104,7 @@ impl Snapshot {
         let free = (0..).map(|n: u32| all.join(n.to_string())).find(|dir| !dir.exists());
         let dir = free.unwrap_or_default();
         fs::create_dir(&dir)?;
-        Ok(Self { dir, pause: Duration::ZERO })
+        Ok(Self { state: state.to_owned(), dir, pause: Duration::ZERO })
     }
 
     pub fn dir(&self) -> &Path {
@@ -116,9 +114,7 @@ impl Snapshot {
 
 impl Drop for Snapshot {
     fn drop(&mut self) {
-        if let Err(error) = fs::remove_dir_all(&self.dir) {
-            tracing::warn!(path = %self.dir.display(), %error, "cannot delete a volume snapshot");
-        }
+        discard(&self.state, &self.dir);
     }
 }
 
@@ -136,8 +132,7 @@ fn can_share(dir: &Path) -> io::Result<()> {
 
 /// Removes the snapshots of an earlier agent.
 pub(super) fn forget_all(state: &Path) {
-    // Usually there are none; after a failure the next agent tries again.
-    let _ = fs::remove_dir_all(state.join(DIR).join(SNAPSHOTS));
+    discard(state, &state.join(DIR).join(SNAPSHOTS));
 }
 
 #[cfg(test)]

@@ -61,6 +61,6 @@ impl StagingDir {
 impl Drop for StagingDir {
     fn drop(&mut self) {
         // It is gone after `install`.
-        let _ = fs::remove_dir_all(&self.dir);
+        super::discard(&self.state, &self.dir);
     }
 }

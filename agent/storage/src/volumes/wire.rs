@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 pub(super) const BLOCK_BYTES: usize = 64 << 10;
 /// The largest frame: a block, or the attributes that a file may have.
 const FRAME_BYTES_MAX: usize = 1 << 20;
+/// Entries of a directory with a longer path are sent as [`Control::Nested`]. Builds that lack that
+/// message cannot open such a path either.
+pub(super) const PARENT_BYTES_MAX: usize = 4096;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Frame<'a> {
@@ -27,6 +30,12 @@ pub(super) enum Control {
         path: Vec<u8>,
     },
     End,
+    /// An entry whose path follows the first `shared` bytes of the previous entry's. With whole
+    /// paths a stream would grow with the square of its depth.
+    Nested {
+        shared: usize,
+        entry: Entry,
+    },
 }
 
 const CONTROL: u8 = 0;

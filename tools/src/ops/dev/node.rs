@@ -48,12 +48,7 @@ impl NodeProcess {
 pub(super) fn start(node: &DevNode, quelead: &Path, config: &Path) -> Result<NodeProcess> {
     let run = node.dir().join("run");
     // A power failure clears the run directory.
-    match std::fs::remove_dir_all(&run) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            return Err(error).with_context(|| format!("cannot clear {}", run.display()));
-        }
-        _ => {}
-    }
+    fstree::remove(&run).with_context(|| format!("cannot clear {}", run.display()))?;
     // The kernel destroys network namespaces asynchronously, so the old veth may still exist.
     let _ = ip(&format!("link del {}\n", node.name));
     std::fs::create_dir_all(&run)?;

@@ -36,6 +36,8 @@ use super::proxy::{PROXY_PORT, Proxy};
 use crate::ops::dev_flocks::{self, DevFlock, DevNode, run_dir, state_dir};
 use crate::ops::report::Reporter;
 
+/// The largest configuration or log that is read.
+const FILE_BYTES_MAX: usize = 4 << 20;
 /// The supervisor must have removed everything by then.
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a node may take to answer whether it is up.
@@ -72,7 +74,7 @@ pub struct Plan {
 impl Plan {
     fn granted(&self) -> Result<GrantsFile> {
         let Some(path) = &self.grants else { return Ok(GrantsFile::default()) };
-        let text = fs::read_to_string(path)
+        let text = abi::file::read_text(path, FILE_BYTES_MAX)
             .with_context(|| format!("cannot read the grants file {}", path.display()))?;
         let granted = grants(&text)
             .with_context(|| format!("{} is not a valid grants file", path.display()))?;
@@ -145,7 +147,7 @@ pub fn detach(plan: &Plan, reporter: &dyn Reporter) -> Result<()> {
             let mut text = String::new();
             let mut log = &log;
             log.rewind()?;
-            log.read_to_string(&mut text)?;
+            (&mut log).take(FILE_BYTES_MAX as u64).read_to_string(&mut text)?;
             bail!("the dev flock's supervisor ended ({status}):\n{}", text.trim_end());
         }
         if start.elapsed() > 2 * up_timeout(plan.nodes.into()) {
@@ -201,7 +203,7 @@ pub fn stop(reporter: &dyn Reporter) -> Result<()> {
         return Ok(());
     }
     let pid_path = run_dir().join("supervisor.pid");
-    let pid: i32 = fs::read_to_string(&pid_path)
+    let pid: i32 = abi::file::read_text(&pid_path, FILE_BYTES_MAX)
         .ok()
         .and_then(|text| text.trim().parse().ok())
         .with_context(|| {
@@ -248,12 +250,7 @@ fn make_dir(dir: &Path) -> Result<()> {
 }
 
 fn remove_dir(dir: &Path) -> Result<()> {
-    match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("cannot remove {}", dir.display()))
-        }
-        _ => Ok(()),
-    }
+    fstree::remove(dir).with_context(|| format!("cannot remove {}", dir.display()))
 }
 
 /// Removes the directories and cgroups of a stopped flock.
@@ -482,7 +479,7 @@ fn copy_bundle(from: &Path, to: &Path) -> Result<Bundle> {
 
 fn log_tail(name: &str) -> String {
     let path = run_dir().join("nodes").join(name).join("agent.log");
-    let text = fs::read_to_string(path).unwrap_or_default();
+    let text = abi::file::read_text(&path, FILE_BYTES_MAX).unwrap_or_default();
     let lines: Vec<&str> = text.lines().collect();
     lines.get(lines.len().saturating_sub(20)..).unwrap_or_default().join("\n")
 }

@@ -43,7 +43,7 @@ impl Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         // Any leftovers are in the system's temporary directory.
-        let _ = std::fs::remove_dir_all(&self.0);
+        let _ = fstree::remove(&self.0);
     }
 }
 

@@ -95,7 +95,7 @@ pub async fn in_maintenance(
 pub(crate) fn issue(bundle: &Bundle, name: &str) -> Result<BTreeMap<String, String>> {
     let dir = std::path::Path::new("/dev/shm").join(format!("quelea-{}", std::process::id()));
     let issued = bundle.issue_node(name, &dir).and_then(|()| files_of(&dir));
-    let removed = std::fs::remove_dir_all(&dir);
+    let removed = fstree::remove(&dir);
     let files = issued.with_context(|| format!("cannot issue credentials for {name}"))?;
     removed.with_context(|| format!("cannot remove {}", dir.display()))?;
     Ok(files)

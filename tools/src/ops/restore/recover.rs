@@ -349,7 +349,7 @@ struct TempDir(PathBuf);
 impl Drop for TempDir {
     fn drop(&mut self) {
         // The system's cleaning of temporary files takes what remains.
-        let _ = std::fs::remove_dir_all(&self.0);
+        let _ = fstree::remove(&self.0);
     }
 }
 

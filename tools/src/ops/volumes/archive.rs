@@ -6,8 +6,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
-use client::types::{CreateVolume, VolumeEpoch};
-use client::{escape, routes};
+use client::types::{CreateVolume, Volume, VolumeEpoch};
+use client::{Endpoint, escape, routes};
 use http_body_util::BodyExt as _;
 use hyper::Method;
 use records::Submission;
@@ -16,7 +16,7 @@ use sched::volume::VolumeRecord;
 use serde::Serialize;
 
 use super::named::{self, Request};
-use super::{current, on_node, owner, remove};
+use super::{current, data_on, on_node, owner, remove};
 use crate::ops::context::Context;
 use crate::ops::failure::interruptible;
 use crate::text;
@@ -45,13 +45,41 @@ impl Summary {
 pub async fn export(context: &Context, owner: &Owner, out: &mut impl Write) -> Result<Summary> {
     let (endpoint, volume) = current(context, owner).await?;
     let path = routes::export_tar(escape(&owner.namespace), escape(&owner.app));
-    let mut body = endpoint.send(Method::POST, &path, client::empty()).await?.into_body();
+    let body = endpoint.send(Method::POST, &path, client::empty()).await?.into_body();
+    let bytes = download(body, owner, &volume.node, out).await;
+    let bytes = with_senders_cause(bytes, &endpoint, owner).await?;
+    Ok(Summary::new(owner, volume.node, bytes))
+}
+
+/// A stream that breaks off does not say why, so this asks the node that has sent it.
+pub(super) async fn with_senders_cause<T>(
+    result: Result<T>,
+    sender: &Endpoint,
+    owner: &Owner,
+) -> Result<T> {
+    let Err(error) = result else { return result };
+    match data_on(sender, owner).await {
+        Ok(Some(Volume { node, fault, .. })) if !fault.is_empty() => {
+            bail!(
+                "the export of {} from node {node} broke off, and is incomplete: {fault}",
+                owner.subject()
+            )
+        }
+        _ => Err(error),
+    }
+}
+
+async fn download(
+    mut body: hyper::body::Incoming,
+    owner: &Owner,
+    node: &str,
+    out: &mut impl Write,
+) -> Result<u64> {
     let mut bytes = 0;
     while let Some(frame) = body.frame().await {
         let frame = frame.with_context(|| {
             format!(
-                "the export of volume {owner} from node {} broke off, and the tar is incomplete",
-                volume.node
+                "the export of volume {owner} from node {node} broke off, and the tar is incomplete"
             )
         })?;
         let data = frame.into_data().unwrap_or_default();
@@ -59,7 +87,7 @@ pub async fn export(context: &Context, owner: &Owner, out: &mut impl Write) -> R
         bytes += data.len() as u64;
     }
     out.flush().context("cannot write the tar")?;
-    Ok(Summary::new(owner, volume.node, bytes))
+    Ok(bytes)
 }
 
 /// Like [`export`], to a file that appears only when it is complete. Only its owner may read it.

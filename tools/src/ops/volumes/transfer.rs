@@ -261,6 +261,8 @@ pub async fn copy(
         let path = path(routes::import_volume, owner);
         let path = format!("{path}?from={source}&volume={volume}&bytes={bytes}");
         let kept = there.endpoint.json::<()>(Method::PUT, &path, files).await;
+        let kept =
+            super::archive::with_senders_cause(kept.map_err(Into::into), &endpoint, owner).await;
         return kept.with_context(|| format!("{owner} was not copied to {site}"));
     }
     endpoint.post::<()>(&path(routes::copy_volume, owner), wanted).await?;

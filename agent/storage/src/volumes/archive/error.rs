@@ -6,7 +6,7 @@ use containers::userns::IdMap;
 use sched::spec::units::show_size;
 
 use crate::reserve::Shortage;
-use crate::volumes::send::{DEPTH_MAX, ENTRIES_MAX};
+use crate::volumes::send::ENTRIES_MAX;
 
 /// Why a tar is not imported. The volume is unchanged, unless the disk fails during the final
 /// switch. The messages follow "cannot import into volume NAME: ".
@@ -86,7 +86,7 @@ pub enum EntryFault {
     )]
     Owner { uid: u64, gid: u64 },
     /// It is nested deeper than a volume can move with.
-    #[error("is nested more than {} directories deep; remove it", DEPTH_MAX - 1)]
+    #[error("is nested so deeply that its path exceeds {} KiB; remove it", fstree::PATH_BYTES_MAX >> 10)]
     TooDeep,
     /// The file system refuses it.
     #[error("cannot be written: {0}")]

@@ -2,7 +2,7 @@
 
 /// The prefix of the keys of extended attributes.
 const XATTR: &[u8] = b"SCHILY.xattr.";
-/// The `comment` of an exported file with holes. The holes are written as zeros, because BusyBox
+/// The `comment` of an exported file with holes. Small holes are written as zeros, because BusyBox
 /// reads no sparse format. An import restores them; other readers ignore comments.
 pub(super) const SPARSE_COMMENT: &[u8] = b"sparse";
 

@@ -13,7 +13,7 @@ use super::{BLOCK_BYTES, ImportError, padding, pax};
 /// The largest PAX header or GNU long name; a larger one counts as corrupt.
 const EXTENSION_BYTES_MAX: u64 = 1 << 20;
 /// The most data regions of a sparse file; more count as corrupt.
-const EXTENTS_MAX: usize = 1 << 20;
+pub(super) const EXTENTS_MAX: usize = 1 << 20;
 /// The checksum field of a header.
 const CHECKSUM: std::ops::Range<usize> = 148..156;
 

@@ -1,6 +1,7 @@
 //! Exports and imports, checked against GNU tar.
 
 use std::io::Write as _;
+use std::os::fd::AsFd as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, lchown, symlink};
 use std::path::PathBuf;
 use std::process::Command;
@@ -10,9 +11,9 @@ use tar::EntryType;
 
 use super::write::new_header;
 use super::*;
+use crate::volumes;
 use crate::volumes::named::tests::{MIB, dir, owner, polling, volume};
 use crate::volumes::transfer_tests::listing;
-use crate::volumes::{self, send};
 
 /// A state directory with an empty volume.
 fn node(name: &str) -> PathBuf {
@@ -58,7 +59,7 @@ fn contents(parent: &Path) -> Vec<String> {
     let file = fs::File::open(parent.join("pg/empty")).unwrap();
     let hidden = fs::read(parent.join("pg/.hidden")).unwrap().len();
     let mut all = listing(parent);
-    all.push(format!("{:?} {hidden}", send::attributes(&file.into()).unwrap()));
+    all.push(format!("{:?} {hidden}", fstree::attributes(file.as_fd()).unwrap()));
     all
 }
 
@@ -202,7 +203,7 @@ fn entries_that_leave_the_volume_or_do_not_belong_in_one_are_refused() {
     fs::write(outside.join("file"), "untouched").unwrap();
     let (out, file) = (outside.to_str().unwrap(), outside.join("file").display().to_string());
     let mut deep = Vec::new();
-    pax::put(&mut deep, b"path", "d/".repeat(200).as_bytes());
+    pax::put(&mut deep, b"path", "d/".repeat(140_000).as_bytes());
     let deep = String::from_utf8(deep).unwrap();
     let cases: [(&[RawMember<'_>], &str); 17] = [
         (&[(Regular, "../.files.json", "x")], "is outside the volume"),
@@ -221,7 +222,7 @@ fn entries_that_leave_the_volume_or_do_not_belong_in_one_are_refused() {
         (&[(EntryType::new(b'M'), "part", "")], "unsupported type 'M'"),
         (&[(XHeader, "x", "13 uid=65536\n"), (Regular, "x", "")], "belongs to 65536:0"),
         (&[(XHeader, "x", "18 gid=4294967296\n"), (Regular, "x", "")], "to 0:4294967296"),
-        (&[(XHeader, "x", &deep), (Directory, "d", "")], "is nested more than"),
+        (&[(XHeader, "x", &deep), (Directory, "d", "")], "its path exceeds 256 KiB"),
     ];
     let before = listing(&outside);
     for (members, words) in cases {

@@ -2,11 +2,10 @@
 //! resolves no symlink and lets no path leave its directory.
 
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use containers::userns::IdMap;
-use rustix::fs::{AtFlags, Mode};
 use rustix::io::Errno;
 use tar::EntryType;
 
@@ -14,8 +13,8 @@ use super::error::shown;
 use super::read::{Member, Reader};
 use super::{CHUNK_BYTES, EntryFault, ImportError};
 use crate::reserve::{self, Shortage};
-use crate::volumes::receive::{self, DIRECTORY, OpenFile};
-use crate::volumes::send::{DEPTH_MAX, ENTRIES_MAX};
+use crate::volumes::destination::{Destination, OpenFile};
+use crate::volumes::send::ENTRIES_MAX;
 use crate::volumes::wire::{Entry, Kind};
 
 /// The unit in which file systems allocate space.
@@ -24,14 +23,13 @@ const PAGE_BYTES: usize = 4096;
 /// The state of one import.
 struct Unpacker<'a> {
     staged: &'a Path,
-    root: OwnedFd,
+    destination: Destination,
     /// The volume's directory in `staged`.
     name: &'a str,
     size_bytes: Option<u64>,
     used_bytes: u64,
-    /// The directories above the current member. Creating an entry changes a directory's time, so
-    /// it is set when the archive leaves the directory.
-    open_dirs: Vec<Entry>,
+    /// The members so far, and the directories that their paths imply.
+    entries: u64,
     chunk: Vec<u8>,
 }
 
@@ -42,11 +40,11 @@ pub(super) fn unpack(
     name: &str,
     size_bytes: Option<u64>,
 ) -> Result<(), ImportError> {
-    let root = rustix::fs::open(staged, DIRECTORY, Mode::empty()).map_err(io::Error::from)?;
-    let (open_dirs, chunk) = (Vec::new(), vec![0; CHUNK_BYTES]);
-    let mut unpacker = Unpacker { staged, root, name, size_bytes, used_bytes: 0, open_dirs, chunk };
-    for _ in 0..ENTRIES_MAX {
-        let Some(member) = reader.member()? else { return Ok(unpacker.close_dirs(b"")?) };
+    let (destination, chunk) = (Destination::open(staged)?, vec![0; CHUNK_BYTES]);
+    let mut unpacker =
+        Unpacker { staged, destination, name, size_bytes, used_bytes: 0, entries: 0, chunk };
+    while unpacker.entries < ENTRIES_MAX {
+        let Some(member) = reader.member()? else { return Ok(unpacker.destination.settle()?) };
         unpacker.member(&member, &mut reader)?;
     }
     Err(ImportError::TooManyEntries)
@@ -57,22 +55,15 @@ impl Unpacker<'_> {
         let entry =
             self.entry(member).map_err(|fault| ImportError::of_entry(&member.path, fault))?;
         reserve::check(self.staged, 0)?;
-        self.close_dirs(&entry.path)?;
-        // GNU tar stores a file that it is given twice as a link to itself.
-        if matches!(&entry.kind, Kind::Link { to } if *to == entry.path) {
-            let (dir, name) = receive::open_parent(&self.root, &entry.path)
-                .map_err(|error| self.explain(member, error))?;
-            let found = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW);
-            return found.map(drop).map_err(|errno| self.explain(member, errno.into()));
-        }
-        let made = self
-            .make_parents(&entry.path)
-            .and_then(|()| receive::make(&self.root, entry, &mut self.open_dirs));
+        let made = self.destination.make_parents(&entry.path).and_then(|parents| {
+            self.entries += parents + 1;
+            self.destination.make(entry)
+        });
         let Some(file) = made.map_err(|error| self.explain(member, error))? else { return Ok(()) };
         for (offset, len) in &member.extents {
             self.copy(member, reader, &file, *offset..offset + len)?;
         }
-        receive::finish_file(&file).map_err(|error| self.explain(member, error))
+        file.finish().map_err(|error| self.explain(member, error))
     }
 
     fn entry(&self, member: &Member) -> Result<Entry, EntryFault> {
@@ -89,7 +80,7 @@ impl Unpacker<'_> {
             EntryType::Char | EntryType::Block => return Err(EntryFault::Device),
             other => return Err(EntryFault::Type(other.as_byte())),
         };
-        if path.split(|byte| *byte == b'/').count() > DEPTH_MAX {
+        if path.len() > fstree::PATH_BYTES_MAX {
             return Err(EntryFault::TooDeep);
         }
         let id = |id: u64| u32::try_from(id).ok().filter(|id| *id < IdMap::RANGE);
@@ -111,37 +102,22 @@ impl Unpacker<'_> {
 
     /// A path of the archive, relative to `staged`. `None` if it leaves the volume.
     fn inside(&self, path: &[u8]) -> Option<Vec<u8>> {
-        let parts = path.split(|byte| *byte == b'/').filter(|part| !matches!(*part, b"" | b"."));
-        let parts: Vec<&[u8]> = std::iter::once(self.name.as_bytes()).chain(parts).collect();
-        let leaves = path.starts_with(b"/") || parts.iter().any(|part| *part == b"..");
-        (!leaves).then(|| parts.join(&b'/'))
-    }
-
-    /// Creates the directories that the archive does not list.
-    fn make_parents(&self, path: &[u8]) -> io::Result<()> {
-        match receive::open_parent(&self.root, path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let end = path.iter().rposition(|byte| *byte == b'/').ok_or(error)?;
-                let parent = path.split_at(end).0;
-                self.make_parents(parent)?;
-                let (dir, name) = receive::open_parent(&self.root, parent)?;
-                let mode = Mode::from_raw_mode(0o755);
-                rustix::fs::mkdirat(&dir, name, mode)?;
-                Ok(rustix::fs::chmodat(&dir, name, mode, AtFlags::empty())?)
+        if path.starts_with(b"/") {
+            return None;
+        }
+        // Most of a long path is the last member's directory, which is checked already.
+        let path = [self.name.as_bytes(), b"/", path.strip_prefix(b"./").unwrap_or(path)].concat();
+        let (start, names) = self.destination.known_start(&path);
+        let mut inside = start.to_vec();
+        for name in names.split(|byte| *byte == b'/') {
+            match name {
+                b"" | b"." => {}
+                b".." => return None,
+                _ if inside.is_empty() => inside.extend(name),
+                _ => inside.extend(b"/".iter().chain(name)),
             }
-            opened => opened.map(drop),
         }
-    }
-
-    /// Sets the times of the open directories that do not contain `path`.
-    fn close_dirs(&mut self, path: &[u8]) -> io::Result<()> {
-        let is_left = |dir: &mut Entry| {
-            !path.strip_prefix(dir.path.as_slice()).is_some_and(|rest| rest.starts_with(b"/"))
-        };
-        while let Some(dir) = self.open_dirs.pop_if(is_left) {
-            receive::set_times(&self.root, &dir)?;
-        }
-        Ok(())
+        Some(inside)
     }
 
     /// Copies one extent from the stream into a file.
@@ -165,7 +141,8 @@ impl Unpacker<'_> {
                 if let Some(size_bytes) = self.size_bytes.filter(|size| self.used_bytes > *size) {
                     return Err(ImportError::TooLarge { size_bytes });
                 }
-                receive::write_at(&file.fd, offset + (at * piece_bytes) as u64, piece)
+                file.file
+                    .write_all_at(piece, offset + (at * piece_bytes) as u64)
                     .map_err(|error| self.explain(member, error))?;
             }
         }

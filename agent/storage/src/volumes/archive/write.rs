@@ -1,24 +1,29 @@
 //! Writes a directory as a PAX tar. Containers control its contents, so no symlink is followed.
 
-use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, BufWriter, Read as _, Write};
-use std::os::fd::OwnedFd;
+use std::io::{self, BufWriter, Read as _, Seek as _, SeekFrom, Write};
+use std::ops::Range;
+use std::os::fd::{AsFd as _, BorrowedFd};
 use std::path::Path;
 
-use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Stat};
+use fstree::{Cursor, Entry, HardLinks, Walk};
+use rustix::fs::{FileType, Stat};
 use tar::{EntryType, Header};
 
+use super::read::EXTENTS_MAX;
 use super::{BLOCK_BYTES, CHUNK_BYTES, padding, pax};
-use crate::volumes::send::{DEPTH_MAX, attributes, with_path};
 
-const READ: OFlags =
-    OFlags::RDONLY.union(OFlags::NOFOLLOW).union(OFlags::NONBLOCK).union(OFlags::CLOEXEC);
+/// The holes that one export writes as zeros, which every tar can read. Further files get GNU tar's
+/// sparse format 1.0: a hole of terabytes costs a container nothing.
+const ZEROS_BYTES_MAX: u64 = 4 << 30;
 
 struct Exporter<'a> {
     out: BufWriter<&'a mut dyn Write>,
-    /// The first path of each file with several names, by inode.
-    linked: BTreeMap<u64, Vec<u8>>,
+    links: HardLinks,
+    /// What is left of [`ZEROS_BYTES_MAX`].
+    zeros_bytes: u64,
+    /// PAX records for the next header.
+    records: Vec<u8>,
 }
 
 /// Writes the files below `dir`, a volume's own directory, as `tar -C DIR -c .` would, with numeric
@@ -27,70 +32,100 @@ struct Exporter<'a> {
 /// # Errors
 /// Reading or writing fails. The archive then lacks its end marker, so no import accepts it.
 pub fn export(dir: &Path, mut out: impl Write) -> io::Result<()> {
-    let root = rustix::fs::open(dir, READ | OFlags::DIRECTORY, Mode::empty())?;
-    let out = BufWriter::with_capacity(CHUNK_BYTES, &mut out as &mut dyn Write);
-    let mut exporter = Exporter { out, linked: BTreeMap::new() };
-    exporter.directory(&root, b"./", 1)?;
+    export_with(dir, &mut out, ZEROS_BYTES_MAX)
+}
+
+/// [`export`], with up to `zeros_bytes` of holes written as zeros.
+pub(super) fn export_with(dir: &Path, out: &mut dyn Write, zeros_bytes: u64) -> io::Result<()> {
+    let mut walk = Walk::new(Cursor::open(dir)?).strict(true);
+    let (out, links) = (BufWriter::with_capacity(CHUNK_BYTES, out), HardLinks::default());
+    let mut exporter = Exporter { out, links, zeros_bytes, records: Vec::new() };
+    let root = walk.dir()?;
+    exporter.header(EntryType::Directory, b"./", b"", &rustix::fs::fstat(root)?, Some(root))?;
+    while let Some(entry) = walk.entry()? {
+        let written = exporter.entry(&mut walk, &entry);
+        walk.unless_gone(&entry.name, written)?;
+    }
     exporter.out.write_all(&[0; 2 * BLOCK_BYTES])?;
     exporter.out.flush()
 }
 
-impl Exporter<'_> {
-    /// `path` ends with a slash.
-    fn directory(&mut self, dir: &OwnedFd, path: &[u8], depth: usize) -> io::Result<()> {
-        if depth > DEPTH_MAX {
-            return Err(with_path(path, "directories are nested too deeply"));
-        }
-        self.header(EntryType::Directory, path, b"", &rustix::fs::fstat(dir)?, Some(dir))?;
-        let mut names = Vec::new();
-        for entry in Dir::read_from(dir)? {
-            names.push(entry?.file_name().to_bytes().to_vec());
-        }
-        names.retain(|name| name != b"." && name != b"..");
-        names.sort();
-        for name in names {
-            let mut path = [path, &name].concat();
-            let inner = self.entry(dir, &name, &path).map_err(|error| with_path(&path, error))?;
-            if let Some(inner) = inner {
-                path.push(b'/');
-                self.directory(&inner, &path, depth + 1)?;
-            }
-        }
-        Ok(())
+/// The regions of a file that have data, and an empty one at its end, as GNU tar expects.
+fn extents(file: &File, bytes: u64) -> io::Result<Vec<Range<u64>>> {
+    let (mut extents, mut offset) = (Vec::new(), 0);
+    while let Some(data) = fstree::next_data(file, offset..bytes)? {
+        offset = if extents.len() + 2 < EXTENTS_MAX { data.end } else { bytes };
+        extents.push(data.start..offset);
     }
+    extents.push(bytes..bytes);
+    Ok(extents)
+}
 
-    /// Writes one entry, or opens and returns it if it is a directory.
-    fn entry(&mut self, dir: &OwnedFd, name: &[u8], path: &[u8]) -> io::Result<Option<OwnedFd>> {
-        let stat = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
-        let open = |flags| rustix::fs::openat(dir, name, READ | flags, Mode::empty());
-        match FileType::from_raw_mode(stat.st_mode) {
-            FileType::Directory => return Ok(Some(open(OFlags::DIRECTORY)?)),
-            FileType::RegularFile => match self.linked.get(&stat.st_ino).cloned() {
-                Some(first) => self.header(EntryType::Link, path, &first, &stat, None)?,
-                None => self.file(open(OFlags::empty())?, path)?,
+impl Exporter<'_> {
+    fn entry(&mut self, walk: &mut Walk, Entry { name, kind, stat }: &Entry) -> io::Result<()> {
+        let mut path = walk.archive_path(b"./", name)?;
+        match kind {
+            FileType::Directory => {
+                walk.enter(name)?;
+                path.push(b'/');
+                self.header(EntryType::Directory, &path, b"", stat, Some(walk.dir()?))
+            }
+            FileType::RegularFile => match self.links.earlier(stat, &path)? {
+                Some(first) => self.header(EntryType::Link, &path, &first, stat, None),
+                None => self.file(walk.open_file(name)?, &path),
             },
             FileType::Symlink => {
-                let target = rustix::fs::readlinkat(dir, name, Vec::new())?;
-                self.header(EntryType::Symlink, path, target.as_bytes(), &stat, None)?;
+                self.header(EntryType::Symlink, &path, &walk.read_link(name)?, stat, None)
             }
-            FileType::Fifo => self.header(EntryType::Fifo, path, b"", &stat, None)?,
+            FileType::Fifo => self.header(EntryType::Fifo, &path, b"", stat, None),
             // Sockets are recreated by their listeners, and containers have their own device nodes.
-            _ => {}
+            _ => Ok(()),
         }
-        Ok(None)
     }
 
-    fn file(&mut self, fd: OwnedFd, path: &[u8]) -> io::Result<()> {
-        let stat = rustix::fs::fstat(&fd)?;
-        if stat.st_nlink > 1 {
-            self.linked.insert(stat.st_ino, path.to_vec());
-        }
-        self.header(EntryType::Regular, path, b"", &stat, Some(&fd))?;
+    fn file(&mut self, (file, mut stat): (File, Stat), path: &[u8]) -> io::Result<()> {
         let bytes = stat.st_size.cast_unsigned();
-        if io::copy(&mut File::from(fd).take(bytes), &mut self.out)? < bytes {
+        if stat.st_blocks.saturating_mul(512) >= stat.st_size {
+            return self.whole_file(&file, &stat, path);
+        }
+        let extents = extents(&file, bytes)?;
+        let data_bytes: u64 = extents.iter().map(|data| data.end - data.start).sum();
+        if let Some(left) = self.zeros_bytes.checked_sub(bytes - data_bytes) {
+            self.zeros_bytes = left;
+            pax::put(&mut self.records, b"comment", pax::SPARSE_COMMENT);
+            return self.whole_file(&file, &stat, path);
+        }
+        let mut map = format!("{}\n", extents.len()).into_bytes();
+        for data in &extents {
+            writeln!(map, "{}\n{}", data.start, data.end - data.start)?;
+        }
+        map.resize(map.len().next_multiple_of(BLOCK_BYTES), 0);
+        pax::put(&mut self.records, b"GNU.sparse.major", b"1");
+        pax::put(&mut self.records, b"GNU.sparse.minor", b"0");
+        pax::put(&mut self.records, b"GNU.sparse.name", path);
+        pax::put(&mut self.records, b"GNU.sparse.realsize", bytes.to_string().as_bytes());
+        // A tar that lacks the format must not unpack the map under the file's name.
+        let stand_in = format!("./GNUSparseFile.0/{}", stat.st_ino);
+        stat.st_size = (map.len() as u64 + data_bytes).cast_signed();
+        self.header(EntryType::Regular, stand_in.as_bytes(), b"", &stat, Some(file.as_fd()))?;
+        self.out.write_all(&map)?;
+        extents.into_iter().try_for_each(|data| self.data(&file, data))?;
+        self.out.write_all(&[0; BLOCK_BYTES][..padding(data_bytes)])
+    }
+
+    fn whole_file(&mut self, file: &File, stat: &Stat, path: &[u8]) -> io::Result<()> {
+        let bytes = stat.st_size.cast_unsigned();
+        self.header(EntryType::Regular, path, b"", stat, Some(file.as_fd()))?;
+        self.data(file, 0..bytes)?;
+        self.out.write_all(&[0; BLOCK_BYTES][..padding(bytes)])
+    }
+
+    fn data(&mut self, mut file: &File, Range { start, end }: Range<u64>) -> io::Result<()> {
+        file.seek(SeekFrom::Start(start))?;
+        if io::copy(&mut file.take(end - start), &mut self.out)? < end - start {
             return Err(io::Error::other("the file shrank during the export"));
         }
-        self.out.write_all(&[0; BLOCK_BYTES][..padding(bytes)])
+        Ok(())
     }
 
     /// Writes a member's header, after a PAX header with what it has no room for.
@@ -100,9 +135,9 @@ impl Exporter<'_> {
         path: &[u8],
         link: &[u8],
         stat: &Stat,
-        fd: Option<&OwnedFd>,
+        fd: Option<BorrowedFd<'_>>,
     ) -> io::Result<()> {
-        let mut records = Vec::new();
+        let mut records = std::mem::take(&mut self.records);
         let mut header = new_header(kind, path, link);
         for (key, value) in [(&b"path"[..], path), (b"linkpath", link)] {
             if value.len() > header.as_old().name.len() {
@@ -113,14 +148,11 @@ impl Exporter<'_> {
         if modified.0 < 0 || modified.1 != 0 {
             pax::put(&mut records, b"mtime", pax::show_time(modified).as_bytes());
         }
-        for (name, value) in fd.map(attributes).transpose()?.unwrap_or_default() {
+        for (name, value) in fd.map(fstree::attributes).transpose()?.unwrap_or_default() {
             pax::put(&mut records, &pax::xattr_key(&name), &value);
         }
         if kind == EntryType::Regular {
             header.set_size(stat.st_size.cast_unsigned());
-            if stat.st_blocks.saturating_mul(512) < stat.st_size {
-                pax::put(&mut records, b"comment", pax::SPARSE_COMMENT);
-            }
         }
         header.set_mode(stat.st_mode & 0o7777);
         header.set_uid(stat.st_uid.into());

@@ -15,22 +15,20 @@
 
 use std::fs;
 use std::io;
-use std::os::fd::OwnedFd;
 use std::path::Path;
 
 use containers::beneath;
-use rustix::fs::{Mode, OFlags, RenameFlags};
+use fstree::{Cursor, Entry, Step, Walk, remove};
+use rustix::fs::{FileType, RenameFlags};
 use rustix::io::Errno;
 use sched::spec::{Spec, Volume};
 
-use super::{Access, NEW, Roots, Template, is_empty, remove};
+use super::{Access, NEW, Roots, Template, is_empty};
 use crate::volumes::mark::{Disk as _, Real};
 use crate::volumes::{Error, Owner};
 
 const TURNS: &str = ".fill";
 const STAGED: &str = ".staged";
-const DIRECTORY: OFlags =
-    OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
 /// Fills the volume if that is due, and returns whether files were added. `volume` is the entry of
 /// `spec`, with the volume's real size. The node's one worker thread calls this, so fills do not
@@ -48,7 +46,7 @@ pub(in crate::volumes) fn fill(
     let failed = |error| Error::Fill { volume: volume.name.clone(), error };
     let name = owner.app.as_str();
     let dir = home.join(name);
-    remove(&home.join(NEW)).map_err(failed)?;
+    remove(home.join(NEW)).map_err(failed)?;
     if home.join(STAGED).is_dir() {
         return finish(home, name).map(|()| true).map_err(failed);
     }
@@ -93,41 +91,64 @@ fn stage(
 
 /// Moves the staged files into the volume. Every step can be repeated.
 fn finish(home: &Path, name: &str) -> io::Result<()> {
-    remove(&home.join(TURNS))?;
+    remove(home.join(TURNS))?;
     Real.sync(home)?;
     let staged = home.join(STAGED);
-    match rustix::fs::open(staged.join(name), DIRECTORY, Mode::empty()) {
+    match Cursor::open(&staged.join(name)) {
         // A power cut interrupted the removal below.
-        Err(Errno::NOENT) => {}
-        from => merge(&from?, &rustix::fs::open(home.join(name), DIRECTORY, Mode::empty())?)?,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        from => merge(Walk::new(from?), Cursor::open(&home.join(name))?)?,
     }
     Real.sync(&home.join(name))?;
     remove(&staged)?;
     Real.sync(home)
 }
 
-/// Renames what `to` lacks into it, and descends where both have a directory. The depth is that of
-/// the staged tree, which the copy has limited.
-fn merge(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
-    let entries = fs::read_dir(beneath::path_of(from))?;
-    let names = entries.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>()?;
-    for name in &names {
-        let name = name.as_os_str();
-        match rustix::fs::renameat_with(from, name, to, name, RenameFlags::NOREPLACE) {
-            Err(Errno::EXIST) => {}
-            // A pod has removed the directory meanwhile.
-            Ok(()) | Err(Errno::NOENT) => continue,
-            Err(error) => return Err(error.into()),
-        }
-        let open = |dir: &OwnedFd| match rustix::fs::openat(dir, name, DIRECTORY, Mode::empty()) {
-            Err(Errno::NOTDIR | Errno::LOOP | Errno::NOENT) => Ok(None),
-            opened => opened.map(Some),
-        };
-        if let (Some(from), Some(to)) = (open(from)?, open(to)?) {
-            // It may exist only because another pod mounts it as a subpath.
-            Access::of(&beneath::path_of(&from))?.offer(&beneath::path_of(&to))?;
-            merge(&from, &to)?;
+/// Renames what `to` lacks into it, and descends where both have a directory.
+fn merge(mut from: Walk, mut to: Cursor) -> io::Result<()> {
+    while let Some(step) = from.step()? {
+        match step {
+            Step::Entry(entry) => {
+                // A pod may have removed the directory, or put something else there.
+                let merged = merge_entry(&mut from, &mut to, &entry);
+                from.unless_gone(&entry.name, merged)?;
+            }
+            Step::End => to.leave()?,
         }
     }
     Ok(())
+}
+
+fn merge_entry(from: &mut Walk, to: &mut Cursor, entry: &Entry) -> io::Result<()> {
+    let name = entry.name.as_slice();
+    match rustix::fs::renameat_with(from.dir()?, name, to.dir()?, name, RenameFlags::NOREPLACE) {
+        Err(Errno::EXIST) if entry.kind == FileType::Directory => {}
+        Ok(()) | Err(Errno::EXIST) => return Ok(()),
+        Err(errno) => return Err(errno.into()),
+    }
+    to.enter(name)?;
+    from.enter(name)?;
+    // It may exist only because another pod mounts it as a subpath.
+    let (stat, dir) = (&entry.stat, to.dir()?.try_clone_to_owned()?);
+    let access = Access { uid: stat.st_uid, gid: stat.st_gid, mode: stat.st_mode & 0o7777 };
+    access.offer(&beneath::path_of(&dir))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hostile_trees_are_merged() {
+        scratch::trees::check("merge", |case| {
+            let copy = case.spare.join("data");
+            fs::create_dir(&copy).unwrap();
+            case.expect(crate::volumes::archive::copy(&case.tree, &case.spare, "data"));
+            fs::write(copy.join("zz"), "last").unwrap();
+            case.change();
+            merge(Walk::new(Cursor::open(&copy).unwrap()), Cursor::open(&case.tree).unwrap())
+                .unwrap();
+            assert!(case.tree.join("zz").exists());
+        });
+    }
 }

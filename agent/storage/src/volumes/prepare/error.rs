@@ -37,7 +37,7 @@ pub enum MountError {
     Adopted { volume: String, named: String },
     /// `fs_group` cannot be applied to all files. The next attempt starts over.
     #[error("cannot give group {group} (`fs_group`) access to volume {volume}: {error}")]
-    Group { volume: String, group: u32, error: rustix::io::Errno },
+    Group { volume: String, group: u32, error: std::io::Error },
     /// The directory of a scratch volume cannot be created or limited.
     #[error("cannot create scratch volume {volume}: {error}")]
     Scratch { volume: String, error: io::Error },

@@ -3,17 +3,16 @@
 //! Other pods may change the tree meanwhile. So each entry is opened without following symlinks,
 //! and is changed through that descriptor.
 
-use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::io;
+use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd};
 use std::path::Path;
 
-use rustix::fs::{AtFlags, Dir, FileType, Gid, Mode, OFlags, Stat};
-use rustix::io::{Errno, Result};
-
-use crate::disk::DEPTH_MAX;
+use fstree::{Cursor, Limit, Walk};
+use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags};
+use rustix::io::Result;
 
 /// `g+rwxs`: new files in such a directory get its group.
 pub(super) const DIRECTORY_BITS: u32 = 0o2070;
-const ENTRY: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
 /// Whether the root of a volume has the group and its permissions.
 pub(super) fn is_applied(dir: &Path, group: u32) -> Result<bool> {
@@ -21,46 +20,24 @@ pub(super) fn is_applied(dir: &Path, group: u32) -> Result<bool> {
     Ok(stat.st_gid == group && stat.st_mode & DIRECTORY_BITS == DIRECTORY_BITS)
 }
 
-/// Gives the group all files, down to [`DEPTH_MAX`]. The root comes last, so that an interrupted
-/// walk is repeated.
-pub(super) fn apply(dir: &Path, group: u32) -> Result<()> {
-    let root = rustix::fs::open(dir, ENTRY, Mode::empty())?;
-    let mut above = vec![list(&root)?];
-    while let Some(here) = above.last_mut() {
-        let entry = match here.read() {
-            None | Some(Err(Errno::NOENT)) => {
-                above.pop();
-                continue;
-            }
-            Some(entry) => entry?,
-        };
-        if matches!(entry.file_name().to_bytes(), b"." | b"..") {
-            continue;
-        }
-        let visit = |fd: OwnedFd| {
-            let stat = rustix::fs::fstat(&fd)?;
-            change(&fd, &stat, group)?;
-            (FileType::from_raw_mode(stat.st_mode) == FileType::Directory)
-                .then(|| list(&fd))
-                .transpose()
-        };
-        let opened = rustix::fs::openat(here.fd()?, entry.file_name(), ENTRY, Mode::empty());
-        match opened.and_then(visit) {
-            Ok(Some(below)) if above.len() < DEPTH_MAX => above.push(below),
-            // Or removed meanwhile.
-            Ok(_) | Err(Errno::NOENT) => {}
-            Err(error) => return Err(error),
+/// Gives the group all files. The root comes last, so that an interrupted walk is repeated.
+pub(super) fn apply(dir: &Path, group: u32) -> io::Result<()> {
+    let mut walk = Walk::new(Cursor::open(dir)?);
+    while let Some(entry) = walk.entry()? {
+        let changed = walk.open_entry(&entry.name, OFlags::PATH).and_then(|fd| {
+            change(fd.as_fd(), group)?;
+            if entry.kind == FileType::Directory { walk.enter(&entry.name) } else { Ok(()) }
+        });
+        // What the walk may not enter must not keep the pod from starting, which can remove it.
+        if changed.as_ref().err().and_then(Limit::of).is_none() {
+            walk.unless_gone(&entry.name, changed)?;
         }
     }
-    change(&root, &rustix::fs::fstat(&root)?, group)
+    Ok(change(walk.dir()?, group)?)
 }
 
-fn list(dir: &OwnedFd) -> Result<Dir> {
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    Dir::new(rustix::fs::openat(dir, c".", flags, Mode::empty())?)
-}
-
-fn change(fd: &OwnedFd, stat: &Stat, group: u32) -> Result<()> {
+fn change(fd: BorrowedFd<'_>, group: u32) -> Result<()> {
+    let stat = rustix::fs::fstat(fd)?;
     if stat.st_gid != group {
         rustix::fs::chownat(fd, c"", None, Some(Gid::from_raw(group)), AtFlags::EMPTY_PATH)?;
     }
