@@ -135,6 +135,16 @@ impl Sched {
             self.claim_left(now_us, wall_ms, &left, at, rng, out);
         }
         if let Some(record) = record {
+            // Only a faulty node gives a pod's id to another replica. The first claim would hold
+            // its slot for ever, and only on the nodes that happened to see it.
+            let is_reused = self.view.claim(&record.id).is_some_and(|known| {
+                let is_same =
+                    AppKey::of(&record).owns(&known.record) && known.record.slot == record.slot;
+                known.record.node == node && !is_same
+            });
+            if is_reused {
+                self.claim_gone(now_us, wall_ms, &record.id, false, at, rng, out);
+            }
             self.claim_changed(now_us, record, None, at);
         }
         Ok(())

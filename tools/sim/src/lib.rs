@@ -84,7 +84,7 @@ const fn with_volumes(seed: u64) -> Regression {
 /// seed and n ([`world`]), so neither a new fault kind nor another datagram changes it. Seeds with
 /// 14 kinds predate that rule: their flocks, kinds and rates are the original ones, their schedules
 /// are not.
-pub const REGRESSIONS: [Regression; 37] = [
+pub const REGRESSIONS: [Regression; 39] = [
     drawn(8, 14),
     drawn(22, 14),
     drawn(50, 14),
@@ -141,6 +141,10 @@ pub const REGRESSIONS: [Regression; 37] = [
     with_volumes(200429),
     // The only other voter for a new volume lost its disk, and voted for a second one.
     with_volumes(201775),
+    // A stolen node gave the id of a claim to another app, and the first claim kept its slot.
+    with_volumes(300267),
+    // An app was deleted while its volume had yet to follow an interrupted move.
+    with_volumes(301586),
 ];
 
 #[must_use]

@@ -164,3 +164,27 @@ fn members_that_return_together_cost_a_held_app_one_write() {
     f.run(200 * MS);
     assert_eq!(f.written.iter().filter(|key| key.starts_with("r/")).count(), 1);
 }
+
+#[test]
+fn a_claim_whose_id_is_given_to_another_app_frees_its_slot() {
+    let mut f = Flock::new(3, 3);
+    f.run(2 * S);
+    let (id, key) = (sched::record::claim_id("n0", 900), sched::record::claim_key("n0", 900));
+    for (app, slot, seq) in [("web", 1, u64::MAX), ("backup", 1, 1), ("backup", 0, 0)] {
+        let (namespace, node, id) = ("default".into(), "n0".into(), id.clone());
+        let lie = sched::ClaimRecord {
+            namespace,
+            app: app.into(),
+            slot,
+            seq,
+            node,
+            id,
+            seat: 900,
+            ..Default::default()
+        };
+        f.step("n1", Input::Record { key: &key, body: Some(&lie.encode()), writer: "n0" });
+        let known =
+            Vec::from_iter(f.nodes["n1"].sched.claims().map(|it| (it.app.clone(), it.slot)));
+        assert_eq!(known, [(app.to_owned(), slot)]);
+    }
+}

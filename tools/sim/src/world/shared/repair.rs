@@ -167,7 +167,10 @@ impl World {
         let nodes = || (0..self.machines.len()).filter(|node| !self.machines[*node].gone);
         let follows = |node: usize, owner: &Owner| {
             let signed = self.agent(node).map_or(0, |agent| agent.sched.signed_epoch(owner));
+            // A deleted app's volumes follow once it is run again, and no other app waits for them.
+            let has_app = |sched: &Sched| sched.spec_of(&owner.namespace, &owner.app).is_some();
             self.store(node).mark(owner).is_some_and(|mark| mark.epoch >= signed)
+                && (owner.is_named() || self.agent(node).is_none_or(|agent| has_app(&agent.sched)))
                 && self.must_follow(node, owner).is_some_and(|to| !self.machines[to].gone)
         };
         self.owners().iter().any(|owner| nodes().any(|node| follows(node, owner)))
