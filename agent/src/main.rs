@@ -51,6 +51,7 @@ after a restart it would not see the mounts of running containers.
 
 fn main() -> ExitCode {
     client::sys::forbid_backtraces();
+    client::version::set_commit(commit::short!());
     // These roles come first: anything that runs before them costs memory in every pod.
     let all: Vec<OsString> = std::env::args_os().collect();
     if all.get(1).is_some_and(|role| role == "shim") {
@@ -196,7 +197,7 @@ fn finish(result: anyhow::Result<String>) -> ExitCode {
 fn run(role: Role) -> ExitCode {
     match role {
         Role::Help => print!("{USAGE}"),
-        Role::Version => println!("quelead {}", env!("CARGO_PKG_VERSION")),
+        Role::Version => println!("quelead {}", client::version::text()),
         Role::Init { config, namespace } => return init(config, namespace),
         Role::Clean { config } => {
             if let Err(error) = agent::clean::run(&config) {

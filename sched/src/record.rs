@@ -150,6 +150,8 @@ tagged! {
         79 => switches: Vec<String>,
         /// Its state disk predicts its failure, so `volume_bytes` is 0.
         80 => disk_failing: bool,
+        /// The abbreviated git commit of its `quelead`; empty before release 0.4.
+        81 => commit: String,
     }
 }
 

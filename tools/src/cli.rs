@@ -47,7 +47,7 @@ use crate::output::Format;
 /// machine's agent, the `quelea dev` flock, the flock created by `quelea up`. If there are several
 /// flocks, choose one with --flock NAME.
 #[derive(Parser, Debug)]
-#[command(name = "quelea", version, max_term_width = 100)]
+#[command(name = "quelea", version = client::version::text(), max_term_width = 100)]
 pub struct Cli {
     /// The command to run.
     #[command(subcommand)]

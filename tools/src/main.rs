@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     client::sys::forbid_backtraces();
+    client::version::set_commit(commit::short!());
     let args = Vec::from_iter(std::env::args_os());
     tools::cmd::complete_if_asked();
     let cli = tools::cli::backup_to_existing_directory(&args, ".".as_ref())

@@ -14,6 +14,7 @@ pub mod routes;
 pub mod strangers;
 pub mod sys;
 pub mod types;
+pub mod version;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -361,6 +361,7 @@ impl Cluster {
             label_from: label_from.into(),
             api: self.config.api_addr().to_string(),
             version: env!("CARGO_PKG_VERSION").into(),
+            commit: client::version::commit().into(),
             tiebreaker: self.config.capacity.pods == Some(0),
             ..NodeRecord::default()
         }

@@ -64,6 +64,7 @@ pub(crate) fn node(cluster: &Cluster, name: &str, grants: &Grants) -> Option<Nod
         api: record.api.clone(),
         prefix: record.v4_prefix.clone(),
         version: record.version.clone(),
+        commit: record.commit.clone(),
         draining: record.drain,
         conditions: messages(&conditions),
         condition_details: conditions,

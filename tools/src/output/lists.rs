@@ -42,6 +42,7 @@ const NODE_COLUMNS: &[Column<Node>] = &[
     }),
     wide("ADDRESS", |n| n.address.clone()),
     wide("VERSION", |n| n.version.clone()),
+    wide("COMMIT", |n| or_dash(&n.commit)),
     wide("KERNEL", |n| n.kernel.clone()),
     wide("BUILD", |n| or_dash(&n.build)),
     wide("SLOT", |n| or_dash(&n.slot)),

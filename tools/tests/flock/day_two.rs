@@ -240,3 +240,19 @@ fn a_read_only_key_changes_nothing_and_a_bug_report_has_no_secret() {
     assert_eq!(report["specs"]["default/leaky"]["container"][0]["image"], "tools");
     assert!(report["status"]["nodes"]["n2"]["version"].is_string());
 }
+
+#[test]
+fn programs_and_nodes_name_their_version_and_commit() {
+    let (version, commit) = (env!("CARGO_PKG_VERSION"), std::env::var("QUELEA_COMMIT"));
+    let mut git = std::process::Command::new("git");
+    let commit = commit.or_else(|_| testkit::output(git.args(["rev-parse", "HEAD"]))).unwrap();
+    let (flock, commit) = (Flock::up("version", 2), &commit[..7]);
+    for name in ["quelea", "quelead"] {
+        let mut program = std::process::Command::new(flock.program().with_file_name(name));
+        let said = testkit::output(program.arg("--version")).unwrap();
+        assert_eq!(said, format!("{name} {version} ({commit})\n"));
+    }
+    let table = flock.ok(&["nodes", "-o", "wide"]);
+    let rows = table.lines().filter(|row| row.contains(version) && row.contains(commit));
+    assert_eq!(rows.count(), 2, "{table}");
+}

@@ -41,6 +41,8 @@ pub struct Node {
     /// The pods' IPv4 prefix.
     pub prefix: String,
     pub version: String,
+    /// The abbreviated git commit of its `quelead`; empty before release 0.4.
+    pub commit: String,
     /// A drain has completed, or the machine is shutting down. `wish` has the operator's request.
     pub draining: bool,
     /// Node conditions, as messages.
