@@ -270,13 +270,13 @@ impl Builder<'_> {
         let base = if let Some((_, image)) = &own.image {
             image
         } else if product {
-            &env.product
+            &env.product()?
         } else if self.agent {
             env.node.as_ref().context("no quelead")?
         } else {
             &env.bare
         };
-        let memory_mib = own.memory_mib.unwrap_or(self.memory_mib);
+        let memory_mib = own.memory_mib.unwrap_or(self.memory_mib) + env.extra_memory_mib();
         let mut initrds = vec![base.clone()];
         let extra = self.extra.iter().chain(&own.extra);
         initrds.extend(extra.map(Archive::to_bytes));

@@ -24,7 +24,9 @@ pub struct Options {
     pub hello: Option<PathBuf>,
     /// The directory with the programs for arm64 machines.
     pub arm64: Option<PathBuf>,
-    /// Cargo profile for what is built.
+    /// A directory with all programs, so that none is built.
+    pub built: Option<PathBuf>,
+    /// Cargo profile of the programs.
     pub profile: Option<String>,
     /// Where kernels are kept.
     pub cache: Option<PathBuf>,
@@ -50,8 +52,7 @@ pub struct Env {
     pub vmlinux: PathBuf,
     /// The kernel as racks get it.
     pub vmlinuz: PathBuf,
-    /// The initramfs as machines get it, without test helpers.
-    pub product: Vec<u8>,
+    kernel: Kernel,
     pub release: String,
     /// An initramfs with the helper as `/init`: boots the machine, but runs no agent.
     pub bare: Vec<u8>,
@@ -59,10 +60,6 @@ pub struct Env {
     pub node: Option<Vec<u8>>,
     /// Why there is no node image.
     pub node_missing: String,
-    /// Bytes of the product's initramfs, without test helpers.
-    pub initramfs_bytes: u64,
-    /// Bytes of quelead.
-    pub quelead_bytes: u64,
     /// The node binary, where there is one.
     pub quelead: Option<PathBuf>,
     /// Where unpacked packages are kept.
@@ -89,25 +86,22 @@ impl Env {
         let flavour = if options.oldest { Flavour::Oldest } else { Set::Qemu.flavour() };
         let kernel = Kernel::fetch(flavour, &Apt::new(Arch::HOST, &cache))?;
         let profile = options.profile.as_deref().unwrap_or("release");
-        let guest = built(&bin_dir, "quelea-guest", profile)?;
+        let program = |name: &str| match &options.built {
+            Some(dir) => Ok(dir.join(name)),
+            None => built(&bin_dir, name, profile),
+        };
+        let guest = program("quelea-guest")?;
         let find = |given: &Option<PathBuf>, name: &str| match given {
             Some(path) => Ok(path.clone()),
-            None => built(&bin_dir, name, profile),
+            None => program(name),
         };
         let quelead = find(&options.quelead, "quelead");
         let quelea = find(&options.quelea, "quelea");
         let hello = find(&options.hello, "hello").ok();
 
         let bare = Initramfs::build(Set::Qemu, &kernel, &guest, &[])?;
-        let out = target.join(if options.oldest { "qemu-image-oldest" } else { "qemu-image" });
-        // The helper stands in until there is a quelead to measure.
-        let product = |program: &Path| -> Result<_> {
-            let image =
-                Initramfs::build(Set::Qemu, &kernel, program, &[])?.with_roots(&cache, "")?;
-            // The oldest is packed by LZ4.
-            Ok((image.write(&kernel, &out, !options.oldest)?, image.quelead_bytes))
-        };
-        let (product, quelead_bytes) = product(quelead.as_ref().unwrap_or(&guest))?;
+        // The oldest is packed by LZ4.
+        let vmlinux = if options.oldest { kernel.vmlinuz.clone() } else { uncompressed(&kernel)? };
         let mut node_missing = String::new();
         let node = match &quelead {
             Ok(quelead) => {
@@ -136,15 +130,13 @@ impl Env {
         };
         Ok(Self {
             options: options.clone(),
-            vmlinux: product.vmlinux.unwrap_or_else(|| product.vmlinuz.clone()),
-            vmlinuz: product.vmlinuz,
-            product: std::fs::read(&product.initramfs).context("read the product")?,
-            release: kernel.release,
+            vmlinux,
+            vmlinuz: kernel.vmlinuz.clone(),
+            release: kernel.release.clone(),
+            kernel,
             bare: with_helper(bare, &guest)?,
             node,
             node_missing,
-            initramfs_bytes: product.initramfs_bytes,
-            quelead_bytes,
             quelead: quelead.ok(),
             cache,
             quelea: quelea.ok(),
@@ -155,7 +147,33 @@ impl Env {
     }
 }
 
+impl Options {
+    /// Whether the programs are those that users get. Only they have budgets for memory.
+    #[must_use]
+    pub fn is_release(&self) -> bool {
+        self.profile.as_deref().is_none_or(|profile| profile == "release")
+    }
+
+    /// Whether the programs are those of the unit tests' build.
+    #[must_use]
+    pub fn is_unoptimised(&self) -> bool {
+        self.profile.as_deref() == Some("dev")
+    }
+}
+
 impl Env {
+    /// The initramfs as machines get it, without test helpers. Compressing it takes long.
+    pub(crate) fn product(&self) -> Result<Vec<u8>> {
+        let quelead = self.quelead.as_ref().with_context(|| self.node_missing.clone())?;
+        let image = Initramfs::build(Set::Qemu, &self.kernel, quelead, &[])?;
+        Ok(image.with_roots(&self.cache, "")?.to_bytes()?)
+    }
+
+    /// Room for unoptimised programs, which a guest holds in memory twice while it boots.
+    pub(crate) fn extra_memory_mib(&self) -> u32 {
+        if self.options.is_unoptimised() { 512 } else { 0 }
+    }
+
     /// The same on the oldest kernel that nodes run on.
     ///
     /// # Errors
@@ -163,6 +181,17 @@ impl Env {
     pub fn oldest(&self) -> Result<Self> {
         Self::prepare(&Options { oldest: true, ..self.options.clone() })
     }
+}
+
+/// Extracts the kernel once, into its unpacked package.
+fn uncompressed(kernel: &Kernel) -> Result<PathBuf> {
+    let path = kernel.vmlinuz.with_file_name("vmlinux");
+    if !path.exists() {
+        let partial = path.with_extension(std::process::id().to_string());
+        std::fs::write(&partial, images::vmlinux::extract(&std::fs::read(&kernel.vmlinuz)?)?)?;
+        std::fs::rename(partial, &path)?;
+    }
+    Ok(path)
 }
 
 pub(crate) fn with_helper(mut image: Initramfs, guest: &Path) -> Result<Vec<u8>> {

@@ -42,8 +42,35 @@ impl Figure {
         }
     }
 
+    /// Whether it fails its scenario. Times depend on the host and never do. Memory counts only
+    /// with release binaries.
+    #[must_use]
+    pub fn exceeds_budget(&self, is_release: bool) -> bool {
+        let is_budget = match self.unit {
+            "s" | "ms" => false,
+            "B" | "KiB" | "MiB" => is_release,
+            unit => !unit.ends_with("/s"),
+        };
+        is_budget && !self.pass
+    }
+
     #[must_use]
     pub fn line(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_time_may_miss_its_goal() {
+        let figure = |value, unit| Figure::lower("bench", "metric", value, unit, Some(2.0));
+        assert!(!figure(3.0, "s").exceeds_budget(true));
+        assert!(!figure(2.0, "KiB").exceeds_budget(true));
+        assert!(figure(3.0, "KiB").exceeds_budget(true));
+        assert!(!figure(3.0, "KiB").exceeds_budget(false));
+        assert!(figure(3.0, "rows").exceeds_budget(false));
     }
 }

@@ -7,12 +7,13 @@
 //! ```
 //!
 //! Invariants: a scenario with an operator or a server on the host needs root, and keeps its
-//! network devices in a namespace of its own; TCG only, so that it runs in CI; one cluster at a
+//! network devices in a namespace of its own; KVM is used, but never required; one cluster at a
 //! time; deadlines are written for an idle machine and stretched by [`pace`]; a failed test keeps
 //! its directory (serial logs, capture, seed), and a passed one leaves nothing.
 //!
 //! Tests that need no kernel of their own belong beside the code.
 
+pub mod accel;
 pub mod cluster;
 pub mod ctl;
 pub mod disk;

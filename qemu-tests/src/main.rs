@@ -1,9 +1,11 @@
 //! `qemu-tests [NAME… | --list | --smoke]`: runs scenarios and prints figures as JSON lines.
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use lexopt::prelude::{Long, Short, Value, ValueExt as _};
 use qemu_tests::{
-    Env, Options, pace,
+    Env, Options, accel,
+    figures::Figure,
+    pace,
     scenario::{ALL, Outcome, Scenario},
     vm,
 };
@@ -13,7 +15,8 @@ const USAGE: &str = "\
 usage: qemu-tests [NAME...] [--smoke] [--list] [options]
 
   NAME            run these (a prefix is enough); all when none is given
-  --smoke         run the short set; what is skipped in it counts as failed
+  --smoke         run the short set, with --no-skip
+  --no-skip       a scenario that cannot be tried fails
   --list          list the scenarios
   --only STEP     run only this step of debian_servers, shared_volumes_outlive_faults,
                   replicated_volume_life_cycle or install_rack_runs_alone (`upgrade`), or this
@@ -22,6 +25,7 @@ usage: qemu-tests [NAME...] [--smoke] [--list] [options]
   --quelead FILE  the node binary (default: cargo build --release -p quelead)
   --quelea FILE   the operator's binary (default: cargo build --release -p quelea)
   --hello FILE    the example workload (default: cargo build --release -p hello)
+  --built DIR     take all three and quelea-guest from there, and build nothing
   --arm64 DIR     the programs for arm64_*, which `cargo xtask qemu` builds
   --oldest        on the oldest kernel that nodes run on, Debian 12's own
   --stand-in      the test helper is PID 1 and keeps quelead's agent running
@@ -32,9 +36,13 @@ usage: qemu-tests [NAME...] [--smoke] [--list] [options]
   --keep          keep the directory of tests that pass, too
 ";
 
+/// The least factor for deadlines with unoptimised programs.
+const UNOPTIMISED_STRETCH: f64 = 4.0;
+
 struct Args {
     names: Vec<String>,
     smoke: bool,
+    no_skip: bool,
     list: bool,
     json: bool,
     options: Options,
@@ -55,6 +63,7 @@ fn parse() -> Result<Option<Args>> {
     let mut args = Args {
         names: Vec::new(),
         smoke: false,
+        no_skip: false,
         list: false,
         json: false,
         options: Options { seed: 1, minutes: 5, ..Options::default() },
@@ -65,7 +74,9 @@ fn parse() -> Result<Option<Args>> {
             Value(name) => args.names.push(name.string()?),
             Long("only") => args.options.only.push(parser.value()?.string()?),
             Long("minutes") => args.options.minutes = parser.value()?.parse()?,
-            Long("smoke") => args.smoke = true,
+            Long("smoke") => (args.smoke, args.no_skip) = (true, true),
+            Long("no-skip") => args.no_skip = true,
+            Long("built") => args.options.built = Some(parser.value()?.into()),
             Long("list") => args.list = true,
             Long("json") => args.json = true,
             Long("keep") => args.options.keep = true,
@@ -98,6 +109,15 @@ fn chosen(args: &Args) -> Result<Vec<&'static Scenario>> {
     Ok(ALL.iter().filter(wanted).collect())
 }
 
+fn within_budgets(outcome: Outcome, options: &Options) -> Result<Outcome> {
+    if let Outcome::Passed(figures) = &outcome {
+        let exceeded = figures.iter().filter(|it| it.exceeds_budget(options.is_release()));
+        let lines = Vec::from_iter(exceeded.map(Figure::line));
+        ensure!(lines.is_empty(), "a budget is exceeded:\n{}", lines.join("\n"));
+    }
+    Ok(outcome)
+}
+
 fn run() -> Result<bool> {
     let Some(args) = parse()? else {
         print!("{USAGE}");
@@ -116,16 +136,19 @@ fn run() -> Result<bool> {
             println!("SKIP {}: qemu-system-x86_64 7.2 or later is not installed", s.name);
         }
         println!("0 passed, 0 failed, {} skipped", chosen.len());
-        return Ok(!args.smoke);
+        return Ok(!args.no_skip);
     }
     pace::probe();
+    if args.options.is_unoptimised() {
+        pace::raise(UNOPTIMISED_STRETCH);
+    }
     let env = Env::prepare(&args.options)?;
     let print = |line: &str| if args.json { eprintln!("{line}") } else { println!("{line}") };
     let begun = Instant::now();
     let mut table = Vec::new();
     for s in chosen {
         let start = Instant::now();
-        let outcome = (s.run)(&env, s.name);
+        let outcome = (s.run)(&env, s.name).and_then(|it| within_budgets(it, &args.options));
         let took = start.elapsed().as_secs_f64();
         let word = match outcome {
             Ok(Outcome::Passed(figures)) => {
@@ -157,9 +180,9 @@ fn run() -> Result<bool> {
     }
     let took = begun.elapsed().as_secs_f64();
     print(&format!(
-        "{passed} passed, {failed} failed, {skipped} skipped in {took:.0} s (pace {:.1})",
+        "{passed} passed, {failed} failed, {skipped} skipped in {took:.0} s ({}, pace {:.1})",
+        if accel::uses_kvm(abi::Arch::Amd64) { "KVM" } else { "emulated" },
         pace::stretch()
     ));
-    // The short set is what CI trusts: a scenario that could not be tried has not passed.
-    Ok(failed == 0 && !(args.smoke && skipped > 0))
+    Ok(failed == 0 && !(args.no_skip && skipped > 0))
 }

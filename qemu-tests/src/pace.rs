@@ -30,7 +30,8 @@ pub fn booted(first_line: Duration) {
     raise(first_line.as_secs_f64() / FIRST_LINE.as_secs_f64());
 }
 
-fn raise(stretch: f64) {
+/// Raises the factor to at least this.
+pub fn raise(stretch: f64) {
     let hundredths = (stretch.clamp(1.0, STRETCH_MAX) * 100.0) as u32;
     STRETCH.fetch_max(hundredths, Ordering::Relaxed);
 }

@@ -2,6 +2,7 @@
 //! control channel.
 
 use crate::{
+    accel,
     ctl::Ctl,
     disk::Disk,
     fabric,
@@ -39,20 +40,25 @@ pub const KERNEL_ARGS: &str = "console=ttyS0 panic=-1 quiet mitigations=off no_t
 /// [`KERNEL_ARGS`] with the console of an architecture.
 pub(crate) fn kernel_args(arch: Arch) -> String {
     match arch {
-        Arch::Amd64 => KERNEL_ARGS.into(),
+        Arch::Amd64 => format!("{KERNEL_ARGS} {}", accel::clock_argument()),
         Arch::Arm64 => KERNEL_ARGS.replace("ttyS0", "ttyAMA0"),
     }
 }
 
-/// QEMU for an architecture, with its board and CPU.
-pub(crate) fn emulator(arch: Arch) -> Command {
+/// QEMU for an architecture, with its board and CPU. `tcg` has the options for emulation.
+pub(crate) fn emulator(arch: Arch, tcg: &str) -> Command {
     let (program, board, cpu) = match arch {
         Arch::Amd64 => ("qemu-system-x86_64", "q35", CPU),
         // An Ampere Altra's core. `max` has pointer authentication, which is slow to emulate.
         Arch::Arm64 => ("qemu-system-aarch64", "virt,gic-version=3", "neoverse-n1"),
     };
     let mut command = Command::new(program);
-    command.args(["-M", board, "-cpu", cpu]);
+    let (accelerator, cpu) = if accel::uses_kvm(arch) {
+        ("kvm".into(), accel::KVM_CPU)
+    } else {
+        (format!("tcg,{tcg}"), cpu)
+    };
+    command.args(["-M", board, "-cpu", cpu, "-accel", &accelerator]);
     command
 }
 
@@ -128,13 +134,13 @@ impl Vm {
         for stale in [fabric::machine_path(&plan.dir, n), path("qmp"), path("ctl")] {
             let _ = std::fs::remove_file(stale);
         }
-        let mut command = emulator(plan.arch);
+        // One thread for all CPUs: with one each, a CPU may meet the breakpoint by which the kernel
+        // changes its own code after it is gone, and the kernel falls (`Oops: int3`). A guest
+        // stalls whenever its cache of translated code fills up, since QEMU then discards it all.
+        let mut command = emulator(plan.arch, "thread=single,tb-size=512");
         // A blank machine's firmware speaks on the serial line.
         command.args(["-M", "graphics=off"].iter().filter(|_| plan.firmware.is_some()));
         command
-            // One thread for all CPUs: with one each, a CPU may meet the breakpoint by which the
-            // kernel changes its own code after it is gone, and the kernel falls (`Oops: int3`).
-            .args(["-accel", "tcg,thread=single,tb-size=64"])
             .arg("-nodefaults")
             .args(["-no-user-config", "-display", "none"])
             .args(if plan.reboots { &[][..] } else { &["-no-reboot"] })

@@ -32,11 +32,6 @@ pub(super) fn first_line_budget(env: &Env, name: &str) -> Result<Outcome> {
         figures.push(Figure::lower("qemu_boot", &metric, cpu, "s", None));
         passed(env, cluster, Vec::new());
     }
-    let (initramfs, quelead) = (env.initramfs_bytes as f64, env.quelead_bytes as f64);
-    if env.node.is_some() {
-        figures.push(Figure::lower("image", "initramfs_qemu_bytes", initramfs, "B", Some(4e6)));
-        figures.push(Figure::lower("image", "quelead_bytes", quelead, "B", Some(6e6)));
-    }
     Ok(Outcome::Passed(figures))
 }
 

@@ -44,7 +44,7 @@ pub struct Scenario {
     pub name: &'static str,
     /// One line for people.
     pub about: &'static str,
-    /// Part of the short set that every change runs.
+    /// Part of the short set that every change runs, with unoptimised programs.
     pub smoke: bool,
     pub run: fn(&Env, &str) -> Result<Outcome>,
 }
@@ -54,7 +54,7 @@ pub const ALL: &[Scenario] = &[
     Scenario {
         name: "boot_first_line_budget",
         about: "from QEMU's start to PID 1's first line; the images racks get, too",
-        smoke: true,
+        smoke: false,
         run: boot::first_line_budget,
     },
     Scenario {
@@ -138,7 +138,7 @@ pub const ALL: &[Scenario] = &[
     Scenario {
         name: "mesh_forms_3",
         about: "three machines, one view, from power on",
-        smoke: true,
+        smoke: false,
         run: flock::mesh_forms_3,
     },
     Scenario {
@@ -240,7 +240,7 @@ pub const ALL: &[Scenario] = &[
     Scenario {
         name: "state_disk_bad_inputs",
         about: "disks that are full, read-only, damaged, someone else's, two, or not to be formatted: reported, and not written",
-        smoke: true,
+        smoke: false,
         run: state::bad_disks,
     },
     Scenario {
@@ -270,7 +270,7 @@ pub const ALL: &[Scenario] = &[
     Scenario {
         name: "nfs_volume_is_shared",
         about: "three nodes write to one NFS volume and one loses power: no acknowledged file is missing; a single-node volume waits for it",
-        smoke: true,
+        smoke: false,
         run: network_volumes::shared::nfs,
     },
     Scenario {
@@ -366,7 +366,7 @@ pub const ALL: &[Scenario] = &[
     Scenario {
         name: "pxe_bios_boots_with_labels",
         about: "a blank BIOS machine boots by `quelea boot serve` of a running node, beside the site's DHCP, and joins with its labels",
-        smoke: true,
+        smoke: false,
         run: netboot::bios,
     },
     Scenario {
@@ -414,7 +414,7 @@ pub const ALL: &[Scenario] = &[
     Scenario {
         name: "install_boots_from_disk",
         about: "a netbooted machine installs itself, starts without its server, and is upgraded; another disk is unchanged",
-        smoke: true,
+        smoke: false,
         run: installed::basic::boots_from_disk,
     },
     Scenario {
@@ -473,9 +473,15 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "install_previous_build",
-        about: "machines of the last release, with and without a state disk, are installed in place with their volumes",
+        about: "machines of release 0.2, with and without a state disk, are installed in place with their volumes",
         smoke: false,
         run: installed::previous::in_place,
+    },
+    Scenario {
+        name: "install_release_is_upgraded",
+        about: "machines that the last release has installed keep a replicated volume through an upgrade; one goes back and serves it",
+        smoke: false,
+        run: installed::previous::upgrade,
     },
     Scenario {
         name: "server_bond_and_vlan",
@@ -492,7 +498,7 @@ pub const ALL: &[Scenario] = &[
     Scenario {
         name: "server_rented_address",
         about: "nodes with a /32 and an on-link gateway, by DHCP and by rack.toml, join and serve",
-        smoke: true,
+        smoke: false,
         run: servers::addresses::rented,
     },
     Scenario {

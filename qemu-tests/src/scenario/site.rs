@@ -114,7 +114,8 @@ impl<'e> Site<'e> {
             build.args([flag, default].iter().filter(|_| !flags.contains(flag)));
         }
         let cache: PathBuf = absolute(&self.env.cache)?;
-        build.arg("--cmdline").arg(format!("{CMDLINE} {cmdline}")).arg("--cache").arg(cache);
+        let cmdline = format!("{CMDLINE} {} {cmdline}", crate::accel::clock_argument());
+        build.arg("--cmdline").arg(cmdline).arg("--cache").arg(cache);
         let output = build.current_dir(self.dir()).output()?;
         ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         let report: Value = serde_json::from_slice(&output.stdout)?;

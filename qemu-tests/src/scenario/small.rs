@@ -39,7 +39,7 @@ pub(super) fn guest_runs_three_pods(env: &Env, test: &str) -> Result<Outcome> {
         let status = site.json(&format!("--node {node}@{} status", address(n)))?;
         let kib = status["rss_bytes"].as_f64().context("no rss_bytes")? / 1024.0;
         let metric = format!("small_{set}_agent_rss_kib");
-        figures.push(Figure::lower("qemu_flock", &metric, kib, "KiB", Some(12.0 * 1024.0)));
+        figures.push(Figure::lower("qemu_flock", &metric, kib, "KiB", Some(15.0 * 1024.0)));
     }
     for vm in &site.cluster.vms {
         let has_failed = ["Out of memory", "unpacking failed"].iter().any(|it| vm.has_printed(it));

@@ -57,7 +57,8 @@ fn stripped(path: &Path) -> Result<Vec<u8>> {
 fn build(files: &mut Archive) -> Result<()> {
     let mut command = crate::env::cargo();
     command.args(["test", "--quiet", "--no-run", "--message-format=json", "--workspace"]);
-    command.args(["--test", TESTS]).env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver");
+    command.args(["--test", TESTS]);
+    command.envs(std::env::var_os("QUELEA_TEST_WRAPPER").map(|it| ("RUSTC_WORKSPACE_WRAPPER", it)));
     let out = command.output().context("start cargo")?;
     ensure!(out.status.success(), "cargo test: {}", String::from_utf8_lossy(&out.stderr));
     let mut has_tests = false;

@@ -1,4 +1,4 @@
-//! Builds `quelead` of the latest release from git history, for tests that upgrade from it.
+//! Builds the programs of a release from git history, for tests that upgrade from it.
 //!
 //! The build shares this clone's compiled dependencies, and leaves the clone's own crates and
 //! binaries alone.
@@ -12,6 +12,9 @@ use anyhow::{Context as _, Result, ensure};
 
 /// The commit of the latest release.
 pub const COMMIT: &str = include_str!("../commit").trim_ascii();
+
+/// Release 0.2, the last one that could not install a machine.
+pub const BEFORE_INSTALLER: &str = "51578559d2167a36071cca87366591c56f4f43f5";
 
 /// Which of this clone's builds the release is compiled like.
 #[derive(Clone, Copy, Debug)]
@@ -28,27 +31,47 @@ impl Profile {
     fn build(self) -> (&'static str, &'static [&'static str]) {
         match self {
             Self::Test => ("debug", &["--workspace", "--test", "cli"]),
-            Self::Fast => {
-                ("fast", &["--profile", "fast", "-p", "quelead", "-p", "quelea", "-p", "hello"])
-            }
+            Self::Fast => (
+                "fast",
+                &[
+                    "--profile",
+                    "fast",
+                    "-p",
+                    "quelead",
+                    "-p",
+                    "quelea",
+                    "-p",
+                    "hello",
+                    "-p",
+                    "qemu-tests",
+                ],
+            ),
         }
     }
 }
 
-/// Returns the path of the release's `quelead`, which is built once per clone and profile.
+/// Returns the path of the latest release's `quelead`.
+///
+/// # Errors
+/// As [`program`].
+pub fn quelead(profile: Profile) -> Result<PathBuf> {
+    program(COMMIT, "quelead", profile)
+}
+
+/// Returns the path of a release's program, which is built once per clone and profile.
 ///
 /// # Errors
 /// The clone lacks the commit, or it does not build.
-pub fn quelead(profile: Profile) -> Result<PathBuf> {
+pub fn program(commit: &str, program: &str, profile: Profile) -> Result<PathBuf> {
     let root = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../..")).canonicalize()?;
     let target = std::env::var_os("CARGO_TARGET_DIR").map_or(root.join("target"), |d| root.join(d));
-    let dir = target.join("previous").join(COMMIT);
+    let dir = target.join("previous").join(commit);
     let (name, selection) = profile.build();
-    let built = dir.join(format!("quelead-{name}"));
+    let built = dir.join(format!("{program}-{name}"));
     if built.exists() {
         return Ok(built);
     }
-    let tree = check_out(&root, &dir)?;
+    let tree = check_out(&root, commit, &dir)?;
     // Cargo names a crate's files by its path within the workspace, so the release's crates would
     // overwrite ours. A workspace wrapper changes those names, but not those of dependencies.
     let wrapper = dir.join("rustc-wrapper");
@@ -57,7 +80,8 @@ pub fn quelead(profile: Profile) -> Result<PathBuf> {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     // From within the tree, cargo would read both `.cargo/config.toml` and double the flags.
     cargo.current_dir(&root).args(["build", "--quiet", "--locked", "--manifest-path"]);
-    cargo.arg(tree.join("Cargo.toml")).args(selection).args(["--bin", "quelead"]);
+    cargo.arg(tree.join("Cargo.toml")).args(selection).args(["--bin", program]);
+    cargo.env("QUELEA_COMMIT", commit);
     cargo.env("CARGO_BUILD_BUILD_DIR", &target).env("CARGO_TARGET_DIR", dir.join("out"));
     cargo.env("RUSTC_WORKSPACE_WRAPPER", &wrapper).env("CARGO_INCREMENTAL", "0");
     // As in this clone's profile. With another setting, cargo would compile every dependency again.
@@ -66,7 +90,7 @@ pub fn quelead(profile: Profile) -> Result<PathBuf> {
     forget_package(&mut cargo);
     run(&mut cargo)?;
     let triple = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
-    let output = dir.join("out").join(triple).join(name).join("quelead");
+    let output = dir.join("out").join(triple).join(name).join(program);
     fs::rename(&output, &built).with_context(|| format!("cargo left no {}", output.display()))?;
     Ok(built)
 }
@@ -83,13 +107,13 @@ pub fn forget_package(cargo: &mut Command) {
 }
 
 /// Writes the release's sources below `dir`, and returns their root.
-fn check_out(root: &Path, dir: &Path) -> Result<PathBuf> {
+fn check_out(root: &Path, commit: &str, dir: &Path) -> Result<PathBuf> {
     let (tree, archive) = (dir.join("tree"), dir.join("tree.tar"));
     fs::create_dir_all(&tree).with_context(|| format!("cannot create {}", tree.display()))?;
     let mut git = Command::new("git");
-    git.current_dir(root).args(["archive", "--output"]).arg(&archive).arg(COMMIT);
+    git.current_dir(root).args(["archive", "--output"]).arg(&archive).arg(commit);
     run(&mut git).with_context(|| {
-        format!("cannot read release {COMMIT}; in a shallow clone, run `git fetch --unshallow`")
+        format!("cannot read release {commit}; in a shallow clone, run `git fetch --unshallow`")
     })?;
     run(Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(&tree))?;
     fs::remove_file(archive)?;

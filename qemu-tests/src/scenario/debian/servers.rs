@@ -90,19 +90,17 @@ impl Servers {
     fn power_on(&self, n: usize) -> Result<Child> {
         let (arch, image) = &self.images[n];
         let hardware = format!(
-            "-accel tcg,tb-size=512 -m 1024 -nodefaults -display none -serial stdio \
+            "-m 1024 -nodefaults -display none -serial stdio \
                  -no-reboot -drive file=disk{n},format=raw,if=virtio,cache=unsafe -device virtio-rng-pci \
                  -netdev tap,id=lan,ifname=tap{n},script=no,downscript=no,vnet_hdr=off \
                  -device virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:71:00:0{n}"
         );
-        // On a busy host the guest miscalibrates its TSC, and its clock runs up to four times fast.
-        let tsc = sys::tsc_khz().map(|khz| format!("tsc_early_khz={khz}")).unwrap_or_default();
         let args = format!(
-            "{} {tsc} root=/dev/vda rw systemd.hostname={} systemd.journald.forward_to_console",
+            "{} root=/dev/vda rw systemd.hostname={} systemd.journald.forward_to_console",
             vm::kernel_args(*arch),
             name(n)
         );
-        let mut qemu = vm::emulator(*arch);
+        let mut qemu = vm::emulator(*arch, "tb-size=512");
         qemu.args(hardware.split(' ')).args(["-append", &args]).current_dir(&self.dir);
         qemu.arg("-kernel").arg(image.join("vmlinuz")).arg("-initrd").arg(image.join("initrd"));
         qemu.stdin(Stdio::null()).stdout(

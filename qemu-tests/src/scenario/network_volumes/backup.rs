@@ -55,7 +55,7 @@ fn run(env: &Env, test: &str, nodes: usize, storage: Storage) -> Result<Outcome>
     let mut old = start(flock!(env, &format!("{test}-old"), nodes), &bucket)?;
     let listing = storage(&mut old).and_then(|()| back_up_and_restore(&mut old));
     let listing = old.explain(listing)?;
-    old.server.run("kill $(cat weed.pid); while pgrep -r R,S,D weed; do sleep 0.2; done")?;
+    old.server.run("kill $(cat weed.pid); while pgrep -r R,S,D -F weed.pid; do sleep 0.2; done")?;
     drop(old.server);
     passed(env, old.cluster, Vec::new());
     let mut new = start(flock!(env, test, nodes), &bucket)?;

@@ -11,4 +11,5 @@ EXPORT {
 END
 ganesha.nfsd -F -f ganesha.conf -L "$PWD/ganesha.log" -p "$PWD/ganesha.pid" >ganesha.out 2>&1 &
 echo $! > server.pid
-timeout 60 sh -c 'until grep -qs "NFS SERVER INITIALIZED" ganesha.log; do sleep 0.2; done'
+timeout 60 sh -c 'until grep -qs "NFS SERVER INITIALIZED" ganesha.log; do sleep 0.2; done' ||
+  { tail -n 40 ganesha.out ganesha.log; false; }

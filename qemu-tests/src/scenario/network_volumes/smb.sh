@@ -20,4 +20,4 @@ read only = no
 END
 printf 'open,sesame\nopen,sesame\n' | smbpasswd -c smb.conf -s -a nobody >/dev/null
 smbd -F --no-process-group -s "$PWD/smb.conf" >smbd.out 2>&1 &
-timeout 60 sh -c 'until ss -ltn | grep -q :445; do sleep 0.2; done'
+timeout 60 sh -c 'until ss -ltn | grep -q :445; do sleep 0.2; done' || { cat smbd.out; false; }

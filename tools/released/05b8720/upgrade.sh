@@ -1,0 +1,125 @@
+#!/bin/bash
+# shellcheck disable=SC2016,SC2317
+# Runs the stored flock on the agent of 05b8720, upgrades it node by node, and takes it back, while clients make requests.
+# No pod may restart, and no request may fail.
+#
+#   ./upgrade.sh BIN_DIR RELEASED  BIN_DIR holds quelea and quelead; RELEASED is the quelead of 05b8720
+#
+# Prints a line for each loss and ends with 0 if there is none, 1 if there is one, 2 if it could not look.
+here=$(cd "$(dirname "$0")" && pwd)
+# shellcheck source=lab.sh
+. "$here/lab.sh"
+[ $# = 2 ] || { sed -n '3,/^here/s/^# \{0,1\}//p' "$0" | sed '$d'; exit 2; }
+released=$(realpath -e "$2") || exit 2
+bin_dir "$1"
+alone "$BIN" "$released"
+
+zstd -dc --long=27 "$here/data/stored.tar.zst" | tar --numeric-owner --xattrs --warning=no-timestamp -xf - || exit 2
+surroundings
+flock_id berlin
+# As in open.sh: whatever the date, the deleted volume is still retained.
+mapfile -t found < <(find nodes -name .files.json)
+speak age $(($(date +%s) - $(cat made))) "${found[@]}"
+cp "$released" old && cp "$BIN/quelead" new || exit 2
+
+# installs BUILD NODE: by rename, as a package manager does it, so that running programs keep their file.
+installs() { mkdir -p "bin/$2" && ln "$1" "bin/$2/next" && mv "bin/$2/next" "bin/$2/quelead"; }
+agent_of() { pgrep -of "quelead agent --config .*/$1.toml"; }
+runs() { [ "/proc/$(agent_of "$2")/exe" -ef "$1" ]; } # runs BUILD NODE
+# Every app but the two that fit on no node has its replicas.
+is_steady() { q ps | is_true '.apps[] | select(.app != "rare" and .app != "none" and .kind == "service") | .phase == "stopped" or (.phase == "steady" and .ready == .desired)'; }
+# A restart shows in a pod's claim or count, and in the process id of its program.
+pods() {
+    q ps | jq -r '.pods[] | select(.ready and .namespace != "quelea-system") | "\(.namespace)/\(.name) is still \(.claim) on \(.node), after \(.restarts) restarts"'
+    pgrep -af '^/tool (serve|wait)' | sed 's/^/still running: /'
+}
+# client NAME REGEX COMMAND...: repeats a request for as long as the file `serving` exists.
+client() {
+    while [ -e serving ]; do
+        matches "$2" "$1, during the upgrade" "${@:3}"
+        echo >>"requests.$1"
+        sleep 0.2
+    done
+}
+https() { who -k https://wiki.localhost/wiki/page --max-time "$PATIENCE"; }
+# The port is asked on n2, and its pods are on n1.
+port() { get --max-time "$PATIENCE" http://10.77.0.2:8088/; }
+both_have_asked() { [ -s requests.https ] && [ -s requests.port ]; }
+switch() { # switch BUILD NODE
+    installs "$1" "$2"
+    kill "$(agent_of "$2")"
+    soon does "$2 runs the $1 build" runs "$1" "$2"
+    does "the flock is whole with the $1 build on $2" berlin_is_up
+    rm -f requests.*
+    soon does "clients are served with the $1 build on $2" both_have_asked
+    part "$2 runs the $1 build"
+}
+start_nodes() {
+    local n
+    for n in 1 2 3; do BIN=$WORK/bin/n$n node_start "n$n" "$n" "$WORK/nodes/n$n/n$n.toml"; done
+    berlin_is_up
+}
+is_intact() { # is_intact WHEN
+    soon does "the apps are steady$1" is_steady
+    beside marks "$1"
+    beside of_volumes
+    beside soon tells decided decided
+    together
+}
+
+for name in n1 n2 n3; do installs old $name; done
+start_nodes || { lost "the release does not start on what it stored"; verdict; exit; }
+for name in n1 n2 n3; do does "$name runs the release" runs old "$name"; done
+soon does "the apps run" is_steady
+soon prints 'app /page' "the release serves a host name" https
+soon matches '^web.[01] /' "the release serves a published port" port
+pods >before
+for line in 'shop/db.0 is still' 'team-wiki/app.0 is still' 'still running: .* serve'; do
+    matches "$line" "what runs is known" cat before
+done
+[ ! -s losses ] || { verdict; exit; }
+part "$(grep -c ' is still ' before) pods run on the release"
+
+touch serving
+client https '^app /page$' https &
+clients=($!)
+client port '^web.[01] /' port &
+clients+=($!)
+switch new n2
+
+# Both builds take part in placing an app and in updating it.
+mixed() {
+    printf 'app = "mixed"\nkind = "daemon"\n[update]\nwatch = "200ms"\n' >mixed.toml
+    printf '[[container]]\nname = "c"\nimage = "tool:1"\ncpu = 0.01\nenv = { V = "%s" }\n' "$2" >>mixed.toml
+    does "version $2 of an app is submitted at $1" quelea --node "unix:/run/$1/api.sock" run mixed.toml --timeout "$PATIENCE"
+    for name in n1 n2; do soon prints "$2" "version $2 runs on $name" in_pod "mixed.$name" env V; done
+}
+mixed n1 1
+mixed n2 2
+does "it is deleted" quelea rm mixed
+
+for name in n1 n3; do switch new $name; done
+is_intact ", after the upgrade"
+in_effect
+soon tells lived lived
+
+# The release has to read what this build writes.
+mixed n1 3
+soon does "a new volume" eval 'speak pack later | quelea volume import shop/later'
+does "a new secret" quelea secret set shop/later --from-command 'echo later'
+has_later() {
+    soon prints 3 "an app of this build$1" in_pod mixed.n2 env V
+    soon has_files shop/later later "a volume of this build$1"
+    soon prints later "a secret of this build$1" quelea secret get shop/later
+}
+for name in n2 n1 n3; do switch old $name; done
+is_intact ", after going back"
+has_later ", after going back"
+rm serving
+wait "${clients[@]}"
+soon tells before pods
+power_off
+start_nodes || lost "the release does not start on what this build stored"
+is_intact ", after going back and a power cut"
+has_later ", after going back and a power cut"
+verdict
