@@ -92,7 +92,12 @@ impl Pebble {
             .and_then(|_| pebble.curl(&["-o", &pebble.root, &format!("{API}/roots/0")]))
             .and_then(|_| pebble.point("probe.test", "127.0.0.1"))
         {
-            ensure!(start.elapsed() < Duration::from_secs(60), "Pebble does not start: {error}");
+            let read = |name| fs::read_to_string(dir.join(name)).unwrap_or_default();
+            ensure!(
+                start.elapsed() < Duration::from_secs(60),
+                "Pebble does not start: {error}\n{}",
+                ["dns.log", "pebble.log"].map(read).concat()
+            );
             std::thread::sleep(Duration::from_millis(100));
         }
         Ok(pebble)

@@ -53,7 +53,9 @@ pub(crate) fn fmt() -> Result<()> {
 /// Lints every crate, since a change can break the crates that use it.
 fn clippy() -> Result<()> {
     let mut clippy = run::cargo(&["clippy", "--workspace", "--all-targets", "--locked", "--quiet"]);
-    run::check(clippy.args(["--", "-D", "warnings"]))
+    run::check(
+        clippy.args(["--", if run::enforces_lints() { "-Dwarnings" } else { "--cap-lints=warn" }]),
+    )
 }
 
 fn tests(options: &Options) -> Result<()> {

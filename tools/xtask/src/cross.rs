@@ -171,10 +171,11 @@ fn zig(subcommand: &str) -> Result<Command> {
 pub(crate) fn check() -> Result<()> {
     let others = Platform::LINUX.into_iter().filter(|it| *it != Platform::HOST);
     for platform in others.chain([Platform::DarwinArm64]) {
-        let mut clippy = platform.cargo("clippy")?;
+        let is_strict = run::enforces_lints();
+        let mut clippy = platform.cargo(if is_strict { "clippy" } else { "check" })?;
         clippy.args(["--quiet", "--locked", "--keep-going"]);
         clippy.args(platform.packages().iter().flat_map(|package| ["-p", package]));
-        run::check(clippy.args(["--", "-Dwarnings"]))?;
+        run::check(clippy.args(["--", "-Dwarnings"].iter().filter(|_| is_strict)))?;
     }
     Ok(())
 }

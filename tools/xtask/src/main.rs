@@ -1,6 +1,7 @@
 //! `cargo xtask`: the tasks of a developer's clone. It runs only commands that a user could type.
 
 mod bench;
+mod budgets;
 mod check;
 mod cross;
 mod demo;
@@ -9,6 +10,7 @@ mod escape;
 mod layers;
 mod nextest;
 mod package;
+mod packages;
 mod qemu;
 mod release;
 mod released;
@@ -52,14 +54,8 @@ enum Task {
     },
     /// Check format and lints, and run the quick tests of the crates that you changed
     Check(check::Options),
-    /// Run all CI stages
-    Test {
-        /// Run only these stages; see --list
-        stages: Vec<String>,
-        /// List the stages
-        #[arg(long)]
-        list: bool,
-    },
+    /// Run the tests that CI runs, or all of them with --full
+    Test(test::Options),
     /// Check naming and size rules, and count production lines; prints JSON
     Style,
     /// Run the commands of SPECIFICATION.md, and print what misses its goal; prints JSON
@@ -112,16 +108,12 @@ fn main() -> Result<()> {
         Task::Build { platform, profile } => run::build_for(platform, &profile).map(drop),
         Task::Demo { keep, json } => demo::demo(keep, json),
         Task::Check(options) => check::check(&options),
-        Task::Test { list: true, .. } => {
-            test::list();
-            Ok(())
-        }
-        Task::Test { stages, .. } => test::test(&stages),
+        Task::Test(options) => test::test(&options),
         Task::Style => style::check(),
         Task::Spec(options) => spec::spec(&options),
         Task::Sim { args } => run::sim(&args.iter().map(String::as_str).collect::<Vec<_>>()),
         Task::Bench { name, options } => bench::bench(&name, &options),
-        Task::Image { set } => run::image(&set),
+        Task::Image { set } => run::image(&set).map(drop),
         Task::Package(options) => package::package(&options),
         Task::Release(options) => release::release(&options),
         Task::Escape(options) => escape::escape(&options),

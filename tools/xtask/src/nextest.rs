@@ -1,20 +1,25 @@
 //! Finds or installs cargo-nextest, which runs each test in a process of its own.
 
-use std::env;
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::Result;
 
-use crate::run;
+use crate::{packages, run};
 
 const PROGRAM: &str = "cargo-nextest";
 
 /// Returns `cargo nextest` with these arguments. A missing nextest is installed below `target`.
 pub(crate) fn command(args: &[&str]) -> Result<Command> {
-    let mut nextest = run::cargo(&["nextest"]);
-    nextest.args(args).arg("--locked");
+    let mut nextest = Command::new(program()?);
+    nextest.arg("nextest").args(args).arg("--locked").current_dir(run::root());
+    previous::forget_package(packages::expose(&mut nextest));
+    Ok(nextest)
+}
+
+fn program() -> Result<PathBuf> {
     if run::is_there(PROGRAM) {
-        return Ok(nextest);
+        return Ok(PROGRAM.into());
     }
     let prefix = run::root().join("target/nextest");
     let bin = prefix.join("bin");
@@ -29,7 +34,5 @@ pub(crate) fn command(args: &[&str]) -> Result<Command> {
             run::check(build.arg(&prefix).env("CARGO_PROFILE_DEV_DEBUG", "false"))?;
         }
     }
-    let path = env::var_os("PATH").unwrap_or_default();
-    nextest.env("PATH", env::join_paths(env::split_paths(&path).chain([bin]))?);
-    Ok(nextest)
+    Ok(bin.join(PROGRAM))
 }

@@ -1,38 +1,69 @@
 //! `cargo xtask qemu`: the tests that need a kernel of their own.
 
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::Result;
 use clap::Args;
 
+use crate::packages::{self, Need, backups, debian};
 use crate::run;
+use crate::test::{Run, Tier};
 
 mod arm64;
 
-/// Required programs and files, each with its Debian package.
-pub(crate) const PACKAGES: &[(&str, &str)] = &[
+/// Found by its documentation, because the package `busybox` has a program of the same name.
+pub(crate) const BUSYBOX: Need = ("/usr/share/doc/busybox-static", "busybox-static");
+
+/// What the short set needs.
+const PACKAGES: &[Need] = &[
     ("qemu-system-x86_64", "qemu-system-x86"),
-    ("dpkg-deb", "dpkg"),
+    ("/usr/lib/ipxe/qemu/efi-virtio.rom", "ipxe-qemu"),
     ("mkfs.ext4", "e2fsprogs"),
-    // The server and the workload of `nfs_volume_is_shared`.
+    BUSYBOX,
+    ("ip", "iproute2"),
+];
+
+const MORE_PACKAGES: &[Need] = &[
+    // For `nfs_*`, `smb_*` and `rbd_*`.
     ("ganesha.nfsd", "nfs-ganesha"),
     ("/usr/lib/x86_64-linux-gnu/ganesha/libfsalvfs.so", "nfs-ganesha-vfs"),
-    ("busybox", "busybox-static"),
-    ("ip", "iproute2"),
-    // The router and the client of the `server_*` and `install_*` scenarios.
-    ("dnsmasq", "dnsmasq-base"),
+    ("smbd", "samba"),
+    ("ceph-mon", "ceph-mon"),
+    ("ceph-osd", "ceph-osd"),
+    ("rbd", "ceph-common"),
+    ("pgrep", "procps"),
+    // For the scenarios with a database.
+    ("/usr/lib/postgresql", "postgresql"),
+    ("/usr/share/zoneinfo/Etc", "tzdata"),
+    // For `pxe_*`, `install_*` and `server_*`.
     ("curl", "curl"),
-    // Firmware for network boot.
     ("/usr/share/OVMF/OVMF_CODE_4M.fd", "ovmf"),
-    ("/usr/lib/ipxe/qemu/efi-virtio.rom", "ipxe-qemu"),
+    ("dnsmasq", "dnsmasq-base"),
+    ("openssl", "openssl"),
+    ("sbsign", "sbsigntool"),
+    ("sfdisk", "fdisk"),
+    ("ssh", "openssh-client"),
+    ("/usr/lib/x86_64-linux-gnu/libnetsnmp.so.40", "libsnmp40"),
+    ("/usr/lib/x86_64-linux-gnu/libevent-2.1.so.7", "libevent-2.1-7"),
+    // For `debian_*`.
+    ("mmdebstrap", "mmdebstrap"),
+    ("redis-check-rdb", "redis-tools"),
 ];
+
+pub(crate) fn packages(tier: Tier) -> Vec<Need<'static>> {
+    match tier {
+        Tier::Default => [PACKAGES, debian::needs()].concat(),
+        Tier::Full => [PACKAGES, debian::needs(), MORE_PACKAGES, arm64::PACKAGES].concat(),
+    }
+}
 
 /// Options of `cargo xtask qemu`.
 #[derive(Args, Default)]
 pub(crate) struct Options {
-    /// Scenarios to run, a prefix is enough; all of them (over an hour) when none is named
+    /// Scenarios to run, a prefix is enough; all of them (hours) when none is named
     pub(crate) names: Vec<String>,
-    /// Run the short set, about 8 minutes
+    /// Run the short set of `cargo xtask test`
     #[arg(long, conflicts_with = "names")]
     smoke: bool,
     /// Run only these steps of shared_volumes_outlive_faults or of debian_servers (upgrades,
@@ -42,7 +73,8 @@ pub(crate) struct Options {
     /// List the scenarios and what each proves
     #[arg(long)]
     list: bool,
-    /// Cargo profile of the guests' binaries: `fast` builds in a tenth of the time
+    /// Cargo profile of the guests' binaries: `fast` builds in a tenth of the time, and `dev` takes
+    /// those of the unit tests
     #[arg(long, default_value = "release")]
     profile: String,
     /// Print only figures on stdout, as JSON lines
@@ -59,10 +91,19 @@ pub(crate) struct Options {
     seed: u64,
     /// Where Debian's kernel packages are kept [default: target/kernels]
     #[arg(long)]
-    cache: Option<std::path::PathBuf>,
+    cache: Option<PathBuf>,
     /// Inject faults for at least this long, in replicated_database_outlives_faults
     #[arg(long)]
     minutes: Option<u64>,
+}
+
+impl Options {
+    /// Whether a scenario with this prefix will run. None of the short set has such a prefix.
+    fn selects(&self, prefix: &str) -> bool {
+        let overlaps =
+            |name: &String| name.starts_with(prefix) || prefix.starts_with(name.as_str());
+        self.names.iter().any(overlaps) || (self.names.is_empty() && !self.smoke)
+    }
 }
 
 /// Options of `cargo xtask chaos`.
@@ -92,8 +133,6 @@ pub(crate) fn chaos(Chaos { minutes, seed, only }: Chaos) -> Result<()> {
     })
 }
 
-const SMOKE_PROFILE: &str = "fast";
-
 /// One build for the host's and the guests' programs, so that they share their dependencies.
 fn build(profile: &str) -> Command {
     let mut build = run::cargo(&["build", "--quiet", "--locked", "--profile", profile]);
@@ -101,14 +140,27 @@ fn build(profile: &str) -> Command {
     build
 }
 
-/// Builds the smoke set's programs. Errors are left to [`smoke`], which repeats the build.
-pub(crate) fn build_ahead() {
-    let _ = run::at_idle_priority(&build(SMOKE_PROFILE)).output();
+/// Copies the programs of the tests' build without their symbols, which guests would have to load.
+fn unoptimised_programs() -> Result<PathBuf> {
+    let built = &run::build_tests()?.dir;
+    let dir = built.join("stripped");
+    std::fs::create_dir_all(&dir)?;
+    for name in ["quelead", "quelea", "hello", "quelea-guest"] {
+        run::check(Command::new("strip").arg("-o").arg(dir.join(name)).arg(built.join(name)))?;
+    }
+    Ok(dir)
 }
 
-/// Runs the smoke set as CI does.
-pub(crate) fn smoke() -> Result<()> {
-    qemu(&Options { smoke: true, profile: SMOKE_PROFILE.into(), seed: 1, ..Options::default() })
+/// Runs the short set with the tests' build, or every scenario with release binaries.
+pub(crate) fn stage(run: &mut Run) -> Result<()> {
+    let smoke = run.tier == Tier::Default;
+    let mut list = Command::new(run::build_tests()?.dir.join("qemu-tests"));
+    let list = run::output(list.arg("--list").args(smoke.then_some("--smoke")))?;
+    list.lines().filter_map(|line| line.split(' ').next()).try_for_each(|name| {
+        let profile = if smoke { "dev" } else { "release" }.into();
+        let options = Options { names: vec![name.into()], profile, seed: 1, ..Options::default() };
+        run.check(name, || run::check(harness(&options)?.arg("--no-skip")))
+    })
 }
 
 /// Runs one scenario.
@@ -121,12 +173,26 @@ pub(crate) fn scenario(name: &str, profile: &str) -> Result<()> {
     })
 }
 
-/// Builds what is needed and runs the scenarios.
+/// Fetches and builds what is needed, and runs the scenarios.
 pub(crate) fn qemu(options: &Options) -> Result<()> {
+    if !options.list {
+        run::install(&[PACKAGES, if options.smoke { &[] } else { MORE_PACKAGES }].concat())?;
+        debian::prepare_for_guests()?;
+        if options.selects("backup_of") {
+            backups::install_with_s3_server()?;
+        }
+    }
+    run::check(&mut harness(options)?)
+}
+
+/// Builds the programs, and returns the command that runs the scenarios.
+fn harness(options: &Options) -> Result<Command> {
     let mut command = match options.profile.as_str() {
         "release" => run::cargo(&["run", "--quiet", "--locked", "-p", "qemu-tests", "--"]),
+        "dev" => Command::new(run::build_tests()?.dir.join("qemu-tests")),
         profile => Command::new(run::built(&mut build(profile))?.dir.join("qemu-tests")),
     };
+    packages::expose(&mut command).env("QUELEA_TEST_WRAPPER", run::test_wrapper());
     command.current_dir(run::root()).args(&options.names);
     for (wanted, flag) in [
         (options.smoke, "--smoke"),
@@ -140,40 +206,12 @@ pub(crate) fn qemu(options: &Options) -> Result<()> {
     command.args(options.only.iter().flat_map(|step| ["--only", step]));
     command.args(options.minutes.map(|minutes| format!("--minutes={minutes}")));
     if options.list {
-        return run::check(&mut command);
+        return Ok(command);
     }
-    run::install(PACKAGES)?;
-    if !options.smoke {
-        // For `database_outlives_power`.
-        run::install(&[("/usr/share/postgresql", "postgresql"), ("ldd", "libc-bin")])?;
-        // For `pxe_own_dhcp_serves_https`.
-        run::install(&[("openssl", "openssl")])?;
-        // For `install_*` and `server_rack_by_lldp`.
-        run::install(&[
-            ("sbsign", "sbsigntool"),
-            ("sfdisk", "fdisk"),
-            ("ssh", "openssh-client"),
-            ("/usr/lib/x86_64-linux-gnu/libnetsnmp.so.40", "libsnmp40"),
-            ("/usr/lib/x86_64-linux-gnu/libevent-2.1.so.7", "libevent-2.1-7"),
-        ])?;
-        // For `backup_of_nfs_volume`.
-        crate::test::install_backup_programs()?;
-        // For `smb_volume_is_shared` and `rbd_volume_is_fenced`.
-        run::install(&[
-            ("smbd", "samba"),
-            ("ceph-mon", "ceph-mon"),
-            ("ceph-osd", "ceph-osd"),
-            ("rbd", "ceph-common"),
-        ])?;
-        // For the `debian_*` scenarios.
-        run::install(&[
-            ("mmdebstrap", "mmdebstrap"),
-            ("ssh", "openssh-client"),
-            ("redis-check-rdb", "redis-tools"),
-        ])?;
+    if options.profile == "dev" {
+        command.arg("--built").arg(unoptimised_programs()?);
     }
-    let is_arm64 = |name: &String| name.starts_with("arm64") || "arm64".starts_with(name.as_str());
-    if options.names.iter().any(is_arm64) || (options.names.is_empty() && !options.smoke) {
+    if options.selects("arm64") {
         command.arg("--arm64").arg(arm64::programs(&options.profile)?);
     }
     command.args(["--profile", &options.profile, "--seed", &options.seed.to_string()]);
@@ -186,5 +224,5 @@ pub(crate) fn qemu(options: &Options) -> Result<()> {
             command.arg(format!("--{name}")).arg(built.dir.join(name));
         }
     }
-    run::check(&mut command)
+    Ok(command)
 }

@@ -8,41 +8,40 @@ use std::thread;
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::run;
+use crate::test::Run;
+use crate::{packages, run};
 
-/// Runs all scripts side by side: each has its own namespaces, and they mostly wait.
-pub(crate) fn stage() -> Result<()> {
-    let (built, latest) = (run::build_plain()?.dir, latest()?);
-    let (built, latest) = (built.as_path(), &latest);
-    let releases = releases()?;
-    let errors: Vec<String> = thread::scope(|scope| {
+/// Runs the releases side by side: each script has its own namespaces, and they mostly wait.
+pub(crate) fn stage(run: &mut Run) -> Result<()> {
+    let (built, releases) = (run::build_tests()?.dir.as_path(), releases()?);
+    thread::scope(|scope| {
         let mut scripts = Vec::new();
         for release in &releases {
-            scripts.push(scope.spawn(move || script(&release.join("program.sh"), &[built])));
-            scripts.push(scope.spawn(move || {
-                script(&release.join("open.sh"), &[built])?;
-                if release != latest {
-                    return Ok(());
+            for file in ["program.sh", "open.sh"] {
+                let name = format!("{}/{file}", release.file_name().unwrap_or_default().display());
+                if run.wants(&name) {
+                    scripts
+                        .push((name, scope.spawn(move || script(&release.join(file), &[built]))));
                 }
-                // Not beside `open.sh`: both start the stored flock, which has one set of cgroups.
-                let released = previous::quelead(previous::Profile::Test)?;
-                script(&release.join("upgrade.sh"), &[built, &released])
-            }));
+            }
         }
-        let results = scripts
-            .into_iter()
-            .map(|script| script.join().unwrap_or_else(|panic| resume_unwind(panic)));
-        results.filter_map(|result| Some(format!("{:#}", result.err()?))).collect()
-    });
-    ensure!(errors.is_empty(), "this build is incompatible with a release: {}", errors.join("; "));
-    Ok(())
+        scripts.into_iter().try_for_each(|(name, script)| {
+            run.record(&name, script.join().unwrap_or_else(|panic| resume_unwind(panic)))
+        })
+    })
+}
+
+/// Upgrades a running flock from the latest release, which it builds, and takes it back.
+pub(crate) fn upgrade() -> Result<()> {
+    let built = &run::build_tests()?.dir;
+    script(&latest()?.join("upgrade.sh"), &[built, &previous::quelead(previous::Profile::Test)?])
 }
 
 /// Runs a script, which succeeds if nothing is broken and otherwise prints what is.
 fn script(path: &Path, args: &[&Path]) -> Result<()> {
     let name = path.display();
     // With RECORD set, a script would overwrite the expected results instead of comparing.
-    let output = Command::new(path).args(args).env_remove("RECORD").output();
+    let output = packages::expose(&mut Command::new(path)).args(args).env_remove("RECORD").output();
     let output = output.with_context(|| format!("cannot run {name}"))?;
     let [out, err] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     print!("{name}\n{err}{out}");

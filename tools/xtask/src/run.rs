@@ -1,7 +1,7 @@
-//! Runs programs: cargo, apt-get, our own binaries.
+//! Runs programs: cargo and our own binaries.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::OnceLock;
 use std::time::Instant;
 
@@ -10,6 +10,8 @@ use serde::Deserialize;
 pub(crate) use testkit::output;
 
 use crate::cross::Platform;
+use crate::packages;
+pub(crate) use crate::packages::install;
 
 pub(crate) mod images;
 
@@ -27,24 +29,6 @@ pub(crate) fn cargo(args: &[&str]) -> Command {
     command.args(args).current_dir(root());
     previous::forget_package(&mut command);
     command
-}
-
-/// The same command, on CPU time that nothing else wants. The kernel shares CPUs among sessions
-/// first (autogroups), and tests start many, so a nice value alone would not do. In its own
-/// session it misses Ctrl-C, so it ends with the calling thread instead.
-pub(crate) fn at_idle_priority(command: &Command) -> Command {
-    let script = r#"trap 'trap - TERM; kill 0' TERM; echo 19 2>/dev/null >/proc/self/autogroup
-        nice -n 19 "$@" & wait $!"#;
-    let mut idle = Command::new("setsid");
-    idle.args(["setpriv", "--pdeathsig", "TERM", "sh", "-c", script, "sh"]).current_dir(root());
-    idle.arg(command.get_program()).args(command.get_args());
-    for (name, value) in command.get_envs() {
-        match value {
-            Some(value) => idle.env(name, value),
-            None => idle.env_remove(name),
-        };
-    }
-    idle
 }
 
 /// Runs a program with its output visible.
@@ -73,6 +57,20 @@ impl Binaries {
 struct Message {
     executable: Option<PathBuf>,
     message: Option<Diagnostic>,
+    manifest_path: Option<PathBuf>,
+    #[serde(default)]
+    target: serde_json::Value,
+    #[serde(default)]
+    profile: serde_json::Value,
+}
+
+impl Message {
+    fn into_suite(self) -> Option<Suite> {
+        let program = self.executable.filter(|_| self.profile["test"] == true)?;
+        let kind = &self.target["kind"][0];
+        let target = if kind == "test" { &self.target["name"] } else { kind };
+        Some(Suite { manifest: self.manifest_path?, target: target.as_str()?.into(), program })
+    }
 }
 
 #[derive(Deserialize)]
@@ -150,28 +148,57 @@ pub(crate) fn build_quick() -> Result<Binaries> {
 /// Builds unoptimised binaries as quickly as possible, or uses those that were built with the
 /// tests.
 pub(crate) fn build_plain() -> Result<Binaries> {
-    TESTED.get().map_or_else(|| build_as("plain"), |dir| Ok(Binaries { dir: dir.clone() }))
+    TESTS.get().map_or_else(|| build_as("plain"), |tests| Ok(Binaries { dir: tests.dir.clone() }))
 }
 
-/// The directory of the binaries that were built with the tests.
-static TESTED: OnceLock<PathBuf> = OnceLock::new();
-
-/// Makes a cargo command compile the workspace with clippy, which also generates code. Tests and
-/// lints then take one compiler pass instead of two.
-pub(crate) fn with_lints(cargo: &mut Command) -> &mut Command {
-    cargo.env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver")
+/// The build of all tests.
+pub(crate) struct TestBuild {
+    /// The directory of the binaries that were built with them.
+    pub(crate) dir: PathBuf,
+    pub(crate) suites: Vec<Suite>,
+    pub(crate) warnings: usize,
 }
 
-/// Builds all tests and returns the number of warnings, which it prints. [`build_plain`] then
-/// returns the tests' binaries.
-pub(crate) fn build_tests() -> Result<usize> {
-    let args = ["test", "--workspace", "--locked", "--no-run", "--quiet"];
-    check(with_lints(&mut cargo(&args)))?;
+/// A program that holds tests.
+pub(crate) struct Suite {
+    pub(crate) manifest: PathBuf,
+    /// The name of an integration test, or else the target's kind.
+    pub(crate) target: String,
+    pub(crate) program: PathBuf,
+}
+
+static TESTS: OnceLock<TestBuild> = OnceLock::new();
+
+/// The oldest supported release of Rust, which CI uses.
+pub(crate) const RUST: &str = env!("CARGO_PKG_RUST_VERSION");
+
+/// Whether this is CI's toolchain. A newer one has warnings that no commit could foresee.
+pub(crate) fn enforces_lints() -> bool {
+    let version = |program| output(Command::new(program).arg("--version").current_dir(root()));
+    version("rustc").is_ok_and(|it| it.starts_with(&format!("rustc {RUST}.")))
+        && ["clippy-driver", "rustfmt"].into_iter().all(|program| version(program).is_ok())
+}
+
+/// The tests are compiled by clippy, which also generates code. Tests and lints then take one
+/// compiler pass instead of two.
+pub(crate) fn test_wrapper() -> &'static str {
+    if enforces_lints() { "clippy-driver" } else { "" }
+}
+
+/// Builds all tests, once in a run, and prints the warnings.
+pub(crate) fn build_tests() -> Result<&'static TestBuild> {
+    if let Some(build) = TESTS.get() {
+        return Ok(build);
+    }
+    let mut build = cargo(&["test", "--workspace", "--locked", "--no-run", "--quiet"]);
+    check(build.env("RUSTC_WORKSPACE_WRAPPER", test_wrapper()))?;
     // The second call only repeats the messages of the first.
-    let messages = messages(with_lints(&mut cargo(&args)))?;
-    let _ = TESTED.set(binaries(&messages)?.dir);
+    let messages = messages(&mut build)?;
+    let dir = binaries(&messages)?.dir;
     let diagnostics = messages.iter().filter_map(|message| message.message.as_ref());
-    Ok(diagnostics.filter(|diagnostic| diagnostic.level == "warning").count())
+    let warnings = diagnostics.filter(|diagnostic| diagnostic.level == "warning").count();
+    let suites = messages.into_iter().filter_map(Message::into_suite).collect();
+    Ok(TESTS.get_or_init(|| TestBuild { dir, suites, warnings }))
 }
 
 fn build_as(profile: &str) -> Result<Binaries> {
@@ -205,19 +232,19 @@ fn binaries(messages: &[Message]) -> Result<Binaries> {
 }
 
 /// Builds a boot directory with the release `quelead`, as `quelea boot build` does, and prints its
-/// figures.
-pub(crate) fn image(set: &str) -> Result<()> {
+/// figures. Returns the directory.
+pub(crate) fn image(set: &str) -> Result<PathBuf> {
     #[derive(Deserialize)]
     struct Report {
         files: std::collections::BTreeMap<String, u64>,
         initramfs_bytes_max: u64,
     }
-    let built = build()?;
+    let built = build_release()?;
     let out = root().join("target/image").join(set);
     let mut command = Command::new(built.quelea());
     command.args(["boot", "build", "--set", set, "--quelead"]).arg(built.dir.join("quelead"));
     command.arg("--cache").arg(root().join("target/kernels")).arg("--out").arg(&out);
-    check(&mut command)?;
+    check(packages::expose(&mut command))?;
     let report: Report = serde_json::from_str(&output(command.args(["-o", "json"]))?)?;
     let figures = [
         ("vmlinuz", None),
@@ -234,7 +261,7 @@ pub(crate) fn image(set: &str) -> Result<()> {
                 "better": "lower", "peer": null, "pass": pass})
         );
     }
-    Ok(())
+    Ok(out)
 }
 
 /// The simulator, optimised and with assertions.
@@ -245,23 +272,6 @@ pub(crate) fn simulator() -> Command {
 /// Runs the simulator.
 pub(crate) fn sim(args: &[&str]) -> Result<()> {
     check(simulator().args(args))
-}
-
-/// Installs the Debian packages of missing programs, after announcing it.
-pub(crate) fn install(wanted: &[(&str, &str)]) -> Result<()> {
-    let missing: Vec<&str> = wanted
-        .iter()
-        .filter(|(program, _)| !is_there(program))
-        .map(|(_, package)| *package)
-        .collect();
-    if missing.is_empty() {
-        return Ok(());
-    }
-    println!("installing with apt-get: {}", missing.join(" "));
-    check(Command::new("apt-get").args(["-qq", "update"]))?;
-    let mut install = Command::new("apt-get");
-    install.args(["-qq", "-y", "--no-install-recommends", "install"]).args(&missing);
-    check(install.env("DEBIAN_FRONTEND", "noninteractive").stdout(Stdio::null()))
 }
 
 /// Whether a program is in `PATH` or the sbin directories.

@@ -1,21 +1,38 @@
 //! The simulator's CI stage: the seed sets and their minimum coverage.
 
-use anyhow::{Context as _, Result, bail};
+use std::process::Command;
+use std::time::UNIX_EPOCH;
+
+use anyhow::{Context as _, Result, ensure};
 use serde::Deserialize;
 
 use crate::bench::{Better, Figure};
 use crate::run;
+use crate::test::{Run, Tier};
 
-/// Ninety seconds of dense faults, where most bugs were found.
-const DENSE: &[&str] = &["--start", "5000", "--seeds", "200"];
+/// The default tier: fixed seeds, few enough for the unoptimised simulator of the tests' build.
+const SHORT: [(&str, &str); 2] =
+    [("dense", "--start 5000 --seeds 4"), ("volumes", "--volumes --start 5001 --seeds 4")];
+
+/// The sets of the full tier whose seeds are fixed.
+const FIXED: [(&str, &str); 6] = [
+    ("self-test", "--self-test"),
+    ("regressions", "--regressions"),
+    ("volumes", "--volumes --start 5000 --seeds 60"),
+    // Ninety seconds of dense faults, where most bugs were found.
+    ("dense", "--start 5000 --seeds 200"),
+    // Equal seeds give equal traces.
+    ("twice", "--start 700 --seeds 10 --twice"),
+    // Larger flocks, with enough faults that every kind is required to occur.
+    ("gossip", "--gossip --nodes 50 --minutes 8 --wide 12 --seeds 3 --twice"),
+];
+
 /// An hour per flock, with time to settle between faults.
-const LONG: &[&str] = &["--start", "5000", "--seeds", "204", "--seconds", "3600", "--pace", "5"];
-/// Checks that equal seeds give equal traces.
-const TWICE: &[&str] = &["--start", "700", "--seeds", "10", "--twice"];
+const LONG: &str = "--seeds 204 --seconds 3600 --pace 5";
 
-/// Gossip alone, in larger flocks and with enough faults that every kind is required to occur.
-const ALONE: &[&str] =
-    &["--gossip", "--nodes", "50", "--minutes", "8", "--wide", "12", "--seeds", "3", "--twice"];
+/// The sets whose seeds differ from day to day.
+const NEW: [(&str, &str); 3] =
+    [("new-dense", "--seeds 1000"), ("new-volumes", "--volumes --seeds 500"), ("new-long", LONG)];
 
 /// The minimum size of the long set.
 const SEEDS_MIN: f64 = 200.0;
@@ -33,33 +50,47 @@ struct Summary {
     cpu_s: f64,
 }
 
-/// Runs all sets. Fails on a violation, an unreached coverage mark or a set that is too small.
-/// The output goes to `log`, since other stages may be running.
-pub(crate) fn sets(log: &mut String) -> Result<()> {
-    run_set(&["--self-test"], log)?;
-    run_set(&["--regressions"], log)?;
-    run_set(&["--volumes", "--start", "5000", "--seeds", "60"], log)?;
-    run_set(DENSE, log)?;
-    let line = run_set(LONG, log)?;
+/// Fails on a violation, an unreached coverage mark or a set that is too small.
+pub(crate) fn stage(run: &mut Run) -> Result<()> {
+    if run.tier == Tier::Default {
+        let program = run::build_tests()?.dir.join("sim");
+        return SHORT.iter().try_for_each(|(name, set)| {
+            run.check(name, || run_set(Command::new(&program), set).map(drop))
+        });
+    }
+    for (name, set) in FIXED {
+        run.check(name, || run_set(run::simulator(), set).map(drop))?;
+    }
+    run.check("long", long_set)?;
+    let start = first_new_seed()?;
+    NEW.iter().try_for_each(|(name, set)| {
+        run.check(name, || run_set(run::simulator(), &format!("--start {start} {set}")).map(drop))
+    })
+}
+
+/// It changes with the commit and the day, so that repeating a failed run meets the same seeds.
+fn first_new_seed() -> Result<u64> {
+    let mut git = Command::new("git");
+    let commit = run::output(git.args(["rev-parse", "HEAD"]).current_dir(run::root()))?;
+    let commit = u64::from_str_radix(commit.get(..6).unwrap_or_default(), 16)?;
+    Ok((commit + UNIX_EPOCH.elapsed()?.as_secs() / 86_400) * 1000)
+}
+
+fn long_set() -> Result<()> {
+    let line = run_set(run::simulator(), &format!("--start 5000 {LONG}"))?;
     let summary =
         serde_json::from_str(&line).with_context(|| format!("sim printed no summary: {line:?}"))?;
-    let small = figures(&summary, log)?;
-    run_set(TWICE, log)?;
-    run_set(ALONE, log)?;
-    if !small.is_empty() {
-        bail!("the set of seeds is too small: {}", small.join(", "));
-    }
+    let mut log = String::new();
+    let small = figures(&summary, &mut log)?;
+    print!("{log}");
+    ensure!(small.is_empty(), "the set of seeds is too small: {}", small.join(", "));
     Ok(())
 }
 
 /// Runs a set and returns its last line.
-fn run_set(set: &[&str], log: &mut String) -> Result<String> {
-    let output = run::at_idle_priority(run::simulator().args(set).arg("--json")).output()?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    log.extend([&*String::from_utf8_lossy(&output.stderr), &*text]);
-    if !output.status.success() {
-        bail!("sim {} failed: {}", set.join(" "), output.status);
-    }
+fn run_set(mut simulator: Command, set: &str) -> Result<String> {
+    println!("cargo xtask sim {set}");
+    let text = run::output(simulator.args(set.split(' ')).arg("--json"))?;
     Ok(text.lines().last().unwrap_or_default().to_owned())
 }
 

@@ -1,111 +1,140 @@
-//! `cargo xtask test`: runs the CI stages and prints a summary.
+//! `cargo xtask test`: runs the stages of a tier and prints a summary.
+//!
+//! The default tier compiles Quelea once, and all its stages use that build.
+
+mod journal;
+mod needs;
+pub(crate) mod unit;
 
 use std::env;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
-use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Result, bail, ensure};
+use clap::Args;
 
+use self::journal::Journal;
 use crate::bench::dashboard;
-use crate::{check, nextest, qemu, run};
+use crate::{budgets, check, cross, demo, deps, qemu, released, run, sim, spec, stacks, style};
 
-/// A full run builds everything once, and what makes the next build quicker slows this one.
+/// A run builds everything once, and what makes the next build quicker slows this one.
 const INCREMENTAL: &str = "CARGO_INCREMENTAL";
 
-/// What the tests run, each with its Debian package.
-const PROGRAMS: &[(&str, &str)] = &[
-    ("ip", "iproute2"),
-    ("nft", "nftables"),
-    // An ACME server, and users' own certificates.
-    ("pebble", "pebble"),
-    ("openssl", "openssl"),
-    // File systems that `initd`'s state disk tests must recognise or refuse.
-    ("mkfs.ext4", "e2fsprogs"),
-    ("mkfs.vfat", "dosfstools"),
-    ("mkfs.xfs", "xfsprogs"),
-    ("parted", "parted"),
-    ("sfdisk", "fdisk"),
-    ("losetup", "mount"),
-    // Create and enter user and mount namespaces from outside.
-    ("unshare", "util-linux"),
-    ("nsenter", "util-linux"),
-    // Oracles for the readers of `imagefs`.
-    ("tar", "tar"),
-    ("python3", "python3"),
-    ("zstd", "zstd"),
-    // Writes the package database that `sbom` reads.
-    ("rpmbuild", "rpm"),
-    // Oracles for the isolation and filters of `containers`. An absolute path is checked as a
-    // file.
-    ("crun", "crun"),
-    ("runc", "runc"),
-    ("cc", "gcc"),
-    // Checks and scrapes the metrics.
-    ("promtool", "prometheus"),
-    // Used by the scripts that test the released interface.
-    ("curl", "curl"),
-    ("jq", "jq"),
-    ("pgrep", "procps"),
-    // The workload of the comparison with podman.
-    ("busybox", "busybox-static"),
-    // Machines for `quelea up`. This SSH server's package starts no service.
-    ("/lib/systemd/systemd", "systemd"),
-    ("/lib/systemd/system/dbus.service", "dbus"),
-    ("dropbear", "dropbear-bin"),
-    ("sudo", "sudo"),
-    ("ssh", "openssh-client"),
-    // An SFTP repository for backups.
-    ("/usr/lib/openssh/sftp-server", "openssh-sftp-server"),
-    // Builds the image of the stage `stacks`.
-    ("mmdebstrap", "mmdebstrap"),
-    // The tutorial's database.
-    ("/usr/lib/postgresql", "postgresql"),
-    ("/usr/include/seccomp.h", "libseccomp-dev"),
-];
+/// Options of `cargo xtask test`.
+#[derive(Args)]
+pub(crate) struct Options {
+    /// Run only these stages; see --list
+    pub(crate) stages: Vec<String>,
+    /// Run everything, which takes hours; skips what has passed at this commit
+    #[arg(long)]
+    full: bool,
+    /// Run only the tests, scripts, scenarios or seed sets with this in their name
+    #[arg(long, value_name = "NAME", requires = "stages")]
+    only: Vec<String>,
+    /// Print what has passed at this commit, and run nothing
+    #[arg(long, requires = "full")]
+    status: bool,
+    /// Forget what has passed at this commit
+    #[arg(long, requires = "full", conflicts_with = "status")]
+    restart: bool,
+    /// Check this machine and fetch the packages, but compile and run nothing
+    #[arg(long)]
+    prepare: bool,
+    /// List the stages
+    #[arg(long)]
+    list: bool,
+}
 
-/// These stages need only cargo, so they run while apt does.
-const STATIC_STAGES: [&str; 4] = ["fmt", "style", "deps", "clippy"];
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Tier {
+    Default,
+    Full,
+}
 
 struct Stage {
     name: &'static str,
+    /// The first tier that has it.
+    tier: Tier,
     what: &'static str,
-    run: fn() -> Result<()>,
+    run: fn(&mut Run) -> Result<()>,
+}
+
+const fn always(name: &'static str, what: &'static str, run: fn(&mut Run) -> Result<()>) -> Stage {
+    Stage { name, tier: Tier::Default, what, run }
+}
+
+const fn full(name: &'static str, what: &'static str, run: fn(&mut Run) -> Result<()>) -> Stage {
+    Stage { name, tier: Tier::Full, what, run }
 }
 
 const STAGES: &[Stage] = &[
-    Stage { name: "fmt", what: "the code is formatted", run: check::fmt },
-    Stage { name: "style", what: "the naming and size rules hold", run: crate::style::check },
-    Stage {
-        name: "deps",
-        what: "the folders form layers; licences and sources of shipped crates",
-        run: crate::deps::check,
-    },
-    Stage { name: "clippy", what: "the code and its tests build without warnings", run: clippy },
-    Stage { name: "unit", what: "all tests, including those that need root", run: unit },
-    Stage { name: "spec", what: "the commands of SPECIFICATION.md exist", run: crate::spec::stage },
-    Stage { name: "demo", what: "the demo, with its checks", run: demo },
-    Stage { name: "stacks", what: "an etcd cluster from its manifest", run: crate::stacks::stage },
-    Stage { name: "dashboard", what: "the page in a browser", run: dashboard::stage },
-    Stage {
-        name: "released",
-        what: "the releases' stored data and scripts work; an upgrade restarts no pod",
-        run: crate::released::stage,
-    },
-    Stage { name: "qemu", what: "the smoke tests on QEMU machines", run: qemu::smoke },
-    Stage {
-        name: "cross",
-        what: "arm64 and macOS builds have no warnings",
-        run: crate::cross::check,
-    },
-    Stage { name: "sim", what: "whole clusters on virtual time, from fixed seeds", run: sim },
+    always("fmt", "the code is formatted", |_| fmt()),
+    always("style", "the naming and size rules hold", |_| style::check_quietly()),
+    always("deps", "the folders form layers; licences of shipped crates", |_| deps::check()),
+    always("clippy", "the code and its tests build without warnings", |_| clippy()),
+    always("unit", "the crates' tests, including those with real nodes", unit::stage),
+    always("spec", "the commands of SPECIFICATION.md exist", |_| spec::stage()),
+    always("demo", "the demo, with its checks", |_| {
+        run::build_tests().and_then(|_| demo::demo(false, true))
+    }),
+    always("released", "each release's data opens, and its programs work", released::stage),
+    always("sim", "whole clusters on virtual time", sim::stage),
+    always("qemu", "machines and clusters in QEMU", qemu::stage),
+    full("upgrade", "from the latest release and back, under load", |_| released::upgrade()),
+    full("stacks", "an etcd cluster from its manifest", |_| stacks::stage()),
+    full("dashboard", "the page in a browser", |_| dashboard::stage()),
+    full("cross", "the programs compile for arm64 and macOS", |_| cross::check()),
+    full("budgets", "release binaries and boot images have not grown", |_| budgets::stage()),
 ];
 
-/// Lists the stages.
-pub(crate) fn list() {
-    for stage in STAGES {
-        println!("{:8} {}", stage.name, stage.what);
+/// The run of a stage that consists of named checks.
+pub(crate) struct Run<'a> {
+    pub(crate) tier: Tier,
+    stage: &'static str,
+    only: &'a [String],
+    journal: &'a mut Journal,
+}
+
+impl Run<'_> {
+    fn arguments(&self, name: &str) -> String {
+        format!("{} --only {name}", self.stage)
+    }
+
+    /// Whether `--only` selects a check, or, without that flag, whether it has yet to pass.
+    pub(crate) fn wants(&self, name: &str) -> bool {
+        match self.only {
+            [] => !self.journal.earlier.contains(&self.arguments(name)),
+            only => only.iter().any(|part| name.contains(part)),
+        }
+    }
+
+    /// Notes a check's result. It fails only if the note cannot be written.
+    pub(crate) fn record(&mut self, name: &str, result: Result<()>) -> Result<()> {
+        if let Err(error) = &result {
+            println!("FAIL {name}\n{error:#}\n");
+        }
+        self.journal.record(self.arguments(name), result.is_ok())
+    }
+
+    /// Runs a check if it is wanted.
+    pub(crate) fn check(&mut self, name: &str, check: impl FnOnce() -> Result<()>) -> Result<()> {
+        if self.wants(name) { self.record(name, check()) } else { Ok(()) }
+    }
+
+    /// Returns the stage's word in the summary.
+    fn whole(mut self, stage: &Stage) -> Result<&'static str> {
+        if self.only.is_empty() && self.journal.earlier.contains(stage.name) {
+            return Ok("passed earlier");
+        }
+        println!("\n==== {}: {}", stage.name, stage.what);
+        let failures = self.journal.failed.len();
+        let result = (stage.run)(&mut self).inspect_err(|error| println!("{error:#}"));
+        let is_complete = self.only.is_empty() && self.journal.failed.len() == failures;
+        if result.is_err() || is_complete {
+            self.journal.record(stage.name.into(), result.is_ok())?;
+        }
+        Ok(if self.journal.failed.len() == failures { "passed" } else { "FAILED" })
     }
 }
 
@@ -116,116 +145,114 @@ pub(crate) fn check_names(wanted: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Runs the stages named, or all.
-pub(crate) fn test(wanted: &[String]) -> Result<()> {
-    check_names(wanted)?;
-    if wanted.is_empty() && env::var_os(INCREMENTAL).is_none() {
+/// Runs the stages named, or those of the tier.
+pub(crate) fn test(options: &Options) -> Result<()> {
+    check_names(&options.stages)?;
+    if options.list {
+        for Stage { name, tier, what, .. } in STAGES {
+            println!("{name:9} {what}{}", if *tier == Tier::Full { " [--full]" } else { "" });
+        }
+        return Ok(());
+    }
+    if env::var_os(INCREMENTAL).is_none() {
         // Through the environment the setting also reaches the builds that tests start.
-        return Err(Command::new(env::current_exe()?)
-            .arg("test")
-            .env(INCREMENTAL, "0")
-            .exec()
-            .into());
+        let mut again = Command::new(env::current_exe()?);
+        return Err(again.args(env::args_os().skip(1)).env(INCREMENTAL, "0").exec().into());
     }
     let began = Instant::now();
-    let is_wanted = |name: &str| wanted.is_empty() || wanted.iter().any(|wanted| wanted == name);
-    let needs_programs = |stage: &Stage| !STATIC_STAGES.contains(&stage.name);
-    let mut programs = PROGRAMS.to_vec();
-    programs.retain(|_| STAGES.iter().any(|stage| is_wanted(stage.name) && needs_programs(stage)));
-    for (stage, more) in [("dashboard", dashboard::PROGRAMS), ("qemu", qemu::PACKAGES)] {
-        programs.extend(more.iter().filter(|_| is_wanted(stage)));
+    let (tier, mut journal) = match options.full {
+        true => (Tier::Full, resume(options.restart)?),
+        false => (Tier::Default, Journal::default()),
+    };
+    let stages = Vec::from_iter(STAGES.iter().filter(|stage| match &options.stages[..] {
+        [] => stage.tier <= tier,
+        names => names.iter().any(|name| name == stage.name),
+    }));
+    if !options.status {
+        needs::provide(&Vec::from_iter(stages.iter().map(|stage| stage.name)), tier)?;
     }
-    let mut installation = Some(thread::spawn(move || run::install(&programs)));
-    let (mut passed, mut failed) = (0, 0);
-    let mut lines = Vec::new();
-    let mut background = None;
-    for stage in STAGES.iter().filter(|stage| is_wanted(stage.name)) {
-        installation.take_if(|_| needs_programs(stage)).map_or(Ok(()), join)?;
-        // From here on the stages often wait. `qemu` waits for its build at cargo's lock.
-        if stage.name == "unit" && is_wanted("qemu") && is_wanted("sim") {
-            background = Some(thread::spawn(|| {
-                qemu::build_ahead();
-                simulate()
-            }));
-        }
-        println!("\n==== {}: {}", stage.name, stage.what);
+    if options.status || options.prepare {
+        return Ok(());
+    }
+    let mut lines = vec![format!("{:9} {:7.1} s", "packages", began.elapsed().as_secs_f64())];
+    for stage in stages {
         let start = Instant::now();
-        let result = background.take_if(|_| stage.name == "sim").map_or_else(stage.run, finish);
-        let word = match result {
-            Ok(()) => {
-                passed += 1;
-                "passed"
-            }
-            Err(error) => {
-                failed += 1;
-                println!("{error:#}");
-                "FAILED"
-            }
-        };
-        lines.push(format!("{:8} {:7.1} s  {word}", stage.name, start.elapsed().as_secs_f64()));
+        let run = Run { tier, stage: stage.name, only: &options.only, journal: &mut journal };
+        let word = run.whole(stage)?;
+        lines.push(format!("{:9} {:7.1} s  {word}", stage.name, start.elapsed().as_secs_f64()));
     }
-    installation.map_or(Ok(()), join)?;
-    println!("\n{}", lines.join("\n"));
+    let minutes = began.elapsed().as_secs_f64() / 60.0;
+    println!("\n{}\n{:9} {minutes:7.1} minutes\n", lines.join("\n"), "total");
+    for check in &journal.failed {
+        println!("FAILED: cargo xtask test {}{check}", if options.full { "--full " } else { "" });
+    }
+    println!("{} passed, {} failed", journal.passed, journal.failed.len());
+    ensure!(journal.failed.is_empty(), "each command above repeats one failure");
+    ensure!(options.only.is_empty() || journal.passed > 0, "--only selects nothing in this tier");
+    Ok(())
+}
+
+/// Opens the journal of this commit, and prints it.
+fn resume(forget: bool) -> Result<Journal> {
+    let git = |args: &[&str]| run::output(Command::new("git").args(args).current_dir(run::root()));
+    if !git(&["status", "--porcelain"])?.is_empty() {
+        println!("the clone has uncommitted changes, so results are neither reused nor stored");
+        return Ok(Journal::default());
+    }
+    let commit = git(&["rev-parse", "HEAD"])?;
+    let file = run::root().join("target/passed").join(commit.trim());
+    if forget && file.exists() {
+        std::fs::remove_file(&file)?;
+    }
+    println!("passed at this commit, as listed in {}:", file.display());
+    let journal = Journal::open(file);
+    for Stage { name, .. } in STAGES {
+        let is_part = |check: &&String| check.split(' ').next() == Some(name);
+        match journal.earlier.iter().filter(is_part).count() {
+            _ if journal.earlier.contains(*name) => println!("  {name:9} all"),
+            0 => println!("  {name:9} nothing"),
+            count => println!("  {name:9} {count} of its checks"),
+        }
+    }
+    Ok(journal)
+}
+
+fn fmt() -> Result<()> {
+    if run::enforces_lints() {
+        return check::fmt();
+    }
     println!(
-        "{passed} passed, {failed} failed in {:.1} minutes",
-        began.elapsed().as_secs_f64() / 60.0
+        "not checked: format and lints are those of Rust {} with rustfmt and clippy",
+        run::RUST
     );
-    if failed > 0 {
-        bail!("{failed} stages failed");
-    }
     Ok(())
 }
 
 fn clippy() -> Result<()> {
-    let warnings = run::build_tests()?;
-    ensure!(warnings == 0, "clippy has warnings; they are printed above");
+    let warnings = run::build_tests()?.warnings;
+    ensure!(warnings == 0 || !run::enforces_lints(), "clippy has warnings; they are printed above");
     Ok(())
 }
 
-/// Installs restic and an S3 server for the tests of backups. Debian's restic is too old.
-pub(crate) fn install_backup_programs() -> Result<()> {
-    let prefix = run::root().join("target/backup-programs");
-    if ["restic", "weed"].iter().all(|program| prefix.join("bin").join(program).exists()) {
-        return Ok(());
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_resumed_stage_repeats_only_its_failures_and_a_part_does_not_complete_it() {
+        let file = env::temp_dir().join(format!("quelea-resume-{}", std::process::id()));
+        let attempt = |only: &[String], body| {
+            let mut journal = Journal::open(file.clone());
+            let run = Run { tier: Tier::Full, stage: "s", only, journal: &mut journal };
+            (run.whole(&full("s", "", body)).unwrap(), journal.failed)
+        };
+        assert_eq!(attempt(&["a".into()], |run| run.check("a", || Ok(()))).0, "passed");
+        let both_fail = attempt(&[], |run| {
+            ["a", "b"].into_iter().try_for_each(|name| run.check(name, || bail!("broken")))
+        });
+        assert_eq!(both_fail, ("FAILED", vec!["s --only b".to_owned()]));
+        assert_eq!(attempt(&[], |run| run.check("b", || Ok(()))).0, "passed");
+        assert_eq!(attempt(&[], |_| bail!("broken")).0, "passed earlier");
+        std::fs::remove_file(file).unwrap();
     }
-    ensure!(run::is_there("micromamba"), "install micromamba: it fetches restic and SeaweedFS");
-    println!("installing restic and SeaweedFS in {}", prefix.display());
-    let mut install = Command::new("micromamba");
-    install.args(["create", "--yes", "--quiet", "-c", "conda-forge", "restic=0.18", "seaweedfs=4"]);
-    run::check(install.arg("-p").arg(prefix))
-}
-
-fn unit() -> Result<()> {
-    install_backup_programs()?;
-    run::build_tests()?;
-    let mut nextest = nextest::command(&["run", "--workspace"])?;
-    // A skipped test fails, except for the reasons that `initd/skip` lists.
-    run::check(run::with_lints(&mut nextest).env("QUELEA_NO_SKIP", "1"))
-}
-
-/// The simulator's output and result.
-type Simulation = (String, Result<()>);
-
-fn simulate() -> Result<Simulation> {
-    let mut log = String::new();
-    let result = crate::sim::sets(&mut log);
-    Ok((log, result))
-}
-
-fn finish(simulation: JoinHandle<Result<Simulation>>) -> Result<()> {
-    let (log, result) = join(simulation)?;
-    print!("{log}");
-    result
-}
-
-fn join<T>(thread: JoinHandle<Result<T>>) -> Result<T> {
-    thread.join().map_err(|_| anyhow!("a thread of the tests panicked"))?
-}
-
-fn sim() -> Result<()> {
-    finish(thread::spawn(simulate))
-}
-
-fn demo() -> Result<()> {
-    crate::demo::demo(false, true)
 }

@@ -2,9 +2,10 @@
 //! flock's bridge, which has no way out.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
+use std::time::{Duration, Instant};
 
-use crate::support::{CommandOutput, Flock, eventually};
+use crate::support::{CommandOutput, Flock};
 
 pub(super) const S3: &str = "s3:http://10.77.0.254:8333/backups/flock";
 pub(super) const CREDENTIALS: [(&str, &str); 3] = [
@@ -16,7 +17,7 @@ pub(super) const CREDENTIALS: [(&str, &str); 3] = [
 /// The directory with `restic` and `weed`.
 fn programs() -> PathBuf {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/backup-programs/bin");
-    assert!(dir.join("weed").exists(), "{dir:?} lacks SeaweedFS; `cargo xtask test` installs it");
+    assert!(dir.join("restic").exists(), "{dir:?} lacks restic; `cargo xtask test` installs it");
     dir
 }
 
@@ -26,6 +27,7 @@ fn beside(flock: &Flock, script: &str) -> Command {
     command.args(["-n", "-t", flock.supervisor().unwrap().trim(), "sh", "-ec", script]);
     let path = format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", programs().display());
     command.env_clear().env("PATH", path).envs(CREDENTIALS).current_dir(&flock.dir);
+    command.envs(std::env::var_os("QUELEA_UNPACKED").map(|dir| ("QUELEA_UNPACKED", dir)));
     command.env("RESTIC_CACHE_DIR", flock.dir.join("cache"));
     command
 }
@@ -58,18 +60,29 @@ impl Drop for Server {
 }
 
 pub(super) fn serve(flock: &Flock, script: &str, probe: &str) -> Server {
-    let mut command = beside(flock, script);
-    let server = Server(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
-    eventually(probe, || beside(flock, probe).output().unwrap().status.success());
+    let path = flock.dir.join("servers.log");
+    let log = || std::fs::File::options().create(true).append(true).open(&path).unwrap();
+    let mut server = Server(beside(flock, script).stdout(log()).stderr(log()).spawn().unwrap());
+    let start = Instant::now();
+    while !beside(flock, probe).output().unwrap().status.success() {
+        assert!(
+            server.0.try_wait().unwrap().is_none() && start.elapsed() < Duration::from_secs(90),
+            "the server has not started: {script}\n{}",
+            String::from_utf8_lossy(&std::fs::read(&path).unwrap())
+        );
+        std::thread::sleep(Duration::from_millis(200));
+    }
     server
 }
 
 /// Starts SeaweedFS with its data in `dir`. That is also its /tmp, where its sockets have fixed
-/// names.
+/// names. The program is opened first, because the clone may be below /tmp.
 pub(super) fn s3(flock: &Flock, dir: &Path) -> Server {
+    let weed = programs().join("weed");
+    assert!(weed.exists(), "{weed:?} is missing; `cargo xtask test --full unit` fetches it");
     let script = format!(
-        "mkdir -p {0}; exec unshare -m sh -ec 'mount --bind {0} /tmp; cd /tmp
-         exec weed server -dir=/tmp -ip=10.77.0.254 -s3 -s3.port.iceberg=0 \
+        "mkdir -p {0}; exec 3<{weed:?} unshare -m sh -ec 'mount --bind {0} /tmp; cd /tmp
+         exec /proc/self/fd/3 server -dir=/tmp -ip=10.77.0.254 -s3 -s3.port.iceberg=0 \
          -master.telemetry=false -master.volumeSizeLimitMB=256 -volume.max=32'",
         dir.display()
     );
@@ -91,7 +104,8 @@ pub(super) fn flock(test: &str, nodes: u8, grant: Option<&Path>) -> Flock {
          for name in sh cat sleep find stat sort sha256sum mkdir chown chmod ln head rm dd; do
            ln -s busybox restic/bin/$name
          done
-         ldd restic/bin/ssh | grep -o '/[^ ]*' | xargs cp -L --parents -t restic
+         ldd restic/bin/ssh restic/bin/restic | grep -o '\\s/[^ ]*' | sort -u |
+           xargs cp -L --parents -t restic
          echo root:x:0:0::/:/bin/sh > restic/etc/passwd",
     );
     import(&flock, "restic", &[]);

@@ -20,6 +20,12 @@ first_boot() {
     ln -sf /dev/null "$units/NetworkManager-wait-online.service"
     cat "$dir/key.pub" >"$root/root/.ssh/authorized_keys"
     chmod 700 "$root/root" "$root/root/.ssh"
+    # `cargo xtask test` installs no system bus on a host that has none.
+    if ! [ -e /lib/systemd/system/dbus.service ]; then
+        find "${QUELEA_UNPACKED:?dbus is not installed}" -type f -printf '%P\n' | grep dbus |
+            tar -C "$QUELEA_UNPACKED" -cT - | tar -C "$root" -x --keep-directory-symlink
+        systemd-sysusers --root="$root" dbus.conf
+    fi
     # Of this machine's services none is started.
     rm -rf "$units/multi-user.target.wants" "$root/usr/lib/systemd/system/multi-user.target.wants"
     printf '[Unit]\nRequires=sysinit.target dbus.socket sshd.service\nAllowIsolate=yes\n' >"$units/multi-user.target"

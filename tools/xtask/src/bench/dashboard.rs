@@ -13,7 +13,7 @@ const PACKAGES: [&str; 2] = ["playwright-core@1.56.1", "axe-core@4.10.3"];
 
 /// Runs only the tests, because speed depends on the machine.
 pub(crate) fn stage() -> Result<()> {
-    scripts(&run::build_plain()?.dir, "").map(|times| print!("{times}"))
+    scripts(&run::build_tests()?.dir, "").map(|times| print!("{times}"))
 }
 
 /// Each with its Debian package.
@@ -53,7 +53,7 @@ fn scripts(built: &Path, screenshots: &str) -> Result<String> {
             .arg(&packages)
             .args(PACKAGES),
     )?;
-    crate::test::install_backup_programs()?;
+    crate::packages::backups::install_with_s3_server()?;
     let flock = Flock::named(built, &format!("dashboard-{}", std::process::id()))?;
     let (repository, grants) = (flock.path("repository"), flock.path("grants.toml"));
     std::fs::create_dir(&repository)?;

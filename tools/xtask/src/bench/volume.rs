@@ -77,7 +77,9 @@ impl Database {
     fn start(scale: u32) -> Result<Self> {
         let flock = Flock::start(&run::build_quick()?.dir, 3)?;
         let (root, layout) = (flock.path("root"), flock.path("pg.oci"));
-        run::check(Command::new("sh").args(["-c", PACK, "sh", &root]))?;
+        run::check(
+            crate::packages::expose(&mut Command::new("sh")).args(["-c", PACK, "sh", &root]),
+        )?;
         flock.quelea(&["image", "pack", &root, "--out", &layout, "--tag", "pg"])?;
         flock.quelea(&["--node", "n1", "image", "import", &layout])?;
         std::fs::write(flock.dir.join("config"), CONFIG)?;

@@ -8,7 +8,7 @@ use anyhow::Result;
 use crate::cross::Platform;
 use crate::run;
 
-const PACKAGES: &[(&str, &str)] = &[
+pub(super) const PACKAGES: &[(&str, &str)] = &[
     ("qemu-system-aarch64", "qemu-system-arm"),
     ("/usr/share/AAVMF/AAVMF_CODE.fd", "qemu-efi-aarch64"),
     // Runs the package scripts of the Debian server.

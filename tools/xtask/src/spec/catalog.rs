@@ -2,9 +2,8 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Parser as _;
-use serde_json::Value;
 
-use crate::{Cli, Task, bench, nextest, run};
+use crate::{Cli, Task, bench, run};
 
 /// Read as text, because building the harness for its `--list` takes a minute.
 const SCENARIO_TABLE: &str = "qemu-tests/src/scenario/mod.rs";
@@ -34,19 +33,10 @@ pub(super) fn split(command: &str) -> (Vec<(&str, &str)>, Vec<&str>) {
 impl Catalog {
     /// Builds the tests, unless that has been done.
     pub(super) fn load() -> Result<Self> {
-        let mut list = nextest::command(&["list", "--workspace", "--message-format", "json"])?;
-        let list: Value = serde_json::from_str(&run::output(run::with_lints(&mut list))?)?;
-        let mut tests = Vec::new();
-        for suite in list["rust-suites"].as_object().context("no list of tests")?.values() {
-            let text = |key: &str| suite[key].as_str().unwrap_or_default().to_owned();
-            let target = text(if suite["kind"] == "test" { "binary-name" } else { "kind" });
-            let names = suite["testcases"].as_object().into_iter().flat_map(|cases| cases.keys());
-            tests.extend(names.map(|name| Test {
-                package: text("package-name"),
-                target: target.clone(),
-                name: name.clone(),
-            }));
-        }
+        let tests = crate::test::unit::list()?.into_iter();
+        let tests = tests
+            .map(|it| Test { package: it.package, target: it.target, name: it.name })
+            .collect();
         let table = std::fs::read_to_string(run::root().join(SCENARIO_TABLE))?;
         let names = table.lines().filter_map(|line| line.trim().strip_prefix("name: \""));
         let scenarios = names.map(|name| name.trim_end_matches("\",").to_owned()).collect();
@@ -65,7 +55,7 @@ impl Catalog {
     fn check_task(&self, args: &[&str]) -> Result<()> {
         match Cli::try_parse_from(args)?.task {
             Task::Bench { name, options } => bench::check(&name, &options),
-            Task::Test { stages, .. } => crate::test::check_names(&stages),
+            Task::Test(options) => crate::test::check_names(&options.stages),
             Task::Qemu(options) => options.names.iter().try_for_each(|name| {
                 let exists = self.scenarios.iter().any(|scenario| scenario.starts_with(name));
                 exists.then_some(()).with_context(|| format!("no scenario {name}"))
