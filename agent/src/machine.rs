@@ -114,6 +114,13 @@ pub(crate) fn wanted_network(rack: &str, node: &str) -> Option<String> {
     Some(own_settings(&Rack::parse(rack).ok()?, node)?.network.to_text())
 }
 
+/// Whether this machine's network or disks would follow a change of its `rack.toml`.
+pub(crate) fn changes_machine(old: &str, new: &Rack, node: &str) -> bool {
+    let effect =
+        |rack: &Rack| own_settings(rack, node).map(|it| (it.network.to_text(), it.install));
+    effect(&Rack::parse(old).unwrap_or_default()) != effect(new)
+}
+
 /// What a node publishes of its machine before the monitor has run. `dir` is its `/etc/quelea`.
 pub(crate) fn first_report(dir: Option<&Path>) -> BootReport {
     let Some(dir) = dir else { return BootReport::default() };

@@ -151,20 +151,17 @@ fn view(
     let published = metrics::published_alerts(cluster);
     ids.extend(published.iter().map(|(_, sent)| sent.id()).chain(problems.keys().cloned()));
     let observers = ids.into_iter().filter_map(|id| {
-        let node = observer(&id, &hosts, cluster)?.to_owned();
+        // A failure here is this node's to report, whoever else claims the volume.
+        let is_own = id.name == COPY && problems.contains_key(&id);
+        let node = if is_own { cluster.name() } else { observer(&id, &hosts, cluster)? }.to_owned();
         Some((id, node))
     });
+    let observers = observers.collect();
     let members = metrics::members(cluster).map(|(name, state)| (name.to_owned(), state.is_live()));
     let (settings, now_ms) = (metrics::settings(cluster), setup::host::wall_ms());
     let silenced = problems.keys().filter(|id| settings.is_silenced(&id.name, &id.subject, now_ms));
     let silenced = silenced.cloned().collect();
-    View {
-        members: members.collect(),
-        published,
-        problems,
-        observers: observers.collect(),
-        silenced,
-    }
+    View { members: members.collect(), published, problems, observers, silenced }
 }
 
 /// The only node that can observe a problem. `None` if all can, or if its subject is gone.

@@ -96,7 +96,7 @@ tagged! {
     pub struct VolumeRecord("volume record", max BODY_MAX) {
         /// Copies with a lower epoch were given up, and no pod may use them.
         1 => epoch: u64,
-        /// The node that had the volume when this was signed. Only messages use it.
+        /// The node that had the volume when this was signed. A replica set begins there.
         2 => node: String,
         /// 0 for no limit.
         3 => size_bytes: u64,

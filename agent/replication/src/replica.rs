@@ -177,17 +177,19 @@ impl Replica {
         }
     }
 
-    /// Handles a message of the node `from`, whose name the caller has authenticated.
+    /// Handles a message of the node `from`, whose name the caller has authenticated. For an
+    /// invitation, the caller has also checked that the sender has a copy.
     pub fn receive(&mut self, now_us: u64, from: &str, message: Message, out: &mut Output) {
-        if message.body == Body::Invite {
+        let is_invitation = message.body == Body::Invite;
+        if is_invitation {
             self.invited_until_us = now_us + INVITATION_US;
         }
         // A member that was away for long may know none of today's voters. It believes a stranger
-        // only if it has no data to lose.
+        // only in an invitation, and only if it has no data to lose.
         let is_primary = message.layout.primary.member.node == from;
         let has_data = self.layout().copy_of(self.me()).is_some();
         let is_newer = message.layout.epoch > self.layout().epoch;
-        if is_primary && is_newer && !has_data && !self.is_voter() {
+        if is_invitation && is_primary && is_newer && !has_data && !self.is_voter() {
             self.register.learn(message.layout.clone());
         }
         self.register.receive(from, message, &mut out.messages);

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use replication::register::{Body, Message, Register, Votes};
-use replication::{DataCopy, Layout, Member};
+use replication::{DataCopy, Durable, Layout, Member, Output, Replica};
 use stateright::{Checker as _, Model, Property};
 
 const NODES: [&str; 3] = ["a", "b", "w"];
@@ -127,4 +127,15 @@ fn a_node_that_is_no_voter_cannot_change_the_layout() {
     let forged = Message { from: 2, layout: Layout::first(thief, 9, 0), body: Body::Decided };
     register.receive("x", forged, &mut Vec::new());
     assert_eq!(register.votes().layout, first());
+}
+
+#[test]
+fn a_former_member_takes_a_layout_from_a_stranger_only_with_an_invitation() {
+    let [me, stranger] = ["x", "y"].map(|node| Member { node: node.into(), token: 9, port: 0 });
+    let mut replica = Replica::new(Durable { votes: Votes::new(me, first()), isolated_until: 0 });
+    for (body, epoch) in [(Body::Decided, 1), (Body::Prepare((1, 9)), 1), (Body::Invite, 50)] {
+        let message = Message { from: 9, layout: Layout::first(stranger.clone(), 50, 0), body };
+        replica.receive(0, "y", message, &mut Output::default());
+        assert_eq!(replica.layout().epoch, epoch);
+    }
 }

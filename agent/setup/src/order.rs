@@ -1,4 +1,5 @@
-//! An operator's signed order for a machine's disks: install, upgrade, wipe, replace, repair.
+//! An operator's signed order for a machine's disks: install, upgrade, wipe, replace, repair. A
+//! [`RackOrder`] is the same for its `rack.toml`.
 //!
 //! The request body is one stream: the length of the signed order (4 bytes, big endian), the order,
 //! then the files that it lists. An order names its node's current challenge, which the node
@@ -10,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 /// The domain separator of the signature.
 const DOMAIN: &[u8] = b"quelea machine order v1\0";
+const RACK_DOMAIN: &[u8] = b"quelea rack order v1\0";
 /// The largest signed order, in bytes.
 pub const BYTES_MAX: usize = 16 * 1024;
 
@@ -105,6 +107,38 @@ impl Order {
             crate::upgrade::check_arguments(cmdline.as_deref(), *trial_s)?;
         }
         Ok((order, name.to_owned()))
+    }
+}
+
+/// An order to replace one node's `rack.toml`.
+#[derive(Clone, Copy, Debug)]
+pub struct RackOrder<'a> {
+    pub node: &'a str,
+    pub challenge: &'a str,
+    pub text: &'a str,
+}
+
+impl RackOrder<'_> {
+    fn payload(&self) -> Result<Vec<u8>, Error> {
+        let digest = ring::digest::digest(&ring::digest::SHA256, self.text.as_bytes());
+        postcard::to_stdvec(&(self.node, self.challenge, digest.as_ref())).map_err(bad)
+    }
+
+    /// The signed order, in hex.
+    pub fn sign(&self, key: &OperatorKey) -> Result<String, Error> {
+        Ok(identity::hex::encode(&key.sign_for(RACK_DOMAIN, self.payload()?).to_bytes()?))
+    }
+
+    /// Verifies that one of `operators` has signed this very order, and returns their name.
+    pub fn verify(&self, signed: &str, operators: &[([u8; 32], String)]) -> Result<String, Error> {
+        let signed = identity::hex::decode(signed).ok_or_else(|| bad("it is not in hex"))?;
+        let signed = SignedOrder::from_bytes(&signed)?;
+        let (payload, name) = signed.open_for(RACK_DOMAIN, operators)?;
+        if payload != self.payload()? {
+            return Err(bad("it was signed for another node or file, or before the node's last \
+                order or restart; repeat the command"));
+        }
+        Ok(name.to_owned())
     }
 }
 

@@ -7,7 +7,7 @@ use axum::response::Json;
 use client::ErrorCode;
 use client::types::{MachineDetail, OrderResponse, RackFile};
 use netboot::serve::{Rack, rack};
-use setup::order::{self, Order};
+use setup::order::{self, Order, RackOrder};
 
 use super::body::json_within;
 use crate::audit::AuditAction;
@@ -41,10 +41,7 @@ pub(super) async fn order(
     let len = body.take(4).await?.try_into().map_or(0, u32::from_be_bytes) as usize;
     let signed = body.take(len.min(order::BYTES_MAX)).await?;
     let verified = Order::verify(&signed, (&shared.name, &shared.machine.challenge()), &operators);
-    let (Order { action, upload, .. }, signer) = verified.map_err(|error| match error {
-        identity::Error::Untrusted { .. } => ApiError::new(ErrorCode::Forbidden, error),
-        _ => ApiError::new(ErrorCode::InvalidRequest, error),
-    })?;
+    let (Order { action, upload, .. }, signer) = verified.map_err(refusal)?;
     shared.machine.end_challenge();
     let audit =
         AuditAction { signer: Some(signer), ..AuditAction::on(&shared.name, &action.describe()) };
@@ -58,21 +55,48 @@ pub(super) async fn order(
     Ok((Extension(audit), Json(done.await.map_err(ApiError::interrupted)??)))
 }
 
+fn refusal(error: identity::Error) -> ApiError {
+    match error {
+        identity::Error::Untrusted { .. } => ApiError::new(ErrorCode::Forbidden, error),
+        _ => ApiError::new(ErrorCode::InvalidRequest, error),
+    }
+}
+
 pub(super) async fn rack(State(shared): State<ServerState>) -> Answer<RackFile> {
     shared.machine.note_request();
     let (text, files) = (shared.machine.rack_text(), shared.machine.network());
     let wanted = crate::machine::wanted_network(&text, &shared.name);
     let network_pending = wanted.is_some_and(|wanted| files.is_pending(&wanted));
-    Ok(Json(RackFile { text, network_pending, network_error: files.error() }))
+    let (network_error, challenge) = (files.error(), shared.machine.challenge());
+    Ok(Json(RackFile { text, network_pending, network_error, challenge, order: String::new() }))
 }
 
-pub(super) async fn set_rack(State(shared): State<ServerState>, body: Body) -> Answer<RackFile> {
-    shared.core.read(Machine::order_signers).await??;
-    let RackFile { text, .. } = json_within(body, RACK_BYTES_MAX).await?;
-    Rack::parse(&text).map_err(|error| ApiError::new(ErrorCode::InvalidRequest, error))?;
+pub(super) async fn set_rack(
+    State(shared): State<ServerState>,
+    body: Body,
+) -> Result<(Extension<AuditAction>, Json<RackFile>), ApiError> {
+    let operators = shared.core.read(Machine::order_signers).await??;
+    let RackFile { text, order, .. } = json_within(body, RACK_BYTES_MAX).await?;
+    let new =
+        Rack::parse(&text).map_err(|error| ApiError::new(ErrorCode::InvalidRequest, error))?;
+    let (node, mut audit) = (&*shared.name, AuditAction::on(&shared.name, "configure"));
+    if !order.is_empty() {
+        let expected = RackOrder { node, challenge: &shared.machine.challenge(), text: &text };
+        audit.signer = Some(expected.verify(&order, &operators).map_err(refusal)?);
+        shared.machine.end_challenge();
+    } else if crate::machine::changes_machine(&shared.machine.rack_text(), &new, node) {
+        let message = format!(
+            "this rack.toml changes `network` or `install` of node {node}, which needs an \
+             operator's signed order; run `quelea rack apply` with the flock's bundle, and with a \
+             `quelea` that is as new as the node"
+        );
+        return Err(ApiError(ErrorCode::Forbidden, message));
+    }
     identity::write_public(&shared.machine.config_dir.join(rack::FILE), text.as_bytes())
         .map_err(|error| ApiError::new(ErrorCode::Internal, error))?;
-    shared.machine.network().note_operator();
+    if audit.signer.is_some() {
+        shared.machine.network().note_operator();
+    }
     shared.machine.changed.notify_one();
-    rack(State(shared)).await
+    Ok((Extension(audit), rack(State(shared)).await?))
 }

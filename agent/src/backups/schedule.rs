@@ -102,7 +102,7 @@ mod tests {
 
     fn item(name: &str, node: &str, good_ms: u64) -> Item {
         let status = BackupStatus { good_ms, attempt_ms: good_ms, ..Default::default() };
-        Item { name: name.into(), node: Some(node.into()), status, earlier: None, created_ms: 0 }
+        Item { name: name.into(), node: Some(node.into()), status, ..Item::default() }
     }
 
     fn due<'a>(settings: &BackupSettings, items: &'a [Item], now_ms: u64) -> Option<&'a str> {

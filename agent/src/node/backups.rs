@@ -106,16 +106,19 @@ pub(crate) fn unsupported_nodes(cluster: &Cluster) -> Option<String> {
 }
 
 /// Something to back up.
+#[derive(Clone, Default)]
 pub(crate) struct Item {
     pub(crate) name: String,
     /// The node that does it.
     pub(crate) node: Option<String>,
-    /// That node's status. Only it decides what is due, so no other node can suppress a backup.
+    /// That node's status. Only it decides what is due.
     pub(crate) status: BackupStatus,
     /// The newest good backup of another node, such as the one that had the volume before.
     pub(crate) earlier: Option<BackupStatus>,
     /// When the volume or its app was created; 0 for the other items.
     pub(crate) created_ms: u64,
+    /// The other [`claimants`] of a volume, with their statuses.
+    pub(crate) rivals: Vec<(String, BackupStatus)>,
 }
 
 /// The live node that backs up the flock's state and applies the retention.
@@ -148,6 +151,25 @@ fn volumes(cluster: &Cluster, known: impl Iterator<Item = Owner>) -> BTreeMap<Ow
     named.chain(replicas).collect()
 }
 
+/// The nodes with a copy that they have not handed over and that no operator has given up, and
+/// whether a pod there uses it. Any node can announce a higher epoch, so that is no reason to stop
+/// the backups of another copy. Empty if there is no dispute.
+fn claimants<'a>(cluster: &'a Cluster, owner: &Owner) -> Vec<(&'a str, bool)> {
+    let (sched, signed) = (&cluster.sched, cluster.sched.signed_epoch(owner));
+    let holders =
+        sched.holders(owner).filter(|(_, files)| !files.old_copy && files.epoch >= signed);
+    let nodes = Vec::from_iter(holders.map(|(node, _)| node));
+    if nodes.len() == 1 && sched.holder(owner) == nodes.first().copied() {
+        return Vec::new();
+    }
+    let is_used = |node| sched.claims_on(node).any(|pod| pod.holds() && pod.uses(owner));
+    let live = nodes.into_iter().filter(|node| cluster.is_live(node));
+    // An operator's choice among a replica's copies ends with its app, so an idle one may be old.
+    live.map(|node| (node, is_used(node)))
+        .filter(|(_, is_used)| *is_used || owner.is_named())
+        .collect()
+}
+
 /// All items in the order in which a node takes them up: the flock, its volumes, the retention.
 pub(crate) fn items(cluster: &Cluster, own: &super::Volumes) -> Vec<Item> {
     if settings(cluster).repository.is_empty() {
@@ -172,19 +194,26 @@ pub(crate) fn prospective_items(cluster: &Cluster, own: &super::Volumes) -> Vec<
     let known = known.chain(own.files.values().map(|files| files.owner().clone()));
     let leader = leader(cluster);
     let volumes = volumes(cluster, known).into_iter().map(|(owner, created_ms)| {
+        let claimants = claimants(cluster, &owner);
         let node = match cluster.network_usage(&owner) {
             Some(usage) => usage.backup_node().map(str::to_owned).or_else(|| leader.clone()),
+            // An idle copy is left out: if it is the older one, it must not be the newest backup.
+            None if claimants.contains(&(cluster.name(), true)) => Some(cluster.name().to_owned()),
             None => cluster.sched.holder(&owner).map(str::to_owned),
         };
-        (backup::item_of(&owner), node, created_ms)
+        (backup::item_of(&owner), node, created_ms, claimants)
     });
-    let shared = |name: &str| [(name.to_owned(), leader.clone(), 0)];
+    let shared = |name: &str| [(name.to_owned(), leader.clone(), 0, Vec::new())];
     let all = shared(backup::FLOCK).into_iter().chain(volumes).chain(shared(backup::RETENTION));
-    all.map(|(name, node, created_ms)| {
+    all.map(|(name, node, created_ms, claimants)| {
         let mut by_node = statuses.remove(&name).unwrap_or_default();
         let status = node.as_ref().and_then(|node| by_node.remove(node)).unwrap_or_default();
+        let rivals = claimants.into_iter().map(|(rival, _)| rival);
+        let rivals = rivals.filter(|rival| Some(*rival) != node.as_deref());
+        let status_of = |rival: &str| by_node.get(rival).cloned().unwrap_or_default();
+        let rivals = rivals.map(|rival| (rival.to_owned(), status_of(rival))).collect();
         let earlier = by_node.into_values().max_by_key(|status| status.good_ms);
-        Item { name, node, status, earlier, created_ms }
+        Item { name, node, status, earlier, created_ms, rivals }
     })
     .collect()
 }
@@ -212,7 +241,16 @@ pub(crate) fn overview(cluster: &Cluster, own: &super::Volumes) -> client::types
             added_bytes,
         }
     };
-    let items = items(cluster, own).into_iter().map(view).collect();
+    // One node's good report does not cover another node's copy.
+    let worst = |mut item: Item| {
+        let rivals = std::mem::take(&mut item.rivals).into_iter();
+        let mut rivals = rivals.map(|(node, status)| {
+            view(Item { node: Some(node), status, earlier: None, ..item.clone() })
+        });
+        let late = rivals.find(|rival| matches!(rival.state.as_str(), "failed" | "overdue"));
+        late.unwrap_or_else(|| view(item))
+    };
+    let items = items(cluster, own).into_iter().map(worst).collect();
     client::types::Backups { enabled: settings.enabled, items }
 }
 
@@ -220,7 +258,10 @@ pub(crate) fn overview(cluster: &Cluster, own: &super::Volumes) -> client::types
 /// new node has backed it up.
 pub(crate) fn outdated_statuses(cluster: &Cluster, items: &[Item]) -> Vec<String> {
     let node = cluster.name();
-    let is_needed = |item: &&Item| item.node.as_deref() == Some(node) || item.status.good_ms == 0;
+    let is_needed = |item: &&Item| {
+        let is_rival = item.rivals.iter().any(|(rival, _)| rival == node);
+        item.node.as_deref() == Some(node) || is_rival || item.status.good_ms == 0
+    };
     let needed = items.iter().filter(is_needed).map(|item| backup::status_key(node, &item.name));
     let (needed, prefix) = (BTreeSet::from_iter(needed), format!("b/{node}/"));
     let keys = cluster.gossip().range(&prefix).map(|record| record.key.to_string());

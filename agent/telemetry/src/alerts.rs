@@ -3,6 +3,10 @@
 //! A node that sends a notification publishes it as a record, `w/<node>/<hash of the alert>`. The
 //! record with the highest sequence number says whether the alert is open, so any node can resolve
 //! it after its sender has died, restarted or been forgotten.
+//!
+//! Nobody can check that a node has sent what it publishes. So two nodes are responsible for each
+//! problem that all can see: the second steps in if the first is silent, and repeats a lasting
+//! alert once.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -31,6 +35,10 @@ const SUMMARY_BYTES_MAX: usize = 256;
 const RESOLVED_KEEP_S: u64 = 60;
 /// An agent resolves nothing in its first seconds: it may not have found the problem again yet.
 const WARM_UP_S: u64 = 20;
+/// The second node leaves an alert to the first for this long.
+const STANDBY_S: u64 = 30;
+/// A node believes for this long that another one has sent an alert.
+const REPEAT_S: u64 = 600;
 
 const DAY_S: u64 = 86_400;
 /// Minimum and maximum number of samples for the disk trend, one every ten minutes.
@@ -78,11 +86,26 @@ pub struct View {
 }
 
 impl View {
-    /// The one node that may send an alert's next notification. `opener` has sent it as firing.
+    fn observer(&self, id: &Id) -> Option<&String> {
+        self.observers.get(id).filter(|node| self.members.contains_key(*node))
+    }
+
+    /// The nodes that fire an alert: its observer, or else the first two live ones.
+    fn responsible(&self, id: &Id) -> Vec<&String> {
+        let live = self.members.iter().filter(|(_, is_live)| **is_live).map(|(name, _)| name);
+        self.observer(id).map_or_else(|| live.take(2).collect(), |observer| vec![observer])
+    }
+
+    /// Whether a node is responsible for an alert, or may have been before it died.
+    fn may_have_fired(&self, id: &Id, node: &String) -> bool {
+        let is_gone = self.members.get(node) != Some(&true);
+        self.responsible(id).contains(&node) || (is_gone && self.observer(id).is_none())
+    }
+
+    /// The one node that resolves an alert. `opener` has sent it as firing.
     fn sender<'a>(&'a self, id: &Id, opener: Option<&'a String>) -> Option<&'a String> {
         let is_live = |node: &&String| self.members.get(*node) == Some(&true);
-        let observer = self.observers.get(id).filter(|node| self.members.contains_key(*node));
-        observer.or(opener.filter(is_live)).or_else(|| self.members.keys().find(is_live))
+        self.observer(id).or(opener.filter(is_live)).or_else(|| self.members.keys().find(is_live))
     }
 }
 
@@ -92,18 +115,29 @@ struct Latest {
     since_s: u64,
 }
 
+/// The times of a current problem.
+struct Problem {
+    since_s: u64,
+    /// Since when it has been past its hold, and not silenced.
+    due_s: Option<u64>,
+    /// When its alert was last seen open.
+    open_s: u64,
+}
+
 /// One node's state. Times are seconds since its agent started.
 pub struct Alerts {
     node: String,
-    /// When each current problem was first seen.
-    problems_since_s: BTreeMap<Id, u64>,
+    problems: BTreeMap<Id, Problem>,
+    /// What this node has sent about current problems. No other node's record replaces it.
+    fired: BTreeMap<Id, Notification>,
     latest: BTreeMap<Id, Latest>,
 }
 
 impl Alerts {
     #[must_use]
     pub fn new(node: &str) -> Self {
-        Self { node: node.to_owned(), problems_since_s: BTreeMap::new(), latest: BTreeMap::new() }
+        let (problems, fired, latest) = Default::default();
+        Self { node: node.to_owned(), problems, fired, latest }
     }
 
     /// The alerts that are known to be open.
@@ -114,16 +148,14 @@ impl Alerts {
     /// Notifications that are due. Each is repeated until it is [`delivered`](Self::delivered).
     pub fn step(&mut self, now_s: u64, hold_s: u64, view: &View) -> Vec<Notification> {
         self.merge(now_s, view);
-        self.problems_since_s.retain(|id, _| view.problems.contains_key(id));
+        self.problems.retain(|id, _| view.problems.contains_key(id));
+        let own = view.published.iter().filter(|(node, it)| *node == self.node && it.is_firing);
+        self.fired.extend(own.map(|(_, it)| (it.id(), it.clone())));
+        self.fired.retain(|id, _| now_s < WARM_UP_S || view.problems.contains_key(id));
         let mut due = Vec::new();
         for (id, summary) in &view.problems {
-            let since_s = *self.problems_since_s.entry(id.clone()).or_insert(now_s);
-            let last = self.latest.get(id).map(|latest| &latest.notification);
-            if now_s - since_s >= hold_s
-                && !view.silenced.contains(id)
-                && last.is_none_or(|last| !last.is_firing)
-                && view.sender(id, None) == Some(&self.node)
-            {
+            if self.must_fire(id, now_s, hold_s, view) {
+                let last = self.latest.get(id).map(|latest| &latest.notification);
                 due.push(Notification {
                     name: id.name.clone(),
                     subject: id.subject.clone(),
@@ -144,6 +176,32 @@ impl Alerts {
             }
         }
         due
+    }
+
+    fn must_fire(&mut self, id: &Id, now_s: u64, hold_s: u64, view: &View) -> bool {
+        let new = Problem { since_s: now_s, due_s: None, open_s: 0 };
+        let problem = self.problems.entry(id.clone()).or_insert(new);
+        let is_due = now_s - problem.since_s >= hold_s && !view.silenced.contains(id);
+        problem.due_s = problem.due_s.or(Some(now_s)).filter(|_| is_due);
+        let has_fired = self.fired.contains_key(id);
+        let is_open = self.latest.get(id).is_some_and(|latest| latest.notification.is_firing);
+        let firing = view
+            .published
+            .iter()
+            .filter(|(_, it)| it.is_firing && it.name == id.name && it.subject == id.subject);
+        let mut senders = BTreeSet::from_iter(firing.map(|(sender, _)| sender));
+        senders.extend(self.latest.get(id).map(|latest| &latest.sender));
+        let is_sent = is_open && senders.iter().any(|node| view.may_have_fired(id, node));
+        if is_sent {
+            problem.open_s = now_s;
+        }
+        let rank = view.responsible(id).iter().position(|node| **node == self.node);
+        let Some((rank, due_s)) = rank.zip(problem.due_s) else { return false };
+        if is_open && has_fired {
+            return false;
+        }
+        let is_my_turn = rank == 0 || now_s >= due_s.max(problem.open_s) + STANDBY_S;
+        (!is_sent && is_my_turn) || (!has_fired && now_s >= due_s + REPEAT_S)
     }
 
     fn merge(&mut self, now_s: u64, view: &View) {
@@ -176,6 +234,10 @@ impl Alerts {
     pub fn delivered(&mut self, now_s: u64, mut notification: Notification) {
         notification.summary.truncate(notification.summary.floor_char_boundary(SUMMARY_BYTES_MAX));
         let (id, sender) = (notification.id(), self.node.clone());
+        match notification.is_firing {
+            true => self.fired.insert(id.clone(), notification.clone()),
+            false => self.fired.remove(&id),
+        };
         self.latest.insert(id, Latest { sender, notification, since_s: now_s });
     }
 
@@ -183,14 +245,16 @@ impl Alerts {
     #[must_use]
     pub fn records(&self) -> BTreeMap<String, Vec<u8>> {
         let own = self.latest.iter().filter(|(_, latest)| latest.sender == self.node);
-        let record = |(id, latest): (&Id, &Latest)| {
+        let own = own.map(|(id, latest)| (id, &latest.notification));
+        let own = BTreeMap::from_iter(self.fired.iter().chain(own));
+        let record = |(id, notification): (&Id, &Notification)| {
             let name = format!("{} {}", id.name, id.subject);
             let digest = ring::digest::digest(&ring::digest::SHA256, name.as_bytes());
             let hash =
                 u64::from_be_bytes(digest.as_ref().first_chunk().copied().unwrap_or_default());
-            (format!("{PREFIX}{}/{hash:016x}", self.node), latest.notification.encode())
+            (format!("{PREFIX}{}/{hash:016x}", self.node), notification.encode())
         };
-        own.take(RECORDS_MAX).map(record).collect()
+        own.into_iter().take(RECORDS_MAX).map(record).collect()
     }
 }
 

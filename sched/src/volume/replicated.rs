@@ -58,6 +58,14 @@ pub struct ReplicaReport {
     pub error: String,
 }
 
+impl ReplicaReport {
+    /// Whether its layout has a copy on this node.
+    #[must_use]
+    pub fn has_copy_on(&self, node: &str) -> bool {
+        self.primary == node || self.secondary == node
+    }
+}
+
 /// Why a node holds no copies. Its record has the number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CopyObstacle {
@@ -115,9 +123,24 @@ impl View {
         })
     }
 
+    /// The reports of the nodes whose membership does not rest on their own word: an operator has
+    /// signed the first copy's node, and every later member is in another node's layout.
+    fn member_reports(&self, record: &VolumeRecord) -> Vec<(&str, &ReplicaReport)> {
+        let all = Vec::from_iter(self.reports(record.replica_set));
+        let is_named = |node: &str| {
+            all.iter().any(|(by, it)| *by != node && (it.has_copy_on(node) || it.witness == node))
+        };
+        all.iter().copied().filter(|(node, _)| *node == record.node || is_named(node)).collect()
+    }
+
     fn newest_report(&self, owner: &Owner) -> Option<&ReplicaReport> {
-        let reports = self.reports(self.volumes.live(owner)?.replica_set);
-        reports.map(|(_, report)| report).max_by_key(|report| report.epoch)
+        let record = self.volumes.live(owner)?;
+        let mut reports = self.member_reports(record);
+        // Nobody names the last survivor, whose copy an operator may want to continue with.
+        if !reports.iter().any(|(node, _)| self.nodes[*node].live()) {
+            reports = self.reports(record.replica_set).collect();
+        }
+        reports.into_iter().map(|(_, report)| report).max_by_key(|report| report.epoch)
     }
 
     /// The live nodes on which pods can use a replicated volume. After `quelea volume move` that
@@ -177,6 +200,18 @@ impl Sched {
         set: u64,
     ) -> impl Iterator<Item = (&str, &ReplicaReport)> + Clone {
         self.view.reports(set)
+    }
+
+    /// Whether a node may invite others into a volume's replica set: the other members say that it
+    /// has a copy, or there are none yet and an operator has signed that it has the first.
+    ///
+    /// A primary needs another voter for a swap anyway, so this blocks no possible repair.
+    #[must_use]
+    pub fn may_invite(&self, owner: &Owner, node: &str) -> bool {
+        let Some(record) = self.view.volumes.live(owner) else { return false };
+        let others = self.view.member_reports(record).into_iter().filter(|(by, _)| *by != node);
+        let newest = others.map(|(_, report)| report).max_by_key(|report| report.epoch);
+        newest.map_or(record.node == node, |report| report.has_copy_on(node))
     }
 
     /// The report with the newest layout of a replicated volume.

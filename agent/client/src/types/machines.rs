@@ -89,4 +89,9 @@ pub struct RackFile {
     pub network_pending: bool,
     /// In a response: why its `network` is not in effect.
     pub network_error: String,
+    /// In a response: the value that the next signed order must name.
+    pub challenge: String,
+    /// In a request: the signed order, which a change of the node's `network` or `install` needs.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub order: String,
 }

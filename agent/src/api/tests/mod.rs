@@ -8,5 +8,6 @@ mod named_volumes;
 mod reading;
 mod records;
 mod replicated_volumes;
+mod stolen_node;
 mod storage_classes;
 mod volumes;

@@ -36,20 +36,20 @@ pub(in crate::api) async fn message(
     let invalid = |reason: &dyn std::fmt::Display| ApiError::new(ErrorCode::InvalidRequest, reason);
     let set: u64 = set.parse().map_err(|error| invalid(&error))?;
     let envelope = Envelope::decode(&small_body(body).await?).map_err(|error| invalid(&error))?;
-    let invites = envelope.message.as_ref().is_some_and(|message| {
-        message.body == MessageBody::Invite && message.layout.primary.member.node == peer.name
-    });
-    if shared.replicas.deliver(set, &peer.name, &envelope) || !invites {
+    let invitation = envelope.message.as_ref().filter(|it| it.body == MessageBody::Invite);
+    let Some(invitation) = invitation else {
+        shared.replicas.deliver(set, &peer.name, &envelope);
+        return Ok(());
+    };
+    if invitation.layout.primary.member.node != peer.name {
+        return Err(invalid(&"the invitation is not from the primary of its layout"));
+    }
+    let (owner, sender) = (envelope.owner(), peer.name.clone());
+    let check = move |cluster: &Cluster| check_invitation(cluster, owner, set, &sender);
+    let epoch = shared.core.read(check).await??;
+    if shared.replicas.deliver(set, &peer.name, &envelope) {
         return Ok(());
     }
-    let owner = envelope.owner();
-    let unknown = Error::VolumeNotFound { owner: owner.clone() };
-    let record = shared
-        .core
-        .read(move |cluster: &Cluster| cluster.sched.volume_record(&owner).cloned())
-        .await?;
-    let epoch =
-        record.filter(|it| it.is_replicated() && it.replica_set == set).ok_or(unknown)?.epoch;
     let joined = blocking(move || {
         shared.replicas.join(set, epoch, &envelope)?;
         Ok(shared.replicas.deliver(set, &peer.name, &envelope))
@@ -58,6 +58,25 @@ pub(in crate::api) async fn message(
         .await?
         .map(drop)
         .map_err(|error: std::io::Error| ApiError::new(ErrorCode::Internal, error))
+}
+
+/// Returns the epoch of the volume's record. A primary repeats an invitation that came too early.
+fn check_invitation(
+    cluster: &Cluster,
+    owner: Owner,
+    set: u64,
+    sender: &str,
+) -> Result<u64, ApiError> {
+    let record = cluster.sched.volume_record(&owner);
+    let Some(record) = record.filter(|it| it.is_replicated() && it.replica_set == set) else {
+        return Err(Error::VolumeNotFound { owner }.into());
+    };
+    if !cluster.sched.may_invite(&owner, sender) {
+        let message =
+            format!("permission denied: node {sender} has no known copy of volume {owner}");
+        return Err(ApiError(ErrorCode::Forbidden, message));
+    }
+    Ok(record.epoch)
 }
 
 pub(in crate::api) async fn convert(

@@ -104,6 +104,8 @@ impl Cluster {
         let class = record.class.clone().unwrap_or_default();
         let copy = self.sched.serving_nodes(owner).first().map(|node| (*node).to_owned());
         let mut usage = NetworkUsage { class, copy, ..NetworkUsage::default() };
+        let layout = self.sched.newest_report(owner).filter(|_| record.is_replicated());
+        let has_copy = |node: &str| layout.is_none_or(|it| it.has_copy_on(node));
         let scheduler =
             self.sched.copy_schedule(owner).map(|(spec, _)| (&spec.namespace, &spec.app));
         for spec in self.sched.volume_users(owner) {
@@ -112,6 +114,10 @@ impl Cluster {
             let pods = self.sched.claims_of(&spec.namespace, &spec.app, None);
             for pod in pods.filter(|pod| pod.holds() && mounts(pod.slot)) {
                 let is_live = self.is_live(&pod.node);
+                // Any node can claim a pod, and would take over the volume's backups with it.
+                if is_live && !has_copy(&pod.node) {
+                    continue;
+                }
                 let dumps = is_live && scheduler == Some((&spec.namespace, &spec.app));
                 let NetworkUsage { users, writers, live, dumpers, .. } = &mut usage;
                 let sets = [(users, true), (writers, writes), (live, is_live), (dumpers, dumps)];

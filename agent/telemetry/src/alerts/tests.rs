@@ -18,6 +18,8 @@ struct Flock {
     observer: Option<&'static str>,
     webhook_works: bool,
     is_silenced: bool,
+    /// This node sends nothing, and keeps its records.
+    thief: &'static str,
 }
 
 impl Flock {
@@ -27,7 +29,14 @@ impl Flock {
             (name.to_owned(), Node { alerts, uptime_s: 0, is_live: true, records: Vec::new() })
         };
         let nodes = ["n1", "n2", "n3"].map(node).into();
-        Self { nodes, is_broken: true, observer: None, webhook_works: true, is_silenced: false }
+        Self {
+            nodes,
+            is_broken: true,
+            observer: None,
+            webhook_works: true,
+            is_silenced: false,
+            thief: "",
+        }
     }
 
     fn kill(&mut self, name: &str) {
@@ -57,7 +66,7 @@ impl Flock {
     /// Returns what the webhook gets. The hold is 30 s.
     fn run(&mut self, seconds: u64) -> Vec<String> {
         let (mut got, names) = (Vec::new(), Vec::from_iter(self.nodes.keys().cloned()));
-        for name in (0..seconds / TICK_S).flat_map(|_| &names) {
+        for name in (0..seconds / TICK_S).flat_map(|_| &names).filter(|name| *name != self.thief) {
             let view = self.view(name);
             let Some(node) = self.nodes.get_mut(name).filter(|node| node.is_live) else { continue };
             node.uptime_s += TICK_S;
@@ -179,4 +188,40 @@ fn a_silence_delays_firing_but_not_resolving() {
     assert_eq!(flock.run(TICK_S), ["n1 fires"]);
     (flock.is_silenced, flock.is_broken) = (true, false);
     assert_eq!(flock.run(TICK_S), ["n1 resolves"]);
+}
+
+#[test]
+fn a_stolen_node_cannot_suppress_an_alert() {
+    for (thief, lie, observer, within_s, sender) in [
+        ("n3", Some(1), None, 40, "n1"),
+        ("n3", Some(u64::MAX), None, 40, "n1"),
+        ("n1", Some(u64::MAX), Some("n2"), 40, "n2"),
+        ("n1", None, None, 70, "n2"),
+        ("n1", Some(1), None, 640, "n2"),
+        ("n2", Some(u64::MAX), None, 640, "n1"),
+    ] {
+        let mut flock = Flock { observer, thief, ..Flock::new() };
+        let record = lie.map(|sequence| {
+            let (name, subject) = ("A".into(), "a".into());
+            Notification { name, subject, sequence, is_firing: true, summary: String::new() }
+        });
+        flock.nodes.get_mut(thief).unwrap().records.extend(record.map(|it| it.encode()));
+        for _ in 0..2 {
+            flock.is_broken = true;
+            assert_eq!(flock.run(within_s), [format!("{sender} fires")], "{thief} {lie:?}");
+            assert!(flock.run(3600).len() <= 1, "{thief} {lie:?}");
+            flock.is_broken = false;
+            flock.run(300);
+        }
+    }
+}
+
+#[test]
+fn a_lasting_alert_is_repeated_once_also_across_restarts() {
+    let mut flock = Flock::new();
+    assert_eq!(flock.run(600), ["n1 fires"]);
+    assert_eq!(flock.run(3600), ["n2 fires"]);
+    ["n1", "n2", "n3"].into_iter().for_each(|name| flock.start(name));
+    assert_eq!(flock.run(3600), [""; 0]);
+    flock.assert_resolved_by("n2");
 }

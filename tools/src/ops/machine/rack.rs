@@ -8,6 +8,7 @@ use client::types::RackFile;
 use client::{ErrorCode, full, routes};
 use hyper::Method;
 use netboot::serve::Rack;
+use setup::order::RackOrder;
 
 use crate::ops::context::Context;
 use crate::ops::list;
@@ -40,7 +41,7 @@ pub async fn show(context: &Context, name: Option<&str>) -> Result<String> {
 
 /// Sends the file to each machine that Quelea boots, and returns their names.
 pub async fn apply(context: &Context, rack: &Rack) -> Result<Vec<String>> {
-    let body = serde_json::to_vec(&RackFile { text: rack.text.clone(), ..RackFile::default() })?;
+    let key = context.has_bundle().then(|| context.operator()).transpose()?;
     let mut done = Vec::new();
     for node in list::nodes(context).await?.nodes.iter().filter(|node| super::is_machine(node)) {
         let name = &node.name;
@@ -49,13 +50,23 @@ pub async fn apply(context: &Context, rack: &Rack) -> Result<Vec<String>> {
             continue;
         }
         let endpoint = context.reach(name).await?;
-        match endpoint.json::<RackFile>(Method::PUT, &routes::set_rack(), full(body.clone())).await
-        {
+        match endpoint.get::<RackFile>(&routes::rack()).await {
             Err(error) if error.code() == Some(ErrorCode::NoSuchRoute) => {
                 context.note(format!("{name} runs a build that takes no rack.toml; upgrade it"));
             }
             other => {
-                let taken = async { await_network(context, name, other?).await }.await;
+                let send = async {
+                    // An older node has no challenge, and ignores the order.
+                    let (challenge, text) = (other?.challenge, rack.text.clone());
+                    let order = RackOrder { node: name, challenge: &challenge, text: &text };
+                    let order = key.as_ref().map(|key| order.sign(key)).transpose()?;
+                    let file =
+                        RackFile { text, order: order.unwrap_or_default(), ..RackFile::default() };
+                    let body = full(serde_json::to_vec(&file)?);
+                    let state = endpoint.json(Method::PUT, &routes::set_rack(), body).await?;
+                    await_network(context, name, state).await
+                };
+                let taken = send.await;
                 let before = if done.is_empty() { "none".into() } else { done.join(", ") };
                 taken.with_context(|| format!("stopped at node {name} (done: {before})"))?;
                 done.push(name.clone());
