@@ -1,5 +1,7 @@
 //! Key records: the public keys and grants of nodes and operators. Only the CA signs them.
 
+pub(crate) mod right;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};

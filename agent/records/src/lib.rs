@@ -45,6 +45,7 @@ pub use key::{
     AUTHORITY, BodyError, IMPORT_PAGES, Key, LABEL_BYTES_MAX, LABELS_MAX, NodeLabels,
     OPERATOR_KINDS, SEATS_MAX, Writer, check_labels,
 };
+pub use key_record::right::{MissingRight, Right};
 pub use key_record::{Grants, KeyRecord, Verb};
 pub use keyring::{Keyring, Sign, Signatures};
 pub use label::{LabelError, check_named, check_not_misplaced_setting, parse_label, trimmed};

@@ -2,7 +2,7 @@
 //! against the operator's grants.
 //!
 //! An operator who is bound to namespaces reads those, and of the rest only what placement needs.
-//! Submitting a record needs no grant here: the map checks its signer's rights.
+//! Submitting a record needs the rights of its signer, not those of the caller.
 
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
@@ -12,7 +12,7 @@ use client::ErrorCode;
 use client::routes::{Access, Audit, Route};
 use client::types::Change;
 use identity::tls::{Caller, Peer};
-use records::{Grants, KeyRecord, Keyring, Verb};
+use records::{Grants, KeyRecord, Keyring, Right, Verb};
 use sched::volume::NAMED;
 use setup::host;
 
@@ -90,36 +90,31 @@ fn authorize(
 ) -> Result<Grants, ApiError> {
     let Some(record) = check_key(trust, caller)? else { return Ok(Grants::default()) };
     let (grants, access) = (Grants::of(&record), route.access());
-    if grants.is_scraper() && access != Access::Scraper {
-        return Err(ApiError(
-            ErrorCode::Forbidden,
-            format!("permission denied: this key may only scrape {}", Route::Metrics.pattern()),
-        ));
-    }
-    match (access, caller) {
-        (Access::Member, _) | (Access::Operator | Access::Scraper, Caller::Operator(_)) => {}
-        (Access::Logs, Caller::Operator(Peer { name, .. })) if !grants.reads_logs() => {
-            return Err(ApiError(
-                ErrorCode::Forbidden,
-                format!(
-                    "operator {name} may not read logs; the holder of the flock's ca.key can allow that with `quelea operator grant {name} --read-only`"
-                ),
-            ));
+    let namespace = route.namespace(path);
+    let (right, name) = match (access, caller) {
+        (Access::Member | Access::Operator, Caller::Operator(Peer { name, .. }))
+            if grants.is_scraper() =>
+        {
+            (Right::Read(namespace.or(record.namespaces.first().map(String::as_str))), name)
         }
-        (Access::Read | Access::Logs, Caller::Operator(Peer { name, .. })) => {
-            check_reading(&grants, name, route.namespace(path))?
+        (Access::Member, _) | (Access::Operator | Access::Scraper, Caller::Operator(_)) => {
+            return Ok(grants);
         }
-        (Access::Grant(verb), Caller::Operator(Peer { name, .. })) => {
-            check_grant(&grants, name, verb, route.namespace(path))?
-        }
+        (Access::Read, Caller::Operator(peer)) => (Right::Read(namespace), &peer.name),
+        (Access::Logs, Caller::Operator(peer)) => (Right::Logs(namespace), &peer.name),
+        (Access::Grant(verb), Caller::Operator(peer)) => (Right::Verb(verb, namespace), &peer.name),
         _ => {
             return Err(ApiError(
                 ErrorCode::Forbidden,
                 "permission denied: this API route is for operators, not nodes".into(),
             ));
         }
-    }
-    Ok(grants)
+    };
+    require(&grants, name, right).map(|()| grants)
+}
+
+fn require(grants: &Grants, name: &str, right: Right<'_>) -> Result<(), ApiError> {
+    grants.require(name, right).map_err(|missing| ApiError::new(ErrorCode::Forbidden, missing))
 }
 
 /// Refuses an operator who lacks a grant.
@@ -129,33 +124,16 @@ pub(super) fn check_grant(
     verb: Verb,
     namespace: Option<&str>,
 ) -> Result<(), ApiError> {
-    if grants.allow(verb, namespace) {
-        return Ok(());
-    }
-    let place = namespace.map(|namespace| format!(" in {namespace}")).unwrap_or_default();
-    Err(ApiError(
-        ErrorCode::Forbidden,
-        format!(
-            "operator {name} may not do this without the grant `{}`{place} (current grants: {}); the holder of the flock's ca.key can replace the grants with `quelea operator grant {name} --verb VERBS --namespace NAMESPACE`",
-            verb.as_str(),
-            grants.words()
-        ),
-    ))
+    require(grants, name, Right::Verb(verb, namespace))
 }
 
-fn check_reading(grants: &Grants, name: &str, namespace: Option<&str>) -> Result<(), ApiError> {
-    if grants.reads(namespace) {
-        return Ok(());
+/// Refuses a record whose signer lacks the right to it. The map would too, but only after the
+/// checks of its content, whose errors tell of other namespaces.
+pub(super) fn check_signer(trust: &Keyring, record: &gossip::Record) -> Result<(), ApiError> {
+    match trust.operator(&record.writer).zip(Right::to_write(&record.key)) {
+        Some((key, right)) => require(&Grants::of(&key), &record.writer, right),
+        None => Ok(()),
     }
-    let what =
-        namespace.map_or("flock-wide data".into(), |namespace| format!("namespace {namespace}"));
-    Err(ApiError(
-        ErrorCode::Forbidden,
-        format!(
-            "operator {name} may not read {what} (current grants: {}); the holder of the flock's ca.key can replace the grants with `quelea operator grant {name} --verb VERBS --namespace NAMESPACE` (--read-all allows reading every namespace)",
-            grants.words()
-        ),
-    ))
 }
 
 /// The audit entry that the table of routes gives for a request to this node.

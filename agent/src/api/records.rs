@@ -14,7 +14,7 @@ use records::{Grants, Key, SUBMISSION_BYTES_MAX, Submission, Verb, chunks};
 use serde::Deserialize;
 use storage::{audit, history};
 
-use super::access::check_grant;
+use super::access::{check_grant, check_signer};
 use super::body::small_body;
 use crate::error::{Answer, ApiError};
 use crate::events;
@@ -66,6 +66,7 @@ pub(super) async fn submit(
                 .into(),
         )
     })?;
+    check_signer(&shared.trust, &record)?;
     let (action, taken) = shared.core.command(Submit { record }).await?;
     let (accepted, durable) = taken?;
     match tokio::time::timeout(DURABLE_TIMEOUT, durable).await {

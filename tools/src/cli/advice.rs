@@ -43,6 +43,8 @@ fn commands(text: &str) -> Vec<Vec<String>> {
         let line = wrap.replace_all(&found[1], "");
         let line = quoted.replace_all(&line, "TEXT");
         let words = end.split(&line).next().unwrap().split_whitespace();
+        // Options that are computed have tests of their own.
+        let words = words.filter(|word| *word != "{flags}");
         words.map(|word| word.trim_matches(['[', ']']).to_owned()).collect()
     };
     // `quelea record v1` and the like are the domains of signatures.

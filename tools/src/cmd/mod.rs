@@ -19,6 +19,7 @@ mod net;
 mod node;
 mod pod;
 mod registry;
+mod rights;
 mod scope;
 mod site;
 
@@ -68,6 +69,7 @@ pub(crate) async fn apps_in_scope(
     command: &mut Command,
 ) -> Result<AppList> {
     scope::apply(context, global, command).await?;
+    rights::check(context, command).await?;
     let app = if let Command::Ps { app, .. } = command { app.as_deref() } else { None };
     crate::ops::list::apps(context, app).await
 }
@@ -151,6 +153,7 @@ fn run_connected(mut cli: Cli) -> Result<ExitCode> {
         }
         let mut context = Context::find(&chosen)?;
         scope::apply(&mut context, &typed, &mut cli.command).await?;
+        rights::check(&context, &mut cli.command).await?;
         match cli.command {
             Command::Invite(args) => machines::invite(&context, format, &args).await?,
             Command::Nodes(it) => {

@@ -31,7 +31,7 @@ pub(super) fn default(format: Format, name: Option<&str>, unset: bool) -> Result
 
 /// What an argument names.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Object {
+pub(super) enum Object {
     /// An app or replica that exists.
     App,
     AppOrProject,
@@ -59,7 +59,7 @@ fn volume_names(action: &mut VolumeAction) -> Vec<&mut String> {
 }
 
 /// The arguments that may begin with `NAMESPACE/`.
-fn names(command: &mut Command) -> (Object, Vec<&mut String>) {
+pub(super) fn names(command: &mut Command) -> (Object, Vec<&mut String>) {
     let is_flock = |name: &&mut String| *name == records::backup::FLOCK;
     match command {
         Command::Stop(cli::Stop { app, .. })

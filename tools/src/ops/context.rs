@@ -18,6 +18,7 @@ use super::dev_flocks;
 use super::failure::{Code, failure, missing};
 use super::report::Reporter;
 
+mod rights;
 mod signed;
 
 /// The API socket of the local agent.

@@ -37,6 +37,7 @@ impl Code {
     pub fn of(error: &anyhow::Error) -> Self {
         let known = error.chain().find_map(|cause| match cause.downcast_ref::<Failure>() {
             Some(failure) => Some(failure.code),
+            None if cause.is::<records::MissingRight>() => Some(Self::Forbidden),
             None => Self::of_call(cause.downcast_ref()?),
         });
         known.unwrap_or(Self::Failed)

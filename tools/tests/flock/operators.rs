@@ -5,7 +5,7 @@ use std::path::Path;
 use client::{Endpoint, empty};
 use hyper::Method;
 
-use crate::support::{Flock, eventually, hello_spec};
+use crate::support::{CommandOutput, Flock, eventually, hello_spec};
 use crate::trust::{beside_n1, https, status_of};
 
 #[test]
@@ -27,7 +27,7 @@ fn operators_come_go_and_do_what_they_are_granted() {
     };
     flock.ok(&["--flock", ci, "run", &spec("ci/hello")]);
     let refused = flock.say(&["--flock", ci, "run", &spec("shop/hello")]);
-    assert!(refused.err.contains("who may write it"), "{}", refused.err);
+    assert!(refused.err.contains("without the grant `deploy` in shop"), "{}", refused.err);
     for command in [&["operator", "add", "eve", "--out", "/nowhere"][..], &["keys", "rotate"]] {
         let refused = flock.say(&[&["--flock", ci], command].concat());
         assert!(refused.err.contains("has no ca.key"), "{}", refused.err);
@@ -79,4 +79,94 @@ fn operators_come_go_and_do_what_they_are_granted() {
     assert!(gone.err.contains("ci is not an operator"), "{}", gone.err);
     let me = flock.say(&["operator", "rm", "dev"]);
     assert!(me.err.contains("cannot remove yourself (dev)"), "{}", me.err);
+}
+
+/// Each right, with commands that need it.
+const REFUSED: &[(&str, &str)] = &[
+    (
+        "the grant `deploy` in shop",
+        "run shop.toml; plan shop.toml; run hello --name shop/x; stop shop/hello; start shop/hello; \
+         restart shop/; scale shop/hello 2; rollback shop/hello; pause shop/hello; \
+         resume shop/hello; run-now shop/hello; rm shop/hello; rm --namespace shop; \
+         stop shop.toml; rm shop.toml; \
+         -n shop stop hello; run-once shop/hello -- x; config set shop/a; config rm shop/a; \
+         volume create shop/a; volume rm shop/a; volume resize shop/a 1Gi; volume move shop/a; \
+         volume export shop/a; volume import shop/a; volume restore shop/a; \
+         volume abandon shop/a; volume copy shop/a --to n1; backup restore shop/a",
+    ),
+    (
+        "the right to read namespace shop",
+        "ps shop/hello; -n shop ps; -n shop ls; why shop/hello; spec shop/hello; \
+         history shop/hello; pod shop/hello.0; top shop/hello; events --project shop; \
+         config get shop/a; -n shop secret ls; volume inspect shop/a; -n shop volume ls; \
+         backup ls shop/a; net lookup shop/hello.0 x; net trace shop/hello shop/hello:80",
+    ),
+    ("the right to read logs in shop", "logs shop/hello"),
+    ("the right to read logs in the whole flock", "console n1"),
+    (
+        "the grant `exec` in shop",
+        "exec shop/hello -- x; attach shop/hello; port-forward shop/hello 80; cp shop/hello:/a a",
+    ),
+    (
+        "the grant `secret` in ci",
+        "secret set ci/a; secret get ci/a; secret rm ci/a; registry logout localhost --namespace ci",
+    ),
+    ("the grant `image`", "image rm hello; image verify hello; registry unset localhost"),
+    (
+        "the right to read the whole flock",
+        "monitor; alerts silences; ingress addresses; site token; keys; disk ls; rack show; \
+         rebalance --dry-run; backup ./dir; backup ls flock; strangers",
+    ),
+    (
+        "the grant `node` in all namespaces",
+        "backup now; backup disable; backup enable; backup volume ci/a --live; \
+         alerts silence all n1 --for 1m; alerts unsilence all n1; monitor --alert-after 1m; \
+         ingress set --email a@b.test; ingress renew a.test; site init a; site leave a; \
+         quota set ci --pods 9; quota rm ci; label n1 a=b; taint n1 a=b; cordon n1; uncordon n1; \
+         drain n1; retry n1; rebalance; rack apply rack.toml; volume class rm a",
+    ),
+];
+
+#[test]
+fn a_refusal_names_the_missing_right_and_the_command_that_grants_it() {
+    let flock = Flock::up("rights", 1);
+    let spec = hello_spec(1, "").replacen("\"hello\"", "\"shop/hello\"", 1);
+    flock.ok(&["run", &flock.file("shop.toml", &spec)]);
+    flock.ok(&["volume", "create", "shop/shared", "--share-with", "ci"]);
+    let say = |key: &str, line: &str| -> CommandOutput {
+        let mut command = flock.command(&["--flock", &flock.path(key), "--node", "n1@10.77.0.1"]);
+        command.arg("--detailed-exitcode").args(line.split(' ')).current_dir(&flock.dir);
+        flock.on_link(|| command.output()).unwrap().unwrap().into()
+    };
+    let keys = [("ci", "--verb=deploy"), ("ann", "--read-only")];
+    for (key, verbs) in keys {
+        flock.ok(&["operator", "add", key, verbs, "--namespace", "ci", "--out", &flock.path(key)]);
+        for line in ["ps", "-n ci ps", "nodes", "alerts", "backup ls", "-n shop volume ls"] {
+            let said = say(key, line);
+            assert_eq!(said.code, 0, "{key}: {line}: {}", said.err);
+        }
+    }
+    flock.ok(&["volume", "rm", "shop/shared", "--now"]);
+    let mut wrong = Vec::new();
+    for (key, _) in keys {
+        for (right, lines) in REFUSED {
+            for line in lines.split("; ") {
+                let CommandOutput { code, err, .. } = say(key, line);
+                let has_advice = err.contains(&format!("`quelea operator grant {key} --"));
+                if ![7, 125].contains(&code) || !err.contains(right) || !has_advice {
+                    wrong.push(format!("{key}: {line}: exit {code}: {err}"));
+                }
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    flock.ok(&["run", &flock.file("ci.toml", &spec.replace("shop/", "ci/"))]);
+    for line in ["history ci/hello", "logs ci/hello", "plan ci.toml", "stop ci.toml", "rm ci/hello"]
+    {
+        let said = say("ci", line);
+        assert_eq!(said.code, 0, "{line}: {}", said.err);
+    }
+    let refusal = say("ann", "stop shop/hello").err;
+    flock.ok(&Vec::from_iter(refusal.rsplit('`').nth(1).unwrap().split(' ').skip(1)));
+    assert_eq!(say("ann", "stop shop/hello").code, 0);
 }

@@ -7,10 +7,10 @@ use client::types::{Nodes, Records, SubmitResponse};
 use client::{Endpoint, escape, routes};
 use gossip::{Record, Trust as _};
 use hyper::Method;
-use records::Key;
-use records::chunks;
+use records::{Key, Right, chunks};
 
 use super::Context;
+use crate::ops::failure::Code;
 
 /// Attempts to read a list that keeps changing.
 const READS_MAX: usize = 10;
@@ -35,7 +35,12 @@ impl Context {
     /// # Errors
     /// As [`Context::record`].
     pub async fn records(&self, prefix: &str) -> Result<Vec<Record>> {
-        Ok(self.joined(prefix).await?.0)
+        let (found, _) = self.joined(prefix).await?;
+        // The flock's settings would look unset to a key from which they are hidden.
+        if found.is_empty() && prefix.starts_with("g/") && !self.is_root() {
+            self.require(Right::Read(None)).await?;
+        }
+        Ok(found)
     }
 
     /// Like [`Context::records`], for callers that need the records of all namespaces.
@@ -45,9 +50,8 @@ impl Context {
     pub async fn all_records(&self, prefix: &str) -> Result<Vec<Record>> {
         let (found, partial) = self.joined(prefix).await?;
         if partial {
-            bail!(
-                "this command needs read access to all namespaces: use another operator, or see --read-all in `quelea operator grant --help`"
-            );
+            self.require(Right::Read(None)).await?;
+            bail!("{} left out some records: repeat the command", self.endpoint);
         }
         Ok(found)
     }
@@ -141,7 +145,15 @@ impl Context {
             true => self.operator()?.split_into_chunks(record.clone()),
             false => vec![record.clone()],
         };
-        let accepted = send(&self.endpoint, &records).await?;
+        let accepted = send(&self.endpoint, &records).await;
+        // An older node reports a missing right as an invalid signature.
+        if accepted.as_ref().is_err_and(|error| Code::of(error) == Code::Forbidden)
+            && let Some(right) = Right::to_write(&record.key)
+        {
+            let name = record.key.split_once('/').map_or(&*record.key, |(_, name)| name);
+            self.require(right).await.with_context(|| format!("cannot change {name}"))?;
+        }
+        let accepted = accepted?;
         let is_value = matches!(Key::parse(&record.key), Some(Key::Config(..) | Key::Sealed(..)));
         if is_value && record.body.is_some() {
             self.copy(&records).await;

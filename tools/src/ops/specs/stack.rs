@@ -5,7 +5,7 @@ use std::fmt;
 
 use anyhow::{Context as _, Result};
 use compose::{Conversion, ValueObject};
-use records::{ConfigObject, Key, Verb};
+use records::{ConfigObject, Key, MissingRight, Right, Verb};
 use sched::{Spec, spec};
 
 use super::Source;
@@ -19,6 +19,8 @@ use crate::ops::values::{self, versions};
 pub struct ValueChange {
     pub value: ValueObject,
     pub state: ValueState,
+    /// Why it is [`ValueState::Forbidden`].
+    refusal: Option<MissingRight>,
 }
 
 /// What a deployment does with a value.
@@ -47,11 +49,10 @@ impl fmt::Display for ValueChange {
             ValueState::Unreadable => {
                 "is kept as it is: without the grant `secret`, this key can neither compare nor replace it"
             }
-            ValueState::Forbidden => {
-                "must be stored, which needs the grant `secret`; see `quelea operator grant --help`"
-            }
+            ValueState::Forbidden => "must be stored, which needs the grant `secret`",
         };
-        write!(f, "{} {fate}", self.subject())
+        write!(f, "{} {fate}", self.subject())?;
+        self.refusal.iter().try_for_each(|refusal| write!(f, ": {refusal}"))
     }
 }
 
@@ -116,7 +117,10 @@ pub(super) async fn compare(context: &Context, stack: &Conversion) -> Result<Vec
             (None, _) => ValueState::New,
             (Some(_), _) => ValueState::Changed,
         };
-        changes.push(ValueChange { value: value.clone(), state });
+        let limits = if state == ValueState::Forbidden { context.limits().await? } else { None };
+        let right = Right::Verb(Verb::Secret, Some(&value.namespace));
+        let refusal = limits.and_then(|(name, grants)| grants.require(&name, right).err());
+        changes.push(ValueChange { value: value.clone(), state, refusal });
     }
     Ok(changes)
 }
@@ -207,7 +211,7 @@ mod tests {
             let (namespace, name, source) =
                 (namespace.into(), name.into(), compose::Source::Inline);
             let value = ValueObject { is_secret, namespace, name, bytes: Vec::new(), source };
-            reads(&spec, &[ValueChange { value, state: ValueState::Changed }])
+            reads(&spec, &[ValueChange { value, state: ValueState::Changed, refusal: None }])
         };
         assert!(reads(false, "shop", "a.conf"));
         for (is_secret, namespace, name) in [

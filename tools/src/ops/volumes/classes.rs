@@ -83,10 +83,8 @@ pub async fn add(
         "{name:?} is not a valid class name: use a-z, 0-9 and `-`"
     );
     let protocol = class.check()?;
-    ensure!(
-        may_add(context).await?,
-        "cannot add storage class {name}: only an operator with the `node` right may name servers"
-    );
+    let right = context.require(records::Right::Verb(Verb::Node, None)).await;
+    right.with_context(|| format!("cannot add storage class {name}"))?;
     let (key, before) = (Key::StorageClass(name).to_string(), list(context).await?.remove(name));
     if let Some(before) = &before {
         check_change(context, name, before, class).await?;

@@ -79,7 +79,8 @@ pub(super) fn check(stack: &Stack<'_>, may_add_classes: bool, plan: &mut VolumeP
             Ok(_) if may_add_classes => plan.shares.push(share.clone()),
             Ok(_) => plan.refusals.push(format!(
                 "volume {owner} names the server {}, which needs the `node` right; an operator with \
-                 that right must run this file once, or add a storage class for it",
+                 that right must run this file once, or add a storage class for it. See `quelea \
+                 operator grant --help`",
                 class.address(&class.path)
             )),
         }

@@ -1,0 +1,243 @@
+//! The rights that each command needs, checked before it starts.
+//!
+//! Nodes enforce rights request by request, and leave out what a key may not read. Without this
+//! check a command would stop halfway, or take what is hidden for missing.
+
+use anyhow::Result;
+use records::{Grants, Right, Verb};
+use sched::Owner;
+
+use super::scope::{self, Object};
+use crate::cli::{
+    self, AlertAction, BackupAction, ClassAction, Command, Config, DiskAction, Image, Ingress, Net,
+    QuotaAction, RackAction, Registry, Secret, SiteAction, VolumeAction,
+};
+use crate::ops::app::stack;
+use crate::ops::context::{Context, split_namespace};
+use crate::ops::report::Silent;
+use crate::ops::specs::{self, foreign::ComposeOptions};
+use crate::ops::volumes::named;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Access {
+    /// Any key will do, or the command needs `ca.key` or SSH instead.
+    Nothing,
+    Flock(Right<'static>),
+    /// The command shows the flock's data, and needs `node` only if it then changes something.
+    ReadAllOrNode,
+    // The others apply to the namespaces that the command names.
+    Read,
+    Logs,
+    Verbs(&'static [Verb]),
+}
+
+const DEPLOY: Access = Access::Verbs(&[Verb::Deploy]);
+const SECRET: Access = Access::Verbs(&[Verb::Secret]);
+const IMAGE: Access = Access::Flock(Right::Verb(Verb::Image, None));
+const NODE: Access = Access::Flock(Right::Verb(Verb::Node, None));
+const READ_ALL: Access = Access::Flock(Right::Read(None));
+
+/// It has no default, so that a new command does not compile without an entry.
+fn need(command: &Command) -> Access {
+    use Command as C;
+    match command {
+        C::Run(_) | C::Plan(_) | C::Scale(_) | C::Stop(_) | C::Start(_) | C::Restart(_) => DEPLOY,
+        C::RunNow { .. } | C::Rm(_) | C::Rollback(_) | C::Pause { .. } | C::Resume(_) => DEPLOY,
+        C::Ps { .. } | C::Ls(_) | C::Spec(_) | C::History { .. } | C::Why { .. } => Access::Read,
+        C::Pod { .. } | C::Top(_) | C::Events(_) => Access::Read,
+        C::Logs(_) => Access::Logs,
+        C::Exec(_) | C::Cp { .. } | C::Attach(_) | C::PortForward(_) => {
+            Access::Verbs(&[Verb::Exec])
+        }
+        C::RunOnce(_) => Access::Verbs(&[Verb::Deploy, Verb::Exec]),
+        C::Secret(Secret::Ls(_)) | C::Config(Config::Ls(_) | Config::Get { .. }) => Access::Read,
+        C::Secret(_) | C::Registry(Registry::Login { .. } | Registry::Logout { .. }) => SECRET,
+        C::Registry(Registry::Set { .. } | Registry::Unset { .. }) => IMAGE,
+        C::Image(Image::Import { .. } | Image::Push { .. } | Image::Pull { .. }) => IMAGE,
+        C::Image(Image::Verify { .. } | Image::Rm { .. }) => IMAGE,
+        C::Volume(VolumeAction::Class(ClassAction::Ls)) => Access::Nothing,
+        C::Volume(VolumeAction::Class(_)) => NODE,
+        C::Volume(VolumeAction::Ls(_) | VolumeAction::Inspect { .. }) => Access::Read,
+        C::Volume(_) | C::Config(_) => DEPLOY,
+        C::Backup(backup) => match &backup.action {
+            None => READ_ALL,
+            Some(BackupAction::Ls { .. }) => Access::Read,
+            Some(BackupAction::Restore(_)) => DEPLOY,
+            Some(_) => NODE,
+        },
+        C::Alerts(alerts) => match alerts.action {
+            None => Access::Read,
+            Some(AlertAction::Silences) => READ_ALL,
+            Some(_) => NODE,
+        },
+        C::Monitor(it) => {
+            let sets_url = [&it.logs, &it.webhook, &it.heartbeat].iter().any(|url| url.is_some());
+            if sets_url || it.alert_after.is_some() { NODE } else { READ_ALL }
+        }
+        C::Net(Net::Lookup { .. } | Net::Trace { .. }) | C::Ingress(Ingress::Ls(_)) => Access::Read,
+        C::Ingress(Ingress::Renew { .. }) => NODE,
+        C::Site(SiteAction::Init { .. } | SiteAction::Join { .. }) => NODE,
+        C::Site(SiteAction::Leave { .. }) => NODE,
+        C::Quota(QuotaAction::Ls) => Access::Nothing,
+        C::Disk(DiskAction::Ls { .. }) | C::Rack(RackAction::Show { .. }) => READ_ALL,
+        C::Rebalance(cli::Rebalance { dry_run: true, .. }) | C::Keys { action: None } => READ_ALL,
+        C::Rebalance(_) | C::Ingress(Ingress::Set(_)) => Access::ReadAllOrNode,
+        C::Console { .. } => Access::Flock(Right::Logs(None)),
+        C::Label { .. } | C::Taint { .. } | C::Cordon { .. } | C::Uncordon { .. } => NODE,
+        C::Drain(_) | C::Reboot(_) | C::Poweroff(_) | C::Retry { .. } => NODE,
+        C::Upgrade(_) | C::Install(_) | C::Disk(_) | C::Rack(_) | C::Quota(_) => NODE,
+        C::Registry(_) | C::Image(_) | C::Net(_) | C::Ingress(_) | C::Site(_) => Access::Nothing,
+        C::Sites | C::Nodes(_) | C::Node { .. } | C::Status | C::Audit { .. } => Access::Nothing,
+        C::Dashboard(_) | C::Doctor(_) | C::Strangers(_) | C::Restore(_) => Access::Nothing,
+        C::Operator(_) | C::Keys { .. } | C::Invite(_) | C::Forget { .. } => Access::Nothing,
+        C::Adopt(_) | C::Up(_) | C::Remove(_) | C::Init(_) | C::Boot(_) => Access::Nothing,
+        C::Dev(_) | C::Convert(_) | C::Namespace { .. } | C::Completion { .. } => Access::Nothing,
+    }
+}
+
+/// The namespaces of the apps in some files. The command itself reports their errors.
+fn namespaces_in(files: &[String], options: ComposeOptions) -> Vec<String> {
+    let options = ComposeOptions { force: vec!["all".into()], ..options };
+    let change = specs::change(files, &options, &Silent).unwrap_or_default();
+    change.specs().map(|spec| spec.namespace.clone()).collect()
+}
+
+/// The namespaces that a command acts on.
+fn namespaces(context: &Context, grants: &Grants, command: &mut Command) -> Vec<String> {
+    let of = |name: &str| split_namespace(name.split(':').next().unwrap_or(name)).0.to_owned();
+    let reads = |namespace: &String| grants.reads(Some(namespace));
+    match &*command {
+        Command::Run(cli::Run { apps, .. }) | Command::Plan(apps) => {
+            return match specs::is_spec(&apps.what) || specs::are_several(&apps.all()) {
+                true => namespaces_in(&apps.all(), (&apps.translation).into()),
+                false => vec![of(apps.options.name.as_deref().unwrap_or_default())],
+            };
+        }
+        Command::Rm(cli::Rm { app: Some(file), translation, .. }) if stack::is_file(file) => {
+            return namespaces_in(std::slice::from_ref(file), translation.into());
+        }
+        Command::Rm(cli::Rm { namespace: Some(namespace), .. })
+        | Command::Events(cli::Events { project: Some(namespace), .. })
+        | Command::Registry(
+            Registry::Login { namespace, .. } | Registry::Logout { namespace, .. },
+        ) => {
+            return vec![namespace.clone()];
+        }
+        // Either end is enough, and only the node knows whose an address is.
+        Command::Net(Net::Trace { from, to }) => {
+            let may_be_own =
+                |end: &str| end.starts_with(|c: char| c.is_ascii_digit()) || reads(&of(end));
+            return if may_be_own(from) || may_be_own(to) { Vec::new() } else { vec![of(from)] };
+        }
+        // One of them is a local path with a colon.
+        Command::Cp { from, to, .. } if from.contains(':') == to.contains(':') => {
+            return Vec::new();
+        }
+        _ => {}
+    }
+    let (object, names) = scope::names(command);
+    let Some(name) = names.first().map(|name| name.to_string()) else {
+        return Vec::from_iter(context.namespace.clone());
+    };
+    match object {
+        Object::AppOrProject if stack::is_file(&name) => {
+            namespaces_in(&[name], ComposeOptions::default())
+        }
+        // An app of `default`, or a project. The node checks the one that it turns out to be.
+        Object::AppOrProject if identity::name_is_valid(&name) && reads(&name) => Vec::new(),
+        _ => vec![of(&name)],
+    }
+}
+
+/// Whether a command only shows volumes that their namespace shares with the operator's.
+async fn shows_shared_volume(context: &Context, command: &Command) -> Result<bool> {
+    Ok(match command {
+        Command::Volume(VolumeAction::Inspect { name }) => {
+            let (namespace, name) = split_namespace(name);
+            named::find(context, &Owner::named(namespace, name)).await?.is_some()
+        }
+        Command::Volume(VolumeAction::Ls(_)) => {
+            named::list(context).await?.iter().any(|volume| context.lists(&volume.namespace))
+        }
+        _ => false,
+    })
+}
+
+/// Refuses a command for which the operator lacks a right. Names have their namespaces by now.
+pub(super) async fn check(context: &Context, command: &mut Command) -> Result<()> {
+    let need = need(command);
+    let names_nothing = context.namespace.is_none() && scope::names(command).1.is_empty();
+    let is_list = need == Access::Read && names_nothing && !matches!(command, Command::Events(_));
+    // Root sees everything, and is refused only what takes the operator's key.
+    let is_order = matches!(
+        command,
+        Command::Upgrade(_) | Command::Install(_) | Command::Disk(_) | Command::Rack(_)
+    );
+    let takes_key = need == SECRET || (need == NODE && is_order);
+    if need == Access::Nothing || is_list || (context.is_root() && !takes_key) {
+        return Ok(());
+    }
+    let Some((operator, grants)) = context.limits().await? else { return Ok(()) };
+    let need = match need {
+        Access::ReadAllOrNode if grants.reads(None) => return Ok(()),
+        Access::ReadAllOrNode => NODE,
+        need => need,
+    };
+    if let Access::Flock(right) = need {
+        return Ok(grants.require(&operator, right)?);
+    }
+    let namespaces = namespaces(context, &grants, command);
+    for namespace in namespaces.iter().filter(|name| identity::name_is_valid(name)) {
+        let (namespace, require) =
+            (Some(namespace.as_str()), |right| grants.require(&operator, right));
+        match need {
+            Access::Verbs(verbs) => {
+                verbs.iter().try_for_each(|verb| require(Right::Verb(*verb, namespace)))?
+            }
+            Access::Logs => require(Right::Logs(namespace))?,
+            _ if grants.reads(namespace) || shows_shared_volume(context, command).await? => {}
+            _ => require(Right::Read(namespace))?,
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+
+    fn granted(line: &str) -> Grants {
+        match cli::Cli::try_parse_from(line.split(' ')).expect(line).command {
+            Command::Operator(cli::Operator::Grant { granted, .. }) => {
+                Grants::of(&granted.record())
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn the_advised_command_adds_the_right_and_takes_none_away() {
+        let mut rights = vec![Right::Verb(Verb::Node, None), Right::Verb(Verb::Image, None)];
+        for place in [None, Some("ci"), Some("shop")] {
+            rights.extend([Right::Read(place), Right::Logs(place)]);
+            rights.extend([Verb::Deploy, Verb::Secret].map(|verb| Right::Verb(verb, place)));
+        }
+        for verbs in ["", " --verb deploy,exec", " --verb metrics", " --read-only --no-logs"] {
+            for place in ["", " --namespace ci", " --namespace ci,web --read-all"] {
+                let old = granted(&format!("quelea operator grant ann{verbs}{place}"));
+                for right in rights.iter().filter(|right| !old.have(**right)) {
+                    let refusal = old.require("ann", *right).unwrap_err().to_string();
+                    let new = granted(refusal.rsplit('`').nth(1).unwrap());
+                    assert!(new.have(*right), "{refusal}");
+                    for other in &rights {
+                        let is_verb = |right: &Right<'_>| matches!(right, Right::Verb(..));
+                        let may_change = !old.have(*other) && (is_verb(right) || !is_verb(other));
+                        assert!(may_change || new.have(*other) == old.have(*other), "{refusal}");
+                    }
+                }
+            }
+        }
+    }
+}
