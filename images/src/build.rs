@@ -260,5 +260,6 @@ fn packaged(apt: &Apt, name: &str) -> Result<Vec<u8>> {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>> {
-    std::fs::read(path).map_err(Error::io("read", path))
+    let read = |file| abi::file::read_whole(file, netboot::bootdir::FILE_BYTES_MAX as usize);
+    std::fs::File::open(path).and_then(read).map_err(Error::io("read", path))
 }

@@ -3,6 +3,8 @@
 use crate::{Error, Result, deb};
 use std::path::Path;
 
+const PEM_BYTES_MAX: usize = 16 << 20;
+
 /// The trust store's place in an image, where the agent's TLS clients look first.
 pub const BUNDLE: &str = "etc/ssl/certs/ca-certificates.crt";
 /// Where the package `ca-certificates` keeps one file for each CA.
@@ -27,7 +29,9 @@ pub fn public(cache: &Path) -> Result<String> {
     paths.sort();
     let mut pem = String::new();
     for path in paths {
-        pem += &certificates(&std::fs::read_to_string(&path).map_err(Error::io("read", &path))?);
+        pem += &certificates(
+            &abi::file::read_text(&path, PEM_BYTES_MAX).map_err(Error::io("read", &path))?,
+        );
     }
     Ok(pem)
 }

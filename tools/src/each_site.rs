@@ -11,6 +11,7 @@ use crate::cmd;
 use crate::exit::Codes;
 use crate::ops::failure::Code;
 use crate::ops::flocks;
+use crate::ops::input;
 use crate::ops::site::known;
 use crate::ops::specs::is_spec;
 use crate::ops::specs::sites::{KEY, counts};
@@ -44,7 +45,7 @@ fn selected(cli: &mut Cli) -> Result<Vec<String>> {
     };
     let Some(apps) = apps(&mut cli.command).filter(is_one_file) else { return Ok(typed) };
     // Other errors are reported when the spec is parsed.
-    let document = std::fs::read_to_string(&apps.what).unwrap_or_default();
+    let document = input::SPECS.read_text(&apps.what).unwrap_or_default();
     let Some((replicas, _)) = counts(&document).with_context(|| apps.what.clone())? else {
         return Ok(typed);
     };

@@ -66,3 +66,13 @@ fn arguments_and_output_know_no_commands() {
     assert_absent("output", &import_of("cli|cmd"));
     assert_absent("cmd", r"derive\(.*\b(Args|Parser|Subcommand|ValueEnum)\b");
 }
+
+/// `ops::input` and `abi::file::read_whole` take a limit.
+#[test]
+fn no_file_is_read_without_a_limit() {
+    for module in ["ops", "cmd", "each_site"] {
+        let mut found = matching_lines(module, r"\bfs::read\b|\bread_to_(string|end)\b");
+        found.retain(|line| !line.contains(".take(") && !line.contains("tests.rs:"));
+        assert!(found.is_empty(), "{}", found.join("\n"));
+    }
+}

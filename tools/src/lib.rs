@@ -38,5 +38,6 @@ mod layers;
 pub mod ops;
 pub mod output;
 pub mod port_mapping;
+mod redact;
 pub mod terminal;
 pub mod text;

@@ -157,11 +157,11 @@ pub fn json(value: &impl Serialize) -> Result<()> {
     Ok(())
 }
 
-/// Writes to standard error, ignoring errors.
+/// Writes to standard error without passwords, ignoring errors.
 pub fn eprint(text: std::fmt::Arguments<'_>) {
     use std::io::Write as _;
 
-    let text = text.to_string();
+    let text = crate::redact::passwords(&text.to_string());
     if !watch::capture(true, &text) {
         let _ = std::io::stderr().write_all(printable(&text).as_bytes());
     }

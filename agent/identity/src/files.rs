@@ -9,6 +9,9 @@ use abi::file::{Durability, replace_with};
 
 use crate::Error;
 
+/// The largest file of a bundle has a key record for each name that the flock has ever used.
+const FILE_BYTES_MAX: usize = 64 << 20;
+
 pub fn make_private_dir(dir: &Path) -> Result<(), Error> {
     fs::DirBuilder::new()
         .recursive(true)
@@ -46,9 +49,11 @@ pub fn write_public(path: &Path, bytes: &[u8]) -> Result<(), Error> {
 }
 
 pub fn read(path: &Path) -> Result<Vec<u8>, Error> {
-    fs::read(path).map_err(|error| Error::io("read", path, error))
+    fs::File::open(path)
+        .and_then(|file| abi::file::read_whole(file, FILE_BYTES_MAX))
+        .map_err(|error| Error::io("read", path, error))
 }
 
 pub fn read_text(path: &Path) -> Result<String, Error> {
-    fs::read_to_string(path).map_err(|error| Error::io("read", path, error))
+    abi::file::read_text(path, FILE_BYTES_MAX).map_err(|error| Error::io("read", path, error))
 }

@@ -1,5 +1,6 @@
 //! Trust roots: the machine's, and those that an operator gives in PEM.
 
+use std::io::Read as _;
 use std::path::PathBuf;
 
 use rustls::RootCertStore;
@@ -27,12 +28,19 @@ pub fn bundles() -> Vec<PathBuf> {
     cert_file().into_iter().chain(BUNDLES.map(PathBuf::from)).collect()
 }
 
+/// The rest of a longer trust store is ignored. Debian's has about 200 KiB.
+const BUNDLE_BYTES_MAX: u64 = 16 << 20;
+
 /// The roots in the first of these files that holds any; empty if none does.
 #[must_use]
 pub fn load(bundles: &[PathBuf]) -> RootCertStore {
     let mut roots = RootCertStore::empty();
     for bundle in bundles {
-        let Ok(pem) = std::fs::read(bundle) else { continue };
+        let mut pem = Vec::new();
+        let file = std::fs::File::open(bundle);
+        if file.and_then(|file| file.take(BUNDLE_BYTES_MAX).read_to_end(&mut pem)).is_err() {
+            continue;
+        }
         add(&mut roots, pem);
         if !roots.is_empty() {
             break;

@@ -10,15 +10,15 @@ const ENTRIES_MAX: usize = 100_000;
 /// A line number and what is wrong there.
 pub(crate) type LineError = (usize, EntryError);
 
-/// Why an entry cannot be read.
+/// Why an entry cannot be read. None quotes a value, which may be a password.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum EntryError {
-    #[error("the variable name `{name}` contains whitespace; write lines as NAME=value")]
-    Whitespace { name: String },
-    #[error("`{name}` is not a valid variable name: it contains `{character}`")]
-    Character { name: String, character: char },
-    #[error("the quote before `{start}` is never closed")]
-    UnclosedQuote { start: String },
+    #[error("the variable's name contains whitespace; write lines as NAME=value")]
+    Whitespace,
+    #[error("the variable's name contains `{character}`; write lines as NAME=value")]
+    Character { character: char },
+    #[error("the quote before the value is never closed")]
+    UnclosedQuote,
     /// `${NAME:?message}` without a value.
     #[error("the variable {name} is not set{}{message}", separator(.message))]
     Unset { name: String, message: String },
@@ -121,8 +121,8 @@ fn name(text: &str) -> Result<(&str, &str), EntryError> {
     let name = name.trim();
     if let Some(c) = name.chars().find(|c| !c.is_alphanumeric() && !"_.-[]".contains(*c)) {
         return Err(match c {
-            ' ' | '\t' => EntryError::Whitespace { name: name.to_owned() },
-            character => EntryError::Character { name: name.to_owned(), character },
+            ' ' | '\t' => EntryError::Whitespace,
+            character => EntryError::Character { character },
         });
     }
     Ok((name, rest))
@@ -159,8 +159,7 @@ fn value(text: &str) -> Result<(Raw, &str), EntryError> {
             _ => {}
         }
     }
-    let begin = inner.lines().next().unwrap_or_default();
-    Err(EntryError::UnclosedQuote { start: begin.to_owned() })
+    Err(EntryError::UnclosedQuote)
 }
 
 /// Escapes in double quotes. `\$` is no variable.

@@ -47,6 +47,21 @@ fn server(host: &str, port: Option<&str>) -> String {
     port.map_or_else(|| host.clone(), |port| format!("{host}:{port}"))
 }
 
+/// Splits mount options. In a password, two commas stand for one, as in the kernel's SMB client.
+fn split_options(text: &str) -> Vec<String> {
+    let (mut options, mut option, mut rest) = (Vec::new(), String::new(), text.chars().peekable());
+    while let Some(c) = rest.next() {
+        if c != ',' || (option.trim_start().starts_with("pass") && rest.next_if_eq(&',').is_some())
+        {
+            option.push(c);
+        } else {
+            options.push(std::mem::take(&mut option));
+        }
+    }
+    options.push(option);
+    options
+}
+
 impl Share {
     fn new(owner: &Owner, protocol: &'static str, path: &str) -> Self {
         let name = format!("{}/{}", owner.namespace, owner.app);
@@ -70,7 +85,12 @@ impl Share {
             match option.split_once('=') {
                 Some(("addr" | "ip", value)) => host = value,
                 Some(("port", value)) => port = Some(value).filter(|port| *port != "0"),
-                Some(("username" | "user", value)) => self.user = value.to_owned(),
+                Some(("username" | "user", value)) => {
+                    // mount.cifs(8) also takes `USER%PASSWORD`.
+                    let (user, password) = value.split_once('%').unzip();
+                    user.unwrap_or(value).clone_into(&mut self.user);
+                    self.password = self.password.or(password.map(str::to_owned));
+                }
                 Some(("password" | "pass", value)) => self.password = Some(value.to_owned()),
                 _ => self.options.push(option.to_owned()),
             }
@@ -97,8 +117,9 @@ impl Share {
             ),
             _ => return Ok(None),
         };
+        let options = split_options(&options);
         let share = parts.map(|(host, path)| {
-            Self::new(owner, protocol, path).with_options(host, options.split(','))
+            Self::new(owner, protocol, path).with_options(host, options.iter().map(String::as_str))
         });
         let Some(share) = share.filter(|share| !share.servers[0].is_empty()) else {
             let error = Error::at(&node.at, "`driver_opts` does not name a server and a path");

@@ -67,6 +67,13 @@ impl Vars {
 
 pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
+/// Shows a reference up to the character after its name. The rest may be a password.
+fn invalid_form(reference: &str, closing: &str) -> Fault {
+    let length = (name_end(reference) + 1).min(SHOWN_MAX);
+    let cut = if reference.chars().nth(length).is_some() { "…" } else { "" };
+    Fault::Form(format!("${{{reference:.length$}{cut}{closing}"))
+}
+
 fn is_name_start(c: char) -> bool {
     c.is_ascii_alphabetic() || c == '_'
 }
@@ -141,8 +148,7 @@ impl Interpolation<'_> {
         while let Some((before, after)) = rest.split_once('$') {
             done.push_str(before);
             if let Some(inner) = after.strip_prefix('{') {
-                let end = (self.closing)(inner)
-                    .ok_or_else(|| Fault::Form(format!("${after:.SHOWN_MAX$}")))?;
+                let end = (self.closing)(inner).ok_or_else(|| invalid_form(inner, ""))?;
                 done.push_str(&self.braced(&inner[..end], depth)?);
                 rest = &inner[end + 1..];
             } else if after.starts_with(is_name_start) {
@@ -160,7 +166,7 @@ impl Interpolation<'_> {
 
     /// `reference` is the text between the braces: `NAME`, `NAME:-default`, `NAME?message`.
     fn braced(&self, reference: &str, depth: usize) -> Result<String, Fault> {
-        let invalid = || Fault::Form(format!("${{{reference:.SHOWN_MAX$}}}"));
+        let invalid = || invalid_form(reference, "}");
         let (name, modifier) = reference.split_at(name_end(reference));
         if name.is_empty() || (depth >= DEPTH_MAX && !modifier.is_empty()) {
             return Err(invalid());

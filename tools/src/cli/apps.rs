@@ -80,6 +80,9 @@ pub struct Convert {
     /// Compose or Kubernetes files, or their directory; later Compose files override earlier ones
     #[arg(value_name = "FILE", default_value = ".")]
     pub files: Vec<std::path::PathBuf>,
+    /// Include passwords and the values of secrets in the commands to run first
+    #[arg(long)]
+    pub show_secrets: bool,
     /// Options for Compose files
     #[command(flatten)]
     pub translation: ComposeOptions,

@@ -39,6 +39,7 @@ use sched::volume::VolumeRecord;
 use serde::Serialize;
 
 use crate::ops::context::Context;
+use crate::ops::input;
 use crate::ops::report::Reporter;
 use crate::text;
 
@@ -70,7 +71,7 @@ impl Backup {
     /// older build.
     pub(super) fn apps_in(&self, list: &str) -> Result<BTreeSet<(String, u64)>> {
         let path = self.0.join(list);
-        let text = match std::fs::read_to_string(&path) {
+        let text = match input::BULK.read_text(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 return Ok(BTreeSet::new());
             }
@@ -88,7 +89,7 @@ impl Backup {
     pub(super) fn records(&self, reporter: &dyn Reporter) -> Result<Vec<Record>> {
         let manifest = Manifest::read(&self.0)?;
         let path = self.0.join("records");
-        let text = std::fs::read_to_string(&path).with_context(|| {
+        let text = input::BULK.read_text(&path).with_context(|| {
             format!("{} is not a backup: cannot read {}", self.0.display(), path.display())
         })?;
         let decode =

@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use crate::ops::input;
+
 /// Selects the dev flock if several run on one machine.
 pub const NAME_VARIABLE: &str = "QUELEA_DEV";
 const RUN_ROOT: &str = "/run/quelea-dev";
@@ -92,9 +94,9 @@ impl DevNode {
     /// Whether the node is running.
     pub fn is_up(&self) -> bool {
         // Without a number the path would be /proc/stat, which always exists.
-        let pid = std::fs::read_to_string(self.pid_path()).unwrap_or_default();
+        let pid = input::SETTINGS.read_text(self.pid_path()).unwrap_or_default();
         let Ok(pid) = pid.trim().parse::<u32>() else { return false };
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+        let stat = input::SETTINGS.read_text(format!("/proc/{pid}/stat")).unwrap_or_default();
         // The state follows the name, which may contain parentheses (proc(5)). A zombie counts as
         // down.
         let state = stat.rsplit(')').next().unwrap_or_default().trim_start().chars().next();
@@ -115,7 +117,7 @@ pub fn all() -> Vec<DevFlock> {
 
 fn read_from(dir: &Path) -> Option<DevFlock> {
     let mut flock: DevFlock =
-        serde_json::from_slice(&std::fs::read(dir.join("flock.json")).ok()?).ok()?;
+        serde_json::from_slice(&input::SETTINGS.read(dir.join("flock.json")).ok()?).ok()?;
     flock.nodes.iter_mut().for_each(|node| node.run_dir = Some(dir.to_owned()));
     Some(flock)
 }

@@ -16,6 +16,7 @@ use super::context::{Context, Target};
 use super::dev_flocks;
 use super::failure::{Code, failure};
 use super::report::Reporter;
+use crate::ops::input;
 
 /// The bundle's list of node addresses.
 const FILE: &str = "hosts.json";
@@ -71,7 +72,7 @@ impl Hosts {
     /// The file exists but cannot be read.
     pub fn read(bundle: &Path) -> Result<Self> {
         let path = bundle.join(FILE);
-        match std::fs::read(&path) {
+        match input::SETTINGS.read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes)
                 .with_context(|| format!("{} is not a valid list of nodes", path.display())),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Self::default()),

@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 
 use super::context::{Context, split_namespace};
 use super::failure::missing;
+use crate::ops::input;
 
 const STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";
 /// The number of nodes queried in parallel.
@@ -261,8 +262,9 @@ fn apply(settings: &mut IngressSettings, args: &Changes) -> Result<()> {
     match &args.acme_ca {
         Some(path) if path.as_os_str().is_empty() => settings.roots.clear(),
         Some(path) => {
-            let pem =
-                std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+            let pem = input::SETTINGS
+                .read(path)
+                .with_context(|| format!("cannot read {}", path.display()))?;
             settings.roots = pki::pem::chain(&pem);
             ensure!(!settings.roots.is_empty(), "{} contains no PEM certificate", path.display());
         }

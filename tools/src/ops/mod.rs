@@ -22,6 +22,7 @@ pub mod flocks;
 pub mod gather;
 pub mod image;
 pub mod ingress;
+pub(crate) mod input;
 pub mod invite;
 pub mod list;
 pub mod machine;

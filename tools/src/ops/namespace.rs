@@ -10,6 +10,7 @@ use super::app::stack;
 use super::context::Context;
 use super::flocks;
 use super::specs::foreign::{self, ComposeOptions};
+use crate::ops::input;
 
 pub const VARIABLE: &str = "QUELEA_NAMESPACE";
 
@@ -31,7 +32,7 @@ pub fn check(namespace: &str) -> Result<()> {
 /// Returns the namespace in [`VARIABLE`], or else the stored one.
 #[must_use]
 pub fn default() -> Option<String> {
-    let stored = || std::fs::read_to_string(file().ok()?).ok();
+    let stored = || input::SETTINGS.read_text(file().ok()?).ok();
     let text = std::env::var(VARIABLE).ok().or_else(stored)?;
     Some(text.trim().to_owned()).filter(|it| !it.is_empty())
 }

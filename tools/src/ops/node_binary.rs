@@ -5,6 +5,8 @@ use std::path::Path;
 use abi::Arch;
 use anyhow::{Context as _, Result, bail};
 
+use crate::ops::input;
+
 /// Reads the `quelead` of an architecture.
 pub(crate) fn read(arch: Arch) -> Result<Vec<u8>> {
     // On macOS the path may be that of a symbolic link.
@@ -15,7 +17,7 @@ pub(crate) fn read(arch: Arch) -> Result<Vec<u8>> {
 fn read_beside(dir: &Path, arch: Arch) -> Result<Vec<u8>> {
     let name = format!("quelead-linux-{arch}");
     for path in [dir.join("quelead"), dir.join(&name), dir.join("../lib/quelea").join(&name)] {
-        let bytes = match std::fs::read(&path) {
+        let bytes = match input::BULK.read(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
             other => other.with_context(|| format!("cannot read {}", path.display()))?,
         };

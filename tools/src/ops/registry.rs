@@ -17,6 +17,7 @@ use zeroize::Zeroizing;
 use self::credentials::local_login;
 use super::context::Context;
 use super::values;
+use crate::ops::input;
 
 /// A login or a mirror setting, as listed.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -216,7 +217,7 @@ async fn verify_login(context: &Context, prefix: &str, given: &str) -> Result<()
 }
 
 fn authorities(path: &Path) -> Result<String> {
-    let text = std::fs::read_to_string(path);
+    let text = input::SETTINGS.read_text(path);
     let text = text.with_context(|| format!("cannot read {}", path.display()))?;
     let found = !pki::pem::chain(text.as_bytes()).is_empty();
     ensure!(found, "{} contains no PEM certificate", path.display());

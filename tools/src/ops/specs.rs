@@ -25,6 +25,7 @@ pub use self::stack::{ValueChange, ValueState};
 use crate::ops::context::Context;
 use crate::ops::image::resolve::{Pull, Resolver};
 use crate::ops::image::scan::Gate;
+use crate::ops::input;
 use crate::ops::report::Reporter;
 
 /// The number of skipped files listed for a directory.
@@ -201,7 +202,7 @@ fn is_directory(what: &str) -> bool {
             || {
                 let specs = entries(path).map(|(specs, _)| specs).unwrap_or_default();
                 specs.iter().any(|file| {
-                    let text = std::fs::read_to_string(file).ok();
+                    let text = input::SPECS.read_text(file).ok();
                     let table = text.and_then(|text| text.parse::<toml::Table>().ok());
                     table.is_some_and(|table| table.contains_key("app"))
                 })
@@ -257,7 +258,7 @@ fn files(what: &[String], args: &ComposeOptions, reporter: &dyn Reporter) -> Res
         let (specs, others) = entries(path)?;
         // A project's directory may have other TOML files, such as pyproject.toml.
         let is_other = |file: &PathBuf| {
-            let table = std::fs::read_to_string(file).ok().and_then(|it| it.parse().ok());
+            let table = input::SPECS.read_text(file).ok().and_then(|it| it.parse().ok());
             table.is_some_and(|table: toml::Table| {
                 !table.get("app").is_some_and(toml::Value::is_str)
             })
@@ -378,7 +379,13 @@ fn text(file: &Path) -> Result<String> {
         }
         bytes => bytes.with_context(cannot)?,
     };
-    compose::decode(bytes).with_context(cannot)
+    let text = compose::decode(bytes).with_context(cannot)?;
+    match input::SPECS.check(text.len() as u64) {
+        Err(error) if !compose::is_foreign(&text) => {
+            bail!("{}: {error}; split it into several files", cannot())
+        }
+        _ => Ok(text),
+    }
 }
 
 /// Reads a file, a pipe or standard input (`-`) to its end.

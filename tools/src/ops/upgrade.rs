@@ -12,6 +12,7 @@ use setup::upgrade::{Order, Part};
 
 use super::context::Context;
 use super::node::{self, until};
+use crate::ops::input;
 
 /// What a node is to boot.
 pub struct BootImage {
@@ -76,5 +77,5 @@ pub async fn boot_into(
 
 /// Reads a kernel or an initramfs.
 pub fn read(path: &Path) -> Result<Vec<u8>> {
-    std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))
+    input::BULK.read(path).with_context(|| format!("cannot read {}", path.display()))
 }

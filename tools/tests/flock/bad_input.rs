@@ -119,3 +119,59 @@ fn a_port_in_use_and_a_missing_privilege_say_what_to_do() {
         .unwrap();
     refused(&output.into(), &["need root", "sudo"]);
 }
+
+#[test]
+fn an_oversized_file_is_refused_with_its_limit() {
+    let flock = Flock::up("oversized", 1);
+    for name in ["big.toml", "big.yaml", "big.env"] {
+        std::fs::File::create(flock.path(name)).unwrap().set_len(3 << 30).unwrap();
+    }
+    flock.file("list.toml", &format!("app = [{}]", "1,".repeat(5 << 20)));
+    flock.file("include.yaml", "include: [big.yaml]\n");
+    flock.file("env.yaml", "services: { a: { image: hello, env_file: big.env } }\n");
+    let lines = "plan big.toml; plan big.yaml; plan list.toml; plan -; convert include.yaml; \
+        convert env.yaml; convert env.yaml --env-file /dev/zero; rack apply /dev/zero; \
+        ingress set --acme-ca /dev/zero; registry set localhost --ca big.env; secret set a; \
+        config set a --from-file big.env; upgrade n1 --kernel big.env --initramfs big.env";
+    for line in lines.split("; ") {
+        let mut command = flock.command(&Vec::from_iter(line.split(' ')));
+        command.current_dir(&flock.dir).stdin(std::fs::File::open("/dev/zero").unwrap());
+        let said = CommandOutput::from(command.output().unwrap());
+        assert!(said.code == 1 && said.err.contains("is larger than"), "{line}: {}", said.err);
+    }
+}
+
+#[test]
+fn convert_and_its_errors_print_no_password() {
+    let flock = Flock::named("passwords");
+    let share = |device: &str, options: &str| {
+        format!(
+            "services: {{ a: {{ image: a, volumes: ['v:/v'] }} }}\nvolumes: {{ v: {{ driver_opts: \
+             {{ type: cifs, device: '{device}', o: '{options}' }} }} }}\n"
+        )
+    };
+    let secret = "apiVersion: v1\nkind: Secret\nmetadata: { name: s }\nstringData: { a: hunter2 }\n\
+        ---\napiVersion: v1\nkind: Pod\nmetadata: { name: p }\n\
+        spec: { containers: [{ name: c, image: a, envFrom: [{ secretRef: { name: s } }] }] }\n";
+    for text in [
+        &share("//nas/s", "username=ann,password=hunter2"),
+        &share("//nas/s", "username=ann,pass=a,,hunter2,ro"),
+        &share("//nas/s", "user=ann%hunter2"),
+        &share("//nas/s", "ro,password2=hunter2"),
+        &share("//ann:hunter2@nas/s", "ro"),
+        "services: { a: { build: { context: ., args: { NPM_TOKEN: a hunter2 } } } }\n",
+        secret,
+    ] {
+        let file = flock.file("in.yaml", text);
+        assert!(flock.ok(&["convert", &file, "--show-secrets"]).contains("hunter2"), "{text}");
+        for format in ["table", "json"] {
+            let said = flock.say(&["convert", &file, "-o", format]);
+            assert!(said.code == 0 && !format!("{said:?}").contains("hunter2"), "{said:?}");
+        }
+    }
+    let file = flock.file("in.yaml", &share("//nas/s", "password=${A:-hunter2"));
+    for line in ["", "A=\"hunter2", "A hunter2", "A=a${!hunter2}", "A!hunter2"] {
+        let said = flock.say(&["convert", &file, "--env-file", &flock.file("env", line)]);
+        assert!(said.code == 1 && !said.err.contains("hunter2"), "{said:?}");
+    }
+}

@@ -10,6 +10,7 @@ use serde_json::json;
 use crate::cli::Convert;
 use crate::ops::specs::foreign;
 use crate::output::{self, Format};
+use crate::redact;
 
 /// Prints the specs on standard output and the conversion notes on standard error.
 pub(crate) fn convert(format: Format, args: &Convert) -> Result<()> {
@@ -20,7 +21,9 @@ pub(crate) fn convert(format: Format, args: &Convert) -> Result<()> {
         Format::Name => {
             converted.apps.iter().for_each(|app| println!("{}/{}", app.namespace, app.name))
         }
-        Format::Table | Format::Wide => print!("{}", text(&args.files, &converted)),
+        Format::Table | Format::Wide => {
+            print!("{}", text(&args.files, &converted, args.show_secrets))
+        }
     }
     foreign::report_notes(&converted, &output::Stderr);
     Ok(())
@@ -28,9 +31,11 @@ pub(crate) fn convert(format: Format, args: &Convert) -> Result<()> {
 
 fn to_json(converted: &Conversion) -> serde_json::Value {
     let apps = converted.apps.iter().map(|app| json!({ "app": app.name, "spec": app.text }));
-    let notes = converted.notes.iter().map(
-        |note| json!({ "key": note.key, "of": note.of, "text": note.text, "forced": note.force }),
-    );
+    let notes = converted.notes.iter().map(|note| {
+        let [key, text] = [&note.key, &note.text].map(|text| redact::passwords(text));
+        let of = Vec::from_iter(note.of.iter().map(|name| redact::passwords(name)));
+        json!({ "key": key, "of": of, "text": text, "forced": note.force })
+    });
     json!({
         "namespace": converted.namespace,
         "apps": apps.collect::<Vec<_>>(),
@@ -38,19 +43,18 @@ fn to_json(converted: &Conversion) -> serde_json::Value {
     })
 }
 
-/// Formats all specs as one file, headed by the commands to run first.
-fn text(files: &[PathBuf], converted: &Conversion) -> String {
-    let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
-    let mut out = format!(
-        "# Converted from {}. Deploy all its apps with `quelea run FILE`.\n",
-        names.join(" and ")
-    );
+/// The commands that provide the images, values and volumes of the specs.
+fn prerequisites(converted: &Conversion, shows_secrets: bool) -> Vec<String> {
     let builds = converted.builds.iter().map(|build| {
-        let words: Vec<String> =
-            build.args.iter().chain([&build.context]).map(|word| quoted(word)).collect();
+        let words: Vec<String> = build
+            .args
+            .iter()
+            .chain([&build.context])
+            .map(|word| argument(word, shows_secrets))
+            .collect();
         format!("docker build {} && quelea image push {}", words.join(" "), quoted(&build.image))
     });
-    let values = converted.values.iter().map(command);
+    let values = converted.values.iter().map(|value| command(value, shows_secrets));
     let volumes =
         converted.unmounted.iter().map(|volume| match (&volume.class, volume.size_bytes) {
             (Some(class), _) => {
@@ -62,8 +66,21 @@ fn text(files: &[PathBuf], converted: &Conversion) -> String {
                 format!("quelea volume create {} --size {}", volume.owner, show_size(size))
             }
         });
-    let volumes = converted.shares.iter().map(class_command).chain(volumes);
-    let first: Vec<String> = builds.chain(values).chain(volumes).collect();
+    let classes = converted.shares.iter().map(|share| class_command(share, shows_secrets));
+    builds.chain(values).chain(classes).chain(volumes).collect()
+}
+
+/// Formats all specs as one file, headed by the commands to run first.
+fn text(files: &[PathBuf], converted: &Conversion, shows_secrets: bool) -> String {
+    let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
+    let mut out = format!(
+        "# Converted from {}. Deploy all its apps with `quelea run FILE`.\n",
+        names.join(" and ")
+    );
+    let first = prerequisites(converted, shows_secrets);
+    if first != prerequisites(converted, true) {
+        out.push_str("# The commands below lack their secrets; --show-secrets includes them.\n");
+    }
     if !first.is_empty() {
         out.push_str("#\n# Run these commands first:\n");
         for line in first.iter().flat_map(|command| command.lines()) {
@@ -77,34 +94,55 @@ fn text(files: &[PathBuf], converted: &Conversion) -> String {
 }
 
 /// Returns the command that adds the storage class of a share.
-fn class_command(share: &compose::Share) -> String {
+fn class_command(share: &compose::Share, shows_secrets: bool) -> String {
     let class = crate::ops::deploy::volumes::network::class_of(share);
-    let (name, address) = (&share.class, quoted(&class.address(&class.path)));
+    let (name, address) = (&share.class, argument(&class.address(&class.path), shows_secrets));
     let mut command = format!(
         "quelea volume class add {name} --{} {address} --volume {}",
         class.protocol, class.volume
     );
     for (flag, value) in [("user", class.user), ("option", class.options.join(","))] {
         if !value.is_empty() {
-            command.push_str(&format!(" --{flag} {}", quoted(&value)));
+            command.push_str(&format!(" --{flag} {}", argument(&value, shows_secrets)));
         }
     }
     match &share.password {
+        Some(_) if !shows_secrets => {
+            let name = variable_name(&format!("password/{}", class.volume));
+            format!("{} | {command} --password-file -", print_variable(&name))
+        }
         Some(password) => format!("{} | {command} --password-file -", printf(password.as_bytes())),
         None => command,
     }
 }
 
 /// Returns the command that stores a secret or config.
-fn command(value: &ValueObject) -> String {
+fn command(value: &ValueObject, shows_secrets: bool) -> String {
     let word = if value.is_secret { "secret" } else { "config" };
     let set = format!("quelea {word} set {}/{}", value.namespace, value.name);
     match &value.source {
         Source::File(path) => format!("{set} --from-file {}", quoted(&shown(path))),
-        // The variable may come from `.env`. Unset in the shell, it would store an empty value.
-        Source::Variable(name) => format!(": \"${{{name}?}}\" && printf %s \"${name}\" | {set}"),
+        Source::Variable(name) => format!("{} | {set}", print_variable(name)),
+        Source::Inline if value.is_secret && !shows_secrets => {
+            let name = variable_name(&format!("secret/{}/{}", value.namespace, value.name));
+            format!("{} | {set}", print_variable(&name))
+        }
         Source::Inline => format!("{} | {set}", printf(&value.bytes)),
     }
+}
+
+fn variable_name(object: &str) -> String {
+    object.to_ascii_uppercase().replace(|c: char| !c.is_ascii_alphanumeric(), "_")
+}
+
+/// Returns a command that prints a variable. It fails if that is unset in the shell, as one from
+/// `.env` is, so that no empty value is stored.
+fn print_variable(name: &str) -> String {
+    format!(": \"${{{name}?}}\" && printf %s \"${name}\"")
+}
+
+fn argument(word: &str, shows_secrets: bool) -> String {
+    if shows_secrets { quoted(word) } else { quoted(&redact::argument(word)) }
 }
 
 /// Returns a command of one line that prints exactly these bytes.
@@ -194,7 +232,7 @@ app = "shop/web"
 
 app = "shop/db"
 "#;
-        assert_eq!(text(&["compose.yaml".into()], &converted), expected);
+        assert_eq!(text(&["compose.yaml".into()], &converted, false), expected);
     }
 
     #[test]

@@ -35,7 +35,7 @@ pub(crate) async fn plan(context: &Context, format: Format, args: &Apps) -> Resu
     let lines = lines.chain(volumes.changes.iter().map(ToString::to_string));
     for line in lines.chain(volumes.unused.iter().map(ToString::to_string)) {
         match format {
-            Format::Table | Format::Wide => println!("{line}"),
+            Format::Table | Format::Wide => println!("{}", crate::redact::passwords(&line)),
             Format::Json | Format::Name => context.note(line),
         }
     }

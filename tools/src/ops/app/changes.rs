@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use toml::{Table, Value};
 
+use crate::redact;
+
 /// Longer values are truncated in the summary.
 const VALUE_MAX: usize = 32;
 /// The number of changes in a one-line summary.
@@ -15,7 +17,7 @@ const CHANGES_MAX: usize = 4;
 pub struct Change {
     /// `replicas`, `container.web.env.MODE`.
     key: String,
-    /// The value in TOML syntax; `None` if the key is new.
+    /// The value in TOML syntax, without passwords; `None` if the key is new.
     before: Option<String>,
     after: Option<String>,
 }
@@ -34,7 +36,12 @@ pub fn changes(before: &str, now: &str) -> Option<Vec<Change>> {
     keys.dedup();
     let change = |key: &String| {
         let (before, after) = (before.get(key).cloned(), now.get(key).cloned());
-        (before != after).then(|| Change { key: key.clone(), before, after })
+        let hide = |value: String| match key.contains(".env.") && redact::is_password_name(key) {
+            true => format!("{:?}", redact::HIDDEN),
+            false => redact::passwords(&value),
+        };
+        let key = key.clone();
+        (before != after).then(|| Change { key, before: before.map(hide), after: after.map(hide) })
     };
     Some(keys.into_iter().filter_map(change).collect())
 }
@@ -127,6 +134,11 @@ mod tests {
         let text = summarize(&old, &more);
         assert!(text.starts_with("c.image \"i:1\" → \"iii") && text.contains("…"), "{text}");
         assert!(text.ends_with("log.image = \"l\", log.name = \"log\""), "{text}");
+        let login = spec("", "env = { DB_PASSWORD = 'old', URL = 'pg://a:old@db' }");
+        assert_eq!(
+            summarize(&login, &login.replace("old", &"new".repeat(20))),
+            r#"env.DB_PASSWORD "***" → "***", env.URL "pg://a:***@db" → "pg://a:***@db""#
+        );
         assert_eq!(changes(&old, "app ="), None);
     }
 

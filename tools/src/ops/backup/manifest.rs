@@ -5,6 +5,8 @@ use std::path::Path;
 use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};
 
+use crate::ops::input;
+
 pub(super) const FILE: &str = "backup.toml";
 /// The layout version that this build reads and writes.
 const VERSION: u32 = 1;
@@ -53,7 +55,7 @@ impl Manifest {
     /// Only a later build can read the backup, or the file is damaged.
     pub(super) fn read(dir: &Path) -> Result<Self> {
         let path = dir.join(FILE);
-        let text = match std::fs::read_to_string(&path) {
+        let text = match input::BULK.read_text(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
             text => text.with_context(|| format!("cannot read {}", path.display()))?,
         };

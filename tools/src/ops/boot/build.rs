@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result, bail};
 use images::{BuildReport, Set};
 
+use crate::ops::input;
+
 /// What goes into a boot directory.
 pub struct Options {
     /// The static node binary.
@@ -49,7 +51,8 @@ pub fn build(args: &Options) -> Result<BuildReport> {
 
 /// The initramfs has no dynamic loader, so a dynamic binary would fail only at boot.
 fn check_binary(path: &std::path::Path) -> Result<()> {
-    let bytes = std::fs::read(path)
+    let bytes = input::BULK
+        .read(path)
         .with_context(|| format!("cannot read the node binary {}", path.display()))?;
     if bytes.get(..4) != Some(b"\x7fELF") {
         bail!("{} is not an ELF program (--quelead takes the quelead binary)", path.display());
@@ -62,7 +65,8 @@ fn check_binary(path: &std::path::Path) -> Result<()> {
 
 /// The certificates of a `--ca` file. A node would skip a damaged one without a word.
 fn authorities(path: &std::path::Path) -> Result<String> {
-    let bytes = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let bytes =
+        input::SETTINGS.read(path).with_context(|| format!("cannot read {}", path.display()))?;
     let text = String::from_utf8_lossy(&bytes);
     let pem = images::roots::certificates(&text);
     if !pki::roots::are_authorities(&text) || !pki::roots::are_authorities(&pem) {

@@ -10,6 +10,8 @@ use netboot::serve::Interface;
 use netboot::serve::lease::{LEASE, Options, Pool};
 use netboot::serve::rack::Dhcp;
 
+use crate::ops::input;
+
 /// As many as a node uses. More are refused.
 const DNS_MAX: usize = abi::resolv::SERVERS_MAX;
 const NTP_MAX: usize = 4;
@@ -42,7 +44,7 @@ pub(super) fn pool(range: &str, interface: &Interface) -> Result<Pool> {
 /// Whether this machine forwards the packets that arrive on the interface.
 pub(super) fn forwards(interface: &Interface) -> bool {
     let path = format!("/proc/sys/net/ipv4/conf/{}/forwarding", interface.name);
-    std::fs::read_to_string(path).is_ok_and(|text| text.trim() == "1")
+    input::SETTINGS.read_text(path).is_ok_and(|text| text.trim() == "1")
 }
 
 /// The served network, as the serving machine sees it.

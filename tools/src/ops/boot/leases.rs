@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use netboot::serve::{Interface, Mac, lease::Pool};
 
+use crate::ops::input;
+
 const HEAD: &str =
     "# Addresses that nodes keep. To free one, stop `quelea boot serve` and delete its line.\n";
 
@@ -28,7 +30,7 @@ impl LeaseFile {
 
     /// Adds the stored leases to the pool and returns their number.
     pub(super) fn restore(&self, pool: &mut Pool) -> Result<usize> {
-        let text = match std::fs::read_to_string(&self.0) {
+        let text = match input::SETTINGS.read_text(&self.0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
             other => other.with_context(|| format!("cannot read {self}"))?,
         };

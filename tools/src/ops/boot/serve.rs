@@ -18,6 +18,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::dhcp;
 use super::leases::LeaseFile;
 use crate::ops::context::{Context, Target};
+use crate::ops::input;
 
 /// Files of a node's credentials, as `quelea init node` writes them.
 const CREDENTIALS: [&str; 6] =
@@ -251,7 +252,7 @@ impl CredentialStore {
         // The marker is written last. Another name or flock gets new credentials.
         let stamp = format!("{} {name}\n", self.bundle.info.id);
         let marker = dir.join("for");
-        if std::fs::read_to_string(&marker).ok().as_deref() != Some(stamp.as_str()) {
+        if input::SETTINGS.read_text(&marker).ok().as_deref() != Some(stamp.as_str()) {
             // A stale marker must not vouch for half of the new files.
             let _ = std::fs::remove_file(&marker);
             self.bundle.issue_node(name, dir)?;
@@ -270,7 +271,8 @@ impl CredentialStore {
             .chain(ring)
             .map(|file| {
                 let path = dir.join(file);
-                let bytes = std::fs::read(&path)
+                let bytes = input::SETTINGS
+                    .read(&path)
                     .with_context(|| format!("cannot read {}", path.display()))?;
                 Ok(((*file).to_owned(), bytes))
             })

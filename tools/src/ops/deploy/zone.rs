@@ -5,6 +5,8 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
 
+use crate::ops::input;
+
 const ZONES: &str = "/usr/share/zoneinfo";
 
 /// Returns a zone's current rule as a POSIX `TZ` string: `CET-1CEST,M3.5.0,M10.5.0/3`.
@@ -14,7 +16,7 @@ pub(super) fn rule(zone: &str) -> Result<String> {
 
 fn rule_in(dir: &Path, zone: &str) -> Result<String> {
     let path = dir.join(zone);
-    let bytes = match std::fs::read(&path) {
+    let bytes = match input::SETTINGS.read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound && dir.exists() => {
             bail!(
                 "there is no time zone `{zone}` in {}; write one like `Europe/Berlin`",

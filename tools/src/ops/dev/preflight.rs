@@ -5,6 +5,7 @@ use std::path::Path;
 use anyhow::{Result, bail};
 use containers::cgroup::{Cgroups, missing_support};
 
+use crate::ops::input;
 use crate::ops::report::Reporter;
 
 /// Fails with all missing prerequisites at once, and warns about optional ones.
@@ -23,7 +24,7 @@ pub fn check(reporter: &dyn Reporter) -> Result<()> {
     if find_program("ip").is_none() {
         missing.push("the program `ip` is missing: run `apt-get install iproute2`".to_owned());
     }
-    let filesystems = std::fs::read_to_string("/proc/filesystems").unwrap_or_default();
+    let filesystems = input::SETTINGS.read_text("/proc/filesystems").unwrap_or_default();
     for name in ["overlay", "erofs"] {
         let built_in = filesystems.lines().any(|line| line.split_whitespace().last() == Some(name));
         if !built_in && !load_module(name) {

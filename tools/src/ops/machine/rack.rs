@@ -11,6 +11,7 @@ use netboot::serve::Rack;
 use setup::order::RackOrder;
 
 use crate::ops::context::Context;
+use crate::ops::input;
 use crate::ops::list;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -21,8 +22,9 @@ const TRIAL_TIMEOUT: Duration = Duration::from_secs(3 * abi::network::TRIAL_S);
 
 /// Reads and checks a file.
 pub fn read(path: &Path) -> Result<Rack> {
-    let text =
-        std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let text = input::SETTINGS
+        .read_text(path)
+        .with_context(|| format!("cannot read {}", path.display()))?;
     Rack::parse(&text).with_context(|| path.display().to_string())
 }
 

@@ -11,6 +11,7 @@ use fetch::registry::IDENTITY;
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
+use crate::ops::input;
 use crate::ops::report::Reporter;
 
 /// The name under which Docker stores the login for Docker Hub.
@@ -46,7 +47,13 @@ struct HelperResponse {
 pub fn local_login(origin: &str, reporter: &dyn Reporter) -> Option<Zeroizing<String>> {
     let given = variable("DOCKER_AUTH_CONFIG").map(|text| text.into_encoded_bytes());
     let given = given.map(|bytes| ("$DOCKER_AUTH_CONFIG".to_owned(), bytes));
-    let read = |file: PathBuf| Some((file.display().to_string(), std::fs::read(&file).ok()?));
+    let read = |file: PathBuf| match input::SETTINGS.read(&file) {
+        Err(error) if error.kind() == std::io::ErrorKind::FileTooLarge => {
+            reporter.note(&format!("ignoring the logins in {}: {error}", file.display()));
+            None
+        }
+        bytes => Some((file.display().to_string(), bytes.ok()?)),
+    };
     given.into_iter().chain(files().filter_map(read)).find_map(
         |(name, bytes)| match AuthFile::parse(&bytes) {
             Ok(entry) => entry.login(origin),

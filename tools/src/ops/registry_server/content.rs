@@ -15,6 +15,8 @@ use imagefs::oci::{Document, media};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::ops::input;
+
 /// The limit of concurrent uploads; docker uses five.
 const UPLOADS_MAX: usize = 64;
 
@@ -202,7 +204,7 @@ impl Content {
             if !live.insert(digest) || !self.manifests.contains_key(&digest) {
                 continue;
             }
-            let bytes = std::fs::read(self.path(&digest)).unwrap_or_default();
+            let bytes = input::BULK.read(self.path(&digest)).unwrap_or_default();
             let read: Manifest = serde_json::from_slice(&bytes).unwrap_or_default();
             let parts = read.config.iter().chain(&read.layers).chain(&read.manifests);
             todo.extend(parts.filter_map(|part| part.digest.parse::<Digest>().ok()));
@@ -286,7 +288,7 @@ impl Content {
             .digest
             .parse::<Digest>()
             .ok()
-            .and_then(|digest| std::fs::read(self.path(&digest)).ok());
+            .and_then(|digest| input::BULK.read(self.path(&digest)).ok());
         // Nested indexes and missing manifests are left to the importer.
         let Some(bytes) = blob else { return true };
         let read: Manifest = serde_json::from_slice(&bytes).unwrap_or_default();

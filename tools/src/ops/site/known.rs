@@ -13,6 +13,7 @@ use crate::ops::context::{Context, Target};
 use crate::ops::dev_flocks::{self, DevFlock};
 use crate::ops::failure::missing;
 use crate::ops::flocks;
+use crate::ops::input;
 
 const FILE: &str = "site.json";
 /// The value of `--site` that selects every site.
@@ -81,7 +82,7 @@ pub(super) fn remember(context: &Context, bundle: &Path, settings: &SiteSettings
 }
 
 fn read(bundle: &Path) -> Option<SiteFile> {
-    serde_json::from_slice(&std::fs::read(bundle.join(FILE)).ok()?).ok()
+    serde_json::from_slice(&input::SETTINGS.read(bundle.join(FILE)).ok()?).ok()
 }
 
 /// Finds the named sites, in the given order. If a flock is selected, only it and the sites that it

@@ -33,11 +33,17 @@ pub fn is_spec(what: &str) -> bool {
         return true;
     }
     match path.metadata() {
-        Ok(file) if file.is_file() => is_text(path),
+        Ok(file) if file.is_file() => is_named_as_file(what) || is_text(path),
         // A pipe, such as the shell's `<(...)`.
         Ok(file) => !file.is_dir(),
         Err(_) => false,
     }
+}
+
+fn is_named_as_file(what: &str) -> bool {
+    let name = what.to_ascii_lowercase();
+    name.contains(".toml.")
+        || [".yml", ".yaml", ".json", ".txt"].iter().any(|ending| name.ends_with(ending))
 }
 
 /// A directory often holds a binary with the same name as its image. An unreadable file counts as
@@ -58,9 +64,7 @@ pub fn as_image(what: &str) -> Option<String> {
 /// Rejects an argument that looks like a missing file: an image of that name could be anyone's.
 fn reject_missing_file(what: &str) -> Result<()> {
     let path = Path::new(what);
-    let name = what.to_ascii_lowercase();
-    let has_ending = name.contains(".toml.")
-        || [".yml", ".yaml", ".json", ".txt"].iter().any(|ending| name.ends_with(ending));
+    let has_ending = is_named_as_file(what);
     let specs = || {
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty())?;
         let mut files = std::fs::read_dir(dir).ok()?.flatten();
