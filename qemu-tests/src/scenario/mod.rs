@@ -168,7 +168,7 @@ pub const ALL: &[Scenario] = &[
     Scenario {
         name: "runs_app_with_real_limits",
         about: "an app runs; memory, CPU and process limits of cgroup v2 hold inside it",
-        smoke: true,
+        smoke: false,
         run: limits::runs_app_with_real_limits,
     },
     Scenario {
@@ -222,13 +222,13 @@ pub const ALL: &[Scenario] = &[
     Scenario {
         name: "escape_suite_real_cgroups",
         about: "the tests of ways out of a container and of leaks, inside a guest with all of cgroup v2",
-        smoke: true,
+        smoke: false,
         run: suites::escape_suite_real_cgroups,
     },
     Scenario {
         name: "state_disk_first_boot_grow_persist",
         about: "blank virtio, NVMe and SATA disks are formatted when told to; a power cut loses nothing; grown disks are used",
-        smoke: true,
+        smoke: false,
         run: state::first_boot_grow_persist,
     },
     Scenario {

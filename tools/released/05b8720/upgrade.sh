@@ -41,9 +41,9 @@ client() {
         sleep 0.2
     done
 }
-https() { who -k https://wiki.localhost/wiki/page --max-time "$PATIENCE"; }
-# The port is asked on n2, and its pods are on n1.
-port() { get --max-time "$PATIENCE" http://10.77.0.2:8088/; }
+https() { who https://front.localhost/x --max-time "$PATIENCE"; }
+# The port is asked on n1, and its pod is on n2.
+port() { get --max-time "$PATIENCE" http://10.77.0.1:7101/; }
 both_have_asked() { [ -s requests.https ] && [ -s requests.port ]; }
 switch() { # switch BUILD NODE
     installs "$1" "$2"
@@ -70,9 +70,16 @@ is_intact() { # is_intact WHEN
 for name in n1 n2 n3; do installs old $name; done
 start_nodes || { lost "the release does not start on what it stored"; verdict; exit; }
 for name in n1 n2 n3; do does "$name runs the release" runs old "$name"; done
+# No stored app has a certificate, or a port on the nodes' own addresses.
+does "an app for the clients" quelea run --detach - <<'END'
+app = "front"
+place = { require = ["node == n2"] }
+publish = [{ host = "front.localhost", to = 8080 }, { port = 7101, to = 8080 }]
+container = [{ name = "c", image = "tool:1", args = ["serve", "8080"] }]
+END
 soon does "the apps run" is_steady
-soon prints 'app /page' "the release serves a host name" https
-soon matches '^web.[01] /' "the release serves a published port" port
+soon prints 'front /x' "the release serves a host name" https
+soon matches '^front.0 /' "the release serves a published port" port
 pods >before
 for line in 'shop/db.0 is still' 'team-wiki/app.0 is still' 'still running: .* serve'; do
     matches "$line" "what runs is known" cat before
@@ -81,9 +88,9 @@ done
 part "$(grep -c ' is still ' before) pods run on the release"
 
 touch serving
-client https '^app /page$' https &
+client https '^front /x$' https &
 clients=($!)
-client port '^web.[01] /' port &
+client port '^front.0 /' port &
 clients+=($!)
 switch new n2
 

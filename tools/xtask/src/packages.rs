@@ -18,7 +18,7 @@ use anyhow::{Context as _, Result, ensure};
 use crate::run;
 
 /// A program or an absolute path, and the package that has it.
-pub(crate) type Need<'a> = (&'a str, &'a str);
+pub(crate) type Requirement<'a> = (&'a str, &'a str);
 
 /// The packages that are unpacked, each with the prefixes of the dependencies that go with it.
 const SERVERS: [(&str, &[&str]); 3] = [
@@ -41,7 +41,7 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    pub(crate) fn new(needs: &[Need]) -> Self {
+    pub(crate) fn new(needs: &[Requirement]) -> Self {
         let missing = needs.iter().filter(|(program, _)| !run::is_there(program));
         let mut install = BTreeSet::from_iter(missing.map(|(_, package)| (*package).to_owned()));
         let mut unpack = SERVERS.to_vec();
@@ -85,7 +85,7 @@ fn stamp(package: &str) -> PathBuf {
 }
 
 /// Gets what is missing, after announcing it.
-pub(crate) fn install(needs: &[Need]) -> Result<()> {
+pub(crate) fn install(needs: &[Requirement]) -> Result<()> {
     let plan = Plan::new(needs);
     plan.announce();
     plan.carry_out()

@@ -6,17 +6,17 @@ use std::process::Command;
 use anyhow::Result;
 use clap::Args;
 
-use crate::packages::{self, Need, backups, debian};
+use crate::packages::{self, Requirement, backups, debian};
 use crate::run;
 use crate::test::{Run, Tier};
 
 mod arm64;
 
 /// Found by its documentation, because the package `busybox` has a program of the same name.
-pub(crate) const BUSYBOX: Need = ("/usr/share/doc/busybox-static", "busybox-static");
+pub(crate) const BUSYBOX: Requirement = ("/usr/share/doc/busybox-static", "busybox-static");
 
 /// What the short set needs.
-const PACKAGES: &[Need] = &[
+const PACKAGES: &[Requirement] = &[
     ("qemu-system-x86_64", "qemu-system-x86"),
     ("/usr/lib/ipxe/qemu/efi-virtio.rom", "ipxe-qemu"),
     ("mkfs.ext4", "e2fsprogs"),
@@ -24,7 +24,7 @@ const PACKAGES: &[Need] = &[
     ("ip", "iproute2"),
 ];
 
-const MORE_PACKAGES: &[Need] = &[
+const MORE_PACKAGES: &[Requirement] = &[
     // For `nfs_*`, `smb_*` and `rbd_*`.
     ("ganesha.nfsd", "nfs-ganesha"),
     ("/usr/lib/x86_64-linux-gnu/ganesha/libfsalvfs.so", "nfs-ganesha-vfs"),
@@ -51,7 +51,7 @@ const MORE_PACKAGES: &[Need] = &[
     ("redis-check-rdb", "redis-tools"),
 ];
 
-pub(crate) fn packages(tier: Tier) -> Vec<Need<'static>> {
+pub(crate) fn packages(tier: Tier) -> Vec<Requirement<'static>> {
     match tier {
         Tier::Default => [PACKAGES, debian::needs()].concat(),
         Tier::Full => [PACKAGES, debian::needs(), MORE_PACKAGES, arm64::PACKAGES].concat(),

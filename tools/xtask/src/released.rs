@@ -4,30 +4,44 @@
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::thread;
+use std::sync::{Mutex, PoisonError};
+use std::thread::{self, JoinHandle};
 
 use anyhow::{Context as _, Result, ensure};
 
 use crate::test::Run;
 use crate::{packages, run};
 
-/// Runs the releases side by side: each script has its own namespaces, and they mostly wait.
+/// It takes minutes longer than the other scripts, and mostly waits.
+const LONGEST: &str = "0346279/program.sh";
+
+static EARLY: Mutex<Option<JoinHandle<Result<()>>>> = Mutex::new(None);
+
+fn start(name: &str) -> Result<JoinHandle<Result<()>>> {
+    let (built, path) = (&run::build_tests()?.dir, run::root().join("tools/released").join(name));
+    Ok(thread::spawn(move || script(&path, &[built])))
+}
+
+/// Starts the longest script ahead of [`stage`], which takes its result or reports the error.
+pub(crate) fn start_early() {
+    *EARLY.lock().unwrap_or_else(PoisonError::into_inner) = start(LONGEST).ok();
+}
+
+/// Runs all scripts side by side: each has its own namespaces.
 pub(crate) fn stage(run: &mut Run) -> Result<()> {
-    let (built, releases) = (run::build_tests()?.dir.as_path(), releases()?);
-    thread::scope(|scope| {
-        let mut scripts = Vec::new();
-        for release in &releases {
-            for file in ["program.sh", "open.sh"] {
-                let name = format!("{}/{file}", release.file_name().unwrap_or_default().display());
-                if run.wants(&name) {
-                    scripts
-                        .push((name, scope.spawn(move || script(&release.join(file), &[built]))));
-                }
+    let mut early = EARLY.lock().unwrap_or_else(PoisonError::into_inner).take();
+    let mut scripts = Vec::new();
+    for release in releases()? {
+        for file in ["program.sh", "open.sh"] {
+            let name = format!("{}/{file}", release.file_name().unwrap_or_default().display());
+            if run.wants(&name) {
+                let script = early.take_if(|_| name == LONGEST).map_or_else(|| start(&name), Ok)?;
+                scripts.push((name, script));
             }
         }
-        scripts.into_iter().try_for_each(|(name, script)| {
-            run.record(&name, script.join().unwrap_or_else(|panic| resume_unwind(panic)))
-        })
+    }
+    scripts.into_iter().try_for_each(|(name, script)| {
+        run.record(&name, script.join().unwrap_or_else(|panic| resume_unwind(panic)))
     })
 }
 

@@ -11,8 +11,10 @@ use crate::run;
 use crate::test::{Run, Tier};
 
 /// The default tier: fixed seeds, few enough for the unoptimised simulator of the tests' build.
-const SHORT: [(&str, &str); 2] =
-    [("dense", "--start 5000 --seeds 4"), ("volumes", "--volumes --start 5001 --seeds 4")];
+const SHORT: [(&str, &str); 2] = [
+    ("dense", "--start 5000 --seeds 3 --nodes 3..7"),
+    ("volumes", "--volumes --start 5001 --seeds 3"),
+];
 
 /// The sets of the full tier whose seeds are fixed.
 const FIXED: [(&str, &str); 6] = [

@@ -74,11 +74,11 @@ const STAGES: &[Stage] = &[
     always("deps", "the folders form layers; licences of shipped crates", |_| deps::check()),
     always("clippy", "the code and its tests build without warnings", |_| clippy()),
     always("unit", "the crates' tests, including those with real nodes", unit::stage),
+    always("released", "each release's data opens, and its programs work", released::stage),
     always("spec", "the commands of SPECIFICATION.md exist", |_| spec::stage()),
     always("demo", "the demo, with its checks", |_| {
         run::build_tests().and_then(|_| demo::demo(false, true))
     }),
-    always("released", "each release's data opens, and its programs work", released::stage),
     always("sim", "whole clusters on virtual time", sim::stage),
     always("qemu", "machines and clusters in QEMU", qemu::stage),
     full("upgrade", "from the latest release and back, under load", |_| released::upgrade()),
@@ -177,6 +177,9 @@ pub(crate) fn test(options: &Options) -> Result<()> {
     let mut lines = vec![format!("{:9} {:7.1} s", "packages", began.elapsed().as_secs_f64())];
     for stage in stages {
         let start = Instant::now();
+        if stage.name == "unit" && tier == Tier::Default && options.stages.is_empty() {
+            released::start_early();
+        }
         let run = Run { tier, stage: stage.name, only: &options.only, journal: &mut journal };
         let word = run.whole(stage)?;
         lines.push(format!("{:9} {:7.1} s  {word}", stage.name, start.elapsed().as_secs_f64()));

@@ -7,7 +7,7 @@ use std::{env, fs};
 
 use anyhow::{Context as _, Result};
 
-use super::Need;
+use super::Requirement;
 use crate::run;
 
 const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
@@ -21,7 +21,7 @@ fn host_is_like_guests() -> bool {
     release.lines().any(|line| line.strip_prefix("VERSION_CODENAME=") == Some(GUESTS))
 }
 
-pub(crate) fn needs() -> &'static [Need<'static>] {
+pub(crate) fn needs() -> &'static [Requirement<'static>] {
     if host_is_like_guests() {
         return &[];
     }

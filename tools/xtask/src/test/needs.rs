@@ -7,11 +7,11 @@ use anyhow::{Result, ensure};
 
 use super::Tier;
 use crate::bench::dashboard;
-use crate::packages::{Need, Plan, backups, debian};
+use crate::packages::{Plan, Requirement, backups, debian};
 use crate::qemu::{self, BUSYBOX};
 use crate::run;
 
-const UNIT: &[Need] = &[
+const UNIT: &[Requirement] = &[
     ("ip", "iproute2"),
     ("nft", "nftables"),
     // An ACME server, and users' own certificates.
@@ -60,7 +60,7 @@ const UNIT: &[Need] = &[
     ("/usr/include/seccomp.h", "libseccomp-dev"),
 ];
 
-const SCRIPTS: &[Need] = &[
+const SCRIPTS: &[Requirement] = &[
     ("ip", "iproute2"),
     ("nft", "nftables"),
     ("curl", "curl"),
@@ -74,7 +74,7 @@ const SCRIPTS: &[Need] = &[
 /// The stages that start no node, and so run as any user.
 const UNPRIVILEGED: [&str; 6] = ["fmt", "style", "deps", "clippy", "spec", "sim"];
 
-fn packages(stage: &str, tier: Tier) -> Vec<Need<'static>> {
+fn packages(stage: &str, tier: Tier) -> Vec<Requirement<'static>> {
     match stage {
         "unit" => [UNIT, debian::needs()].concat(),
         "demo" => vec![("ip", "iproute2")],
