@@ -138,7 +138,7 @@ pub const ALL: &[Scenario] = &[
     Scenario {
         name: "mesh_forms_3",
         about: "three machines, one view, from power on",
-        smoke: false,
+        smoke: true,
         run: flock::mesh_forms_3,
     },
     Scenario {
@@ -312,7 +312,7 @@ pub const ALL: &[Scenario] = &[
     Scenario {
         name: "replicated_volume_fails_over",
         about: "the primary of a volume with `replicas = 2` loses power; its pod goes on elsewhere with every acknowledged write",
-        smoke: true,
+        smoke: false,
         run: replicated_volumes::failover,
     },
     Scenario {
@@ -336,7 +336,7 @@ pub const ALL: &[Scenario] = &[
     Scenario {
         name: "power_button_orderly_shutdown",
         about: "pods end by SIGTERM, the node leaves, the disk is unmounted clean, the machine is off",
-        smoke: true,
+        smoke: false,
         run: power::power_button_orderly_shutdown,
     },
     Scenario {
