@@ -37,6 +37,7 @@ pub mod namespace;
 pub mod node;
 mod problems;
 mod replicas;
+mod retained;
 #[cfg(test)]
 mod rig;
 pub mod runtime;

@@ -20,7 +20,6 @@ use http_body_util::BodyExt as _;
 use hyper::Method;
 use hyper::body::{Bytes, Frame};
 use imagefs::Store;
-use pods::grants;
 use rustls::ClientConfig;
 use sched::volume::VolumeRecord;
 use setup::host;
@@ -36,6 +35,7 @@ use crate::calls::Core;
 use crate::node::command::{
     BeginCopy, EndCopy, EndMove, EndResize, MoveRejected, OldCopiesFound, RunBeforeCopy,
 };
+use crate::node::tenancy::host_paths::HostDirectory;
 use crate::node::{Cluster, CopyTarget, ExecEvent, ExecSession, LocalPods, TransferError, Writers};
 
 /// Concurrent moves.
@@ -128,6 +128,7 @@ impl Mover {
                     let _ = runtime.block_on(self.core.command(OldCopiesFound { owners }));
                 }
             }
+            Action::Measure => runtime.block_on(crate::retained::measure(&self.core)),
             Action::Discard => {
                 let gone = mark::discard_old(&Real, &Places::of(&self.state, &owner));
                 if let Err(error) = gone.and_then(|()| volumes::sweep(&self.state)) {
@@ -156,13 +157,14 @@ impl Mover {
         let dir = snapshot.as_ref().map_or(home, |snapshot| snapshot.dir().to_owned());
         let bytes = match api {
             None => {
-                let features =
-                    self.core.read(|pods: &LocalPods| pods.host.features().clone()).await;
-                let granted = grants::directories(&features.map_err(stopping)?);
-                let (root, who, keep) = (to.to_owned(), owner.clone(), copy.keep);
+                let (path, namespace) = (to.to_owned(), owner.namespace.clone());
+                let root = self.core.read(move |cluster: &Cluster, pods: &LocalPods| {
+                    HostDirectory::new(&path, &namespace, cluster, pods)
+                });
+                let (root, who, keep) = (root.await.map_err(stopping)??, owner.clone(), copy.keep);
                 let copied = tokio::task::spawn_blocking(move || {
                     let source = (dir.as_path(), history);
-                    let root = beneath::make(root.as_ref(), &granted).map_err(io::Error::other)?;
+                    let root = root.open(true).map_err(io::Error::other)?;
                     let root = beneath::path_of(&root);
                     volumes::copy_to(&root, &who, source, taken, host::wall_ms(), keep)
                 });

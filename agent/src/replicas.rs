@@ -142,6 +142,12 @@ impl Memberships {
     }
 }
 
+/// The directories of copies whose volume was deleted or replaced, and since when.
+pub(crate) fn retired(state: &Path) -> Vec<(Owner, PathBuf, u64)> {
+    let retired = file::list(state).into_iter().filter(|(_, file)| file.retired_ms > 0);
+    retired.map(|(set, file)| (file.owner(), file::dir(state, set), file.retired_ms)).collect()
+}
+
 /// Takes the copies of a node that has no agent and no pods out of the kernel.
 pub(crate) fn stop_copies(state: &Path, run: &Path) -> anyhow::Result<()> {
     for (set, file) in file::list(state) {

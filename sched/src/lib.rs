@@ -87,7 +87,7 @@ pub use guard::Hold;
 pub use plan::Plan;
 pub use reason::{FaultCause, MoveReason, ScaleReason, UpdateFault};
 pub use record::{ClaimRecord, ClaimState, NodeRecord, RolloutRecord};
-pub use sched::{AppStatus, NamespaceStatus, Sched};
+pub use sched::{AppStatus, DiskAccount, NamespaceStatus, Sched};
 pub use spec::Spec;
 pub use view::ClaimRef;
 pub use volume::{Owner, VolumeError};

@@ -88,7 +88,8 @@ fn fits_with(
     if may_be_tainted && spec.place.untolerated(&node.labels).is_some() {
         return Err(Misfit::Taint);
     }
-    demands.iter().position(|d| !d.met(&node.features)).map_or(Ok(()), |at| Err(Misfit::Lacks(at)))
+    let lacking = demands.iter().position(|d| !d.met_in(&spec.namespace, &node.features));
+    lacking.map_or(Ok(()), |at| Err(Misfit::Lacks(at)))
 }
 
 /// Whether a node's disk has room for the volumes of a new slot.

@@ -16,7 +16,7 @@ tagged! {
     pub struct Quota("quota", max BODY_MAX) {
         1 => cpu_milli: Option<u64>,
         2 => memory_bytes: Option<u64>,
-        /// Local and named volumes, and the `disk` of containers that name one.
+        /// See [`crate::DiskAccount`].
         3 => disk_bytes: Option<u64>,
         4 => pods: Option<u64>,
         /// One for each pod and one for each app.

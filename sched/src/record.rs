@@ -152,6 +152,8 @@ tagged! {
         80 => disk_failing: bool,
         /// The abbreviated git commit of its `quelead`; empty before release 0.4.
         81 => commit: String,
+        /// By namespace with a disk quota: the data on its disk that no volume's size covers.
+        82 => retained_bytes: BTreeMap<String, u64>,
     }
 }
 

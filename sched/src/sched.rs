@@ -137,6 +137,7 @@ macro_rules! turn {
 mod agenda;
 mod apps;
 mod daemons;
+mod disk_quota;
 mod inbox;
 mod jobs;
 mod members;
@@ -148,6 +149,7 @@ mod settle;
 mod unwritten;
 mod volumes;
 
+pub use disk_quota::DiskAccount;
 pub use quotas::NamespaceStatus;
 
 impl Sched {

@@ -120,9 +120,11 @@ routes! {
         Records, records(): GET "/v1/records", Operator, Never, "?prefix ?after" => "Records";
         /// Stores a change that `quelea` created and signed, if the signer's permissions allow it.
         Submit, submit(): POST "/v1/records",
-            Operator, ByHandler, "a signed record" => "SubmitResponse";
+            Operator, ByHandler, "?restore a signed record" => "SubmitResponse";
         /// Reports what deploying an app spec would change. Needs `deploy` in its namespace.
         Plan, plan(): POST "/v1/plan", Operator, Never, "an app spec" => "the planned changes";
+        /// Refuses specs that reach beyond the caller's rights or a disk quota. It changes nothing.
+        CheckSpecs, check_specs(): POST "/v1/plan/check", Operator, Never, "[PlannedApp]" => "null";
     }
     "Pods" {
         /// Lists the pods of the flock.
@@ -191,6 +193,10 @@ routes! {
         DeleteVolume, delete_volume(namespace, app, slot):
             DELETE "/v1/volumes/{namespace}/{app}/{slot}",
             Grant(Verb::Deploy), Entry("delete", "volume/{namespace}/{app}.{slot}"), "?now" => "";
+        /// Deletes one numbered copy of a replica's volumes, or of a named volume, on this node.
+        PruneVolume, prune_volume(namespace, app, slot, number):
+            DELETE "/v1/volumes/{namespace}/{app}/{slot}/kept/{number}",
+            Grant(Verb::Deploy), Entry("prune", "volume/{namespace}/{app}.{slot}"), "" => "null";
         /// Starts moving a replica's volumes from this node to another.
         MoveVolume, move_volume(namespace, app, slot):
             POST "/v1/volumes/{namespace}/{app}/{slot}/move",
@@ -348,6 +354,8 @@ routes! {
         Sites, sites(): GET "/v1/net/sites", Operator, Never, "" => "Sites";
         /// Lists published host names.
         Ingress, ingress(): GET "/v1/net/ingress", Operator, Never, "" => "[IngressRoute]";
+        /// Returns the namespace that owns a host name; `null` if no app publishes it.
+        HostOwner, host_owner(host): GET "/v1/net/hosts/{host}", Operator, Never, "" => "string";
         /// Returns the certificate of the flock's internal CA, in PEM.
         IngressAuthority, ingress_authority(): GET "/v1/net/ingress/authority",
             Operator, Never, "" => "string";

@@ -1,13 +1,14 @@
 //! Checks `[grants]` of node.toml ([`GrantsFile`]) against the machine, and finds the features that
 //! the node advertises.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use containers::cgroup::Cgroups;
 use containers::grants::{DeviceGrant, Grants};
 use containers::seccomp::own;
 use events::Condition;
-use sched::spec::{Demand, Features};
+use sched::spec::{Demand, Features, scoped_feature};
 use setup::grants::{GRANTS_MAX, GrantsFile};
 
 /// The name under which all of `host_tools` is granted.
@@ -23,6 +24,8 @@ const HUGE_PAGES: [(&str, u64, &str); 2] = [
 pub struct HostGrants {
     /// For the pods' plans.
     pub grants: Grants,
+    /// In place of `grants`, for the namespaces that have some of their own.
+    pub namespaces: BTreeMap<String, Grants>,
     /// For the node's record.
     pub features: Features,
     /// The grants that are unavailable. Pods that need them are placed elsewhere.
@@ -49,12 +52,24 @@ impl HostGrants {
                 opened.features.insert(feature, bytes.saturating_mul(count));
             }
         }
-        opened.add_host_paths(file);
-        opened.add_devices(file);
-        opened.add_host_tools(file);
-        opened.add_interfaces(file);
-        opened.add_filters(file);
+        opened.add(file);
+        for (namespace, file) in &file.namespace {
+            let mut own = Self { grants: opened.grants.clone(), ..Self::default() };
+            own.add(file);
+            let scoped = own.features.keys().map(|name| (scoped_feature(namespace, name), 1));
+            opened.features.extend(scoped);
+            opened.conditions.extend(own.conditions);
+            opened.namespaces.insert(namespace.clone(), own.grants);
+        }
         opened
+    }
+
+    fn add(&mut self, file: &GrantsFile) {
+        self.add_host_paths(file);
+        self.add_devices(file);
+        self.add_host_tools(file);
+        self.add_interfaces(file);
+        self.add_filters(file);
     }
 
     fn add_host_paths(&mut self, file: &GrantsFile) {
@@ -119,7 +134,7 @@ impl HostGrants {
             there.push(path.clone());
         }
         if !there.is_empty() {
-            self.grants.host_paths.insert(HOST_TOOLS.to_owned(), there);
+            self.grants.host_paths.entry(HOST_TOOLS.to_owned()).or_default().extend(there);
         }
     }
 
@@ -153,17 +168,14 @@ impl HostGrants {
     }
 }
 
-/// The directories that a node with these features grants to pods.
-pub fn directories(features: &Features) -> Vec<PathBuf> {
-    let kind = Demand::HostPath(String::new()).feature();
-    let paths = features.keys().filter_map(|name| name.strip_prefix(&kind));
-    paths.filter(|path| path.ends_with('/')).map(PathBuf::from).collect()
-}
-
-/// The names under which a node with these features grants network interfaces.
+/// The names under which a node with these features grants network interfaces to any namespace.
 pub fn interfaces(features: &Features) -> Vec<String> {
     let kind = Demand::Interface(String::new()).feature();
-    features.keys().filter_map(|name| name.strip_prefix(&kind)).map(str::to_owned).collect()
+    let names = features.keys().filter_map(|name| {
+        let scoped = name.strip_prefix('@').and_then(|name| name.split_once(':'));
+        scoped.map_or(name.as_str(), |(_, name)| name).strip_prefix(&kind)
+    });
+    BTreeSet::from_iter(names).into_iter().map(str::to_owned).collect()
 }
 
 /// The device at a path, or those in a directory such as /dev/dri. Links in it are not followed.

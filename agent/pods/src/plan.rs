@@ -408,6 +408,7 @@ impl Plan {
             }
         }
         container.granted.clone_from(&self.grants.directories);
+        container.closed.clone_from(&self.grants.closed);
         container.binds.extend(self.network_binds(from));
         container.binds.extend(self.binds());
         container.binds.extend(self.task.binds.iter().cloned().chain(self.task_network_bind()));

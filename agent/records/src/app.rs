@@ -75,6 +75,9 @@ sched::tagged! {
         43 => restores: Option<u64>,
         /// The secrets that came with its Compose or Kubernetes file.
         44 => own_secrets: Vec<String>,
+        /// The namespace that owned each of its host names when it was submitted. Older clients
+        /// leave it empty.
+        45 => host_owners: BTreeMap<String, String>,
         _ => unknown,
     }
 }

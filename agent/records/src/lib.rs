@@ -24,6 +24,7 @@ pub mod chunks;
 mod codec;
 mod config;
 pub mod hex;
+mod host_shares;
 mod ingress;
 mod key;
 mod key_record;
@@ -40,6 +41,7 @@ pub use app::{
 };
 pub use codec::ClaimCodec;
 pub use config::{CONFIG_BYTES_MAX, ConfigObject, is_self_describing};
+pub use host_shares::HostShares;
 pub use ingress::IngressSettings;
 pub use key::{
     AUTHORITY, BodyError, IMPORT_PAGES, Key, LABEL_BYTES_MAX, LABELS_MAX, NodeLabels,

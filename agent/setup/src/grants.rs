@@ -7,6 +7,10 @@
 //! host_tools = ["/usr/sbin/smartd", "/usr/lib/", "/lib64/"]
 //! # Custom system call filters.
 //! seccomp = { db = "/etc/quelea/seccomp/db" }
+//!
+//! # The same keys, for one namespace.
+//! [grants.namespace.shop]
+//! host_paths = ["/srv/shop"]
 //! ```
 
 use std::collections::BTreeMap;
@@ -34,6 +38,9 @@ pub struct GrantsFile {
     pub interfaces: BTreeMap<String, String>,
     /// Name → file of a system call filter.
     pub seccomp: BTreeMap<String, PathBuf>,
+    /// Namespace → what only its apps get, besides the above.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub namespace: BTreeMap<String, GrantsFile>,
 }
 
 /// A mistake in the table.
@@ -49,6 +56,20 @@ pub enum GrantsError {
     /// A path is relative or contains `..`.
     #[error("[grants] {key}: {} is not an absolute path without `..`", .path.display())]
     NotAbsolute { key: &'static str, path: PathBuf },
+    /// A namespace's name is invalid, or its table has namespaces again.
+    #[error(
+        "[grants.namespace.{name}]: expected the name of one namespace (a-z, 0-9 and -), with the \
+         keys of [grants] below it"
+    )]
+    Namespace { name: String },
+    /// Apps with the outer path could read the inner one, or replace it with a link.
+    #[error(
+        "[grants] host_paths: {} includes {}, which is granted to other namespaces; grant \
+         directories that are beside each other",
+        .outer.display(),
+        .inner.display()
+    )]
+    Nested { outer: PathBuf, inner: PathBuf },
 }
 
 impl GrantsFile {
@@ -63,6 +84,7 @@ impl GrantsFile {
             ("host_paths", self.host_paths.len()),
             ("interfaces", self.interfaces.len()),
             ("seccomp", self.seccomp.len()),
+            ("namespace", self.namespace.values().map(Self::len).sum()),
         ];
         if let Some((key, _)) = lengths.into_iter().find(|(_, len)| *len > GRANTS_MAX) {
             return Err(GrantsError::TooMany { key });
@@ -75,6 +97,30 @@ impl GrantsFile {
         for (key, paths) in [("host_tools", &self.host_tools), ("host_paths", &self.host_paths)] {
             if let Some(path) = paths.iter().find(|path| !is_below(path, "/")) {
                 return Err(GrantsError::NotAbsolute { key, path: path.clone() });
+            }
+        }
+        self.check_namespaces()
+    }
+
+    fn len(&self) -> usize {
+        let named = self.devices.len() + self.interfaces.len() + self.seccomp.len();
+        named + self.host_tools.len() + self.host_paths.len()
+    }
+
+    fn check_namespaces(&self) -> Result<(), GrantsError> {
+        for (name, own) in &self.namespace {
+            if !identity::name_is_valid(name) || !own.namespace.is_empty() {
+                return Err(GrantsError::Namespace { name: name.clone() });
+            }
+            own.check()?;
+            let others = self.namespace.values().flat_map(|other| &other.host_paths);
+            let others = others.filter(|path| !own.host_paths.contains(path));
+            for other in others.chain(&self.host_paths) {
+                let mut pairs = own.host_paths.iter().flat_map(|it| [(it, other), (other, it)]);
+                if let Some((outer, inner)) = pairs.find(|(outer, inner)| inner.starts_with(outer))
+                {
+                    return Err(GrantsError::Nested { outer: outer.clone(), inner: inner.clone() });
+                }
             }
         }
         Ok(())
@@ -97,6 +143,11 @@ mod tests {
             ("devices = { x = [\"/etc/passwd\"] }", "below /dev"),
             ("devices = { x = [\"/dev/../etc\"] }", "below /dev"),
             ("host_tools = [\"bin\"]", "host_tools: bin is not an absolute path"),
+            ("namespace.'a,b' = {}", "expected the name of one namespace"),
+            ("namespace.a.host_paths = ['srv']", "srv is not an absolute path"),
+            ("host_paths = ['/s']\nnamespace.a.host_paths = ['/s/a']", "/s includes /s/a"),
+            ("host_paths = ['/s']\nnamespace.a.host_paths = ['/s/']", "/s/ includes /s"),
+            ("namespace = { a.host_paths = ['/s'], b.host_paths = ['/s/b'] }", "/s includes /s/b"),
             ("host_paths = [\"/srv/../etc\"]", "host_paths: /srv/../etc is not an absolute path"),
             (many.as_str(), "host_tools: more than 64"),
         ] {

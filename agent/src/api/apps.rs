@@ -3,15 +3,20 @@
 use std::net::Ipv4Addr;
 
 use axum::Extension;
+use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::response::Json;
 use client::ErrorCode;
-use client::types::Only;
-use records::Grants;
+use client::types::{Only, PlannedApp};
+use identity::tls::Caller;
+use records::{Grants, Verb};
 use serde::Deserialize;
 
+use super::access::check_grant;
+use super::body::json_within;
+use super::volumes::named::{DEPLOYMENT_BYTES_MAX, parse_all};
 use crate::error::{Answer, ApiError};
-use crate::node::{Cluster, Services, views};
+use crate::node::{Cluster, Services, tenancy, views};
 use crate::state::ServerState;
 
 pub(super) async fn list(
@@ -72,4 +77,21 @@ pub(super) async fn why(
         })
         .await?;
     view.map(Json).ok_or_else(|| no_such_app(&namespace, &app))
+}
+
+/// Refuses what admission would, before the client has stored anything for a deployment.
+pub(super) async fn check(
+    State(shared): State<ServerState>,
+    Extension(caller): Extension<Caller>,
+    Extension(grants): Extension<Grants>,
+    body: Body,
+) -> Answer<()> {
+    let specs =
+        parse_all(json_within::<Vec<PlannedApp>>(body, DEPLOYMENT_BYTES_MAX).await?).await?;
+    if let Caller::Operator(peer) = caller {
+        let mut namespaces = specs.iter().map(|spec| Some(spec.namespace.as_str()));
+        namespaces.try_for_each(|it| check_grant(&grants, &peer.name, Verb::Deploy, it))?;
+    }
+    let check = move |cluster: &Cluster| tenancy::check_specs(&specs, &grants, cluster);
+    Ok(Json(shared.core.read(check).await??))
 }

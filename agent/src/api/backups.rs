@@ -140,6 +140,7 @@ pub(super) async fn restore(
     if let Caller::Operator(peer) = caller {
         check_grant(&grants, &peer.name, Verb::Deploy, Some(&source.namespace))?;
     }
+    super::volumes::check_restore_quota(&shared, &owner, &grants).await?;
     let restored = detached(async move {
         let shared = ServerState { core: shared.core.patient(), ..shared };
         let (volume, snapshot) = (owner.to_string(), wanted.snapshot.clone());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use axum::Extension;
-use axum::extract::{Query, State};
+use axum::extract::{Path, Query, State};
 use axum::response::Json;
 use client::ErrorCode;
 use client::types::{Flow, IngressRoute, NetPeer, Trace};
@@ -14,7 +14,7 @@ use records::Grants;
 use serde::Deserialize;
 
 use crate::error::{Answer, ApiError};
-use crate::node::{Cluster, Network, Services, Sites, ingress_authority};
+use crate::node::{Cluster, Network, Services, Sites, ingress_authority, tenancy};
 use crate::state::ServerState;
 
 pub(super) async fn peers(State(shared): State<ServerState>) -> Answer<Vec<NetPeer>> {
@@ -42,6 +42,14 @@ pub(super) async fn sites(
 }
 
 /// The flock's host names, with this node's state of each.
+pub(super) async fn host_owner(
+    State(shared): State<ServerState>,
+    Path(host): Path<String>,
+) -> Answer<Option<String>> {
+    let owner = move |cluster: &Cluster| tenancy::hosts(cluster).owner(&host).map(str::to_owned);
+    shared.core.read(owner).await.map(Json)
+}
+
 pub(super) async fn ingress(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,

@@ -52,9 +52,18 @@ pub(super) async fn plan(
     plan.map(Json).map_err(|error| ApiError::new(ErrorCode::InvalidSpec, error))
 }
 
+#[derive(Deserialize)]
+pub(super) struct Origin {
+    /// The record comes from a backup. Only an administrator's word counts for that.
+    #[serde(default)]
+    restore: bool,
+}
+
 /// Stores a signed record.
 pub(super) async fn submit(
     State(shared): State<ServerState>,
+    Extension(grants): Extension<Grants>,
+    Query(Origin { restore }): Query<Origin>,
     body: Body,
 ) -> Result<Response, ApiError> {
     let bytes = small_body(body).await?;
@@ -67,7 +76,8 @@ pub(super) async fn submit(
         )
     })?;
     check_signer(&shared.trust, &record)?;
-    let (action, taken) = shared.core.command(Submit { record }).await?;
+    let is_restored = restore && grants.allow(Verb::Node, None) && grants.allow(Verb::Deploy, None);
+    let (action, taken) = shared.core.command(Submit { record, is_restored }).await?;
     let (accepted, durable) = taken?;
     match tokio::time::timeout(DURABLE_TIMEOUT, durable).await {
         Ok(Ok(())) => {

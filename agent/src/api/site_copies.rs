@@ -1,7 +1,7 @@
 //! Volume copies between sites. Sites share no credentials, so the operator's client reads the
 //! stream from one and sends it to the other.
 
-use std::io;
+use std::io::{self, Read as _};
 
 use axum::body::Body;
 use axum::extract::{Query, State};
@@ -58,11 +58,19 @@ pub(super) async fn import(
     if !identity::name_is_valid(&from) {
         return Err(ApiError(ErrorCode::InvalidRequest, format!("invalid site name {from:?}")));
     }
+    let free_bytes = crate::retained::check(&shared.core, &owner).await?;
     let (state, places) = (shared.state.clone(), Places::of(&shared.state, &owner));
     let kept = consume(&mut body, UPLOAD_IDLE, move |stream| {
         reserve::check(&state, bytes).map_err(io::Error::other)?;
         let taken = CopySource { volume: Some(volume), by_hand: true, bytes: None };
-        volumes::import(&state, &places, &format!("site {from}"), taken, stream)
+        // No volume's size limits this stream.
+        let mut stream = stream.take(free_bytes);
+        match volumes::import(&state, &places, &format!("site {from}"), taken, &mut stream) {
+            Err(_) if stream.limit() == 0 => Err(io::Error::other(
+                "it exceeds the disk quota of its namespace; see `quelea quota ls`",
+            )),
+            imported => imported,
+        }
     });
     let kept = kept.await;
     linger(body);

@@ -17,9 +17,7 @@ use client::ErrorCode;
 use client::types::{self, FilesOf, RestoreFiles, Volume, VolumeCopy};
 use containers::beneath;
 use events::Event;
-use pods::grants;
-use records::Grants;
-use sched::spec::{Demand, Features};
+use records::{Grants, Verb};
 use sched::volume::VolumeRecord;
 use setup::host;
 use storage::reserve;
@@ -31,7 +29,9 @@ use super::body::json_body;
 use super::files::{Slot, owner};
 use crate::error::{Answer, ApiError};
 use crate::node::command::{CopyFiles, MoveFiles, ReleaseFiles, UnlockFiles};
-use crate::node::{Cluster, LocalPods, Volumes, views};
+use crate::node::tenancy::host_paths::HostDirectory;
+use crate::node::{Cluster, Error, LocalPods, Volumes, views};
+use crate::retained;
 use crate::state::ServerState;
 
 /// See [`Volume::state`].
@@ -116,14 +116,35 @@ pub(super) async fn list(
     Ok(Json(found))
 }
 
+/// A move or copy that cannot begin is a conflict, unless the operator may not order it.
+fn refusal(error: Error) -> ApiError {
+    match error {
+        Error::Tenancy(_) => error.into(),
+        _ => ApiError::new(ErrorCode::Conflict, error),
+    }
+}
+
+/// A restore keeps the files that it replaces. Operators who set quotas need not raise one.
+pub(super) async fn check_restore_quota(
+    shared: &ServerState,
+    owner: &Owner,
+    grants: &Grants,
+) -> Result<(), ApiError> {
+    match grants.allow(Verb::Node, None) {
+        true => Ok(()),
+        false => retained::check(&shared.core, owner).await.map(drop),
+    }
+}
+
 pub(super) async fn move_on(
     State(shared): State<ServerState>,
+    Extension(grants): Extension<Grants>,
     slot: Slot,
     body: Body,
 ) -> Answer<types::MoveFiles> {
     let types::MoveFiles { to, .. } = json_body(body).await?;
-    let ordered = shared.core.command(MoveFiles { owner: owner(slot)?, to }).await?;
-    let (to, group) = ordered.map_err(|error| ApiError::new(ErrorCode::Conflict, error))?;
+    let ordered = shared.core.command(MoveFiles { owner: owner(slot)?, to, grants }).await?;
+    let (to, group) = ordered.map_err(refusal)?;
     Ok(Json(types::MoveFiles { to: Some(to), group: group.iter().map(Owner::to_string).collect() }))
 }
 
@@ -132,7 +153,7 @@ pub(super) async fn copy(State(shared): State<ServerState>, slot: Slot, body: Bo
     let (run, keep, by_hand) = (Vec::new(), mark::COPIES, true);
     let copy = volumes::slots::Copy { to, volume, run, whole, keep, by_hand };
     let ordered = shared.core.command(CopyFiles { owner: owner(slot)?, copy }).await?;
-    ordered.map(Json).map_err(|error| ApiError::new(ErrorCode::Conflict, error))
+    ordered.map(Json).map_err(refusal)
 }
 
 pub(super) async fn files_of(State(shared): State<ServerState>, slot: Slot) -> Answer<FilesOf> {
@@ -150,25 +171,27 @@ pub(super) async fn only_on(
 
 pub(super) async fn restore(
     State(shared): State<ServerState>,
+    Extension(grants): Extension<Grants>,
     slot: Slot,
     body: Body,
 ) -> Answer<RestoreFiles> {
     let (wanted, owner) = (json_body::<RestoreFiles>(body).await?, owner(slot)?);
-    let granted = wanted.path.clone().map(Demand::HostPath);
-    let features = shared.core.read(|pods: &LocalPods| pods.host.features().clone()).await?;
-    if let Some(path) = granted.filter(|path| !path.met(&features)) {
-        let (name, fix) = (&shared.name, path.fix());
-        return Err(ApiError(
-            ErrorCode::Forbidden,
-            format!("node {name} does not grant access to that host directory: {fix}"),
-        ));
+    let (path, namespace) = (wanted.path.clone(), owner.namespace.clone());
+    let directory = shared.core.read(move |cluster: &Cluster, pods: &LocalPods| {
+        path.map(|path| HostDirectory::new(&path, &namespace, cluster, pods)).transpose()
+    });
+    let directory = directory.await?.map_err(|error| ApiError::new(ErrorCode::Forbidden, error))?;
+    // Deleted or replaced files only change places with the current ones.
+    let (places, kept) = (Places::of(&shared.state, &owner), wanted.kept.clone());
+    if directory.is_some() || blocking(move || places.copy(&mark::Real, &kept?)).await?.is_some() {
+        check_restore_quota(&shared, &owner, &grants).await?;
     }
     let source = wanted.clone();
     let restored = detached(async move {
         let (node, volume) = (shared.clone(), owner.clone());
         let work = |epoch| async move {
             let what = format!("node {} cannot restore {}", node.name, volume.subject());
-            let done = blocking(move || restore_files(&node, &volume, &source, &features, epoch));
+            let done = blocking(move || restore_files(&node, &volume, &source, directory, epoch));
             done.await?.map_err(|error| ApiError(ErrorCode::Conflict, format!("{what}: {error}")))
         };
         let event = Event::VolumeReceived { pod: owner.to_string(), node: shared.name.to_string() };
@@ -182,13 +205,12 @@ fn restore_files(
     shared: &ServerState,
     owner: &Owner,
     source: &RestoreFiles,
-    features: &Features,
+    directory: Option<HostDirectory>,
     epoch: u64,
 ) -> io::Result<Mark> {
     let (state, places) = (&shared.state, Places::of(&shared.state, owner));
-    if let Some(path) = &source.path {
-        let from = beneath::open(path.as_ref(), &grants::directories(features));
-        let from = from.map_err(io::Error::other)?;
+    if let Some(directory) = directory {
+        let from = directory.open(false).map_err(io::Error::other)?;
         volumes::restore_from(state, &places, &beneath::path_of(&from), epoch, host::wall_ms())
     } else {
         let kept = source.kept.as_deref();
@@ -220,6 +242,7 @@ pub(super) async fn remove(
         let (state, volume) = (shared.state.clone(), owner.clone());
         let removed = blocking(move || remove_files(&state, &volume, record.as_ref(), now)).await;
         shared.core.patient().command(UnlockFiles { owner: owner.clone(), new: None }).await?;
+        retained::measure(&shared.core).await;
         let what = if owner.is_named() { "copy of volume" } else { "volumes of" };
         match removed? {
             Ok(true) => Ok(()),
@@ -255,4 +278,36 @@ fn remove_files(
         volumes::sweep(state)?;
     }
     Ok(there)
+}
+
+/// Deletes one retained copy. Pods may go on using the current files.
+pub(super) async fn prune(
+    State(shared): State<ServerState>,
+    Path((namespace, app, slot, number)): Path<(String, String, String, String)>,
+) -> Answer<()> {
+    let owner = owner(Path((namespace, app, slot)))?;
+    let what = format!("copy {number} of {} on node {}", owner.subject(), shared.name);
+    // A restore may be reading the copy.
+    let replacing = shared.replacing.clone().lock_owned().await;
+    if replacing.contains(&owner) {
+        return Err(ApiError(
+            ErrorCode::Conflict,
+            format!("cannot delete {what} during a restore or import; retry"),
+        ));
+    }
+    let state = shared.state.clone();
+    let pruned = blocking(move || {
+        let all = Places::of(&state, &owner).all_retained(&mark::Real);
+        let (dir, _) = all.iter().find(|(dir, _)| dir.file_name() == Some(number.as_ref()))?;
+        let discarded = mark::discard(&mark::Real, &state.join(volumes::DIR), dir);
+        drop(replacing);
+        Some(discarded.and_then(|()| volumes::sweep(&state)))
+    });
+    let pruned = pruned.await?.ok_or_else(|| {
+        ApiError(ErrorCode::NotFound, format!("there is no {what}; see `quelea volume ls`"))
+    })?;
+    retained::measure(&shared.core).await;
+    pruned
+        .map(Json)
+        .map_err(|error| ApiError(ErrorCode::Internal, format!("cannot delete {what}: {error}")))
 }

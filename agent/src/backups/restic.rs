@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use client::types::{BackupSnapshot, RepositoryAccess, RepositoryContent};
-use containers::beneath;
 use containers::pod::Bind;
 use pods::plan::TaskMounts;
 use records::Key;
@@ -25,6 +24,7 @@ use super::{BackupError, blocking, cache_dir};
 use crate::calls::Core;
 use crate::moves::tempfile;
 use crate::node::command::{Exec, ExecKill};
+use crate::node::tenancy::host_paths::HostDirectory;
 use crate::node::{Cluster, ExecEvent, ExecRequest, ExecSession, LocalPods};
 use crate::state::ServerState;
 
@@ -118,15 +118,16 @@ impl Repository {
     /// The mount of a repository in a host directory. `create` makes a missing directory.
     async fn mount(&self, shared: &ServerState, create: bool) -> Result<Bind, BackupError> {
         let (node, path) = (shared.name.to_string(), self.0.repository.clone());
-        let features = shared.core.read(|pods: &LocalPods| pods.host.features().clone()).await?;
-        let needed = Demand::HostPath(path.clone());
-        if !needed.met(&features) {
-            return Err(BackupError::NotGranted { node, path, fix: needed.fix().to_string() });
-        }
-        let (granted, dir) = (pods::grants::directories(&features), path.clone());
-        let open = if create { beneath::make } else { beneath::open };
+        let dir = path.clone();
+        let dir = shared.core.read(move |cluster: &Cluster, pods: &LocalPods| {
+            HostDirectory::new(&dir, backup::NAMESPACE, cluster, pods)
+        });
+        let Ok(dir) = dir.await? else {
+            let fix = Demand::HostPath(path.clone()).fix();
+            return Err(BackupError::NotGranted { node, path, fix });
+        };
         // The directory may be a network mount whose server is gone.
-        let opened = blocking(move || open(dir.as_ref(), &granted).map(drop));
+        let opened = blocking(move || dir.open(create).map(drop));
         let failed = |detail: String| {
             let advice = "check that the directory is mounted on every node";
             BackupError::Storage { repository: path.clone(), detail, advice }

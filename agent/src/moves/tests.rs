@@ -23,7 +23,8 @@ fn with_files(options: &Options<'_>) -> Rig {
 fn a_move_to_a_node_that_does_not_answer_changes_nothing() {
     let mut rig = with_files(&Options::default());
     rig.peer("n2", &[]);
-    rig.command(MoveFiles { owner: owner(), to: Some("n2".into()) }).unwrap();
+    rig.command(MoveFiles { owner: owner(), to: Some("n2".into()), grants: Default::default() })
+        .unwrap();
     rig.run_orders();
     let events = rig.events();
     assert!(events.contains("kv.0: cannot move the volumes of kv.0; they stay "), "{events}");

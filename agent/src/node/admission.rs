@@ -15,7 +15,7 @@ use sched::{Owner, Spec};
 use tokio::sync::oneshot;
 
 use super::services::conflicts;
-use super::{Cluster, Error, Images, Network, Outbox};
+use super::{Cluster, Error, Images, Network, Outbox, tenancy};
 use crate::audit::AuditAction;
 
 /// How far an operator's clock may be ahead of a node's. Records are ordered by that clock, so an
@@ -23,9 +23,11 @@ use crate::audit::AuditAction;
 const AHEAD_MS_MAX: u64 = 5 * 60 * 1000;
 
 /// Checks and stores a signed record; a refused one changes nothing. It must not be acknowledged
-/// before the channel reports that it is on disk.
+/// before the channel reports that it is on disk. An app that `is_restored` from a backup was
+/// admitted once, and the rules between namespaces must not depend on the order of a restore.
 pub(super) fn submit(
     record: gossip::Record,
+    is_restored: bool,
     cluster: &mut Cluster,
     images: &Images,
     network: &Network,
@@ -36,7 +38,7 @@ pub(super) fn submit(
         let (key, node) = (record.key.to_string(), cluster.config.name.clone());
         return Err(Error::ClockAhead { key, node, node_ms: now_ms, signed_ms: record.at_ms });
     }
-    check(&record.key, &record, cluster, images, network)?;
+    check(&record.key, &record, is_restored, cluster, images, network)?;
     let response = SubmitResponse { rev: record.rev, node: cluster.config.name.clone() };
     Ok((response, cluster.store(record, out)?))
 }
@@ -44,6 +46,7 @@ pub(super) fn submit(
 fn check(
     key: &str,
     record: &gossip::Record,
+    is_restored: bool,
     cluster: &Cluster,
     images: &Images,
     network: &Network,
@@ -81,7 +84,11 @@ fn check(
                 check_pod_features(&spec, cluster)?;
                 volumes::check_mounts(&spec, cluster)?;
             }
-            conflicts::check((namespace, app), &submission, cluster, network)
+            conflicts::check((namespace, app), &submission, cluster, network)?;
+            if is_restored {
+                return Ok(());
+            }
+            tenancy::check_submission(&submission, &record.writer, cluster)
         }
         (Some(Key::App(namespace, app)), None) => {
             let known = cluster.apps.contains_key(&(namespace.to_owned(), app.to_owned()));
@@ -173,7 +180,7 @@ pub(super) fn admit(
     let files = cluster
         .invitee_files(&record, &invite)
         .map_err(|error| Error::Credentials(error.into()))?;
-    let (_, durable) = submit(record, cluster, images, network, out)?;
+    let (_, durable) = submit(record, false, cluster, images, network, out)?;
     let join = cluster.seeds();
     out.event(format!("node/{name}"), Event::NodeAdmitted { node: name.clone() });
     let given = Adopt { name, labels, join, files };

@@ -51,7 +51,7 @@ pub(super) struct AppChange {
 
 /// Which aspects of a node's record have changed.
 pub(super) struct NodeChange {
-    /// Labels, addresses or maintenance.
+    /// Labels, addresses or maintenance; or the ports of this node's replicated volumes.
     pub(super) placement: bool,
     pub(super) maintenance: bool,
     /// The address of its overlay socket.
@@ -291,6 +291,7 @@ impl Cluster {
             old.labels == record.labels
                 && old.addresses == record.addresses
                 && old.addresses6 == record.addresses6
+                && (name != self.config.name || old.replicas.keys().eq(record.replicas.keys()))
         };
         let placement = maintenance || !old.is_some_and(same);
         let overlay = old.is_none_or(|old| old.overlay != record.overlay);
@@ -312,7 +313,7 @@ impl Cluster {
         let qualified = format!("{namespace}/{name}");
         let (operator, body) = (record.writer.to_string(), record.body.clone().unwrap_or_default());
         let needs_of = |old: Option<AppRecord>| old.map(|old| old.needed()).unwrap_or_default();
-        let wiring::App { submission, images, fallback, .. } = match app {
+        let wiring::App { submission, spec, images, fallback } = match app {
             Ok(Some(app)) => app,
             Ok(None) => {
                 out.event(about, Event::AppDeleted { app: qualified, operator });
@@ -325,12 +326,17 @@ impl Cluster {
                 return None;
             }
         };
-        let previous = fallback.map(|(_, images)| images).unwrap_or_default();
-        let images = images.values().chain(previous.values());
+        let mut specs = fallback.iter().map(|(spec, _)| spec).chain([&spec]);
+        let hosts = specs.any(|spec| spec.webs().next().is_some()).then(|| {
+            let old = submission.fallback().ok().flatten().unwrap_or_default();
+            old.host_owners.into_iter().chain(submission.host_owners.clone()).collect()
+        });
+        let previous = fallback.iter().flat_map(|(_, images)| images.values());
+        let images = images.values().chain(previous);
         let needs = images.flat_map(ImageRecord::platforms).map(|image| image.manifest_digest);
         let app = AppRecord::new(record, submission.envelope(), needs.collect());
         let needs = app.needed();
-        Some(AppChange { old_needs: needs_of(self.apps.insert(key, app)), needs, body })
+        Some(AppChange { old_needs: needs_of(self.apps.insert(key, app, hosts)), needs, body })
     }
 
     /// Forgets an app whose signer is no longer an operator. Its pods keep running.

@@ -82,9 +82,9 @@ type InitError = oneshot::Receiver<String>;
 
 commands! { n:
     /// Stores a record that an operator has signed, and describes the change for the audit log.
-    Submit { record: gossip::Record } -> (Option<AuditAction>, SubmitResult) = (
+    Submit { record: gossip::Record, is_restored: bool } -> (Option<AuditAction>, SubmitResult) = (
         admission::audit_action(&record, &n.cluster),
-        admission::submit(record, &mut n.cluster, &n.images, &n.network, &mut n.out),
+        admission::submit(record, is_restored, &mut n.cluster, &n.images, &n.network, &mut n.out),
     );
     /// Admits a machine that presents an invite.
     Admit { ticket: String } -> Result<(Admission, oneshot::Receiver<()>), Error>
@@ -177,8 +177,12 @@ commands! { n:
     TakeFiles { owner: Owner, mark: Mark } -> () = if n.volumes.received(&owner, mark, &mut n.out) {
         n.pump();
     };
-    MoveFiles { owner: Owner, to: Option<String> } -> Result<(String, Vec<Owner>), Error>
-        = n.volumes.order_move(&owner, to.as_deref(), &n.cluster, &n.pods);
+    /// Moves volumes for an operator with these grants.
+    MoveFiles { owner: Owner, to: Option<String>, grants: records::Grants }
+        -> Result<(String, Vec<Owner>), Error> = {
+        n.volumes.check_move(&owner, &grants, &n.cluster, &n.pods)?;
+        n.volumes.order_move(&owner, to.as_deref(), &n.cluster, &n.pods)
+    };
     CopyFiles { owner: Owner, copy: Copy } -> Result<(), Error>
         = n.volumes.order_copy(&owner, copy, &n.cluster, &n.pods);
     /// A move thread takes up a copy.
@@ -253,6 +257,12 @@ commands! { n:
         = n.volumes.move_rejected(&owner, &to, &n.cluster, &n.pods, &mut n.out);
     /// Reports the slots of which this node keeps old copies.
     OldCopiesFound { owners: Vec<Owner> } -> () = n.volumes.old_copies_found(owners);
+    /// Reports the retained data on this node, by namespace.
+    ReportRetained { bytes: BTreeMap<String, u64> } -> () = {
+        n.volumes.retained.measured(bytes);
+        n.publish_record();
+        n.pump();
+    };
     /// Runs the hook that prepares a volume for a copy.
     RunBeforeCopy { owner: Owner, volume: String, argv: Vec<String>, stdio: [OwnedFd; 3] }
         -> Result<ExecSession, Error>

@@ -10,6 +10,7 @@ use wiring::{AWAY_US, App, AppError, Shell};
 
 use super::outbox::{Effect, Output};
 use super::pods::values;
+use super::tenancy::host_paths;
 use super::{Error, Node, cluster};
 
 impl Node {
@@ -152,6 +153,7 @@ impl Node {
                 network.claims_changed(node);
                 pods.peers_changed();
             }
+            Some(Key::Backup) => host_paths::stop_pods_in_repository(cluster, pods, out),
             Some(Key::Prefix(_)) => network.peers_changed(),
             Some(
                 Key::App(..)
@@ -163,7 +165,6 @@ impl Node {
                 | Key::Link(..)
                 | Key::Imports(..)
                 | Key::Alert(..)
-                | Key::Backup
                 | Key::BackupStatus(..)
                 | Key::Certificate(..),
             )

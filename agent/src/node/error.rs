@@ -16,6 +16,8 @@ use crate::error::ApiError;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     // Submitted records.
+    #[error(transparent)]
+    Tenancy(Box<super::tenancy::Refusal>),
     #[error(
         "{key} was signed {} s ahead of the clock of {node}: synchronize the clocks (node: \
          {node_ms}, yours: {signed_ms} ms since 1970)",
@@ -320,6 +322,7 @@ impl Error {
             | TraceForbidden { .. }
             | PrivateImage { .. }
             | VolumeNotShared { .. } => ErrorCode::Forbidden,
+            Tenancy(refusal) => refusal.code(),
             InvalidInvite { .. } | InviteUnsupported => ErrorCode::InvalidInvite,
             AppNotFound { .. }
             | AddressNotFound { .. }
@@ -362,10 +365,13 @@ impl Error {
                 VolumeError::NoMajority { .. } | VolumeError::MayExist { .. } => {
                     ErrorCode::Unavailable
                 }
-                VolumeError::SizeRequired { .. } => ErrorCode::InvalidRequest,
-                VolumeError::NoNode { .. } | VolumeError::OverQuota { .. } => {
-                    ErrorCode::InsufficientStorage
+                VolumeError::SizeRequired { .. } | VolumeError::ScratchSizeRequired { .. } => {
+                    ErrorCode::InvalidRequest
                 }
+                VolumeError::NoNode { .. }
+                | VolumeError::OverQuota { .. }
+                | VolumeError::AppOverQuota { .. }
+                | VolumeError::QuotaExhausted { .. } => ErrorCode::InsufficientStorage,
                 _ => ErrorCode::Conflict,
             },
             StaleRevision { .. } | StaleVolume { .. } => ErrorCode::StaleRevision,

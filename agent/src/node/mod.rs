@@ -38,6 +38,7 @@ mod pods;
 pub(crate) mod replicas;
 mod services;
 mod sites;
+pub(crate) mod tenancy;
 #[cfg(test)]
 pub(crate) mod tests;
 mod usage;
@@ -82,7 +83,9 @@ use self::replicas::Replicas;
 pub(crate) use self::services::{Services, ingress_authority};
 pub(crate) use self::sites::Sites;
 use self::usage::Usage;
-pub(crate) use self::volumes::{CopyTarget, CreationResult, MoveTarget, Volumes, Writers};
+pub(crate) use self::volumes::{
+    CopyTarget, CreationResult, MoveTarget, Reservations, Volumes, Writers,
+};
 pub use crate::event_loop::Exit;
 use crate::event_loop::{GOSSIP, Handler};
 
@@ -194,7 +197,7 @@ impl Node {
         let mut out = Outbox::new(&config.name, clock, channels.jobs, channels.journal, conditions);
         let mut cluster = Cluster::open(config, credentials, trust, clock, maintenance, &mut out)?;
         cluster.register(&registry, GOSSIP)?;
-        let grants = (granted.grants, granted.features);
+        let grants = (granted.grants, granted.namespaces, granted.features);
         let replicas = Replicas::new(resources.cgroup.is_some());
         let host = PodHost::new(&cluster.config, resources.cgroup, grants, resources.layering);
         let mut node = Self {

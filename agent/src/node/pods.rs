@@ -186,12 +186,12 @@ impl LocalPods {
             slot: free_userns_slot(&self.pods, &id),
             place: Place { node: self.node.clone(), labels: cluster.config.labels.clone() },
             cgroups: self.host.cgroup.as_ref().map(|cgroup| (cgroup.pod(&id), cgroup.shim(&id))),
-            grants: self.host.grants.clone(),
+            grants: self.host.grants_for(&claim.spec, cluster),
             disk: cluster.config.state.clone(),
             values,
             network_volumes,
             task,
-            claim,
+            claim: layers::within_quota(claim, cluster),
         };
         let images = plan.images();
         let pod = LocalPod::new(plan.checkpoint(), values_ms);

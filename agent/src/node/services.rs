@@ -32,9 +32,10 @@ use self::backlog::Backlog;
 use self::floating::FloatingAddresses;
 use self::ingress::Ingress;
 pub(crate) use self::ingress::ingress_authority;
+pub(super) use self::ingress::routes::named_app;
 use self::ipv6::Ipv6;
 use self::policy::Policy;
-pub(super) use self::policy::{effective, labels_of};
+pub(super) use self::policy::{effective, labels_in, labels_of};
 pub(super) use self::ports::unpublished;
 use self::start_gate::StartGate;
 use super::cluster::AppKey;
@@ -160,7 +161,12 @@ impl Services {
             Some(Key::App(namespace, app)) => {
                 self.apps_changed([((*namespace).to_owned(), (*app).to_owned())]);
             }
-            Some(Key::Config(_, Allow::DEFAULTS) | Key::Sites | Key::StorageClass(_)) => {
+            Some(
+                Key::Config(_, Allow::DEFAULTS)
+                | Key::Sites
+                | Key::StorageClass(_)
+                | Key::OperatorKey(_),
+            ) => {
                 self.policy = None;
                 self.changed();
             }

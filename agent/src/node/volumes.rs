@@ -5,6 +5,7 @@ mod backups;
 mod copies;
 mod moves;
 mod named;
+mod quota;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,6 +24,7 @@ pub(crate) use self::copies::{CopyTarget, Writers};
 pub(crate) use self::moves::MoveTarget;
 use self::moves::StopWaiter;
 pub(crate) use self::named::CreationResult;
+pub(crate) use self::quota::Reservations;
 use super::pods::LocalPod;
 use super::{Cluster, Error, LocalPods, Outbox};
 
@@ -72,6 +74,7 @@ pub(crate) struct Volumes {
     stop_waiters: BTreeMap<u64, StopWaiter>,
     /// Bytes used by volumes without a size limit.
     unlimited_bytes: BTreeMap<u64, u64>,
+    pub(crate) retained: quota::RetainedData,
 }
 
 impl Volumes {
@@ -86,6 +89,7 @@ impl Volumes {
             orders,
             stop_waiters: BTreeMap::new(),
             unlimited_bytes: BTreeMap::new(),
+            retained: quota::RetainedData::default(),
         }
     }
 
@@ -97,6 +101,7 @@ impl Volumes {
         record.data = self.files.keys().copied().collect();
         record.epochs = self.files.values().map(|volume| volume.epoch).collect();
         (record.old_copies, record.moved_to) = slots::old_copies(&self.files);
+        record.retained_bytes = self.retained.largest();
         record.frozen = self.moves.frozen();
         record.volume_bytes = self.available_bytes(cluster);
     }
@@ -135,7 +140,8 @@ impl Volumes {
     /// epoch of its local volumes. The binding is published before the first byte is written.
     ///
     /// # Errors
-    /// A named volume is not here, or a volume is locked or moving to another node.
+    /// A named volume is not here, or a volume is locked or moving to another node, or a new one
+    /// would add to a namespace that is over its disk quota.
     pub(super) fn claim(
         &mut self,
         claim: &sched::Claim,
@@ -143,6 +149,10 @@ impl Volumes {
         pods: &LocalPods,
         out: &mut Outbox,
     ) -> Result<u64, Error> {
+        let owner = Owner::of(&claim.record);
+        if claim.spec.has_data() && !self.files.contains_key(&owner.hash()) {
+            cluster.sched.check_retained_quota(&owner)?;
+        }
         let epoch = self.slots().files_for(claim, &NodeView::new(cluster, pods))?;
         if claim.spec.has_data() {
             out.republish();
@@ -245,6 +255,7 @@ impl Volumes {
         pods: &LocalPods,
         out: &mut Outbox,
     ) {
+        self.measure_if_due(now_us, cluster, pods);
         let due = self.slots().tick(draining, &NodeView { now_us, ..NodeView::new(cluster, pods) });
         for due in due {
             match due {

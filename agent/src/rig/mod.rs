@@ -422,7 +422,7 @@ impl Rig {
         record: gossip::Record,
     ) -> Result<(client::types::SubmitResponse, tokio::sync::oneshot::Receiver<()>), (u16, String)>
     {
-        self.command(Submit { record }).1.map_err(refusal)
+        self.command(Submit { record, is_restored: false }).1.map_err(refusal)
     }
 
     pub(crate) fn part<P: Part>(&self) -> &P {
@@ -521,7 +521,11 @@ impl Rig {
 
     /// The chunks of a streaming response.
     pub(crate) fn follow(&self, path: &str) -> crossbeam_channel::Receiver<String> {
-        let request = Request::builder().uri(path).extension(Caller::Root);
+        self.follow_as(Caller::Root, path)
+    }
+
+    pub(crate) fn follow_as(&self, caller: Caller, path: &str) -> Receiver<String> {
+        let request = Request::builder().uri(path).extension(caller);
         let request = request.body(Body::empty()).unwrap();
         let app = TowerToHyperService::new(router::members(self.shared.clone()));
         let (sender, receiver) = bounded(WAITING_MAX);

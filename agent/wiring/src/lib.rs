@@ -14,6 +14,7 @@
 pub mod addresses;
 mod app;
 pub mod floating;
+pub mod hosts;
 pub mod images;
 pub mod ports;
 pub mod shutdown;

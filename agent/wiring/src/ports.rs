@@ -11,6 +11,7 @@ use sched::Spec;
 use sched::spec::Publish;
 
 use crate::addresses::AppKey;
+use crate::hosts::Hosts;
 
 /// How often ports that host programs occupy are checked again.
 const RECHECK_US: u64 = 5_000_000;
@@ -23,22 +24,34 @@ pub type Mappings = Vec<(nft::PortMapping, AppKey)>;
 /// By app, the reasons why it lacks ports that it publishes.
 pub type Conflicts = BTreeMap<AppKey, Vec<String>>;
 
+/// A `[[publish]]` entry that the ingress serves.
+#[derive(Debug)]
+pub struct HostRoute<'a> {
+    pub publish: &'a Publish,
+    /// Those of its names that the app may use.
+    pub hosts: Vec<&'a String>,
+    pub app: &'a AppKey,
+    /// The app's service address.
+    pub address: Ipv4Addr,
+}
+
 /// The owners of one node's ports and host names.
 #[derive(Debug, Default)]
 pub struct Allocation<'a> {
     pub ports: Mappings,
-    /// Host names, each with its app and that app's service address; the oldest app first.
-    pub hosts: Vec<(&'a Publish, &'a AppKey, Ipv4Addr)>,
+    /// The routes of the names' owners come first, and then those of older apps.
+    pub hosts: Vec<HostRoute<'a>>,
     pub conflicts: Conflicts,
 }
 
 /// Allocates the ports and host names of a node with these labels. Of two apps that want the same
 /// one the older gets it, and of two equally old ones the first by name. Apps that are stopped or
-/// own no service address get none.
+/// own no service address get none. On a host name, the apps of its owner come before all others.
 pub fn allocate<'a>(
     apps: impl IntoIterator<Item = (&'a AppKey, Envelope, &'a Spec)>,
     addresses: &BTreeMap<AppKey, Ipv4Addr>,
     labels: &BTreeMap<String, String>,
+    names: &Hosts<'_>,
 ) -> Allocation<'a> {
     let mut claims = Vec::new();
     for (app, submission, spec) in apps.into_iter().filter(|(_, submission, _)| !submission.stopped)
@@ -48,20 +61,35 @@ pub fn allocate<'a>(
         let since_ms = submission.since_ms;
         claims.extend(here.map(|publish| Claim { since_ms, app, publish, address }));
     }
-    claims.sort_by_key(|claim| (claim.since_ms, claim.app));
+    claims.sort_by_key(|claim| {
+        let is_guest = claim.hosts().any(|host| names.owner(host) != Some(&claim.app.0));
+        (is_guest, claim.since_ms, claim.app)
+    });
     let (mut allocation, mut owners) = (Allocation::default(), Owners::default());
     for claim in claims {
         let Claim { app, publish, address, .. } = claim;
-        if let Some(owner) = owners.conflict(publish) {
+        let mut hosts = Vec::new();
+        for host in claim.hosts() {
+            match names.check_served(host, app) {
+                Ok(()) => hosts.push(host),
+                Err(error) => {
+                    allocation.conflicts.entry(app.clone()).or_default().push(error.to_string())
+                }
+            }
+        }
+        if publish.web.is_some() && hosts.is_empty() {
+            continue;
+        }
+        if let Some(owner) = owners.conflict(publish, &hosts) {
             let (name, (namespace, other)) = (claim.contested(owner.publish), owner.app);
             let reason =
                 format!("{name} is published by {namespace}/{other}, which requested it first");
             allocation.conflicts.entry(app.clone()).or_default().push(reason);
             continue;
         }
-        owners.add(claim);
+        owners.add(claim, &hosts);
         if publish.web.is_some() {
-            allocation.hosts.push((publish, app, address));
+            allocation.hosts.push(HostRoute { publish, hosts, app, address });
         } else {
             let Publish { tcp, port, end_port, .. } = *publish;
             let to = (address, publish.to);
@@ -70,6 +98,21 @@ pub fn allocate<'a>(
         }
     }
     allocation
+}
+
+impl Allocation<'_> {
+    /// Leaves a TCP port to a replicated volume: forwarding would take its peer's connection.
+    pub fn reserve(&mut self, port: u16) {
+        for (mapping, app) in std::mem::take(&mut self.ports) {
+            let address = mapping.address.filter(|ip| !ip.is_loopback());
+            let reserved = InUse { tcp: true, port, address, by: String::new() };
+            if mapping.has(&reserved) {
+                let reason = format!("{port}/tcp is used by a replicated volume");
+                self.conflicts.entry(app.clone()).or_default().push(reason);
+            }
+            self.ports.extend(mapping.without(&[reserved]).into_iter().map(|it| (it, app.clone())));
+        }
+    }
 }
 
 /// An app's request for a port or host name.
@@ -81,7 +124,11 @@ struct Claim<'a> {
     address: Ipv4Addr,
 }
 
-impl Claim<'_> {
+impl<'a> Claim<'a> {
+    fn hosts(&self) -> impl Iterator<Item = &'a String> + use<'a> {
+        self.publish.web.iter().flat_map(|web| &web.hosts)
+    }
+
     /// The name of the port or host that both want.
     fn contested(&self, owner: &Publish) -> String {
         match (&self.publish.web, &owner.web) {
@@ -103,7 +150,7 @@ struct Owners<'a> {
 }
 
 impl<'a> Owners<'a> {
-    fn conflict(&self, publish: &Publish) -> Option<Claim<'a>> {
+    fn conflict(&self, publish: &Publish, hosts: &[&String]) -> Option<Claim<'a>> {
         let near = |port: u16, end_port: u16| {
             let from = (publish.tcp, port.saturating_sub(self.longest));
             let near =
@@ -112,16 +159,20 @@ impl<'a> Owners<'a> {
         };
         let Some(web) = &publish.web else { return near(publish.port, publish.end_port) };
         let same = |host: &String| self.hosts.get(&(host.as_str(), web.paths())).copied();
-        web.hosts.iter().find_map(same).or_else(|| web.ports().iter().find_map(|p| near(*p, *p)))
+        hosts
+            .iter()
+            .copied()
+            .find_map(same)
+            .or_else(|| web.ports().iter().find_map(|p| near(*p, *p)))
     }
 
-    fn add(&mut self, claim: Claim<'a>) {
+    fn add(&mut self, claim: Claim<'a>, hosts: &[&'a String]) {
         let publish = claim.publish;
         let Some(web) = &publish.web else {
             self.longest = self.longest.max(publish.end_port - publish.port);
             return self.ports.entry((publish.tcp, publish.port)).or_default().push(claim);
         };
-        for host in &web.hosts {
+        for host in hosts {
             self.hosts.insert((host, web.paths()), claim);
         }
         for port in web.ports() {

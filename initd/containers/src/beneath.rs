@@ -95,6 +95,27 @@ pub fn path_of(dir: &OwnedFd) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}/.", dir.as_raw_fd()))
 }
 
+/// Whether a host path is in a closed directory, or could change it from above.
+#[must_use]
+pub fn reaches(path: &Path, is_writable: bool, closed: &Path) -> bool {
+    path.starts_with(closed) || (is_writable && closed.starts_with(path))
+}
+
+/// Checks where an opened host path has led, whatever links were on the way.
+///
+/// # Errors
+/// [`Error::Closed`] if it [`reaches`] the directory `closed`.
+pub fn check_closed(opened: &OwnedFd, is_writable: bool, closed: &Path) -> Result<()> {
+    let link = format!("/proc/self/fd/{}", opened.as_raw_fd());
+    let path = std::fs::read_link(&link).map_err(|e| Error::io("resolve", &link, &e))?;
+    // A directory that is missing for now, such as on a network mount, has no other name.
+    let real = closed.canonicalize().unwrap_or_else(|_| closed.into());
+    match reaches(&path, is_writable, &real) || reaches(&path, is_writable, closed) {
+        true => Err(Error::Closed { path, repository: closed.into() }),
+        false => Ok(()),
+    }
+}
+
 /// Device and inode.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Identity(u64, u64);

@@ -56,6 +56,8 @@ pub enum Error {
         /// The directory that the node's owner has granted.
         granted: PathBuf,
     },
+    /// A host path leads to the backup repository, or above it with write access.
+    Closed { path: PathBuf, repository: PathBuf },
     /// A bounded table is full; the request was refused and nothing was changed.
     Full {
         what: &'static str,
@@ -133,6 +135,13 @@ impl fmt::Display for Error {
                 link.display(),
                 to.display(),
                 granted.display()
+            ),
+            Self::Closed { path, repository } => write!(
+                f,
+                "host path {} gives access to the backup repository {}, which is closed to apps; \
+                 use a directory beside it",
+                path.display(),
+                repository.display()
             ),
             Self::Full { what, max } => write!(f, "{what} is full (limit: {max})"),
             Self::Gone { dir } => {

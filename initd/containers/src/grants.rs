@@ -20,6 +20,8 @@ pub struct Grants {
     pub host_paths: BTreeMap<String, Vec<PathBuf>>,
     /// Directories that pods may mount, and write in.
     pub directories: Vec<PathBuf>,
+    /// The backup repository, in the copy of a pod whose host paths might lead there.
+    pub closed: Option<PathBuf>,
     /// The network interface for each name.
     pub interfaces: BTreeMap<String, String>,
     /// Pods may run in the node's own network.

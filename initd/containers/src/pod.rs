@@ -125,6 +125,8 @@ pub struct ContainerSpec {
     /// Host directories that containers can write to. A bind source cannot leave them through a
     /// link.
     pub granted: Vec<PathBuf>,
+    /// A host directory that no bind may [reach](crate::beneath::reaches).
+    pub closed: Option<PathBuf>,
     pub tmpfs: Vec<Tmpfs>,
     /// Volumes of the pod.
     pub volumes: Vec<VolumeMount>,
@@ -338,6 +340,7 @@ impl ContainerSpec {
             seccomp: Seccomp::Default,
             binds: Vec::new(),
             granted: Vec::new(),
+            closed: None,
             tmpfs: Vec::new(),
             volumes: Vec::new(),
             files: Vec::new(),

@@ -12,7 +12,6 @@ use crate::quota::ledger::{Ledger, Restriction};
 use crate::quota::{Quota, Usage};
 use crate::turn::Turn;
 use crate::view::AppKey;
-use crate::volume::{NewVolume, VolumeError};
 
 /// A ledger that depends on claims is computed anew at this interval, microseconds.
 const REVIEW_US: u64 = 1_000_000;
@@ -36,6 +35,8 @@ pub struct NamespaceStatus {
     pub namespace: String,
     pub quota: Option<Quota>,
     pub reserved: Usage,
+    /// The part of its disk space that old copies and unused volumes hold.
+    pub retained_bytes: u64,
     /// Apps that the quota holds back.
     pub waiting: Vec<String>,
 }
@@ -76,13 +77,16 @@ impl Sched {
         }
     }
 
-    fn apps_of<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = (&'a AppKey, &'a App)> {
+    pub(super) fn apps_of<'a>(
+        &'a self,
+        namespace: &'a str,
+    ) -> impl Iterator<Item = (&'a AppKey, &'a App)> {
         let apps = self.apps.range(AppKey::new(namespace, "")..);
         apps.take_while(move |(key, _)| key.namespace() == namespace)
             .map(|(key, app)| (key, &**app))
     }
 
-    fn compute_ledger(&self, namespace: &str) -> Ledger {
+    pub(super) fn compute_ledger(&self, namespace: &str) -> Ledger {
         let unlimited = (0, Quota::default());
         let (revision, quota) = self.view.catalog.quotas.get(namespace).unwrap_or(&unlimited);
         Ledger::new(&self.view, namespace, self.apps_of(namespace), quota, *revision)
@@ -108,32 +112,6 @@ impl Sched {
         let apps = others.chain([(key, app)]);
         let mut ledger = Ledger::new(&self.view, key.namespace(), apps, quota, *revision);
         ledger.restrictions.remove(key).map(|restriction| restriction.reason)
-    }
-
-    /// Checks that the disk quotas allow these named volumes, new or resized, to have these sizes.
-    ///
-    /// # Errors
-    /// The first volume that does not fit.
-    pub fn check_volume_quota(&self, volumes: &[NewVolume]) -> Result<(), VolumeError> {
-        let mut used = BTreeMap::new();
-        for NewVolume { owner, size_bytes, .. } in volumes {
-            let quota = self.view.catalog.quotas.get(&owner.namespace);
-            let Some(limit) = quota.and_then(|(_, quota)| quota.disk_bytes) else { continue };
-            let (owner, size_bytes) = (owner.clone(), *size_bytes);
-            if size_bytes == 0 {
-                return Err(VolumeError::SizeRequired { owner });
-            }
-            let reserved = || self.compute_ledger(&owner.namespace).reserved.disk_bytes;
-            let used = used.entry(owner.namespace.clone()).or_insert_with(reserved);
-            let before = self.view.volumes.live(&owner).map_or(0, |record| record.size_bytes);
-            let others = used.saturating_sub(before);
-            let free_bytes = limit.saturating_sub(others);
-            if size_bytes > free_bytes.max(before) {
-                return Err(VolumeError::OverQuota { owner, size_bytes, free_bytes });
-            }
-            *used = others.saturating_add(size_bytes);
-        }
-        Ok(())
     }
 
     pub(super) fn review_quotas(
@@ -181,10 +159,12 @@ impl Sched {
             of_apps.chain(quotas.keys().map(String::as_str)).collect();
         let status = |namespace: &str| {
             let ledger = self.compute_ledger(namespace);
+            let disk = self.disk_account_with(namespace, &ledger);
             NamespaceStatus {
                 namespace: namespace.to_owned(),
                 quota: quotas.get(namespace).map(|(_, quota)| quota.clone()),
-                reserved: ledger.reserved,
+                reserved: Usage { disk_bytes: disk.used_bytes, ..ledger.reserved },
+                retained_bytes: disk.retained_bytes,
                 waiting: ledger.restrictions.into_keys().map(|key| key.app().to_owned()).collect(),
             }
         };

@@ -36,6 +36,12 @@ pub fn built_in_features() -> Features {
     ])
 }
 
+/// The name of a feature that only one namespace may use. Older builds match no demand with it.
+#[must_use]
+pub fn scoped_feature(namespace: &str, feature: &str) -> String {
+    format!("@{namespace}:{feature}")
+}
+
 /// One thing that a node must have.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Demand {
@@ -99,7 +105,17 @@ impl Demand {
     /// a parent directory listed with a trailing slash.
     #[must_use]
     pub fn met(&self, features: &Features) -> bool {
-        let have = |name: &str| features.get(name).copied().unwrap_or(0);
+        self.met_by(&|name| features.get(name).copied().unwrap_or(0))
+    }
+
+    /// As [`met`](Self::met), with what the node grants only to this namespace.
+    #[must_use]
+    pub fn met_in(&self, namespace: &str, features: &Features) -> bool {
+        let own = |name: &str| features.get(&scoped_feature(namespace, name)).copied().unwrap_or(0);
+        self.met(features) || self.met_by(&own)
+    }
+
+    fn met_by(&self, have: &dyn Fn(&str) -> u64) -> bool {
         match self {
             Self::Cpus(n) => have("cpus") >= *n,
             Self::Scheduling(level) | Self::Volumes(level) | Self::Pods(level) => {
@@ -288,7 +304,7 @@ impl Spec {
     /// [`demands`](Self::demands).
     #[must_use]
     pub fn lacking(&self, features: &Features) -> Option<(usize, Demand)> {
-        self.demands().into_iter().enumerate().find(|(_, d)| !d.met(features))
+        self.demands().into_iter().enumerate().find(|(_, d)| !d.met_in(&self.namespace, features))
     }
 }
 

@@ -45,7 +45,7 @@ pub use container::{
 pub use containers::Containers;
 pub use demand::{
     Demand, Features, PODS_LEVEL, REPLICATION_LEVEL, SCHEDULING_LEVEL, VOLUMES_LEVEL,
-    built_in_features,
+    built_in_features, scoped_feature,
 };
 pub use diag::Diagnostic;
 pub use expr::Expr;
@@ -422,6 +422,11 @@ impl Spec {
     #[must_use]
     pub fn runs_as(&self) -> Option<&str> {
         self.labels.get(RUNS_AS_LABEL).filter(|_| self.kind == Kind::Job).map(String::as_str)
+    }
+
+    /// Its `[[publish]]` entries with host names.
+    pub fn webs(&self) -> impl Iterator<Item = &Web> + Clone {
+        self.publish.iter().filter_map(|publish| publish.web.as_ref())
     }
 
     /// Ports of all containers.

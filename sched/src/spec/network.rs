@@ -186,6 +186,17 @@ impl PeerSelector {
         self.conditions().0.iter().filter(naming).flat_map(|expr| &expr.values).map(String::as_str)
     }
 
+    /// The namespaces whose apps it can select; `None` if its conditions do not list them.
+    #[must_use]
+    pub fn namespaces<'a>(&'a self, home: &'a str) -> Option<Vec<&'a str>> {
+        let mut named = self.conditions().0.iter().filter(|it| it.key == "namespace").peekable();
+        if named.peek().is_none() {
+            return Some(vec![home]);
+        }
+        let listed = named.find(|expr| matches!(expr.op, Op::Eq | Op::In))?;
+        Some(listed.values.iter().map(String::as_str).collect())
+    }
+
     /// Reads `app == web`, `tier == front and namespace == shop` or `192.0.2.0/24`; each may end
     /// with ` on 80,443`.
     ///

@@ -1,6 +1,7 @@
 //! Why a volume cannot be created, placed or moved.
 
 use super::Owner;
+use crate::DiskAccount;
 use crate::spec::units::show_size;
 
 /// Why a volume cannot be created, placed or moved. Nothing was changed.
@@ -58,12 +59,38 @@ pub enum VolumeError {
     SizeRequired { owner: Owner },
     /// The size does not fit the namespace's disk quota.
     #[error(
-        "volume {owner} needs {}, but the disk quota of its namespace has only {} left; see \
+        "volume {owner} needs {}, but the disk quota of its namespace has only {} left{}; see \
          `quelea quota ls`",
         show_size(*.size_bytes),
-        show_size(*.free_bytes)
+        show_size(*.free_bytes),
+        retained(*.retained_bytes)
     )]
-    OverQuota { owner: Owner, size_bytes: u64, free_bytes: u64 },
+    OverQuota { owner: Owner, size_bytes: u64, free_bytes: u64, retained_bytes: u64 },
+    /// An app's scratch volumes, layers, logs and local volumes do not fit it.
+    #[error(
+        "app {app} needs {} more for its volumes, writable layers and logs, but the disk quota of \
+         its namespace has only {} left{}; see `quelea quota ls`",
+        show_size(*.size_bytes),
+        show_size(.account.free_bytes()),
+        retained(.account.retained_bytes)
+    )]
+    AppOverQuota { app: String, size_bytes: u64, account: DiskAccount },
+    /// A namespace with a disk quota counts scratch volumes by their sizes.
+    #[error(
+        "scratch volume {volume} of app {app} needs a `size` (`sizeLimit` in Kubernetes), because \
+         its namespace has a disk quota"
+    )]
+    ScratchSizeRequired { app: String, volume: String },
+    /// Retained data has taken a namespace over its disk quota.
+    #[error(
+        "cannot store more data for {}: the namespace holds {}, and its disk quota is {}{}; see \
+         `quelea quota ls`",
+        .owner.subject(),
+        show_size(.account.used_bytes),
+        show_size(.account.limit_bytes),
+        retained(.account.retained_bytes)
+    )]
+    QuotaExhausted { owner: Owner, account: DiskAccount },
     #[error(
         "the replicated volume {owner} needs a size from 128Mi to 15Ti, because each copy is a block \
          device; set its `size`"
@@ -80,4 +107,16 @@ pub enum VolumeError {
         .rejections.join("\n  ")
     )]
     TooFewCopies { owner: Owner, rejections: Vec<String> },
+}
+
+/// The way to free retained data, if there is any.
+fn retained(bytes: u64) -> String {
+    match bytes {
+        0 => String::new(),
+        _ => format!(
+            " (old copies and unused volumes hold {}: `quelea volume ls` lists them, `quelea \
+             volume prune NAME` deletes the copies, and `quelea volume rm NAME --now` a volume)",
+            show_size(bytes)
+        ),
+    }
 }

@@ -233,8 +233,11 @@ impl Sched {
         let existing =
             |volume: &NewVolume| self.existing(&volume.owner).filter(|_| !volume.replace);
         let new: Vec<&NewVolume> = volumes.iter().filter(|v| existing(v).is_none()).collect();
-        let unsigned = volumes.iter().filter(|v| self.view.volumes.live(&v.owner).is_none());
-        self.check_volume_quota(&unsigned.cloned().collect::<Vec<_>>())?;
+        let growing = volumes.iter().filter(|new| {
+            let record = self.view.volumes.live(&new.owner);
+            record.is_none_or(|old| new.is_replicated && !old.is_replicated())
+        });
+        self.check_volume_quota(&growing.cloned().collect::<Vec<_>>())?;
         let (mut nodes, mut reserved) = (BTreeMap::new(), Reservations::new());
         for volume in &new {
             if nodes.contains_key(&volume.owner) {

@@ -46,12 +46,16 @@ impl Index {
         self.records.get(owner).map_or(0, |record| record.epoch)
     }
 
-    /// The total size of a namespace's named volumes.
-    pub(crate) fn bytes_of(&self, namespace: &str) -> u64 {
+    /// A namespace's named volumes that are not deleted.
+    pub(crate) fn of(&self, namespace: &str) -> impl Iterator<Item = &VolumeRecord> {
         let records = self.records.range(Owner::replica(namespace, "", 0)..);
-        let own = records.take_while(|(owner, _)| owner.namespace == namespace);
-        let sizes = own.filter(|(_, record)| !record.deleted).map(|(_, record)| record.size_bytes);
-        sizes.fold(0, u64::saturating_add)
+        let own = records.take_while(move |(owner, _)| owner.namespace == namespace);
+        own.map(|(_, record)| record).filter(|record| !record.deleted)
+    }
+
+    /// Their total size.
+    pub(crate) fn bytes_of(&self, namespace: &str) -> u64 {
+        self.of(namespace).map(|record| record.size_bytes).fold(0, u64::saturating_add)
     }
 }
 
@@ -95,6 +99,13 @@ impl Sched {
         self.view.volumes.records.iter().filter(|(_, record)| !record.deleted)
     }
 
+    /// Whether the copies with this id are those of another volume, also of a deleted one.
+    #[must_use]
+    pub fn is_foreign_replica_set(&self, owner: &Owner, set: u64) -> bool {
+        let mut others = self.view.volumes.records.iter().filter(|(other, _)| *other != owner);
+        set != 0 && others.any(|(_, record)| record.replica_set == set)
+    }
+
     /// The specs that mount a named volume, those of stopped apps too. During a rollback that is
     /// the spec in effect, or else the newest.
     pub fn volume_users<'a>(&'a self, owner: &'a Owner) -> impl Iterator<Item = &'a Spec> {
@@ -106,14 +117,17 @@ impl Sched {
     }
 
     /// The app whose spec schedules the copies of a named volume, with its entry for the volume.
-    /// Of several, running apps come first, then the first by name.
+    /// Of several, running apps come first, then those of its namespace, then the first by name.
     #[must_use]
     pub fn copy_schedule<'a>(&'a self, owner: &'a Owner) -> Option<(&'a Spec, &'a Volume)> {
         let entries = self.volume_users(owner).filter_map(|spec| {
             let mut entries = spec.named_volumes();
             Some((spec, entries.find(|(own, entry)| own == owner && entry.copy.is_some())?.1))
         });
-        entries.min_by_key(|(spec, _)| self.view.catalog.get(&AppKey::of_spec(spec)).is_none())
+        entries.min_by_key(|(spec, _)| {
+            let is_stopped = self.view.catalog.get(&AppKey::of_spec(spec)).is_none();
+            (is_stopped, spec.namespace != owner.namespace)
+        })
     }
 
     /// The directories of an owner: a replica's local volumes, or the one named volume. `None` if

@@ -21,6 +21,22 @@ pub enum Ingress {
         /// Host name
         host: String,
     },
+    /// Let other namespaces publish paths of a host name, or names below a wildcard
+    ///
+    /// Their apps can then read the site's cookies. This needs `deploy` in the name's namespace.
+    Share(HostShare),
+    /// Stop serving the routes of other namespaces on a host name, and refuse new ones
+    Unshare(HostShare),
+}
+
+/// `quelea ingress share` and `unshare`.
+#[derive(Args, Debug)]
+pub struct HostShare {
+    /// Host name, as `quelea ingress ls` lists it, without a path
+    pub host: String,
+    /// The other namespaces
+    #[arg(long, required = true, value_name = "NAMESPACE,...", value_delimiter = ',')]
+    pub with: Vec<String>,
 }
 
 /// `quelea ingress set`.

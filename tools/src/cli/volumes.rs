@@ -43,6 +43,20 @@ pub enum VolumeAction {
         #[arg(long)]
         named: bool,
     },
+    /// Permanently delete the numbered copies of a volume; its current data stays
+    ///
+    /// These are its backup copies on nodes, and the data that a restore, an import or a deletion
+    /// has set aside. They count against the namespace's disk quota.
+    Prune {
+        /// Named volume or replica, as [NAMESPACE/]NAME or [NAMESPACE/]APP.SLOT
+        name: String,
+        /// Delete only the copies on this node
+        #[arg(long, value_name = "NODE")]
+        on: Option<String>,
+        /// Delete only the copy with this number, from `quelea volume ls`
+        #[arg(long, value_name = "NUMBER", requires = "on")]
+        kept: Option<String>,
+    },
     /// Move a named volume, or a replica with its volumes, to another node
     ///
     /// All apps that mount the volume move along, and so do their other volumes. A replicated

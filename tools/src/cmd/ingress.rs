@@ -48,6 +48,8 @@ const COLUMNS: &[Column<IngressRoute>] = &[
             None => "-".into(),
         }
     }),
+    wide("OWNER", |r| r.owner.clone()),
+    wide("SHARED WITH", |r| r.shared_with.join(",")),
 ];
 
 const ADDRESS_COLUMNS: &[Column<FloatingAddress>] = &[
@@ -64,7 +66,7 @@ async fn list_addresses(context: &Context, format: Format) -> Result<()> {
 
 async fn list(context: &Context, format: Format) -> Result<()> {
     let mut routes = ingress::routes(context).await?;
-    routes.retain(|route| context.lists_name(&route.app));
+    routes.retain(|route| context.lists_name(&route.app) || context.lists(&route.owner));
     output::list(format, &routes, COLUMNS, |route| route.host.clone())?;
     if let Format::Table | Format::Wide = format {
         let errors: BTreeSet<_> = routes.iter().flat_map(|route| &route.errors).collect();
@@ -91,6 +93,14 @@ pub(super) async fn run(context: &Context, format: Format, action: &Ingress) -> 
             Ok(())
         }
         Ingress::Set(args) => show(format, &ingress::set(context, &changes(args)).await?),
+        Ingress::Share(args) | Ingress::Unshare(args) => {
+            let is_allowed = matches!(action, Ingress::Share(_));
+            let name = ingress::hosts::share(context, &args.host, &args.with, is_allowed).await?;
+            let state = if is_allowed { "shared with" } else { "closed to" };
+            let (host, others) = (&name.host, args.with.join(", "));
+            let message = format!("{host} of namespace {} is {state} {others}", name.owner);
+            print_result(format, host, &message, &name)
+        }
         Ingress::Renew { host } => {
             let host = host.to_ascii_lowercase();
             ingress::renew(context, &host).await?;

@@ -45,6 +45,7 @@ fn volume_names(action: &mut VolumeAction) -> Vec<&mut String> {
         | VolumeAction::Inspect { name }
         | VolumeAction::Resize { name, .. }
         | VolumeAction::Rm { name, .. }
+        | VolumeAction::Prune { name, .. }
         | VolumeAction::Move { name, .. }
         | VolumeAction::Restore { name, .. }
         | VolumeAction::Abandon { name, .. }

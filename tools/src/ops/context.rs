@@ -49,6 +49,8 @@ pub struct Context {
     pub reporter: Arc<dyn Reporter>,
     /// The one namespace that lists show, if the user has chosen one.
     pub namespace: Option<String>,
+    /// Its records come from a backup, and are submitted as they were admitted then.
+    pub is_restoring: bool,
     bundle: Option<PathBuf>,
 }
 
@@ -69,6 +71,7 @@ impl Context {
             detailed_exitcode: target.detailed_exitcode,
             reporter: target.reporter.clone(),
             namespace: None,
+            is_restoring: false,
             bundle: bundle.clone(),
         };
         if let Some(node) = &target.node {
@@ -119,8 +122,15 @@ impl Context {
             detailed_exitcode: self.detailed_exitcode,
             reporter,
             namespace: None,
+            is_restoring: false,
             bundle,
         }
+    }
+
+    /// The same connection, for the records of a backup.
+    #[must_use]
+    pub fn restoring(&self) -> Self {
+        Self { is_restoring: true, ..self.at(self.endpoint.clone()) }
     }
 
     /// Whether lists show this namespace.

@@ -12,8 +12,10 @@ mod zone;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
+use client::types::PlannedApp;
+use client::{Error, ErrorCode, routes};
 use records::Submission;
-use sched::spec::Kind;
+use sched::spec::{Kind, NetworkAccess};
 
 pub(super) use self::resolve::resolve;
 use self::volumes::VolumePlan;
@@ -31,6 +33,7 @@ use crate::ops::specs::{self, Change, Input, Source, from_image, sites};
 pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Result<Outcome> {
     let (change, mut volumes) = load(context, args).await?;
     volumes.check()?;
+    check_admission(context, &change).await?;
     let source = change.sources.first().context("internal error: there is no spec to deploy")?;
     constraints::warn_unmet(context, &[&source.spec]).await?;
     let submission = resolve(context, args, source).await;
@@ -52,6 +55,31 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
         reach::report(context, &source.spec).await;
     }
     Ok(outcome)
+}
+
+/// A spec as a node needs it before its images are resolved.
+fn draft(source: &Source) -> PlannedApp {
+    let names = |is_meant: fn(NetworkAccess) -> bool| {
+        let entries = source.spec.volumes.iter().filter(|it| it.network.is_some_and(is_meant));
+        entries.map(|entry| entry.name.clone()).collect()
+    };
+    PlannedApp {
+        document: source.document.clone(),
+        require: Vec::new(),
+        network_volumes: names(|_| true),
+        replicated_volumes: names(|access| access == NetworkAccess::Replicated),
+    }
+}
+
+/// Fails if the node would refuse a spec for the operator's rights, another namespace or a disk
+/// quota. It comes before the first write, so that such a spec leaves no volume or secret behind.
+async fn check_admission(context: &Context, change: &Change) -> Result<()> {
+    let apps = Vec::from_iter(change.sources.iter().map(draft));
+    match context.endpoint.post::<()>(&routes::check_specs(), &apps).await {
+        // The submission is checked in any case.
+        Err(Error::Refused { code: ErrorCode::NoSuchRoute | ErrorCode::TooLarge, .. }) => Ok(()),
+        checked => checked.context("nothing was submitted"),
+    }
 }
 
 /// Returns the specs named on the command line, or the one generated for an image, and the plan for

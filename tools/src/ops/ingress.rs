@@ -1,6 +1,7 @@
 //! Host names, certificates and their settings.
 
 pub mod floating;
+pub mod hosts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

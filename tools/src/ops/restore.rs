@@ -156,7 +156,7 @@ async fn restore_kind(
             }
             None => without_schedule(context, record)?,
         };
-        let submitted = context.submit(rewritten.as_ref().unwrap_or(record)).await;
+        let submitted = context.restoring().submit(rewritten.as_ref().unwrap_or(record)).await;
         submitted.with_context(|| format!("{} was not restored", record.key))?;
         summary.records += 1;
         if let Some(app) = app.filter(|app| !app.note.is_empty()) {

@@ -30,6 +30,7 @@ mod machines;
 mod migration;
 mod monitoring;
 mod named_volumes;
+mod namespaces;
 mod network;
 mod operators;
 mod parity;

@@ -71,6 +71,10 @@ pub struct IngressRoute {
     pub path: String,
     /// `NAMESPACE/APP`.
     pub app: String,
+    /// The namespace that the host name belongs to.
+    pub owner: String,
+    /// The other namespaces that may publish paths of it.
+    pub shared_with: Vec<String>,
     /// The replicas' port; 0 if the route redirects.
     pub to: u16,
     /// `acme`, `internal`, `secret:NAME` or `none`.

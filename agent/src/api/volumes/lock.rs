@@ -49,6 +49,7 @@ pub(in crate::api) async fn replace<F: Future<Output = Result<Mark, ApiError>>>(
     shared.replacing.lock().await.remove(owner);
     let new = result.as_ref().ok().map(|mark| (mark.clone(), event));
     shared.core.patient().command(UnlockFiles { owner: owner.clone(), new }).await?;
+    crate::retained::measure(&shared.core).await;
     result.map(|_| epoch)
 }
 

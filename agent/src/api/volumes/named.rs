@@ -29,8 +29,8 @@ use crate::node::command::{BeginCreation, EndCreation};
 use crate::node::{Cluster, CreationResult, Error, views};
 use crate::state::ServerState;
 
-/// A placement request has the specs of a whole deployment.
-const PLACE_BYTES_MAX: usize = 4 << 20;
+/// The limit of a request that has the specs of a whole deployment.
+pub(in crate::api) const DEPLOYMENT_BYTES_MAX: usize = 4 << 20;
 /// How often the state of a poll is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -50,13 +50,13 @@ pub(in crate::api) async fn place(
     Extension(grants): Extension<Grants>,
     body: Body,
 ) -> Answer<Vec<VolumeLocation>> {
-    let PlaceVolumes { volumes, apps, node } = json_within(body, PLACE_BYTES_MAX).await?;
+    let PlaceVolumes { volumes, apps, node } = json_within(body, DEPLOYMENT_BYTES_MAX).await?;
     let mut wanted = Vec::new();
     for WantedVolume { namespace, name, size_bytes, class, replace, replicated } in volumes {
         let owner = named(namespace, name)?;
         wanted.push(NewVolume { owner, size_bytes, class, replace, is_replicated: replicated });
     }
-    let specs = blocking(move || apps.iter().map(parse).collect::<Result<Vec<_>, _>>()).await??;
+    let specs = parse_all(apps).await?;
     let placed = shared.core.read(move |cluster: &Cluster| {
         if let Caller::Operator(peer) = &caller {
             check_placement(&peer.name, &grants, &specs, &wanted, cluster)?;
@@ -83,6 +83,10 @@ pub(in crate::api) async fn place(
         epoch,
     };
     Ok(Json(placed.await??.into_iter().map(location).collect()))
+}
+
+pub(in crate::api) async fn parse_all(apps: Vec<PlannedApp>) -> Result<Vec<Spec>, ApiError> {
+    blocking(move || apps.iter().map(parse).collect()).await?
 }
 
 fn parse(app: &PlannedApp) -> Result<Spec, ApiError> {

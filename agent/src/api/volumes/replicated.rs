@@ -81,11 +81,13 @@ fn check_invitation(
 
 pub(in crate::api) async fn convert(
     State(shared): State<ServerState>,
+    Extension(grants): Extension<records::Grants>,
     Path((namespace, name)): Path<(String, String)>,
     body: Body,
 ) -> Answer<Conversion> {
     let (owner, ConvertVolume { replicated_bytes }) =
         (named(namespace, name)?, json_body(body).await?);
+    super::check_restore_quota(&shared, &owner, &grants).await?;
     let converted = detached(async move {
         let shared = ServerState { core: shared.core.patient(), ..shared };
         match replicated_bytes {

@@ -87,6 +87,9 @@ async fn unpack(
     may_replace: bool,
     body: &mut Body,
 ) -> Result<Mark, ApiError> {
+    if may_replace {
+        crate::retained::check(&shared.core, owner).await?;
+    }
     let volume = owner.clone();
     let read = move |cluster: &Cluster| {
         let sched = &cluster.sched;

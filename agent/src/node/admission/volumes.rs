@@ -8,6 +8,7 @@ use sched::{Owner, Sched, Spec, VolumeError};
 use storage::volumes::slots::SlotError;
 
 use crate::node::cluster::storage::StorageError;
+use crate::node::tenancy::Refusal;
 use crate::node::{Cluster, Error};
 
 /// Checks the volumes of an app that is to run. A volume of its own namespace may be created later.
@@ -18,13 +19,6 @@ pub(super) fn check_mounts(spec: &Spec, cluster: &Cluster) -> Result<(), Error> 
     }
     if spec.demands().contains(&Demand::Volumes(REPLICATION_LEVEL)) {
         cluster.check_replication_support(&format!("app {app}"))?;
-    }
-    for (owner, _) in spec.named_volumes().filter(|(own, _)| own.namespace != spec.namespace) {
-        let record = cluster.sched.volume_record(&owner).filter(|record| !record.deleted);
-        if !record.is_some_and(|record| record.admits(&owner, &spec.namespace)) {
-            let volume = format!("{}/{}", owner.namespace, owner.app);
-            return Err(Error::VolumeNotShared { app, volume, namespace: spec.namespace.clone() });
-        }
     }
     let is_on_network = |owner: &Owner| {
         cluster
@@ -67,6 +61,11 @@ pub(super) fn check_record(
         return Err(Error::InvalidVolumeName { name: name.clone() });
     }
     let sched = &cluster.sched;
+    // Nodes find a volume's device by this id alone.
+    let is_new = sched.volume_record(owner).is_none_or(|old| old.replica_set != record.replica_set);
+    if is_new && sched.is_foreign_replica_set(owner, record.replica_set) {
+        return Err(Refusal::ReplicaSet { volume: owner.clone() }.into());
+    }
     let known = sched.signed_epoch(owner).max(1);
     if record.epoch < known {
         return Err(Error::StaleVolume { owner: owner.clone(), epoch: record.epoch, known });
@@ -105,7 +104,7 @@ pub(super) fn check_record(
         cluster.network_volume(owner, record.class.as_deref().unwrap_or_default())?;
         return Ok(());
     }
-    check_size(owner, record.size_bytes, sched)
+    check_size(owner, &record, sched)
 }
 
 fn check_replicated(
@@ -133,23 +132,20 @@ fn check_replicated(
             return Err(Error::NoDiskSpace { node, owner, size_bytes, free_bytes });
         }
     }
-    check_size(owner, size_bytes, sched)
+    check_size(owner, record, sched)
 }
 
 /// Checks a new size against the namespace's quota and the disk of the volume's node.
-fn check_size(owner: &Owner, size_bytes: u64, sched: &Sched) -> Result<(), Error> {
-    let before = sched.volume_record(owner).filter(|old| !old.deleted).map(|old| old.size_bytes);
+fn check_size(owner: &Owner, record: &VolumeRecord, sched: &Sched) -> Result<(), Error> {
+    let (size_bytes, is_replicated) = (record.size_bytes, record.is_replicated());
+    let old = sched.volume_record(owner).filter(|old| !old.deleted);
+    let before = old.map(|old| old.size_bytes);
     // A quota that was set later must not block a restore.
-    if before == Some(size_bytes) {
+    if before == Some(size_bytes) && (!is_replicated || old.is_some_and(|it| it.is_replicated())) {
         return Ok(());
     }
-    let resized = NewVolume {
-        owner: owner.clone(),
-        size_bytes,
-        class: None,
-        replace: false,
-        is_replicated: false,
-    };
+    let resized =
+        NewVolume { owner: owner.clone(), size_bytes, class: None, replace: false, is_replicated };
     sched.check_volume_quota(&[resized])?;
     // A new volume got its space when it was created, and the use of an unlimited one is unknown.
     let (Some(before @ 1..), Some(node)) = (before, sched.holder(owner)) else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! The decoded app records, with an index of their service addresses.
+//! The decoded app records, with indexes of their service addresses and host names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -8,6 +8,7 @@ use std::sync::Arc;
 use imagefs::Digest;
 use records::{Envelope, Submission};
 use wiring::addresses::{AppKey, ServiceAddresses};
+use wiring::hosts::HostOwners;
 
 /// An app as an operator submitted it.
 pub(crate) struct AppRecord {
@@ -57,6 +58,8 @@ impl AppRecord {
 pub(crate) struct Apps {
     records: BTreeMap<AppKey, AppRecord>,
     addresses: ServiceAddresses,
+    /// The apps with host names in their spec or their fallback.
+    host_owners: BTreeMap<AppKey, HostOwners>,
 }
 
 impl Deref for Apps {
@@ -69,19 +72,30 @@ impl Deref for Apps {
 
 impl Apps {
     /// Returns the app's previous record.
-    pub(super) fn insert(&mut self, key: AppKey, app: AppRecord) -> Option<AppRecord> {
+    pub(super) fn insert(
+        &mut self,
+        key: AppKey,
+        app: AppRecord,
+        hosts: Option<HostOwners>,
+    ) -> Option<AppRecord> {
         let old = self.remove(&key);
         self.addresses.insert(&key, app.envelope);
+        self.host_owners.extend(hosts.map(|owners| (key.clone(), owners)));
         self.records.insert(key, app);
         old
     }
 
     pub(super) fn remove(&mut self, key: &AppKey) -> Option<AppRecord> {
+        self.host_owners.remove(key);
         self.records.remove(key).inspect(|old| self.addresses.remove(key, old.envelope))
     }
 
     pub(crate) fn addresses(&self) -> &ServiceAddresses {
         &self.addresses
+    }
+
+    pub(crate) fn host_owners(&self) -> &BTreeMap<AppKey, HostOwners> {
+        &self.host_owners
     }
 
     /// The service address that an app owns.

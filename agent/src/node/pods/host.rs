@@ -12,7 +12,9 @@ use sched::NodeRecord;
 use sched::spec::{Demand, Features};
 use setup::config::NodeConfig;
 
+use crate::node::Cluster;
 use crate::node::outbox::{Effect, Outbox};
+use crate::node::tenancy::host_paths;
 
 /// Problems that the node's condition names; the record that carries it is bounded.
 const PROBLEMS_MAX: usize = 3;
@@ -20,7 +22,9 @@ const PROBLEMS_MAX: usize = 3;
 pub(crate) struct PodHost {
     /// `None` on a machine without cgroup v2.
     pub(super) cgroup: Option<NodeCgroup>,
-    pub(super) grants: Arc<Grants>,
+    grants: Arc<Grants>,
+    /// In place of `grants`, for the namespaces that have some of their own.
+    namespaces: BTreeMap<String, Arc<Grants>>,
     pub(super) devices: Inventory,
     features: Features,
     /// How writable layers are limited, for `quelea status`.
@@ -31,14 +35,29 @@ impl PodHost {
     pub(crate) fn new(
         config: &NodeConfig,
         cgroup: Option<NodeCgroup>,
-        (grants, mut features): (Grants, Features),
+        (grants, namespaces, mut features): (Grants, BTreeMap<String, Grants>, Features),
         layering: String,
     ) -> Self {
         let class = config.capacity.disk_class.clone().map(Demand::DiskClass);
         features.extend(class.map(|class| (class.feature(), 1)));
         features.extend(sched::spec::built_in_features());
         features.insert(records::backup::FEATURE.into(), 1);
-        Self { cgroup, grants: Arc::new(grants), devices: Inventory::default(), features, layering }
+        let namespaces = namespaces.into_iter().map(|(name, own)| (name, Arc::new(own))).collect();
+        let (grants, devices) = (Arc::new(grants), Inventory::default());
+        Self { cgroup, grants, namespaces, devices, features, layering }
+    }
+
+    pub(crate) fn grants_of(&self, namespace: &str) -> &Arc<Grants> {
+        self.namespaces.get(namespace).unwrap_or(&self.grants)
+    }
+
+    /// The grants for a new pod.
+    pub(super) fn grants_for(&self, spec: &sched::Spec, cluster: &Cluster) -> Arc<Grants> {
+        let mut grants = self.grants_of(&spec.namespace).clone();
+        if let Some(closed) = host_paths::closed_to(spec, &grants.directories, cluster) {
+            Arc::make_mut(&mut grants).closed = Some(closed);
+        }
+        grants
     }
 
     /// `None` on a machine without cgroups.

@@ -6,6 +6,7 @@ use events::Event;
 use imagefs::Store;
 use pods::{Failure, Input};
 use sched::ClaimRecord;
+use sched::spec::VolumeKind;
 use storage::disk::{self, Layer, UsageScan};
 use storage::volumes::prepare::{PodVolumes, scratch};
 
@@ -58,6 +59,19 @@ impl LocalPods {
             self.step(Input::Broken { claim, failure: Failure { reason, retryable: false } }, out);
         }
     }
+}
+
+/// Gives a new pod's layers and scratch volumes that have no size their share of a disk quota.
+pub(super) fn within_quota(mut claim: sched::Claim, cluster: &Cluster) -> sched::Claim {
+    let disk_bytes = || disk::file_system(&cluster.config.state).map_or(0, |room| room.bytes);
+    let share = cluster.sched.unsized_layer_bytes(&claim.spec.namespace);
+    if let Some(bytes) = share.filter(|bytes| *bytes < disk::allowed_bytes(None, disk_bytes())) {
+        let spec = std::sync::Arc::make_mut(&mut claim.spec);
+        spec.containers.iter_mut().for_each(|it| _ = it.disk_bytes.get_or_insert(bytes));
+        let scratch = spec.volumes.iter_mut().filter(|it| it.kind == VolumeKind::Scratch);
+        scratch.filter(|it| it.size_bytes == 0).for_each(|it| it.size_bytes = bytes);
+    }
+    claim
 }
 
 /// The local and named volumes of a pod, with their current size limits.

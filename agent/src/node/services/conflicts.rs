@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use records::Submission;
-use sched::spec::{Expr, Publish, Web};
+use sched::spec::{Expr, Publish};
 
-use crate::node::{Cluster, Error, Network};
+use crate::node::{Cluster, Error, Network, tenancy};
 
 pub(crate) fn check(
     (namespace, app): (&str, &str),
@@ -41,6 +41,11 @@ pub(crate) fn check(
     if let Some(conflict) = redirect_loop(&spec, cluster).filter(|_| !submission.stopped) {
         return Err(Error::PublishConflict { conflict });
     }
+    // An app that has lost a conflict can still be stopped.
+    let stored = cluster.sched.spec_of(namespace, app);
+    if submission.stopped && stored.is_some_and(|stored| stored.publish == spec.publish) {
+        return Ok(());
+    }
     with_other_apps(&spec, cluster)
         .pop_first()
         .map_or(Ok(()), |(_, conflict)| Err(Error::PublishConflict { conflict }))
@@ -48,14 +53,11 @@ pub(crate) fn check(
 
 /// Describes a redirect of `spec` that leads back to itself, perhaps through other apps.
 fn redirect_loop(spec: &sched::Spec, cluster: &Cluster) -> Option<String> {
-    fn webs(spec: &sched::Spec) -> impl Iterator<Item = &Web> {
-        spec.publish.iter().filter_map(|publish| publish.web.as_ref())
-    }
-    webs(spec).find(|web| web.options.redirect_to.is_some())?;
+    spec.webs().find(|web| web.options.redirect_to.is_some())?;
     let is_other = |it: &&sched::Spec| (&it.namespace, &it.app) != (&spec.namespace, &spec.app);
     let others = cluster.sched.publishing().filter(is_other);
-    let all = Vec::from_iter(others.flat_map(webs).chain(webs(spec)));
-    let (host, web) = webs(spec).find_map(|web| Some((web.redirect_loop(&all)?, web)))?;
+    let all = Vec::from_iter(others.flat_map(sched::Spec::webs).chain(spec.webs()));
+    let (host, web) = spec.webs().find_map(|web| Some((web.redirect_loop(&all)?, web)))?;
     Some(format!(
         "`redirect_to` of {host}{} is a redirect loop: publish its target first, or add `match = \
          \"exact\"` to redirect only that path",
@@ -69,13 +71,23 @@ pub(crate) fn with_other_apps(spec: &sched::Spec, cluster: &Cluster) -> BTreeMap
     if spec.publish.is_empty() {
         return conflicts;
     }
-    for (namespace, app) in
+    let names = spec.webs().next().map(|_| tenancy::hosts(cluster)).unwrap_or_default();
+    for key @ (namespace, app) in
         cluster.apps.keys().filter(|(n, a)| (n, a) != (&spec.namespace, &spec.app))
     {
         let Some(theirs) = cluster.sched.spec_of(namespace, app) else { continue };
         for port in &spec.publish {
-            let both =
-                |p: &&Publish| p.clashes(port) && selectors_overlap(&p.nodes, &port.nodes, cluster);
+            // A route that has lost its host name does not hold the path against the owner.
+            let is_served = |held: &Publish| {
+                let Some((ours, theirs)) = port.web.as_ref().zip(held.web.as_ref()) else {
+                    return true;
+                };
+                let mut common = theirs.hosts.iter().filter(|host| ours.hosts.contains(host));
+                common.any(|host| names.check_served(host, key).is_ok())
+            };
+            let both = |p: &&Publish| {
+                p.clashes(port) && is_served(p) && selectors_overlap(&p.nodes, &port.nodes, cluster)
+            };
             if let Some(held) = theirs.publish.iter().find(both) {
                 let (name, advice) = match (&port.web, &held.web) {
                     (Some(_), Some(_)) => {

@@ -10,6 +10,7 @@ use netshim::service::{Backend, Condition};
 use super::policy::Policy;
 use crate::node::cluster::AppKey;
 use crate::node::network::AddressOwner;
+use crate::node::tenancy::backends;
 use crate::node::{Cluster, Network};
 
 /// New entries by app; `None` for an app that is gone.
@@ -111,6 +112,9 @@ fn selected_backends(
         pods.extend(other.pods.iter().map(|pod| (label(pod), *pod)));
     }
     for (at, (ip, port)) in spec.serve.external.iter().enumerate() {
+        if backends::is_internal(*ip, cluster) {
+            continue;
+        }
         let pod = Backend {
             port: port.and_then(NonZeroU16::new),
             distance: if spec.serve.near { 2 } else { 0 },

@@ -5,7 +5,6 @@ pub(super) mod routes;
 mod status;
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use client::opener::Opener;
@@ -15,10 +14,12 @@ use identity::tls;
 use ingress::routes::Route;
 use keeper::{Config, Issuer, Keeper, MissingSecret, Plan, Secret, State};
 use records::{IngressSettings, Key};
-use sched::spec::{Publish, Tls};
+use sched::spec::Tls;
+use wiring::ports::HostRoute;
 
 use self::routes::{add_missing_guards, route};
 use super::WARM_UP_US;
+use super::policy::Policy;
 use crate::node::cluster::AppKey;
 use crate::node::outbox::Effect;
 use crate::node::{Cluster, Error, LocalPods, Outbox};
@@ -29,9 +30,6 @@ const POLL_US: u64 = 50_000;
 const POLL_FOR_US: u64 = 5_000_000;
 /// The purpose for which the key of the flock's internal CA is derived.
 const AUTHORITY: &str = "ingress authority";
-
-/// Host names with their apps and service addresses, the oldest app first.
-type Claims<'a> = [(&'a Publish, &'a AppKey, Ipv4Addr)];
 
 #[derive(Default)]
 pub(super) struct Ingress {
@@ -59,17 +57,22 @@ impl Ingress {
         self.acme_hosts = None;
     }
 
-    /// If several apps share a host, the oldest chooses its certificate.
-    fn plan(&self, claims: &Claims<'_>, cluster: &Cluster) -> (Plan, acme_view::Hosts) {
+    /// If several apps share a host, the first chooses its certificate.
+    fn plan(
+        &self,
+        claims: &[HostRoute<'_>],
+        policy: &Policy,
+        cluster: &Cluster,
+    ) -> (Plan, acme_view::Hosts) {
         let (settings, revision) = settings(cluster);
         let (mut plan, mut acme_hosts) = (Plan::default(), BTreeMap::new());
-        for (publish, app, address) in claims {
+        for HostRoute { publish, hosts, app, address } in claims {
             let Some(web) = &publish.web else { continue };
-            let route = route(publish, web, app, *address, cluster);
+            let route = route(publish, web, app, *address, policy, cluster);
             if let Some(name) = &web.options.basic_auth {
                 plan.users.insert(format!("{}/{name}", app.0), secret(&app.0, name, cluster));
             }
-            for host in &web.hosts {
+            for &host in hosts {
                 let issuer = match tls_mode(&web.tls, host, &settings, cluster) {
                     Tls::None => None,
                     Tls::Acme => Some(Issuer::Acme),
@@ -103,12 +106,13 @@ impl Ingress {
     /// Has the ingress serve exactly these host names.
     pub(super) fn update(
         &mut self,
-        claims: &Claims<'_>,
+        claims: &[HostRoute<'_>],
+        policy: &Policy,
         cluster: &Cluster,
         pods: &LocalPods,
         out: &mut Outbox,
     ) {
-        let (plan, acme_hosts) = self.plan(claims, cluster);
+        let (plan, acme_hosts) = self.plan(claims, policy, cluster);
         let leftovers =
             || cluster.config.run.join("ingress").exists() || !plan.acme.records.is_empty();
         let needed =

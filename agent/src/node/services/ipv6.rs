@@ -7,7 +7,7 @@ use keeper::ipv6_ports::{Plan, Relay};
 use netshim::podnet::HostNetwork;
 use wiring::ports::Firewall;
 
-use super::policy;
+use super::policy::Policy;
 use crate::node::{Cluster, Outbox};
 
 #[derive(Default)]
@@ -25,6 +25,7 @@ impl Ipv6 {
         &mut self,
         firewall: &Firewall,
         floating: &[IpAddr],
+        policy: &Policy,
         cluster: &Cluster,
         out: &mut Outbox,
     ) {
@@ -37,10 +38,9 @@ impl Ipv6 {
         let is_used = plan.addresses.as_ref().is_none_or(|all| !all.is_empty());
         for (mapping, app) in firewall.open().filter(|(it, _)| is_used && it.address.is_none()) {
             // The replica does not see the client's address, so only a rule for all can admit it.
-            let from = policy::effective(app, cluster).allow.from;
             let admits = |port: u16| {
-                let mut ranges = from.iter().flatten().flat_map(|peer| peer.ranges_on(port));
-                from.is_none() || ranges.any(|(ip, _)| ip.is_ipv6())
+                let clients = policy.clients(app, port, cluster);
+                clients.is_none_or(|ranges| ranges.iter().any(|(ip, _)| ip.is_ipv6()))
             };
             for (port, (ip, to)) in mapping.ports().filter(|(_, (_, to))| admits(*to)) {
                 plan.ports.insert((mapping.tcp, port), SocketAddrV4::new(ip, to));

@@ -3,7 +3,7 @@
 
 mod index;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -11,11 +11,13 @@ use netshim::addr::Prefix4;
 use netshim::names::Directory;
 use netshim::policy::{AllowList, Rules, Sides};
 use records::Key;
-use sched::spec::{Allow, PeerSelector, Serve};
+use sched::spec::{Allow, IpRange, PeerSelector, Publish, Serve};
+use wiring::ports::Conflicts;
 
 use self::index::Index;
-use super::ingress::{self, routes::named_app};
+use super::ingress;
 use crate::node::cluster::AppKey;
+use crate::node::tenancy::{backends, signer_deploys_in};
 use crate::node::{Cluster, Network};
 
 /// All selectors, resolved against the apps' labels. It is empty while no app has a selector.
@@ -27,6 +29,8 @@ pub(super) struct Policy {
     sides: Arc<Vec<Sides>>,
     /// For each service that fronts other apps, those apps.
     pub(super) selected: BTreeMap<AppKey, Vec<AppKey>>,
+    /// Why such a service does not get some of the apps that it selects.
+    pub(super) refusals: Conflicts,
     closed_ports: Vec<u16>,
 }
 
@@ -36,22 +40,20 @@ struct Source {
     allow: Allow,
     serve: Serve,
     labels: Vec<(String, String)>,
-    has_hosts: bool,
-    /// The names in its `forward_auth` keys.
-    auth_services: Vec<String>,
+    publish: Vec<Publish>,
+    /// The signer of a service that fronts other apps.
+    operator: Option<Arc<str>>,
 }
 
 impl Source {
     fn of(key: &AppKey, cluster: &Cluster) -> Option<Self> {
-        cluster.apps.get(key)?;
+        let stored = cluster.apps.get(key)?;
         let source = |spec: &sched::Spec| Self {
             allow: spec.allow.clone(),
             serve: spec.serve.clone(),
             labels: spec.labels.clone().into_iter().collect(),
-            has_hosts: spec.publish.iter().any(|publish| publish.web.is_some()),
-            auth_services: (spec.publish.iter())
-                .filter_map(|it| Some(it.web.as_ref()?.options.forward_auth.as_ref()?.name.clone()))
-                .collect(),
+            publish: spec.publish.clone(),
+            operator: spec.serve.is_for_others().then(|| stored.operator.clone()),
         };
         Some(cluster.sched.spec_of(&key.0, &key.1).map(source).unwrap_or_default())
     }
@@ -72,6 +74,24 @@ impl Policy {
             return source.is_some_and(|source| source.serve.is_for_others() || has_rules());
         }
         self.apps.get(app).map(|(_, source)| source) != source.as_ref()
+    }
+
+    /// The outside clients that an app admits on a port; `None` for all. A proxy on the node hides
+    /// their addresses from the apps behind a service, so it applies the rules of all of those too.
+    pub(super) fn clients(
+        &self,
+        app: &AppKey,
+        port: u16,
+        cluster: &Cluster,
+    ) -> Option<Vec<IpRange>> {
+        let apps = self.selected.get(app).into_iter().flatten().chain([app]);
+        let lists = apps.filter_map(|app| effective(app, cluster).allow.from);
+        let lists = lists.map(|from| Vec::from_iter(from.iter().flat_map(|it| it.ranges_on(port))));
+        lists.reduce(|one, other| {
+            let mut both = Vec::from_iter(one.iter().filter(|it| is_within(it, &other)).copied());
+            both.extend(other.iter().filter(|it| is_within(it, &one) && !one.contains(it)));
+            both
+        })
     }
 
     /// The rules by pod address.
@@ -101,14 +121,26 @@ impl Policy {
     }
 }
 
+fn is_within((ip, len): &IpRange, ranges: &[IpRange]) -> bool {
+    ranges.iter().any(|outer| outer.1 <= *len && ::ingress::options::contains(&[*outer], *ip))
+}
+
 /// The labels that selectors match: an app's own, plus `app` and `namespace`, and `site` unless the
 /// app has such a label.
 pub(in crate::node) fn labels_of(
-    (namespace, app): &AppKey,
+    app: &AppKey,
     site: &str,
     cluster: &Cluster,
 ) -> BTreeMap<String, String> {
-    let spec = cluster.sched.spec_of(namespace, app);
+    labels_in(app, cluster.sched.spec_of(&app.0, &app.1), site)
+}
+
+/// The same for a spec that need not be stored.
+pub(in crate::node) fn labels_in(
+    (namespace, app): &AppKey,
+    spec: Option<&sched::Spec>,
+    site: &str,
+) -> BTreeMap<String, String> {
     let mut labels = spec.map(|spec| spec.labels.clone()).unwrap_or_default();
     labels.insert("app".into(), spec.and_then(|spec| spec.runs_as()).unwrap_or(app).to_owned());
     labels.insert("namespace".into(), namespace.clone());
@@ -142,18 +174,9 @@ fn compile_selectors(cluster: &Cluster) -> Policy {
     let site = cluster.site_settings().name;
     let labels: Vec<_> = apps.iter().map(|app| labels_of(app, &site, cluster)).collect();
     let index = Index::new(&labels);
-    let selected = apps.iter().filter(for_others).map(|app| {
-        let named = serve(app).into_iter().flat_map(|serve| &serve.apps);
-        let named = named.flat_map(|named| index.named(&app.0, named).0);
-        let named: std::collections::BTreeSet<u32> = named.collect();
-        let others = named.into_iter().filter_map(|at| apps.get(usize::try_from(at).ok()?));
-        let spec = |other: &AppKey| cluster.sched.spec_of(&other.0, &other.1);
-        let others = others.filter(|other| spec(other).is_none_or(|it| it.runs_as().is_none()));
-        (app.clone(), others.filter(|other| !for_others(other)).cloned().collect())
-    });
-    let selected: BTreeMap<AppKey, Vec<AppKey>> = selected.collect();
+    let (selected, refusals) = select_backends(&apps, &index, cluster);
     if open {
-        return Policy { apps: numbered, selected, ..Policy::default() };
+        return Policy { apps: numbered, selected, refusals, ..Policy::default() };
     }
     let ingress = u32::try_from(apps.len()).ok();
     // Apps of a namespace often have the same rules, so lists are shared.
@@ -170,14 +193,16 @@ fn compile_selectors(cluster: &Cluster) -> Policy {
         };
         Some(list.or_insert_with(make).clone())
     };
-    let auth_services = numbered.iter().flat_map(|((namespace, _), (_, source))| {
-        source.auth_services.iter().filter_map(|name| named_app(name, namespace, cluster))
+    let spec_of = |app: &AppKey| cluster.sched.spec_of(&app.0, &app.1);
+    // A `forward_auth` that its target refuses must not open that target to the ingress.
+    let auth_services = apps.iter().filter_map(spec_of).flat_map(|spec| {
+        let auths = spec.webs().filter_map(|web| web.options.forward_auth.as_ref());
+        auths.filter_map(|auth| Some(backends::auth_service(auth, spec, cluster).ok()??.0))
     });
     let with_backends = |app| selected.get(&app).cloned().unwrap_or_else(|| vec![app]);
-    let auth_services =
-        std::collections::BTreeSet::from_iter(auth_services.flat_map(with_backends));
+    let auth_services = BTreeSet::from_iter(auth_services.flat_map(with_backends));
     let has_web = |app: &AppKey| {
-        auth_services.contains(app) || numbered.get(app).is_some_and(|(_, source)| source.has_hosts)
+        auth_services.contains(app) || spec_of(app).is_some_and(|it| it.webs().next().is_some())
     };
     let sides = apps.iter().zip(&rules);
     let sides = sides.map(|(app, allow)| Sides {
@@ -185,7 +210,41 @@ fn compile_selectors(cluster: &Cluster) -> Policy {
         to: side(&app.0, &allow.to, None),
     });
     let sides = Arc::new(sides.collect());
-    Policy { apps: numbered, sides, selected, ..Policy::default() }
+    Policy { apps: numbered, sides, selected, refusals, ..Policy::default() }
+}
+
+/// The backends of each service without pods, and why it may not have others that it selects.
+fn select_backends(
+    apps: &[AppKey],
+    index: &Index<'_>,
+    cluster: &Cluster,
+) -> (BTreeMap<AppKey, Vec<AppKey>>, Conflicts) {
+    let with_spec =
+        |at: usize| apps.get(at).and_then(|it| Some((it, cluster.sched.spec_of(&it.0, &it.1)?)));
+    let (mut selected, mut refusals) = (BTreeMap::<_, Vec<_>>::new(), Conflicts::new());
+    for (app, front) in
+        (0..apps.len()).filter_map(with_spec).filter(|it| it.1.serve.is_for_others())
+    {
+        let named = front.serve.apps.iter().flat_map(|named| index.named(&app.0, named).0);
+        let others = BTreeSet::from_iter(named).into_iter().filter_map(|at| with_spec(at as usize));
+        let allowed = selected.entry(app.clone()).or_default();
+        for (other, spec) in
+            others.filter(|(_, it)| it.runs_as().is_none() && !it.serve.is_for_others())
+        {
+            if backends::may_select(
+                front,
+                spec,
+                signer_deploys_in(front, &other.0, cluster),
+                cluster,
+            ) {
+                allowed.push(other.clone());
+            } else {
+                let refusal = || vec![backends::refusal("service.apps", front, spec).to_string()];
+                refusals.entry(app.clone()).or_insert_with(refusal);
+            }
+        }
+    }
+    (selected, refusals)
 }
 
 /// An app's own rules, with its namespace's default for a direction that has none. An unreadable

@@ -16,7 +16,7 @@ use wiring::ports::{Allocation, Conflicts, FirewallFailure, allocate};
 
 use super::{Edge, Services, ingress};
 use crate::node::cluster::AppKey;
-use crate::node::{Cluster, LocalPods, Network, Outbox};
+use crate::node::{Cluster, LocalPods, Network, Outbox, tenancy};
 
 /// Apps, and ports of each, that the condition lists. It is gossiped to every node.
 const NAMED_MAX: usize = 5;
@@ -33,23 +33,28 @@ impl Services {
             return;
         }
         let Some(labels) = cluster.published_labels() else { return };
+        let Some(policy) = &self.policy else { return };
         let apps = self.publishing.keys().filter_map(|key| {
             let (key, app) = cluster.apps.get_key_value(key)?;
             Some((key, app.envelope, cluster.sched.spec_of(&key.0, &key.1)?))
         });
-        let Allocation { ports, hosts, mut conflicts } = allocate(apps, &self.publishing, labels);
-        for (app, reasons) in
-            self.firewall.host_conflicts().into_iter().chain(self.ingress.failures())
-        {
+        let mut allocation = allocate(apps, &self.publishing, labels, &tenancy::hosts(cluster));
+        let copies = cluster.nodes.get(cluster.name()).into_iter().flat_map(|own| &own.replicas);
+        copies.for_each(|(_, copy)| allocation.reserve(copy.port));
+        let Allocation { ports, hosts, mut conflicts } = allocation;
+        let mut refusals = policy.refusals.clone();
+        refusals.retain(|app, _| cluster.apps.get(app).is_some_and(|it| !it.envelope.stopped));
+        let others = [self.firewall.host_conflicts(), self.ingress.failures(), refusals];
+        for (app, reasons) in others.into_iter().flatten() {
             conflicts.entry(app).or_default().extend(reasons);
         }
-        self.ingress.update(&hosts, cluster, pods, out);
+        self.ingress.update(&hosts, policy, cluster, pods, out);
         let (settings, Edge { floating, ipv6 }) = (ingress::settings(cluster).0, &mut self.edge);
         floating.configure(&settings, self.ingress.is_failing(), cluster);
         if std::mem::replace(&mut ipv6.is_enabled, settings.ipv6) != settings.ipv6 {
             out.republish();
         }
-        ipv6.update(&self.firewall, floating.addresses(), cluster, out);
+        ipv6.update(&self.firewall, floating.addresses(), policy, cluster, out);
         // A job, because scanning host sockets and updating the kernel each take milliseconds.
         if let Some(rules) = self.firewall.request(cluster.clock.now_us(), ports)
             && let Err(error) = out.submit_job(Job::Publish(rules))

@@ -79,7 +79,7 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
             let body = Submission { stopped, ..submission }.encode();
             let body = Some(body).filter(|_| rng.random_ratio(7, 8));
             let record = rig.operator.record(&key, last.as_ref(), body);
-            let _ = rig.command(Submit { record });
+            let _ = rig.command(Submit { record, is_restored: false });
         }
         "Plan" => {
             let body = rig.submission(&document(rng, app)).encode();
@@ -144,7 +144,7 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
         }
         "MoveFiles" => {
             let to = Some(to).filter(|_| rng.random());
-            let _ = rig.command(MoveFiles { owner, to });
+            let _ = rig.command(MoveFiles { owner, to, grants: Default::default() });
         }
         "CopyFiles" => {
             let (run, whole, by_hand) = (Vec::new(), rng.random(), true);
@@ -240,6 +240,7 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
                 report: rng.random::<bool>().then_some(report),
             });
         }
+        "ReportRetained" => rig.command(ReportRetained { bytes: [(owner.namespace, 1)].into() }),
         "OldCopiesFound" => rig.command(OldCopiesFound { owners: vec![owner] }),
         "RunBeforeCopy" => {
             let (volume, argv, stdio) =

@@ -18,6 +18,7 @@ mod registries;
 mod sessions;
 mod shims;
 mod submit;
+mod tenancy;
 mod values;
 
 pub(crate) fn add_condition(node: &mut super::Node, condition: events::Condition) {

@@ -10,7 +10,7 @@ use crate::rig::{Rig, image, spec};
 
 const ORIGIN: &str = "ghcr.io/acme/web";
 
-fn private() -> ImageRecord {
+pub(super) fn private() -> ImageRecord {
     ImageRecord { origin: ORIGIN.into(), ..image("web:1") }
 }
 
@@ -28,7 +28,7 @@ fn submit(rig: &mut Rig, app: &str) -> Result<(), (u16, String)> {
 }
 
 /// A login for `ghcr.io/acme` that these nodes can read.
-fn log_in(rig: &mut Rig, namespace: &str, rule: Rule) {
+pub(super) fn log_in(rig: &mut Rig, namespace: &str, rule: Rule) {
     let name = login_name("ghcr.io/acme");
     let rev = rig.operator.next_rev(None);
     let bind = Bind { namespace, name: &name, generation: rev };

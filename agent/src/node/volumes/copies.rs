@@ -6,7 +6,7 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
 use events::Event;
-use sched::spec::{Container, Demand};
+use sched::spec::Container;
 use sched::{ClaimRecord, Sched};
 use storage::volumes::Owner;
 use storage::volumes::retention::LastCopy;
@@ -14,6 +14,7 @@ use storage::volumes::slots::{self, Action, Copy, SlotError};
 
 use super::{NodeView, Volumes, about, not_found, users};
 use crate::node::outbox::Effect;
+use crate::node::tenancy::host_paths::HostDirectory;
 use crate::node::{Cluster, Error, ExecRequest, LocalPods, Outbox, TransferError};
 
 #[derive(Debug)]
@@ -56,10 +57,7 @@ impl Volumes {
     ) -> Result<(), Error> {
         let to = copy.to.as_str();
         if to.starts_with('/') {
-            let needed = Demand::HostPath(to.to_owned());
-            if !needed.met(pods.host.features()) {
-                return Err(Error::NotGranted { node: self.node.clone(), needed });
-            }
+            HostDirectory::new(to, &owner.namespace, cluster, pods)?;
         } else if to != cluster.config.name {
             cluster.api_of(to)?;
         }

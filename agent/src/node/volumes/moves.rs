@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use events::Event;
+use records::{Grants, Verb};
 use sched::PodObservation;
 use sched::spec::Volume;
 use storage::volumes::Owner;
@@ -14,7 +15,7 @@ use tokio::sync::oneshot;
 
 use super::{NodeView, Volumes, about, not_found, users};
 use crate::node::outbox::Effect;
-use crate::node::{Cluster, Error, LocalPods, Outbox, TransferError, reply};
+use crate::node::{Cluster, Error, LocalPods, Outbox, TransferError, reply, tenancy};
 
 #[derive(Debug)]
 pub(crate) struct MoveTarget {
@@ -30,6 +31,23 @@ pub(super) struct StopWaiter {
 
 /// The sending node.
 impl Volumes {
+    /// Checks that an operator may move volumes with all that follows them.
+    pub(in crate::node) fn check_move(
+        &mut self,
+        owner: &Owner,
+        grants: &Grants,
+        cluster: &Cluster,
+        pods: &LocalPods,
+    ) -> Result<(), Error> {
+        let group = self.slots().group(owner, &NodeView::new(cluster, pods));
+        tenancy::check_move(&group, grants, &cluster.sched)?;
+        // Each move leaves a copy behind for a while.
+        match grants.allow(Verb::Node, None) {
+            true => Ok(()),
+            false => Ok(cluster.sched.check_retained_quota(owner)?),
+        }
+    }
+
     /// Queues a move for an operator or a drain, and returns the target node and the group.
     ///
     /// # Errors

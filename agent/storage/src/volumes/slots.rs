@@ -49,6 +49,8 @@ pub enum Action {
     Resize { bytes: u64, retain_ms: Option<u64> },
     /// Purge deleted volumes whose retention has ended, and report the slots that have old copies.
     Sweep,
+    /// Measure the retained data of namespaces with a disk quota.
+    Measure,
 }
 
 /// A copy that is to be made.

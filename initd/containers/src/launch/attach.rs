@@ -122,9 +122,8 @@ pub(super) fn attachments(
         );
     }
     sources.extend(spec.volumes.iter().map(|v| (place(&v.target), MountSource::Volume(v))));
-    let granted = &spec.granted;
     sources.extend(
-        spec.binds.iter().map(|bind| (place(&bind.target), MountSource::Bind { bind, granted })),
+        spec.binds.iter().map(|bind| (place(&bind.target), MountSource::Bind { bind, spec })),
     );
     // A mount from the spec replaces an image volume at the same path.
     let mut seen = std::collections::BTreeSet::new();
@@ -215,7 +214,7 @@ enum MountSource<'a> {
     Volume(&'a crate::pod::VolumeMount),
     Bind {
         bind: &'a crate::pod::Bind,
-        granted: &'a [std::path::PathBuf],
+        spec: &'a ContainerSpec,
     },
     /// A directory of the root itself.
     Own {
@@ -267,16 +266,23 @@ impl MountSource<'_> {
                 let tree = volumes.with_root(&v.volume, mount).map_err(fail)??;
                 with_kind(tree).map_err(fail)
             }
-            Self::Bind { bind: b, granted } => {
+            Self::Bind { bind: b, spec } => {
                 let fail = |e| {
                     let text = format!("cannot bind-mount {} at {}", b.source.display(), b.target);
                     Failure::new(Step::Mount, e, text)
                 };
-                let source = beneath::open(&b.source, granted).map_err(|e| {
+                let refuse = |e: crate::error::Error| {
                     let errno = e.errno().map_or(Errno::XDEV, Errno::from_raw_os_error);
                     Failure::new(Step::Mount, errno, format!("cannot mount {}: {e}", b.target))
-                })?;
+                };
+                let source = beneath::open(&b.source, &spec.granted).map_err(refuse)?;
+                let check = |source: &OwnedFd, is_writable| {
+                    let closed = spec.closed.as_ref().filter(|_| !b.managed);
+                    closed.map_or(Ok(()), |it| beneath::check_closed(source, is_writable, it))
+                };
+                check(&source, false).map_err(refuse)?;
                 let source = part_of(source, b.subpath.as_deref(), &b.target, owner)?;
+                check(&source, !b.read_only).map_err(refuse)?;
                 let tree = mounts::whole(&source).map_err(fail)?;
                 if let Some(fd) = owner.userns.filter(|_| b.idmap)
                     && let Err(e) = sys::mount_setattr(tree.as_fd(), true, 0, Some(fd))

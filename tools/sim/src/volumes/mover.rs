@@ -237,6 +237,8 @@ fn maintain(flock: &mut impl Flock, node: usize, order: &Order) -> io::Result<()
             flock.hit("old copy deleted");
             flock.publish(node);
         }
+        // The agent orders it, not `Slots`.
+        Action::Measure => {}
         Action::Sweep => {
             let mut owners = flock.owners();
             owners.retain(|owner| {

@@ -114,13 +114,16 @@ impl Node {
         if self.firewall.is_busy() {
             return;
         }
-        let mut allocation = allocate(live(&for_ports), &self.addresses, &self.labels);
+        let undeclared = BTreeMap::new();
+        let apps = live(&for_ports).map(|(key, it, spec)| (key, it.since_ms, spec, &undeclared));
+        let names = wiring::hosts::Hosts::new(apps, |_| Default::default());
+        let mut allocation = allocate(live(&for_ports), &self.addresses, &self.labels, &names);
         if bug == Some(Bug::NoArbitration) {
-            let alone = |app| allocate([app], &self.addresses, &self.labels).ports;
+            let alone = |app| allocate([app], &self.addresses, &self.labels, &names).ports;
             allocation.ports = live(&for_ports).flat_map(alone).collect();
         }
         self.hosts =
-            allocation.hosts.iter().map(|(host, app, _)| (host.name(), (*app).clone())).collect();
+            allocation.hosts.iter().map(|it| (it.publish.name(), it.app.clone())).collect();
         self.losers = allocation.conflicts.into_keys().collect();
         self.job = self.firewall.request(now_us, allocation.ports);
     }

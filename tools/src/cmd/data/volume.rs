@@ -48,6 +48,12 @@ pub(crate) async fn run(context: &Context, typed: &Global, action: &VolumeAction
             let options = remove::Options { now: *now, on: on.as_deref(), named: *named };
             remove(context, format, name, options).await
         }
+        VolumeAction::Prune { name, on, kept } => {
+            let copies = remove::prune(context, name, on.as_deref(), kept.as_deref()).await?;
+            let bytes = output::bytes(copies.iter().map(|copy| copy.bytes).sum());
+            let message = format!("copies of {name} deleted: {} ({bytes})", copies.len());
+            print_result(format, name, &message, &copies)
+        }
         VolumeAction::Move { name, to, detach } => {
             let target = Target::resolve(context, name, None).await?;
             let moves = transfer::move_target(context, &target, to.clone(), *detach).await?;

@@ -26,6 +26,7 @@ const COLUMNS: &[Column<NamespaceStatus>] = &[
     column("PRIORITY", |s| {
         limit(s, |q| q.priority.map(u64::from)).map_or("-".into(), |most| format!("≤ {most}"))
     }),
+    output::wide("RETAINED", |s| output::bytes(s.retained_bytes)),
     column("WAITING", |s| s.waiting.join(", ")),
 ];
 

@@ -13,6 +13,7 @@ use records::{Key, Submission};
 use super::deployment::{current, serves};
 use super::history::replaced;
 use crate::ops::context::Context;
+use crate::ops::ingress::hosts;
 
 /// Whether an image changed only on secondary platforms. A pod's identity uses the first platform,
 /// so the pods would not be replaced by themselves.
@@ -95,6 +96,7 @@ pub async fn submit_with(
         None => None,
     };
     let submission = Submission {
+        host_owners: hosts::owners_for(context, &submission).await?,
         generation,
         address,
         since_ms,

@@ -145,7 +145,7 @@ impl Context {
             true => self.operator()?.split_into_chunks(record.clone()),
             false => vec![record.clone()],
         };
-        let accepted = send(&self.endpoint, &records).await;
+        let accepted = send(&self.endpoint, &records, self.is_restoring).await;
         // An older node reports a missing right as an invalid signature.
         if accepted.as_ref().is_err_and(|error| Code::of(error) == Code::Forbidden)
             && let Some(right) = Right::to_write(&record.key)
@@ -171,7 +171,7 @@ impl Context {
         let others: Vec<_> = nodes.nodes.iter().filter(live).take(COPIES_TRIED_MAX).collect();
         for node in &others {
             let Ok(endpoint) = self.way_to(&nodes.answered_by, &node.name) else { continue };
-            let sent = tokio::time::timeout(COPY_TIMEOUT, send(&endpoint, records)).await;
+            let sent = tokio::time::timeout(COPY_TIMEOUT, send(&endpoint, records, false)).await;
             if matches!(sent, Ok(Ok(_))) {
                 return;
             }
@@ -187,10 +187,11 @@ impl Context {
 }
 
 /// Submits records in order and returns the response to the last one.
-async fn send(endpoint: &Endpoint, records: &[Record]) -> Result<SubmitResponse> {
+async fn send(endpoint: &Endpoint, records: &[Record], is_restore: bool) -> Result<SubmitResponse> {
+    let path = routes::submit() + if is_restore { "?restore=true" } else { "" };
     let (mut node, mut accepted) = (endpoint.kept(), None);
     for record in records {
-        accepted = Some(node.json(Method::POST, &routes::submit(), record.encode().into()).await?);
+        accepted = Some(node.json(Method::POST, &path, record.encode().into()).await?);
     }
     accepted.context("internal error: there is no change to submit to the node")
 }

@@ -1,7 +1,7 @@
 //! Previews the effect of specs.
 
 use anyhow::{Result, bail};
-use client::{full, routes};
+use client::{ErrorCode, full, routes};
 use hyper::Method;
 use records::Submission;
 use sched::Plan;
@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::resolve::resolve;
 use super::volumes::{Action, UnusedVolume, VolumeChange, VolumePlan, planned_apps};
-use super::{constraints, load};
+use super::{check_admission, constraints, load};
 use crate::ops::app::changes::{Change, changes};
 use crate::ops::app::conflict::difference;
 use crate::ops::app::deployment::newest;
@@ -19,6 +19,7 @@ use crate::ops::context::Context;
 use crate::ops::failure::Code;
 use crate::ops::specs::{self, Input, Source, ValueState, from_image};
 use crate::ops::values::versions;
+use crate::ops::volumes::named::code_of;
 
 /// The effect that a spec would have.
 #[derive(Serialize)]
@@ -61,6 +62,11 @@ pub async fn plan(context: &Context, args: &Input) -> Result<Preview> {
     }
     let (mut change, mut volumes) = load(context, args).await?;
     volumes.check()?;
+    match check_admission(context, &change).await {
+        // The plan lists the conflicts.
+        Err(error) if code_of(&error) == Some(ErrorCode::Conflict) => {}
+        checked => checked?,
+    }
     let mounts = Vec::from_iter(change.specs().map(|spec| {
         let all = spec.containers.iter().flat_map(|c| c.secrets.iter().chain(&c.configs));
         Vec::from_iter(all.map(|given| given.name.clone()))

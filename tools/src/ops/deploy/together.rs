@@ -7,7 +7,6 @@ use std::task::Poll;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use client::types::PlannedApp;
 use client::{Error, ErrorCode, full, routes};
 use gossip::Record;
 use hyper::Method;
@@ -17,7 +16,7 @@ use sched::spec::Kind;
 
 use super::resolve::resolve;
 use super::volumes::VolumePlan;
-use super::{constraints, load, rerun_if_failed};
+use super::{check_admission, constraints, draft, load, rerun_if_failed};
 use crate::ops::app::deployment::{Deployment, current};
 use crate::ops::app::outcome::{End, Outcome};
 use crate::ops::app::remove::{Selection, remove};
@@ -27,7 +26,6 @@ use crate::ops::app::wait::{WaitOptions, wait};
 use crate::ops::context::Context;
 use crate::ops::specs::{Change, Input, Source};
 use crate::ops::values::versions;
-use sched::spec::NetworkAccess;
 
 /// The result of a change of several apps.
 #[derive(Debug)]
@@ -159,19 +157,9 @@ async fn checked(context: &Context, args: &Input) -> Result<(Change, Vec<Submiss
     let (mut submissions, mut errors) = (Vec::new(), Vec::new());
     let (mut change, mut volumes) = load(context, args).await?;
     volumes.check()?;
+    check_admission(context, &change).await?;
     // Volumes that fit nowhere are refused before any image or value is stored.
     let mounting = change.sources.iter().filter(|source| source.spec.has_named_volumes());
-    let names = |source: &Source, is_meant: fn(NetworkAccess) -> bool| {
-        let entries =
-            source.spec.volumes.iter().filter(|entry| entry.network.is_some_and(is_meant));
-        entries.map(|entry| entry.name.clone()).collect()
-    };
-    let draft = |s: &Source| PlannedApp {
-        document: s.document.clone(),
-        require: Vec::new(),
-        network_volumes: names(s, |_| true),
-        replicated_volumes: names(s, |access| access == NetworkAccess::Replicated),
-    };
     volumes.place(context, mounting.map(draft).collect()).await?;
     change.store_dependencies(context, args.pull).await?;
     constraints::warn_unmet(context, &change.specs().collect::<Vec<_>>()).await?;
@@ -291,6 +279,7 @@ fn is_same(last: &Record, submission: &Submission) -> bool {
             generation: last.generation,
             address: last.address.clone(),
             since_ms: last.since_ms,
+            host_owners: last.host_owners.clone(),
             files: last.files.clone(),
             fallback: last.fallback.clone(),
             restarted_ms: last.restarted_ms.max(submission.restarted_ms),

@@ -117,7 +117,7 @@ pub async fn recover(context: &Context, request: &Request) -> Result<Summary> {
         }
         app.stopped |= summary.stopped.contains_key(&name);
         let again = || format!("app {name} was not restored; run the recovery again to continue");
-        submit(context, app).await.with_context(again)?;
+        submit(&context.restoring(), app).await.with_context(again)?;
         summary.records += 1;
         if let Some(app) = apps.get(&name).filter(|app| !app.note.is_empty()) {
             context.note(&app.note);

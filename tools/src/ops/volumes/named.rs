@@ -217,7 +217,7 @@ pub(super) async fn sign_deletion(context: &Context, owner: &Owner, node: &str) 
 }
 
 /// The code with which a node refused a request.
-pub(super) fn code_of(error: &Error) -> Option<ErrorCode> {
+pub(in crate::ops) fn code_of(error: &Error) -> Option<ErrorCode> {
     match error.downcast_ref() {
         Some(client::Error::Refused { code, .. }) => Some(*code),
         _ => None,

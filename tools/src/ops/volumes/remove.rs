@@ -111,6 +111,44 @@ pub async fn remove(
     Ok(())
 }
 
+/// Deletes the numbered copies of a volume: all, those on one node, or one of those. Returns them.
+pub async fn prune(
+    context: &Context,
+    text: &str,
+    node: Option<&str>,
+    number: Option<&str>,
+) -> Result<Vec<Volume>> {
+    let wanted = target::parse(text)?;
+    let newest = files_of(context, &wanted).await?.newest;
+    let (mut found, unreachable) = all(context).await?;
+    found.retain(|volume| owner(volume) == wanted);
+    if found.is_empty() {
+        return Err(no_files(text, &unreachable));
+    }
+    ensure!(
+        number.is_some() || found.iter().any(|volume| volume.live && volume.epoch >= newest),
+        "no node that answers has the current data of {text}, so its copies may be all that is \
+         left; delete one with --on NODE --kept NUMBER, or all with `quelea volume rm {text} --now`"
+    );
+    found.retain(|copy| {
+        let is_meant = |kept: &str| number.is_none_or(|number| number == kept);
+        copy.kept.as_deref().is_some_and(is_meant) && node.is_none_or(|node| node == copy.node)
+    });
+    if let Some(node) = node.filter(|_| found.is_empty()) {
+        return Err(missing(format!(
+            "node {node} lists no such copy of {text}; see `quelea volume ls`"
+        )));
+    }
+    for Volume { node, namespace, app, slot, kept, .. } in &found {
+        let path = routes::prune_volume(namespace, app, slot, kept.as_deref().unwrap_or_default());
+        context.reach(node).await?.json::<()>(Method::DELETE, &path, client::empty()).await?;
+    }
+    for node in unreachable.iter().filter(|_| node.is_none()) {
+        context.note(format!("node {node} does not answer, and keeps any copies that it has"));
+    }
+    Ok(found)
+}
+
 /// The existing named volumes that took over files of these replicas.
 fn heirs(local: &[Volume], volumes: &[NamedVolume]) -> Vec<String> {
     let is_heir = |heir: &&NamedVolume| {

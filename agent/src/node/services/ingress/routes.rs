@@ -6,11 +6,12 @@ use std::sync::Arc;
 use ingress::options::{ForwardAuth, Guards, Options, RateLimit, Scheme, Sticky};
 use ingress::routes::{PathMatch, Route, Table};
 use records::{ConfigObject, Key};
-use sched::spec::{self, PeerSelector, Publish, Web};
+use sched::spec::{self, Publish, Web};
 
 use crate::node::Cluster;
 use crate::node::cluster::AppKey;
-use crate::node::services::policy;
+use crate::node::services::policy::Policy;
+use crate::node::tenancy::backends::auth_service;
 
 /// A route without hosts. Its `basic_auth` is the secret's name, which the keeper replaces.
 pub(super) fn route(
@@ -18,19 +19,19 @@ pub(super) fn route(
     web: &Web,
     app: &AppKey,
     ip: Ipv4Addr,
+    policy: &Policy,
     cluster: &Cluster,
 ) -> Route {
     let (name, to) = (format!("{}/{}", app.0, app.1), SocketAddrV4::new(ip, publish.to));
     let spec = cluster.sched.spec_of(&app.0, &app.1);
-    let from = policy::effective(app, cluster).allow.from;
     Route {
         path_match: path_match(web),
         redirect: web.redirect,
-        from: from.map(|from| from.iter().flat_map(|peer| peer.ranges_on(publish.to)).collect()),
+        from: policy.clients(app, publish.to, cluster),
         client_ca: web.client_ca.as_ref().map(|name| client_ca(&app.0, name, cluster)),
         scales_to_zero: spec.and_then(|spec| spec.scale.as_ref()).is_some_and(|s| s.min == 0),
         body_bytes_max: web.body_bytes_max,
-        options: options(web, app, spec.is_some_and(|spec| spec.serve.sticky), cluster),
+        options: options(web, app, spec, cluster),
         ..Route::new(Vec::new(), web.path.clone(), name, to)
     }
 }
@@ -43,10 +44,11 @@ fn path_match(web: &Web) -> PathMatch {
     }
 }
 
-fn options(web: &Web, app: &AppKey, is_sticky: bool, cluster: &Cluster) -> Options {
+fn options(web: &Web, app: &AppKey, spec: Option<&sched::Spec>, cluster: &Cluster) -> Options {
+    let is_sticky = spec.is_some_and(|spec| spec.serve.sticky);
     let own = (*web.options).clone();
     let forward_auth = own.forward_auth.map(|auth| ForwardAuth {
-        to: auth_service(&auth, app, cluster),
+        to: spec.and_then(|spec| Some(auth_service(&auth, spec, cluster).ok()??.1)),
         host: format!("{}:{}", auth.name, auth.port),
         path: auth.path,
         headers: auth.headers,
@@ -75,11 +77,7 @@ fn options(web: &Web, app: &AppKey, is_sticky: bool, cluster: &Cluster) -> Optio
 }
 
 /// The app that a name stands for in a namespace.
-pub(in crate::node::services) fn named_app(
-    name: &str,
-    home: &str,
-    cluster: &Cluster,
-) -> Option<AppKey> {
+pub(in crate::node) fn named_app(name: &str, home: &str, cluster: &Cluster) -> Option<AppKey> {
     let find = |namespace: &str, name: &str| {
         let own = (namespace.to_owned(), name.to_owned());
         let has_alias = |(other, app): &&AppKey| {
@@ -94,39 +92,11 @@ pub(in crate::node::services) fn named_app(
     find(home, short).or_else(|| short.rsplit_once('.').and_then(|(app, ns)| find(ns, app)))
 }
 
-/// `None` if there is no such app, or if it is of another namespace and its network policy does
-/// not admit `client`: the route would hand its answers to anyone.
-fn auth_service(
-    auth: &spec::ForwardAuth,
-    client: &AppKey,
-    cluster: &Cluster,
-) -> Option<SocketAddrV4> {
-    let app = named_app(&auth.name, &client.0, cluster)?;
-    let serve = &cluster.sched.spec_of(&app.0, &app.1)?.serve;
-    let port = serve.ports.iter().find(|(own, _)| *own == auth.port).map_or(auth.port, |it| it.1);
-    let labels = policy::labels_of(client, "", cluster);
-    let admits = |peer: &PeerSelector| match peer {
-        PeerSelector::On(_, ports) if !ports.contains(&port) => false,
-        peer => peer.admits(&app.0, &labels),
-    };
-    let is_allowed = |backend: &AppKey| {
-        let from = policy::effective(backend, cluster).allow.from;
-        backend.0 == client.0 || from.is_none_or(|from| from.iter().any(admits))
-    };
-    let is_backend = |other: &&AppKey| {
-        let labels = || policy::labels_of(other, "", cluster);
-        serve.apps.iter().any(|selector| selector.admits(&app.0, &labels()))
-    };
-    let is_open = is_allowed(&app) && cluster.apps.keys().filter(is_backend).all(is_allowed);
-    cluster.apps.address_of(&app).filter(|_| is_open).map(|ip| SocketAddrV4::new(ip, port))
-}
-
 /// A guarded path may be published on other nodes only. It stays closed on this one.
 pub(super) fn add_missing_guards(routes: &mut Vec<Route>, cluster: &Cluster) {
     let mut table = None;
     for spec in cluster.sched.publishing() {
-        let webs = spec.publish.iter().filter_map(|publish| publish.web.as_ref());
-        for web in webs.filter(|web| web.is_guarded()) {
+        for web in spec.webs().filter(|web| web.is_guarded()) {
             let table = table.get_or_insert_with(|| Table::new(routes.clone()));
             let (app, nowhere) =
                 (format!("{}/{}", spec.namespace, spec.app), SocketAddrV4::new(0.into(), 0));

@@ -9,7 +9,7 @@ use sched::spec::Tls;
 
 use super::{Ingress, settings, tls_mode};
 use crate::node::cluster::AppKey;
-use crate::node::{Cluster, Services};
+use crate::node::{Cluster, Services, tenancy};
 
 impl Ingress {
     /// By app, the reasons why its host names are not served as specified.
@@ -87,18 +87,24 @@ impl Ingress {
 }
 
 impl Services {
-    /// The host names of all apps that these grants show.
+    /// The host names of all apps that these grants show, and all routes on those names.
     pub(crate) fn ingress_routes(&self, grants: &Grants, cluster: &Cluster) -> Vec<IngressRoute> {
         let (settings, live) = (settings(cluster).0, cluster.live_nodes());
-        let mut routes = Vec::new();
-        for spec in cluster.sched.publishing().filter(|spec| grants.reads(Some(&spec.namespace))) {
+        let (names, mut routes) = (tenancy::hosts(cluster), Vec::new());
+        for spec in cluster.sched.publishing() {
+            let app = (spec.namespace.clone(), spec.app.clone());
+            let is_readable = grants.reads(Some(&spec.namespace));
             for publish in &spec.publish {
                 let Some(web) = &publish.web else { continue };
                 let nodes = cluster.nodes.iter().filter(|(name, node)| {
                     live.contains(*name) && publish.nodes.iter().all(|e| e.holds(&node.labels))
                 });
                 let nodes: Vec<String> = nodes.map(|(name, _)| name.clone()).collect();
-                let views = web.hosts.iter().map(|host| IngressRoute {
+                let shown =
+                    web.hosts.iter().filter(|it| is_readable || grants.reads(names.owner(it)));
+                let views = shown.map(|host| IngressRoute {
+                    owner: names.owner(host).unwrap_or_default().to_owned(),
+                    shared_with: names.shared_with(host),
                     host: host.clone(),
                     path: web.path.clone(),
                     app: format!("{}/{}", spec.namespace, spec.app),
@@ -112,7 +118,15 @@ impl Services {
                     nodes: nodes.clone(),
                     ..IngressRoute::default()
                 });
-                routes.extend(views.map(|view| self.ingress.describe(view, web.paths().1)));
+                routes.extend(views.map(|view| match names.check_served(&view.host, &app) {
+                    Err(error) => IngressRoute { errors: vec![error.to_string()], ..view },
+                    Ok(()) if is_readable => self.ingress.describe(view, web.paths().1),
+                    // The counters are of the whole app, which has other names too.
+                    Ok(()) => IngressRoute {
+                        traffic: Default::default(),
+                        ..self.ingress.describe(view, web.paths().1)
+                    },
+                }));
             }
         }
         routes

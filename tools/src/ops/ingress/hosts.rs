@@ -1,0 +1,70 @@
+//! The owners of host names, and sharing a name with other namespaces.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Result, bail, ensure};
+use client::{Error, ErrorCode, escape, routes};
+use records::{HostShares, Key, Submission};
+use serde::Serialize;
+
+use crate::ops::context::Context;
+use crate::ops::failure::missing;
+use crate::ops::namespace;
+
+/// A host name after a change of its shares.
+#[derive(Debug, Serialize)]
+pub struct HostName {
+    pub host: String,
+    pub owner: String,
+    pub shared_with: Vec<String>,
+}
+
+async fn owner(context: &Context, host: &str) -> Result<Option<String>, Error> {
+    context.endpoint.get(&routes::host_owner(escape(host))).await
+}
+
+/// The [`Submission::host_owners`] of an app's next version. A free name becomes its namespace's.
+pub async fn owners_for(context: &Context, app: &Submission) -> Result<BTreeMap<String, String>> {
+    let Some(spec) = app.spec().ok().filter(|_| !app.stopped && !context.is_restoring) else {
+        return Ok(app.host_owners.clone());
+    };
+    let mut owners = BTreeMap::new();
+    for host in BTreeSet::from_iter(spec.webs().flat_map(|web| web.hosts.clone())) {
+        match owner(context, &host).await {
+            Err(Error::Refused { code: ErrorCode::NoSuchRoute, .. }) => break,
+            owner => owners.insert(host, owner?.unwrap_or_else(|| app.namespace.clone())),
+        };
+    }
+    Ok(owners)
+}
+
+/// Lets namespaces publish paths of a host name, or ends their routes on it.
+pub async fn share(
+    context: &Context,
+    host: &str,
+    namespaces: &[String],
+    is_allowed: bool,
+) -> Result<HostName> {
+    let host = host.trim_end_matches('.').to_ascii_lowercase();
+    let owner = match owner(context, &host).await {
+        Err(Error::Refused { code: ErrorCode::NoSuchRoute, .. }) => {
+            bail!("the node's version has no owners of host names; run `quelea upgrade --all`")
+        }
+        owner => owner?.ok_or_else(|| {
+            missing(format!("no app publishes the host name {host}; see `quelea ingress ls`"))
+        })?,
+    };
+    let key = Key::Config(&owner, HostShares::CONFIG).to_string();
+    let last = context.record(&key).await?;
+    let body = last.as_ref().and_then(|last| last.body.as_deref());
+    let mut shares = HostShares::from_body(body.unwrap_or_default());
+    for other in namespaces {
+        namespace::check(other)?;
+        ensure!(*other != owner, "{host} belongs to {owner}; name another namespace in --with");
+        shares.set(&host, other, is_allowed);
+    }
+    let shared_with = shares.allowed(&host).map(str::to_owned).collect();
+    let record = context.operator()?.record(&key, last.as_ref(), Some(shares.into_body()));
+    context.submit(&record).await?;
+    Ok(HostName { host, owner, shared_with })
+}
