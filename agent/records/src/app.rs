@@ -78,6 +78,9 @@ sched::tagged! {
         /// The namespace that owned each of its host names when it was submitted. Older clients
         /// leave it empty.
         45 => host_owners: BTreeMap<String, String>,
+        /// If another operator has signed it since, the namespaces to which its author's key was
+        /// limited. It gets no rights beyond these from the new signature.
+        46 => author_namespaces: Vec<String>,
         _ => unknown,
     }
 }

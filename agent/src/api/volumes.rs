@@ -186,6 +186,9 @@ pub(super) async fn restore(
     if directory.is_some() || blocking(move || places.copy(&mark::Real, &kept?)).await?.is_some() {
         check_restore_quota(&shared, &owner, &grants).await?;
     }
+    let volume = owner.clone();
+    let fits = move |cluster: &Cluster| cluster.sched.check_undelete_quota(&volume);
+    shared.core.read(fits).await?.map_err(Error::from)?;
     let source = wanted.clone();
     let restored = detached(async move {
         let (node, volume) = (shared.clone(), owner.clone());

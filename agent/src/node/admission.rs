@@ -70,6 +70,9 @@ fn check(
         (Some(Key::App(namespace, app)), Some(body)) => {
             let wiring::App { submission, spec, images: named, .. } =
                 wiring::read(namespace, app, body)?;
+            if tenancy::is_takeover(&submission, cluster) {
+                return Ok(());
+            }
             let mut digests = named.values().map(|image| image.manifest_digest.to_string());
             if let Some(denial) =
                 digests.find_map(|digest| images.denial(namespace, &digest, cluster))

@@ -42,10 +42,20 @@ pub(crate) fn hosts(cluster: &Cluster) -> Hosts<'_> {
     })
 }
 
-/// Whether the operator who signed a stored app may also deploy in `namespace`.
+/// Whether the operator who signed a stored app, and its author, may also deploy in `namespace`.
 pub(crate) fn signer_deploys_in(spec: &Spec, namespace: &str, cluster: &Cluster) -> bool {
     let app = cluster.apps.get(&(spec.namespace.clone(), spec.app.clone()));
-    app.is_some_and(|app| cluster.trust.allows(&app.operator, Verb::Deploy, Some(namespace)))
+    let app = app.filter(|app| cluster.trust.allows(&app.operator, Verb::Deploy, Some(namespace)));
+    let limits = app.map(|app| app.whole().author_namespaces);
+    limits.is_some_and(|all| all.is_empty() || all.iter().any(|own| own == namespace))
+}
+
+/// Whether a submission only adds its author's limits to the stored one. That is part of revoking a
+/// key, which no app may prevent.
+pub(super) fn is_takeover(new: &Submission, cluster: &Cluster) -> bool {
+    let stored = cluster.apps.get(&(new.namespace.clone(), new.app.clone()));
+    let unlimited = || Submission { author_namespaces: Vec::new(), ..new.clone() };
+    !new.author_namespaces.is_empty() && stored.is_some_and(|app| app.whole() == unlimited())
 }
 
 /// Checks the specs of a deployment, before its client stores volumes or secrets for them.

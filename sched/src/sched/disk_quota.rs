@@ -160,6 +160,22 @@ impl Sched {
     /// # Errors
     /// The first volume that does not fit.
     pub fn check_volume_quota(&self, volumes: &[NewVolume]) -> Result<(), VolumeError> {
+        self.check_sizes(volumes, false)
+    }
+
+    /// Checks that a deleted named volume may get its record back, before its data is touched.
+    ///
+    /// # Errors
+    /// It does not fit.
+    pub fn check_undelete_quota(&self, owner: &Owner) -> Result<(), VolumeError> {
+        let Some(record) = self.volume_record(owner).filter(|it| it.deleted) else { return Ok(()) };
+        let (owner, size_bytes) = (owner.clone(), record.size_bytes);
+        let old =
+            NewVolume { owner, size_bytes, class: None, replace: false, is_replicated: false };
+        self.check_sizes((size_bytes > 0).then_some(old).as_slice(), true)
+    }
+
+    fn check_sizes(&self, volumes: &[NewVolume], is_undelete: bool) -> Result<(), VolumeError> {
         let mut accounts = BTreeMap::new();
         for NewVolume { owner, size_bytes, is_replicated, .. } in volumes {
             let current = || self.disk_account(&owner.namespace);
@@ -172,12 +188,11 @@ impl Sched {
             }
             let DiskAccount { limit_bytes, retained_bytes, .. } = *account;
             let was_replicated = self.volume_record(&owner).is_some_and(|old| old.replica_set != 0);
+            let has_data = self.holder(&owner).is_some() || (was_replicated && *is_replicated);
             let before = match self.view.volumes.live(&owner) {
                 Some(record) => with_copies(record.size_bytes, record.is_replicated()),
                 // Data that gets its record, or gets it back, is part of what is retained.
-                None if self.holder(&owner).is_some() || (was_replicated && *is_replicated) => {
-                    retained_bytes.min(size_bytes)
-                }
+                None if has_data || is_undelete => retained_bytes.min(size_bytes),
                 None => 0,
             };
             let others = account.used_bytes.saturating_sub(before);

@@ -188,7 +188,9 @@ impl Demand {
                     true => format!(
                         "for a directory of devices, use `devices` instead; otherwise {grant}"
                     ),
-                    false => grant,
+                    false => format!(
+                        "grant it to one namespace (docs/namespaces.md), or for all, {grant}"
+                    ),
                 }
             }
             Self::DiskClass(class) => {

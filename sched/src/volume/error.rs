@@ -55,7 +55,10 @@ pub enum VolumeError {
     #[error("cannot create volume {owner}: node {node} is busy creating other volumes; retry")]
     Busy { owner: Owner, node: String },
     /// A namespace with a disk quota counts volumes by their sizes.
-    #[error("volume {owner} needs a size, because its namespace has a disk quota")]
+    #[error(
+        "volume {owner} needs a size, because its namespace has a disk quota; create it with \
+         `quelea volume create {owner} --size SIZE`"
+    )]
     SizeRequired { owner: Owner },
     /// The size does not fit the namespace's disk quota.
     #[error(

@@ -1,5 +1,6 @@
 //! Operations on one app: reading its state, submitting a version, and following the rollout.
 
+pub mod author;
 pub mod changes;
 pub mod conflict;
 pub mod deployment;

@@ -26,6 +26,7 @@ use super::context::Context;
 use super::image::upload::send_missing;
 use super::report::Reporter;
 use super::values;
+use crate::ops::app::author;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// By then a daemon's eligible nodes have been counted.
@@ -151,7 +152,8 @@ async fn restore_kind(
         let signed = record.body.as_deref().and_then(|body| Submission::from_body(body).ok());
         let rewritten = match app.filter(|app| signed.as_ref() != Some(&app.submission)) {
             Some(app) => {
-                let body = Some(app.submission.to_body()?);
+                let limited = author::keep_limits(context, app.submission.clone(), record).await?;
+                let body = Some(limited.to_body()?);
                 Some(context.operator()?.record(&record.key, Some(record), body))
             }
             None => without_schedule(context, record)?,

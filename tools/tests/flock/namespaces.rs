@@ -104,6 +104,50 @@ fn no_mount_leads_to_the_backup_repository_or_to_the_grant_of_another_namespace(
     flock.ok(&["run", &mounting("shop/whole-nas", "nas", "")]);
 }
 
+#[test]
+fn a_spec_gains_no_rights_when_an_administrator_signs_it_again() {
+    let flock = Flock::up("takeover", 1);
+    let ci = deployer(&flock);
+    flock.ok(&["run", "-d", &site(&flock, "shop/site", "/", "")]);
+    let front = |app: &str| {
+        let spec = format!(
+            "app = 'ci/{app}'\nservice.apps = ['app == site and namespace == shop']\n\
+             publish = [{{ host = '{app}.test', to = 8080, tls = 'none' }}]\n"
+        );
+        std::fs::write(flock.path("front.toml"), spec).unwrap();
+        flock.path("front.toml")
+    };
+    let is_open = |app: &str| get(&flock, &format!("{app}.test/info")).contains("site.0");
+    for app in ["a", "b", "c"] {
+        assert_eq!(ci(&format!("run -d {}", front(app))).code, 0);
+        eventually("the service leads to the site", || is_open(app));
+    }
+    flock.ok(&["run", "-d", &site(&flock, "shop/site", "/", "allow.from = ['10.77.0.0/24']")]);
+    eventually("the site leaves the services", || !["a", "b", "c"].into_iter().any(is_open));
+
+    flock.ok(&["stop", "ci/a"]);
+    flock.ok(&["start", "-d", "ci/a"]);
+    flock.ok(&["operator", "rm", "ci"]);
+    flock.ok(&["run", "-d", &front("c")]);
+    eventually("the administrator's own spec leads there", || is_open("c"));
+    assert!(!is_open("a") && !is_open("b"));
+}
+
+#[test]
+fn a_deleted_volume_that_no_longer_fits_the_quota_stays_deleted() {
+    let flock = Flock::up("undelete", 1);
+    flock.ok(&["quota", "set", "shop", "--disk", "100Mi"]);
+    flock.ok(&["volume", "create", "shop/a", "--size", "40Mi"]);
+    flock.ok(&["volume", "rm", "shop/a"]);
+    flock.ok(&["volume", "create", "shop/b", "--size", "64Mi"]);
+    let said = flock.say(&["volume", "restore", "shop/a"]);
+    assert!(said.code == 1 && said.err.contains("quota"), "{said:?}");
+    let listed = flock.ok(&["volume", "ls"]);
+    assert!(!listed.lines().any(|it| it.contains("shop/a") && it.contains("live")), "{listed}");
+    flock.ok(&["volume", "rm", "shop/b", "--now"]);
+    flock.ok(&["volume", "restore", "shop/a"]);
+}
+
 /// Names the repository without a schedule, which would need restic.
 fn set_repository(flock: &Flock, repository: String) {
     let settings = BackupSettings { repository, ..BackupSettings::default() };

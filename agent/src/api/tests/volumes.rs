@@ -86,7 +86,7 @@ fn impossible_copies_and_moves_are_refused() {
     assert!(status == 409 && said.contains("default/kv is stopped or deleted"), "{said}");
     let (status, said) = post("restore", "{\"path\":\"/etc\"}");
     assert!(
-        status == 403 && said.contains("does not grant access to that host directory"),
+        status == 403 && said.contains("does not grant the permission to mount /etc"),
         "{said}"
     );
 }

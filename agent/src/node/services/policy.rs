@@ -41,8 +41,8 @@ struct Source {
     serve: Serve,
     labels: Vec<(String, String)>,
     publish: Vec<Publish>,
-    /// The signer of a service that fronts other apps.
-    operator: Option<Arc<str>>,
+    /// The revision of a service that fronts other apps, whose rights depend on its signer.
+    rev: Option<u64>,
 }
 
 impl Source {
@@ -53,7 +53,7 @@ impl Source {
             serve: spec.serve.clone(),
             labels: spec.labels.clone().into_iter().collect(),
             publish: spec.publish.clone(),
-            operator: spec.serve.is_for_others().then(|| stored.operator.clone()),
+            rev: spec.serve.is_for_others().then_some(stored.rev),
         };
         Some(cluster.sched.spec_of(&key.0, &key.1).map(source).unwrap_or_default())
     }

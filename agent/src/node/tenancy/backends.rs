@@ -48,7 +48,6 @@ pub(in crate::node) fn may_select(
         {
             true
         }
-        // An administrator signs others' specs at each restart, so that alone lifts no guard.
         Some(_) => is_trusted && (!is_guarded || entry.web.as_ref().is_some_and(Web::is_guarded)),
     };
     front.namespace == backend.namespace || front.publish.iter().all(may_publish)

@@ -18,7 +18,7 @@ pub(crate) enum Refusal {
     #[error(
         "`{key}` of {namespace}/{app} leads to {backend}, whose network policy or route guards \
          would be bypassed; its operator can add \"app == {app} and namespace == {namespace}\" to \
-         `from` in its [allow]"
+         `from` in its [allow], beside the address ranges of the outside clients"
     )]
     Backend { key: &'static str, namespace: String, app: String, backend: String },
     #[error(
@@ -30,7 +30,7 @@ pub(crate) enum Refusal {
     Repository(containers::Error),
     #[error(
         "port {port} is reserved for the flock, which uses 7400 to 7403 and TCP 7500 to 7755; \
-         publish another `port` with `to = {port}`"
+         publish another `port`, and name the app's own port in `to`"
     )]
     Port { port: u16 },
     #[error(

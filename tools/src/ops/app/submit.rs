@@ -10,6 +10,7 @@ use gossip::Record;
 use imagefs::ImageRecord;
 use records::{Key, Submission};
 
+use super::author;
 use super::deployment::{current, serves};
 use super::history::replaced;
 use crate::ops::context::Context;
@@ -58,6 +59,11 @@ pub async fn submit_with(
     let (namespace, app) = (submission.namespace.clone(), submission.app.clone());
     let key = Key::App(&namespace, &app).to_string();
     let last = context.record(&key).await?;
+    // Only a spec from a file has no generation yet.
+    let submission = match last.as_ref().filter(|_| submission.generation > 0) {
+        Some(last) => author::keep_limits(context, submission, last).await?,
+        None => submission,
+    };
     let body = last.as_ref().and_then(|last| last.body.as_deref());
     let before = body.and_then(|body| Submission::from_body(body).ok());
     let generation = before.as_ref().map_or(0, |before| before.generation) + 1;

@@ -5,9 +5,10 @@ use std::path::Path;
 use anyhow::{Context as _, Result, bail};
 use bundle::Bundle;
 use gossip::Record;
-use records::{Grants, Key, KeyRecord, Verb, Writer};
+use records::{Grants, Key, KeyRecord, Submission, Verb, Writer};
 use serde::Serialize;
 
+use crate::ops::app::author;
 use crate::ops::context::Context;
 use crate::ops::flocks::Hosts;
 
@@ -144,7 +145,7 @@ async fn take_over(
             let record = if sealed && last.body.is_some() {
                 crate::ops::values::reseal(context, &last).await?
             } else {
-                me.record(&last.key, Some(&last), last.body.as_deref().map(<[u8]>::to_vec))
+                me.record(&last.key, Some(&last), body_for_takeover(context, &last).await?)
             };
             context.submit(&record).await.with_context(|| {
                 format!(
@@ -157,4 +158,16 @@ async fn take_over(
         }
     }
     Ok(taken)
+}
+
+/// The body as it is, unless it is a spec that would gain rights from the new signature.
+async fn body_for_takeover(context: &Context, last: &Record) -> Result<Option<Vec<u8>>> {
+    let Some(body) = last.body.as_deref() else { return Ok(None) };
+    if let (Some(Key::App(..)), Ok(app)) = (Key::parse(&last.key), Submission::from_body(body)) {
+        let limited = author::keep_limits(context, app.clone(), last).await?;
+        if limited != app {
+            return Ok(Some(limited.to_body()?));
+        }
+    }
+    Ok(Some(body.to_vec()))
 }

@@ -61,6 +61,10 @@ pub async fn share(
     for other in namespaces {
         namespace::check(other)?;
         ensure!(*other != owner, "{host} belongs to {owner}; name another namespace in --with");
+        if !is_allowed && shares.allowed(&host).all(|guest| guest != other) {
+            context
+                .note(format!("{host} had no share for {other}; see `quelea ingress ls -o wide`"));
+        }
         shares.set(&host, other, is_allowed);
     }
     let shared_with = shares.allowed(&host).map(str::to_owned).collect();

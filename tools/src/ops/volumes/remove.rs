@@ -121,8 +121,13 @@ pub async fn prune(
     let wanted = target::parse(text)?;
     let newest = files_of(context, &wanted).await?.newest;
     let (mut found, unreachable) = all(context).await?;
+    let is_of_app = |it: &Owner| (&it.namespace, &it.app) == (&wanted.namespace, &wanted.app);
+    let replica = found.iter().map(owner).find(is_of_app).filter(|_| wanted.is_named());
     found.retain(|volume| owner(volume) == wanted);
     if found.is_empty() {
+        if let Some(replica) = replica {
+            bail!("{text} is an app; name one replica, as in `quelea volume prune {replica}`");
+        }
         return Err(no_files(text, &unreachable));
     }
     ensure!(
