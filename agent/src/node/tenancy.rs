@@ -54,8 +54,9 @@ pub(crate) fn signer_deploys_in(spec: &Spec, namespace: &str, cluster: &Cluster)
 /// key, which no app may prevent.
 pub(super) fn is_takeover(new: &Submission, cluster: &Cluster) -> bool {
     let stored = cluster.apps.get(&(new.namespace.clone(), new.app.clone()));
-    let unlimited = || Submission { author_namespaces: Vec::new(), ..new.clone() };
-    !new.author_namespaces.is_empty() && stored.is_some_and(|app| app.whole() == unlimited())
+    let author_namespaces = new.author_namespaces.clone();
+    !author_namespaces.is_empty()
+        && stored.is_some_and(|app| Submission { author_namespaces, ..app.whole() } == *new)
 }
 
 /// Checks the specs of a deployment, before its client stores volumes or secrets for them.

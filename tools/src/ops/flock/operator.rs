@@ -166,7 +166,9 @@ async fn body_for_takeover(context: &Context, last: &Record) -> Result<Option<Ve
     if let (Some(Key::App(..)), Ok(app)) = (Key::parse(&last.key), Submission::from_body(body)) {
         let limited = author::keep_limits(context, app.clone(), last).await?;
         if limited != app {
-            return Ok(Some(limited.to_body()?));
+            let name = format!("{}/{}", app.namespace, app.app);
+            let advice = || format!("cannot sign app {name}; run `quelea rm {name}` first");
+            return Ok(Some(limited.to_body().with_context(advice)?));
         }
     }
     Ok(Some(body.to_vec()))
