@@ -235,7 +235,7 @@ mod tests {
         assert!(
             met(Demand::HostPath("/usr/share".into())) && !met(Demand::HostPath("/etc".into()))
         );
-        assert_eq!(directories(&opened.features), [PathBuf::from("/usr")]);
+        assert_eq!(opened.grants.directories, [PathBuf::from("/usr")]);
         assert!(met(Demand::Seccomp("good".into())) && !met(Demand::Seccomp("bad".into())));
         assert!(met(Demand::Cpus(1)) && !met(Demand::Controller("memory")));
         let [
@@ -281,7 +281,7 @@ mod tests {
         let link = after_advice(&Demand::HostPath(path("localtime")));
         assert!(!Demand::HostPath(path("socket")).met(&link.features));
         assert!(!Demand::HostPath(path("localtime/below")).met(&link.features));
-        assert_eq!(directories(&link.features), [] as [PathBuf; 0]);
+        assert_eq!(link.grants.directories, [] as [PathBuf; 0]);
         let filter = after_advice(&Demand::Seccomp("mine".into()));
         assert!(filter.conditions[0].to_string().contains("/etc/quelea/seccomp/mine"));
         std::fs::remove_dir_all(dir).unwrap();
