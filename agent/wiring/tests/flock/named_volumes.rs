@@ -355,7 +355,12 @@ fn the_disk_quota_counts_a_volume_once_however_many_pods_mount_it() {
     let check = |f: &Flock, volumes: &[NewVolume]| f.nodes["n0"].sched.check_volume_quota(volumes);
     assert_eq!(check(&f, &[new("more", GIB)]), Ok(()));
     assert_eq!(check(&f, &[new("data", 3 * GIB)]), Ok(()), "a resize");
-    let over = VolumeError::OverQuota { owner: volume("b"), size_bytes: GIB, free_bytes: 0 };
+    let over = VolumeError::OverQuota {
+        owner: volume("b"),
+        size_bytes: GIB,
+        free_bytes: 0,
+        retained_bytes: 0,
+    };
     assert_eq!(check(&f, &[new("a", GIB), new("b", GIB)]), Err(over));
     let unlimited = f.nodes["n0"].sched.place_volumes(&[], &[new("open", 0)], None);
     assert_eq!(unlimited, Err(VolumeError::SizeRequired { owner: volume("open") }));
