@@ -132,6 +132,7 @@ mod tests {
     fn grants() -> Grants {
         let grant = |path: &str, read_only| DeviceGrant { path: path.into(), read_only };
         Grants {
+            closed: None,
             devices: BTreeMap::from([
                 ("gpu".into(), vec![grant("/dev/dri/card0", false), grant("/dev/kmsg", true)]),
                 ("odd".into(), vec![grant("/etc/passwd", true)]),
