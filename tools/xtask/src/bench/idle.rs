@@ -67,12 +67,10 @@ pub(super) fn children(pid: u32) -> Vec<u32> {
     all.iter().flat_map(|l| l.split_ascii_whitespace()).filter_map(|w| w.parse().ok()).collect()
 }
 
-/// Returns the CPU time of all threads in nanoseconds, which is finer than `utime` and `stime`
-/// (sched-stats.rst).
+/// Returns the CPU time of all threads, including those that have ended, in nanoseconds.
 pub(super) fn cpu_ns(pid: u32) -> u64 {
-    let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    let texts = tasks.filter_map(|t| std::fs::read_to_string(t.path().join("schedstat")).ok());
-    texts.filter_map(|text| text.split(' ').next()?.parse::<u64>().ok()).sum()
+    let clock = nix::time::clock_getcpuclockid(nix::unistd::Pid::from_raw(pid.cast_signed()));
+    clock.and_then(|clock| clock.now()).map_or(0, |time| Duration::from(time).as_nanos() as u64)
 }
 
 pub(super) fn field_kb(text: &str, name: &str) -> f64 {

@@ -33,7 +33,7 @@ impl Usage {
     pub(super) fn over(period: Duration, flock: &Flock) -> Result<Self> {
         let agents = flock.agents()?;
         ensure!(agents.len() == 3, "{} agents run", agents.len());
-        let [resident, heap] = least_memory_kb(period, &agents)?;
+        let [resident, heap, threads] = least_usage(period, &agents)?;
         let sum = |of: &dyn Fn(&Path) -> Option<f64>| {
             agents.iter().filter_map(|pid| of(&Path::new("/proc").join(pid))).sum()
         };
@@ -53,7 +53,7 @@ impl Usage {
             resident,
             heap,
             sum(&|agent| entries(agent.join("fd"))),
-            sum(&|agent| entries(agent.join("task"))),
+            threads,
             sum(&|agent| Some(text(agent.join("mountinfo"))?.lines().count() as f64)),
             String::from_utf8(cgroups.output()?.stdout)?.lines().count() as f64,
             disk.split_whitespace().next().context("du printed nothing")?.parse()?,
@@ -61,19 +61,20 @@ impl Usage {
     }
 }
 
-/// The sums of each agent's least resident and anonymous memory.
-fn least_memory_kb(period: Duration, agents: &[String]) -> Result<[f64; 2]> {
-    let (start, mut least) = (Instant::now(), vec![[f64::MAX; 2]; agents.len()]);
+/// The sums of each agent's least resident and anonymous memory in kB, and its fewest threads: each
+/// run of a background task has one.
+fn least_usage(period: Duration, agents: &[String]) -> Result<[f64; 3]> {
+    let (start, mut least) = (Instant::now(), vec![[f64::MAX; 3]; agents.len()]);
     while start.elapsed() < period {
         for (pid, least) in agents.iter().zip(&mut least) {
             let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-            for (field, least) in ["VmRSS:", "RssAnon:"].into_iter().zip(least) {
+            for (field, least) in ["VmRSS:", "RssAnon:", "Threads:"].into_iter().zip(least) {
                 *least = least.min(field_kb(&status, field));
             }
         }
         std::thread::sleep(Duration::from_millis(100));
     }
-    Ok([0, 1].map(|at| least.iter().map(|least| least[at]).sum()))
+    Ok([0, 1, 2].map(|at| least.iter().map(|least| least[at]).sum()))
 }
 
 /// Compares the medians of the second and the last tenth of the samples.
