@@ -2,10 +2,11 @@
 //!
 //! [`schedule`] decides what is due. A node backs up the [`volume`]s that it holds, and the
 //! [`network`] volumes of its pods. One node also backs up the [`flock`]'s state and applies the
-//! retention. Each reports in status records.
+//! retention; [`handover`] decides which. Each reports in status records.
 
 mod error;
 mod flock;
+pub(crate) mod handover;
 pub(crate) mod network;
 mod pod;
 pub(crate) mod restic;
@@ -20,12 +21,13 @@ use std::time::Duration;
 use events::Event;
 use records::backup::{self, BackupSettings, BackupStatus};
 use setup::host;
+use tasks::{Error, Next, Run, Schedule, Task, WakeUp};
 
 pub(crate) use self::error::BackupError;
 pub(crate) use self::pod::Turns;
 use self::restic::{Repository, Restic, Summary};
 use crate::error::ApiError;
-use crate::node::backups::{self, Backups, Item};
+use crate::node::backups::{self, Item};
 use crate::node::command::{Report, WriteBackupStatus};
 use crate::node::{Cluster, Volumes};
 use crate::state::ServerState;
@@ -34,6 +36,8 @@ use crate::state::ServerState;
 const TICK: Duration = Duration::from_secs(10);
 /// The schedule reacts to changed records at most this often.
 const REACTION: Duration = Duration::from_millis(200);
+/// The first backup of a large volume takes hours. One that is merely late has its own alert.
+const STUCK_AFTER: Duration = Duration::from_secs(24 * 3600);
 /// How much of an error a status record holds.
 const ERROR_BYTES_MAX: usize = 1024;
 
@@ -42,32 +46,47 @@ fn cache_dir(state: &Path) -> PathBuf {
     state.join("backup-cache")
 }
 
-/// Makes the backups that are due, one at a time. It sleeps while they are not enabled.
-pub(crate) async fn run(shared: &ServerState) -> Result<(), ApiError> {
-    let changed = shared.core.read(|backups: &Backups| backups.changed.clone()).await?;
-    loop {
-        let (settings, due, outdated) = shared.core.read(next).await?;
-        for key in outdated {
-            shared.core.command(WriteBackupStatus { key, status: None }).await?;
-        }
-        match due {
-            Some(item) => attempt(shared, &settings, item).await?,
-            None if settings.enabled => {
-                tokio::time::sleep(REACTION).await;
-                let _ = tokio::time::timeout(TICK, changed.notified()).await;
-            }
-            None => {
-                let cache = cache_dir(&shared.state);
-                if cache.exists() {
-                    let turn = shared.backups.wait().await;
-                    // What remains is removed the next time.
-                    let _ = blocking(move || fstree::remove(cache)).await;
-                    drop(turn);
-                }
-                changed.notified().await;
-            }
-        }
+/// Makes the backups that are due, one in each run. A failed backup does not fail the run: it has
+/// its own status record, retry and alert.
+pub(crate) struct Scheduler {
+    shared: ServerState,
+    records: WakeUp,
+}
+
+impl Task for Scheduler {
+    fn schedule(&self) -> Schedule {
+        let schedule = Schedule::every("backups", TICK).woken_by(&self.records);
+        Schedule { debounce: REACTION, stuck_after: STUCK_AFTER, ..schedule }
     }
+
+    fn run(&mut self) -> Run<'_> {
+        Box::pin(take_up_next(&self.shared))
+    }
+}
+
+impl Scheduler {
+    pub(crate) fn new(shared: &ServerState, records: WakeUp) -> Self {
+        Self { shared: shared.clone(), records }
+    }
+}
+
+async fn take_up_next(shared: &ServerState) -> Result<Next, Error> {
+    let (settings, due, outdated) = shared.core.read(next).await?;
+    for key in outdated {
+        shared.core.command(WriteBackupStatus { key, status: None }).await?;
+    }
+    if !settings.enabled {
+        let cache = cache_dir(&shared.state);
+        if cache.exists() {
+            let _turn = shared.backups.wait().await;
+            // What remains is removed the next time.
+            let _ = fstree::remove(cache);
+        }
+        return Ok(Next::Off);
+    }
+    let Some(item) = due else { return Ok(Next::Period) };
+    attempt(shared, &settings, item).await?;
+    Ok(Next::After(Duration::ZERO))
 }
 
 /// The settings, the item that this node takes up next, and its outdated status records.
@@ -79,6 +98,7 @@ fn next(cluster: &Cluster, volumes: &Volumes) -> (BackupSettings, Option<Item>, 
     let mut items = backups::items(cluster, volumes);
     let outdated = backups::outdated_statuses(cluster, &items);
     let (is_live, now_ms) = (|node: &str| cluster.is_live(node), cluster.clock.wall_ms());
+    items.iter_mut().for_each(|item| handover::keep_trying(&settings, item, cluster.name()));
     let due = schedule::next(&settings, &items, cluster.name(), is_live, now_ms);
     let due = due.filter(|_| cluster.has_joined()).map(|index| items.swap_remove(index));
     (settings, due, outdated)

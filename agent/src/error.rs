@@ -8,7 +8,8 @@ use client::ErrorCode;
 use client::types::Failure;
 
 /// An error response: its code, which determines the status, and its message.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{1}")]
 pub(crate) struct ApiError(pub(crate) ErrorCode, pub(crate) String);
 
 /// The result of a handler that answers with JSON.

@@ -23,7 +23,8 @@ use bootdisk::Slot;
 use client::ErrorCode;
 use netboot::serve::{Mac, Rack, rack};
 use setup::boot_facts::{self, Boot};
-use tokio::sync::{Notify, OwnedMutexGuard};
+use tasks::Trigger;
+use tokio::sync::OwnedMutexGuard;
 
 use crate::error::ApiError;
 use crate::node::BootReport;
@@ -39,7 +40,7 @@ pub(crate) struct MachineState {
     /// Empty until it is asked for, and after each order.
     challenge: Mutex<String>,
     /// Wakes the monitor's task after an order or a new `rack.toml`.
-    pub(crate) changed: Notify,
+    pub(crate) changed: Trigger,
     /// The provisioning network, for one operator at a time.
     pub(crate) netboot: Arc<crate::state::NetbootSession>,
     /// The boot server for other machines, while this node runs one.

@@ -1,89 +1,63 @@
-//! The monitor thread: history, alerts, log forwarding, copies of events, the scheduler's
-//! measurements, backups, the machine's hardware, and heap trimming.
+//! The agent's background tasks (ADR 032): which a node has, and how their health is reported.
 
 mod alerts;
+pub(crate) mod courier;
 mod devices;
 mod event_copies;
+pub(crate) mod health;
 mod heartbeat;
 mod history;
+mod housekeeping;
 mod load;
 mod logs;
 mod tiebreaker;
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use events::Event;
 use rustls::ClientConfig;
-use setup::config::NodeConfig;
+use tasks::Driver;
 use tokio::runtime::Handle;
 
-use crate::error::ApiError;
-use crate::node::command::Report;
+use self::courier::Courier;
+use crate::node::backups::Backups;
+use crate::node::{Cluster, Machine, Node, Outbox, Part as _};
 use crate::state::ServerState;
+use crate::{backups, machine};
 
 const TICK: Duration = Duration::from_secs(telemetry::ring::STEP_S);
 
-/// Returns its runtime, on which other threads can send requests.
-pub(crate) fn start(
-    shared: ServerState,
-    config: &NodeConfig,
-    tls: Arc<ClientConfig>,
-) -> io::Result<Handle> {
-    let shared = ServerState { core: shared.core.patient(), ..shared };
-    let http = quelea_http::Client::new(config.registry.proxy(), false, String::new());
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let handle = runtime.handle().clone();
-    // They end with the core thread.
-    let run = move || {
-        drop(runtime.block_on(async {
-            tokio::try_join!(
-                trim_heap(),
-                devices::run(&shared),
-                crate::machine::watch::run(&shared),
-                crate::machine::health::run(&shared),
-                load::run(&shared),
-                tiebreaker::run(&shared),
-                crate::backups::run(&shared),
-                history::run(&shared),
-                alerts::run(&shared, &http),
-                heartbeat::run(&shared, &http),
-                event_copies::run(&shared, tls),
-                logs::run(&shared, &http)
-            )
-        }))
-    };
-    std::thread::Builder::new().name("monitor".into()).spawn(run).map(|_| handle)
-}
+/// Starts the node's tasks. Their first runs wait for the core thread's loop.
+pub(crate) fn start(runtime: Handle, node: &Node, shared: &ServerState, tls: &Arc<ClientConfig>) {
+    let shared = &ServerState { core: shared.core.patient(), ..shared.clone() };
+    let driver = Driver::new(runtime, shared.monitor.tasks.clone(), health::observer(shared));
+    let cluster = Cluster::of(node);
+    let (config, http) = (&cluster.config, Arc::new(courier::http_client(cluster)));
+    let settings = || cluster.triggers.monitor_settings.subscribe();
+    let courier = || Courier::new(shared, http.clone(), tls.clone());
 
-/// After a burst, glibc keeps the free pages in the middle of its heaps.
-async fn trim_heap() -> Result<(), ApiError> {
-    loop {
-        tokio::time::sleep(TICK).await;
-        imagefs::trim_heap();
+    driver.add(Box::new(alerts::AlertSender::new(shared, courier(), settings())));
+    driver.add(Box::new(heartbeat::Heartbeat::new(shared, courier(), settings())));
+    driver.add(Box::new(housekeeping::HeapTrimmer));
+    // The other tasks need pods, or a state disk that works.
+    if Machine::of(node).in_maintenance() {
+        return;
     }
-}
-
-/// Makes an event when a task begins to fail, and when it recovers.
-struct Health {
-    task: &'static str,
-    is_failing: bool,
-}
-
-impl Health {
-    fn of(task: &'static str) -> Self {
-        Self { task, is_failing: false }
+    let events = Outbox::of(node).events().subscribe();
+    driver.add(Box::new(backups::Scheduler::new(shared, Backups::of(node).changed.subscribe())));
+    driver.add(Box::new(devices::DeviceScanner::new(shared)));
+    driver.add(Box::new(event_copies::EventCopier::new(shared, tls.clone(), events)));
+    driver.add(Box::new(history::Recorder::new(shared)));
+    driver.add(Box::new(housekeeping::LogRetention::new(config)));
+    driver.add(Box::new(load::LoadMeter::new(shared, cluster.watch().1)));
+    driver.add(Box::new(logs::LogForwarder::new(shared, http, settings())));
+    if !config.tiebreakers.is_empty() {
+        driver.add(Box::new(tiebreaker::Prober::new(shared, cluster)));
     }
-
-    async fn report(&mut self, shared: &ServerState, error: Option<&io::Error>) {
-        if std::mem::replace(&mut self.is_failing, error.is_some()) != error.is_some() {
-            let task = self.task.to_owned();
-            let event = match error {
-                Some(error) => Event::MonitorTaskFailed { task, error: error.to_string() },
-                None => Event::MonitorTaskRecovered { task },
-            };
-            let _ = shared.core.command(Report { about: "monitor", event }).await;
-        }
+    let boot = shared.machine.boot();
+    // Only a machine that Quelea boots has these facts.
+    if !boot.state.is_empty() {
+        driver.add(Box::new(machine::health::HardwareCheck::new(shared, &boot)));
+        driver.add(Box::new(machine::watch::MachineCheck::new(shared, boot)));
     }
 }

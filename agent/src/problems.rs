@@ -4,19 +4,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
 
 use client::types::{Alert, App, IngressRoute, Only};
+use events::ConditionReason;
 use gossip::State;
 use records::Grants;
 use storage::volumes::Owner;
 use telemetry::alerts::{
-    APP, BACKUP, CERTIFICATE, CONDITION, COPY, DISK, Id, NODE, PUBLISH, REPLICATION, UPDATE, View,
+    APP, BACKUP, CERTIFICATE, CONDITION, COPY, DISK, Id, NODE, PUBLISH, REPLICATION, TASK, UPDATE,
+    View,
 };
 
 use crate::error::ApiError;
 use crate::node::replicas::replication;
-use crate::node::{Cluster, Services, metrics, views};
+use crate::node::{Cluster, Services, duty, metrics, views};
 use crate::state::ServerState;
 
 const CERTIFICATE_DAYS: u64 = 7;
+/// The conditions that raise [`TASK`].
+pub(crate) const TASK_CONDITIONS: &[ConditionReason] =
+    &[ConditionReason::TaskFailing, ConditionReason::TaskStuck];
 
 /// Explanations that may quote a container's output.
 pub(crate) type Details = BTreeMap<Id, String>;
@@ -36,7 +41,12 @@ pub(crate) async fn current(
     let mut open = BTreeMap::from_iter(view.published.iter().map(|(_, it)| (it.id(), it)));
     open.retain(|_, sent| sent.is_firing);
     if is_own_only {
-        view.problems.retain(|id, _| view.observers.get(id).is_some_and(|it| **it == *shared.name));
+        // An older build does not find these in the node's record.
+        let is_about_node = |id: &Id| matches!(id.name.as_str(), CONDITION | TASK);
+        view.problems.retain(|id, _| {
+            let node = view.observers.get(id).or(is_about_node(id).then_some(&id.subject));
+            node.is_some_and(|it| **it == *shared.name)
+        });
     } else {
         // What a dead node has reported stays open until it returns.
         let is_dead = |node: &String| view.members.get(node) == Some(&false);
@@ -66,7 +76,7 @@ pub(crate) async fn observe(
         |cluster: &Cluster, after: Option<&str>| views::apps_page(cluster, &Only::default(), after);
     let apps = if skips_apps { Vec::new() } else { shared.core.list(page).await? };
     let mut problems: BTreeMap<_, _> = apps.into_iter().filter_map(|it| app_problem(&it)).collect();
-    let disk_hours_left = *shared.disk_trend.lock().unwrap_or_else(PoisonError::into_inner);
+    let disk_hours_left = *shared.monitor.disk_trend.lock().unwrap_or_else(PoisonError::into_inner);
     let (node, mut details) = (&*shared.name, Details::new());
     if let Some(hours) = disk_hours_left {
         let summary = format!("the disk of {node} will be full within {} h", hours + 1);
@@ -121,6 +131,7 @@ fn view(
             format!("{name} {}", if state == State::Dead { "is dead" } else { "has left" });
         problems.insert(id(NODE, name), summary);
     }
+    let failing = add_reported(cluster, &mut problems);
     for (app, reason) in Services::publish_failures(cluster) {
         let summary = format!("a port or host name of {app} is not served\n{reason}");
         problems.insert(id(PUBLISH, &app), summary);
@@ -161,7 +172,31 @@ fn view(
     let (settings, now_ms) = (metrics::settings(cluster), setup::host::wall_ms());
     let silenced = problems.keys().filter(|id| settings.is_silenced(&id.name, &id.subject, now_ms));
     let silenced = silenced.cloned().collect();
-    View { members: members.collect(), published, problems, observers, silenced }
+    let (members, mut impaired, mut legacy) = (members.collect(), BTreeSet::new(), BTreeSet::new());
+    for node in duty::candidates(cluster) {
+        impaired.extend(node.is_impaired.then(|| node.name.to_owned()));
+        legacy.extend(node.is_legacy.then(|| node.name.to_owned()));
+    }
+    View { members, impaired, failing, legacy, published, problems, observers, silenced }
+}
+
+/// Adds the conditions with which a node may be unable to send its own alert: maintenance, and
+/// unhealthy tasks. Returns the nodes with the latter.
+fn add_reported(cluster: &Cluster, problems: &mut BTreeMap<Id, String>) -> BTreeSet<String> {
+    let mut failing = BTreeSet::new();
+    for (node, _) in metrics::members(cluster) {
+        if duty::in_maintenance(cluster, node) {
+            let cause = duty::conditions(cluster, node, &[ConditionReason::Maintenance]).join("\n");
+            let summary = format!("{node} is unhealthy\n{cause}");
+            problems.entry(id(CONDITION, node)).or_insert(summary);
+        }
+        let tasks = duty::conditions(cluster, node, TASK_CONDITIONS).join("\n");
+        if !tasks.is_empty() {
+            problems.insert(id(TASK, node), format!("background work on {node} fails\n{tasks}"));
+            failing.insert(node.to_owned());
+        }
+    }
+    failing
 }
 
 /// The only node that can observe a problem. `None` if all can, or if its subject is gone.
@@ -172,6 +207,7 @@ fn observer<'a>(
 ) -> Option<&'a str> {
     match id.name.as_str() {
         CERTIFICATE => hosts.get(id.subject.as_str())?.nodes.first().map(String::as_str),
+        CONDITION if duty::in_maintenance(cluster, &id.subject) => None,
         CONDITION | DISK => Some(&id.subject),
         COPY => metrics::copying_node(cluster, &copy_owner(&id.subject)?),
         _ => None,

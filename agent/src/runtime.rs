@@ -30,6 +30,7 @@ use setup::config::{NodeConfig, NodeFile};
 use storage::journal::Journal;
 use storage::volumes::slots::{MOVES_MAX, Order};
 use storage::{disk, reserve, volumes};
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::api::server;
@@ -287,8 +288,6 @@ fn start(
         for _ in 0..MOVERS {
             start_mover(mover.clone(), moves.clone())?;
         }
-        pods::logs::start(&config.state, &config.run)
-            .context("cannot start the log retention thread")?;
         spawn("worker", waker.clone(), jobs, done_sender, move |job| worker.run(job))?;
         spawn("fetch", waker.clone(), orders, fetched_sender, move |order| {
             Some(fetcher.run(&order))
@@ -338,27 +337,27 @@ fn start(
         machine: machine_state,
         replacing: Arc::default(),
         backups: Arc::default(),
-        disk_trend: Arc::default(),
+        monitor: Arc::default(),
         replicas: replicas.clone(),
         trust,
         opener,
         name: config.name.as_str().into(),
         journal,
     };
+    let (tls, listener) = (tls::client(&config.credentials, "node")?, start_runtime("listener")?);
+    crate::monitor::start(start_runtime("tasks")?, &node, &shared, &tls);
     if !idle {
-        let tls = tls::client(&config.credentials, "node")?;
-        let runtime = crate::monitor::start(shared.clone(), config, tls.clone());
         replicas.start(Host {
             core: shared.core.patient(),
-            runtime: runtime.context("cannot start the monitor thread")?,
-            tls,
+            runtime: listener.clone(),
+            tls: server::for_votes(&tls),
             node: config.name.clone(),
             state: config.state.clone(),
             run: config.run.clone(),
             cgroups: pod_cgroups,
         });
     }
-    start_api(shared, config)?;
+    start_api(shared, config, listener)?;
     tracing::info!(
         node = %config.name,
         gossip = %config.gossip_addr(),
@@ -478,7 +477,19 @@ fn spawn<I: Send + 'static, O: Send + 'static>(
     Ok(())
 }
 
-fn start_api(shared: ServerState, config: &NodeConfig) -> anyhow::Result<()> {
+/// Starts a thread for futures that never block.
+fn start_runtime(name: &str) -> anyhow::Result<Handle> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let handle = runtime.handle().clone();
+    std::thread::Builder::new()
+        .name(name.into())
+        .stack_size(STACK_BYTES)
+        .spawn(move || runtime.block_on(std::future::pending::<()>()))
+        .with_context(|| format!("cannot start the {name} thread"))?;
+    Ok(handle)
+}
+
+fn start_api(shared: ServerState, config: &NodeConfig, listener: Handle) -> anyhow::Result<()> {
     let tls = tls::server(&config.credentials)?;
     let (socket, addr) = (config.socket_path(), config.api_addr());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -486,7 +497,7 @@ fn start_api(shared: ServerState, config: &NodeConfig) -> anyhow::Result<()> {
     std::thread::Builder::new()
         .name("api".into())
         .stack_size(STACK_BYTES)
-        .spawn(move || runtime.block_on(server::serve(shared, socket, addr, tls, sender)))
+        .spawn(move || runtime.block_on(server::serve(shared, socket, addr, tls, listener, sender)))
         .context("cannot start the api thread")?;
     receiver.blocking_recv().context("the API server thread exited during start-up")?
 }

@@ -36,8 +36,7 @@ pub(crate) struct ServerState {
     pub(crate) replacing: Arc<tokio::sync::Mutex<BTreeSet<sched::Owner>>>,
     /// Gives the pod that runs restic to one task at a time.
     pub(crate) backups: Arc<crate::backups::Turns>,
-    /// The hours until the state disk is full, if that is within a day.
-    pub(crate) disk_trend: Arc<Mutex<Option<u64>>>,
+    pub(crate) monitor: Arc<MonitorState>,
     /// The threads of this node's memberships in replicated volumes.
     pub(crate) replicas: Arc<Memberships>,
     pub(crate) machine: Arc<crate::machine::MachineState>,
@@ -58,6 +57,14 @@ impl ServerState {
             (disk.f_bavail * disk.f_frsize).saturating_sub(self.store.limits().reserve_bytes);
         Some((disk.f_blocks * disk.f_frsize, free))
     }
+}
+
+/// What the background tasks publish.
+#[derive(Default)]
+pub(crate) struct MonitorState {
+    pub(crate) tasks: tasks::Board,
+    /// The hours until the state disk is full, if that is within a day.
+    pub(crate) disk_trend: Mutex<Option<u64>>,
 }
 
 /// The blobs that this node sends to others.

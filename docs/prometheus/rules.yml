@@ -13,6 +13,9 @@ groups:
       - alert: NodeUnhealthy
         expr: quelea_node_failures > 0
         for: 5m
+      - alert: TaskFailing
+        expr: quelea_task_failing == 1
+        for: 5m
       - alert: VolumeCopyFailing
         expr: quelea_node_missed_copies > 0
         for: 5m

@@ -8,6 +8,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use tasks::duty::{Candidate, Duty};
+
 use crate::entry::{Attempt, Certificate, Entry, hash};
 
 /// A node that has just started or rejoined receives the others' certificates within this time.
@@ -73,10 +75,13 @@ pub(crate) struct Context<'a> {
 }
 
 impl Context<'_> {
-    fn ranked(&self) -> Vec<&Peer> {
-        let mut live: Vec<&Peer> = self.host.peers.iter().filter(|peer| peer.live).collect();
-        live.sort_by_cached_key(|peer| sched::hash::rank("", &self.host.name, &peer.name));
-        live
+    /// Every build with ACME takes its turn, so none counts as legacy.
+    fn duty(&self) -> Duty<'_> {
+        Duty::rank(&mut self.host.peers.iter().filter(|peer| peer.live).map(|peer| Candidate {
+            name: &peer.name,
+            order: sched::hash::rank("", &self.host.name, &peer.name),
+            ..Candidate::default()
+        }))
     }
 
     fn has_majority(&self) -> bool {
@@ -232,13 +237,13 @@ impl Renewal {
 
     /// The next task, if the shell is `idle`. Its events go to [`Self::handle`].
     pub(crate) fn next_task(&mut self, cx: &Context<'_>, idle: bool) -> Option<Task> {
-        let ranked = cx.ranked();
-        let rank = ranked.iter().position(|peer| peer.name == cx.me)?;
+        let duty = cx.duty();
+        let (rank, standby_s) = duty.position(cx.me).zip(duty.delay_s(cx.me, TAKEOVER_S))?;
         let failures = self.attempt().map_or(0, |attempt| attempt.count);
-        let turn = (rank + ranked.len() - failures as usize % ranked.len()) % ranked.len();
+        let turn_s = duty.after_failures(failures).delay_s(cx.me, TAKEOVER_S)?;
         let delay_s = self.order_delay_s(cx).filter(|_| cx.now_s >= self.backoff_until_s(cx));
         // A changed delay means a changed membership, and the map may not have caught up yet.
-        self.due = delay_s.map(|delay_s| delay_s + turn as u64 * TAKEOVER_S).map(|delay_s| {
+        self.due = delay_s.map(|delay_s| delay_s + turn_s).map(|delay_s| {
             let unchanged = self.due.filter(|due| due.1 == delay_s && due.0 <= cx.now_s);
             unchanged.unwrap_or((cx.now_s, delay_s))
         });
@@ -248,7 +253,7 @@ impl Renewal {
         if self.due.is_some_and(|(since_s, delay_s)| cx.now_s >= since_s + delay_s) {
             return Some(self.order(cx, failures));
         }
-        if let Some(task) = self.revocation(cx.now_s, rank as u64) {
+        if let Some(task) = self.revocation(cx.now_s, standby_s) {
             return Some(task);
         }
         let due = rank < REPLICAS && cx.now_s.abs_diff(self.poll_s) >= POLL_S;
@@ -321,7 +326,7 @@ impl Renewal {
     }
 
     /// A compromised certificate is revoked only after its successor has spread.
-    fn revocation(&mut self, now_s: u64, rank: u64) -> Option<Task> {
+    fn revocation(&mut self, now_s: u64, standby_s: u64) -> Option<Task> {
         let mut exposed = self.replicas.iter().filter(|Replica { certificate: c, .. }| {
             c.compromised && !c.revoked && self.trusted().is_some()
         });
@@ -330,7 +335,7 @@ impl Renewal {
             (self.revoke_s, self.revoke_error) = (None, None);
             return None;
         }
-        let at_s = *self.revoke_s.get_or_insert(now_s + SETTLE_S + rank * TAKEOVER_S);
+        let at_s = *self.revoke_s.get_or_insert(now_s + SETTLE_S + standby_s);
         task.filter(|_| now_s >= at_s)
     }
 
@@ -407,9 +412,11 @@ impl Renewal {
         if let Some((attempt, ..)) = own {
             put(prefix.clone(), Entry::Attempt(attempt.clone()), Vec::new());
         }
-        let ranked = cx.ranked();
+        let duty = cx.duty();
+        let peer = |name: &&str| cx.host.peers.iter().find(|peer| peer.name == *name);
         for Replica { certificate, key, dirty } in &mut self.replicas {
-            let holders = ranked.iter().filter(|peer| certificate.readers.contains(&peer.reader()));
+            let ranked = duty.nodes().iter().filter_map(peer);
+            let holders = ranked.filter(|peer| certificate.readers.contains(&peer.reader()));
             let elected = holders.take(REPLICAS).any(|peer| peer.name == cx.me);
             if !(std::mem::take(dirty) || elected) || key.is_none() {
                 continue;

@@ -416,6 +416,9 @@ routes! {
             Member, Never, "" => "the secret's key, encrypted for the caller";
         /// Internal, between nodes: stores copies of the calling node's latest events.
         EventCopies, event_copies(): POST "/v1/timeline", Member, Never, "events" => "null";
+        /// Internal, between nodes: sends an alert or the heartbeat for a node that cannot.
+        Notify, notify(): POST "/v1/alerts",
+            Member, Never, "the alert, or null" => "why the receiver rejects it, or null";
         /// Internal, between nodes: a message among the voters of a replicated volume.
         ReplicaMessage, replica_message(set): POST "/v1/replicas/{set}",
             Member, Never, "a message" => "";

@@ -154,6 +154,15 @@ Condition, ConditionReason, Impact;
     DuplicateMachineUuid: Failure { uuid: String, nodes: String }
         = "machine UUID {uuid} is also used by node {nodes}; if a machine was cloned, give it its \
            own UUID";
+    /// A background task has failed six times in a row; the alert `TaskFailing` fires. Clears when
+    /// a retry succeeds.
+    TaskFailing: Limitation { task: String, error: String }
+        = "the background task {task} keeps failing: {error}; it is retried automatically";
+    /// A run of a background task takes far too long; the alert `TaskFailing` fires. Clears when
+    /// the run ends.
+    TaskStuck: Limitation { task: String }
+        = "the background task {task} is stuck; check the node's disks and network mounts, or \
+           restart the agent";
     /// No live node matches the `nodes` or `address` of a published port. It is shown only by
     /// `quelea status`, and clears when a node matches.
     PortUnpublished: Limitation { app: String, error: String } = "{app}: {error}";
@@ -215,7 +224,7 @@ Condition, ConditionReason, Impact;
     PodCleanupFailed: Failure { error: String }
         = "a terminated pod was not cleaned up: {error}; fix the cause, then restart the agent";
     /// A volume operation that a crash interrupted cannot be completed. Check the disk.
-    VolumeRecoveryFailed: Limitation { error: String }
+    VolumeRecoveryFailed: Failure { error: String }
         = "volume recovery failed: {error}; an interrupted volume operation is unfinished; check \
            the disk, then restart the agent";
     /// The state disk has no enforced project quotas, so a volume can exceed its `size`.
@@ -253,15 +262,15 @@ Condition, ConditionReason, Impact;
         = "cannot start monitoring the host firewall: {error}; changes by other programs are not \
            repaired; restart the agent";
     /// The overlay network may have an outdated list of nodes.
-    OverlayUpdateFailed: Limitation { error: String }
+    OverlayUpdateFailed: Failure { error: String }
         = "cannot update the peers of the overlay network: {error}; pods may not reach some nodes; \
            restart the agent";
     /// The overlay network may have outdated service backends.
-    ServiceUpdateFailed: Limitation { error: String }
+    ServiceUpdateFailed: Failure { error: String }
         = "cannot update the service routing table: {error}; connections may go to outdated \
            backends; restart the agent";
     /// The overlay network may enforce outdated `[allow]` rules.
-    NetworkPolicyFailed: Limitation { error: String }
+    NetworkPolicyFailed: Failure { error: String }
         = "cannot apply network policies: {error}; outdated `[allow]` rules may be in force; \
            restart the agent";
     /// Pods on the node cannot resolve names.
@@ -277,10 +286,10 @@ Condition, ConditionReason, Impact;
         = "cannot list the image store for garbage collection: {error}; unused images are not \
            removed; check the disk, then restart the agent";
     /// No pod starts or is torn down on the node.
-    WorkerStopped: Limitation {}
+    WorkerStopped: Failure {}
         = "the agent's worker thread has stopped, so pods cannot start; restart the agent";
     /// No image is fetched to the node.
-    ImageFetcherStopped: Limitation {}
+    ImageFetcherStopped: Failure {}
         = "the agent's image fetch thread has stopped; restart the agent";
     /// The disk usage of containers is not checked against their limits.
     DiskMonitorStopped: Limitation {}

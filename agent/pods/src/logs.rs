@@ -10,13 +10,13 @@
 //! A pod whose directory in `run` is gone has ended ([`crate::ended`]), by teardown or by a power
 //! cut. Pods started by an older agent have a directory instead of the link, and keep it.
 //!
-//! Writers never wait for the disk. A background thread starts writeback and enforces the limit on
+//! Writers never wait for the disk. The [`Janitor`] starts writeback and enforces the limit on
 //! all logs together.
 
 use std::io::{ErrorKind, Result};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use containers::log::CROWDED_NAME;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
@@ -27,10 +27,6 @@ use crate::worker::CHECKPOINT_NAME;
 
 /// All logs together may use this fraction (1/n) of their file system.
 const SHARE: u64 = 10;
-/// The scan interval. A power cut loses slightly more than this.
-const SCAN_INTERVAL: Duration = Duration::from_secs(5);
-/// After a scan the thread pauses this many times its duration.
-const PAUSE_FACTOR: u32 = 20;
 
 /// The directory of all logs.
 #[must_use]
@@ -64,31 +60,12 @@ pub fn place(state: &Path, pod_dir: &Path) -> Result<()> {
     made
 }
 
-/// Starts the thread that maintains a node's logs.
-///
-/// # Errors
-/// If the thread cannot be started.
-pub fn start(state: &Path, run: &Path) -> Result<()> {
-    let keeper = Janitor { logs: dir(state), run: run.to_owned() };
-    let look = move || {
-        ended::tidy(&keeper.run, &keeper.logs);
-        let mut since = UNIX_EPOCH;
-        loop {
-            let (begun, now) = (Instant::now(), SystemTime::now());
-            if let Err(error) = keeper.scan(since) {
-                tracing::warn!(%error, "cannot rotate or clean up the container log files");
-            }
-            // File timestamps are coarser than the clock.
-            since = now.checked_sub(Duration::from_secs(1)).unwrap_or(now);
-            std::thread::sleep(SCAN_INTERVAL.max(begun.elapsed() * PAUSE_FACTOR));
-        }
-    };
-    std::thread::Builder::new().name("logs".into()).stack_size(256 << 10).spawn(look).map(drop)
-}
-
-struct Janitor {
+/// Maintains a node's logs.
+pub struct Janitor {
     logs: PathBuf,
     run: PathBuf,
+    /// Earlier changes have been written back. `None` before the first scan.
+    since: Option<SystemTime>,
 }
 
 /// A log file that may be deleted to free space.
@@ -101,7 +78,22 @@ struct DeletableFile {
 }
 
 impl Janitor {
-    fn scan(&self, since: SystemTime) -> Result<()> {
+    #[must_use]
+    pub fn new(state: &Path, run: &Path) -> Self {
+        Self { logs: dir(state), run: run.to_owned(), since: None }
+    }
+
+    /// Starts the writeback of new lines, and deletes old files if all together are too large.
+    ///
+    /// # Errors
+    /// The directory of the logs cannot be read or changed.
+    pub fn scan(&mut self) -> Result<()> {
+        if self.since.is_none() {
+            ended::tidy(&self.run, &self.logs);
+        }
+        // File timestamps are coarser than the clock.
+        let now = SystemTime::now().checked_sub(Duration::from_secs(1)).unwrap_or(UNIX_EPOCH);
+        let since = self.since.replace(now).unwrap_or(UNIX_EPOCH);
         if !self.logs.exists() {
             // No pod has run here yet.
             return Ok(());
@@ -218,7 +210,7 @@ mod tests {
         for name in ["main.log.2", "main.log.1", "main.log"] {
             write(pod.join("logs").join(name), 30_000);
         }
-        let keeper = Janitor { logs: dir(&state), run };
+        let keeper = Janitor::new(&state, &run);
         let bound = |allowed| {
             let (total, spare) = keeper.survey(UNIX_EPOCH, true).unwrap();
             keeper.bound(total, spare, allowed).unwrap();

@@ -97,6 +97,6 @@ pub(super) async fn set_rack(
     if audit.signer.is_some() {
         shared.machine.network().note_operator();
     }
-    shared.machine.changed.notify_one();
+    shared.machine.changed.fire();
     Ok((Extension(audit), rack(State(shared)).await?))
 }

@@ -8,15 +8,16 @@ use axum::extract::{Query, State};
 use axum::response::Json;
 use client::ErrorCode;
 use client::types::{Alert, FlockEvent, Timeline};
-use identity::tls::Caller;
+use identity::tls::{Caller, Peer};
 use records::Grants;
 use serde::Deserialize;
 use storage::journal::NodeEvent;
 use storage::peer_events;
 
-use super::body::small_body;
+use super::body::{json_body, small_body};
 use crate::error::{Answer, ApiError};
-use crate::node::Outbox;
+use crate::monitor::courier::{self, Rejection};
+use crate::node::{Outbox, metrics};
 use crate::state::ServerState;
 
 #[derive(Deserialize)]
@@ -97,10 +98,7 @@ pub(super) async fn store_copies(
     Extension(caller): Extension<Caller>,
     body: Body,
 ) -> Answer<()> {
-    let Caller::Node(peer) = caller else {
-        let message = "permission denied: this API route is for nodes, not operators";
-        return Err(ApiError(ErrorCode::Forbidden, message.into()));
-    };
+    let peer = calling_node(caller)?;
     let events: Vec<NodeEvent> = serde_json::from_slice(&small_body(body).await?)
         .map_err(|error| ApiError::new(ErrorCode::InvalidRequest, error))?;
     let dir = shared.journal.peer_events();
@@ -123,4 +121,26 @@ pub(super) async fn alerts(
     let mut alerts = crate::problems::current(&shared, own).await?;
     alerts.retain(|it| grants.reads(it.subject.split_once('/').map(|(namespace, _)| namespace)));
     Ok(Json(alerts))
+}
+
+/// The URL is from this node's settings, so a caller reaches no other server through it.
+pub(super) async fn notify(
+    State(shared): State<ServerState>,
+    Extension(caller): Extension<Caller>,
+    body: Body,
+) -> Answer<Rejection> {
+    calling_node(caller)?;
+    let alert: Option<serde_json::Value> = json_body(body).await?;
+    let settings = shared.core.read(metrics::settings).await?;
+    let http = shared.core.read(courier::http_client).await?;
+    let sent = courier::send(&http, &settings, alert.as_ref()).await;
+    sent.map(Json).map_err(|error| ApiError::new(ErrorCode::UpstreamFailed, error))
+}
+
+fn calling_node(caller: Caller) -> Result<Peer, ApiError> {
+    let Caller::Node(peer) = caller else {
+        let message = "permission denied: this API route is for nodes, not operators";
+        return Err(ApiError(ErrorCode::Forbidden, message.into()));
+    };
+    Ok(peer)
 }

@@ -38,6 +38,7 @@ pub(super) async fn status(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
 ) -> Answer<client::types::Status> {
+    let tasks = crate::monitor::health::statuses(&shared.monitor.tasks, &grants);
     let mut status = shared
         .core
         .read(
@@ -51,7 +52,7 @@ pub(super) async fn status(
         )
         .await?;
     (status.rss_bytes, status.own_bytes) = (host::rss_bytes(), host::own_bytes());
-    Ok(Json(status))
+    Ok(Json(types::Status { tasks, ..status }))
 }
 
 pub(super) async fn nodes(

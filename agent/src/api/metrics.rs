@@ -47,6 +47,7 @@ pub(super) async fn scrape(
     .sample(&[], failures.copies.len() as u64);
     machine(&mut out, &shared);
     crate::machine::health::metrics(&mut out, &shared.machine);
+    crate::monitor::health::metrics(&mut out, &shared.monitor.tasks);
     apps(&mut out, &coordinated);
     pods(&mut out, &local);
     replicated_volumes(&mut out, &volumes);

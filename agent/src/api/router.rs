@@ -101,6 +101,7 @@ fn handler(route: Route) -> Option<MethodRouter<ServerState>> {
         Route::Timeline => on(method, events::timeline),
         Route::EventCopies => on(method, events::store_copies),
         Route::Alerts => on(method, events::alerts),
+        Route::Notify => on(method, events::notify),
         Route::AuditLog => on(method, records::audit),
         Route::Namespaces => on(method, super::scheduling::namespaces),
         Route::Failover => on(method, super::scheduling::failover),
@@ -129,8 +130,17 @@ fn handler(route: Route) -> Option<MethodRouter<ServerState>> {
 
 /// The API for nodes, operators and root.
 pub(crate) fn members(state: ServerState) -> Router {
+    guarded(state, Route::ALL)
+}
+
+/// The API of the connections that carry votes.
+pub(super) fn voters(state: ServerState) -> Router {
+    guarded(state, &[Route::ReplicaMessage])
+}
+
+fn guarded(state: ServerState, routes: &[Route]) -> Router {
     let mut router = Router::new();
-    for &route in Route::ALL.iter().filter(|route| route.access() != Access::Invite) {
+    for &route in routes.iter().filter(|route| route.access() != Access::Invite) {
         let Some(handler) = handler(route) else { continue };
         let guard = middleware::from_fn_with_state((state.clone(), route), access::guard);
         router = router.route(route.pattern(), handler.route_layer(guard));

@@ -1,5 +1,8 @@
 //! The API server: one thread with one tokio runtime. Queries about the flock go to the core thread
 //! ([`crate::calls`]).
+//!
+//! The listener thread accepts the network's connections. It keeps those that carry the votes of
+//! replicated volumes, so that no slow handler and no crowd of clients delays a failover.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -19,9 +22,11 @@ use hyper_util::service::TowerToHyperService;
 use identity::tls::{self, Caller};
 use nix::sys::socket::{setsockopt, sockopt};
 use quelea_http::Stream;
-use rustls::ServerConfig;
+use rustls::{ClientConfig, ServerConfig};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener};
-use tokio::sync::oneshot;
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::{Instant, timeout_at};
 use tokio_rustls::server::TlsStream;
 
 use super::limiter::{Bounds, BusyGuard, Limiter, Permit};
@@ -53,6 +58,21 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const LINGER: Duration = Duration::from_secs(10);
 /// Pause after a connection could not be accepted: out of descriptors, for example.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Connections that a thread has been given but not yet taken. Further ones stay with the listener,
+/// which can evict them.
+const HANDOVERS_MAX: usize = 64;
+/// A client offers this protocol (ALPN, RFC 7301) on a connection for votes. No server selects it,
+/// so an older one serves the connection like any other.
+const VOTES_PROTOCOL: &[u8] = b"quelea-votes/1";
+/// A node's TLS `ClientHello` is shorter.
+const HELLO_BYTES_MAX: usize = 1024;
+
+/// The TLS configuration for sending votes.
+pub(crate) fn for_votes(tls: &ClientConfig) -> Arc<ClientConfig> {
+    let mut tls = tls.clone();
+    tls.alpn_protocols = vec![VOTES_PROTOCOL.to_vec()];
+    Arc::new(tls)
+}
 
 /// Serves until the process ends.
 ///
@@ -63,9 +83,10 @@ pub(crate) async fn serve(
     socket: PathBuf,
     tcp: SocketAddr,
     tls: Arc<ServerConfig>,
+    listener: Handle,
     ready: oneshot::Sender<anyhow::Result<()>>,
 ) {
-    let listeners = bind(&socket, tcp).await;
+    let listeners = bind(&socket, tcp, &listener);
     let (unix, tcp) = match listeners {
         Ok(listeners) => listeners,
         Err(error) => {
@@ -74,8 +95,9 @@ pub(crate) async fn serve(
         }
     };
     let _ = ready.send(Ok(()));
-    let (app, invitees) = (router::members(shared.clone()), router::invitees(shared));
-    tokio::join!(serve_local(unix, app.clone()), serve_network(tcp, app, invitees, tls));
+    let app = router::members(shared.clone());
+    listener.spawn(serve_network(tcp, shared, (Handle::current(), app.clone()), tls));
+    serve_local(unix, app).await;
 }
 
 /// Serves root on the unix socket. It has its own limit, so that the network cannot lock it out.
@@ -94,45 +116,101 @@ async fn serve_local(listener: UnixListener, app: Router) {
     }
 }
 
-/// Operators and nodes, by their certificates.
+/// A thread that serves connections from the network, with its routes and limits.
+struct Server {
+    runtime: Handle,
+    /// Enforces [`HANDOVERS_MAX`].
+    handovers: Arc<Semaphore>,
+    acceptor: tokio_rustls::TlsAcceptor,
+    members: (Router, Limiter),
+    invitees: (Router, Limiter),
+}
+
+/// Accepts connections. It serves those with votes on its own thread, and the others on `api`.
 async fn serve_network(
     listener: TcpListener,
-    app: Router,
-    invitees: Router,
+    shared: ServerState,
+    (api, app): (Handle, Router),
     tls: Arc<ServerConfig>,
 ) {
-    let acceptor = tokio_rustls::TlsAcceptor::from(tls);
-    let (unproven, served) = (Limiter::new(HANDSHAKES), Limiter::new(CONNECTIONS));
-    let invited = Limiter::new(INVITEES);
+    let server = |runtime, members, invitees| {
+        Arc::new(Server {
+            runtime,
+            handovers: Arc::new(Semaphore::new(HANDOVERS_MAX)),
+            acceptor: tls.clone().into(),
+            members: (members, Limiter::new(CONNECTIONS)),
+            invitees: (invitees, Limiter::new(INVITEES)),
+        })
+    };
+    let api = server(api, app, router::invitees(shared.clone()));
+    let votes = server(Handle::current(), router::voters(shared), Router::new());
+    let unproven = Limiter::new(HANDSHAKES);
     loop {
         let Ok((stream, from)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let client = from.ip().to_canonical();
         // A handshake can always be evicted, so this does not fail.
-        let Some(permit) = unproven.enter(client) else { continue };
-        let (app, acceptor, served) = (app.clone(), acceptor.clone(), served.clone());
-        let (invitees, invited) = (invitees.clone(), invited.clone());
-        tokio::spawn(async move {
-            let Permit { mut evicted, slot } = permit;
-            let proven = tokio::select! {
-                _ = &mut evicted => return,
-                proven = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(stream, acceptor, from)) => proven,
-            };
-            let Ok(Some((stream, caller))) = proven else { return };
-            let (app, served) = if caller.is_some() { (app, served) } else { (invitees, invited) };
-            match tokio::time::timeout(SLOT_TIMEOUT, served.wait(client)).await {
-                Ok(permit) => {
-                    drop(slot);
-                    serve_caller(stream, app, caller, permit).await;
-                }
-                Err(_) => {
-                    let refused = connection(stream, Router::new().fallback(overloaded));
-                    let _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, refused).await;
-                }
+        let Some(permit) = unproven.enter(from.ip().to_canonical()) else { continue };
+        tokio::spawn(hand_over(stream, from, permit, [api.clone(), votes.clone()]));
+    }
+}
+
+/// Gives a connection to its thread, once it has sent its first bytes. Until then it costs a
+/// descriptor, but no TLS buffers.
+async fn hand_over(
+    stream: TcpStream,
+    from: SocketAddr,
+    mut permit: Permit,
+    [api, votes]: [Arc<Server>; 2],
+) {
+    let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
+    let choice = async {
+        let server = if carries_votes(&stream).await.ok()? { votes } else { api };
+        let handover = server.handovers.clone().acquire_owned().await.ok()?;
+        Some((server, handover))
+    };
+    let choice = tokio::select! {
+        _ = &mut permit.evicted => return,
+        choice = timeout_at(deadline, choice) => choice,
+    };
+    let (Ok(Some((server, handover))), Ok(stream)) = (choice, stream.into_std()) else { return };
+    server.runtime.clone().spawn(async move {
+        drop(handover);
+        if let Ok(stream) = TcpStream::from_std(stream) {
+            server.admit(stream, from, permit, deadline).await;
+        }
+    });
+}
+
+/// The answer only chooses a thread and grants nothing, so the `ClientHello` is not parsed.
+async fn carries_votes(stream: &TcpStream) -> std::io::Result<bool> {
+    stream.readable().await?;
+    let mut hello = vec![0; HELLO_BYTES_MAX];
+    stream.peek(&mut hello).await?;
+    Ok(hello.windows(VOTES_PROTOCOL.len()).any(|bytes| bytes == VOTES_PROTOCOL))
+}
+
+impl Server {
+    /// Serves an operator or a node by its certificate, and an invitee without one.
+    async fn admit(&self, stream: TcpStream, from: SocketAddr, permit: Permit, deadline: Instant) {
+        let Permit { mut evicted, slot } = permit;
+        let proven = tokio::select! {
+            _ = &mut evicted => return,
+            proven = timeout_at(deadline, handshake(stream, self.acceptor.clone(), from)) => proven,
+        };
+        let Ok(Some((stream, caller))) = proven else { return };
+        let (app, limiter) = if caller.is_some() { &self.members } else { &self.invitees };
+        match tokio::time::timeout(SLOT_TIMEOUT, limiter.wait(from.ip().to_canonical())).await {
+            Ok(permit) => {
+                drop(slot);
+                serve_caller(stream, app.clone(), caller, permit).await;
             }
-        });
+            Err(_) => {
+                let refused = connection(stream, Router::new().fallback(overloaded));
+                let _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, refused).await;
+            }
+        }
     }
 }
 
@@ -142,8 +220,6 @@ async fn handshake(
     acceptor: tokio_rustls::TlsAcceptor,
     from: SocketAddr,
 ) -> Option<(TlsStream<TcpStream>, Option<Caller>)> {
-    // A silent client costs a descriptor, but no TLS buffers.
-    stream.readable().await.ok()?;
     // A failure only costs latency.
     let _ = stream.set_nodelay(true);
     let stream = acceptor.accept(stream).await.ok()?;
@@ -254,9 +330,10 @@ impl hyper::body::Body for ResponseBody {
     }
 }
 
-async fn bind(
+fn bind(
     socket: &std::path::Path,
     tcp: SocketAddr,
+    listener: &Handle,
 ) -> anyhow::Result<(UnixListener, TcpListener)> {
     use std::os::unix::fs::PermissionsExt as _;
 
@@ -271,6 +348,7 @@ async fn bind(
         .with_context(|| format!("cannot listen on {}", socket.display()))?;
     std::fs::set_permissions(socket, std::fs::Permissions::from_mode(0o600))
         .with_context(|| format!("cannot set the permissions of {}", socket.display()))?;
+    let _context = listener.enter();
     let tcp = listen(tcp).with_context(|| {
         format!("cannot listen on TCP {tcp}: is another agent running, or is the address not this machine's? See `ports.api` and `address` in node.toml")
     })?;
@@ -296,6 +374,35 @@ mod tests {
     use nix::sys::socket::getsockopt;
 
     use super::*;
+    use crate::replicas::Envelope;
+    use crate::rig::Rig;
+
+    /// Nothing drives the API's runtime or the core's loop in this test.
+    #[test]
+    fn votes_are_answered_while_the_api_and_core_threads_are_blocked() {
+        let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let (rig, api) = (Rig::new(), runtime().unwrap());
+        let config = &rig.cluster().config;
+        let plain = tls::client(&config.credentials, "node").unwrap();
+        runtime().unwrap().block_on(async {
+            let listener = listen("127.0.0.1:0".parse().unwrap()).unwrap();
+            let addr = listener.local_addr().unwrap();
+            let app = (api.handle().clone(), router::members(rig.shared.clone()));
+            let server = tls::server(&config.credentials).unwrap();
+            tokio::spawn(serve_network(listener, rig.shared.clone(), app, server));
+            let post = |tls, path: String| {
+                let node = client::Endpoint::Https { addr, node: config.name.clone(), tls };
+                let body = client::full(Envelope::default().encode());
+                tokio::spawn(async move { node.send(hyper::Method::POST, &path, body).await })
+            };
+            let vote = || client::routes::replica_message(1);
+            let crowd = Vec::from_iter((0..2 * HANDOVERS_MAX).map(|_| post(plain.clone(), vote())));
+            post(for_votes(&plain), vote()).await.unwrap().unwrap();
+            assert!(crowd.iter().any(|request| !request.is_finished()));
+            let other = post(for_votes(&plain), client::routes::event_copies()).await.unwrap();
+            assert_eq!(other.unwrap_err().code(), Some(ErrorCode::NoSuchRoute));
+        });
+    }
 
     #[tokio::test]
     async fn segments_pass_the_least_link_in_both_directions() {

@@ -5,12 +5,13 @@ use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use client::types::{MachineDetail, Port};
+use events::Condition;
 use hardware::{Monitor, Sample};
-use setup::boot_facts;
+use setup::boot_facts::{self, Boot};
+use tasks::{Error, Next, Run, Schedule, Task};
 use telemetry::exposition::Exposition;
 
 use super::MachineState;
-use crate::error::ApiError;
 use crate::node::command::SetConditions;
 use crate::state::ServerState;
 
@@ -40,37 +41,57 @@ fn missing_firmware(line: &str) -> Option<(String, String)> {
     ))
 }
 
-pub(crate) async fn run(shared: &ServerState) -> Result<(), ApiError> {
-    let (boot, start) = (shared.machine.boot(), Instant::now());
-    if boot.state.is_empty() {
-        return Ok(());
+pub(crate) struct HardwareCheck {
+    shared: ServerState,
+    state_device: String,
+    start: Instant,
+    turns: u64,
+    /// The devices without firmware.
+    lacking: Vec<(String, String)>,
+    monitor: Monitor,
+    reported: Vec<Condition>,
+}
+
+impl Task for HardwareCheck {
+    fn schedule(&self) -> Schedule {
+        Schedule::every("hardware", INTERVAL)
     }
-    // Drivers ask for their firmware at the boot.
-    let log = crate::api::read_console().map(|it| it.text).unwrap_or_default();
-    let lacking = Vec::from_iter(log.lines().filter_map(missing_firmware));
-    drop(log);
-    let (mut monitor, mut sample, mut last) = (Monitor::default(), Sample::default(), Vec::new());
-    for turn in 0u64.. {
-        sample.read_links(SYS.as_ref(), &lldp(&shared.machine.run));
-        if turn % TURNS_PER_CHECK == 0 {
-            let (device, lacking) = (boot.state_device.clone(), lacking.clone());
-            let check = move || {
-                sample.read_parts(SYS.as_ref(), &device);
-                sample.unusable = [lacking, initd::machine::unusable_devices()].concat();
-                sample.unusable.truncate(UNUSABLE_MAX);
-                sample
-            };
-            sample = tokio::task::spawn_blocking(check).await.map_err(ApiError::interrupted)?;
-        }
-        let conditions = monitor.judge(start.elapsed().as_secs(), &sample);
-        shared.machine.hardware.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&sample);
-        if conditions != last {
-            last.clone_from(&conditions);
-            shared.core.command(SetConditions { reasons: hardware::REASONS, conditions }).await?;
-        }
-        tokio::time::sleep(INTERVAL).await;
+
+    fn run(&mut self) -> Run<'_> {
+        Box::pin(self.check())
     }
-    Ok(())
+}
+
+impl HardwareCheck {
+    pub(crate) fn new(shared: &ServerState, boot: &Boot) -> Self {
+        let (shared, state_device) = (shared.clone(), boot.state_device.clone());
+        let (turns, lacking, monitor, reported) = Default::default();
+        Self { shared, state_device, start: Instant::now(), turns, lacking, monitor, reported }
+    }
+
+    async fn check(&mut self) -> Result<Next, Error> {
+        let ServerState { machine, core, .. } = &self.shared;
+        if self.turns == 0 {
+            // Drivers ask for their firmware at the boot.
+            let log = crate::api::read_console().map(|it| it.text).unwrap_or_default();
+            self.lacking = log.lines().filter_map(missing_firmware).collect();
+        }
+        let mut sample = machine.sample();
+        sample.read_links(SYS.as_ref(), &lldp(&machine.run));
+        if self.turns.is_multiple_of(TURNS_PER_CHECK) {
+            sample.read_parts(SYS.as_ref(), &self.state_device);
+            sample.unusable = [self.lacking.clone(), initd::machine::unusable_devices()].concat();
+            sample.unusable.truncate(UNUSABLE_MAX);
+        }
+        self.turns += 1;
+        let conditions = self.monitor.judge(self.start.elapsed().as_secs(), &sample);
+        *machine.hardware.lock().unwrap_or_else(PoisonError::into_inner) = sample;
+        if conditions != self.reported {
+            self.reported.clone_from(&conditions);
+            core.command(SetConditions { reasons: hardware::REASONS, conditions }).await?;
+        }
+        Ok(Next::Period)
+    }
 }
 
 impl MachineState {

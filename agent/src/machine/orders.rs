@@ -66,7 +66,7 @@ pub(crate) async fn run(
     let job = Job { staging, ..job };
     let reboots = !matches!(job.action, Action::Wipe { .. } | Action::Replace { .. });
     let message = blocking(move || job.run()).await;
-    shared.machine.changed.notify_one();
+    shared.machine.changed.fire();
     let message = message?;
     let result = message.lines().last().unwrap_or_default().to_owned();
     shared.core.command(Report { about: "machine", event: Event::DisksChanged { result } }).await?;

@@ -11,6 +11,7 @@ use installer::Installation;
 use netboot::serve::rack::{Install, Rack, Switches};
 use setup::boot_facts::{self, Boot, Net};
 use setup::order::Action;
+use tasks::{Error, Next, Run, Schedule, Task};
 
 use self::disks::Disks;
 use super::{booted_slot, cabling, network, orders, own_settings};
@@ -24,6 +25,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const TRIAL_INTERVAL: Duration = Duration::from_millis(500);
 /// A failed installation or boot server is tried again after this time, or after an order.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+/// A turn may fetch the boot files, and install them.
+const STUCK_AFTER: Duration = Duration::from_secs(1800);
 const REASONS: &[ConditionReason] = &[
     ConditionReason::BootDiskFailed,
     ConditionReason::MirrorDegraded,
@@ -46,6 +49,8 @@ struct Settings {
 #[derive(Default)]
 struct Watcher {
     boot: Boot,
+    /// The count of orders and new files that it has taken into account.
+    changes: u64,
     disks: Option<Disks>,
     rack: Settings,
     network: network::Trial,
@@ -55,24 +60,44 @@ struct Watcher {
     server_error: Option<(Instant, Condition)>,
 }
 
-pub(crate) async fn run(shared: &ServerState) -> Result<(), ApiError> {
-    let mut watcher = Watcher { boot: shared.machine.boot(), ..Watcher::default() };
-    if watcher.boot.state.is_empty() {
-        return Ok(());
+pub(crate) struct MachineCheck {
+    shared: ServerState,
+    watcher: Watcher,
+    reported: Option<(BootReport, Vec<Condition>)>,
+}
+
+impl Task for MachineCheck {
+    fn schedule(&self) -> Schedule {
+        let schedule =
+            Schedule { stuck_after: STUCK_AFTER, ..Schedule::every("machine", INTERVAL) };
+        schedule.woken_by(&self.shared.machine.changed.subscribe())
     }
-    let mut last = None;
-    loop {
+
+    fn run(&mut self) -> Run<'_> {
+        Box::pin(self.check())
+    }
+}
+
+impl MachineCheck {
+    pub(crate) fn new(shared: &ServerState, boot: Boot) -> Self {
+        let watcher = Watcher { boot, ..Watcher::default() };
+        Self { shared: shared.clone(), watcher, reported: None }
+    }
+
+    async fn check(&mut self) -> Result<Next, Error> {
+        let Self { shared, watcher, reported } = self;
+        let changes = shared.machine.changed.count();
+        if std::mem::replace(&mut watcher.changes, changes) != changes {
+            (watcher.disks, watcher.install_error, watcher.server_error) = (None, None, None);
+        }
         let now = watcher.turn(shared).await?;
-        let pause =
-            if now.0.is_on_trial || now.0.tries_network { TRIAL_INTERVAL } else { INTERVAL };
-        if last.as_ref() != Some(&now) {
-            let (report, conditions) = last.insert(now).clone();
+        let is_trial = now.0.is_on_trial || now.0.tries_network;
+        if reported.as_ref() != Some(&now) {
+            let (report, conditions) = reported.insert(now).clone();
             shared.core.command(ReportBoot { report }).await?;
             shared.core.command(SetConditions { reasons: REASONS, conditions }).await?;
         }
-        if tokio::time::timeout(pause, shared.machine.changed.notified()).await.is_ok() {
-            (watcher.disks, watcher.install_error, watcher.server_error) = (None, None, None);
-        }
+        Ok(if is_trial { Next::After(TRIAL_INTERVAL) } else { Next::Period })
     }
 }
 
@@ -158,7 +183,7 @@ impl Watcher {
             orders::run(shared, turn, Action::Install { disks, wipe: false }, None).await
         {
             // The failure has woken this task, which must not try again at once.
-            let _ = tokio::time::timeout(Duration::ZERO, shared.machine.changed.notified()).await;
+            self.changes = shared.machine.changed.count();
             self.install_error = Some((Instant::now(), Condition::InstallPending { error }));
         }
         Ok(())

@@ -1,48 +1,86 @@
 //! Posts the flock's problems to the webhook.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
-use std::sync::PoisonError;
-use std::time::Instant;
+use std::io;
+use std::time::{Duration, Instant};
 
-use quelea_http::Url;
 use serde_json::{Value, json};
-use telemetry::alerts::{APP, Alerts, DiskTrend, Notification, PUBLISH, UPDATE};
+use tasks::{Error, Next, Run, Schedule, Task, WakeUp};
+use telemetry::alerts::{APP, Alerts, Notification, PUBLISH, UPDATE};
 
-use super::{Health, TICK};
+use super::TICK;
+use super::courier::Courier;
 use crate::error::ApiError;
 use crate::node::command::PublishAlerts;
 use crate::node::{Cluster, Services, metrics, views};
 use crate::problems::{Details, observe};
 use crate::state::ServerState;
 
-pub(super) async fn run(shared: &ServerState, http: &quelea_http::Client) -> Result<(), ApiError> {
-    let (mut alerts, mut trend) = (Alerts::new(&shared.name), DiskTrend::default());
-    let (mut health, start) = (Health::of("sending alerts"), Instant::now());
-    loop {
-        tokio::time::sleep(TICK).await;
-        let now_s = start.elapsed().as_secs();
-        let hours_left = shared.disk_space().and_then(|(_, free)| trend.hours_left(now_s, free));
-        *shared.disk_trend.lock().unwrap_or_else(PoisonError::into_inner) = hours_left;
+pub(super) const NAME: &str = "alerts";
+/// Nodes react to new settings at different times within this, so that two do not retry an alert
+/// at the same moment.
+const SPREAD_MS: u64 = 5000;
+
+pub(super) struct AlertSender {
+    shared: ServerState,
+    courier: Courier,
+    settings: WakeUp,
+    alerts: Alerts,
+    start: Instant,
+}
+
+impl Task for AlertSender {
+    fn schedule(&self) -> Schedule {
+        let hash = sched::hash::stable(&[self.shared.name.as_bytes()]);
+        let schedule = Schedule::every(NAME, TICK).woken_by(&self.settings);
+        Schedule {
+            debounce: Duration::from_millis(hash % SPREAD_MS),
+            backoff_max: TICK,
+            ..schedule
+        }
+    }
+
+    fn run(&mut self) -> Run<'_> {
+        Box::pin(self.send_due())
+    }
+}
+
+impl AlertSender {
+    pub(super) fn new(shared: &ServerState, courier: Courier, settings: WakeUp) -> Self {
+        let (alerts, start) = (Alerts::new(&shared.name), Instant::now());
+        Self { shared: shared.clone(), courier, settings, alerts, start }
+    }
+
+    async fn send_due(&mut self) -> Result<Next, Error> {
+        let Self { shared, courier, alerts, start, .. } = self;
         let settings = shared.core.read(metrics::settings).await?;
-        let Ok(url) = Url::parse(&settings.webhook) else {
-            alerts = Alerts::new(&shared.name);
+        if settings.webhook.is_empty() {
+            *alerts = Alerts::new(&shared.name);
             shared.core.command(PublishAlerts { records: BTreeMap::new() }).await?;
-            continue;
-        };
+            return Ok(Next::Off);
+        }
+        // An agent that has just started has an outdated view of the flock.
+        if start.elapsed() < TICK {
+            return Ok(Next::Period);
+        }
+        let (now_s, began) = (start.elapsed().as_secs(), Instant::now());
         let (view, details) = observe(shared, alerts.open().cloned().collect(), false).await?;
-        for due in alerts.step(now_s, settings.alert_after_s(), &view) {
-            let sent =
-                telemetry::sink::post(http, &url, &body(shared, &due, &details).await?).await;
-            health.report(shared, sent.as_ref().err()).await;
-            if sent.is_err_and(|error| error.kind() != ErrorKind::InvalidData) {
-                break;
-            }
+        let due = alerts.step(now_s, settings.alert_after_s(), &view);
+        shared.core.command(PublishAlerts { records: alerts.records() }).await?;
+        let (mut next, mut own_error, mut rejection) = (Next::Period, None, None);
+        for due in due {
+            let body = body(shared, &due, &details).await?;
+            rejection = courier.deliver(Some(&body), &mut own_error).await?.or(rejection);
             alerts.delivered(now_s, due);
             // The next request may hang, and this node may not outlive it.
             shared.core.command(PublishAlerts { records: alerts.records() }).await?;
+            // By now the second node may have sent the rest.
+            if began.elapsed() > 3 * TICK {
+                next = Next::After(Duration::ZERO);
+                break;
+            }
         }
-        shared.core.command(PublishAlerts { records: alerts.records() }).await?;
+        rejection.map_or(Ok(next), |reason| Err(io::Error::other(reason).into()))
     }
 }
 

@@ -1,18 +1,21 @@
 //! Sends this node's events to one other node, so that its last ones can be read after its death.
 
+use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::http::Method;
 use client::{Endpoint, PersistentClient, routes};
 use records::Grants;
 use rustls::ClientConfig;
 use storage::journal::NodeEvent;
-use tokio::time::{sleep, timeout};
+use tasks::{Error, Next, Run, Schedule, Task, WakeUp};
+use tokio::time::timeout;
 
 use super::TICK;
-use crate::error::ApiError;
-use crate::node::{Cluster, Outbox, metrics};
+use crate::calls::Core;
+use crate::node::{Cluster, Outbox, duty};
 use crate::state::ServerState;
 
 /// Events that follow the first within this time share its request.
@@ -22,12 +25,10 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Of more events than fit into this many bytes, the latest are sent.
 const REQUEST_BYTES_MAX: usize = 24 << 10;
 
-/// The node that keeps the copies. Rendezvous hashing spreads them over nodes and racks.
-fn peer(cluster: &Cluster) -> Option<&str> {
-    let own = cluster.name();
-    let others = metrics::members(cluster).filter(|(name, state)| *name != own && state.is_live());
-    let rank = |name: &&str| sched::hash::stable(&[own.as_bytes(), name.as_bytes()]);
-    others.map(|(name, _)| name).max_by_key(rank)
+/// The node that keeps the copies, and its address.
+fn peer(cluster: &Cluster, failures: u32) -> Option<(String, SocketAddr)> {
+    let node = *duty::peers(cluster, &|_| true).after_failures(failures).nodes().first()?;
+    Some((node.to_owned(), cluster.api_of(node).ok()?))
 }
 
 /// A JSON list of the latest events that fit a request; `None` for an empty one.
@@ -43,24 +44,45 @@ fn body(events: &[NodeEvent]) -> Option<String> {
     (!fitting.is_empty()).then(|| format!("[{}]", fitting.join(",")))
 }
 
-pub(super) async fn run(shared: &ServerState, tls: Arc<ClientConfig>) -> Result<(), ApiError> {
-    let mut next = shared.core.read(|out: &Outbox| out.events().subscribe()).await?;
-    // The peer, and the cursor up to which it has the events.
-    let (mut receiver, mut cursor) = (String::new(), 0);
-    let mut connection: Option<PersistentClient> = None;
-    loop {
-        // A change of membership is an event too, so a new peer is noticed.
-        while *next.borrow_and_update() <= cursor {
-            match timeout(TICK, next.changed()).await {
-                Ok(Ok(())) => {}
-                Ok(Err(_)) => return Ok(()),
-                Err(_) => connection = None,
-            }
+pub(super) struct EventCopier {
+    core: Core,
+    tls: Arc<ClientConfig>,
+    /// A change of membership is an event too, so a new peer is noticed.
+    events: WakeUp,
+    /// The peer, and the cursor up to which it has the events.
+    receiver: String,
+    cursor: u64,
+    /// The connection to it, and its last use.
+    connection: Option<(PersistentClient, Instant)>,
+    /// Counts the peers that could not be reached.
+    failures: u32,
+}
+
+impl Task for EventCopier {
+    fn schedule(&self) -> Schedule {
+        let schedule = Schedule::every("event-copies", 3 * PAUSE).woken_by(&self.events);
+        Schedule { debounce: BATCH, backoff_max: TICK, ..schedule }
+    }
+
+    fn run(&mut self) -> Run<'_> {
+        Box::pin(self.copy())
+    }
+}
+
+impl EventCopier {
+    pub(super) fn new(shared: &ServerState, tls: Arc<ClientConfig>, events: WakeUp) -> Self {
+        let (receiver, cursor, connection, failures) = Default::default();
+        Self { core: shared.core.clone(), tls, events, receiver, cursor, connection, failures }
+    }
+
+    async fn copy(&mut self) -> Result<Next, Error> {
+        self.connection.take_if(|(_, used)| used.elapsed() >= TICK);
+        if let Some((_, used)) = &self.connection {
+            tokio::time::sleep(PAUSE.saturating_sub(used.elapsed())).await;
         }
-        sleep(BATCH).await;
-        let (last, since) = (receiver.clone(), cursor);
+        let (last, since, failures) = (self.receiver.clone(), self.cursor, self.failures);
         let read = move |cluster: &Cluster, out: &Outbox| {
-            let peer = peer(cluster).and_then(|it| Some((it.to_owned(), cluster.api_of(it).ok()?)));
+            let peer = peer(cluster, failures);
             let since =
                 if peer.as_ref().is_some_and(|(node, _)| *node != last) { 0 } else { since };
             let everything = Grants::default();
@@ -68,22 +90,31 @@ pub(super) async fn run(shared: &ServerState, tls: Arc<ClientConfig>) -> Result<
             let own = Vec::from_iter(events.filter(|it| !it.event.is_observation()));
             (peer, own, *out.events().subscribe().borrow())
         };
-        let (peer, events, end) = shared.core.read(read).await?;
-        let Some(((node, addr), body)) = peer.zip(body(&events)) else {
-            cursor = end;
-            continue;
+        let (peer, events, end) = self.core.read(read).await?;
+        if let Some(((node, addr), body)) = peer.zip(body(&events)) {
+            drop(events);
+            let sent = self.send(node, addr, body).await;
+            sent.inspect_err(|_| self.failures = failures.wrapping_add(1))?;
+        }
+        self.cursor = end;
+        // One more run closes the connection.
+        Ok(if self.connection.is_some() { Next::After(TICK) } else { Next::WakeUp })
+    }
+
+    async fn send(&mut self, node: String, addr: SocketAddr, body: String) -> Result<(), Error> {
+        let mut client = match self.connection.take() {
+            Some((client, _)) if node == self.receiver => client,
+            _ => Endpoint::Https { addr, node: node.clone(), tls: self.tls.clone() }.kept(),
         };
-        drop(events);
-        let open = || Endpoint::Https { addr, node: node.clone(), tls: tls.clone() }.kept();
-        let mut client = connection.take().filter(|_| node == receiver).unwrap_or_else(open);
         let path = routes::event_copies();
-        match timeout(TICK, client.json::<()>(Method::POST, &path, body.into())).await {
+        let answer = timeout(TICK, client.json::<()>(Method::POST, &path, body.into())).await;
+        match answer.map_err(|_| io::Error::other(format!("node {node} does not answer")))? {
             // A node that refuses them, such as an older one, would do so again.
-            Ok(Ok(()) | Err(client::Error::Refused { .. })) => {
-                (receiver, cursor, connection) = (node, end, Some(client));
-                sleep(PAUSE).await;
+            Ok(()) | Err(client::Error::Refused { .. }) => {
+                (self.receiver, self.connection) = (node, Some((client, Instant::now())));
+                Ok(())
             }
-            _ => sleep(3 * PAUSE).await,
+            Err(error) => Err(error.into()),
         }
     }
 }

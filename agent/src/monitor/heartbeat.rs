@@ -1,34 +1,56 @@
-//! Tells an outside monitor that the flock is alive.
+//! Tells an outside monitor that the flock is alive. Two nodes do, because neither can see whether
+//! the other has.
 
+use std::io;
 use std::time::{Duration, Instant};
 
-use quelea_http::Url;
+use tasks::{Next, Run, Schedule, Task, WakeUp};
 
-use super::{Health, TICK};
-use crate::error::ApiError;
-use crate::node::{Cluster, metrics};
+use super::TICK;
+use super::courier::Courier;
+use crate::calls::Core;
+use crate::node::{Cluster, duty, metrics};
 use crate::state::ServerState;
 
+pub(super) const NAME: &str = "heartbeat";
 /// With the granularity of [`TICK`], a request is sent at least once a minute.
 const EVERY: Duration = Duration::from_secs(45);
 
-/// The heartbeat URL, if this node is the first live one and so has to request it.
-fn duty(cluster: &Cluster) -> Option<Url> {
-    let url = Url::parse(&metrics::settings(cluster).heartbeat).ok()?;
-    let live = metrics::members(cluster).filter(|(_, state)| state.is_live());
-    (live.map(|(name, _)| name).min() == Some(cluster.name())).then_some(url)
+pub(super) struct Heartbeat {
+    core: Core,
+    courier: Courier,
+    settings: WakeUp,
+    sent: Option<Instant>,
 }
 
-pub(super) async fn run(shared: &ServerState, http: &quelea_http::Client) -> Result<(), ApiError> {
-    let (mut health, mut sent) = (Health::of("sending the heartbeat"), None::<Instant>);
-    loop {
-        tokio::time::sleep(TICK).await;
-        if sent.is_some_and(|sent| sent.elapsed() < EVERY) {
-            continue;
-        }
-        let Some(url) = shared.core.read(duty).await? else { continue };
-        let result = telemetry::sink::get(http, &url).await;
-        health.report(shared, result.as_ref().err()).await;
-        sent = result.ok().map(|()| Instant::now());
+impl Heartbeat {
+    pub(super) fn new(shared: &ServerState, courier: Courier, settings: WakeUp) -> Self {
+        Self { core: shared.core.clone(), courier, settings, sent: None }
+    }
+}
+
+/// `None` if the flock has no heartbeat.
+fn is_on_duty(cluster: &Cluster) -> Option<bool> {
+    let is_wanted = !metrics::settings(cluster).heartbeat.is_empty();
+    is_wanted.then(|| duty::notifiers(cluster).position(cluster.name()).is_some())
+}
+
+impl Task for Heartbeat {
+    fn schedule(&self) -> Schedule {
+        Schedule { backoff_max: TICK, ..Schedule::every(NAME, TICK).woken_by(&self.settings) }
+    }
+
+    fn run(&mut self) -> Run<'_> {
+        Box::pin(async {
+            let Some(is_on_duty) = self.core.read(is_on_duty).await? else { return Ok(Next::Off) };
+            if is_on_duty && self.sent.is_none_or(|sent| sent.elapsed() >= EVERY) {
+                let began = Instant::now();
+                if let Some(rejection) = self.courier.deliver(None, &mut None).await? {
+                    return Err(io::Error::other(rejection).into());
+                }
+                self.sent = Some(began);
+            }
+            Ok(Next::Period)
+        })
     }
 }

@@ -1,36 +1,62 @@
-//! Samples the machine, its pods and its ingress into the ring.
+//! Samples the machine, its pods and its ingress into the ring, and follows the disk's trend.
 
 use std::collections::BTreeMap;
+use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use client::history::{INGRESS, MACHINE, Point};
 use records::Grants;
 use setup::host;
+use tasks::{Error, Next, Run, Schedule, Task};
+use telemetry::alerts::DiskTrend;
 use telemetry::ring::{Ring, STEP_S};
 
-use super::Health;
+use super::TICK;
 use crate::error::ApiError;
 use crate::node::{Cluster, LocalPods, Services, metrics};
 use crate::state::ServerState;
 
-pub(super) async fn run(shared: &ServerState) -> Result<(), ApiError> {
-    let (mut ring, mut health) = (None, Health::of("recording the metrics history"));
-    let mut last: Option<(Instant, Totals)> = None;
-    loop {
+pub(super) const NAME: &str = "history";
+
+pub(super) struct Recorder {
+    shared: ServerState,
+    ring: Option<Ring>,
+    last: Option<(Instant, Totals)>,
+    trend: DiskTrend,
+    start: Instant,
+}
+
+impl Task for Recorder {
+    fn schedule(&self) -> Schedule {
+        Schedule { backoff_max: TICK, ..Schedule::every(NAME, TICK) }
+    }
+
+    fn run(&mut self) -> Run<'_> {
+        Box::pin(self.record())
+    }
+}
+
+impl Recorder {
+    pub(super) fn new(shared: &ServerState) -> Self {
+        let (ring, last, trend) = Default::default();
+        Self { shared: shared.clone(), ring, last, trend, start: Instant::now() }
+    }
+
+    async fn record(&mut self) -> Result<Next, Error> {
+        let Self { shared, ring, last, trend, start } = self;
+        let now_s = start.elapsed().as_secs();
+        let hours_left = shared.disk_space().and_then(|(_, free)| trend.hours_left(now_s, free));
+        *shared.monitor.disk_trend.lock().unwrap_or_else(PoisonError::into_inner) = hours_left;
         let (now, totals) = (Instant::now(), totals(shared).await?);
-        if let Some((then, before)) = &last {
-            let samples = samples(before, &totals, now - *then);
-            let written = ring
-                .take()
-                .map_or_else(|| Ring::open(&shared.state), Ok)
-                .and_then(|open| ring.insert(open).record(host::wall_ms() / 1000, &samples));
-            health.report(shared, written.as_ref().err()).await;
+        let samples = last.take().map(|(then, before)| samples(&before, &totals, now - then));
+        *last = Some((now, totals));
+        if let Some(samples) = samples {
+            let open = ring.take().map_or_else(|| Ring::open(&shared.state), Ok)?;
+            ring.insert(open).record(host::wall_ms() / 1000, &samples)?;
         }
-        last = Some((now, totals));
         // The middle of the next step, so that jitter skips no row.
         let step_ms = STEP_S * 1000;
-        tokio::time::sleep(Duration::from_millis(step_ms * 3 / 2 - host::wall_ms() % step_ms))
-            .await;
+        Ok(Next::After(Duration::from_millis(step_ms * 3 / 2 - host::wall_ms() % step_ms)))
     }
 }
 

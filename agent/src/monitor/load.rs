@@ -9,11 +9,12 @@ use client::types::HttpTraffic;
 use containers::cgroup;
 use sched::autoscale::{Load, REPORT_INTERVAL_US};
 use sched::spec::ScaleMetric;
+use tasks::{Error, Next, Run, Schedule, Task, WakeUp};
 use tokio::task::JoinSet;
 
 use crate::error::ApiError;
 use crate::node::cluster::AppKey;
-use crate::node::command::{Connect, ReportLoad, Watch};
+use crate::node::command::{Connect, ReportLoad};
 use crate::node::{Cluster, LocalPods, Services};
 use crate::state::ServerState;
 
@@ -59,15 +60,36 @@ fn targets(cluster: &Cluster, pods: &LocalPods, services: &Services) -> Vec<Targ
     cluster.sched.autoscaled().map(target).collect()
 }
 
-pub(super) async fn run(shared: &ServerState) -> Result<(), ApiError> {
-    let (mut baseline, mut measured_at) = (Baseline::default(), Instant::now());
-    let (_, mut changes) = shared.core.command(Watch {}).await?;
-    loop {
-        changes.mark_unchanged();
+pub(super) struct LoadMeter {
+    shared: ServerState,
+    app_changes: WakeUp,
+    baseline: Baseline,
+    measured_at: Instant,
+}
+
+impl Task for LoadMeter {
+    fn schedule(&self) -> Schedule {
+        let schedule = Schedule::every("autoscaling", INTERVAL).woken_by(&self.app_changes);
+        Schedule { debounce: INTERVAL, ..schedule }
+    }
+
+    fn run(&mut self) -> Run<'_> {
+        Box::pin(self.report_all())
+    }
+}
+
+impl LoadMeter {
+    pub(super) fn new(shared: &ServerState, app_changes: WakeUp) -> Self {
+        let (baseline, measured_at) = (Baseline::default(), Instant::now());
+        Self { shared: shared.clone(), app_changes, baseline, measured_at }
+    }
+
+    async fn report_all(&mut self) -> Result<Next, Error> {
+        let Self { shared, baseline, measured_at, .. } = self;
         let targets = shared.core.read(targets).await?;
         if targets.is_empty() {
-            // If the core thread has ended, the next read fails.
-            let _ = changes.changed().await;
+            *baseline = Baseline::default();
+            return Ok(Next::Off);
         }
         let is_called = |target: &Target| {
             let before = baseline.traffic.get(&target.key).map_or(0, |t| t.waits);
@@ -75,10 +97,10 @@ pub(super) async fn run(shared: &ServerState) -> Result<(), ApiError> {
         };
         let any_asleep = targets.iter().any(|target| target.is_asleep);
         if measured_at.elapsed() >= INTERVAL {
-            let elapsed = std::mem::replace(&mut measured_at, Instant::now()).elapsed();
-            let before = std::mem::take(&mut baseline);
+            let elapsed = std::mem::replace(measured_at, Instant::now()).elapsed();
+            let before = std::mem::take(baseline);
             for target in targets {
-                let mut load = measure(&target, &before, &mut baseline, elapsed);
+                let mut load = measure(&target, &before, baseline, elapsed);
                 scrape_all(shared, &target, &mut load).await;
                 report(shared, target.key, load).await?;
             }
@@ -88,7 +110,7 @@ pub(super) async fn run(shared: &ServerState) -> Result<(), ApiError> {
             }
         }
         let left = INTERVAL.saturating_sub(measured_at.elapsed());
-        tokio::time::sleep(if any_asleep { left.min(WAKE_INTERVAL) } else { left }).await;
+        Ok(Next::After(if any_asleep { left.min(WAKE_INTERVAL) } else { left }))
     }
 }
 

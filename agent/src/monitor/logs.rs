@@ -1,38 +1,64 @@
 //! Drives log forwarding.
 
 use std::io;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quelea_http::Client;
+use records::MonitorSettings;
+use tasks::{Error, Next, Run, Schedule, Task, WakeUp};
 use telemetry::forwarder::{Forwarder, Source};
 
-use super::{Health, TICK};
+use super::TICK;
 use crate::error::ApiError;
 use crate::node::{Cluster, LocalPods, metrics};
 use crate::state::ServerState;
 
+pub(super) const NAME: &str = "log-forwarding";
 const POLL: Duration = Duration::from_secs(1);
 
-pub(super) async fn run(shared: &ServerState, http: &quelea_http::Client) -> Result<(), ApiError> {
-    let mut health = Health::of("forwarding logs");
-    loop {
+pub(super) struct LogForwarder {
+    shared: ServerState,
+    http: Arc<Client>,
+    settings: WakeUp,
+    /// With the settings that it was made for.
+    current: Option<(MonitorSettings, Forwarder)>,
+}
+
+impl Task for LogForwarder {
+    fn schedule(&self) -> Schedule {
+        Schedule { backoff_max: TICK, ..Schedule::every(NAME, POLL).woken_by(&self.settings) }
+    }
+
+    fn run(&mut self) -> Run<'_> {
+        Box::pin(self.send_new_lines())
+    }
+}
+
+impl LogForwarder {
+    pub(super) fn new(shared: &ServerState, http: Arc<Client>, settings: WakeUp) -> Self {
+        Self { shared: shared.clone(), http, settings, current: None }
+    }
+
+    async fn send_new_lines(&mut self) -> Result<Next, Error> {
+        let Self { shared, http, current, .. } = self;
         let settings = shared.core.read(metrics::settings).await?;
-        let Ok(sink) = settings.logs.parse() else {
-            tokio::time::sleep(TICK).await;
-            continue;
-        };
-        let mut forwarder = Forwarder::new(sink, &settings.logs_since, &shared.state);
-        while shared.core.read(metrics::settings).await? == settings {
-            let (sources, until) = (sources(shared).await?, Instant::now() + POLL);
-            let sent = forward(&mut forwarder, http, sources.clone(), until).await;
-            health.report(shared, sent.and(forwarder.checkpoint(&sources)).as_ref().err()).await;
-            tokio::time::sleep_until(until.into()).await;
-        }
+        current.take_if(|(old, _)| *old != settings);
+        let Ok(sink) = settings.logs.parse() else { return Ok(Next::Off) };
+        let (_, forwarder) = current.get_or_insert_with(|| {
+            let forwarder = Forwarder::new(sink, &settings.logs_since, &shared.state);
+            (settings, forwarder)
+        });
+        let (sources, until) = (sources(shared).await?, Instant::now() + POLL);
+        let sent = forward(forwarder, http, sources.clone(), until).await;
+        sent.and(forwarder.checkpoint(&sources))?;
+        Ok(Next::After(until.saturating_duration_since(Instant::now())))
     }
 }
 
 async fn forward(
     forwarder: &mut Forwarder,
-    http: &quelea_http::Client,
+    http: &Client,
     mut busy: Vec<Source>,
     until: Instant,
 ) -> io::Result<()> {

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use rustix::net::{AddressFamily, SocketFlags, SocketType, ipproto};
 use setup::config::Tiebreaker;
+use tasks::{Error, Next, Run, Schedule, Task, WakeUp};
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 
-use crate::error::ApiError;
+use crate::calls::Core;
 use crate::node::Cluster;
 use crate::node::command::TiebreakerReplied;
 use crate::state::ServerState;
@@ -17,14 +18,39 @@ use crate::state::ServerState;
 /// A later reply is of no use: the scheduler has probed again by then.
 const TIMEOUT: Duration = Duration::from_millis(900);
 
-pub(super) async fn run(shared: &ServerState) -> Result<(), ApiError> {
-    let configuration =
-        |cluster: &Cluster| (cluster.config.tiebreakers.clone(), cluster.tiebreaker_probes.clone());
-    let (tiebreakers, requests) = shared.core.read(configuration).await?;
-    loop {
-        requests.notified().await;
+pub(super) struct Prober {
+    core: Core,
+    tiebreakers: Vec<Tiebreaker>,
+    /// Counts the scheduler's requests.
+    requests: WakeUp,
+}
+
+impl Task for Prober {
+    fn schedule(&self) -> Schedule {
+        Schedule::every("tiebreaker", TIMEOUT).woken_by(&self.requests)
+    }
+
+    fn run(&mut self) -> Run<'_> {
+        Box::pin(self.probe())
+    }
+}
+
+impl Prober {
+    pub(super) fn new(shared: &ServerState, cluster: &Cluster) -> Self {
+        let requests = cluster.triggers.tiebreaker_probe.subscribe();
+        Self {
+            core: shared.core.clone(),
+            tiebreakers: cluster.config.tiebreakers.clone(),
+            requests,
+        }
+    }
+
+    async fn probe(&self) -> Result<Next, Error> {
+        if *self.requests.borrow() == 0 {
+            return Ok(Next::Off);
+        }
         let mut pings = JoinSet::new();
-        for tiebreaker in &tiebreakers {
+        for tiebreaker in &self.tiebreakers {
             let addresses = match tiebreaker {
                 Tiebreaker::Address(ip) => vec![*ip],
                 Tiebreaker::Gateway => default_gateways(
@@ -37,10 +63,11 @@ pub(super) async fn run(shared: &ServerState) -> Result<(), ApiError> {
         }
         while let Some(result) = pings.join_next().await {
             if matches!(result, Ok(Ok(Ok(())))) {
-                shared.core.command(TiebreakerReplied {}).await?;
+                self.core.command(TiebreakerReplied {}).await?;
                 break;
             }
         }
+        Ok(Next::WakeUp)
     }
 }
 

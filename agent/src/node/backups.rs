@@ -2,24 +2,24 @@
 //! that runs restic. The work is in [`crate::backups`].
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use client::types::BackupItem;
 use pods::plan::TaskMounts;
 use records::Key;
 use records::backup::{self, APP, BackupSettings, BackupStatus, NAMESPACE};
 use sched::{NodeRecord, Owner};
-use tokio::sync::Notify;
+use tasks::Trigger;
+use tasks::duty::{Candidate, Duty};
 
-use super::{Cluster, LocalPods, Outbox};
-use crate::backups::schedule;
+use super::{Cluster, LocalPods, Outbox, duty};
+use crate::backups::{handover, schedule};
 
 #[derive(Default)]
 pub(crate) struct Backups {
     /// The mounts of the task that needs the pod.
     task: Option<TaskMounts>,
     /// Wakes the schedule.
-    pub(crate) changed: Arc<Notify>,
+    pub(crate) changed: Trigger,
 }
 
 /// The state of this node's backup pod.
@@ -64,7 +64,7 @@ impl Backups {
 
     pub(super) fn record_changed(&self, key: Option<&Key<'_>>) {
         if matches!(key, Some(Key::Backup | Key::BackupStatus(..))) {
-            self.changed.notify_one();
+            self.changed.fire();
         }
     }
 }
@@ -119,18 +119,33 @@ pub(crate) struct Item {
     pub(crate) created_ms: u64,
     /// The other [`claimants`] of a volume, with their statuses.
     pub(crate) rivals: Vec<(String, BackupStatus)>,
+    /// The nodes that have lost an item that any node can do, with their statuses.
+    pub(crate) passed_over: Vec<(String, BackupStatus)>,
 }
 
-/// The live node that backs up the flock's state and applies the retention.
-fn leader(cluster: &Cluster) -> Option<String> {
-    let runs_pods = |name: &String| {
-        cluster.nodes.get(name).is_some_and(|node| {
-            let is_draining = ![sched::record::CORDON, ""].contains(&node.availability.as_str());
-            !node.tiebreaker && !is_draining && node.features.contains_key(backup::FEATURE)
-        })
+impl Item {
+    /// Whether a node's status record of this item still says something.
+    pub(crate) fn needs_status_of(&self, node: &str) -> bool {
+        let is_listed = self.rivals.iter().chain(&self.passed_over).any(|(name, _)| name == node);
+        self.node.as_deref() == Some(node) || is_listed || self.status.good_ms == 0
+    }
+}
+
+/// The nodes for the items that any node can do.
+fn ranking(cluster: &Cluster) -> Duty<'_> {
+    let runs_pods = |candidate: &Candidate<'_>| {
+        cluster.nodes.get(candidate.name).filter(|node| !node.in_maintenance()).is_some_and(
+            |node| {
+                let is_draining =
+                    ![sched::record::CORDON, ""].contains(&node.availability.as_str());
+                !node.tiebreaker && !is_draining && node.features.contains_key(backup::FEATURE)
+            },
+        )
     };
-    let nodes = cluster.live_nodes().into_iter().filter(runs_pods);
-    nodes.max_by_key(|name| sched::hash::rank(NAMESPACE, APP, name))
+    let nodes = duty::candidates(cluster).filter(runs_pods);
+    let order = |name: &str| !sched::hash::rank(NAMESPACE, APP, name);
+    let mut nodes = nodes.map(|it| Candidate { order: order(it.name), ..it });
+    Duty::rank(&mut nodes).first(handover::NODES_MAX)
 }
 
 /// The volumes of the flock with their creation times. `known` adds replicas that were scaled away.
@@ -192,28 +207,34 @@ pub(crate) fn prospective_items(cluster: &Cluster, own: &super::Volumes) -> Vec<
     }
     let known = statuses.keys().filter_map(|item| backup::owner_of(item));
     let known = known.chain(own.files.values().map(|files| files.owner().clone()));
-    let leader = leader(cluster);
+    let (ranking, now_ms) = (ranking(cluster), cluster.clock.wall_ms());
     let volumes = volumes(cluster, known).into_iter().map(|(owner, created_ms)| {
         let claimants = claimants(cluster, &owner);
-        let node = match cluster.network_usage(&owner) {
-            Some(usage) => usage.backup_node().map(str::to_owned).or_else(|| leader.clone()),
+        let usage = cluster.network_usage(&owner);
+        let node = match &usage {
+            Some(usage) => usage.backup_node().map(str::to_owned),
             // An idle copy is left out: if it is the older one, it must not be the newest backup.
             None if claimants.contains(&(cluster.name(), true)) => Some(cluster.name().to_owned()),
             None => cluster.sched.holder(&owner).map(str::to_owned),
         };
-        (backup::item_of(&owner), node, created_ms, claimants)
+        let is_shared = usage.is_some() && node.is_none();
+        (backup::item_of(&owner), node, is_shared, created_ms, claimants)
     });
-    let shared = |name: &str| [(name.to_owned(), leader.clone(), 0, Vec::new())];
+    let shared = |name: &str| [(name.to_owned(), None, true, 0, Vec::new())];
     let all = shared(backup::FLOCK).into_iter().chain(volumes).chain(shared(backup::RETENTION));
-    all.map(|(name, node, created_ms, claimants)| {
+    all.map(|(name, node, is_shared, created_ms, claimants)| {
         let mut by_node = statuses.remove(&name).unwrap_or_default();
+        if is_shared {
+            let item = handover::assign(&settings, name, &ranking, by_node, now_ms);
+            return Item { created_ms, ..item };
+        }
         let status = node.as_ref().and_then(|node| by_node.remove(node)).unwrap_or_default();
         let rivals = claimants.into_iter().map(|(rival, _)| rival);
         let rivals = rivals.filter(|rival| Some(*rival) != node.as_deref());
         let status_of = |rival: &str| by_node.get(rival).cloned().unwrap_or_default();
         let rivals = rivals.map(|rival| (rival.to_owned(), status_of(rival))).collect();
         let earlier = by_node.into_values().max_by_key(|status| status.good_ms);
-        Item { name, node, status, earlier, created_ms, rivals }
+        Item { name, node, status, earlier, created_ms, rivals, passed_over: Vec::new() }
     })
     .collect()
 }
@@ -224,7 +245,10 @@ pub(crate) fn overview(cluster: &Cluster, own: &super::Volumes) -> client::types
     let view = |item: Item| {
         let node_alive = item.node.as_ref().is_some_and(|node| cluster.is_live(node));
         let state = schedule::state(&settings, &item, node_alive, now_ms).to_owned();
-        let good = item.earlier.as_ref().filter(|_| item.status.good_ms == 0);
+        let good = item.earlier.as_ref().filter(|earlier| {
+            let was_handed_over = !item.passed_over.is_empty();
+            item.status.good_ms == 0 || (was_handed_over && earlier.good_ms > item.status.good_ms)
+        });
         let BackupStatus { good_ms, snapshot, method, added_bytes, .. } =
             good.unwrap_or(&item.status).clone();
         let is_wanted = settings.enabled && !settings.skip.contains(&item.name);
@@ -258,10 +282,7 @@ pub(crate) fn overview(cluster: &Cluster, own: &super::Volumes) -> client::types
 /// new node has backed it up.
 pub(crate) fn outdated_statuses(cluster: &Cluster, items: &[Item]) -> Vec<String> {
     let node = cluster.name();
-    let is_needed = |item: &&Item| {
-        let is_rival = item.rivals.iter().any(|(rival, _)| rival == node);
-        item.node.as_deref() == Some(node) || is_rival || item.status.good_ms == 0
-    };
+    let is_needed = |item: &&Item| item.needs_status_of(node);
     let needed = items.iter().filter(is_needed).map(|item| backup::status_key(node, &item.name));
     let (needed, prefix) = (BTreeSet::from_iter(needed), format!("b/{node}/"));
     let keys = cluster.gossip().range(&prefix).map(|record| record.key.to_string());

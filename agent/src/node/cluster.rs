@@ -25,7 +25,8 @@ use sched::spec::{Demand, VOLUMES_LEVEL, defaults};
 use sched::{NodeRecord, Sched};
 use setup::config::NodeConfig;
 use setup::host::Clock;
-use tokio::sync::{Notify, oneshot, watch};
+use tasks::Trigger;
+use tokio::sync::{oneshot, watch};
 pub(crate) use wiring::addresses::AppKey;
 
 pub(crate) use self::apps::AppRecord;
@@ -65,6 +66,14 @@ struct Join {
     deadline_us: Option<u64>,
 }
 
+/// Wake background tasks.
+#[derive(Default)]
+pub(crate) struct Triggers {
+    /// The scheduler wants the tiebreaker addresses pinged.
+    pub(crate) tiebreaker_probe: Trigger,
+    pub(crate) monitor_settings: Trigger,
+}
+
 pub(crate) struct Cluster {
     pub(crate) config: NodeConfig,
     pub(crate) credentials: Credentials,
@@ -74,8 +83,7 @@ pub(crate) struct Cluster {
     pub(crate) sched: Sched,
     pub(crate) nodes: BTreeMap<String, Arc<NodeRecord>>,
     pub(crate) apps: Apps,
-    /// Wakes the task that pings the tiebreaker addresses.
-    pub(crate) tiebreaker_probes: Arc<Notify>,
+    pub(crate) triggers: Triggers,
     driver: Driver,
     keys: identity::rotation::Ring,
     rng: StdRng,
@@ -116,7 +124,7 @@ impl Cluster {
             sched,
             nodes: BTreeMap::new(),
             apps: Apps::default(),
-            tiebreaker_probes: Arc::default(),
+            triggers: Triggers::default(),
             driver,
             keys,
             rng,
@@ -398,7 +406,7 @@ impl Cluster {
     }
 
     /// The prefix of this agent's cursors, and a change signal.
-    pub(super) fn watch(&self) -> (String, watch::Receiver<u64>) {
+    pub(crate) fn watch(&self) -> (String, watch::Receiver<u64>) {
         let agent = format!("{}.{}", self.config.name, self.gossip().me().generation);
         (agent, self.changes.subscribe())
     }

@@ -123,6 +123,7 @@ impl Node {
         sites.record_changed(key.as_ref(), cluster);
         self.backups.record_changed(key.as_ref());
         match key {
+            Some(Key::Monitor) => cluster.triggers.monitor_settings.fire(),
             Some(Key::ImageName(reference)) => images.name_changed(reference, body, cluster, out),
             Some(Key::Sealed(namespace, name) | Key::Config(namespace, name)) => {
                 pods.value_changed(namespace, name, cluster, out);
@@ -295,7 +296,7 @@ impl Shell for Node {
     }
 
     fn probe_tiebreaker(&mut self) {
-        self.cluster.tiebreaker_probes.notify_one();
+        self.cluster.triggers.tiebreaker_probe.fire();
     }
 
     fn serves(&self) -> bool {

@@ -27,6 +27,7 @@ pub(crate) mod cluster;
 pub(crate) mod command;
 mod conditions;
 mod dispatch;
+pub(crate) mod duty;
 mod error;
 pub(crate) mod images;
 mod machine;

@@ -304,6 +304,7 @@ pub(crate) fn status(
         // The API thread fills these in: the core thread reads no files.
         rss_bytes: 0,
         own_bytes: 0,
+        tasks: Vec::new(),
         longest_turn_us: out.longest_turn_us(),
         uptime_ms: cluster.clock.now_us() / 1000,
         layers: pods.host.layering.clone(),

@@ -257,7 +257,7 @@ impl Rig {
             machine: Arc::default(),
             replacing: Arc::default(),
             backups: Arc::default(),
-            disk_trend: Arc::default(),
+            monitor: Arc::default(),
             replicas: Arc::default(),
             trust,
             opener,

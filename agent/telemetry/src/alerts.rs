@@ -6,9 +6,11 @@
 //!
 //! Nobody can check that a node has sent what it publishes. So two nodes are responsible for each
 //! problem that all can see: the second steps in if the first is silent, and repeats a lasting
-//! alert once.
+//! alert once. It also resolves the alerts of a sender that is in trouble.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use tasks::duty::{Candidate, Duty};
 
 // Every node observes these.
 pub const APP: &str = "AppDegraded";
@@ -16,15 +18,18 @@ pub const BACKUP: &str = "BackupFailing";
 pub const NODE: &str = "NodeDown";
 pub const PUBLISH: &str = "PublishFailing";
 pub const REPLICATION: &str = "VolumeDegraded";
+pub const TASK: &str = "TaskFailing";
 pub const UPDATE: &str = "UpdateFailed";
 // One node observes each of these.
 pub const CERTIFICATE: &str = "CertificateExpiring";
 pub const CONDITION: &str = "NodeUnhealthy";
 pub const COPY: &str = "VolumeCopyFailing";
 pub const DISK: &str = "DiskFilling";
-pub const NAMES: [&str; 10] =
-    [APP, BACKUP, CERTIFICATE, DISK, NODE, CONDITION, PUBLISH, UPDATE, COPY, REPLICATION];
+pub const NAMES: [&str; 11] =
+    [APP, BACKUP, CERTIFICATE, DISK, NODE, CONDITION, PUBLISH, TASK, UPDATE, COPY, REPLICATION];
 
+/// The nodes that are responsible for a problem that all can see.
+pub const NOTIFIERS: usize = 2;
 /// The prefix of the records.
 pub const PREFIX: &str = "w/";
 /// Records of one node. It keeps further notifications in memory only, so they end with its agent.
@@ -75,6 +80,12 @@ impl Notification {
 pub struct View {
     /// Each member, and whether it is live.
     pub members: BTreeMap<String, bool>,
+    /// The members that are in maintenance or have a stuck task.
+    pub impaired: BTreeSet<String>,
+    /// The members with a task that keeps failing, which may be the one that sends alerts.
+    pub failing: BTreeSet<String>,
+    /// The members whose builds stand in for no other node.
+    pub legacy: BTreeSet<String>,
     /// The published notifications, each with its sender.
     pub published: Vec<(String, Notification)>,
     /// The current problems, each with its summary.
@@ -85,27 +96,64 @@ pub struct View {
     pub silenced: BTreeSet<Id>,
 }
 
-impl View {
-    fn observer(&self, id: &Id) -> Option<&String> {
-        self.observers.get(id).filter(|node| self.members.contains_key(*node))
+/// Which node sends which notification.
+struct Roles<'a> {
+    view: &'a View,
+    notifiers: Duty<'a>,
+    /// The nodes that may resolve another node's alert.
+    stand_ins: Duty<'a>,
+}
+
+impl<'a> Roles<'a> {
+    fn of(view: &'a View) -> Self {
+        let live = view.members.iter().filter(|(_, is_live)| **is_live);
+        let live = live.map(|(name, _)| Candidate {
+            name,
+            order: 0,
+            is_impaired: view.impaired.contains(name),
+            is_legacy: view.legacy.contains(name),
+        });
+        let notifiers = Duty::rank(&mut live.clone()).first(NOTIFIERS);
+        Self { view, notifiers, stand_ins: Duty::rank(&mut live.filter(|it| !it.is_legacy)) }
     }
 
-    /// The nodes that fire an alert: its observer, or else the first two live ones.
-    fn responsible(&self, id: &Id) -> Vec<&String> {
-        let live = self.members.iter().filter(|(_, is_live)| **is_live).map(|(name, _)| name);
-        self.observer(id).map_or_else(|| live.take(2).collect(), |observer| vec![observer])
+    fn is_live(&self, node: &str) -> bool {
+        self.view.members.get(node) == Some(&true)
     }
 
-    /// Whether a node is responsible for an alert, or may have been before it died.
-    fn may_have_fired(&self, id: &Id, node: &String) -> bool {
-        let is_gone = self.members.get(node) != Some(&true);
-        self.responsible(id).contains(&node) || (is_gone && self.observer(id).is_none())
+    fn observer(&self, id: &Id) -> Option<&'a str> {
+        let observer = self.view.observers.get(id).map(String::as_str);
+        observer.filter(|node| self.view.members.contains_key(*node))
     }
 
-    /// The one node that resolves an alert. `opener` has sent it as firing.
-    fn sender<'a>(&'a self, id: &Id, opener: Option<&'a String>) -> Option<&'a String> {
-        let is_live = |node: &&String| self.members.get(*node) == Some(&true);
-        self.observer(id).or(opener.filter(is_live)).or_else(|| self.members.keys().find(is_live))
+    /// How long a node leaves an alert to others; `None` if it is not responsible for it.
+    fn delay_s(&self, id: &Id, node: &str) -> Option<u64> {
+        match self.observer(id) {
+            Some(observer) => (observer == node).then_some(0),
+            None => self.notifiers.delay_s(node, STANDBY_S),
+        }
+    }
+
+    /// Whether a node is responsible for an alert, or may have been before it died or was impaired.
+    fn may_have_fired(&self, id: &Id, node: &str) -> bool {
+        let live = self.view.members.keys().filter(|name| self.is_live(name));
+        let was_notifier = !self.is_live(node) || live.take(NOTIFIERS).any(|name| name == node);
+        self.delay_s(id, node).is_some() || (was_notifier && self.observer(id).is_none())
+    }
+
+    /// The node that resolves an alert. `opener` has sent it as firing.
+    fn resolver<'b>(&'b self, id: &Id, opener: &'b str) -> Option<&'b str> {
+        let opener = Some(opener).filter(|node| self.is_live(node));
+        self.observer(id).or(opener).or(self.notifiers.nodes().first().copied())
+    }
+
+    /// The node that does so if the resolver is in trouble. A healthy one is left alone: it may
+    /// still see the problem, and would fire the alert again.
+    fn stand_in(&self, id: &Id, resolver: &str) -> Option<&'a str> {
+        let View { impaired, failing, .. } = self.view;
+        let is_needed = impaired.contains(resolver) || failing.contains(resolver);
+        let other = self.stand_ins.nodes().iter().copied().find(|node| *node != resolver);
+        other.filter(|_| is_needed && self.observer(id).is_none())
     }
 }
 
@@ -131,13 +179,15 @@ pub struct Alerts {
     /// What this node has sent about current problems. No other node's record replaces it.
     fired: BTreeMap<Id, Notification>,
     latest: BTreeMap<Id, Latest>,
+    /// Since when the problem of each open alert has been gone.
+    ended_s: BTreeMap<Id, u64>,
 }
 
 impl Alerts {
     #[must_use]
     pub fn new(node: &str) -> Self {
-        let (problems, fired, latest) = Default::default();
-        Self { node: node.to_owned(), problems, fired, latest }
+        let (problems, fired, latest, ended_s) = Default::default();
+        Self { node: node.to_owned(), problems, fired, latest, ended_s }
     }
 
     /// The alerts that are known to be open.
@@ -147,14 +197,15 @@ impl Alerts {
 
     /// Notifications that are due. Each is repeated until it is [`delivered`](Self::delivered).
     pub fn step(&mut self, now_s: u64, hold_s: u64, view: &View) -> Vec<Notification> {
-        self.merge(now_s, view);
+        let roles = Roles::of(view);
+        self.merge(now_s, &roles);
         self.problems.retain(|id, _| view.problems.contains_key(id));
         let own = view.published.iter().filter(|(node, it)| *node == self.node && it.is_firing);
         self.fired.extend(own.map(|(_, it)| (it.id(), it.clone())));
         self.fired.retain(|id, _| now_s < WARM_UP_S || view.problems.contains_key(id));
         let mut due = Vec::new();
         for (id, summary) in &view.problems {
-            if self.must_fire(id, now_s, hold_s, view) {
+            if self.must_fire(id, now_s, hold_s, &roles) {
                 let last = self.latest.get(id).map(|latest| &latest.notification);
                 due.push(Notification {
                     name: id.name.clone(),
@@ -165,12 +216,16 @@ impl Alerts {
                 });
             }
         }
+        let (ended_s, me) = (std::mem::take(&mut self.ended_s), self.node.as_str());
         for (id, Latest { sender, notification: last, .. }) in &self.latest {
-            if now_s >= WARM_UP_S
-                && last.is_firing
-                && !view.problems.contains_key(id)
-                && view.sender(id, Some(sender)) == Some(&self.node)
-            {
+            if now_s < WARM_UP_S || !last.is_firing || view.problems.contains_key(id) {
+                continue;
+            }
+            let since_s = ended_s.get(id).copied().unwrap_or(now_s);
+            self.ended_s.insert(id.clone(), since_s);
+            let Some(resolver) = roles.resolver(id, sender) else { continue };
+            let is_late = now_s >= since_s + STANDBY_S;
+            if resolver == me || (is_late && roles.stand_in(id, resolver) == Some(me)) {
                 let sequence = last.sequence.saturating_add(1);
                 due.push(Notification { sequence, is_firing: false, ..last.clone() });
             }
@@ -178,7 +233,8 @@ impl Alerts {
         due
     }
 
-    fn must_fire(&mut self, id: &Id, now_s: u64, hold_s: u64, view: &View) -> bool {
+    fn must_fire(&mut self, id: &Id, now_s: u64, hold_s: u64, roles: &Roles<'_>) -> bool {
+        let view = roles.view;
         let new = Problem { since_s: now_s, due_s: None, open_s: 0 };
         let problem = self.problems.entry(id.clone()).or_insert(new);
         let is_due = now_s - problem.since_s >= hold_s && !view.silenced.contains(id);
@@ -191,20 +247,21 @@ impl Alerts {
             .filter(|(_, it)| it.is_firing && it.name == id.name && it.subject == id.subject);
         let mut senders = BTreeSet::from_iter(firing.map(|(sender, _)| sender));
         senders.extend(self.latest.get(id).map(|latest| &latest.sender));
-        let is_sent = is_open && senders.iter().any(|node| view.may_have_fired(id, node));
+        let is_sent = is_open && senders.iter().any(|node| roles.may_have_fired(id, node));
         if is_sent {
             problem.open_s = now_s;
         }
-        let rank = view.responsible(id).iter().position(|node| **node == self.node);
-        let Some((rank, due_s)) = rank.zip(problem.due_s) else { return false };
+        let delay_s = roles.delay_s(id, &self.node);
+        let Some((delay_s, due_s)) = delay_s.zip(problem.due_s) else { return false };
         if is_open && has_fired {
             return false;
         }
-        let is_my_turn = rank == 0 || now_s >= due_s.max(problem.open_s) + STANDBY_S;
+        let is_my_turn = now_s >= due_s.max(problem.open_s) + delay_s;
         (!is_sent && is_my_turn) || (!has_fired && now_s >= due_s + REPEAT_S)
     }
 
-    fn merge(&mut self, now_s: u64, view: &View) {
+    fn merge(&mut self, now_s: u64, roles: &Roles<'_>) {
+        let view = roles.view;
         let others = view.published.iter().filter(|(sender, _)| *sender != self.node);
         let of_others: BTreeSet<Id> = others.map(|(_, notification)| notification.id()).collect();
         // The records of a forgotten node vanish with it, but its alerts are still open.
@@ -222,7 +279,8 @@ impl Alerts {
             }
         }
         self.latest.retain(|id, Latest { sender, notification, since_s }| {
-            if !view.members.contains_key(sender) && view.sender(id, None) == Some(&self.node) {
+            if !view.members.contains_key(sender) && roles.resolver(id, sender) == Some(&*self.node)
+            {
                 sender.clone_from(&self.node);
                 notification.sequence = notification.sequence.saturating_add(1);
             }

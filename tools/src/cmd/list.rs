@@ -1,7 +1,7 @@
 //! Read-only commands: `nodes`, `ps`, `why` and `status`.
 
 use anyhow::Result;
-use client::types::PublishedPort;
+use client::types::{PublishedPort, TaskStatus};
 use sched::Failover;
 
 use crate::ops::app::watch::AppWatcher;
@@ -92,6 +92,15 @@ fn describe_failover(Failover { node, replaced, waiting }: &Failover) -> String 
     text
 }
 
+fn describe_task(TaskStatus { name, state, last_success_ms, error, .. }: &TaskStatus) -> String {
+    let mut text = format!("{name}: {state}");
+    if *last_success_ms > 0 {
+        let age_s = setup::host::wall_ms().saturating_sub(*last_success_ms) / 1000;
+        text.push_str(&format!(", last success {age_s} s ago"));
+    }
+    if error.is_empty() { text } else { format!("{text}\n  {error}") }
+}
+
 /// `quelea status`.
 pub(super) async fn status(context: &Context, format: Format) -> Result<()> {
     let view = list::status(context).await?;
@@ -125,6 +134,9 @@ pub(super) async fn status(context: &Context, format: Format) -> Result<()> {
         let verdict = if cold_start.starts { "starts" } else { "does not start" };
         println!("power cut   the flock {verdict} by itself");
         cold_start.reasons.iter().for_each(|reason| println!("              {reason}"));
+    }
+    for task in &status.tasks {
+        println!("task        {}", output::hanging(&describe_task(task), 12));
     }
     for condition in &status.conditions {
         println!("condition   {}", output::hanging(condition, 12));

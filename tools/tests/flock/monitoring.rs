@@ -2,11 +2,12 @@
 
 use std::fs;
 use std::process::Command;
+use std::time::Duration;
 
 use pebble::{Daemon, in_netns};
 use serde_json::Value;
 
-use crate::support::{CommandOutput, Flock, eventually, hello_spec};
+use crate::support::{CommandOutput, Flock, eventually, hello_spec, within};
 
 const RULES: &str = include_str!("../../../docs/prometheus/rules.yml");
 const CONFIG: &str = include_str!("../../../docs/prometheus/prometheus.yml");
@@ -144,4 +145,57 @@ fn logs_and_alerts_reach_a_receiver_that_comes_late() {
     assert_eq!((count("requested /alive") > 0, count("NodeDown")), (true, 0));
     flock.ok(&["alerts", "unsilence", "NodeDown", "n2"]);
     eventually("the alert fires after its silence", || count("NodeDown") == 1);
+}
+
+/// Starts the receiver and makes it the flock's webhook. Also returns a count of a text in its log.
+fn webhook(flock: &Flock) -> (Daemon, impl Fn(&str) -> usize) {
+    let (script, log) = (flock.file("receiver.py", RECEIVER), flock.dir.join("received"));
+    let receiver = Daemon::spawn(&mut beside(flock, &format!("exec python3 {script}")), &log);
+    eventually("it listens", || flock.sh_in("link", "ss -ltn | grep :4318").is_ok());
+    let url = "http://10.77.0.254:4318/";
+    flock.ok(&["monitor", "--webhook", url, "--heartbeat", url, "--alert-after", "0s"]);
+    (receiver.unwrap(), move |text: &str| fs::read_to_string(&log).unwrap().matches(text).count())
+}
+
+fn task(flock: &Flock, name: &str) -> Value {
+    let status = flock.json(&["--node", "n1", "status"]);
+    status["tasks"].as_array().unwrap().iter().find(|it| it["name"] == name).unwrap().clone()
+}
+
+/// Several steps of the alerts, beside other tests.
+const ALERT_TIMEOUT: Duration = Duration::from_secs(90);
+
+#[test]
+fn a_node_in_maintenance_is_reported_and_silences_no_alert() {
+    let flock = Flock::up("alerts-maintenance", 3);
+    let path = flock.run_dir().join("nodes/n1/node.toml");
+    let config = fs::read_to_string(&path).unwrap();
+    fs::write(&path, config.replace("maintenance = false", "maintenance = true")).unwrap();
+    flock.ok(&["dev", "kill", "n1"]);
+    flock.ok(&["dev", "start", "n1"]);
+    eventually("n1 is back", || flock.say(&["--node", "n1", "nodes"]).out.contains("maintenance"));
+    let (_receiver, count) = webhook(&flock);
+    flock.ok(&["dev", "kill", "n3"]);
+    within(ALERT_TIMEOUT, "both alerts and the heartbeat arrive", || {
+        ["n1 is unhealthy", "n3 is dead"].map(&count) == [1, 1] && count("requested") > 0
+    });
+}
+
+#[test]
+fn a_failing_task_is_reported_through_the_only_node_that_reaches_the_webhook() {
+    let flock = Flock::up("alerts-cut-off", 3);
+    for node in ["n1", "n2"] {
+        flock.sh_in(node, "ip rule add ipproto tcp dport 4318 prohibit").unwrap();
+    }
+    assert_eq!(task(&flock, "log-forwarding")["state"], "off");
+    let (_receiver, count) = webhook(&flock);
+    flock.ok(&["monitor", "--logs", "tcp://10.77.0.254:514"]);
+    flock.ok(&["run", &flock.file("a.toml", &hello_spec(3, ""))]);
+    let alert = "background work on n1 fails";
+    within(ALERT_TIMEOUT, "the alert fires", || count(alert) == 1 && count("requested") > 0);
+    assert_eq!(task(&flock, "log-forwarding")["state"], "failing");
+    assert!(task(&flock, "alerts")["last_success_ms"].as_u64() > Some(0));
+    assert!(flock.ok(&["status"]).contains("history: ok, last success"));
+    flock.ok(&["monitor", "--logs", "udp://10.77.0.254:514"]);
+    within(ALERT_TIMEOUT, "it resolves", || count(alert) == 2 && count("[resolved]") > 0);
 }

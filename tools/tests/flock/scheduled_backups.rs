@@ -271,6 +271,23 @@ fn a_directory_and_sftp_take_backups_and_a_full_one_is_reported() {
     );
 }
 
+#[test]
+fn the_next_node_backs_up_the_flock_when_the_first_cannot_reach_the_repository() {
+    let flock = flock("backup-handover", 2, None);
+    let _server = s3(&flock, &flock.dir.join("s3"));
+    backup_ok(&flock, &format!("enable {S3} --image restic"));
+    await_backup(&flock);
+    let first = item(&flock, "flock");
+    let cut = "ip rule add ipproto tcp dport 8333 prohibit";
+    flock.sh_in(first["node"].as_str().unwrap(), cut).unwrap();
+    backup_ok(&flock, "now");
+    for second in ["flock", "retention"].map(|name| item(&flock, name)) {
+        assert!(second["node"] != first["node"] && second["state"] == "ok", "{second}");
+        assert!(second["good_ms"].as_u64() > first["good_ms"].as_u64(), "{second}");
+    }
+    assert!(!flock.ok(&["alerts"]).contains("BackupFailing"));
+}
+
 /// Prints the bytes that the node's link carries for a second backup.
 #[test]
 #[ignore = "a measurement with 1 GB"]

@@ -20,6 +20,10 @@ struct Node {
     side: bool,
     ingress: bool,
     skew_s: i64,
+    /// It cannot reach the CA.
+    is_cut_off: bool,
+    /// It gossips, but starts no task.
+    hangs: bool,
     renewal: Renewal,
     /// What a slow CA answers in the next step.
     task: Option<Task>,
@@ -124,12 +128,16 @@ impl World {
             node.renewal.merge(&cx, writer, slot, &entry);
         }
         node.renewal.refresh(&cx);
-        let mut task = node.renewal.next_task(&cx, node.task.is_none());
+        let mut task = node.renewal.next_task(&cx, node.task.is_none() && !node.hangs);
         if self.ca.slow {
             std::mem::swap(&mut task, &mut node.task);
         }
         if let Some(task) = task {
-            node.renewal.handle(&cx, self.ca.answer(self.now_s, node.skew_s, task));
+            let event = match task {
+                Task::Order { .. } if node.is_cut_off => Event::Failed(Failure::default()),
+                task => self.ca.answer(self.now_s, node.skew_s, task),
+            };
+            node.renewal.handle(&cx, event);
             node.renewal.refresh(&cx);
         }
         for change in node.renewal.changes(&cx) {
@@ -357,4 +365,20 @@ fn certificates_of_a_node_outside_the_spec_are_ignored() {
     world.run(HOUR_S);
     assert_eq!(world.nodes[2].renewal.serving().unwrap().0.chain, "certificate 2");
     assert_eq!((world.served(), world.ca.orders.len()), (vec!["certificate 1"], 2));
+}
+
+#[test]
+fn renewals_go_on_while_any_one_node_is_dead_hangs_or_cannot_reach_the_ca() {
+    let faults: [fn(&mut Node); 3] =
+        [|node| node.down = true, |node| node.hangs = true, |node| node.is_cut_off = true];
+    for (nodes, victim) in (2..5).flat_map(|nodes| (0..nodes).map(move |it| (nodes, it))) {
+        for fault in faults {
+            let mut world = World::new(nodes);
+            fault(&mut world.nodes[usize::from(victim)]);
+            world.run(HOUR_S);
+            assert_eq!(world.served(), ["certificate 1"], "n{victim} of {nodes}");
+            world.run(89 * DAY_S);
+            assert_eq!(world.served(), ["certificate 2"], "n{victim} of {nodes}");
+        }
+    }
 }

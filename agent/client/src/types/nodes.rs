@@ -196,6 +196,23 @@ pub struct Status {
     pub overlay: BTreeMap<String, u64>,
     /// The ports that are open on this node.
     pub published: Vec<PublishedPort>,
+    /// The agent's background tasks. Older builds send none.
+    pub tasks: Vec<TaskStatus>,
+}
+
+/// A background task of an agent.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TaskStatus {
+    pub name: String,
+    /// `starting`, `ok`, `retrying`, `failing`, `stuck`, or `off` while its feature is not in use.
+    pub state: String,
+    /// The node's clock, milliseconds since 1970; 0 if there was none since the agent started.
+    pub last_success_ms: u64,
+    /// Failed runs since then.
+    pub failures: u32,
+    /// Why its last run failed. Empty for an operator who is bound to namespaces.
+    pub error: String,
 }
 
 /// An event on the answering node.

@@ -42,6 +42,7 @@ impl PodHost {
         features.extend(class.map(|class| (class.feature(), 1)));
         features.extend(sched::spec::built_in_features());
         features.insert(records::backup::FEATURE.into(), 1);
+        features.insert(tasks::duty::FEATURE.into(), 1);
         let namespaces = namespaces.into_iter().map(|(name, own)| (name, Arc::new(own))).collect();
         let (grants, devices) = (Arc::new(grants), Inventory::default());
         Self { cgroup, grants, namespaces, devices, features, layering }

@@ -1,14 +1,44 @@
-//! Three nodes whose records replicate at once, and one webhook.
+//! Nodes whose records replicate at once, and one webhook.
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
 
 const TICK_S: u64 = 10;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fault {
+    Dead,
+    Maintenance,
+    Stuck,
+    /// It gossips, but reaches neither the webhook nor the API of a peer.
+    CutOff,
+}
 
 struct Node {
     alerts: Alerts,
     uptime_s: u64,
     is_live: bool,
     records: Vec<Vec<u8>>,
+    fault: Option<Fault>,
+    /// Consecutive steps with a failed delivery.
+    failures: u32,
+    /// As in release 0.4, it fires an alert only as the first live node, and only if none is open.
+    is_legacy: bool,
+}
+
+impl Node {
+    fn new(name: &str) -> Self {
+        let (uptime_s, records, fault, failures, is_legacy) = Default::default();
+        let alerts = Alerts::new(name);
+        Self { alerts, uptime_s, is_live: true, records, fault, failures, is_legacy }
+    }
+
+    fn runs(&self) -> bool {
+        let is_off = self.is_legacy && self.fault == Some(Fault::Maintenance);
+        self.is_live && !is_off && self.fault != Some(Fault::Stuck)
+    }
 }
 
 struct Flock {
@@ -24,11 +54,12 @@ struct Flock {
 
 impl Flock {
     fn new() -> Self {
-        let node = |name: &str| {
-            let alerts = Alerts::new(name);
-            (name.to_owned(), Node { alerts, uptime_s: 0, is_live: true, records: Vec::new() })
-        };
-        let nodes = ["n1", "n2", "n3"].map(node).into();
+        Self::of(3)
+    }
+
+    fn of(count: u8) -> Self {
+        let names = (1..=count).map(|number| format!("n{number}"));
+        let nodes = names.map(|name| (name.clone(), Node::new(&name))).collect();
         Self {
             nodes,
             is_broken: true,
@@ -54,7 +85,14 @@ impl Flock {
         let published = self.nodes.iter().flat_map(|(name, node)| {
             node.records.iter().map(|body| (name.clone(), Notification::decode(body).unwrap()))
         });
+        let those = |test: fn(&Node) -> bool| {
+            let known = self.nodes.iter().filter(|_| !self.nodes[name].is_legacy);
+            known.filter(|(_, node)| test(node)).map(|(name, _)| name.clone()).collect()
+        };
         View {
+            impaired: those(|node| matches!(node.fault, Some(Fault::Maintenance | Fault::Stuck))),
+            failing: those(|node| node.failures >= 6 && !node.is_legacy),
+            legacy: those(|node| node.is_legacy),
             members: self.nodes.iter().map(|(name, node)| (name.clone(), node.is_live)).collect(),
             published: published.collect(),
             problems: is_seen.then(|| (id(), String::new())).into_iter().collect(),
@@ -68,10 +106,17 @@ impl Flock {
         let (mut got, names) = (Vec::new(), Vec::from_iter(self.nodes.keys().cloned()));
         for name in (0..seconds / TICK_S).flat_map(|_| &names).filter(|name| *name != self.thief) {
             let view = self.view(name);
-            let Some(node) = self.nodes.get_mut(name).filter(|node| node.is_live) else { continue };
+            let Some(node) = self.nodes.get_mut(name).filter(|node| node.runs()) else { continue };
             node.uptime_s += TICK_S;
-            for due in node.alerts.step(node.uptime_s, 30, &view) {
-                if self.webhook_works {
+            let mut due = node.alerts.step(node.uptime_s, 30, &view);
+            if node.is_legacy {
+                let is_first = view.members.keys().find(|it| view.members[*it]) == Some(name);
+                due.retain(|it| !it.is_firing || (is_first && node.alerts.open().count() == 0));
+            }
+            let works = self.webhook_works && node.fault != Some(Fault::CutOff);
+            node.failures = if works || due.is_empty() { 0 } else { node.failures + 1 };
+            for due in due {
+                if works {
                     got.push(format!(
                         "{name} {}",
                         if due.is_firing { "fires" } else { "resolves" }
@@ -224,4 +269,42 @@ fn a_lasting_alert_is_repeated_once_also_across_restarts() {
     ["n1", "n2", "n3"].into_iter().for_each(|name| flock.start(name));
     assert_eq!(flock.run(3600), [""; 0]);
     flock.assert_resolved_by("n2");
+}
+
+#[test]
+fn alerts_fire_and_resolve_once_whichever_node_has_a_fault() {
+    for seed in 0..500 {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let count: u8 = rng.random_range(2..=6);
+        let mut flock = Flock::of(count);
+        let victim = rng.random_range(1..=count.min(3));
+        let faults = [Fault::Dead, Fault::Maintenance, Fault::Stuck, Fault::CutOff];
+        let fault = faults[rng.random_range(0..faults.len())];
+        let upgraded = (victim - 1 + rng.random_range(1..count)) % count + 1;
+        for (number, node) in (1..).zip(flock.nodes.values_mut()) {
+            // An older build does not report the health of its tasks.
+            let must_report = number == victim && matches!(fault, Fault::Stuck | Fault::CutOff);
+            node.is_legacy = number != upgraded && !must_report && rng.random_bool(0.4);
+        }
+        let fault_phase = rng.random_range(0..4);
+        for (phase, word) in ["fires", "resolves", "fires", "resolves"].into_iter().enumerate() {
+            flock.is_broken = word == "fires";
+            let mut got = flock.run(TICK_S * rng.random_range(0..6));
+            if phase == fault_phase {
+                let node = flock.nodes.get_mut(&format!("n{victim}")).unwrap();
+                (node.fault, node.is_live) = (Some(fault), fault != Fault::Dead);
+            }
+            got.extend(flock.run(80));
+            let is_right = got.len() == 1 && got[0].ends_with(word);
+            assert!(is_right, "seed {seed}: n{victim} {fault:?}, phase {phase}: {got:?}");
+        }
+    }
+}
+
+#[test]
+fn a_flock_that_is_all_in_maintenance_still_sends_alerts() {
+    let mut flock = Flock::new();
+    flock.nodes.values_mut().for_each(|node| node.fault = Some(Fault::Maintenance));
+    assert_eq!(flock.run(100), ["n1 fires"]);
+    flock.assert_resolved_by("n1");
 }

@@ -226,7 +226,7 @@ pub(super) const ROWS: &[Row] = &[
         probes: &[Forbidden],
     },
     Row {
-        names: "SecretKey EventCopies ReplicaMessage ExpectFiles SendFiles SendLastFiles \
+        names: "SecretKey EventCopies Notify ReplicaMessage ExpectFiles SendFiles SendLastFiles \
                 TakeFiles KeepFiles",
         rule: "refused: only nodes call them",
         probes: &[Forbidden],
