@@ -30,6 +30,7 @@ use storage::volumes::send::{PassSummary, Sender};
 use storage::volumes::slots::{Action, Copy, Order, SlotError};
 use storage::volumes::{self, Owner, Snapshot};
 use tokio::sync::mpsc;
+use volume_steps::node::moves::{move_group, notify};
 
 use crate::calls::Core;
 use crate::node::command::{
@@ -73,11 +74,11 @@ impl Mover {
         let Order { owner, what } = order;
         match what {
             Action::Move { to } => {
-                let result = runtime.block_on(self.move_to(&owner, to));
+                let result = runtime.block_on(move_group(self, &owner, &to));
                 let _ = runtime.block_on(self.core.command(EndMove { owner, result }));
             }
             Action::RepeatHandover { to, epoch } => {
-                match runtime.block_on(self.notify_owner(&owner, &to, epoch)) {
+                match runtime.block_on(notify(self, &owner, &to, epoch)) {
                     Ok(true) => {}
                     Ok(false) => {
                         let _ = runtime.block_on(self.core.command(MoveRejected { owner, to }));

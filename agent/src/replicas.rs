@@ -19,13 +19,12 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use containers::cgroup::NodeCgroup;
-use replication::register::Votes;
-use replication::{Durable, Layout, Member};
+use replication::{Layout, Member};
 use sched::Owner;
+pub(crate) use volume_steps::node::member::Envelope;
 
-pub(crate) use self::file::Envelope;
-use self::file::MemberFile;
-use self::worker::{Mail, Worker};
+use self::file::{MemberFile, OnDisk as _};
+use self::worker::Mail;
 use crate::calls::Core;
 use crate::node::replicas::PORTS;
 
@@ -77,8 +76,7 @@ impl Memberships {
         let ((sender, mail), all) = (mpsc::sync_channel(MAIL_MAX), self.clone());
         self.mailboxes().insert(set, sender);
         let run = move || {
-            let successor =
-                all.host().ok().and_then(|host| Worker::new(host, set, file)?.run(&mail));
+            let successor = all.host().ok().and_then(|host| worker::run(host, set, file, &mail));
             all.mailboxes().remove(&set);
             successor.into_iter().for_each(|(set, file)| all.spawn(set, file));
         };
@@ -111,10 +109,7 @@ impl Memberships {
         };
         let port = PORTS.clone().find(is_free).ok_or(io::ErrorKind::AddrInUse)?;
         let me = Member { node: host.node.clone(), token: rand::random(), port };
-        let durable =
-            Some(Durable { votes: Votes::new(me.clone(), layout(&me)), isolated_until: 0 });
-        let Owner { namespace, app: name, .. } = owner.clone();
-        let file = MemberFile { namespace, name, epoch, key, durable, ..MemberFile::default() };
+        let file = MemberFile::new((owner, epoch), key, me.clone(), layout(&me));
         file.create(&file::dir(&host.state, set)).map(|()| file)
     }
 

@@ -20,7 +20,7 @@ use super::body::{consume, linger, small_body};
 use super::volumes::lock::blocking;
 use crate::error::{Answer, ApiError};
 use crate::moves::quota_mode;
-use crate::node::command::{ExpectFiles, TakeFiles};
+use crate::node::command::ExpectFiles;
 use crate::node::{Cluster, Error, Volumes};
 use crate::retained;
 use crate::state::ServerState;
@@ -213,27 +213,7 @@ pub(super) async fn take(
     Query(transfer): Query<Transfer>,
 ) -> Answer<()> {
     let (from, owner) = (node(caller)?, owner(slot)?);
-    let state = shared.state.clone();
-    let places = Places::of(&state, &owner);
-    let replacing = shared.replacing.clone().lock_owned().await;
-    if replacing.contains(&owner) {
-        let (node, what) = (&shared.name, owner.subject());
-        let reason = format!("node {node} cannot accept {what} during a restore or import; retry");
-        return Err(ApiError(ErrorCode::Conflict, reason));
-    }
-    let taken = tokio::task::spawn_blocking(move || {
-        let _held = replacing;
-        mark::take(&Real, &places, transfer.epoch, &from, host::wall_ms())
-    });
-    let taken = taken.await.map_err(ApiError::interrupted)?;
-    let mark = taken.map_err(|error| {
-        let none = error.kind() == io::ErrorKind::NotFound;
-        let reason = format!("node {} cannot accept {}: {error}", shared.name, owner.subject());
-        ApiError(if none { ErrorCode::NotFound } else { ErrorCode::Conflict }, reason)
-    })?;
-    failpoint::hit("files-taken");
-    shared.core.patient().command(TakeFiles { owner, mark }).await?;
-    Ok(Json(()))
+    volume_steps::node::files::take(&shared, &owner, from, transfer.epoch).await.map(Json)
 }
 
 /// Keeps the received volumes as a copy.

@@ -4,6 +4,7 @@ pub(super) mod lock;
 pub(super) mod named;
 pub(super) mod network;
 pub(super) mod replicated;
+mod steps;
 pub(super) mod tar;
 
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ use setup::host;
 use storage::reserve;
 use storage::volumes::mark::{self, Mark, Places};
 use storage::volumes::{self, Data, Owner, retention};
+use volume_steps::node::files;
 
 use self::lock::{blocking, detached, replace};
 use super::body::json_body;
@@ -269,15 +271,9 @@ fn remove_files(
     record: Option<&VolumeRecord>,
     now: bool,
 ) -> io::Result<bool> {
-    let (disk, places) = (&mark::Real, Places::of(state, owner));
-    let mut there = mark::Disk::is_dir(disk, &places.home());
-    if let Some(record) = record {
-        // The record's retention may be newer than the mark's.
-        mark::resize(disk, &places, record.size_bytes, record.retain_ms)?;
-    }
-    mark::set_aside(disk, &places, mark::State::Deleted, host::wall_ms())?;
+    let places = Places::of(state, owner);
+    let there = files::delete(&mark::Real, &places, record, now, host::wall_ms())?;
     if now {
-        there |= mark::discard_retained(disk, &places)?;
         volumes::sweep(state)?;
     }
     Ok(there)

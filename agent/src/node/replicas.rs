@@ -1,18 +1,17 @@
 //! Replicated volumes on the core thread: this node's reports, and what the flock's reports say.
 //! The work is in [`crate::replicas`].
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use client::types::{ReplicaMember, Replication};
 use events::{Condition, ConditionReason, Event};
 use records::Grants;
-use replication::Peer;
 use sched::spec::Demand;
-use sched::volume::replicated::{CopyObstacle, ReplicaNodes};
-use sched::volume::{ReplicaReport, VolumeRecord};
+use sched::volume::ReplicaReport;
+use sched::volume::replicated::CopyObstacle;
 use sched::{NodeRecord, Owner};
+pub(crate) use volume_steps::node::views::replication;
 
 use super::{Cluster, Outbox};
 
@@ -23,17 +22,6 @@ pub(crate) struct Replicas {
     obstacle: Option<CopyObstacle>,
     /// By replica set.
     reports: BTreeMap<u64, ReplicaReport>,
-}
-
-/// What the thread of a membership needs from the flock.
-#[derive(Debug, Default)]
-pub(crate) struct FlockView {
-    pub(crate) record: Option<VolumeRecord>,
-    pub(crate) peers: Vec<Peer>,
-    /// The API addresses of this node, the peers and the candidates.
-    pub(crate) addresses: BTreeMap<String, SocketAddr>,
-    /// Empty unless this node is the primary.
-    pub(crate) nodes: ReplicaNodes,
 }
 
 impl Replicas {
@@ -109,77 +97,6 @@ impl Replicas {
 pub(super) fn promised_bytes(cluster: &Cluster) -> u64 {
     let record = cluster.nodes.get(cluster.name());
     record.iter().flat_map(|own| own.replicas.values()).map(|report| report.size_bytes).sum()
-}
-
-/// `layout` names the primary, the secondary and the witness that the membership knows.
-pub(crate) fn view(cluster: &Cluster, owner: &Owner, set: u64, layout: [&str; 3]) -> FlockView {
-    let (sched, me) = (&cluster.sched, cluster.name());
-    let nodes =
-        if layout[0] == me { sched.replica_nodes(owner, layout) } else { ReplicaNodes::default() };
-    let mut names: BTreeSet<&str> = sched.replica_reports(set).map(|(name, _)| name).collect();
-    // Before this node has heard of the flock, no voter may pass for forgotten.
-    names.extend(
-        layout
-            .into_iter()
-            .filter(|name| cluster.nodes.contains_key(*name) || !cluster.has_joined()),
-    );
-    let peer = |name: &&str| Peer {
-        node: (*name).to_owned(),
-        is_live: cluster.is_live(name),
-        report: sched.record_of(name).and_then(|record| record.replicas.get(&set).cloned()),
-    };
-    let peers = names.iter().filter(|name| **name != me).map(peer).collect();
-    names.extend(nodes.copies.iter().chain(&nodes.witnesses).map(String::as_str).chain([me]));
-    let addresses =
-        names.iter().filter_map(|name| Some(((*name).to_owned(), cluster.api_of(name).ok()?)));
-    let addresses = addresses.collect();
-    FlockView { record: sched.volume_record(owner).cloned(), peers, addresses, nodes }
-}
-
-/// The state of a volume; `None` unless it is replicated.
-pub(crate) fn replication(cluster: &Cluster, owner: &Owner) -> Option<Replication> {
-    let sched = &cluster.sched;
-    let set = sched.volume_record(owner).filter(|record| record.is_replicated())?.replica_set;
-    let (newest, serving) =
-        (sched.newest_report(owner).cloned().unwrap_or_default(), sched.serving_nodes(owner));
-    let member = |(role, node): (&str, &String)| {
-        let report = sched.record_of(node).and_then(|record| record.replicas.get(&set));
-        let own = report.cloned().unwrap_or_default();
-        let is_named = role == "primary" || newest.is_redundant;
-        let state = match role {
-            _ if !cluster.is_live(node) => "unreachable",
-            "witness" if report.is_some() => "voting",
-            _ if !own.is_attached => "failed",
-            _ if own.is_current && is_named => "current",
-            _ if own.synced_percent.is_some() && !own.is_consistent => "syncing",
-            _ if is_named => "unverified",
-            _ => "outdated",
-        };
-        ReplicaMember {
-            node: node.clone(),
-            role: role.into(),
-            state: state.into(),
-            synced_percent: own.synced_percent.filter(|_| state == "syncing"),
-            can_serve: serving.contains(node.as_str()),
-            is_consistent: own.is_consistent && state != "unreachable",
-            size_bytes: own.size_bytes,
-            error: own.error,
-        }
-    };
-    let roles = [
-        ("primary", &newest.primary),
-        ("secondary", &newest.secondary),
-        ("witness", &newest.witness),
-    ];
-    let members: Vec<_> =
-        roles.into_iter().filter(|(_, node)| !node.is_empty()).map(member).collect();
-    let working = members.iter().filter(|own| ["current", "voting"].contains(&&*own.state)).count();
-    let (state, reason) = match working {
-        _ if serving.is_empty() => ("unavailable", sched.replica_wait(owner)),
-        3 => ("healthy", String::new()),
-        _ => ("degraded", String::new()),
-    };
-    Some(Replication { state: state.into(), reason, epoch: newest.epoch, members })
 }
 
 /// The volumes of which this node has a copy: whether each is healthy, and the copy's state.

@@ -17,7 +17,7 @@ use storage::volumes::StagingDir;
 use storage::volumes::archive::{self, ImportError};
 
 use super::Memberships;
-use super::file::{self, KEY_BYTES, MemberFile};
+use super::file::{self, KEY_BYTES, MemberFile, OnDisk as _};
 
 /// The mount point of the replicated side.
 const MOUNT: &str = "volume";

@@ -24,6 +24,7 @@ pub(crate) const HELP: &str = "sim: whole flocks on virtual time
   --replay        --seeds (default 20) flocks that delete and make anew while one is forty days away; then everything old again
   --volumes       flocks of --nodes (default 2..7) whose apps share named volumes: racing deployments, moves, restores and
                   deletions under all faults; --json counts the violations of each check
+  --replicated    the same for --nodes (default 3..5), with a replicated volume: conversions, failovers, overrides, deletions
   --cores N       the phases of `cargo xtask bench flock` for --nodes (default 128) that share N processors and are charged for
                   their work; one JSON line a seed, 1 seed by default
   --busy N        with --cores: busy loops (default 16)
@@ -133,6 +134,7 @@ pub(crate) fn parse(mut parser: lexopt::Parser) -> Result<Option<Args>, lexopt::
             "--churn" => args.churn = true,
             "--replay" => args.replay = true,
             "--volumes" => options.volumes = true,
+            "--replicated" => (options.volumes, options.replicated) = (true, true),
             "--regressions" => args.regressions = true,
             "--self-test" => args.self_test = true,
             "--twice" => args.twice = true,
@@ -143,13 +145,14 @@ pub(crate) fn parse(mut parser: lexopt::Parser) -> Result<Option<Args>, lexopt::
         }
         if matches!(
             name.as_str(),
-            "--kinds" | "--threads" | "--regressions" | "--seconds" | "--volumes"
+            "--kinds" | "--threads" | "--regressions" | "--seconds" | "--volumes" | "--replicated"
         ) {
             scheduling.push(name);
         }
     }
     if args.options.volumes && args.nodes.is_none() {
-        let Options { nodes_min, nodes_max, .. } = Options::volumes(0);
+        let scenario = if args.options.replicated { Options::replicated } else { Options::volumes };
+        let Options { nodes_min, nodes_max, .. } = scenario(0);
         args.options = Options { nodes_min, nodes_max, ..args.options };
     }
     args.check(&scheduling)?;
@@ -168,6 +171,9 @@ impl Args {
         }
         if let Some(name) = scheduling.first().filter(|_| self.gossip) {
             return Err(format!("{name} is of flocks that schedule, not of --gossip"));
+        }
+        if self.options.replicated && min < 3 {
+            return Err(format!("--nodes {min}: --replicated needs at least 3"));
         }
         if self.wide_s.is_some() && !self.gossip {
             return Err("--wide is of --gossip, not of flocks that schedule".into());

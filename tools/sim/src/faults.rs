@@ -191,7 +191,7 @@ impl World {
         }
     }
 
-    fn crash(&mut self, node: usize, wipe: bool) {
+    pub(crate) fn crash(&mut self, node: usize, wipe: bool) {
         if self.machines[node].node.is_none() || (wipe && !self.can_lose(&[node])) {
             return;
         }

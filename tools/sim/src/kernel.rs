@@ -1,6 +1,7 @@
 //! The simulated kernel: the pods that run on a machine.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use netshim::ipam::PodAddr;
 use rand::Rng;
@@ -25,6 +26,15 @@ pub struct Pod {
     pub epoch: u64,
     /// Empty until it has been built.
     pub mounts: Vec<Mount>,
+    /// The set of its replicated volume, until when it waits for that, and its mount request.
+    pub device: Option<(u64, u64, Rc<()>)>,
+}
+
+impl Pod {
+    /// Whether it has mounted a copy of this replica set, or waits for one.
+    pub(crate) fn uses(&self, set: u64) -> bool {
+        self.device.as_ref().is_some_and(|(own, ..)| *own == set)
+    }
 }
 
 /// A volume that a pod has mounted.
@@ -52,8 +62,11 @@ impl Kernel {
         self.starts += 1;
         let id = claim.id.clone();
         let start = self.starts;
-        let (running, falls, stopping, epoch, mounts) = Default::default();
-        self.pods.insert(id, Pod { claim, addr, running, falls, stopping, start, epoch, mounts });
+        let (running, falls, stopping, epoch, mounts, device) = Default::default();
+        self.pods.insert(
+            id,
+            Pod { claim, addr, running, falls, stopping, start, epoch, mounts, device },
+        );
         Some(self.starts)
     }
 

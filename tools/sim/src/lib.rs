@@ -28,7 +28,8 @@
 //!   template and one claim, every daemon on every node that it wants, nothing else; and then no
 //!   start.
 //!
-//! Named volumes have a scenario of their own in the same world ([`Options::volumes`]).
+//! Named volumes have a scenario of their own in the same world ([`Options::volumes`]), in which
+//! agents and operators run the shipped [`volume_steps`]. So do replicated ones.
 //!
 //! A set of runs fails if a fault or reaction in [`marks::REQUIRED`] never occurred, because it
 //! then tested less than it claims.

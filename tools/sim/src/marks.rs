@@ -29,6 +29,12 @@ impl Marks {
         faults.chain(REQUIRED_VOLUMES).filter(|name| !self.0.contains_key(name)).collect()
     }
 
+    /// As [`missing`](Self::missing), for runs with a replicated volume.
+    #[must_use]
+    pub fn missing_replicated(&self) -> Vec<&'static str> {
+        REQUIRED_REPLICATED.into_iter().filter(|name| !self.0.contains_key(name)).collect()
+    }
+
     /// The missing marks of gossip-only runs, given the number of small faults and whether every
     /// flock-wide kind has been injected.
     #[must_use]
@@ -127,6 +133,21 @@ pub const REQUIRED_VOLUMES: [&str; 25] = [
     "volume resized",
     "volume restored",
     "write acknowledged",
+];
+
+/// Required of runs with a replicated volume.
+pub const REQUIRED_REPLICATED: [&str; 11] = [
+    "app started during a conversion",
+    "converted to a directory",
+    "converted to replicated",
+    "failover",
+    "override carried out",
+    "pod of a deposed primary killed",
+    "replicated volume deleted",
+    "replicated volume undeleted",
+    "replicated write acknowledged",
+    "retired copy deleted",
+    "switchover",
 ];
 
 /// A violation: two usable copies of one volume exist.

@@ -92,6 +92,8 @@ pub enum InjectedBug {
     MovedWith,
     /// It reports a pod as gone as soon as it has signalled it.
     EarlyGone,
+    /// A conversion leaves out the last write.
+    Conversion,
 }
 
 /// The pod address range; small enough that nodes collide on prefixes.
@@ -148,6 +150,8 @@ pub struct Boot {
 pub struct Node {
     pub gossip: Gossip,
     pub sched: Sched,
+    /// It has heard from the flock since it started.
+    pub(crate) has_joined: bool,
     ipam: Ipam,
     addresses: Option<PodAddresses>,
     /// The address of each pod here, and whether it belongs to this node alone.
@@ -210,6 +214,7 @@ impl Node {
             shutdown: Shutdown::default(),
             broken: boot.broken,
             rng: Xoshiro256PlusPlus::seed_from_u64(boot.seed),
+            has_joined: false,
             lies: false,
             later: later::is_later(&name),
             sent: 0,
@@ -348,9 +353,9 @@ impl Node {
         volumes: NodeRecord,
         effects: &mut Vec<Effect>,
     ) {
-        let NodeRecord { data, epochs, old_copies, moved_to, frozen, .. } = volumes;
+        let NodeRecord { data, epochs, old_copies, moved_to, frozen, replicas, .. } = volumes;
         let rest = std::mem::take(&mut self.record);
-        self.record = NodeRecord { data, epochs, old_copies, moved_to, frozen, ..rest };
+        self.record = NodeRecord { data, epochs, old_copies, moved_to, frozen, replicas, ..rest };
         Turn { node: self, now_us, wall_ms, effects }.say();
         self.pump(now_us, wall_ms, effects);
     }
@@ -565,6 +570,8 @@ impl Shell for Turn<'_> {
     fn heard(&mut self, event: &gossip::Event) {
         use gossip::Event;
 
+        self.node.has_joined |= matches!(event, Event::Joined { .. })
+            || matches!(event, Event::Member(member) if member.state.is_live());
         self.effects.push(match event {
             Event::Member(member) => Effect::Member(member.clone()),
             Event::Changed(_)

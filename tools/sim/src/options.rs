@@ -25,6 +25,8 @@ pub struct Options {
     pub rest_s: u64,
     /// Run the scenario of named volumes instead of the general one.
     pub volumes: bool,
+    /// That scenario also has a replicated volume.
+    pub replicated: bool,
     /// How long tombstones live; by default as in a real flock.
     #[serde(skip)]
     pub tombstone_ms: Option<u64>,
@@ -52,6 +54,7 @@ impl Options {
             liveness_s: 150,
             rest_s: 8,
             volumes: false,
+            replicated: false,
             tombstone_ms: None,
             has_fixed_timeouts: false,
             verbose: false,
@@ -65,10 +68,20 @@ impl Options {
         Self { volumes: true, nodes_min: 2, nodes_max: 7, ..Self::new(seed) }
     }
 
+    /// The same with a replicated volume, which needs three voters.
+    #[must_use]
+    pub fn replicated(seed: u64) -> Self {
+        Self { replicated: true, nodes_min: 3, nodes_max: 5, ..Self::volumes(seed) }
+    }
+
     /// The command that replays this run.
     #[must_use]
     pub fn replay(&self) -> String {
-        let scenario = if self.volumes { " --volumes" } else { "" };
+        let scenario = match (self.volumes, self.replicated) {
+            (_, true) => " --replicated",
+            (true, _) => " --volumes",
+            _ => "",
+        };
         format!(
             "cargo xtask sim{scenario} --start {} --seeds 1 --nodes {}..{} --seconds {} --kinds {} --pace {} --verbose",
             self.seed, self.nodes_min, self.nodes_max, self.safety_s, self.kinds, self.pace

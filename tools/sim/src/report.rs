@@ -132,8 +132,11 @@ impl Summary {
             summary.healed_slow.clear();
         }
         if summary.seeds >= SEEDS_MIN {
-            summary.missing_marks =
-                if has_volumes { marks.missing_volumes() } else { marks.missing() };
+            summary.missing_marks = match has_volumes {
+                true if reports.iter().all(|r| r.options.replicated) => marks.missing_replicated(),
+                true => marks.missing_volumes(),
+                false => marks.missing(),
+            };
             let is_long = summary.node_hours >= RARE_NODE_HOURS_MIN;
             summary.missing_marks.retain(|name| is_long || !RARE.contains(name));
         }

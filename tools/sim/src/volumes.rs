@@ -1,16 +1,20 @@
 //! A node's volumes on virtual time: the shipped [`slots`] and [`mark`] on a disk whose power can
 //! fail at any file operation.
 
+mod agent;
 pub mod mover;
+pub mod tasks;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
+use sched::volume::ReplicaReport;
 use sched::{ClaimRecord, NodeRecord, Owner, Sched};
 use storage::volumes::mark::model::Model;
 use storage::volumes::mark::{self, Disk as _, Mark, Places};
-use storage::volumes::slots::{self, Files, MovePlan, Moves, Slots, View};
+use storage::volumes::slots::{self, Files, Moves, Slots, View};
+use volume_steps::node::files::Replacements;
 
 /// A pod as its agent knows it.
 #[derive(Clone, Debug)]
@@ -29,8 +33,9 @@ pub struct Store {
     pub pods: BTreeMap<String, AgentPod>,
     /// Counts the agent's starts, so that the work of an earlier agent is dropped.
     pub life: u64,
-    /// The moves that wait for pods to stop.
-    stopping: Vec<MovePlan>,
+    /// By replica set.
+    pub replicas: BTreeMap<u64, ReplicaReport>,
+    replacements: Replacements,
 }
 
 /// The view of a node that [`Slots`] gets.
@@ -81,7 +86,8 @@ impl Store {
         self.files = slots::found(marks);
         self.moves = Moves::default();
         self.pods.clear();
-        self.stopping.clear();
+        self.replicas.clear();
+        self.replacements = Replacements::default();
         self.life += 1;
     }
 
@@ -97,6 +103,7 @@ impl Store {
         record.epochs = self.files.values().map(|local| local.epoch).collect();
         (record.old_copies, record.moved_to) = slots::old_copies(&self.files);
         record.frozen = self.moves.frozen();
+        record.replicas.clone_from(&self.replicas);
     }
 
     /// Runs a decision of the node's [`Slots`].

@@ -1,6 +1,7 @@
 //! The classes of errors. Each has an exit code, documented in docs/scripts.md.
 
 use client::{Error, ErrorCode};
+use volume_steps::command::Error as VolumeError;
 
 /// The reason why a command failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +39,11 @@ impl Code {
         let known = error.chain().find_map(|cause| match cause.downcast_ref::<Failure>() {
             Some(failure) => Some(failure.code),
             None if cause.is::<records::MissingRight>() => Some(Self::Forbidden),
-            None => Self::of_call(cause.downcast_ref()?),
+            None => match cause.downcast_ref::<VolumeError>() {
+                Some(VolumeError::NotFound(_)) => Some(Self::Missing),
+                Some(VolumeError::Late { .. }) => Some(Self::Undecided),
+                _ => Self::of_call(cause.downcast_ref()?),
+            },
         });
         known.unwrap_or(Self::Failed)
     }
@@ -96,6 +101,7 @@ mod tests {
         let silent = Error::Unreachable { endpoint: "n1".into(), reason: "refused".into() };
         for (error, code) in [
             (missing("no app default/web"), Code::Missing),
+            (VolumeError::NotFound(sched::Owner::named("a", "b")).into(), Code::Missing),
             (undecided("not ready").context("cannot run"), Code::Undecided),
             (refused(ErrorCode::NotFound, "no app shop/web in this flock").into(), Code::Missing),
             (refused(ErrorCode::NoSuchRoute, "GET /v1/new").into(), Code::Failed),

@@ -6,10 +6,12 @@ use anyhow::{Error, Result};
 use client::types::{FilesOf, Nodes, Volume};
 use client::{Endpoint, escape, routes};
 use sched::Owner;
+pub use volume_steps::command::replicated;
 
 use super::context::Context;
 use super::failure::missing;
 
+mod api;
 pub mod archive;
 pub mod classes;
 pub mod from_backup;
@@ -18,7 +20,6 @@ pub mod lost;
 pub mod named;
 pub mod network;
 pub mod remove;
-pub mod replicated;
 pub mod resize;
 pub mod restore;
 pub mod target;

@@ -11,16 +11,18 @@ use crate::run;
 use crate::test::{Run, Tier};
 
 /// The default tier: fixed seeds, few enough for the unoptimised simulator of the tests' build.
-const SHORT: [(&str, &str); 2] = [
+const SHORT: [(&str, &str); 3] = [
     ("dense", "--start 5000 --seeds 3 --nodes 3..7"),
     ("volumes", "--volumes --start 5001 --seeds 3"),
+    ("replicated", "--replicated --start 5001 --seeds 1"),
 ];
 
 /// The sets of the full tier whose seeds are fixed.
-const FIXED: [(&str, &str); 6] = [
+const FIXED: [(&str, &str); 7] = [
     ("self-test", "--self-test"),
     ("regressions", "--regressions"),
     ("volumes", "--volumes --start 5000 --seeds 60"),
+    ("replicated", "--replicated --start 5000 --seeds 60"),
     // Ninety seconds of dense faults, where most bugs were found.
     ("dense", "--start 5000 --seeds 200"),
     // Equal seeds give equal traces.

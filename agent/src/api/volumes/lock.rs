@@ -6,16 +6,16 @@ use std::path::Path;
 
 use axum::body::Body;
 use client::ErrorCode;
-use events::Event;
 use hyper::body::Bytes;
-use storage::volumes::mark::{Mark, Places};
+use storage::volumes::mark::Places;
 use storage::volumes::{Owner, Snapshot};
 use tokio::sync::{mpsc, oneshot};
+pub(in crate::api) use volume_steps::node::files::replace;
 
 use crate::api::body::{PIECES_MAX, streamed};
 use crate::error::ApiError;
 use crate::moves::snapshot;
-use crate::node::command::{BeginExport, FailExport, LockFiles, UnlockFiles};
+use crate::node::command::{BeginExport, FailExport, UnlockFiles};
 use crate::state::ServerState;
 
 /// The sending end of a response body. An error aborts the body.
@@ -33,24 +33,6 @@ pub(in crate::api) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, ApiError> {
     tokio::task::spawn_blocking(work).await.map_err(ApiError::interrupted)
-}
-
-/// Replaces volumes while no pod can start on them, and returns their new epoch. `work` gets that
-/// epoch, and returns the new mark. The caller must be [`detached`].
-pub(in crate::api) async fn replace<F: Future<Output = Result<Mark, ApiError>>>(
-    shared: &ServerState,
-    owner: &Owner,
-    (status, event): (&'static str, Event),
-    work: impl FnOnce(u64) -> F,
-) -> Result<u64, ApiError> {
-    let epoch = shared.core.command(LockFiles { owner: owner.clone(), status }).await??;
-    shared.replacing.lock().await.insert(owner.clone());
-    let result = work(epoch).await;
-    shared.replacing.lock().await.remove(owner);
-    let new = result.as_ref().ok().map(|mark| (mark.clone(), event));
-    shared.core.patient().command(UnlockFiles { owner: owner.clone(), new }).await?;
-    crate::retained::measure(&shared.core).await;
-    result.map(|_| epoch)
 }
 
 /// Streams a consistent copy of volumes: from a snapshot if pods write to them, unless they are

@@ -6,6 +6,7 @@ use sched::spec::{Demand, REPLICATION_LEVEL};
 use sched::volume::{NewVolume, VolumeRecord};
 use sched::{Owner, Sched, Spec, VolumeError};
 use storage::volumes::slots::SlotError;
+use volume_steps::node::admission::{self, Conflict};
 
 use crate::node::cluster::storage::StorageError;
 use crate::node::tenancy::Refusal;
@@ -66,37 +67,22 @@ pub(super) fn check_record(
     if is_new && sched.is_foreign_replica_set(owner, record.replica_set) {
         return Err(Refusal::ReplicaSet { volume: owner.clone() }.into());
     }
-    let known = sched.signed_epoch(owner).max(1);
-    if record.epoch < known {
-        return Err(Error::StaleVolume { owner: owner.clone(), epoch: record.epoch, known });
-    }
-    // Clients count revisions up by one, so that of two concurrent edits only the first is stored.
-    if cluster.signed_record(&signed.key).is_some_and(|stored| stored.rev >= signed.rev) {
-        return Err(Error::StaleRevision { key: signed.key.to_string() });
-    }
-    // An edit of an outdated record could undo a restore on the other side of a partition.
-    if record.epoch == sched.signed_epoch(owner) && sched.lacks_majority() {
-        return Err(Error::VolumeNeedsMajority { owner: owner.clone(), node: sched.node().into() });
+    let stored = cluster.signed_record(&signed.key).map(|stored| stored.rev);
+    if let Err(conflict) = admission::check_record(sched, owner, (&record, signed.rev), stored) {
+        let (owner, epoch) = (owner.clone(), record.epoch);
+        return Err(match conflict {
+            Conflict::StaleEpoch { known } => Error::StaleVolume { owner, epoch, known },
+            Conflict::StaleRevision => Error::StaleRevision { key: signed.key.to_string() },
+            Conflict::NoMajority => Error::VolumeNeedsMajority { owner, node: sched.node().into() },
+            Conflict::Mounted => SlotError::mounted(&owner, sched).into(),
+            Conflict::OtherPlace => StorageError::Exists { owner }.into(),
+        });
     }
     if record.deleted {
-        let is_mounted = sched.volume_users(owner).next().is_some();
-        return if is_mounted { Err(SlotError::mounted(owner, sched).into()) } else { Ok(()) };
+        return Ok(());
     }
     cluster.check_volume_support(&owner.subject())?;
-    let place = |of: &VolumeRecord| {
-        (of.on_network && !of.is_replicated()).then(|| (of.class.clone(), of.single_node))
-    };
     let before = sched.volume_record(owner).filter(|before| !before.deleted);
-    // An interrupted creation has left data without a record.
-    let has_files = sched.holders(owner).any(|(_, files)| files.epoch >= known);
-    // Other copies take the place of a volume's data only under a new epoch.
-    let moves = |before: &VolumeRecord| {
-        let is_swapped = before.replica_set != record.replica_set && before.epoch == record.epoch;
-        is_swapped || place(before) != place(&record)
-    };
-    if before.map_or(has_files && record.on_network, moves) {
-        return Err(StorageError::Exists { owner: owner.clone() }.into());
-    }
     if record.is_replicated() {
         return check_replicated(owner, &record, before, cluster);
     }

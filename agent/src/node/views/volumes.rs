@@ -1,12 +1,13 @@
 //! The flock's volumes as the API shows them.
 
-use client::types::{FilesOf, NamedVolume, NetworkLocation, VolumeUser};
+use client::types::{FilesOf, NamedVolume, NetworkLocation};
 use records::Grants;
 use records::storage_class::StorageClass;
 use sched::volume::VolumeRecord;
-use sched::{Owner, Spec};
+use sched::{Owner, Sched, Spec};
+pub(crate) use volume_steps::node::views::files_of;
+use volume_steps::node::views::{self, View};
 
-use crate::node::replicas::replication;
 use crate::node::{Cluster, Page};
 
 /// The named volumes, and the local volumes of current replicas, that would be lost with a node.
@@ -22,16 +23,6 @@ pub(crate) fn files_only_on(cluster: &Cluster, node: &str) -> Vec<FilesOf> {
     };
     let only = owners.filter(|owner| sched.files_from(node, owner).is_ok() || is_only_copy(owner));
     only.map(|owner| files_of(cluster, &owner)).collect()
-}
-
-/// The nodes that have a copy of volumes, including dead ones.
-pub(crate) fn files_of(cluster: &Cluster, owner: &Owner) -> FilesOf {
-    let sched = &cluster.sched;
-    let Owner { namespace, app, slot } = owner.clone();
-    let nodes = sched.holders(owner).map(|(node, files)| (node.to_owned(), files.epoch)).collect();
-    let (newest, next_epoch) = (sched.newest_files(owner), sched.next_epoch(owner));
-    let creators = sched.creators(owner).map(str::to_owned).collect();
-    FilesOf { namespace, app, slot, newest, next_epoch, nodes, creators }
 }
 
 /// The named volumes that belong to, or are shared with, a namespace that these grants show.
@@ -57,40 +48,38 @@ fn named_volume(
     record: &VolumeRecord,
     grants: &Grants,
 ) -> NamedVolume {
-    let user = |spec: &Spec| {
-        let key = (spec.namespace.clone(), spec.app.clone());
-        VolumeUser {
-            read_only: !spec
-                .named_volumes()
-                .any(|(own, entry)| own == *owner && spec.writes(entry)),
-            stopped: cluster.apps.get(&key).is_some_and(|app| app.envelope.stopped),
-            namespace: key.0,
-            app: key.1,
-        }
-    };
-    let users = cluster.sched.volume_users(owner);
+    let mut volume = views::named_volume(cluster, owner, record);
+    volume.apps.retain(|user| grants.reads(Some(&user.namespace)));
     let class = record.class.as_ref().filter(|_| record.on_network);
     let class = class.map(|name| cluster.storage_class(name).unwrap_or_default());
-    let replication = replication(cluster, owner);
-    let class = if replication.is_some() { Some(StorageClass::replicated()) } else { class };
-    let primary = cluster.sched.newest_report(owner).map(|report| report.primary.as_str());
+    let class = if volume.replication.is_some() { Some(StorageClass::replicated()) } else { class };
     let network = class.map(|class| NetworkLocation {
         address: class.address(&class.path_of(owner)),
         access: class.access(record.single_node),
         protocol: class.protocol,
     });
-    NamedVolume {
-        network,
-        replication,
-        namespace: owner.namespace.clone(),
-        name: owner.app.clone(),
-        size_bytes: record.size_bytes,
-        class: record.class.clone(),
-        retain_ms: record.retain_ms,
-        created_ms: record.created_ms,
-        shared_with: record.shared_with.clone(),
-        node: primary.or(cluster.sched.holder(owner)).map(str::to_owned),
-        nodes: files_of(cluster, owner).nodes,
-        apps: users.filter(|spec| grants.reads(Some(&spec.namespace))).map(user).collect(),
+    NamedVolume { network, ..volume }
+}
+
+impl View for Cluster {
+    fn sched(&self) -> &Sched {
+        &self.sched
+    }
+
+    fn is_live(&self, node: &str) -> bool {
+        Cluster::is_live(self, node)
+    }
+
+    fn has_joined(&self) -> bool {
+        Cluster::has_joined(self)
+    }
+
+    fn is_stopped(&self, app: &Spec) -> bool {
+        let key = (app.namespace.clone(), app.app.clone());
+        self.apps.get(&key).is_some_and(|app| app.envelope.stopped)
+    }
+
+    fn has_pods(&self, owner: &Owner) -> bool {
+        self.network_usage(owner).is_some_and(|usage| !usage.users.is_empty())
     }
 }

@@ -10,8 +10,9 @@ use sched::PodObservation;
 use sched::spec::Volume;
 use storage::volumes::Owner;
 use storage::volumes::mark::{Mark, Places};
-use storage::volumes::slots::{Action, MovePlan, SlotError};
+use storage::volumes::slots::{Action, MovePlan};
 use tokio::sync::oneshot;
+use volume_steps::node::admission::expect_transfer;
 
 use super::{NodeView, Volumes, about, not_found, users};
 use crate::node::outbox::Effect;
@@ -215,12 +216,8 @@ impl Volumes {
         pods: &LocalPods,
         out: &mut Outbox,
     ) -> Result<Vec<Volume>, Error> {
-        // A restore or an import stages its files where these would arrive.
-        if self.moves.frozen().contains(&owner.hash()) {
-            let status = format!("locked on node {}", self.node);
-            return Err(SlotError::Busy { owner: owner.clone(), status }.into());
-        }
-        self.slots().expect(owner, (from, epoch), copy, &NodeView::new(cluster, pods))?;
+        let view = NodeView::new(cluster, pods);
+        expect_transfer(&mut self.slots(), owner, (from, epoch), copy, &view)?;
         let sched = &cluster.sched;
         let volumes = sched.volumes_of(owner).ok_or_else(|| not_found(owner))?;
         let own = sched.spec_of(&owner.namespace, &owner.app).filter(|_| !owner.is_named());

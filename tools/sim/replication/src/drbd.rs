@@ -10,10 +10,10 @@ use replication::{Disk, Link, Resource};
 
 /// A copy's files.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Files {
+pub struct Files {
     pub(crate) number: u64,
     pub(crate) bytes: u64,
-    pub(crate) writes: BTreeSet<u64>,
+    pub writes: BTreeSet<u64>,
     /// The last write, while it is only in the disk's cache.
     pub(crate) cached: Option<u64>,
     /// DRBD's UUIDs: a new one is added whenever the copy may get writes that its peer does not.
@@ -21,6 +21,14 @@ pub(crate) struct Files {
     pub(crate) is_consistent: bool,
     /// It was the primary when it lost power.
     pub(crate) has_crashed: bool,
+}
+
+impl Files {
+    /// The first copy of a volume, filled before DRBD sees it.
+    #[must_use]
+    pub fn first(bytes: u64, writes: BTreeSet<u64>) -> Self {
+        Self { number: 1, bytes, writes, ..Self::default() }
+    }
 }
 
 /// A copy in the kernel.

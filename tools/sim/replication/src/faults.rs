@@ -8,22 +8,22 @@ use crate::world::{NODES, S, World, index};
 impl World {
     /// A random machine; more often one with a copy.
     fn victim(&mut self) -> usize {
-        let draws = [(); 3].map(|()| self.rng.random_range(0..NODES));
-        draws.into_iter().find(|at| self.machines[*at].files.is_some()).unwrap_or(draws[0])
+        let draws = [(); 3].map(|()| self.volume.rng.random_range(0..NODES));
+        draws.into_iter().find(|at| self.volume.machines[*at].files.is_some()).unwrap_or(draws[0])
     }
 
     /// Whether a machine may be lost for good: the other copy and a majority survive.
     fn can_lose(&self, at: usize) -> bool {
-        let votes = self.machines.iter().filter_map(|machine| machine.votes.as_ref());
+        let votes = self.volume.machines.iter().filter_map(|machine| machine.votes.as_ref());
         let layouts = votes.map(|durable| &durable.votes.layout);
         let Some(layout) = layouts.max_by_key(|layout| layout.epoch) else { return false };
         let is_healthy = |at: usize| {
-            let machine = &self.machines[at];
+            let machine = &self.volume.machines[at];
             let knows = machine.votes.as_ref().is_some_and(|own| own.votes.layout == *layout);
-            knows && machine.runs(self.now_us) && !machine.has_failed_disk
+            knows && machine.runs(self.volume.now_us) && !machine.has_failed_disk
         };
         let is_current = |copy: &replication::DataCopy| {
-            let resource = self.machines[index(&copy.member.node)].device().resource;
+            let resource = self.volume.machines[index(&copy.member.node)].device().resource;
             resource.is_some_and(|own| {
                 own.attach == copy.attach
                     && (own.link, own.disk) == (Link::Connected, Disk::UpToDate)
@@ -37,27 +37,30 @@ impl World {
     }
 
     pub(crate) fn inject_fault(&mut self) {
-        let (at, other) = (self.victim(), self.rng.random_range(0..NODES));
-        let until_us = self.now_us + self.rng.random_range(0..25 * S);
-        self.marks.faults += 1;
-        match self.rng.random_range(0..16) {
-            0..3 => self.machines[at].cut_power(),
-            3 => self.machines.iter_mut().for_each(crate::machine::Machine::cut_power),
-            4 => self.cuts[at][other] = until_us,
-            5 | 6 => (self.cuts[at][other], self.cuts[other][at]) = (until_us, until_us),
-            7 => (0..NODES)
-                .for_each(|to| (self.cuts[at][to], self.cuts[to][at]) = (until_us, until_us)),
-            8 => self.machines[at].paused_until_us = until_us,
-            9 | 10 => self.machines[at].has_failed_disk = true,
+        let (at, other) = (self.victim(), self.volume.rng.random_range(0..NODES));
+        let until_us = self.volume.now_us + self.volume.rng.random_range(0..25 * S);
+        self.volume.marks.faults += 1;
+        match self.volume.rng.random_range(0..16) {
+            0..3 => self.volume.machines[at].cut_power(),
+            3 => self.volume.machines.iter_mut().for_each(crate::machine::Machine::cut_power),
+            4 => self.volume.cuts[at][other] = until_us,
+            5 | 6 => {
+                (self.volume.cuts[at][other], self.volume.cuts[other][at]) = (until_us, until_us)
+            }
+            7 => (0..NODES).for_each(|to| {
+                (self.volume.cuts[at][to], self.volume.cuts[to][at]) = (until_us, until_us)
+            }),
+            8 => self.volume.machines[at].paused_until_us = until_us,
+            9 | 10 => self.volume.machines[at].has_failed_disk = true,
             11 => {
-                let machine = &mut self.machines[at];
+                let machine = &mut self.volume.machines[at];
                 (machine.replica, machine.late_action, machine.agent_us) = (None, None, until_us);
             }
             12 => self.size_bytes += 1,
-            13 => self.delay_us = self.rng.random_range(0..3 * S),
+            13 => self.delay_us = self.volume.rng.random_range(0..3 * S),
             // A drain, or a scheduler that is wrong.
-            14 => self.machines[at].has_pod ^= true,
-            _ => self.machines[at].agent_us = until_us,
+            14 => self.volume.machines[at].has_pod ^= true,
+            _ => self.volume.machines[at].agent_us = until_us,
         }
     }
 
@@ -65,26 +68,27 @@ impl World {
     /// follows until the volume has had the time to notice.
     pub(crate) fn lose_machine(&mut self) -> bool {
         let at = self.victim();
-        let is_quiet = self.cuts.iter().flatten().all(|until_us| *until_us < self.now_us);
+        let is_quiet =
+            self.volume.cuts.iter().flatten().all(|until_us| *until_us < self.volume.now_us);
         if !is_quiet || !self.can_lose(at) {
             return false;
         }
-        let machine = &mut self.machines[at];
+        let machine = &mut self.volume.machines[at];
         machine.cut_power();
         (machine.votes, machine.files) = (None, None);
-        self.lost = self.rng.random_bool(0.5).then_some(at);
-        self.marks.losses += 1;
+        self.lost = self.volume.rng.random_bool(0.5).then_some(at);
+        self.volume.marks.losses += 1;
         true
     }
 
     /// Some faults end; with `all`, every one.
     pub(crate) fn repair(&mut self, all: bool) {
         for at in (0..NODES).filter(|at| self.lost != Some(*at)) {
-            let machine = &mut self.machines[at];
-            machine.is_off &= !(all || self.rng.random_bool(0.01));
-            machine.has_failed_disk &= !(all || self.rng.random_bool(0.005));
+            let machine = &mut self.volume.machines[at];
+            machine.is_off &= !(all || self.volume.rng.random_bool(0.01));
+            machine.has_failed_disk &= !(all || self.volume.rng.random_bool(0.005));
         }
-        if all || self.rng.random_bool(0.01) {
+        if all || self.volume.rng.random_bool(0.01) {
             self.delay_us = S / 20;
         }
     }

@@ -2,12 +2,13 @@
 //! their agents.
 
 use rand::RngExt as _;
-use replication::{Action, Disk, Link, Resource};
+use replication::{Action, Disk, Link, Replica, Resource};
 
 use crate::drbd::{Direction, Files, Kernel, compare};
-use crate::world::{NODES, Rule, S, World, index};
+use crate::volume::Volume;
+use crate::world::{Rule, S, index};
 
-impl World {
+impl Volume {
     /// The machine with which a copy has a working connection.
     pub(crate) fn connected_peer(&self, at: usize) -> Option<usize> {
         let kernel = self.machines[at].kernel.as_ref().filter(|own| own.connection != 0)?;
@@ -130,7 +131,7 @@ impl World {
         let (peer, next) = (self.connected_peer(at), self.now_us + at as u64);
         let (is_unfenced, starts) =
             (self.without == Some(Rule::PrimarySwaps), self.rng.random_bool(0.3));
-        let pod_runs = self.machines[at].pod_runs;
+        let pod_runs = self.machines[at].pod_runs && !self.machines[at].is_read_only;
         let (files, kernel) = self.machines[at].copy()?;
         let resource = kernel.resource;
         if (resource.is_frozen && !is_unfenced)
@@ -164,7 +165,7 @@ impl World {
     }
 
     /// Carries out an agent's action; `None` if it fails.
-    pub(crate) fn act(&mut self, at: usize, action: Action) -> Option<()> {
+    pub fn act(&mut self, at: usize, action: Action) -> Option<()> {
         let (peer, id) = (self.connected_peer(at), self.rng.random::<u64>() | 1);
         let its = peer.and_then(|peer| self.machines[peer].device().resource);
         let its_bytes = peer.map(|peer| self.machines[peer].device().file_bytes);
@@ -198,15 +199,20 @@ impl World {
                 }
             }
             Action::Connect { discard } => {
-                let replica = machine.replica.as_ref()?;
-                let node = index(&replica.layout().peer_of(replica.me())?.member.node);
-                let secret = replica.layout().copies().map(|copy| copy.files).sum();
-                let kernel = machine.kernel.as_mut()?;
-                (kernel.config, kernel.resource.link) =
-                    (Some((node, secret, discard)), Link::Connecting);
+                let replica = machine.replica.clone()?;
+                return self.connect(at, &replica, discard);
             }
             _ => return Self::operate(machine.copy()?, action, (its, its_bytes), id),
         }
+        Some(())
+    }
+
+    /// [`Action::Connect`], to the peer in this replica's layout.
+    pub fn connect(&mut self, at: usize, replica: &Replica, discard: bool) -> Option<()> {
+        let node = index(&replica.layout().peer_of(replica.me())?.member.node);
+        let secret = replica.layout().copies().map(|copy| copy.files).sum();
+        let kernel = self.machines[at].kernel.as_mut()?;
+        (kernel.config, kernel.resource.link) = (Some((node, secret, discard)), Link::Connecting);
         Some(())
     }
 
@@ -254,7 +260,7 @@ impl World {
 
     /// Without rule 2, a copy whose pod waits is promoted as soon as it misses its peer.
     pub(crate) fn promote_unasked(&mut self) {
-        for at in 0..NODES {
+        for at in 0..self.machines.len() {
             let has_pod = self.machines[at].has_pod && self.machines[at].runs(self.now_us);
             let resource = self.machines[at].device().resource.filter(|_| has_pod);
             if resource.is_some_and(|own| own.link == Link::Connecting && !own.is_primary) {

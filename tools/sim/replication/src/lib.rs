@@ -1,11 +1,16 @@
 //! Simulates a replicated volume: the shipped decisions on a model of DRBD, from one seed.
+//! `tools/sim` puts whole flocks on the same model, a [`Volume`].
 
 mod drbd;
 mod faults;
 mod kernel;
 mod machine;
+mod volume;
 mod world;
 
+pub use drbd::Files;
+pub use machine::Machine;
+pub use volume::Volume;
 pub use world::{Marks, Rule, Violation, run};
 
 #[cfg(test)]

@@ -8,22 +8,24 @@ use crate::drbd::{Files, Kernel};
 pub(crate) type Gossip = (u64, Option<ReplicaReport>);
 
 #[derive(Default)]
-pub(crate) struct Machine {
-    pub(crate) is_off: bool,
+pub struct Machine {
+    pub is_off: bool,
     /// Nothing runs until then, neither the agent nor the kernel.
     pub(crate) paused_until_us: u64,
     /// The agent does not run until then.
     pub(crate) agent_us: u64,
     pub(crate) has_failed_disk: bool,
     pub(crate) votes: Option<Durable>,
-    pub(crate) files: Option<Files>,
+    pub files: Option<Files>,
     pub(crate) kernel: Option<Kernel>,
     pub(crate) replica: Option<Replica>,
     /// What the agent saw before it stalled, and acts on afterwards.
     pub(crate) late_action: Option<replication::Action>,
     /// A pod is placed here, and whether it has the volume mounted.
-    pub(crate) has_pod: bool,
-    pub(crate) pod_runs: bool,
+    pub has_pod: bool,
+    pub pod_runs: bool,
+    /// That pod does not write.
+    pub is_read_only: bool,
     pub(crate) report: Option<ReplicaReport>,
 }
 
@@ -32,7 +34,7 @@ impl Machine {
         !self.is_off && now_us >= self.paused_until_us
     }
 
-    pub(crate) fn device(&self) -> Device {
+    pub fn device(&self) -> Device {
         let (files, file_bytes) = self.files.as_ref().map_or((0, 0), |own| (own.number, own.bytes));
         Device { files, file_bytes, resource: self.kernel.as_ref().map(|own| own.resource) }
     }
@@ -42,7 +44,7 @@ impl Machine {
         self.files.as_mut().zip(self.kernel.as_mut())
     }
 
-    pub(crate) fn cut_power(&mut self) {
+    pub fn cut_power(&mut self) {
         if let Some((files, kernel)) = self.copy() {
             files.has_crashed |= kernel.resource.is_primary;
         }

@@ -1,14 +1,14 @@
 //! One volume on four machines, with the shipped [`Replica`] on each, on virtual time.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
-use rand::rngs::StdRng;
-use rand::{RngExt as _, SeedableRng as _};
+use rand::RngExt as _;
 use replication::register::{Body, Message, Votes};
 use replication::{Disk, Durable, Input, Layout, Link, Member, Output, Peer, Replica};
 
 use crate::drbd::Files;
-use crate::machine::{Gossip, Machine};
+use crate::machine::Gossip;
+use crate::volume::Volume;
 
 pub(crate) const NODES: usize = 4;
 /// One second.
@@ -64,25 +64,15 @@ pub enum Violation {
 }
 
 pub(crate) struct World {
-    pub(crate) rng: StdRng,
-    pub(crate) now_us: u64,
-    pub(crate) without: Option<Rule>,
-    pub(crate) machines: [Machine; NODES],
-    /// Until when the first machine's packets do not reach the second.
-    pub(crate) cuts: [[u64; NODES]; NODES],
+    pub(crate) volume: Volume,
     /// The longest delay of a message.
     pub(crate) delay_us: u64,
     /// A machine that never returns.
     pub(crate) lost: Option<usize>,
     pub(crate) size_bytes: u64,
-    pub(crate) marks: Marks,
     /// Arrival, sender, receiver.
     network: Vec<(u64, usize, usize, Message)>,
     gossip: [VecDeque<Gossip>; NODES],
-    acknowledged: BTreeSet<u64>,
-    /// The machine and the time of the last acknowledged write.
-    last_write: (usize, u64),
-    violation: Option<Violation>,
     has_trace: bool,
 }
 
@@ -99,47 +89,39 @@ pub(crate) fn index(name: &str) -> usize {
 pub fn run(seed: u64, without: Option<Rule>, has_trace: bool) -> (Marks, Option<Violation>) {
     let mut world = World::new(seed, without, has_trace);
     // Half of the flocks have three machines.
-    world.lost = world.rng.random_bool(0.5).then_some(NODES - 1);
-    world.machines[NODES - 1].is_off = world.lost.is_some();
-    let rate = [0.003, 0.01, 0.04][world.rng.random_range(0..3)];
+    world.lost = world.volume.rng.random_bool(0.5).then_some(NODES - 1);
+    world.volume.machines[NODES - 1].is_off = world.lost.is_some();
+    let rate = [0.003, 0.01, 0.04][world.volume.rng.random_range(0..3)];
     let mut end_us = FAULTS_US;
-    while world.now_us < end_us && world.violation.is_none() {
-        if world.rng.random_bool(0.001) && world.lose_machine() {
-            let start_us = world.now_us;
+    while world.volume.now_us < end_us && world.volume.violation.is_none() {
+        if world.volume.rng.random_bool(0.001) && world.lose_machine() {
+            let start_us = world.volume.now_us;
             world.settle();
-            end_us += world.now_us - start_us;
-        } else if world.rng.random_bool(rate) {
+            end_us += world.volume.now_us - start_us;
+        } else if world.volume.rng.random_bool(rate) {
             world.inject_fault();
         }
         world.repair(false);
         world.tick();
     }
     world.settle();
-    (world.marks, world.violation)
+    (world.volume.marks, world.volume.violation)
 }
 
 impl World {
     fn new(seed: u64, without: Option<Rule>, has_trace: bool) -> Self {
-        let mut machines: [Machine; NODES] = Default::default();
+        let mut volume = Volume { without, ..Volume::new(seed, NODES) };
         let me = Member { node: name(0), token: 1, port: 0 };
         let votes = Votes::new(me.clone(), Layout::first(me, 1, 1));
-        machines[0].votes = Some(Durable { votes, isolated_until: 0 });
-        machines[0].files = Some(Files { number: 1, bytes: 1, ..Files::default() });
+        volume.machines[0].votes = Some(Durable { votes, isolated_until: 0 });
+        volume.machines[0].files = Some(Files { number: 1, bytes: 1, ..Files::default() });
         Self {
-            rng: StdRng::seed_from_u64(seed),
-            now_us: 0,
-            without,
-            machines,
-            cuts: Default::default(),
+            volume,
             delay_us: S / 20,
             lost: None,
             size_bytes: 1,
-            marks: Marks::default(),
             network: Vec::new(),
             gossip: Default::default(),
-            acknowledged: BTreeSet::new(),
-            last_write: (0, 0),
-            violation: None,
             has_trace,
         }
     }
@@ -147,35 +129,38 @@ impl World {
     /// Ends all faults, and waits until the volume is written and redundant.
     fn settle(&mut self) {
         self.repair(true);
-        let start_us = self.now_us;
-        let is_written = |world: &Self| world.last_write.1 + 2 * S > world.now_us;
-        while self.violation.is_none() && self.now_us < start_us + REPAIR_US {
+        let start_us = self.volume.now_us;
+        let is_written = |world: &Self| world.volume.last_write.1 + 2 * S > world.volume.now_us;
+        while self.volume.violation.is_none() && self.volume.now_us < start_us + REPAIR_US {
             self.tick();
-            if self.now_us > start_us + 30 * S && is_written(self) && self.is_redundant() {
+            if self.volume.now_us > start_us + 30 * S && is_written(self) && self.is_redundant() {
                 return;
             }
         }
-        let violation = if self.last_write.1 + 10 * S > self.now_us {
+        let violation = if self.volume.last_write.1 + 10 * S > self.volume.now_us {
             Violation::Degraded
         } else {
             Violation::Unavailable
         };
-        self.violation.get_or_insert(violation);
+        self.volume.violation.get_or_insert(violation);
     }
 
     fn is_redundant(&self) -> bool {
-        let machine = &self.machines[self.last_write.0];
+        let machine = &self.volume.machines[self.volume.last_write.0];
         let Some(layout) = machine.replica.as_ref().map(Replica::layout) else { return false };
         let is_complete = |copy: &replication::DataCopy| {
-            let machine = &self.machines[index(&copy.member.node)];
+            let machine = &self.volume.machines[index(&copy.member.node)];
             machine.report.as_ref().is_some_and(|report| report.can_serve)
                 && machine
                     .files
                     .as_ref()
-                    .is_some_and(|own| own.writes.is_superset(&self.acknowledged))
+                    .is_some_and(|own| own.writes.is_superset(&self.volume.acknowledged))
         };
         let votes = |voter: &&Member| {
-            self.machines[index(&voter.node)].replica.as_ref().is_some_and(|own| own.me() == *voter)
+            self.volume.machines[index(&voter.node)]
+                .replica
+                .as_ref()
+                .is_some_and(|own| own.me() == *voter)
         };
         let machines = NODES - usize::from(self.lost.is_some());
         layout.is_redundant()
@@ -184,42 +169,21 @@ impl World {
             && machine.device().resource.is_some_and(|own| own.open_bytes == self.size_bytes)
     }
 
-    pub(crate) fn reaches(&self, from: usize, to: usize) -> bool {
-        self.cuts[from][to] <= self.now_us
-            && [from, to].iter().all(|at| self.machines[*at].runs(self.now_us))
-    }
-
     /// Whether gossip, which can go through a third machine, sees a machine as alive.
     fn is_live(&self, from: usize, to: usize) -> bool {
-        let both =
-            |one, other| one == other || (self.reaches(one, other) && self.reaches(other, one));
+        let both = |one, other| {
+            one == other || (self.volume.reaches(one, other) && self.volume.reaches(other, one))
+        };
         (0..NODES).any(|third| both(from, third) && both(third, to))
     }
 
-    pub(crate) fn acknowledge(&mut self, at: usize, write: u64) {
-        let newest = self.acknowledged.last();
-        let files = self.machines.iter().filter_map(|machine| machine.files.as_ref());
-        let follows = |files: &Files| {
-            files.writes.contains(&write) && newest.is_none_or(|last| files.writes.contains(last))
-        };
-        if !files.into_iter().any(follows) {
-            self.violation.get_or_insert(Violation::TwoWriters);
-        }
-        self.acknowledged.insert(write);
-        self.marks.writes += 1;
-        self.marks.failovers += u64::from(self.last_write.0 != at);
-        self.last_write = (at, self.now_us);
-    }
-
     fn tick(&mut self) {
-        self.now_us += TICK_US;
-        let (now_us, first) = (self.now_us, self.rng.random_range(0..NODES));
+        self.volume.now_us += TICK_US;
+        let (now_us, first) = (self.volume.now_us, self.volume.rng.random_range(0..NODES));
         for at in (0..NODES).map(|step| (first + step) % NODES) {
-            if self.machines[at].runs(now_us) {
-                self.run_kernel(at);
-                self.run_pod(at);
-                self.write(at);
-                if now_us >= self.machines[at].agent_us {
+            if self.volume.machines[at].runs(now_us) {
+                self.volume.run(at);
+                if now_us >= self.volume.machines[at].agent_us {
                     self.run_agent(at);
                 }
             }
@@ -227,8 +191,8 @@ impl World {
                 self.gossip[at].pop_front();
             }
         }
-        if self.without == Some(Rule::SecondarySwaps) {
-            self.promote_unasked();
+        if self.volume.without == Some(Rule::SecondarySwaps) {
+            self.volume.promote_unasked();
         }
         if now_us.is_multiple_of(S) {
             self.schedule();
@@ -238,49 +202,33 @@ impl World {
     /// A scheduler that keeps one pod where the volume can be served. It cannot stop pods on
     /// machines that it does not reach.
     fn schedule(&mut self) {
-        let from = self.rng.random_range(0..NODES);
+        let from = self.volume.rng.random_range(0..NODES);
         let live: Vec<usize> = (0..NODES)
-            .filter(|at| self.machines[*at].runs(self.now_us) && self.is_live(from, *at))
+            .filter(|at| {
+                self.volume.machines[*at].runs(self.volume.now_us) && self.is_live(from, *at)
+            })
             .collect();
         let serves =
-            |at: &usize| self.machines[*at].report.as_ref().is_some_and(|own| own.can_serve);
-        let best =
-            live.iter().copied().filter(serves).max_by_key(|at| {
-                (self.machines[*at].pod_runs, self.machines[*at].has_pod, *at ^ from)
-            });
+            |at: &usize| self.volume.machines[*at].report.as_ref().is_some_and(|own| own.can_serve);
+        let best = live.iter().copied().filter(serves).max_by_key(|at| {
+            (self.volume.machines[*at].pod_runs, self.volume.machines[*at].has_pod, *at ^ from)
+        });
         if let Some(best) = best {
-            live.into_iter().for_each(|at| self.machines[at].has_pod = at == best);
-        }
-    }
-
-    fn run_pod(&mut self, at: usize) {
-        let has_peer = self.connected_peer(at).is_some();
-        let machine = &mut self.machines[at];
-        // A mount writes the superblock, which hangs on a connection whose loss is yet unnoticed.
-        let hangs = !has_peer && machine.kernel.as_ref().is_some_and(|own| own.connection != 0);
-        let resource = machine.device().resource.unwrap_or_default();
-        let ran =
-            std::mem::replace(&mut machine.pod_runs, machine.has_pod && resource.open_bytes > 0);
-        // A frozen device, or one without its disk, delivers no data.
-        let reads = !resource.is_frozen && resource.disk > Disk::Diskless;
-        machine.pod_runs &= ran || (reads && !hangs);
-        let has_all = |files: &Files| files.writes.is_superset(&self.acknowledged);
-        if machine.pod_runs && !ran && !machine.files.as_ref().is_some_and(has_all) {
-            self.violation.get_or_insert(Violation::LostWrite);
+            live.into_iter().for_each(|at| self.volume.machines[at].has_pod = at == best);
         }
     }
 
     /// Does what the agent's thread for a volume does in one turn.
     fn run_agent(&mut self, at: usize) {
-        if let Some(action) = self.machines[at].late_action.take() {
-            self.act(at, action);
+        if let Some(action) = self.volume.machines[at].late_action.take() {
+            self.volume.act(at, action);
         }
-        let (now_us, mut out) = (self.now_us, Output::default());
+        let (now_us, mut out) = (self.volume.now_us, Output::default());
         let arrived = self.network.extract_if(.., |packet| packet.2 == at && packet.0 <= now_us);
         let arrived: Vec<_> = arrived.collect();
         let peers: Vec<Peer> =
             (0..NODES).filter(|peer| *peer != at).map(|peer| self.peer(at, peer)).collect();
-        let (token, machine) = (self.rng.random(), &mut self.machines[at]);
+        let (token, machine) = (self.volume.rng.random(), &mut self.volume.machines[at]);
         let mut replica =
             machine.replica.take().or_else(|| machine.votes.clone().map(Replica::new));
         for (_, from, _, message) in arrived {
@@ -294,7 +242,9 @@ impl World {
                 .for_each(|own| own.receive(now_us, &name(from), message.clone(), &mut out));
         }
         let mut device = machine.device();
-        if let Some(own) = device.resource.as_mut().filter(|_| self.without == Some(Rule::InSync)) {
+        if let Some(own) =
+            device.resource.as_mut().filter(|_| self.volume.without == Some(Rule::InSync))
+        {
             // A copy that has met its peer once passes for up to date.
             if own.link == Link::Resyncing {
                 (own.link, own.peer_disk) = (Link::Connected, Disk::UpToDate);
@@ -334,40 +284,46 @@ impl World {
         if report != machine.report {
             machine.report.clone_from(&report);
             self.gossip[at]
-                .push_back((now_us + self.rng.random_range(0..=self.delay_us + S), report));
+                .push_back((now_us + self.volume.rng.random_range(0..=self.delay_us + S), report));
         }
         machine.replica = replica;
         self.finish_turn(at, out);
     }
 
     fn peer(&self, at: usize, peer: usize) -> Peer {
-        let known = self.gossip[peer].front().filter(|(at_us, _)| *at_us <= self.now_us);
+        let known = self.gossip[peer].front().filter(|(at_us, _)| *at_us <= self.volume.now_us);
         let report = known.and_then(|(_, report)| report.clone());
         Peer { node: name(peer), is_live: self.is_live(at, peer), report }
     }
 
     fn finish_turn(&mut self, at: usize, out: Output) {
         for (to, message) in out.messages {
-            let copies = if self.reaches(at, index(&to)) {
-                [1, 1, 1, 1, 0, 2][self.rng.random_range(0..6)]
+            let copies = if self.volume.reaches(at, index(&to)) {
+                [1, 1, 1, 1, 0, 2][self.volume.rng.random_range(0..6)]
             } else {
                 0
             };
             for _ in 0..copies {
-                let arrival_us = self.now_us + self.rng.random_range(0..=self.delay_us);
+                let arrival_us =
+                    self.volume.now_us + self.volume.rng.random_range(0..=self.delay_us);
                 self.network.push((arrival_us, at, index(&to), message.clone()));
             }
         }
         let Some(action) = out.action else { return };
         if self.has_trace {
-            println!("{} n{at} {action:?} {:?}", self.now_us, self.machines[at].device());
+            println!(
+                "{} n{at} {action:?} {:?}",
+                self.volume.now_us,
+                self.volume.machines[at].device()
+            );
         }
         // A slow agent acts on what it saw seconds ago.
-        if self.now_us < FAULTS_US && self.rng.random_bool(0.1) {
-            self.machines[at].late_action = Some(action);
-            self.machines[at].agent_us = self.now_us + self.rng.random_range(0..15 * S);
+        if self.volume.now_us < FAULTS_US && self.volume.rng.random_bool(0.1) {
+            self.volume.machines[at].late_action = Some(action);
+            self.volume.machines[at].agent_us =
+                self.volume.now_us + self.volume.rng.random_range(0..15 * S);
         } else {
-            self.act(at, action);
+            self.volume.act(at, action);
         }
     }
 }

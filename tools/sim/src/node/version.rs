@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use imagefs::{Digest, ImageHints, ImageRecord};
 use records::Submission;
 use sched::Spec;
+use sched::spec::NetworkAccess;
 
 /// What a simulated operator submits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,6 +43,7 @@ impl AppVersion {
         let submission = |text: &str| {
             let spec = parse(text);
             let images = spec.containers.iter().map(|c| (c.image.clone(), image(c.image.clone())));
+            let network = spec.volumes.iter().filter_map(|it| Some((it.name.clone(), it.network?)));
             Submission {
                 namespace: self.namespace.clone(),
                 app: self.app.clone(),
@@ -49,6 +51,7 @@ impl AppVersion {
                 document: self.lengthen(text),
                 level: sched::spec::defaults::LEVEL,
                 images: images.collect(),
+                network_volumes: network.collect(),
                 files: self.files.clone(),
                 ..Submission::default()
             }
@@ -59,7 +62,11 @@ impl AppVersion {
 }
 
 fn parse(text: &str) -> Spec {
-    Spec::parse(text, "spec").expect("simulated operators make no mistakes")
+    let mut spec = Spec::parse(text, "spec").expect("simulated operators make no mistakes");
+    for volume in spec.volumes.iter_mut().filter(|volume| volume.replicas == Some(2)) {
+        volume.network = Some(NetworkAccess::Replicated);
+    }
+    spec
 }
 
 /// An image that nobody has to fetch.

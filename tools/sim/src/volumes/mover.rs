@@ -1,26 +1,22 @@
-//! The agent's move and copy threads as single steps; the power may fail in any of them.
+//! Carries out the orders of a node's [`Slots`], and takes files from one disk to another.
 
 use std::io;
+use std::rc::Rc;
 
 use sched::Owner;
 use storage::volumes::mark::model::Model;
 use storage::volumes::mark::{self, Disk as _, Mark, State};
 use storage::volumes::retention::{CopySource, LastCopy};
 use storage::volumes::slots::{Action, Copy, Due, MovePlan, Order, Slots, View as _};
+use volume_steps::node::admission::expect_transfer;
+use volume_steps::node::moves;
 
+use super::tasks::{self, Agent, Executor, Task};
 use super::{NodeView, Store, index, name, places};
 use crate::node::InjectedBug;
 
-/// The duration of a pass over the files.
-const PASS_US: u64 = 800_000;
-/// The duration of any other step.
-const STEP_US: u64 = 20_000;
-const NOTIFY_INTERVAL_US: u64 = 200_000;
-/// After so many attempts a move ends, and the node repeats its handovers periodically.
-const NOTIFY_ATTEMPTS: u32 = 100;
-
 /// The nodes around a mover, and the network between them.
-pub trait Flock {
+pub trait Flock: Sized + 'static {
     fn store(&self, node: usize) -> &Store;
     fn store_mut(&mut self, node: usize) -> &mut Store;
     /// All owners that can have files.
@@ -38,8 +34,16 @@ pub trait Flock {
     ) -> io::Result<R>;
     /// Publishes a node's record.
     fn publish(&mut self, node: usize);
-    /// Has [`step`] called later, unless the agent dies first.
-    fn schedule(&mut self, node: usize, after_us: u64, step: Step);
+    fn executor(&mut self) -> Rc<Executor<Self>>;
+    /// Has [`tasks::poll`] called later.
+    fn schedule(&mut self, after_us: u64, task: Task);
+    /// The time that something takes which usually takes `us`.
+    fn vary(&mut self, us: u64) -> u64 {
+        us
+    }
+    fn is_paused(&self, _node: usize) -> bool {
+        false
+    }
     /// Takes a node down if its disk has lost power. Returns whether its agent runs.
     fn has_power(&mut self, node: usize) -> bool;
     /// Whether a request or an answer gets from one agent to another now.
@@ -64,56 +68,6 @@ pub trait Flock {
     }
     /// Prints a line in a verbose run.
     fn log(&self, node: usize, text: impl FnOnce() -> String);
-}
-
-/// The next step of a node's work on its volumes.
-#[derive(Clone, Debug)]
-pub enum Step {
-    Begin(Order),
-    /// The files were copied while the pods ran: stop the pods.
-    Freeze(MovePlan),
-    /// The pods have stopped: copy the remaining changes.
-    LastPass(MovePlan),
-    /// Transfer the ownership of the owner at this position.
-    HandOver(MovePlan, usize),
-    /// Tell the target about the owners from `position` on.
-    Notify {
-        plan: MovePlan,
-        position: usize,
-        attempts: u32,
-    },
-}
-
-/// The owner by which [`Slots`] knows a move.
-fn first(plan: &MovePlan) -> &Owner {
-    &plan.owners[0].0
-}
-
-/// Runs one step on a node whose agent is up.
-pub fn step(flock: &mut impl Flock, node: usize, step: Step) {
-    let (owner, result) = match step {
-        Step::Begin(Order { owner, what: Action::Move { to } }) => {
-            let result = begin_move(flock, node, &owner, &to);
-            (owner, result)
-        }
-        Step::Begin(order) => {
-            if let Err(error) = maintain(flock, node, &order) {
-                flock.log(node, || format!("{:?} of {} failed: {error}", order.what, order.owner));
-            }
-            (order.owner, Ok(()))
-        }
-        Step::Freeze(plan) => (first(&plan).clone(), freeze(flock, node, plan)),
-        Step::LastPass(plan) => (first(&plan).clone(), last_pass(flock, node, plan)),
-        Step::HandOver(plan, at) => (first(&plan).clone(), hand_over(flock, node, plan, at)),
-        Step::Notify { plan, position, attempts } => {
-            return notify_group(flock, node, plan, position, attempts);
-        }
-    };
-    if flock.has_power(node)
-        && let Err(error) = result
-    {
-        end(flock, node, &owner, Some(error.to_string()));
-    }
 }
 
 /// Starts the moves, copies and clean-ups that are due.
@@ -169,7 +123,26 @@ fn order(flock: &mut impl Flock, node: usize, order: Order) {
     if order.what != Action::Sweep {
         flock.log(node, || format!("{}: {:?}", order.owner, order.what));
     }
-    flock.schedule(node, STEP_US, Step::Begin(order));
+    Agent::spawn(flock, node, move |agent| async move {
+        if let Err(error) = carry_out(&agent, &order).await {
+            agent.executor.with(|flock| flock.log(node, || format!("{order:?} failed: {error}")));
+        }
+    });
+}
+
+async fn carry_out(agent: &Agent<impl Flock>, order: &Order) -> tasks::Result<()> {
+    let owner = &order.owner;
+    match &order.what {
+        Action::Move { to } => {
+            let failure = moves::move_group(agent, owner, to).await.err().map(|it| it.to_string());
+            agent.executor.with(|flock| end(flock, agent.node, owner, failure));
+            Ok(())
+        }
+        Action::RepeatHandover { to, epoch } if moves::notify(agent, owner, to, *epoch).await? => {
+            Ok(())
+        }
+        _ => agent.act(|flock, node| Ok(maintain(flock, node, order)?)),
+    }
 }
 
 /// Handles the end of a pod. Returns true if it stopped for a move: its slot then stays occupied,
@@ -182,19 +155,7 @@ pub fn pod_ended(flock: &mut impl Flock, node: usize, claim: &str) -> bool {
         order(flock, node, supersede);
         flock.publish(node);
     }
-    resume_moves(flock, node);
     flock.store(node).moves.pod_ended(claim).is_some()
-}
-
-/// Continues the moves whose pods have all stopped.
-fn resume_moves(flock: &mut impl Flock, node: usize) {
-    let Store { moves, pods, stopping, .. } = flock.store_mut(node);
-    let is_still = |plan: &mut MovePlan| {
-        moves.stopping_for(first(plan).hash()).iter().all(|claim| !pods.contains_key(claim))
-    };
-    for plan in stopping.extract_if(.., is_still).collect::<Vec<_>>() {
-        flock.schedule(node, PASS_US, Step::LastPass(plan));
-    }
 }
 
 /// Carries out an order other than a move.
@@ -213,10 +174,10 @@ fn maintain(flock: &mut impl Flock, node: usize, order: &Order) -> io::Result<()
             flock.decide(node, |slots, view| slots.copied(owner, volume, result, view.now_us()))?;
             end(flock, node, owner, failure);
         }
-        Action::RepeatHandover { to, epoch } => {
-            if !notify(flock, node, index(to), owner, *epoch)?
-                && let Some(supersede) =
-                    flock.decide(node, |slots, view| slots.handover_rejected(owner, to, view))?
+        // The target has rejected it.
+        Action::RepeatHandover { to, .. } => {
+            if let Some(supersede) =
+                flock.decide(node, |slots, view| slots.handover_rejected(owner, to, view))?
             {
                 self::order(flock, node, supersede);
                 flock.publish(node);
@@ -268,7 +229,7 @@ fn call<F: Flock, R>(
 }
 
 /// Has the target prepare for the files and their history.
-fn expect(
+pub(super) fn expect(
     flock: &mut impl Flock,
     (from, to): (usize, usize),
     (owner, epoch): (&Owner, u64),
@@ -280,7 +241,9 @@ fn expect(
     let history = if is_copy { history } else { history.arrive(now_ms) };
     call(flock, (from, to), |flock| {
         flock
-            .decide(to, |slots, view| slots.expect(owner, (&sender, epoch), is_copy, view))?
+            .decide(to, |slots, view| {
+                expect_transfer(slots, owner, (&sender, epoch), is_copy, view)
+            })?
             .map_err(io::Error::other)?;
         let new = Mark { epoch, history, bytes, ..Mark::default() };
         mark::expect(&flock.store(to).disk, &places(owner), &sender, new, now_ms)
@@ -306,7 +269,7 @@ fn copy_files(from: &Model, to: &Model, owner: &Owner, only: Option<&str>) -> io
 }
 
 /// Sends files that the target expects. After the last pass it syncs them.
-fn pass(
+pub(super) fn pass(
     flock: &mut impl Flock,
     (from, to): (usize, usize),
     (owner, epoch): (&Owner, u64),
@@ -325,90 +288,6 @@ fn pass(
             mark::arrived(&target.disk, &places(owner), epoch, &name(from), flock.now_ms())?;
         }
         Ok(bytes)
-    })
-}
-
-fn begin_move(flock: &mut impl Flock, node: usize, owner: &Owner, to: &str) -> io::Result<()> {
-    let plan = flock.decide(node, |slots, view| slots.begin_move(owner, to, view))?;
-    let plan = plan.map_err(io::Error::other)?;
-    let link = (node, index(&plan.to));
-    for (owner, epoch) in &plan.owners {
-        expect(flock, link, (owner, *epoch), false)?;
-        pass(flock, link, (owner, *epoch), None, false)?;
-    }
-    flock.schedule(node, PASS_US, Step::Freeze(plan));
-    Ok(())
-}
-
-fn freeze(flock: &mut impl Flock, node: usize, plan: MovePlan) -> io::Result<()> {
-    let owner = first(&plan).clone();
-    let group = flock.decide(node, |slots, view| slots.freeze(&owner, view))?;
-    let group = group.map_err(io::Error::other)?;
-    let pods = flock.store(node).pods.iter();
-    let users = pods.filter(|(_, pod)| group.iter().any(|member| pod.record.uses(member)));
-    let claims: Vec<String> = users.map(|(claim, _)| claim.clone()).collect();
-    flock.decide(node, |slots, _| claims.iter().for_each(|claim| slots.end_pod(&owner, claim)))?;
-    flock.store_mut(node).stopping.push(plan);
-    resume_moves(flock, node);
-    flock.publish(node);
-    claims.iter().for_each(|claim| flock.leave(node, claim));
-    Ok(())
-}
-
-fn last_pass(flock: &mut impl Flock, node: usize, plan: MovePlan) -> io::Result<()> {
-    for (owner, epoch) in &plan.owners {
-        pass(flock, (node, index(&plan.to)), (owner, *epoch), None, true)?;
-    }
-    flock.schedule(node, STEP_US, Step::HandOver(plan, 0));
-    Ok(())
-}
-
-fn hand_over(flock: &mut impl Flock, node: usize, plan: MovePlan, at: usize) -> io::Result<()> {
-    let (owner, epoch) = &plan.owners[at];
-    let forgets = flock.bug() == Some(InjectedBug::MovedWith);
-    let others = if forgets { Vec::new() } else { plan.moved_with(owner) };
-    let disk = &flock.store(node).disk;
-    mark::hand_over(disk, &places(owner), (&plan.to, *epoch), others, flock.now_ms())?;
-    flock.decide(node, |slots, _| slots.handed_over(owner, &plan))?;
-    flock.log(node, || format!("{owner} is handed over to {} with epoch {epoch}", plan.to));
-    flock.handed_over(node, &plan, at);
-    let next = match at + 1 < plan.owners.len() {
-        true => Step::HandOver(plan, at + 1),
-        false => Step::Notify { plan, position: 0, attempts: 0 },
-    };
-    flock.schedule(node, STEP_US, next);
-    flock.publish(node);
-    Ok(())
-}
-
-fn notify_group(flock: &mut impl Flock, node: usize, plan: MovePlan, at: usize, attempts: u32) {
-    let Some((owner, epoch)) = plan.owners.get(at) else {
-        return end(flock, node, first(&plan), None);
-    };
-    let (after_us, position, attempts) = match notify(flock, node, index(&plan.to), owner, *epoch) {
-        Ok(true) => (STEP_US, at + 1, 0),
-        Err(_) if attempts < NOTIFY_ATTEMPTS => (NOTIFY_INTERVAL_US, at, attempts + 1),
-        _ => return end(flock, node, first(&plan), None),
-    };
-    flock.schedule(node, after_us, Step::Notify { plan, position, attempts });
-}
-
-/// Tells a node that it owns the files. Returns false if it does not have them.
-fn notify(
-    flock: &mut impl Flock,
-    from: usize,
-    to: usize,
-    owner: &Owner,
-    epoch: u64,
-) -> io::Result<bool> {
-    call(flock, (from, to), |flock| {
-        let disk = &flock.store(to).disk;
-        match mark::take(disk, &places(owner), epoch, &name(from), flock.now_ms()) {
-            Ok(mark) => flock.received(to, owner, mark),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-            Err(error) => return Err(error),
-        }
-        Ok(true)
     })
 }
 

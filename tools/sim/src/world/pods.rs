@@ -71,6 +71,9 @@ impl World {
     }
 
     pub(super) fn pod_up(&mut self, node: usize, claim: &str, fail: Option<bool>) {
+        if self.options.replicated && !self.mount_device(node, claim, fail) {
+            return;
+        }
         if self.options.volumes && !self.mount_volumes(node, claim) {
             return;
         }

@@ -10,23 +10,33 @@
 //! - no two pods of a replica write to one volume at once, unless `max_surge` allows it;
 //! - after the heal every group is on one node, and every app whose volumes exist is ready
 //!   ([`repair`]).
+//!
+//! With [`Options::replicated`](crate::Options::replicated), one more volume is converted, fails
+//! over, and is overridden and deleted ([`replicated`]).
 
 mod agents;
 mod apps;
 mod commands;
+mod connection;
+mod handlers;
 mod ledger;
 mod operators;
 mod repair;
+mod replicas;
+mod replicated;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
 
 use rand::RngExt;
+use sched::spec::Demand;
 use sched::{Owner, PodObservation};
 use storage::volumes::slots::MovePlan;
 
 use super::{Ev, S, World};
 use crate::report::Report;
-use crate::volumes::mover::Step;
+use crate::volumes::tasks::{self, Executor, Task};
 
 /// Pods write, and agents look for due work, at this interval.
 const TICK_US: u64 = S / 2;
@@ -44,7 +54,9 @@ const LIVENESS_US: u64 = 400 * S;
 /// A scheduled event of this scenario.
 pub(crate) enum Event {
     Tick,
-    Command(commands::Command),
+    ReplicaTick,
+    StoreOperator,
+    Task(Task),
     /// Work of the agent that had this [`life`](crate::volumes::Store::life).
     Agent {
         node: usize,
@@ -61,7 +73,6 @@ pub(crate) enum Event {
 
 /// What an agent does later.
 pub(crate) enum Work {
-    Mover(Step),
     Publish,
     /// Complete a sync of the log.
     SyncLog(u64),
@@ -70,7 +81,6 @@ pub(crate) enum Work {
         claim: String,
         observed: PodObservation,
     },
-    Create(agents::Request),
 }
 
 /// The state of the scenario; empty in others.
@@ -82,25 +92,38 @@ pub(crate) struct Scenario {
     ledgers: BTreeMap<Owner, ledger::Ledger>,
     /// The moves of groups whose handover has begun, each with its source.
     handovers: Vec<(usize, MovePlan)>,
-    /// The answers to creation requests, by ticket.
-    answers: BTreeMap<u64, agents::Answer>,
-    /// Commands that have not ended.
-    commands: usize,
+    executor: Option<Rc<Executor<World>>>,
+    /// The numbers of the commands that have not ended.
+    commands: BTreeSet<u64>,
+    last_command: u64,
+    /// The last one on the replicated volume.
+    store_command: u64,
+    /// The hashes of the volume records that a node has accepted.
+    signatures: BTreeSet<u64>,
+    sets: BTreeMap<u64, replicas::ReplicaSet>,
+    /// When the operator of the healed flock loses patience with the replicated volume.
+    override_us: Option<u64>,
 }
 
 impl World {
     /// Runs this scenario instead of the general one.
     pub(super) fn run_volumes(mut self) -> Report {
         let (mut faults_us, mut rest_us) = (self.options.safety_s * S, self.options.rest_s * S);
-        self.drawn.operator_every_ms /= 4;
-        if self.options.seed.is_multiple_of(LONG_ONE_OF) {
+        self.drawn.operator_every_ms /= if self.options.replicated { 1 } else { 4 };
+        if self.options.seed.is_multiple_of(LONG_ONE_OF) && !self.options.replicated {
             faults_us *= LONG_FACTOR;
             rest_us = LONG_REST_US;
             self.drawn.fault_every_ms *= LONG_FACTOR / 3;
             self.drawn.operator_every_ms *= LONG_FACTOR;
         }
+        for machine in self.machines.iter_mut().filter(|_| self.options.replicated) {
+            Arc::make_mut(&mut machine.record.features).insert(Demand::Drbd.feature(), 1);
+        }
         self.boot_all();
         self.later(0, Event::Tick);
+        if self.options.replicated {
+            self.begin_replicated();
+        }
         self.drawing(super::OPERATIONS, 0, |world| {
             world.shared.apps = apps::draw(&mut world.rng);
             world.first_deployments();
@@ -151,7 +174,13 @@ impl World {
                 self.note_signatures();
                 self.later(TICK_US, Event::Tick);
             }
-            Event::Command(command) => self.continue_command(command),
+            Event::ReplicaTick => {
+                self.tick_replicas();
+                self.later(replicas::TICK_US, Event::ReplicaTick);
+            }
+            Event::StoreOperator if self.calm => {}
+            Event::StoreOperator => self.operate_replicated(),
+            Event::Task(task) => tasks::poll(self, task),
             Event::Agent { node, life, work } => self.work(node, life, work),
             Event::JobEnds { node, boot, claim, start } => {
                 if self.pod_is(node, boot, &claim, start) {

@@ -1,7 +1,7 @@
 //! Named volumes on whole simulated nodes. `cargo xtask sim --volumes` runs many more seeds.
 
 use sim::Options;
-use sim::marks::DUPLICATE_VOLUME;
+use sim::marks::{DUPLICATE_VOLUME, LOST_WRITE};
 use sim::node::InjectedBug;
 
 fn short(seed: u64) -> Options {
@@ -27,4 +27,14 @@ fn creating_without_the_grant_gives_two_volumes_of_one_name() {
     let failure = (1..16).map(run).find(|report| !report.violations.is_empty()).unwrap().failure();
     assert!(failure.contains(DUPLICATE_VOLUME), "{failure}");
     assert!(failure.contains("replay: cargo xtask sim --volumes --start"), "{failure}");
+}
+
+#[test]
+fn a_conversion_that_misses_a_write_is_found() {
+    let broken = Some(InjectedBug::Conversion);
+    let run = |seed| sim::run(&Options { broken, replicated: true, nodes_min: 3, ..short(seed) });
+    // These seeds begin with a directory.
+    let failure =
+        (1..40).step_by(4).map(run).find(|report| !report.violations.is_empty()).unwrap().failure();
+    assert!(failure.contains(LOST_WRITE) && failure.contains("sim --replicated"), "{failure}");
 }

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context as _, Result, ensure};
-use client::types::{CreateVolume, FilesOf, PlaceVolumes, Volume, WantedVolume, Why};
+use anyhow::{Result, ensure};
+use client::types::{FilesOf, Volume, Why};
 use client::{ErrorCode, escape, routes};
 use records::Submission;
 use sched::Owner;
 use sched::volume::VolumeRecord;
+pub use volume_steps::command::replicated::abandon as abandon_replicated;
+pub(super) use volume_steps::command::{replace, successor};
 
 use super::{age, files_of, name, named, on_live_nodes, owner, target};
 use crate::ops::app::deployment::{Deployment, newest};
@@ -51,55 +53,6 @@ pub async fn abandon(context: &Context, owner: &Owner, to: Option<&str>) -> Resu
     };
     let copy = newest_kept(&on_live_nodes(context).await?, owner).cloned();
     Ok(Abandonment { files, node, copy })
-}
-
-/// Replaces a replicated volume with an empty one, and returns the node of its first copy.
-pub async fn abandon_replicated(
-    context: &Context,
-    owner: &Owner,
-    to: Option<&str>,
-) -> Result<String> {
-    let record = named::record(context, owner).await?.ok_or_else(|| named::not_found(owner))?;
-    let node = replace(context, owner, record, to).await?;
-    let create = CreateVolume { replicas: Some(2), ..CreateVolume::default() };
-    let request =
-        named::Request { owner: owner.clone(), create, node: None, share_with: Vec::new() };
-    super::replicated::convert(context, &request, true).await.map(|()| node)
-}
-
-/// Creates an empty volume in place of a named one, and returns its node.
-pub(super) async fn replace(
-    context: &Context,
-    owner: &Owner,
-    record: VolumeRecord,
-    to: Option<&str>,
-) -> Result<String> {
-    let wanted = WantedVolume {
-        namespace: owner.namespace.clone(),
-        name: owner.app.clone(),
-        size_bytes: record.size_bytes,
-        class: record.class.clone(),
-        replace: true,
-        replicated: record.is_replicated(),
-    };
-    let node = to.map(str::to_owned);
-    let request = PlaceVolumes { volumes: vec![wanted], apps: Vec::new(), node };
-    let location = named::place(context, &request).await?.pop();
-    let node = location.with_context(|| format!("no node can hold volume {owner}"))?.node;
-    let epoch = named::create_on(&context.reach(&node).await?, owner, &successor(&record)).await?;
-    named::choose(context, owner, (epoch, &node), record).await?;
-    Ok(node)
-}
-
-/// The request for a volume that replaces the one with this record.
-pub(super) fn successor(record: &VolumeRecord) -> CreateVolume {
-    CreateVolume {
-        size_bytes: record.size_bytes,
-        class: record.class.clone(),
-        retain_ms: record.retain_ms,
-        abandon: true,
-        ..CreateVolume::default()
-    }
 }
 
 /// Signs which epoch and node hold a replica's local volumes, if its app exists.

@@ -1,23 +1,18 @@
 //! Deletes volumes.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
+use client::routes;
 use client::types::{NamedVolume, Volume};
-use client::{ErrorCode, routes};
 use hyper::Method;
 use sched::Owner;
+use volume_steps::command::Api as _;
+pub(super) use volume_steps::command::release;
 
-use super::{
-    POLL_INTERVAL, all, files_of, is_adopted, named, network, no_files, owner, path, replicated,
-    target,
-};
+use super::{all, files_of, is_adopted, named, network, no_files, owner, replicated, target};
 use crate::ops::context::Context;
 use crate::ops::failure::missing;
-
-/// How long the pods of a deleted app may take to let go of a named volume.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// How to delete.
 #[derive(Clone, Copy, Debug, Default)]
@@ -237,28 +232,8 @@ async fn remove_copy(
     on_removed(copy)
 }
 
-/// Has a node give up its data of a deleted volume, once its last pod has ended.
-pub(super) async fn release(context: &Context, owner: &Owner, node: &str, now: bool) -> Result<()> {
-    let start = Instant::now();
-    loop {
-        let Err(error) = delete_on(context, owner, node, now).await else { return Ok(()) };
-        match named::code_of(&error) {
-            // Another operator was faster.
-            Some(ErrorCode::NotFound) => return Ok(()),
-            Some(ErrorCode::Conflict) if start.elapsed() < RELEASE_TIMEOUT => {}
-            _ => {
-                return Err(error).with_context(|| {
-                    format!("volume {owner} is deleted, but node {node} still has its data")
-                });
-            }
-        }
-        tokio::time::sleep(2 * POLL_INTERVAL).await;
-    }
-}
-
 async fn delete_on(context: &Context, owner: &Owner, node: &str, now: bool) -> Result<()> {
-    let path = format!("{}?now={now}", path(routes::delete_volume, owner));
-    Ok(context.reach(node).await?.json(Method::DELETE, &path, client::empty()).await?)
+    context.connect(node).await?.delete(owner, now).await
 }
 
 /// Keeps one entry per slot and node, because a node removes all copies of a slot at once.

@@ -6,7 +6,6 @@ use anyhow::{Context as _, Result, bail, ensure};
 use client::types::NamedVolume;
 use sched::Owner;
 use sched::spec::units::show_size;
-use sched::volume::VolumeRecord;
 
 use super::{POLL_INTERVAL, current, data_on, named};
 use crate::ops::context::Context;
@@ -57,10 +56,6 @@ pub async fn resize(context: &Context, owner: &Owner, size_bytes: u64) -> Result
 }
 
 async fn sign_size(context: &Context, owner: &Owner, node: &str, size_bytes: u64) -> Result<()> {
-    let resized = |last: Option<VolumeRecord>| {
-        let last = last.filter(|last| !last.deleted).ok_or_else(|| named::not_found(owner))?;
-        Ok(VolumeRecord { size_bytes, ..last })
-    };
-    let signed = named::update(context, owner, node, resized).await;
-    signed.map(drop).with_context(|| format!("cannot resize volume {owner}"))
+    let signed = volume_steps::command::sign_size(context, owner, node, size_bytes).await;
+    signed.with_context(|| format!("cannot resize volume {owner}"))
 }

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Error, Result, bail, ensure};
 use client::types::{CreateVolume, LocalVolume, Nodes, RestoreFiles, Volume};
 use client::{Endpoint, routes};
 use sched::Owner;
-use sched::volume::VolumeRecord;
+use volume_steps::command;
 
 use super::target::{Mount, Target};
 use super::{age, data_on, is_adopted, lost, named, on_live_nodes, on_node, owner, path};
@@ -121,25 +121,26 @@ impl Restorer<'_> {
         missing(format!("{node} has no matching copy of {subject}; see `quelea volume ls`"))
     }
 
-    /// Makes a copy live on the node, without signing.
+    /// Makes a copy live on the node. That of a replica is not signed yet.
     async fn make_live(&self, owner: &Owner, copy: Option<&Volume>) -> Result<Restoration> {
         let kept = copy.and_then(|copy| copy.kept.clone());
         let wanted = RestoreFiles { kept, path: self.source.path.clone(), epoch: 0 };
-        let answer = self.endpoint.post(&path(routes::restore_volume, owner), &wanted).await?;
+        let answer = if owner.is_named() {
+            let size_bytes = copy.map_or(0, |copy| copy.size_bytes);
+            let source = (self.node.as_str(), &wanted);
+            let epoch = command::restore(self.context, owner, source, size_bytes).await?;
+            RestoreFiles { epoch, ..wanted }
+        } else {
+            self.endpoint.post(&path(routes::restore_volume, owner), &wanted).await?
+        };
         let written_ms = copy.map(|copy| copy.written_ms);
         Ok(Restoration { owner: owner.clone(), node: self.node.clone(), written_ms, answer })
     }
 
     async fn restore(&self, owner: &Owner, copy: Option<&Volume>) -> Result<Restoration> {
         let restoration = self.make_live(owner, copy).await?;
-        let (context, epoch) = (self.context, restoration.answer.epoch);
-        if owner.is_named() {
-            // A copy from another site has no record here.
-            let size_bytes = copy.map_or(0, |copy| copy.size_bytes);
-            let template = VolumeRecord { size_bytes, ..VolumeRecord::default() };
-            named::choose(context, owner, (epoch, &self.node), template).await?;
-        } else {
-            lost::choose_local(context, owner, epoch, &self.node).await?;
+        if !owner.is_named() {
+            lost::choose_local(self.context, owner, restoration.answer.epoch, &self.node).await?;
         }
         Ok(restoration)
     }

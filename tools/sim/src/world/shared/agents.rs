@@ -1,42 +1,26 @@
-//! What an agent does with volumes: it starts pods on them, and creates, restores and deletes them.
+//! Connects the agents' work on volumes to the world's machines, network and pods.
 
 use std::io;
+use std::rc::Rc;
 
 use rand::RngExt;
 use rand::seq::IteratorRandom;
-use sched::volume::{Creation, NewVolume, VolumeError};
 use sched::{Input, Owner, PodObservation};
-use storage::volumes::mark::{self, Mark, State};
-use storage::volumes::retention::History;
-use storage::volumes::slots::{Copy, MovePlan, Slots, View as _};
+use storage::volumes::mark::Mark;
+use storage::volumes::slots::{Copy, MovePlan, Slots};
+use volume_steps::node::views::View as _;
 
 use super::{Event, Work, apps};
 use crate::node::{Effect, InjectedBug, Node};
-use crate::options::Fault;
-use crate::volumes::mover::{self, Flock, Step};
-use crate::volumes::{AgentPod, NodeView, Store, name, places};
+use crate::volumes::mover::{self, Flock};
+use crate::volumes::tasks::{Executor, Task};
+use crate::volumes::{AgentPod, NodeView, Store, name};
 use crate::world::{Ev, S, WALL_MS, World};
 
-/// The interval at which a request looks at its poll, and a paused agent's work is retried.
+/// The interval at which a paused agent's work is retried.
 const POLL_US: u64 = 50_000;
 /// A planned power cut comes within this many file operations.
 const OPERATIONS_MAX: usize = 30;
-
-/// An operator's request to create a volume.
-pub(crate) struct Request {
-    pub(super) ticket: u64,
-    pub(super) volume: NewVolume,
-    pub(super) at_ms: u64,
-}
-
-/// The answer to a [`Request`].
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Answer {
-    Epoch(u64),
-    /// The client places the volume again.
-    Conflict,
-    Failure,
-}
 
 impl Flock for World {
     fn store(&self, node: usize) -> &Store {
@@ -48,7 +32,11 @@ impl Flock for World {
     }
 
     fn owners(&self) -> Vec<Owner> {
-        (0..apps::VOLUMES).map(apps::volume).chain(apps::replicas()).collect()
+        (0..apps::VOLUMES)
+            .map(apps::volume)
+            .chain([apps::replicable()])
+            .chain(apps::replicas())
+            .collect()
     }
 
     fn now_ms(&self) -> u64 {
@@ -63,11 +51,7 @@ impl Flock for World {
         let time = (self.local_us(node), self.wall_ms(node));
         let m = &mut self.machines[node];
         let agent = m.node.as_ref().ok_or(io::ErrorKind::NotConnected)?;
-        let is_live = |other: &str| {
-            other == agent.sched.node()
-                || agent.gossip.member(other).is_some_and(|member| member.state.is_live())
-        };
-        Ok(m.store.decide(&agent.sched, &is_live, time, act))
+        Ok(m.store.decide(&agent.sched, &|other| agent.is_live(other), time, act))
     }
 
     fn publish(&mut self, node: usize) {
@@ -76,9 +60,21 @@ impl Flock for World {
         self.drive(node, |agent, now, wall, out| agent.announce(now, wall, volumes, out));
     }
 
-    fn schedule(&mut self, node: usize, after_us: u64, step: Step) {
-        let after_us = self.rng.random_range(after_us / 4..=after_us * 2);
-        self.plan_work(node, after_us, Work::Mover(step));
+    fn executor(&mut self) -> Rc<Executor<Self>> {
+        let new = || Executor::new(Self::new(self.options.clone()));
+        self.shared.executor.get_or_insert_with(new).clone()
+    }
+
+    fn schedule(&mut self, after_us: u64, task: Task) {
+        self.later(after_us, Event::Task(task));
+    }
+
+    fn vary(&mut self, us: u64) -> u64 {
+        self.rng.random_range(us / 4..=us * 2)
+    }
+
+    fn is_paused(&self, node: usize) -> bool {
+        self.machines[node].paused
     }
 
     fn has_power(&mut self, node: usize) -> bool {
@@ -153,6 +149,10 @@ impl World {
         self.machines[node].node.as_ref().filter(|_| !self.machines[node].paused)
     }
 
+    pub(super) fn running(&self, node: usize) -> io::Result<&Node> {
+        Ok(self.agent(node).ok_or(io::ErrorKind::NotConnected)?)
+    }
+
     /// Whether a TCP connection from one machine to the agent of another works.
     pub(super) fn connects(&self, from: usize, to: usize) -> bool {
         let is_clogged = self.net.clogged[from] || self.net.clogged[to];
@@ -173,7 +173,7 @@ impl World {
         }
     }
 
-    fn feed(&mut self, node: usize, input: Input<'_>) {
+    pub(super) fn feed(&mut self, node: usize, input: Input<'_>) {
         self.drive(node, |agent, now, wall, effects| agent.feed(now, wall, input, effects));
     }
 
@@ -198,7 +198,6 @@ impl World {
             return self.plan_work(node, POLL_US, work);
         }
         match work {
-            Work::Mover(step) => mover::step(self, node, step),
             Work::Publish => self.publish(node),
             Work::SyncLog(ticket) => {
                 let wall = self.wall_ms(node);
@@ -206,7 +205,6 @@ impl World {
                 self.drive(node, |agent, now, wall, out| agent.log_synced(now, wall, ticket, out));
             }
             Work::Report { claim, observed } => self.tell(node, claim, observed),
-            Work::Create(request) => self.await_grant(node, request),
         }
     }
 
@@ -312,141 +310,5 @@ impl World {
         self.machines[node].kernel.pods.remove(&claim);
         self.marks.hit("job succeeded");
         self.tell(node, claim, PodObservation::Over { ok: true, reason: String::new() });
-    }
-
-    fn is_creating(&self, node: usize, owner: &Owner) -> bool {
-        let creation = self.machines[node].node.as_ref().and_then(|n| n.sched.creation(owner));
-        matches!(creation, Some(Creation::Pending | Creation::Granted { .. }))
-    }
-
-    /// Handles a request to create a volume. The answer appears under its ticket.
-    pub(super) fn request_creation(&mut self, node: usize, request: Request) {
-        let owner = &request.volume.owner;
-        let abandon = request.volume.replace;
-        let is_locked = self.decide(node, |slots, view| {
-            let exists = view.sched().volume_record(owner).is_some_and(|record| !record.deleted);
-            (abandon || !exists) && slots.lock(owner, "being created", view).is_ok()
-        });
-        if !is_locked.unwrap_or(false) {
-            self.shared.answers.insert(request.ticket, Answer::Conflict);
-            return;
-        }
-        for rival in 0..self.machines.len() {
-            if self.is_creating(rival, owner) {
-                let is_split = self.net.side[rival] != self.net.side[node];
-                self.marks.hit(if is_split { "race across a partition" } else { "race" });
-            }
-        }
-        self.log(node, || format!("polls for {owner} (abandon: {abandon})"));
-        self.feed(node, Input::CreateVolume { owner, abandon });
-        self.publish(node);
-        self.plan_work(node, POLL_US, Work::Create(request));
-    }
-
-    fn await_grant(&mut self, node: usize, request: Request) {
-        let (ticket, owner) = (request.ticket, &request.volume.owner);
-        let Some(agent) = self.agent(node) else { return };
-        let answer = match agent.sched.creation(owner).cloned() {
-            Some(Creation::Pending) if self.bug() == Some(InjectedBug::Grant) => {
-                let epoch = agent.sched.signed_epoch(owner).max(1);
-                self.create(node, &request, epoch)
-            }
-            Some(Creation::Pending) => return self.plan_work(node, POLL_US, Work::Create(request)),
-            Some(Creation::Granted { epoch }) => self.create(node, &request, epoch),
-            Some(Creation::Refused(error)) => {
-                self.feed(node, Input::EndCreation { owner });
-                self.unlock(node, owner);
-                self.log(node, || error.to_string());
-                let (mark, answer) = match error {
-                    VolumeError::Exists { .. } => ("refused: exists", Answer::Conflict),
-                    VolumeError::Contended { .. } => ("refused: contended", Answer::Conflict),
-                    _ => ("refused: no majority", Answer::Failure),
-                };
-                self.marks.hit(mark);
-                answer
-            }
-            None => unreachable!("only the request that locked a volume ends its poll"),
-        };
-        self.shared.answers.insert(ticket, answer);
-    }
-
-    fn unlock(&mut self, node: usize, owner: &Owner) {
-        if self.decide(node, |slots, _| slots.cancel(owner)).is_ok() {
-            self.publish(node);
-        }
-    }
-
-    fn create(&mut self, node: usize, request: &Request, epoch: u64) -> Answer {
-        let owner = &request.volume.owner;
-        let is_split = self.net.side.iter().any(|side| *side != self.net.side[node]);
-        // An abandonment also gives up a creation that was requested before it, but is slow.
-        let mut began_ms = request.at_ms;
-        if request.volume.replace {
-            self.give_up(owner, epoch);
-            began_ms = self.now_ms();
-        }
-        self.threaten(node);
-        let (bytes, history) = (request.volume.size_bytes, History::begin(began_ms));
-        let new = Mark { epoch, bytes, history, since_ms: self.now_ms(), ..Mark::default() };
-        let created = mark::create(&self.store(node).disk, &places(owner), new, |_| Ok(()));
-        let (true, Ok(mark)) = (self.has_power(node), created) else { return Answer::Failure };
-        self.marks.hit(match (request.volume.replace, epoch) {
-            (true, _) => "volume abandoned",
-            (false, 2..) => "volume created again",
-            (false, _) if is_split => "volume created during a partition",
-            (false, _) => "volume created",
-        });
-        let is_ambushed = !self.calm && self.rng.random_ratio(1, 10);
-        if is_ambushed {
-            self.isolate(node);
-        }
-        self.received(node, owner, mark);
-        self.unlock(node, owner);
-        if is_ambushed {
-            // The worst moment: the voters know only the intent, and may lose their logs' tails.
-            self.marks.hit("creator isolated before it announced the volume");
-            let fault = [Fault::Crash, Fault::MassCrash, Fault::Blackout];
-            let fault = fault[self.rng.random_range(0..fault.len())];
-            self.inject(fault);
-            self.create_elsewhere(node, &request.volume);
-        }
-        Answer::Epoch(epoch)
-    }
-
-    /// Makes a node's own copy of a volume, or else its newest retained one, the current one.
-    /// Returns the epoch for the operator to sign.
-    pub(super) fn restore(&mut self, node: usize, owner: &Owner) -> io::Result<u64> {
-        let store = self.store(node);
-        let retained = places(owner).all_retained(&store.disk).pop();
-        let kept = match store.mark(owner) {
-            Some(_) => None,
-            None => Some(retained.ok_or(io::ErrorKind::NotFound)?.0),
-        };
-        let kept = kept.as_ref().and_then(|path| path.file_name()?.to_str());
-        let epoch = self.decide(node, |slots, view| slots.lock(owner, "restoring", view))?;
-        let epoch = epoch.map_err(io::Error::other)?;
-        self.give_up(owner, epoch);
-        self.threaten(node);
-        let mark =
-            mark::restore(&self.store(node).disk, &places(owner), kept, epoch, self.now_ms());
-        if !self.has_power(node) {
-            return Err(io::ErrorKind::ConnectionReset.into());
-        }
-        let mark = mark.inspect_err(|_| self.unlock(node, owner))?;
-        self.received(node, owner, mark);
-        self.unlock(node, owner);
-        self.marks.hit("volume restored");
-        Ok(epoch)
-    }
-
-    /// Deletes a node's copy of a volume.
-    pub(super) fn remove(&mut self, node: usize, owner: &Owner) -> io::Result<()> {
-        self.decide(node, |slots, view| slots.give_up(owner, view))?.map_err(io::Error::other)?;
-        let disk = &self.store(node).disk;
-        let result = mark::set_aside(disk, &places(owner), State::Deleted, self.now_ms());
-        self.has_power(node);
-        self.log(node, || format!("deletes its copy of {owner}"));
-        self.publish(node);
-        result
     }
 }

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use rand::RngExt;
 use rand::rngs::Xoshiro256PlusPlus;
-use sched::Owner;
+use sched::{Owner, Sched};
 
 use crate::node::AppVersion;
 
@@ -15,6 +15,9 @@ pub(super) const DATABASE: &str = "db";
 const DATABASE_REPLICAS_MAX: u32 = 3;
 /// The number of names of volumes.
 pub(super) const VOLUMES: usize = 4;
+/// The only app of the volume that can be replicated.
+pub(super) const STORE: &str = "store";
+pub(super) const STORE_BYTES: u64 = 128 << 20;
 
 /// One app as its operators want it.
 #[derive(Clone, Debug)]
@@ -31,6 +34,27 @@ pub(super) struct App {
 /// A named volume.
 pub(super) fn volume(number: usize) -> Owner {
     Owner::named(NAMESPACE, &format!("v{number}"))
+}
+
+/// The volume of [`STORE`].
+pub(super) fn replicable() -> Owner {
+    Owner::named(NAMESPACE, "data")
+}
+
+/// [`STORE`] with so many copies of its volume.
+pub(super) fn store(replicas: u8) -> AppVersion {
+    let text = format!(
+        "app = \"{NAMESPACE}/{STORE}\"\n\
+         [[volume]]\nname = \"data\"\nkind = \"named\"\nsize = \"128Mi\"\nreplicas = {replicas}\n\
+         [[container]]\nname = \"main\"\nimage = \"img:1\"\ncpu = 0.1\nmemory = \"64Mi\"\n\
+         mounts = [{{ volume = \"data\", path = \"/data\" }}]\n[update]\nwatch = \"1s\"\n"
+    );
+    AppVersion { namespace: NAMESPACE.into(), app: STORE.into(), text, ..AppVersion::default() }
+}
+
+/// The version of [`STORE`] that a node knows.
+pub(super) fn deployed_store(sched: &Sched) -> Option<AppVersion> {
+    sched.spec_of(NAMESPACE, STORE).map(|spec| store(if spec.is_pinned() { 1 } else { 2 }))
 }
 
 /// The local volumes.

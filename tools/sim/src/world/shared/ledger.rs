@@ -1,8 +1,8 @@
 //! What pods have written, and the checks against the disks.
 //!
 //! A volume holds a counter, which each write raises. A creation or a restore begins a *history*,
-//! which moves keep; it is identified by its start time. An operator's restore, abandonment or
-//! deletion gives up all histories that began before it.
+//! which moves and conversions keep; it is identified by its start time. An operator's restore,
+//! override, abandonment or deletion gives up all histories that began before it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -43,12 +43,16 @@ impl Ledger {
 }
 
 /// Writes alternate between two files, so that a torn one leaves the value before it.
-fn counter_path(owner: &Owner, value: u64) -> PathBuf {
+pub(super) fn counter_file(owner: &Owner, value: u64) -> PathBuf {
     let volume = if owner.is_named() { &owner.app } else { "own" };
-    places(owner).home().join(volume).join((value % 2).to_string())
+    PathBuf::from(volume).join((value % 2).to_string())
 }
 
-fn counter(disk: &Model, owner: &Owner) -> u64 {
+fn counter_path(owner: &Owner, value: u64) -> PathBuf {
+    places(owner).home().join(counter_file(owner, value))
+}
+
+pub(super) fn counter(disk: &Model, owner: &Owner) -> u64 {
     let read = |file| volumes::text(disk, &counter_path(owner, file))?.parse().ok();
     read(0).max(read(1)).unwrap_or(0)
 }
@@ -63,7 +67,7 @@ impl World {
         self.shared.ledgers.entry(owner.clone()).or_default()
     }
 
-    fn breach(&mut self, kind: &'static str, text: &str) {
+    pub(super) fn breach(&mut self, kind: &'static str, text: &str) {
         self.marks.hit(kind);
         self.violate(format!("{kind}: {text}"));
     }
@@ -91,6 +95,7 @@ impl World {
             }
         }
         self.store_mut(node).disk = Model::default();
+        self.shared.sets.values_mut().for_each(|set| set.wipe(node));
     }
 
     /// Whether the record of every volume would survive the loss of these disks. A flock that has
@@ -128,6 +133,10 @@ impl World {
 
     /// Checks that an owner has at most one usable copy.
     pub(super) fn check_copies(&mut self, owner: &Owner) {
+        // Interrupted conversions leave directories behind. What counts is that no pod gets one.
+        if *owner == apps::replicable() {
+            return;
+        }
         let copies = self.live_copies(owner);
         let ledger = self.ledger(owner);
         let clash = copies.iter().enumerate().find_map(|(at, first)| {
@@ -144,8 +153,15 @@ impl World {
 
     /// Checks that the files that a pod has mounted hold every acknowledged write.
     fn check_content(&mut self, node: usize, pod: &str, mount: &Mount) {
+        self.check_value(node, pod, mount, counter(&self.store(node).disk, &mount.owner));
+    }
+
+    pub(super) fn acknowledge_write(&mut self, mount: &Mount, value: u64) {
+        self.ledger(&mount.owner).acknowledged.insert(mount.history, value);
+    }
+
+    pub(super) fn check_value(&mut self, node: usize, pod: &str, mount: &Mount, value: u64) {
         let Mount { owner, history, .. } = mount;
-        let value = counter(&self.store(node).disk, owner);
         let ledger = self.ledger(owner);
         let missing = ledger.acknowledged.iter().find(|(other, last)| match *other == history {
             true => value < **last,
@@ -242,7 +258,7 @@ impl World {
         let disk = &self.store(node).disk;
         let value = counter(disk, owner) + 1;
         if volumes::write(disk, &counter_path(owner, value), &value.to_string()).is_ok() {
-            self.ledger(owner).acknowledged.insert(*history, value);
+            self.acknowledge_write(mount, value);
             self.marks.hit("write acknowledged");
         }
     }

@@ -3,8 +3,8 @@
 use rand::RngExt;
 use rand::seq::IteratorRandom;
 use sched::Owner;
-use sched::volume::NewVolume;
 use storage::volumes::slots::Copy;
+use volume_steps::node::views::View as _;
 
 use super::apps::{self, App};
 use super::commands::Action;
@@ -16,10 +16,6 @@ use crate::world::{S, World};
 
 const SIZE_BYTES: u64 = 1 << 20;
 
-pub(super) fn new_volume(owner: Owner) -> NewVolume {
-    NewVolume { owner, size_bytes: SIZE_BYTES, class: None, replace: false, is_replicated: false }
-}
-
 /// What `quelea run` does for these apps.
 fn deployment(apps: Vec<AppVersion>, node: Option<usize>) -> Vec<Action> {
     let specs: Vec<_> = apps.iter().map(AppVersion::spec).collect();
@@ -27,8 +23,7 @@ fn deployment(apps: Vec<AppVersion>, node: Option<usize>) -> Vec<Action> {
         specs.iter().flat_map(|spec| spec.named_volumes()).map(|(owner, _)| owner).collect();
     owners.sort();
     owners.dedup();
-    let volumes = owners.into_iter().map(new_volume).collect();
-    let ensure = Action::Ensure { volumes, apps: apps.clone(), node };
+    let ensure = Action::Ensure { volumes: owners, apps: apps.clone(), node };
     std::iter::once(ensure).chain(apps.into_iter().map(Action::Submit)).collect()
 }
 
@@ -66,10 +61,13 @@ impl World {
     pub(super) fn deploy_all(&mut self) {
         let apps = self.shared.apps.iter().map(App::version).collect();
         self.begin_command(self.survivor(), 0, deployment(apps, None));
+        if self.options.replicated {
+            self.begin_command(self.survivor(), 0, vec![Action::Convert(2)]);
+        }
     }
 
     /// Has operators try, for a while, to create a volume on other nodes than its creator.
-    pub(super) fn create_elsewhere(&mut self, creator: usize, volume: &NewVolume) {
+    pub(super) fn create_elsewhere(&mut self, creator: usize, volume: &Owner) {
         for _ in 0..3 {
             let others = (0..self.machines.len()).filter(|node| *node != creator);
             let Some(via) = others.choose(&mut self.rng) else { return };
@@ -126,17 +124,16 @@ impl World {
 
     fn is_out_of_reach(&self, via: usize, owner: &Owner) -> bool {
         self.agent(via).is_some_and(|agent| {
-            let is_live = |node: &str| {
-                node == agent.sched.node()
-                    || agent.gossip.member(node).is_some_and(|member| member.state.is_live())
-            };
             agent.sched.volume_record(owner).is_some_and(|record| !record.deleted)
-                && !agent.sched.holder(owner).is_some_and(is_live)
+                && !agent.sched.holder(owner).is_some_and(|node| agent.is_live(node))
         })
     }
 
     /// The apps that mount a volume, as far as a node knows.
     fn users(&self, via: usize, owner: &Owner) -> Vec<AppVersion> {
+        if *owner == apps::replicable() {
+            return Vec::from_iter(self.agent(via).and_then(|it| apps::deployed_store(&it.sched)));
+        }
         let specs = self.agent(via).into_iter().flat_map(|agent| agent.sched.volume_users(owner));
         let users = specs.filter_map(|spec| self.shared.apps.iter().find(|a| a.name == spec.app));
         users.map(App::version).collect()
@@ -147,7 +144,7 @@ impl World {
         let users = self.users(via, &owner);
         let remove = |app: &AppVersion| Action::Submit(AppVersion { deleted: true, ..app.clone() });
         let removals: Vec<Action> = users.iter().map(remove).collect();
-        [removals, vec![Action::Delete(owner)], deployment(users, None)].concat()
+        [removals, vec![Action::Delete { owner, now: false }], deployment(users, None)].concat()
     }
 
     /// Restores a volume from a copy that is within reach, or else abandons it.
@@ -160,8 +157,7 @@ impl World {
         };
         let nodes: Vec<usize> = (0..self.machines.len()).filter(has_copy).collect();
         let Some(node) = nodes.into_iter().choose(&mut self.rng) else {
-            let volume = NewVolume { replace: true, ..new_volume(owner.clone()) };
-            return vec![Action::Abandon { volume, node: via }];
+            return vec![Action::Abandon { owner: owner.clone(), node: via }];
         };
         let restore = Action::Restore { owner: owner.clone(), node };
         if !self.store(node).pods.values().any(|pod| pod.record.uses(owner)) {

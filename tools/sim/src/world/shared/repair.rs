@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use client::types::Replication;
 use sched::spec::Spec;
 use sched::{Owner, Sched};
 use storage::volumes::mark::State;
@@ -26,6 +27,10 @@ pub(super) enum Deviation {
     Volume { owner: Owner, problem: &'static str },
     /// An app needs this volume on another node.
     Split { owner: Owner, from: usize, to: usize },
+    /// The replicated volume is not healthy.
+    Replicas(Replication),
+    /// It has so many copies, but an interrupted deployment has not changed its app.
+    Conversion(u8),
 }
 
 impl fmt::Display for Deviation {
@@ -33,6 +38,8 @@ impl fmt::Display for Deviation {
         match self {
             Self::Unsettled(text) => f.write_str(text),
             Self::Volume { owner, problem } => write!(f, "{owner} {problem}"),
+            Self::Replicas(state) => write!(f, "{state:?}"),
+            Self::Conversion(replicas) => write!(f, "the app lacks replicas = {replicas}"),
             Self::Split { owner, from, to } => {
                 write!(f, "{owner} is on {}, and its group on {}", name(*from), name(*to))
             }
@@ -63,15 +70,16 @@ impl World {
     }
 
     pub(super) fn inspect(&self) -> Result<(), Deviation> {
-        if self.shared.commands > 0 {
+        if !self.shared.commands.is_empty() {
             return Err(Deviation::Unsettled("a command is running".into()));
         }
         let flock = self.snapshots().map_err(Deviation::Unsettled)?;
         check::agreement(&flock).map_err(Deviation::Unsettled)?;
         let sched = &flock[0].node.sched;
-        for (owner, _) in sched.named_volumes() {
+        for (owner, _) in sched.named_volumes().filter(|(_, record)| !record.is_replicated()) {
             self.home(sched, owner)?;
         }
+        self.inspect_replicated(flock[0].node)?;
         let statuses = sched.apps().filter(|status| !status.stopped);
         let mut specs: Vec<_> = statuses.filter_map(|status| status.spec).collect();
         let exists = |owner: Owner| sched.named_volumes().any(|(own, _)| *own == owner);
@@ -151,6 +159,10 @@ impl World {
         }
         match deviation {
             Deviation::Unsettled(_) => {}
+            Deviation::Replicas(state) => self.repair_replicas(&state),
+            Deviation::Conversion(replicas) => {
+                self.begin_command(self.survivor(), 0, vec![Action::Convert(replicas)]);
+            }
             Deviation::Volume { owner, .. } => self.repair_volume(&owner),
             Deviation::Split { owner, from, to } => {
                 if !self.is_half_moved()

@@ -1,13 +1,15 @@
 //! Nodes with schedulers, volumes and disks, and the network between them.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use sched::spec::{EpochOverride, Spec};
 use sched::{Claim, MemberState, Owner, PodObservation, Sched};
-use sim::volumes::mover::{self, Flock as _, Step};
+use sim::volumes::mover::{self, Flock as _};
+use sim::volumes::tasks::{self, Executor, Task};
 use sim::volumes::{self, AgentPod, Store, name};
 use storage::volumes::mark::{self, Mark, Places};
 use storage::volumes::slots;
@@ -30,7 +32,7 @@ pub(super) enum Ev {
     Member { of: usize },
     Probed { of: usize },
     Pod { boot: u64, claim: String, observed: PodObservation },
-    Step { boot: u64, step: Step },
+    Task(Task),
     Tick { boot: u64 },
     Boot,
 }
@@ -52,6 +54,7 @@ pub(super) struct Flock {
     pub(super) places: Places,
     pub(super) broken: Option<InjectedBug>,
     pub(super) report: Report,
+    pub(super) executor: Option<Rc<Executor<Self>>>,
     queue: BTreeMap<(u64, u64), (usize, Ev)>,
     next: u64,
     /// Records, and who wrote them.
@@ -91,6 +94,7 @@ impl Flock {
             broken,
             report: Report::default(),
             queue: BTreeMap::new(),
+            executor: None,
             next: 0,
             map: BTreeMap::new(),
             generation: 0,
@@ -329,6 +333,9 @@ impl Flock {
 
     fn handle(&mut self, node: usize, ev: Ev) {
         let boots = self.machines[node].store.life;
+        if let Ev::Task(task) = ev {
+            return tasks::poll(self, task);
+        }
         if let Ev::Boot = ev {
             return self.boot(node);
         }
@@ -352,7 +359,6 @@ impl Flock {
                 self.step(node, sched::Input::Unreachable { name: &name(of) });
             }
             Ev::Pod { boot, claim, observed } if boot == boots => self.pod(node, &claim, observed),
-            Ev::Step { boot, step } if boot == boots => mover::step(self, node, step),
             Ev::Tick { boot } if boot == boots => {
                 let drains = self.machines[node].drains;
                 if let Err(error) = mover::tick(self, node, drains) {

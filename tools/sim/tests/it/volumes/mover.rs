@@ -1,9 +1,11 @@
 //! Connects the simulator's mover to this flock, and makes its scheduled copies.
 
 use std::io;
+use std::rc::Rc;
 
 use sched::{Owner, PodObservation};
-use sim::volumes::mover::{self, Step};
+use sim::volumes::mover;
+use sim::volumes::tasks::{Executor, Task};
 use sim::volumes::{self, NodeView, Store, index, name};
 use storage::volumes::mark::{self, Mark};
 use storage::volumes::retention::History;
@@ -58,9 +60,12 @@ impl mover::Flock for Flock {
         self.step(node, sched::Input::SelfRecord(record));
     }
 
-    fn schedule(&mut self, node: usize, after_us: u64, step: Step) {
-        let boot = self.store(node).life;
-        self.later(after_us, node, Ev::Step { boot, step });
+    fn executor(&mut self) -> Rc<Executor<Self>> {
+        self.executor.get_or_insert_with(|| Executor::new(Self::new(0, None, false))).clone()
+    }
+
+    fn schedule(&mut self, after_us: u64, task: Task) {
+        self.later(after_us, 0, Ev::Task(task));
     }
 
     fn has_power(&mut self, node: usize) -> bool {

@@ -1,19 +1,16 @@
 //! Creates the named volumes that are missing, and brings the records of the others up to date.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Error, Result};
-use client::types::{CreateVolume, Nodes, PlaceVolumes, PlannedApp, VolumeEpoch, WantedVolume};
-use client::{Endpoint, ErrorCode, escape, routes};
+use client::ErrorCode;
+use client::types::{CreateVolume, PlaceVolumes, PlannedApp, WantedVolume};
 use sched::Owner;
 use sched::spec::units::show_size;
 use sched::volume::VolumeRecord;
-use tokio::task::JoinSet;
 
-use super::{await_data, code_of, place, record, update};
-use crate::ops::context::Context;
-use crate::ops::volumes::{POLL_INTERVAL, files_of, network, replicated};
+use super::record::await_data;
+use super::{Api, Error, POLL_INTERVAL, record, replicated, update};
 
 /// How long a creation is retried while another node creates the same volume.
 const CONTENTION_TIMEOUT: Duration = Duration::from_secs(15);
@@ -52,13 +49,11 @@ type Location = (String, Option<u64>);
 /// # Errors
 /// A volume cannot be placed, created or signed. Those that were created stay, and a repeated call
 /// continues with them.
-pub async fn ensure(
-    context: &Context,
+pub async fn ensure<A: Api>(
+    api: &A,
     requests: &[Request],
     apps: &[PlannedApp],
-) -> Result<Vec<Outcome>> {
-    let requests = &replicated::resolve_classes(context, requests).await?;
-    let on_network = network::create_missing(context, requests).await?;
+) -> Result<Vec<Outcome>, A::Error> {
     // Volumes whose node is given come first, so that the others of their apps join them.
     let mut batches: BTreeMap<_, Vec<&Request>> = BTreeMap::new();
     for request in requests {
@@ -67,29 +62,28 @@ pub async fn ensure(
     }
     let mut outcomes = BTreeMap::new();
     for mut pending in batches.into_values() {
-        let start = Instant::now();
-        while let Some(conflict) = attempt(context, &mut pending, apps, &mut outcomes).await? {
-            if start.elapsed() > CONTENTION_TIMEOUT {
+        let deadline = api.now() + CONTENTION_TIMEOUT;
+        while let Some(conflict) = attempt(api, &mut pending, apps, &mut outcomes).await? {
+            if api.now() > deadline {
                 return Err(conflict);
             }
-            tokio::time::sleep(2 * POLL_INTERVAL).await;
+            api.sleep(2 * POLL_INTERVAL).await;
         }
     }
-    outcomes.values_mut().for_each(|outcome| outcome.is_new |= on_network.contains(&outcome.owner));
     Ok(requests.iter().filter_map(|request| outcomes.get(&request.owner).cloned()).collect())
 }
 
 /// Places, creates and signs requests for the same node. Those that met a conflict stay in
 /// `pending`, and one of their errors is returned.
-async fn attempt(
-    context: &Context,
+async fn attempt<A: Api>(
+    api: &A,
     pending: &mut Vec<&Request>,
     apps: &[PlannedApp],
     outcomes: &mut BTreeMap<Owner, Outcome>,
-) -> Result<Option<Error>> {
-    let mut locations = locate(context, pending, apps).await?;
+) -> Result<Option<A::Error>, A::Error> {
+    let mut locations = locate(api, pending, apps).await?;
     let (mut created, mut errors) = (BTreeSet::new(), Vec::new());
-    for (owner, result) in create_missing(context, pending, &locations).await? {
+    for (owner, result) in create_missing(api, pending, &locations).await? {
         match (result, locations.get_mut(&owner)) {
             (Ok(epoch), Some(location)) => {
                 location.1 = Some(epoch);
@@ -105,32 +99,32 @@ async fn attempt(
             pending.push(request);
             continue;
         };
-        settle(context, request, node, *epoch).await?;
+        settle(api, request, node, *epoch).await?;
         let is_new = created.contains(owner);
         if is_new {
-            await_data(context, owner, *epoch).await?;
+            await_data(api, owner, *epoch).await?;
         }
-        replicated::convert(context, request, is_new).await?;
+        replicated::convert(api, request, is_new).await?;
         let outcome = Outcome { owner: owner.clone(), node: node.clone(), is_new };
         outcomes.entry(owner.clone()).or_insert(outcome);
     }
-    match errors.iter().position(|error| code_of(error) != Some(ErrorCode::Conflict)) {
+    match errors.iter().position(|error| A::code_of(error) != Some(ErrorCode::Conflict)) {
         Some(fatal) => Err(errors.swap_remove(fatal)),
         None => Ok(errors.pop()),
     }
 }
 
-async fn locate(
-    context: &Context,
+async fn locate<A: Api>(
+    api: &A,
     requests: &[&Request],
     apps: &[PlannedApp],
-) -> Result<BTreeMap<Owner, Location>> {
+) -> Result<BTreeMap<Owner, Location>, A::Error> {
     let (mut locations, mut volumes) = (BTreeMap::new(), BTreeMap::new());
     for Request { owner, create, node, .. } in requests {
         match node.as_ref().filter(|_| create.adopt.is_some()) {
             // Adopted files are on their node already, however full or cordoned it is.
             Some(node) => {
-                let location = existing(context, owner).await?;
+                let location = existing(api, owner).await?;
                 locations.insert(owner.clone(), location.unwrap_or_else(|| (node.clone(), None)));
             }
             None => {
@@ -148,7 +142,7 @@ async fn locate(
     if !volumes.is_empty() {
         let node = requests.first().and_then(|request| request.node.clone());
         let volumes = volumes.into_values().collect();
-        for found in place(context, &PlaceVolumes { volumes, apps: apps.to_vec(), node }).await? {
+        for found in api.place(&PlaceVolumes { volumes, apps: apps.to_vec(), node }).await? {
             let owner = Owner::named(&found.namespace, &found.name);
             locations.insert(owner, (found.node, found.epoch));
         }
@@ -157,70 +151,55 @@ async fn locate(
 }
 
 /// The location of a volume that has a record, or data from an interrupted creation.
-async fn existing(context: &Context, owner: &Owner) -> Result<Option<Location>> {
-    let last = record(context, owner).await?;
+async fn existing<A: Api>(api: &A, owner: &Owner) -> Result<Option<Location>, A::Error> {
+    let last = record(api, owner).await?;
     let floor = last.as_ref().map_or(1, |last| last.epoch);
-    let copies = files_of(context, owner).await?.nodes.into_iter();
+    let copies = api.files_of(owner).await?.nodes.into_iter();
     let newest = copies.filter(|(_, epoch)| *epoch >= floor).max_by_key(|(_, epoch)| *epoch);
     let signed = last.filter(|last| !last.deleted).map(|last| last.node);
     Ok(newest.map(|(node, _)| node).or(signed).map(|node| (node, Some(floor))))
 }
 
 /// Creates the volumes that have no data yet. Each takes a vote of the flock, so they overlap.
-async fn create_missing(
-    context: &Context,
+async fn create_missing<A: Api>(
+    api: &A,
     requests: &[&Request],
     locations: &BTreeMap<Owner, Location>,
-) -> Result<Vec<(Owner, Result<u64>)>> {
+) -> Result<Vec<(Owner, Result<u64, A::Error>)>, A::Error> {
     let missing = locations.iter().filter(|(_, (_, epoch))| epoch.is_none());
-    let missing: Vec<(&Request, &String)> = missing
+    let missing: Vec<(String, Owner, CreateVolume)> = missing
         .filter_map(|(owner, (node, _))| {
-            Some((*requests.iter().find(|r| r.owner == *owner)?, node))
+            let request = requests.iter().find(|request| request.owner == *owner)?;
+            Some((node.clone(), owner.clone(), request.create.clone()))
         })
         .collect();
     let mut results = Vec::new();
     for batch in missing.chunks(CREATIONS_MAX) {
-        let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
-        let mut creations = JoinSet::new();
-        for (request, node) in batch {
-            let endpoint = context.way_to(&nodes.answered_by, node)?;
-            let (owner, create) = (request.owner.clone(), request.create.clone());
-            creations.spawn(async move {
-                let result = create_on(&endpoint, &owner, &create).await;
-                (owner, result)
-            });
-        }
-        results.extend(creations.join_all().await);
+        let epochs = api.create(batch.to_vec()).await?;
+        results.extend(batch.iter().map(|(_, owner, _)| owner.clone()).zip(epochs));
     }
     Ok(results)
 }
 
-/// Has one node create a volume, and returns the epoch to sign.
-pub(in crate::ops::volumes) async fn create_on(
-    endpoint: &Endpoint,
-    owner: &Owner,
-    create: &CreateVolume,
-) -> Result<u64> {
-    let path = routes::create_volume(escape(&owner.namespace), escape(&owner.app));
-    let answer: VolumeEpoch = endpoint.post(&path, create).await?;
-    Ok(answer.epoch)
-}
-
 /// Signs what the record of an existing volume lacks.
-async fn settle(context: &Context, request: &Request, node: &str, epoch: u64) -> Result<()> {
-    let now_ms = setup::host::wall_ms();
+async fn settle<A: Api>(
+    api: &A,
+    request: &Request,
+    node: &str,
+    epoch: u64,
+) -> Result<(), A::Error> {
+    let now_ms = api.wall_ms();
     let change = |last: Option<VolumeRecord>| amended(last, request, (epoch, node), now_ms);
     let Request { owner, create, .. } = request;
-    let signed = match record(context, owner).await? {
+    let signed = match record(api, owner).await? {
         Some(last) if change(Some(last.clone())) == last => last,
-        _ => update(context, owner, node, |last| Ok(change(last))).await?,
+        _ => update(api, owner, node, |last| Ok(change(last))).await?,
     };
-    anyhow::ensure!(
-        !signed.deleted,
-        "volume {owner} was deleted a moment ago; run the command again to create it anew"
-    );
+    if signed.deleted {
+        return Err(Error::JustDeleted(owner.clone()).into());
+    }
     if signed.on_network && !signed.is_replicated() && create.single_node && !signed.single_node {
-        context.note(format!(
+        api.note(format!(
             "volume {owner} already exists and may be mounted by several nodes; `single_node` is set \
              only when a volume is created"
         ));
@@ -231,13 +210,13 @@ async fn settle(context: &Context, request: &Request, node: &str, epoch: u64) ->
         && create.replicas != Some(2)
     {
         let size = show_size(create.size_bytes);
-        context.note(format!(
+        api.note(format!(
             "volume {owner} already exists without a size limit; set one with \
              `quelea volume resize {owner} {size}`"
         ));
     }
     if let Some(class) = create.class.as_ref().filter(|_| create.class != signed.class) {
-        context.note(format!(
+        api.note(format!(
             "volume {owner} already exists, so the class {class} is not applied; to change its \
              class, export the volume and import it into a new one"
         ));

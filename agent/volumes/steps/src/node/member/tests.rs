@@ -1,0 +1,165 @@
+//! A membership under each state of its volume's record.
+
+use replication::Member;
+use sched::Owner;
+
+use super::*;
+
+const SET: u64 = 7;
+const EPOCH: u64 = 1001;
+
+#[derive(Default)]
+struct Node {
+    record: VolumeRecord,
+    file: MemberFile,
+    now_ms: u64,
+    /// The operation that fails.
+    failing: &'static str,
+    operations: Vec<String>,
+}
+
+impl Node {
+    /// The secondary of a volume.
+    fn new() -> Self {
+        let record = VolumeRecord { epoch: EPOCH, replica_set: SET, ..VolumeRecord::default() };
+        let owner = Owner::named("default", "data");
+        let file = MemberFile::new((&owner, EPOCH), Vec::new(), member(2), layout());
+        Self { record, file, now_ms: 1, ..Self::default() }
+    }
+
+    fn run(&mut self, operation: &str) -> io::Result<()> {
+        self.operations.push(operation.to_owned());
+        if operation == self.failing { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+    }
+
+    /// The operations in the first turn of a new agent.
+    fn start(&mut self, set: u64, mail: Vec<(String, Message)>) -> String {
+        Membership::new(set, self.file.clone()).unwrap().turn(self, mail);
+        std::mem::take(&mut self.operations).join(" ")
+    }
+}
+
+impl Machine for Node {
+    fn elapsed(&self) -> Duration {
+        Duration::from_millis(self.now_ms)
+    }
+
+    fn wall_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    fn view(&mut self, _: &Layout, _: bool) -> Option<FlockView> {
+        let record = Some(self.record.clone());
+        (self.failing != "view").then(|| FlockView { record, ..FlockView::default() })
+    }
+
+    fn is_wanted(&self) -> bool {
+        false
+    }
+
+    fn observe(&mut self) -> Result<Device, Error> {
+        Ok(Device { files: 1, file_bytes: 1, resource: None })
+    }
+
+    fn act(&mut self, action: Action, _: &Replica, _: &Device) -> Result<(), Error> {
+        let name = format!("{action:?}").to_lowercase();
+        self.run(name.split(' ').next().unwrap()).map_err(Error::of("act"))
+    }
+
+    fn store(&mut self, file: &MemberFile) -> io::Result<()> {
+        self.run("store").map(|()| self.file = file.clone())
+    }
+
+    fn rename(&mut self, _: u64) -> io::Result<()> {
+        self.run("rename")
+    }
+
+    fn forget(&mut self) -> io::Result<()> {
+        self.run("forget")
+    }
+
+    fn send(&mut self, _: String, _: Envelope) {
+        self.operations.push("send".into());
+    }
+
+    fn report(&mut self, _: Option<ReplicaReport>) {}
+}
+
+fn member(token: u64) -> Member {
+    Member { node: format!("n{token}"), token, port: 0 }
+}
+
+fn layout() -> Layout {
+    let secondary = Some(Layout::first(member(2), 1, 1).primary);
+    Layout { secondary, ..Layout::first(member(1), 1, 1) }
+}
+
+fn prepare() -> Vec<(String, Message)> {
+    vec![("n1".into(), Message { from: 1, layout: layout(), body: Body::Prepare((1, 1)) })]
+}
+
+fn overridden(node: &str) -> VolumeRecord {
+    let (epoch, node) = (EPOCH + 1000, node.into());
+    VolumeRecord { epoch, node, replica_set: 8, forked_from: SET, ..VolumeRecord::default() }
+}
+
+#[test]
+fn a_vote_is_sent_only_once_it_is_stored() {
+    assert_eq!(Node::new().start(SET, prepare()), "store send attach");
+    assert_eq!(Node { failing: "store", ..Node::new() }.start(SET, prepare()), "store");
+}
+
+#[test]
+fn a_vote_does_not_wait_for_a_fresh_view() {
+    let mut node = Node::new();
+    let mut membership = Membership::new(SET, node.file.clone()).unwrap();
+    membership.turn(&mut node, Vec::new());
+    (node.now_ms, node.failing) = (2000, "view");
+    membership.turn(&mut node, prepare());
+    assert_eq!(node.operations, ["attach", "store", "send"]);
+}
+
+#[test]
+fn a_conversion_waits_for_its_signature_and_gives_way_to_another() {
+    let record = VolumeRecord { epoch: 1, retain_ms: Some(0), ..VolumeRecord::default() };
+    let mut node = Node { record, ..Node::new() };
+    assert_eq!(node.start(SET, Vec::new()), "");
+    (node.record.epoch, node.record.replica_set) = (EPOCH, 8);
+    assert_eq!(node.start(SET, Vec::new()), "down delete forget");
+}
+
+#[test]
+fn a_deleted_copy_stays_for_the_retention_which_an_undeletion_resets() {
+    let mut node = Node::new();
+    node.record.retain_ms = Some(100);
+    for (now_ms, deleted, operations) in [
+        (1, true, "down store"),
+        (100, true, "down"),
+        (100, false, "store attach"),
+        (200, true, "down store"),
+        (300, true, "down delete forget"),
+    ] {
+        (node.now_ms, node.record.deleted) = (now_ms, deleted);
+        assert_eq!(node.start(SET, Vec::new()), operations, "at {now_ms}");
+    }
+    assert_eq!(Node { failing: "down", ..node }.start(SET, Vec::new()), "down");
+}
+
+#[test]
+fn an_override_makes_the_chosen_copy_its_own_voter_and_retires_the_other() {
+    let mut chosen = Node { record: overridden("n2"), ..Node::new() };
+    assert_eq!(chosen.start(SET, Vec::new()), "down store rename");
+    assert_eq!(chosen.file.durable.unwrap().votes.layout, Layout::first(member(2), 1, 1));
+    let mut other = Node { record: overridden("n1"), ..Node::new() };
+    assert_eq!(other.start(SET, Vec::new()), "down store");
+    assert_eq!(other.file.retired_ms, 1);
+}
+
+#[test]
+fn a_chosen_copy_ignores_the_record_from_before_the_override() {
+    let mut node = Node { record: overridden("n2"), ..Node::new() };
+    node.start(SET, Vec::new());
+    node.record = VolumeRecord { retain_ms: Some(0), ..Node::new().record };
+    // The power has failed before the rename, or after it.
+    assert_eq!([SET, 8].map(|set| node.start(set, Vec::new())), ["", ""]);
+}

@@ -1,0 +1,133 @@
+//! What a node knows of the flock's volumes, for commands and for its own memberships.
+
+use std::collections::BTreeSet;
+
+use client::types::{FilesOf, NamedVolume, ReplicaMember, Replication, VolumeUser};
+use replication::{Layout, Peer};
+use sched::volume::VolumeRecord;
+use sched::volume::replicated::ReplicaNodes;
+use sched::{Owner, Sched, Spec};
+
+/// A node's knowledge of the flock.
+pub trait View {
+    fn sched(&self) -> &Sched;
+    fn is_live(&self, node: &str) -> bool;
+    /// Whether it has heard from the flock since its agent started.
+    fn has_joined(&self) -> bool;
+    fn is_stopped(&self, app: &Spec) -> bool;
+    /// Whether a pod on any node mounts a replicated volume.
+    fn has_pods(&self, owner: &Owner) -> bool;
+}
+
+/// What a membership needs from the flock.
+#[derive(Debug, Default)]
+pub struct FlockView {
+    pub record: Option<VolumeRecord>,
+    pub peers: Vec<Peer>,
+    /// Empty unless this node is the primary.
+    pub nodes: ReplicaNodes,
+}
+
+/// The view of a membership that knows this layout.
+pub fn flock(view: &impl View, owner: &Owner, set: u64, layout: &Layout) -> FlockView {
+    let (sched, me) = (view.sched(), view.sched().node());
+    let secondary = layout.secondary.as_ref().map(|copy| &copy.member);
+    let members = [Some(&layout.primary.member), secondary, layout.witness.as_ref()];
+    let layout = members.map(|member| member.map_or("", |it| it.node.as_str()));
+    let nodes =
+        if layout[0] == me { sched.replica_nodes(owner, layout) } else { ReplicaNodes::default() };
+    let mut names: BTreeSet<&str> = sched.replica_reports(set).map(|(name, _)| name).collect();
+    // Before this node has heard of the flock, no voter may pass for forgotten.
+    names.extend(
+        layout.into_iter().filter(|it| sched.record_of(it).is_some() || !view.has_joined()),
+    );
+    let peer = |name: &str| Peer {
+        node: name.to_owned(),
+        is_live: view.is_live(name),
+        report: sched.record_of(name).and_then(|record| record.replicas.get(&set).cloned()),
+    };
+    let peers = names.into_iter().filter(|name| *name != me).map(peer).collect();
+    FlockView { record: sched.volume_record(owner).cloned(), peers, nodes }
+}
+
+/// The nodes that have a copy of volumes, including dead ones.
+pub fn files_of(view: &impl View, owner: &Owner) -> FilesOf {
+    let sched = view.sched();
+    let Owner { namespace, app, slot } = owner.clone();
+    let nodes = sched.holders(owner).map(|(node, files)| (node.to_owned(), files.epoch)).collect();
+    let (newest, next_epoch) = (sched.newest_files(owner), sched.next_epoch(owner));
+    let creators = sched.creators(owner).map(str::to_owned).collect();
+    FilesOf { namespace, app, slot, newest, next_epoch, nodes, creators }
+}
+
+/// A named volume with the apps of all namespaces, and without its place on network storage.
+pub fn named_volume(view: &impl View, owner: &Owner, record: &VolumeRecord) -> NamedVolume {
+    let sched = view.sched();
+    let user = |spec: &Spec| VolumeUser {
+        namespace: spec.namespace.clone(),
+        app: spec.app.clone(),
+        read_only: !spec.named_volumes().any(|(own, entry)| own == *owner && spec.writes(entry)),
+        stopped: view.is_stopped(spec),
+    };
+    let primary = sched.newest_report(owner).map(|report| report.primary.as_str());
+    NamedVolume {
+        namespace: owner.namespace.clone(),
+        name: owner.app.clone(),
+        size_bytes: record.size_bytes,
+        class: record.class.clone(),
+        retain_ms: record.retain_ms,
+        created_ms: record.created_ms,
+        shared_with: record.shared_with.clone(),
+        node: primary.or(sched.holder(owner)).map(str::to_owned),
+        nodes: files_of(view, owner).nodes,
+        apps: sched.volume_users(owner).map(user).collect(),
+        replication: replication(view, owner),
+        ..NamedVolume::default()
+    }
+}
+
+/// The state of a volume; `None` unless it is replicated.
+pub fn replication(view: &impl View, owner: &Owner) -> Option<Replication> {
+    let sched = view.sched();
+    let set = sched.volume_record(owner).filter(|record| record.is_replicated())?.replica_set;
+    let (newest, serving) =
+        (sched.newest_report(owner).cloned().unwrap_or_default(), sched.serving_nodes(owner));
+    let member = |(role, node): (&str, &String)| {
+        let report = sched.record_of(node).and_then(|record| record.replicas.get(&set));
+        let own = report.cloned().unwrap_or_default();
+        let is_named = role == "primary" || newest.is_redundant;
+        let state = match role {
+            _ if !view.is_live(node) => "unreachable",
+            "witness" if report.is_some() => "voting",
+            _ if !own.is_attached => "failed",
+            _ if own.is_current && is_named => "current",
+            _ if own.synced_percent.is_some() && !own.is_consistent => "syncing",
+            _ if is_named => "unverified",
+            _ => "outdated",
+        };
+        ReplicaMember {
+            node: node.clone(),
+            role: role.into(),
+            state: state.into(),
+            synced_percent: own.synced_percent.filter(|_| state == "syncing"),
+            can_serve: serving.contains(node.as_str()),
+            is_consistent: own.is_consistent && state != "unreachable",
+            size_bytes: own.size_bytes,
+            error: own.error,
+        }
+    };
+    let roles = [
+        ("primary", &newest.primary),
+        ("secondary", &newest.secondary),
+        ("witness", &newest.witness),
+    ];
+    let members: Vec<_> =
+        roles.into_iter().filter(|(_, node)| !node.is_empty()).map(member).collect();
+    let working = members.iter().filter(|own| ["current", "voting"].contains(&&*own.state)).count();
+    let (state, reason) = match working {
+        _ if serving.is_empty() => ("unavailable", sched.replica_wait(owner)),
+        3 => ("healthy", String::new()),
+        _ => ("degraded", String::new()),
+    };
+    Some(Replication { state: state.into(), reason, epoch: newest.epoch, members })
+}
