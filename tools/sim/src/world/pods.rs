@@ -15,6 +15,8 @@ impl World {
         let id = claim.id.clone();
         // A pod that only one node can run may also start in a minority.
         let needs_majority = !claim.record.daemon && !claim.spec.is_pinned();
+        // A node also retries a claim that it holds. The volume's voters decide whether it mounts.
+        let needs_majority = needs_majority && !self.shared.without_device.contains(&id);
         if self.options.verbose {
             let (at, me, pod) = (self.now / 1000, &self.machines[node].name, claim.pod_name());
             println!("{at:>8} {me}: start {pod} ({id}) generation {}", claim.record.generation);

@@ -101,6 +101,8 @@ pub(crate) struct Scenario {
     /// The hashes of the volume records that a node has accepted.
     signatures: BTreeSet<u64>,
     sets: BTreeMap<u64, replicas::ReplicaSet>,
+    /// The claims whose pods have failed for want of their replicated volume.
+    pub(super) without_device: BTreeSet<String>,
     /// When the operator of the healed flock loses patience with the replicated volume.
     override_us: Option<u64>,
 }

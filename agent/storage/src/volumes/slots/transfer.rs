@@ -40,12 +40,6 @@ impl Moves {
         self.leaving.iter().find(for_it).map(|(hash, _)| *hash)
     }
 
-    /// The pods that must stop for the move with this hash.
-    #[must_use]
-    pub fn stopping_for(&self, hash: u64) -> &[String] {
-        self.leaving.get(&hash).map_or(&[], |leaving| &leaving.claims)
-    }
-
     /// The owners of a move, or else the owner alone.
     fn group_of(&self, owner: &Owner) -> Vec<Owner> {
         let group = self.leaving.get(&owner.hash()).map(|leaving| leaving.group.clone());

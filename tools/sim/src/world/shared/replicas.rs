@@ -165,6 +165,7 @@ impl World {
 
     fn kill_pod(&mut self, node: usize, claim: String) {
         self.machines[node].kernel.pods.remove(&claim);
+        self.shared.without_device.insert(claim.clone());
         let reason = "its replicated volume is not available".to_owned();
         self.tell(node, claim, PodObservation::Failed { reason, retryable: true });
     }
