@@ -14,13 +14,13 @@ use crate::ops::context::Context;
 use crate::ops::deploy::{self, reach, together};
 use crate::ops::project::Project;
 use crate::ops::specs::foreign::ComposeOptions;
-use crate::ops::specs::from_image::ImageOptions;
+use crate::ops::specs::from_image::{ImageOptions, with_env_files};
 use crate::ops::specs::{self, Input};
 use crate::output::{Format, rollout};
 
 /// `quelea run`.
 pub(super) async fn run(context: &Context, format: Format, args: &cli::Run) -> Result<ExitCode> {
-    let input = Input::from(&args.apps);
+    let input = with_env_files(Input::from(&args.apps))?;
     if !specs::are_several(&input.all()) {
         let options = rollout::show(args.detach, args.timeout);
         return rollout::finish(context, format, &deploy::run(context, &input, &options).await?);

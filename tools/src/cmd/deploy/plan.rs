@@ -10,7 +10,7 @@ use crate::ops::specs;
 use crate::output::{self, Format};
 
 pub(crate) async fn plan(context: &Context, format: Format, args: &Apps) -> Result<()> {
-    let preview = plan::plan(context, &args.into()).await?;
+    let preview = plan::plan(context, &specs::from_image::with_env_files(args.into())?).await?;
     match (format, preview.apps.as_slice()) {
         (Format::Json, [view]) if !specs::are_several(&args.all()) => output::json(view)?,
         (Format::Json, views) => output::json(&views)?,

@@ -3,11 +3,12 @@
 use std::io::Read as _;
 use std::path::Path;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use toml::{Table, Value};
 
 use super::Input;
 use crate::ops::context::split_namespace;
+use crate::ops::input;
 use crate::port_mapping::PortMapping;
 
 /// The bytes read to tell a text file from a binary.
@@ -98,6 +99,41 @@ pub fn reject_image_options(args: &Input) -> Result<()> {
     }
 }
 
+/// For an image, adds the variables of `--env-file` before those of `--env`, which therefore win.
+pub fn with_env_files(mut args: Input) -> Result<Input> {
+    if args.compose.env_file.is_empty() || is_spec(&args.what) || super::are_several(&args.all()) {
+        return Ok(args);
+    }
+    let mut env = Vec::new();
+    for path in std::mem::take(&mut args.compose.env_file) {
+        let failure = || format!("cannot read --env-file {}", path.display());
+        let text = input::SETTINGS.read_text(&path).with_context(failure)?;
+        env.extend(variables(&text, |name| std::env::var(name).ok()).with_context(failure)?);
+    }
+    args.options.env.splice(..0, env);
+    Ok(args)
+}
+
+/// Parses a file as `docker run --env-file` does: values are literal, and a name alone passes on
+/// the user's own variable.
+fn variables(text: &str, own: impl Fn(&str) -> Option<String>) -> Result<Vec<String>> {
+    let mut pairs = Vec::new();
+    for (index, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
+        let line = line.trim_start();
+        if line.is_empty() || line.starts_with('#') {
+            continue;
+        }
+        let name = line.split('=').next().unwrap_or(line);
+        let is_valid = !name.is_empty() && !name.contains(char::is_whitespace);
+        ensure!(is_valid, "line {}: expected KEY=VALUE, without spaces in KEY", index + 1);
+        pairs.extend(match line.contains('=') {
+            true => Some(line.to_owned()),
+            false => own(name).map(|value| format!("{name}={value}")),
+        });
+    }
+    Ok(pairs)
+}
+
 /// An image's name without tag and digest.
 fn repository(image: &str) -> &str {
     let name = image.split('@').next().unwrap_or(image);
@@ -169,13 +205,13 @@ pub fn may_end(document: &str) -> bool {
 pub fn check_replacement(args: &Input, name: &str, now: &str) -> Result<()> {
     let Some((image, arguments, before)) = command_line(now) else {
         bail!(
-            "the app {name} already exists with a custom spec, which this command would overwrite: choose another name with --name, or edit the spec that `quelea spec {name}` prints"
+            "the app {name} already exists with a custom spec, which this command would overwrite: choose another name with --name, or edit the spec that `quelea app spec {name}` prints"
         );
     };
     let known = |image: &str| imagefs::reference(image).map(|image| repository(&image).to_owned());
     if args.options.name.is_none() && known(&image).ok() != known(&args.what).ok() {
         bail!(
-            "the app {name} exists with another image, {image}: choose another name with --name, or replace it with --name {name}; `quelea spec {name}` prints its spec"
+            "the app {name} exists with another image, {image}: choose another name with --name, or replace it with --name {name}; `quelea app spec {name}` prints its spec"
         );
     }
     let mut lost = Vec::new();
@@ -197,7 +233,7 @@ pub fn check_replacement(args: &Input, name: &str, now: &str) -> Result<()> {
     }
     ensure!(
         lost.is_empty(),
-        "the app {name} already exists, and this command would drop its options {}: repeat those options, or choose another name with --name; `quelea spec {name}` prints its spec",
+        "the app {name} already exists, and this command would drop its options {}: repeat those options, or choose another name with --name; `quelea app spec {name}` prints its spec",
         lost.join(" ")
     );
     Ok(())
@@ -280,6 +316,27 @@ mod tests {
     }
 
     #[test]
+    fn an_env_file_is_read_as_docker_reads_it() {
+        let own = |name: &str| (name == "OWN").then(|| "mine".to_owned());
+        let pairs = variables("\u{feff}# x\r\n\n A='b' #c\r\nOWN\nUNSET\nE=\n", own).unwrap();
+        assert_eq!(pairs, ["A='b' #c", "OWN=mine", "E="]);
+        let error = variables("A=b\nexport C=secret", own).unwrap_err().to_string();
+        assert!(error.starts_with("line 2") && !error.contains("secret"), "{error}");
+    }
+
+    #[test]
+    fn an_env_file_reaches_the_spec_and_env_overrides_it() {
+        let file = std::env::temp_dir().join(format!("quelea-env-{}", std::process::id()));
+        let mut input = args("nginx --env A=flag");
+        input.compose.env_file.push(file.clone());
+        assert!(with_env_files(input.clone()).is_err(), "the file is missing");
+        std::fs::write(&file, "A=file\nB=file\n").unwrap();
+        let text = spec(&with_env_files(input).unwrap()).unwrap();
+        std::fs::remove_file(file).unwrap();
+        assert_eq!(text, spec(&args("nginx --env A=flag --env B=file")).unwrap());
+    }
+
+    #[test]
     fn names_come_from_the_image() {
         for (image, name) in [
             ("nginx:1.27", "nginx"),
@@ -348,7 +405,7 @@ mod tests {
         let volume = "[[volume]]\nname = \"data\"\nkind = \"local\"\nsize = \"1Mi\"\n";
         for own in [format!("{bare}{volume}"), format!("# Ours.\n{bare}"), "kind = 1".into()] {
             let refused = check("hello --replicas 1", &own).unwrap_err();
-            assert!(refused.contains("--name") && refused.contains("quelea spec"), "{refused}");
+            assert!(refused.contains("--name") && refused.contains("quelea app spec"), "{refused}");
         }
     }
 }
