@@ -2,23 +2,27 @@
 
 #[cfg(test)]
 mod advice;
+mod aliases;
 mod apps;
 mod backup;
 mod boot;
 mod dev;
 mod disks;
+mod flock;
 mod help;
 mod ingress;
 mod machines;
 mod monitor;
 mod nodes;
 mod objects;
+mod parser;
 mod quota;
 #[cfg(test)]
 mod reference;
 mod scan;
 pub(crate) mod spellings;
 mod volumes;
+mod workloads;
 
 use std::path::PathBuf;
 
@@ -29,15 +33,17 @@ pub use backup::*;
 pub use boot::*;
 pub use dev::*;
 pub use disks::*;
-pub use help::{command, command_in_project};
+pub use flock::*;
 pub use ingress::*;
 pub use machines::*;
 pub use monitor::*;
 pub use nodes::*;
 pub use objects::*;
+pub use parser::{command, parse};
 pub use quota::*;
 pub use scan::{Gate, SbomFormat, Scan};
 pub use volumes::*;
+pub use workloads::*;
 
 use crate::output::Format;
 
@@ -55,6 +61,10 @@ pub struct Cli {
     /// Connection and output options.
     #[command(flatten)]
     pub global: Global,
+    /// Set if a verb without its arguments was taken for a name, as in `node console`. If that
+    /// fails, this is the error to report.
+    #[arg(skip)]
+    pub usage_error: Option<clap::Error>,
 }
 
 /// Options of every command.
@@ -77,7 +87,7 @@ pub struct Global {
     )]
     pub site: Vec<String>,
     /// Namespace of the names that have none, and the only one in lists [default:
-    /// $QUELEA_NAMESPACE, or that of `quelea namespace`]
+    /// $QUELEA_NAMESPACE, or that of `quelea namespace use`]
     #[arg(short = 'n', long = "namespace", global = true, value_name = "NAMESPACE")]
     pub scope: Option<String>,
     /// List all namespaces, whatever the default namespace is
@@ -119,6 +129,7 @@ impl Global {
 }
 
 /// The commands, in the order of `quelea --help`. `help::GROUPS` names the first of each group.
+// Only everyday verbs are at the top level. Any other command is a verb of a noun.
 #[derive(Subcommand, Debug)]
 pub enum Command {
     /// Deploy an image, a spec, or a Compose or Kubernetes file
@@ -140,20 +151,6 @@ pub enum Command {
         #[arg(short, long)]
         watch: bool,
     },
-    /// List namespaces (Compose projects) and their apps
-    Ls(Watch),
-    /// Show or set your default namespace
-    ///
-    /// Names without a namespace are then in that one, and lists show only it. Files still name
-    /// their own. The setting is stored on this machine, for all flocks.
-    Namespace {
-        /// The new default
-        #[arg(value_name = "NAMESPACE")]
-        name: Option<String>,
-        /// Have no default
-        #[arg(long, conflicts_with = "name")]
-        unset: bool,
-    },
     /// Set the number of replicas of an app
     ///
     /// The rest of the spec is unchanged. Example: quelea scale web 8
@@ -164,43 +161,12 @@ pub enum Command {
     Start(Start),
     /// Replace an app's pods a few at a time, or rerun a job
     Restart(Start),
-    /// Trigger a cron app outside its schedule
-    RunNow {
-        /// App, as [NAMESPACE/]APP
-        app: String,
-    },
+    /// Roll an app or project back, with its images and config files
+    Rollback(Rollback),
     /// Delete an app, a file's apps or a whole namespace
     ///
     /// Volumes are kept; delete them with `quelea volume rm`.
     Rm(Rm),
-    /// Print an app's spec, or the spec reference (--help)
-    ///
-    /// To deploy an older one: quelea spec web --generation 3 | quelea run -
-    #[command(disable_help_flag = true)]
-    Spec(Spec),
-    /// Convert Compose or Kubernetes files to specs
-    ///
-    /// Unsupported settings are reported on standard error.
-    Convert(Convert),
-    /// Show the rollout history of an app or project
-    ///
-    /// Lists each change and its result, as far as the node remembers them.
-    History {
-        /// App, as [NAMESPACE/]APP; or a project, as its name or its file
-        app: String,
-        /// Print the spec of this generation instead
-        #[arg(value_name = "NUMBER")]
-        generation: Option<u64>,
-    },
-    /// Roll an app or project back, with its images and config files
-    Rollback(Rollback),
-    /// Pause an app's rollout
-    Pause {
-        /// App, as [NAMESPACE/]APP
-        app: String,
-    },
-    /// Resume a paused rollout
-    Resume(Start),
 
     /// Explain why an app is not running as specified
     Why {
@@ -212,39 +178,8 @@ pub enum Command {
     },
     /// Print the logs of a replica, an app or a project
     Logs(Logs),
-    /// Show a replica's containers and dropped log output
-    Pod {
-        /// Replica, as [NAMESPACE/]APP.SLOT (web.0), or APP.NODE for a daemon
-        #[arg(value_name = "REPLICA")]
-        target: String,
-    },
     /// Run a command in a replica
     Exec(Exec),
-    /// Run a one-off command with an app's image, variables and volumes
-    ///
-    /// The command gets a pod of its own, which is deleted afterwards, so it also works while the
-    /// app crashes or is stopped. Example: quelea run-once shop/web -- ./manage.py migrate
-    RunOnce(RunOnce),
-    /// Copy files out of or into a running container
-    ///
-    /// The image needs no tar. Example: quelea cp web.0:/etc/nginx ./nginx
-    Cp {
-        /// A local path, or REPLICA:PATH; DIR/. stands for a directory's contents
-        #[arg(value_name = "SOURCE")]
-        from: String,
-        /// REPLICA:PATH, or a local path
-        #[arg(value_name = "DESTINATION")]
-        to: String,
-        /// Container name [default: the first main container]
-        #[arg(short, long)]
-        container: Option<String>,
-    },
-    /// Attach to a running container's output and input
-    ///
-    /// Input is passed on only if the container's spec sets `stdin`.
-    Attach(Attach),
-    /// Forward local ports to a replica
-    PortForward(PortForward),
     /// Show the resource usage of nodes and replicas
     ///
     /// Refreshes continuously on a terminal, and prints once otherwise.
@@ -256,34 +191,23 @@ pub enum Command {
     ///
     /// Example: quelea events --since 22:00 --warnings
     Events(Events),
-    /// List current alerts, or silence them
-    Alerts(Alerts),
+    /// Show the status of the node you are connected to
+    Status,
     /// Open the web dashboard
     Dashboard(Dashboard),
-    /// Configure log forwarding, alerts and the heartbeat
-    ///
-    /// Without options, prints the settings. An empty value turns a destination off.
-    Monitor(Monitor),
 
-    /// Manage host names and TLS certificates
+    /// Manage apps: specs, history, rollouts, one-off commands
     #[command(subcommand)]
-    Ingress(Ingress),
-    /// Inspect the pod network, DNS and network policies
+    App(AppAction),
+    /// Inspect replicas, copy files, attach, forward ports
     #[command(subcommand)]
-    Net(Net),
-    /// List the other sites that this flock has joined
-    Sites,
-    /// Link flocks as sites whose apps can reach each other
+    Pod(PodAction),
+    /// List namespaces (Compose projects), or choose your default
     #[command(subcommand)]
-    Site(SiteAction),
-
-    /// Manage images
+    Namespace(NamespaceAction),
+    /// Manage images, registry logins and mirrors
     #[command(subcommand)]
     Image(Image),
-    /// Manage registry logins and mirrors
-    #[command(subcommand)]
-    Registry(Registry),
-
     /// Manage secrets
     #[command(subcommand)]
     Secret(Secret),
@@ -293,105 +217,27 @@ pub enum Command {
     /// Manage persistent volumes
     #[command(subcommand)]
     Volume(VolumeAction),
-
-    /// List nodes
-    Nodes(Watch),
-    /// Show a node's labels, conditions and hardware
-    Node {
-        /// Node name
-        #[arg(value_name = "NODE")]
-        target: String,
-    },
-    /// Show the status of the node you are connected to
-    Status,
-    /// Set or remove node labels
-    Label {
-        /// Node name
-        #[arg(value_name = "NODE")]
-        target: String,
-        /// KEY=VALUE sets a label, KEY- removes it
-        #[arg(required = true, value_name = "KEY=VALUE|KEY-")]
-        labels: Vec<String>,
-    },
-    /// Reserve a node for apps that tolerate a taint
+    /// Back up the flock: on a schedule with its volumes, or once
     ///
-    /// New pods are placed there only if their spec has the taint in `[place] tolerate`. Running
-    /// pods stay. A taint is the label taint/KEY.
-    Taint {
-        /// Node name
-        #[arg(value_name = "NODE")]
-        target: String,
-        /// KEY or KEY=VALUE sets a taint, KEY- removes it
-        #[arg(required = true, value_name = "KEY[=VALUE]|KEY-")]
-        taints: Vec<String>,
-    },
-    /// Mark a node as unschedulable; its pods keep running
-    Cordon {
-        /// Node name
-        #[arg(value_name = "NODE")]
-        target: String,
-    },
-    /// Mark a cordoned or drained node as schedulable
-    Uncordon {
-        /// Node name
-        #[arg(value_name = "NODE")]
-        target: String,
-    },
-    /// Cordon a node and move its pods to other nodes
-    ///
-    /// Each app's disruption budget is respected. Daemons keep running. Volumes move along, and
-    /// apps that share a named volume move together.
-    Drain(Drain),
-    /// Move a few replicas to spread apps and even out the load
-    ///
-    /// Shows the moves and asks first. Each replacement is ready before its pod stops, as far as
-    /// the app's `[update]` allows. Replicas with volumes stay: see `quelea volume move`.
-    Rebalance(Rebalance),
-    /// Drain a node and reboot it
-    Reboot(Power),
-    /// Drain a node and power it off
-    Poweroff(Power),
-    /// Upgrade the kernel and quelead of one node or of all
-    ///
-    /// With --boot, an installed node writes its idle slot, boots it once, and keeps it only if it
-    /// is healthy; any other machine that boots Quelea starts the image by kexec. The image is
-    /// signed with your operator key.
-    ///
-    /// Example: quelea upgrade --all --boot boot
-    Upgrade(Upgrade),
-    /// Install a node on its disk, so that it boots without a server
-    ///
-    /// The node keeps its name, keys and volumes, and reboots. Two disks become a mirror. Only
-    /// blank disks are taken, unless you name a disk and give --wipe.
-    Install(Install),
-    /// List, wipe, replace or repair the disks of nodes
+    /// The subcommands manage scheduled backups of apps, secrets and volumes to a restic
+    /// repository. With DIR, the flock's specs, secrets, keys and images are written there once,
+    /// without the data in volumes; repeated backups to the same directory are incremental.
+    Backup(Backup),
+    /// Manage host names and TLS certificates
     #[command(subcommand)]
-    Disk(DiskAction),
-    /// Print the end of a node's kernel and init log
-    Console {
-        /// Node name
-        #[arg(value_name = "NODE")]
-        target: String,
-    },
-    /// Take a node out of maintenance mode after a repair
-    Retry {
-        /// Node name
-        #[arg(value_name = "NODE")]
-        target: String,
-    },
-    /// Drain a node and uninstall Quelea from it over SSH
-    ///
-    /// The node leaves the flock, and its credentials and configuration are deleted. Its volumes,
-    /// images and logs stay in /var/lib/quelea, unless you give --purge.
-    Remove(Remove),
-    /// Remove a dead or departed node from the member list
-    ///
-    /// The node is no longer counted when the flock determines its majority.
-    Forget {
-        /// Node name
-        #[arg(value_name = "NODE")]
-        target: String,
-    },
+    Ingress(Ingress),
+    /// List or silence alerts
+    #[command(subcommand)]
+    Alert(AlertAction),
+    /// Add, inspect, drain, upgrade and remove nodes
+    #[command(subcommand)]
+    Node(NodeAction),
+    /// Check the flock; manage operators, quotas, keys and monitoring
+    #[command(subcommand)]
+    Flock(FlockAction),
+    /// Link flocks as sites whose apps can reach each other
+    #[command(subcommand)]
+    Site(SiteAction),
 
     /// Run a development flock on this machine
     Dev(Dev),
@@ -400,61 +246,9 @@ pub enum Command {
     /// The flock's keys are kept on this machine. Run it again to add machines, or to resume after
     /// an interruption. Existing nodes are left unchanged.
     Up(Up),
-    /// Check machines for problems and suggest fixes
-    Doctor(Doctor),
-    /// Print a one-time join command for a new machine
-    Invite(Invite),
-    /// Create the keys of a flock or node manually
-    #[command(subcommand)]
-    Init(Init),
     /// Build boot images and boot machines over the network
     #[command(subcommand)]
     Boot(Boot),
-    /// Show or change the rack.toml of running nodes
-    #[command(subcommand)]
-    Rack(RackAction),
-    /// List unconfigured machines waiting to be adopted
-    ///
-    /// Searches the node's local networks. The list is not authenticated: before you adopt a
-    /// machine, compare its fingerprint with the one on its console.
-    Strangers(Strangers),
-    /// Name a machine and issue its node credentials
-    ///
-    /// For an unconfigured machine (see `quelea strangers`) or one in maintenance mode. It then
-    /// starts as a node.
-    Adopt(Adopt),
-    /// Manage operators and their permissions
-    #[command(subcommand)]
-    Operator(Operator),
-    /// Limit what a namespace may reserve
-    #[command(subcommand)]
-    Quota(QuotaAction),
-    /// Show the audit log of all nodes
-    ///
-    /// Lists who changed what, when and from where.
-    Audit {
-        /// Stream new entries until interrupted
-        #[arg(short, long)]
-        follow: bool,
-    },
-    /// List or rotate the gossip encryption keys
-    Keys {
-        /// Without a subcommand, the keys of each node are listed
-        #[command(subcommand)]
-        action: Option<Keys>,
-    },
-    /// Back up the flock: on a schedule with its volumes, or once
-    ///
-    /// The subcommands manage scheduled backups of apps, secrets and volumes to a restic
-    /// repository. With DIR, the flock's specs, secrets, keys and images are written there once,
-    /// without the data in volumes; repeated backups to the same directory are incremental.
-    Backup(Backup),
-    /// Restore a flock from a backup onto new machines
-    ///
-    /// Run it twice: with --out to create the keys of the new flock, then without it, once that
-    /// flock is running, to restore everything else.
-    Restore(Restore),
-
     /// Print a shell completion script
     ///
     /// It also completes the names of apps, replicas, nodes, volumes, secrets and configs.

@@ -6,7 +6,10 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-use crate::cli::{Apps, Cli, Command, Global, Image};
+use crate::cli::{
+    AppAction, Apps, Cli, Command, Global, Image, NamespaceAction, NodeAction, PodAction,
+    SiteAction,
+};
 use crate::cmd;
 use crate::exit::Codes;
 use crate::ops::failure::Code;
@@ -69,9 +72,13 @@ fn repeats(command: &mut Command) -> bool {
         }
         Command::Ps { watch, .. } => !*watch,
         Command::Image(Image::Import { path, .. }) => path != Path::new("-"),
-        Command::Image(Image::Ls(list)) | Command::Ls(list) | Command::Nodes(list) => !list.watch,
+        Command::Image(Image::Ls(list))
+        | Command::App(AppAction::Ls(list))
+        | Command::Pod(PodAction::Ls { watch: list, .. })
+        | Command::Namespace(NamespaceAction::Ls(list))
+        | Command::Node(NodeAction::Ls(list)) => !list.watch,
         Command::Image(Image::Pull { .. } | Image::Push { .. })
-        | Command::Sites
+        | Command::Site(SiteAction::Ls)
         | Command::Why { .. }
         | Command::Scale(_)
         | Command::Stop(_)

@@ -15,6 +15,7 @@ fn main() -> ExitCode {
     };
     cli.global.ignore_pod_node(|name| std::env::var(name).ok());
     let codes = tools::exit::Codes::new(&cli);
+    let usage_error = cli.usage_error.take();
     match tools::each_site::run(cli) {
         Ok(code) => code,
         // `quelea logs web | head -1`: a closed pipe is not an error.
@@ -26,6 +27,9 @@ fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(error) => {
+            if let Some(usage) = usage_error {
+                usage.exit();
+            }
             tools::output::eprint(format_args!("quelea: {error:#}\n"));
             if let Some(client::Error::Unreachable { .. }) = error.downcast_ref() {
                 eprintln!(

@@ -132,14 +132,14 @@ const tests = {
     await sees(page, '#pods', 'shop/web');
     await isAccessible(page, 'node');
     await press('Tab Tab Enter');
-    await sees(page, '#command', 'quelea drain n3');
+    await sees(page, '#command', 'quelea node drain n3');
     await press('Tab Enter');
     await sees(page, '#question', 'Done');
     await press('Enter');
     await sees(page, '#about', 'drained');
     await sees(page, '#pods', 'None.');
     assert.equal((await json('ps shop/web')).pods.filter((pod) => pod.ready && pod.node !== 'n3').length, 5);
-    await act(page, '.title', 'Uncordon', 'quelea uncordon n3');
+    await act(page, '.title', 'Uncordon', 'quelea node uncordon n3');
   },
 
   async 'a read-only link or key changes nothing, and other origins are refused'() {
@@ -200,9 +200,9 @@ const tests = {
       await sees(page, 'main', text);
       await isAccessible(page, name.toLowerCase());
     }
-    await act(page, 'tr:has-text("NodeDown")', 'Silence', 'quelea alerts silence NodeDown n4 --for 1h');
+    await act(page, 'tr:has-text("NodeDown")', 'Silence', 'quelea alert silence NodeDown n4 --for 1h');
     await sees(page, 'tr:has-text("NodeDown")', 'silenced');
-    await act(page, '#silences', 'End', 'quelea alerts unsilence NodeDown n4');
+    await act(page, '#silences', 'End', 'quelea alert unsilence NodeDown n4');
     await section('Apps');
     await follow(page, '#projects', 'shop');
     await sees(page, '#contents', 'shop/files');

@@ -19,10 +19,10 @@ export function alertSubject({ alert, subject }) {
 export function alerts() {
   const all = source(() => view('alerts'), 5000);
   const duration = () => field('Duration', { value: '1h', size: 3 });
-  const silence = (it) => action('node', 'Silence', ['alerts', 'silence', it.alert, it.subject, '--for'], duration());
-  const end = (it) => action('node', 'End', ['alerts', 'unsilence', it.alert || 'all', ...(it.subject ? [it.subject] : [])]);
+  const silence = (it) => action('node', 'Silence', ['alert', 'silence', it.alert, it.subject, '--for'], duration());
+  const end = (it) => action('node', 'End', ['alert', 'unsilence', it.alert || 'all', ...(it.subject ? [it.subject] : [])]);
   return [
-    title('Alerts', action('node', 'Silence all', ['alerts', 'silence', 'all', '--for'], duration()), filter('alerts')),
+    title('Alerts', action('node', 'Silence all', ['alert', 'silence', 'all', '--for'], duration()), filter('alerts')),
     section('alerts', false, all(({ alerts, notes }) => [
       table(alerts.filter((it) => matches(it.alert, it.subject, it.summary)), 'Nothing is firing.', {
         Alert: (it) => it.alert,

@@ -76,7 +76,7 @@ function revisions(name) {
 function project(namespace, tab) {
   const name = `${namespace}/`;
   const own = () => allApps().filter((app) => app.namespace === namespace);
-  const button = (label, command) => action('deploy', label, [command, name]);
+  const button = (label, ...command) => action('deploy', label, [...command, name]);
   const configs = (names) => [...new Set(names.map((config) => config.replace(/\.v-[0-9a-f]{12}$/, '')))];
   return [
     title(`Project ${namespace}`,
@@ -100,14 +100,14 @@ function project(namespace, tab) {
 function controls(name) {
   const app = flock.apps.get(name);
   if (!app) return false;
-  const button = (label, command) => action('deploy', label, [command, name]);
+  const button = (label, ...command) => action('deploy', label, [...command, name]);
   if (app.stopped) return actions(button('Start', 'start'));
   const replicas = field('Replicas', { type: 'number', min: 0, value: app.desired });
   return actions(
     app.kind === 'service' && action('deploy', 'Scale', ['scale', name], replicas),
-    app.kind === 'cron' ? button('Run now', 'run-now') : button('Restart', 'restart'),
+    app.kind === 'cron' ? button('Run now', 'app', 'run-now') : button('Restart', 'restart'),
     button('Roll back', 'rollback'), button('Stop', 'stop'),
-    app.phase === 'rolling' && button('Pause', 'pause'), app.phase === 'paused' && button('Resume', 'resume'));
+    app.phase === 'rolling' && button('Pause', 'app', 'pause'), app.phase === 'paused' && button('Resume', 'app', 'resume'));
 }
 
 function about(name) {

@@ -101,7 +101,7 @@ export function nodes(name) {
     const node = flock.nodes.find((node) => node.name === name);
     return node ? draw(node, data) : note('There is no such node.');
   };
-  const button = (label) => action('node', label, [label.toLowerCase(), name]);
+  const button = (label) => action('node', label, ['node', label.toLowerCase(), name]);
   const controls = (node) => actions(!node.wish && button('Cordon'), button('Drain'), !!node.wish && button('Uncordon'));
   const pods = () => [...flock.apps.values()].flatMap((app) => app.pods).filter((pod) => pod.node === name);
   const volumes = ({ copies }) => table(copies.filter((copy) => copy.node === name), 'None.', {

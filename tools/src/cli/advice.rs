@@ -69,6 +69,7 @@ fn mistake(quelea: &clap::Command, words: &[String]) -> Option<String> {
                 rest.next();
             }
             (Some(_), _) => {}
+            (None, Some(old)) if old.is_hide_set() => return Some(format!("old spelling {word}")),
             (None, Some(subcommand)) => command = subcommand,
             _ if word.starts_with('-') && word != "-" => return Some(format!("no option {word}")),
             _ if command.has_subcommands() && is_placeholder(word) => return None,
@@ -77,7 +78,7 @@ fn mistake(quelea: &clap::Command, words: &[String]) -> Option<String> {
             _ => {}
         }
     }
-    if let [spec, help, key, ..] = words
+    if let [_, spec, help, key, ..] = words
         && (&**spec, &**help) == ("spec", "--help")
         && !is_placeholder(key)
         && !key.starts_with('-')
@@ -125,19 +126,21 @@ fn wrong_advice_is_noticed() {
     let quelea = parser();
     for wrong in [
         "see `quelea volumes ls`",
-        "see `quelea volume list`",
+        "see `quelea volume lsit`",
+        "see `quelea nodes`",
         "quelea logs {name} --tail {n} --last   # comment",
         "/// Example: quelea ps web db",
-        "`quelea upgrade n1 --all`",
-        "`quelea spec --help nothing`",
+        "`quelea node upgrade n1 --all`",
+        "`quelea app spec --help nothing`",
     ] {
         assert!(mistake(&quelea, &commands(wrong)[0]).is_some(), "{wrong}");
     }
 }
 
 #[test]
-fn the_help_of_remove_says_that_data_stays_without_purge() {
+fn the_help_of_node_rm_says_that_data_stays_without_purge() {
     let quelea = parser();
-    let help = quelea.find_subcommand("remove").unwrap().get_long_about().unwrap().to_string();
+    let help =
+        super::aliases::find(&quelea, "node rm").unwrap().get_long_about().unwrap().to_string();
     assert!(help.contains("stay in /var/lib/quelea, unless you give --purge"), "{help}");
 }

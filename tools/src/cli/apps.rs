@@ -74,7 +74,7 @@ impl std::ops::Deref for Run {
     }
 }
 
-/// `quelea convert`.
+/// `quelea app convert`.
 #[derive(Args, Debug)]
 pub struct Convert {
     /// Compose or Kubernetes files, or their directory; later Compose files override earlier ones
@@ -97,7 +97,8 @@ pub struct ComposeOptions {
     /// Enable a profile (repeatable)
     #[arg(long, value_name = "NAME", help_heading = "Compose options")]
     pub profile: Vec<String>,
-    /// Read variables from this file instead of .env (repeatable)
+    /// Read variables from this file instead of .env; with an IMAGE, they become its environment
+    /// (repeatable)
     #[arg(long, value_name = "FILE", help_heading = "Compose options")]
     pub env_file: Vec<std::path::PathBuf>,
     /// Accept a difference in behaviour; the error message names the word to pass (repeatable)
@@ -222,7 +223,7 @@ pub struct Stop {
     pub timeout: u64,
 }
 
-/// `quelea start`, `quelea restart` and `quelea resume`.
+/// `quelea start`, `quelea restart` and `quelea app resume`.
 #[derive(Args, Debug)]
 pub struct Start {
     /// App, as [NAMESPACE/]APP; start, restart and rollback also take a project's name or file
@@ -248,8 +249,8 @@ pub struct Scale {
 /// `quelea rollback`.
 #[derive(Args, Debug)]
 pub struct Rollback {
-    /// Generation, or a project's revision, from `quelea history` [default: the last one that was
-    /// ready on all replicas; repeat the command to go further back]
+    /// Generation, or a project's revision, from `quelea app history` [default: the last one that
+    /// was ready on all replicas; repeat the command to go further back]
     #[arg(short, long, visible_alias = "revision", value_name = "NUMBER", value_parser = super::spellings::generation)]
     pub generation: Option<u64>,
     #[command(flatten)]
@@ -283,7 +284,7 @@ pub struct Rm {
     pub timeout: u64,
 }
 
-/// `quelea spec`.
+/// `quelea app spec`.
 #[derive(Args, Debug)]
 pub struct Spec {
     /// App, as [NAMESPACE/]APP
@@ -292,7 +293,7 @@ pub struct Spec {
     /// Print the reference of all spec keys, or of one (--help stop.signal)
     #[arg(short, long, value_name = "KEY", num_args = 0..=1)]
     pub help: Option<Option<String>>,
-    /// Print this generation from `quelea history` instead of the current one
+    /// Print this generation from `quelea app history` instead of the current one
     #[arg(short, long, value_name = "NUMBER", value_parser = super::spellings::generation)]
     pub generation: Option<u64>,
     /// Print it even if its signer is no longer an operator; review it before you run it
@@ -368,7 +369,7 @@ pub struct Process {
     pub env: Vec<String>,
 }
 
-/// `quelea run-once`.
+/// `quelea app run-once`.
 #[derive(Args, Debug)]
 #[command(after_help = "Returns the command's exit code, as `quelea exec` does.")]
 pub struct RunOnce {
@@ -390,7 +391,7 @@ pub struct RunOnce {
     pub argv: Vec<String>,
 }
 
-/// `quelea attach`.
+/// `quelea pod attach`.
 #[derive(Args, Debug)]
 pub struct Attach {
     /// Replica, as [NAMESPACE/]APP.SLOT, or APP for the first replica
@@ -404,7 +405,7 @@ pub struct Attach {
     pub no_stdin: bool,
 }
 
-/// `quelea port-forward`.
+/// `quelea pod port-forward`.
 #[derive(Args, Debug)]
 pub struct PortForward {
     /// Replica, as [NAMESPACE/]APP.SLOT, or APP for the first replica

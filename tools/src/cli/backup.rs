@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use clap::{Args, FromArgMatches as _, Subcommand};
+use clap::{Args, Subcommand};
 
 use super::spellings::seconds;
 use super::{Cli, Command};
@@ -172,15 +172,15 @@ pub fn backup_to_existing_directory(args: &[OsString], within: &Path) -> Option<
     let after = args.iter().position(|arg| arg == "backup")? + 1;
     let is_meant = |arg: &OsString| {
         let dir = within.join(arg);
-        arg.to_str().is_some_and(BackupAction::has_subcommand)
-            && dir.join("records").is_file()
+        let has_verb = |backup: &clap::Command| backup.find_subcommand(arg).is_some();
+        dir.join("records").is_file()
             && dir.join("flock").is_dir()
+            && super::command().find_subcommand("backup").is_some_and(has_verb)
     };
     let index = after + args[after..].iter().position(is_meant)?;
     let mut renamed = args.to_vec();
     renamed[index] = Path::new(".").join(&args[index]).into();
-    let mut cli =
-        Cli::from_arg_matches(&super::command().try_get_matches_from(&renamed).ok()?).ok()?;
+    let mut cli = super::parse(&renamed, || false).ok()?;
     match &mut cli.command {
         Command::Backup(Backup { action: None, dir: Some(dir) }) if *dir == renamed[index] => {
             *dir = args[index].clone().into();
@@ -197,7 +197,7 @@ mod tests {
     #[test]
     fn an_existing_backup_directory_wins_over_a_subcommand_of_its_name() {
         let within = std::env::temp_dir().join(format!("backup-names-{}", std::process::id()));
-        for name in ["now", "restore"] {
+        for name in ["now", "restore", "list"] {
             std::fs::create_dir_all(within.join(name).join("flock")).unwrap();
             std::fs::write(within.join(name).join("records"), "").unwrap();
         }
@@ -209,6 +209,7 @@ mod tests {
                 other => panic!("{other:?}"),
             }
         };
+        assert_eq!(dir("q backup list"), Some("list".into()));
         assert_eq!(dir("q backup now"), Some("now".into()));
         assert_eq!(dir("q backup --node n1 restore -o json"), Some("restore".into()));
         for other in ["q backup ls", "q backup restore db", "q backup ls now", "q logs backup now"]

@@ -1,17 +1,17 @@
-//! Arguments of `quelea install`, `quelea disk` and `quelea rack`.
+//! Arguments of `quelea node install`, `quelea node disk` and `quelea flock rack`.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-/// `quelea install`.
+/// `quelea node install`.
 #[derive(Args, Debug)]
 pub struct Install {
     /// Node name
     #[arg(value_name = "NODE")]
     pub target: String,
-    /// Serial number of the disk, from `quelea disk ls`; twice for a mirror [default: the state
-    /// disk in use, else the only one or two blank disks]
+    /// Serial number of the disk, from `quelea node disk ls`; twice for a mirror [default: the
+    /// state disk in use, else the only one or two blank disks]
     #[arg(long = "disk", value_name = "SERIAL")]
     pub disks: Vec<String>,
     /// Erase the named disks if they are not blank
@@ -31,7 +31,7 @@ pub struct Install {
     pub timeout: u64,
 }
 
-/// `quelea disk`.
+/// `quelea node disk`.
 #[derive(Subcommand, Debug)]
 pub enum DiskAction {
     /// List the disks of all nodes, or of one
@@ -75,7 +75,7 @@ pub enum DiskAction {
     },
 }
 
-/// `quelea rack`.
+/// `quelea flock rack`.
 #[derive(Subcommand, Debug)]
 pub enum RackAction {
     /// Give a changed rack.toml to the running nodes, one at a time
@@ -88,7 +88,7 @@ pub enum RackAction {
         file: PathBuf,
     },
     /// Print the rack.toml that a node has
-    Show {
+    Inspect {
         /// Node name [default: the connected node]
         #[arg(value_name = "NODE")]
         target: Option<String>,

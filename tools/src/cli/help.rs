@@ -2,59 +2,22 @@
 
 use std::fmt::Write as _;
 
-use clap::{Command, CommandFactory as _};
-
-use super::Cli;
-use super::spellings::with_negative_numbers;
+use clap::Command;
 
 /// The first command and the heading of each group. A group runs up to the start of the next, in
 /// the order of [`super::Command`], so a new command cannot be left out.
-pub(super) const GROUPS: [(&str, &str); 8] = [
-    ("run", "App"),
-    ("why", "Troubleshooting"),
-    ("ingress", "Network"),
-    ("image", "Image"),
-    ("secret", "Data"),
-    ("nodes", "Node"),
-    ("dev", "Flock"),
-    ("completion", "Other"),
-];
+pub(super) const GROUPS: [(&str, &str); 4] =
+    [("run", "Deployment"), ("why", "Troubleshooting"), ("app", "Management"), ("dev", "Setup")];
 
 const FOOTER: &str = "\
 Get started:
   quelea dev --detach          start three nodes on this machine
   quelea run nginx --port 80   deploy an app
 
-Run `quelea COMMAND --help` for more information on a command.";
+Run `quelea COMMAND --help` for a command's verbs, its options and the global ones.";
 
-/// The commands that take the project of the current directory, each with that argument.
-const PROJECT_ARGUMENTS: [(&str, &str); 8] = [
-    ("run", "what"),
-    ("plan", "what"),
-    ("stop", "app"),
-    ("start", "app"),
-    ("restart", "app"),
-    ("history", "app"),
-    ("rollback", "app"),
-    ("logs", "pod"),
-];
-
-/// Returns the argument parser for a directory that has a Compose project.
-#[must_use]
-pub fn command_in_project() -> Command {
-    command().mut_subcommands(|sub| {
-        let argument = PROJECT_ARGUMENTS.into_iter().find(|(name, _)| *name == sub.get_name());
-        sub.mut_args(|arg| match argument.is_some_and(|(_, id)| arg.get_id() == id) {
-            true => arg.required(false).default_value("."),
-            false => arg,
-        })
-    })
-}
-
-/// Returns the argument parser of `quelea`.
-#[must_use]
-pub fn command() -> Command {
-    let command = with_negative_numbers(Cli::command());
+/// Gives the top level its layout. Options are only named, so that it fits on a screen.
+pub(super) fn with_layout(command: Command) -> Command {
     let (header, literal) = (command.get_styles().get_header(), command.get_styles().get_literal());
     let width = command.get_subcommands().map(|sub| sub.get_name().len()).max().unwrap_or(0);
     let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
@@ -66,17 +29,22 @@ pub fn command() -> Command {
         let about = sub.get_about().map(ToString::to_string).unwrap_or_default();
         let _ = writeln!(template, "  {literal}{name:width$}{literal:#}  {about}");
     }
-    let _ = write!(template, "\n{header}Global options:{header:#}\n{{options}}{{after-help}}");
+    let options = Vec::from_iter(command.get_arguments().filter_map(clap::Arg::get_long));
+    let _ = writeln!(template, "\n{header}Global options:{header:#}");
+    let _ = write!(template, "  --{} --version{{after-help}}", options.join(" --"));
     command.help_template(template).after_help(FOOTER)
 }
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory as _;
+
     use super::*;
+    use crate::cli::{Cli, command};
 
     #[test]
     fn every_command_is_listed_on_one_line_under_a_heading() {
-        let help = command().render_help().to_string();
+        let help = command().render_long_help().to_string();
         let listed: Vec<&str> = help
             .split("\n\n")
             .filter(|group| group.lines().next().is_some_and(|line| line.ends_with(" commands:")))
@@ -84,6 +52,8 @@ mod tests {
             .collect();
         assert_eq!(listed.len(), Cli::command().get_subcommands().count(), "{help}");
         assert_eq!(help.matches(" commands:").count(), GROUPS.len(), "{help}");
+        assert!(listed.len() <= 35, "make the new command a verb of a noun:\n{help}");
+        assert!(help.lines().count() <= 60, "{help}");
         for line in listed {
             assert!(line.len() <= 80, "move the details to a second paragraph: {line}");
         }

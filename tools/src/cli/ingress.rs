@@ -83,6 +83,8 @@ pub struct IngressSet {
 /// `quelea site`.
 #[derive(Subcommand, Debug)]
 pub enum SiteAction {
+    /// List the other sites that this flock has joined
+    Ls,
     /// Name this flock as a site and print its token
     Init {
         /// Site name, as in db.shop.berlin
@@ -107,7 +109,7 @@ pub enum SiteAction {
         name: String,
     },
     /// Show a site's links, and the apps that are open in each direction
-    Show {
+    Inspect {
         /// Site name
         name: String,
     },

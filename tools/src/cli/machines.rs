@@ -21,7 +21,7 @@ pub struct Up {
     pub upgrade: bool,
 }
 
-/// `quelea remove`.
+/// `quelea node rm`.
 #[derive(Args, Debug)]
 pub struct Remove {
     /// The node's name, or its machine as `quelea up` takes it
@@ -38,7 +38,7 @@ pub struct Remove {
     pub timeout: u64,
 }
 
-/// `quelea doctor`.
+/// `quelea flock doctor`.
 #[derive(Args, Debug)]
 pub struct Doctor {
     /// Machines, as `quelea up` takes them [default: this machine, and the cabling and hardware of
@@ -51,7 +51,7 @@ pub struct Doctor {
     pub report: Option<std::path::PathBuf>,
 }
 
-/// `quelea invite`.
+/// `quelea node invite`.
 #[derive(Args, Debug)]
 pub struct Invite {
     /// Name of the new node

@@ -1,10 +1,10 @@
-//! Arguments of `quelea monitor`, `events`, `alerts` and `dashboard`.
+//! Arguments of `quelea flock monitor`, `events`, `alert` and `dashboard`.
 
 use std::net::SocketAddr;
 
 use clap::{Args, Subcommand};
 
-/// `quelea monitor`.
+/// `quelea flock monitor`.
 #[derive(Args, Debug)]
 pub struct Monitor {
     /// Log destination: tcp://HOST:514 or udp://HOST:514 (syslog), journald, or http://HOST:4318
@@ -14,7 +14,7 @@ pub struct Monitor {
     /// Webhook that receives alerts as JSON; all operators can read the URL
     #[arg(long, value_name = "URL")]
     pub webhook: Option<String>,
-    /// URL of an outside monitor, which one node requests every minute
+    /// URL of an outside monitor, which two nodes request every minute
     #[arg(long, value_name = "URL")]
     pub heartbeat: Option<String>,
     /// How long a problem must last before it raises an alert [default: 5m]
@@ -62,24 +62,16 @@ pub struct Events {
     pub all: bool,
 }
 
-/// `quelea alerts`.
-#[derive(Args, Debug)]
-pub struct Alerts {
-    /// Without a subcommand, the current alerts are listed
-    #[command(subcommand)]
-    pub action: Option<AlertAction>,
-    #[command(flatten)]
-    pub watch: super::Watch,
-}
-
-/// The commands for silences.
+/// `quelea alert`.
 #[derive(Subcommand, Debug)]
 pub enum AlertAction {
+    /// List the current alerts
+    Ls(super::Watch),
     /// Keep alerts from the webhook for a time
     ///
     /// An alert whose problem outlasts the silence fires then.
     ///
-    /// Example: quelea alerts silence all n3 --for 2h --comment 'new disk'
+    /// Example: quelea alert silence all n3 --for 2h --comment 'new disk'
     Silence {
         #[command(flatten)]
         of: SilenceTarget,
@@ -101,6 +93,6 @@ pub enum AlertAction {
 pub struct SilenceTarget {
     /// Name of the alert, such as NodeDown, or `all`
     pub alert: String,
-    /// Its subject as `quelea alerts` shows it, or a namespace as `shop/` [default: all]
+    /// Its subject as `quelea alert ls` shows it, or a namespace as `shop/` [default: all]
     pub subject: Option<String>,
 }

@@ -1,34 +1,99 @@
-//! Arguments of the commands for nodes and their keys.
+//! Arguments of `quelea node`.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
 use super::spellings::InvalidValue;
+use super::{DiskAction, Install, Invite, Remove, Watch};
 
-/// `quelea init`.
+/// `quelea node`.
 #[derive(Subcommand, Debug)]
-pub enum Init {
-    /// Create a flock's certificate authority, gossip key and first operator key
-    Flock {
-        /// Directory for the bundle; keep it safe, its keys control the whole flock
-        dir: PathBuf,
-        /// Name of the flock
-        #[arg(long, default_value = "flock")]
-        name: String,
-        /// Name of the first operator
-        #[arg(long, default_value = "operator")]
-        operator: String,
-        /// Private address range for pods and services, /10 to /16 [default: one that no route of
-        /// this machine uses]
-        ///
-        /// The range cannot be changed later. It must not overlap a network that the nodes need to
-        /// reach.
-        #[arg(long, value_name = "RANGE")]
-        pods: Option<String>,
+pub enum NodeAction {
+    /// List nodes
+    Ls(Watch),
+    /// Show a node's labels, conditions and hardware
+    Inspect {
+        /// Node name
+        #[arg(value_name = "NODE")]
+        target: String,
     },
+    /// Set or remove node labels
+    Label {
+        /// Node name
+        #[arg(value_name = "NODE")]
+        target: String,
+        /// KEY=VALUE sets a label, KEY- removes it
+        #[arg(required = true, value_name = "KEY=VALUE|KEY-")]
+        labels: Vec<String>,
+    },
+    /// Reserve a node for apps that tolerate a taint
+    ///
+    /// New pods are placed there only if their spec has the taint in `[place] tolerate`. Running
+    /// pods stay. A taint is the label taint/KEY.
+    Taint {
+        /// Node name
+        #[arg(value_name = "NODE")]
+        target: String,
+        /// KEY or KEY=VALUE sets a taint, KEY- removes it
+        #[arg(required = true, value_name = "KEY[=VALUE]|KEY-")]
+        taints: Vec<String>,
+    },
+    /// Mark a node as unschedulable; its pods keep running
+    Cordon {
+        /// Node name
+        #[arg(value_name = "NODE")]
+        target: String,
+    },
+    /// Mark a cordoned or drained node as schedulable
+    Uncordon {
+        /// Node name
+        #[arg(value_name = "NODE")]
+        target: String,
+    },
+    /// Cordon a node and move its pods to other nodes
+    ///
+    /// Each app's disruption budget is respected. Daemons keep running. Volumes move along, and
+    /// apps that share a named volume move together.
+    Drain(Drain),
+    /// Drain a node and reboot it
+    Reboot(Power),
+    /// Drain a node and power it off
+    Poweroff(Power),
+    /// Upgrade the kernel and quelead of one node or of all
+    ///
+    /// With --boot, an installed node writes its idle slot, boots it once, and keeps it only if it
+    /// is healthy; any other machine that boots Quelea starts the image by kexec. The image is
+    /// signed with your operator key.
+    ///
+    /// Example: quelea node upgrade --all --boot boot
+    Upgrade(Upgrade),
+    /// Print the end of a node's kernel and init log
+    Console {
+        /// Node name
+        #[arg(value_name = "NODE")]
+        target: String,
+    },
+    /// Take a node out of maintenance mode after a repair
+    Retry {
+        /// Node name
+        #[arg(value_name = "NODE")]
+        target: String,
+    },
+    /// Print a one-time join command for a new machine
+    Invite(Invite),
+    /// List unconfigured machines waiting to be adopted
+    ///
+    /// Searches the node's local networks. The list is not authenticated: before you adopt a
+    /// machine, compare its fingerprint with the one on its console.
+    Strangers(Strangers),
+    /// Name a machine and issue its node credentials
+    ///
+    /// For an unconfigured machine (see `quelea node strangers`) or one in maintenance mode. It
+    /// then starts as a node.
+    Adopt(Adopt),
     /// Create the credentials of one node
-    Node {
+    Init {
         /// Node name
         name: String,
         /// Directory for the credentials (/etc/quelea on the node)
@@ -38,9 +103,30 @@ pub enum Init {
         #[arg(long = "label", value_name = "KEY=VALUE")]
         labels: Vec<String>,
     },
+    /// Install a node on its disk, so that it boots without a server
+    ///
+    /// The node keeps its name, keys and volumes, and reboots. Two disks become a mirror. Only
+    /// blank disks are taken, unless you name a disk and give --wipe.
+    Install(Install),
+    /// List, wipe, replace or repair the disks of nodes
+    #[command(subcommand)]
+    Disk(DiskAction),
+    /// Drain a node and uninstall Quelea from it over SSH
+    ///
+    /// The node leaves the flock, and its credentials and configuration are deleted. Its volumes,
+    /// images and logs stay in /var/lib/quelea, unless you give --purge.
+    Rm(Remove),
+    /// Remove a dead or departed node from the member list
+    ///
+    /// The node is no longer counted when the flock determines its majority.
+    Forget {
+        /// Node name
+        #[arg(value_name = "NODE")]
+        target: String,
+    },
 }
 
-/// `quelea drain`.
+/// `quelea node drain`.
 #[derive(Args, Debug)]
 pub struct Drain {
     /// Node name
@@ -54,7 +140,7 @@ pub struct Drain {
     pub timeout: u64,
 }
 
-/// `quelea reboot`, `quelea poweroff`.
+/// `quelea node reboot`, `quelea node poweroff`.
 #[derive(Args, Debug)]
 pub struct Power {
     /// Node name
@@ -68,7 +154,7 @@ pub struct Power {
     pub timeout: u64,
 }
 
-/// `quelea upgrade`.
+/// `quelea node upgrade`.
 #[derive(Args, Debug)]
 pub struct Upgrade {
     /// Node name
@@ -100,10 +186,10 @@ pub struct Upgrade {
     pub timeout: u64,
 }
 
-/// `quelea adopt`.
+/// `quelea node adopt`.
 #[derive(Args, Debug)]
 pub struct Adopt {
-    /// Current name from `quelea nodes`, or with --fingerprint the machine's address
+    /// Current name from `quelea node ls`, or with --fingerprint the machine's address
     #[arg(value_name = "NODE|ADDRESS")]
     pub target: String,
     /// Fingerprint from the console of an unconfigured machine; credentials are sent only if its
@@ -127,7 +213,7 @@ pub struct Adopt {
     pub timeout: u64,
 }
 
-/// `quelea strangers`.
+/// `quelea node strangers`.
 #[derive(Args, Debug)]
 pub struct Strangers {
     /// Search this machine's local networks instead of the node's
@@ -135,39 +221,7 @@ pub struct Strangers {
     pub here: bool,
 }
 
-/// `quelea keys`.
-#[derive(Subcommand, Debug)]
-pub enum Keys {
-    /// Rotate the gossip key without downtime; run it again to resume after an interruption
-    Rotate(Rotate),
-}
-
-/// `quelea keys rotate`.
-#[derive(Args, Debug)]
-pub struct Rotate {
-    /// Withhold the new key from this node and revoke its certificate (repeatable)
-    #[arg(long, value_name = "NODE")]
-    pub evict: Vec<String>,
-    /// Skip a node that is down; it will need new credentials (repeatable)
-    #[arg(long, value_name = "NODE")]
-    pub without: Vec<String>,
-}
-
 fn trial(text: &str) -> Result<u32, InvalidValue> {
     let seconds = super::spellings::seconds(text)?;
     u32::try_from(seconds).map_err(|_| InvalidValue::Trial(seconds))
-}
-
-/// `quelea rebalance`.
-#[derive(Args, Debug)]
-pub struct Rebalance {
-    /// Only show the moves
-    #[arg(long)]
-    pub dry_run: bool,
-    /// Do not ask for confirmation
-    #[arg(short, long, conflicts_with = "dry_run")]
-    pub yes: bool,
-    /// How long one move may take
-    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = super::spellings::seconds)]
-    pub timeout: u64,
 }

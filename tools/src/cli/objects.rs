@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use super::spellings::InvalidValue;
 use super::{ShortScope, Watch};
 
-/// `quelea operator`.
+/// `quelea flock operator`.
 #[derive(Subcommand, Debug)]
 pub enum Operator {
     /// List operators and their permissions
@@ -88,7 +88,7 @@ pub enum Config {
     },
 }
 
-/// `quelea registry`.
+/// `quelea image registry`.
 #[derive(Subcommand, Debug)]
 pub enum Registry {
     /// List registries that have a login, mirrors or a custom CA
@@ -161,7 +161,7 @@ pub enum Registry {
     },
 }
 
-/// `quelea net`.
+/// `quelea flock net`.
 #[derive(Subcommand, Debug)]
 pub enum Net {
     /// List the node's overlay peers
@@ -239,7 +239,7 @@ fn verb(text: &str) -> Result<records::Verb, InvalidValue> {
     records::Verb::parse(text).ok_or(InvalidValue::Verb)
 }
 
-/// `quelea restore`.
+/// `quelea flock restore`.
 #[derive(Args, Debug)]
 pub struct Restore {
     /// Directory written by `quelea backup`
@@ -325,6 +325,9 @@ pub enum Image {
         #[arg(required = true)]
         images: Vec<String>,
     },
+    /// Manage registry logins and mirrors
+    #[command(subcommand)]
+    Registry(Registry),
 }
 
 /// `quelea image pack`.

@@ -1,18 +1,17 @@
-//! Arguments of `quelea quota`.
+//! Arguments of `quelea flock quota`.
 
 use clap::{Args, Subcommand};
 
-/// `quelea quota`.
+/// `quelea flock quota`.
 #[derive(Subcommand, Debug)]
 pub enum QuotaAction {
     /// Set limits of a namespace; those not named stay as they are
     ///
     /// Running pods are never stopped by a lower quota. `none` removes a limit.
     ///
-    /// Example: quelea quota set shop --cpu 8 --memory 16Gi --device nvidia.com/gpu=2
+    /// Example: quelea flock quota set shop --cpu 8 --memory 16Gi --device nvidia.com/gpu=2
     Set(Limits),
     /// List namespaces with their reservations and limits
-    #[command(visible_alias = "list")]
     Ls,
     /// Remove all limits of a namespace
     Rm {
@@ -21,7 +20,7 @@ pub enum QuotaAction {
     },
 }
 
-/// `quelea quota set`.
+/// `quelea flock quota set`.
 #[derive(Args, Debug)]
 pub struct Limits {
     /// Namespace

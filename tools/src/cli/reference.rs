@@ -5,6 +5,7 @@ use std::path::Path;
 
 use clap::{Arg, ArgAction, Command};
 
+use super::aliases::{RELEASED, SYNONYMS, VERBS};
 use super::help::GROUPS;
 
 const INTRODUCTION: &str = "\
@@ -13,6 +14,15 @@ const INTRODUCTION: &str = "\
 This page has the texts of `quelea COMMAND --help`. To regenerate it, run
 `UPDATE_DOCS=1 cargo test -p quelea --lib reference`. Exit codes and output for scripts are in
 [scripts.md](scripts.md).
+";
+
+const EARLIER_SPELLINGS: &str = "
+The spellings of earlier releases keep working. Without a verb, `node NAME` and `pod NAME` stand for
+`inspect`, `namespace [NAME]` for `use`, and `alerts` and `keys` for `ls`. A name that is itself a
+complete command, such as `ls`, needs the verb.
+
+| Earlier spelling | Command |
+|---|---|
 ";
 
 /// Escapes what Markdown would take for markup, except in code spans.
@@ -104,6 +114,11 @@ fn about(command: &Command) -> String {
 /// Appends the sections of a command and its subcommands. `parent` is what is typed before it.
 fn section(page: &mut String, parent: &str, command: &Command) {
     let name = format!("{parent} {}", command.get_name());
+    let typed = name.trim_start_matches("quelea ");
+    if let Some((_, target)) = SYNONYMS.iter().find(|(synonym, _)| *synonym == typed) {
+        writeln!(page, "\n#### {name}\n\nThe same as [`{target}`](#quelea-{target}).").unwrap();
+        return;
+    }
     let usage = command.clone().render_usage().to_string();
     let usage: Vec<&str> = usage.trim_start_matches("Usage:").lines().map(str::trim).collect();
     let level = if parent == "quelea" { "###" } else { "####" };
@@ -139,7 +154,19 @@ fn page() -> String {
     let (_, connection) = about.split_once("\n\n").unwrap();
     let mut page = format!("{INTRODUCTION}{contents}\n## Global options\n\n{connection}\n");
     arguments(&mut page, &quelea, true);
-    page + &sections
+    page + &sections + &other_spellings()
+}
+
+fn other_spellings() -> String {
+    let mut text = String::from("\n## Other spellings\n\n| Verb | Aliases |\n|---|---|\n");
+    for (verb, aliases) in VERBS {
+        writeln!(text, "| `{verb}` | `{}` |", aliases.join("`, `")).unwrap();
+    }
+    text.push_str(EARLIER_SPELLINGS);
+    for (old, new) in RELEASED {
+        writeln!(text, "| `{old}` | `{new}` |").unwrap();
+    }
+    text
 }
 
 #[test]
@@ -159,6 +186,8 @@ fn the_command_reference_is_current() {
 fn global_options_are_listed_once_and_hidden_ones_never() {
     let page = page();
     assert_eq!(page.matches("| `-o, --output OUTPUT` |").count(), 1);
-    assert!(page.contains("\n#### quelea keys rotate\n") && page.contains("| `--evict NODE` |"));
+    assert!(
+        page.contains("\n#### quelea flock key rotate\n") && page.contains("| `--evict NODE` |")
+    );
     assert!(!page.contains("--supervise"));
 }

@@ -18,7 +18,7 @@ pub(crate) enum InvalidValue {
     Interval,
     #[error("expected a number of lines or `all`")]
     Lines,
-    #[error("expected a generation number from `quelea history`")]
+    #[error("expected a generation number from `quelea app history`")]
     Generation,
     #[error("expected an absolute number of replicas, 0 to 10000")]
     RelativeReplicas,
@@ -31,7 +31,7 @@ pub(crate) enum InvalidValue {
     #[error("--port takes only TCP ports: write a spec for a UDP port")]
     UdpPort,
     #[error(
-        "expected only the container port: --port {inside}. To publish it on the nodes, use -p {text}, or a spec with `[[publish]]`, `port = {outside}`, `to = {inside}`; to reach it from this machine, use `quelea port-forward`"
+        "expected only the container port: --port {inside}. To publish it on the nodes, use -p {text}, or a spec with `[[publish]]`, `port = {outside}`, `to = {inside}`; to reach it from this machine, use `quelea pod port-forward`"
     )]
     PortMapping { text: String, outside: String, inside: String },
     #[error("expected one of {}", records::Verb::ALL.map(records::Verb::as_str).join(", "))]
@@ -157,7 +157,7 @@ mod tests {
             (&["run", "web", "--replicas", "+1"], "absolute number"),
             (&["run", "web", "--timeout", "-1"], "is not a valid duration"),
             (&["logs", "web", "--tail", "few"], "or `all`"),
-            (&["rollback", "web", "--generation", "last"], "`quelea history`"),
+            (&["rollback", "web", "--generation", "last"], "`quelea app history`"),
         ] {
             let error = parse(words).unwrap_err();
             assert!(error.contains(hint), "{words:?}: {error}");

@@ -18,6 +18,11 @@ use crate::ops::project::Project;
 use crate::output::{self, Format, rollout};
 use crate::{cli, terminal};
 
+/// `quelea app ls`.
+pub(super) async fn ls(context: &Context, format: Format) -> Result<()> {
+    output::lists::print_app_table(format, &crate::ops::list::apps(context, None).await?.apps)
+}
+
 /// `quelea start`.
 pub(super) async fn start(
     context: &Context,
@@ -62,12 +67,12 @@ pub(super) async fn rollback(
     rollout::finish(context, format, &outcome)
 }
 
-/// `quelea pause`.
+/// `quelea app pause`.
 pub(super) async fn pause(context: &Context, format: Format, app: &str) -> Result<ExitCode> {
     rollout::finish(context, format, &lifecycle::pause(context, app).await?)
 }
 
-/// `quelea resume`.
+/// `quelea app resume`.
 pub(super) async fn resume(
     context: &Context,
     format: Format,
@@ -118,23 +123,23 @@ fn confirm(namespace: &str, selection: &Selection) -> Result<()> {
     Ok(())
 }
 
-/// `quelea spec --help`: prints its options and the spec keys; with `-o wide`, `docs/spec.md`.
+/// `quelea app spec --help`: prints its options and the spec keys; with `-o wide`, `docs/spec.md`.
 pub(super) fn explain(format: Format, key: Option<&str>) -> Result<()> {
     if format == Format::Wide {
         print!("{}", sched::spec::keys::page());
         return Ok(());
     }
     if key.is_none()
-        && let Some(command) =
-            <cli::Cli as clap::CommandFactory>::command().find_subcommand_mut("spec")
+        && let Some(app) = cli::command().find_subcommand("app")
+        && let Some(command) = app.find_subcommand("spec")
     {
-        println!("{}", command.clone().bin_name("quelea spec").render_help());
+        println!("{}", command.clone().bin_name("quelea app spec").render_help());
     }
     print!("{}", sched::spec::keys::help(key)?);
     Ok(())
 }
 
-/// `quelea spec`.
+/// `quelea app spec`.
 pub(super) async fn spec(context: &Context, format: Format, args: &cli::Spec) -> Result<()> {
     let app = args.app.as_deref().unwrap_or_default();
     let view = spec::spec(context, app, args.generation, args.unverified).await?;

@@ -1,4 +1,4 @@
-//! `quelea install`, `quelea disk` and `quelea rack`.
+//! `quelea node install`, `quelea node disk` and `quelea flock rack`.
 
 use anyhow::Result;
 use client::types::Disk;
@@ -22,7 +22,7 @@ const COLUMNS: &[Column<NodeDisk>] = &[
     column("CONTENTS", |it| it.disk.contents.clone()),
 ];
 
-/// A disk on one line, for `quelea node`.
+/// A disk on one line, for `quelea node inspect`.
 pub(super) fn describe(disk: &Disk) -> String {
     let serial =
         if disk.serial.is_empty() { String::new() } else { format!("serial {}", disk.serial) };
@@ -34,7 +34,7 @@ pub(super) fn describe(disk: &Disk) -> String {
     format!("{}: {}", disk.name, Vec::from_iter(parts).join(", "))
 }
 
-/// `quelea install NODE`.
+/// `quelea node install NODE`.
 pub(super) async fn install(context: &Context, format: Format, args: &Install) -> Result<()> {
     let action = Action::Install { disks: args.disks.clone(), wipe: args.wipe };
     let node =
@@ -43,7 +43,7 @@ pub(super) async fn install(context: &Context, format: Format, args: &Install) -
     print_result(format, &node.name, &message, &node)
 }
 
-/// `quelea install NODE --ssh HOST`.
+/// `quelea node install NODE --ssh HOST`.
 pub(super) fn install_by_ssh(global: &Global, args: &Install) -> Result<()> {
     let options = rescue::Options {
         name: &args.target,
@@ -66,7 +66,7 @@ pub(super) fn install_by_ssh(global: &Global, args: &Install) -> Result<()> {
     )
 }
 
-/// `quelea disk`.
+/// `quelea node disk`.
 pub(super) async fn run(context: &Context, format: Format, action: DiskAction) -> Result<()> {
     let (name, action) = match action {
         DiskAction::Ls { target } => {
@@ -91,10 +91,10 @@ pub(super) async fn run(context: &Context, format: Format, action: DiskAction) -
     print_result(format, &name, &format!("{name}: {}", response.message), &response)
 }
 
-/// `quelea rack`.
+/// `quelea flock rack`.
 pub(super) async fn rack(context: &Context, format: Format, action: &RackAction) -> Result<()> {
     match action {
-        RackAction::Show { target } => {
+        RackAction::Inspect { target } => {
             let text = rack::show(context, target.as_deref()).await?;
             print_result(format, "rack.toml", text.trim_end(), &json!({ "text": text }))
         }

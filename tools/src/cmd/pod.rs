@@ -1,4 +1,4 @@
-//! `quelea pod`: a replica and its containers, as reported by its node.
+//! `quelea pod`: replicas and their containers.
 
 pub(super) mod exec;
 pub(super) mod forward;
@@ -8,6 +8,8 @@ use anyhow::Result;
 use client::types::Container;
 
 use crate::ops::context::Context;
+use crate::ops::failure::missing;
+use crate::ops::list::{self, AppList};
 use crate::ops::pod::{self, Replica};
 use crate::output::{self, Column, Format, column};
 
@@ -19,6 +21,16 @@ const COLUMNS: &[Column<Container>] = &[
     column("REASON", |c| c.reason.clone()),
 ];
 
+/// `quelea pod ls`.
+pub(super) async fn ls(context: &Context, format: Format, app: Option<&str>) -> Result<()> {
+    let AppList { apps, pods } = list::apps(context, app).await?;
+    if let Some(app) = app.filter(|_| apps.is_empty() && pods.is_empty()) {
+        return Err(missing(format!("no app {app} in this flock; `quelea app ls` lists them all")));
+    }
+    output::lists::print_pod_table(format, &pods)
+}
+
+/// `quelea pod inspect`.
 pub(super) async fn show(context: &Context, format: Format, target: &str) -> Result<()> {
     let replica = pod::inspect(context, target).await?;
     match format {

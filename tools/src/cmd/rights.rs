@@ -9,7 +9,8 @@ use sched::Owner;
 
 use super::scope::{self, Object};
 use crate::cli::{
-    self, AlertAction, BackupAction, ClassAction, Command, Config, DiskAction, Image, Ingress, Net,
+    self, AlertAction, AppAction, BackupAction, ClassAction, Command, Config, DiskAction,
+    FlockAction, Image, Ingress, KeyAction, NamespaceAction, Net, NodeAction, PodAction,
     QuotaAction, RackAction, Registry, Secret, SiteAction, VolumeAction,
 };
 use crate::ops::app::stack;
@@ -36,23 +37,29 @@ const SECRET: Access = Access::Verbs(&[Verb::Secret]);
 const IMAGE: Access = Access::Flock(Right::Verb(Verb::Image, None));
 const NODE: Access = Access::Flock(Right::Verb(Verb::Node, None));
 const READ_ALL: Access = Access::Flock(Right::Read(None));
+const EXEC: Access = Access::Verbs(&[Verb::Exec]);
 
 /// It has no default, so that a new command does not compile without an entry.
 fn need(command: &Command) -> Access {
     use Command as C;
     match command {
         C::Run(_) | C::Plan(_) | C::Scale(_) | C::Stop(_) | C::Start(_) | C::Restart(_) => DEPLOY,
-        C::RunNow { .. } | C::Rm(_) | C::Rollback(_) | C::Pause { .. } | C::Resume(_) => DEPLOY,
-        C::Ps { .. } | C::Ls(_) | C::Spec(_) | C::History { .. } | C::Why { .. } => Access::Read,
-        C::Pod { .. } | C::Top(_) | C::Events(_) => Access::Read,
+        C::Rm(_) | C::Rollback(_) => DEPLOY,
+        C::Ps { .. } | C::Why { .. } | C::Top(_) | C::Events(_) => Access::Read,
         C::Logs(_) => Access::Logs,
-        C::Exec(_) | C::Cp { .. } | C::Attach(_) | C::PortForward(_) => {
-            Access::Verbs(&[Verb::Exec])
-        }
-        C::RunOnce(_) => Access::Verbs(&[Verb::Deploy, Verb::Exec]),
+        C::Exec(_) => EXEC,
+        C::App(AppAction::Ls(_) | AppAction::Spec(_) | AppAction::History { .. }) => Access::Read,
+        C::App(AppAction::RunNow { .. } | AppAction::Pause { .. } | AppAction::Resume(_)) => DEPLOY,
+        C::App(AppAction::RunOnce(_)) => Access::Verbs(&[Verb::Deploy, Verb::Exec]),
+        C::App(AppAction::Convert(_)) => Access::Nothing,
+        C::Pod(PodAction::Ls { .. } | PodAction::Inspect { .. }) => Access::Read,
+        C::Pod(PodAction::Cp { .. } | PodAction::Attach(_) | PodAction::PortForward(_)) => EXEC,
+        C::Namespace(NamespaceAction::Ls(_)) => Access::Read,
+        C::Namespace(NamespaceAction::Use { .. }) => Access::Nothing,
         C::Secret(Secret::Ls(_)) | C::Config(Config::Ls(_) | Config::Get { .. }) => Access::Read,
-        C::Secret(_) | C::Registry(Registry::Login { .. } | Registry::Logout { .. }) => SECRET,
-        C::Registry(Registry::Set { .. } | Registry::Unset { .. }) => IMAGE,
+        C::Secret(_) => SECRET,
+        C::Image(Image::Registry(Registry::Login { .. } | Registry::Logout { .. })) => SECRET,
+        C::Image(Image::Registry(Registry::Set { .. } | Registry::Unset { .. })) => IMAGE,
         C::Image(Image::Import { .. } | Image::Push { .. } | Image::Pull { .. }) => IMAGE,
         C::Image(Image::Verify { .. } | Image::Rm { .. }) => IMAGE,
         C::Volume(VolumeAction::Class(ClassAction::Ls)) => Access::Nothing,
@@ -65,33 +72,46 @@ fn need(command: &Command) -> Access {
             Some(BackupAction::Restore(_)) => DEPLOY,
             Some(_) => NODE,
         },
-        C::Alerts(alerts) => match alerts.action {
-            None => Access::Read,
-            Some(AlertAction::Silences) => READ_ALL,
-            Some(_) => NODE,
-        },
-        C::Monitor(it) => {
+        C::Alert(AlertAction::Ls(_)) | C::Ingress(Ingress::Ls(_)) => Access::Read,
+        C::Alert(AlertAction::Silences) => READ_ALL,
+        C::Alert(_) | C::Ingress(Ingress::Renew { .. }) => NODE,
+        C::Ingress(Ingress::Set(_)) => Access::ReadAllOrNode,
+        C::Site(SiteAction::Init { .. } | SiteAction::Join { .. }) => NODE,
+        C::Site(SiteAction::Leave { .. }) => NODE,
+        C::Node(action) => need_for_node(action),
+        C::Flock(action) => need_for_flock(action),
+        C::Image(_) | C::Ingress(_) | C::Site(_) | C::Status | C::Dashboard(_) => Access::Nothing,
+        C::Dev(_) | C::Up(_) | C::Boot(_) | C::Completion { .. } => Access::Nothing,
+    }
+}
+
+fn need_for_node(action: &NodeAction) -> Access {
+    use NodeAction as N;
+    match action {
+        N::Disk(DiskAction::Ls { .. }) => READ_ALL,
+        N::Console { .. } => Access::Flock(Right::Logs(None)),
+        N::Label { .. } | N::Taint { .. } | N::Cordon { .. } | N::Uncordon { .. } => NODE,
+        N::Drain(_) | N::Reboot(_) | N::Poweroff(_) | N::Retry { .. } => NODE,
+        N::Upgrade(_) | N::Install(_) | N::Disk(_) => NODE,
+        N::Ls(_) | N::Inspect { .. } | N::Strangers(_) | N::Invite(_) => Access::Nothing,
+        N::Adopt(_) | N::Init { .. } | N::Rm(_) | N::Forget { .. } => Access::Nothing,
+    }
+}
+
+fn need_for_flock(action: &FlockAction) -> Access {
+    use FlockAction as F;
+    match action {
+        F::Monitor(it) => {
             let sets_url = [&it.logs, &it.webhook, &it.heartbeat].iter().any(|url| url.is_some());
             if sets_url || it.alert_after.is_some() { NODE } else { READ_ALL }
         }
-        C::Net(Net::Lookup { .. } | Net::Trace { .. }) | C::Ingress(Ingress::Ls(_)) => Access::Read,
-        C::Ingress(Ingress::Renew { .. }) => NODE,
-        C::Site(SiteAction::Init { .. } | SiteAction::Join { .. }) => NODE,
-        C::Site(SiteAction::Leave { .. }) => NODE,
-        C::Quota(QuotaAction::Ls) => Access::Nothing,
-        C::Disk(DiskAction::Ls { .. }) | C::Rack(RackAction::Show { .. }) => READ_ALL,
-        C::Rebalance(cli::Rebalance { dry_run: true, .. }) | C::Keys { action: None } => READ_ALL,
-        C::Rebalance(_) | C::Ingress(Ingress::Set(_)) => Access::ReadAllOrNode,
-        C::Console { .. } => Access::Flock(Right::Logs(None)),
-        C::Label { .. } | C::Taint { .. } | C::Cordon { .. } | C::Uncordon { .. } => NODE,
-        C::Drain(_) | C::Reboot(_) | C::Poweroff(_) | C::Retry { .. } => NODE,
-        C::Upgrade(_) | C::Install(_) | C::Disk(_) | C::Rack(_) | C::Quota(_) => NODE,
-        C::Registry(_) | C::Image(_) | C::Net(_) | C::Ingress(_) | C::Site(_) => Access::Nothing,
-        C::Sites | C::Nodes(_) | C::Node { .. } | C::Status | C::Audit { .. } => Access::Nothing,
-        C::Dashboard(_) | C::Doctor(_) | C::Strangers(_) | C::Restore(_) => Access::Nothing,
-        C::Operator(_) | C::Keys { .. } | C::Invite(_) | C::Forget { .. } => Access::Nothing,
-        C::Adopt(_) | C::Up(_) | C::Remove(_) | C::Init(_) | C::Boot(_) => Access::Nothing,
-        C::Dev(_) | C::Convert(_) | C::Namespace { .. } | C::Completion { .. } => Access::Nothing,
+        F::Net(Net::Lookup { .. } | Net::Trace { .. }) => Access::Read,
+        F::Rack(RackAction::Inspect { .. }) | F::Key(KeyAction::Ls) => READ_ALL,
+        F::Rebalance(cli::Rebalance { dry_run: true, .. }) => READ_ALL,
+        F::Rebalance(_) => Access::ReadAllOrNode,
+        F::Quota(QuotaAction::Ls) | F::Net(_) | F::Audit { .. } | F::Doctor(_) => Access::Nothing,
+        F::Rack(_) | F::Quota(_) => NODE,
+        F::Operator(_) | F::Key(_) | F::Init { .. } | F::Restore(_) => Access::Nothing,
     }
 }
 
@@ -118,19 +138,19 @@ fn namespaces(context: &Context, grants: &Grants, command: &mut Command) -> Vec<
         }
         Command::Rm(cli::Rm { namespace: Some(namespace), .. })
         | Command::Events(cli::Events { project: Some(namespace), .. })
-        | Command::Registry(
+        | Command::Image(Image::Registry(
             Registry::Login { namespace, .. } | Registry::Logout { namespace, .. },
-        ) => {
+        )) => {
             return vec![namespace.clone()];
         }
         // Either end is enough, and only the node knows whose an address is.
-        Command::Net(Net::Trace { from, to }) => {
+        Command::Flock(FlockAction::Net(Net::Trace { from, to })) => {
             let may_be_own =
                 |end: &str| end.starts_with(|c: char| c.is_ascii_digit()) || reads(&of(end));
             return if may_be_own(from) || may_be_own(to) { Vec::new() } else { vec![of(from)] };
         }
         // One of them is a local path with a colon.
-        Command::Cp { from, to, .. } if from.contains(':') == to.contains(':') => {
+        Command::Pod(PodAction::Cp { from, to, .. }) if from.contains(':') == to.contains(':') => {
             return Vec::new();
         }
         _ => {}
@@ -171,7 +191,8 @@ pub(super) async fn check(context: &Context, command: &mut Command) -> Result<()
     // Root sees everything, and is refused only what takes the operator's key.
     let is_order = matches!(
         command,
-        Command::Upgrade(_) | Command::Install(_) | Command::Disk(_) | Command::Rack(_)
+        Command::Node(NodeAction::Upgrade(_) | NodeAction::Install(_) | NodeAction::Disk(_))
+            | Command::Flock(FlockAction::Rack(_))
     );
     let takes_key = need == SECRET || (need == NODE && is_order);
     if need == Access::Nothing || is_list || (context.is_root() && !takes_key) {
@@ -204,13 +225,11 @@ pub(super) async fn check(context: &Context, command: &mut Command) -> Result<()
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser as _;
-
     use super::*;
 
     fn granted(line: &str) -> Grants {
-        match cli::Cli::try_parse_from(line.split(' ')).expect(line).command {
-            Command::Operator(cli::Operator::Grant { granted, .. }) => {
+        match cli::parse(line.split(' '), || false).expect(line).command {
+            Command::Flock(FlockAction::Operator(cli::Operator::Grant { granted, .. })) => {
                 Grants::of(&granted.record())
             }
             other => panic!("{other:?}"),
@@ -226,7 +245,7 @@ mod tests {
         }
         for verbs in ["", " --verb deploy,exec", " --verb metrics", " --read-only --no-logs"] {
             for place in ["", " --namespace ci", " --namespace ci,web --read-all"] {
-                let old = granted(&format!("quelea operator grant ann{verbs}{place}"));
+                let old = granted(&format!("quelea flock operator grant ann{verbs}{place}"));
                 for right in rights.iter().filter(|right| !old.have(**right)) {
                     let refusal = old.require("ann", *right).unwrap_err().to_string();
                     let new = granted(refusal.rsplit('`').nth(1).unwrap());

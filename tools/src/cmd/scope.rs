@@ -5,7 +5,8 @@ use anyhow::{Result, bail};
 use serde_json::json;
 
 use crate::cli::{
-    self, Apps, BackupAction, Command, Config, Global, Net, Registry, Secret, VolumeAction,
+    self, AppAction, Apps, BackupAction, Command, Config, FlockAction, Global, Image, Net,
+    PodAction, Registry, Secret, VolumeAction,
 };
 use crate::ops::context::Context;
 use crate::ops::namespace::{self, has_app};
@@ -15,7 +16,7 @@ use crate::ops::specs::{self, from_image};
 use crate::output::{Format, print_result};
 use crate::text;
 
-/// `quelea namespace`.
+/// `quelea namespace use`.
 pub(super) fn default(format: Format, name: Option<&str>, unset: bool) -> Result<()> {
     if name.is_some() || unset {
         namespace::set_default(name)?;
@@ -67,28 +68,31 @@ pub(super) fn names(command: &mut Command) -> (Object, Vec<&mut String>) {
         | Command::Start(cli::Start { app, .. })
         | Command::Restart(cli::Start { app, .. })
         | Command::Rollback(cli::Rollback { app: cli::Start { app, .. }, .. })
-        | Command::History { app, .. }
+        | Command::App(AppAction::History { app, .. })
         | Command::Logs(cli::Logs { pod: app, .. }) => (Object::AppOrProject, vec![app]),
         Command::Scale(cli::Scale { app: cli::Start { app, .. }, .. })
-        | Command::Resume(cli::Start { app, .. })
-        | Command::RunNow { app }
-        | Command::Pause { app }
+        | Command::App(AppAction::Resume(cli::Start { app, .. }))
+        | Command::App(AppAction::RunNow { app })
+        | Command::App(AppAction::Pause { app })
         | Command::Why { app, .. }
-        | Command::Pod { target: app }
-        | Command::RunOnce(cli::RunOnce { app, .. })
+        | Command::Pod(PodAction::Inspect { target: app })
+        | Command::App(AppAction::RunOnce(cli::RunOnce { app, .. }))
         | Command::Exec(cli::Exec { pod: app, .. })
-        | Command::Attach(cli::Attach { pod: app, .. })
-        | Command::PortForward(cli::PortForward { pod: app, .. })
-        | Command::Net(Net::Lookup { pod: app, .. }) => (Object::App, vec![app]),
+        | Command::Pod(PodAction::Attach(cli::Attach { pod: app, .. }))
+        | Command::Pod(PodAction::PortForward(cli::PortForward { pod: app, .. }))
+        | Command::Flock(FlockAction::Net(Net::Lookup { pod: app, .. })) => {
+            (Object::App, vec![app])
+        }
         Command::Ps { app, .. }
-        | Command::Spec(cli::Spec { app, .. })
+        | Command::Pod(PodAction::Ls { app, .. })
+        | Command::App(AppAction::Spec(cli::Spec { app, .. }))
         | Command::Events(cli::Events { app, .. })
         | Command::Top(cli::Top { app, .. }) => (Object::App, app.iter_mut().collect()),
-        Command::Net(Net::Trace { from, to }) => {
+        Command::Flock(FlockAction::Net(Net::Trace { from, to })) => {
             let is_name = |it: &&mut String| it.parse::<std::net::IpAddr>().is_err();
             (Object::App, [from, to].into_iter().filter(is_name).collect())
         }
-        Command::Cp { from, to, .. } => {
+        Command::Pod(PodAction::Cp { from, to, .. }) => {
             (Object::App, [from, to].into_iter().filter(|it| it.contains(':')).collect())
         }
         Command::Rm(cli::Rm { app, .. }) => (Object::Other, app.iter_mut().collect()),
@@ -128,8 +132,8 @@ pub(super) async fn apply(
     if is_typed
         && matches!(
             command,
-            Command::Operator(_)
-                | Command::Registry(Registry::Login { .. } | Registry::Logout { .. })
+            Command::Flock(FlockAction::Operator(_))
+                | Command::Image(Image::Registry(Registry::Login { .. } | Registry::Logout { .. }))
         )
     {
         bail!("-n does not apply to this command; give --namespace after it");
@@ -217,8 +221,6 @@ fn deploy_in(context: &Context, (scope, is_typed): (&str, bool), apps: &mut Apps
 
 #[cfg(test)]
 mod tests {
-    use clap::FromArgMatches as _;
-
     use super::*;
 
     /// A command line for each argument whose help says that it takes a namespace.
@@ -246,8 +248,7 @@ mod tests {
         lines(&cli::command(), "quelea", &mut found);
         assert!(found.len() > 35, "{found:?}");
         for line in found {
-            let matches = cli::command().try_get_matches_from(line.split(' ')).expect(&line);
-            let mut cli = cli::Cli::from_arg_matches(&matches).unwrap();
+            let mut cli = cli::parse(line.split(' '), || false).expect(&line);
             assert!(names(&mut cli.command).1.iter().any(|name| *name == "wanted"), "{line}");
         }
     }
@@ -262,11 +263,16 @@ mod tests {
 
     #[test]
     fn the_short_option_never_selects_a_namespace_to_delete() {
-        let parse = |line: &str| cli::command().try_get_matches_from(line.split(' '));
-        for line in ["quelea rm -n shop", "quelea -n shop rm", "quelea --namespace shop rm"] {
+        let parse = |line: &str| cli::parse(line.split(' '), || false);
+        for line in [
+            "quelea rm -n shop",
+            "quelea -n shop rm",
+            "quelea --namespace shop rm",
+            "quelea app --namespace shop rm",
+        ] {
             assert!(parse(line).is_err(), "{line}");
         }
-        let cli = cli::Cli::from_arg_matches(&parse("quelea rm web -n shop").unwrap()).unwrap();
+        let cli = parse("quelea rm web -n shop").unwrap();
         assert_eq!(cli.global.scope.as_deref(), Some("shop"));
         assert!(matches!(cli.command, Command::Rm(cli::Rm { namespace: None, .. })));
     }

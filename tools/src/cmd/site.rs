@@ -1,4 +1,4 @@
-//! `quelea site` and `quelea sites`.
+//! `quelea site`.
 
 use anyhow::Result;
 use client::types::{Site, SiteApp};
@@ -12,6 +12,7 @@ use crate::output::{self, Column, Format, column, wide};
 /// `quelea site`.
 pub(super) async fn run(context: &Context, format: Format, action: SiteAction) -> Result<()> {
     match action {
+        SiteAction::Ls => list(context, format).await,
         SiteAction::Init { name } => {
             site::init(context, &name).await?;
             token(context, format).await
@@ -19,7 +20,7 @@ pub(super) async fn run(context: &Context, format: Format, action: SiteAction) -
         SiteAction::Token => token(context, format).await,
         SiteAction::Join { tokens } => join(context, format, &tokens).await,
         SiteAction::Leave { name } => leave(context, format, &name).await,
-        SiteAction::Show { name } => show(context, format, &name).await,
+        SiteAction::Inspect { name } => show(context, format, &name).await,
     }
 }
 
@@ -44,7 +45,7 @@ async fn join(context: &Context, format: Format, tokens: &[String]) -> Result<()
     for name in names {
         eprintln!(
             "joined {name}; the link between the sites comes up once {name} has run \
-             `quelea site join` with the token of {own}: see `quelea sites`"
+             `quelea site join` with the token of {own}: see `quelea site ls`"
         );
     }
     Ok(())
@@ -84,8 +85,8 @@ const IMPORTS: &[Column<SiteApp>] = &[
     column("ADDRESS", |app| app.address.clone()),
 ];
 
-/// `quelea sites`.
-pub(super) async fn list(context: &Context, format: Format) -> Result<()> {
+/// `quelea site ls`.
+async fn list(context: &Context, format: Format) -> Result<()> {
     let all = site::list(context).await?;
     if format == Format::Json {
         return output::json(&all);

@@ -96,6 +96,22 @@ pub fn print_nodes(format: Format, nodes: &Nodes) -> Result<()> {
     output::list(format, &nodes.nodes, NODE_COLUMNS, |n| n.name.clone())
 }
 
+/// Prints apps without their replicas.
+///
+/// # Errors
+/// Standard output cannot be written.
+pub fn print_app_table(format: Format, apps: &[App]) -> Result<()> {
+    output::list(format, apps, APP_COLUMNS, |a| output::name(&a.namespace, &a.app))
+}
+
+/// Prints replicas.
+///
+/// # Errors
+/// Standard output cannot be written.
+pub fn print_pod_table(format: Format, pods: &[Pod]) -> Result<()> {
+    output::list(format, pods, POD_COLUMNS, |p| output::name(&p.namespace, &p.name))
+}
+
 /// Prints apps and their replicas.
 ///
 /// # Errors
@@ -104,10 +120,7 @@ pub fn print_apps(format: Format, list: &AppList) -> Result<()> {
     let AppList { apps, pods } = list;
     match format {
         Format::Json => return output::json(list),
-        Format::Name => {
-            let name = |p: &Pod| output::name(&p.namespace, &p.name);
-            return output::list(format, pods, POD_COLUMNS, name);
-        }
+        Format::Name => return print_pod_table(format, pods),
         Format::Table | Format::Wide => {}
     }
     if apps.is_empty() {

@@ -1,10 +1,10 @@
-//! `quelea alerts`.
+//! `quelea alert`.
 
 use anyhow::Result;
 use client::types::Alert;
 use records::Silence;
 
-use crate::cli::{AlertAction, Alerts, SilenceTarget};
+use crate::cli::{AlertAction, SilenceTarget};
 use crate::ops::context::Context;
 use crate::ops::monitor::alerts::{self, ALL};
 use crate::output::{self, Column, Format, column, print_result, wide};
@@ -33,18 +33,20 @@ fn target(SilenceTarget { alert, subject }: &SilenceTarget) -> (&str, &str) {
     (alert, subject.as_deref().unwrap_or_default())
 }
 
-pub(crate) async fn run(context: &Context, format: Format, args: &Alerts) -> Result<()> {
-    match &args.action {
-        None => output::watch::repeat(args.watch.watch, format, || list(context, format)).await,
-        Some(AlertAction::Silences) => {
+pub(crate) async fn run(context: &Context, format: Format, action: &AlertAction) -> Result<()> {
+    match action {
+        AlertAction::Ls(it) => {
+            output::watch::repeat(it.watch, format, || list(context, format)).await
+        }
+        AlertAction::Silences => {
             output::list(format, &alerts::silences(context).await?, SILENCE_COLUMNS, name)
         }
-        Some(AlertAction::Silence { of, duration, comment }) => {
+        AlertAction::Silence { of, duration, comment } => {
             let silence = alerts::silence(context, target(of), *duration, comment).await?;
             let (name, until) = (name(&silence), output::time(silence.until_ms));
             print_result(format, &name, &format!("silenced until {until}: {name}"), &silence)
         }
-        Some(AlertAction::Unsilence(of)) => {
+        AlertAction::Unsilence(of) => {
             let silence = alerts::unsilence(context, target(of)).await?;
             let name = name(&silence);
             print_result(format, &name, &format!("no longer silenced: {name}"), &silence)

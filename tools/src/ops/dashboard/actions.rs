@@ -14,19 +14,19 @@ const COMMANDS: [&str; 18] = [
     "start",
     "restart",
     "rollback",
-    "pause",
-    "resume",
-    "run-now",
-    "cordon",
-    "uncordon",
-    "drain",
+    "app pause",
+    "app resume",
+    "app run-now",
+    "node cordon",
+    "node uncordon",
+    "node drain",
     "backup now",
     "backup restore",
     "volume move",
     "volume resize",
     "ingress renew",
-    "alerts silence",
-    "alerts unsilence",
+    "alert silence",
+    "alert unsilence",
 ];
 const OPTIONS: [&str; 7] =
     ["--detach", "--generation", "--revision", "--snapshot", "--as", "--to", "--for"];
@@ -72,9 +72,15 @@ mod tests {
     fn only_listed_commands_and_options_run() {
         let runs = |line: &str| is_allowed(&Vec::from_iter(line.split(' ').map(String::from)));
         assert!(runs("rollback shop/web --generation 3") && runs("backup now --detach"));
-        for line in
-            ["", "secret get a", "backup /tmp", "backup", "stop web --flock /x", "stop -n a"]
-        {
+        for line in [
+            "",
+            "secret get a",
+            "node rm n1",
+            "backup /tmp",
+            "backup",
+            "stop web --flock /x",
+            "stop -n a",
+        ] {
             assert!(!runs(line), "{line}");
         }
     }

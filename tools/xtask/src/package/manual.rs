@@ -12,25 +12,27 @@ const COLUMNS: &str = "76";
 
 /// One page a command, by its path below `man`.
 pub(super) fn pages(built: &Path) -> Result<Vec<(String, String)>> {
-    let help = |program: &str, command: Option<&str>| {
-        let mut asked = Command::new(built.join(program));
-        run::output(asked.args(command).arg("--help").env("COLUMNS", COLUMNS))
+    let help = |words: &[String]| {
+        let mut asked = Command::new(built.join(&words[0]));
+        run::output(asked.args(&words[1..]).arg("--help").env("COLUMNS", COLUMNS))
     };
-    let quelea = help("quelea", None)?;
-    let mut pages =
-        vec![("man8/quelead.8".to_owned(), page("quelead", 8, &help("quelead", None)?))];
-    for command in commands(&quelea) {
-        let name = format!("quelea-{command}");
-        pages.push((format!("man1/{name}.1"), page(&name, 1, &help("quelea", Some(command))?)));
+    let quelead = page("quelead", 8, &help(&["quelead".to_owned()])?);
+    let mut pages = vec![("man8/quelead.8".to_owned(), quelead)];
+    let mut pending = vec![vec!["quelea".to_owned()]];
+    while let Some(words) = pending.pop() {
+        let (name, text) = (words.join("-"), help(&words)?);
+        pending.extend(commands(&text).map(|verb| [&words[..], &[verb.to_owned()]].concat()));
+        pages.push((format!("man1/{name}.1"), page(&name, 1, &text)));
     }
-    pages.push(("man1/quelea.1".to_owned(), page("quelea", 1, &quelea)));
     Ok(pages)
 }
 
-/// The commands that a help text lists.
+/// The commands that a help text lists. Lines that are indented further continue a description.
 fn commands(help: &str) -> impl Iterator<Item = &str> {
-    let groups = help.split("\n\n").filter_map(|group| group.split_once(" commands:\n"));
-    groups.flat_map(|(_, list)| list.lines()).filter_map(|line| line.split_whitespace().next())
+    let groups = help.split("\n\n").filter_map(|group| group.split_once('\n'));
+    let lists = groups.filter(|(title, _)| *title == "Commands:" || title.ends_with(" commands:"));
+    let entries = lists.flat_map(|(_, list)| list.lines()).filter(|line| !line.starts_with("   "));
+    entries.filter_map(|line| line.split_whitespace().next()).filter(|name| *name != "help")
 }
 
 fn page(name: &str, section: u8, help: &str) -> String {
@@ -68,6 +70,8 @@ mod tests {
     fn each_command_of_a_help_text_gets_a_page() {
         let help = "Runs apps.\n\nNode commands:\n  up  Make nodes\n\nApp commands:\n  ps  List\n\nOptions:\n  -h  x\n";
         assert_eq!(commands(help).collect::<Vec<_>>(), ["up", "ps"]);
+        let help = "Nodes\n\nCommands:\n  ls    List\n        nodes\n  help  Print\n";
+        assert_eq!(commands(help).collect::<Vec<_>>(), ["ls"]);
     }
 
     #[test]
