@@ -104,6 +104,19 @@ pub(crate) fn apply(headers: &mut HeaderMap, changes: &[(String, String)]) {
     }
 }
 
+/// Adds cookies before a response's own. Of two with one name a browser keeps the later, so an app
+/// can still end a session.
+pub(crate) fn prepend_cookies(headers: &mut HeaderMap, mut cookies: Vec<HeaderValue>) {
+    if cookies.is_empty() {
+        return;
+    }
+    cookies.extend(headers.get_all(header::SET_COOKIE).iter().cloned());
+    headers.remove(header::SET_COOKIE);
+    for cookie in cookies {
+        headers.append(header::SET_COOKIE, cookie);
+    }
+}
+
 /// Whether the client waits for `100 Continue` before it sends the body.
 pub(crate) fn expects<B>(request: &Request<B>) -> bool {
     let expect = request.headers().get(header::EXPECT);

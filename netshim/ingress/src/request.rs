@@ -38,6 +38,8 @@ struct Exchange<'a> {
     meter: Meter,
     /// The client waits for `100 Continue` and got none, so its next bytes are ambiguous.
     is_body_withheld: bool,
+    /// What `forward_auth` has set. Even an error page carries them: the old session may be over.
+    auth_cookies: Vec<HeaderValue>,
 }
 
 pub(crate) async fn serve(
@@ -53,10 +55,12 @@ pub(crate) async fn serve(
         snapshot: &snapshot,
         route: None,
         meter: Meter::default(),
+        auth_cookies: Vec::new(),
         is_body_withheld: has_body && version == Version::HTTP_11 && headers::expects(&request),
     };
     let reply = exchange.answer(request).await;
     let mut reply = reply.unwrap_or_else(|page| page.response().map(Either::Left));
+    headers::prepend_cookies(reply.headers_mut(), exchange.auth_cookies);
     if let Some(route) = exchange.route {
         headers::apply(reply.headers_mut(), &route.options.response_headers);
     }
@@ -114,7 +118,8 @@ impl Exchange<'_> {
         let (mut head, body) = request.into_parts();
         rewrite::describe_client(&mut head, origin, certificate)?;
         if let Some(auth) = &route.options.guards.forward_auth {
-            match Box::pin(forward_auth::ask(&client.server.pool, auth, origin, &mut head)).await? {
+            let (pool, cookies) = (&client.server.pool, &mut self.auth_cookies);
+            match Box::pin(forward_auth::ask(pool, auth, origin, &mut head, cookies)).await? {
                 Decision::Pass => {}
                 Decision::Deny(answer) => {
                     return Ok(self.relay(answer, Resources::default(), None));

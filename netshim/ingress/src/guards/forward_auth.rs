@@ -27,11 +27,13 @@ pub(crate) enum Decision {
 }
 
 /// `request` has its `X-Forwarded-*` headers already. If it passes, it gets the service's headers.
+/// `cookies` receives the cookies of an answer that the client does not get itself.
 pub(crate) async fn ask(
     pool: &Pool,
     auth: &ForwardAuth,
     origin: Origin,
     request: &mut Parts,
+    cookies: &mut Vec<HeaderValue>,
 ) -> Result<Decision, Page> {
     headers::remove_if(&mut request.headers, |name| {
         auth.headers.iter().any(|own| headers::canonical(own) == name)
@@ -57,13 +59,16 @@ pub(crate) async fn ask(
     }
     let answer = tokio::time::timeout(TIMEOUT, pool.send_http1(target, question)).await;
     let answer = answer.ok().and_then(Result::ok).ok_or(Page::AuthUnavailable)?;
+    let mut keep_cookies =
+        || cookies.extend(answer.headers().get_all(header::SET_COOKIE).iter().cloned());
     match (answer.status(), &auth.signin) {
         (status, _) if status.is_informational() => return Err(Page::AuthUnavailable),
         (StatusCode::UNAUTHORIZED, Some(signin)) => {
+            keep_cookies();
             return Ok(Decision::SignIn(with_return_address(signin, &url)));
         }
         (status, _) if !status.is_success() => return Ok(Decision::Deny(answer)),
-        _ => {}
+        _ => keep_cookies(),
     }
     for name in auth.headers.iter().filter_map(|name| HeaderName::try_from(name).ok()) {
         for value in answer.headers().get_all(&name) {

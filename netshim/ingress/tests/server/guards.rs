@@ -24,6 +24,7 @@ fn auth_service() -> ForwardAuth {
                 true => "200 OK\r\nRemote-User: ann\r\nRemote-Other: x\r\n\r\n".to_owned(),
                 false => format!("401 No\r\n\r\n{}", asked.replace("GET", "asked")),
             };
+            let answer = answer.replacen("\r\n", "\r\nSet-Cookie: a=1\r\nSet-Cookie: b=2\r\n", 1);
             let _ = write!(stream, "HTTP/1.0 {answer}");
             let _ = stream.shutdown(std::net::Shutdown::Both);
         }
@@ -163,6 +164,33 @@ fn forward_auth_alone_names_the_user_and_its_absence_denies() {
     assert!(get(&ingress, "signin.test", "/admin", "").contains(location));
     for host in ["down.test", "none.test"] {
         assert!(get(&ingress, host, "/admin", "Cookie: ok\r\n").starts_with("HTTP/1.1 503"));
+    }
+    ingress.end();
+}
+
+#[test]
+fn every_response_carries_the_cookies_of_forward_auth() {
+    let (to, _seen) = replica("Set-Cookie: a=app\r\n");
+    let with = |host, to, auth| {
+        guarded(host, to, Guards { forward_auth: Some(auth), ..Guards::default() })
+    };
+    let auth = auth_service();
+    let routes = vec![
+        with("a.test", to, auth.clone()),
+        with("down.test", "127.0.0.1:1".parse().unwrap(), auth.clone()),
+        with("signin.test", to, ForwardAuth { signin: Some("/login".into()), ..auth }),
+    ];
+    let ingress = ingress("cookies", Setup { routes, ..Setup::default() });
+    for (host, cookie, status, expected) in [
+        ("a.test", "ok", "200", "a=1 b=2 a=app"),
+        ("a.test", "old", "401", "a=1 b=2"),
+        ("signin.test", "old", "302", "a=1 b=2"),
+        ("down.test", "ok", "50", "a=1 b=2"),
+    ] {
+        let answer = get(&ingress, host, "/admin", &format!("Cookie: {cookie}\r\n"));
+        let cookies = answer.lines().filter_map(|line| line.strip_prefix("set-cookie: "));
+        assert_eq!(Vec::from_iter(cookies).join(" "), expected, "{answer}");
+        assert!(answer[9..].starts_with(status), "{answer}");
     }
     ingress.end();
 }

@@ -164,7 +164,11 @@ fn middlewares_become_route_options() {
         ),
         (
             host,
-            &["M.a.forwardauth.address=http://auth:9/x", "M.a.forwardauth.authResponseHeaders=A,B"],
+            &[
+                "M.a.forwardauth.address=http://auth:9/x",
+                "M.a.forwardauth.authResponseHeaders=A,B",
+                "M.a.forwardauth.addAuthCookiesToResponse=id",
+            ],
             "to=81 forward_auth=http://auth:9/x auth_headers=[A,B]",
         ),
         (

@@ -155,6 +155,8 @@ impl Annotations {
             Some(url).filter(|it| !it.contains('$')).ok_or(unsupported("auth-url"))?,
         )?;
         self.0.retain(|key, value| !(key.ends_with("/auth-method") && value == "GET"));
+        // The ingress passes on the service's cookies with any status.
+        self.take("auth-always-set-cookie");
         if let Some(names) = self.take("auth-response-headers") {
             route.set_once("auth_headers", list(&names))?;
         }

@@ -169,6 +169,8 @@ impl<'a> Middleware<'a> {
             return Err(self.unsupported("address after a change of the path"));
         }
         self.ignore(&["trustforwardheader", "authrequestheaders", "maxresponsebodysize"]);
+        // The ingress passes on all of the service's cookies.
+        self.ignore(&["addauthcookiestoresponse"]);
         route.set_once("forward_auth", self.take("address"))?;
         let headers = self.take_list("authresponseheaders");
         if !headers.is_empty() {
