@@ -8,6 +8,7 @@ use sched::Spec;
 use sched::spec::is_cap_without_effect;
 
 use crate::depends::Parts;
+use crate::deployed;
 use crate::load::{Project, is_true};
 use crate::networks::Networks;
 use crate::note::{Notes, Weight};
@@ -32,6 +33,12 @@ pub(crate) fn name(text: &str) -> String {
     name.trim_matches('-').to_owned()
 }
 
+/// The name of a service's image, also of one that is built.
+pub(crate) fn image_name(project: &Project, service: &str, node: &Node) -> String {
+    let named = node.text_at("image").filter(|image| !image.is_empty());
+    named.unwrap_or_else(|| format!("{}-{}:latest", project.name, name(service)))
+}
+
 /// The state of one project's translation.
 pub(crate) struct Cx<'a> {
     pub(crate) files: &'a dyn Files,
@@ -45,7 +52,7 @@ pub(crate) struct Cx<'a> {
     pub(crate) values: Vec<ValueObject>,
     /// Names of values by the file that they hold.
     pub(crate) named: BTreeMap<PathBuf, String>,
-    flock: &'a crate::Flock,
+    request: &'a Request,
     isolation: Networks<'a>,
     builds: Vec<Build>,
     pull_policies: BTreeMap<String, PullPolicy>,
@@ -80,7 +87,7 @@ pub(crate) fn translate(
         retries: None,
         parts,
         values,
-        flock: &request.flock,
+        request,
         named: BTreeMap::new(),
         builds: Vec::new(),
         pull_policies: BTreeMap::new(),
@@ -96,6 +103,9 @@ pub(crate) fn translate(
     cx.check_unique_names(&apps)?;
     cx.declared_networks()?;
     cx.project_notes();
+    if deployed::has_all(&request.flock, &apps) {
+        cx.notes.accept_unenforced();
+    }
     let shares = cx.volumes.shares();
     let Cx { notes, values, builds, pull_policies, .. } = cx;
     let (notes, refused) = notes.finish(&request.force);
@@ -110,6 +120,7 @@ pub(crate) fn translate(
         values,
         builds,
         pull_policies,
+        non_root_images: BTreeSet::new(),
         unmounted: Vec::new(),
         shares,
         notes,
@@ -182,7 +193,12 @@ impl Cx<'_> {
             let container = service::container(self, &mut scope)?;
             document.containers.push(container);
             let service = (other.name.as_str(), node);
-            crate::lan::translate((project, self.flock), service, &mut document, &mut self.notes);
+            crate::lan::translate(
+                (project, &self.request.flock),
+                service,
+                &mut document,
+                &mut self.notes,
+            );
         }
         self.add_local_hosts(key, &mut document);
         self.add_names(key, &mut document);
@@ -190,11 +206,38 @@ impl Cx<'_> {
         if let Some(retries) = self.retries.take() {
             document.top.set("retries", retries);
         }
-        let before = self.parts.before(&key.name);
+        let before = self.before(key);
         if !before.is_empty() {
             document.top.set("before", before.iter().map(|pod| name(pod)).collect::<Vec<_>>());
         }
         checked(key, &document)
+    }
+
+    /// The pods that a pod waits for. A spec can only wait for readiness, so a dependency that has
+    /// a health check and only needs to start is replaced by its own dependencies.
+    fn before(&mut self, pod: &Key) -> BTreeSet<String> {
+        const KEY: &str = "depends_on: service_started";
+        let container =
+            deployed::Container::of_service(self.request, &self.project.name, &pod.name);
+        let (mut before, mut seen) = (BTreeSet::new(), BTreeSet::new());
+        let mut next = vec![pod.name.clone()];
+        while let Some(from) = next.pop() {
+            for other in self.parts.before(&from) {
+                if !self.parts.ignores_health(&from, &other) {
+                    before.insert(other);
+                } else if from == pod.name && container.waits_for(&other) {
+                    let effect = "the service waits until its dependency is healthy";
+                    container.note_kept(KEY, effect, &pod.at, &mut self.notes);
+                    before.insert(other);
+                } else if seen.insert(other.clone()) {
+                    let note = "the service starts and stops together with a dependency that has a \
+                                health check; to wait for it, set `condition: service_healthy`";
+                    self.notes.add(Weight::Differs, KEY, &from, &pod.at, note);
+                    next.push(other);
+                }
+            }
+        }
+        before
     }
 
     /// Services that share a pod only for its PID namespace still find each other by name.
@@ -271,7 +314,7 @@ impl Cx<'_> {
         let networks = self.project.section("networks");
         for (key, network) in networks {
             let driver = network.get("driver").and_then(Node::scalar).unwrap_or_default();
-            if driver == "host" {
+            if !matches!(driver.as_str(), "" | "bridge" | "overlay" | "macvlan" | "ipvlan") {
                 let message = "this network driver is not supported: pods get no address on the \
                                host's network; open their ports with [[publish]]";
                 self.notes.add(
@@ -298,6 +341,7 @@ impl Cx<'_> {
             let message = "this override file is ignored; pass it as a second argument to apply it";
             self.notes.add(Weight::Differs, &file, "", &at, message);
         }
+        self.needless.extend(crate::unread::compose::check(self.project, &mut self.notes));
         if !self.needless.is_empty() {
             let keys: Vec<&str> = self.needless.iter().map(String::as_str).collect();
             self.notes.add(
@@ -333,8 +377,7 @@ impl Cx<'_> {
                 error.help("image: nginx:1")
             });
         };
-        let image =
-            named.unwrap_or_else(|| format!("{}-{}:latest", self.project.name, name(service)));
+        let image = image_name(self.project, service, node);
         let text = |key: &str| build.get(key).and_then(Node::scalar);
         let context = text("context").unwrap_or_default();
         let mut args = vec!["--tag".to_owned(), image.clone()];
@@ -359,9 +402,16 @@ impl Cx<'_> {
             );
         }
         for (key, value) in build.entries() {
+            value.consume();
             match key.name.as_str() {
-                "context" | "dockerfile" | "target" | "args" | "labels" | "tags" | "cache_from"
-                | "cache_to" | "no_cache" | "pull" | "platforms" | "provenance" | "sbom" => {}
+                "context" | "dockerfile" | "target" | "args" => {}
+                name @ ("no_cache" | "pull") => {
+                    args.extend(
+                        is_true(build, name).then(|| format!("--{}", name.replace('_', "-"))),
+                    );
+                }
+                name @ ("labels" | "tags" | "cache_from" | "cache_to" | "platforms"
+                | "provenance" | "sbom") => self.needless(&format!("build.{name}")),
                 name if name.starts_with("x-") || value.is_null() => {}
                 name => {
                     let message = "this build option is ignored; if you need it, build the image \
@@ -388,6 +438,8 @@ impl Cx<'_> {
             let is_lan = crate::lan::driver(self.project, &key.name).is_some();
             let ipv4 = network.get("ipv4_address").filter(|_| !is_lan);
             if let Some(address) = ipv4.or_else(|| network.get("ipv6_address")) {
+                address.consume();
+                network.consume_at("ipv6_address");
                 let message =
                     "static IP addresses are not supported; connect to the service by name";
                 self.notes.add(

@@ -38,7 +38,7 @@ impl Base<'_> {
     fn path(&self, node: &Node) -> Node {
         let text = node.scalar().unwrap_or_default();
         let path = absolute(self.dir, &text, self.home).display().to_string();
-        Node { value: Value::Text(path), ..node.clone() }
+        Node::text(&node.at, path)
     }
 }
 
@@ -237,7 +237,10 @@ fn volume(item: &mut Node, base: &Base<'_>) -> Result<(), Error> {
                 let way = map(&at, vec![("propagation", Node::text(&at, option))]);
                 entries.push(("bind", way));
             }
-            _ => {}
+            // Defaults, SELinux labels, and hints for Docker Desktop.
+            "" | "private" | "rprivate" | "z" | "Z" | "cached" | "delegated" | "consistent" => {}
+            // No reader consumes it, so it gets a note.
+            _ => entries.push(("option", map(&at, vec![(option, Node::text(&at, "true"))]))),
         }
     }
     *item = map(&at, entries);

@@ -17,8 +17,16 @@ pub(crate) struct Part {
     is_global: bool,
     /// It runs as an init container in another service's pod.
     pub(crate) is_init: bool,
-    /// Its dependencies, and whether each must complete.
-    pub(crate) waits: BTreeMap<String, bool>,
+    has_health_check: bool,
+    waits: BTreeMap<String, Condition>,
+}
+
+/// What a service awaits of a dependency.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Condition {
+    Start,
+    Health,
+    Completion,
 }
 
 #[derive(Debug, Default)]
@@ -36,11 +44,16 @@ impl Parts {
             let mode = service.get("deploy").and_then(|deploy| deploy.get("mode")?.scalar());
             let is_global = mode.as_deref() == Some("global");
             let is_job = mode.is_some_and(|mode| mode.ends_with("-job"));
-            let part = Part { pod, waits, is_job, is_global, is_init: false };
+            let has_health_check = crate::health::has_check(service);
+            let part = Part { pod, has_health_check, waits, is_job, is_global, is_init: false };
             parts.of.insert(key.name.clone(), part);
         }
         parts.acyclic(services)?;
-        let ends = parts.of.values().flat_map(|part| &part.waits).filter(|(_, end)| **end);
+        let ends = parts
+            .of
+            .values()
+            .flat_map(|part| &part.waits)
+            .filter(|(_, end)| **end == Condition::Completion);
         let awaited: BTreeSet<String> = ends.map(|(name, _)| name.clone()).collect();
         for name in awaited {
             let pod = parts.of[&name].pod.clone();
@@ -105,6 +118,14 @@ impl Parts {
         self.awaited(pod).into_iter().filter(|other| !self.reaches(other, pod)).collect()
     }
 
+    /// Whether `other` has a health check that `pod` must not wait for.
+    pub(crate) fn ignores_health(&self, pod: &str, other: &str) -> bool {
+        let waits = self.members(pod).flat_map(|member| &self.of[member].waits);
+        let mut waits = waits.filter(|(name, _)| self.of[*name].pod == other);
+        self.members(other).any(|member| self.of[member].has_health_check)
+            && waits.all(|(_, condition)| *condition == Condition::Start)
+    }
+
     fn awaited(&self, pod: &str) -> BTreeSet<String> {
         let members = self.of.values().filter(|part| part.pod == pod);
         let waits = members.flat_map(|part| part.waits.keys());
@@ -162,13 +183,17 @@ fn joined<'a>(
     found.map(Some).ok_or_else(missing)
 }
 
-fn waits(project: &Project, key: &Key, service: &Node) -> Result<BTreeMap<String, bool>, Error> {
+fn waits(
+    project: &Project,
+    key: &Key,
+    service: &Node,
+) -> Result<BTreeMap<String, Condition>, Error> {
     let mut waits = BTreeMap::new();
     let entries = service.get("depends_on").map(Node::entries).unwrap_or_default();
     for (other, how) in entries {
-        let optional = how.get("required").and_then(Node::scalar).as_deref() == Some("false");
         if !project.services().iter().any(|(key, _)| key.name == other.name) {
-            if optional {
+            if how.text_at("required").as_deref() == Some("false") {
+                how.consume();
                 continue;
             }
             let error = Error::at(
@@ -185,8 +210,9 @@ fn waits(project: &Project, key: &Key, service: &Node) -> Result<BTreeMap<String
         }
         let condition = how.get("condition").and_then(Node::scalar).unwrap_or_default();
         let end = match condition.as_str() {
-            "service_completed_successfully" => true,
-            "" | "service_started" | "service_healthy" => false,
+            "service_completed_successfully" => Condition::Completion,
+            "" | "service_started" => Condition::Start,
+            "service_healthy" => Condition::Health,
             _ => {
                 let error = Error::at(
                     &how.at,
@@ -204,7 +230,7 @@ fn waits(project: &Project, key: &Key, service: &Node) -> Result<BTreeMap<String
         let name = link.scalar().unwrap_or_default();
         let name = name.split(':').next().unwrap_or_default().to_owned();
         if project.services().iter().any(|(key, _)| key.name == name) {
-            waits.entry(name).or_insert(false);
+            waits.entry(name).or_insert(Condition::Start);
         }
     }
     Ok(waits)

@@ -21,6 +21,9 @@ pub(crate) fn deploy(
             "mode" => {
                 if value.scalar().as_deref() == Some("global") {
                     scope.document.top.set("kind", "daemon");
+                } else if value.scalar().as_deref() == Some("global-job") {
+                    let note = "the job runs once, not on every node";
+                    cx.notes.add(Weight::Lacking, "deploy.mode", service, &key.at, note);
                 }
             }
             "placement" => placement(cx, scope, value),
@@ -36,15 +39,20 @@ pub(crate) fn deploy(
             "labels" => labels(cx, service, value),
             // `restart` reads it.
             "restart_policy" => {}
-            "update_config" => update(scope, value)?,
+            "update_config" => update(cx, scope, value)?,
             "rollback_config" => {
+                value.consume();
                 let note = "separate rollback settings are ignored; a rollback uses the same \
                  settings as the update";
                 cx.notes.add(Weight::Needless, "deploy.rollback_config", service, &key.at, note);
             }
-            "endpoint_mode" => cx.needless("deploy.endpoint_mode"),
+            "endpoint_mode" => {
+                value.consume();
+                cx.needless("deploy.endpoint_mode");
+            }
             name if name.starts_with("x-") => {}
             name => {
+                value.consume();
                 let note = "unknown key in `deploy`; check the spelling";
                 cx.notes.change("unknown-keys", &format!("deploy.{name}"), service, &key.at, note);
             }
@@ -75,6 +83,7 @@ fn reservations(
         match key.name.as_str() {
             "cpus" => table.set("cpu", float(value)?),
             "memory" => {
+                value.consume();
                 let note = "memory reservations are ignored; a container is scheduled by its \
                             memory limit or, without one, by its actual use";
                 cx.notes.add(
@@ -88,6 +97,7 @@ fn reservations(
             // `devices::translate` reads it.
             "devices" => {}
             name => {
+                value.consume();
                 let note = "this resource reservation is not supported; see `quelea spec --help \
                  devices`";
                 cx.notes.add(
@@ -165,7 +175,7 @@ fn constraint(text: &str) -> Option<String> {
         .then(|| format!("{} {sign} {value}", label(name)))
 }
 
-fn update(scope: &mut Scope<'_>, update: &Node) -> Result<(), Error> {
+fn update(cx: &mut Cx<'_>, scope: &mut Scope<'_>, update: &Node) -> Result<(), Error> {
     let text = |key: &str| update.get(key).and_then(Node::scalar).unwrap_or_default();
     let at_once = update.get("parallelism").map_or(Ok(1), number)?;
     let table = scope.document.table("update");
@@ -179,6 +189,10 @@ fn update(scope: &mut Scope<'_>, update: &Node) -> Result<(), Error> {
     table.set("max_unavailable", missing);
     if text("failure_action") == "pause" || text("failure_action").is_empty() {
         table.set("on_failure", "pause");
+    }
+    if text("failure_action") == "continue" {
+        let (key, note) = ("deploy.update_config.failure_action", "a failed update is rolled back");
+        cx.notes.add(Weight::Differs, key, scope.service, &update.at, note);
     }
     if let Some(monitor) = update.get("monitor") {
         table.set("watch", crate::service::duration(monitor)?);
@@ -206,6 +220,7 @@ const READERS: [(&str, &str); 3] = [
 
 /// Notes the labels whose readers do not work here.
 pub(crate) fn labels(cx: &mut Cx<'_>, service: &str, value: &Node) {
+    value.consume();
     let mut others = false;
     for (name, node) in value.entries() {
         let is_off = name.name.ends_with(".enable")

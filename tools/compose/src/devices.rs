@@ -37,6 +37,7 @@ pub(crate) fn translate(
             continue;
         }
         let path = text.split(':').next().unwrap_or_default();
+        note_options(requests.notes, service, item, &text);
         let grant = name(path.trim_start_matches("/dev/"));
         let text = format!(
             "nodes must grant this device in node.toml: [grants] devices = {{ {grant} = \
@@ -71,6 +72,24 @@ pub(crate) fn translate(
         container.table.push("devices", format!("{kind}={count}"));
     }
     Ok(())
+}
+
+/// A granted device keeps its path, and can be read and written. `text` is the source, or all of
+/// `SOURCE[:TARGET][:PERMISSIONS]`.
+fn note_options(notes: &mut Notes, service: &str, item: &Node, text: &str) {
+    let mut parts = text.split(':').map(str::to_owned);
+    let source = parts.next().unwrap_or_default();
+    for part in parts.chain(item.text_at("target")).chain(item.text_at("permissions")) {
+        if part.starts_with('/') {
+            if part.trim_end_matches('/') != source.trim_end_matches('/') {
+                let note = format!("the container has the device at {source}, not at {part}");
+                notes.add(Weight::Lacking, "devices: target", service, &item.at, note);
+            }
+        } else if !part.contains('r') || !part.contains('w') {
+            let note = "a granted device can be read and written";
+            notes.unenforced("devices: permissions", service, &item.at, note);
+        }
+    }
 }
 
 /// Says what a counted device needs, and that it is not shared.

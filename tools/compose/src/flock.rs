@@ -1,6 +1,6 @@
 //! What a conversion knows of the flock, so that no edit of a file leads away from existing data.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use sched::spec::VolumeKind;
@@ -23,6 +23,17 @@ pub struct Flock {
     pub specs: Vec<Spec>,
     /// The names under which nodes grant network interfaces; `None` if that is unknown.
     pub interfaces: Option<BTreeSet<String>>,
+    /// The images that could be looked up, by their names in the input.
+    pub images: BTreeMap<String, Image>,
+}
+
+/// What an image declares.
+#[derive(Clone, Debug, Default)]
+pub struct Image {
+    /// The paths of its `VOLUME`.
+    pub volumes: Vec<String>,
+    /// Its `USER`, which is empty for root; `None` if that is unknown.
+    pub user: Option<String>,
 }
 
 /// One `kind = "local"` volume of an app, whichever replicas have it.

@@ -17,6 +17,12 @@ const RETRIES: u64 = 3;
 /// The longest probe period: traffic waits for the first success.
 const EVERY_MAX_MS: u64 = 5_000;
 
+/// Whether a service gets a readiness probe.
+pub(crate) fn has_check(service: &Node) -> bool {
+    let check = service.get("healthcheck").filter(|check| !is_true(check, "disable"));
+    check.is_some_and(|check| check.strings_at("test").first().is_some_and(|word| word != "NONE"))
+}
+
 /// A health check as `ready`.
 pub(crate) fn ready(
     cx: &mut Cx<'_>,
@@ -24,6 +30,9 @@ pub(crate) fn ready(
     node: &Node,
     table: &mut Table,
 ) -> Result<(), Error> {
+    if !has_check(node) {
+        node.consume_at("healthcheck");
+    }
     let Some(check) = node.get("healthcheck").filter(|check| !is_true(check, "disable")) else {
         return Ok(());
     };
@@ -93,6 +102,7 @@ pub(crate) fn restart(cx: &mut Cx<'_>, service: &str, node: &Node, table: &mut T
         || policy.is_some_and(|policy| policy.get("max_attempts").is_some());
     let note = note.as_deref().map(|note| note.split(':').next().unwrap_or_default());
     if is_bounded && !cx.is_job(service) {
+        node.consume_at("deploy.restart_policy.max_attempts");
         let at = node.get("restart").or(policy).map_or(&node.at, |node| &node.at);
         let note = "the retry limit is ignored; a failing container keeps being restarted, with \
             backoff";

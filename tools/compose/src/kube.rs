@@ -14,14 +14,16 @@ mod pod;
 mod policies;
 mod projected;
 mod routes;
+mod security;
 mod service;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::app::{self, checked};
 use crate::load::is_true;
 use crate::note::{Notes, Weight};
 use crate::scalar::decode_base64;
+use crate::unread::{self, Audit};
 use crate::write::{Document, Table, Toml};
 use crate::yaml::{Key, Node, Value};
 use crate::{App, Conversion, Error, Request, Source, ValueObject, values};
@@ -86,6 +88,7 @@ pub(crate) struct Cx<'a> {
     claims: claims::Claims<'a>,
     shares: Vec<crate::Share>,
     needless: Vec<String>,
+    non_root_images: BTreeSet<String>,
     /// The size of all variables and arguments so far.
     expanded_bytes: usize,
 }
@@ -152,6 +155,7 @@ pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Convers
         claims: claims::Claims::new(&objects),
         shares: Vec::new(),
         needless: Vec::new(),
+        non_root_images: BTreeSet::new(),
     };
     cx.gather(&objects);
     api::check(&mut cx, &objects);
@@ -174,6 +178,10 @@ pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Convers
         done.push(checked(&key, document)?);
     }
     done.append(&mut names);
+    cx.note_unread(&objects);
+    if crate::deployed::has_all(&request.flock, &done) {
+        cx.notes.accept_unenforced();
+    }
     if !cx.needless.is_empty() {
         let keys = cx.needless.join(", ");
         cx.notes.add(
@@ -195,6 +203,7 @@ pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Convers
         values: cx.values,
         unmounted,
         shares: cx.shares,
+        non_root_images: cx.non_root_images,
         notes,
         ..Conversion::default()
     })
@@ -204,6 +213,24 @@ impl<'a> Cx<'a> {
     fn needless(&mut self, key: &str) {
         if !self.needless.iter().any(|other| other == key) {
             self.needless.push(key.to_owned());
+        }
+    }
+
+    /// Containers and pods come first, so that their fields have one path in all kinds of workload.
+    fn note_unread(&mut self, objects: &[Object<'_>]) {
+        let mut audit = Audit::new(unread::kubernetes::RULES, &mut self.notes);
+        for object in objects {
+            if let Some(pod) = object.template().and_then(|template| template.get("spec")) {
+                for node in pod.items_at("initContainers").iter().chain(pod.items_at("containers"))
+                {
+                    audit.check("container", &object.name, node);
+                }
+                audit.check("pod", &object.name, pod);
+            }
+            audit.check(&object.kind, &object.name, object.node);
+        }
+        for key in audit.needless {
+            self.needless(&key);
         }
     }
 
@@ -255,7 +282,7 @@ impl<'a> Cx<'a> {
             }
             "Pod" if hooks::is_job(object) => document.top.set("kind", "job"),
             "Pod" => {}
-            kind if api::RBAC.contains(&kind) || routes::KINDS.contains(&kind) => return Ok(None),
+            kind if routes::KINDS.contains(&kind) => return Ok(None),
             "ConfigMap"
             | "Secret"
             | "Service"
@@ -267,7 +294,12 @@ impl<'a> Cx<'a> {
                 return Ok(None);
             }
             kind => {
-                if !NEEDLESS.contains(&kind) && !OTHERS.iter().any(|(other, ..)| *other == kind) {
+                // One note covers the whole object.
+                object.node.consume();
+                if !NEEDLESS.contains(&kind)
+                    && !api::RBAC.contains(&kind)
+                    && !OTHERS.iter().any(|(other, ..)| *other == kind)
+                {
                     let note = "this kind of object is not supported";
                     self.notes.change("kinds", kind, &object.name, &object.node.at, note);
                 }

@@ -7,7 +7,8 @@
 //! The stages, one module each: `yaml` → `vars` (interpolation), `canonical` (short forms written
 //! out), `merge`, `load` (settings, includes, `extends`, profiles) → `volumes` (the volume behind
 //! each mount) → `app` (a service as a spec) → `write` (TOML as a person would write it).
-//! Objects of Kubernetes go from `yaml` to `kube` and `write`.
+//! Objects of Kubernetes go from `yaml` to `kube` and `write`. At the end, `unread` reports the
+//! keys that no stage has consumed.
 //!
 //! The example `differential` compares the results with those of `docker compose config`.
 
@@ -16,6 +17,7 @@ mod app;
 mod canonical;
 mod depends;
 mod deploy;
+mod deployed;
 mod devices;
 mod dotenv;
 mod encoding;
@@ -36,6 +38,8 @@ mod scalar;
 mod service;
 mod shape;
 mod shares;
+mod tmpfs;
+mod unread;
 mod values;
 mod vars;
 mod volume_name;
@@ -49,7 +53,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 pub use encoding::{EncodingError, decode, is_utf16};
-pub use flock::{Flock, LocalVolume};
+pub use flock::{Flock, Image, LocalVolume};
 pub use load::is_project;
 pub use note::{Note, Weight};
 pub use shares::Share;
@@ -127,6 +131,8 @@ pub struct Conversion {
     pub builds: Vec<Build>,
     /// By image. One that is built is never pulled.
     pub pull_policies: BTreeMap<String, PullPolicy>,
+    /// The images whose own user must not be root. [`Flock::images`] has to name that user.
+    pub non_root_images: BTreeSet<String>,
     /// Volumes to create although no app mounts them. The specs describe all others.
     pub unmounted: Vec<UnmountedVolume>,
     /// The servers that the input names. Their classes must exist before their volumes.

@@ -41,6 +41,8 @@ pub(crate) struct Project {
     pub(crate) off: BTreeMap<String, Vec<String>>,
     /// A file beside the first one that Docker Compose would have read as well.
     pub(crate) ignored_override: Option<PathBuf>,
+    /// Each `include` and `extends`, which `root` no longer has.
+    pub(crate) directives: Vec<(&'static str, Node)>,
 }
 
 impl Project {
@@ -75,6 +77,7 @@ struct Loader<'a> {
     read: usize,
     read_bytes: usize,
     copies: usize,
+    directives: Vec<(&'static str, Node)>,
 }
 
 /// A file's base path and variables.
@@ -122,7 +125,10 @@ pub(crate) fn load(
     let off = settings::apply_profiles(request, &mut root, &vars);
     let ignored_override = settings::override_file(files, &dir)
         .filter(|path| given_dir.is_none() && paths.len() == 1 && path != first);
-    Ok(Project { name: loader.namespace, dir, root, vars, off, ignored_override })
+    // Checking and merging a value is not translating it.
+    root.unconsume();
+    let Loader { namespace: name, directives, .. } = loader;
+    Ok(Project { name, dir, root, vars, off, ignored_override, directives })
 }
 
 /// A project's name as Docker Compose normalises it. Unlike a namespace, it keeps underscores.
@@ -162,7 +168,15 @@ fn name_line(text: &str) -> Option<&str> {
 impl<'a> Loader<'a> {
     fn new(files: &'a dyn Files, request: &Request) -> Self {
         let home = request.vars.get("HOME").cloned().unwrap_or_default();
-        Self { files, home, namespace: String::new(), read: 0, read_bytes: 0, copies: 0 }
+        Self {
+            files,
+            home,
+            namespace: String::new(),
+            read: 0,
+            read_bytes: 0,
+            copies: 0,
+            directives: Vec::new(),
+        }
     }
 
     /// As in Docker Compose: from an option, a variable, the file, or the folder.
@@ -276,6 +290,7 @@ impl<'a> Loader<'a> {
                     document.tags.clear(&mut included);
                     add_included(&mut document.root, included);
                 }
+                self.directives.extend(include.map(|node| ("include", node)));
                 self.extend_all(&mut document, path, scope)?;
                 document.tags.clear(&mut whole);
                 merge(&mut whole, document.root, &[]);

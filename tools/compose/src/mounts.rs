@@ -1,7 +1,11 @@
 //! Translates a service's `volumes` into volumes, host directories or config objects.
 
+pub(crate) mod files;
+mod system;
+
 use std::path::{Path, PathBuf};
 
+use crate::deployed::Container;
 use crate::load::{Project, is_true};
 use crate::merge::WRITTEN_SOURCE;
 use crate::note::{Notes, Weight};
@@ -9,7 +13,7 @@ use crate::values::{is_private, value_bytes_max};
 use crate::volumes::{Base, Directories, Source};
 use crate::write::Table;
 use crate::yaml::{At, Node};
-use crate::{Entry, Error, Files};
+use crate::{Entry, Error, Files, Request};
 
 pub(crate) const KERNEL_PATH: &str =
     "cannot mount over a container's /proc or /sys; use another path, such as /host/sys";
@@ -57,6 +61,17 @@ const SYSTEM: [&str; 10] = [
     "/var/log",
     "/media",
 ];
+/// Files that only keep an empty directory in version control, or that a file manager leaves.
+const PLACEHOLDERS: [&str; 8] = [
+    ".gitkeep",
+    ".gitignore",
+    ".keep",
+    ".hgkeep",
+    ".empty",
+    ".placeholder",
+    ".DS_Store",
+    "Thumbs.db",
+];
 /// File extensions. A missing path with one of these was meant as a file.
 const ENDINGS: [&str; 28] = [
     "conf",
@@ -101,6 +116,26 @@ pub(crate) struct Mount {
     pub(crate) subpath: Option<String>,
     /// Its `x-quelea`.
     pub(crate) options: Option<Node>,
+    /// Local files that are mounted over it as secrets or configs, each with its target.
+    pub(crate) files: Vec<(PathBuf, String)>,
+    /// Only the image asks for it.
+    pub(crate) is_implied: bool,
+}
+
+impl Mount {
+    pub(crate) fn new(at: &At, target: &str, from: From) -> Self {
+        Self {
+            at: at.clone(),
+            target: target.to_owned(),
+            read_only: false,
+            from,
+            no_copy: false,
+            subpath: None,
+            options: None,
+            files: Vec::new(),
+            is_implied: false,
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -111,18 +146,18 @@ pub(crate) enum From {
     /// A file, or the files of a directory, as secrets or config objects.
     Files {
         source: PathBuf,
-        /// Each with its path in the container.
-        files: Vec<(PathBuf, String)>,
+        /// Set for a directory that hides the image's.
+        directory: Option<Base>,
     },
     Tmpfs {
-        bytes: Option<String>,
-        mode: Option<String>,
+        options: String,
     },
 }
 
 pub(crate) struct Reader<'a, 'p> {
     pub(crate) files: &'a dyn Files,
     pub(crate) project: &'a Project,
+    pub(crate) request: &'a Request,
     pub(crate) directories: &'a mut Directories<'p>,
 }
 
@@ -159,11 +194,6 @@ impl Reader<'_, '_> {
         };
         let source = text("source").unwrap_or_default();
         let inner = item.get("volume");
-        if let Some(way) = item.get("bind").and_then(|bind| bind.get("propagation")) {
-            let note = "mount propagation is not supported; later mounts on the node are not \
-                        visible in the container";
-            notes.add(Weight::Lacking, "volumes: propagation", service, &way.at, note);
-        }
         let is_volume = text("type").is_none_or(|kind| kind == "volume");
         if is_volume && !source.is_empty() && self.project.volume(&source).is_none() {
             let error =
@@ -175,11 +205,15 @@ impl Reader<'_, '_> {
         }
         let from = match text("type").as_deref() {
             Some("tmpfs") => {
-                let tmpfs = item.get("tmpfs");
-                let of = |key: &str| tmpfs.and_then(|tmpfs| tmpfs.get(key)?.scalar());
-                Some(From::Tmpfs { bytes: of("size"), mode: of("mode") })
+                let size = item.text_at("tmpfs.size").map(|size| format!("size={size}"));
+                let mode = item.text_at("tmpfs.mode").and_then(|mode| mode.parse::<u32>().ok());
+                let mode = mode.map(|mode| format!("mode={mode:04o}"));
+                Some(From::Tmpfs { options: [size, mode].map(Option::unwrap_or_default).join(",") })
             }
-            Some("bind") => self.bind(service, item, Path::new(&source), &target, notes),
+            Some("bind") => {
+                let from = self.bind(service, item, Path::new(&source), &target, notes);
+                from.map(|from| self.check_upload(service, item, &target, from, notes))
+            }
             Some("volume") | None => Some(self.volume(service, &at, &source, &target, notes)),
             Some(kind) => {
                 let note = format!("volumes of type {kind} are not supported");
@@ -188,14 +222,68 @@ impl Reader<'_, '_> {
             }
         };
         let no_copy = inner.is_some_and(|inner| is_true(inner, "nocopy"));
-        let read_only = is_true(item, "read_only");
+        let declared = self.project.volume(&source).filter(|_| is_volume);
+        let flags = declared.and_then(|volume| volume.text_at("driver_opts.o")).unwrap_or_default();
+        let is_host = matches!(from, Some(From::Host(_)));
+        let read_only = is_true(item, "read_only")
+            || (is_host && flags.split(',').any(|flag| flag.trim() == "ro"));
         let subpath = item.text_at("volume.subpath").filter(|path| is_volume && !path.is_empty());
         let options = item.get("x-quelea").cloned();
+        item.consume_at("x-quelea");
         if options.is_some() && !matches!(from, Some(From::Volume(_))) {
             let note = "ignored: this mount does not become a volume";
             notes.add(Weight::Lacking, "volumes: x-quelea", service, &at, note);
         }
-        Ok(from.map(|from| Mount { at, target, read_only, from, no_copy, subpath, options }))
+        let Some(from) = from else {
+            // A note says that the whole mount is left out.
+            item.consume();
+            return Ok(None);
+        };
+        let files = match &from {
+            From::Files { source, directory: None } => vec![(source.clone(), target.clone())],
+            From::Files { source, .. } => self.small_files(source, &target).unwrap_or_default(),
+            _ => Vec::new(),
+        };
+        Ok(Some(Mount {
+            read_only,
+            no_copy,
+            subpath,
+            options,
+            files,
+            ..Mount::new(&at, &target, from)
+        }))
+    }
+
+    /// Keeps the system's files from being uploaded, and notes what an upload changes.
+    fn check_upload(
+        &self,
+        service: &str,
+        item: &Node,
+        target: &str,
+        from: From,
+        notes: &mut Notes,
+    ) -> From {
+        let From::Files { source, directory } = &from else { return from };
+        let (at, shown) = (&item.at, self.project.shown(source));
+        let is_relative = base(item) == Base::Project;
+        if system::contains(source, &self.project.dir, is_relative) {
+            let container = Container::of_service(self.request, &self.project.name, service);
+            if !container.has_files(target) {
+                note_host_path(at, source, notes);
+                return From::Host(source.clone());
+            }
+            let effect = "it is uploaded from this machine, not mounted from the node";
+            container.note_kept(&format!("volumes: {shown}"), effect, at, notes);
+        } else if !is_relative && !source.starts_with(&self.project.dir) {
+            let note = "uploaded from this machine, although it is outside the project";
+            notes.add(Weight::Differs, "volumes", &shown, at, note);
+        }
+        if directory.is_none() && !is_true(item, "read_only") {
+            let note = "a mounted file is read-only; add `:ro`, or if the service writes to it, keep \
+                        it in a volume";
+            notes.add(Weight::Differs, "volumes", &shown, at, note);
+        }
+        from
     }
 
     fn volume(
@@ -214,10 +302,17 @@ impl Reader<'_, '_> {
         let options = declared.and_then(|node| node.get("driver_opts"));
         let option =
             |key: &str| options.and_then(|options| options.get(key)?.scalar()).unwrap_or_default();
+        let device = option("device");
         match option("type").as_str() {
-            "tmpfs" => return From::Tmpfs { bytes: None, mode: None },
-            "none" if !option("device").is_empty() => return From::Host(option("device").into()),
-            _ => {}
+            "tmpfs" => return From::Tmpfs { options: option("o") },
+            "none" if !device.is_empty() => return From::Host(device.into()),
+            "nfs" | "nfs4" | "cifs" | "smb3" => {}
+            "" if device.is_empty() && option("o").is_empty() => {}
+            _ => {
+                let note = "ignored, so the volume is on the node's disk; `type` can be none, tmpfs, \
+                            nfs or cifs";
+                notes.add(Weight::Lacking, "volumes: driver_opts", source, at, note);
+            }
         }
         let driver = declared.and_then(|node| node.get("driver")).and_then(Node::scalar);
         if let Some(driver) = driver.filter(|driver| driver != "local") {
@@ -278,8 +373,7 @@ impl Reader<'_, '_> {
             Some(Entry::File { bytes, mode }) => {
                 let most = value_bytes_max(is_private(mode));
                 if bytes <= most as u64 {
-                    let files = vec![(source.to_owned(), target.to_owned())];
-                    return Some(From::Files { source: source.to_owned(), files });
+                    return Some(From::Files { source: source.to_owned(), directory: None });
                 }
                 let note = format!(
                     "{shown} is too large to mount (more than {most} bytes); add the file to the \
@@ -288,7 +382,7 @@ impl Reader<'_, '_> {
                 notes.change("large-files", "volumes", service, at, note);
                 None
             }
-            Some(Entry::Directory) => Some(self.directory(item, source, target, notes)),
+            Some(Entry::Directory) => Some(self.directory(service, item, source, target, notes)),
             Some(Entry::Other) => {
                 let note = format!(
                     "{shown} is a socket or a device and is left out: a spec can mount it with \
@@ -296,6 +390,10 @@ impl Reader<'_, '_> {
                 );
                 notes.add(Weight::Lacking, "volumes", service, at, note);
                 None
+            }
+            None if system::is_file(source) && !self.directories.is_in_volume(source) => {
+                note_host_path(at, source, notes);
+                Some(From::Host(source.to_owned()))
             }
             None if is_file_name(&last) || is_file_name(target) => {
                 let note = "the file does not exist and would not be mounted (Docker would create an \
@@ -308,13 +406,32 @@ impl Reader<'_, '_> {
     }
 
     /// Translates a bind mount of a directory that exists on the operator's machine.
-    fn directory(&mut self, item: &Node, source: &Path, target: &str, notes: &mut Notes) -> From {
+    fn directory(
+        &mut self,
+        service: &str,
+        item: &Node,
+        source: &Path,
+        target: &str,
+        notes: &mut Notes,
+    ) -> From {
         let is_config = is_true(item, "read_only")
             || target.starts_with("/etc/")
             || target.contains("entrypoint");
         match self.small_files(source, target) {
             Some(files) if files.is_empty() => self.directories.add(source, base(item)),
-            Some(files) if is_config => From::Files { source: source.to_owned(), files },
+            Some(_) if is_config => {
+                From::Files { source: source.to_owned(), directory: Some(base(item)) }
+            }
+            Some(files) if files.iter().all(|(path, _)| is_placeholder(path)) => {
+                let container = Container::of_service(self.request, &self.project.name, service);
+                let deployed = container.volumes().find(|(path, _)| *path == target);
+                if deployed.is_none_or(|(_, volume)| volume.path.is_none()) {
+                    return self.directories.add(source, base(item));
+                }
+                let key = format!("volumes: {}", self.project.shown(source));
+                container.note_kept(&key, "it is a host path, not a new volume", &item.at, notes);
+                From::Host(source.to_owned())
+            }
             _ if self.directories.is_in_volume(source) => {
                 let note = "the directory is a named volume already, so the files on this machine \
                             are not used; copy them in with `quelea volume import`";
@@ -323,6 +440,16 @@ impl Reader<'_, '_> {
             }
             _ => {
                 note_host_path(&item.at, source, notes);
+                if !is_true(item, "read_only") {
+                    let note = "a host path does not move with its pod; grant it on one node only";
+                    notes.add(
+                        Weight::Differs,
+                        "volumes",
+                        &self.project.shown(source),
+                        &item.at,
+                        note,
+                    );
+                }
                 From::Host(source.to_owned())
             }
         }
@@ -361,6 +488,10 @@ fn base(item: &Node) -> Base {
         Some('~') => Base::Home,
         _ => Base::Project,
     }
+}
+
+fn is_placeholder(path: &Path) -> bool {
+    PLACEHOLDERS.iter().any(|name| path.ends_with(name))
 }
 
 fn is_file_name(path: &str) -> bool {

@@ -44,6 +44,7 @@ impl Attachment {
                 || declared.is_some_and(|network| {
                     is_true(network, "external") || network.at_path("external.name").is_some()
                 });
+            declared.into_iter().for_each(|network| network.consume_at("external"));
             self.has_gateway |= !declared.is_some_and(|network| is_true(network, "internal"));
             self.networks.insert(own_name.unwrap_or_else(|| key.to_owned()));
         }

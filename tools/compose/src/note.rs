@@ -10,6 +10,18 @@ pub(crate) const DOCKER_SOCKET: &str = "the Docker socket is not available, so p
     discover or manage containers through it will not work; the built-in ingress routes by labels, \
     and `quelea ps`, `quelea logs` and Quelea's API show and manage apps";
 
+pub(crate) const SECCOMP: &str =
+    "the default seccomp filter applies; install yours on the nodes and set `seccomp` in a spec";
+pub(crate) const SECURITY_MODULES: &str = "pods get no AppArmor profile and no SELinux label";
+pub(crate) const SANDBOX: &str = "the pod runs on the node's kernel, in a user namespace";
+/// The `--force` value for a key that restricts access and is not enforced.
+const UNENFORCED: &str = "restrictions";
+
+/// Whether a container runtime gives each pod a kernel of its own.
+pub(crate) fn is_sandbox(runtime: &str) -> bool {
+    ["runsc", "gvisor", "kata", "firecracker", "krun"].iter().any(|name| runtime.contains(name))
+}
+
 /// How much a note matters. The first matters most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Weight {
@@ -103,6 +115,18 @@ impl Notes {
         text: impl Into<String>,
     ) {
         self.note(Weight::Change, key, of, at, text.into()).force = Some(force);
+    }
+
+    /// A key that restricts access, and that Quelea cannot honour.
+    pub(crate) fn unenforced(&mut self, key: &str, of: &str, at: &At, text: &str) {
+        self.change(UNENFORCED, key, of, at, format!("not enforced: {text}"));
+    }
+
+    /// Lets such keys pass, for apps that run without them already.
+    pub(crate) fn accept_unenforced(&mut self) {
+        for note in self.list.iter_mut().filter(|note| note.force == Some(UNENFORCED)) {
+            (note.weight, note.force) = (Weight::Lacking, None);
+        }
     }
 
     /// A service that cannot work, and that is deployed only with `force`.

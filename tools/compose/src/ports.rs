@@ -1,6 +1,8 @@
 //! `ports`: `127.0.0.1:8000-8010:80-90/udp` and its long form.
 
 use crate::Error;
+use crate::note::Notes;
+use crate::write::Table;
 use crate::yaml::{At, Key, Node, Value};
 
 /// Expands the short form of each entry. Ranges stay ranges.
@@ -46,6 +48,22 @@ fn split(text: &str) -> Option<Parts<'_>> {
     let address = address.trim_start_matches('[').trim_end_matches(']');
     let fine = range(target).is_some() && (published.is_empty() || range(published).is_some());
     fine.then_some(Parts { address, published, target, protocol })
+}
+
+/// Limits a `[[publish]]` entry to one address of the nodes.
+pub(crate) fn bind(entry: &mut Table, address: &str, of: &str, at: &At, notes: &mut Notes) {
+    match address {
+        "" | "0.0.0.0" | "::" => {}
+        "::1" | "localhost" => entry.set("address", "127.0.0.1"),
+        _ if address.contains(':') => {
+            let note = format!(
+                "cannot publish on the IPv6 address {address}; the port would be open on all IPv4 \
+                 addresses"
+            );
+            notes.change("ports", "ports", of, at, note);
+        }
+        _ => entry.set("address", address),
+    }
 }
 
 /// `80` or `80-90`.

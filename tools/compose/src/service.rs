@@ -4,15 +4,15 @@ use sched::spec::{template, units};
 
 use crate::app::{Cx, caps, name, sysctl};
 use crate::environment::environment;
-use crate::mounts::{From, mount_entry};
-use crate::note::{DOCKER_SOCKET, Weight};
+use crate::mounts::{From, files, mount_entry};
+use crate::note::{DOCKER_SOCKET, SANDBOX, SECCOMP, SECURITY_MODULES, Weight, is_sandbox};
 use crate::scalar::truth;
 use crate::write::{Container, Document, Table, Toml};
 use crate::yaml::{Key, Node};
-use crate::{Error, deploy, devices, health, ports};
+use crate::{Error, deploy, devices, health, ports, tmpfs};
 
 /// Keys that can be dropped without loss, or whose meaning is covered elsewhere.
-const NEEDLESS: [&str; 15] = [
+const NEEDLESS: [&str; 14] = [
     "annotations",
     "attach",
     "cgroup",
@@ -20,7 +20,6 @@ const NEEDLESS: [&str; 15] = [
     "develop",
     "expose",
     "isolation",
-    "label_file",
     "mac_address",
     "mem_swappiness",
     "memswap_limit",
@@ -30,7 +29,7 @@ const NEEDLESS: [&str; 15] = [
     "uts",
 ];
 /// Keys that other modules read.
-const ELSEWHERE: [&str; 13] = [
+const ELSEWHERE: [&str; 12] = [
     "build",
     "cap_add",
     "cap_drop",
@@ -41,12 +40,11 @@ const ELSEWHERE: [&str; 13] = [
     "environment",
     "image",
     "links",
-    "profiles",
     "volumes",
     "volumes_from",
 ];
 /// Compose keys without an equivalent, each with its alternative.
-const LACKING: [(&str, &str); 13] = [
+const LACKING: [(&str, &str); 14] = [
     ("cpu_rt_period", "real-time CPU scheduling is not supported"),
     ("cpu_rt_runtime", "real-time CPU scheduling is not supported"),
     ("credential_spec", "this Windows-only key is not supported"),
@@ -55,6 +53,7 @@ const LACKING: [(&str, &str); 13] = [
         "external_links",
         "external links are not supported; connect to NAME.NAMESPACE, such as db.shop",
     ),
+    ("label_file", "label files are not read; put the labels for routes into `labels`"),
     ("models", "models are not supported; run the model server as a separate service"),
     (
         "oom_kill_disable",
@@ -132,6 +131,8 @@ fn program(table: &mut Table, key: &str, node: &Node) {
     }
     let words = || strings(node).iter().map(|word| template::escape(word)).collect::<Vec<_>>();
     match key {
+        // Docker reads this as no entrypoint.
+        "entrypoint" if words() == [""] => table.set("command", Vec::<String>::new()),
         "entrypoint" => table.set("command", words()),
         "command" => table.set("args", words()),
         "user" => table.set("user", node.scalar().unwrap_or_default()),
@@ -154,7 +155,16 @@ fn other(
         _ if ELSEWHERE.contains(&name) || name.starts_with("x-") => {}
         // Nothing, or a variable that is not set.
         _ if value.is_null() || value.scalar().is_some_and(|text| text.is_empty()) => {}
-        _ if NEEDLESS.contains(&name) => cx.needless(name),
+        // The loader has applied them.
+        "profiles" => value.consume(),
+        "cgroup" | "uts" | "userns_mode" if text == "host" => {
+            let note = "host namespaces are not supported; the pod gets its own";
+            cx.notes.add(Weight::Lacking, &format!("{name}: host"), service, &key.at, note);
+        }
+        _ if NEEDLESS.contains(&name) => {
+            value.consume();
+            cx.needless(name);
+        }
         "ports" => {
             if !scope.is_init {
                 publish(cx, service, value, scope.document);
@@ -188,7 +198,9 @@ fn other(
         }
         "tmpfs" => {
             for item in value.items() {
-                table.push("tmpfs", tmpfs(item)?);
+                let text = item.scalar().unwrap_or_default();
+                let (path, options) = text.split_once(':').unwrap_or((&text, ""));
+                table.push("tmpfs", tmpfs::entry(path, options, service, &item.at, &mut cx.notes));
             }
         }
         "ulimits" => table.set("rlimits", rlimits(value)),
@@ -201,6 +213,7 @@ fn other(
                 table.set("cpu_max", Toml::Float((quota / period * 1000.0).round() / 1000.0));
             }
         }
+        "cpu_period" if scope.node.get("cpu_quota").is_none() => cx.needless(name),
         "cpu_period" => {}
         "cpu_percent" => cx.notes.add(
             Weight::Lacking,
@@ -226,10 +239,11 @@ fn other(
         // `devices::translate` reads these.
         "devices" | "gpus" => {}
         "runtime" if matches!(text.as_str(), "nvidia" | "runc") => {}
+        "runtime" if is_sandbox(&text) => cx.notes.unenforced(name, service, &key.at, SANDBOX),
         "secrets" | "configs" => cx.given(service, name, value, table)?,
         "logging" => logging(cx, service, value, table),
         "extra_hosts" => hosts(cx, service, value, scope.document),
-        "blkio_config" => blkio(cx, value, table)?,
+        "blkio_config" => blkio(value, table)?,
         "pid" | "ipc" => namespace(cx, service, key, &text, scope.document),
         "sysctls" => {
             for (key, value) in value.entries() {
@@ -244,16 +258,20 @@ fn other(
             cx.notes.add(Weight::Differs, name, service, &key.at, note);
         }
         "dns" | "dns_search" | "dns_opt" => {
+            value.consume();
             let note = "custom DNS settings are ignored; the node's resolvers are used";
             cx.notes.add(Weight::Differs, name, service, &key.at, note);
         }
-        _ => match LACKING.iter().find(|(other, _)| *other == name) {
-            Some((_, note)) => cx.notes.add(Weight::Lacking, name, service, &key.at, *note),
-            None => {
-                let note = "unknown service key; check the spelling";
-                cx.notes.change("unknown-keys", name, service, &key.at, note);
+        _ => {
+            value.consume();
+            match LACKING.iter().find(|(other, _)| *other == name) {
+                Some((_, note)) => cx.notes.add(Weight::Lacking, name, service, &key.at, *note),
+                None => {
+                    let note = "unknown service key; check the spelling";
+                    cx.notes.change("unknown-keys", name, service, &key.at, note);
+                }
             }
-        },
+        }
     }
     Ok(())
 }
@@ -334,21 +352,6 @@ pub(crate) fn duration(node: &Node) -> Result<String, Error> {
     milliseconds(node).map(units::show_duration)
 }
 
-/// `/run:size=64m,mode=1770`.
-fn tmpfs(item: &Node) -> Result<Table, Error> {
-    let text = item.scalar().unwrap_or_default();
-    let (path, options) = text.split_once(':').unwrap_or((&text, ""));
-    let mut table = Table::default().with("path", path);
-    for option in options.split(',') {
-        match option.split_once('=') {
-            Some(("size", bytes)) => table.set("size", size(&Node::text(&item.at, bytes))?),
-            Some(("mode", mode)) => table.set("mode", mode),
-            _ => {}
-        }
-    }
-    Ok(table)
-}
-
 fn rlimits(value: &Node) -> Table {
     let mut table = Table::default();
     for (key, limit) in value.entries() {
@@ -371,7 +374,7 @@ fn publish(cx: &mut Cx<'_>, service: &str, value: &Node, document: &mut Document
     for item in value.items() {
         let text = |key: &str| item.get(key).and_then(Node::scalar).unwrap_or_default();
         let Some((to, to_end)) = ports::range(&text("target")) else { continue };
-        let published = text("published");
+        let [published, protocol, address] = ["published", "protocol", "host_ip"].map(text);
         let Some((port, end)) = ports::range(&published) else {
             let note = "a port without a host port is reachable only by other apps; use `quelea \
                         port-forward` to reach it";
@@ -384,7 +387,7 @@ fn publish(cx: &mut Cx<'_>, service: &str, value: &Node, document: &mut Document
             cx.notes.add(Weight::Differs, "ports: 80, 443", service, &item.at, note);
             continue;
         }
-        let protocol = text("protocol").to_ascii_lowercase();
+        let protocol = protocol.to_ascii_lowercase();
         if !matches!(protocol.as_str(), "" | "tcp" | "udp") {
             let note = "only TCP and UDP ports are published";
             cx.notes.add(Weight::Lacking, &format!("ports: {protocol}"), service, &item.at, note);
@@ -402,18 +405,7 @@ fn publish(cx: &mut Cx<'_>, service: &str, value: &Node, document: &mut Document
         if protocol == "udp" {
             table.set("protocol", "udp");
         }
-        match text("host_ip").as_str() {
-            "" | "0.0.0.0" | "::" => {}
-            "::1" | "localhost" => table.set("address", "127.0.0.1"),
-            address if address.contains(':') => {
-                let note = format!(
-                    "cannot publish on the IPv6 address {address}; the port would be open on all \
-                     IPv4 addresses"
-                );
-                cx.notes.change("ports", "ports", service, &item.at, note);
-            }
-            address => table.set("address", address),
-        }
+        ports::bind(&mut table, &address, service, &item.at, &mut cx.notes);
         if !document.publish.iter().any(|other| covers(other, &table)) {
             document.publish.retain(|other| !covers(&table, other));
             document.publish.push(table);
@@ -477,12 +469,21 @@ fn security(cx: &mut Cx<'_>, service: &str, value: &Node, table: &mut Table) {
                      filter";
                 cx.notes.add(Weight::Differs, "security_opt: seccomp", service, &item.at, note);
             }
-            _ if text.starts_with("label:") || text.starts_with("apparmor:") => {
+            "label:disable"
+            | "label:type:spc_t"
+            | "label:type:container_runtime_t"
+            | "apparmor:unconfined"
+            | "apparmor:docker-default" => {
                 cx.needless("security_opt: label, apparmor");
             }
+            _ if text.starts_with("label:") || text.starts_with("apparmor:") => {
+                cx.notes.unenforced("security_opt", service, &item.at, SECURITY_MODULES);
+            }
+            _ if text.starts_with("seccomp:") => {
+                cx.notes.unenforced("security_opt: seccomp", service, &item.at, SECCOMP);
+            }
             _ => {
-                let note = "this security option is ignored; for a custom seccomp filter, install \
-                            it on the nodes and set `seccomp` in the spec";
+                let note = format!("the option `{text}` is not supported, and ignored");
                 cx.notes.add(Weight::Lacking, "security_opt", service, &item.at, note);
             }
         }
@@ -518,8 +519,8 @@ fn hosts(cx: &mut Cx<'_>, service: &str, value: &Node, document: &mut Document) 
         let address = address.items().first().unwrap_or(address).scalar().unwrap_or_default();
         if address == "host-gateway" {
             let note = format!(
-                "`host-gateway` is not supported for {}; connect to the node by its own name or \
-                 address",
+                "`host-gateway` is not supported for {}; pods reach only the published ports of \
+                 a node, so run that server as an app, or on a machine outside the flock",
                 key.name
             );
             cx.notes.add(Weight::Lacking, "extra_hosts", service, &key.at, note);
@@ -534,7 +535,7 @@ fn hosts(cx: &mut Cx<'_>, service: &str, value: &Node, document: &mut Document) 
     }
 }
 
-fn blkio(cx: &mut Cx<'_>, value: &Node, table: &mut Table) -> Result<(), Error> {
+fn blkio(value: &Node, table: &mut Table) -> Result<(), Error> {
     let mut io = Table::default();
     for (key, node) in value.entries() {
         let rate = || node.items().first().and_then(|item| item.get("rate"));
@@ -544,7 +545,7 @@ fn blkio(cx: &mut Cx<'_>, value: &Node, table: &mut Table) -> Result<(), Error> 
             ("device_write_bps", Some(rate)) => io.set("write", size(rate)?),
             ("device_read_iops", Some(rate)) => io.set("read_ops", number(rate)?),
             ("device_write_iops", Some(rate)) => io.set("write_ops", number(rate)?),
-            _ => cx.needless("blkio_config: weight_device"),
+            _ => {}
         }
     }
     table.set("io", io);
@@ -561,30 +562,31 @@ fn namespace(cx: &mut Cx<'_>, service: &str, key: &Key, text: &str, document: &m
         let note =
             "only services in one pod share an IPC namespace; add network_mode: service:NAME";
         cx.notes.add(Weight::Lacking, "ipc: service", service, &key.at, note);
+    } else if text == "none" || (text.starts_with("container:") && cx.is_lead(service)) {
+        let note = "the pod gets its own IPC namespace, with /dev/shm";
+        cx.notes.add(Weight::Differs, &key.name, service, &key.at, note);
     }
 }
 
 fn mounts(cx: &mut Cx<'_>, scope: &mut Scope<'_>, table: &mut Table) -> Result<(), Error> {
+    let mut hidden = Vec::new();
     for mount in cx.volumes.mounts[scope.service].clone() {
         let at = &mount.at;
+        for (path, target) in &mount.files {
+            cx.file(scope.service, at, path, target, table);
+        }
         let volume = match &mount.from {
-            From::Tmpfs { bytes, mode } => {
-                let mut tmpfs = Table::default().with("path", mount.target.as_str());
-                if let Some(bytes) =
-                    bytes.as_ref().and_then(|text| size(&Node::text(at, text.as_str())).ok())
-                {
-                    tmpfs.set("size", bytes);
-                }
-                if let Some(mode) = mode.as_ref().and_then(|mode| mode.parse::<u32>().ok()) {
-                    tmpfs.set("mode", format!("{mode:04o}"));
-                }
-                table.push("tmpfs", tmpfs);
+            From::Tmpfs { .. } if mount.read_only => {
+                hidden.push(mount.target);
                 continue;
             }
-            From::Files { files, .. } => {
-                for (path, target) in files {
-                    cx.file(scope.service, at, path, target, table);
-                }
+            From::Tmpfs { options } => {
+                let entry = tmpfs::entry(&mount.target, options, scope.service, at, &mut cx.notes);
+                table.push("tmpfs", entry);
+                continue;
+            }
+            From::Files { directory, .. } => {
+                hidden.extend(directory.map(|_| mount.target));
                 continue;
             }
             From::Volume(source) => {
@@ -602,6 +604,7 @@ fn mounts(cx: &mut Cx<'_>, scope: &mut Scope<'_>, table: &mut Table) -> Result<(
         let name = scope.document.add_volume(volume);
         table.push("mounts", mount_entry(name, mount.target, mount.subpath, mount.read_only));
     }
+    files::hide(hidden, table, scope.document);
     Ok(())
 }
 

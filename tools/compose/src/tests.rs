@@ -3,8 +3,11 @@
 
 mod claims;
 mod edits;
+mod fields;
 mod isolation;
 mod manifests;
+mod meaning;
+mod mounts;
 mod reading;
 mod routes;
 mod scheduling;
@@ -393,6 +396,7 @@ configs: { motd: { content: "hi ${SET}" } }
     let kinds: Vec<(&str, VolumeKind)> =
         spec.volumes.iter().map(|v| (v.name.as_str(), v.kind)).collect();
     let expected = [
+        ("init", VolumeKind::Named),
         ("data", VolumeKind::Named),
         ("shop-full", VolumeKind::Host),
         ("media", VolumeKind::Named),

@@ -162,10 +162,12 @@ impl Cx<'_> {
                 given.set("path", target);
             }
             if let Some(mode) = item.get("mode") {
+                mode.consume();
                 given.set("mode", mode_text(mode));
             }
-            if let Some(uid) = text("uid") {
-                given.set("owner", format!("{uid}:{}", text("gid").unwrap_or_else(|| "0".into())));
+            let ids = ["uid", "gid"].map(text);
+            if ids.iter().any(Option::is_some) {
+                given.set("owner", ids.map(|id| id.unwrap_or_else(|| "0".into())).join(":"));
             }
             table.push(section, given);
         }
@@ -181,8 +183,9 @@ impl Cx<'_> {
         node: &Node,
     ) -> Result<String, Error> {
         let text = |key: &str| node.get(key).and_then(Node::scalar);
-        if is_true(node, "external") {
-            let value = value_name(&text("name").unwrap_or_else(|| name.to_owned()));
+        let outer = node.text_at("external.name");
+        if is_true(node, "external") || outer.is_some() {
+            let value = value_name(&text("name").or(outer).unwrap_or_else(|| name.to_owned()));
             let word = if is_secret { "secret" } else { "config" };
             let note = format!(
                 "the {word} `{value}` must exist; create it with: quelea {word} set {}/{value}",

@@ -8,6 +8,7 @@ mod declared;
 mod directories;
 mod entry_names;
 mod inherit;
+mod of_images;
 mod options;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +20,7 @@ pub(crate) use self::directories::{Base, Directories};
 use self::entry_names::EntryNames;
 use crate::depends::Parts;
 use crate::load::Project;
-use crate::mounts::{From, Mount, Reader};
+use crate::mounts::{From, Mount, Reader, files::add_volumes};
 use crate::note::{Notes, Weight};
 use crate::write::Table;
 use crate::yaml::At;
@@ -140,11 +141,13 @@ impl<'a> Volumes<'a> {
         notes: &mut Notes,
     ) -> Result<Self, Error> {
         let mut directories = Directories::new(project, request);
-        let mut reader = Reader { files, project, directories: &mut directories };
+        let mut reader = Reader { files, project, request, directories: &mut directories };
         let mut mounts = Mounts::new();
         for (key, service) in project.services() {
             mounts.insert(key.name.clone(), reader.of(&key.name, service, notes)?);
         }
+        add_volumes((request, &project.name), &mut mounts, &mut directories, notes);
+        of_images::add(request, project, parts, &mut mounts, notes);
         let names = EntryNames::new(project, &request.flock, &directories, &mounts);
         let mut volumes = Self { project, request, mounts, by_source: BTreeMap::new() };
         volumes.check_subpaths(&names, notes);

@@ -2,6 +2,7 @@
 
 mod repair;
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
@@ -42,6 +43,8 @@ pub(crate) struct Node {
     pub(crate) at: At,
     pub(crate) value: Value,
     pub(crate) merge: Merge,
+    /// Set by reading a scalar, or by [`Node::consume`]. `unread` reports the other nodes.
+    is_consumed: Cell<bool>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -74,7 +77,7 @@ pub(crate) enum Merge {
 
 impl Node {
     pub(crate) fn new(at: &At, value: Value) -> Self {
-        Self { at: at.clone(), value, merge: Merge::Deep }
+        Self { at: at.clone(), value, merge: Merge::Deep, is_consumed: Cell::new(false) }
     }
 
     pub(crate) fn text(at: &At, text: impl Into<String>) -> Self {
@@ -83,19 +86,42 @@ impl Node {
 
     /// A scalar as a program gets it.
     pub(crate) fn scalar(&self) -> Option<String> {
-        match &self.value {
-            Value::Plain(text) => Some(crate::scalar::written(text)),
-            Value::Text(text) => Some(text.clone()),
-            _ => None,
-        }
+        let text = self.literal()?;
+        Some(match self.value {
+            Value::Plain(_) => crate::scalar::written(text),
+            _ => text.to_owned(),
+        })
     }
 
     /// A scalar exactly as it is written, for data that must not be read as a number or a date.
     pub(crate) fn literal(&self) -> Option<&str> {
         match &self.value {
-            Value::Plain(text) | Value::Text(text) => Some(text),
+            Value::Plain(text) | Value::Text(text) => {
+                self.consume();
+                Some(text)
+            }
             _ => None,
         }
+    }
+
+    /// Marks the node and all below it as dealt with, for example by a note on the whole.
+    pub(crate) fn consume(&self) {
+        self.is_consumed.set(true);
+    }
+
+    pub(crate) fn consume_at(&self, path: &str) {
+        self.at_path(path).into_iter().for_each(Node::consume);
+    }
+
+    /// Marks the whole tree as unread.
+    pub(crate) fn unconsume(&self) {
+        self.is_consumed.set(false);
+        self.items().iter().for_each(Node::unconsume);
+        self.entries().iter().for_each(|(_, node)| node.unconsume());
+    }
+
+    pub(crate) fn is_consumed(&self) -> bool {
+        self.is_consumed.get()
     }
 
     pub(crate) fn is_null(&self) -> bool {
@@ -262,7 +288,7 @@ impl Builder {
             Event::Scalar(text, style, anchor, tag) => {
                 let suffix = tag.as_ref().map(|tag| tag.suffix.as_str());
                 let value = scalar(text.into_owned(), style, suffix);
-                self.node(Node { at, value, merge: merge(suffix) }, anchor)
+                self.node(Node { merge: merge(suffix), ..Node::new(&at, value) }, anchor)
             }
             Event::SequenceStart(anchor, tag) => {
                 self.begin(at, anchor, merge(tag.as_ref().map(|tag| tag.suffix.as_str())), false)
@@ -276,7 +302,7 @@ impl Builder {
                     true => Value::Map(merged(open.map)?),
                     false => Value::List(open.list),
                 };
-                self.node(Node { at: open.at, value, merge: open.merge }, open.anchor)
+                self.node(Node { merge: open.merge, ..Node::new(&open.at, value) }, open.anchor)
             }
             Event::Alias(anchor) => {
                 let Some(Anchor { node, size, depth }) = self.anchors.get(&anchor) else {

@@ -1,6 +1,7 @@
 //! Deploys an image, a spec, or several specs as one change.
 
 mod constraints;
+mod images;
 mod level;
 pub mod plan;
 pub mod reach;
@@ -98,16 +99,21 @@ async fn load(context: &Context, args: &Input) -> Result<(Change, VolumePlan)> {
     Ok((change, volumes))
 }
 
-/// How a Compose file is converted depends on the flock's volumes, and which of those matter on the
-/// file. So a draft, for an empty flock, comes first.
+/// How a file is converted depends on its images and the flock's volumes, and which of those matter
+/// on the file. So a draft, for an empty flock, comes first.
 async fn several(context: &Context, args: &Input) -> Result<(Change, Inventory)> {
     let (what, reporter) = (args.all(), context.reporter());
-    let lenient = ComposeOptions { force: vec!["all".into()], ..args.compose.clone() };
-    let draft = specs::change(&what, &lenient, &Silent)
+    let mut lenient = ComposeOptions { force: vec!["all".into()], ..args.compose.clone() };
+    let mut draft = specs::change(&what, &lenient, &Silent)
         // Once more, to report the details.
         .or_else(|_| specs::change(&what, &args.compose, reporter))?;
+    let images = images::look_up(context, args.pull, &draft).await;
+    if images.facts.values().any(|image| !image.volumes.is_empty()) {
+        lenient.flock.images.clone_from(&images.facts);
+        draft = specs::change(&what, &lenient, &Silent).unwrap_or(draft);
+    }
     let inventory = Inventory::read(context, &draft).await?;
-    let mut flock = inventory.for_converter();
+    let mut flock = compose::Flock { images: images.facts, ..inventory.for_converter() };
     if draft.specs().any(|spec| spec.lan.is_some()) {
         let client::types::Nodes { nodes, .. } =
             context.endpoint.get(&client::routes::nodes()).await?;
@@ -116,6 +122,7 @@ async fn several(context: &Context, args: &Input) -> Result<(Change, Inventory)>
     let options = ComposeOptions { flock, ..args.compose.clone() };
     let mut change = specs::change(&what, &options, reporter)?;
     change.pin_configs(reporter)?;
+    change.sources.iter_mut().for_each(|source| source.images.clone_from(&images.records));
     if let Some(stack) = &change.stack {
         foreign::report_notes(stack, reporter);
     }

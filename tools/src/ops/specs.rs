@@ -81,6 +81,8 @@ pub struct Source {
     pub own_secrets: Vec<String>,
     /// By image, what its file says about pulling it.
     pub pull_policies: BTreeMap<String, compose::PullPolicy>,
+    /// The encoded records of the images that were resolved for its conversion.
+    pub images: BTreeMap<String, Vec<u8>>,
 }
 
 impl Source {
@@ -88,9 +90,19 @@ impl Source {
     #[must_use]
     pub fn new(name: String, document: String, spec: Spec) -> Self {
         let project = NO_PROJECT.to_owned();
-        let (own_secrets, pull_policies) = Default::default();
+        let (own_secrets, pull_policies, images) = Default::default();
         let (is_stale, is_converted) = (false, false);
-        Self { name, document, spec, is_stale, is_converted, project, own_secrets, pull_policies }
+        Self {
+            name,
+            document,
+            spec,
+            is_stale,
+            is_converted,
+            project,
+            own_secrets,
+            pull_policies,
+            images,
+        }
     }
 
     /// A resolver for its images, which knows those of the deployed version.
@@ -99,7 +111,9 @@ impl Source {
         let body = context.record(&key).await.ok().flatten().and_then(|record| record.body);
         let last = body.and_then(|body| records::Submission::from_body(&body).ok());
         let resolver = Resolver::new(context, &self.spec.namespace, pull);
-        resolver.with_previous(last.unwrap_or_default().images, self.pull_policies.clone())
+        let mut images = self.images.clone();
+        images.extend(last.unwrap_or_default().images);
+        resolver.with_previous(images, self.pull_policies.clone())
     }
 
     /// `NAMESPACE/APP`.

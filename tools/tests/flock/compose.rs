@@ -90,3 +90,27 @@ fn edits_and_removal_of_a_stack_keep_its_volumes() {
     assert!(flock.say(&["rm", &file]).err.contains("volume shop/other is kept"));
     assert!(volumes().contains("shop/other"));
 }
+
+#[test]
+fn mounted_directories_keep_what_is_written_and_restrictions_hold() {
+    let flock = Flock::up("compose-directories", 1);
+    flock.import_tools();
+    let text = "name: shop\nservices:\n  web: { image: tools, command: /bin/hello, \
+                volumes: ['./own:/etc/own', './fixed:/fixed:ro'] }";
+    let file = flock.file("compose.yaml", text);
+    for dir in ["own", "fixed"] {
+        std::fs::create_dir(std::path::Path::new(&file).with_file_name(dir)).unwrap();
+        flock.file(&format!("{dir}/a.conf"), "1\n");
+    }
+    flock.ok(&["run", &file]);
+    let sh = |line: &str| flock.ok(&["exec", "shop/web.0", "--", "/bin/sh", "-c", line]);
+    sh("echo 2 >/etc/own/key && ! echo 3 >/fixed/key");
+    flock.ok(&["restart", "shop"]);
+    assert_eq!(sh("/bin/cat /etc/own/* /fixed/*"), "1\n2\n1\n");
+
+    // The image's user comes from the node that has its config.
+    let pod = "apiVersion: v1\nkind: Pod\nmetadata: { name: a }\nspec: { securityContext: \
+               { runAsNonRoot: true }, containers: [{ name: a, image: tools }] }";
+    let said = flock.say(&["run", &flock.file("pod.yaml", pod)]);
+    assert!(said.code == 1 && said.err.contains("runs as root"), "{}", said.err);
+}

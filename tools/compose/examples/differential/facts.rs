@@ -63,7 +63,7 @@ pub(crate) fn of_docker(config: &Value) -> Result<Facts> {
             service.set(&format!("env {name}"), value.clone());
         }
         docker_limits(service, keys);
-        docker_life(service, keys);
+        docker_life(service, keys, config);
         docker_mounts(service, keys, config)?;
         for port in items(&keys["ports"]).iter().filter(|port| port["published"].is_string()) {
             let key = format!("port {}/{}", word(&port["published"]), word(&port["protocol"]));
@@ -107,7 +107,7 @@ fn docker_limits(service: &mut Service<'_>, keys: &Value) {
     service.set("log files", json!(number(&options["max-file"])));
 }
 
-fn docker_life(service: &mut Service<'_>, keys: &Value) {
+fn docker_life(service: &mut Service<'_>, keys: &Value, config: &Value) {
     let restart = match word(&keys["restart"]) {
         "no" => Restart::Never,
         "always" | "unless-stopped" => Restart::Always,
@@ -116,10 +116,12 @@ fn docker_life(service: &mut Service<'_>, keys: &Value) {
     service.set("restart", json!(restart));
     service.set("signal", json!(keys["stop_signal"].as_str().map(|s| s.trim_start_matches("SIG"))));
     service.set("grace", json!(milliseconds(&keys["stop_grace_period"])));
-    service.set(
-        "before",
-        json!(entries(&keys["depends_on"]).map(|(name, _)| name).collect::<Vec<_>>()),
-    );
+    // A spec cannot wait for the mere start of a service with a health check.
+    let awaited = entries(&keys["depends_on"]).filter(|(name, how)| {
+        let test = items(&config["services"][name]["healthcheck"]["test"]);
+        how["condition"] != "service_started" || test.first().is_none_or(|kind| kind == "NONE")
+    });
+    service.set("before", json!(awaited.map(|(name, _)| name).collect::<Vec<_>>()));
     let check = &keys["healthcheck"];
     let test = match items(&check["test"]) {
         [kind, line] if kind == "CMD-SHELL" => json!(["sh", "-c", line]),

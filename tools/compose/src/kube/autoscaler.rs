@@ -46,6 +46,7 @@ pub(super) fn autoscalers(
             ],
         };
         for text in problems {
+            autoscaler.node.consume();
             cx.notes.add(Weight::Lacking, KIND, &autoscaler.name, &autoscaler.node.at, text);
         }
     }

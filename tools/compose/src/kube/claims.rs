@@ -95,6 +95,13 @@ impl<'a> Claims<'a> {
         done
     }
 
+    /// Whether the PersistentVolume of a claim may only be read.
+    pub(super) fn is_read_only(&self, namespace: &str, name: &str) -> bool {
+        let volume = self.bound.get(&(namespace.to_owned(), name.to_owned()));
+        let mut sources = ["nfs", "rbd"].into_iter().filter_map(|kind| volume?.spec().get(kind));
+        sources.any(|source| crate::load::is_true(source, "readOnly"))
+    }
+
     /// Whether the input declares or mounts a claim of this name.
     pub(super) fn has(&self, namespace: &str, name: &str) -> bool {
         let key = (namespace.to_owned(), name.to_owned());
@@ -197,6 +204,7 @@ pub(super) fn entry(
 fn host_path(cx: &mut Cx<'_>, volume: &Object<'_>, claim: &str, has_files: bool) -> Option<String> {
     let (spec, at) = (volume.spec(), &volume.node.at);
     if has_files {
+        spec.consume();
         let note = format!(
             "not used: the flock has files for {claim} already, and they stay in its named volume"
         );
@@ -205,6 +213,7 @@ fn host_path(cx: &mut Cx<'_>, volume: &Object<'_>, claim: &str, has_files: bool)
     }
     let path = spec.text_at("hostPath.path").or_else(|| spec.text_at("local.path"));
     if path.is_none() {
+        spec.consume();
         let note = format!(
             "only `nfs`, `rbd`, `hostPath` and `local` are supported, and for a DaemonSet only the \
              last two; {claim} would become an empty volume on a node's disk"
@@ -220,6 +229,7 @@ pub(super) fn finish(cx: &mut Cx<'_>, objects: &[Object<'_>]) -> Vec<UnmountedVo
     for volume in objects.iter().filter(|object| object.kind == VOLUME) {
         let mut keys = bound.iter().filter(|(_, other)| other.name == volume.name);
         if !keys.any(|(key, _)| users.contains_key(key)) {
+            volume.node.consume();
             let note = "not used: no workload in the input files mounts it through a \
                         PersistentVolumeClaim; `volumeClaimTemplates` become local volumes";
             cx.notes.add(Weight::Differs, VOLUME, &volume.name, &volume.node.at, note);
@@ -232,6 +242,7 @@ pub(super) fn finish(cx: &mut Cx<'_>, objects: &[Object<'_>]) -> Vec<UnmountedVo
             ["volumeName", "selector", "dataSource", "dataSourceRef"].into_iter().find(|key| {
                 spec.get(key).is_some_and(|node| !node.is_null() && node.literal() != Some(""))
             });
+        source.into_iter().for_each(|key| spec.consume_at(key));
         if let Some(source) = source.filter(|_| !cx.request.flock.named.contains(&owner)) {
             let note = "the data that it refers to is not in the input files, so the volume \
                         starts empty; fill it with `quelea volume import`";

@@ -6,8 +6,8 @@ use sched::spec::{template, units};
 
 use super::environment::{Environment, expanded};
 use super::pod::Source;
-use super::{Cx, Object, inline, texts};
-use crate::app::{self, caps};
+use super::{Cx, Object, inline};
+use crate::app;
 use crate::load::is_true;
 use crate::note::Weight;
 use crate::write::{Container, Document, Table, Toml};
@@ -76,7 +76,7 @@ pub(super) fn container(
                 if !ports.is_empty() {
                     table.set("ports", Table(ports));
                 }
-                host_ports(value, document);
+                host_ports(cx, pod, value, document);
             }
             "readinessProbe" => probe("ready", value, node, table),
             "livenessProbe" => probe("live", value, node, table),
@@ -89,17 +89,34 @@ pub(super) fn container(
             }
             "tty" | "stdin" => {}
             "securityContext" => {}
-            "lifecycle" => lifecycle(cx, pod, value),
-            _ if NEEDLESS.contains(&name) => cx.needless(name),
+            "lifecycle" => {
+                if let Some(hook) = value.get("preStop").filter(|hook| only_sleeps(hook)) {
+                    // A leaving replica already gets no new connections before its stop signal.
+                    hook.consume();
+                    cx.needless("preStop: sleep");
+                }
+            }
+            _ if NEEDLESS.contains(&name) => {
+                value.consume();
+                cx.needless(name);
+            }
             _ => {
+                value.consume();
                 let note = "this container field is not supported and is ignored";
                 cx.notes.add(Weight::Lacking, name, &pod.object.name, &key.at, note);
             }
         }
     }
-    security(cx, pod, node, table);
-    if let Some(seconds) = pod.spec.get("terminationGracePeriodSeconds").and_then(Node::scalar) {
-        table.set("stop", inline(&[("grace", format!("{seconds}s").into())]));
+    super::security::translate(cx, pod, node, table);
+    let mut stop = Table::default();
+    if let Some(signal) = node.text_at("lifecycle.stopSignal") {
+        stop.set("signal", signal.trim_start_matches("SIG"));
+    }
+    if let Some(seconds) = pod.spec.text_at("terminationGracePeriodSeconds") {
+        stop.set("grace", format!("{seconds}s"));
+    }
+    if !stop.is_empty() {
+        table.set("stop", stop);
     }
     super::mounts::mounts(cx, pod, node, &mut container, document);
     Ok(container)
@@ -115,7 +132,7 @@ fn named_ports(node: &Node) -> BTreeMap<String, u16> {
     list.iter().filter_map(port).collect()
 }
 
-fn host_ports(list: &Node, document: &mut Document) {
+fn host_ports(cx: &mut Cx<'_>, pod: &Pod<'_>, list: &Node, document: &mut Document) {
     for item in list.items() {
         let number =
             |key: &str| ports::range(&item.get(key)?.scalar()?).map(|(port, _)| u64::from(port));
@@ -124,10 +141,13 @@ fn host_ports(list: &Node, document: &mut Document) {
         if let Some(to) = number("containerPort").filter(|to| *to != port) {
             table.set("to", to);
         }
-        if item.get("protocol").and_then(Node::scalar).as_deref() == Some("UDP") {
-            table.set("protocol", "udp");
+        if super::service::set_protocol(cx, pod.object, item, &mut table) {
+            let address = item.text_at("hostIP").unwrap_or_default();
+            ports::bind(&mut table, &address, &pod.object.name, &item.at, &mut cx.notes);
+            if !document.publish.contains(&table) {
+                document.publish.push(table);
+            }
         }
-        document.publish.push(table);
     }
 }
 
@@ -198,22 +218,23 @@ fn probe(ours: &str, node: &Node, container: &Node, table: &mut Table) {
 
 fn resources(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) {
     let cpu = |text: &str| units::cpu_milli(text).map(Toml::milli);
-    let (requests, limits) = (texts(node.get("requests")), texts(node.get("limits")));
-    if let Some(cpus) = requests.get("cpu").and_then(|text| cpu(text)) {
-        table.set("cpu", cpus);
+    for (path, key) in [("requests.cpu", "cpu"), ("limits.cpu", "cpu_max")] {
+        if let Some(cpus) = node.text_at(path).and_then(|text| cpu(&text)) {
+            table.set(key, cpus);
+        }
     }
-    if let Some(cpus) = limits.get("cpu").and_then(|text| cpu(text)) {
-        table.set("cpu_max", cpus);
+    for (resource, key) in [("memory", "memory"), ("ephemeral-storage", "disk")] {
+        if let Some(size) = node.text_at(&format!("limits.{resource}")) {
+            table.set(key, size);
+        }
     }
-    if let Some(memory) = limits.get("memory") {
-        table.set("memory", memory.clone());
-    } else if requests.contains_key("memory") {
-        cx.needless("requests.memory");
-    }
-    if let Some(disk) = limits.get("ephemeral-storage") {
-        table.set("disk", disk.clone());
-    }
-    for (name, count) in limits.iter().filter(|(name, count)| name.contains('/') && *count != "0") {
+    let entries = node.get("limits").map(Node::entries).unwrap_or_default().iter();
+    let entries = entries.filter(|(key, _)| key.name.contains('/'));
+    let counts: BTreeMap<String, String> =
+        entries.filter_map(|(key, count)| Some((key.name.clone(), count.scalar()?))).collect();
+    for (name, count) in counts.iter().filter(|(_, count)| *count != "0") {
+        // Kubernetes requires the request to equal the limit.
+        node.get("requests").and_then(|all| all.get(name)).into_iter().for_each(Node::consume);
         // A name without a domain is no CDI kind; device plugins use those for device files.
         if name.split('/').next().is_some_and(|vendor| vendor.contains('.')) {
             devices::note_counted(&mut cx.notes, name, &pod.object.name, &node.at);
@@ -230,50 +251,25 @@ fn resources(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) {
     }
 }
 
-fn lifecycle(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node) {
-    let stop = node.get("preStop");
-    let sleeps = |stop: &Node| {
-        let words = stop
-            .get("exec")
-            .and_then(|exec| exec.get("command"))
-            .map(Node::items)
-            .unwrap_or_default();
-        stop.get("sleep").is_some()
-            || words.iter().filter_map(Node::scalar).any(|word| word.contains("sleep"))
+/// Whether a hook does nothing but wait.
+fn only_sleeps(hook: &Node) -> bool {
+    // A copy is read, so that any other hook stays unread.
+    let line = hook.clone().strings_at("exec.command").join(" ");
+    let is_program = |word: &str, name: &str| word.rsplit('/').next() == Some(name);
+    let words = Vec::from_iter(line.split_whitespace());
+    let words = match &words[..] {
+        [shell, "-c" | "-ec", rest @ ..]
+            if ["sh", "bash", "ash"].iter().any(|name| is_program(shell, name)) =>
+        {
+            rest
+        }
+        all => all,
     };
-    if node.entries().len() == 1 && stop.is_some_and(sleeps) {
-        // A leaving replica already gets no new connections before its stop signal.
-        cx.needless("preStop: sleep");
-        return;
+    match words {
+        [program, time] => {
+            ["sleep", "/bin/sleep", "/usr/bin/sleep"].contains(program)
+                && time.trim_end_matches([';', 's', 'm']).parse::<f64>().is_ok()
+        }
+        _ => hook.get("sleep").is_some(),
     }
-    let note = "lifecycle hooks are not supported; do this work in the entrypoint or in the stop \
-                signal handler";
-    cx.notes.add(Weight::Lacking, "lifecycle", &pod.object.name, &node.at, note);
-}
-
-/// A container's security context overrides its pod's.
-fn security(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) {
-    let (own, all) = (node.get("securityContext"), pod.spec.get("securityContext"));
-    let text = |key: &str| {
-        let of = |context: Option<&Node>| context?.get(key)?.scalar();
-        of(own).or_else(|| of(all))
-    };
-    match (text("runAsUser"), text("runAsGroup")) {
-        (Some(user), Some(group)) => table.set("user", format!("{user}:{group}")),
-        (Some(user), None) => table.set("user", user),
-        _ => {}
-    }
-    if own.is_some_and(|own| is_true(own, "readOnlyRootFilesystem")) {
-        table.set("read_only", true);
-    }
-    if own.is_some_and(|own| is_true(own, "privileged")) {
-        let note = "privileged containers are not supported; use `caps` and `devices`";
-        cx.notes.add(Weight::Lacking, "privileged", &pod.object.name, &node.at, note);
-    }
-    let groups = all.and_then(|all| all.get("supplementalGroups")).map(Node::items);
-    for group in groups.unwrap_or_default().iter().filter_map(Node::scalar) {
-        table.push("groups", group);
-    }
-    let list = |key: &str| own?.get("capabilities")?.get(key);
-    caps(&mut cx.notes, &pod.object.name, (list("add"), list("drop")), table);
 }

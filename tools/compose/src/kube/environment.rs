@@ -105,10 +105,11 @@ impl Environment {
             for (kind, is_secret) in [("configMapRef", false), ("secretRef", true)] {
                 let Some(reference) = from.get(kind) else { continue };
                 let Some(map) = reference.text_at("name") else { continue };
+                let is_optional = is_true(reference, "optional");
                 if !cx.has_map(is_secret, &pod.object.namespace, &map) {
                     let note = "the ConfigMap or Secret is not in the input files, so its \
                                 variables would be missing";
-                    match is_true(reference, "optional") {
+                    match is_optional {
                         true => cx.notes.add(Weight::Differs, kind, &map, &from.at, note),
                         false => cx.notes.change("missing-files", kind, &map, &from.at, note),
                     }
@@ -271,6 +272,7 @@ fn of_source(
             None
         }),
         None => resource(pod, container, from).map(Piece::Text).or_else(|| {
+            from.consume();
             let note = "this `valueFrom` source of an environment variable is not supported; set \
                         `value` instead";
             cx.notes.add(Weight::Lacking, "env.valueFrom", &pod.object.name, &from.at, note);

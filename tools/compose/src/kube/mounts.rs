@@ -5,13 +5,13 @@ use super::environment::expanded;
 use super::pod::{Source, Volume};
 use super::projected::File;
 use super::{Cx, Object, claims, inline};
-use crate::app;
 use crate::load::is_true;
-use crate::mounts::{KERNEL_PATH, is_kernel_path, mount_entry};
+use crate::mounts::{KERNEL_PATH, files, is_kernel_path, mount_entry};
 use crate::note::Weight;
 use crate::volumes::note_new_subpath;
 use crate::write::{Container, Document, Table};
 use crate::yaml::Node;
+use crate::{app, deployed};
 
 pub(super) fn mounts(
     cx: &mut Cx<'_>,
@@ -20,10 +20,16 @@ pub(super) fn mounts(
     container: &mut Container,
     document: &mut Document,
 ) {
+    let (Object { namespace, name, .. }, own) =
+        (pod.object, node.text_at("name").unwrap_or_default());
+    let deployed = deployed::Container::of_workload(cx.request, namespace, name, &own);
+    let mut hidden = Vec::new();
     for mount in node.items_at("volumeMounts") {
+        let read_only = is_true(mount, "readOnly");
         let text = |key: &str| mount.text_at(key).unwrap_or_default();
         let path = format!("/{}", text("mountPath").trim_matches('/'));
         if is_kernel_path(&path) {
+            mount.consume();
             let key = "volumeMounts: /proc, /sys";
             cx.notes.add(Weight::Lacking, key, &pod.object.name, &mount.at, KERNEL_PATH);
             continue;
@@ -32,6 +38,12 @@ pub(super) fn mounts(
         let table = &mut container.table;
         match pod.volumes.get(&text("name")) {
             Some(Source::Values(files)) => {
+                if subpath.is_none()
+                    && !files.is_empty()
+                    && files::may_hide(&deployed, &path, &mount.at, &mut cx.notes)
+                {
+                    hidden.push(path.clone());
+                }
                 let is_wanted = |below: &String| subpath.as_ref().is_none_or(|part| part == below);
                 for file in files.iter().filter(|file| is_wanted(&file.path)) {
                     let File { is_secret, map, key, path: below, mode } = file;
@@ -67,12 +79,18 @@ pub(super) fn mounts(
                         note_new_subpath(part, &path, &pod.object.name, &mount.at, &mut cx.notes);
                     }
                 }
-                let read_only = volume.read_only || is_true(mount, "readOnly");
+                let read_only = volume.read_only || read_only;
                 table.push("mounts", mount_entry(name, path, subpath, read_only));
             }
-            Some(Source::Nothing) | None => {}
+            Some(Source::Nothing) => mount.consume(),
+            None => {
+                let note =
+                    format!("the pod has no volume `{}`, so nothing is mounted", text("name"));
+                cx.notes.add(Weight::Lacking, "volumeMounts", name, &mount.at, note);
+            }
         }
     }
+    files::hide(hidden, &mut container.table, document);
 }
 
 /// `subPath`, or `subPathExpr` if its variables are the same in every pod.

@@ -22,6 +22,7 @@ pub(super) const KEYS: [&str; 7] = [
     "tolerations",
 ];
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 /// Priorities up to this magnitude keep their value.
 const PRIORITY_EXACT_MAX: i64 = 100;
@@ -73,7 +74,8 @@ pub(super) fn translate(
         place.push("require", format!("node == {node}"));
     }
     for (key, value) in pod.get("affinity").map(Node::entries).unwrap_or_default() {
-        if value.entries().iter().any(|(key, _)| key.name != REQUIRED) {
+        if let Some(preferred) = value.get(PREFERRED) {
+            preferred.consume();
             // Pods are spread over racks and nodes anyway.
             cx.needless("affinity: preferred");
         }
@@ -88,6 +90,7 @@ pub(super) fn translate(
             _ => node_affinity(required, place).err().into_iter().collect(),
         };
         for problem in problems {
+            required.consume();
             let name = format!("affinity: {}", key.name);
             cx.notes.add(Weight::Lacking, &name, &object.name, &key.at, problem.to_string());
         }
@@ -112,7 +115,10 @@ pub(super) fn node_affinity(required: &Node, place: &mut Table) -> Result<(), Af
     };
     for expression in term.items_at("matchExpressions") {
         let key = expression.text_at("key").unwrap_or_default();
-        let Some(label) = node_label(&key) else { continue };
+        let Some(label) = node_label(&key) else {
+            expression.consume();
+            continue;
+        };
         let values = expression.strings_at("values");
         let each = |sign: &str| values.iter().map(|v| format!("{label} {sign} {v}")).collect();
         let conditions: Vec<String> = match expression.text_at("operator").as_deref() {
@@ -138,6 +144,8 @@ fn one_of<'a>(label: &str, values: impl IntoIterator<Item = &'a str>) -> String 
 
 /// Whether a Kubernetes label selector matches these labels.
 pub(super) fn matches(selector: &Node, labels: &BTreeMap<String, String>) -> bool {
+    // The first expression that fails ends the reading.
+    selector.consume_at("matchExpressions");
     let holds = |expression: &Node| {
         let value = expression.text_at("key").and_then(|key| labels.get(&key));
         let is_listed = value.is_some_and(|value| expression.strings_at("values").contains(value));
@@ -280,7 +288,7 @@ impl Workload<'_> {
         };
         let policy = self.pod.text_at("preemptionPolicy");
         let policy = policy.or_else(|| class?.node.text_at("preemptionPolicy"));
-        if priority > 0 && policy.as_deref() == Some("Never") {
+        if policy.as_deref() == Some("Never") {
             let text = "`preemptionPolicy: Never` is not supported; a pod can always preempt \
                  pods of a lower priority";
             note(Weight::Differs, "preemptionPolicy", text.into());

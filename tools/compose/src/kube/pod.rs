@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{Cx, Object, claims, inline, placement};
 use crate::app;
 use crate::load::is_true;
-use crate::note::Weight;
+use crate::note::{SANDBOX, Weight, is_sandbox};
 use crate::write::{Document, Table, Toml};
 use crate::yaml::Node;
 use crate::{Error, kube};
@@ -34,7 +34,7 @@ impl Source {
 }
 
 /// Pod keys that can be dropped without loss.
-const NEEDLESS: [&str; 11] = [
+const NEEDLESS: [&str; 9] = [
     "automountServiceAccountToken",
     "dnsPolicy",
     "enableServiceLinks",
@@ -43,9 +43,7 @@ const NEEDLESS: [&str; 11] = [
     "serviceAccount",
     "serviceAccountName",
     "topologySpreadConstraints",
-    "shareProcessNamespace",
     "os",
-    "restartPolicy",
 ];
 
 pub(super) fn pod(
@@ -87,6 +85,7 @@ pub(super) fn pod(
         match name {
             "containers" | "initContainers" | "volumes" | "terminationGracePeriodSeconds" => {}
             "hostname" | "subdomain" | "setHostnameAsFQDN" => {}
+            "shareProcessNamespace" | "restartPolicy" => {}
             _ if kube::is_null(&value.value) => {}
             "securityContext" => {
                 if let Some(group) = value.get("fsGroup").filter(|group| !group.is_null()) {
@@ -106,7 +105,14 @@ pub(super) fn pod(
             _ if placement::KEYS.contains(&name) => {}
             // The counted devices of its containers say the same.
             "runtimeClassName" if value.scalar().as_deref() == Some("nvidia") => {}
-            "activeDeadlineSeconds" => {
+            "runtimeClassName" if value.literal().is_some_and(is_sandbox) => {
+                cx.notes.unenforced(name, &object.name, &key.at, SANDBOX);
+            }
+            // Every pod has a user namespace.
+            "hostUsers" if !is_true(spec, name) => {}
+            "activeDeadlineSeconds"
+                if matches!(document.top.text("kind"), Some("job" | "cron")) =>
+            {
                 document.top.set("deadline", format!("{}s", value.scalar().unwrap_or_default()))
             }
             "hostAliases" => hosts(value, document),
@@ -122,8 +128,12 @@ pub(super) fn pod(
                     cx.notes.add(Weight::Lacking, name, &object.name, &key.at, note);
                 }
             }
-            _ if NEEDLESS.contains(&name) => cx.needless(name),
+            _ if NEEDLESS.contains(&name) => {
+                value.consume();
+                cx.needless(name);
+            }
             _ => {
+                value.consume();
                 let note = "this pod field is not supported and is ignored";
                 cx.notes.add(Weight::Lacking, name, &object.name, &key.at, note);
             }
@@ -219,7 +229,10 @@ fn source(
     }
     if let Some(claim) = text("persistentVolumeClaim", "claimName") {
         let entry = claims::entry(cx, object, (&claim, node), document);
-        let read_only = text("persistentVolumeClaim", "readOnly").as_deref() == Some("true");
+        let is_locked =
+            entry.get("class").is_some() && cx.claims.is_read_only(&object.namespace, &claim);
+        let read_only =
+            text("persistentVolumeClaim", "readOnly").as_deref() == Some("true") || is_locked;
         return Source::Volume(Volume { entry, claim: Some(claim), read_only });
     }
     // A volume without a type is an emptyDir.
@@ -240,6 +253,7 @@ fn source(
             ["nfs", "rbd"].iter().any(|kind| text(kind, "readOnly").as_deref() == Some("true"));
         return Source::Volume(Volume { entry, claim: None, read_only });
     }
+    node.consume();
     let kind = node.entries().iter().find(|(key, _)| key.name != "name");
     let kind = kind.map_or("volume", |(key, _)| key.name.as_str());
     let note = match kind {

@@ -45,6 +45,7 @@ pub(super) fn restrict(
     let mut sides = vec![Sides::default(); apps.len()];
     for policy in objects.iter().filter(|object| object.kind == KIND) {
         if cx.request.force.contains(FORCE) {
+            policy.node.consume();
             let note = "the policy is left out, so all traffic is allowed; without this `--force` \
                         it becomes [allow] rules";
             cx.notes.change(FORCE, KIND, &policy.name, &policy.node.at, note);
@@ -122,6 +123,7 @@ impl<'a> Cluster<'a> {
         let spec = policy.spec();
         let targets = self.selected(&policy.namespace, spec.get("podSelector"));
         if targets.is_empty() {
+            policy.node.consume();
             let note = "the policy selects no workload of the input, so it has no effect; pass it \
                         together with its workloads";
             cx.notes.add(Weight::Lacking, KIND, &policy.name, &policy.node.at, note);
@@ -322,8 +324,11 @@ fn source_ranges(
     let mut all = vec![BTreeMap::<u16, Vec<Cidr>>::new(); apps.len()];
     for object in objects.iter().filter(|object| object.kind == "Service") {
         let spec = object.spec();
-        let ranges = spec.strings_at("loadBalancerSourceRanges");
-        if ranges.is_empty() || spec.text_at("type").as_deref() != Some("LoadBalancer") {
+        if spec.text_at("type").as_deref() != Some("LoadBalancer") {
+            continue;
+        }
+        let ranges = service::source_ranges(object);
+        if ranges.is_empty() {
             continue;
         }
         for at in service::selected(object, apps) {

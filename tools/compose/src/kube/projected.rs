@@ -25,6 +25,7 @@ pub(super) fn files(cx: &mut Cx<'_>, object: &Object<'_>, volume: &Node) -> Opti
         match of_source(cx, object, source, Some(projected)) {
             Some(more) => files.extend(more),
             None => {
+                source.consume();
                 let kind = source.entries().first().map_or("", |(key, _)| key.name.as_str());
                 let note = "only ConfigMaps and Secrets are projected; this file is left out";
                 let key = format!("projected: {kind}");
@@ -67,8 +68,8 @@ fn of_source(
         let keys = cx.keys(is_secret, &object.namespace, &map);
         files.extend(keys.into_iter().map(|key| file(key.clone(), key, None)));
     }
-    if files.is_empty()
-        && !is_true(node, "optional")
+    if !is_true(node, "optional")
+        && files.is_empty()
         && !cx.has_map(is_secret, &object.namespace, &map)
     {
         let note =

@@ -9,8 +9,9 @@ mod nginx;
 mod traefik;
 
 use super::{Cx, Object, service};
+use crate::note::Weight;
 use crate::routes::{self, Route, RouteError, Secrets};
-use crate::write::Document;
+use crate::write::{Document, Table, Toml};
 use crate::yaml::Node;
 use crate::{Source, ValueObject, values};
 
@@ -43,6 +44,7 @@ pub(super) fn publish<'b>(
         };
         if let Err(cause) = routes.and_then(|routes| add(cx, object, routes, apps)) {
             cx.values.truncate(values_before);
+            object.node.consume();
             let Object { kind, name, node, .. } = object;
             let text = format!(
                 "{cause}, so the {kind} would not be published; set `host` in [[publish]] instead"
@@ -70,15 +72,34 @@ fn add(
     let mut changed = Vec::new();
     for (app, routes) in by_app {
         let mut entries = apps[app].1.publish.clone();
+        let is_encrypted = routes.iter().any(|route| route.tls != "none");
+        let is_taken = |entry: &mut Table| {
+            let is_port = |port| entry.get("port") == Some(&Toml::Number(port));
+            entry.get("protocol").is_none() && (is_port(80) || (is_encrypted && is_port(443)))
+        };
+        let has_yielded = entries.extract_if(.., is_taken).count() > 0;
         let (namespace, owner) = (&object.namespace, &object.name);
         routes::publish(
             &routes,
             &mut entries,
             &mut Secrets { values: &mut cx.values, namespace, owner },
         )?;
-        changed.push((app, entries));
+        changed.push((app, entries, has_yielded));
     }
-    changed.into_iter().for_each(|(app, entries)| apps[app].1.publish = entries);
+    for (app, entries, has_yielded) in changed {
+        apps[app].1.publish = entries;
+        if has_yielded {
+            let note = "the ingress has these ports of the nodes, so the app answers there only for \
+                        its host names";
+            cx.notes.add(
+                Weight::Differs,
+                "ports: 80, 443",
+                &apps[app].0.name,
+                &object.node.at,
+                note,
+            );
+        }
+    }
     Ok(())
 }
 

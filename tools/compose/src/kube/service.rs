@@ -17,6 +17,7 @@ pub(super) fn services(
     for service in objects.iter().filter(|object| object.kind == "Service") {
         let targets = selected(service, apps);
         if targets.is_empty() {
+            service.node.consume();
             let note = "the Service selects no pods in the input files; for backends outside the \
                         flock see `quelea spec --help external`";
             cx.notes.add(Weight::Lacking, "Service", &service.name, &service.node.at, note);
@@ -25,8 +26,9 @@ pub(super) fn services(
         let name = app::name(&service.name);
         let own = targets.iter().find(|at| app::name(&apps[**at].0.name) == name);
         for at in &targets {
-            publish(service, &mut apps[*at].1);
+            publish(cx, service, &mut apps[*at].1);
         }
+        note_addresses(cx, service);
         let route = routing(service, &apps[targets[0]].1);
         if let (Some(own), 1) = (own, targets.len()) {
             apps[*own].1.table("service").0.extend(route.0);
@@ -94,26 +96,84 @@ fn routing(service: &Object<'_>, document: &Document) -> Table {
     if ports.is_empty() { ports } else { Table::default().with("ports", ports) }
 }
 
-fn publish(service: &Object<'_>, document: &mut Document) {
+/// Notes what a Service asks of its addresses. `policies` applies its source ranges.
+fn note_addresses(cx: &mut Cx<'_>, service: &Object<'_>) {
+    let (spec, name) = (service.spec(), &service.name);
+    if spec.text_at("clusterIP").is_some_and(|address| !matches!(&*address, "" | "None")) {
+        spec.consume_at("clusterIPs");
+        let note = "the flock chooses the address; connect to the Service by name";
+        cx.notes.add(Weight::Differs, "clusterIP", name, &spec.at, note);
+    }
+    if spec.text_at("type").as_deref() == Some("ExternalName") {
+        let note = "the name leads to the selected pods; see `quelea spec --help external`";
+        cx.notes.add(Weight::Lacking, "type: ExternalName", name, &spec.at, note);
+    }
+    if spec.text_at("type").as_deref() != Some("LoadBalancer") || !source_ranges(service).is_empty()
+    {
+        return;
+    }
+    for (key, value) in texts(service.node.at_path("metadata.annotations")) {
+        let is_internal = value.eq_ignore_ascii_case("internal")
+            || (key.contains("internal") && value != "false");
+        if is_internal && key.contains("load-balancer") {
+            let note = "the ports are open on every node; set `loadBalancerSourceRanges`";
+            cx.notes.unenforced(&key, name, &service.node.at, note);
+        }
+    }
+}
+
+/// The addresses of the clients that a LoadBalancer admits; empty for all.
+pub(super) fn source_ranges(service: &Object<'_>) -> Vec<String> {
+    let ranges = service.spec().strings_at("loadBalancerSourceRanges");
+    let annotations = texts(service.node.at_path("metadata.annotations"));
+    match annotations.get("service.beta.kubernetes.io/load-balancer-source-ranges") {
+        Some(list) if ranges.is_empty() => crate::routes::list(list),
+        _ => ranges,
+    }
+}
+
+/// Gives a `[[publish]]` entry the protocol of a port. Returns whether that can be published.
+pub(super) fn set_protocol(
+    cx: &mut Cx<'_>,
+    object: &Object<'_>,
+    port: &Node,
+    entry: &mut Table,
+) -> bool {
+    match port.text_at("protocol").as_deref() {
+        Some("SCTP") => {
+            let note = "only TCP and UDP ports are supported";
+            cx.notes.add(Weight::Lacking, "protocol: SCTP", &object.name, &port.at, note);
+            return false;
+        }
+        Some("UDP") => entry.set("protocol", "udp"),
+        _ => {}
+    }
+    true
+}
+
+fn publish(cx: &mut Cx<'_>, service: &Object<'_>, document: &mut Document) {
     let spec = service.spec();
     let kind = spec.get("type").and_then(Node::scalar).unwrap_or_default();
     for item in spec.get("ports").map(Node::items).unwrap_or_default() {
         let text = |key: &str| item.get(key).and_then(Node::scalar).unwrap_or_default();
         let Some((port, _)) = ports::range(&text("port")) else { continue };
-        let to = target_port(item, document).unwrap_or(port);
+        let to = target_port(item, document).unwrap_or_else(|| {
+            let note = "no container has a port of this name, so the Service's `port` is used";
+            cx.notes.add(Weight::Lacking, "targetPort", &service.name, &item.at, note);
+            port
+        });
         let open = match kind.as_str() {
-            "LoadBalancer" => port,
             "NodePort" => ports::range(&text("nodePort")).map_or(port, |(port, _)| port),
-            _ => continue,
+            _ => port,
         };
         let mut table = inline(&[("port", u64::from(open).into())]);
         if to != open {
             table.set("to", u64::from(to));
         }
-        if text("protocol") == "UDP" {
-            table.set("protocol", "udp");
-        }
-        if !document.publish.contains(&table) {
+        if set_protocol(cx, service, item, &mut table)
+            && matches!(kind.as_str(), "LoadBalancer" | "NodePort")
+            && !document.publish.contains(&table)
+        {
             document.publish.push(table);
         }
     }

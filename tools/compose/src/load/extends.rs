@@ -88,7 +88,8 @@ impl Loader<'_> {
             if let Some(file) = extends.text_at("file") {
                 path = absolute(&bases.dir, &file, &self.home);
             }
-            at = extends.at;
+            at = extends.at.clone();
+            self.directives.push(("extends", extends));
         };
         for (service, path, name) in chain.into_iter().rev() {
             if let Some(tags) = files[&path].tags.below("services").and_then(|all| all.below(&name))

@@ -23,7 +23,7 @@ fn every_way_to_ask_for_a_gpu_becomes_a_count() {
             "CDI",
         ),
         ("runtime: nvidia, environment: { NVIDIA_VISIBLE_DEVICES: void }".into(), &[], ""),
-        ("runtime: kata".into(), &[], "runtime (a)"),
+        ("runtime: crun".into(), &[], "runtime (a)"),
         (
             "devices: [nvidia.com/gpu=0, nvidia.com/gpu=1, '/dev/kvm:/dev/kvm']".into(),
             &["kvm", "nvidia.com/gpu=2"],

@@ -16,7 +16,7 @@ use crate::yaml::{At, Node};
 use crate::{Error, Flock, Request, app};
 
 fn is_external(node: &Node) -> bool {
-    is_true(node, "external") || node.at_path("external.name").is_some()
+    is_true(node, "external") || node.text_at("external.name").is_some()
 }
 
 /// The name by which other projects know the volume of a key, unless that is `PROJECT_KEY`.

@@ -34,7 +34,7 @@ pub(crate) struct Directories<'a> {
     home: PathBuf,
     bases: BTreeMap<PathBuf, Base>,
     /// In the order of the file, which decided their names in release 5157855.
-    pub(super) paths: Vec<PathBuf>,
+    pub(crate) paths: Vec<PathBuf>,
 }
 
 /// The part of `path` that is strictly below `parent`.
@@ -224,7 +224,12 @@ impl<'a> Directories<'a> {
                 continue;
             }
             let (target, from) = (target.display().to_string(), Source::Directory(root.clone()));
-            inner.push(Mount { target, from: From::Volume(from), options: None, ..outer.clone() });
+            let mount = Mount::new(&outer.at, &target, From::Volume(from));
+            inner.push(Mount {
+                read_only: outer.read_only,
+                no_copy: outer.no_copy && outer.files.is_empty(),
+                ..mount
+            });
         }
         inner
     }

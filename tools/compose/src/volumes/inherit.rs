@@ -11,7 +11,7 @@ use crate::yaml::Node;
 
 const KEY: &str = "volumes_from";
 
-/// Adds the inherited mounts. A service's own mount wins at the same path.
+/// Adds the inherited mounts. A service's own mount wins at the same path, but not its image's.
 pub(super) fn volumes_from(
     project: &Project,
     mounts: &mut Mounts,
@@ -51,16 +51,18 @@ impl<'a> Walk<'a> {
             theirs.retain(|mount| !matches!(mount.from, From::Tmpfs { .. }));
             if theirs.is_empty() {
                 let note = format!(
-                    "{other} has no `volumes`, and those that its image declares are not shared; \
-                     list their paths in `volumes` of {other}"
+                    "{other} has no `volumes`, and none of its image are known; list the paths \
+                     to share in `volumes` of {other}"
                 );
                 self.notes.add(Weight::Lacking, KEY, name, &item.at, note);
             }
             let own = self.mounts.entry(name.to_owned()).or_default();
+            own.retain(|own| !own.is_implied || theirs.iter().all(|it| it.target != own.target));
             theirs.retain(|mount| !own.iter().any(|own| own.target == mount.target));
             own.extend(theirs.into_iter().map(|mount| Mount {
                 read_only: read_only || mount.read_only,
                 options: None,
+                is_implied: false,
                 ..mount
             }));
         }

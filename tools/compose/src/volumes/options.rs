@@ -11,6 +11,7 @@ pub(super) const KEY: &str = "x-quelea";
 
 /// Copies the options into an entry. The spec parser checks their values.
 pub(super) fn apply(options: &Node, entry: &mut Table, notes: &mut Notes) {
+    options.consume();
     if !options.is_null() && !matches!(options.value, Value::Map(_)) {
         let note = "expected a map, such as { size: 10Gi }";
         notes.change("unknown-keys", KEY, "", &options.at, note);

@@ -194,7 +194,7 @@ impl Inventory {
             replicated_classes: classes(true),
             local,
             specs,
-            interfaces: None,
+            ..compose::Flock::default()
         }
     }
 }

@@ -1,0 +1,77 @@
+//! A container's security context, which overrides its pod's.
+
+use super::container::Pod;
+use super::{Cx, texts};
+use crate::app::caps;
+use crate::load::is_true;
+use crate::note::{SECURITY_MODULES, Weight};
+use crate::scalar::truth;
+use crate::write::Table;
+use crate::yaml::Node;
+
+const APPARMOR: &str = "container.apparmor.security.beta.kubernetes.io";
+
+pub(super) fn translate(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) {
+    let (own, all) = (node.get("securityContext"), pod.spec.get("securityContext"));
+    let name = &pod.object.name;
+    user(cx, pod, node, table);
+    if own.is_some_and(|own| is_true(own, "readOnlyRootFilesystem")) {
+        table.set("read_only", true);
+    }
+    if own.is_some_and(|own| is_true(own, "privileged")) {
+        let note = "privileged containers are not supported; use `caps` and `devices`";
+        cx.notes.add(Weight::Lacking, "privileged", name, &node.at, note);
+    }
+    for group in all.map(|all| all.strings_at("supplementalGroups")).unwrap_or_default() {
+        table.push("groups", group);
+    }
+    let list = |key: &str| own?.get("capabilities")?.get(key);
+    caps(&mut cx.notes, name, (list("add"), list("drop")), table);
+    let annotations =
+        texts(pod.object.template().and_then(|it| it.at_path("metadata.annotations")));
+    let key = format!("{APPARMOR}/{}", node.text_at("name").unwrap_or_default());
+    if annotations.get(&key).is_some_and(|profile| profile.starts_with("localhost/")) {
+        cx.notes.unenforced(APPARMOR, name, &node.at, SECURITY_MODULES);
+    }
+}
+
+fn user(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) {
+    let [user, group, non_root] = ["runAsUser", "runAsGroup", "runAsNonRoot"].map(|key| {
+        let [own, all] = [node, pod.spec].map(|of| of.get("securityContext")?.text_at(key));
+        own.or(all)
+    });
+    let (name, at) = (&pod.object.name, &node.at);
+    match (&user, group) {
+        (Some(user), Some(group)) => table.set("user", format!("{user}:{group}")),
+        (Some(user), None) => table.set("user", user.as_str()),
+        (None, Some(_)) => {
+            let note = "ignored without `runAsUser`; set that too";
+            cx.notes.add(Weight::Lacking, "runAsGroup", name, at, note);
+        }
+        (None, None) => {}
+    }
+    if non_root.and_then(|text| truth(&text)) != Some(true) {
+        return;
+    }
+    let image = table.text("image").unwrap_or_default();
+    let user = user.or_else(|| {
+        cx.non_root_images.insert(image.to_owned());
+        cx.request.flock.images.get(image)?.user.clone()
+    });
+    let problem = match user.as_deref().and_then(|user| user.split(':').next()) {
+        None if cx.request.is_offline => {
+            let note = "`quelea convert` cannot check the image's user, and a spec does not; set \
+                        `runAsUser`";
+            return cx.notes.add(Weight::Lacking, "runAsNonRoot", name, at, note);
+        }
+        None => format!("the user of the image {image} cannot be looked up"),
+        Some(user) => match user.parse::<u32>() {
+            Ok(1..) => return,
+            // Kubernetes refuses a name too: it may stand for 0.
+            Err(_) if !matches!(user, "" | "root") => format!("the user `{user}` is not numeric"),
+            _ => "the container runs as root".to_owned(),
+        },
+    };
+    let note = format!("{problem}; set `runAsUser` to an ID other than 0");
+    cx.notes.unenforced("runAsNonRoot", name, at, &note);
+}

@@ -1,0 +1,74 @@
+//! Looks up what a conversion needs to know of images: their volumes, and their users.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, Result};
+use fetch::registry::Client;
+use imagefs::oci::{CONFIG_BYTES_MAX, Config};
+use imagefs::{BlobKind, BlobRef, ImageRecord, Remote};
+
+use crate::ops::context::Context;
+use crate::ops::image::resolve::Pull;
+use crate::ops::specs::Change;
+use crate::ops::{image, registry};
+
+/// The images of a change, by their names in the file.
+#[derive(Default)]
+pub(super) struct Images {
+    pub(super) facts: BTreeMap<String, compose::Image>,
+    /// The encoded records, so that a registry counts one pull for each.
+    pub(super) records: BTreeMap<String, Vec<u8>>,
+}
+
+/// Leaves out the images that cannot be resolved. The deployment reports those after the errors of
+/// the file itself.
+pub(super) async fn look_up(context: &Context, pull: Pull, draft: &Change) -> Images {
+    let mut images = Images::default();
+    let Some(stack) = &draft.stack else { return images };
+    for source in draft.sources.iter().filter(|source| source.is_converted) {
+        for name in source.spec.containers.iter().map(|container| &container.image) {
+            let needs_user = stack.non_root_images.contains(name);
+            if images.facts.contains_key(name) || !(stack.is_compose || needs_user) {
+                continue;
+            }
+            let Ok(bytes) = source.resolver(context, pull).await.resolve(name).await else {
+                // Each further attempt at a silent registry would take its timeout.
+                match stack.builds.iter().any(|build| build.image == *name) {
+                    true => continue,
+                    false => return images,
+                }
+            };
+            let Ok(record) = ImageRecord::decode(&bytes) else { continue };
+            let mut facts = compose::Image { volumes: record.says.volumes.clone(), user: None };
+            if needs_user {
+                match config(context, &source.spec.namespace, &record).await {
+                    Ok(config) => facts.user = Some(config.config.user),
+                    Err(error) => {
+                        context.note(format!("cannot read the user of {name}: {error:#}"))
+                    }
+                }
+            }
+            images.facts.insert(name.clone(), facts);
+            images.records.insert(name.clone(), bytes);
+        }
+    }
+    images
+}
+
+/// An image's config, from a node that has it or else from its registry.
+async fn config(context: &Context, namespace: &str, record: &ImageRecord) -> Result<Config> {
+    let digest = record.config_digest;
+    let blob = BlobRef { kind: BlobKind::Config, digest, size_bytes: record.config_bytes };
+    let holders = image::inspect(context, &record.reference).await.ok();
+    let holders = holders.filter(|(stored, _)| stored.config_digest == digest);
+    for node in holders.map(|(_, nodes)| nodes).unwrap_or_default() {
+        if let Ok(endpoint) = context.reach(&node).await
+            && let Ok(config) = endpoint.get(&client::paths::blob(&blob)).await
+        {
+            return Ok(config);
+        }
+    }
+    let remote = Remote::parse(&record.origin).context("no node has the image")?;
+    let client = Client::new(registry::settings(context, namespace, &record.origin).await?);
+    Ok(serde_json::from_slice(&client.small_blob(&remote, &digest, CONFIG_BYTES_MAX).await?)?)
+}
