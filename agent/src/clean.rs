@@ -30,7 +30,7 @@ pub fn run(config: &Path) -> Result<()> {
                 .context("cannot stop the processes in the node's pod cgroup")?;
         }
     }
-    for (_, mounts) in netfs::Mounts::list(&file.run) {
+    for (_, mounts) in mounter::Mounts::list(&file.run) {
         mounts.release(&[]).context("cannot release a network volume")?;
     }
     crate::replicas::stop_copies(&file.state, &file.run)

@@ -4,9 +4,9 @@ mod ring;
 
 use client::types::Event;
 use events::Entry;
+use journal::{Journal, NodeEvent};
 use records::Grants;
 use sched::ClaimRecord;
-use storage::journal::{Journal, NodeEvent};
 use tokio::sync::watch;
 
 use self::ring::Ring;

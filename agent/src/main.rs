@@ -58,7 +58,7 @@ fn main() -> ExitCode {
         return code(containers::shim::main());
     }
     if all.get(1).is_some_and(|role| role == "ingress") {
-        return code(keeper::main());
+        return code(listeners::main());
     }
     if all.get(1).is_some_and(|role| role == agent::decompressor::ROLE) {
         return code(agent::decompressor::main());
@@ -66,8 +66,8 @@ fn main() -> ExitCode {
     if all.get(1).is_some_and(|role| role == agent::copier::ROLE) {
         return code(agent::copier::main());
     }
-    if all.get(1).is_some_and(|role| role == netfs::ROLE) {
-        return code(netfs::main());
+    if all.get(1).is_some_and(|role| role == mounter::ROLE) {
+        return code(mounter::main());
     }
     if all.get(1).is_some_and(|role| role == agent::gateway::process::ROLE) {
         return code(agent::gateway::process::main());

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use client::opener::Opener;
 use imagefs::Store;
-use storage::journal::Journal;
+use journal::Journal;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 

@@ -9,10 +9,10 @@ use axum::response::Json;
 use client::ErrorCode;
 use client::types::{Alert, FlockEvent, Timeline};
 use identity::tls::{Caller, Peer};
+use journal::NodeEvent;
+use journal::peer_events;
 use records::Grants;
 use serde::Deserialize;
-use storage::journal::NodeEvent;
-use storage::peer_events;
 
 use super::body::{json_body, small_body};
 use crate::error::{Answer, ApiError};

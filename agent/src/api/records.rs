@@ -9,10 +9,10 @@ use axum::response::{IntoResponse as _, Json, Response};
 use client::ErrorCode;
 use client::types::{Change, Records};
 use identity::tls::Caller;
+use journal::{audit, history};
 use records::registry::LOGIN;
 use records::{Grants, Key, SUBMISSION_BYTES_MAX, Submission, Verb, chunks};
 use serde::Deserialize;
-use storage::{audit, history};
 
 use super::access::{check_grant, check_signer};
 use super::body::small_body;

@@ -61,7 +61,7 @@ pub(crate) enum BackupError {
     #[error("{problem}")]
     ServerSilent { problem: String },
     #[error(transparent)]
-    Server(#[from] netfs::Error),
+    Server(#[from] mounter::Error),
     #[error(transparent)]
     Class(#[from] pods::network_volumes::Error),
     #[error("the dump command of {owner} did not end within {hours} h")]

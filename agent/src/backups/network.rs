@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use client::types::RestoreBackup;
-use netfs::{Mounts, Restore, Share};
+use mounter::{Mounts, Restore, Share};
 use pods::network_volumes::NetworkVolume;
 use pods::plan::TaskMounts;
 use records::backup::{self, BackupSettings};
@@ -139,7 +139,7 @@ async fn on_server<T: Send + 'static>(
     shared: &ServerState,
     owner: &Owner,
     step: &str,
-    work: impl FnOnce(&Mounts, Share) -> Result<T, netfs::Error> + Send + 'static,
+    work: impl FnOnce(&Mounts, Share) -> Result<T, mounter::Error> + Send + 'static,
 ) -> Result<T, BackupError> {
     let (volume, usage) = find(shared, owner).await?;
     if let Some(node) = usage.users.first() {

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use storage::journal::NodeEvent;
+use journal::NodeEvent;
 
 use super::EVENTS_MAX;
 

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use axum::http::Method;
 use client::{Endpoint, PersistentClient, routes};
+use journal::NodeEvent;
 use records::Grants;
 use rustls::ClientConfig;
-use storage::journal::NodeEvent;
 use tasks::{Error, Next, Run, Schedule, Task, WakeUp};
 use tokio::time::timeout;
 

@@ -57,11 +57,11 @@ use events::{Condition, ConditionReason};
 use fetch::FetchResult;
 use identity::Credentials;
 use imagefs::Store;
+use journal::Journal;
 use mio::Token;
 use setup::config::NodeConfig;
 use setup::host::Clock;
 use storage::disk::Layer;
-use storage::journal::Journal;
 use tokio::sync::oneshot;
 
 use self::backups::Backups;

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use crossbeam_channel::{Sender, TrySendError};
 use events::{Condition, ConditionReason, Entry, Impact};
+use journal::Journal;
 use netshim::addr::{Prefix4, Prefix6};
 use pods::worker::Job;
 use sched::{ClaimRecord, PodObservation};
 use setup::host::Clock;
-use storage::journal::Journal;
 
 use super::Error;
 use crate::events::{About, Events};

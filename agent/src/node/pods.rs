@@ -394,7 +394,7 @@ fn free_userns_slot(pods: &BTreeMap<String, Box<LocalPod>>, claim: &str) -> u32 
     let taken = |slot: u32| pods.values().any(|pod| pod.checkpoint.slot == slot);
     (0..IdMap::SLOTS_MAX)
         .map(|step| (word % IdMap::SLOTS_MAX + step) % IdMap::SLOTS_MAX + 1)
-        .find(|slot| *slot != netfs::ID_SLOT && !taken(*slot))
+        .find(|slot| *slot != mounter::ID_SLOT && !taken(*slot))
         .unwrap_or(1)
 }
 

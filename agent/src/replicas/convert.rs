@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use containers::userns::IdMap;
 use initd::machine::disk;
-use netfs::{Mounts, PodVolume, Share};
+use mounter::{Mounts, PodVolume, Share};
 use rand::Rng as _;
 use replication::Layout;
 use rustix::mount::{MountFlags, UnmountFlags};
@@ -28,7 +28,7 @@ pub(crate) enum ConversionError {
     #[error(transparent)]
     Device(#[from] drbd::Error),
     #[error(transparent)]
-    Mount(#[from] netfs::Error),
+    Mount(#[from] mounter::Error),
     #[error("cannot copy its files: {0}; check that they fit its size and the node's disk")]
     Copy(#[from] ImportError),
 }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use client::{Endpoint, routes};
 use drbd::{Error, Stack};
 use hyper::Method;
-use netfs::Mounts;
+use mounter::Mounts;
 use netshim::nft::replica as firewall;
 use replication::register::Message;
 use replication::{Action, Device, Layout, Link, Replica, ReplicaReport};

@@ -24,12 +24,12 @@ use identity::tls::{self, Caller, Peer};
 use identity::{Credentials, OperatorKey};
 use imagefs::{Digest, ImageHints, ImageRecord, Store};
 use initd::init::link::InitEnd;
+use journal::Journal;
 use pods::grants::HostGrants;
 use pods::worker::Job;
 use records::{Key, Submission};
 use setup::config::NodeFile;
 use storage::disk::Layer;
-use storage::journal::Journal;
 use wiring::Shell as _;
 
 use crate::api::router;

@@ -78,7 +78,11 @@ mod tests {
 
     #[test]
     fn folder_cycle_fails_even_if_the_crates_have_none() {
-        let layers = [("tools", "images"), ("images", "agent/records"), ("agent", "agent/records")];
+        let layers = [
+            ("tools", "images"),
+            ("images", "agent/trust/records"),
+            ("agent", "agent/trust/records"),
+        ];
         assert!(check(&layers).is_empty());
         let found = check(&[&layers[..], &[("agent", "tools/previous")]].concat());
         assert_eq!(found.len(), 3, "{found:?}");

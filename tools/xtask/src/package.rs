@@ -15,7 +15,7 @@ use crate::cross::Platform;
 use crate::{deps, run};
 
 /// Included by path, because the `setup` crate takes a minute to build.
-#[path = "../../../agent/setup/src/service/files.rs"]
+#[path = "../../../agent/machine/setup/src/service/files.rs"]
 #[allow(unreachable_pub, reason = "the items are public in their own crate")]
 mod files;
 mod manual;

@@ -24,7 +24,7 @@ const XTASK: &str = "tools/xtask";
 const DEVELOPMENT_CRATES: [&str; 5] =
     [XTASK, "tools/testkit", "tools/previous", "tools/pebble", "initd/scratch"];
 /// The only production code that may spell out an API path.
-const ROUTE_TABLE: &str = "agent/client/src/routes";
+const ROUTE_TABLE: &str = "agent/api/client/src/routes";
 /// Directories whose code is not production code, at any depth.
 const TEST_DIRS: [&str; 6] = ["tests", "examples", "benches", "fuzz", "sim", "qemu-tests"];
 const TEST_PREFIXES: [&str; 3] = ["who_", "what_", "whom_"];
@@ -348,7 +348,7 @@ mod tests {
             ("gossip/src/large.rs", &node),
             ("gossip/src/lib.rs", "struct Held; enum Asked {} struct Ring; struct SignedRecord;"),
             ("gossip/tests/a.rs", &format!("{comment}\n#[test] fn who_asks() {{}} {call}")),
-            ("agent/client/src/routes.rs", call),
+            ("agent/api/client/src/routes.rs", call),
             ("tools/src/lib.rs", call),
             ("sched/src/a.rs", "type A = Result<u8, String>; type B = Result<String, Error>;"),
             ("sched/src/c.rs", "use std::fs::remove_dir_all as a; b!(fs::remove_dir_all(c));"),

@@ -7,7 +7,7 @@ use axum::extract::{Path, State};
 use axum::response::Json;
 use client::ErrorCode;
 use client::types::{NetworkFiles, TestClass};
-use netfs::{Contents, Mounts, Share};
+use mounter::{Contents, Mounts, Share};
 use records::storage_class::StorageClass;
 use tokio::sync::Semaphore;
 
@@ -70,7 +70,7 @@ async fn unused_share(
 async fn on_server<T: Send + 'static>(
     shared: &ServerState,
     share: Share,
-    work: fn(&Mounts, Share) -> Result<T, netfs::Error>,
+    work: fn(&Mounts, Share) -> Result<T, mounter::Error>,
 ) -> Result<T, ApiError> {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
     let run = shared.core.read(|cluster: &Cluster| cluster.config.run.clone()).await?;

@@ -1,7 +1,7 @@
 //! Watches the servers of the pods' network volumes.
 
 use events::Event;
-use netfs::Cause;
+use mounter::Cause;
 use pods::worker::Job;
 use pods::{Failure, Input};
 
@@ -37,14 +37,14 @@ impl LocalPods {
     pub(in crate::node) fn storage_checked(
         &mut self,
         claim: &str,
-        problem: Option<netfs::Error>,
+        problem: Option<mounter::Error>,
         is_final: bool,
         out: &mut Outbox,
     ) {
         let Some(pod) = self.pods.get_mut(claim) else { return };
         pod.storage_check_us = is_final.then(|| self.clock.now_us() + CHECK_INTERVAL_US);
         match problem {
-            Some(error @ netfs::Error { cause: Cause::Broken { .. }, .. }) => {
+            Some(error @ mounter::Error { cause: Cause::Broken { .. }, .. }) => {
                 let event = Event::VolumeMountBroken { error: error.to_string() };
                 let failure = Failure::retryable(&event);
                 out.event(About::pod(pod.record()), event);

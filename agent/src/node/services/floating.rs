@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use events::{Condition, ConditionReason, Event};
-use keeper::floating::{self, Plan, Status};
+use listeners::floating::{self, Plan, Status};
 use records::IngressSettings;
 use sched::NodeRecord;
 use sched::record::FloatingRole;

@@ -1,4 +1,4 @@
-//! The ingress: turns the host names that apps own here into a plan for the keeper thread.
+//! The ingress: turns the host names that apps own here into a plan for the supervisor thread.
 
 mod acme_view;
 pub(super) mod routes;
@@ -12,7 +12,7 @@ use client::types::HttpTraffic;
 use events::Condition;
 use identity::tls;
 use ingress::routes::Route;
-use keeper::{Config, Issuer, Keeper, MissingSecret, Plan, Secret, State};
+use listeners::{Config, Issuer, MissingSecret, Plan, Secret, State, Supervisor};
 use records::{IngressSettings, Key};
 use sched::spec::Tls;
 use wiring::ports::HostRoute;
@@ -24,7 +24,7 @@ use crate::node::cluster::AppKey;
 use crate::node::outbox::Effect;
 use crate::node::{Cluster, Error, LocalPods, Outbox};
 
-/// After a change the keeper is polled this often for that long, so that a new certificate spreads
+/// After a change the supervisor is polled this often for that long, so that a new certificate spreads
 /// at once. Otherwise each turn polls it.
 const POLL_US: u64 = 50_000;
 const POLL_FOR_US: u64 = 5_000_000;
@@ -33,7 +33,7 @@ const AUTHORITY: &str = "ingress authority";
 
 #[derive(Default)]
 pub(super) struct Ingress {
-    keeper: Option<Keeper>,
+    supervisor: Option<Supervisor>,
     plan: Plan,
     state: State,
     /// The hosts that the plan's ACME view was built for; `None` after a change of the flock.
@@ -116,32 +116,34 @@ impl Ingress {
         let leftovers =
             || cluster.config.run.join("ingress").exists() || !plan.acme.records.is_empty();
         let needed =
-            self.keeper.is_some() || !plan.routes.is_empty() || self.complete && leftovers();
+            self.supervisor.is_some() || !plan.routes.is_empty() || self.complete && leftovers();
         // A node that finds no peer still serves the apps on its disk.
         if !needed || !(cluster.has_joined() || self.complete) {
             return;
         }
         self.acme_hosts = Some(acme_hosts);
-        if self.keeper.is_some() && self.plan == plan {
+        if self.supervisor.is_some() && self.plan == plan {
             return;
         }
         (self.plan, self.poll_until_us) = (plan.clone(), cluster.clock.now_us() + POLL_FOR_US);
-        if let Some(keeper) = &self.keeper {
-            return keeper.apply(plan);
+        if let Some(supervisor) = &self.supervisor {
+            return supervisor.apply(plan);
         }
-        match start_keeper(plan, cluster, pods) {
-            Ok(keeper) => self.keeper = keeper,
+        match start_supervisor(plan, cluster, pods) {
+            Ok(supervisor) => self.supervisor = supervisor,
             Err(error) => {
                 out.add_condition(Condition::IngressFailed { error: format!("{error:#}") })
             }
         }
     }
 
-    /// Takes the keeper's state and writes its records. Returns true if an update is needed.
+    /// Takes the supervisor's state and writes its records. Returns true if an update is needed.
     pub(super) fn poll(&mut self, cluster: &Cluster, out: &mut Outbox) -> bool {
         let mut changed = !self.complete && cluster.clock.now_us() >= WARM_UP_US;
         self.complete |= changed;
-        let Some((state, writes)) = self.keeper.as_ref().map(Keeper::poll) else { return changed };
+        let Some((state, writes)) = self.supervisor.as_ref().map(Supervisor::poll) else {
+            return changed;
+        };
         if let Some(state) = state.filter(|state| *state != self.state) {
             (self.state, changed) = (state, true);
         }
@@ -155,8 +157,8 @@ impl Ingress {
 impl super::Services {
     /// An app's counters at this node's ingress.
     pub(crate) fn ingress_traffic(&self, (namespace, app): &AppKey) -> Option<HttpTraffic> {
-        let Ingress { keeper, state, .. } = &self.ingress;
-        keeper.as_ref()?.traffic(state, &format!("{namespace}/{app}"))
+        let Ingress { supervisor, state, .. } = &self.ingress;
+        supervisor.as_ref()?.traffic(state, &format!("{namespace}/{app}"))
     }
 }
 
@@ -186,8 +188,12 @@ fn secret(namespace: &str, name: &str, cluster: &Cluster) -> Result<Secret, Miss
     Ok(Secret { name, record, pages: cluster.key_pages(&key), holders: cluster.nearest_peers() })
 }
 
-fn start_keeper(plan: Plan, cluster: &Cluster, pods: &LocalPods) -> anyhow::Result<Option<Keeper>> {
-    // The keeper starts the current executable, which in a test is not `quelead`.
+fn start_supervisor(
+    plan: Plan,
+    cluster: &Cluster,
+    pods: &LocalPods,
+) -> anyhow::Result<Option<Supervisor>> {
+    // The supervisor starts the current executable, which in a test is not `quelead`.
     if cfg!(test) {
         return Ok(None);
     }
@@ -204,11 +210,11 @@ fn start_keeper(plan: Plan, cluster: &Cluster, pods: &LocalPods) -> anyhow::Resu
         secret: cluster.credentials.derive(AUTHORITY),
         flock: cluster.credentials.info.name.clone(),
     };
-    Ok(Some(Keeper::start(config, plan)?))
+    Ok(Some(Supervisor::start(config, plan)?))
 }
 
 /// The certificate of the flock's internal CA for host names, in PEM.
 pub(crate) fn ingress_authority(cluster: &Cluster) -> Result<String, Error> {
     let secret = cluster.credentials.derive(AUTHORITY);
-    keeper::authority(&secret, &cluster.credentials.info.name).map_err(Error::IngressAuthority)
+    listeners::authority(&secret, &cluster.credentials.info.name).map_err(Error::IngressAuthority)
 }

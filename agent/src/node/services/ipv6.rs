@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddrV4};
 
 use events::{Condition, ConditionReason};
-use keeper::ipv6_ports::{Plan, Relay};
+use listeners::ipv6_ports::{Plan, Relay};
 use netshim::podnet::HostNetwork;
 use wiring::ports::Firewall;
 

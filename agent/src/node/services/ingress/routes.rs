@@ -13,7 +13,7 @@ use crate::node::cluster::AppKey;
 use crate::node::services::policy::Policy;
 use crate::node::tenancy::backends::auth_service;
 
-/// A route without hosts. Its `basic_auth` is the secret's name, which the keeper replaces.
+/// A route without hosts. Its `basic_auth` is the secret's name, which the supervisor replaces.
 pub(super) fn route(
     publish: &Publish,
     web: &Web,

@@ -79,8 +79,10 @@ impl Ingress {
         view.expires_s = self.state.expires_s.get(&view.host).copied();
         view.lifetime_s = self.state.lifetimes_s.get(&view.host).copied();
         view.errors = self.errors(route);
-        let traffic =
-            self.keeper.as_ref().and_then(|keeper| keeper.traffic(&self.state, &view.app));
+        let traffic = self
+            .supervisor
+            .as_ref()
+            .and_then(|supervisor| supervisor.traffic(&self.state, &view.app));
         view.traffic = traffic.unwrap_or_default();
         view
     }

@@ -1,0 +1,274 @@
+//! The worker of a machine's ingress process. It starts the process sandboxed, gives it
+//! listening sockets, routes and certificates, and replaces it after an exit or an upgrade.
+//!
+//! Like pods, the process outlives the agent, and the next agent reconnects to its socket. It runs
+//! only while there are routes.
+//!
+//! [`floating`] and [`ipv6_ports`] are the other ways in, each with a thread while it is used.
+
+mod certificates;
+pub mod floating;
+pub mod ipv6_ports;
+mod process;
+mod role;
+mod traffic;
+mod users;
+
+use std::collections::BTreeMap;
+use std::io::{self, Read as _, Write as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
+use std::time::{Duration, UNIX_EPOCH};
+
+use client::opener::Opener;
+use client::types::HttpTraffic;
+use ingress::routes::Route;
+use ingress::wire::{Certificate, DEFAULT_HOST, Setup};
+use pki::authority::Authority;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+pub use certificates::{Issuer, MissingSecret, Secret};
+pub use role::main;
+
+use certificates::Certificates;
+use process::Process;
+use traffic::TrafficFile;
+use users::UserFiles;
+
+/// The reconcile interval while healthy. `RETRY_INTERVAL` applies after an error.
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
+/// Limits the restart rate of a crashing process.
+const START_PAUSE: Duration = Duration::from_millis(500);
+
+/// Configuration of a [`Supervisor`].
+pub struct Config {
+    pub acme: acme::Manager,
+    /// The root-only directory for the control socket.
+    pub run: PathBuf,
+    /// The cgroup of the process.
+    pub cgroup: Option<PathBuf>,
+    pub opener: Arc<Opener>,
+    /// The seed of the internal CA's key.
+    pub secret: [u8; 32],
+    /// The flock's name.
+    pub flock: String,
+}
+
+/// The desired state of the ingress.
+#[derive(Clone, Default, PartialEq)]
+pub struct Plan {
+    pub routes: Vec<Route>,
+    /// By host.
+    pub issuers: BTreeMap<String, Issuer>,
+    /// The secrets that routes name in `basic_auth`, by `NAMESPACE/NAME`.
+    pub users: BTreeMap<String, Result<Secret, MissingSecret>>,
+    pub acme: Arc<acme::View>,
+    /// The key of the ACME external account.
+    pub eab: Option<Result<Secret, MissingSecret>>,
+}
+
+/// The observed state of the ingress.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct State {
+    /// By host, when its certificate expires.
+    pub expires_s: BTreeMap<String, u64>,
+    /// By host, for how long its certificate was issued.
+    pub lifetimes_s: BTreeMap<String, u64>,
+    /// By secret, why users of `basic_auth` cannot log in.
+    pub user_errors: BTreeMap<String, String>,
+    /// By host, the last certificate error.
+    pub errors: BTreeMap<String, String>,
+    /// By app, its slot in the counters.
+    slots: BTreeMap<String, usize>,
+    /// Ports that could not be bound, with the reason.
+    pub closed: BTreeMap<u16, String>,
+    /// Why the process is not running.
+    pub failed: Option<String>,
+}
+
+struct Mailbox {
+    plan: Plan,
+    /// The latest state, until the node polls it.
+    state: Option<State>,
+    writes: Vec<acme::Write>,
+}
+
+/// The handle of the worker thread.
+pub struct Supervisor {
+    traffic: Option<Arc<TrafficFile>>,
+    mailbox: Arc<Mutex<Mailbox>>,
+    /// Wakes the thread. Dropping it stops the thread.
+    waker: UnixStream,
+}
+
+impl Supervisor {
+    /// Starts the thread, which adopts a process left by an earlier agent. It needs the real `plan`
+    /// from the start, because a plan without routes stops that process.
+    ///
+    /// # Errors
+    /// The thread or its wakeup socket cannot be created.
+    pub fn start(config: Config, plan: Plan) -> io::Result<Self> {
+        let (waker, wakeup) = UnixStream::pair()?;
+        waker.set_nonblocking(true)?;
+        wakeup.set_nonblocking(true)?;
+        let mailbox = Arc::new(Mutex::new(Mailbox { plan, state: None, writes: Vec::new() }));
+        // Requests are served even if the counters file cannot be created.
+        let traffic = TrafficFile::open(&config.run.join("ingress.counters")).ok().map(Arc::new);
+        let worker = Worker {
+            certificates: Certificates::new(config.opener, config.secret, config.flock),
+            process: Process::new(config.run.join("ingress"), config.cgroup),
+            mailbox: mailbox.clone(),
+            acme: config.acme,
+            users: UserFiles::default(),
+            thumbprint: None,
+            traffic: traffic.clone(),
+        };
+        let thread = thread::Builder::new().name("ingress".into());
+        thread.spawn(move || worker.run(wakeup))?;
+        Ok(Self { traffic, mailbox, waker })
+    }
+
+    /// Sets the desired state, without waiting for it to be applied.
+    pub fn apply(&self, plan: Plan) {
+        self.mailbox.lock().unwrap_or_else(PoisonError::into_inner).plan = plan;
+        // A full buffer wakes it as well.
+        let _ = (&self.waker).write(&[1]);
+    }
+
+    /// Takes the state, if it was reconciled since the last call, and the records to write.
+    #[must_use]
+    pub fn poll(&self) -> (Option<State>, Vec<acme::Write>) {
+        let mut mailbox = self.mailbox.lock().unwrap_or_else(PoisonError::into_inner);
+        (mailbox.state.take(), std::mem::take(&mut mailbox.writes))
+    }
+
+    #[must_use]
+    pub fn traffic(&self, state: &State, app: &str) -> Option<HttpTraffic> {
+        self.traffic.as_ref()?.read(*state.slots.get(app)?)
+    }
+}
+
+fn now_s() -> u64 {
+    UNIX_EPOCH.elapsed().map_or(0, |now| now.as_secs())
+}
+
+/// The internal CA's certificate in PEM, for clients to trust.
+///
+/// # Errors
+/// No random numbers.
+pub fn authority(secret: &[u8; 32], flock: &str) -> Result<String, pki::Error> {
+    Authority::new(secret, flock)?.certificate()
+}
+
+struct Worker {
+    acme: acme::Manager,
+    /// Cached with its account seed, because deriving it takes milliseconds.
+    thumbprint: Option<([u8; 32], String)>,
+    traffic: Option<Arc<TrafficFile>>,
+    certificates: Certificates,
+    users: UserFiles,
+    process: Process,
+    mailbox: Arc<Mutex<Mailbox>>,
+}
+
+impl Worker {
+    fn run(mut self, mut wakeup: UnixStream) {
+        loop {
+            let plan = self.mailbox.lock().unwrap_or_else(PoisonError::into_inner).plan.clone();
+            let state = self.reconcile(plan);
+            let healthy = state.failed.is_none()
+                && state.closed.is_empty()
+                && state.errors.is_empty()
+                && state.user_errors.is_empty();
+            self.mailbox.lock().unwrap_or_else(PoisonError::into_inner).state = Some(state);
+            let socket = self.process.socket();
+            let mut fds = vec![
+                PollFd::from_borrowed_fd(wakeup.as_fd(), PollFlags::IN),
+                PollFd::new(&self.acme, PollFlags::IN),
+            ];
+            // The control socket becomes readable by itself only when the process exits.
+            fds.extend(socket.map(|socket| PollFd::from_borrowed_fd(socket, PollFlags::IN)));
+            let pause = if healthy { RECONCILE_INTERVAL } else { RETRY_INTERVAL };
+            let due_s = self.acme.next_deadline().unwrap_or(u64::MAX).saturating_sub(now_s());
+            let pause = pause.min(Duration::from_secs(due_s));
+            let pause = Timespec::try_from(pause).unwrap_or_default();
+            // EINTR merely causes an early reconcile.
+            let _ = poll(&mut fds, Some(&pause));
+            if fds.get(2).is_some_and(|fd| !fd.revents().is_empty()) {
+                thread::sleep(START_PAUSE);
+            }
+            match wakeup.read(&mut [0; 64]) {
+                // The agent is exiting; the process keeps running.
+                Ok(0) => return,
+                Ok(_) => {}
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                Err(_) => return,
+            }
+        }
+    }
+
+    fn reconcile(&mut self, plan: Plan) -> State {
+        let mut state = State::default();
+        let mut setup = self.certify(&plan, &mut state);
+        if plan.routes.is_empty() {
+            self.process.end();
+            return state;
+        }
+        setup.routes = plan.routes;
+        state.user_errors = self.users.fill(&mut setup.routes, &plan.users, &self.certificates);
+        setup.proxies = plan.acme.settings.all_proxies();
+        setup.trusted_proxies.clone_from(&plan.acme.settings.trusted_proxies);
+        setup.client_timeout_ms = plan.acme.settings.client_timeout_ms;
+        if let Some(traffic) = &self.traffic {
+            state.slots = traffic.assign(&mut setup.routes);
+        }
+        let ports: &[u16] = if plan.issuers.is_empty() { &[80] } else { &[80, 443] };
+        let counters = self.traffic.as_ref().map(|traffic| traffic.file.as_fd());
+        match self.process.serve(setup, ports, counters) {
+            Ok(closed) => state.closed = closed,
+            Err(error) => {
+                state.failed = Some(format!("the ingress process is not running: {error}"))
+            }
+        }
+        state
+    }
+
+    /// Builds the setup's certificates and challenges.
+    fn certify(&mut self, plan: &Plan, state: &mut State) -> Setup {
+        let (now_s, mut setup, mut writes) = (now_s(), Setup::default(), Vec::new());
+        let eab_key = || match &plan.eab {
+            Some(secret) => self.certificates.open(secret.as_ref().map_err(Clone::clone)?),
+            None => Ok(Vec::new()),
+        };
+        let mut statuses = self.acme.step(now_s, &plan.acme, &eab_key, &mut writes);
+        self.mailbox.lock().unwrap_or_else(PoisonError::into_inner).writes.extend(writes);
+        if !statuses.is_empty() {
+            let account = plan.acme.account;
+            self.thumbprint.take_if(|(of, _)| *of != account);
+            let derive = || (account, acme::thumbprint(&account).unwrap_or_default());
+            setup.thumbprint.clone_from(&self.thumbprint.get_or_insert_with(derive).1);
+        }
+        let mut issuers = plan.issuers.clone();
+        // A scanner that sends no server name learns none from this certificate.
+        issuers.extend((!issuers.is_empty()).then(|| (DEFAULT_HOST.to_owned(), Issuer::Internal)));
+        self.certificates.retain(&issuers);
+        for (host, issuer) in &issuers {
+            let mut status = statuses.remove(host).unwrap_or_default();
+            setup.challenges.extend(status.challenge.take().map(|answer| (host.clone(), answer)));
+            let (bundle, error) = self.certificates.get(host, issuer, status, now_s);
+            state.errors.extend(error.map(|error| (host.clone(), error)));
+            if let Some((pem, expires_s)) = bundle.cloned() {
+                state.expires_s.insert(host.clone(), expires_s);
+                let summary = pki::chain::Summary::of_pem(&pem);
+                let lifetime_s = summary.map(|it| it.not_after_s.saturating_sub(it.not_before_s));
+                state.lifetimes_s.extend(lifetime_s.map(|lifetime_s| (host.clone(), lifetime_s)));
+                setup.certificates.push(Certificate { hosts: vec![host.clone()], pem });
+            }
+        }
+        setup
+    }
+}

@@ -1,0 +1,13 @@
+//! Volumes on a node's disk, and the disk's space.
+//!
+//! ```text
+//!  disk      limits on what containers and volumes write, by quota or by measuring
+//!  reserve   the space that is kept free for the node's own state
+//!  trash     the thread that deletes large trees, and reports those that stay
+//!  volumes   persistent volumes: ownership, backup copies, snapshots, moves between nodes
+//! ```
+
+pub mod disk;
+pub mod reserve;
+pub mod trash;
+pub mod volumes;
