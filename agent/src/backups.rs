@@ -1,13 +1,12 @@
 //! Scheduled backups with restic, which runs in a pod. See ADR 026.
 //!
 //! [`schedule`] decides what is due. A node backs up the [`volume`]s that it holds, and the
-//! [`network`] volumes of its pods. One node also backs up the [`flock`]'s state and applies the
+//! mounted volumes of its pods. One node also backs up the [`flock`]'s state and applies the
 //! retention; [`handover`] decides which. Each reports in status records.
 
 mod error;
 mod flock;
 pub(crate) mod handover;
-pub(crate) mod network;
 mod pod;
 pub(crate) mod restic;
 pub(crate) mod restore;
@@ -156,9 +155,6 @@ async fn back_up(
     }
     drop(restic);
     match backup::owner_of(item) {
-        Some(owner) if network::is_on_network(shared, &owner).await? => {
-            network::back_up(shared, settings, &repository, &owner).await
-        }
         Some(owner) => volume::back_up(shared, settings, &repository, &owner).await,
         None => Ok((flock::back_up(shared, settings, &repository).await?, "")),
     }
@@ -168,5 +164,5 @@ async fn back_up(
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, BackupError> {
-    Ok(tokio::task::spawn_blocking(work).await.map_err(ApiError::interrupted)?)
+    Ok(crate::volume::blocking(work).await?)
 }

@@ -1,5 +1,5 @@
-//! `quelead copy`: reads or writes the files of a container for `quelea cp`, from inside its mount
-//! namespace. The image needs no `tar`, and no link in it leads to the host.
+//! `quelead copy`: reads or writes the files of a container for `quelea pod cp`, from inside its
+//! mount namespace. The image needs no `tar`, and no link in it leads to the host.
 
 use std::io;
 use std::os::fd::OwnedFd;

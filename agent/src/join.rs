@@ -89,7 +89,7 @@ fn preflight(resuming: bool) -> Result<Plan> {
     let named = facts.node.as_ref().and_then(|file| file.as_ref().ok()?.name.clone());
     if let Some(flock) = facts.flock.as_ref().filter(|_| !resuming) {
         bail!(
-            "this machine is already node {} of the flock {:?}; remove it with `quelea remove` first (the invite is still valid)",
+            "this machine is already node {} of the flock {:?}; remove it with `quelea node rm` first (the invite is still valid)",
             named.unwrap_or_default(),
             flock.name
         );
@@ -142,13 +142,13 @@ fn become_node(admission: Admission, half: &[u8; 32], address: IpAddr) -> Result
     let Admission { half: other, mut given } = admission;
     let other = hex::decode_array(&other).context(
         "cannot create this node's key: the inviting node sent invalid key material; create a new \
-         invite with `quelea invite`",
+         invite with `quelea node invite`",
     )?;
     let seed = invite::node_key(half, &other);
     given.files.insert("node.key".into(), pki::ed25519::key_pem(&seed));
     let file = NodeFile { address: Some(address), ..NodeFile::default() };
     setup::adopt::adopt(&given, &file, Path::new(NODE_FILE), None, false).with_context(|| {
-        format!("cannot install the node's credentials, and the invite is used up; create a new one with `quelea invite {}`", given.name)
+        format!("cannot install the node's credentials, and the invite is used up; create a new one with `quelea node invite {}`", given.name)
     })?;
     Ok(())
 }

@@ -44,3 +44,4 @@ pub mod runtime;
 mod state;
 pub mod stranger;
 mod sys;
+mod volume;

@@ -29,11 +29,11 @@ usage: quelead agent [--config FILE] [--maintenance] [--reason TEXT]
        quelead init [--config FILE] [--namespace]
                                         run as PID 1 and keep the agent running
        quelead join INVITE KEY@ADDRESS...
-                                        join this machine to a flock; `quelea invite` prints the command
+                                        join this machine to a flock; `quelea node invite` prints the command
        quelead clean [--config FILE]    remove the pods, mounts and network interfaces of a stopped node
        quelead install DIR [--disk SERIAL]... [--wipe]
                                         install DIR/boot and DIR/node on blank disks, or erase the named
-                                        ones; `quelea install --ssh` runs this in a rescue system
+                                        ones; `quelea node install --ssh` runs this in a rescue system
        quelead --version | --help
 
 SIGTERM stops the agent gracefully: its pods keep running, and the next agent takes them over.
@@ -161,7 +161,7 @@ fn join(args: impl Iterator<Item = OsString>) -> Result<Role, lexopt::Error> {
     let mut words = words.map_err(lexopt::Error::NonUnicodeValue)?.into_iter();
     let ticket = words.next().filter(|word| !word.starts_with('-'));
     let ticket =
-        ticket.ok_or("missing invite; `quelea invite NODE` prints the whole join command")?;
+        ticket.ok_or("missing invite; `quelea node invite NODE` prints the whole join command")?;
     let nodes: Vec<String> = words.collect();
     if nodes.is_empty() {
         return Err("missing KEY@ADDRESS of a node; copy the whole join command again".into());

@@ -21,7 +21,7 @@ use tokio::runtime::Handle;
 
 use self::courier::Courier;
 use crate::node::backups::Backups;
-use crate::node::{Cluster, Machine, Node, Outbox, Part as _};
+use crate::node::{Cluster, Machine, Node, Outbox, Part as _, Volumes};
 use crate::state::ServerState;
 use crate::{backups, machine};
 
@@ -51,6 +51,8 @@ pub(crate) fn start(runtime: Handle, node: &Node, shared: &ServerState, tls: &Ar
     driver.add(Box::new(housekeeping::LogRetention::new(config)));
     driver.add(Box::new(load::LoadMeter::new(shared, cluster.watch().1)));
     driver.add(Box::new(logs::LogForwarder::new(shared, http, settings())));
+    let mounts = Volumes::of(node).mounts_changed.subscribe();
+    driver.add(Box::new(crate::volume::usage::UsageMeter::new(shared.core.clone(), mounts)));
     if !config.tiebreakers.is_empty() {
         driver.add(Box::new(tiebreaker::Prober::new(shared, cluster)));
     }

@@ -10,12 +10,12 @@ use records::Grants;
 use storage::volumes::Owner;
 use telemetry::alerts::{
     APP, BACKUP, CERTIFICATE, CONDITION, COPY, DISK, Id, NODE, PUBLISH, REPLICATION, TASK, UPDATE,
-    View,
+    VOLUME, View,
 };
 
 use crate::error::ApiError;
 use crate::node::replicas::replication;
-use crate::node::{Cluster, Services, duty, metrics, views};
+use crate::node::{Cluster, Services, UsedVolume, Volumes, duty, metrics, views};
 use crate::state::ServerState;
 
 const CERTIFICATE_DAYS: u64 = 7;
@@ -93,6 +93,21 @@ pub(crate) async fn observe(
         problems.insert(id(COPY, &subject), summary);
         details.insert(id(COPY, &subject), reasons);
     }
+    let in_use = shared.core.read(Volumes::in_use).await?;
+    for UsedVolume { owner, kind, name, usage } in
+        in_use.iter().filter(|it| it.usage.is_almost_full())
+    {
+        let percent = 100 - usage.free_bytes / usage.limit_bytes.div_ceil(100);
+        let remedy = match kind.check(sched::volume::Operation::Grow, owner) {
+            Ok(()) => format!("run `quelea volume resize {owner} SIZE`"),
+            Err(refusal) => refusal.advice.to_owned(),
+        };
+        let summary = format!(
+            "volume {}/{name} is {percent} % full\ndelete files, or {remedy}",
+            owner.namespace
+        );
+        problems.insert(id(VOLUME, &copy_subject(owner)), summary);
+    }
     for backup in shared.core.read(crate::node::backups::overview).await?.items {
         let summary = match backup.state.as_str() {
             "failed" => format!("the backup of {} has failed", backup.item),
@@ -163,7 +178,7 @@ fn view(
     ids.extend(published.iter().map(|(_, sent)| sent.id()).chain(problems.keys().cloned()));
     let observers = ids.into_iter().filter_map(|id| {
         // A failure here is this node's to report, whoever else claims the volume.
-        let is_own = id.name == COPY && problems.contains_key(&id);
+        let is_own = matches!(id.name.as_str(), COPY | VOLUME) && problems.contains_key(&id);
         let node = if is_own { cluster.name() } else { observer(&id, &hosts, cluster)? }.to_owned();
         Some((id, node))
     });
@@ -209,6 +224,7 @@ fn observer<'a>(
         CERTIFICATE => hosts.get(id.subject.as_str())?.nodes.first().map(String::as_str),
         CONDITION if duty::in_maintenance(cluster, &id.subject) => None,
         CONDITION | DISK => Some(&id.subject),
+        VOLUME => cluster.reader_of(&copy_owner(&id.subject)?),
         COPY => metrics::copying_node(cluster, &copy_owner(&id.subject)?),
         _ => None,
     }

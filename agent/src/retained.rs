@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use storage::disk;
-use storage::volumes::mark::State;
+use storage::volumes::mark::{Places, Real, State};
 use storage::volumes::{self, Data, Owner};
 use tokio::sync::Mutex;
 
@@ -79,4 +79,17 @@ pub(crate) async fn check(core: &Core, owner: &Owner) -> Result<u64, ApiError> {
         Ok(cluster.sched.disk_account(&owner.namespace).map_or(u64::MAX, |it| it.free_bytes()))
     });
     checked.await?
+}
+
+/// As [`check`], but a schedule goes on once each new copy displaces one of `keep` old ones.
+pub(crate) async fn check_copy(
+    core: &Core,
+    owner: &Owner,
+    places: Places,
+    keep: u32,
+) -> Result<(), ApiError> {
+    let Err(refusal) = check(core, owner).await else { return Ok(()) };
+    let mut copies = crate::volume::blocking(move || places.all_retained(&Real)).await?;
+    copies.retain(|(_, mark)| matches!(mark.state, State::Copy { .. }));
+    if copies.len() < keep as usize { Err(refusal) } else { Ok(()) }
 }

@@ -93,13 +93,13 @@ pub fn run(config_path: &Path, maintenance: Option<&str>) -> anyhow::Result<Exit
         link.send(&ToInit::Retry)?;
         return Ok(Exit::Quit);
     }
-    let by_file = file
-        .maintenance
-        .then_some("node.toml sets `maintenance = true`; run `quelea adopt` to end maintenance");
+    let by_file = file.maintenance.then_some(
+        "node.toml sets `maintenance = true`; run `quelea node adopt` to end maintenance",
+    );
     let maintenance = maintenance.filter(|reason| !reason.is_empty()).or(by_file);
     let credentials = Credentials::open(&file.credentials).with_context(|| {
         format!(
-            "no valid node credentials in {}; create them with `quelea init node`",
+            "no valid node credentials in {}; create them with `quelea node init`",
             file.credentials.display()
         )
     })?;
@@ -267,9 +267,15 @@ fn start(
         let report = background.report.clone();
         storage::trash::start(trash, move |leftover| report(JobResult::TrashEmptied(leftover)))
             .context("cannot start the trash thread")?;
-        let opener = opener.clone();
-        let mut worker =
-            Worker::new(store.clone(), mounts, cgroup.clone(), upper, &quelead, opener, background);
+        let mut worker = Worker::new(
+            store.clone(),
+            mounts,
+            cgroup.clone(),
+            upper,
+            &quelead,
+            opener.clone(),
+            background,
+        );
         layering = worker.bounding().to_string();
         let tls = tls::client(&config.credentials, "node")?;
         let fetcher =
@@ -280,6 +286,7 @@ fn start(
             Some(JobResult::Measured(monitor.scan(&layers)))
         })?;
         let mover = Mover {
+            opener: opener.clone(),
             core: core.patient(),
             tls: tls::client(&config.credentials, "node")?,
             state: config.state.clone(),

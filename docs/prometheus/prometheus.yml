@@ -1,4 +1,4 @@
-# Beside this file: quelea operator add prometheus --verb metrics --out key
+# Beside this file: quelea flock operator add prometheus --verb metrics --out key
 global:
   scrape_interval: 15s
 rule_files: [rules.yml]

@@ -19,6 +19,9 @@ groups:
       - alert: VolumeCopyFailing
         expr: quelea_node_missed_copies > 0
         for: 5m
+      - alert: VolumeFilling
+        expr: quelea_volume_free_bytes < quelea_volume_limit_bytes / 10
+        for: 5m
       - alert: VolumeDegraded
         expr: max by (namespace, volume) (quelea_volume_degraded) == 1
         for: 5m

@@ -155,14 +155,14 @@ impl fmt::Display for Error {
             Error::WrongState { name, operation } => {
                 write!(
                     f,
-                    "cannot {operation} node {name} in its current state; `quelea nodes` \
+                    "cannot {operation} node {name} in its current state; `quelea node ls` \
                      shows whether the node is up"
                 )
             }
             Error::HasKey { name } => write!(
                 f,
                 "node {name} cannot be forgotten while its key is valid: evict the node with \
-                 `quelea keys rotate --evict {name}`, which revokes the key and removes the \
+                 `quelea flock key rotate --evict {name}`, which revokes the key and removes the \
                  node from the flock"
             ),
             Error::KeyRing { id, operation } => write!(

@@ -16,7 +16,7 @@ pub enum Error {
     /// A field of a later build that no reader may skip.
     #[error(
         "cannot read a {what} from a newer Quelea version (unknown field {tag}); upgrade this \
-         node (see `quelea upgrade --help`)"
+         node (see `quelea node upgrade --help`)"
     )]
     Critical { what: &'static str, tag: u16 },
     /// More bytes or fields than the named bound allows.
@@ -30,7 +30,7 @@ pub enum Error {
     /// A version this build does not know.
     #[error(
         "the scheduler cannot read a {what} in format version {found}; bring all nodes to the \
-         same Quelea version (see `quelea upgrade --help`)"
+         same Quelea version (see `quelea node upgrade --help`)"
     )]
     Version { what: &'static str, found: u8 },
     /// A node wrote a record that belongs to another node.

@@ -52,14 +52,14 @@ impl std::fmt::Display for Hold {
             Hold::Minority { live, roster } => write!(
                 f,
                 "only {live} of {roster} known nodes are alive, which may be the smaller side of a \
-                 partition; `quelea forget` removes nodes that will not come back"
+                 partition; `quelea node forget` removes nodes that will not come back"
             ),
             Hold::EvenSplit { live, roster } => write!(
                 f,
                 "only {live} of {roster} known nodes are alive; they reach the tiebreaker, so \
                  replicas without volumes are replaced, while updates, jobs and apps with \
-                 `unique` or `duplicates = false` wait; `quelea forget` removes nodes that will \
-                 not come back"
+                 `unique` or `duplicates = false` wait; `quelea node forget` removes nodes that \
+                 will not come back"
             ),
             Hold::MassLoss { lost, roster } => {
                 write!(

@@ -1,4 +1,5 @@
-//! The plan of `quelea rebalance`: few moves that restore spreading and relieve crowded nodes.
+//! The plan of `quelea flock rebalance`: few moves that restore spreading and relieve crowded
+//! nodes.
 //!
 //! The scheduler never moves a healthy pod for balance by itself. Each move of a plan is asked of
 //! the pod's node, and the app's coordinator then treats it like a drain of that one pod.

@@ -20,6 +20,7 @@ mod error;
 mod group;
 mod holders;
 pub(crate) mod index;
+mod kind;
 pub(crate) mod new_log;
 pub mod replicated;
 
@@ -27,6 +28,7 @@ pub use creation::Creation;
 pub use error::VolumeError;
 pub use group::{NewVolume, VolumePlacement};
 pub(crate) use holders::Location;
+pub use kind::{Kind, Operation, Support, SupportError};
 pub use replicated::ReplicaReport;
 
 /// The [`Owner::slot`] of a named volume. No replica or cron run has this number.
@@ -110,7 +112,7 @@ tagged! {
         7 => created_ms: u64,
         /// Other namespaces whose apps may mount it.
         8 => shared_with: Vec<String>,
-        /// It is no directory of a node: it is replicated, or on the storage of its `class`.
+        /// It is replicated, or on the storage of its `class`. [`Self::kind`] reads this.
         9 => on_network: bool,
         /// On network storage: only one node may mount it at a time.
         10 => single_node: bool,
@@ -120,6 +122,8 @@ tagged! {
         12 => forked_from: u64,
         /// The copy that pods should move to, as long as the register's epoch is at most this.
         13 => switch_to: Option<(String, u64)>,
+        /// When the files of a replicated or network volume were last imported or restored.
+        14 => replaced_ms: u64,
         _ => unknown,
     }
 }

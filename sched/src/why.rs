@@ -178,12 +178,12 @@ impl fmt::Display for Why {
 /// The next step for a rejection, when no single change to the spec would place the pod.
 fn general_advice(reject: &Reject) -> &'static str {
     match reject {
-        Reject::Dead => "bring the dead nodes back (`quelea nodes` lists them), or add nodes",
+        Reject::Dead => "bring the dead nodes back (`quelea node ls` lists them), or add nodes",
         Reject::Suspect | Reject::NoRecord => {
-            "wait for the nodes to respond; the scheduler retries by itself, and `quelea nodes` \
+            "wait for the nodes to respond; the scheduler retries by itself, and `quelea node ls` \
              shows their state"
         }
-        Reject::Draining | Reject::Cordoned => "run `quelea uncordon NODE`, or add nodes",
+        Reject::Draining | Reject::Cordoned => "run `quelea node uncordon NODE`, or add nodes",
         Reject::Tiebreaker => "add a node, or raise `pods` under [capacity] in a node's node.toml",
         Reject::Architecture => {
             "use an image that also has this architecture, or add a node of the image's own"
@@ -286,7 +286,7 @@ impl Sched {
                     if spec.update.paused && r.template != app.template && !may_move {
                         answer.fix = format!(
                             "the rollout is paused, and this pod's old version can no longer be \
-                             started: run `quelea resume {key}` or `quelea rollback {key}`"
+                             started: run `quelea app resume {key}` or `quelea rollback {key}`"
                         );
                     }
                     list.push(SlotWhy { state, node: r.node.clone(), ..answer });
@@ -296,7 +296,7 @@ impl Sched {
                     let (node, state) = (r.node.clone(), r.state.as_str().to_owned());
                     let reason =
                         "the pod is unreachable because its node is in maintenance".to_owned();
-                    let fix = format!("`quelea node {node}` shows the cause");
+                    let fix = format!("`quelea node inspect {node}` shows the cause");
                     list.push(SlotWhy { slot, state, node, reason, fix, ..SlotWhy::default() });
                 }
                 Some(r) if r.holds() => {
@@ -468,7 +468,7 @@ impl Sched {
                     attempt(&changed, "add the taint to `tolerate` in [place]".into());
                 }
                 Reject::Devices(_) => {
-                    advice = "free a device or add one: `quelea nodes -o wide` shows the CDI \
+                    advice = "free a device or add one: `quelea node ls -o wide` shows the CDI \
                               devices (such as GPUs) that each node found in /etc/cdi and \
                               /var/run/cdi"
                         .into();
@@ -525,10 +525,10 @@ impl Sched {
         }
         match best {
             (0, _) if rejected.contains_key(&Reject::Draining) => {
-                "uncordon a drained node with `quelea uncordon NODE`, or add nodes".into()
+                "uncordon a drained node with `quelea node uncordon NODE`, or add nodes".into()
             }
             (0, _) if rejected.contains_key(&Reject::Cordoned) => {
-                "uncordon a node with `quelea uncordon NODE`, or add nodes".into()
+                "uncordon a node with `quelea node uncordon NODE`, or add nodes".into()
             }
             (0, _) if advice.is_empty() => {
                 // The last reason is that of the nodes which passed the most checks.

@@ -68,9 +68,9 @@ fn check_key(trust: &Keyring, caller: &Caller) -> Result<Option<KeyRecord>, ApiE
     let (peer, record, what, see) = match caller {
         Caller::Root => return Ok(None),
         Caller::Operator(peer) => {
-            (peer, trust.operator(&peer.name), "operator", "quelea operator ls")
+            (peer, trust.operator(&peer.name), "operator", "quelea flock operator ls")
         }
-        Caller::Node(peer) => (peer, trust.node(&peer.name), "node", "quelea nodes"),
+        Caller::Node(peer) => (peer, trust.node(&peer.name), "node", "quelea node ls"),
     };
     let present = record.filter(|record| record.public == peer.public);
     present.map(Some).ok_or_else(|| {

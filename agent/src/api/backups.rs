@@ -19,13 +19,13 @@ use tokio::sync::mpsc;
 use super::access::check_grant;
 use super::body::{PIECES_MAX, json_body, streamed};
 use super::files::{Slot, owner};
-use super::volumes::lock::{blocking, detached, replace};
+use super::volumes::lock::{blocking, detached};
 use crate::backups::restic::{Repository, Restic};
-use crate::backups::{BackupError, network, restore, volume};
+use crate::backups::{BackupError, restore, volume};
 use crate::error::{Answer, ApiError};
 use crate::node::backups;
-use crate::node::command::Report;
 use crate::state::ServerState;
+use crate::volume::{OldFiles, Volume};
 
 const CHUNK_BYTES: usize = 128 * 1024;
 
@@ -145,23 +145,24 @@ pub(super) async fn restore(
         let shared = ServerState { core: shared.core.patient(), ..shared };
         let (volume, snapshot) = (owner.to_string(), wanted.snapshot.clone());
         let event = Event::VolumeRestoredFromBackup { volume, snapshot };
-        let (shared, owner, wanted) = (&shared, &owner, &wanted);
-        let failed = |error: BackupError| {
-            let (ApiError(code, cause), node) = (error.into(), &shared.name);
-            ApiError(code, format!("node {node} cannot restore {}: {cause}", owner.subject()))
+        let volume = Volume::open(&shared.core, &shared.opener, &owner).await?;
+        // Such a volume outlives its flock, and a recovery must leave its files alone.
+        let old = match volume.is_mounted() && !wanted.overwrite {
+            true => OldFiles::Refuse(owner.app.clone()),
+            false => OldFiles::KeepIfRoom,
         };
-        if network::is_on_network(shared, owner).await? {
-            let is_restored = network::restore(shared, owner, wanted).await.map_err(failed)?;
-            if is_restored {
-                shared.core.command(Report { about: "backup", event }).await?;
+        let new = Box::pin(async { Ok(restore::download(&shared, &owner, &wanted).await?) });
+        match volume.replace(&shared, old, ("being restored", event), new).await {
+            Ok(epoch) => Ok(epoch),
+            Err(crate::volume::Error::NotEmpty) => Ok(0),
+            Err(error) => {
+                let (ApiError(code, cause), node) = (error.into(), &shared.name);
+                Err(ApiError(
+                    code,
+                    format!("node {node} cannot restore {}: {cause}", owner.subject()),
+                ))
             }
-            return Ok(u64::from(is_restored));
         }
-        let report = ("being restored", event);
-        let work = |epoch| async move {
-            restore::restore(shared, owner, wanted, epoch).await.map_err(failed)
-        };
-        replace(shared, owner, report, work).await
     });
     Ok(Json(VolumeEpoch { epoch: restored.await? }))
 }

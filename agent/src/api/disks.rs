@@ -87,8 +87,8 @@ pub(super) async fn set_rack(
     } else if crate::machine::changes_machine(&shared.machine.rack_text(), &new, node) {
         let message = format!(
             "this rack.toml changes `network` or `install` of node {node}, which needs an \
-             operator's signed order; run `quelea rack apply` with the flock's bundle, and with a \
-             `quelea` that is as new as the node"
+             operator's signed order; run `quelea flock rack apply` with the flock's bundle, and \
+             with a `quelea` that is as new as the node"
         );
         return Err(ApiError(ErrorCode::Forbidden, message));
     }

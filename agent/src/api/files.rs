@@ -17,7 +17,6 @@ use storage::volumes::retention::{CopySource, History};
 use storage::volumes::{self, Owner, receive};
 
 use super::body::{consume, linger, small_body};
-use super::volumes::lock::blocking;
 use crate::error::{Answer, ApiError};
 use crate::moves::quota_mode;
 use crate::node::command::ExpectFiles;
@@ -107,16 +106,10 @@ pub(super) async fn expect(
     let wanted = answer.map_err(|error| ApiError::new(ErrorCode::Conflict, error))?;
     let (state, store) = (shared.state.clone(), shared.store.clone());
     let places = Places::of(&state, &owner);
-    if copy && let Err(refusal) = retained::check(&shared.core, &owner).await {
-        // A schedule goes on once each new copy displaces an old one.
+    if copy {
         let scheduled = wanted.iter().filter_map(|volume| Some(volume.copy.as_ref()?.keep));
         let keep = scheduled.reduce(u32::saturating_add).unwrap_or(mark::COPIES);
-        let own = places.clone();
-        let mut copies = blocking(move || own.all_retained(&Real)).await?;
-        copies.retain(|(_, mark)| matches!(mark.state, mark::State::Copy { .. }));
-        if copies.len() < keep as usize {
-            return Err(refusal);
-        }
+        retained::check_copy(&shared.core, &owner, places.clone(), keep).await?;
     }
     let made = tokio::task::spawn_blocking(move || {
         std::fs::create_dir_all(&state)?;

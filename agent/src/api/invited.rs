@@ -115,7 +115,7 @@ pub(super) async fn admit(
         _ => Err(ApiError(
             ErrorCode::Unavailable,
             format!(
-                "node {} could not confirm that the new node's key is on disk; create a new invite with `quelea invite {}`",
+                "node {} could not confirm that the new node's key is on disk; create a new invite with `quelea node invite {}`",
                 shared.name, admission.given.name
             ),
         )),

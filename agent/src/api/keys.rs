@@ -25,7 +25,7 @@ pub(super) async fn step(State(shared): State<ServerState>, body: Body) -> Answe
     let step: Step = serde_json::from_slice(&bytes).map_err(|_| {
         ApiError(
             ErrorCode::InvalidRequest,
-            "invalid request body: expected a key rotation step, which `quelea keys rotate` \
+            "invalid request body: expected a key rotation step, which `quelea flock key rotate` \
              creates; use that command"
                 .into(),
         )

@@ -80,7 +80,7 @@ pub(super) async fn node(
 }
 
 fn no_such_node(name: &str) -> ApiError {
-    ApiError(ErrorCode::NotFound, format!("no node {name} in this flock; see `quelea nodes`"))
+    ApiError(ErrorCode::NotFound, format!("no node {name} in this flock; see `quelea node ls`"))
 }
 
 pub(super) async fn wish(

@@ -16,7 +16,7 @@ use telemetry::ring::Ring;
 
 use crate::error::{Answer, ApiError};
 use crate::node::metrics::{self, PodState};
-use crate::node::{Cluster, LocalPods, Outbox, Services, replicas};
+use crate::node::{Cluster, LocalPods, Outbox, Services, UsedVolume, Volumes, replicas};
 use crate::state::ServerState;
 
 pub(super) async fn scrape(
@@ -27,6 +27,8 @@ pub(super) async fn scrape(
         super::apps::list(State(shared.clone()), Extension(grants.clone()), Query(Only::default()))
             .await?;
     coordinated.retain(|app| *app.coordinator == *shared.name);
+    let mut in_use = shared.core.read(Volumes::in_use).await?;
+    in_use.retain(|volume| grants.reads(Some(&volume.owner.namespace)));
     let own = grants.clone();
     let volumes =
         shared.core.read(move |cluster: &Cluster| replicas::own_volumes(cluster, &own)).await?;
@@ -50,6 +52,7 @@ pub(super) async fn scrape(
     crate::monitor::health::metrics(&mut out, &shared.monitor.tasks);
     apps(&mut out, &coordinated);
     pods(&mut out, &local);
+    volume_usage(&mut out, &in_use);
     replicated_volumes(&mut out, &volumes);
     ingress(&mut out, routes);
     Ok(([(header::CONTENT_TYPE, CONTENT_TYPE)], out.text).into_response())
@@ -115,6 +118,20 @@ fn pods(out: &mut Exposition, pods: &[PodState]) {
     add("pod_restarts_total", &|n| Some(pods[n].restarts), "Restarts of the pod's containers.");
     add("pod_cpu_seconds_total", &|n| usage[n].0, "CPU time used by the pod.");
     add("pod_memory_bytes", &|n| usage[n].1, "Memory used by the pod, including page cache.");
+}
+
+fn volume_usage(out: &mut Exposition, volumes: &[UsedVolume]) {
+    let mut add = |name: &str, value: fn(&storage::disk::VolumeUsage) -> u64, help: &str| {
+        out.family(name, help);
+        for UsedVolume { owner, kind, name, usage } in volumes {
+            let labels =
+                [("namespace", &*owner.namespace), ("volume", name), ("kind", kind.name())];
+            out.sample(&labels, value(usage));
+        }
+    };
+    add("volume_used_bytes", |it| it.used_bytes, "Space used by a volume that a pod mounts.");
+    add("volume_free_bytes", |it| it.free_bytes, "What can still be written to the volume.");
+    add("volume_limit_bytes", |it| it.limit_bytes, "Size of the volume or its share; 0 for none.");
 }
 
 fn replicated_volumes(out: &mut Exposition, volumes: &[(Owner, bool, ReplicaMember)]) {

@@ -68,7 +68,7 @@ pub(super) async fn stranger(
         return Err(ApiError(
             ErrorCode::NotFound,
             format!(
-                "this node has not discovered an unadopted machine at {address} in the last {SEEN_FOR:?}; run `quelea strangers`"
+                "this node has not discovered an unadopted machine at {address} in the last {SEEN_FOR:?}; run `quelea node strangers`"
             ),
         ));
     }

@@ -7,19 +7,17 @@ use axum::body::Body;
 use axum::extract::{Query, State};
 use axum::response::Json;
 use client::ErrorCode;
-use client::types::CopyFiles;
 use serde::Deserialize;
 use storage::reserve;
 use storage::volumes;
 use storage::volumes::mark::Places;
 use storage::volumes::retention::CopySource;
-use storage::volumes::send::Sender;
+use storage::volumes::source::Stream;
 
 use super::body::{UPLOAD_IDLE, consume, json_body, linger};
 use super::files::{Slot, owner};
 use super::volumes::lock::stream_copy;
 use crate::error::{Answer, ApiError};
-use crate::moves::send_pass;
 use crate::state::ServerState;
 
 /// Streams a consistent copy of a replica's volumes, or of a named volume.
@@ -28,11 +26,7 @@ pub(super) async fn export(
     slot: Slot,
     body: Body,
 ) -> Result<Body, ApiError> {
-    let (owner, CopyFiles { to, volume, whole }) = (owner(slot)?, json_body(body).await?);
-    let streamed = stream_copy(shared, owner, to, whole, |home, give| {
-        send_pass(&mut Sender::of(volume), home, true, give).map(drop)
-    });
-    streamed.await
+    stream_copy(shared, owner(slot)?, json_body(body).await?, Stream::LastPass).await
 }
 
 #[derive(Deserialize)]
@@ -67,7 +61,7 @@ pub(super) async fn import(
         let mut stream = stream.take(free_bytes);
         match volumes::import(&state, &places, &format!("site {from}"), taken, &mut stream) {
             Err(_) if stream.limit() == 0 => Err(io::Error::other(
-                "it exceeds the disk quota of its namespace; see `quelea quota ls`",
+                "it exceeds the disk quota of its namespace; see `quelea flock quota ls`",
             )),
             imported => imported,
         }

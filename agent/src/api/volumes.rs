@@ -74,10 +74,23 @@ fn copied(copied: BTreeMap<String, retention::LastCopy>) -> BTreeMap<String, Vol
         .collect()
 }
 
+#[derive(serde::Deserialize)]
+pub(super) struct Listing {
+    /// Instead of directories, the replicated and network volumes that this node has read.
+    #[serde(default)]
+    mounted: bool,
+}
+
 pub(super) async fn list(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
+    Query(Listing { mounted }): Query<Listing>,
 ) -> Answer<Vec<Volume>> {
+    if mounted {
+        let mut all = shared.core.read(Volumes::list_mounted).await?;
+        all.retain(|volume| grants.reads(Some(&volume.namespace)));
+        return Ok(Json(all));
+    }
     let (moving, failed) = shared.core.read(Volumes::move_status).await?;
     let (node, state) = (shared.name.to_string(), shared.state.clone());
     let found = tokio::task::spawn_blocking(move || {
@@ -171,6 +184,18 @@ pub(super) async fn only_on(
     shared.core.read(move |cluster: &Cluster| views::files_only_on(cluster, &name)).await.map(Json)
 }
 
+async fn host_directory(
+    shared: &ServerState,
+    owner: &Owner,
+    path: Option<String>,
+) -> Result<Option<HostDirectory>, ApiError> {
+    let namespace = owner.namespace.clone();
+    let directory = shared.core.read(move |cluster: &Cluster, pods: &LocalPods| {
+        path.map(|path| HostDirectory::new(&path, &namespace, cluster, pods)).transpose()
+    });
+    directory.await?.map_err(|error| ApiError::new(ErrorCode::Forbidden, error))
+}
+
 pub(super) async fn restore(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
@@ -178,19 +203,19 @@ pub(super) async fn restore(
     body: Body,
 ) -> Answer<RestoreFiles> {
     let (wanted, owner) = (json_body::<RestoreFiles>(body).await?, owner(slot)?);
-    let (path, namespace) = (wanted.path.clone(), owner.namespace.clone());
-    let directory = shared.core.read(move |cluster: &Cluster, pods: &LocalPods| {
-        path.map(|path| HostDirectory::new(&path, &namespace, cluster, pods)).transpose()
-    });
-    let directory = directory.await?.map_err(|error| ApiError::new(ErrorCode::Forbidden, error))?;
+    let directory = host_directory(&shared, &owner, wanted.path.clone()).await?;
     // Deleted or replaced files only change places with the current ones.
     let (places, kept) = (Places::of(&shared.state, &owner), wanted.kept.clone());
     if directory.is_some() || blocking(move || places.copy(&mark::Real, &kept?)).await?.is_some() {
         check_restore_quota(&shared, &owner, &grants).await?;
     }
     let volume = owner.clone();
-    let fits = move |cluster: &Cluster| cluster.sched.check_undelete_quota(&volume);
-    shared.core.read(fits).await?.map_err(Error::from)?;
+    let check = move |cluster: &Cluster| match cluster.sched.kind_of(&volume).is_mounted() {
+        // Such a volume gets a copy by an import, on a node that can mount it.
+        true => Err(Error::from(crate::node::StorageError::OnNetwork { owner: volume })),
+        false => Ok(cluster.sched.check_undelete_quota(&volume)?),
+    };
+    shared.core.read(check).await??;
     let source = wanted.clone();
     let restored = detached(async move {
         let (node, volume) = (shared.clone(), owner.clone());

@@ -4,12 +4,12 @@ use std::io;
 
 use client::ErrorCode;
 use sched::Owner;
-use storage::volumes::SnapshotError;
 
 use crate::error::ApiError;
 use crate::node::{self, TransferError};
+use crate::volume::{self, NoSnapshot};
 
-/// None of these has changed an earlier backup, and only [`Server`](Self::Server) a volume.
+/// None of these has changed an earlier backup or a volume.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BackupError {
     #[error("this flock has no backup repository; see `quelea backup enable --help`")]
@@ -54,16 +54,10 @@ pub(crate) enum BackupError {
         .owner.subject()
     )]
     Inconsistent { owner: Owner, cause: NoSnapshot },
-    #[error("a pod on node {node} began to use volume {owner} during its backup")]
-    UserStarted { owner: Owner, node: String },
-    #[error("a pod on node {node} uses it; stop its apps, or `quelea forget` a node that is gone")]
-    InUse { node: String },
     #[error("{problem}")]
     ServerSilent { problem: String },
     #[error(transparent)]
-    Server(#[from] mounter::Error),
-    #[error(transparent)]
-    Class(#[from] pods::network_volumes::Error),
+    Volume(volume::Error),
     #[error("the dump command of {owner} did not end within {hours} h")]
     DumpTimeout { owner: Owner, hours: u64 },
     #[error(
@@ -85,17 +79,13 @@ pub(crate) enum BackupError {
     Node { code: ErrorCode, message: String },
 }
 
-/// Why a volume in use has no snapshot.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum NoSnapshot {
-    #[error("the machine has no cgroups to pause them with")]
-    NoCgroups,
-    #[error("pods started or ended during each attempt at a snapshot")]
-    WritersChanged,
-    #[error("network storage and replicated volumes have no snapshots")]
-    OnNetwork,
-    #[error(transparent)]
-    Disk(#[from] SnapshotError),
+impl From<volume::Error> for BackupError {
+    fn from(error: volume::Error) -> Self {
+        match error {
+            volume::Error::Inconsistent { owner, cause } => Self::Inconsistent { owner, cause },
+            error => Self::Volume(error),
+        }
+    }
 }
 
 impl BackupError {

@@ -183,7 +183,8 @@ async fn download(peer: &Endpoint, blob: &BlobRef, to: &Path) -> io::Result<()> 
     let mut body = response.await?.map_err(io::Error::other)?.into_body();
     let (mut file, mut left) = (File::create(to)?, blob.size_bytes);
     let mut hash = ring::digest::Context::new(&ring::digest::SHA256);
-    let wrong = || io::Error::other("the blob does not match its digest");
+    let wrong =
+        || io::Error::other(format!("the node sent a damaged copy of blob {}", blob.digest));
     while let Some(frame) = tokio::time::timeout(READ_TIMEOUT, body.frame()).await? {
         let bytes = frame.map_err(io::Error::other)?.into_data().unwrap_or_default();
         left = left.checked_sub(bytes.len() as u64).ok_or_else(wrong)?;

@@ -1,20 +1,16 @@
 //! Restores volumes from the repository. Restic fills a staging directory, which then replaces the
-//! live files in one step, so an interruption leaves those as they were.
+//! live files, so an interruption leaves those as they were.
 
 use client::types::{BackupSnapshot, RestoreBackup};
 use records::backup;
 use sched::Owner;
-use sched::spec::{Volume, VolumeKind};
-use sched::volume::VolumeRecord;
 use storage::reserve;
 use storage::volumes::StagingDir;
-use storage::volumes::mark::Mark;
 
 use super::pod::bind;
 use super::restic::{Repository, Restic};
 use super::{BackupError, blocking};
-use crate::moves::quota_mode;
-use crate::node::{Cluster, backups};
+use crate::node::backups;
 use crate::state::ServerState;
 
 /// Returns the flock's repository, and the snapshots of one item in it.
@@ -31,20 +27,8 @@ pub(crate) async fn snapshots(
     Ok((repository, snapshots))
 }
 
-/// Replaces the files of locked volumes, and returns their new mark.
-pub(crate) async fn restore(
-    shared: &ServerState,
-    owner: &Owner,
-    wanted: &RestoreBackup,
-    epoch: u64,
-) -> Result<Mark, BackupError> {
-    let (staging, owner) = (download(shared, owner, wanted).await?, owner.clone());
-    let installed = blocking(move || staging.install(&owner, epoch)).await?;
-    installed.map_err(BackupError::io("put the restored files in place"))
-}
-
 /// Fetches the files that the volumes of `owner` are to get.
-pub(super) async fn download(
+pub(crate) async fn download(
     shared: &ServerState,
     owner: &Owner,
     wanted: &RestoreBackup,
@@ -64,12 +48,8 @@ pub(super) async fn download(
     let is_whole = only.is_none() || volumes.len() == 1;
     reserve::check(&shared.state, if is_whole { bytes } else { 0 })?;
     let sources = only.clone().map_or(volumes, |only| vec![only]);
-    let (own, names) = (owner.clone(), sources.clone());
-    let targets = shared.core.read(move |cluster: &Cluster| targets(cluster, &own, &names)).await?;
-    let names = Vec::from_iter(targets.iter().map(|volume| volume.name.clone()));
-    let (state, store) = (shared.state.clone(), shared.store.clone());
-    let staging = blocking(move || StagingDir::new(&state, targets, &quota_mode(&store))).await?;
-    let staging = staging.map_err(BackupError::io("create the directory for the restore"))?;
+    let names = if owner.is_named() { vec![owner.app.clone()] } else { sources.clone() };
+    let staging = crate::volume::staging(shared, owner, names.clone()).await?;
     let binds = sources.iter().zip(names).map(|(source, name)| {
         bind(staging.dir().join(name), format!("{}/{source}", backup::VOLUMES_DIR), false)
     });
@@ -80,19 +60,4 @@ pub(super) async fn download(
     let filled = filled.await;
     // After a failure this deletes the files.
     blocking(move || filled.map(|()| staging)).await?
-}
-
-/// The volumes that get the files of `sources`, with their size limits as far as they are known.
-fn targets(cluster: &Cluster, owner: &Owner, sources: &[String]) -> Vec<Volume> {
-    let known = cluster.sched.volumes_of(owner).unwrap_or_default();
-    let unlimited = VolumeRecord::default().volume(owner);
-    if owner.is_named() {
-        let on_disk = known.into_iter().next().filter(|_| cluster.network_usage(owner).is_none());
-        return vec![on_disk.unwrap_or(unlimited)];
-    }
-    let target = |name: &String| {
-        let new = || Volume { name: name.clone(), kind: VolumeKind::Local, ..unlimited.clone() };
-        known.iter().find(|volume| volume.name == *name).cloned().unwrap_or_else(new)
-    };
-    sources.iter().map(target).collect()
 }

@@ -1,46 +1,42 @@
-//! Backs up a named volume, or the local volumes of a replica, from a consistent state.
+//! Backs up a named volume of any kind, or the local volumes of a replica, from a consistent state.
 
-use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use client::types::BackupObstacle;
+use pods::plan::TaskMounts;
 use records::backup::{self, BackupSettings};
 use sched::Owner;
-use storage::volumes::mark::{Disk as _, Places, Real};
-use storage::volumes::{Draft, Snapshot};
+use storage::volumes::slots::SlotError;
 
-use super::error::NoSnapshot;
 use super::pod::bind;
 use super::restic::{Repository, Restic, Summary};
 use super::{BackupError, blocking};
 use crate::moves::Mover;
-use crate::node::command::{BeginBackup, UnlockFiles};
-use crate::node::{Cluster, LocalPods, Volumes, Writers, backups};
+use crate::node::{self, Cluster, LocalPods, Volumes, Writers, backups};
 use crate::state::ServerState;
+use crate::volume::{Error, Place, View, Volume};
 
 const DUMP_TIMEOUT_HOURS: u64 = 6;
-/// Snapshots that are taken while pods keep starting and ending.
-const ATTEMPTS_MAX: usize = 3;
+/// How long a backup waits for a copy, which may be due at the same time every day.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Files that restic can read.
 struct Source {
-    /// The directory that has the volumes.
-    dir: PathBuf,
+    view: View,
     volumes: Vec<String>,
     method: &'static str,
-    /// Without one, the volumes have to stay locked until they are read.
-    snapshot: Option<Snapshot>,
 }
 
 /// What the specs say about volumes.
-pub(super) struct Usage {
+struct Usage {
     /// The volumes that have a dump command, with that command.
-    pub(super) dumps: Vec<(String, Vec<String>)>,
+    dumps: Vec<(String, Vec<String>)>,
     /// An app that is not stopped mounts them, so a pod may want to start at any time.
     is_in_use: bool,
 }
 
-pub(super) fn usage(cluster: &Cluster, owner: &Owner) -> Usage {
+fn usage(cluster: &Cluster, owner: &Owner) -> Usage {
     let volumes = cluster.sched.volumes_of(owner).unwrap_or_default().into_iter();
     let dumps = volumes.filter_map(|volume| Some((volume.name, volume.copy?.run)));
     let runs = |namespace: &str, app: &str| {
@@ -61,21 +57,34 @@ pub(super) async fn back_up(
     owner: &Owner,
 ) -> Result<(Summary, &'static str), BackupError> {
     let item = backup::item_of(owner);
-    let writers = shared.core.command(BeginBackup { owner: owner.clone() }).await??;
-    let unlock = || shared.core.command(UnlockFiles { owner: owner.clone(), new: None });
-    let source = prepare(shared, owner, writers.is_some(), settings.live.contains(&item)).await;
-    let is_read_in_place = source.as_ref().is_ok_and(|source| source.snapshot.is_none());
+    let volume = Volume::open(&shared.core, &shared.opener, owner).await?;
+    let has_writers = lock(&volume).await?;
+    let source = prepare(shared, &volume, has_writers, settings.live.contains(&item)).await;
+    let is_read_in_place = source.as_ref().is_ok_and(|source| source.view.pause().is_none());
     if !is_read_in_place {
-        unlock().await?;
+        volume.unlock().await;
     }
     let source = source?;
     let summary = upload(shared, settings, repository, &item, &source).await;
     if is_read_in_place {
-        unlock().await?;
+        volume.unlock().await;
     }
     let method = source.method;
     blocking(move || drop(source)).await?;
     Ok((summary?, method))
+}
+
+/// Returns whether pods write to the volume.
+async fn lock(volume: &Volume) -> Result<bool, BackupError> {
+    let began = Instant::now();
+    loop {
+        match volume.lock_for_read("the backup repository").await? {
+            Err(node::Error::Volume(error))
+                if matches!(*error, SlotError::Busy { .. }) && began.elapsed() < BUSY_TIMEOUT => {}
+            locked => return Ok(locked?),
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 async fn upload(
@@ -83,7 +92,7 @@ async fn upload(
     settings: &BackupSettings,
     repository: &Repository,
     item: &str,
-    Source { dir, volumes, method, .. }: &Source,
+    Source { view, volumes, method }: &Source,
 ) -> Result<Summary, BackupError> {
     if volumes.is_empty() {
         // All the replica's local volumes have become named ones.
@@ -91,59 +100,72 @@ async fn upload(
     }
     let paths =
         Vec::from_iter(volumes.iter().map(|name| format!("{}/{name}", backup::VOLUMES_DIR)));
-    let binds = volumes.iter().zip(&paths).map(|(name, to)| bind(dir.join(name), to.clone(), true));
-    let restic = Restic::open(shared, repository, binds.collect()).await?;
-    restic.back_up(settings, (item, method), &paths).await
+    let mut mounts = TaskMounts::default();
+    for (name, path) in volumes.iter().zip(paths.clone()) {
+        match view.place() {
+            Place::Directory(dir) => mounts.binds.push(bind(dir.join(name), path, true)),
+            Place::Mount(volume) => mounts.network = Some((volume.clone(), path)),
+        }
+    }
+    let is_mounted = mounts.network.is_some();
+    let restic = Restic::open_with(shared, repository, mounts).await?;
+    let summary = tokio::select! {
+        summary = restic.back_up(settings, (item, method), &paths) => summary?,
+        Err(error) = watch(shared, view), if is_mounted => return Err(error),
+    };
+    view.check().await?;
+    Ok(summary)
+}
+
+/// Ends when the backup of a mounted volume cannot go on.
+async fn watch(shared: &ServerState, view: &View) -> Result<(), BackupError> {
+    loop {
+        view.check().await?;
+        if let Some(problem) = shared.core.patient().read(backups::storage_problem).await? {
+            return Err(BackupError::ServerSilent { problem });
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Brings locked volumes into a state that can be read.
 async fn prepare(
     shared: &ServerState,
-    owner: &Owner,
+    volume: &Volume,
     has_writers: bool,
     is_live: bool,
 ) -> Result<Source, BackupError> {
-    let own = owner.clone();
+    let (owner, volumes) = (volume.owner.clone(), volume.names());
     let Usage { dumps, is_in_use } =
-        shared.core.read(move |cluster: &Cluster| usage(cluster, &own)).await?;
-    let dir = Places::of(&shared.state, owner).home();
-    let mut volumes = Real.names(&dir);
-    volumes.retain(|name| !name.starts_with('.'));
-    let in_place = |method, volumes| Source { dir: dir.clone(), volumes, method, snapshot: None };
-    let copy = |method, volumes, snapshot: Snapshot| Source {
-        dir: snapshot.dir().to_owned(),
-        volumes,
-        method,
-        snapshot: Some(snapshot),
-    };
+        shared.core.read(move |cluster: &Cluster| usage(cluster, &owner)).await?;
     if !has_writers {
         // With a snapshot, a pod that wants to start waits for the disk and not for the upload.
-        let taken = if is_in_use { snapshot(shared, owner).await?.ok() } else { None };
-        return Ok(match taken {
-            Some(snapshot) => copy("stopped", volumes, snapshot),
-            None => in_place("stopped", volumes),
-        });
+        let taken = if is_in_use { volume.read(None, true).await.ok() } else { None };
+        let view = match taken {
+            Some(view) => view,
+            None if is_live => volume.read_live().await?,
+            None => volume.read(None, false).await?,
+        };
+        return Ok(Source { view, volumes, method: "stopped" });
     }
-    run_dumps(shared, owner, &dumps).await?;
+    run_dumps(shared, &volume.owner, &dumps).await?;
     let mut dumped = volumes.clone();
     dumped.retain(|name| dumps.iter().any(|(volume, _)| volume == name));
-    if dumped == volumes {
-        return Ok(in_place("dump", dumped));
-    }
-    if is_live {
-        return Ok(in_place("live", volumes));
-    }
-    match snapshot(shared, owner).await? {
-        Ok(snapshot) => Ok(copy("snapshot", volumes, snapshot)),
-        Err(cause) if !dumped.is_empty() => {
-            tracing::warn!(%owner, %cause, "only the volumes with a dump command are backed up");
-            Ok(in_place("dump", dumped))
-        }
-        Err(cause) => Err(BackupError::Inconsistent { owner: owner.clone(), cause }),
-    }
+    let (volumes, method) = match () {
+        () if dumped == volumes => (volumes, "dump"),
+        () if is_live => (volumes, "live"),
+        () => match volume.read(None, true).await {
+            Err(Error::Inconsistent { owner, cause }) if !dumped.is_empty() => {
+                tracing::warn!(%owner, %cause, "only the volumes with a dump command are backed up");
+                (dumped, "dump")
+            }
+            view => return Ok(Source { view: view?, volumes, method: "snapshot" }),
+        },
+    };
+    Ok(Source { view: volume.read_live().await?, volumes, method })
 }
 
-pub(super) async fn run_dumps(
+async fn run_dumps(
     shared: &ServerState,
     owner: &Owner,
     dumps: &[(String, Vec<String>)],
@@ -154,35 +176,6 @@ pub(super) async fn run_dumps(
         dump.await.map_err(|_| BackupError::DumpTimeout { owner: owner.clone(), hours })??;
     }
     Ok(())
-}
-
-/// The cgroups of the pods that write to volumes; `None` if the machine has no cgroups.
-async fn cgroups(shared: &ServerState, owner: &Owner) -> Result<Option<Vec<PathBuf>>, BackupError> {
-    let owner = owner.clone();
-    let read = move |cluster: &Cluster, pods: &LocalPods| Writers::of(&owner, cluster, pods);
-    Ok(shared.core.read(read).await?.map_or(Some(Vec::new()), |writers| writers.cgroups))
-}
-
-async fn snapshot(
-    shared: &ServerState,
-    owner: &Owner,
-) -> Result<Result<Snapshot, NoSnapshot>, BackupError> {
-    for _ in 0..ATTEMPTS_MAX {
-        let (state, home) = (shared.state.clone(), Places::of(&shared.state, owner).home());
-        let draft = match blocking(move || Draft::prepare(&state, &home)).await? {
-            Ok(draft) => draft,
-            Err(error) => return Ok(Err(error.into())),
-        };
-        let Some(frozen) = cgroups(shared, owner).await? else {
-            return Ok(Err(NoSnapshot::NoCgroups));
-        };
-        let (taken, frozen) = blocking(move || (draft.finish(&frozen), frozen)).await?;
-        // A pod that started meanwhile was not frozen.
-        if cgroups(shared, owner).await?.is_some_and(|now| now.iter().all(|c| frozen.contains(c))) {
-            return Ok(taken.map_err(NoSnapshot::from));
-        }
-    }
-    Ok(Err(NoSnapshot::WritersChanged))
 }
 
 /// The volumes of this node of which no consistent backup could be made now.
@@ -196,24 +189,15 @@ pub(crate) async fn obstacles(shared: &ServerState) -> Result<Vec<BackupObstacle
         });
         let owners = own.filter_map(|item| backup::owner_of(&item.name));
         let owners = owners.filter(|owner| usage(cluster, owner).dumps.is_empty());
-        let written = |owner: Owner| match cluster.network_usage(&owner) {
-            Some(usage) => (!usage.writers.is_empty()).then_some((owner, None)),
-            None => Writers::of(&owner, cluster, pods).map(|writers| (owner, Some(writers))),
-        };
-        Vec::from_iter(owners.filter_map(written))
+        Vec::from_iter(owners.filter(|owner| Writers::of(owner, cluster, pods).is_some()))
     };
-    let (written, state) = (shared.core.read(read).await?, shared.state.clone());
-    let obstacle = move |(owner, writers): (Owner, Option<Writers>)| {
-        let cause = match writers.map(|writers| writers.cgroups) {
-            None => NoSnapshot::OnNetwork,
-            Some(None) => NoSnapshot::NoCgroups,
-            Some(Some(_)) => Draft::check(&state, &Places::of(&state, &owner).home()).err()?.into(),
-        };
-        let item = backup::item_of(&owner);
-        Some(BackupObstacle {
-            item,
-            reason: BackupError::Inconsistent { owner, cause }.to_string(),
-        })
-    };
-    blocking(move || written.into_iter().filter_map(obstacle).collect()).await
+    let mut found = Vec::new();
+    for owner in shared.core.read(read).await? {
+        let volume = Volume::open(&shared.core, &shared.opener, &owner);
+        if let Err(error) = async { volume.await?.check_snapshot().await }.await {
+            let reason = BackupError::from(error).to_string();
+            found.push(BackupObstacle { item: backup::item_of(&owner), reason });
+        }
+    }
+    Ok(found)
 }

@@ -111,7 +111,8 @@ impl StagingDir {
             let body = tokio::time::timeout(IDLE_TIMEOUT, get(server, name)).await;
             let body =
                 body.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(|error| {
-                    let advice = "start that server again, or run `quelea install NODE --boot DIR`";
+                    let advice =
+                        "start that server again, or run `quelea node install NODE --boot DIR`";
                     let message = format!(
                         "cannot fetch {name} from the boot server {server}: {error}; {advice}"
                     );

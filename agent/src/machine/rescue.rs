@@ -14,7 +14,7 @@ use setup::config::NodeFile;
 pub fn run(dir: &Path, wanted: &[String], wipe: bool) -> anyhow::Result<String> {
     let node = dir.join("node");
     NodeFile::open(&node.join("node.toml"))?;
-    Credentials::open(&node).context("create the node's credentials with `quelea init node`")?;
+    Credentials::open(&node).context("create the node's credentials with `quelea node init`")?;
     if let Some(mac) = uplink_mac() {
         std::fs::write(node.join(abi::network::BOOT_PORT_FILE), mac)?;
     }

@@ -77,9 +77,12 @@ impl Source for Mover {
         is_last: bool,
     ) -> Result<u64, TransferError> {
         let home = Places::of(&self.state, &member.owner).home();
-        let (target, sender) =
+        let (target, mut sender) =
             ((receiver, to.as_str(), member.epoch), std::mem::take(&mut member.sender));
-        let (sender, passed) = self.pass(&member.owner, home, target, sender, is_last).await?;
+        let passed = self.pass(&member.owner, target, is_last, move |sink| {
+            sender.pass(&home, is_last, sink).map(|passed| (sender, passed))
+        });
+        let (sender, passed) = passed.await?;
         member.sender = sender;
         Ok(passed.bytes)
     }

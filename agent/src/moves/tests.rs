@@ -2,6 +2,7 @@
 
 use containers::shim::Exit;
 use containers::shim::fake::{Reply, Request};
+use storage::volumes::slots::Copy;
 
 use super::*;
 use crate::node::command::{CopyFiles, MoveFiles};
@@ -70,7 +71,7 @@ fn a_running_pod_is_copied_after_its_hook() {
     // Without cgroups the pod cannot be frozen, so no consistent copy is possible.
     rig.command(CopyFiles { owner: owner(), copy: Copy { run: Vec::new(), ..copy() } }).unwrap();
     rig.run_orders();
-    assert!(rig.events().contains("cannot make a consistent copy while kv.0 is running"));
+    assert!(rig.events().contains("cannot make a consistent copy of the volumes of kv.0"));
     let mut copies = Vec::new();
     let mut dirs = vec![backup.clone()];
     while let Some(dir) = dirs.pop() {
@@ -107,13 +108,4 @@ fn superseded_volumes_are_set_aside_and_old_copies_removed() {
     send(&rig, Action::Discard);
     assert!(!home.exists() && volumes::list_retained(&state).len() == 1);
     rig.settle();
-}
-
-#[test]
-fn a_failed_hook_reports_its_last_line() {
-    let output = tempfile().unwrap();
-    assert_eq!(last_line(&output).unwrap(), "");
-    std::io::Write::write_all(&mut &output, &[b'x'; 2 * LINE_BYTES]).unwrap();
-    std::io::Write::write_all(&mut &output, b"\nconnecting\nFATAL: no role \"app\"\n\n").unwrap();
-    assert_eq!(last_line(&output).unwrap(), "FATAL: no role \"app\"");
 }

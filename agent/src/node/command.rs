@@ -23,6 +23,7 @@ use sched::rebalance::Move;
 use sched::spec::Volume;
 use sched::volume::ReplicaReport;
 use setup::upgrade::Order;
+use storage::disk::VolumeUsage;
 use storage::volumes::Owner;
 use storage::volumes::mark::Mark;
 use storage::volumes::retention::LastCopy;
@@ -205,10 +206,10 @@ commands! { n:
         n.volumes.unlock(&owner, new, &mut n.out);
         n.pump();
     };
+    /// Records the usage of a replicated or network volume, and an event about it.
+    ReportVolume { owner: Owner, usage: Option<VolumeUsage>, event: Option<Event> } -> ()
+        = n.volumes.report_mounted(&owner, (usage, event), &n.cluster, &mut n.out);
 
-    /// Keeps volumes here while they are backed up, until [`UnlockFiles`].
-    BeginBackup { owner: Owner } -> Result<Option<super::Writers>, Error>
-        = n.volumes.begin_backup(&owner, &n.cluster, &n.pods, &mut n.out);
     /// Has the pod with restic started with these mounts, or stopped. False while the last remains.
     SetBackupTask { mounts: Option<::pods::plan::TaskMounts> } -> bool = {
         let is_set = n.backups.set_task(mounts, &n.pods, &mut n.out);

@@ -161,7 +161,6 @@ impl Node {
                 | Key::Rollout(..)
                 | Key::Volume(..)
                 | Key::StorageClass(_)
-                | Key::Monitor
                 | Key::Ingress
                 | Key::Link(..)
                 | Key::Imports(..)

@@ -33,7 +33,7 @@ pub(crate) enum Error {
     StaleRevision { key: String },
     #[error(
         "{key}: the signature is invalid, or {writer} is not an operator of this flock who may \
-         write it; see `quelea operator ls`"
+         write it; see `quelea flock operator ls`"
     )]
     Untrusted { key: String, writer: String },
     #[error(
@@ -61,18 +61,18 @@ pub(crate) enum Error {
     RulesTooLarge { key: String, bytes: usize },
     #[error(
         "{key} is larger than {} bytes, which the older build on {nodes} cannot read: run `quelea \
-         upgrade --all` first, or `quelea forget` nodes that are gone",
+         node upgrade --all` first, or `quelea node forget` nodes that are gone",
         gossip::BODY_MAX_BYTES
     )]
     ChunksUnsupported { key: String, nodes: String },
     #[error(
-        "the older build on {nodes} cannot make backups: run `quelea upgrade --all` first, or \
-         `quelea forget` nodes that are gone"
+        "the older build on {nodes} cannot make backups: run `quelea node upgrade --all` first, or \
+         `quelea node forget` nodes that are gone"
     )]
     BackupsUnsupported { nodes: String },
     #[error(
-        "app {app} needs {needs}, and {nodes} runs an older one: run `quelea upgrade --all` first, \
-         or `quelea forget` nodes that are gone"
+        "app {app} needs {needs}, and {nodes} runs an older one: run `quelea node upgrade --all` \
+         first, or `quelea node forget` nodes that are gone"
     )]
     KeysUnsupported { app: String, needs: String, nodes: String },
     #[error("no app {namespace}/{app} in this flock; see `quelea ps`")]
@@ -90,7 +90,8 @@ pub(crate) enum Error {
     PublishConflict { conflict: String },
     #[error(
         "{host} cannot be published: the older build on {nodes} does not support `host` in \
-         [[publish]]; run `quelea upgrade --all` first, or `quelea forget` nodes that are gone"
+         [[publish]]; run `quelea node upgrade --all` first, or `quelea node forget` nodes that \
+         are gone"
     )]
     HostsUnsupported { host: String, nodes: String },
     #[error("cannot create the certificate of the ingress CA: {0}")]
@@ -129,7 +130,7 @@ pub(crate) enum Error {
     ImageCollected { reference: String },
     #[error(
         "the image from {origin} was pulled with a login of the namespace {owner}; to use it in \
-         {namespace}, run `quelea registry login {origin} --namespace {namespace}`"
+         {namespace}, run `quelea image registry login {origin} --namespace {namespace}`"
     )]
     PrivateImage { origin: String, owner: String, namespace: String },
     #[error("image {digest} is unknown to the flock; import it with `quelea image import`")]
@@ -143,9 +144,9 @@ pub(crate) enum Error {
     FetcherStopped,
 
     // Nodes, invites and keys.
-    #[error("{asked} knows no node {node} in this flock; see `quelea nodes`")]
+    #[error("{asked} knows no node {node} in this flock; see `quelea node ls`")]
     NodeNotFound { asked: String, node: String },
-    #[error("{node} is not a live node; see `quelea nodes`")]
+    #[error("{node} is not a live node; see `quelea node ls`")]
     NodeNotLive { node: String },
     #[error("node {node} has not published its API address yet; try again in a few seconds")]
     NoApiAddress { node: String },
@@ -155,30 +156,34 @@ pub(crate) enum Error {
     KeyStep { node: String, error: identity::rotation::StepError },
     #[error("node {node} cannot use the new gossip keys: {error}")]
     KeyRing { node: String, error: Box<gossip::Error> },
-    #[error("node {node} rejected the invite: {error}; create a new one with `quelea invite NAME`")]
+    #[error(
+        "node {node} rejected the invite: {error}; create a new one with `quelea node invite NAME`"
+    )]
     InvalidInvite { node: String, error: Box<identity::Error> },
     #[error("the invite has a format that this node does not support; upgrade the node")]
     InviteUnsupported,
-    #[error("the invite's node key is invalid: {error}; create a new invite with `quelea invite`")]
+    #[error(
+        "the invite's node key is invalid: {error}; create a new invite with `quelea node invite`"
+    )]
     InviteKeyInvalid { error: String },
     #[error(
         "the invite for {name} expired {minutes} min ago by the clock of {node}; create a new one \
-         with `quelea invite {name}`"
+         with `quelea node invite {name}`"
     )]
     InviteExpired { name: String, minutes: u64, node: String },
     #[error(
-        "the invite for {name} was already used; create a new one with `quelea invite {name}`, \
-         after `quelea forget {name}` if that node joined and is lost"
+        "the invite for {name} was already used; create a new one with `quelea node invite \
+         {name}`, after `quelea node forget {name}` if that node joined and is lost"
     )]
     InviteUsed { name: String },
     #[error(
         "the invite for {name} was revoked or replaced by a newer one; create a new one with \
-         `quelea invite {name}`"
+         `quelea node invite {name}`"
     )]
     InviteRevoked { name: String },
     #[error(
-        "cannot use the invite: a node named {name} already exists; run `quelea forget {name}` if \
-         it is gone, or invite this machine under another name"
+        "cannot use the invite: a node named {name} already exists; run `quelea node forget \
+         {name}` if it is gone, or invite this machine under another name"
     )]
     NodeNameTaken { name: String },
     /// Credential files cannot be read or written.
@@ -190,7 +195,7 @@ pub(crate) enum Error {
     InvalidAvailability { text: String },
     #[error("invalid power action {text:?}: expected off, reboot or halt")]
     InvalidPowerAction { text: String },
-    #[error("{node} is already draining to reboot or power off; see `quelea node {node}`")]
+    #[error("{node} is already draining to reboot or power off; see `quelea node inspect {node}`")]
     ShuttingDown { node: String },
     #[error(
         "PID 1 of {node} is not Quelea's: reboot, power off or upgrade that machine with the \
@@ -211,7 +216,7 @@ pub(crate) enum Error {
     PodIdNotFound { pod: String, claim: String, node: String },
     #[error("{pod} is not running yet; see `quelea ps`")]
     PodNotRunning { pod: String },
-    #[error("{node} has no movable pod with the id {claim}; run `quelea rebalance` again")]
+    #[error("{node} has no movable pod with the id {claim}; run `quelea flock rebalance` again")]
     PodNotMovable { node: String, claim: String },
     #[error("{pod} has no container {container}; its containers are: {}", .known.join(", "))]
     ContainerNotFound { pod: String, container: String, known: Vec<String> },
@@ -259,8 +264,8 @@ pub(crate) enum Error {
     InvalidVolumeName { name: String },
     #[error(
         "cannot use {what}: the older build on {nodes} does not support named or scratch volumes, \
-         `subpath` or `fs_group`; run `quelea upgrade --all` first, or `quelea forget` nodes that \
-         are gone"
+         `subpath` or `fs_group`; run `quelea node upgrade --all` first, or `quelea node forget` \
+         nodes that are gone"
     )]
     VolumesUnsupported { what: String, nodes: String },
     #[error(
@@ -281,7 +286,8 @@ pub(crate) enum Error {
     StaleVolume { owner: Owner, epoch: u64, known: u64 },
     #[error(
         "cannot change volume {owner}: node {node} does not reach a majority of the flock, and \
-         may not know the volume's latest state; retry when more nodes are back, see `quelea nodes`"
+         may not know the volume's latest state; retry when more nodes are back, see `quelea node \
+         ls`"
     )]
     VolumeNeedsMajority { owner: Owner, node: String },
     #[error(
@@ -439,6 +445,8 @@ pub(crate) enum TransferError {
     TargetDead { node: String },
     #[error("{}: {error}", .path.display())]
     Io { path: PathBuf, error: io::Error },
+    #[error("cannot read {}: {error}", .owner.subject())]
+    Read { owner: Owner, error: io::Error },
     #[error("cannot write the volume's metadata for the copy: {0}; check the node's disk")]
     Mark(io::Error),
     #[error("internal error: the volume transfer thread failed: {0}")]
@@ -450,19 +458,8 @@ pub(crate) enum TransferError {
     /// `cause` is the hook's last line of output, or why it did not run.
     #[error("the pre-copy command `{program}` failed {} {owner}: {cause}", hook_place(.owner))]
     Hook { program: String, owner: Owner, cause: String },
-    #[error(
-        "cannot make a consistent copy while {owner} is running: its volumes cannot be \
-         snapshotted ({error}); stop the app, or have it write a dump into a separate volume and \
-         copy that with `quelea volume copy {owner} --volume NAME -- COMMAND` or `copy.run` in \
-         its spec"
-    )]
-    Snapshot { owner: Owner, error: io::Error },
-    #[error(
-        "cannot make a consistent copy of volume {owner} while pods write to it: it cannot be \
-         snapshotted ({error}); stop the apps that `quelea volume inspect {owner}` lists, or have \
-         them write a dump into a separate volume and copy that with `copy.run` in the spec"
-    )]
-    NamedSnapshot { owner: Owner, error: io::Error },
+    #[error(transparent)]
+    Volume(#[from] crate::volume::Error),
 }
 
 fn hook_place(owner: &Owner) -> &'static str {

@@ -113,6 +113,9 @@ pub(crate) fn copying_node<'a>(cluster: &'a Cluster, owner: &Owner) -> Option<&'
     if status.stopped || !is_wanted || !is_copied {
         return None;
     }
+    if sched.kind_of(owner).is_mounted() {
+        return cluster.reader_of(owner);
+    }
     let holders = sched.holders(owner);
     let current = holders.filter(|(_, files)| !files.old_copy);
     current.max_by_key(|(_, files)| files.epoch).map(|(node, _)| node)

@@ -66,7 +66,7 @@ use tokio::sync::oneshot;
 
 use self::backups::Backups;
 pub(crate) use self::cluster::Cluster;
-pub(crate) use self::cluster::storage::{NetworkUsage, StorageError};
+pub(crate) use self::cluster::storage::StorageError;
 pub(crate) use self::conditions::cgroup_condition;
 pub(crate) use self::error::{Error, TransferError};
 pub(crate) use self::images::Images;
@@ -85,7 +85,7 @@ pub(crate) use self::services::{Services, ingress_authority};
 pub(crate) use self::sites::Sites;
 use self::usage::Usage;
 pub(crate) use self::volumes::{
-    CopyTarget, CreationResult, MoveTarget, Reservations, Volumes, Writers,
+    CopyTarget, CreationResult, MoveTarget, Reservations, UsedVolume, Volumes, Writers,
 };
 pub use crate::event_loop::Exit;
 use crate::event_loop::{GOSSIP, Handler};

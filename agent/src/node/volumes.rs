@@ -1,8 +1,8 @@
 //! The local and named volumes on this node. [`Slots`] decides about moves and copies; this part
 //! passes its decisions on to the move threads, the pods and the flock.
 
-mod backups;
 mod copies;
+mod mounted;
 mod moves;
 mod named;
 mod quota;
@@ -13,7 +13,7 @@ use std::path::Path;
 use crossbeam_channel::Sender;
 use events::{Condition, ConditionReason, Event};
 use sched::{NodeRecord, Sched};
-use storage::disk::{self, UsageScan};
+use storage::disk::{self, UsageScan, VolumeUsage};
 use storage::reserve::{self, DiskFull};
 use storage::volumes::mark::Mark;
 use storage::volumes::slots::{self, Action, Due, Files, Moves, Order, SlotError, Slots, View};
@@ -21,6 +21,7 @@ use storage::volumes::{self, Owner};
 
 pub(super) use self::copies::hook_request;
 pub(crate) use self::copies::{CopyTarget, Writers};
+pub(crate) use self::mounted::UsedVolume;
 pub(crate) use self::moves::MoveTarget;
 use self::moves::StopWaiter;
 pub(crate) use self::named::CreationResult;
@@ -74,6 +75,10 @@ pub(crate) struct Volumes {
     stop_waiters: BTreeMap<u64, StopWaiter>,
     /// Bytes used by volumes without a size limit.
     unlimited_bytes: BTreeMap<u64, u64>,
+    /// The directories of the last disk scan.
+    scanned: Vec<(Owner, String, VolumeUsage)>,
+    /// Fires when this node begins or ends to read a mounted volume.
+    pub(crate) mounts_changed: tasks::Trigger,
     pub(crate) retained: quota::RetainedData,
 }
 
@@ -85,7 +90,9 @@ impl Volumes {
             files: slots::found(
                 volumes::list(state).into_iter().map(|data| (data.owner, data.mark)),
             ),
-            moves: Moves::default(),
+            moves: Moves::resume(volumes::mounted::last_copies(state)),
+            scanned: Vec::new(),
+            mounts_changed: tasks::Trigger::default(),
             orders,
             stop_waiters: BTreeMap::new(),
             unlimited_bytes: BTreeMap::new(),
@@ -118,6 +125,7 @@ impl Volumes {
     }
 
     pub(super) fn measured(&mut self, scan: &UsageScan) {
+        self.scanned.clone_from(&scan.volumes);
         self.unlimited_bytes.extend(scan.open.iter().copied());
         self.unlimited_bytes.retain(|hash, _| self.files.contains_key(hash));
     }
@@ -255,6 +263,7 @@ impl Volumes {
         pods: &LocalPods,
         out: &mut Outbox,
     ) {
+        self.find_mounted(cluster, pods);
         self.measure_if_due(now_us, cluster, pods);
         let due = self.slots().tick(draining, &NodeView { now_us, ..NodeView::new(cluster, pods) });
         for due in due {

@@ -1,4 +1,4 @@
-//! Copies a volume's directory into the first copy of a replicated volume, and back. The source
+//! Copies a volume's directory into the first copy of a replicated volume. The source
 //! stays as it is until an operator signs the result.
 
 use std::fs;
@@ -6,14 +6,11 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use containers::userns::IdMap;
 use initd::machine::disk;
-use mounter::{Mounts, PodVolume, Share};
 use rand::Rng as _;
 use replication::Layout;
 use rustix::mount::{MountFlags, UnmountFlags};
 use sched::Owner;
-use storage::volumes::StagingDir;
 use storage::volumes::archive::{self, ImportError};
 
 use super::Memberships;
@@ -27,8 +24,6 @@ const MOUNT: &str = "volume";
 pub(crate) enum ConversionError {
     #[error(transparent)]
     Device(#[from] drbd::Error),
-    #[error(transparent)]
-    Mount(#[from] mounter::Error),
     #[error("cannot copy its files: {0}; check that they fit its size and the node's disk")]
     Copy(#[from] ImportError),
 }
@@ -80,24 +75,5 @@ fn format_and_copy(device: &Path, from: &Path, parent: &Path) -> Result<(), Conv
     let copied = copy();
     rustix::mount::unmount(&target, UnmountFlags::DETACH).map_err(|errno| failed(errno.into()))?;
     let _ = fs::remove_dir(&target).and_then(|()| fs::remove_dir(parent));
-    copied
-}
-
-/// Copies the files of a replicated volume into a staging directory.
-pub(crate) fn unreplicate(
-    run: &Path,
-    owner: &Owner,
-    share: Share,
-    staging: &StagingDir,
-) -> Result<(), ConversionError> {
-    let mounts = Mounts::of(run, &format!("convert-{}", identity::wall_ms()));
-    let volume = PodVolume { name: MOUNT.into(), share, seed: None, group: None, reads_all: false };
-    let copy = || {
-        mounts.mount(volume, IdMap { outside: 0, len: IdMap::RANGE })?;
-        Ok(archive::copy(&mounts.path(MOUNT), staging.dir(), &owner.app)?)
-    };
-    let copied = copy();
-    // The next agent releases what is left.
-    let _ = mounts.release(&[]);
     copied
 }

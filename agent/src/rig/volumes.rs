@@ -72,7 +72,13 @@ impl Rig {
     pub(crate) fn mover(&self) -> Mover {
         let tls = tls::client(&self.cluster().config.credentials, "node").unwrap();
         let (state, store) = (self.shared.state.clone(), self.shared.store.clone());
-        Mover { core: self.shared.core.patient(), tls, state, store }
+        Mover {
+            core: self.shared.core.patient(),
+            tls,
+            state,
+            store,
+            opener: self.shared.opener.clone(),
+        }
     }
 
     /// Acts as the move threads until all orders are done.

@@ -3,8 +3,8 @@
 //!
 //! ```text
 //!  machine:  makes a key, shows its fingerprint on the console, listens (TLS 1.3, raw key)
-//!  operator: `quelea strangers` finds it by UDP broadcast
-//!  operator: `quelea adopt ADDRESS --fingerprint F --name N` sends name, labels, credentials
+//!  operator: `quelea node strangers` finds it by UDP broadcast
+//!  operator: `quelea node adopt ADDRESS --fingerprint F --name N` sends name, labels, credentials
 //!  machine:  validates and writes them, stops listening; PID 1 starts the agent
 //! ```
 //!

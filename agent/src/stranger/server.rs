@@ -58,7 +58,8 @@ pub(super) async fn serve(
     let socket =
         UdpSocket::bind(any).await.with_context(|| format!("cannot listen on UDP {any}"))?;
     let advice = format!(
-        "no configuration: to adopt this machine, type: quelea adopt {} --fingerprint {} --name {}",
+        "no configuration: to adopt this machine, type: quelea node adopt {} --fingerprint {} \
+         --name {}",
         card.address,
         card.fingerprint,
         file.name.as_deref().unwrap_or("NAME")
@@ -126,7 +127,7 @@ fn router(state: Arc<Adoption>) -> Router {
         .route(ADOPT_PATH, post(adopt))
         .fallback(|request: Request| async move {
             let (method, path) = (request.method(), request.uri().path());
-            let why = "this machine belongs to no flock; adopt it with `quelea adopt`";
+            let why = "this machine belongs to no flock; adopt it with `quelea node adopt`";
             ApiError(ErrorCode::NotAdopted, format!("{method} {path}: {why}"))
         })
         .with_state(state)
@@ -140,7 +141,7 @@ async fn card(State(state): State<Arc<Adoption>>) -> Json<Card> {
 async fn adopt(State(state): State<Arc<Adoption>>, body: Body) -> Answer<AdoptAnswer> {
     let given: Adopt = json_body(body).await?;
     if state.taken.load(Ordering::Relaxed) {
-        let message = "this machine has just been adopted by another request; see `quelea nodes`";
+        let message = "this machine has just been adopted by another request; see `quelea node ls`";
         return Err(ApiError(ErrorCode::Conflict, message.into()));
     }
     let disk = Boot::read(&state.file.run).state == "disk";

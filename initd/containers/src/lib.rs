@@ -14,7 +14,7 @@
 //! - [`launch`]: the start of one container, with its OCI hooks.
 //! - [`seccomp`], [`userns`], [`cgroup`]: the parts of its isolation.
 //! - [`grants`]: host resources for pods; [`beneath`]: safe paths through granted directories.
-//! - [`log`], [`probe`]: its output and its health; [`files`]: access for `quelea cp`.
+//! - [`log`], [`probe`]: its output and its health; [`files`]: access for `quelea pod cp`.
 //!
 //! Invariants: a pod outlives the agent that started it. The shim has one thread and no unbounded
 //! queue. Nothing allocates between `clone3` and `execve`. Every path inside a root file system is

@@ -206,7 +206,9 @@ pub fn unusable_devices() -> Vec<(String, String)> {
     let coldplug = Coldplug::open();
     let explain = |device: missing::DriverlessDevice| {
         let reason = match coldplug.index.matching(&device.alias).first() {
-            Some(module) => format!("the driver {module} has not started it; see `quelea console`"),
+            Some(module) => {
+                format!("the driver {module} has not started it; see `quelea node console`")
+            }
             None => "the boot image has no driver for it".into(),
         };
         (device.to_string(), reason)

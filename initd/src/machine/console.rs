@@ -21,7 +21,8 @@ pub(crate) fn write_line(line: fmt::Arguments<'_>) {
     let _ = rustix::io::write(rustix::stdio::stderr(), text.as_bytes());
 }
 
-/// Adds a line to the kernel log, which `quelea console` and the firmware's serial console show.
+/// Adds a line to the kernel log, which `quelea node console` and the firmware's serial console
+/// show.
 pub fn write_kernel_log(text: &str) {
     let _ = std::fs::OpenOptions::new().write(true).open("/dev/kmsg").and_then(|mut kmsg| {
         std::io::Write::write_all(&mut kmsg, format!("<7>{text}\n").as_bytes())

@@ -310,6 +310,12 @@ pub const ALL: &[Scenario] = &[
         run: network_volumes::backup::replicated,
     },
     Scenario {
+        name: "volume_operations",
+        about: "each operation on each kind of volume keeps the files, or is refused as declared",
+        smoke: false,
+        run: network_volumes::operations::run,
+    },
+    Scenario {
         name: "replicated_volume_fails_over",
         about: "the primary of a volume with `replicas = 2` loses power; its pod goes on elsewhere with every acknowledged write",
         smoke: false,
@@ -467,7 +473,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "install_from_rescue",
-        about: "`quelea install --ssh` writes a disk from another Linux, and the machine boots it",
+        about: "`quelea node install --ssh` writes a disk from another Linux, and the machine boots it",
         smoke: false,
         run: installed::basic::from_rescue,
     },
@@ -575,7 +581,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "arm64_debian_up",
-        about: "`quelea up` and `upgrade --all` on an arm64 and an x86-64 Debian server",
+        about: "`quelea up` and `node upgrade --all` on an arm64 and an x86-64 Debian server",
         smoke: false,
         run: debian::mixed,
     },

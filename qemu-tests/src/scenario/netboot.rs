@@ -169,7 +169,7 @@ fn netboot(env: &Env, test: &str, firmware: Firmware) -> Result<Outcome> {
 pub(super) fn through_a_node(env: &Env, test: &str) -> Result<Outcome> {
     let extra = boot_dir(env, test, rack_toml_without_address())?;
     let builder = flock!(env, test, 1);
-    // The flock's bundle is the operator's; the node keeps what `quelea init node` gave it.
+    // The flock's bundle is the operator's; the node keeps what `quelea node init` gave it.
     let (node, bundle): (Files, Files) =
         builder.files(0).iter().cloned().partition(|(name, _)| !name.starts_with("flock/"));
     let mut cluster = builder

@@ -1,6 +1,7 @@
 //! Volumes on real NFS, SMB and Ceph servers, which run on the host behind a port of the switch.
 
 pub(super) mod backup;
+pub(super) mod operations;
 pub(super) mod rbd;
 pub(super) mod shared;
 pub(super) mod silence;

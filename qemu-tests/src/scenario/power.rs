@@ -156,8 +156,8 @@ pub(super) fn agent_crash_loop_maintenance(env: &Env, test: &str) -> Result<Outc
     Ok(passed(env, cluster, Vec::new()))
 }
 
-/// Two boot images for `quelea upgrade` of the second machine, as files of the first: a generic
-/// one, and one with a configuration that no agent accepts.
+/// Two boot images for `quelea node upgrade` of the second machine, as files of the first: a
+/// generic one, and one with a configuration that no agent accepts.
 fn upgrades(env: &Env) -> Result<Archive> {
     let node = env.node.as_ref().context("no quelead")?;
     let mut files = Archive::new();

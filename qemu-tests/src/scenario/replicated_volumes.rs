@@ -193,6 +193,8 @@ pub(super) fn failover(env: &Env, test: &str) -> Result<Outcome> {
         let took = start.elapsed().as_secs_f64();
         let state = rack.wait_for("data", seconds(30), |state| state["state"] == "degraded")?;
         ensure!(state["members"][0]["node"] == name(secondary), "{state}");
+        let log = rack.on_machine(0, &format!("{QUELEA} volume export data | tar -xO ./log"))?;
+        ensure!(log.starts_with("1\n2\n3\n"), "the export of the volume in use has: {log}");
         eprintln!("{}", rack.quelea(&["volume", "ls"])?);
         Ok(vec![Figure::lower(test, "power_cut_to_writes_s", took, "s", None)])
     };

@@ -25,7 +25,7 @@ fn with_rack<'e>(builder: Builder<'e>, nodes: usize, seed: &str, rack: &str) -> 
     })
 }
 
-/// A shell, which `quelea doctor` needs too.
+/// A shell, which `quelea flock doctor` needs too.
 fn busybox() -> Result<Archive> {
     let mut files = Archive::new();
     files.file_from("bin/busybox", 0o755, "/usr/bin/busybox".as_ref())?;
@@ -51,7 +51,7 @@ fn await_text(ctl: &mut Ctl, args: &str, text: &str, is_wanted: bool) -> Result<
     })
 }
 
-/// What `quelea doctor` says. Its checks of the guest itself are slow, and may fail.
+/// What `quelea flock doctor` says. Its checks of the guest itself are slow, and may fail.
 fn doctor(ctl: &mut Ctl) -> Result<String> {
     let answer = ctl.exec_for(&[QUELEA, "doctor"], 120_000)?;
     Ok(answer.out + &answer.err)

@@ -164,6 +164,14 @@ impl Stack {
         let argv = [QUELEA, "volume", "move", "shop/pgdata", "--to", &name(target)];
         self.ctls[0].spawn(&argv, "/tmp/move.log")?;
         let deadline = Instant::now() + seconds(120).mul_f64(pace::stretch());
+        // Polling takes the source's one CPU, so it begins only when the pods stop.
+        while matches!(moment, Moment::Handover)
+            && !self.ctls[source].find("postgres: walwriter")?.is_empty()
+        {
+            let log = self.ctls[0].read("/tmp/move.log")?;
+            ensure!(!log.contains("cannot move") && Instant::now() < deadline, "the move: {log}");
+            sleep(seconds(1) / 2);
+        }
         // No pause between the polls: a handover takes milliseconds.
         while !match moment {
             Moment::Handover => self.live_volumes(source) <= VOLUMES.len() - 2,

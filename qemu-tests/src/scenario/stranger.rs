@@ -12,7 +12,7 @@ use crate::{
 use anyhow::{Context as _, Result, ensure};
 
 /// The console line of an adoptable machine, up to the fingerprint.
-const ADOPT_PROMPT: &str = "type: quelea adopt ";
+const ADOPT_PROMPT: &str = "type: quelea node adopt ";
 
 /// The fingerprint on a machine's console.
 fn fingerprint(vm: &mut Vm) -> Result<String> {
@@ -25,7 +25,7 @@ fn fingerprint(vm: &mut Vm) -> Result<String> {
     Ok((*words.get(at + 1).context("no digits")?).to_owned())
 }
 
-/// Runs `quelea adopt` on the first machine; returns whether it succeeded, and its output.
+/// Runs `quelea node adopt` on the first machine; returns whether it succeeded, and its output.
 fn adopt(ctl: &mut Ctl, machine: usize, digits: &str, name: &str) -> Result<(bool, String)> {
     let at = address(machine).to_string();
     let label = ["--label", "rack=r9"];

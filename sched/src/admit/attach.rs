@@ -105,7 +105,7 @@ impl Admit {
             }
             _ => "too few nodes confirm that it is free".to_owned(),
         };
-        let reason = format!("cannot attach volume {owner}: {cause}; check `quelea nodes`");
+        let reason = format!("cannot attach volume {owner}: {cause}; check `quelea node ls`");
         let unexplained = self.users(owner.hash()).filter(|(_, pod)| pod.record.reason != reason);
         for id in unexplained.map(|(id, _)| id.clone()).collect::<BTreeSet<_>>() {
             if let Some(pod) = self.local_pods.get_mut(&id) {

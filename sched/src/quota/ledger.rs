@@ -263,7 +263,7 @@ impl Ledger {
         self.reserved.add(&usage, 1);
         let namespace = &spec.namespace;
         let reason = format!(
-            "blocked by the quota of namespace {namespace}: {cause}; see `quelea quota ls`"
+            "blocked by the quota of namespace {namespace}: {cause}; see `quelea flock quota ls`"
         );
         Some(Restriction { reason, slots, newest: !account.is_updating(), excess: Vec::new() })
     }

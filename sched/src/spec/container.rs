@@ -343,9 +343,9 @@ pub enum Profile {
 pub enum Stdin {
     #[default]
     None,
-    /// A pipe that `quelea attach` writes to.
+    /// A pipe that `quelea pod attach` writes to.
     Pipe,
-    /// A terminal for `quelea attach`; the output goes there too.
+    /// A terminal for `quelea pod attach`; the output goes there too.
     Terminal,
 }
 

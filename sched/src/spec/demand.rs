@@ -149,7 +149,7 @@ impl Demand {
                 )
             }
             Self::Scheduling(_) | Self::Volumes(_) | Self::Pods(_) => {
-                "upgrade the nodes: `quelea upgrade --all`".to_owned()
+                "upgrade the nodes: `quelea node upgrade --all`".to_owned()
             }
             Self::Drbd => "install the kernel modules `drbd` and `dm-crypt`".to_owned(),
             Self::Cpus(_) => "set `cpuset` to CPUs that the nodes have".to_owned(),

@@ -236,7 +236,7 @@ pub struct Update {
     pub on_failure: OnFailure,
     #[serde(default)]
     pub canary: Option<Canary>,
-    /// Set by `quelea pause` in the submission, not by a spec key.
+    /// Set by `quelea app pause` in the submission, not by a spec key.
     #[serde(default)]
     pub paused: bool,
 }
@@ -418,7 +418,7 @@ impl Spec {
         }
     }
 
-    /// For the job of `quelea run-once`, the app whose network rules apply to it.
+    /// For the job of `quelea app run-once`, the app whose network rules apply to it.
     #[must_use]
     pub fn runs_as(&self) -> Option<&str> {
         self.labels.get(RUNS_AS_LABEL).filter(|_| self.kind == Kind::Job).map(String::as_str)

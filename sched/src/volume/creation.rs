@@ -74,8 +74,8 @@ impl View {
 
     /// What stands against `creator` making or attaching the volume with this epoch.
     fn objection(&self, creator: &str, owner: &Owner, epoch: u64) -> Option<VolumeError> {
-        let on_network = self.volumes.live(owner).is_some_and(|record| record.on_network);
-        if let Some(exists) = self.existence(owner, epoch).filter(|_| !on_network) {
+        let is_mounted = self.volumes.live(owner).is_some_and(|record| record.kind().is_mounted());
+        if let Some(exists) = self.existence(owner, epoch).filter(|_| !is_mounted) {
             return Some(exists);
         }
         let mut rivals = self.intents(owner).filter(|(n, i)| *n != creator && i.epoch >= epoch);

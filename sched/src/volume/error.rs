@@ -12,7 +12,7 @@ pub enum VolumeError {
     #[error("app {app} is stopped or deleted; run the app before moving its volumes")]
     AppStopped { app: String },
     /// The target that an operator named is not on the roster.
-    #[error("node {node} not found; see `quelea nodes`")]
+    #[error("node {node} not found; see `quelea node ls`")]
     UnknownNode { node: String },
     /// Placement rejects every target. Each rejection names nodes and their reason.
     #[error("no other node can take {what} ({})", .rejections.join("; "))]
@@ -41,14 +41,14 @@ pub enum VolumeError {
     /// Too few nodes confirmed that the name is free.
     #[error(
         "cannot create volume {owner}: only {agreed} of {voters} nodes confirmed that the name is \
-         unused, and a majority must; check `quelea nodes`, then retry"
+         unused, and a majority must; check `quelea node ls`, then retry"
     )]
     NoMajority { owner: Owner, agreed: usize, voters: usize },
     /// A majority agreed, but too many of its nodes have new logs to rule the volume out.
     #[error(
         "cannot create volume {owner}: node {node} does not answer and may have it, and the nodes \
          that answer were installed too recently to know; start {node}, or if it is gone for good \
-         run `quelea forget {node}`, then retry"
+         run `quelea node forget {node}`, then retry"
     )]
     MayExist { owner: Owner, node: String },
     /// The node is creating as many volumes as it may.
@@ -63,7 +63,7 @@ pub enum VolumeError {
     /// The size does not fit the namespace's disk quota.
     #[error(
         "volume {owner} needs {}, but the disk quota of its namespace has only {} left{}; see \
-         `quelea quota ls`",
+         `quelea flock quota ls`",
         show_size(*.size_bytes),
         show_size(*.free_bytes),
         retained(*.retained_bytes)
@@ -72,7 +72,7 @@ pub enum VolumeError {
     /// An app's scratch volumes, layers, logs and local volumes do not fit it.
     #[error(
         "app {app} needs {} more for its volumes, writable layers and logs, but the disk quota of \
-         its namespace has only {} left{}; see `quelea quota ls`",
+         its namespace has only {} left{}; see `quelea flock quota ls`",
         show_size(*.size_bytes),
         show_size(.account.free_bytes()),
         retained(.account.retained_bytes)
@@ -87,7 +87,7 @@ pub enum VolumeError {
     /// Retained data has taken a namespace over its disk quota.
     #[error(
         "cannot store more data for {}: the namespace holds {}, and its disk quota is {}{}; see \
-         `quelea quota ls`",
+         `quelea flock quota ls`",
         .owner.subject(),
         show_size(.account.used_bytes),
         show_size(.account.limit_bytes),

@@ -182,6 +182,28 @@ impl Sched {
         })
     }
 
+    /// The node for scheduled copies of a replicated or network volume that holds `bytes`. All
+    /// nodes choose alike, so the copies stay together when its pods change nodes.
+    ///
+    /// # Errors
+    /// Why there is none.
+    pub fn copy_node(&self, owner: &Owner, bytes: u64) -> Result<String, VolumeError> {
+        let mut needs = Needs::of(self.copy_schedule(owner).map(|(spec, _)| spec).into_iter());
+        needs.add_volume(bytes, None);
+        let filter =
+            |strictness| self.filter(&needs, strictness, &Reservations::new(), (None, None));
+        let ((usable, rejections), (allowed, _)) =
+            (filter(Strictness::None)?, filter(Strictness::Permanent)?);
+        let best = usable.into_iter().max_by_key(|node| {
+            let has_disk = self.record_of(node).is_some_and(|record| record.state != "memory");
+            let has_data = self.newest_report(owner).is_some_and(|it| it.has_copy_on(node));
+            let rank = crate::hash::rank(&owner.namespace, &owner.app, node);
+            (has_disk, allowed.contains(node), !has_data, rank)
+        });
+        let what = format!("a copy of volume {owner}");
+        best.map(str::to_owned).ok_or(VolumeError::NoTarget { what, rejections })
+    }
+
     /// The target for the local volumes of a replica that shares none.
     fn new_replica_home(
         &self,

@@ -112,7 +112,7 @@ impl VolumeRecord {
     /// Whether the volume exists, and has two copies.
     #[must_use]
     pub fn is_replicated(&self) -> bool {
-        self.replica_set != 0 && !self.deleted
+        self.kind() == super::Kind::Replicated && !self.deleted
     }
 }
 

@@ -92,12 +92,12 @@ impl Sched {
         Some(match is_live {
             true => format!(
                 "only one node may mount volume {owner} at a time, and pods on {node} use it; make \
-                 room for this pod there, or run `quelea drain {node}`"
+                 room for this pod there, or run `quelea node drain {node}`"
             ),
             false => format!(
                 "only one node may mount volume {owner} at a time, and its server cannot lock out \
                  {node}, which may still write to it; the pod waits for {node}. If that machine is \
-                 switched off for good, run `quelea forget {node}`"
+                 switched off for good, run `quelea node forget {node}`"
             ),
         })
     }

@@ -98,8 +98,8 @@ fn reservations(
             "devices" => {}
             name => {
                 value.consume();
-                let note = "this resource reservation is not supported; see `quelea spec --help \
-                 devices`";
+                let note = "this resource reservation is not supported; see `quelea app spec \
+                 --help devices`";
                 cx.notes.add(
                     Weight::Lacking,
                     &format!("deploy.resources.reservations.{name}"),

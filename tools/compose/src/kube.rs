@@ -357,7 +357,7 @@ impl<'a> Cx<'a> {
         }
         if strategy.get("type").and_then(Node::scalar).as_deref() == Some("OnDelete") {
             let note = "OnDelete is not supported: pods are replaced as soon as the spec changes; \
-                        `quelea pause` pauses the rollout";
+                        `quelea app pause` pauses the rollout";
             self.notes.add(
                 Weight::Differs,
                 "updateStrategy: OnDelete",
@@ -407,7 +407,7 @@ impl<'a> Cx<'a> {
             Some("Forbid") => {}
             _ => {
                 let note = "concurrent runs are not supported: a run is skipped while the previous one \
-                     is active; see `quelea spec --help overlap`";
+                     is active; see `quelea app spec --help overlap`";
                 self.notes.add(Weight::Differs, "concurrencyPolicy", &object.name, &spec.at, note);
             }
         }

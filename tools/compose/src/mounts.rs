@@ -386,7 +386,7 @@ impl Reader<'_, '_> {
             Some(Entry::Other) => {
                 let note = format!(
                     "{shown} is a socket or a device and is left out: a spec can mount it with \
-                     `kind = \"host\"`, see `quelea spec --help volume`"
+                     `kind = \"host\"`, see `quelea app spec --help volume`"
                 );
                 notes.add(Weight::Lacking, "volumes", service, at, note);
                 None

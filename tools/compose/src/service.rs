@@ -377,7 +377,7 @@ fn publish(cx: &mut Cx<'_>, service: &str, value: &Node, document: &mut Document
         let [published, protocol, address] = ["published", "protocol", "host_ip"].map(text);
         let Some((port, end)) = ports::range(&published) else {
             let note = "a port without a host port is reachable only by other apps; use `quelea \
-                        port-forward` to reach it";
+                        pod port-forward` to reach it";
             cx.notes.add(Weight::Differs, "ports", service, &item.at, note);
             continue;
         };

@@ -14,9 +14,9 @@ pub enum VolumeAction {
     Create(VolumeCreate),
     /// List volumes, their copies and their nodes
     Ls(super::Watch),
-    /// Show a named volume's settings, apps, copies and directory
+    /// Show a volume's kind, usage, settings, apps and copies
     Inspect {
-        /// Named volume, as [NAMESPACE/]NAME
+        /// Named volume or replica, as [NAMESPACE/]NAME or [NAMESPACE/]APP.SLOT
         name: String,
     },
     /// Change the size limit of a named volume, also while it is mounted
@@ -73,8 +73,7 @@ pub enum VolumeAction {
     },
     /// Make a consistent copy of a named volume, or of a replica's volumes
     ///
-    /// The pods must be stopped, or the disk must support snapshots (btrfs, XFS), or a command
-    /// must first write a dump to the copied volume.
+    /// Pods that write to it pause for a snapshot, unless a command first writes a dump to it.
     ///
     /// Example: quelea volume copy db.0 --to n3 --volume dump -- pg_dumpall -f /dump/all.sql
     Copy(VolumeCopy),
@@ -106,26 +105,32 @@ pub enum VolumeAction {
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
     },
-    /// Write the files of a named volume as a tar
+    /// Write the files of a volume as a tar, from a snapshot if pods write to it
     ///
     /// Example: quelea volume export shop/uploads uploads.tar
     Export {
-        /// Named volume, as [NAMESPACE/]NAME
+        /// Named volume or replica, as [NAMESPACE/]NAME or [NAMESPACE/]APP.SLOT
         name: String,
         /// File to write, or `-` [default: standard output]
         file: Option<PathBuf>,
+        /// Which volume of the replica, if it has several
+        #[arg(long, value_name = "NAME")]
+        volume: Option<String>,
     },
-    /// Fill a named volume from a tar, and create the volume if it is missing
+    /// Fill a volume from a tar; a missing named volume is created
     ///
     /// The tar may be compressed with gzip. No pod may use the volume meanwhile. If the import
     /// fails, nothing is changed.
     ///
     /// Example: docker cp db:/var/lib/postgresql/data/. - | quelea volume import shop/pgdata
     Import {
-        /// Named volume, as [NAMESPACE/]NAME
+        /// Named volume or replica, as [NAMESPACE/]NAME or [NAMESPACE/]APP.SLOT
         name: String,
         /// File to read, or `-` [default: standard input]
         file: Option<PathBuf>,
+        /// Which volume of the replica, if it has several
+        #[arg(long, value_name = "NAME")]
+        volume: Option<String>,
         /// Replace the volume's files; without this it must be empty
         #[arg(long)]
         replace: bool,

@@ -1,4 +1,4 @@
-//! `quelea up`, `upgrade --all`, `remove`, `doctor` and `invite`.
+//! `quelea up`, `node upgrade --all`, `node rm`, `flock doctor` and `node invite`.
 
 use std::process::ExitCode;
 
@@ -21,12 +21,12 @@ pub(super) fn up(global: &Global, args: cli::Up) -> Result<()> {
     print_nodes(global.output, &up::install(&options, &super::target(global))?)
 }
 
-/// `quelea upgrade --all`.
+/// `quelea node upgrade --all`.
 pub(super) fn upgrade_all(global: &Global) -> Result<()> {
     print_nodes(global.output, &up::renew::all(&super::target(global))?)
 }
 
-/// `quelea remove`.
+/// `quelea node rm`.
 pub(super) fn remove(global: &Global, args: cli::Remove) -> Result<()> {
     let cli::Remove { target, purge, force, timeout } = args;
     let options = remove::Options { target, purge, force, timeout_s: timeout };
@@ -38,7 +38,7 @@ pub(super) fn remove(global: &Global, args: cli::Remove) -> Result<()> {
     print_result(global.output, name, &format!("{name} is removed from {host}{data}"), &answer)
 }
 
-/// `quelea invite`.
+/// `quelea node invite`.
 pub(super) async fn invite(context: &Context, format: Format, args: &cli::Invite) -> Result<()> {
     let name = &args.target;
     let Invitation { expires_ms, by_curl, installed } =
@@ -51,14 +51,14 @@ pub(super) async fn invite(context: &Context, format: Format, args: &cli::Invite
     if format != Format::Name {
         let until = output::time(expires_ms);
         eprintln!(
-            "Run this command as root on the machine that will be node {name}. It works once, until {until}; `quelea forget {name}` revokes it."
+            "Run this command as root on the machine that will be node {name}. It works once, until {until}; `quelea node forget {name}` revokes it."
         );
     }
     println!("{}", if args.installed { installed } else { by_curl });
     Ok(())
 }
 
-/// `quelea doctor`. Exits with 1 if a machine cannot be a node.
+/// `quelea flock doctor`. Exits with 1 if a machine cannot be a node.
 pub(super) fn doctor(global: &Global, args: &cli::Doctor) -> Result<ExitCode> {
     let Report { rows, unreachable } = doctor::check(&args.hosts, &super::target(global), &Stderr)?;
     if let Some(file) = &args.report {

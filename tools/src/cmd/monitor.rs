@@ -1,4 +1,4 @@
-//! `quelea monitor`, `events`, `alerts`, `dashboard`, `top` and `why --at`.
+//! `quelea flock monitor`, `events`, `alert`, `dashboard`, `top` and `why --at`.
 
 pub(super) mod alerts;
 pub(super) mod events;
@@ -60,7 +60,7 @@ fn open_browser(link: &str) -> Result<()> {
     Ok(())
 }
 
-/// `quelea monitor`.
+/// `quelea flock monitor`.
 pub(super) async fn run(context: &Context, format: Format, args: Monitor) -> Result<()> {
     let changes = Changes {
         logs: args.logs,

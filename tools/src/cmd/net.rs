@@ -1,4 +1,4 @@
-//! `quelea net`: inspects the pod network.
+//! `quelea flock net`: inspects the pod network.
 
 use anyhow::Result;
 use client::types::{Flow, NetPeer};
@@ -28,7 +28,7 @@ const FLOWS: &[Column<Flow>] = &[
     column("STATE", |f| f.state.clone()),
 ];
 
-/// `quelea net`.
+/// `quelea flock net`.
 pub(super) async fn run(context: &Context, format: Format, action: &Net) -> Result<()> {
     match action {
         Net::Peers => {

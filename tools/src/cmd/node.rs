@@ -47,7 +47,7 @@ struct NodeView {
     machine: Option<MachineDetail>,
 }
 
-/// `quelea node NAME`.
+/// `quelea node inspect NAME`.
 pub(super) async fn show(context: &Context, format: Format, name: &str) -> Result<()> {
     let node = node::get(context, name).await?;
     // Only the node itself knows its machine, and it may be out of reach.
@@ -105,17 +105,19 @@ pub(super) async fn show(context: &Context, format: Format, name: &str) -> Resul
     Ok(())
 }
 
-/// `quelea cordon`, `quelea uncordon`.
+/// `quelea node cordon`, `quelea node uncordon`.
 pub(super) async fn wish(context: &Context, format: Format, name: &str, wish: &str) -> Result<()> {
     let answer = node::set_wish(context, name, wish).await?;
     let message = match wish {
         "" => format!("node {name} is uncordoned and takes new pods again"),
-        _ => format!("node {name} is cordoned and takes no new pods; undo with `quelea uncordon`"),
+        _ => format!(
+            "node {name} is cordoned and takes no new pods; undo with `quelea node uncordon`"
+        ),
     };
     print_result(format, name, &message, &answer)
 }
 
-/// `quelea drain`.
+/// `quelea node drain`.
 pub(super) async fn drain(context: &Context, format: Format, args: &cli::Drain) -> Result<()> {
     if args.detach {
         let answer = node::set_wish(context, &args.target, DRAIN).await?;
@@ -123,11 +125,11 @@ pub(super) async fn drain(context: &Context, format: Format, args: &cli::Drain) 
         return print_result(format, &args.target, &message, &answer);
     }
     let answer = node::drain(context, &args.target, args.timeout).await?;
-    let message = format!("node {} is drained; undo with `quelea uncordon`", args.target);
+    let message = format!("node {} is drained; undo with `quelea node uncordon`", args.target);
     print_result(format, &args.target, &message, &answer)
 }
 
-/// `quelea reboot`, `quelea poweroff`.
+/// `quelea node reboot`, `quelea node poweroff`.
 pub(super) async fn power(
     context: &Context,
     format: Format,
@@ -150,7 +152,7 @@ pub(super) async fn power(
     print_result(format, &args.target, &message, &node)
 }
 
-/// `quelea upgrade NODE`.
+/// `quelea node upgrade NODE`.
 pub(super) async fn upgrade(context: &Context, format: Format, args: &cli::Upgrade) -> Result<()> {
     if !args.boot.is_empty() {
         let images: Vec<_> =
@@ -192,7 +194,7 @@ pub(super) async fn upgrade(context: &Context, format: Format, args: &cli::Upgra
     Ok(())
 }
 
-/// `quelea upgrade --boot DIR`.
+/// `quelea node upgrade --boot DIR`.
 async fn upgrade_from(
     context: &Context,
     format: Format,
@@ -217,7 +219,7 @@ async fn upgrade_from(
     print_result(format, name, &message, &after)
 }
 
-/// `quelea console`.
+/// `quelea node console`.
 pub(super) async fn console(context: &Context, format: Format, name: &str) -> Result<()> {
     let console = node::console(context, name).await?;
     if format == Format::Json {
@@ -227,13 +229,13 @@ pub(super) async fn console(context: &Context, format: Format, name: &str) -> Re
     Ok(())
 }
 
-/// `quelea retry`.
+/// `quelea node retry`.
 pub(super) async fn retry(context: &Context, format: Format, name: &str) -> Result<()> {
     let message = format!("node {name} is restarting its agent");
     print_result(format, name, &message, &node::retry(context, name).await?)
 }
 
-/// `quelea forget`.
+/// `quelea node forget`.
 pub(super) async fn forget(context: &Context, format: Format, name: &str) -> Result<()> {
     match node::forget(context, name).await? {
         Some(node) => {
@@ -248,7 +250,7 @@ pub(super) async fn forget(context: &Context, format: Format, name: &str) -> Res
     }
 }
 
-/// `quelea label`.
+/// `quelea node label`.
 pub(super) async fn label(
     context: &Context,
     format: Format,
@@ -258,7 +260,7 @@ pub(super) async fn label(
     print_labels(format, name, &node::label(context, name, changes).await?)
 }
 
-/// `quelea taint`.
+/// `quelea node taint`.
 pub(super) async fn taint(
     context: &Context,
     format: Format,
@@ -273,14 +275,14 @@ fn print_labels(format: Format, name: &str, labels: &Labels) -> Result<()> {
     let message = match pairs.as_slice() {
         [] => format!("node {name} has no labels set by operators"),
         pairs => format!(
-            "labels: node {name} has {} from operators (set with `quelea label`)",
+            "labels: node {name} has {} from operators (set with `quelea node label`)",
             pairs.join(", ")
         ),
     };
     print_result(format, name, &message, labels)
 }
 
-/// `quelea rebalance`.
+/// `quelea flock rebalance`.
 pub(super) async fn rebalance(
     context: &Context,
     format: Format,
@@ -301,13 +303,13 @@ pub(super) async fn rebalance(
     rebalance::apply(context, &moves, Duration::from_secs(args.timeout)).await
 }
 
-/// `quelea strangers`.
+/// `quelea node strangers`.
 pub(super) async fn strangers(global: &Global, args: &cli::Strangers) -> Result<()> {
     let found = adopt::search(&super::target(global), args.here).await?;
     output::list(global.output, &found, CARDS, |c| c.address.clone())
 }
 
-/// `quelea adopt`: of an unconfigured machine with `--fingerprint`, otherwise of a node.
+/// `quelea node adopt`: of an unconfigured machine with `--fingerprint`, otherwise of a node.
 pub(super) async fn adopt(global: &Global, args: &cli::Adopt) -> Result<()> {
     let target = super::target(global);
     let new = Adoption { name: &args.name, labels: &args.labels, timeout_s: args.timeout };

@@ -1,4 +1,4 @@
-//! `quelea registry`.
+//! `quelea image registry`.
 
 pub(super) mod serve;
 
@@ -28,7 +28,7 @@ const COLUMNS: &[Column<View>] = &[
     column("BY", |v| v.by.clone()),
 ];
 
-/// `quelea registry`.
+/// `quelea image registry`.
 pub(super) async fn run(context: &Context, format: Format, action: &Registry) -> Result<()> {
     match action {
         Registry::Ls => {

@@ -20,6 +20,9 @@ use crate::text;
 pub(super) fn default(format: Format, name: Option<&str>, unset: bool) -> Result<()> {
     if name.is_some() || unset {
         namespace::set_default(name)?;
+        if let Some(name) = name {
+            eprintln!("lists now show only {name}; `quelea namespace use --unset` undoes that");
+        }
         if std::env::var_os(namespace::VARIABLE).is_some() {
             eprintln!("${} is set, and overrides the stored default", namespace::VARIABLE);
         }

@@ -232,7 +232,7 @@ impl Context {
     pub async fn reach(&self, name: &str) -> Result<Endpoint> {
         let nodes: Nodes = self.endpoint.get(&routes::nodes()).await?;
         if !nodes.nodes.iter().any(|node| node.name == name) {
-            return Err(missing(format!("no node {name} in this flock; see `quelea nodes`")));
+            return Err(missing(format!("no node {name} in this flock; see `quelea node ls`")));
         }
         self.way_to(&nodes.answered_by, name)
     }

@@ -46,7 +46,7 @@ pub fn check(
         rows.extend(all.map(|finding| Row { host: host.into(), finding }));
     };
     if hosts.is_empty() && !cfg!(target_os = "linux") {
-        reporter.note("this machine is not checked, because nodes need Linux; `quelea doctor HOST` checks one");
+        reporter.note("this machine is not checked, because nodes need Linux; `quelea flock doctor HOST` checks one");
     } else if hosts.is_empty() {
         let facts = Facts::parse(&run_locally(&script, reporter)?);
         add("", &facts, facts.clock_s);
@@ -68,7 +68,7 @@ pub fn check(
 /// Runs a script on this machine and returns its output.
 fn run_locally(script: &str, reporter: &dyn Reporter) -> Result<String> {
     if !nix::unistd::geteuid().is_root() {
-        reporter.note("some checks need root: `sudo quelea doctor`");
+        reporter.note("some checks need root: `sudo quelea flock doctor`");
     }
     let mut child = Command::new("sh")
         .arg("-s")

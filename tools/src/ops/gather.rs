@@ -85,6 +85,6 @@ pub fn describe(absent: &[Absence], consequence: &str) -> Vec<String> {
     };
     let rest = absent.get(NAMED_MAX..).filter(|rest| !rest.is_empty());
     let rest =
-        rest.map(|rest| format!("{} more nodes did not answer; see `quelea nodes`", rest.len()));
+        rest.map(|rest| format!("{} more nodes did not answer; see `quelea node ls`", rest.len()));
     absent.iter().take(NAMED_MAX).map(line).chain(rest).collect()
 }

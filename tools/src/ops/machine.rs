@@ -112,7 +112,7 @@ pub async fn order(
 ) -> Result<OrderResponse> {
     let key = context.operator()?;
     let MachineDetail { challenge, .. } = detail(context, name).await?.with_context(|| {
-        format!("{name} runs a build that takes no orders for its disks; see `quelea upgrade {name} --boot DIR`")
+        format!("{name} runs a build that takes no orders for its disks; see `quelea node upgrade {name} --boot DIR`")
     })?;
     let upload = image.map(|image| Upload {
         manifest: image.manifest.to_text(),
@@ -141,7 +141,7 @@ pub async fn await_reboot(
     let is_back =
         |node: &Node| node.boot > response.boot && node.state == "alive" && !node.on_trial;
     node::until(context, name, Duration::from_secs(timeout_s), is_back).await?.with_context(|| {
-        format!("{name} is not back after {timeout_s} s; see its console, and `quelea node {name}`")
+        format!("{name} is not back after {timeout_s} s; see its console, and `quelea node inspect {name}`")
     })
 }
 
@@ -154,6 +154,6 @@ pub async fn repair(context: &Context, name: &str, boot: Option<&Path>) -> Resul
     // Its boot counter is on the disk that was not mounted.
     let is_back = |node: &Node| node.boot_state == "disk" && node.state == "alive";
     node::until(context, name, Duration::from_secs(TIMEOUT_S), is_back).await?.with_context(|| {
-        format!("{name} does not use its state disk after {TIMEOUT_S} s; see `quelea node {name}`")
+        format!("{name} does not use its state disk after {TIMEOUT_S} s; see `quelea node inspect {name}`")
     })
 }

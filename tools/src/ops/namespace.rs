@@ -24,7 +24,7 @@ fn file() -> Result<PathBuf> {
 pub fn check(namespace: &str) -> Result<()> {
     ensure!(
         identity::name_is_valid(namespace),
-        "{namespace:?} is not a namespace: use lower-case letters, digits and hyphens; see `quelea ls`"
+        "{namespace:?} is not a namespace: use lower-case letters, digits and hyphens; see `quelea namespace ls`"
     );
     Ok(())
 }

@@ -116,7 +116,7 @@ pub async fn drain(context: &Context, target: &str, timeout_s: u64) -> Result<Av
             let pod = |p: &Pod| format!("{}/{} ({})", p.namespace, p.name, p.state);
             let pods: Vec<String> = left.iter().map(pod).collect();
             bail!(
-                "node {target} still runs {} after {timeout_s} s; the drain continues. `quelea why APP` shows what a replica waits for, and `quelea uncordon {target}` cancels the drain",
+                "node {target} still runs {} after {timeout_s} s; the drain continues. `quelea why APP` shows what a replica waits for, and `quelea node uncordon {target}` cancels the drain",
                 pods.join(", ")
             );
         }
@@ -132,7 +132,7 @@ async fn have_volumes_left(context: &Context, node: &str, late: bool) -> Result<
         if late {
             bail!(
                 "node {node} still has volume {volume}; the drain continues. `quelea volume ls` \
-                 shows the progress, and `quelea uncordon {node}` cancels the drain"
+                 shows the progress, and `quelea node uncordon {node}` cancels the drain"
             );
         }
         return Ok(false);
@@ -181,7 +181,7 @@ pub async fn wait_for_power(
     let name = &before.name;
     let Some(node) = until(context, name, Duration::from_secs(timeout_s), done).await? else {
         let what = if power == Power::Reboot { "rebooted" } else { "powered off" };
-        bail!("node {name} has not {what} after {timeout_s} s; see `quelea node {name}`");
+        bail!("node {name} has not {what} after {timeout_s} s; see `quelea node inspect {name}`");
     };
     Ok(node)
 }
@@ -199,7 +199,7 @@ pub async fn retry(context: &Context, name: &str) -> Result<Availability> {
 /// Removes a dead or departed node from the flock. Returns `None` if it had never joined.
 pub async fn forget(context: &Context, name: &str) -> Result<Option<Node>> {
     if !identity::name_is_valid(name) {
-        bail!("no node is named {name:?}: names consist of a-z, 0-9 and `-`; see `quelea nodes`");
+        bail!("no node is named {name:?}: names consist of a-z, 0-9 and `-`; see `quelea node ls`");
     }
     let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
     let Some(node) = nodes.nodes.iter().find(|node| node.name == name) else {
@@ -207,11 +207,11 @@ pub async fn forget(context: &Context, name: &str) -> Result<Option<Node>> {
             revoke(context, name).await?;
             return Ok(None);
         }
-        bail!("no node {name} in this flock; see `quelea nodes`");
+        bail!("no node {name} in this flock; see `quelea node ls`");
     };
     if matches!(node.state.as_str(), "alive" | "suspect") {
         bail!(
-            "{name} is {}: only a dead or departed node can be forgotten; to lock out a stolen one, use `quelea keys rotate --evict {name}`",
+            "{name} is {}: only a dead or departed node can be forgotten; to lock out a stolen one, use `quelea flock key rotate --evict {name}`",
             node.state
         );
     }
@@ -226,7 +226,7 @@ pub async fn taint(context: &Context, name: &str, changes: &[String]) -> Result<
         let (taint, effect) = taint.split_once(':').unwrap_or((taint, "NoSchedule"));
         if effect != "NoSchedule" {
             bail!(
-                "taint {change}: the only supported effect is NoSchedule; `quelea drain` moves running pods away"
+                "taint {change}: the only supported effect is NoSchedule; `quelea node drain` moves running pods away"
             );
         }
         let (key, value) = taint.split_once('=').unwrap_or((taint, "true"));
@@ -249,9 +249,9 @@ pub async fn label(context: &Context, name: &str, changes: &[String]) -> Result<
             if given.labels.remove(label).is_none() {
                 match node.label_from.get(label) {
                     Some(from) => bail!(
-                        "{name} has the label {label} from {from}: change it there, or override it with `quelea label {name} {label}=VALUE`"
+                        "{name} has the label {label} from {from}: change it there, or override it with `quelea node label {name} {label}=VALUE`"
                     ),
-                    None => bail!("{name} has no label {label}; see `quelea node {name}`"),
+                    None => bail!("{name} has no label {label}; see `quelea node inspect {name}`"),
                 }
             }
             continue;
@@ -299,7 +299,7 @@ pub fn labels(texts: &[String]) -> Result<Labels> {
 pub fn is_free(nodes: &Nodes, name: &str) -> Result<()> {
     if nodes.nodes.iter().any(|n| n.name == name) {
         bail!(
-            "the flock has a node {name} already; choose another name, or run `quelea forget {name}`"
+            "the flock has a node {name} already; choose another name, or run `quelea node forget {name}`"
         );
     }
     Ok(())

@@ -58,7 +58,9 @@ impl Project {
         };
         members.retain(|member| member.spec.as_ref().is_none_or(|spec| spec.runs_as().is_none()));
         if members.is_empty() {
-            return Err(missing(format!("no app of {argument} is deployed; see `quelea ls`")));
+            return Err(missing(format!(
+                "no app of {argument} is deployed; see `quelea namespace ls`"
+            )));
         }
         Ok(Some(Self { name: argument.to_owned(), members }))
     }

@@ -57,7 +57,7 @@ pub async fn log_out(context: &Context, prefix: &str, namespace: &str) -> Result
     let key = Key::Sealed(namespace, &login_name(prefix)).to_string();
     let last = context.record(&key).await?.filter(|last| last.body.is_some());
     let last = last.with_context(|| {
-        format!("no login for {prefix} in {namespace}; see `quelea registry ls`")
+        format!("no login for {prefix} in {namespace}; see `quelea image registry ls`")
     })?;
     values::delete(context, &last).await
 }
@@ -96,8 +96,9 @@ pub async fn set(
 pub async fn unset(context: &Context, prefix: &str) -> Result<()> {
     let key = Key::Registry(prefix).to_string();
     let last = context.record(&key).await?.filter(|last| last.body.is_some());
-    let last = last
-        .with_context(|| format!("there are no settings for {prefix}; see `quelea registry ls`"))?;
+    let last = last.with_context(|| {
+        format!("there are no settings for {prefix}; see `quelea image registry ls`")
+    })?;
     context.submit(&context.operator()?.record(&key, Some(&last), None)).await?;
     Ok(())
 }

@@ -130,7 +130,7 @@ async fn leave(context: &Context, name: &str, args: &Options) -> Result<()> {
     match (volumes.as_slice(), args.purge, args.force) {
         ([], ..) => {}
         (volumes, true, false) => bail!(
-            "these volumes are only on node {name}, and --purge would delete them: {}; move them with `quelea volume move`, or give --force as well; `quelea uncordon {name}` ends the drain",
+            "these volumes are only on node {name}, and --purge would delete them: {}; move them with `quelea volume move`, or give --force as well; `quelea node uncordon {name}` ends the drain",
             volumes.join(", ")
         ),
         (volumes, true, true) => {

@@ -42,7 +42,7 @@ pub fn keys(dir: &Path, out: &Path, reporter: &dyn Reporter) -> Result<Bundle> {
     Ok(old.create_successor(&known, out)?)
 }
 
-/// The result of `quelea restore`.
+/// The result of `quelea flock restore`.
 #[derive(Debug, Default, Serialize)]
 pub struct Summary {
     pub records: usize,
@@ -61,7 +61,7 @@ pub async fn restore(context: &Context, dir: &Path, timeout: Option<Duration>) -
     let bundle = context.bundle()?;
     if identity::tls::authority(bundle.dir())? != identity::tls::authority(&backup.flock())? {
         bail!(
-            "{} does not hold the keys of the flock in the backup {}: create matching keys with `quelea restore {} --out NEWDIR`, then pass NEWDIR with --flock",
+            "{} does not hold the keys of the flock in the backup {}: create matching keys with `quelea flock restore {} --out NEWDIR`, then pass NEWDIR with --flock",
             bundle.dir().display(),
             dir.display(),
             dir.display()

@@ -117,7 +117,7 @@ pub async fn own_token(context: &Context) -> Result<Token> {
     }
     ensure!(
         !contacts.is_empty(),
-        "no node can be a gateway to other sites yet: see `quelea nodes`"
+        "no node can be a gateway to other sites yet: see `quelea node ls`"
     );
     let (name, authority) = (settings.name, context.authority()?);
     let token =
@@ -190,7 +190,7 @@ fn remove(settings: &mut SiteSettings, name: &str) -> bool {
 }
 
 fn unknown(name: &str) -> anyhow::Error {
-    missing(format!("this flock has not joined a site {name}; see `quelea sites`"))
+    missing(format!("this flock has not joined a site {name}; see `quelea site ls`"))
 }
 
 /// Removes the link to a site. Returns this site's name.

@@ -131,7 +131,7 @@ fn outcome(Machine { ssh, facts, plan, host }: &Machine, labels: bool) -> String
     }
     if labels && !plan.credentials {
         text += &format!(
-            "; the node keeps its labels: change them with `quelea label {name} KEY=VALUE`"
+            "; the node keeps its labels: change them with `quelea node label {name} KEY=VALUE`"
         );
     }
     text
@@ -282,7 +282,7 @@ async fn check_names(options: &Target, machines: &[Machine]) -> Result<()> {
         let name = &machine.host.name;
         if let Some(node) = known.nodes.iter().find(|node| node.name == *name) {
             bail!(
-                "no machine was changed: {} has lost its credentials, but the flock still lists it as node {name} ({}): run `quelea forget {name}`, then repeat the command",
+                "no machine was changed: {} has lost its credentials, but the flock still lists it as node {name} ({}): run `quelea node forget {name}`, then repeat the command",
                 machine.ssh.host,
                 node.state
             );

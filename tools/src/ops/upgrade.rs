@@ -69,7 +69,7 @@ pub async fn boot_into(
     let timeout = Duration::from_secs(timeout_s);
     let Some(node) = until(context, target, timeout, done).await? else {
         bail!(
-            "{target} is not back after {timeout_s} s; see `quelea node {target}` and `quelea console {target}`"
+            "{target} is not back after {timeout_s} s; see `quelea node inspect {target}` and `quelea node console {target}`"
         );
     };
     Ok(Outcome { before, rolled_back: node.image != started.image, after: node })

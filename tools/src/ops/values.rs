@@ -202,7 +202,7 @@ pub fn warn_of(context: &Context, node: &str, Readable { secrets, logins }: &Rea
     }
     if !logins.is_empty() {
         context.note(format!(
-            "{node} could read the logins for {}. If someone else has its disk, change those passwords, then run `quelea registry login`.",
+            "{node} could read the logins for {}. If someone else has its disk, change those passwords, then run `quelea image registry login`.",
             logins.join(", ")
         ));
     }
@@ -227,7 +227,7 @@ fn named(key: Key<'_>, name: &str) -> Result<String> {
     }
     ensure!(
         !name.starts_with(LOGIN) || matches!(key, Key::Config(..)),
-        "{name:?}: names that begin with `{LOGIN}` are reserved for registry logins; see `quelea registry login --help`"
+        "{name:?}: names that begin with `{LOGIN}` are reserved for registry logins; see `quelea image registry login --help`"
     );
     Ok(key.to_string())
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Error, Result};
+use anyhow::{Error, Result, ensure};
 use client::types::{FilesOf, Nodes, Volume};
 use client::{Endpoint, escape, routes};
 use sched::Owner;
@@ -17,6 +17,7 @@ pub mod classes;
 pub mod from_backup;
 pub mod list;
 pub mod lost;
+pub mod mounted;
 pub mod named;
 pub mod network;
 pub mod remove;
@@ -103,10 +104,24 @@ async fn data_on(endpoint: &Endpoint, wanted: &Owner) -> Result<Option<Volume>> 
     Ok(on_node(endpoint).await?.into_iter().find(|v| owner(v) == *wanted && v.kept.is_none()))
 }
 
-/// Returns an owner's current data, and the endpoint of its node.
+/// Asks the node of [`current`] again.
+async fn refresh(endpoint: &Endpoint, before: &Volume) -> Result<Option<Volume>> {
+    match before.state == Volume::MOUNTED {
+        true => {
+            Ok(mounted::on_node(endpoint).await?.into_iter().find(|it| owner(it) == owner(before)))
+        }
+        false => data_on(endpoint, &owner(before)).await,
+    }
+}
+
+/// Returns an owner's current data, of any kind, and the endpoint of the node that reads it.
 async fn current(context: &Context, wanted: &Owner) -> Result<(Endpoint, Volume)> {
     if wanted.is_named() {
-        let node = named::node_of(&named::get(context, wanted).await?)?;
+        let volume = named::get(context, wanted).await?;
+        if volume.kind().is_mounted() {
+            return mounted::reader(context, &volume).await;
+        }
+        let node = named::node_of(&volume)?;
         let endpoint = context.reach(&node).await?;
         let found = data_on(&endpoint, wanted).await.map_err(|error| {
             error.context(format!("cannot use volume {wanted}, which is on node {node}"))
@@ -120,6 +135,15 @@ async fn current(context: &Context, wanted: &Owner) -> Result<(Endpoint, Volume)
     let live = found.into_iter().filter(|v| owner(v) == *wanted && v.live && !is_adopted(v));
     let live = live.max_by_key(|volume| volume.epoch);
     let live = live.ok_or_else(|| no_files(&wanted.to_string(), &unreachable))?;
+    for (node, epoch) in files_of(context, wanted).await?.nodes {
+        ensure!(
+            epoch <= live.epoch || !unreachable.contains(&node),
+            "the current volumes of {wanted} are on {node}, which does not answer, and those on \
+             {old} are outdated. Start {node}, or go back to the outdated ones with \
+             `quelea volume restore {wanted} --from {old}`",
+            old = live.node
+        );
+    }
     Ok((context.reach(&live.node).await?, live))
 }
 

@@ -100,7 +100,7 @@ fn restored_flock_is_isolated_from_the_old_machines() {
     let new = Flock::named("found");
     let keys = new.dir.join("flock").display().to_string();
     let next = new.ok(&["restore", &kept, "--out", &keys]);
-    assert!(next.contains(&format!("quelea restore {kept}")), "{next}");
+    assert!(next.contains(&format!("quelea flock restore {kept}")), "{next}");
     let more = ["--bundle", &keys, "--subnet", "1", "--join", "10.77.0.1:7400"];
     new.ok(&[&start[..], &more].concat());
     let said = new.say(&["restore", &kept]);

@@ -49,7 +49,7 @@ fn specs_images_and_names_that_are_wrong() {
     );
 
     let usage = flock.say(&["nodez"]);
-    refused(&usage, &["nodes"]);
+    refused(&usage, &["node ls"]);
     assert_eq!(usage.code, 2);
 }
 

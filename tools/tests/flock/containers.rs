@@ -218,12 +218,14 @@ fn a_container_that_fills_its_layer_is_ended_and_the_disk_given_back() {
         ended.is_some()
     });
     let ended = ended.unwrap();
+    // Asked at once, before the next pod replaces it.
+    let (ps, why) = (flock.ok(&["ps", "fills"]), flock.ok(&["why", "fills"]));
     let words = ["container c was stopped: the writable layer uses", "Mi of 8Mi allowed (`disk`)"];
     for word in words {
         assert!(ended["reason"].as_str().unwrap().contains(word), "{ended}");
-        assert!(flock.ok(&["why", "fills"]).contains(word), "{}", flock.ok(&["why", "fills"]));
+        assert!(why.contains(word), "{why}");
         assert!(flock.ok(&["events"]).contains(word));
-        assert!(flock.ok(&["ps", "fills"]).contains(word), "{}", flock.ok(&["ps", "fills"]));
+        assert!(ps.contains(word), "{ps}");
     }
     let claim = |pod: &serde_json::Value| pod["claim"].as_str().unwrap().to_owned();
     assert!(!layers.join(claim(&ended)).exists(), "its layer is gone when its end is told");

@@ -168,7 +168,7 @@ fn names_take_the_namespace_of_the_option_the_default_or_the_directory() {
     };
     assert_eq!(complete("quelea exec blog/"), "blog/db blog/db.0\n");
     assert_eq!(complete("quelea -n blog why d"), "db default/hello\n");
-    assert_eq!(complete("quelea drain n"), "n1\n");
+    assert_eq!(complete("quelea node drain n"), "n1\n");
     assert_eq!(complete("quelea volume inspect s"), "shop/files\n");
     assert_eq!(complete("quelea ev"), "events\n");
 }

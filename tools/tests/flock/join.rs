@@ -59,7 +59,10 @@ fn a_machine_joins_by_an_invite_is_upgraded_and_leaves_without_a_trace() {
     // The invite admits no second machine, and no machine that is already a node.
     let (script, _) = line.split_once(" | ").unwrap();
     let said = machines.on(1, script);
-    assert!(said.contains("was already used; create a new one with `quelea invite n2`"), "{said}");
+    assert!(
+        said.contains("was already used; create a new one with `quelea node invite n2`"),
+        "{said}"
+    );
     let other = machines.ok(&["invite", "n3", "--installed"]);
     let said = machines.on(1, &format!("{{ {}; }} 2>&1", other.trim()));
     assert!(said.contains("this machine is already node n1 of the flock"), "{said}");

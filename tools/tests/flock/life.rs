@@ -240,7 +240,7 @@ fn a_killed_supervisor_takes_its_nodes_along_and_the_next_one_cleans_up() {
     let marker = flock.run_dir().display().to_string();
     eventually("no process of the flock is left", || pids_with(&marker).is_empty());
     // A process that is being killed may still have its socket for a moment.
-    eventually("`quelea nodes` says what to do", || {
+    eventually("`quelea node ls` says what to do", || {
         let said = flock.say(&["nodes"]);
         said.code == 1 && said.err.contains("no running node")
     });

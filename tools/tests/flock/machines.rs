@@ -91,7 +91,7 @@ fn a_cordon_keeps_pods_a_drain_moves_them_and_both_outlive_the_agent() {
     let why = "running, blocks the drain on n3: 0 of 3 nodes";
     assert!(said.err.contains(why) && flock.ok(&["why", "hello"]).contains(why), "{said:?}");
     assert!(said.code == 1 && said.err.contains("default/hello."), "{said:?}");
-    assert!(said.err.contains("quelea uncordon n3"), "{said:?}");
+    assert!(said.err.contains("quelea node uncordon n3"), "{said:?}");
     let said = flock.say(&["drain", "n9"]);
     assert!(said.code == 1 && said.err.contains("no node n9"), "{said:?}");
 }

@@ -87,6 +87,35 @@ fn one_node(test: &str) -> Flock {
 }
 
 #[test]
+fn local_volumes_are_inspected_exported_in_use_and_imported_one_at_a_time() {
+    let flock = Flock::up("local-tar", 1);
+    flock.import_tools();
+    let spec = std::fs::read_to_string(app(&flock, "db", &["a", "b"])).unwrap();
+    let spec = spec.replace("\"named\"\nsource", "\"local\"\nsize = \"8Mi\"\n#");
+    flock.ok(&["run", &flock.file("db.toml", &spec)]);
+    shell(&flock, "n1", "db", "echo first > /a/file; echo first > /b/file");
+    let (volumes, out) = (inspect(&flock, "db.0"), flock.path("a.tar"));
+    assert!(volumes["kind"] == "local" && volumes["bytes"] != 0, "{volumes}");
+    refused(&flock, &format!("volume export db.0 {out}"), "has the volumes a, b");
+    refused(&flock, "volume resize db.0 1Gi", "change `size` in the app's spec");
+    ok(&flock, &format!("volume export db.0 {out} --volume a"));
+    shell(&flock, "n1", "db", "echo second > /a/file; echo second > /b/file");
+    let import = format!("volume import db.0 {out} --volume a");
+    refused(&flock, &import, "is still running");
+    ok(&flock, "stop db");
+    refused(&flock, &import, "is not empty");
+    ok(&flock, &format!("{import} --replace"));
+    let full = tar(&flock, "full.tar", &[("big", &vec![1; 7700 << 10]), ("file", b"third\n")]);
+    assert_eq!(read(&flock, "db.0", "b/file").unwrap(), "second\n");
+    ok(&flock, &format!("volume import db.0 {full} --volume b --replace"));
+    ok(&flock, "start db");
+    assert_eq!(shell(&flock, "n1", "db", "cat /a/file /b/file"), "first\nthird\n");
+    eventually("the full volume raises an alert", || {
+        flock.say(&["alerts"]).out.contains("volume default/db.0/b is 9")
+    });
+}
+
+#[test]
 fn a_volume_is_managed_without_any_app() {
     let flock = one_node("named");
     assert_eq!(ok(&flock, "volume create a --size 8Mi"), "created volume a on node n1\n");

@@ -152,7 +152,7 @@ fn a_refusal_names_the_missing_right_and_the_command_that_grants_it() {
         for (right, lines) in REFUSED {
             for line in lines.split("; ") {
                 let CommandOutput { code, err, .. } = say(key, line);
-                let has_advice = err.contains(&format!("`quelea operator grant {key} --"));
+                let has_advice = err.contains(&format!("`quelea flock operator grant {key} --"));
                 if ![7, 125].contains(&code) || !err.contains(right) || !has_advice {
                     wrong.push(format!("{key}: {line}: exit {code}: {err}"));
                 }

@@ -1,4 +1,4 @@
-//! Images from a registry: logins, mirrors, one pull per blob, and `registry serve`.
+//! Images from a registry: logins, mirrors, one pull per blob, and `image registry serve`.
 
 mod admission;
 
@@ -114,7 +114,10 @@ fn a_private_image_comes_by_the_login_of_its_namespace_and_is_for_no_other() {
         flock.say(&[&args[..], &["--name", &name, "--env", "PORT=8080"]].concat())
     };
     let refused = run("shop");
-    assert!(refused.code == 1 && refused.err.contains("quelea registry login"), "{refused:?}");
+    assert!(
+        refused.code == 1 && refused.err.contains("quelea image registry login"),
+        "{refused:?}"
+    );
 
     let password = |text: &str| {
         let path = flock.dir.join("password");

@@ -92,11 +92,17 @@ fn replica_waits_for_a_lost_volume_until_an_operator_decides() {
     assert_ne!(second, first);
     let new = counted(&flock, asked);
     flock.ok(&["--node", asked, "volume", "restore", "db.0", "--from", &first]);
+    assert_ne!(home(&flock, asked), Some(second.clone()), "a pod writes to the replaced data");
     eventually("it is back where its old files are", || home(&flock, asked) == Some(first.clone()));
     assert!(counted(&flock, asked) > 20);
     let volumes = flock.json(&["--node", asked, "volume", "ls"]);
     let kept = volumes.as_array().unwrap().iter().any(|v| v["node"] == second.as_str());
     assert!(kept, "what was written meanwhile ({new} lines) is not thrown away: {volumes}");
+
+    // The outdated files do not stand in for those of a dead node.
+    flock.ok(&["dev", "kill", &first]);
+    let export = flock.say(&["--node", asked, "volume", "export", "db.0", &flock.path("old.tar")]);
+    assert!(export.code == 1 && export.err.contains("are outdated"), "{export:?}");
 }
 
 /// Only consistent copies are offered: of a stopped replica, or of a finished dump.
@@ -115,11 +121,6 @@ fn copy_is_consistent_and_can_be_restored() {
     eventually("it writes", || counted(&flock, "n1") > 20);
 
     let copy = ["volume", "copy", "db.0", "--to", to];
-    let refused = flock.say(&copy);
-    assert!(
-        refused.code != 0 && refused.err.contains("cannot make a consistent copy"),
-        "{refused:?}"
-    );
     let failing = ["--volume", "dump", "--", "/bin/sh", "-c", "exit 3"];
     let refused = flock.say(&[&copy[..], &failing].concat());
     assert!(refused.code != 0 && refused.err.contains("nothing was copied"), "{refused:?}");
@@ -137,7 +138,8 @@ fn copy_is_consistent_and_can_be_restored() {
 
     // Its node is lost: the copy holds the dump, and nothing of what was being written.
     flock.ok(&["dev", "kill", &from]);
-    flock.ok(&["--node", to, "volume", "restore", "db.0", "--from", to]);
+    let restore = flock.say(&["--node", to, "volume", "restore", "db.0", "--from", to]);
+    assert!(restore.code == 0 && restore.err.contains("is not in this copy"), "{restore:?}");
     eventually("it goes on there", || home(&flock, to).as_deref() == Some(to));
     let cat = ["--node", to, "exec", "db.0", "--", "/bin/cat", "/dump/all"];
     assert_eq!(flock.ok(&cat), "all of it\n");

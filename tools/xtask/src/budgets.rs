@@ -5,9 +5,9 @@ use anyhow::{Result, ensure};
 
 use crate::run;
 
-const PROGRAM_BYTES_MAX: [(&str, u64); 2] = [("quelead", 13_950_000), ("quelea", 11_250_000)];
+const PROGRAM_BYTES_MAX: [(&str, u64); 2] = [("quelead", 14_100_000), ("quelea", 11_400_000)];
 /// By set of modules. Debian's kernel updates change these a little.
-const INITRAMFS_BYTES_MAX: [(&str, u64); 2] = [("qemu", 9_250_000), ("rack", 17_000_000)];
+const INITRAMFS_BYTES_MAX: [(&str, u64); 2] = [("qemu", 9_300_000), ("rack", 17_050_000)];
 
 pub(crate) fn stage() -> Result<()> {
     let built = run::build_release()?.dir;

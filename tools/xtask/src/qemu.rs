@@ -67,7 +67,7 @@ pub(crate) struct Options {
     #[arg(long, conflicts_with = "names")]
     smoke: bool,
     /// Run only these steps of shared_volumes_outlive_faults or of debian_servers (upgrades,
-    /// reboots, faults, mtus, docker, removal)
+    /// reboots, faults, mtus, docker, removal), or these kinds of volume_operations
     #[arg(long, value_name = "STEP", value_delimiter = ',')]
     only: Vec<String>,
     /// List the scenarios and what each proves
@@ -178,7 +178,7 @@ pub(crate) fn qemu(options: &Options) -> Result<()> {
     if !options.list {
         run::install(&[PACKAGES, if options.smoke { &[] } else { MORE_PACKAGES }].concat())?;
         debian::prepare_for_guests()?;
-        if options.selects("backup_of") {
+        if options.selects("backup_of") || options.selects("volume_operations") {
             backups::install_with_s3_server()?;
         }
     }

@@ -33,7 +33,7 @@ struct Stack {
     client: &'static str,
     /// A replica with data; its node is drained.
     keeper: &'static str,
-    /// The arguments of a `quelea run-once` that the upstream instructions ask for.
+    /// The arguments of a `quelea app run-once` that the upstream instructions ask for.
     setup: &'static [&'static str],
 }
 

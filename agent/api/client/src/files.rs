@@ -1,4 +1,5 @@
-//! The two ends of `quelea cp`: a tar with one top-level entry, and Docker's rules for its place.
+//! The two ends of `quelea pod cp`: a tar with one top-level entry, and Docker's rules for its
+//! place.
 
 mod replace;
 mod unpack;

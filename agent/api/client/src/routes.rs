@@ -184,8 +184,8 @@ routes! {
             Member, Never, "?next" => "the blob, or BlobProgress";
     }
     "Volumes" {
-        /// Lists the volumes on this node.
-        Volumes, volumes(): GET "/v1/volumes", Operator, Never, "" => "[Volume]";
+        /// Lists the volumes on this node, or its `mounted` replicated and network ones.
+        Volumes, volumes(): GET "/v1/volumes", Operator, Never, "?mounted" => "[Volume]";
         /// Lists the nodes that have a replica's volumes, or with the slot `named` a named volume.
         Volume, volume(namespace, app, slot): GET "/v1/volumes/{namespace}/{app}/{slot}",
             Read, Never, "" => "FilesOf";
@@ -217,6 +217,16 @@ routes! {
             PUT "/v1/volumes/{namespace}/{app}/{slot}/import",
             Grant(Verb::Deploy), Entry("import", "volume/{namespace}/{app}.{slot}"),
             "?from ?volume ?bytes a stream of files" => "";
+        /// Streams one volume of any kind, or its copy with the number `kept` or at `path`.
+        ExportVolumeTar, export_volume_tar(namespace, app, slot):
+            POST "/v1/volumes/{namespace}/{app}/{slot}/tar",
+            Grant(Verb::Deploy), Entry("export", "volume/{namespace}/{app}.{slot}"),
+            "?volume ?kept ?path" => "a tar";
+        /// Fills one volume of any kind, which must be empty unless `replace` is set.
+        ImportVolumeTar, import_volume_tar(namespace, app, slot):
+            PUT "/v1/volumes/{namespace}/{app}/{slot}/tar",
+            Grant(Verb::Deploy), Entry("import", "volume/{namespace}/{app}.{slot}"),
+            "?volume ?replace a tar" => "VolumeEpoch";
         /// Restores a replica's volumes from a copy on this node.
         RestoreVolume, restore_volume(namespace, app, slot):
             POST "/v1/volumes/{namespace}/{app}/{slot}/restore",
@@ -235,6 +245,9 @@ routes! {
         CreateVolume, create_volume(namespace, name): POST "/v1/named-volumes/{namespace}/{name}",
             Grant(Verb::Deploy), Entry("create", "volume/{namespace}/{name}"),
             "CreateVolume" => "VolumeEpoch";
+        /// Measures a named volume, unless it is in use elsewhere or has to be repaired.
+        VolumeUsage, volume_usage(namespace, name):
+            GET "/v1/named-volumes/{namespace}/{name}/usage", Read, Never, "" => "bytes, or null";
         /// Streams a consistent copy of a named volume on this node.
         ExportTar, export_tar(namespace, name): POST "/v1/named-volumes/{namespace}/{name}/export",
             Grant(Verb::Deploy), Entry("export", "volume/{namespace}/{name}"), "" => "a tar";
@@ -336,7 +349,7 @@ routes! {
             Grant(Verb::Node), Entry("configure", "node/{self}"), "RackFile" => "RackFile";
         /// Returns the state of this node's gossip keys, without secrets.
         Keys, keys(): GET "/v1/keys", Read, Never, "" => "the gossip keys' status";
-        /// Internal to `quelea keys rotate`: takes one step of the key rotation on this node.
+        /// Internal to `quelea flock key rotate`: takes one step of the key rotation on this node.
         RotateKeys, rotate_keys(): POST "/v1/keys",
             Grant(Verb::Node), Entry("rotate", "keys/{self}"),
             "the key rotation step" => "the gossip keys' status";

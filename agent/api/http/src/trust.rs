@@ -98,7 +98,7 @@ fn store_remedy(cert_file: Option<&Path>, is_boot_image: bool) -> String {
             "append its certificate to {} (SSL_CERT_FILE, used in place of the list of update-ca-certificates)",
             path.display()
         ),
-        None if is_boot_image => "rebuild the boot image with `quelea boot build --ca FILE` and start it with `quelea upgrade NODE --kernel DIR/vmlinuz --initramfs DIR/initramfs.cpio`".into(),
+        None if is_boot_image => "rebuild the boot image with `quelea boot build --ca FILE` and start it with `quelea node upgrade NODE --kernel DIR/vmlinuz --initramfs DIR/initramfs.cpio`".into(),
         None => "copy its certificate to /usr/local/share/ca-certificates/NAME.crt on each node and run `update-ca-certificates`".into(),
     }
 }

@@ -234,7 +234,7 @@ fn status(renewal: &Renewal, cx: &Context<'_>) -> Status {
     let me = cx.me;
     let error = match renewal.attempt().filter(|attempt| !attempt.error.is_empty()) {
         _ if !cx.host.peers.iter().any(|peer| peer.name == me) => Some(format!(
-            "node {me} cannot receive TLS private keys: the labels that make it an ingress node are not signed; set them with `quelea label {me} KEY=VALUE`"
+            "node {me} cannot receive TLS private keys: the labels that make it an ingress node are not signed; set them with `quelea node label {me} KEY=VALUE`"
         )),
         Some(attempt) if attempt.running => Some(format!("{}; retrying now", attempt.error)),
         Some(attempt) => {

@@ -1,4 +1,4 @@
-//! The worker of a machine's ingress process. It starts the process sandboxed, gives it
+//! The supervisor of a machine's ingress process. It starts the process sandboxed, gives it
 //! listening sockets, routes and certificates, and replaces it after an exit or an upgrade.
 //!
 //! Like pods, the process outlives the agent, and the next agent reconnects to its socket. It runs

@@ -14,7 +14,7 @@ pub enum Error {
     #[error("name one disk, or two different ones for a mirror")]
     DiskCount,
     #[error(
-        "no disk of 1 GiB or more is blank: {found}; `quelea disk wipe NODE SERIAL` erases one"
+        "no disk of 1 GiB or more is blank: {found}; `quelea node disk wipe NODE SERIAL` erases one"
     )]
     NoneBlank { found: String },
     #[error(
@@ -22,7 +22,7 @@ pub enum Error {
     )]
     ManyBlank { found: String },
     #[error(
-        "{disk} is not blank; to erase it, repeat the command with --wipe, or run `quelea disk wipe`"
+        "{disk} is not blank; to erase it, repeat the command with --wipe, or run `quelea node disk wipe`"
     )]
     NotBlank { disk: String },
     #[error("{disk} is in use by this node ({role}), and is never erased")]
@@ -32,8 +32,8 @@ pub enum Error {
     #[error("{disk} is too small: at least {mib} MiB are needed")]
     TooSmall { disk: String, mib: u64 },
     #[error(
-        "{disk} holds a node's state that is not in use; repair it with `quelea disk repair`, or \
-         erase it with `quelea disk wipe`"
+        "{disk} holds a node's state that is not in use; repair it with `quelea node disk repair`, \
+         or erase it with `quelea node disk wipe`"
     )]
     OtherState { disk: String },
     #[error(
@@ -52,13 +52,15 @@ pub enum Error {
     OtherArchitecture(abi::Arch),
     #[error("this node has no boot files to use; pass a boot directory with --boot DIR")]
     NoImage,
-    #[error("this node is not installed on a disk; see `quelea install`")]
+    #[error("this node is not installed on a disk; see `quelea node install`")]
     NotInstalled,
-    #[error("the last upgrade is still on trial; wait until `quelea node` shows it as confirmed")]
+    #[error(
+        "the last upgrade is still on trial; wait until `quelea node inspect` shows it as confirmed"
+    )]
     OnTrial,
     #[error(
         "only one of the old and the new boot image is signed with your key, and a trial cannot \
-         test the change of the loader; use `quelea install --boot DIR`"
+         test the change of the loader; use `quelea node install --boot DIR`"
     )]
     OtherLoader,
     #[error("this node's state is not on a mirror")]
@@ -68,7 +70,8 @@ pub enum Error {
     #[error("no disk has a state file system: {found}")]
     NoState { found: String },
     #[error(
-        "the state file system is mounted; if it has errors, `quelea reboot` leaves it unmounted"
+        "the state file system is mounted; if it has errors, `quelea node reboot` leaves it \
+         unmounted"
     )]
     StateMounted,
     #[error("e2fsck could not repair {device}:\n{output}")]

@@ -143,6 +143,6 @@ mod tests {
         assert!(plan(&all, "SDA SDB", true, Some("sda")).contains("is in use by this node"));
         assert!(plan(&all, "SDA", true, Some("sda3")).contains("is in use by this node"));
         let damaged = [disk("sda", "a node's state, damaged"), disk("sdb", "blank")];
-        assert!(plan(&damaged, "", false, None).contains("quelea disk repair"));
+        assert!(plan(&damaged, "", false, None).contains("quelea node disk repair"));
     }
 }

@@ -46,19 +46,19 @@ Condition, ConditionReason, Impact;
     /// PID 1 found a fault while booting. Clears when the machine boots without it.
     BootFault: Failure { error: String } = "boot: {error}";
     /// A boot partition cannot be read or written, or its default slot does not boot. `quelea
-    /// upgrade` writes a slot anew. Clears when a retry succeeds, or the default slot runs.
+    /// node upgrade` writes a slot anew. Clears when a retry succeeds, or the default slot runs.
     BootDiskFailed: Failure { error: String } = "boot partition: {error}";
     /// One disk of the state mirror has failed or is missing. Clears when another is rebuilt.
     MirrorDegraded: Failure { state: String } = "only one disk of the state mirror is current; {state}";
     /// NVMe's critical warning or SATA's SMART status, of a disk with the node's state. Move its
-    /// volumes with `quelea drain`, or replace that disk of a mirror. Clears with the warning.
+    /// volumes with `quelea node drain`, or replace that disk of a mirror. Clears with the warning.
     StateDiskFailing: Failure { disk: String, warning: String }
         = "the state disk {disk} is failing: {warning}; the node gets no new volumes; replace the disk";
     /// The same of another disk.
     DiskFailing: Failure { disk: String, warning: String } = "the disk {disk} is failing: {warning}";
     /// The memory's ECC reports errors. Corrected ones clear after a day, the others at a reboot.
     MemoryErrors: Failure { errors: String }
-        = "the memory has had {errors}; `quelea console` names the module to replace";
+        = "the memory has had {errors}; `quelea node console` names the module to replace";
     /// A sensor is within 5 °C of its critical limit. Clears when it has cooled by 3 °C.
     TemperatureHigh: Failure { sensor: String, limit: u64 }
         = "{sensor} has reached {limit} °C; check the fans and the airflow";
@@ -70,14 +70,15 @@ Condition, ConditionReason, Impact;
     /// A network, storage or USB controller has no driver or no firmware in the boot image.
     DriverMissing: Limitation { device: String, cause: String } = "{device}: {cause}";
     /// `network` of `rack.toml` does not fit the machine, or has cut it off from its flock. Clears
-    /// with `quelea rack apply` of settings that work.
+    /// with `quelea flock rack apply` of settings that work.
     NetworkSettingsFailed: Failure { error: String } = "`network` of rack.toml is not in effect: {error}";
     /// `install` of `rack.toml` finds no blank disk or no boot files. It is retried every minute.
     InstallPending: Limitation { error: String } = "not installed: {error}";
     /// The boot server for other machines has ended. It is started again every minute.
     NetbootServerFailed: Limitation { error: String }
         = "this node cannot boot other machines: {error}";
-    /// The node's copy of `rack.toml` has keys of a newer build. Clears with `quelea rack apply`.
+    /// The node's copy of `rack.toml` has keys of a newer build. Clears with `quelea flock rack
+    /// apply`.
     RackFileInvalid: Limitation { error: String } = "the node's rack.toml is ignored: {error}";
     /// A CDI device spec is invalid or names a missing file. Clears when the spec is corrected.
     DeviceSpecInvalid: Failure { error: String }
@@ -116,7 +117,7 @@ Condition, ConditionReason, Impact;
     /// last seen.
     NodeNameConflict: Failure { node: String, address: String }
         = "another machine at {address} also uses the node name {node} (a cloned disk or a shared \
-           boot image); give one of them its own credentials with `quelea init node`";
+           boot image); give one of them its own credentials with `quelea node init`";
     /// The path to these nodes drops packets of the minimum MTU. Clears when it carries them.
     PathMtuTooSmall: Failure { mtu: u64, nodes: String }
         = "packets of {mtu} bytes do not reach {nodes}, but smaller ones do, so large packets \
@@ -237,7 +238,7 @@ Condition, ConditionReason, Impact;
     /// The node has no addresses for pods, because every subnet of the pod range has a node.
     PodSubnetsExhausted: Limitation { range: String, subnets: u64 }
         = "all {subnets} node subnets of the pod range {range} are allocated, so this node gets \
-           none for its pods; remove dead nodes with `quelea forget`";
+           none for its pods; remove dead nodes with `quelea node forget`";
     /// The node may get another pod subnet after a restart. Check the disk.
     PodSubnetNotSaved: Limitation { path: String, error: String }
         = "cannot save the node's pod subnet to {path}: {error}; the node may get another subnet \

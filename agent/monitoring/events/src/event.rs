@@ -82,7 +82,7 @@ Event, EventReason, Type;
     /// A record of this node was rejected and is retried; see the condition `RecordsRejected`.
     RecordWriteFailed: Warning { key: String, error: String }
         = "cannot write {key} to the cluster state: {error}; the write is retried automatically, \
-           and other nodes miss this update until it succeeds; `quelea nodes` shows whether the \
+           and other nodes miss this update until it succeeds; `quelea node ls` shows whether the \
            problem persists";
     /// A retry succeeded.
     RecordWritten: Normal { key: String } = "{key} was written to the cluster state after a retry";
@@ -117,7 +117,7 @@ Event, EventReason, Type;
     /// Apps that were submitted earlier use the namespace's quota. Raise it, or scale down.
     ReplicaOverQuota: Warning { app: String, replica: u32 }
         = "stopping replica {replica} of {app}: it exceeds the quota of its namespace; raise the \
-           quota with `quelea quota set`, or scale down";
+           quota with `quelea flock quota set`, or scale down";
     /// The autoscaler changed the number of replicas.
     AppScaled: Normal { app: String, from: u32, to: u32, cause: &'static str, detail: String }
         = "{app} scaled from {from} to {to} replicas: {detail}";
@@ -126,7 +126,7 @@ Event, EventReason, Type;
         = "update failed, rolling {app} back to the previous version: {detail}";
     /// The rollout entered this `phase`, as the API reports it for an app.
     RolloutPhaseChanged: Normal { app: String, phase: String } = "rollout of {app}: {phase}";
-    /// This node accepted a change. `quelea audit` has more of them, and sessions in pods.
+    /// This node accepted a change. `quelea flock audit` has more of them, and sessions in pods.
     OperatorAction: Normal { operator: String, action: String, object: String, generation: Option<u64> }
         = "{operator}: {action} {object}{version}", version = optional(", generation ", *generation);
     /// An operator deleted the app.
@@ -365,10 +365,10 @@ Event, EventReason, Type;
     NodeDraining: Normal {} = "node drain requested by an operator";
     /// The node takes pods again.
     NodeUncordoned: Normal {} = "node uncordoned by an operator";
-    /// A cordon or drain outlasts restarts, until `quelea uncordon`.
+    /// A cordon or drain outlasts restarts, until `quelea node uncordon`.
     AvailabilityRestored: Normal { availability: String }
         = "this node takes no new pods: its {availability} from before the agent restart is still \
-           in effect; end it with `quelea uncordon`";
+           in effect; end it with `quelea node uncordon`";
     /// An operator asked PID 1 to power off, reboot, halt or change the kernel.
     PowerRequested: Normal { action: &'static str } = "an operator requested a machine {action}";
     /// The machine keeps running.

@@ -9,7 +9,7 @@ const INTRODUCTION: &str = "\
 # Node conditions and events
 
 A **condition** is a current problem of a node. It is part of the node's record, so every node
-knows it: see `quelea nodes`, or `condition_details` in the [API](api.md#node). An **event** is
+knows it: see `quelea node ls`, or `condition_details` in the [API](api.md#node). An **event** is
 something that happened, as one node saw it. Each node keeps its last 1,024 on disk and writes them
 to its log: see `quelea events`, or [Event](api.md#event) in the API.
 

@@ -25,8 +25,21 @@ pub const CERTIFICATE: &str = "CertificateExpiring";
 pub const CONDITION: &str = "NodeUnhealthy";
 pub const COPY: &str = "VolumeCopyFailing";
 pub const DISK: &str = "DiskFilling";
-pub const NAMES: [&str; 11] =
-    [APP, BACKUP, CERTIFICATE, DISK, NODE, CONDITION, PUBLISH, TASK, UPDATE, COPY, REPLICATION];
+pub const VOLUME: &str = "VolumeFilling";
+pub const NAMES: [&str; 12] = [
+    APP,
+    BACKUP,
+    CERTIFICATE,
+    DISK,
+    NODE,
+    CONDITION,
+    PUBLISH,
+    TASK,
+    UPDATE,
+    COPY,
+    REPLICATION,
+    VOLUME,
+];
 
 /// The nodes that are responsible for a problem that all can see.
 pub const NOTIFIERS: usize = 2;

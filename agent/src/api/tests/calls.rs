@@ -65,7 +65,7 @@ fn api_answers_404_with_where_to_look() {
     for (path, status, words) in [
         ("/v1/apps/default/web", 404, "no app default/web in this flock; see `quelea ps`"),
         ("/v1/apps/default/web/why", 404, "no app default/web in this flock"),
-        ("/v1/nodes/n9", 404, "no node n9 in this flock; see `quelea nodes`"),
+        ("/v1/nodes/n9", 404, "no node n9 in this flock; see `quelea node ls`"),
         ("/v1/pods/default/web.0", 404, "default/web.0 does not run on n1"),
         ("/v1/pods/default/web.0/logs", 404, "default/web.0 does not run on n1"),
         ("/v1/images/resolve?reference=web:1", 404, "image web:1 not found"),

@@ -32,7 +32,10 @@ fn copies_take_the_place_of_a_directory_only_under_a_new_epoch_and_never_shrink(
     is_refused(rig.sign_volume(&data, replicate), "cannot change its place");
     rig.sign_volume(&data, convert).unwrap();
     is_refused(rig.sign_volume(&data, |record| record.replica_set = 8), "cannot change its place");
-    is_refused(rig.sign_volume(&data, |record| record.size_bytes /= 2), "cannot shrink");
+    is_refused(
+        rig.sign_volume(&data, |record| record.size_bytes /= 2),
+        "does not support shrinking",
+    );
     let (status, _) = rig.call(Method::POST, &routes::replica_message(7), Caller::Root, Vec::new());
     assert_eq!(status, 403, "only nodes vote");
 }

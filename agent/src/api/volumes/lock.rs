@@ -2,24 +2,21 @@
 //! are released even if the client goes away.
 
 use std::io;
-use std::path::Path;
 
 use axum::body::Body;
-use client::ErrorCode;
-use hyper::body::Bytes;
-use storage::volumes::mark::Places;
-use storage::volumes::{Owner, Snapshot};
+use client::types::CopyFiles;
+use storage::volumes::Owner;
+use storage::volumes::source::Stream;
 use tokio::sync::{mpsc, oneshot};
 pub(in crate::api) use volume_steps::node::files::replace;
 
 use crate::api::body::{PIECES_MAX, streamed};
 use crate::error::ApiError;
-use crate::moves::snapshot;
-use crate::node::command::{BeginExport, FailExport, UnlockFiles};
+use crate::moves::sink_of;
+use crate::node::command::FailExport;
 use crate::state::ServerState;
-
-/// The sending end of a response body. An error aborts the body.
-pub(in crate::api) type BodySender = mpsc::Sender<io::Result<Bytes>>;
+use crate::volume::Volume;
+pub(in crate::api) use crate::volume::blocking;
 
 /// Runs `work` to its end, whether the caller waits for it or not.
 pub(in crate::api) async fn detached<T: Send + 'static>(
@@ -28,55 +25,45 @@ pub(in crate::api) async fn detached<T: Send + 'static>(
     tokio::spawn(work).await.map_err(ApiError::interrupted)?
 }
 
-/// Runs disk work on a thread that may block.
-pub(in crate::api) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, ApiError> {
-    tokio::task::spawn_blocking(work).await.map_err(ApiError::interrupted)
-}
-
-/// Streams a consistent copy of volumes: from a snapshot if pods write to them, unless they are
-/// `whole` anyway. `write` gets the directory that holds them, on a thread that may block.
-/// A body has no room for its error, which the client finds as the volume's `fault`.
+/// Streams a consistent copy of one or all volumes; if they are `whole` anyway, as they are. A body
+/// has no room for its error, which the client finds as the volume's `fault`.
 pub(in crate::api) async fn stream_copy(
     shared: ServerState,
     owner: Owner,
-    to: String,
-    whole: bool,
-    write: impl FnOnce(&Path, &BodySender) -> io::Result<()> + Send + 'static,
+    CopyFiles { to, volume: only, whole }: CopyFiles,
+    stream: Stream,
 ) -> Result<Body, ApiError> {
+    let volume = Volume::open(&shared.core, &shared.opener, &owner).await?;
     let (respond, response) = oneshot::channel();
     tokio::spawn(async move {
-        let begun = shared.core.command(BeginExport { owner: owner.clone(), to }).await;
-        let target = match begun.and_then(|begun| begun.map_err(ApiError::from)) {
-            Ok(target) => target,
-            Err(refusal) => return drop(respond.send(Err(refusal))),
-        };
-        let taken = match target.writers.filter(|_| !whole) {
-            Some(writers) => snapshot(&shared.state, &owner, writers).await.map(Some),
-            None => Ok(None),
-        };
-        let (core, home) = (shared.core.patient(), Places::of(&shared.state, &owner).home());
-        let unlock = core.command(UnlockFiles { owner: owner.clone(), new: None });
-        let snapshot = match taken {
-            Ok(snapshot) => snapshot,
-            Err(reason) => {
-                let _ = unlock.await;
-                return drop(respond.send(Err(ApiError::new(ErrorCode::Conflict, reason))));
+        let begin = async {
+            let has_writers = volume.lock_for_read(&to).await??;
+            let view = match whole {
+                true => volume.read_live().await,
+                false => volume.read(only.as_deref(), has_writers).await,
+            };
+            if view.is_err() {
+                volume.unlock().await;
             }
+            Ok::<_, ApiError>(view?)
+        };
+        let view = match begin.await {
+            Ok(view) => view,
+            Err(refusal) => return drop(respond.send(Err(refusal))),
         };
         let (give, pieces) = mpsc::channel(PIECES_MAX);
         let _ = respond.send(Ok(streamed(pieces)));
         // The body ends only after the unlock, so that the client's next request finds them free.
         let open = give.clone();
         let written =
-            blocking(move || write(snapshot.as_ref().map_or(&*home, Snapshot::dir), &give));
+            blocking(move || view.source(only.as_deref()).read(stream, &mut sink_of(&give)));
         let written = written.await.unwrap_or_else(|error| Err(io::Error::other(error.1)));
-        let _ = unlock.await;
+        volume.unlock().await;
         let Err(error) = written else { return };
         tracing::warn!(%owner, %error, "the export of a volume was aborted");
         if error.kind() != io::ErrorKind::BrokenPipe {
-            let _ = core.command(FailExport { owner, cause: error.to_string() }).await;
+            let _ =
+                shared.core.patient().command(FailExport { owner, cause: error.to_string() }).await;
         }
         // The client must not mistake the part that it has for the whole.
         let _ = open.send(Err(error)).await;

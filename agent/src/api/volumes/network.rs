@@ -1,6 +1,4 @@
-//! Requests to storage servers: trying a class, and creating and deleting a volume's files.
-
-use std::sync::atomic::{AtomicU64, Ordering};
+//! Requests to storage servers: trying a class, and creating, measuring and deleting a volume.
 
 use axum::body::Body;
 use axum::extract::{Path, State};
@@ -17,6 +15,7 @@ use crate::api::files::named;
 use crate::error::{Answer, ApiError};
 use crate::node::{Cluster, Error, StorageError};
 use crate::state::ServerState;
+use crate::volume::{self, Volume};
 
 /// Each request has a process and a mount, which a silent server keeps for half a minute.
 static REQUESTS: Semaphore = Semaphore::const_new(8);
@@ -38,7 +37,7 @@ pub(in crate::api) async fn create(
     path: VolumePath,
 ) -> Answer<NetworkFiles> {
     let share = unused_share(&shared, path).await?;
-    let Contents { has_files, foreign_owner } =
+    let Contents { has_files, foreign_owner, .. } =
         on_server(&shared, share, Mounts::provision).await?;
     Ok(Json(NetworkFiles { has_files, foreign_owner }))
 }
@@ -49,6 +48,32 @@ pub(in crate::api) async fn delete(
 ) -> Answer<()> {
     let share = unused_share(&shared, path).await?;
     on_server(&shared, share, Mounts::delete).await.map(Json)
+}
+
+/// Returns the bytes in use; `None` if measuring would get in the way of a pod or a failover.
+pub(in crate::api) async fn usage(
+    State(shared): State<ServerState>,
+    Path((namespace, name)): Path<(String, String)>,
+) -> Answer<Option<u64>> {
+    static MEASUREMENTS: Semaphore = Semaphore::const_new(2);
+
+    let (owner, permit) = (named(namespace, name)?, MEASUREMENTS.acquire().await);
+    let own = owner.clone();
+    let is_idle = move |cluster: &Cluster| {
+        cluster.network_usage(&own).is_none_or(|usage| usage.users.is_empty())
+            && cluster.reader_of(&own).is_none_or(|node| node == cluster.name())
+            && crate::node::replicas::replication(cluster, &own)
+                .is_none_or(|it| it.state == "healthy")
+    };
+    let measured = detached(async move {
+        let _permit = permit;
+        let usage = match shared.core.read(is_idle).await? {
+            true => Some(Volume::open(&shared.core, &shared.opener, &owner).await?.usage().await?),
+            false => volume::usage::in_pod(&shared.core, &owner).await?,
+        };
+        Ok(usage.map(|usage| usage.used_bytes))
+    });
+    measured.await.map(Json)
 }
 
 /// The place of a volume that does not exist. One that does is never created again or emptied.
@@ -72,12 +97,10 @@ async fn on_server<T: Send + 'static>(
     share: Share,
     work: fn(&Mounts, Share) -> Result<T, mounter::Error>,
 ) -> Result<T, ApiError> {
-    static NUMBER: AtomicU64 = AtomicU64::new(0);
     let run = shared.core.read(|cluster: &Cluster| cluster.config.run.clone()).await?;
-    let id = format!("request-{}-{}", std::process::id(), NUMBER.fetch_add(1, Ordering::Relaxed));
     let done = detached(async move {
         let _permit = REQUESTS.acquire().await;
-        blocking(move || work(&Mounts::of(&run, &id), share)).await
+        blocking(move || work(&Mounts::temporary(&run), share)).await
     });
     let failed = |error| format!("node {} cannot use {error}", shared.name);
     done.await?.map_err(|error| ApiError(ErrorCode::Conflict, failed(error)))

@@ -10,9 +10,8 @@ use events::Event;
 use identity::tls::Caller;
 use replication::register::Body as MessageBody;
 use sched::Owner;
-use sched::volume::VolumeRecord;
-use storage::volumes::StagingDir;
 use storage::volumes::mark::{Mark, Places};
+use storage::volumes::source::Stream;
 use volume_steps::node::admission::check_invitation;
 use volume_steps::node::convert::{self as steps, Converter, Obstacle};
 
@@ -20,11 +19,11 @@ use super::lock::{blocking, detached};
 use crate::api::body::{json_body, small_body};
 use crate::api::files::named;
 use crate::error::{Answer, ApiError};
-use crate::moves::quota_mode;
 use crate::node::Cluster;
 use crate::node::command::Report;
-use crate::replicas::{Envelope, convert};
+use crate::replicas::Envelope;
 use crate::state::ServerState;
+use crate::volume::{self, Volume};
 
 pub(in crate::api) async fn message(
     State(shared): State<ServerState>,
@@ -105,26 +104,21 @@ impl Converter for ServerState {
     }
 
     async fn unreplicate(&self, owner: &Owner, epoch: u64) -> Result<Mark, ApiError> {
-        to_directory(self, owner, epoch).await
+        to_directory(self, owner, epoch).await.map_err(|error| refusal(owner, &self.name, &error))
     }
 }
 
-async fn to_directory(shared: &ServerState, owner: &Owner, epoch: u64) -> Result<Mark, ApiError> {
-    let failed = |cause: &dyn std::fmt::Display| refusal(owner, &shared.name, cause);
-    let own = owner.clone();
-    let found = shared.core.read(move |cluster: &Cluster| {
-        let record = cluster.sched.volume_record(&own).filter(|record| record.is_replicated())?;
-        let volume = cluster.network_volume(&own, "").ok()?;
-        Some((VolumeRecord::volume(record, &own), volume, cluster.config.run.clone()))
+async fn to_directory(
+    shared: &ServerState,
+    owner: &Owner,
+    epoch: u64,
+) -> Result<Mark, volume::Error> {
+    let volume = Volume::open(&shared.core, &shared.opener, owner).await?;
+    let view = volume.read(None, false).await?;
+    let staging = volume::staging(shared, owner, volume.names()).await?;
+    let copied = blocking(move || {
+        view.source(None).copy_into(Stream::LastPass, staging.dir())?;
+        staging.install(&volume.owner, epoch)
     });
-    let (entry, volume, run) = found.await?.ok_or_else(|| failed(&Obstacle::NotReplicated))?;
-    let share = volume.share(&shared.opener).map_err(|error| failed(&error))?;
-    let (state, store, own) = (shared.state.clone(), shared.store.clone(), owner.clone());
-    let copy = move || -> Result<_, convert::ConversionError> {
-        let failed = drbd::Error::of("create its directory");
-        let staging = StagingDir::new(&state, vec![entry], &quota_mode(&store)).map_err(&failed)?;
-        convert::unreplicate(&run, &own, share, &staging)?;
-        Ok(staging.install(&own, epoch).map_err(failed)?)
-    };
-    blocking(copy).await?.map_err(|error| failed(&error))
+    Ok(copied.await??)
 }

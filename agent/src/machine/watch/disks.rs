@@ -97,7 +97,7 @@ fn mirror_condition(health: Option<Health>) -> Option<Condition> {
     let state = match health? {
         Health::Complete => return None,
         Health::Rebuilding => "the other is being rebuilt",
-        Health::Degraded => "replace the other with `quelea disk replace NODE SERIAL`",
+        Health::Degraded => "replace the other with `quelea node disk replace NODE SERIAL`",
     };
     Some(Condition::MirrorDegraded { state: state.into() })
 }

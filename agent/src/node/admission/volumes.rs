@@ -3,7 +3,7 @@
 use identity::name_is_valid;
 use sched::spec::bounds::REPLICATED_BYTES;
 use sched::spec::{Demand, REPLICATION_LEVEL};
-use sched::volume::{NewVolume, VolumeRecord};
+use sched::volume::{Kind, NewVolume, Operation, VolumeRecord};
 use sched::{Owner, Sched, Spec, VolumeError};
 use storage::volumes::slots::SlotError;
 use volume_steps::node::admission::{self, Conflict};
@@ -21,13 +21,7 @@ pub(super) fn check_mounts(spec: &Spec, cluster: &Cluster) -> Result<(), Error> 
     if spec.demands().contains(&Demand::Volumes(REPLICATION_LEVEL)) {
         cluster.check_replication_support(&format!("app {app}"))?;
     }
-    let is_on_network = |owner: &Owner| {
-        cluster
-            .sched
-            .volume_record(owner)
-            .is_some_and(|record| record.on_network && !record.deleted)
-    };
-    match spec.disk_volumes().find(|(owner, _)| is_on_network(owner)) {
+    match spec.disk_volumes().find(|(owner, _)| cluster.sched.kind_of(owner).is_mounted()) {
         Some((owner, _)) => Err(StorageError::OnNetwork { owner }.into()),
         None => Ok(()),
     }
@@ -40,7 +34,9 @@ pub(super) fn check_class(name: &str, body: Option<&[u8]>, cluster: &Cluster) ->
         return Ok(records::Key::StorageClass(name).check(body)?);
     }
     let mut volumes = cluster.sched.named_volumes();
-    match volumes.find(|(_, record)| record.on_network && record.class.as_deref() == Some(name)) {
+    match volumes
+        .find(|(_, record)| record.kind().is_mounted() && record.class.as_deref() == Some(name))
+    {
         Some((owner, _)) => {
             Err(StorageError::InUse { class: name.into(), owner: owner.clone() }.into())
         }
@@ -86,7 +82,7 @@ pub(super) fn check_record(
     if record.is_replicated() {
         return check_replicated(owner, &record, before, cluster);
     }
-    if record.on_network {
+    if record.kind() == Kind::Network {
         cluster.network_volume(owner, record.class.as_deref().unwrap_or_default())?;
         return Ok(());
     }
@@ -103,7 +99,7 @@ fn check_replicated(
     let (sched, size_bytes) = (&cluster.sched, record.size_bytes);
     let old_bytes = before.filter(|old| old.is_replicated()).map_or(0, |old| old.size_bytes);
     if size_bytes < old_bytes {
-        return Err(StorageError::ReplicatedShrinks { owner: owner.clone() }.into());
+        record.kind().check(Operation::Shrink, owner).map_err(StorageError::from)?;
     }
     if !REPLICATED_BYTES.contains(&size_bytes) || !record.on_network {
         return Err(VolumeError::ReplicatedSize { owner: owner.clone() }.into());

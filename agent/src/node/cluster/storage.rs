@@ -43,14 +43,11 @@ pub(crate) enum StorageError {
     Exists { owner: Owner },
     #[error(
         "cannot use {what}: the older build on {nodes} does not support replicated volumes; run \
-         `quelea upgrade --all` first, or `quelea forget` nodes that are gone"
+         `quelea node upgrade --all` first, or `quelea node forget` nodes that are gone"
     )]
     ReplicationUnsupported { what: String, nodes: String },
-    #[error(
-        "the replicated volume {owner} cannot shrink; convert it with `replicas = 1`, resize it, and \
-         convert it back"
-    )]
-    ReplicatedShrinks { owner: Owner },
+    #[error(transparent)]
+    Unsupported(#[from] sched::volume::SupportError),
     #[error(
         "cannot delete storage class {class}: volume {owner} is on it; delete its volumes first with \
          `quelea volume rm`"
@@ -74,9 +71,15 @@ pub(crate) struct NetworkUsage {
 }
 
 impl NetworkUsage {
-    /// The node that should back it up; `None` if any may. Only one that has an image can read it.
+    /// The node that should read it; `None` if any may. It can run the dump and pause the writers.
     pub(crate) fn backup_node(&self) -> Option<&str> {
-        self.dumpers.first().or(self.live.first()).or(self.copy.as_ref()).map(String::as_str)
+        let writer = self.live.intersection(&self.writers).next();
+        self.dumpers
+            .first()
+            .or(writer)
+            .or(self.live.first())
+            .or(self.copy.as_ref())
+            .map(String::as_str)
     }
 }
 
@@ -97,14 +100,26 @@ impl Cluster {
         }
     }
 
-    /// `None` unless the volume exists on network storage.
+    /// The node that copies, exports and measures volumes. `None` if any may, or none can.
+    pub(crate) fn reader_of(&self, owner: &Owner) -> Option<&str> {
+        match self.network_usage(owner) {
+            Some(usage) => Some(self.nodes.get_key_value(usage.backup_node()?)?.0),
+            None => self.sched.holder(owner),
+        }
+    }
+
+    /// `None` unless the volume exists, and is replicated or on network storage.
     pub(crate) fn network_usage(&self, owner: &Owner) -> Option<NetworkUsage> {
-        let record =
-            self.sched.volume_record(owner).filter(|own| own.on_network && !own.deleted)?;
+        let record = self
+            .sched
+            .volume_record(owner)
+            .filter(|own| own.kind().is_mounted() && !own.deleted)?;
         let class = record.class.clone().unwrap_or_default();
-        let copy = self.sched.serving_nodes(owner).first().map(|node| (*node).to_owned());
-        let mut usage = NetworkUsage { class, copy, ..NetworkUsage::default() };
         let layout = self.sched.newest_report(owner).filter(|_| record.is_replicated());
+        let serving = self.sched.serving_nodes(owner);
+        let copy = layout.and_then(|it| serving.get(&*it.primary)).or(serving.first());
+        let copy = copy.map(|node| (*node).to_owned());
+        let mut usage = NetworkUsage { class, copy, ..NetworkUsage::default() };
         let has_copy = |node: &str| layout.is_none_or(|it| it.has_copy_on(node));
         let scheduler =
             self.sched.copy_schedule(owner).map(|(spec, _)| (&spec.namespace, &spec.app));
@@ -157,7 +172,11 @@ impl Cluster {
             let record = self.signed_record(&key).filter(|record| record.body.is_some());
             let record = record.and_then(|record| self.assemble(&record));
             let record = record.ok_or_else(|| StorageError::NoSecret { class: name.to_owned() })?;
-            Ok(Credential { record, pages: self.key_pages(&key), holders: self.nearest_peers() })
+            Ok::<_, StorageError>(Credential {
+                record,
+                pages: self.key_pages(&key),
+                holders: self.nearest_peers(),
+            })
         });
         Ok(NetworkVolume { owner, class, credential: credential.transpose()? })
     }
@@ -173,7 +192,9 @@ impl Cluster {
         for (owner, entry) in spec.network_volumes(slot) {
             let mismatch = || StorageError::Mismatch { owner: owner.clone() };
             let record = self.sched.volume_record(&owner).filter(|record| {
-                record.on_network && !record.deleted && record.admits(&owner, &spec.namespace)
+                record.kind().is_mounted()
+                    && !record.deleted
+                    && record.admits(&owner, &spec.namespace)
             });
             let record = record.ok_or_else(mismatch)?;
             let volume =

@@ -24,8 +24,8 @@ use crate::node::cluster::AppKey;
 use crate::node::outbox::Effect;
 use crate::node::{Cluster, Error, LocalPods, Outbox};
 
-/// After a change the supervisor is polled this often for that long, so that a new certificate spreads
-/// at once. Otherwise each turn polls it.
+/// After a change the supervisor is polled this often for that long, so that a new certificate
+/// spreads at once. Otherwise each turn polls it.
 const POLL_US: u64 = 50_000;
 const POLL_FOR_US: u64 = 5_000_000;
 /// The purpose for which the key of the flock's internal CA is derived.

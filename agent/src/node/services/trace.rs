@@ -1,4 +1,4 @@
-//! `quelea net trace`: whether network policy lets a connection pass, and by which rule.
+//! `quelea flock net trace`: whether network policy lets a connection pass, and by which rule.
 
 use std::net::Ipv4Addr;
 

@@ -254,10 +254,8 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
                 if rng.random() { Ok((copied, event)) } else { Err(TransferError::Cancelled) };
             rig.command(EndCopy { owner, volume: "data".into(), result });
         }
-        "BeginBackup" => {
-            if rig.command(BeginBackup { owner: owner.clone() }).is_ok() {
-                rig.command(UnlockFiles { owner, new: None });
-            }
+        "ReportVolume" => {
+            rig.command(ReportVolume { owner, usage: Some(Default::default()), event: None })
         }
         "SetBackupTask" => {
             assert!(

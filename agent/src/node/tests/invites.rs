@@ -41,7 +41,7 @@ fn an_invite_makes_one_machine_a_node() {
 
     assert!(
         refusal(&mut rig, &invited.ticket)
-            .contains("already used; create a new one with `quelea invite n4`")
+            .contains("already used; create a new one with `quelea node invite n4`")
     );
 }
 
@@ -56,7 +56,7 @@ fn an_invalid_invite_is_refused_with_advice() {
     rig.command(Admit { ticket: second.ticket.clone() }).unwrap();
     rig.settle();
     let said = refusal(&mut rig, &first.ticket);
-    assert!(said.contains("a newer one; create a new one with `quelea invite n4`"), "{said}");
+    assert!(said.contains("a newer one; create a new one with `quelea node invite n4`"), "{said}");
     let taken_back = invite(&rig, "n5", HOUR_MS);
     let gone = rig.bundle.certify(records::Key::NodeKey("n5"), None).unwrap();
     rig.submit(gone).unwrap();
@@ -68,6 +68,6 @@ fn an_invalid_invite_is_refused_with_advice() {
     refusal(&mut rig, &named.ticket);
     for bad in ["", "x", &named.ticket[1..]] {
         let said = refusal(&mut rig, bad);
-        assert!(said.contains("create a new one with `quelea invite NAME`"), "{said}");
+        assert!(said.contains("create a new one with `quelea node invite NAME`"), "{said}");
     }
 }

@@ -234,7 +234,7 @@ fn a_flock_with_an_older_node_refuses_named_volumes() {
     let (owner, words) = (volume("data"), "the older build on n2 does not support");
     assert_refused(rig.create_volume(&owner, &Default::default()).map(drop), 426, words);
     assert_refused(rig.sign_volume(&owner, |record| record.epoch = 1), 426, words);
-    assert_refused(rig.run(&mounting("db", "", &["data"])), 426, "quelea upgrade --all");
+    assert_refused(rig.run(&mounting("db", "", &["data"])), 426, "quelea node upgrade --all");
     rig.run(&crate::rig::kv("")).unwrap();
 }
 

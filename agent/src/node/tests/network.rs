@@ -33,7 +33,7 @@ fn a_flock_without_free_prefixes_says_what_to_do() {
     let mut rig = Rig::new();
     wiring::ipam_output(&mut rig.node, Output::Exhausted);
     let conditions = rig.status().conditions.join("\n");
-    assert!(conditions.contains("remove dead nodes with `quelea forget`"), "{conditions}");
+    assert!(conditions.contains("remove dead nodes with `quelea node forget`"), "{conditions}");
 }
 
 /// Overlay keys come from certified records, not from a node's own.

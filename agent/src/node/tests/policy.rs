@@ -1,4 +1,4 @@
-//! Network policy, as `quelea net trace` reports it.
+//! Network policy, as `quelea flock net trace` reports it.
 
 use client::types::Trace;
 

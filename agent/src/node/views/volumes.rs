@@ -3,7 +3,7 @@
 use client::types::{FilesOf, NamedVolume, NetworkLocation};
 use records::Grants;
 use records::storage_class::StorageClass;
-use sched::volume::VolumeRecord;
+use sched::volume::{Kind, VolumeRecord};
 use sched::{Owner, Sched, Spec};
 pub(crate) use volume_steps::node::views::files_of;
 use volume_steps::node::views::{self, View};
@@ -50,15 +50,19 @@ fn named_volume(
 ) -> NamedVolume {
     let mut volume = views::named_volume(cluster, owner, record);
     volume.apps.retain(|user| grants.reads(Some(&user.namespace)));
-    let class = record.class.as_ref().filter(|_| record.on_network);
-    let class = class.map(|name| cluster.storage_class(name).unwrap_or_default());
-    let class = if volume.replication.is_some() { Some(StorageClass::replicated()) } else { class };
+    let class = match record.kind() {
+        Kind::Replicated => Some(StorageClass::replicated()),
+        Kind::Network => {
+            record.class.as_ref().map(|it| cluster.storage_class(it).unwrap_or_default())
+        }
+        Kind::Local | Kind::Named => None,
+    };
     let network = class.map(|class| NetworkLocation {
         address: class.address(&class.path_of(owner)),
         access: class.access(record.single_node),
         protocol: class.protocol,
     });
-    NamedVolume { network, ..volume }
+    NamedVolume { network, reader: cluster.reader_of(owner).map(str::to_owned), ..volume }
 }
 
 impl View for Cluster {

@@ -9,10 +9,11 @@ use events::Event;
 use sched::spec::Container;
 use sched::{ClaimRecord, Sched};
 use storage::volumes::Owner;
-use storage::volumes::retention::LastCopy;
+use storage::volumes::retention::{History, LastCopy};
 use storage::volumes::slots::{self, Action, Copy, SlotError};
 
-use super::{NodeView, Volumes, about, not_found, users};
+use super::mounted::all_users;
+use super::{NodeView, Volumes, about, not_found};
 use crate::node::outbox::Effect;
 use crate::node::tenancy::host_paths::HostDirectory;
 use crate::node::{Cluster, Error, ExecRequest, LocalPods, Outbox, TransferError};
@@ -22,6 +23,8 @@ pub(crate) struct CopyTarget {
     /// `None` unless the copy goes to another node.
     pub(crate) api: Option<SocketAddr>,
     pub(crate) epoch: u64,
+    /// `None` for a directory, which has it in its mark.
+    pub(crate) history: Option<History>,
     /// `None` if no pod can write to the volumes.
     pub(crate) writers: Option<Writers>,
 }
@@ -36,8 +39,8 @@ pub(crate) struct Writers {
 impl Writers {
     /// `None` if no pod can write to the volumes.
     pub(crate) fn of(owner: &Owner, cluster: &Cluster, pods: &LocalPods) -> Option<Self> {
-        let writing =
-            users(owner, pods).filter(|(_, p)| !only_reads(p.record(), owner, &cluster.sched));
+        let writing = all_users(owner, cluster, pods)
+            .filter(|(_, p)| !only_reads(p.record(), owner, &cluster.sched));
         let writing: Vec<_> = writing.collect();
         // A pod has no cgroup before its shim runs.
         let started = writing.iter().filter(|(_, pod)| pod.has_shim());
@@ -61,8 +64,16 @@ impl Volumes {
         } else if to != cluster.config.name {
             cluster.api_of(to)?;
         }
-        self.slots().order_copy(owner, to)?;
+        self.begin_read(owner, to, cluster)?;
         self.order(owner, Action::Copy(copy))
+    }
+
+    fn begin_read(&mut self, owner: &Owner, to: &str, cluster: &Cluster) -> Result<(), Error> {
+        if !cluster.sched.kind_of(owner).is_mounted() {
+            return Ok(self.slots().order_copy(owner, to)?);
+        }
+        self.moves.mounted_mut(owner);
+        Ok(self.slots().begin_read(owner, to)?)
     }
 
     /// Called when a move thread takes up a copy.
@@ -74,7 +85,8 @@ impl Volumes {
         pods: &LocalPods,
         out: &mut Outbox,
     ) -> Result<CopyTarget, Error> {
-        let api = if to.starts_with('/') { None } else { Some(cluster.api_of(to)?) };
+        let api =
+            if to.starts_with('/') || to == self.node { None } else { Some(cluster.api_of(to)?) };
         self.copy_target(owner, api, cluster, pods, out)
     }
 
@@ -87,7 +99,7 @@ impl Volumes {
         pods: &LocalPods,
         out: &mut Outbox,
     ) -> Result<CopyTarget, Error> {
-        self.slots().order_copy(owner, to)?;
+        self.begin_read(owner, to, cluster)?;
         self.copy_target(owner, None, cluster, pods, out)
     }
 
@@ -103,15 +115,28 @@ impl Volumes {
         pods: &LocalPods,
         out: &mut Outbox,
     ) -> Result<CopyTarget, Error> {
+        let writers = Writers::of(owner, cluster, pods);
+        if let Some((usage, record)) =
+            cluster.network_usage(owner).zip(cluster.sched.volume_record(owner))
+        {
+            let elsewhere =
+                (!usage.writers.is_empty()).then(|| Writers { cgroups: Some(Vec::new()) });
+            let history = Some(History::begin(record.created_ms.max(record.replaced_ms)));
+            return Ok(CopyTarget {
+                api,
+                epoch: record.epoch,
+                history,
+                writers: writers.or(elsewhere),
+            });
+        }
         let gone = || SlotError::Gone { owner: owner.clone() };
         let epoch = self.files.get(&owner.hash()).ok_or_else(gone)?.epoch;
-        let writers = Writers::of(owner, cluster, pods);
         if writers.is_none() {
             // The files are read in place, so a job that starts meanwhile must not change them.
             self.slots().freeze_for_copy(owner);
             out.republish();
         }
-        Ok(CopyTarget { api, epoch, writers })
+        Ok(CopyTarget { api, epoch, history: None, writers })
     }
 
     /// Records a copy's result. A failure stays as a note on the pods until a copy succeeds.
@@ -127,7 +152,7 @@ impl Volumes {
         let now_us = cluster.clock.now_us();
         // It is empty after a success.
         let error = self.slots().copied(owner, volume, result, now_us);
-        for (claim, _) in users(owner, pods) {
+        for (claim, _) in all_users(owner, cluster, pods) {
             let note =
                 (!error.is_empty()).then(|| copy_failed(owner, volume, error.clone()).into());
             let topic = format!("copy {owner} {volume}");
@@ -141,7 +166,7 @@ impl Volumes {
         cluster: &Cluster,
         pods: &LocalPods,
     ) -> Vec<(Owner, String)> {
-        slots::missed_copies(&self.files, &NodeView::new(cluster, pods))
+        slots::missed_copies(&self.files, &self.moves, &NodeView::new(cluster, pods))
     }
 
     /// Records the result of a copy, and frees the volumes for the next move or copy.

@@ -64,7 +64,9 @@ impl Volumes {
         cluster.check_volume_support(&owner.subject())?;
         let (sched, node) = (&cluster.sched, self.node.clone());
         let stays_on_network = |record: &sched::volume::VolumeRecord| {
-            record.on_network && !record.deleted && !(request.abandon && record.is_replicated())
+            record.kind().is_mounted()
+                && !record.deleted
+                && !(request.abandon && record.is_replicated())
         };
         if sched.volume_record(owner).is_some_and(stays_on_network) {
             return Err(StorageError::OnNetwork { owner: owner.clone() }.into());

@@ -89,7 +89,7 @@ impl Invite {
         if *version != VERSION {
             return Err(malformed(
                 "the token was created by another version of quelea; use the same \
-                version for `quelea invite` and for joining",
+                version for `quelea node invite` and for joining",
             ));
         }
         let (nonce, sealed) = rest.split_first_chunk().ok_or_else(|| {
@@ -102,7 +102,7 @@ impl Invite {
             postcard::from_bytes(text.ok()?).ok()
         });
         opened.ok_or_else(|| {
-            malformed("the token was altered, is for another flock, or predates a rotation of the flock's gossip key; create a new one with `quelea invite`")
+            malformed("the token was altered, is for another flock, or predates a rotation of the flock's gossip key; create a new one with `quelea node invite`")
         })
     }
 }

@@ -64,7 +64,7 @@ pub enum StepError {
     /// The step belongs to another rotation than the next.
     #[error(
         "cannot apply gossip key rotation number {epoch}: it does not follow number {last}, \
-        the last one applied on this node; compare the nodes with `quelea keys`"
+        the last one applied on this node; compare the nodes with `quelea flock key ls`"
     )]
     OutOfOrder { epoch: u64, last: u64 },
     /// The new key cannot be decoded.
@@ -73,7 +73,7 @@ pub enum StepError {
     /// The ring has a different key under this id.
     #[error(
         "cannot rotate the gossip encryption key: this node already has a different key with \
-        the id {0}; compare the nodes with `quelea keys`"
+        the id {0}; compare the nodes with `quelea flock key ls`"
     )]
     Conflict(u8),
     /// The ring is full.
@@ -82,13 +82,13 @@ pub enum StepError {
     /// The step that adds this key was skipped.
     #[error(
         "cannot switch to the new gossip encryption key: key {0} has not been accepted by this \
-        node yet; compare the nodes with `quelea keys`"
+        node yet; compare the nodes with `quelea flock key ls`"
     )]
     NotAccepted(u8),
     /// The step that switches to the new key was skipped.
     #[error(
         "cannot finish the gossip key rotation: this node still encrypts with key {used} and \
-        has not switched to key {id}; compare the nodes with `quelea keys`"
+        has not switched to key {id}; compare the nodes with `quelea flock key ls`"
     )]
     InUse { used: u8, id: u8 },
     /// The list of evicted nodes is too long, or has an invalid name.

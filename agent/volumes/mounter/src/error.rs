@@ -57,8 +57,10 @@ pub enum Cause {
         "the kernel or the server refuses the mount options or the protocol version; see the class's `--option`"
     )]
     Options,
-    #[error("its restore from a backup was interrupted; repeat `quelea backup restore`")]
+    #[error("its files are being replaced; if that import or restore was interrupted, repeat it")]
     RestoreInterrupted,
+    #[error("it is not mounted on this node")]
+    NotMounted,
     /// The mount will not work again: the directory was replaced, or this node was fenced.
     #[error("the mount is broken ({error})")]
     Broken { error: String },

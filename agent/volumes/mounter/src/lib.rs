@@ -13,6 +13,7 @@
 //!
 //! These directories are apart from the pods', which are deleted with all that is in them.
 
+mod child;
 mod error;
 mod fill;
 mod helper;
@@ -23,10 +24,12 @@ mod rbd;
 mod release;
 mod replicated;
 mod restore;
+mod session;
 mod share;
 mod tree;
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use containers::userns::IdMap;
 use records::storage_class::Protocol;
@@ -34,8 +37,10 @@ use serde::{Deserialize, Serialize};
 
 pub use error::{Cause, Error};
 pub use helper::{ROLE, main};
-pub use restore::Restore;
+pub use restore::{Restore, RestoreStep};
+pub use session::Session;
 pub use share::Share;
+use storage::disk::VolumeUsage;
 use storage::volumes::prepare::Seed;
 
 /// The user namespace slot of every pod that mounts NFS or SMB. Those mounts cannot be idmapped, so
@@ -61,6 +66,8 @@ pub struct PodVolume {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contents {
     pub has_files: bool,
+    /// The replacement of its files has broken off, so that it has none of use.
+    pub is_interrupted: bool,
     /// The owner of its directory on the server, if that keeps pods from writing there.
     pub foreign_owner: Option<u32>,
 }
@@ -74,6 +81,14 @@ impl Mounts {
     #[must_use]
     pub fn of(run: &Path, id: &str) -> Self {
         Self(run.join("network").join(id))
+    }
+
+    /// For a request that is not a pod's.
+    #[must_use]
+    pub fn temporary(run: &Path) -> Self {
+        static NUMBER: AtomicU64 = AtomicU64::new(0);
+        let number = NUMBER.fetch_add(1, Ordering::Relaxed);
+        Self::of(run, &format!("request-{}-{number}", std::process::id()))
     }
 
     /// All that exist, with their ids.
@@ -118,7 +133,7 @@ impl Mounts {
     pub fn mount(&self, volume: PodVolume, ids: IdMap) -> Result<(), Error> {
         let subject = volume.share.subject();
         let request = helper::Request::Mount { volume, ids };
-        helper::call(self, &request).map(drop).map_err(|cause| Error { subject, cause })
+        child::call(self, &request).map(drop).map_err(|cause| Error { subject, cause })
     }
 
     /// Checks that the server admits this node, and that the class's export, share or pool exists.
@@ -145,20 +160,12 @@ impl Mounts {
         self.once(share, helper::Request::Delete).map(drop)
     }
 
-    /// Copies the files of a backup into a hidden directory of a volume.
+    /// Measures a volume that a pod has mounted.
     ///
     /// # Errors
-    /// Names the server and the cause. The volume's files are unchanged.
-    pub fn stage(&self, share: Share, restore: Restore) -> Result<(), Error> {
-        self.once(share, |share| helper::Request::Stage(share, restore)).map(drop)
-    }
-
-    /// Replaces a volume's files with the staged ones. No pod may use it.
-    ///
-    /// # Errors
-    /// Names the server and the cause. Pods may be kept from the volume until this is repeated.
-    pub fn commit(&self, share: Share, restore: Restore) -> Result<(), Error> {
-        self.once(share, |share| helper::Request::Commit(share, restore)).map(drop)
+    /// It is not mounted, or cannot be read.
+    pub fn measure(&self, name: String) -> Result<VolumeUsage, Cause> {
+        Ok(child::call(self, &helper::Request::Measure { name })?.usage)
     }
 
     fn once(
@@ -167,15 +174,18 @@ impl Mounts {
         request: impl FnOnce(Share) -> helper::Request,
     ) -> Result<Contents, Error> {
         let subject = share.subject();
-        let result = helper::call(self, &request(share));
-        let mounts = self.clone();
-        let release = move || drop(mounts.release(&[]));
+        let result = child::call(self, &request(share));
         // After a failure the answer must not wait for the same server again.
         match result {
-            Ok(_) => release(),
-            Err(_) => drop(std::thread::Builder::new().spawn(release)),
+            Ok(_) => drop(self.release(&[])),
+            Err(_) => self.release_later(),
         }
-        result.map_err(|cause| Error { subject, cause })
+        result.map(|answer| answer.contents).map_err(|cause| Error { subject, cause })
+    }
+
+    fn release_later(&self) {
+        let mounts = self.clone();
+        let _ = std::thread::Builder::new().spawn(move || drop(mounts.release(&[])));
     }
 
     /// Asks the servers of all mounts for an answer. `report` gets the first problem, and whether
@@ -184,7 +194,7 @@ impl Mounts {
         for (name, info) in mounts::list(self) {
             let problem = |cause| Some(Error { subject: info.subject.clone(), cause });
             let on_silence = || report(problem(Cause::NoAnswer), false);
-            if let Err(cause) = helper::watch(self, &helper::Request::Probe { name }, on_silence) {
+            if let Err(cause) = child::watch(self, &helper::Request::Probe { name }, on_silence) {
                 return report(problem(cause), true);
             }
         }
@@ -201,6 +211,6 @@ impl Mounts {
             // It may be gone already.
             let _ = std::fs::write(cgroup.join("cgroup.kill"), "1");
         }
-        helper::call(self, &helper::Request::Release { cgroups: cgroups.to_vec() }).map(drop)
+        child::call(self, &helper::Request::Release { cgroups: cgroups.to_vec() }).map(drop)
     }
 }

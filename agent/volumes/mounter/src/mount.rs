@@ -11,13 +11,15 @@ use containers::userns::IdMap;
 use records::storage_class::Protocol;
 use rustix::io::Errno;
 use rustix::mount::MountFlags;
+use storage::disk::VolumeUsage;
+use storage::volumes::mounted::StoredIds;
 use storage::volumes::prepare;
 
 use crate::{Cause, Contents, ID_OFFSET, Mounts, PodVolume, Share};
 use crate::{fill, helper, mounts, options, rbd, replicated, restore, tree};
 
 /// The mount point of a request that is not a pod's.
-const TEMPORARY: &str = "volume";
+pub(crate) const TEMPORARY: &str = "volume";
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Mounts `path` of the server, and reports progress for as long as the server answers.
@@ -42,6 +44,11 @@ fn mount(
         Protocol::Rbd => rbd::mount(share, &servers, mounts, &target, format)?,
         Protocol::Drbd => replicated::mount(share, &target)?,
     }
+    report_while_answered(mounts, name);
+    Ok(target)
+}
+
+fn report_while_answered(mounts: &Mounts, name: &str) {
     let (mounts, name) = (mounts.clone(), name.to_owned());
     // Without the thread, only long work is given up too early.
     let _ = std::thread::Builder::new().spawn(move || {
@@ -53,7 +60,6 @@ fn mount(
             }
         }
     });
-    Ok(target)
 }
 
 /// What is added to a pod's ids in the files of a share. Images are idmapped instead.
@@ -95,14 +101,21 @@ fn mount_root_view(mounts: &Mounts, name: &str) -> io::Result<()> {
     Ok(rustix::mount::mount("overlay", &view, "overlay", flags, &*CString::new(layers)?)?)
 }
 
-/// Runs a step of a restore with the volume's directory, and the offset of its ids.
-pub(crate) fn restore(
-    mounts: &Mounts,
-    share: &Share,
-    step: impl FnOnce(&Path, u32) -> io::Result<()>,
-) -> Result<(), Cause> {
-    let dir = mount(mounts, TEMPORARY, share, &share.path, false)?;
-    step(&dir, id_offset(share)).map_err(Cause::io("write the restored files"))
+/// Mounts a volume at [`TEMPORARY`].
+pub(crate) fn for_request(mounts: &Mounts, share: &Share) -> Result<StoredIds, Cause> {
+    mount(mounts, TEMPORARY, share, &share.path, false)?;
+    Ok(StoredIds { offset: id_offset(share) })
+}
+
+pub(crate) fn measure(mounts: &Mounts, name: &str) -> Result<VolumeUsage, Cause> {
+    let info = mounts::list(mounts).into_iter().find(|(own, _)| own == name);
+    let is_whole = info.ok_or(Cause::NotMounted)?.1.protocol.is_block();
+    // A pod may be starting or ending, and its bare mount point must not be measured.
+    let check = || mounts::device_of(mounts, name).ok_or(Cause::NotMounted);
+    check()?;
+    report_while_answered(mounts, name);
+    let usage = VolumeUsage::of_mount(&mounts.path(name), is_whole);
+    check().and(usage.map_err(Cause::io("measure it")))
 }
 
 pub(crate) fn test(mounts: &Mounts, share: &Share) -> Result<(), Cause> {
@@ -135,9 +148,10 @@ pub(crate) fn provision(mounts: &Mounts, share: &Share) -> Result<Contents, Caus
     let seen = fs::metadata(&dir).map_err(&failed)?;
     let is_ours = IdMap::slot(crate::ID_SLOT).is_some_and(|ids| ids.inside(seen.uid()).is_some());
     let is_foreign = share.protocol == Protocol::Nfs && !is_ours && seen.mode() & 0o002 == 0;
+    let is_interrupted = restore::is_interrupted(&dir);
     // A server that squashes root may not let it list the directory.
-    let has_files = !tree::is_empty(&dir).unwrap_or(false) && !restore::is_interrupted(&dir);
-    Ok(Contents { has_files, foreign_owner: is_foreign.then(|| seen.uid()) })
+    let has_files = !tree::is_empty(&dir).unwrap_or(false) && !is_interrupted;
+    Ok(Contents { has_files, is_interrupted, foreign_owner: is_foreign.then(|| seen.uid()) })
 }
 
 /// Creates `NAMESPACE/NAME`, unless it exists. Any user of a pod may write to a new one.

@@ -1,10 +1,11 @@
-//! Replaces a volume's files with those of a backup.
+//! Replaces a volume's files with those of a directory on this node.
 //!
 //! A whole share or image has no place beside it, so the exchange takes several steps. The new
 //! files are complete before the first of them, and no pod starts until the last.
 
 use std::ffi::OsStr;
 use std::io;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
@@ -26,6 +27,52 @@ pub struct Restore {
     pub from: PathBuf,
 }
 
+/// A step of a [`Restore`].
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum RestoreStep {
+    /// Copies the new files into a hidden directory of the volume.
+    Stage,
+    Unstage,
+    /// Keeps pods from starting, on all nodes.
+    Block,
+    Unblock,
+    /// Blocks the volume, and deletes its files.
+    Clear,
+    /// Clears it, moves the staged files into place, and unblocks it.
+    Commit,
+}
+
+fn open(path: &Path) -> io::Result<OwnedFd> {
+    Ok(rustix::fs::open(path, DIRECTORY, Mode::empty())?)
+}
+
+fn block(volume: &OwnedFd) -> io::Result<()> {
+    // A pod may have left a FIFO with this name, so an existing one is not opened.
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+    match rustix::fs::openat(volume, MARKER, flags, Mode::RUSR | Mode::WUSR) {
+        Err(rustix::io::Errno::EXIST) => {}
+        created => drop(created?),
+    }
+    Ok(rustix::fs::syncfs(volume)?)
+}
+
+fn unblock(volume: &OwnedFd) -> io::Result<()> {
+    fstree::remove_at(volume, MARKER.as_bytes())?;
+    Ok(rustix::fs::syncfs(volume)?)
+}
+
+fn clear(volume: &OwnedFd) -> io::Result<()> {
+    block(volume)?;
+    let mut old = Walk::new(Cursor::at(volume)?);
+    while let Some(entry) = old.entry()? {
+        let name = OsStr::from_bytes(&entry.name);
+        if tree::is_data(name) && name != MARKER {
+            fstree::remove_at(volume, &entry.name)?;
+        }
+    }
+    Ok(rustix::fs::syncfs(volume)?)
+}
+
 pub(crate) fn is_interrupted(dir: &Path) -> bool {
     dir.join(MARKER).symlink_metadata().is_ok()
 }
@@ -35,42 +82,36 @@ impl Restore {
         dir.join(format!("{STAGING}restore.{}", self.node))
     }
 
-    /// Copies the files into a hidden directory of the volume.
-    pub(crate) fn stage(&self, dir: &Path, offset: u32) -> io::Result<()> {
+    /// `offset` is added to the ids.
+    pub(crate) fn run(&self, step: RestoreStep, dir: &Path, offset: u32) -> io::Result<()> {
+        match step {
+            RestoreStep::Stage => self.stage(dir, offset),
+            RestoreStep::Unstage => remove(self.staging(dir)),
+            RestoreStep::Block => block(&open(dir)?),
+            RestoreStep::Unblock => unblock(&open(dir)?),
+            RestoreStep::Clear => clear(&open(dir)?),
+            RestoreStep::Commit => self.commit(dir, offset),
+        }
+    }
+
+    fn stage(&self, dir: &Path, offset: u32) -> io::Result<()> {
         let staging = self.staging(dir);
         remove(&staging)?;
         tree::remove_leftovers(dir)?;
         rustix::fs::mkdir(&staging, Mode::RWXU)?;
-        let open = |path: &Path| rustix::fs::open(path, DIRECTORY, Mode::empty());
         let copied = tree::copy(&open(&self.from)?, &open(&staging)?, Owners { ids: None, offset });
         // A full server gets its room back.
         copied.inspect_err(|_| drop(remove(&staging)))
     }
 
-    /// Deletes the volume's files, and moves the staged ones into their place.
-    pub(crate) fn commit(&self, dir: &Path, offset: u32) -> io::Result<()> {
-        let open = |path: &Path| rustix::fs::open(path, DIRECTORY, Mode::empty());
-        let (volume, staging) = (open(dir)?, open(&self.staging(dir))?);
-        // A pod may have left a FIFO with this name, so an existing one is not opened.
-        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        match rustix::fs::openat(&volume, MARKER, flags, Mode::RUSR | Mode::WUSR) {
-            Err(rustix::io::Errno::EXIST) => {}
-            created => drop(created?),
-        }
-        rustix::fs::syncfs(&volume)?;
-        let mut old = Walk::new(Cursor::at(&volume)?);
-        while let Some(entry) = old.entry()? {
-            let name = OsStr::from_bytes(&entry.name);
-            if tree::is_data(name) && name != MARKER {
-                fstree::remove_at(&volume, &entry.name)?;
-            }
-        }
+    fn commit(&self, dir: &Path, offset: u32) -> io::Result<()> {
+        let (volume, staging, from) = (open(dir)?, open(&self.staging(dir))?, open(&self.from)?);
+        clear(&volume)?;
         tree::publish(&staging, &volume)?;
         drop(staging);
         remove(self.staging(dir))?;
-        Owners { ids: None, offset }.apply(&volume, &rustix::fs::stat(&self.from)?);
-        remove(dir.join(MARKER))?;
-        Ok(rustix::fs::syncfs(&volume)?)
+        Owners { ids: None, offset }.copy_metadata(from.as_fd(), volume.as_fd())?;
+        unblock(&volume)
     }
 }
 

@@ -13,9 +13,9 @@ use fstree::{Cursor, Entry, HardLinks, Step, Walk};
 use rustix::fs::{
     AtFlags, FileType, Gid, Mode, OFlags, Stat, Timespec, Timestamps, Uid, XattrFlags,
 };
+pub(crate) use storage::volumes::mounted::STAGING;
+use storage::volumes::mounted::translate;
 
-/// The start of a hidden directory's name.
-pub(crate) const STAGING: &str = ".quelea-fill.";
 /// A hidden directory of this age was left by a power cut.
 const STAGING_AGE: Duration = Duration::from_secs(3600);
 const ENTRY: OFlags = OFlags::NOFOLLOW.union(OFlags::CLOEXEC);
@@ -72,35 +72,14 @@ impl Owners {
     }
 
     /// Like [`Self::apply`], and with the extended attributes that a container can set.
-    fn copy_metadata(self, from: BorrowedFd<'_>, to: BorrowedFd<'_>) -> io::Result<()> {
+    pub(crate) fn copy_metadata(self, from: BorrowedFd<'_>, to: BorrowedFd<'_>) -> io::Result<()> {
         self.apply(&to, &rustix::fs::fstat(from)?);
-        for (name, value) in fstree::attributes(from)? {
-            if let Some(value) = self.attribute(&name, value) {
-                let _ = rustix::fs::fsetxattr(to, name, &value, XattrFlags::empty());
-            }
+        for (name, value) in
+            translate(fstree::attributes(from)?, &|id| self.stored(id), self.offset)
+        {
+            let _ = rustix::fs::fsetxattr(to, name, &value, XattrFlags::empty());
         }
         Ok(())
-    }
-
-    /// Translates the ids in an attribute; see acl(5) and capabilities(7).
-    fn attribute(self, name: &[u8], mut value: Vec<u8>) -> Option<Vec<u8>> {
-        const ACL_USER: u8 = 2;
-        const ACL_GROUP: u8 = 8;
-        if name.starts_with(b"system.posix_acl_") {
-            for entry in value.get_mut(4..)?.as_chunks_mut::<8>().0 {
-                if let [ACL_USER | ACL_GROUP, _, _, _, id @ ..] = entry {
-                    *id = self.stored(u32::from_le_bytes(*id)).to_le_bytes();
-                }
-            }
-        } else if name == b"security.capability" {
-            // Revision 3 ends with the root for which it holds, so it gives nothing on the server.
-            value.resize(20, 0);
-            value[3] = 3;
-            value.extend(self.offset.to_le_bytes());
-        } else if !name.starts_with(b"user.") {
-            return None;
-        }
-        Some(value)
     }
 }
 

@@ -22,7 +22,7 @@ use sched::spec::units::show_size;
 pub mod open;
 mod volume;
 
-pub use volume::{Scratch, Volume};
+pub use volume::{Scratch, Volume, VolumeUsage};
 
 /// The default limit of a container's layer, unless the disk is small.
 pub const DEFAULT_BYTES: u64 = 10 << 30;
@@ -265,6 +265,8 @@ pub struct UsageScan {
     pub notes: Vec<(String, String, String)>,
     /// By [`sched::Owner::hash`]: the bytes used by its volumes without a size, if measured.
     pub open: Vec<(u64, u64)>,
+    /// The volumes of running pods, by their owners and names.
+    pub volumes: Vec<(sched::Owner, String, VolumeUsage)>,
     pub took_us: u64,
 }
 
@@ -317,6 +319,7 @@ impl UsageMonitor {
         for volume in &volumes {
             // An owner whose volumes all have a size is listed with 0, which ends an earlier count.
             let Some(held) = held(volume) else { continue };
+            scan.volumes.push((volume.owner.clone(), volume.name.clone(), volume.usage(held)));
             let sum: &mut u64 = open.entry(volume.owner.hash()).or_default();
             *sum += if volume.bytes.is_none() { held } else { 0 };
         }

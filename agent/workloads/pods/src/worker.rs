@@ -179,7 +179,7 @@ enum PrepareError {
     NetworkNamespace(containers::Error),
     #[error("cannot set up the pod network: {0}")]
     Network(netshim::Error),
-    #[error("this node grants no network interface as {0}; see [grants] in its node.toml")]
+    #[error("network interface {0} is not in `[grants]` of this node's node.toml; add it there")]
     Interface(String),
     #[error("cannot set up the pod network: dup() of the pod's TUN device failed: {0}")]
     Tun(io::Error),

@@ -64,22 +64,24 @@ pub enum SuperblockProbe {
 /// Why a state disk must not be mounted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Damage {
-    #[error("the ext4 superblock is damaged: no magic number; run `quelea disk repair NODE`")]
+    #[error("the ext4 superblock is damaged: no magic number; run `quelea node disk repair NODE`")]
     Magic,
-    #[error("the ext4 superblock is damaged: wrong checksum; run `quelea disk repair NODE`")]
+    #[error("the ext4 superblock is damaged: wrong checksum; run `quelea node disk repair NODE`")]
     Checksum,
     #[error("the ext4 superblock is damaged: invalid block size of 2^{exponent} bytes")]
     BlockSize { exponent: u32 },
-    #[error("the ext4 superblock is missing, but a backup exists; run `quelea disk repair NODE`")]
+    #[error(
+        "the ext4 superblock is missing, but a backup exists; run `quelea node disk repair NODE`"
+    )]
     OnlyBackup,
     #[error("the file system ({bytes} bytes) is larger than the device ({device_bytes} bytes)")]
     Truncated { bytes: u64, device_bytes: u64 },
     #[error("the ext4 file system has no journal on the same disk, which Quelea requires")]
     NoJournal,
-    #[error("the kernel has found errors in the file system; run `quelea disk repair NODE`")]
+    #[error("the kernel has found errors in the file system; run `quelea node disk repair NODE`")]
     Errors,
     #[error(
-        "the file system was not cleanly unmounted and its journal is empty; run `quelea disk repair NODE`"
+        "the file system was not cleanly unmounted and its journal is empty; run `quelea node disk repair NODE`"
     )]
     Unclean,
 }

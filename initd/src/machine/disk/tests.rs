@@ -436,7 +436,7 @@ fn the_labelled_disk_is_taken_and_only_if_it_is_good() {
     assert_eq!(
         refused(&Wish::Auto, std::slice::from_ref(&broken)),
         "state disk vda: the ext4 superblock is damaged: wrong checksum; run \
-         `quelea disk repair NODE`"
+         `quelea node disk repair NODE`"
     );
     let two = refused(&Wish::Format(Selector::Only(0)), &[broken, ours]);
     assert!(two.starts_with("disks vda, vdb are all labelled quelea-state, so none is used"));

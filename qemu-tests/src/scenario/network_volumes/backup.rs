@@ -12,13 +12,13 @@ use crate::scenario::{Outcome, operator::*, passed};
 use crate::{Disk, Env};
 
 const S3: &str = include_str!("s3.sh");
-const REPOSITORY: &str = "s3:http://10.77.0.200:8333/backups/flock --image restic";
+pub(super) const REPOSITORY: &str = "s3:http://10.77.0.200:8333/backups/flock --image restic";
 const CREDENTIALS: &str =
     "AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=test-secret RESTIC_PASSWORD=test-password";
 const IMAGE_DIR: &str = "usr/lib/restic";
 /// Restic needs no library, but names this program.
 const LOADER: &str = "/lib64/ld-linux-x86-64.so.2";
-const IDLE: &str = r#"["/busybox", "sleep", "86400"]"#;
+pub(super) const IDLE: &str = r#"["/busybox", "sleep", "86400"]"#;
 /// Only their owner can read these.
 const FILES: &str = "cd /data; mkdir -m 700 private; head -c 300000 /dev/urandom > private/file; \
                      chmod 600 private/file; ln -s private/file link; echo first > note; sync";
@@ -72,7 +72,7 @@ fn program(name: &str) -> Result<PathBuf> {
     path.canonicalize().with_context(|| format!("{} is missing", path.display()))
 }
 
-fn start(builder: Builder<'_>, bucket: &Path) -> Result<Rack> {
+pub(super) fn start(builder: Builder<'_>, bucket: &Path) -> Result<Rack> {
     let mut files = Archive::new();
     files.file_from(&format!("{IMAGE_DIR}/bin/restic"), 0o755, &program("restic")?)?;
     files.file_from(&format!("{IMAGE_DIR}/bin/busybox"), 0o755, "/bin/busybox".as_ref())?;
@@ -89,7 +89,7 @@ fn start(builder: Builder<'_>, bucket: &Path) -> Result<Rack> {
 }
 
 /// Runs `quelea backup`, which must end with this status and say these words.
-fn backup(rack: &mut Rack, args: &str, code: i32, words: &str) -> Result<()> {
+pub(super) fn backup(rack: &mut Rack, args: &str, code: i32, words: &str) -> Result<()> {
     let (shell, line) =
         (format!("/{IMAGE_DIR}/bin/sh"), format!("{CREDENTIALS} {QUELEA} backup {args} 2>&1"));
     let answer = rack.ctls[0].exec_for(&[&shell, "-c", &line], COMMAND_TIMEOUT_MS)?;
@@ -108,7 +108,8 @@ fn back_up_and_restore(rack: &mut Rack) -> Result<String> {
     rack.deploy("db.toml", &(spec + "init = true\n"))?;
     rack.shell("db.0", FILES)?;
     let first = rack.shell("db.0", LISTING)?;
-    backup(rack, &format!("enable {REPOSITORY}"), 0, "have no snapshots")?;
+    backup(rack, &format!("enable {REPOSITORY}"), 0, "")?;
+    backup(rack, "now", 0, "snapshot")?;
     backup(rack, "volume pgdata --live", 0, "")?;
     backup(rack, "now", 0, "live")?;
     rack.shell("db.0", "cd /data; echo second > note; echo more > private/more; sync")?;

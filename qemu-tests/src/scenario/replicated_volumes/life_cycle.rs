@@ -58,6 +58,8 @@ pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
 /// The data is not on the wire, and only the peer reaches a copy's port.
 fn privacy(rack: &mut Rack) -> Result<()> {
     let (primary, secondary) = rack.healthy("data")?;
+    // The first synchronisation has used up the limit of the capture.
+    rack.cluster.fabric.capture_all(true);
     // The pod makes the text, so that no command carries it.
     rack.in_pod(
         "counter.0",
@@ -68,6 +70,7 @@ fn privacy(rack: &mut Rack) -> Result<()> {
         &format!("echo control-on-the-wire | nc -w 1 {} 7402; :", address(secondary)),
     )?;
     rack.counts_on()?;
+    rack.cluster.fabric.capture_all(false);
     let capture = rack.cluster.dir.join("fabric.pcap");
     ensure!(holds(&capture, b"control-on-the-wire")?, "the capture has ended too early");
     ensure!(!holds(&capture, b"canary-in-the-volume")?, "the data is in the capture");
@@ -89,7 +92,7 @@ fn privacy(rack: &mut Rack) -> Result<()> {
 fn resize(rack: &mut Rack) -> Result<()> {
     rack.refuses(&["volume", "resize", "data", "100Gi"], "free")?;
     eprintln!("{}", rack.quelea(&["volume", "resize", "data", "192Mi"])?);
-    rack.refuses(&["volume", "resize", "data", "128Mi"], "cannot shrink")?;
+    rack.refuses(&["volume", "resize", "data", "128Mi"], "does not support shrinking")?;
     eventually(seconds(60), "the pod sees the new size", || {
         let mib: u64 = rack
             .in_pod("counter.0", "df -m /data | awk 'END { print $(NF - 4) }'")?

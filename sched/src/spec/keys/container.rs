@@ -83,12 +83,12 @@ pub const CONTAINER: Section = Section {
         key(
             "standby",
             "Sets the container up without starting its program, and keeps it ready for `quelea \
-             exec`. `quelea run-once` uses this. Default: false.",
+             exec`. `quelea app run-once` uses this. Default: false.",
             "standby = true",
         ),
         key(
             "stdin",
-            "The container's standard input, for `quelea attach`: `none`, a `pipe`, or a \
+            "The container's standard input, for `quelea pod attach`: `none`, a `pipe`, or a \
              `terminal`. Default: `none`.",
             "stdin = \"terminal\"",
         ),
@@ -102,12 +102,12 @@ pub const CONTAINER: Section = Section {
         ),
         key(
             "backoff",
-            "The delay before a restart. `quelea spec --help backoff` lists the keys.",
+            "The delay before a restart. `quelea app spec --help backoff` lists the keys.",
             "backoff = { first = \"1s\" }",
         ),
         key(
             "stop",
-            "The stop signal and grace period. `quelea spec --help stop` lists the keys.",
+            "The stop signal and grace period. `quelea app spec --help stop` lists the keys.",
             "stop = { signal = \"QUIT\", grace = \"30s\" }",
         ),
         key("ports", "Named ports that the container listens on.", "ports = { http = 80 }"),
@@ -171,13 +171,13 @@ pub const CONTAINER: Section = Section {
         key("pids", "The maximum number of processes and threads. Default: 1024.", "pids = 200"),
         key(
             "disk",
-            "Size limit of the container's writable layer, not counting volumes. Default: the \
-             node's setting.",
+            "Size limit of the container's writable layer, not counting volumes. Default: 10Gi, \
+             or a quarter of the node's disk if that is less.",
             "disk = \"1Gi\"",
         ),
         key(
             "io",
-            "Disk bandwidth limits. `quelea spec --help io` lists the keys.",
+            "Disk bandwidth limits. `quelea app spec --help io` lists the keys.",
             "io = { read = \"50Mi\" }",
         ),
         key(
@@ -205,18 +205,18 @@ pub const CONTAINER: Section = Section {
         ),
         key(
             "tmpfs",
-            "Directories held in memory. `quelea spec --help tmpfs` lists the keys.",
+            "Directories held in memory. `quelea app spec --help tmpfs` lists the keys.",
             "tmpfs = [{ path = \"/tmp\" }]",
         ),
         key(
             "mounts",
-            "The pod's volumes to mount in this container. `quelea spec --help mounts` \
+            "The pod's volumes to mount in this container. `quelea app spec --help mounts` \
                  lists the keys.",
             "mounts = []",
         ),
         key(
             "secrets",
-            "The secrets to mount. `quelea spec --help secrets` lists the keys.",
+            "The secrets to mount. `quelea app spec --help secrets` lists the keys.",
             "secrets = [{ name = \"db-password\" }]",
         ),
         key(
@@ -254,7 +254,7 @@ pub const CONTAINER: Section = Section {
         ),
         key(
             "log",
-            "Log retention. `quelea spec --help log` lists the keys.",
+            "Log retention. `quelea app spec --help log` lists the keys.",
             "log = { size = \"16Mi\" }",
         ),
     ],

@@ -128,13 +128,15 @@ pub(in crate::spec) fn foreign(text: &str) -> Option<(&'static str, &'static str
     if begins("services:") {
         return Some((
             "expected a TOML spec, but this is a Compose file",
-            "`quelea run` accepts the file directly; `quelea convert` prints the equivalent specs",
+            "`quelea run` accepts the file directly; `quelea app convert` prints the equivalent \
+             specs",
         ));
     }
     if begins("apiVersion:") || begins("kind:") {
         return Some((
             "expected a TOML spec, but this is a Kubernetes manifest",
-            "`quelea run` accepts the file directly; `quelea convert` prints the equivalent specs",
+            "`quelea run` accepts the file directly; `quelea app convert` prints the equivalent \
+             specs",
         ));
     }
     let first = text.lines().find(|line| !line.trim().is_empty() && !line.starts_with('#'))?;

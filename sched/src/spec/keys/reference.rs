@@ -1,4 +1,4 @@
-//! The key table as text: `quelea spec --help` and `docs/spec.md`.
+//! The key table as text: `quelea app spec --help` and `docs/spec.md`.
 
 use std::fmt::Write as _;
 
@@ -18,12 +18,12 @@ pub struct UnknownKey {
 fn advice(nearest: Option<&str>) -> String {
     match nearest {
         Some(near) => format!("did you mean `{near}`?"),
-        None => "`quelea spec --help` lists all keys".to_owned(),
+        None => "`quelea app spec --help` lists all keys".to_owned(),
     }
 }
 
-/// What `quelea spec --help` prints: all keys, or those that `word` names: `cpu`, `stop.signal`,
-/// `place`.
+/// What `quelea app spec --help` prints: all keys, or those that `word` names: `cpu`,
+/// `stop.signal`, `place`.
 ///
 /// # Errors
 /// No key or table has that name.
@@ -31,7 +31,7 @@ pub fn help(word: Option<&str>) -> Result<String, UnknownKey> {
     let mut out = String::new();
     let Some(word) = word else {
         out.push_str(
-            "A spec is TOML. `quelea spec --help KEY` explains a key and shows an example.\n",
+            "A spec is TOML. `quelea app spec --help KEY` explains a key and shows an example.\n",
         );
         for section in SECTIONS {
             let _ = write!(out, "\n{}: {}\n", section.name, section.what);
@@ -78,7 +78,8 @@ pub fn page() -> String {
     let mut out = String::from(
         "# The spec of an app\n\n\
         A spec is a TOML file that `quelea run` takes. This page is generated from the parser's key table: \
-        `quelea spec --help -o wide > docs/spec.md`. `quelea spec --help KEY` shows one key.\n\n\
+        `quelea app spec --help -o wide > docs/spec.md`. `quelea app spec --help KEY` shows one \
+        key.\n\n\
         Sizes are written `64Mi`, `1.5Gi`, `1g` or `500M`, times `200ms`, `30s`, `1m30s` or `7d`: as in Docker, Compose and Kubernetes, wherever those agree.\n",
     );
     for section in SECTIONS {

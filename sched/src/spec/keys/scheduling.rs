@@ -15,7 +15,7 @@ pub const PLACE: Section = Section {
         ),
         key(
             "spread",
-            "The node labels (topology keys) to spread pods over; `quelea spec --help spread` \
+            "The node labels (topology keys) to spread pods over; `quelea app spec --help spread` \
              lists the keys. Default: row, then rack, both soft.",
             "spread = [{ by = \"rack\" }]",
         ),
@@ -118,7 +118,7 @@ pub const SCALE: Section = Section {
         ),
         key(
             "metric",
-            "A target for a metric that the pods export. `quelea spec --help metric` lists the \
+            "A target for a metric that the pods export. `quelea app spec --help metric` lists the \
              keys.",
             "metric = { http = \":9100/metrics\", name = \"queue_length\", target = 30 }",
         ),

@@ -89,8 +89,8 @@ pub const VOLUME: Section = Section {
         ),
         key(
             "copy",
-            "Scheduled copies of a `named` or `local` volume. `quelea spec --help copy` lists the \
-             keys.",
+            "Scheduled copies of a `named` or `local` volume. `quelea app spec --help copy` lists \
+             the keys.",
             "kind = \"local\"\ncopy = { every = \"24h\" }",
         ),
     ],

@@ -32,7 +32,7 @@ const CAPS: [&str; 15] = [
 const CAPS_WITHOUT_EFFECT: [(&str, &str); 7] = [
     ("AUDIT_WRITE", "remove the capability: programs that write to the audit log work without it"),
     ("IPC_LOCK", "use rlimits = { memlock = \"unlimited\" }"),
-    ("IPC_OWNER", "remove the capability: the owner of an IPC object can grant others access"),
+    ("IPC_OWNER", "remove the capability, and set the IPC object's permissions instead"),
     ("LEASE", "remove the capability: a process can take leases on its own files without it"),
     ("LINUX_IMMUTABLE", "use read_only = true on the container or on a mount"),
     ("MKNOD", "use devices = [\"NAME\"], with a device that the nodes grant in node.toml"),

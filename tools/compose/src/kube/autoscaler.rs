@@ -15,7 +15,7 @@ const CPU_PERCENT_DEFAULT: u64 = 80;
 /// Why an entry of `metrics` has no target in `[scale]`.
 #[derive(Debug, thiserror::Error)]
 enum MetricError {
-    #[error("an unsupported metric is ignored; see `quelea spec --help scale` for the targets")]
+    #[error("an unsupported metric is ignored; see `quelea app spec --help scale` for the targets")]
     Unsupported,
     #[error(
         "a Pods metric needs the pod annotation prometheus.io/port; add it, or set `metric` in \

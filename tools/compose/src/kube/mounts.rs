@@ -141,7 +141,8 @@ fn part_entry(
     }
     let note = format!(
         "the files of `{part}` stay in the separate volume {name}, where an earlier release put \
-         them; a mount of the whole volume does not show them"
+         them; a mount of the whole volume does not show them. To use them in another container, \
+         mount the same `subPath` there"
     );
     cx.notes.add(Weight::Differs, "subPath", app, &mount.at, note);
     Some(entry)

@@ -117,7 +117,7 @@ pub(super) fn pod(
             }
             "hostAliases" => hosts(value, document),
             "hostNetwork" if is_true(spec, name) => {
-                let note = "host networking is not supported: the pod sees only its own network (for broadcasts, see `quelea spec --help lan`); \
+                let note = "host networking is not supported: the pod sees only its own network (for broadcasts, see `quelea app spec --help lan`); \
                             open its ports on the node with `hostPort`";
                 cx.notes.add(Weight::Blocker, name, &object.name, &key.at, note);
             }

@@ -60,8 +60,8 @@ fn user(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) {
     });
     let problem = match user.as_deref().and_then(|user| user.split(':').next()) {
         None if cx.request.is_offline => {
-            let note = "`quelea convert` cannot check the image's user, and a spec does not; set \
-                        `runAsUser`";
+            let note = "`quelea app convert` cannot check the image's user, and a spec does not; \
+                        set `runAsUser`";
             return cx.notes.add(Weight::Lacking, "runAsNonRoot", name, at, note);
         }
         None => format!("the user of the image {image} cannot be looked up"),

@@ -19,7 +19,7 @@ pub(super) fn services(
         if targets.is_empty() {
             service.node.consume();
             let note = "the Service selects no pods in the input files; for backends outside the \
-                        flock see `quelea spec --help external`";
+                        flock see `quelea app spec --help external`";
             cx.notes.add(Weight::Lacking, "Service", &service.name, &service.node.at, note);
             continue;
         }
@@ -105,7 +105,7 @@ fn note_addresses(cx: &mut Cx<'_>, service: &Object<'_>) {
         cx.notes.add(Weight::Differs, "clusterIP", name, &spec.at, note);
     }
     if spec.text_at("type").as_deref() == Some("ExternalName") {
-        let note = "the name leads to the selected pods; see `quelea spec --help external`";
+        let note = "the name leads to the selected pods; see `quelea app spec --help external`";
         cx.notes.add(Weight::Lacking, "type: ExternalName", name, &spec.at, note);
     }
     if spec.text_at("type").as_deref() != Some("LoadBalancer") || !source_ranges(service).is_empty()

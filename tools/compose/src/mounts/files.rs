@@ -39,7 +39,7 @@ pub(crate) fn may_hide(
     let is_kept = container.has_files(target) && !container.has_mount(target);
     if is_kept {
         let effect = "the files are added to the image's directory, and what is written there is \
-                      lost with the pod; save it with `quelea cp`";
+                      lost with the pod; save it with `quelea pod cp`";
         container.note_kept(&format!("mount at {target}"), effect, at, notes);
     }
     !is_kept

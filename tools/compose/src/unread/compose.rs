@@ -42,7 +42,9 @@ const RULES: Rules = &[
     ("depends_on.required", Effect::Differs("the service waits even if this dependency fails")),
     (
         "restart_policy.delay restart_policy.window",
-        Effect::Differs("restarts back off from 200ms to 30s; see `quelea spec --help backoff`"),
+        Effect::Differs(
+            "restarts back off from 200ms to 30s; see `quelea app spec --help backoff`",
+        ),
     ),
     (
         "update_config.delay update_config.max_failure_ratio",

@@ -66,14 +66,14 @@ pub(crate) const RULES: Rules = &[
     ("ports.nodePort", Effect::Differs("only a Service of the type NodePort opens this port")),
     (
         "externalTrafficPolicy internalTrafficPolicy trafficDistribution",
-        Effect::Differs("connections go to pods on any node; see `quelea spec --help near`"),
+        Effect::Differs("connections go to pods on any node; see `quelea app spec --help near`"),
     ),
     ("ipFamilyPolicy ipFamilies=IPv6", Effect::Differs("a Service has only an IPv4 address")),
     ("sessionAffinityConfig", Effect::Differs("a client keeps its pod while that is ready")),
     ("podManagementPolicy", Effect::Differs("replicas start together, not one after the other")),
     (
         "minReadySeconds progressDeadlineSeconds DaemonSet.spec.updateStrategy.rollingUpdate",
-        Effect::Differs("the default applies; see `quelea spec --help update`"),
+        Effect::Differs("the default applies; see `quelea app spec --help update`"),
     ),
     ("Middleware.spec", Effect::Differs("no published route uses this Middleware")),
     (

@@ -115,7 +115,7 @@ pub(super) fn identity(
         [] => {
             let is_external = must_exist && note_missing(request, &owner, at, notes);
             if is_external && request.is_offline {
-                let note = "`quelea convert` cannot look up an external volume, so it would be \
+                let note = "`quelea app convert` cannot look up an external volume, so it would be \
                             created empty; `quelea plan` and `quelea run` find it in the flock";
                 notes.change("external", "volumes: external", key, at, note);
             }

@@ -44,7 +44,7 @@ pub(super) fn add(
             let name = format!("VOLUME {target}");
             if container.runs(&image) && !container.has_mount(target) {
                 let effect = "its files are in no volume, and are lost with the pod; save them \
-                              with `quelea cp`";
+                              with `quelea pod cp`";
                 container.note_kept(&name, effect, &key.at, notes);
                 continue;
             }

@@ -1,4 +1,4 @@
-//! An operator gives the flock a new gossip key while it runs, as `quelea keys rotate` does.
+//! An operator gives the flock a new gossip key while it runs, as `quelea flock key rotate` does.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! `quelea history`.
+//! `quelea app history`.
 
 use anyhow::Result;
 

@@ -1,4 +1,4 @@
-//! `quelea run-now`.
+//! `quelea app run-now`.
 
 use std::process::ExitCode;
 

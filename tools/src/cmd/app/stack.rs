@@ -1,4 +1,4 @@
-//! `quelea ls`.
+//! `quelea namespace ls`.
 
 use std::collections::BTreeSet;
 

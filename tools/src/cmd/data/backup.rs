@@ -25,7 +25,7 @@ async fn backup(context: &Context, format: Format, dir: &Path) -> Result<()> {
         Format::Json => output::json(&summary)?,
         Format::Name => println!("{}", dir.display()),
         Format::Table | Format::Wide => println!(
-            "{}: {} apps, {} secrets, {} images ({} fetched)\nto restore: quelea restore {} --out NEWDIR",
+            "{}: {} apps, {} secrets, {} images ({} fetched)\nto restore: quelea flock restore {} --out NEWDIR",
             dir.display(),
             summary.apps,
             summary.sealed,

@@ -4,6 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 use client::types::{CopyFiles, Volume};
 use sched::Owner;
 use sched::spec::units::duration_ms;
+use sched::volume::Operation;
 
 use crate::cli::{Global, VolumeAction, VolumeCopy};
 use crate::ops::context::Context;
@@ -11,7 +12,7 @@ use crate::ops::pod::exec;
 use crate::ops::site::destination::{self, Destination};
 use crate::ops::volumes::lost::{self, Abandonment};
 use crate::ops::volumes::restore::{self, Restoration, Source};
-use crate::ops::volumes::target::{self, Target};
+use crate::ops::volumes::target::{self, OneVolume, Target};
 use crate::ops::volumes::transfer::{self, Move};
 use crate::ops::volumes::{self, remove};
 use crate::output::{self, Format, print_result, session};
@@ -27,15 +28,7 @@ pub(crate) async fn run(context: &Context, typed: &Global, action: &VolumeAction
     if replicated::run(context, format, action).await? {
         return Ok(());
     }
-    if let VolumeAction::Resize { name, .. }
-    | VolumeAction::Move { name, .. }
-    | VolumeAction::Copy(VolumeCopy { name, .. })
-    | VolumeAction::Restore { name, .. }
-    | VolumeAction::Abandon { name, .. } = action
-        && let Ok(owner) = target::parse(name)
-    {
-        volumes::network::refuse_owner(context, &owner).await?;
-    }
+    check_support(context, action).await?;
     match action {
         VolumeAction::Class(action) => class::run(context, format, action).await,
         VolumeAction::Create(args) => named::create(context, format, args).await,
@@ -78,13 +71,31 @@ pub(crate) async fn run(context: &Context, typed: &Global, action: &VolumeAction
             print_first(format, name, restored.iter().map(|r| (describe_restore(r), &r.answer)))
         }
         VolumeAction::Abandon { name, to } => abandon(context, format, name, to.as_deref()).await,
-        VolumeAction::Export { name, file } => {
-            named::export(context, format, name, file.as_deref()).await
+        VolumeAction::Export { name, file, volume } => {
+            let wanted = OneVolume::resolve(context, name, volume.as_deref()).await?;
+            named::export(context, format, &wanted, file.as_deref()).await
         }
-        VolumeAction::Import { name, file, replace } => {
-            named::import(context, format, name, file.as_deref(), *replace).await
+        VolumeAction::Import { name, file, volume, replace } => {
+            let wanted = OneVolume::resolve(context, name, volume.as_deref()).await?;
+            named::import(context, format, &wanted, file.as_deref(), *replace).await
         }
     }
+}
+
+/// Refuses what the capability table rules out for the volume's kind.
+async fn check_support(context: &Context, action: &VolumeAction) -> Result<()> {
+    let (name, operation) = match action {
+        VolumeAction::Resize { name, .. } => (name, Operation::Grow),
+        VolumeAction::Move { name, .. } => (name, Operation::Move),
+        VolumeAction::Abandon { name, .. } => (name, Operation::Abandon),
+        VolumeAction::Copy(VolumeCopy { name, .. }) => (name, Operation::Copy),
+        VolumeAction::Restore { name, .. } => (name, Operation::Restore),
+        VolumeAction::Export { name, .. } => (name, Operation::Export),
+        VolumeAction::Import { name, .. } => (name, Operation::Import),
+        _ => return Ok(()),
+    };
+    let owner = target::parse(name)?;
+    Ok(volumes::mounted::kind_of(context, &owner).await?.check(operation, &owner)?)
 }
 
 /// `volume shop/data` or `replica shop/db.0`.
@@ -161,7 +172,7 @@ async fn remove(
 async fn copy(context: &Context, typed: &Global, args: &VolumeCopy) -> Result<()> {
     let VolumeCopy { name, to, volume, app, command } = args;
     // All is checked before the dump, which may take long.
-    let target = Target::resolve(context, name, volume.as_deref()).await?;
+    let target = Target::resolve_any(context, name, volume.as_deref()).await?;
     let named = match &target {
         Target::One(owner) if owner.is_named() => Some(&owner.app),
         _ => None,

@@ -1,4 +1,4 @@
-//! `quelea convert`: prints Compose and Kubernetes files as specs.
+//! `quelea app convert`: prints Compose and Kubernetes files as specs.
 
 use std::path::{Path, PathBuf};
 

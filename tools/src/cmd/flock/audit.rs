@@ -1,4 +1,4 @@
-//! `quelea audit`.
+//! `quelea flock audit`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,7 +36,7 @@ const COLUMNS: &[Column<Change>] = &[
     column("FROM", |c| c.from.clone()),
 ];
 
-/// `quelea audit`.
+/// `quelea flock audit`.
 pub(crate) async fn audit(context: &Context, format: Format, follow: bool) -> Result<()> {
     // The time of the last entry seen from each node.
     let mut seen = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! `quelea init`: creates a flock's keys or a node's credentials.
+//! `quelea flock init` and `quelea node init`: creates a flock's keys or a node's credentials.
 
 use std::path::Path;
 
@@ -31,7 +31,7 @@ pub(crate) fn flock(
     println!("flock {name} ({}) created in {}", bundle.info.id, dir.display());
     println!("pods get addresses from {}", bundle.info.pods);
     println!("keep that directory safe: whoever has it can run anything on the flock");
-    println!("next: quelea --flock {} init node NAME --out DIR", dir.display());
+    println!("next: quelea --flock {} node init NAME --out DIR", dir.display());
     Ok(())
 }
 

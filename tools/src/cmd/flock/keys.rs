@@ -1,4 +1,4 @@
-//! `quelea keys`.
+//! `quelea flock key`.
 
 use anyhow::Result;
 use identity::rotation::KeyStatus;
@@ -24,12 +24,12 @@ const COLUMNS: &[Column<KeyStatus>] = &[
     wide("EVICTED", |s| s.evicted.iter().cloned().collect::<Vec<_>>().join(", ")),
 ];
 
-/// `quelea keys`.
+/// `quelea flock key ls`.
 pub(crate) async fn list(context: &Context, format: Format) -> Result<()> {
     output::list(format, &keys::list(context).await?, COLUMNS, |s| s.node.clone())
 }
 
-/// `quelea keys rotate`.
+/// `quelea flock key rotate`.
 pub(crate) async fn rotate(context: &Context, format: Format, args: &Rotate) -> Result<()> {
     // With `-o json` or `-o name`, standard output carries only the final result.
     let report = |message: String| match format {
@@ -55,7 +55,7 @@ pub(crate) async fn rotate(context: &Context, format: Format, args: &Rotate) -> 
     for name in &args.without {
         report(format!(
             "node {name} was left behind without the new gossip key and cannot rejoin: issue new \
-             credentials with `quelea init node {name} --out DIR`"
+             credentials with `quelea node init {name} --out DIR`"
         ));
     }
     match format {

@@ -1,4 +1,4 @@
-//! `quelea operator`.
+//! `quelea flock operator`.
 
 use anyhow::Result;
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! `quelea quota`.
+//! `quelea flock quota`.
 
 use anyhow::{Context as _, Result, anyhow};
 use sched::NamespaceStatus;

@@ -1,5 +1,6 @@
-//! `quelea exec` runs a command in a replica, `quelea run-once` in a new pod, and `quelea attach`
-//! connects to a main process. All relay the output and, on request, the input and the terminal.
+//! `quelea exec` runs a command in a replica, `quelea app run-once` in a new pod, and `quelea pod
+//! attach` connects to a main process. All relay the output and, on request, the input and the
+//! terminal.
 
 use std::io::IsTerminal as _;
 use std::process::ExitCode;

@@ -1,4 +1,4 @@
-//! `quelea port-forward`.
+//! `quelea pod port-forward`.
 
 use anyhow::{Context as _, Result, bail};
 

@@ -1,4 +1,4 @@
-//! `quelea registry serve`.
+//! `quelea image registry serve`.
 
 use anyhow::Result;
 

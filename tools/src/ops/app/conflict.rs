@@ -28,7 +28,7 @@ pub async fn check(context: &Context, ours: &Record, since: Instant) -> Result<(
     let read = |record: &Record| Submission::from_body(record.body.as_deref()?).ok();
     match (read(&newest), read(ours)) {
         (Some(theirs), Some(ours)) => bail!(
-            "{name}: {by} submitted another spec at the same time, and theirs won (generation {}). The difference:{}\ncompare them with `quelea history`, and submit yours again if it should apply",
+            "{name}: {by} submitted another spec at the same time, and theirs won (generation {}). The difference:{}\ncompare them with `quelea app history`, and submit yours again if it should apply",
             theirs.generation,
             difference(&ours.document, &theirs.document)
         ),

@@ -25,7 +25,7 @@ pub async fn load_generation(
     let mut known = versions.iter().rev().filter_map(|record| Some((record, read(record)?)));
     let Some((record, submission)) = known.find(|(_, s)| s.generation == generation) else {
         return Err(missing(format!(
-            "{} has no generation {generation} of {namespace}/{app}: see `quelea history {namespace}/{app}`, or try another node with --node",
+            "{} has no generation {generation} of {namespace}/{app}: see `quelea app history {namespace}/{app}`, or try another node with --node",
             context.endpoint
         )));
     };
@@ -48,7 +48,7 @@ pub async fn versions(context: &Context, namespace: &str, app: &str) -> Result<V
     context.decode(&context.endpoint.get::<Records>(&path).await?)
 }
 
-/// One line of `quelea history`.
+/// One line of `quelea app history`.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Version {
     pub generation: u64,

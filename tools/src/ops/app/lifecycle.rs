@@ -77,7 +77,7 @@ pub async fn restart(context: &Context, app: &str, options: &WaitOptions) -> Res
     let spec = now.spec().ok();
     match spec.map(|spec| (spec.kind, spec.containers.is_empty())) {
         Some((Kind::Cron, _)) => bail!(
-            "{namespace}/{app} is a cron app, and each run starts new pods: trigger one with `quelea run-now {namespace}/{app}`"
+            "{namespace}/{app} is a cron app, and each run starts new pods: trigger one with `quelea app run-now {namespace}/{app}`"
         ),
         Some((_, true)) => {
             bail!("{namespace}/{app} defines only a service address and has no pods to restart")
@@ -108,13 +108,13 @@ pub async fn rollback(
         Some(generation) => load_generation(context, namespace, app, generation, false).await?.1,
         None => previous(context, &now).await?.with_context(|| {
             format!(
-                "no earlier version of {namespace}/{app} is known to have been healthy: pick one from `quelea history {namespace}/{app}` and pass --generation"
+                "no earlier version of {namespace}/{app} is known to have been healthy: pick one from `quelea app history {namespace}/{app}` and pass --generation"
             )
         })?,
     };
     if before.document == now.document && before.digests() == now.digests() {
         bail!(
-            "{namespace}/{app} is already the same as generation {}; `quelea history {namespace}/{app}` lists the others",
+            "{namespace}/{app} is already the same as generation {}; `quelea app history {namespace}/{app}` lists the others",
             before.generation
         );
     }
@@ -177,7 +177,7 @@ pub async fn pause(context: &Context, app: &str) -> Result<Outcome> {
             "{name} has no rollout in progress; the next `quelea run` resumes rollouts"
         ));
     }
-    context.note(format!("{name}: rollout paused; continue with `quelea resume {name}`"));
+    context.note(format!("{name}: rollout paused; continue with `quelea app resume {name}`"));
     Ok(outcome)
 }
 

@@ -55,7 +55,7 @@ pub struct Outcome {
     /// A cron app's next run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_run: Option<String>,
-    /// For `quelea run-now`: the run's number, the time of the request in minutes since 1970.
+    /// For `quelea app run-now`: the run's number, the time of the request in minutes since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub run: Option<u32>,
     /// The exit code of an image whose program exited by itself.

@@ -62,7 +62,8 @@ impl Selection {
         if selection.counts() == (0, 0) {
             let namespaces = Vec::from_iter(change.namespaces()).join(", ");
             return Err(missing(format!(
-                "nothing from {name} exists in the namespace {namespaces}; see `quelea ls`"
+                "nothing from {name} exists in the namespace {namespaces}; see `quelea namespace \
+                 ls`"
             )));
         }
         Ok(selection)

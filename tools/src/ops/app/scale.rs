@@ -30,7 +30,7 @@ pub async fn scale(
         .spec()
         .map_err(|_| anyhow::anyhow!("this version of quelea cannot read the spec of {name}"))?;
     if let Some(instead) = instead_of_replicas(&spec) {
-        bail!("cannot scale {name}: {instead}; edit the spec that `quelea spec {name}` prints");
+        bail!("cannot scale {name}: {instead}; edit the spec that `quelea app spec {name}` prints");
     }
     let document = with_replicas(&now.document, replicas)?;
     let scaled = Submission { document, origin: 0, ..now };
@@ -99,7 +99,10 @@ fn with_replicas(document: &str, replicas: u32) -> Result<String> {
     let mut changed = document.to_owned();
     changed.replace_range(span, &text);
     let right = Spec::read_stored(&changed).is_ok_and(|spec| spec.replicas == replicas);
-    ensure!(right, "the app's spec would be invalid with {replicas} replicas; see `quelea spec`");
+    ensure!(
+        right,
+        "the app's spec would be invalid with {replicas} replicas; see `quelea app spec`"
+    );
     Ok(changed)
 }
 

@@ -59,7 +59,7 @@ pub async fn spec(
             let record = record.ok_or_else(|| no_app(namespace, app))?;
             let body = record.body.as_deref().ok_or_else(|| {
                 missing(format!(
-                    "{namespace}/{app} was deleted by {}; `quelea history {namespace}/{app}` may still list its earlier specs",
+                    "{namespace}/{app} was deleted by {}; `quelea app history {namespace}/{app}` may still list its earlier specs",
                     record.writer
                 ))
             })?;

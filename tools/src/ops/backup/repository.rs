@@ -167,14 +167,14 @@ pub async fn runners(context: &Context) -> Result<Vec<(String, Context)>> {
 /// The first of [`runners`].
 pub async fn runner(context: &Context) -> Result<Context> {
     let first = runners(context).await?.into_iter().next();
-    Ok(first.context("no node can run restic: all are down or drained; see `quelea nodes`")?.1)
+    Ok(first.context("no node can run restic: all are down or drained; see `quelea node ls`")?.1)
 }
 
 /// Explains the refusal of a node that predates backups.
 pub fn or_too_old(error: client::Error) -> anyhow::Error {
     match error {
         client::Error::Refused { code: ErrorCode::NoSuchRoute, .. } => anyhow::anyhow!(
-            "a node's build is too old for scheduled backups: run `quelea upgrade --all` first"
+            "a node's build is too old for scheduled backups: run `quelea node upgrade --all` first"
         ),
         error => error.into(),
     }

@@ -20,7 +20,7 @@ use super::leases::LeaseFile;
 use crate::ops::context::{Context, Target};
 use crate::ops::input;
 
-/// Files of a node's credentials, as `quelea init node` writes them.
+/// Files of a node's credentials, as `quelea node init` writes them.
 const CREDENTIALS: [&str; 6] =
     ["flock.json", "ca.pem", "gossip.key", "node.pem", "node.key", identity::KEYRING_FILE];
 /// Where machines' credentials and leases are kept, below the boot directory.
@@ -211,12 +211,12 @@ fn keys(args: &Options, target: &Target) -> Result<Option<Box<dyn Keys>>> {
     }
     let Some(flock) = &target.flock else {
         bail!(
-            "no flock selected for the machines to join: pass its bundle with --flock DIR (made by `quelea init flock DIR`), or --no-credentials for machines that have credentials on their state disk"
+            "no flock selected for the machines to join: pass its bundle with --flock DIR (made by `quelea flock init DIR`), or --no-credentials for machines that have credentials on their state disk"
         );
     };
     let bundle = Bundle::open(flock).with_context(|| {
         format!(
-            "{} is not a directory with a flock's keys; create one with `quelea init flock`",
+            "{} is not a directory with a flock's keys; create one with `quelea flock init`",
             flock.display()
         )
     })?;

@@ -172,7 +172,9 @@ fn unmet_by_nodes(spec: &Spec, nodes: &[Node]) -> Vec<String> {
                 [] => {
                     let value = expr.values.first().map_or("yes", String::as_str);
                     let key = &expr.key;
-                    format!("no node has this label. Set it with `quelea label NODE {key}={value}`")
+                    format!(
+                        "no node has this label. Set it with `quelea node label NODE {key}={value}`"
+                    )
                 }
                 have if have.len() > VALUES_MAX => {
                     format!(
@@ -263,8 +265,8 @@ mod tests {
         for (nodes_of, warnings) in [
             ("\"n1\"", "by name, use `node == n1`"),
             ("\"hostname == n1\"", "by name, use `node == n1`"),
-            ("\"ingress\"", "`quelea label NODE ingress=yes`"),
-            ("\"disk == ssd\"", "`quelea label NODE disk=ssd`"),
+            ("\"ingress\"", "`quelea node label NODE ingress=yes`"),
+            ("\"disk == ssd\"", "`quelea node label NODE disk=ssd`"),
             ("\"rack == r9\"", "on the nodes are r1, r2"),
             ("\"node == n1\", \"node == n2\"", "use `node in [n1, n2]`"),
         ] {

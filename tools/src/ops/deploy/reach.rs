@@ -51,7 +51,7 @@ fn ways(spec: &Spec, nodes: &[Node], why: &Why, dev: bool) -> Vec<String> {
             ""
         };
         ways.push(format!(
-            "`quelea port-forward {name} {local}:{port}` forwards the app's port to this machine{more}"
+            "`quelea pod port-forward {name} {local}:{port}` forwards the app's port to this machine{more}"
         ));
     }
     ways
@@ -167,7 +167,7 @@ mod tests {
                 "other apps reach this app at web:80, in other namespaces web.shop:80"
             )
         );
-        assert!(describe.contains("`quelea port-forward shop/web 8080:80`"), "{describe}");
+        assert!(describe.contains("`quelea pod port-forward shop/web 8080:80`"), "{describe}");
         assert!(describe.contains("`[[publish]]`"), "{describe}");
     }
 
@@ -198,6 +198,6 @@ mod tests {
             assert!(!describe.contains("port-forward"), "{describe}");
         }
         let describe = describe("publish = [{ port = 8000, to = 80 }]", true);
-        assert!(describe.contains("`quelea port-forward shop/web 8080:80`"), "{describe}");
+        assert!(describe.contains("`quelea pod port-forward shop/web 8080:80`"), "{describe}");
     }
 }

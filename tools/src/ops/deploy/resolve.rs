@@ -89,7 +89,7 @@ fn ignored_settings(container: &Container, says: &ImageHints) -> Vec<String> {
     });
     let lost = lost.map(|volume| {
         format!(
-            "the image keeps data in {volume}, but the spec mounts no volume there: the data is lost with the next update. See `quelea spec --help volume`"
+            "the image keeps data in {volume}, but the spec mounts no volume there: the data is lost with the next update. See `quelea app spec --help volume`"
         )
     });
     let check = !says.healthcheck.is_empty();

@@ -379,7 +379,7 @@ async fn check_can_create(context: &Context, owner: &Owner) -> Result<()> {
     ensure!(
         live * 2 > voters,
         "cannot create volume {owner}: only {live} of {voters} nodes are alive, and a majority \
-         must be; check `quelea nodes`, then retry"
+         must be; check `quelea node ls`, then retry"
     );
     Ok(())
 }

@@ -540,8 +540,9 @@ fn report_ready(plan: &Plan, start: Instant, reporter: &dyn Reporter) {
         plan.racks,
         start.elapsed().as_secs_f64()
     ));
-    reporter
-        .note("next: `quelea nodes` lists the nodes, `quelea run nginx --port 80` deploys an app");
+    reporter.note(
+        "next: `quelea node ls` lists the nodes, `quelea run nginx --port 80` deploys an app",
+    );
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ pub fn node(dir: Option<&Path>, name: &str, labels: &[String], out: &Path) -> Re
     Bundle::open(dir)
         .with_context(|| {
             format!(
-                "{} is not a directory with a flock's keys; create one with `quelea init flock`",
+                "{} is not a directory with a flock's keys; create one with `quelea flock init`",
                 dir.display()
             )
         })?

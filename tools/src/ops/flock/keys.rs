@@ -51,7 +51,7 @@ pub async fn rotate(
     let issued = || anyhow::Ok(bundle.nodes()?.into_iter().collect::<BTreeSet<String>>());
     for name in evict.iter().chain(without) {
         if ![&members.live, &members.gone, &issued()?].iter().any(|names| names.contains(name)) {
-            return Err(missing(format!("no node {name} in this flock; see `quelea nodes`")));
+            return Err(missing(format!("no node {name} in this flock; see `quelea node ls`")));
         }
     }
     if evict.contains(&members.asked) {
@@ -116,7 +116,7 @@ pub async fn rotate(
         for (name, step) in due {
             let endpoint = context.reach(&name).await?;
             endpoint.post::<KeyStatus>(&routes::rotate_keys(), &step).await.with_context(|| {
-                format!("node {name} did not accept the key rotation step; run `quelea keys rotate` again to continue")
+                format!("node {name} did not accept the key rotation step; run `quelea flock key rotate` again to continue")
             })?;
             rotation.told(&name);
         }
@@ -153,7 +153,7 @@ fn unfinished(dir: &Path, evict: &[String]) -> Result<Option<Ring>> {
         && let Some(name) = evict.iter().find(|name| !next.has_evicted(name))
     {
         bail!(
-            "a key rotation is under way that may have given {name} the new key: finish it with `quelea keys rotate`, then evict {name} in a second rotation"
+            "a key rotation is under way that may have given {name} the new key: finish it with `quelea flock key rotate`, then evict {name} in a second rotation"
         );
     }
     Ok(next)

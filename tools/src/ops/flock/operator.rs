@@ -59,7 +59,7 @@ async fn lookup(context: &Context, name: &str) -> Result<(Bundle, Option<KeyReco
 }
 
 fn unknown(name: &str) -> String {
-    format!("no operator {name} in this flock; see `quelea operator ls`")
+    format!("no operator {name} in this flock; see `quelea flock operator ls`")
 }
 
 /// Adds an operator with the permissions of `granted`, and writes their bundle to `out`.
@@ -67,7 +67,7 @@ pub async fn add(context: &Context, name: &str, out: &Path, granted: &KeyRecord)
     let (bundle, current) = lookup(context, name).await?;
     if current.is_some() {
         bail!(
-            "the flock has an operator {name} already: replace their permissions with `quelea operator grant {name} --verb VERBS`, or revoke their key with `quelea operator rm {name}`"
+            "the flock has an operator {name} already: replace their permissions with `quelea flock operator grant {name} --verb VERBS`, or revoke their key with `quelea flock operator rm {name}`"
         );
     }
     let record = bundle.issue_operator(name, granted, out)?;

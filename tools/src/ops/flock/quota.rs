@@ -24,7 +24,9 @@ pub async fn set(
         edit(&mut new)?;
         let new = Some(new).filter(|quota| *quota != Quota::default());
         if old.is_none() && new.is_none() {
-            bail!("no limit given: name a limit, such as --cpu 8; see `quelea quota set --help`");
+            bail!(
+                "no limit given: name a limit, such as --cpu 8; see `quelea flock quota set --help`"
+            );
         }
         Ok(new)
     })
@@ -35,7 +37,9 @@ pub async fn set(
 pub async fn remove(context: &Context, namespace: &str) -> Result<Vec<NamespaceStatus>> {
     update(context, namespace, |old| match old {
         Some(_) => Ok(None),
-        None => Err(missing(format!("namespace {namespace} has no quota; see `quelea quota ls`"))),
+        None => {
+            Err(missing(format!("namespace {namespace} has no quota; see `quelea flock quota ls`")))
+        }
     })
     .await
 }

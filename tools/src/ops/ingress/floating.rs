@@ -112,8 +112,8 @@ pub(super) async fn await_holders(context: &Context, addresses: &[IpAddr]) -> Re
         };
         ensure!(
             start.elapsed() < HOLDER_TIMEOUT,
-            "no node has taken {} within {} s; if nodes run an older version, run `quelea upgrade \
-             --all` first",
+            "no node has taken {} within {} s; if nodes run an older version, run `quelea node \
+             upgrade --all` first",
             vacant.address,
             HOLDER_TIMEOUT.as_secs()
         );

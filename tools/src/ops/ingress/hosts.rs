@@ -48,7 +48,7 @@ pub async fn share(
     let host = host.trim_end_matches('.').to_ascii_lowercase();
     let owner = match owner(context, &host).await {
         Err(Error::Refused { code: ErrorCode::NoSuchRoute, .. }) => {
-            bail!("the node's version has no owners of host names; run `quelea upgrade --all`")
+            bail!("the node's version has no owners of host names; run `quelea node upgrade --all`")
         }
         owner => owner?.ok_or_else(|| {
             missing(format!("no app publishes the host name {host}; see `quelea ingress ls`"))

@@ -29,10 +29,10 @@ pub fn judge(nodes: &[Node]) -> Option<ColdStart> {
     };
     let starts = add(
         &|it| !it.installed,
-        "not installed, so only `quelea boot serve` boots it; see `quelea install`",
+        "not installed, so only `quelea boot serve` boots it; see `quelea node install`",
     ) & add(
         &|it| it.installed && it.boot_state != "disk",
-        "the state disk is not mounted; see `quelea node`",
+        "the state disk is not mounted; see `quelea node inspect`",
     ) & add(
         &|it| it.installed && it.bios && !has_server,
         "has no UEFI, and no installed UEFI node has a rack.toml to boot it by",

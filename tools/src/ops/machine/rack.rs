@@ -36,7 +36,7 @@ pub async fn show(context: &Context, name: Option<&str>) -> Result<String> {
     };
     let RackFile { text, .. } = endpoint.get(&routes::rack()).await?;
     if text.is_empty() {
-        bail!("the node has no rack.toml; `quelea rack apply FILE` gives it one");
+        bail!("the node has no rack.toml; `quelea flock rack apply FILE` gives it one");
     }
     Ok(text)
 }

@@ -15,7 +15,7 @@ use crate::ops::node::{self, health};
 use crate::ops::upgrade::{self, BootImage};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const ALONE: &str = "`quelea upgrade NODE --boot DIR` upgrades one machine regardless";
+const ALONE: &str = "`quelea node upgrade NODE --boot DIR` upgrades one machine regardless";
 
 pub struct Options {
     /// The machine's own kernel arguments; `None` keeps them.
@@ -175,7 +175,7 @@ pub async fn all(context: &Context, images: &[BootDir], options: &Options) -> Re
         ));
     }
     if !others.is_empty() {
-        context.note(format!("{} run on another operating system; `quelea upgrade --all` without --boot upgrades them", names(&others)));
+        context.note(format!("{} run on another operating system; `quelea node upgrade --all` without --boot upgrades them", names(&others)));
     }
     list::nodes(context).await
 }

@@ -70,7 +70,7 @@ pub async fn silence(
     seconds: u64,
     comment: &str,
 ) -> Result<Silence> {
-    ensure!(seconds > 0, "--for must be above 0; `quelea alerts unsilence` ends a silence");
+    ensure!(seconds > 0, "--for must be above 0; `quelea alert unsilence` ends a silence");
     ensure!(
         subject.len().max(comment.len()) <= TEXT_BYTES_MAX,
         "the subject and the comment of a silence may have {TEXT_BYTES_MAX} bytes each"
@@ -88,7 +88,7 @@ pub async fn silence(
         settings.silences.retain(|it| it.until_ms > now_ms && is_other(it));
         ensure!(
             settings.silences.len() < SILENCES_MAX,
-            "the flock has {SILENCES_MAX} silences already; end some with `quelea alerts unsilence`"
+            "the flock has {SILENCES_MAX} silences already; end some with `quelea alert unsilence`"
         );
         settings.silences.push(new.clone());
         Ok(())
@@ -108,6 +108,6 @@ pub async fn unsilence(context: &Context, (alert, subject): (&str, &str)) -> Res
     update(context, remove).await?;
     let typed = format!("{alert} {subject}");
     ended.ok_or_else(|| {
-        missing(format!("there is no silence `{}`; see `quelea alerts silences`", typed.trim_end()))
+        missing(format!("there is no silence `{}`; see `quelea alert silences`", typed.trim_end()))
     })
 }

@@ -147,7 +147,7 @@ async fn readings(
         }
     }
     if let Some(unknown) = args.on.iter().find(|on| !names.contains(on)) {
-        let message = format!("no node {unknown} in this flock; see `quelea nodes`");
+        let message = format!("no node {unknown} in this flock; see `quelea node ls`");
         return Err(failure::missing(message));
     }
     let (mut readings, mut missing) = (Readings::new(), BTreeMap::new());

@@ -37,7 +37,7 @@ pub(crate) async fn gather<T: DeserializeOwned + Send + 'static>(
 ) -> Result<(Vec<T>, Vec<String>)> {
     let mut nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
     nodes.nodes.retain(|node| only.is_empty() || only.contains(&node.name));
-    ensure!(!nodes.nodes.is_empty(), "no node {}; see `quelea nodes`", only.join(", "));
+    ensure!(!nodes.nodes.is_empty(), "no node {}; see `quelea node ls`", only.join(", "));
     let call = |endpoint: client::Endpoint, _: &str| {
         let path = path.to_owned();
         async move { endpoint.get::<Vec<T>>(&path).await }

@@ -83,7 +83,7 @@ pub async fn in_maintenance(
     match node::until(context, new.name, Duration::from_secs(new.timeout_s), up).await? {
         Some(_) => Ok(Outcome { answer, is_up: true }),
         None => bail!(
-            "{current} was adopted as {} ({}), but is not up after {} s; see `quelea nodes -o wide`",
+            "{current} was adopted as {} ({}), but is not up after {} s; see `quelea node ls -o wide`",
             new.name,
             answer.kept,
             new.timeout_s
@@ -91,7 +91,7 @@ pub async fn in_maintenance(
     }
 }
 
-/// Issues node credentials, like `quelea init node`, without writing them to this machine's disk.
+/// Issues node credentials, like `quelea node init`, without writing them to this machine's disk.
 pub(crate) fn issue(bundle: &Bundle, name: &str) -> Result<BTreeMap<String, String>> {
     let dir = std::path::Path::new("/dev/shm").join(format!("quelea-{}", std::process::id()));
     let issued = bundle.issue_node(name, &dir).and_then(|()| files_of(&dir));
@@ -160,7 +160,7 @@ pub async fn unconfigured(
     match node::until(&context, new.name, timeout, up).await? {
         Some(_) => Ok(Outcome { answer, is_up: true }),
         None => bail!(
-            "the machine {} was adopted as {} ({}), but is not up after {} s; see its console and `quelea nodes -o wide`",
+            "the machine {} was adopted as {} ({}), but is not up after {} s; see its console and `quelea node ls -o wide`",
             card.mac,
             new.name,
             answer.kept,

@@ -20,7 +20,7 @@ pub(crate) async fn check(context: &Context, advice: &str) -> Result<()> {
     if let Some(node) = nodes.nodes.iter().find(|node| node.state != "alive") {
         let name = &node.name;
         bail!(
-            "the node {name} is {}: bring it back, or run `quelea forget {name}`; {advice}",
+            "the node {name} is {}: bring it back, or run `quelea node forget {name}`; {advice}",
             node.state
         );
     }

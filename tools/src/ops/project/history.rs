@@ -125,11 +125,11 @@ impl Project {
         let revisions = revisions(context, &pasts).await?;
         let has_zero = pasts.iter().flat_map(|past| &past.versions).any(|(it, _)| it.revision == 0);
         let target = revision.or_else(|| previous(&revisions, has_zero)).with_context(|| {
-            format!("no earlier revision of {name} is known to have been healthy: pick one from `quelea history {name}` and pass --revision")
+            format!("no earlier revision of {name} is known to have been healthy: pick one from `quelea app history {name}` and pass --revision")
         })?;
         if !(revisions.iter().any(|it| it.revision == target) || (target == 0 && has_zero)) {
             return Err(missing(format!(
-                "{name} has no revision {target}; see `quelea history {name}`"
+                "{name} has no revision {target}; see `quelea app history {name}`"
             )));
         }
         pasts.retain(|past| past.member.submission.revision > target);

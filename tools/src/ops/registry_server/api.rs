@@ -1,5 +1,5 @@
-//! The OCI distribution specification 1.1 for `quelea registry serve`: push, and pull of pushed
-//! content.
+//! The OCI distribution specification 1.1 for `quelea image registry serve`: push, and pull of
+//! pushed content.
 
 use std::cell::RefCell;
 use std::io::{Read as _, Seek as _, SeekFrom};

@@ -1,4 +1,5 @@
-//! The content pushed since `quelea registry serve` started: blobs, manifests, tags and referrers.
+//! The content pushed since `quelea image registry serve` started: blobs, manifests, tags and
+//! referrers.
 //!
 //! Blobs are stored in an OCI layout, from which images are imported. The rest is small and kept in
 //! memory.

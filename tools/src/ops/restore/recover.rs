@@ -334,7 +334,8 @@ async fn pending_apps(
             Err(error) => summary.stop(
                 &name,
                 &format!(
-                    "{error}. Set it, then deploy the app again (`quelea spec {name}` prints it)"
+                    "{error}. Set it, then deploy the app again (`quelea app spec {name}` prints \
+                     it)"
                 ),
             ),
         }

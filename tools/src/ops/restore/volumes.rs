@@ -65,7 +65,7 @@ pub(super) async fn restore(
             ));
             summary.new_volumes.push(owner.to_string());
         }
-        if record.on_network {
+        if record.kind().is_mounted() {
             continue;
         }
         context.note(format!(

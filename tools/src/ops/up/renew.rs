@@ -115,7 +115,7 @@ async fn report_skipped_nodes(context: &Context, known: &BTreeSet<String>) -> Re
         let way = if node.phase.is_empty() {
             format!("`quelea up --upgrade root@{address}`, or upgrade its package")
         } else {
-            "`quelea upgrade --all --boot DIR`".to_owned()
+            "`quelea node upgrade --all --boot DIR`".to_owned()
         };
         context.note(format!("node {} was not upgraded; run {way}", node.name));
     }

@@ -1,4 +1,4 @@
-//! Exports a named volume as a tar, and imports one.
+//! Exports a volume of any kind as a tar, and imports one.
 
 use std::fs::File;
 use std::io::Write;
@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
-use client::types::{CreateVolume, Volume, VolumeEpoch};
+use client::types::{CreateVolume, RestoreFiles, Volume, VolumeEpoch};
 use client::{Endpoint, escape, routes};
 use http_body_util::BodyExt as _;
 use hyper::Method;
@@ -16,7 +16,8 @@ use sched::volume::VolumeRecord;
 use serde::Serialize;
 
 use super::named::{self, Request};
-use super::{current, data_on, on_node, owner, remove};
+use super::target::OneVolume;
+use super::{current, lost, mounted, on_node, owner, path, refresh, remove};
 use crate::ops::context::Context;
 use crate::ops::failure::interruptible;
 use crate::text;
@@ -37,17 +38,46 @@ pub struct Summary {
 
 impl Summary {
     fn new(owner: &Owner, node: String, bytes: u64) -> Self {
-        Self { namespace: owner.namespace.clone(), name: owner.app.clone(), node, bytes }
+        Self {
+            namespace: owner.namespace.clone(),
+            name: super::target::bare_name(owner),
+            node,
+            bytes,
+        }
+    }
+}
+
+/// The route for the tar of one volume, up to its further parameters. Nodes of 0.3 have only the
+/// `released` one, for named directories.
+fn tar_route(
+    data: &Volume,
+    wanted: Option<&str>,
+    released: fn(String, String) -> String,
+    general: fn(String, String, u32) -> String,
+) -> Result<String> {
+    let owner = owner(data);
+    if owner.is_named() && data.state != Volume::MOUNTED {
+        return Ok(format!("{}?", released(escape(&owner.namespace), escape(&owner.app))));
+    }
+    let mut names = data.volumes.iter().filter(|name| wanted.is_none_or(|it| it == *name));
+    match (names.next(), names.next()) {
+        (Some(name), None) => Ok(format!("{}?volume={}", path(general, &owner), escape(name))),
+        _ => bail!("{owner} has the volumes {}; choose one with --volume", data.volumes.join(", ")),
     }
 }
 
 /// Writes a volume's files as a tar.
-pub async fn export(context: &Context, owner: &Owner, out: &mut impl Write) -> Result<Summary> {
+pub async fn export(
+    context: &Context,
+    wanted: &OneVolume,
+    out: &mut impl Write,
+) -> Result<Summary> {
+    let OneVolume { owner, local } = wanted;
     let (endpoint, volume) = current(context, owner).await?;
-    let path = routes::export_tar(escape(&owner.namespace), escape(&owner.app));
+    let path = tar_route(&volume, local.as_deref(), routes::export_tar, routes::export_volume_tar)?;
     let body = endpoint.send(Method::POST, &path, client::empty()).await?.into_body();
     let bytes = download(body, owner, &volume.node, out).await;
-    let bytes = with_senders_cause(bytes, &endpoint, owner).await?;
+    let bytes = with_senders_cause(bytes, &endpoint, &volume).await?;
     Ok(Summary::new(owner, volume.node, bytes))
 }
 
@@ -55,14 +85,14 @@ pub async fn export(context: &Context, owner: &Owner, out: &mut impl Write) -> R
 pub(super) async fn with_senders_cause<T>(
     result: Result<T>,
     sender: &Endpoint,
-    owner: &Owner,
+    data: &Volume,
 ) -> Result<T> {
     let Err(error) = result else { return result };
-    match data_on(sender, owner).await {
+    match refresh(sender, data).await {
         Ok(Some(Volume { node, fault, .. })) if !fault.is_empty() => {
             bail!(
                 "the export of {} from node {node} broke off, and is incomplete: {fault}",
-                owner.subject()
+                owner(data).subject()
             )
         }
         _ => Err(error),
@@ -91,18 +121,18 @@ async fn download(
 }
 
 /// Like [`export`], to a file that appears only when it is complete. Only its owner may read it.
-pub async fn export_file(context: &Context, owner: &Owner, path: &Path) -> Result<Summary> {
+pub async fn export_file(context: &Context, wanted: &OneVolume, path: &Path) -> Result<Summary> {
     let cannot_write = || format!("cannot write {}", path.display());
     // A rename would replace a device or a pipe.
     if path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
         let mut file = File::options().write(true).open(path).with_context(cannot_write)?;
-        return export(context, owner, &mut file).await;
+        return export(context, wanted, &mut file).await;
     }
     let target = path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let partial = target.with_added_extension(format!("{}.partial", std::process::id()));
     let file = File::options().write(true).create_new(true).mode(0o600).open(&partial);
     let mut file = file.with_context(cannot_write)?;
-    let written = interruptible(export(context, owner, &mut file)).await.and_then(|summary| {
+    let written = interruptible(export(context, wanted, &mut file)).await.and_then(|summary| {
         let renamed = file.sync_all().and_then(|()| std::fs::rename(&partial, &target));
         renamed.map(|()| summary).with_context(cannot_write)
     });
@@ -113,7 +143,7 @@ pub async fn export_file(context: &Context, owner: &Owner, path: &Path) -> Resul
     written
 }
 
-/// Fills a volume from a tar. It is created if it is missing, and must otherwise be empty unless
+/// Fills a volume from a tar. A named one is created if it is missing. It must be empty unless
 /// `replace` is set; its old files are then kept beside it.
 ///
 /// # Errors
@@ -121,22 +151,31 @@ pub async fn export_file(context: &Context, owner: &Owner, path: &Path) -> Resul
 /// that was created for the import is deleted again.
 pub async fn import(
     context: &Context,
-    owner: &Owner,
+    wanted: &OneVolume,
     mut input: Input,
     replace: bool,
 ) -> Result<Summary> {
     input.check().await?;
-    let mut created_on = None;
-    if named::find(context, owner).await?.is_none() {
+    let (owner, mut created_on) = (&wanted.owner, None);
+    if owner.is_named() && named::find(context, owner).await?.is_none() {
         refuse_waiting_apps(context, owner).await?;
         let create = CreateVolume::default();
         let request = Request { owner: owner.clone(), create, node: None, share_with: Vec::new() };
         let outcome = named::ensure(context, &[request], &[]).await?.pop();
         created_on = outcome.filter(|outcome| outcome.is_new).map(|outcome| outcome.node);
     }
-    let upload = upload(context, owner, input, replace);
-    let (summary, epoch) = match (interruptible(upload).await, created_on) {
-        (Ok(done), _) => done,
+    let (body, progress) = input.into_body();
+    let upload = async {
+        let answer = upload(context, wanted, body, replace).await;
+        // The node sees only that the upload broke off.
+        Ok((progress.result()?, answer?))
+    };
+    let (bytes, (data, epoch)) = match (interruptible(upload).await, created_on) {
+        (Ok(done), None) => done,
+        (Ok(done), Some(_)) => {
+            context.note(format!("created the named volume {owner}, which did not exist"));
+            done
+        }
         (Err(error), None) => return Err(error),
         (Err(error), Some(node)) => {
             if let Err(error) = discard(context, owner, &node).await {
@@ -145,8 +184,35 @@ pub async fn import(
             return Err(error);
         }
     };
-    named::choose(context, owner, (epoch, &summary.node), VolumeRecord::default()).await?;
-    Ok(summary)
+    if data.state == Volume::MOUNTED {
+        mounted::sign_replacement(context, owner).await;
+    } else if owner.is_named() {
+        named::choose(context, owner, (epoch, &data.node), VolumeRecord::default()).await?;
+    } else {
+        lost::choose_local(context, owner, epoch, &data.node).await?;
+    }
+    Ok(Summary::new(owner, data.node, bytes))
+}
+
+/// Replaces the files of a replicated or network volume with a copy that `from` has, and returns
+/// the node that has written them. The two need not be the same, so the files pass through here.
+pub(super) async fn import_copy(
+    context: &Context,
+    owner: &Owner,
+    from: &Endpoint,
+    RestoreFiles { kept, path: directory, .. }: &RestoreFiles,
+) -> Result<String> {
+    let copy = match directory {
+        Some(directory) => format!("path={}", escape(directory)),
+        None => format!("kept={}", escape(kept.as_deref().unwrap_or_default())),
+    };
+    let route = format!("{}?{copy}", path(routes::export_volume_tar, owner));
+    let tar = from.send(Method::POST, &route, client::empty()).await?;
+    let tar = tar.into_body().map_err(std::io::Error::other).boxed();
+    let wanted = OneVolume { owner: owner.clone(), local: None };
+    let (data, _) = upload(context, &wanted, tar, true).await?;
+    mounted::sign_replacement(context, owner).await;
+    Ok(data.node)
 }
 
 /// An app that waits for a missing volume would start on it while it is still empty.
@@ -166,20 +232,17 @@ pub(super) async fn refuse_waiting_apps(context: &Context, wanted: &Owner) -> Re
     Ok(())
 }
 
+/// Returns the data that the tar has replaced, and the new epoch.
 async fn upload(
     context: &Context,
-    owner: &Owner,
-    input: Input,
+    OneVolume { owner, local }: &OneVolume,
+    tar: client::Body,
     replace: bool,
-) -> Result<(Summary, u64)> {
-    let (endpoint, volume) = current(context, owner).await?;
-    let path = routes::import_tar(escape(&owner.namespace), escape(&owner.app));
-    let path = format!("{path}?replace={replace}");
-    let (body, progress) = input.into_body();
-    let answer = endpoint.json::<VolumeEpoch>(Method::PUT, &path, body).await;
-    // The node sees only that the upload broke off.
-    let bytes = progress.result()?;
-    Ok((Summary::new(owner, volume.node, bytes), answer?.epoch))
+) -> Result<(Volume, u64)> {
+    let (endpoint, data) = current(context, owner).await?;
+    let path = tar_route(&data, local.as_deref(), routes::import_tar, routes::import_volume_tar)?;
+    let path = format!("{path}&replace={replace}");
+    Ok((data, endpoint.json::<VolumeEpoch>(Method::PUT, &path, tar).await?.epoch))
 }
 
 /// Deletes a volume that was created for a failed import.

@@ -10,7 +10,7 @@ use sched::volume::VolumeRecord;
 use serde::Serialize;
 
 use super::archive::{discard, refuse_waiting_apps};
-use super::{lost, named, on_live_nodes, owner, path};
+use super::{lost, mounted, named, on_live_nodes, owner, path};
 use crate::ops::backup::repository::{or_too_old, runner, runners};
 use crate::ops::context::Context;
 use crate::ops::failure::missing;
@@ -83,9 +83,9 @@ fn select<'a>(all: &'a [BackupSnapshot], request: &Request) -> Result<&'a Backup
 pub async fn restore(context: &Context, request: &Request) -> Result<Summary> {
     let Request { source, new_name, .. } = request;
     let target = new_name.as_ref().unwrap_or(source);
-    let is_on_network = is_on_network(context, target).await?;
+    let is_mounted = mounted::kind_of(context, target).await?.is_mounted();
     ensure!(
-        new_name.is_none() || is_on_network || !has_files(context, target).await?,
+        new_name.is_none() || is_mounted || !has_files(context, target).await?,
         "volume {target} exists and has files; choose another name for --as"
     );
     let all = snapshots(context, Some(source)).await?;
@@ -96,7 +96,7 @@ pub async fn restore(context: &Context, request: &Request) -> Result<Summary> {
         "the backup has the volumes {}; choose one with --volume",
         snapshot.volumes.join(", ")
     );
-    if is_on_network {
+    if is_mounted {
         let wanted = RestoreBackup {
             overwrite: request.overwrite,
             ..wanted(snapshot, request.volume.clone())
@@ -104,8 +104,8 @@ pub async fn restore(context: &Context, request: &Request) -> Result<Summary> {
         let node = restore_on_network(context, target, request.node.as_deref(), &wanted).await?;
         let node = node.with_context(|| {
             format!(
-                "volume {target} has files, and a restore cannot keep them beside it; \
-                 restore beside it with --as NEW_NAME, or in place with --overwrite"
+                "volume {target} has files; restore beside it with --as NEW_NAME, or in place \
+                 with --overwrite, which keeps them as an old copy only if the node has room"
             )
         })?;
         return Ok(Summary { volume: target.to_string(), node, snapshot: snapshot.clone() });
@@ -123,10 +123,6 @@ pub async fn restore(context: &Context, request: &Request) -> Result<Summary> {
         lost::choose_local(context, target, epoch, &node).await?;
     }
     Ok(Summary { volume: target.to_string(), node, snapshot: snapshot.clone() })
-}
-
-async fn is_on_network(context: &Context, owner: &Owner) -> Result<bool> {
-    Ok(owner.is_named() && named::find(context, owner).await?.is_some_and(|v| v.network.is_some()))
 }
 
 /// The request for a snapshot, or for one volume of it.
@@ -153,6 +149,9 @@ pub async fn restore_on_network(
     };
     let (endpoint, route) = (context.reach(&node).await?, path(routes::restore_backup, target));
     let VolumeEpoch { epoch } = endpoint.post(&route, wanted).await.map_err(or_too_old)?;
+    if epoch > 0 {
+        mounted::sign_replacement(context, target).await;
+    }
     Ok((epoch > 0).then_some(node))
 }
 
@@ -176,9 +175,9 @@ async fn destination(
         true => named::record(context, &request.source).await?.unwrap_or_default(),
         false => VolumeRecord::default(),
     };
-    let VolumeRecord { size_bytes, class, retain_ms, on_network, .. } = record;
+    let (kind, VolumeRecord { size_bytes, class, retain_ms, .. }) = (record.kind(), record);
     // A new volume is on a node's disk.
-    let class = class.filter(|_| !on_network);
+    let class = class.filter(|_| !kind.is_mounted());
     if target.is_named() && named::find(context, target).await?.is_none() {
         refuse_waiting_apps(context, target).await?;
         let create = CreateVolume { size_bytes, class, retain_ms, ..CreateVolume::default() };

@@ -1,13 +1,18 @@
 //! Lists volumes with their copies and apps.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use anyhow::Result;
-use client::types::{BackupItem, NamedVolume, ReplicaMember, Volume};
+use client::types::{BackupItem, NamedVolume, ReplicaMember, Volume, VolumeUser};
+use client::{escape, routes};
 use sched::Owner;
+use sched::volume::Kind;
 use serde::Serialize;
 
-use super::{all, is_adopted, named, on_live_nodes, order, owner};
+use super::{
+    all, files_of, is_adopted, mounted, named, no_files, on_live_nodes, order, owner, target,
+};
 use crate::ops::backup::schedule;
 use crate::ops::context::Context;
 
@@ -15,6 +20,8 @@ use crate::ops::context::Context;
 const UNREACHABLE: &str = "unreachable";
 /// The state of a named volume that no node reports.
 const MISSING: &str = "missing";
+/// After this time, the last measurement is shown.
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One copy of a volume.
 #[derive(Clone, Debug, Serialize)]
@@ -27,11 +34,13 @@ pub struct Row {
     pub backup: Option<BackupItem>,
 }
 
-/// A named volume with all its copies.
+/// A named volume, or the local ones of a replica, with all copies.
 #[derive(Clone, Debug, Serialize)]
 pub struct Detail {
     #[serde(flatten)]
     pub volume: NamedVolume,
+    /// `local`, `named`, `replicated` or `network`.
+    pub kind: &'static str,
     /// The directory of the current copy on its node, if that node answers.
     pub path: Option<String>,
     /// The disk usage of that copy.
@@ -44,6 +53,7 @@ pub async fn rows(context: &Context) -> Result<(Vec<Row>, Vec<String>)> {
     let volumes = named::list(context).await?;
     let (found, unreachable) = all(context).await?;
     let mut rows = join(&volumes, found);
+    add_usage(context, &volumes, &mut rows, &unreachable).await?;
     // An older node has no backups.
     let backups = schedule::overview(context).await.unwrap_or_default().items;
     for Row { volume, backup, .. } in rows.iter_mut().filter(|row| row.volume.kept.is_none()) {
@@ -53,15 +63,101 @@ pub async fn rows(context: &Context) -> Result<(Vec<Row>, Vec<String>)> {
     Ok((rows, unreachable))
 }
 
-/// Returns one named volume.
+/// Adds the newest measurement and the last copy to the rows of replicated and network volumes.
+async fn add_usage(
+    context: &Context,
+    volumes: &[NamedVolume],
+    rows: &mut [Row],
+    silent: &[String],
+) -> Result<()> {
+    let volumes = Vec::from_iter(volumes.iter().filter(|volume| volume.kind().is_mounted()));
+    if volumes.is_empty() {
+        return Ok(());
+    }
+    let known = mounted::on_live_nodes(context, silent).await?;
+    for volume in volumes {
+        let (wanted, node) = (named::owner_of(volume), volume.node.as_deref().unwrap_or_default());
+        let is_main =
+            |it: &&mut Volume| owner(it) == wanted && it.kept.is_none() && it.node == node;
+        let Some(row) = rows.iter_mut().map(|row| &mut row.volume).find(is_main) else { continue };
+        let own = || known.iter().filter(|it| owner(it) == wanted);
+        (row.since_ms, row.bytes) =
+            own().map(|it| (it.since_ms, it.bytes)).max().unwrap_or_default();
+        let last = own().flat_map(|it| it.copied.clone()).max_by_key(|(_, copy)| copy.at_ms);
+        row.copied.extend(last);
+    }
+    Ok(())
+}
+
+/// Returns one volume of any kind.
 pub async fn inspect(context: &Context, wanted: &Owner) -> Result<Detail> {
-    let volume = named::get(context, wanted).await?;
     let mut found = on_live_nodes(context).await?;
     found.retain(|copy| owner(copy) == *wanted);
+    let volume = match wanted.is_named() {
+        true => named::get(context, wanted).await?,
+        false => describe_replica(context, wanted, &found).await?,
+    };
+    let kind = if wanted.is_named() { volume.kind() } else { Kind::Local };
     let current = found.iter().find(|copy| copy.live && Some(&copy.node) == volume.node.as_ref());
-    let (path, bytes) = current.map(|copy| (copy.path.clone(), copy.bytes)).unzip();
-    let copies = join(std::slice::from_ref(&volume), found).into_iter().map(|row| row.volume);
-    Ok(Detail { path, bytes, copies: copies.collect(), volume })
+    let (path, mut bytes) = current.map(|copy| (copy.path.clone(), copy.bytes)).unzip();
+    let named = if wanted.is_named() { std::slice::from_ref(&volume) } else { &[] };
+    let mut rows = join(named, found);
+    if kind.is_mounted() {
+        let route = routes::volume_usage(escape(&wanted.namespace), escape(&wanted.app));
+        let measure = async {
+            let (node, _) = mounted::reader(context, &volume).await?;
+            anyhow::Ok(node.get::<Option<u64>>(&route).await?)
+        };
+        // The node keeps the result. A volume that is out of reach must be shown all the same.
+        let _ = tokio::time::timeout(MEASURE_TIMEOUT, measure).await;
+        add_usage(context, named, &mut rows, &[]).await?;
+        let mut own = rows.iter().map(|row| &row.volume);
+        bytes = own.find(|it| it.kept.is_none() && it.since_ms > 0).map(|it| it.bytes);
+    }
+    let copies = rows.into_iter().map(|row| row.volume).collect();
+    Ok(Detail { volume, kind: kind.name(), path, bytes, copies })
+}
+
+/// The local volumes of a replica, in the terms of a named one.
+async fn describe_replica(
+    context: &Context,
+    wanted: &Owner,
+    found: &[Volume],
+) -> Result<NamedVolume> {
+    let nodes = files_of(context, wanted).await?.nodes;
+    if nodes.is_empty() && found.is_empty() {
+        return Err(no_files(&wanted.to_string(), &[]));
+    }
+    let node = nodes.iter().max_by_key(|(_, epoch)| **epoch).map(|(node, _)| node.clone());
+    let current = found.iter().find(|copy| copy.live && Some(&copy.node) == node.as_ref());
+    if let Some(node) = node.as_ref().filter(|node| found.iter().all(|it| it.node != **node)) {
+        context.note(format!("{node} has the current volumes of {wanted}, but does not answer"));
+    }
+    let spec = target::spec_of(context, wanted).await?;
+    let entries = || spec.iter().flat_map(|spec| &spec.volumes).filter(|entry| entry.is_local());
+    let route = client::only(&routes::apps(), &wanted.namespace, &wanted.app);
+    let apps = context.endpoint.get::<Vec<client::types::App>>(&route).await?.into_iter();
+    let apps =
+        apps.filter(|it| it.namespace == wanted.namespace && it.app == wanted.app).map(|it| {
+            VolumeUser {
+                namespace: it.namespace,
+                app: it.app,
+                read_only: false,
+                stopped: it.stopped,
+            }
+        });
+    Ok(NamedVolume {
+        namespace: wanted.namespace.clone(),
+        name: target::bare_name(wanted),
+        size_bytes: current.map_or(0, |copy| copy.size_bytes),
+        class: entries().find_map(|entry| entry.class.clone()),
+        retain_ms: entries().filter_map(|entry| entry.retain_ms).max(),
+        apps: apps.collect(),
+        reader: node.clone(),
+        node,
+        nodes,
+        ..NamedVolume::default()
+    })
 }
 
 /// Adds to what the nodes report the named volumes that are out of reach.

@@ -43,7 +43,7 @@ pub async fn abandon(context: &Context, owner: &Owner, to: Option<&str>) -> Resu
         if newest(context, namespace, app).await?.is_none() {
             return Err(missing(format!(
                 "no app {namespace}/{app} in this flock: `quelea volume abandon` works only for a \
-                 deployed app; see `quelea ls`"
+                 deployed app; see `quelea namespace ls`"
             )));
         }
         // Older nodes send no `next_epoch`.
@@ -82,7 +82,7 @@ pub async fn keep_waiting(context: &Context, node: &str) -> Result<()> {
         if !owner.is_named() {
             choose_local(context, &owner, files.newest, node).await?;
             context.note(format!(
-                "{owner} has its volumes on {node} and waits for them: \
+                "{owner} has its volumes on {node}, and will not start until you run one of these: \
                  `quelea volume restore {owner} --from NODE` uses an older copy, \
                  `quelea volume abandon {owner}` starts it with new ones"
             ));

@@ -38,7 +38,6 @@ pub fn apps_of(volume: &NamedVolume) -> Vec<String> {
 
 /// The node with the current data of a listed volume.
 pub(super) fn node_of(volume: &NamedVolume) -> Result<String> {
-    network::refuse(volume)?;
     Ok(volume.node.clone().ok_or_else(|| command::Error::NoHolder(owner_of(volume)))?)
 }
 

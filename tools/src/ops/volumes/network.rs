@@ -1,7 +1,7 @@
 //! Creates and deletes named volumes on network storage.
 
-use anyhow::{Context as _, Result, bail, ensure};
-use client::types::{NamedVolume, NetworkFiles};
+use anyhow::{Context as _, Result, ensure};
+use client::types::NetworkFiles;
 use client::{empty, escape, routes};
 use hyper::Method;
 use records::storage_class::{Protocol, StorageClass};
@@ -102,29 +102,4 @@ pub(super) async fn remove(
     let deleted = context.endpoint.json::<()>(Method::DELETE, &path, empty()).await;
     let again = || format!("volume {owner} is deleted, but its files are not; repeat the command");
     deleted.map(|()| None).with_context(again)
-}
-
-/// Refuses a command that works only on a node's disk.
-pub(super) fn refuse(volume: &NamedVolume) -> Result<()> {
-    let Some(network) = &volume.network else { return Ok(()) };
-    ensure!(
-        volume.replication.is_none(),
-        "volume {} is replicated, and this command is for directories on a node's disk; use `quelea \
-         backup` or `quelea exec` with tar, or convert it with `replicas = 1` first",
-        named::owner_of(volume)
-    );
-    bail!(
-        "volume {} is on network storage, and this command is for volumes on a node's disk; its \
-         files are at {}",
-        named::owner_of(volume),
-        network.address
-    )
-}
-
-/// As [`refuse`], for any owner.
-pub async fn refuse_owner(context: &Context, owner: &Owner) -> Result<()> {
-    match owner.is_named() {
-        true => named::find(context, owner).await?.as_ref().map_or(Ok(()), refuse),
-        false => Ok(()),
-    }
 }

@@ -7,6 +7,7 @@ use client::routes;
 use client::types::{NamedVolume, Volume};
 use hyper::Method;
 use sched::Owner;
+use sched::volume::Kind;
 use volume_steps::command::Api as _;
 pub(super) use volume_steps::command::release;
 
@@ -48,31 +49,31 @@ pub async fn remove(
     let volume = volumes.iter().find(|volume| named::owner_of(volume) == wanted);
     // `--now` also deletes the files that an earlier command has left on a server.
     let has_none = local.is_empty() && copies.iter().all(|copy| !copy.live);
-    let is_replicated = |record: &sched::volume::VolumeRecord| record.replica_set != 0;
+    let has_directory = copies.iter().any(|copy| copy.state == "deleted");
     if wanted.is_named()
         && options.on.is_none()
         && (volume.is_some() || (options.now && has_none))
-        && let Some(record) = named::record(context, &wanted).await?.filter(|r| r.on_network)
-        && (volume.is_some() || copies.is_empty() || is_replicated(&record))
+        && let Some(record) =
+            named::record(context, &wanted).await?.filter(|r| r.kind().is_mounted())
+        && (volume.is_some() || !has_directory || record.kind() == Kind::Replicated)
     {
         check_unused(&wanted, volume)?;
-        if is_replicated(&record) {
+        if record.kind() == Kind::Replicated {
             replicated::remove(context, &wanted, options.now).await?;
             if !options.now {
                 context.note(format!(
                     "`quelea volume restore {wanted}` can bring it back until its `retain` period ends"
                 ));
             }
-            for copy in one_per_node(&copies).into_iter().filter(|_| options.now) {
-                release(context, &wanted, &copy.node, true).await?;
-            }
-            return on_removed(&without_node(&wanted));
-        }
-        let class = record.class.unwrap_or_default();
-        if let Some(address) = network::remove(context, &wanted, &class, options.now).await? {
+        } else if let Some(class) = record.class
+            && let Some(address) = network::remove(context, &wanted, &class, options.now).await?
+        {
             context.note(format!(
                 "the files stay at {address}, and a new volume {wanted} of class {class} gets them back"
             ));
+        }
+        for copy in one_per_node(&copies).into_iter().filter(|_| options.now) {
+            release(context, &wanted, &copy.node, true).await?;
         }
         return on_removed(&without_node(&wanted));
     }
@@ -125,8 +126,13 @@ pub async fn prune(
         }
         return Err(no_files(text, &unreachable));
     }
+    let is_served = named::find(context, &wanted).await?.is_some_and(|volume| {
+        volume.kind().is_mounted() && volume.replication.is_none_or(|it| it.state != "unavailable")
+    });
     ensure!(
-        number.is_some() || found.iter().any(|volume| volume.live && volume.epoch >= newest),
+        number.is_some()
+            || is_served
+            || found.iter().any(|volume| volume.live && volume.epoch >= newest),
         "no node that answers has the current data of {text}, so its copies may be all that is \
          left; delete one with --on NODE --kept NUMBER, or all with `quelea volume rm {text} --now`"
     );

@@ -1,5 +1,7 @@
 //! Restores volumes from copies, and from deleted or replaced data.
 
+mod effects;
+
 use std::path::Path;
 
 use anyhow::{Context as _, Error, Result, bail, ensure};
@@ -9,7 +11,9 @@ use sched::Owner;
 use volume_steps::command;
 
 use super::target::{Mount, Target};
-use super::{age, data_on, is_adopted, lost, named, on_live_nodes, on_node, owner, path};
+use super::{
+    age, archive, data_on, is_adopted, lost, mounted, named, on_live_nodes, on_node, owner, path,
+};
 use crate::ops::context::Context;
 use crate::ops::failure::missing;
 
@@ -56,13 +60,22 @@ pub async fn restore(
     let endpoint = context.reach(&node).await?;
     let found = on_node(&endpoint).await?;
     let restorer = Restorer { context, source, node, endpoint, found };
-    match target {
+    let restored = match target {
         Target::One(owner) => {
             let copy = restorer.select(owner).await?;
-            Ok(vec![restorer.restore(owner, copy).await?])
+            if let Some(copy) = copy {
+                effects::note_choice(context, copy, &restorer.copies(owner)).await?;
+            }
+            let restored = restorer.restore(owner, copy).await?;
+            effects::note_split_apps(context, &restored).await?;
+            vec![restored]
         }
-        Target::Mounts { replica, mounts } => restorer.restore_mounts(replica, mounts).await,
+        Target::Mounts { replica, mounts } => restorer.restore_mounts(replica, mounts).await?,
+    };
+    for restoration in &restored {
+        effects::await_old_pods(context, restoration).await?;
     }
+    Ok(restored)
 }
 
 /// The node that has the data of a deleted named volume.
@@ -125,7 +138,11 @@ impl Restorer<'_> {
     async fn make_live(&self, owner: &Owner, copy: Option<&Volume>) -> Result<Restoration> {
         let kept = copy.and_then(|copy| copy.kept.clone());
         let wanted = RestoreFiles { kept, path: self.source.path.clone(), epoch: 0 };
-        let answer = if owner.is_named() {
+        let mut node = self.node.clone();
+        let answer = if mounted::kind_of(self.context, owner).await?.is_mounted() {
+            node = archive::import_copy(self.context, owner, &self.endpoint, &wanted).await?;
+            wanted
+        } else if owner.is_named() {
             let size_bytes = copy.map_or(0, |copy| copy.size_bytes);
             let source = (self.node.as_str(), &wanted);
             let epoch = command::restore(self.context, owner, source, size_bytes).await?;
@@ -134,7 +151,7 @@ impl Restorer<'_> {
             self.endpoint.post(&path(routes::restore_volume, owner), &wanted).await?
         };
         let written_ms = copy.map(|copy| copy.written_ms);
-        Ok(Restoration { owner: owner.clone(), node: self.node.clone(), written_ms, answer })
+        Ok(Restoration { owner: owner.clone(), node, written_ms, answer })
     }
 
     async fn restore(&self, owner: &Owner, copy: Option<&Volume>) -> Result<Restoration> {

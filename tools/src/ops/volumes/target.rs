@@ -1,6 +1,6 @@
 //! Finds the volumes that the argument of a command stands for.
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use sched::{Owner, Spec};
 
 use crate::ops::app::deployment::Deployment;
@@ -36,21 +36,32 @@ impl Target {
     /// Resolves an argument. `volume` selects one volume of a replica.
     pub async fn resolve(context: &Context, text: &str, volume: Option<&str>) -> Result<Self> {
         let owner = parse(text)?;
-        // Without the operator's keys the spec cannot be verified, but a node's own volumes can
-        // still be copied and moved.
-        if owner.is_named() || !context.has_bundle() {
-            return Ok(Self::One(owner));
-        }
-        let app = Deployment::find(context, &owner.namespace, &owner.app).await?;
-        let submission = app.map(|app| app.in_effect()).transpose()?;
-        match submission.and_then(|submission| submission.spec().ok()) {
+        match spec_of(context, &owner).await? {
             Some(spec) => Self::of_replica(owner, &spec, volume),
             None => Ok(Self::One(owner)),
         }
     }
 
+    /// The same, with the replica's replicated and network volumes.
+    pub async fn resolve_any(context: &Context, text: &str, volume: Option<&str>) -> Result<Self> {
+        let owner = parse(text)?;
+        let Some(spec) = spec_of(context, &owner).await? else { return Ok(Self::One(owner)) };
+        // Beside directories, they are meant only by their name.
+        let mounted =
+            spec.network_volumes(owner.slot).filter(|_| volume.is_some() || !spec.is_pinned());
+        Self::among(spec.disk_volumes().chain(mounted), owner, &spec, volume)
+    }
+
     fn of_replica(replica: Owner, spec: &Spec, volume: Option<&str>) -> Result<Self> {
-        let all = spec.disk_volumes();
+        Self::among(spec.disk_volumes(), replica, spec, volume)
+    }
+
+    fn among<'a>(
+        all: impl Iterator<Item = (Owner, &'a sched::spec::Volume)>,
+        replica: Owner,
+        spec: &Spec,
+        volume: Option<&str>,
+    ) -> Result<Self> {
         let all: Vec<Mount> =
             all.map(|(owner, entry)| Mount { entry: entry.name.clone(), owner }).collect();
         if all.is_empty() || replica.slot >= spec.replicas.max(1) {
@@ -85,6 +96,54 @@ impl Target {
             Self::Mounts { mounts, .. } => mounts.iter().map(|mount| mount.owner.clone()).collect(),
         }
     }
+}
+
+/// The spec of a replica. Without the operator's keys it cannot be verified, but a node's own
+/// volumes can still be copied and moved.
+pub(super) async fn spec_of(context: &Context, owner: &Owner) -> Result<Option<Spec>> {
+    if owner.is_named() || !context.has_bundle() {
+        return Ok(None);
+    }
+    let app = Deployment::find(context, &owner.namespace, &owner.app).await?;
+    Ok(app.map(|app| app.in_effect()).transpose()?.and_then(|submission| submission.spec().ok()))
+}
+
+/// A named volume of any kind, or local ones.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OneVolume {
+    pub owner: Owner,
+    /// The operator's choice among the local ones.
+    pub local: Option<String>,
+}
+
+impl OneVolume {
+    /// `APP.SLOT` also stands for a named volume of that replica: its only volume, or `volume`.
+    pub async fn resolve(context: &Context, text: &str, volume: Option<&str>) -> Result<Self> {
+        let owner = parse(text)?;
+        ensure!(
+            !owner.is_named() || volume.is_none_or(|volume| volume == owner.app),
+            "--volume selects a volume of a replica, but {text} is a named volume; leave it out"
+        );
+        let spec = spec_of(context, &owner).await?.filter(|it| volume.is_some() || !it.has_data());
+        let named =
+            spec.iter().flat_map(|it| it.disk_volumes().chain(it.network_volumes(owner.slot)));
+        let named = named.filter(|(own, entry)| {
+            own.namespace == owner.namespace && volume.is_none_or(|name| name == entry.name)
+        });
+        match Vec::from_iter(named.map(|(own, _)| own)).as_slice() {
+            [] => Ok(Self { owner, local: volume.map(str::to_owned) }),
+            [only] => Ok(Self { owner: only.clone(), local: None }),
+            all => {
+                let names = Vec::from_iter(all.iter().map(Owner::to_string)).join(", ");
+                bail!("{owner} mounts the volumes {names}; name one of them")
+            }
+        }
+    }
+}
+
+/// `NAME` or `APP.SLOT`.
+pub(super) fn bare_name(owner: &Owner) -> String {
+    split_namespace(&owner.to_string()).1.to_owned()
 }
 
 /// Parses `[NAMESPACE/]NAME` or `[NAMESPACE/]APP.SLOT`.

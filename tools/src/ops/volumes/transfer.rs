@@ -12,7 +12,7 @@ use sched::Owner;
 use serde::Serialize;
 
 use super::target::{self, Target};
-use super::{POLL_INTERVAL, current, data_on, named, on_node, owner, path};
+use super::{POLL_INTERVAL, current, named, on_node, owner, path, refresh};
 use crate::ops::context::Context;
 use crate::ops::failure::{missing, undecided};
 use crate::ops::site::destination::Destination;
@@ -262,13 +262,17 @@ pub async fn copy(
         let path = format!("{path}?from={source}&volume={volume}&bytes={bytes}");
         let kept = there.endpoint.json::<()>(Method::PUT, &path, files).await;
         let kept =
-            super::archive::with_senders_cause(kept.map_err(Into::into), &endpoint, owner).await;
+            super::archive::with_senders_cause(kept.map_err(Into::into), &endpoint, &from).await;
         return kept.with_context(|| format!("{owner} was not copied to {site}"));
     }
     endpoint.post::<()>(&path(routes::copy_volume, owner), wanted).await?;
     loop {
-        match data_on(&endpoint, owner).await? {
+        match refresh(&endpoint, &from).await? {
             Some(own) if !own.fault.is_empty() => bail!("{owner} was not copied: {}", own.fault),
+            // The only note that lasts.
+            Some(own) if own.note.starts_with("diverged:") => {
+                bail!("{owner} on {} has {}; copy it again", own.node, own.note)
+            }
             Some(own) if !own.note.is_empty() => tokio::time::sleep(POLL_INTERVAL).await,
             _ => return Ok(()),
         }

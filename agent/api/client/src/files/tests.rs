@@ -1,4 +1,4 @@
-//! Tests of both ends of `quelea cp`.
+//! Tests of both ends of `quelea pod cp`.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};

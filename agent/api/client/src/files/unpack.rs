@@ -1,5 +1,5 @@
-//! Unpacks the tar of `quelea cp`. Neither the stream nor what is at the destination is trusted: an
-//! earlier copy may have left symlinks there.
+//! Unpacks the tar of `quelea pod cp`. Neither the stream nor what is at the destination is
+//! trusted: an earlier copy may have left symlinks there.
 
 use std::cell::Cell;
 use std::ffi::OsStr;

@@ -114,7 +114,9 @@ fn json_type(rust: &str, types: &[Type]) -> String {
         .or_else(|| Some(format!("array of {}", inner("Vec<")?)))
         .or_else(|| Some(format!("map of {}", inner("BTreeMap<String, ")?)));
     container.unwrap_or_else(|| match rust {
-        "String" | "ErrorCode" | "SocketAddr" | "IpAddr" => "string".into(),
+        "String" | "ErrorCode" | "SocketAddr" | "IpAddr" | "sched::spec::NetworkAccess" => {
+            "string".into()
+        }
         "bool" => "boolean".into(),
         "u16" | "u32" | "u64" | "i32" => "integer".into(),
         pair if pair.starts_with('(') => "pair".into(),

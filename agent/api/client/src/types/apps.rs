@@ -29,7 +29,7 @@ impl Only {
 pub struct App {
     pub namespace: String,
     pub app: String,
-    /// `service` or `daemon`.
+    /// `service`, `daemon`, `job` or `cron`.
     pub kind: String,
     pub desired: u32,
     /// Replicas that are ready in the newest version.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use sched::volume::Kind;
 use serde::{Deserialize, Serialize};
 
 /// A named volume, as the answering node knows it.
@@ -30,6 +31,19 @@ pub struct NamedVolume {
     pub apps: Vec<VolumeUser>,
     /// Absent unless it has two copies. `node` is then its primary.
     pub replication: Option<Replication>,
+    /// The node that exports, copies and measures it; absent if any node may, or none can.
+    pub reader: Option<String>,
+}
+
+impl NamedVolume {
+    #[must_use]
+    pub fn kind(&self) -> Kind {
+        match (&self.replication, &self.network) {
+            (Some(_), _) => Kind::Replicated,
+            (None, Some(_)) => Kind::Network,
+            (None, None) => Kind::Named,
+        }
+    }
 }
 
 /// The state of a replicated volume.

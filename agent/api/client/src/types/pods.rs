@@ -47,7 +47,7 @@ pub struct Peer {
     pub ready: bool,
 }
 
-/// A program to run in a container. See [`crate::exec`] for the frames that follow.
+/// A program to run in a container. Frames with its input and output follow.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Exec {
     /// The default is the first main container.

@@ -60,6 +60,12 @@ pub struct Volume {
     pub copied: BTreeMap<String, VolumeCopy>,
 }
 
+impl Volume {
+    /// The state of a replicated or network volume on a node that has read it. `since_ms` is then
+    /// the time of the measurement, or 0.
+    pub const MOUNTED: &str = "mounted";
+}
+
 /// A copy of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeCopy {

@@ -1,4 +1,4 @@
-//! Preflight checks of `quelea doctor` and `quelea up`. Each problem comes with a fix. No IO.
+//! Preflight checks of `quelea flock doctor` and `quelea up`. Each problem comes with a fix. No IO.
 
 use abi::Arch;
 use serde::Serialize;
@@ -287,7 +287,7 @@ pub fn installation(facts: &Facts) -> Finding {
         _ => (
             Level::Warning,
             "the installation is incomplete".into(),
-            "repeat the install command, or uninstall with `quelea remove HOST`",
+            "repeat the install command, or uninstall with `quelea node rm HOST`",
         ),
     };
     Finding { check: "node", level, found, mend: mend.into() }
@@ -377,7 +377,7 @@ free_kib=9000000 /var/lib
         let runs = report(&format!("{flock}service=active\n"));
         assert_eq!(runs, (Level::Ok, "n1 of the flock \"lab\"".into()));
         assert!(report(flock).1.contains("systemctl enable --now quelea"));
-        assert!(report("state=images\n").1.contains("quelea remove HOST"));
+        assert!(report("state=images\n").1.contains("quelea node rm HOST"));
         assert_eq!(report("node=name = 7\n").0, Level::Fault);
     }
 }

@@ -108,7 +108,7 @@ pub fn missing_glibc(facts: &Facts, plan: &Plan, required: Option<GlibcVersion>)
 
 /// Why the remains of another installation block this one.
 fn leftovers(facts: &Facts, is_member: bool) -> Option<String> {
-    const REMOVE: &str = "`quelea remove --force --purge HOST` (this deletes the node's volumes)";
+    const REMOVE: &str = "`quelea node rm --force --purge HOST` (this deletes the node's volumes)";
     match (&facts.flock, &facts.node) {
         (Some(flock), _) if !is_member => Some(format!(
             "the host has the credentials of another flock, {:?} ({}): select that flock with --name or --flock, or uninstall the node: {REMOVE}",

@@ -51,7 +51,7 @@ fn a_service_that_came_first_gets_no_app_that_is_closed_to_it() {
             flock.until_backends(("ci", "front"), backends);
         }
         flock.until_conflict(("ci", "front"), "leads to shop/admin");
-        // As `quelea operator rm` does.
+        // As `quelea flock operator rm` does.
         let (same, updates) = (flock.submission(&front).encode(), flock.rig.node.services.updates);
         flock.rig.put("s/ci/front", Some(same)).unwrap();
         flock.rig.until("it is applied", |rig| rig.node.services.updates > updates);

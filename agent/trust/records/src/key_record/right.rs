@@ -48,7 +48,7 @@ impl fmt::Display for Right<'_> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "operator {operator} may not do this without {right} (current grants: {current}); the holder \
-     of the flock's ca.key can allow it with `quelea operator grant {operator} {flags}`"
+     of the flock's ca.key can allow it with `quelea flock operator grant {operator} {flags}`"
 )]
 pub struct MissingRight {
     operator: String,
@@ -121,7 +121,7 @@ impl Grants {
         new
     }
 
-    /// The arguments of `quelea operator grant` for these grants.
+    /// The arguments of `quelea flock operator grant` for these grants.
     fn flags(&self) -> String {
         let mut flags = vec![match &self.verbs {
             _ if self.is_read_only() => "--read-only".to_owned(),

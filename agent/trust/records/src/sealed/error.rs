@@ -38,7 +38,7 @@ pub enum SealError {
     /// No node belongs to the circle.
     #[error(
         "cannot encrypt the secret: no node matches {circle:?} (--to). Only labels signed by the \
-         flock's CA are matched; set one with `quelea label NODE KEY=VALUE`"
+         flock's CA are matched; set one with `quelea node label NODE KEY=VALUE`"
     )]
     Empty { circle: String },
     /// The value is not sealed for this key.

@@ -198,7 +198,7 @@ async fn settle<A: Api>(
     if signed.deleted {
         return Err(Error::JustDeleted(owner.clone()).into());
     }
-    if signed.on_network && !signed.is_replicated() && create.single_node && !signed.single_node {
+    if signed.kind() == sched::volume::Kind::Network && create.single_node && !signed.single_node {
         api.note(format!(
             "volume {owner} already exists and may be mounted by several nodes; `single_node` is set \
              only when a volume is created"
@@ -206,7 +206,7 @@ async fn settle<A: Api>(
     }
     if signed.size_bytes == 0
         && create.size_bytes > 0
-        && !signed.on_network
+        && !signed.kind().is_mounted()
         && create.replicas != Some(2)
     {
         let size = show_size(create.size_bytes);

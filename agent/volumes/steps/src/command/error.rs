@@ -42,8 +42,8 @@ pub enum Error {
          run that"
     )]
     InUse { owner: Owner, apps: String },
-    #[error("volume {0} is on network storage, which replicates it or not; leave out `replicas`")]
-    OnNetwork(Owner),
+    #[error(transparent)]
+    Unsupported(#[from] sched::volume::SupportError),
     #[error(transparent)]
     Invalid(Box<VolumeError>),
     #[error("volume {0} has no second copy to move to; see `quelea volume inspect {0}`")]
@@ -61,7 +61,10 @@ pub enum Error {
         "node {node} has no usable copy of volume {owner}; see `quelea volume inspect {owner}`"
     )]
     NoUsableCopy { owner: Owner, node: String },
-    #[error("volume {0} is healthy; `quelea volume move {0}` switches to its other copy")]
+    #[error(
+        "volume {0} is healthy; `quelea volume move {0}` switches to its other copy, and --kept NUMBER \
+         restores an older one from `quelea volume ls`"
+    )]
     Healthy(Owner),
     #[error("{loss}, then repeat the command with --force")]
     NeedsForce { loss: String },

@@ -42,8 +42,10 @@ pub async fn choose<A: Api>(
     let template = VolumeRecord { created_ms: api.wall_ms(), ..template };
     let chosen = |last: Option<VolumeRecord>| {
         let last = last.unwrap_or_else(|| template.clone());
-        // The data is a directory, even if the volume was replicated.
-        let last = VolumeRecord { on_network: false, replica_set: 0, forked_from: 0, ..last };
+        // The data is a directory, whatever the volume was.
+        let class = last.class.clone().filter(|_| last.kind() != sched::volume::Kind::Network);
+        let last =
+            VolumeRecord { class, on_network: false, replica_set: 0, forked_from: 0, ..last };
         Ok(VolumeRecord { epoch, node: node.to_owned(), deleted: false, ..last })
     };
     update(api, owner, node, chosen).await?;

@@ -82,9 +82,9 @@ fn check_stopped(owner: &Owner, volume: &NamedVolume) -> Result<(), Error> {
 
 /// The node that can convert a volume.
 fn converting_node(owner: &Owner, volume: &NamedVolume) -> Result<String, Error> {
+    volume.kind().check(sched::volume::Operation::Convert, owner)?;
     match &volume.replication {
         Some(state) => serving_node(owner, state),
-        None if volume.network.is_some() => Err(Error::OnNetwork(owner.clone())),
         None => volume.node.clone().ok_or_else(|| Error::NoHolder(owner.clone())),
     }
 }
@@ -290,7 +290,9 @@ pub async fn remove<A: Api>(api: &A, owner: &Owner, now: bool) -> Result<(), A::
 /// Brings a deleted volume back. Returns false if it was not a replicated one.
 pub async fn undelete<A: Api>(api: &A, owner: &Owner) -> Result<bool, A::Error> {
     let record = if owner.is_named() { record(api, owner).await? } else { None };
-    let Some(record) = record.filter(|record| record.deleted && record.replica_set != 0) else {
+    let Some(record) =
+        record.filter(|record| record.deleted && record.kind() == sched::volume::Kind::Replicated)
+    else {
         return Ok(false);
     };
     let epoch = api.files_of(owner).await?.next_epoch;

@@ -43,7 +43,7 @@ pub fn check_record(
         return sched.volume_users(owner).next().map_or(Ok(()), |_| Err(Conflict::Mounted));
     }
     let place = |of: &VolumeRecord| {
-        (of.on_network && !of.is_replicated()).then(|| (of.class.clone(), of.single_node))
+        (of.kind() == sched::volume::Kind::Network).then(|| (of.class.clone(), of.single_node))
     };
     let before = sched.volume_record(owner).filter(|before| !before.deleted);
     // An interrupted creation has left data without a record.
@@ -53,7 +53,7 @@ pub fn check_record(
         let is_swapped = before.replica_set != record.replica_set && before.epoch == record.epoch;
         is_swapped || place(before) != place(record)
     };
-    match before.map_or(has_files && record.on_network, moves) {
+    match before.map_or(has_files && record.kind().is_mounted(), moves) {
         true => Err(Conflict::OtherPlace),
         false => Ok(()),
     }

@@ -25,8 +25,8 @@ pub enum Obstacle {
     InUse,
     /// The new epoch would undo a restore on the other side of a partition.
     #[error(
-        "it reaches no majority of the flock; retry when `quelea nodes` shows one, or `quelea \
-         forget` nodes that are gone"
+        "it reaches no majority of the flock; retry when `quelea node ls` shows one, or `quelea \
+         node forget` nodes that are gone"
     )]
     NoMajority,
     #[error("it does not have its data")]

@@ -1,12 +1,14 @@
 //! Volumes as the usage scan sees them, and its warnings about them.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 
 use sched::Owner;
 use sched::spec::units::show_size;
+use serde::{Deserialize, Serialize};
 
-use super::{FULL_BYTES, Layer, file_system};
+use super::{FULL_BYTES, Layer, file_system, measure_volume};
 
 /// A local or named volume that a pod mounts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,7 +21,47 @@ pub struct Volume {
     pub bytes: Option<u64>,
 }
 
+/// How full a volume of any kind is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeUsage {
+    pub used_bytes: u64,
+    /// What can still be written to it.
+    pub free_bytes: u64,
+    /// Its size, or that of its file system. 0 if only the node's disk limits it.
+    pub limit_bytes: u64,
+    /// Its files and directories, if they were counted.
+    pub entries: u64,
+}
+
+impl VolumeUsage {
+    /// Measures a mounted volume. One that `is_whole` has its file system to itself.
+    ///
+    /// # Errors
+    /// It cannot be read.
+    pub fn of_mount(dir: &Path, is_whole: bool) -> io::Result<Self> {
+        let seen = rustix::fs::statvfs(dir)?;
+        let blocks = [seen.f_blocks.saturating_sub(seen.f_bfree), seen.f_bavail];
+        let [used_bytes, free_bytes] = blocks.map(|count| count.saturating_mul(seen.f_frsize));
+        let limit_bytes = used_bytes.saturating_add(free_bytes);
+        let own = (!is_whole).then(|| measure_volume(dir)).transpose()?;
+        let (used_bytes, entries) = own.map_or((used_bytes, 0), |own| (own.bytes, own.entries));
+        Ok(Self { used_bytes, free_bytes, limit_bytes, entries })
+    }
+
+    /// Whether less than a tenth of its limit is free.
+    #[must_use]
+    pub fn is_almost_full(&self) -> bool {
+        self.free_bytes < self.limit_bytes / 10
+    }
+}
+
 impl Volume {
+    pub(super) fn usage(&self, used_bytes: u64) -> VolumeUsage {
+        let on_disk = || file_system(&self.dir).map_or(0, |room| room.free_bytes);
+        let free_bytes = self.bytes.map_or_else(on_disk, |bytes| bytes.saturating_sub(used_bytes));
+        VolumeUsage { used_bytes, free_bytes, limit_bytes: self.bytes.unwrap_or(0), entries: 0 }
+    }
+
     /// Warnings if writes fail for lack of space, and if it uses more than its size, which only a
     /// disk without quotas permits. `held` is its last measured use in bytes.
     pub(super) fn warnings(&self, held: Option<u64>) -> impl Iterator<Item = String> {

@@ -17,7 +17,8 @@ use sched::spec::schedule;
 use super::mark::{self, Mark, Places, Real, State};
 use super::receive::receive;
 use super::retention::{CopySource, History};
-use super::send::Sender;
+use super::send::{PassSummary, Sender};
+use super::source::{Sink, Source, Stream};
 use super::{DIR, Owner, own_project};
 use crate::disk;
 
@@ -26,13 +27,13 @@ const MARK_BYTES_MAX: u64 = 1 << 20;
 /// The name of a copy in progress.
 const PARTIAL: &str = ".partial";
 
-/// Copies quiescent volumes (all, or the one that `taken` names) and prunes old copies by
+/// Copies quiescent volumes (those that `taken` names) and prunes old copies by
 /// [`super::retention`]. Returns the copy's path and size. Its mark is stored beside its volumes,
 /// as on nodes.
 pub fn copy_to(
     root: &Path,
     owner: &Owner,
-    (from, history): (&Path, History),
+    (from, history): (&mut dyn Source, History),
     taken: CopySource,
     now_ms: u64,
     keep: u32,
@@ -50,7 +51,7 @@ pub fn copy_to(
     fstree::remove(all.join(PARTIAL))?;
     let made = beneath::make_below(&dir, Path::new(PARTIAL)).map_err(io::Error::other)?;
     let partial = beneath::path_of(&made);
-    let bytes = copy(from, volume, &partial)?;
+    let bytes = from.copy_into(Stream::LastPass, &partial)?;
     let by_hand = taken.by_hand;
     let taken = CopySource { bytes: Some(bytes), ..taken };
     let state = State::Copy { from: String::new(), taken };
@@ -162,21 +163,17 @@ pub(super) fn pipe_pass(
     to: &Path,
     quiescent: bool,
 ) -> io::Result<u64> {
-    pipe_into(sender, from, quiescent, &|stream| receive(to, stream))
+    pipe(&mut |sink| sender.pass(from, quiescent, sink), &|stream| receive(to, stream))
 }
 
 /// Runs one pass on another thread, and gives its stream to `receive`.
-pub(super) fn pipe_into(
-    sender: &mut Sender,
-    from: &Path,
-    quiescent: bool,
+pub(super) fn pipe(
+    pass: &mut (dyn FnMut(&mut Sink<'_>) -> io::Result<PassSummary> + Send),
     receive: &dyn Fn(BufReader<io::PipeReader>) -> io::Result<u64>,
 ) -> io::Result<u64> {
     let (reader, mut writer) = io::pipe()?;
     std::thread::scope(|scope| {
-        let sent = scope.spawn(move || {
-            sender.pass(from, quiescent, &mut |piece: Vec<u8>| writer.write_all(&piece))
-        });
+        let sent = scope.spawn(move || pass(&mut |piece: Vec<u8>| writer.write_all(&piece)));
         let received = receive(BufReader::new(reader));
         let sent = sent.join().map_err(|_| {
             io::Error::other(
@@ -263,6 +260,14 @@ fn source_of(name: &str, from: &Path, mark: &Mark) -> io::Result<String> {
     }
 }
 
+/// The volume of the copy in a host directory from which the named volume `name` is restored.
+///
+/// # Errors
+/// The directory is no such copy.
+pub fn volume_in_copy(name: &str, from: &Path) -> io::Result<String> {
+    source_of(name, from, &mark::read(&UntrustedDisk, from).ok().flatten().unwrap_or_default())
+}
+
 /// Restores a slot or a named volume from a host directory and returns its new mark. Its previous
 /// files are kept as superseded.
 pub fn restore_from(
@@ -296,6 +301,7 @@ pub fn restore_from(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::volumes::named::tests::copy_to;
 
     #[test]
     fn directory_copies_are_plain_files_and_can_be_restored() {

@@ -67,7 +67,7 @@ fn hint(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::ReadOnlyFilesystem => {
             "; the kernel remounts a failing disk read-only: check the kernel log, and move pods \
-             off the node with `quelea drain`"
+             off the node with `quelea node drain`"
         }
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
             "; list volumes with `quelea volume ls` and free space with `quelea volume rm`"
@@ -149,7 +149,7 @@ pub enum SlotError {
     Cancelled { owner: Owner },
     /// The move would leave a volume behind that its apps have mounted since it began.
     #[error(
-        "the move of {} was cancelled, because its apps have since mounted {} too; move it again",
+        "the move of {} was cancelled: its apps now also mount {}; run the move again",
         .owner.subject(),
         .added.subject()
     )]

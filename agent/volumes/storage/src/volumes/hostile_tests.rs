@@ -36,7 +36,7 @@ fn hostile_trees_are_exported_and_imported() {
 #[test]
 fn hostile_trees_are_snapshotted_given_to_a_group_and_swept() {
     check("snapshot", |case| {
-        let draft = Draft::prepare(&case.spare, &case.home);
+        let draft = Draft::prepare(&case.spare, &case.home, None);
         if let Some(snapshot) = case.expect(draft.and_then(|draft| draft.finish(&[]))) {
             case.assert_copy(&snapshot.dir().join("data"));
         }
@@ -68,7 +68,7 @@ fn gnu_tar_reads_the_export_of_a_huge_hole() {
     fs::File::create(from.join("tail")).unwrap().write_all_at(b"end", 1 << 40).unwrap();
     let mut tar = Command::new("tar");
     let mut tar = tar.arg("-xC").arg(&to).stdin(std::process::Stdio::piped()).spawn().unwrap();
-    archive::export(&from, tar.stdin.take().unwrap()).unwrap();
+    archive::export(&from, None, &mut tar.stdin.take().unwrap()).unwrap();
     assert!(tar.wait().unwrap().success());
     assert_eq!(listing(&from), listing(&to));
     [from, to].iter().try_for_each(fstree::remove).unwrap();

@@ -1,4 +1,4 @@
-//! Imports volume copies from another site, in a staging directory that no move uses.
+//! Adds to the numbered copies of volumes, through a staging directory that no move uses.
 
 use std::fs;
 use std::io::{self, Read};
@@ -28,20 +28,35 @@ pub fn import(
     places: &Places,
     from: &str,
     taken: CopySource,
-    stream: impl Read,
+    mut stream: impl Read,
 ) -> io::Result<()> {
+    let own = Mark { state: State::Copy { from: from.to_owned(), taken }, ..Mark::default() };
+    keep(state, places, own, mark::COPIES, &mut |dir| receive(dir, &mut stream)).map(drop)
+}
+
+/// Keeps the volumes that `fill` writes into a directory, under the mark `own`. Of copies like it,
+/// `count` are retained. `fill` and this return the bytes of file data.
+///
+/// # Errors
+/// `fill` or the disk fails. Earlier copies are intact.
+pub fn keep(
+    state: &Path,
+    places: &Places,
+    mut own: Mark,
+    count: u32,
+    fill: &mut dyn FnMut(&Path) -> io::Result<u64>,
+) -> io::Result<u64> {
     let dir = staging(state)?;
-    let kept = receive(&dir, stream).and_then(|bytes| {
+    let kept = fill(&dir).and_then(|bytes| {
         Real.sync_all(&dir)?;
-        let taken = CopySource { bytes: Some(bytes), ..taken };
-        let copy = State::Copy { from: from.to_owned(), taken };
-        let own = Mark { state: copy, since_ms: identity::wall_ms(), ..Mark::default() };
-        mark::retain(&Real, places, &dir, &own, mark::COPIES as usize)
+        own.since_ms = identity::wall_ms();
+        if let State::Copy { taken, .. } = &mut own.state {
+            taken.bytes = Some(bytes);
+        }
+        mark::retain(&Real, places, &dir, &own, count as usize).map(|()| bytes)
     });
-    if kept.is_err() {
-        discard(state, &dir);
-    }
-    kept.and_then(|()| sweep(state))
+    let bytes = kept.inspect_err(|_| discard(state, &dir))?;
+    sweep(state).map(|()| bytes)
 }
 
 /// Removes the imports that the last agent left unfinished.

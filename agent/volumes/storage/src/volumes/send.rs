@@ -16,6 +16,7 @@ use containers::userns::IdMap;
 use fstree::{Cursor, HardLinks, Step, Walk};
 use rustix::fs::{FileType, Stat};
 
+use super::mounted::{STAGING, StoredIds};
 use super::wire::{BLOCK_BYTES, Control, Entry, Frame, Kind, PARENT_BYTES_MAX, put};
 
 /// Files and directories of one slot.
@@ -65,15 +66,16 @@ pub struct Sender {
     metadata_only: bool,
     /// No pass follows the next one, which therefore needs no sync.
     is_ending: bool,
-    image: Option<ImageDir>,
+    /// Set if the directory is sent as one volume, with that name.
+    root: Option<(Vec<u8>, Root)>,
 }
 
-/// An image directory that is sent as a volume.
-#[derive(Clone, Debug)]
-struct ImageDir {
-    volume: Vec<u8>,
-    /// The pod's id map: volumes store ids as the pod sees them.
-    ids: IdMap,
+/// What a directory is that is sent as a volume. Volumes store ids as a pod sees them.
+#[derive(Clone, Copy, Debug)]
+enum Root {
+    /// With the pod's id map.
+    Image(IdMap),
+    Mount(StoredIds),
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -112,8 +114,12 @@ impl Sender {
 
     /// Sends an image directory as this volume.
     pub(super) fn of_image(volume: &str, ids: IdMap) -> Self {
-        let image = ImageDir { volume: volume.as_bytes().to_vec(), ids };
-        Self { image: Some(image), ..Self::default() }
+        Self { root: Some((volume.into(), Root::Image(ids))), ..Self::default() }
+    }
+
+    /// Sends a mounted file system as this volume.
+    pub(super) fn of_mount(volume: &str, ids: StoredIds) -> Self {
+        Self { root: Some((volume.into(), Root::Mount(ids))), ..Self::default() }
     }
 
     /// Declares the next pass the last. `is_in_memory`: the files are on a tmpfs, where no sync
@@ -137,7 +143,8 @@ impl Sender {
         // A volume may be a file system of its own.
         let root = Cursor::open(dir)?.with_mounts(1);
         let began = SystemTime::now();
-        if !self.metadata_only && !self.is_ending && self.image.is_none() {
+        if !self.metadata_only && !self.is_ending && !matches!(self.root, Some((_, Root::Image(_))))
+        {
             rustix::fs::syncfs(root.dir()?)?;
         }
         let pass = Pass {
@@ -159,7 +166,11 @@ impl Sender {
     /// Whether an entry of the top directory is sent. A slot's dot files belong to the node.
     fn includes(&self, name: &[u8]) -> bool {
         let is_wanted = self.only.as_ref().is_none_or(|only| only.as_bytes() == name);
-        self.image.is_some() || is_wanted && !name.starts_with(b".")
+        match self.root {
+            Some((_, Root::Image(_))) => true,
+            Some((_, Root::Mount(_))) => !name.starts_with(STAGING.as_bytes()),
+            None => is_wanted && !name.starts_with(b"."),
+        }
     }
 }
 
@@ -175,7 +186,7 @@ impl Pass<'_> {
     }
 
     fn run(mut self, mut walk: Walk) -> io::Result<PassSummary> {
-        if let Some(ImageDir { volume, .. }) = self.sender.image.clone() {
+        if let Some((volume, _)) = self.sender.root.clone() {
             let root = walk.dir()?;
             self.send_entry(&volume, Kind::Dir, &rustix::fs::fstat(root)?, Some(root))?;
             self.prefix = [&volume[..], b"/"].concat();
@@ -263,7 +274,10 @@ impl Pass<'_> {
             modified: (stat.st_mtime, stat.st_mtime_nsec as i64),
             attributes: fd.map(fstree::attributes).transpose()?.unwrap_or_default(),
         };
-        if let Some(ImageDir { ids, .. }) = &self.sender.image {
+        if let Some((_, Root::Mount(ids))) = self.sender.root {
+            (entry.uid, entry.gid) = (ids.id(entry.uid), ids.id(entry.gid));
+            entry.attributes = ids.attributes(entry.attributes);
+        } else if let Some((_, Root::Image(ids))) = self.sender.root {
             entry.uid = ids.inside(entry.uid).unwrap_or(0);
             entry.gid = ids.inside(entry.gid).unwrap_or(0);
             entry.attributes = entry.attributes.into_iter().filter_map(of_volume).collect();

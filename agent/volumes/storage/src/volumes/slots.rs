@@ -7,17 +7,20 @@ use std::fmt::Display;
 
 use sched::Sched;
 use sched::record::ClaimRecord;
+use sched::volume::Kind;
 
 use super::Owner;
 pub use super::error::SlotError;
 use super::mark::{Mark, State};
-use super::retention::History;
+use super::retention::{History, LastCopy};
 
 mod copies;
 mod due;
+mod mounted;
 mod transfer;
 
 pub use copies::missed_copies;
+pub use mounted::MountedVolume;
 pub use transfer::{EndedMove, MovePlan};
 
 /// Moves that may be queued; more are refused.
@@ -176,6 +179,9 @@ pub struct Moves {
     old: BTreeMap<u64, (Owner, Option<u64>)>,
     /// The time of the next sweep.
     sweep_us: u64,
+    mounted: BTreeMap<u64, MountedVolume>,
+    /// What the previous agent knew of volumes that are not in `mounted` yet.
+    stored_copies: BTreeMap<String, LastCopy>,
 }
 
 /// Mutable access to a node's volumes and transfers.
@@ -382,15 +388,23 @@ impl Slots<'_> {
         if to == name {
             return Err(SlotError::SameNode { node: name.to_owned(), owner: owner.clone() });
         }
+        self.begin_read(owner, to)
+    }
+
+    /// Keeps other operations away from volumes of any kind until [`cancel`](Self::cancel).
+    ///
+    /// # Errors
+    /// One is under way.
+    pub fn begin_read(&mut self, owner: &Owner, to: &str) -> Result<(), SlotError> {
         self.moves.check_idle(owner)?;
         self.leave(owner, format!("copying to {to}"));
         Ok(())
     }
 
-    /// Lets no pod start on a named volume until its copy ends, for a copy without a snapshot.
+    /// Lets no pod start on a directory until its copy ends, for a copy without a snapshot.
     pub fn freeze_for_copy(&mut self, owner: &Owner) {
         if let Some(leaving) = self.moves.leaving.get_mut(&owner.hash()) {
-            leaving.is_frozen = owner.is_named();
+            leaving.is_frozen = true;
         }
     }
 
@@ -418,7 +432,17 @@ impl Slots<'_> {
         copy: bool,
         view: &impl View,
     ) -> Result<(), SlotError> {
-        let has = view.sched().files_from(from, owner)?;
+        let sched = view.sched();
+        let has = match sched.kind_of(owner) {
+            // Their copies come from any node that can mount them.
+            Kind::Network if copy => sched.signed_epoch(owner),
+            Kind::Replicated
+                if copy && sched.newest_report(owner).is_some_and(|it| it.has_copy_on(from)) =>
+            {
+                sched.signed_epoch(owner)
+            }
+            _ => sched.files_from(from, owner)?,
+        };
         if epoch != if copy { has } else { has + 1 } {
             let (from, owner) = (from.to_owned(), owner.clone());
             return Err(SlotError::WrongEpoch { from, owner, has, offered: epoch });

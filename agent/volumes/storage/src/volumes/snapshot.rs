@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use containers::cgroup;
 
 pub use self::copy::{Draft, SnapshotError};
-use super::directory::pipe_into;
+use super::directory::pipe;
 use super::receive::share;
 use super::send::Sender;
 use super::{DIR, discard};
@@ -79,11 +79,8 @@ impl Snapshot {
     ///
     /// # Errors
     /// The file system has no reflinks, or a pod does not freeze.
-    pub fn take(state: &Path, home: &Path, cgroups: &[PathBuf]) -> io::Result<Self> {
+    fn take(state: &Path, home: &Path, cgroups: &[PathBuf]) -> io::Result<Self> {
         let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
-        let all = state.join(DIR).join(SNAPSHOTS);
-        fs::create_dir_all(&all)?;
-        can_share(&all)?;
         let mut snapshot = Self::empty(state)?;
         // Sync before freezing, to keep the pause short.
         let root = fs::File::open(home)?;
@@ -92,7 +89,7 @@ impl Snapshot {
         let frozen = FreezeGuard::new(cgroups)?;
         failpoint::hit("frozen");
         let receive = |stream| share(&snapshot.dir, stream, home);
-        pipe_into(&mut Sender::metadata_only(), home, true, &receive)?;
+        pipe(&mut |sink| Sender::metadata_only().pass(home, true, sink), &receive)?;
         drop(frozen);
         snapshot.pause = began.elapsed();
         Ok(snapshot)
@@ -101,6 +98,7 @@ impl Snapshot {
     /// The caller holds [`ONE_AT_A_TIME`].
     fn empty(state: &Path) -> io::Result<Self> {
         let all = state.join(DIR).join(SNAPSHOTS);
+        fs::create_dir_all(&all)?;
         let free = (0..).map(|n: u32| all.join(n.to_string())).find(|dir| !dir.exists());
         let dir = free.unwrap_or_default();
         fs::create_dir(&dir)?;

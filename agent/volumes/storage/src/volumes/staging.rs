@@ -1,4 +1,4 @@
-//! Empty volumes that another program fills, and that then replace the live ones in one step.
+//! Empty volumes that an import or a restore fills, and that then replace the live ones at once.
 
 use std::fs;
 use std::io;
@@ -6,9 +6,8 @@ use std::path::{Path, PathBuf};
 
 use sched::spec::Volume;
 
-use super::mark::{self, Mark, Places, Real};
-use super::retention::History;
-use super::{Owner, archive, named, promised};
+use super::mark::{self, Mark, Places, Real, State};
+use super::{DIR, Owner, named, promised};
 use crate::disk::QuotaMode;
 
 /// A directory that is deleted when dropped, or else at the agent's next start.
@@ -40,6 +39,12 @@ impl StagingDir {
         &self.dir
     }
 
+    /// The size limit of one of its volumes.
+    #[must_use]
+    pub fn limit_of(&self, name: &str) -> Option<u64> {
+        self.volumes.iter().find(|volume| volume.name == name)?.bound()
+    }
+
     /// Makes the volumes live under `epoch`, and keeps the previous files as superseded. No pod may
     /// use them meanwhile.
     ///
@@ -47,12 +52,13 @@ impl StagingDir {
     /// The disk fails. Either the previous files or the new ones are live.
     pub fn install(self, owner: &Owner, epoch: u64) -> io::Result<Mark> {
         let (places, since_ms) = (Places::of(&self.state, owner), identity::wall_ms());
-        let history = History::default().restore(since_ms);
-        let mark = Mark { epoch, since_ms, history, ..promised(&self.volumes) };
+        let mark = Mark { epoch, since_ms, ..promised(&self.volumes) };
+        let mark = mark::restored(&Real, &places, &self.dir, mark)?;
+        failpoint::hit("import-staged");
         mark::install(&Real, &places, &self.dir, &mark)?;
         if owner.is_named() {
             // An empty copy that stays does no harm.
-            let _ = archive::discard_empty(&self.state, &places, &owner.app);
+            let _ = discard_empty(&self.state, &places, &owner.app);
         }
         Ok(mark)
     }
@@ -63,4 +69,15 @@ impl Drop for StagingDir {
         // It is gone after `install`.
         super::discard(&self.state, &self.dir);
     }
+}
+
+/// Deletes superseded copies without files, which would only clutter `quelea volume ls`.
+fn discard_empty(state: &Path, places: &Places, name: &str) -> io::Result<()> {
+    for (dir, mark) in places.all_retained(&Real) {
+        let is_empty = fs::read_dir(dir.join(name)).is_ok_and(|mut all| all.next().is_none());
+        if is_empty && matches!(mark.state, State::Superseded { .. }) {
+            mark::discard(&Real, &state.join(DIR), &dir)?;
+        }
+    }
+    super::sweep(state)
 }

@@ -121,7 +121,7 @@ pub(super) async fn answer(
                 401,
                 None,
                 format!(
-                    "the registry requires a login; run `quelea registry login {}`",
+                    "the registry requires a login; run `quelea image registry login {}`",
                     target.base.host()
                 ),
             )),

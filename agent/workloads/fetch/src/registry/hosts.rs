@@ -146,9 +146,10 @@ pub(super) fn targets<'a>(settings: &'a Settings, remote: &Remote) -> Vec<Target
 }
 
 /// A node uses only the CAs of prefixes that cover the image, also for a mirror, a token server or
-/// blob storage. `registry set` replaces a prefix's settings, so the command repeats its mirrors.
+/// blob storage. `image registry set` replaces a prefix's settings, so the command repeats its
+/// mirrors.
 fn trust_command(route: Option<&Route>, host: &str) -> String {
-    let mut words = vec!["quelea registry set", route.map_or(host, |route| &route.prefix)];
+    let mut words = vec!["quelea image registry set", route.map_or(host, |route| &route.prefix)];
     if let Some(route) = route {
         words.extend(route.mirrors.iter().flat_map(|mirror| ["--mirror", mirror]));
         words.extend(route.strict.then_some("--only-mirrors"));
@@ -171,7 +172,10 @@ mod tests {
             ("nginx", "docker.io --mirror https://harbor.example/hub --only-mirrors"),
         ] {
             let found = targets(&settings, &Remote::parse(image).unwrap());
-            assert_eq!(found[0].trust_command, format!("quelea registry set {words} --ca FILE"));
+            assert_eq!(
+                found[0].trust_command,
+                format!("quelea image registry set {words} --ca FILE")
+            );
         }
     }
 

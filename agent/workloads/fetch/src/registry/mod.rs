@@ -302,7 +302,7 @@ impl Client {
             None => Err(Fault::Unreachable {
                 origin,
                 words: "the registry is set to --only-mirrors but has no mirror; add one with \
-                    `quelea registry set PREFIX --mirror URL`"
+                    `quelea image registry set PREFIX --mirror URL`"
                     .into(),
             }),
             Some(Fault::Refused { status, retry_s, words: own, .. }) if refused => {
@@ -466,14 +466,15 @@ async fn refused(
             clock.unwrap_or_default()
         }
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if target.login.is_some() => format!(
-            "access denied for user {:?}; log in as another user with `quelea registry login {host}`",
+            "access denied for user {:?}; log in as another user with `quelea image registry login {host}`",
             target.login.map(|login| login.user.as_str()).unwrap_or_default()
         ),
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => format!(
-            "the image does not exist or is private; log in with `quelea registry login {host}`"
+            "the image does not exist or is private; log in with `quelea image registry login \
+             {host}`"
         ),
         StatusCode::TOO_MANY_REQUESTS => format!(
-            "registry rate limit reached for this IP address; wait, or log in with `quelea registry login {host}`"
+            "registry rate limit reached for this IP address; wait, or log in with `quelea image registry login {host}`"
         ),
         StatusCode::NOT_FOUND => match resource {
             Resource::Manifest(version) | Resource::Head(version) => {

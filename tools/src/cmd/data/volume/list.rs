@@ -29,6 +29,7 @@ const COLUMNS: &[Column<Row>] = &[
 const COPY_COLUMNS: &[Column<Volume>] = &[
     column("NODE", |copy| or_dash(&copy.node)),
     column("STATE", |copy| or_dash(&copy.state)),
+    column("VOLUMES", |copy| copy.volumes.join(" ")),
     column("SIZE", used),
     column("WRITTEN", written),
     column("KEPT", |copy| copy.kept.clone().unwrap_or_default()),
@@ -42,8 +43,8 @@ fn or_dash(text: &str) -> String {
 }
 
 fn used(volume: &Volume) -> String {
-    // Only a node that answers lists the path of a named volume.
-    let is_unknown = volume.kind == "named" && volume.path.is_empty();
+    // Only a node that answers lists the path of a directory, or the time of a measurement.
+    let is_unknown = volume.kind == "named" && volume.path.is_empty() && volume.since_ms == 0;
     if is_unknown { "-".into() } else { show_size(volume.bytes) }
 }
 
@@ -58,6 +59,8 @@ fn written(volume: &Volume) -> String {
 /// Formats the oldest of the volumes' latest copies, which bounds the possible data loss.
 fn copied(volume: &Volume) -> String {
     let oldest = volume.copied.values().min_by_key(|copied| copied.at_ms);
+    // A copy has inherited the list of its source.
+    let oldest = oldest.filter(|_| volume.kept.is_none());
     oldest.map_or(String::new(), |copied| format!("{} ago, {}", age(copied.at_ms), copied.to))
 }
 
@@ -92,15 +95,16 @@ pub(super) async fn list(context: &Context, format: Format) -> Result<()> {
 
 /// `quelea volume inspect`.
 pub(super) async fn inspect(context: &Context, format: Format, name: &str) -> Result<()> {
-    let owner = target::parse_name(name)?;
+    let owner = target::OneVolume::resolve(context, name, None).await?.owner;
     let detail = list::inspect(context, &owner).await?;
-    let Detail { volume, path, bytes, copies } = &detail;
+    let Detail { volume, kind, path, bytes, copies } = &detail;
     let NamedVolume { size_bytes, class, retain_ms, created_ms, shared_with, node, apps, .. } =
         volume;
     let network = volume.network.as_ref();
     let is_shared = network.is_some_and(|own| own.access == NetworkAccess::Shared);
     let lines = [
         ("volume", owner.to_string()),
+        ("kind", (*kind).to_owned()),
         ("node", node.clone().unwrap_or_default()),
         ("path", path.clone().or(network.map(|own| own.address.clone())).unwrap_or_default()),
         ("mounted by", if is_shared { "any nodes" } else { "one node" }.to_owned()),
@@ -108,7 +112,7 @@ pub(super) async fn inspect(context: &Context, format: Format, name: &str) -> Re
         ("size limit", limit(*size_bytes)),
         ("class", class.clone().unwrap_or_default()),
         ("retain", retain_ms.map_or("default".into(), show_duration)),
-        ("created", output::time(*created_ms)),
+        ("created", if *created_ms > 0 { output::time(*created_ms) } else { String::new() }),
         ("shared with", shared_with.join(", ")),
         ("apps", apps.iter().map(user).collect::<Vec<_>>().join(", ")),
     ];

@@ -1,4 +1,4 @@
-//! `quelea volume create`, `resize`, `export` and `import`, which take only named volumes.
+//! `quelea volume create`, `resize`, `export` and `import`.
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _};
@@ -7,12 +7,14 @@ use std::path::Path;
 use anyhow::{Context as _, Result, ensure};
 use client::types::CreateVolume;
 use sched::spec::units::{self, duration_ms, show_size};
+use sched::volume::Operation;
 
 use crate::cli::VolumeCreate;
 use crate::ops::context::Context;
 use crate::ops::volumes::archive::{self, Input};
 use crate::ops::volumes::named::{self, Request};
-use crate::ops::volumes::{resize, target};
+use crate::ops::volumes::resize;
+use crate::ops::volumes::target::{self, OneVolume};
 use crate::output::{self, Format, print_result};
 
 /// `quelea volume create`.
@@ -61,8 +63,12 @@ pub(super) async fn create(context: &Context, format: Format, args: &VolumeCreat
         Some(network) => format!("at {}", network.address),
         None => format!("on node {node}"),
     };
-    if volume.network.is_some() && volume.replication.is_none() && size_bytes > 0 {
-        context.note("--size has no effect on network storage; set a quota on the server");
+    for (key, is_set) in
+        [(Operation::Size, size_bytes > 0), (Operation::Retain, args.retain.is_some())]
+    {
+        if let (true, Err(unsupported)) = (is_set, volume.kind().check(key, &owner)) {
+            context.note(unsupported.to_string());
+        }
     }
     let message = match outcome.is_new {
         true => format!("created volume {owner} {place}"),
@@ -96,19 +102,22 @@ fn file_of(argument: Option<&Path>) -> Option<&Path> {
 pub(super) async fn export(
     context: &Context,
     format: Format,
-    name: &str,
+    wanted: &OneVolume,
     file: Option<&Path>,
 ) -> Result<()> {
-    let owner = target::parse_name(name)?;
+    let owner = &wanted.owner;
     let Some(path) = file_of(file) else {
         let mut stdout = io::stdout().lock();
         ensure!(
             !stdout.is_terminal(),
             "refusing to write a tar to a terminal: name a file, or use a pipe"
         );
-        return archive::export(context, &owner, &mut stdout).await.map(drop);
+        return archive::export(context, wanted, &mut stdout).await.map(drop);
     };
-    let summary = archive::export_file(context, &owner, path).await?;
+    if path.extension().is_some_and(|it| ["gz", "tgz", "zst", "xz"].iter().any(|end| it == *end)) {
+        context.note("the tar is not compressed; leave out the file, and use a pipe".to_owned());
+    }
+    let summary = archive::export_file(context, wanted, path).await?;
     let size = output::bytes(summary.bytes);
     let message = format!("exported volume {owner} to {} ({size})", path.display());
     print_result(format, &owner.to_string(), &message, &summary)
@@ -118,11 +127,11 @@ pub(super) async fn export(
 pub(super) async fn import(
     context: &Context,
     format: Format,
-    name: &str,
+    wanted: &OneVolume,
     file: Option<&Path>,
     replace: bool,
 ) -> Result<()> {
-    let owner = target::parse_name(name)?;
+    let owner = &wanted.owner;
     let input = match file_of(file) {
         Some(path) => {
             let file =
@@ -138,7 +147,7 @@ pub(super) async fn import(
             Input::new("standard input".into(), io::stdin(), |_| {})
         }
     };
-    let summary = archive::import(context, &owner, input, replace).await?;
+    let summary = archive::import(context, wanted, input, replace).await?;
     let size = output::bytes(summary.bytes);
     let message = format!("imported {size} into volume {owner} on node {}", summary.node);
     print_result(format, &owner.to_string(), &message, &summary)

@@ -9,6 +9,11 @@ use crate::ops::volumes::transfer::Move;
 use crate::ops::volumes::{lost, named, replicated, target};
 use crate::output::{Format, print_result};
 
+/// Whether a node has one of the two synchronous copies, and so is ambiguous as a source.
+fn needs_choice(state: &client::types::Replication, node: &str) -> bool {
+    state.members.iter().any(|member| member.node == node && member.role != "witness")
+}
+
 /// Returns false if the action is not one of those, or its volume is not replicated.
 pub(super) async fn run(context: &Context, format: Format, action: &VolumeAction) -> Result<bool> {
     use VolumeAction::{Abandon, Move as MoveAction, Resize, Restore};
@@ -40,12 +45,10 @@ pub(super) async fn run(context: &Context, format: Format, action: &VolumeAction
             let message = super::describe_move(name, &owner.subject(), &moved, *detach);
             return print_result(format, name, &message, &moved).map(|()| true);
         }
-        (Restore { from, kept, path, max_age, force, .. }, Some(state)) => {
-            ensure!(
-                kept.is_none() && path.is_none() && max_age.is_none(),
-                "volume {owner} is replicated, so only --from and --force apply; for older data, see \
-                 `quelea backup restore`"
-            );
+        // Any other restore is from a numbered copy, as for all kinds.
+        (Restore { from, kept: None, path: None, max_age: None, force, .. }, Some(state))
+            if *force || from.as_ref().is_none_or(|node| needs_choice(&state, node)) =>
+        {
             let loss =
                 replicated::take_copy(context, &owner, &state, (from.as_deref(), *force)).await?;
             format!("volume {owner} continues with one copy, and gets a new second one; {loss}")

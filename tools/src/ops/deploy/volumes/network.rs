@@ -1,13 +1,14 @@
 //! Finds out which named volumes of a change are on network storage, and adds the storage classes
 //! for the shares that a Compose or Kubernetes file names.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use compose::Share;
 use records::storage_class::StorageClass;
-use sched::Owner;
 use sched::spec::{NetworkAccess, VolumeKind};
+use sched::volume::{Kind, Operation};
+use sched::{Owner, Spec};
 
 use super::VolumePlan;
 use super::inventory::Inventory;
@@ -80,7 +81,7 @@ pub(super) fn check(stack: &Stack<'_>, may_add_classes: bool, plan: &mut VolumeP
             Ok(_) => plan.refusals.push(format!(
                 "volume {owner} names the server {}, which needs the `node` right; an operator with \
                  that right must run this file once, or add a storage class for it. See `quelea \
-                 operator grant --help`",
+                 flock operator grant --help`",
                 class.address(&class.path)
             )),
         }
@@ -112,6 +113,7 @@ pub(super) fn check(stack: &Stack<'_>, may_add_classes: bool, plan: &mut VolumeP
             }
         }
     }
+    plan.warnings.extend(change.specs().flat_map(keys_without_effect).collect::<BTreeSet<_>>());
     for change in &mut plan.changes {
         let request = plan.requests.iter().find(|request| request.owner == change.owner());
         let class = request.and_then(|request| classes.get(request.create.class.as_ref()?));
@@ -121,6 +123,30 @@ pub(super) fn check(stack: &Stack<'_>, may_add_classes: bool, plan: &mut VolumeP
             change.size_bytes = 0;
         }
     }
+}
+
+/// Names the keys of a spec that its network storage cannot honour.
+fn keys_without_effect(spec: &Spec) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (owner, entry) in spec.named_volumes() {
+        let Some(access) = entry.network.filter(|it| *it != NetworkAccess::Replicated) else {
+            continue;
+        };
+        let keys = [
+            (Operation::Size, entry.size_bytes > 0),
+            (Operation::Retain, entry.retain_ms.is_some()),
+        ];
+        for (key, _) in keys.into_iter().filter(|(_, is_set)| *is_set) {
+            warnings.extend(Kind::Network.check(key, &owner).err().map(|it| it.to_string()));
+        }
+        if spec.fs_group.is_some() && spec.writes(entry) && access != NetworkAccess::Fenced {
+            warnings.push(format!(
+                "`fs_group` does not change the files of volume {owner}, which is on NFS or SMB; set \
+                 their group on the server"
+            ));
+        }
+    }
+    warnings
 }
 
 /// Saves the classes of a file's shares.

@@ -89,7 +89,7 @@ impl Volumes<'_> {
         }
         let snapshot = self.snapshot(owner).filter(|_| !progress.skipped.contains(&item_of(owner)));
         let is_replicated = record.is_replicated();
-        if record.on_network && !is_replicated {
+        if record.kind() == sched::volume::Kind::Network {
             let restored = self.restore_on_network(owner, record, snapshot, progress).await;
             return Ok(restored.unwrap_or_else(|error| Some(progress.fail(owner, &error))));
         }

@@ -1,4 +1,4 @@
-//! Registry clients against `quelea registry serve`. Those that are not installed are named.
+//! Registry clients against `quelea image registry serve`. Those that are not installed are named.
 
 use std::path::Path;
 use std::process::{Command, Stdio};

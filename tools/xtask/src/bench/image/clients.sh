@@ -1,4 +1,4 @@
-# Pushes an image to `quelea registry serve` with each client, pulls it back, and runs it in the flock.
+# Pushes an image to `quelea image registry serve` with each client, pulls it back, and runs it in the flock.
 # bash clients.sh QUELEA DIR, in a network namespace of its own; DIR holds the layout hello.oci.
 # Prints a line per client: its name, then `ok`, `failed` or `missing`. Output goes to DIR/NAME.log.
 set -uo pipefail

@@ -206,7 +206,7 @@ impl Core {
         let credentials = self.gets_keys(&machine) && self.config.delivery == Delivery::Plain;
         let is_node = machine.maintenance.is_none();
         if self.config.delivery == Delivery::Adoption {
-            machine.maintenance = Some("booted by a node: waiting for `quelea adopt`".into());
+            machine.maintenance = Some("booted by a node: waiting for `quelea node adopt`".into());
         }
         ConfigHandout {
             node_toml: machine.node_toml(&self.peers(mac)),

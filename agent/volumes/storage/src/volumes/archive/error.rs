@@ -8,17 +8,10 @@ use sched::spec::units::show_size;
 use crate::reserve::Shortage;
 use crate::volumes::send::ENTRIES_MAX;
 
-/// Why a tar is not imported. The volume is unchanged, unless the disk fails during the final
-/// switch. The messages follow "cannot import into volume NAME: ".
+/// Why a tar is not imported. The messages follow "cannot import into volume NAME: ".
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ImportError {
-    /// The node has no live copy of the volume.
-    #[error("this node has no current copy of it; see `quelea volume ls`")]
-    NotHere,
-    /// The volume has files, and the caller did not ask to replace them.
-    #[error("the volume is not empty; use --replace, which keeps its files as an old copy")]
-    NotEmpty,
     /// The first block is no tar header.
     #[error("the input is not a tar archive; decompress it first if it is not plain or gzip")]
     NotTar,
@@ -41,7 +34,8 @@ pub enum ImportError {
     TooManyEntries,
     /// The files exceed the volume's size.
     #[error(
-        "the files need more than the volume's size of {}; enlarge it with `quelea volume resize`",
+        "the files need more than the volume's size of {}; raise its `size`, or for a named volume \
+         run `quelea volume resize`",
         show_size(*.size_bytes)
     )]
     TooLarge { size_bytes: u64 },

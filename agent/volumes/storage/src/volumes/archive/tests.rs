@@ -1,5 +1,6 @@
 //! Exports and imports, checked against GNU tar.
 
+use std::fs;
 use std::io::Write as _;
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, lchown, symlink};
@@ -12,6 +13,7 @@ use tar::EntryType;
 use super::write::new_header;
 use super::*;
 use crate::volumes;
+use crate::volumes::mark::{Mark, Places, State};
 use crate::volumes::named::tests::{MIB, dir, owner, polling, volume};
 use crate::volumes::transfer_tests::listing;
 
@@ -23,7 +25,9 @@ fn node(name: &str) -> PathBuf {
 }
 
 fn load(state: &Path, tar: &[u8], size_bytes: u64) -> Result<Mark, ImportError> {
-    import(state, &owner(), 1001, &volume(size_bytes), true, tar, &polling())
+    let staging = volumes::StagingDir::new(state, vec![volume(size_bytes)], &polling())?;
+    unpack_into(staging.dir(), "pg", staging.limit_of("pg"), &mut &*tar)?;
+    Ok(staging.install(&owner(), 1001)?)
 }
 
 /// Creates a tree with one of everything in `parent/pg`.
@@ -115,7 +119,7 @@ fn an_export_comes_back_unchanged_by_import_and_by_gnu_tar() {
     let expected = contents(&source);
     let socket = std::os::unix::net::UnixListener::bind(source.join("socket")).unwrap();
     let mut tar = Vec::new();
-    export(&root, &mut tar).unwrap();
+    export(&root, None, &mut tar).unwrap();
     // The sparse file is larger than the volume.
     load(&state, &tar, MIB).unwrap();
     assert_eq!(contents(dir(&state).parent().unwrap()), expected);
@@ -128,10 +132,10 @@ fn an_export_comes_back_unchanged_by_import_and_by_gnu_tar() {
     assert_eq!(contents(&unpacked), expected);
 
     let mut with_socket = Vec::new();
-    export(&source, &mut with_socket).unwrap();
+    export(&source, None, &mut with_socket).unwrap();
     load(&state, &with_socket, 0).unwrap();
     assert!(!dir(&state).join("socket").exists());
-    export(&root.join("out"), io::sink()).expect_err("a symlink in place of the volume");
+    export(&root.join("out"), None, &mut io::sink()).expect_err("a symlink in place of the volume");
     drop(socket);
     for dir in [source, state] {
         fs::remove_dir_all(dir).unwrap();
@@ -290,19 +294,13 @@ fn files_that_exceed_the_size_or_the_disk_are_refused() {
 }
 
 #[test]
-fn files_are_replaced_only_on_request_and_then_kept() {
-    let state = scratch::temp_dir("tar-replace");
-    let load = |text, epoch, replace| {
-        let tar = archive(&[(EntryType::Regular, "rows", text)]);
-        import(&state, &owner(), epoch, &volume(MIB), replace, &tar[..], &polling())
-    };
-    assert!(matches!(load("first", 1001, false), Err(ImportError::NotHere)));
-    volumes::create(&state, &owner(), 1, &volume(MIB), &[], &polling()).unwrap();
-    load("first", 1001, false).unwrap();
+fn replaced_files_are_kept() {
+    let state = node("tar-replace");
+    let load = |text| load(&state, &archive(&[(EntryType::Regular, "rows", text)]), MIB).unwrap();
+    load("first");
     assert!(volumes::list_retained(&state).is_empty(), "an empty volume is not worth keeping");
-    assert!(matches!(load("second", 2001, false), Err(ImportError::NotEmpty)));
-    let mark = load("second", 2001, true).unwrap();
-    assert_eq!((mark.epoch, mark.bytes), (2001, MIB));
+    let mark = load("second");
+    assert_eq!((mark.epoch, mark.bytes), (1001, MIB));
     assert_eq!(volumes::list(&state)[0].mark, mark);
     assert_eq!(fs::read_to_string(dir(&state).join("rows")).unwrap(), "second");
     let [kept] = &volumes::list_retained(&state)[..] else { panic!("one old copy") };

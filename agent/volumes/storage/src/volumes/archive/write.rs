@@ -12,6 +12,7 @@ use tar::{EntryType, Header};
 
 use super::read::EXTENTS_MAX;
 use super::{BLOCK_BYTES, CHUNK_BYTES, padding, pax};
+use crate::volumes::mounted::{STAGING, StoredIds};
 
 /// The holes that one export writes as zeros, which every tar can read. Further files get GNU tar's
 /// sparse format 1.0: a hole of terabytes costs a container nothing.
@@ -20,6 +21,7 @@ const ZEROS_BYTES_MAX: u64 = 4 << 30;
 struct Exporter<'a> {
     out: BufWriter<&'a mut dyn Write>,
     links: HardLinks,
+    ids: Option<StoredIds>,
     /// What is left of [`ZEROS_BYTES_MAX`].
     zeros_bytes: u64,
     /// PAX records for the next header.
@@ -28,21 +30,30 @@ struct Exporter<'a> {
 
 /// Writes the files below `dir`, a volume's own directory, as `tar -C DIR -c .` would, with numeric
 /// owners and extended attributes. Sockets are left out. No program may be writing there.
+/// `ids` is set for a mounted volume.
 ///
 /// # Errors
 /// Reading or writing fails. The archive then lacks its end marker, so no import accepts it.
-pub fn export(dir: &Path, mut out: impl Write) -> io::Result<()> {
-    export_with(dir, &mut out, ZEROS_BYTES_MAX)
+pub fn export(dir: &Path, ids: Option<StoredIds>, out: &mut dyn Write) -> io::Result<()> {
+    export_with(dir, ids, out, ZEROS_BYTES_MAX)
 }
 
 /// [`export`], with up to `zeros_bytes` of holes written as zeros.
-pub(super) fn export_with(dir: &Path, out: &mut dyn Write, zeros_bytes: u64) -> io::Result<()> {
+pub(super) fn export_with(
+    dir: &Path,
+    ids: Option<StoredIds>,
+    out: &mut dyn Write,
+    zeros_bytes: u64,
+) -> io::Result<()> {
     let mut walk = Walk::new(Cursor::open(dir)?).strict(true);
     let (out, links) = (BufWriter::with_capacity(CHUNK_BYTES, out), HardLinks::default());
-    let mut exporter = Exporter { out, links, zeros_bytes, records: Vec::new() };
+    let mut exporter = Exporter { out, links, ids, zeros_bytes, records: Vec::new() };
     let root = walk.dir()?;
     exporter.header(EntryType::Directory, b"./", b"", &rustix::fs::fstat(root)?, Some(root))?;
     while let Some(entry) = walk.entry()? {
+        if ids.is_some() && walk.depth() == 0 && entry.name.starts_with(STAGING.as_bytes()) {
+            continue;
+        }
         let written = exporter.entry(&mut walk, &entry);
         walk.unless_gone(&entry.name, written)?;
     }
@@ -148,15 +159,20 @@ impl Exporter<'_> {
         if modified.0 < 0 || modified.1 != 0 {
             pax::put(&mut records, b"mtime", pax::show_time(modified).as_bytes());
         }
-        for (name, value) in fd.map(fstree::attributes).transpose()?.unwrap_or_default() {
+        let mut attributes = fd.map(fstree::attributes).transpose()?.unwrap_or_default();
+        let mut owner = [stat.st_uid, stat.st_gid];
+        if let Some(ids) = self.ids {
+            (attributes, owner) = (ids.attributes(attributes), owner.map(|id| ids.id(id)));
+        }
+        for (name, value) in attributes {
             pax::put(&mut records, &pax::xattr_key(&name), &value);
         }
         if kind == EntryType::Regular {
             header.set_size(stat.st_size.cast_unsigned());
         }
         header.set_mode(stat.st_mode & 0o7777);
-        header.set_uid(stat.st_uid.into());
-        header.set_gid(stat.st_gid.into());
+        header.set_uid(owner[0].into());
+        header.set_gid(owner[1].into());
         header.set_mtime(u64::try_from(modified.0).unwrap_or(0));
         if !records.is_empty() {
             let mut extension = new_header(EntryType::XHeader, b"./PaxHeader", b"");

@@ -47,6 +47,20 @@ fn adopt_data(state: &Path, size_bytes: u64) -> Result<Mark, Error> {
     adopt(state, &replica(), "data", &owner(), 1, &volume(size_bytes), &polling())
 }
 
+/// [`volumes::copy_to`], from a directory.
+pub(in crate::volumes) fn copy_to(
+    root: &Path,
+    owner: &Owner,
+    (from, history): (&Path, History),
+    taken: volumes::retention::CopySource,
+    now_ms: u64,
+    keep: u32,
+) -> io::Result<(std::path::PathBuf, u64)> {
+    let only = taken.volume.as_deref().filter(|name| !name.is_empty());
+    let mut source = volumes::source::Directory::new(from, only);
+    volumes::copy_to(root, owner, (&mut source, history), taken, now_ms, keep)
+}
+
 #[test]
 fn a_new_volume_is_listed_empty_and_open_to_all_users() {
     let state = scratch::temp_dir("named-create");
@@ -139,7 +153,7 @@ fn a_slot_moves_and_is_restored_without_a_directory_for_its_adopted_volume() {
     let copy = |volume: &str, now_ms| {
         let taken = CopySource { volume: Some(volume.into()), ..CopySource::default() };
         let root = state.join("backup");
-        volumes::copy_to(&root, &replica(), (&home, history()), taken, now_ms, 9).unwrap().0
+        copy_to(&root, &replica(), (&home, history()), taken, now_ms, 9).unwrap().0
     };
     let (whole_before, part_before) = (copy("", 1000), copy("cache", 1000));
     adopt_data(&state, 0).unwrap();

@@ -1,4 +1,4 @@
-//! Snapshots on disks without reflinks: the files are copied while the pods run, and what has
+//! Snapshots without reflinks: the files are copied while the pods run, and what has
 //! changed since is copied while they are frozen.
 
 use std::fs;
@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
-use super::super::directory::pipe_pass;
-use super::super::send::Sender;
+use super::super::source::{Directory, Source, Stream};
 use super::super::{DIR, disk_usage};
 use super::{FreezeGuard, ONE_AT_A_TIME, SNAPSHOTS, Snapshot, can_share};
 use crate::reserve;
@@ -24,10 +23,10 @@ const SHORT_PASS: Duration = Duration::from_millis(500);
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SnapshotError {
-    #[error("the disk has no reflinks, and no room for a temporary copy: {0}")]
+    #[error("there are no reflinks, and no room for a temporary copy: {0}")]
     NoRoom(reserve::Shortage),
     #[error(
-        "the disk has no reflinks, and copying the latest changes would pause the pods for more \
+        "there are no reflinks, and copying the latest changes would pause the pods for more \
          than {} s",
         PAUSE_MAX.as_secs()
     )]
@@ -37,20 +36,24 @@ pub enum SnapshotError {
 }
 
 /// A copy of files that may have changed while they were read. It is deleted when dropped.
-#[derive(Debug)]
-pub struct Draft {
-    state: PathBuf,
-    home: PathBuf,
-    /// `None` on a disk with reflinks, which needs no preparation.
-    copy: Option<(Snapshot, Sender)>,
+pub struct Draft(Method);
+
+enum Method {
+    /// A disk with reflinks needs no preparation.
+    Reflinks {
+        state: PathBuf,
+        home: PathBuf,
+    },
+    Copy(Snapshot, Box<dyn Source>),
 }
 
 impl Draft {
-    /// Checks that a snapshot of `home` is possible now. Returns whether it can use reflinks.
+    /// Checks that a snapshot of one or all volumes in `home` is possible now. Returns whether it
+    /// can use reflinks.
     ///
     /// # Errors
     /// [`SnapshotError::NoRoom`], or the disk fails.
-    pub fn check(state: &Path, home: &Path) -> Result<bool, SnapshotError> {
+    pub fn check(state: &Path, home: &Path, only: Option<&str>) -> Result<bool, SnapshotError> {
         let all = state.join(DIR).join(SNAPSHOTS);
         fs::create_dir_all(&all)?;
         let turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
@@ -58,7 +61,11 @@ impl Draft {
             return Ok(true);
         }
         drop(turn);
-        reserve::check(state, disk_usage(home).bytes).map_err(SnapshotError::NoRoom)?;
+        let bytes = match only {
+            Some(name) => crate::disk::used_bytes(&home.join(name))?,
+            None => disk_usage(home).bytes,
+        };
+        reserve::check(state, bytes).map_err(SnapshotError::NoRoom)?;
         Ok(false)
     }
 
@@ -66,23 +73,34 @@ impl Draft {
     ///
     /// # Errors
     /// As [`Self::check`].
-    pub fn prepare(state: &Path, home: &Path) -> Result<Self, SnapshotError> {
-        let mut draft = Self { state: state.to_owned(), home: home.to_owned(), copy: None };
-        if Self::check(state, home)? {
-            return Ok(draft);
+    pub fn prepare(state: &Path, home: &Path, only: Option<&str>) -> Result<Self, SnapshotError> {
+        match Self::check(state, home, only)? {
+            true => Ok(Self(Method::Reflinks { state: state.to_owned(), home: home.to_owned() })),
+            false => Self::of(state, Box::new(Directory::new(home, only)), true),
         }
+    }
+
+    /// The same for any source; the caller has checked the disk space. Unless the times of its
+    /// files `show_changes` reliably, all of it is read in the pause.
+    ///
+    /// # Errors
+    /// Reading or the disk fails.
+    pub fn of(
+        state: &Path,
+        mut source: Box<dyn Source>,
+        show_changes: bool,
+    ) -> Result<Self, SnapshotError> {
         let turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
-        let (snapshot, mut sender) = (Snapshot::empty(state)?, Sender::default());
+        let snapshot = Snapshot::empty(state)?;
         drop(turn);
-        for _ in 0..PASSES_MAX {
+        for _ in 0..if show_changes { PASSES_MAX } else { 0 } {
             let began = Instant::now();
-            pipe_pass(&mut sender, home, &snapshot.dir, false)?;
+            source.copy_into(Stream::EarlyPass, &snapshot.dir)?;
             if began.elapsed() < SHORT_PASS {
                 break;
             }
         }
-        draft.copy = Some((snapshot, sender));
-        Ok(draft)
+        Ok(Self(Method::Copy(snapshot, source)))
     }
 
     /// Completes the snapshot while these cgroups are frozen.
@@ -90,12 +108,10 @@ impl Draft {
     /// # Errors
     /// [`SnapshotError::TooBusy`], a pod does not freeze, or the disk fails.
     pub fn finish(self, cgroups: &[PathBuf]) -> Result<Snapshot, SnapshotError> {
-        let Self { state, home, copy } = self;
-        let Some((mut snapshot, mut sender)) = copy else {
-            return Ok(Snapshot::take(&state, &home, cgroups)?);
+        let (mut snapshot, mut source) = match self.0 {
+            Method::Reflinks { state, home } => return Ok(Snapshot::take(&state, &home, cgroups)?),
+            Method::Copy(snapshot, source) => (snapshot, source),
         };
-        let is_in_memory = rustix::fs::statfs(&home).map_err(io::Error::from)?.f_type == TMPFS;
-        sender.prepare_last_pass(is_in_memory);
         let turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
         let began = Instant::now();
         let frozen = FreezeGuard::new(cgroups)?;
@@ -103,8 +119,8 @@ impl Draft {
         let limit = if cgroups.is_empty() { Duration::MAX } else { PAUSE_MAX };
         let (done, ended) = mpsc::channel();
         let (passed, pause) = std::thread::scope(|scope| {
-            let (home, dir) = (&home, &snapshot.dir);
-            scope.spawn(move || done.send(pipe_pass(&mut sender, home, dir, true)));
+            let dir = &snapshot.dir;
+            scope.spawn(move || done.send(source.copy_into(Stream::LastPass, dir)));
             let passed = ended.recv_timeout(limit);
             drop((frozen, turn));
             (passed, began.elapsed())
@@ -114,9 +130,6 @@ impl Draft {
         Ok(snapshot)
     }
 }
-
-/// `TMPFS_MAGIC` of statfs(2).
-const TMPFS: rustix::fs::FsWord = 0x0102_1994;
 
 #[cfg(test)]
 mod tests {
@@ -152,7 +165,7 @@ mod tests {
             write("1");
             // Files that changed within the last two seconds are read again in any case.
             std::thread::sleep(Duration::from_millis(2100));
-            let draft = Draft::prepare(&state, &home).unwrap();
+            let draft = Draft::prepare(&state, &home, None).unwrap();
             write("2");
             fs::write(home.join("data/new"), "new").unwrap();
             let snapshot = draft.finish(&[]).unwrap();
