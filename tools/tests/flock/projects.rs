@@ -105,8 +105,10 @@ fn dependencies_start_first_and_stop_last_also_across_a_reboot() {
         )
     };
     let (db, web) = (service("db", 3, 0), service("web", 0, 1));
-    let text =
-        format!("name: shop\nvolumes: {{ log: }}\nservices:\n{db}{web}    depends_on: [db]\n");
+    let text = format!(
+        "name: shop\nvolumes: {{ log: }}\nservices:\n{db}{web}    \
+         depends_on: {{ db: {{ condition: service_healthy }} }}\n"
+    );
     flock.ok(&["run", &flock.file("compose.yaml", &text)]);
     let log_is = |expected: &str| {
         let log = || flock.say(&["exec", "shop/web.0", "--", "/bin/cat", "/log/all", "/up"]);

@@ -25,7 +25,13 @@ pub struct Session {
 
 impl Session {
     /// Mounts the volume `name`. `run` is the node's runtime directory.
-    pub fn open(run: &Path, share: Share, name: &str) -> io::Result<Self> {
+    pub fn open(run: &Path, mut share: Share, name: &str) -> io::Result<Self> {
+        if share.protocol == records::storage_class::Protocol::Smb {
+            // Cached attributes count one link for every file, so a copy would lose hard links.
+            let timeouts = ["actimeo=", "acregmax=", "acdirmax="];
+            share.options.retain(|option| !timeouts.iter().any(|key| option.starts_with(key)));
+            share.options.extend(["actimeo=0", "nolease", "nohandlecache"].map(String::from));
+        }
         let (child, pipes) = child::start().map_err(io::Error::other)?;
         let (pipes, child) = (Mutex::new(pipes), Mutex::new(Some(child)));
         let session =

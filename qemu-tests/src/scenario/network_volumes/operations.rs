@@ -264,7 +264,9 @@ impl Trial<'_> {
                 let other = if self.inspect()?["node"] == "n2" { "n3" } else { "n2" };
                 let to = if kind.is_mounted() { "n1" } else { other };
                 self.volume("copy", &format!("--to {to}"))?;
-                self.damage_and_replace(&format!("volume restore {target} --from {to}"))
+                // The data that the last restore has replaced there is written more recently.
+                let restore = self.restore_args("copy")?;
+                self.damage_and_replace(&restore)
             }
             Operation::Snapshot => self.export_while_writing(),
             Operation::Backup => {

@@ -19,6 +19,10 @@ pub(super) async fn note_choice(context: &Context, chosen: &Volume, all: &[&Volu
     let advice = format!("`quelea volume inspect {owner}` lists the copies that --kept selects");
     if chosen.live && all.len() > 1 && files_of(context, &owner).await?.newest == chosen.epoch {
         context.note(format!("no file changes: the newest data on {node} is live; {advice}"));
+    } else if chosen.state != "copy" && all.iter().any(|copy| copy.state == "copy") {
+        context.note(format!(
+            "restoring the former data of {node}, which was written after its copies; {advice}"
+        ));
     }
     let spec = target::spec_of(context, &owner).await?;
     for entry in spec.iter().flat_map(|spec| &spec.volumes).filter(|entry| entry.is_local()) {
