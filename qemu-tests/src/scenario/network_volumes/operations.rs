@@ -18,7 +18,7 @@ const CONTENTS: &str = "find . | sort; md5sum .hidden note hard other private/fi
                         stat -c %i note hard | uniq | wc -l";
 /// SMB stores none of this.
 const METADATA: &str = "; find . | sort | xargs stat -c '%n %u:%g %a %F'; \
-                        echo holes $(($(stat -c %b sparse) < 512))";
+                        echo holes $(($(stat -c %b sparse) < 2048))";
 const DAMAGE: &str = "cd /data; rm link; echo changed > note; echo more > private/more; sync";
 /// A reader comes to `a` first, so without a pause it would find more lines in `z`.
 const WRITER: &str = "cd /data; while [ ! -e stop ]; do echo >> a; sync a; echo >> z; sync z; done; \

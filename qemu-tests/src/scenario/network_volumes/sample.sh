@@ -8,7 +8,7 @@ echo other > other
 ln note hard
 ln -s private/file link
 printf start > sparse
-truncate -s 512K sparse
+truncate -s 2M sparse
 printf end >> sparse
 chown -hR 33:34 .
 chown 70:71 other
