@@ -1,7 +1,7 @@
 //! Gets the programs that tests and benchmarks run, without enabling or starting a service.
 //!
-//! Servers are unpacked below `target`. Tools and libraries are installed, because tests boot and
-//! pack the host's own files.
+//! Servers and QEMU are unpacked below `target`. Tools and libraries are installed, because tests
+//! boot and pack the host's own files.
 
 pub(crate) mod backups;
 pub(crate) mod debian;
@@ -21,11 +21,16 @@ use crate::run;
 pub(crate) type Requirement<'a> = (&'a str, &'a str);
 
 /// The packages that are unpacked, each with the prefixes of the dependencies that go with it.
-const SERVERS: [(&str, &[&str]); 3] = [
+const UNPACKED: [(&str, &[&str]); 5] = [
+    ("qemu-system-x86", QEMU_PARTS),
+    ("qemu-system-arm", QEMU_PARTS),
     ("postgresql", &["postgresql-1", "postgresql-client-1"]),
     ("prometheus", &["promtool"]),
     ("dbus", &["dbus-system-bus-common"]),
 ];
+/// QEMU finds these relative to its program. Installing them would remove the `qemu-utils` of a
+/// backport from the host.
+const QEMU_PARTS: &[&str] = &["qemu-system-common", "qemu-system-data", "seabios", "ipxe-qemu"];
 const SERVICE_TOOLS: [&str; 5] =
     ["deb-systemd-helper", "deb-systemd-invoke", "invoke-rc.d", "update-rc.d", "systemctl"];
 const SYSTEM_PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
@@ -44,7 +49,7 @@ impl Plan {
     pub(crate) fn new(needs: &[Requirement]) -> Self {
         let missing = needs.iter().filter(|(program, _)| !run::is_there(program));
         let mut install = BTreeSet::from_iter(missing.map(|(_, package)| (*package).to_owned()));
-        let mut unpack = SERVERS.to_vec();
+        let mut unpack = UNPACKED.to_vec();
         unpack.retain(|(name, _)| install.remove(*name) && !stamp(name).exists());
         Self { install, unpack }
     }
