@@ -48,6 +48,9 @@ pub struct Apps {
     /// Delete the apps that came from this file and are no longer in it; their volumes are kept
     #[arg(long)]
     pub remove_orphans: bool,
+    /// Describe this revision in the project's history
+    #[arg(long, value_name = "TEXT")]
+    pub message: Option<String>,
     /// When to resolve image tags at their registry
     #[arg(long, value_enum, env = "QUELEA_PULL", default_value_t = Pull::Missing)]
     pub pull: Pull,

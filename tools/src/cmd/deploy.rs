@@ -63,6 +63,7 @@ impl From<&cli::Apps> for Input {
             site: apps.at_site.clone(),
             keep: apps.keep.clone(),
             remove_orphans: apps.remove_orphans,
+            message: apps.message.clone().unwrap_or_default(),
         }
     }
 }

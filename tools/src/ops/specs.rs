@@ -54,6 +54,8 @@ pub struct Input {
     pub keep: Vec<String>,
     /// Delete the apps that came from the same file and are no longer in it.
     pub remove_orphans: bool,
+    /// Describes the revision in the project's history.
+    pub message: String,
 }
 
 impl Input {

@@ -81,6 +81,11 @@ sched::tagged! {
         /// If another operator has signed it since, the namespaces to which its author's key was
         /// limited. It gets no rights beyond these from the new signature.
         46 => author_namespaces: Vec<String>,
+        /// The apps that may write a named volume at the same time as this one: pairs of
+        /// `NAMESPACE/VOLUME` and `NAMESPACE/APP`. Older clients leave it unset.
+        50 => co_writers: Option<Vec<(String, String)>>,
+        /// It is stopped because it was replaced or rolled back, and does not start with its project.
+        51 => retired: bool,
         _ => unknown,
     }
 }
@@ -132,6 +137,34 @@ impl Submission {
     pub fn envelope(&self) -> Envelope {
         let Self { generation, since_ms, stopped, .. } = *self;
         Envelope { generation, since_ms, address: self.address.parse().ok(), stopped }
+    }
+
+    /// Whether both come from the same Compose project or Kubernetes manifest.
+    #[must_use]
+    pub fn is_same_project(&self, other: &Self) -> bool {
+        (&self.namespace, &self.project) == (&other.namespace, &other.project)
+            && !matches!(self.project.as_str(), "" | "-")
+    }
+
+    /// Whether one of the two names the other as a co-writer of a volume (`NAMESPACE/VOLUME`).
+    #[must_use]
+    pub fn shares_with(&self, other: &Self, volume: &str) -> bool {
+        [(self, other), (other, self)].iter().any(|(one, two)| {
+            one.co_writers.iter().flatten().any(|(shared, app)| {
+                shared == volume && app.split_once('/') == Some((&two.namespace, &two.app))
+            })
+        })
+    }
+
+    /// Whether two apps must not write a volume at the same time: they are of one project, and no
+    /// deployment has had both on it. That is what a renamed service looks like.
+    #[must_use]
+    pub fn excludes(&self, other: &Self, volume: &str) -> bool {
+        self.app != other.app
+            && self.is_same_project(other)
+            && self.co_writers.is_some()
+            && other.co_writers.is_some()
+            && !self.shares_with(other, volume)
     }
 
     /// Encodes the record's body, checking its limits.

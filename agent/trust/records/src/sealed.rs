@@ -284,6 +284,10 @@ sched::tagged! {
         4 => ciphertext: Vec<u8>,
         /// Second format: the encoded [`Envelope`], which replaces fields 1 to 3.
         5 => envelope: Vec<u8>,
+        /// When the value was set, in Unix milliseconds; 0 if unknown. Sealing it again keeps this.
+        6 => set_ms: u64,
+        /// It was set by `quelea secret set`, so no project's file need have it.
+        7 => is_manual: bool,
     }
 }
 
