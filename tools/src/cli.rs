@@ -158,7 +158,7 @@ pub enum Command {
     /// Stop an app or project and keep its specs
     Stop(Stop),
     /// Start an app that is stopped, has completed or has failed
-    Start(Start),
+    Start(Forceable),
     /// Replace an app's pods a few at a time, or rerun a job
     Restart(Start),
     /// Roll an app or project back, with its images and config files

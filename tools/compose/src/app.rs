@@ -107,6 +107,7 @@ pub(crate) fn translate(
         cx.notes.accept_unenforced();
     }
     let shares = cx.volumes.shares();
+    let unpublished = cx.routes.unpublished.iter().map(|it| name(&cx.parts.of[it].pod)).collect();
     let Cx { notes, values, builds, pull_policies, .. } = cx;
     let (notes, refused) = notes.finish(&request.force);
     if !refused.is_empty() {
@@ -116,6 +117,7 @@ pub(crate) fn translate(
         namespace: project.name.clone(),
         is_compose: true,
         inactive: project.off.keys().map(|service| name(service)).collect(),
+        unpublished,
         apps,
         values,
         builds,

@@ -126,6 +126,8 @@ pub struct Conversion {
     pub is_compose: bool,
     /// The apps of the services in disabled profiles.
     pub inactive: BTreeSet<String>,
+    /// The apps of the services whose routes cannot be translated.
+    pub unpublished: BTreeSet<String>,
     pub apps: Vec<App>,
     pub values: Vec<ValueObject>,
     pub builds: Vec<Build>,

@@ -31,6 +31,8 @@ pub(crate) type Labels = BTreeMap<String, String>;
 pub(crate) struct Routes {
     by_service: BTreeMap<String, Vec<Table>>,
     proxies: Vec<String>,
+    /// The services whose routes cannot be translated.
+    pub(crate) unpublished: Vec<String>,
 }
 
 /// Whether this module translates or reports the label.
@@ -84,6 +86,7 @@ impl Routes {
                              anyway, add x-ports: [HOST:PORT/https]"
                         );
                         notes.add(Weight::Lacking, source, &key.name, &key.at, text);
+                        routes.unpublished.push(key.name.clone());
                     }
                 }
             }

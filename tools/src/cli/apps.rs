@@ -104,7 +104,8 @@ pub struct ComposeOptions {
     /// (repeatable)
     #[arg(long, value_name = "FILE", help_heading = "Compose options")]
     pub env_file: Vec<std::path::PathBuf>,
-    /// Accept a difference in behaviour; the error message names the word to pass (repeatable)
+    /// Accept a hazard or a difference in behaviour; the error message names the word to pass
+    /// (repeatable)
     #[arg(long, value_name = "WORD", help_heading = "Compose options")]
     pub force: Vec<String>,
 }
@@ -258,6 +259,19 @@ pub struct Rollback {
     pub generation: Option<u64>,
     #[command(flatten)]
     pub app: Start,
+    /// Accept a hazard; the error message names the word to pass (repeatable)
+    #[arg(long, value_name = "WORD")]
+    pub force: Vec<String>,
+}
+
+/// Options of `quelea start`.
+#[derive(Debug, Args)]
+pub struct Forceable {
+    #[command(flatten)]
+    pub app: Start,
+    /// Accept a hazard; the error message names the word to pass (repeatable)
+    #[arg(long, value_name = "WORD")]
+    pub force: Vec<String>,
 }
 
 /// `quelea rm`.

@@ -27,14 +27,18 @@ pub(super) async fn ls(context: &Context, format: Format) -> Result<()> {
 pub(super) async fn start(
     context: &Context,
     format: Format,
-    args: &cli::Start,
+    cli::Forceable { app: args, force }: &cli::Forceable,
 ) -> Result<ExitCode> {
     if let Some(project) = Project::find(context, &args.app).await? {
         let options = rollout::show_lines(args.detach, args.timeout);
-        return rollout::summarize(context, format, &project.start(context, &options).await?);
+        return rollout::summarize(
+            context,
+            format,
+            &project.start(context, force, &options).await?,
+        );
     }
     let options = rollout::show(args.detach, args.timeout);
-    rollout::finish(context, format, &lifecycle::start(context, &args.app, &options).await?)
+    rollout::finish(context, format, &lifecycle::start(context, &args.app, force, &options).await?)
 }
 
 /// `quelea restart`.
@@ -59,11 +63,12 @@ pub(super) async fn rollback(
 ) -> Result<ExitCode> {
     if let Some(project) = Project::find(context, &args.app.app).await? {
         let options = rollout::show_lines(args.app.detach, args.app.timeout);
-        let outcomes = project.rollback(context, args.generation, &options).await?;
+        let outcomes = project.rollback(context, args.generation, &args.force, &options).await?;
         return rollout::summarize(context, format, &outcomes);
     }
     let options = rollout::show(args.app.detach, args.app.timeout);
-    let outcome = lifecycle::rollback(context, &args.app.app, args.generation, &options).await?;
+    let outcome =
+        lifecycle::rollback(context, &args.app.app, args.generation, &args.force, &options).await?;
     rollout::finish(context, format, &outcome)
 }
 

@@ -68,7 +68,7 @@ pub(super) fn names(command: &mut Command) -> (Object, Vec<&mut String>) {
     let is_flock = |name: &&mut String| *name == records::backup::FLOCK;
     match command {
         Command::Stop(cli::Stop { app, .. })
-        | Command::Start(cli::Start { app, .. })
+        | Command::Start(cli::Forceable { app: cli::Start { app, .. }, .. })
         | Command::Restart(cli::Start { app, .. })
         | Command::Rollback(cli::Rollback { app: cli::Start { app, .. }, .. })
         | Command::App(AppAction::History { app, .. })

@@ -8,6 +8,7 @@ pub mod reach;
 mod resolve;
 pub mod together;
 pub mod volumes;
+mod wanted;
 mod zone;
 
 use std::path::Path;
@@ -15,6 +16,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use client::types::PlannedApp;
 use client::{Error, ErrorCode, routes};
+use planner::{App, Cause, Wanted};
 use records::Submission;
 use sched::spec::{Kind, NetworkAccess};
 
@@ -23,9 +25,9 @@ use self::volumes::VolumePlan;
 use self::volumes::inventory::Inventory;
 use crate::ops::app::deployment::{Deployment, newest};
 use crate::ops::app::outcome::{End, Outcome};
-use crate::ops::app::submit::submit_with;
 use crate::ops::app::wait::{WaitOptions, wait};
 use crate::ops::context::Context;
+use crate::ops::release::{Release, State};
 use crate::ops::report::Silent;
 use crate::ops::specs::foreign::{self, ComposeOptions};
 use crate::ops::specs::{self, Change, Input, Source, from_image, sites};
@@ -48,9 +50,18 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
     let submission = rerun_if_failed(context, submission).await?;
     let submissions = std::slice::from_ref(&submission);
     volumes.place(context, volumes::planned_apps(submissions)).await?;
-    volumes.apply(context, submissions, options.timeout).await?;
-    let may_fall_back = volumes.allows_fallback(&submission);
-    let ours = submit_with(context, submission, may_fall_back).await?;
+    let app = App::wanted(submission);
+    let state = State::around(context, &app).await?;
+    let (cause, removals) = (Cause::Files, volumes.removals());
+    let wanted = Wanted { cause, apps: vec![app], removals, ..Wanted::default() };
+    let release = Release { volumes, ..Release::new(state, wanted) };
+    // If the submission is the only write, its own refusal is early enough.
+    if !release.volumes.changes.is_empty() || !release.plan.removals.is_empty() {
+        release.check_conflicts(context).await?;
+    }
+    release.check(context, &args.compose.force)?;
+    release.volumes.report(context);
+    let ours = release.apply_one(context, options.timeout).await?;
     let outcome = wait(context, &ours, options).await?;
     if outcome.outcome == End::Served {
         reach::report(context, &source.spec).await;

@@ -35,6 +35,7 @@ pub mod pod;
 pub mod project;
 pub mod registry;
 pub mod registry_server;
+pub mod release;
 pub mod remove;
 pub mod report;
 pub mod restore;

@@ -1,22 +1,27 @@
 //! A project as one unit: the apps of a file, or of a namespace.
 
 pub mod history;
+pub mod revisions;
+mod rollback;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Result;
 use client::types::App;
 use client::{only, routes};
+use planner::{Removal, Wanted};
 use records::Key;
 use sched::spec::Kind;
 
+use crate::ops::app::deployment::Deployment;
+use crate::ops::app::lifecycle;
 use crate::ops::app::outcome::{End, Outcome};
 use crate::ops::app::stack::{self, Member};
 use crate::ops::app::wait::WaitOptions;
-use crate::ops::app::{lifecycle, stop};
 use crate::ops::context::Context;
-use crate::ops::deploy::together::wait_in_order;
 use crate::ops::failure::missing;
+use crate::ops::release::{Release, State, wait_in_order};
 use crate::ops::specs::foreign::ComposeOptions;
 
 /// The deployed apps of a project.
@@ -24,6 +29,8 @@ pub struct Project {
     /// As the user wrote it.
     pub name: String,
     members: Vec<Member>,
+    /// False if it is only one file's part of its namespaces.
+    is_namespace: bool,
 }
 
 impl Project {
@@ -34,7 +41,8 @@ impl Project {
     /// The file is invalid, or none of its apps is deployed.
     pub async fn find(context: &Context, argument: &str) -> Result<Option<Self>> {
         let namespace = argument.strip_suffix('/').unwrap_or(argument);
-        let mut members = if !identity::name_is_valid(namespace) {
+        let is_namespace = identity::name_is_valid(namespace);
+        let mut members = if !is_namespace {
             if !stack::is_file(argument) {
                 return Ok(None);
             }
@@ -62,7 +70,7 @@ impl Project {
                 "no app of {argument} is deployed; see `quelea namespace ls`"
             )));
         }
-        Ok(Some(Self { name: argument.to_owned(), members }))
+        Ok(Some(Self { name: argument.to_owned(), members, is_namespace }))
     }
 
     /// The apps that have pods, each as `NAMESPACE/APP`.
@@ -70,40 +78,70 @@ impl Project {
         self.members.iter().filter(|it| it.has_pods()).map(Member::name).collect()
     }
 
-    fn start_order(&self) -> impl Iterator<Item = Member> {
-        stack::stop_order(self.members.clone()).into_iter().rev().flatten()
+    fn namespaces(&self) -> BTreeSet<&str> {
+        self.members.iter().map(|member| member.submission.namespace.as_str()).collect()
+    }
+
+    /// Whether the apps of its namespaces that came from this file belong to it.
+    fn includes(&self, file: &str) -> bool {
+        self.is_namespace
+            || self
+                .members
+                .iter()
+                .any(|it| it.submission.has_project() && it.submission.project == file)
+    }
+
+    fn start_order(&self) -> impl Iterator<Item = &Member> {
+        let apps = self.members.iter().map(|it| planner::App::wanted(it.submission.clone()));
+        let names = planner::stop_order(Vec::from_iter(apps).iter().collect());
+        names
+            .into_iter()
+            .rev()
+            .flatten()
+            .filter_map(|name| self.members.iter().find(|it| it.name() == name))
     }
 
     /// Stops each app once those that depend on it have terminated. Without a `timeout` it waits
     /// for nothing, and so keeps no order.
     pub async fn stop(&self, context: &Context, timeout: Option<Duration>) -> Result<Vec<Outcome>> {
-        let mut outcomes = Vec::new();
-        for mut group in stack::stop_order(self.members.clone()) {
-            group.retain(Member::has_pods);
-            let first = outcomes.len();
-            for member in &group {
-                outcomes.push(stop::stop(context, &member.name(), None).await?);
-            }
-            let Some(timeout) = timeout else { continue };
-            for outcome in &mut outcomes[first..] {
-                stop::gone(context, &outcome.namespace, Some(&outcome.app), timeout.as_secs())
-                    .await?;
-                outcome.outcome = End::Stopped;
-            }
+        let removals = self.apps().into_iter().map(|app| (app, Removal::Stop)).collect();
+        let state = State::new(self.members.clone(), Vec::new())?;
+        let release = Release::new(state, Wanted { removals, ..Wanted::default() });
+        let mut outcomes = release.apply(context, timeout).await?.stopped;
+        for outcome in outcomes.iter_mut().filter(|_| timeout.is_some()) {
+            outcome.outcome = End::Stopped;
         }
         Ok(outcomes)
     }
 
-    /// Starts the stopped apps. The flock keeps the order of `before`.
-    pub async fn start(&self, context: &Context, options: &WaitOptions) -> Result<Vec<Outcome>> {
-        let mut submitted = Vec::new();
+    /// Starts the stopped apps that are still part of it. The flock keeps the order of `before`.
+    pub async fn start(
+        &self,
+        context: &Context,
+        force: &[String],
+        options: &WaitOptions,
+    ) -> Result<Vec<Outcome>> {
+        let state = State::read(context, self.namespaces()).await?;
+        let (left, mut wanted) = (state.left(), Wanted::default());
         for member in self.start_order().filter(|member| member.submission.stopped) {
-            submitted.push(lifecycle::start(context, &member.name(), &detached()).await?);
+            let name = member.name();
+            if left.contains(&name) {
+                context.note(format!(
+                    "{name} stays stopped, because it was replaced or rolled back; `quelea rm {name}` \
+                     deletes it and keeps the data"
+                ));
+                continue;
+            }
+            let now = Deployment { newest: member.submission.clone(), status: None };
+            wanted.apps.push(planner::App::wanted(lifecycle::started(context, &now).await?));
         }
-        if submitted.is_empty() {
+        if wanted.apps.is_empty() && left.is_empty() {
             context.note(format!("no app of {} is stopped", self.name));
         }
-        wait(context, options, &submitted).await
+        let mut release = Release::new(state, wanted);
+        release.check(context, force)?;
+        release.refresh_configs(context).await?;
+        Ok(release.apply(context, Some(options.timeout)).await?.wait(context, options).await)
     }
 
     /// Replaces the pods of the services and daemons that are not stopped.
@@ -140,7 +178,5 @@ async fn wait(
     for Outcome { namespace, app, .. } in submitted {
         records.extend(context.record(&Key::App(namespace, app).to_string()).await?);
     }
-    let mut outcomes = wait_in_order(context, options, records).await;
-    outcomes.sort_by_key(Outcome::name);
-    Ok(outcomes)
+    Ok(wait_in_order(context, options, records).await)
 }

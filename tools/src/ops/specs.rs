@@ -21,7 +21,7 @@ use sched::spec::Kind;
 use self::foreign::ComposeOptions;
 use self::from_image::ImageOptions;
 pub use self::from_image::is_spec;
-pub use self::stack::{ValueChange, ValueState};
+pub use self::stack::{ValueChange, ValueState, check_rights, reads, store_values};
 use crate::ops::context::Context;
 use crate::ops::image::resolve::{Pull, Resolver};
 use crate::ops::image::scan::Gate;
@@ -74,6 +74,10 @@ pub struct Source {
     pub spec: Spec,
     /// Whether a secret or config that the app reads only at start has changed.
     pub is_stale: bool,
+    /// When the newest such secret was set, in Unix milliseconds.
+    pub secrets_set_ms: u64,
+    /// The values of its file that the flock does not have yet, each with whether it is a secret.
+    pub new_values: BTreeSet<(bool, String)>,
     /// Whether it comes from a Compose or Kubernetes file.
     pub is_converted: bool,
     /// Identifies its file within the namespace, so that a later deployment finds the apps that
@@ -99,6 +103,8 @@ impl Source {
             document,
             spec,
             is_stale,
+            secrets_set_ms: 0,
+            new_values: BTreeSet::new(),
             is_converted,
             project,
             own_secrets,
@@ -116,6 +122,17 @@ impl Source {
         let mut images = self.images.clone();
         images.extend(last.unwrap_or_default().images);
         resolver.with_previous(images, self.pull_policies.clone())
+    }
+
+    /// Its spec without the values that are still to be stored.
+    #[must_use]
+    pub fn with_stored_values(&self) -> Spec {
+        let mut spec = self.spec.clone();
+        for container in spec.containers.iter_mut() {
+            container.secrets.retain(|it| !self.new_values.contains(&(true, it.name.clone())));
+            container.configs.retain(|it| !self.new_values.contains(&(false, it.name.clone())));
+        }
+        spec
     }
 
     /// `NAMESPACE/APP`.
@@ -164,37 +181,33 @@ impl Change {
         Ok(())
     }
 
-    /// For `quelea plan`: returns the secrets and configs that would be stored with the apps, and
-    /// removes them from the specs, so that planning does not require them to exist.
+    /// Returns the secrets and configs to store with the apps, and tells each source about its own.
     ///
     /// # Errors
     /// The node does not answer.
     pub async fn plan_values(&mut self, context: &Context) -> Result<Vec<ValueChange>> {
         let Some(stack) = &self.stack else { return Ok(Vec::new()) };
-        let changes = stack::compare(context, stack).await?;
+        let mut changes = stack::compare(context, stack).await?;
         for source in &mut self.sources {
-            source.is_stale = stack::reads(&source.spec, &changes);
-            stack::leave_out(&mut source.spec, stack);
+            source.is_stale = reads(&source.spec, &changes);
+            source.secrets_set_ms = stack::secrets_set_ms(&source.spec, &changes);
+            let new = changes.iter().filter(|it| !it.is_stored()).map(|it| &it.value);
+            let own = new.filter(|value| value.namespace == source.spec.namespace);
+            source.new_values = own.map(|value| (value.is_secret, value.name.clone())).collect();
         }
+        changes.retain(|change| change.state != ValueState::Unchanged);
         Ok(changes)
     }
 
-    /// For `quelea run`: stores the images, secrets and configs of Compose files.
+    /// Builds and pushes the images of Compose files, once. Returns whether there were any.
     ///
     /// # Errors
-    /// An image is unavailable, or a value is refused.
-    pub async fn store_dependencies(&mut self, context: &Context, pull: Pull) -> Result<()> {
-        let Some(stack) = &self.stack else { return Ok(()) };
-        let changes = stack::compare(context, stack).await?;
-        stack::check_rights(&changes)?;
-        build::all(context, &stack.builds, &self.sources).await?;
-        // Catch a misspelled image before any value is stored.
-        stack::check_images(context, pull, &self.sources).await?;
-        stack::store(context, &changes).await?;
-        for source in &mut self.sources {
-            source.is_stale = stack::reads(&source.spec, &changes);
-        }
-        Ok(())
+    /// A build fails.
+    pub async fn build_images(&mut self, context: &Context) -> Result<bool> {
+        let builds =
+            self.stack.as_mut().map(|it| std::mem::take(&mut it.builds)).unwrap_or_default();
+        build::all(context, &builds, &self.sources).await?;
+        Ok(!builds.is_empty())
     }
 }
 

@@ -1,5 +1,6 @@
 //! Secrets and configs: values for containers that do not belong in an image.
 
+mod provenance;
 pub mod source;
 pub mod versions;
 
@@ -16,9 +17,11 @@ use sched::spec::{Allow, ValueMount};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
+pub use self::provenance::{Provenance, planned, set_ms};
 use self::source::is_ended_line;
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::cosign;
+use crate::ops::project::revisions;
 
 /// A secret or config as listed, without its value.
 #[derive(Clone, Debug, Serialize)]
@@ -68,10 +71,13 @@ pub async fn secrets(context: &Context) -> Result<Vec<View>> {
     Ok(secrets.filter_map(listed).collect())
 }
 
-/// Lists the configs, without their [`versions`].
+/// Lists the configs, without their [`versions`] and the [`revisions`] of projects.
 pub async fn configs(context: &Context) -> Result<Vec<View>> {
     let records = context.records("c/").await?;
-    Ok(records.iter().filter_map(view).filter(|view| !versions::is_version(&view.name)).collect())
+    let is_internal = |name: &str| {
+        versions::is_version(name) || split_namespace(name).1.starts_with(revisions::PREFIX)
+    };
+    Ok(records.iter().filter_map(view).filter(|view| !is_internal(&view.name)).collect())
 }
 
 /// Encrypts a secret for the nodes that `to` selects (see [`circle`]), and returns their names.
@@ -83,7 +89,7 @@ pub async fn set_secret(
 ) -> Result<Vec<String>> {
     let (namespace, object) = split_namespace(name);
     let key = named(Key::Sealed(namespace, object), object)?;
-    let nodes = seal_for(context, &key, value, circle(to)).await?;
+    let nodes = seal_as(context, &key, value, circle(to), Provenance::now(true)).await?;
     if is_ended_line(value) {
         context.note(format!(
             "the secret {name} ends with a newline, which is kept, also in environment variables: to omit it, use `printf %s` or --from-command"
@@ -97,6 +103,11 @@ pub async fn set_secret(
 pub async fn set_config(context: &Context, name: &str, value: &[u8]) -> Result<()> {
     let (namespace, object) = split_namespace(name);
     let key = named(Key::Config(namespace, object), object)?;
+    ensure!(
+        !object.starts_with(revisions::PREFIX),
+        "{name}: names that begin with `{}` are reserved for the history of projects; choose another",
+        revisions::PREFIX
+    );
     if object == cosign::POLICY {
         cosign::keys(value)?;
     }
@@ -253,12 +264,29 @@ pub async fn seal_for(
     value: &[u8],
     circle: Circle,
 ) -> Result<Vec<String>> {
+    seal_as(context, key, value, circle, Provenance::default()).await
+}
+
+/// Stores the secret of a file. It keeps its readers; all nodes can read a new one.
+pub async fn replace(context: &Context, key: &str, value: &[u8], from: Provenance) -> Result<()> {
+    let last = context.record(key).await?.and_then(|last| SealedValue::decode(&last.body?).ok());
+    let circle = last.map_or_else(|| circle(&[]), |last| last.circle());
+    seal_as(context, key, value, circle, from).await.map(drop)
+}
+
+async fn seal_as(
+    context: &Context,
+    key: &str,
+    value: &[u8],
+    circle: Circle,
+    from: Provenance,
+) -> Result<Vec<String>> {
     if let Some(Key::Sealed(namespace, _)) = Key::parse(key) {
         check_namespace(namespace)?;
     }
     let ring = context.trust().await?;
     let last = context.record(key).await?;
-    let record = sealed(context, &ring, key, last.as_ref(), value, circle).await?;
+    let record = sealed(context, &ring, key, last.as_ref(), value, circle, from).await?;
     let nodes = readers(&record, &ring);
     context.submit(&record).await?;
     Ok(nodes)
@@ -273,6 +301,7 @@ async fn sealed(
     last: Option<&Record>,
     value: &[u8],
     circle: Circle,
+    Provenance { set_ms, is_manual }: Provenance,
 ) -> Result<Record> {
     let Some(Key::Sealed(namespace, name)) = Key::parse(key) else {
         bail!("{key} is not a secret")
@@ -282,6 +311,7 @@ async fn sealed(
     let generation = operator.next_rev(last);
     let bind = Bind { namespace, name, generation };
     let (body, pages) = seal(value, circle, &readers, &bind)?;
+    let body = SealedValue { set_ms, is_manual, ..body };
     for (number, page) in pages.iter().enumerate() {
         let key = format!("{key}/{}", number + 1);
         let last = context.record(&key).await?;
@@ -309,7 +339,7 @@ pub async fn reseal(context: &Context, last: &Record) -> Result<Record> {
     let pages = context.records(&format!("{}/", last.key)).await?;
     let value = open(context, last, &pages)?;
     let circle = SealedValue::decode(last.body.as_deref().unwrap_or_default())?.circle();
-    sealed(context, &ring, &last.key, Some(last), &value, circle).await
+    sealed(context, &ring, &last.key, Some(last), &value, circle, Provenance::of(last)).await
 }
 
 async fn existing(context: &Context, kind: Kind, namespace: &str, name: &str) -> Result<Record> {

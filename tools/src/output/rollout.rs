@@ -122,9 +122,7 @@ pub fn print_summary(outcomes: &[Outcome]) {
         eprintln!("{:width$}  {}", outcome.name(), summary(outcome));
     }
     if outcomes.iter().any(|outcome| outcome.outcome == End::Failed && outcome.generation == 0) {
-        eprintln!(
-            "the submitted apps stay deployed; run the same command again to submit the rest, which skips unchanged apps"
-        );
+        eprintln!("run the same command again to submit the rest, which skips unchanged apps");
     }
 }
 

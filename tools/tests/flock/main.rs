@@ -36,6 +36,7 @@ mod operators;
 mod parity;
 mod projects;
 mod registry;
+mod revisions;
 mod scheduled_backups;
 mod scheduling;
 mod sessions;

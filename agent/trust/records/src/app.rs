@@ -142,8 +142,13 @@ impl Submission {
     /// Whether both come from the same Compose project or Kubernetes manifest.
     #[must_use]
     pub fn is_same_project(&self, other: &Self) -> bool {
-        (&self.namespace, &self.project) == (&other.namespace, &other.project)
-            && !matches!(self.project.as_str(), "" | "-")
+        (&self.namespace, &self.project) == (&other.namespace, &other.project) && self.has_project()
+    }
+
+    /// False for a spec file, and for manifests from a pipe.
+    #[must_use]
+    pub fn has_project(&self) -> bool {
+        !matches!(self.project.as_str(), "" | "-")
     }
 
     /// Whether one of the two names the other as a co-writer of a volume (`NAMESPACE/VOLUME`).

@@ -28,11 +28,19 @@ const PROJECT_COLUMNS: &[Column<Revision>] = &[
     column("ENDED", |it| it.ended.clone()),
     column("WHAT CHANGED", |it| match it.restores {
         Some(revision) => format!("rollback to revision {revision}"),
-        None => per_app(it, |version| &version.description),
+        None => changes(it),
     }),
     wide("AGE", |it| output::age(it.at_ms)),
     wide("WHAT FAILED", |it| per_app(it, |version| &version.fault)),
 ];
+
+fn changes(revision: &Revision) -> String {
+    let deleted = revision.deleted.iter().map(|app| format!("{}: deleted", split_namespace(app).1));
+    let secrets = revision.secrets.iter().map(|name| format!("secret {}", split_namespace(name).1));
+    let parts = [revision.message.clone(), per_app(revision, |version| &version.description)];
+    let parts = parts.into_iter().filter(|part| !part.is_empty()).chain(deleted).chain(secrets);
+    Vec::from_iter(parts).join("; ")
+}
 
 fn per_app(revision: &Revision, text: fn(&Version) -> &String) -> String {
     let apps = revision.apps.iter().filter(|(_, version)| !text(version).is_empty());

@@ -66,11 +66,17 @@ pub fn rolled_back(failed: &Submission) -> Result<Submission> {
 
 /// Returns an earlier version with the state that belongs to the app, not to a version.
 pub fn restored(before: Submission, now: &Submission) -> Submission {
-    let Submission { generation, stopped, run, revision, revision_ms, restores, .. } = *now;
+    let Submission { generation, stopped, retired, run, revision, revision_ms, restores, .. } =
+        *now;
     // The newest decisions about volumes are inherited when it is signed.
     let (origin, files) = (original(&before), BTreeMap::new());
     let before = Submission { revision, revision_ms, restores, ..before };
-    Submission { generation, stopped, run, paused: false, origin, files, ..before }
+    Submission { generation, stopped, retired, run, paused: false, origin, files, ..before }
+}
+
+/// Whether both have the same spec and images.
+pub fn is_same_version(one: &Submission, two: &Submission) -> bool {
+    one.document == two.document && one.digests() == two.digests()
 }
 
 /// Returns the generation in which this version first appeared; a rollback restores an older one.

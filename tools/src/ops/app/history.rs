@@ -1,17 +1,23 @@
 //! The history of an app: its changes and the result of each.
 
+use std::time::Duration;
+
 use anyhow::{Result, bail};
 use client::routes;
-use client::types::{App, Records};
+use client::types::{App, Nodes, Records};
 use gossip::{Record, Trust};
-use records::Submission;
+use records::{Key, Submission};
 use serde::Serialize;
+use tokio::time::timeout;
 
 use super::changes::{Change, changes, summary};
 use super::conflict::differs_only_in_whitespace;
 use super::deployment::{current, serves};
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::failure::missing;
+
+const NODES_ASKED_MAX: usize = 3;
+const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns an earlier generation. It is verified, because signing it again makes it run.
 pub async fn load_generation(
@@ -46,6 +52,25 @@ fn read(record: &Record) -> Option<Submission> {
 pub async fn versions(context: &Context, namespace: &str, app: &str) -> Result<Vec<Record>> {
     let path = routes::app_history(namespace, app);
     context.decode(&context.endpoint.get::<Records>(&path).await?)
+}
+
+/// As [`versions`], with those of some other nodes: one that is new or was down has missed some.
+pub async fn versions_of_all(context: &Context, namespace: &str, app: &str) -> Result<Vec<Record>> {
+    let mut all = versions(context, namespace, app).await?;
+    let Nodes { nodes, answered_by, .. } = context.endpoint.get(&routes::nodes()).await?;
+    let others = nodes.iter().filter(|node| node.state == "alive" && node.name != answered_by);
+    for node in others.take(NODES_ASKED_MAX) {
+        let Ok(endpoint) = context.way_to(&answered_by, &node.name) else { continue };
+        let other = context.at(endpoint);
+        if let Ok(Ok(more)) = timeout(NODE_TIMEOUT, versions(&other, namespace, app)).await {
+            all.extend(more);
+        }
+    }
+    let key = Key::App(namespace, app).to_string();
+    all.retain(|record| *record.key == *key);
+    all.sort_by_key(|record| record.rev);
+    all.dedup_by_key(|record| record.rev);
+    Ok(all)
 }
 
 /// One line of `quelea app history`.
@@ -83,8 +108,17 @@ pub async fn history(context: &Context, app: &str) -> Result<Vec<Version>> {
             context.endpoint
         )));
     }
+    describe(context, (namespace, app), &versions).await
+}
+
+/// Returns one line for each of an app's records.
+pub async fn describe(
+    context: &Context,
+    (namespace, app): (&str, &str),
+    versions: &[Record],
+) -> Result<Vec<Version>> {
     let trust = if context.has_bundle() { Some(context.trust().await?) } else { None };
-    let mut lines = lines(&versions, trust.as_ref().map(|trust| trust as &dyn Trust));
+    let mut lines = lines(versions, trust.as_ref().map(|trust| trust as &dyn Trust));
     let state = current(&mut context.endpoint.kept(), namespace, app).await?;
     if let (Some(newest), Some(record), Some(state)) = (lines.last_mut(), versions.last(), state)
         && state.rev == record.rev
@@ -184,6 +218,7 @@ fn difference(before: &Submission, now: &Submission) -> (String, Vec<Change>, St
     let stopped = match (before.stopped, now.stopped) {
         (false, true) => Some("stopped"),
         (true, false) => Some("started"),
+        _ if now.retired && !before.retired => Some("retired"),
         _ => None,
     };
     let paused = match (before.paused, now.paused) {

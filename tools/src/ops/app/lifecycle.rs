@@ -3,31 +3,30 @@
 use anyhow::{Context as _, Result, bail};
 use client::types::Pod;
 use client::{only, routes};
+use gossip::Record;
 use records::Submission;
 use sched::spec::Kind;
 
-use super::deployment::{Deployment, newest, no_app, original, restored};
+use super::deployment::{Deployment, is_same_version, newest, no_app, original, restored};
 use super::history::load_generation;
 use super::outcome::{End, Outcome};
 use super::submit::submit;
 use super::wait::{WaitOptions, wait};
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::deploy::volumes::inventory::check_volumes_exist;
-use crate::ops::values::versions;
+use crate::ops::release::Release;
+use crate::ops::values::{self, versions};
 
 /// Starts a stopped app, or runs one that has ended again.
-pub async fn start(context: &Context, app: &str, options: &WaitOptions) -> Result<Outcome> {
+pub async fn start(
+    context: &Context,
+    app: &str,
+    force: &[String],
+    options: &WaitOptions,
+) -> Result<Outcome> {
     let (namespace, app) = split_namespace(app);
     let now = Deployment::get(context, namespace, app).await?;
-    let has_ended = match now.newest.stopped {
-        // A node that has not seen the stop yet would keep its completed pods.
-        true => {
-            let pods = only(&routes::pods(), namespace, app);
-            context.endpoint.get::<Vec<Pod>>(&pods).await?.iter().any(|pod| pod.over)
-        }
-        false => matches!(now.phase(), "completed" | "failed"),
-    };
-    if !now.newest.stopped && !has_ended {
+    if !now.newest.stopped && !matches!(now.phase(), "completed" | "failed") {
         let state = now.status.as_ref().filter(|status| status.serving() < status.desired);
         let state = state.map_or_else(String::new, |status| {
             let (ready, desired) = (status.serving(), status.desired);
@@ -38,24 +37,54 @@ pub async fn start(context: &Context, app: &str, options: &WaitOptions) -> Resul
         context.note(format!("{namespace}/{app} is not stopped{state}"));
         return Ok(Outcome::unchanged(&now.newest));
     }
+    let mut release = Release::of_app(context, started(context, &now).await?).await?;
+    release.check(context, force)?;
+    release.refresh_configs(context).await?;
+    apply_and_wait(context, options, &release).await
+}
+
+/// The version that starts an app which is stopped or has ended.
+///
+/// # Errors
+/// One of its volumes is gone.
+pub async fn started(context: &Context, now: &Deployment) -> Result<Submission> {
+    let Submission { namespace, app, stopped, .. } = &now.newest;
     let mut submission = Submission { stopped: false, ..now.in_effect()? };
-    if has_ended {
+    let pods = only(&routes::pods(), namespace, app);
+    // A node that has not seen the stop yet would keep its completed pods.
+    if !stopped || context.endpoint.get::<Vec<Pod>>(&pods).await?.iter().any(|pod| pod.over) {
         (submission.restarted_ms, submission.paused) = (now.restart_ms(), false);
     }
     let cannot = || format!("cannot start {namespace}/{app}");
     check_volumes_exist(context, &submission).await.with_context(cannot)?;
-    versions::refresh(context, &mut submission).await?;
-    submit_and_wait(context, options, submission).await
+    Ok(submission)
 }
 
-/// Submits a change and waits for it as `options` say.
+/// Submits a change that leaves an app's mounts as they are, and waits as `options` say.
 pub(super) async fn submit_and_wait(
     context: &Context,
     options: &WaitOptions,
     submission: Submission,
 ) -> Result<Outcome> {
     let is_stopped = submission.stopped;
-    let ours = submit(context, submission).await?;
+    wait_unless_stopped(context, options, submit(context, submission).await?, is_stopped).await
+}
+
+async fn apply_and_wait(
+    context: &Context,
+    options: &WaitOptions,
+    release: &Release,
+) -> Result<Outcome> {
+    let ours = release.apply_one(context, options.timeout).await?;
+    wait_unless_stopped(context, options, ours, release.updates().all(|it| it.stopped)).await
+}
+
+async fn wait_unless_stopped(
+    context: &Context,
+    options: &WaitOptions,
+    ours: Record,
+    is_stopped: bool,
+) -> Result<Outcome> {
     if is_stopped {
         let outcome = Outcome::of(&ours, End::Stopped);
         let name = outcome.name();
@@ -100,6 +129,7 @@ pub async fn rollback(
     context: &Context,
     app: &str,
     generation: Option<u64>,
+    force: &[String],
     options: &WaitOptions,
 ) -> Result<Outcome> {
     let (namespace, app) = split_namespace(app);
@@ -112,24 +142,30 @@ pub async fn rollback(
             )
         })?,
     };
-    if before.document == now.document && before.digests() == now.digests() {
+    if is_same_version(&before, &now) {
         bail!(
             "{namespace}/{app} is already the same as generation {}; `quelea app history {namespace}/{app}` lists the others",
             before.generation
         );
     }
-    let cannot =
-        || format!("cannot roll {namespace}/{app} back to generation {}", before.generation);
+    let target = before.generation;
+    let cannot = || format!("cannot roll {namespace}/{app} back to generation {target}");
     check_volumes_exist(context, &before).await.with_context(cannot)?;
     let configs = versions::needed_by(context, &before).await.with_context(cannot)?;
-    versions::restore(context, namespace, &configs).await?;
-    context.note(format!("rolling {namespace}/{app} back to generation {}", before.generation));
+    if let Ok(spec) = before.spec() {
+        values::requirements(context, &spec).await.with_context(cannot)?;
+    }
     let mut submission = restored(before, &now);
     if generation.is_some() {
         // The next rollback then returns to the version that this one leaves.
         submission.origin = 0;
     }
-    submit_and_wait(context, options, submission).await
+    let release = Release::of_app(context, submission).await?;
+    release.check_conflicts(context).await.with_context(cannot)?;
+    release.check(context, force).with_context(cannot)?;
+    context.note(format!("rolling {namespace}/{app} back to generation {target}"));
+    versions::restore(context, namespace, &configs).await?;
+    apply_and_wait(context, options, &release).await
 }
 
 /// Returns the last healthy version before the current one. After a rollback this is older than the
@@ -141,7 +177,7 @@ async fn previous(context: &Context, now: &Submission) -> Result<Option<Submissi
             from = load_generation(context, &now.namespace, &now.app, from.origin, false).await?.1;
         }
         let Some(before) = from.fallback()? else { return Ok(None) };
-        if before.document != now.document || before.digests() != now.digests() {
+        if !is_same_version(&before, now) {
             return Ok(Some(before));
         }
         // A restart, pause or rollback repeats a version. Only the original record names its

@@ -110,6 +110,11 @@ impl Outcome {
         Self { namespace, app, outcome, reason, code: Some(code), ..Self::default() }
     }
 
+    /// Whether the app has done what was asked, as far as the command has waited.
+    pub fn is_success(&self) -> bool {
+        !matches!(self.outcome, End::Failed | End::Undone | End::Paused | End::Undecided)
+    }
+
     /// `NAMESPACE/APP`.
     pub fn name(&self) -> String {
         format!("{}/{}", self.namespace, self.app)

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use gossip::Record;
+use planner::{Plan, Removal, Secret, SecretChange, Wanted};
 use records::Key;
 use sched::Spec;
 use serde::Serialize;
@@ -13,9 +14,11 @@ use super::deployment::no_app;
 use super::stack::{self, Member};
 use super::stop::gone;
 use crate::ops::context::{Context, split_namespace};
-use crate::ops::failure::missing;
+use crate::ops::failure::{Code, missing};
+use crate::ops::project::revisions;
+use crate::ops::release::{Release, State};
 use crate::ops::specs::foreign::ComposeOptions;
-use crate::ops::values::versions;
+use crate::ops::values::{self, versions};
 
 /// The objects that `quelea rm` deleted, each as `NAMESPACE/NAME`.
 #[derive(Debug, Default, Serialize)]
@@ -131,6 +134,34 @@ impl Selection {
         Ok(Self { apps, values, namespace: Some(namespace.to_owned()) })
     }
 
+    /// Its secrets, for the planner.
+    pub fn secrets(&self, change: SecretChange) -> impl Iterator<Item = Secret> {
+        self.values.iter().filter_map(move |record| values::planned(record, change))
+    }
+
+    /// Deletes the values that the plan does not keep, and returns the names of those secrets.
+    pub async fn delete_values(&self, context: &Context, plan: &Plan) -> Result<Vec<String>> {
+        let (mut sealed, mut namespaces) = (Vec::new(), BTreeSet::new());
+        for last in &self.values {
+            match Key::parse(&last.key) {
+                Some(Key::Sealed(namespace, name)) => match format!("{namespace}/{name}") {
+                    name if plan.kept_secrets.contains(&name) => continue,
+                    name => sealed.push(name),
+                },
+                Some(Key::Config(namespace, _)) => drop(namespaces.insert(namespace)),
+                _ => {}
+            }
+            let tombstone = context.operator()?.record(&last.key, Some(last), None);
+            context.submit(&tombstone).await.with_context(|| {
+                format!("{} was not deleted; run `quelea rm` again to continue", last.key)
+            })?;
+        }
+        for namespace in namespaces {
+            versions::prune(context, namespace).await?;
+        }
+        Ok(sealed)
+    }
+
     /// Returns the numbers of apps and of other records.
     #[must_use]
     pub fn counts(&self) -> (usize, usize) {
@@ -154,49 +185,26 @@ pub async fn remove(
     selection: &Selection,
     timeout: Option<Duration>,
 ) -> Result<Deletions> {
-    let operator = context.operator()?;
-    let delete = async |last: &Record| {
-        context.submit(&operator.record(&last.key, Some(last), None)).await.with_context(|| {
-            format!("{} was not deleted; run `quelea rm` again to continue", last.key)
-        })
+    let removals = selection.apps.iter().map(|app| (app.name(), Removal::Delete)).collect();
+    // The operator has confirmed the deletion of a namespace's secrets.
+    let secrets = selection.secrets(SecretChange::Delete).filter(|_| selection.namespace.is_none());
+    let wanted = Wanted { removals, secrets: secrets.collect(), ..Wanted::default() };
+    let release = Release::new(State::new(selection.apps.clone(), Vec::new())?, wanted);
+    release.check(context, &[])?;
+    let waited = match release.apply(context, timeout).await {
+        Err(error) if Code::of(&error) != Code::Undecided => return Err(error),
+        applied => applied,
     };
-    // A pod that does not terminate holds up the deletions only once.
-    let (mut removed, mut waited) = (Deletions::default(), Ok(()));
-    for group in stack::stop_order(selection.apps.clone()) {
-        for member in &group {
-            delete(&member.record).await?;
-            removed.apps.push(member.name());
-            let volumes = member.spec.iter().flat_map(Spec::named_volumes);
-            removed
-                .kept_volumes
-                .extend(volumes.map(|(it, _)| format!("{}/{}", it.namespace, it.app)));
-        }
-        for Member { submission, .. } in &group {
-            if let (Some(timeout), Ok(())) = (timeout, &waited) {
-                waited =
-                    gone(context, &submission.namespace, Some(&submission.app), timeout.as_secs())
-                        .await;
-            }
-        }
-    }
-    let mut namespaces = BTreeSet::new();
-    for last in &selection.values {
-        delete(last).await?;
-        match Key::parse(&last.key) {
-            Some(Key::Sealed(namespace, name)) => {
-                removed.sealed.push(format!("{namespace}/{name}"))
-            }
-            Some(Key::Config(namespace, _)) => drop(namespaces.insert(namespace)),
-            _ => {}
-        }
-    }
-    for namespace in namespaces {
-        versions::prune(context, namespace).await?;
+    let sealed = selection.delete_values(context, &release.plan).await?;
+    let namespaces = selection.apps.iter().map(|app| app.submission.namespace.as_str());
+    for namespace in BTreeSet::from_iter(namespaces) {
+        revisions::prune(context, namespace).await?;
     }
     waited?;
     if let (Some(namespace), Some(timeout)) = (&selection.namespace, timeout) {
         gone(context, namespace, None, timeout.as_secs()).await?;
     }
-    removed.apps.sort();
-    Ok(removed)
+    let volumes = selection.apps.iter().flat_map(|app| &app.spec).flat_map(Spec::named_volumes);
+    let kept_volumes = volumes.map(|(it, _)| format!("{}/{}", it.namespace, it.app)).collect();
+    Ok(Deletions { apps: release.plan.removals.into_keys().collect(), sealed, kept_volumes })
 }

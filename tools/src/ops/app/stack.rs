@@ -1,4 +1,4 @@
-//! Stacks: the apps of one namespace or one file, and the order among them.
+//! Stacks: the apps of one namespace or one file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -119,14 +119,6 @@ impl Member {
     pub fn is_in(&self, change: &Change) -> bool {
         change.sources.iter().any(|source| source.app() == self.name())
     }
-
-    fn needs(&self, other: &Self) -> bool {
-        let Submission { namespace, app, .. } = &other.submission;
-        let is_listed = self.spec.as_ref().is_some_and(|spec| spec.before.contains(app));
-        // Any app may use a further name of its dependency.
-        self.submission.namespace == *namespace
-            && (is_listed || (self.has_pods() && !other.has_pods()))
-    }
 }
 
 /// The apps of these namespaces.
@@ -138,11 +130,6 @@ pub async fn members(context: &Context, namespaces: BTreeSet<&str>) -> Result<Ve
         );
     }
     Ok(found)
-}
-
-/// The number of the next deployment that changes some of these apps.
-pub fn next_revision(members: &[Member]) -> u64 {
-    members.iter().map(|member| member.submission.revision).max().unwrap_or(0) + 1
 }
 
 /// Those of the apps that have left the change's files. A service in a disabled profile has not.
@@ -166,17 +153,21 @@ pub fn orphan_warning(app: &str) -> String {
     )
 }
 
-/// Groups apps for stopping: none is in an earlier group than an app that depends on it. Apps in a
-/// cycle are in one group.
-pub fn stop_order(mut members: Vec<Member>) -> Vec<Vec<Member>> {
-    let mut groups = Vec::new();
-    while !members.is_empty() {
-        let needed =
-            Vec::from_iter(members.iter().map(|it| members.iter().any(|other| other.needs(it))));
-        let (is_cycle, mut needed) = (!needed.contains(&false), needed.into_iter());
-        groups.push(members.extract_if(.., |_| is_cycle || needed.next() == Some(false)).collect());
-    }
-    groups
+/// Names the apps that stay behind when the change takes over others of their file, as after that
+/// file was renamed. They are no orphans, because the file may still be in use.
+pub fn strays(members: &[Member], change: &Change) -> Vec<String> {
+    let (moved, rest): (Vec<_>, Vec<_>) =
+        members.iter().filter(|it| !it.is_from(change)).partition(|it| it.is_in(change));
+    let is_stray =
+        |it: &&Member| moved.iter().any(|app| app.submission.is_same_project(&it.submission));
+    let warn = |it: &Member| {
+        let (app, file) = (it.name(), &it.submission.project);
+        format!(
+            "{app} came from {file}, is not in this file, and is left as it is; `quelea rm {app}` \
+             deletes it and keeps its volumes"
+        )
+    };
+    rest.into_iter().filter(is_stray).filter(|_| change.stack.is_some()).map(warn).collect()
 }
 
 #[cfg(test)]
@@ -199,23 +190,6 @@ mod tests {
 
     fn names(members: &[Member]) -> String {
         Vec::from_iter(members.iter().map(|it| it.submission.app.as_str())).join(" ")
-    }
-
-    #[test]
-    fn dependencies_and_further_names_stop_last() {
-        let order = |apps: &[(&str, &str)]| {
-            let groups = stop_order(apps.iter().map(|(app, keys)| member(app, "", keys)).collect());
-            Vec::from_iter(groups.iter().map(|group| names(group))).join(", ")
-        };
-        let stack = [
-            ("alias", "service = { apps = [\"app == db\"] }"),
-            ("api", "before = [\"db\"]"),
-            ("db", ""),
-            ("mail", ""),
-            ("proxy", "before = [\"api\", \"gone\"]"),
-        ];
-        assert_eq!(order(&stack), "mail proxy, api, db, alias");
-        assert_eq!(order(&[("a", "before = [\"b\"]"), ("b", "before = [\"a\"]")]), "a b");
     }
 
     #[test]

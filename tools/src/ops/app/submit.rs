@@ -103,6 +103,7 @@ pub async fn submit_with(
     };
     let submission = Submission {
         host_owners: hosts::owners_for(context, &submission).await?,
+        retired: submission.retired && submission.stopped,
         generation,
         address,
         since_ms,

@@ -3,20 +3,20 @@
 use anyhow::{Result, bail};
 use client::{ErrorCode, full, routes};
 use hyper::Method;
+use planner::Removal;
 use records::Submission;
 use sched::Plan;
-use sched::spec::{Container, Kind};
 use serde::Serialize;
 
-use super::resolve::resolve;
 use super::volumes::{Action, UnusedVolume, VolumeChange, VolumePlan, planned_apps};
+use super::wanted::{Proposal, propose};
 use super::{check_admission, constraints, load};
 use crate::ops::app::changes::{Change, changes};
 use crate::ops::app::conflict::difference;
 use crate::ops::app::deployment::newest;
-use crate::ops::app::stack;
 use crate::ops::context::Context;
 use crate::ops::failure::Code;
+use crate::ops::release::Release;
 use crate::ops::specs::{self, Input, Source, ValueState, from_image};
 use crate::ops::values::versions;
 use crate::ops::volumes::named::code_of;
@@ -46,43 +46,39 @@ pub struct View {
 pub struct Preview {
     pub apps: Vec<View>,
     pub volumes: VolumePlan,
-    /// What else would happen, one line each: builds, secrets, configs and orphans.
+    /// What else would happen, one line each: builds, secrets, configs, orphans and hazards.
     pub notes: Vec<String>,
-    /// The orphans that would be deleted.
+    /// The apps that would be deleted.
     deletions: Vec<String>,
+    /// The ports and host names that two of the apps publish.
+    clashes: Vec<String>,
 }
 
 /// Plans each app independently of the others.
 ///
 /// # Errors
-/// A file is invalid, or `quelea run` would refuse it to protect a volume.
+/// A file is invalid, or `quelea run` would refuse it for a hazard.
 pub async fn plan(context: &Context, args: &Input) -> Result<Preview> {
     if specs::are_several(&args.all()) {
         from_image::reject_image_options(args)?;
     }
-    let (mut change, mut volumes) = load(context, args).await?;
+    let (mut change, volumes) = load(context, args).await?;
     volumes.check()?;
     match check_admission(context, &change).await {
         // The plan lists the conflicts.
         Err(error) if code_of(&error) == Some(ErrorCode::Conflict) => {}
         checked => checked?,
     }
-    let mounts = Vec::from_iter(change.specs().map(|spec| {
-        let all = spec.containers.iter().flat_map(|c| c.secrets.iter().chain(&c.configs));
-        Vec::from_iter(all.map(|given| given.name.clone()))
-    }));
-    let mut values = change.plan_values(context).await?;
-    values.retain(|change| !versions::is_version(&change.value.name));
-    let builds = change.stack.as_ref().map_or(&[][..], |stack| &stack.builds);
     constraints::warn_unmet(context, &change.specs().collect::<Vec<_>>()).await?;
-    let mut submissions = Vec::new();
-    for source in &change.sources {
-        let is_built = |c: &Container| builds.iter().any(|build| build.image == c.image);
-        submissions.push(match resolve(context, args, source).await {
-            Err(_) if source.spec.containers.iter().any(is_built) => None,
-            submission => Some(submission?),
-        });
-    }
+    let Proposal { release, unbuilt, orphans, .. } =
+        propose(context, args, &mut change, volumes).await?;
+    let hazards = release.accepted_hazards(&args.compose.force)?;
+    let hazards = Vec::from_iter(hazards.iter().map(|hazard| hazard.effect.clone()));
+    let clashes = release.clashes();
+    let Release { wanted, plan, mut volumes, mut values, .. } = release;
+    values.retain(|it| !versions::is_version(&it.value.name) && it.state != ValueState::Adopted);
+    let built = |app: planner::App| (!unbuilt.contains(&app.name)).then_some(app.submission);
+    let submissions = Vec::from_iter(wanted.apps.into_iter().map(built));
     let resolved = Vec::from_iter(submissions.iter().flatten().cloned());
     match volumes.place(context, planned_apps(&resolved)).await {
         // An operator who may not deploy gets the plan without the nodes of new volumes.
@@ -90,41 +86,31 @@ pub async fn plan(context: &Context, args: &Input) -> Result<Preview> {
         placed => placed?,
     }
     let mut apps = Vec::new();
-    for ((source, submission), mounts) in change.sources.iter().zip(submissions).zip(mounts) {
+    for (source, submission) in change.sources.iter().zip(submissions) {
         let own = values.iter().filter(|it| {
-            let is_mounted = mounts.iter().any(|name| versions::belongs_to(name, &it.value.name));
-            is_mounted
+            let containers = source.spec.containers.iter();
+            let mut mounts = containers.flat_map(|c| c.secrets.iter().chain(&c.configs));
+            mounts.any(|given| versions::belongs_to(&given.name, &it.value.name))
                 && it.value.namespace == source.spec.namespace
                 && it.state != ValueState::Unreadable
         });
         let values = own.map(|change| change.value.name.clone()).collect();
         apps.push(View { values, ..of(context, source, submission, &volumes).await? });
     }
-    let members = if change.stack.is_some() {
-        stack::members(context, change.namespaces()).await?
-    } else {
-        Vec::new()
-    };
-    let mut orphans =
-        Vec::from_iter(stack::orphans(&members, &change).iter().map(stack::Member::name));
-    orphans.retain(|orphan| volumes.deletions().all(|deleted| deleted != orphan));
-    let builds = builds.iter().map(|it| {
+    let builds = change.stack.iter().flat_map(|stack| &stack.builds).map(|it| {
         format!(
             "image {} is built from {}; if it changes, its pods are replaced",
             it.image, it.context
         )
     });
-    let fates = orphans.iter().map(|app| match args.remove_orphans {
-        true => format!("{app} is no longer in the file and is deleted; its volumes are kept"),
-        false => stack::orphan_warning(app),
-    });
-    let notes = builds.chain(values.iter().map(ToString::to_string)).chain(fates).collect();
-    orphans.retain(|_| args.remove_orphans);
-    Ok(Preview { apps, volumes, notes, deletions: orphans })
+    let notes = builds.chain(values.iter().map(ToString::to_string)).chain(orphans).chain(hazards);
+    let deleted = plan.removals.into_iter().filter(|(_, removal)| *removal == Removal::Delete);
+    let deletions = deleted.map(|(app, _)| app).collect();
+    Ok(Preview { apps, volumes, notes: notes.collect(), deletions, clashes })
 }
 
 /// Fails if a planned app cannot be placed, exceeds a quota or conflicts with another app.
-pub fn check(Preview { apps: views, volumes, deletions, .. }: &Preview) -> Result<()> {
+pub fn check(Preview { apps: views, deletions, clashes, .. }: &Preview) -> Result<()> {
     let unplaced = views.iter().filter(|view| view.plan.pending > 0).map(|view| {
         let View { plan, namespace, app, .. } = view;
         let why = plan.why.as_ref().map(ToString::to_string).unwrap_or_default();
@@ -134,13 +120,14 @@ pub fn check(Preview { apps: views, volumes, deletions, .. }: &Preview) -> Resul
     // Another app of the same change may release its port.
     let is_planned = |app: &str| {
         views.iter().any(|v| app == format!("{}/{}", v.namespace, v.app))
-            || volumes.deletions().chain(deletions).any(|deleted| deleted == app)
+            || deletions.iter().any(|deleted| deleted == app)
     };
     let conflicts = views.iter().flat_map(|view| &view.plan.conflicts);
     let conflicts = conflicts.filter(|(app, _)| !is_planned(app)).map(|(_, reason)| reason.clone());
     let over_quota = views.iter().filter(|view| !view.plan.quota.is_empty());
     let over_quota = over_quota.map(|v| format!("{}/{}: {}", v.namespace, v.app, v.plan.quota));
-    let errors: Vec<String> = unplaced.chain(over_quota).chain(conflicts).collect();
+    let errors: Vec<String> =
+        unplaced.chain(over_quota).chain(conflicts).chain(clashes.clone()).collect();
     if !errors.is_empty() {
         bail!("{}", errors.join("\n"));
     }
@@ -162,8 +149,7 @@ async fn of(
     let mut submission = submission.unwrap_or_else(unbuilt);
     submission.require.extend(home.map(|change| format!("node == {}", change.node)));
     let now = newest(context, &spec.namespace, &spec.app).await?;
-    let restarts = source.is_stale && spec.kind != Kind::Job;
-    submission.restarted_ms = if restarts { setup::host::wall_ms() } else { 0 };
+    let restarts = submission.restarted_ms > 0;
     let mut plan = Plan::default();
     if is_resolved {
         plan = context
@@ -188,6 +174,7 @@ async fn of(
     let description = match &now {
         _ if !is_resolved => ": its pods can be planned once its image is built".to_owned(),
         None => " is new".to_owned(),
+        Some(now) if same(now) && restarts && !source.is_stale => ": it starts again".into(),
         Some(now) if same(now) && restarts => {
             ": a secret or config that it reads at start changes".into()
         }

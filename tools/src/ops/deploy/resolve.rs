@@ -37,7 +37,7 @@ pub(in crate::ops) async fn resolve(
         records.push(image);
         images.insert(container.image.clone(), record);
     }
-    let mut require = values::requirements(context, spec).await?;
+    let mut require = values::requirements(context, &source.with_stored_values()).await?;
     require.extend(architecture_constraint(&architectures(context, &[]).await, &records));
     Ok(Submission {
         namespace: spec.namespace.clone(),

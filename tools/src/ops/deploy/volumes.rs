@@ -1,4 +1,4 @@
-//! What a deployment does about volumes: it creates, adopts and grows named ones, stops apps whose
+//! What a deployment does about volumes: it creates, adopts and grows named ones, finds apps whose
 //! data others take over, and refuses to put an empty volume in the place of a full one.
 //!
 //! [`inventory`] reads the flock. [`decide`], [`adoption`], [`guard`] and [`takeover`] turn that
@@ -14,13 +14,13 @@ mod replicas;
 mod stack;
 mod takeover;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use client::types::{Nodes, PlaceVolumes, PlannedApp, Volume, VolumeLocation, WantedVolume};
 use client::{ErrorCode, routes};
+use planner::Removal;
 use records::{Submission, Verb};
 use sched::spec::NetworkAccess;
 use sched::spec::units::show_size;
@@ -31,8 +31,6 @@ pub use self::adoption::Keep;
 use self::inventory::Inventory;
 use self::stack::Stack;
 use self::takeover::Predecessor;
-use crate::ops::app::remove::{Selection, remove};
-use crate::ops::app::stop::stop;
 use crate::ops::context::Context;
 use crate::ops::specs::{Change, Input};
 use crate::ops::volumes::classes;
@@ -257,57 +255,29 @@ impl VolumePlan {
         self.changes.iter().filter(is_mounted).cloned().collect()
     }
 
-    /// The apps (`NAMESPACE/APP`) that are deleted, so that their ports become free.
-    pub fn deletions(&self) -> impl Iterator<Item = &String> {
-        self.predecessors.iter().filter(|old| old.is_deleted).map(|old| &old.app)
-    }
-
-    /// Whether a failed update of this app may return to its current spec. It may not if another
-    /// app or a named volume has taken its data over.
+    /// What must become of the predecessors before [`apply`](Self::apply).
     #[must_use]
-    pub fn allows_fallback(&self, submission: &Submission) -> bool {
-        let app = format!("{}/{}", submission.namespace, submission.app);
-        self.predecessors.iter().all(|old| old.app != app)
+    pub fn removals(&self) -> BTreeMap<String, Removal> {
+        let removal = |old: &Predecessor| match (old.is_member, old.is_deleted) {
+            (true, _) => Removal::Stop,
+            (false, false) => Removal::Retire,
+            (false, true) => Removal::Delete,
+        };
+        self.predecessors.iter().map(|old| (old.app.clone(), removal(old))).collect()
     }
 
-    /// Prepares the volumes for these submissions. `timeout` limits the wait for each app to stop.
+    /// Names the data that is left behind, and the apps that stop first.
+    pub fn report(&self, context: &Context) {
+        self.unused.iter().for_each(|unused| context.note(unused));
+        self.predecessors.iter().filter(|old| !old.is_stopped).for_each(|old| context.note(old));
+    }
+
+    /// Prepares the volumes for these submissions.
     ///
     /// # Errors
     /// A step failed. No data is lost, and the same command continues.
-    pub async fn apply(
-        &self,
-        context: &Context,
-        submissions: &[Submission],
-        timeout: Duration,
-    ) -> Result<()> {
-        self.unused.iter().for_each(|unused| context.note(unused));
-        self.carry_out(context, submissions, timeout).await.with_context(|| {
-            let apps: Vec<&str> = self.predecessors.iter().map(|old| &*old.app).collect();
-            match apps.is_empty() {
-                true => "no app was submitted".to_owned(),
-                false => format!(
-                    "no app was submitted, and {} may be stopped; repeat the command to continue",
-                    apps.join(", ")
-                ),
-            }
-        })
-    }
-
-    async fn carry_out(
-        &self,
-        context: &Context,
-        submissions: &[Submission],
-        timeout: Duration,
-    ) -> Result<()> {
+    pub async fn apply(&self, context: &Context, submissions: &[Submission]) -> Result<()> {
         network::add_classes(context, &self.shares).await?;
-        for old in self.predecessors.iter().filter(|old| !old.is_stopped) {
-            context.note(old);
-            stop(context, &old.app, None).await?;
-        }
-        // Also for those that were stopped earlier: their pods may still be terminating.
-        for old in &self.predecessors {
-            stop(context, &old.app, Some(timeout)).await?;
-        }
         if self.requests.is_empty() {
             return Ok(());
         }
@@ -319,19 +289,6 @@ impl VolumePlan {
             let outcome = outcomes.iter().find(|outcome| outcome.owner == change.owner());
             let node = outcome.map_or(&change.node, |outcome| &outcome.node).clone();
             context.note(VolumeChange { node, ..change.clone() });
-        }
-        let stays = |old: &&Predecessor| !old.is_stopped && !old.is_member && !old.is_deleted;
-        for Predecessor { app, .. } in self.predecessors.iter().filter(stays) {
-            context.note(format!(
-                "{app} stays stopped and must not run beside its successor; `quelea rm {app}` \
-                 deletes it and keeps the data"
-            ));
-        }
-        for app in self.deletions() {
-            let selection = Selection::app(context, app).await?;
-            remove(context, &selection, None).await?;
-            context
-                .note(format!("{app} is deleted: its successor publishes its port or host name"));
         }
         Ok(())
     }

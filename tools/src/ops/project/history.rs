@@ -1,28 +1,23 @@
-//! The revisions of a project, and its rollback. A revision is one deployment; the apps that it
-//! changed carry its number, so the histories of the apps add up to that of the project.
+//! The history of a project. The apps that a revision changed carry its number, so their histories
+//! tell what became of it. The stored [revisions](super::revisions) add what no app records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context as _, Result, bail, ensure};
-use gossip::Trust as _;
-use records::Submission;
+use anyhow::Result;
+use gossip::Record;
 use serde::Serialize;
 
-use super::{Project, wait};
-use crate::ops::app::deployment::{restored, rolled_back};
+use super::Project;
+use super::revisions::{Entry, Progress, Revisions};
 use crate::ops::app::history::{self, Version};
-use crate::ops::app::outcome::{End, Outcome};
-use crate::ops::app::stack::{self, Member};
-use crate::ops::app::stop;
-use crate::ops::app::submit::submit;
-use crate::ops::app::wait::WaitOptions;
-use crate::ops::context::Context;
-use crate::ops::deploy::volumes::inventory::check_volumes_exist;
+use crate::ops::app::stack::Member;
+use crate::ops::context::{Context, split_namespace};
 use crate::ops::failure::missing;
-use crate::ops::values::{self, versions};
 
-/// The results of an app's version that make its revision a failed one.
-const FAILURES: [&str; 4] = ["undone", "paused", "failed", "unserved"];
+/// The results that make a revision a failed one.
+const FAILURES: [&str; 6] = ["undone", "partial", "interrupted", "paused", "failed", "unserved"];
+/// The results of an app's version that say nothing against its revision.
+const SUCCESSES: [&str; 6] = ["served", "completed", "scheduled", "stopped", "deleted", ""];
 
 /// One line of a project's history.
 #[derive(Debug, Default, Serialize)]
@@ -30,52 +25,50 @@ pub struct Revision {
     pub revision: u64,
     pub at_ms: u64,
     pub operator: String,
-    /// `served`, or the result of an app that has not.
+    /// `served`, `interrupted`, `partial` if only some of it was undone, or the result of an app that has not.
     pub ended: String,
     /// For a rollback, the revision that it restored.
     pub restores: Option<u64>,
     /// By `NAMESPACE/APP`, the version that it made.
     pub apps: BTreeMap<String, Version>,
+    /// From `--message`.
+    pub message: String,
+    /// The apps that it deleted.
+    pub deleted: BTreeSet<String>,
+    /// The secrets that it replaced.
+    pub secrets: BTreeSet<String>,
 }
 
-/// The versions of an app since it was last created, oldest first, each with whether a current
-/// operator has signed it.
-struct Past {
-    member: Member,
-    versions: Vec<(Submission, bool)>,
-}
-
-impl Past {
-    fn was_stopped_by_rollback(&self) -> bool {
-        matches!(&self.versions[..], [.., (before, _), (now, _)]
-            if now.stopped && !before.stopped && now.revision > before.revision)
+impl Revision {
+    fn of(entry: &Entry) -> Self {
+        let Entry {
+            revision, at_ms, operator, message, restores, deleted, changed_secrets, ..
+        } = entry.clone();
+        let (ended, apps, secrets) = ("served".into(), BTreeMap::new(), changed_secrets);
+        Self { revision, at_ms, operator, ended, restores, apps, message, deleted, secrets }
     }
 
-    /// The version that was in effect at the end of a revision; `None` if the app did not exist.
-    fn at(&self, revision: u64) -> Result<Option<Submission>> {
-        let name = self.member.name();
-        let Some(at) = self.versions.iter().rposition(|(it, _)| it.revision <= revision) else {
-            let is_new = self.versions.first().is_some_and(|(it, _)| it.generation == 1);
-            ensure!(
-                is_new,
-                "the history of {name} does not reach back that far; try another node with --node"
-            );
-            return Ok(None);
+    /// Corrects the result that its apps suggest. It is undone only if no app runs it.
+    fn conclude(&mut self, progress: Option<Progress>) {
+        let results = || self.apps.values().map(|version| version.ended.as_str());
+        let has_remains = results().any(|ended| ended != "undone")
+            || !(self.deleted.is_empty() && self.secrets.is_empty());
+        let ended = match progress {
+            Some(Progress::Begun) => "interrupted",
+            Some(Progress::Undone) => "undone",
+            Some(Progress::Partial) => "partial",
+            _ if self.ended == "undone" && has_remains => "partial",
+            // A deleted app has not recorded its result.
+            Some(Progress::Failed) if results().any(|ended| ended == "deleted") => "failed",
+            _ => return,
         };
-        let (version, is_verified) = &self.versions[at];
-        ensure!(
-            *is_verified,
-            "generation {} of {name} was signed by a former operator; run the old file again",
-            version.generation
-        );
-        let is_undone = self.versions.get(at + 1).is_some_and(|(next, _)| next.ended == "undone");
-        if is_undone { rolled_back(version) } else { Ok(version.clone()) }.map(Some)
+        self.ended = ended.into();
     }
 }
 
 /// The revision that a rollback returns to: the last good one before the one in effect. 0 is what
 /// was deployed before revisions were counted.
-fn previous(revisions: &[Revision], has_zero: bool) -> Option<u64> {
+pub(super) fn previous(revisions: &[Revision], has_zero: bool) -> Option<u64> {
     let mut current = revisions.last()?.revision;
     let restored = |number| revisions.iter().find(|it| it.revision == number)?.restores;
     while let Some(earlier) = restored(current).filter(|earlier| *earlier < current) {
@@ -87,23 +80,10 @@ fn previous(revisions: &[Revision], has_zero: bool) -> Option<u64> {
 }
 
 impl Project {
-    async fn pasts(&self, context: &Context) -> Result<Vec<Past>> {
-        let (trust, mut pasts) = (context.trust().await?, Vec::new());
-        for member in self.start_order().filter(|member| member.submission.revision > 0) {
-            let Submission { namespace, app, .. } = &member.submission;
-            let records = history::versions(context, namespace, app).await?;
-            let own = records.rsplit(gossip::Record::is_tombstone).next().unwrap_or_default();
-            let read = |it: &gossip::Record| {
-                Some((Submission::from_body(it.body.as_deref()?).ok()?, trust.admits(it)))
-            };
-            pasts.push(Past { versions: own.iter().filter_map(read).collect(), member });
-        }
-        Ok(pasts)
-    }
-
     /// Returns the revisions, oldest first.
     pub async fn history(&self, context: &Context) -> Result<Vec<Revision>> {
-        let revisions = revisions(context, &self.pasts(context).await?).await?;
+        let stored = Revisions::read(context, self.namespaces()).await?;
+        let (revisions, _) = self.revisions(context, &stored).await?;
         if revisions.is_empty() {
             return Err(missing(format!(
                 "{} has no revisions yet; they are counted from the next `quelea run` of its file",
@@ -113,122 +93,64 @@ impl Project {
         Ok(revisions)
     }
 
-    /// Rolls the apps that have changed since a revision back, and stops those that were added.
-    /// Nothing is submitted unless all can be.
-    pub async fn rollback(
+    /// Also returns whether an app has a version from before the first revision.
+    pub(super) async fn revisions(
         &self,
         context: &Context,
-        revision: Option<u64>,
-        options: &WaitOptions,
-    ) -> Result<Vec<Outcome>> {
-        let (name, mut pasts) = (&self.name, self.pasts(context).await?);
-        let revisions = revisions(context, &pasts).await?;
-        let has_zero = pasts.iter().flat_map(|past| &past.versions).any(|(it, _)| it.revision == 0);
-        let target = revision.or_else(|| previous(&revisions, has_zero)).with_context(|| {
-            format!("no earlier revision of {name} is known to have been healthy: pick one from `quelea app history {name}` and pass --revision")
-        })?;
-        if !(revisions.iter().any(|it| it.revision == target) || (target == 0 && has_zero)) {
-            return Err(missing(format!(
-                "{name} has no revision {target}; see `quelea app history {name}`"
-            )));
-        }
-        pasts.retain(|past| past.member.submission.revision > target);
-        if pasts.is_empty() {
-            bail!("{name} has not changed since revision {target}");
-        }
-        let cannot = || format!("cannot roll {name} back to revision {target}");
-        let (mut restorations, mut added) = (Vec::new(), Vec::new());
-        for past in &pasts {
-            let Some(version) = past.at(target).with_context(cannot)? else {
-                added.push(past.member.clone());
-                continue;
-            };
-            let check = async || {
-                check_volumes_exist(context, &version).await?;
-                let configs = versions::needed_by(context, &version).await?;
-                if let Ok(spec) = version.spec() {
-                    values::requirements(context, &spec).await?;
+        stored: &Revisions,
+    ) -> Result<(Vec<Revision>, bool)> {
+        let own =
+            stored.entries.values().filter(|it| it.projects.iter().any(|file| self.includes(file)));
+        let mut revisions =
+            BTreeMap::from_iter(own.map(|entry| (entry.revision, Revision::of(entry))));
+        let members = self.members.iter().filter(|member| member.submission.revision > 0);
+        let mut names = BTreeSet::from_iter(members.map(Member::name));
+        names.extend(revisions.values().flat_map(|revision| revision.deleted.clone()));
+        let mut has_zero = false;
+        for name in &names {
+            let (namespace, app) = split_namespace(name);
+            let records = history::versions_of_all(context, namespace, app).await?;
+            let lines = history::describe(context, (namespace, app), &records).await?;
+            let deletion = records.iter().rposition(Record::is_tombstone);
+            for (at, (record, line)) in records.into_iter().zip(lines).enumerate() {
+                let Some(member) = Member::of(record) else { continue };
+                let (version, entry) =
+                    (&member.submission, stored.entries.get(&member.submission.revision));
+                // A project that was deleted and deployed again counts from 1 again.
+                if Some(at) < deletion && entry.is_none_or(|it| version.revision_ms < it.at_ms) {
+                    continue;
                 }
-                anyhow::Ok(configs)
-            };
-            let configs = check().await.context(past.member.name()).with_context(cannot)?;
-            restorations.push((restored(version, &past.member.submission), configs));
-        }
-        context.note(format!("rolling {name} back to revision {target}"));
-        let namespaces = self.members.iter().map(|it| it.submission.namespace.as_str()).collect();
-        let revision = stack::next_revision(&stack::members(context, namespaces).await?);
-        for (version, configs) in &restorations {
-            versions::restore(context, &version.namespace, configs).await?;
-        }
-        let (revision_ms, restores) = (setup::host::wall_ms(), Some(target));
-        let (mut submitted, mut stopped) = (Vec::new(), Vec::new());
-        // They go first, because they may hold a port or a volume of the restored apps.
-        for member in
-            stack::stop_order(added).into_iter().flatten().filter(|it| !it.submission.stopped)
-        {
-            context.note(format!("{} was added after revision {target}", member.name()));
-            let ours = submit(
-                context,
-                Submission { stopped: true, revision, revision_ms, restores, ..member.submission },
-            )
-            .await?;
-            let outcome = Outcome::of(&ours, End::Stopped);
-            stop::gone(context, &outcome.namespace, Some(&outcome.app), options.timeout.as_secs())
-                .await?;
-            stopped.push(outcome);
-        }
-        for (version, _) in restorations {
-            // An app that an earlier rollback has stopped belongs to this revision again.
-            let is_idle = pasts.iter().any(|past| {
-                past.member.submission.app == version.app && past.was_stopped_by_rollback()
-            });
-            let is_stopped = version.stopped && !is_idle;
-            let version = Submission {
-                stopped: is_stopped,
-                origin: 0,
-                revision,
-                revision_ms,
-                restores,
-                ..version
-            };
-            let outcome = Outcome::of(&submit(context, version).await?, End::Stopped);
-            if is_stopped { &mut stopped } else { &mut submitted }.push(outcome);
-        }
-        stopped.extend(wait(context, options, &submitted).await?);
-        Ok(stopped)
-    }
-}
-
-async fn revisions(context: &Context, pasts: &[Past]) -> Result<Vec<Revision>> {
-    let mut revisions: BTreeMap<u64, Revision> = BTreeMap::new();
-    for past in pasts {
-        let (name, mut seen) = (past.member.name(), 0);
-        let mut lines = history::history(context, &name).await?;
-        for (version, _) in &past.versions {
-            if std::mem::replace(&mut seen, version.revision) >= version.revision {
-                continue;
+                if version.revision == 0 {
+                    has_zero = true;
+                    continue;
+                }
+                let revision = revisions.entry(version.revision).or_insert_with(|| {
+                    let (revision, at_ms, restores) =
+                        (version.revision, version.revision_ms, version.restores);
+                    let operator = line.operator.clone();
+                    Revision::of(entry.unwrap_or(&Entry {
+                        revision,
+                        at_ms,
+                        operator,
+                        restores,
+                        ..Entry::default()
+                    }))
+                });
+                if revision.apps.contains_key(name) {
+                    continue;
+                }
+                let is_fine = SUCCESSES.contains(&&*line.ended) || !member.has_pods();
+                if !is_fine && !FAILURES.contains(&&*revision.ended) {
+                    revision.ended.clone_from(&line.ended);
+                }
+                revision.apps.insert(name.clone(), line);
             }
-            let since_creation = lines.iter().rposition(|line| line.generation == 0).unwrap_or(0);
-            let at =
-                lines[since_creation..].iter().position(|it| it.generation == version.generation);
-            let Some(line) = at.map(|at| lines.remove(since_creation + at)) else { continue };
-            let revision = revisions.entry(version.revision).or_insert_with(|| Revision {
-                revision: version.revision,
-                at_ms: version.revision_ms,
-                operator: line.operator.clone(),
-                ended: "served".into(),
-                restores: version.restores,
-                apps: BTreeMap::new(),
-            });
-            let is_fine =
-                ["served", "completed", "scheduled", "stopped", ""].contains(&&*line.ended);
-            if !is_fine && past.member.has_pods() && !FAILURES.contains(&&*revision.ended) {
-                revision.ended.clone_from(&line.ended);
-            }
-            revision.apps.insert(name.clone(), line);
         }
+        for (number, revision) in &mut revisions {
+            revision.conclude(stored.entries.get(number).map(|entry| entry.progress));
+        }
+        Ok((revisions.into_values().collect(), has_zero))
     }
-    Ok(revisions.into_values().collect())
 }
 
 #[cfg(test)]

@@ -109,6 +109,11 @@ pub async fn recover(context: &Context, request: &Request) -> Result<Summary> {
         failures.join("\n")
     );
     summary.records += sign_anew(context, "t/", &records).await?;
+    let wanted = pending.values().cloned().map(planner::App::wanted).collect();
+    let plan = planner::plan(&[], &planner::Wanted { apps: wanted, ..planner::Wanted::default() });
+    for hazard in plan.hazards.iter().filter(|hazard| hazard.is_refused(&[])) {
+        summary.stop(&hazard.object, &hazard.effect);
+    }
     for (name, mut app) in pending {
         // One that was stopped anyway is no less complete than before.
         if let Some(reason) = summary.stopped.get(&name).filter(|_| app.stopped) {

@@ -1,26 +1,29 @@
-//! The dependencies of a Compose file's apps: images, secrets and configs.
+//! The secrets and configs that come with a Compose or Kubernetes file.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use compose::{Conversion, ValueObject};
+use gossip::Record;
+use planner::{Secret, SecretChange};
 use records::{ConfigObject, Key, MissingRight, Right, Verb};
-use sched::{Spec, spec};
+use sched::Spec;
 
 use super::Source;
 use crate::ops::context::Context;
 use crate::ops::failure::{Code, failure};
-use crate::ops::image::resolve::Pull;
-use crate::ops::values::{self, versions};
+use crate::ops::values::{self, Provenance, versions};
 
-/// A secret or config of a file that the flock does not have like this.
-#[derive(Debug)]
+/// A secret or config of a file, compared with the stored one.
 pub struct ValueChange {
     pub value: ValueObject,
     pub state: ValueState,
     /// Why it is [`ValueState::Forbidden`].
     refusal: Option<MissingRight>,
+    /// The stored record, and its value if this operator can read it.
+    last: Option<Record>,
+    old: Option<Vec<u8>>,
 }
 
 /// What a deployment does with a value.
@@ -28,6 +31,9 @@ pub struct ValueChange {
 pub enum ValueState {
     New,
     Changed,
+    Unchanged,
+    /// The file has caught up with a secret that was set by hand, and may change it from now on.
+    Adopted,
     /// The secret exists, but this operator may neither compare nor replace it. It is kept.
     Unreadable,
     /// This operator may not store the secret.
@@ -35,6 +41,37 @@ pub enum ValueState {
 }
 
 impl ValueChange {
+    pub(super) fn is_stored(&self) -> bool {
+        self.last.is_some()
+    }
+
+    /// The stored secret that it replaces, for the planner.
+    #[must_use]
+    pub fn replaced_secret(&self) -> Option<Secret> {
+        let last = self.last.as_ref().filter(|_| self.state == ValueState::Changed)?;
+        let is_empty = self.value.bytes.trim_ascii().is_empty();
+        values::planned(last, if is_empty { SecretChange::Empty } else { SecretChange::Replace })
+    }
+
+    /// The change that brings the replaced value back.
+    #[must_use]
+    pub fn reversed(&self) -> Option<Self> {
+        let bytes = self.old.clone().filter(|_| self.state == ValueState::Changed)?;
+        let (value, last, old) =
+            (ValueObject { bytes, ..self.value.clone() }, self.last.clone(), self.old.clone());
+        Some(Self { value, state: ValueState::Changed, refusal: None, last, old })
+    }
+
+    fn provenance(&self) -> Provenance {
+        match self.last.as_ref().map(Provenance::of) {
+            Some(stored) if self.state == ValueState::Adopted => {
+                Provenance { is_manual: false, ..stored }
+            }
+            Some(stored) if self.old.as_ref() == Some(&self.value.bytes) => stored,
+            _ => Provenance::now(false),
+        }
+    }
+
     fn subject(&self) -> String {
         let ValueObject { is_secret, namespace, name, .. } = &self.value;
         format!("{} {namespace}/{name}", if *is_secret { "secret" } else { "config" })
@@ -46,6 +83,7 @@ impl fmt::Display for ValueChange {
         let fate = match self.state {
             ValueState::New => "is new",
             ValueState::Changed => "changes",
+            ValueState::Unchanged | ValueState::Adopted => "is unchanged",
             ValueState::Unreadable => {
                 "is kept as it is: without the grant `secret`, this key can neither compare nor replace it"
             }
@@ -88,7 +126,7 @@ pub(super) fn secrets_of(spec: &Spec, stack: &Conversion) -> Vec<String> {
     BTreeSet::from_iter(own).into_iter().collect()
 }
 
-/// Returns the stack's values that the flock does not have like this.
+/// Compares the stack's values with those of the flock.
 pub(super) async fn compare(context: &Context, stack: &Conversion) -> Result<Vec<ValueChange>> {
     let mut changes = Vec::new();
     for value in &stack.values {
@@ -110,8 +148,13 @@ pub(super) async fn compare(context: &Context, stack: &Conversion) -> Result<Vec
                 ConfigObject::from_body(body).ok().map(|object| object.bytes.to_vec())
             }
         };
-        let state = match (&last, old) {
-            (_, Some(old)) if old == value.bytes => continue,
+        let state = match (&last, &old) {
+            (Some(last), Some(old)) if *old == value.bytes => {
+                match may_store && Provenance::of(last).is_manual {
+                    true => ValueState::Adopted,
+                    false => ValueState::Unchanged,
+                }
+            }
             (Some(_), None) if !may_store => ValueState::Unreadable,
             _ if !may_store => ValueState::Forbidden,
             (None, _) => ValueState::New,
@@ -120,7 +163,7 @@ pub(super) async fn compare(context: &Context, stack: &Conversion) -> Result<Vec
         let limits = if state == ValueState::Forbidden { context.limits().await? } else { None };
         let right = Right::Verb(Verb::Secret, Some(&value.namespace));
         let refusal = limits.and_then(|(name, grants)| grants.require(&name, right).err());
-        changes.push(ValueChange { value: value.clone(), state, refusal });
+        changes.push(ValueChange { value: value.clone(), state, refusal, last, old });
     }
     Ok(changes)
 }
@@ -130,7 +173,7 @@ fn key(ValueObject { is_secret, namespace, name, .. }: &ValueObject) -> String {
 }
 
 /// Refuses a secret that this operator may not store.
-pub(super) fn check_rights(changes: &[ValueChange]) -> Result<()> {
+pub fn check_rights(changes: &[ValueChange]) -> Result<()> {
     match changes.iter().find(|change| change.state == ValueState::Forbidden) {
         Some(change) => Err(failure(Code::Forbidden, format!("{change}; nothing was submitted"))),
         None => Ok(()),
@@ -141,7 +184,7 @@ pub(super) fn check_rights(changes: &[ValueChange]) -> Result<()> {
 ///
 /// # Errors
 /// The flock refuses a value.
-pub(super) async fn store(context: &Context, changes: &[ValueChange]) -> Result<()> {
+pub async fn store_values(context: &Context, changes: &[ValueChange]) -> Result<()> {
     for change in changes {
         let (key, ValueObject { is_secret, name, bytes, .. }) = (key(&change.value), &change.value);
         if change.state == ValueState::Unreadable {
@@ -149,53 +192,38 @@ pub(super) async fn store(context: &Context, changes: &[ValueChange]) -> Result<
             continue;
         }
         if *is_secret {
-            values::seal_for(context, &key, bytes, values::circle(&[])).await?;
+            values::replace(context, &key, bytes, change.provenance()).await?;
         } else {
             let (last, body) =
                 (context.record(&key).await?, ConfigObject { bytes: bytes.clone() }.to_body());
             context.submit(&context.operator()?.record(&key, last.as_ref(), Some(body))).await?;
         }
-        if !versions::is_version(name) {
+        if !versions::is_version(name) && change.state != ValueState::Adopted {
             context.note(format!("stored {} ({} bytes)", change.subject(), bytes.len()));
         }
     }
     Ok(())
 }
 
+fn reads_at_start(spec: &Spec, value: &ValueObject) -> bool {
+    let lists = spec.containers.iter();
+    let mut mounts = lists.flat_map(|c| if value.is_secret { &c.secrets } else { &c.configs });
+    value.namespace == spec.namespace
+        && mounts.any(|given| given.name == value.name && given.is_read_at_start())
+}
+
 /// Whether an app reads a changed value only at start, and so must restart as with Compose.
-pub(super) fn reads(spec: &Spec, changes: &[ValueChange]) -> bool {
-    let changed = changes.iter().filter(|change| change.state == ValueState::Changed);
-    changed.map(|change| &change.value).filter(|it| it.namespace == spec.namespace).any(|value| {
-        let lists = spec.containers.iter();
-        let mut mounts = lists.flat_map(|c| if value.is_secret { &c.secrets } else { &c.configs });
-        mounts.any(|given| given.name == value.name && given.is_read_at_start())
-    })
+#[must_use]
+pub fn reads(spec: &Spec, changes: &[ValueChange]) -> bool {
+    changes.iter().any(|it| it.state == ValueState::Changed && reads_at_start(spec, &it.value))
 }
 
-/// Removes a stack's own values from a spec, so that planning does not require them to exist.
-pub(super) fn leave_out(spec: &mut Spec, stack: &Conversion) {
-    let comes = |is_secret: bool, namespace: &str, given: &spec::ValueMount| {
-        find(stack, is_secret, namespace, &given.name).is_some()
-    };
-    for container in spec.containers.iter_mut() {
-        container.secrets.retain(|given| !comes(true, &spec.namespace, given));
-        container.configs.retain(|given| !comes(false, &spec.namespace, given));
-    }
-}
-
-/// Checks that all images can be resolved.
-///
-/// # Errors
-/// An image is unavailable; the error names its app.
-pub(super) async fn check_images(context: &Context, pull: Pull, sources: &[Source]) -> Result<()> {
-    for source in sources {
-        let mut resolver = source.resolver(context, pull).await;
-        for container in source.spec.containers.iter().filter(|c| c.exec.is_none()) {
-            let found = resolver.resolve(&container.image).await;
-            found.with_context(|| format!("{}; nothing was submitted", source.name))?;
-        }
-    }
-    Ok(())
+/// When the last of the secrets was set that an app reads at start, and that are as in its file.
+pub(super) fn secrets_set_ms(spec: &Spec, changes: &[ValueChange]) -> u64 {
+    let same =
+        changes.iter().filter(|it| matches!(it.state, ValueState::Unchanged | ValueState::Adopted));
+    let read = same.filter(|change| reads_at_start(spec, &change.value));
+    read.filter_map(|it| Some(Provenance::of(it.last.as_ref()?).set_ms)).max().unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -211,7 +239,16 @@ mod tests {
             let (namespace, name, source) =
                 (namespace.into(), name.into(), compose::Source::Inline);
             let value = ValueObject { is_secret, namespace, name, bytes: Vec::new(), source };
-            reads(&spec, &[ValueChange { value, state: ValueState::Changed, refusal: None }])
+            reads(
+                &spec,
+                &[ValueChange {
+                    value,
+                    state: ValueState::Changed,
+                    refusal: None,
+                    last: None,
+                    old: None,
+                }],
+            )
         };
         assert!(reads(false, "shop", "a.conf"));
         for (is_secret, namespace, name) in [

@@ -7,7 +7,7 @@ use sched::spec::NetworkAccess;
 use sched::{Owner, Spec};
 
 use super::inventory::{DeployedApp, local_names};
-use super::stack::{Relation, Stack, app_name, mounts};
+use super::stack::{Relation, Stack, app_name};
 use super::{Action, VolumePlan};
 use crate::ops::specs::Source;
 
@@ -33,7 +33,7 @@ impl fmt::Display for Predecessor {
     }
 }
 
-/// Adds the predecessors to a plan that has its changes, and warns of other apps that go on.
+/// Adds the predecessors to a plan that has its changes.
 pub(super) fn find_predecessors(stack: &Stack<'_>, plan: &mut VolumePlan) {
     for old in &stack.inventory.apps {
         let (app, relation) =
@@ -51,18 +51,7 @@ pub(super) fn find_predecessors(stack: &Stack<'_>, plan: &mut VolumePlan) {
             (None, Some((new, volume))) if relation.is_own() => {
                 format!("{} takes over its volume {volume}", new.app())
             }
-            _ if old.is_stopped => continue,
-            (None, Some((new, volume))) => {
-                if runs_same_image(&old.spec, &new.spec) {
-                    plan.warnings.push(format!(
-                        "{app} also writes to volume {volume}, with the same image as {}; if that \
-                         replaces it, run `quelea stop {app}`",
-                        new.app()
-                    ));
-                }
-                continue;
-            }
-            (None, None) => continue,
+            _ => continue,
         };
         let mut wanted = stack.change.specs().flat_map(|spec| &spec.publish);
         let clashes = wanted.any(|new| old.spec.publish.iter().any(|held| held.clashes(new)));
@@ -118,9 +107,4 @@ fn successor<'a>(stack: &Stack<'a>, old: &DeployedApp) -> Option<(&'a Source, Ow
             stack.change.sources.iter().find(|new| writes(&new.spec, &owner) && begins(new))?;
         Some((new, owner))
     })
-}
-
-fn runs_same_image(old: &Spec, new: &Spec) -> bool {
-    let new = mounts(new);
-    mounts(old).iter().any(|old| new.iter().any(|new| old.has_image_of(new)))
 }

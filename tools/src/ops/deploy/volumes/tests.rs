@@ -217,7 +217,6 @@ fn the_old_app_of_a_renamed_service_is_stopped_but_no_app_of_another_file() {
     assert_eq!(steps(&plan(FILE, service("db", NAMED))), ["stop shop/db"]);
     for other in [plan("other.yaml", service("db", NAMED)), plan(FILE, service("debug", NAMED))] {
         assert!(steps(&other).is_empty());
-        assert!(other.warnings[0].contains("also writes to volume shop/data"));
     }
     let reader = service("db", &["named:data:/data:read_only = true"]);
     assert!(steps(&plan(FILE, reader)).is_empty());
@@ -248,7 +247,7 @@ fn local_data_is_adopted_also_after_edits() {
         let plan = case.plan(&specs);
         assert_eq!(steps(&plan), ADOPTION);
         let db = Submission { namespace: "shop".into(), app: "db".into(), ..Default::default() };
-        assert!(!plan.allows_fallback(&db));
+        assert_eq!(plan.removals()[&format!("{}/{}", db.namespace, db.app)], Removal::Stop);
     }
     assert_eq!(steps(&case.plan_as(None, &[service("db", NAMED)])), ADOPTION, "a spec file");
     let other_app = case.plan_as(None, &[service("web", NAMED)]);

@@ -1,0 +1,143 @@
+//! Turns the operator's files into a planned release, for `quelea run` and `quelea plan` alike.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, ensure};
+use planner::{App, Cause, Removal, SecretChange, Wanted};
+use records::{Key, Submission, Verb};
+use sched::spec::{Container, Kind};
+
+use super::rerun_if_failed;
+use super::resolve::resolve;
+use super::volumes::VolumePlan;
+use crate::ops::app::remove::Selection;
+use crate::ops::app::stack::{self, Member};
+use crate::ops::context::Context;
+use crate::ops::release::{Release, State};
+use crate::ops::specs::{Change, Input, Source, ValueChange};
+
+/// What some files would change.
+pub(super) struct Proposal {
+    pub(super) release: Release,
+    /// The apps whose images have to be built first. Their submissions lack those.
+    pub(super) unbuilt: BTreeSet<String>,
+    /// The values to delete with orphans, once the release has succeeded.
+    pub(super) unused: Selection,
+    /// What becomes of the apps that are not in the files, one line each.
+    pub(super) orphans: Vec<String>,
+}
+
+/// Resolves and plans the files. It changes nothing.
+///
+/// # Errors
+/// An image, secret or config is missing. All such errors are reported.
+pub(super) async fn propose(
+    context: &Context,
+    args: &Input,
+    change: &mut Change,
+    volumes: VolumePlan,
+) -> Result<Proposal> {
+    let state = State::read(context, change.namespaces()).await?;
+    let values = change.plan_values(context).await?;
+    let mut wanted =
+        Wanted { cause: Cause::Files, removals: volumes.removals(), ..Wanted::default() };
+    let (mut unbuilt, mut errors) = (BTreeSet::new(), Vec::new());
+    let builds = change.stack.as_ref().map_or(&[][..], |stack| &stack.builds);
+    let is_built = |it: &Container| builds.iter().any(|build| build.image == it.image);
+    for source in &change.sources {
+        let submission = match submission(context, args, source, &state).await {
+            Ok(submission) => submission,
+            Err(_) if source.spec.containers.iter().any(is_built) => {
+                unbuilt.insert(source.app());
+                let (namespace, app) = (source.spec.namespace.clone(), source.spec.app.clone());
+                let (document, project) = (source.document.clone(), source.project.clone());
+                let level = sched::spec::defaults::LEVEL;
+                Submission { namespace, app, document, project, level, ..Submission::default() }
+            }
+            Err(error) => {
+                errors.push((&source.name, error));
+                continue;
+            }
+        };
+        if state.apps.get(&source.app()).is_some_and(|now| now.has(&submission)) {
+            wanted.unchanged.insert(source.app());
+        }
+        wanted.apps.push(App::wanted(submission));
+    }
+    if errors.len() == 1
+        && let Some((name, error)) = errors.pop()
+    {
+        return Err(error.context(format!("{name}; nothing was submitted")));
+    }
+    let errors = Vec::from_iter(errors.iter().map(|(name, error)| format!("{name}: {error:#}")));
+    ensure!(errors.is_empty(), "{}\nnothing was submitted", errors.join("\n"));
+    if let Some(stack) = &change.stack {
+        let in_full = |app: &String| format!("{}/{app}", stack.namespace);
+        wanted.inactive = stack.inactive.iter().map(in_full).collect();
+        wanted.unpublished = stack.unpublished.iter().map(in_full).collect();
+    }
+    let members = state.members();
+    let (orphans, mut unused) = (stack::orphans(&members, change), Selection::default());
+    if args.remove_orphans && !orphans.is_empty() {
+        wanted.removals.extend(orphans.iter().map(|orphan| (orphan.name(), Removal::Delete)));
+        unused = values_of(context, orphans.clone(), change, &members).await?;
+    }
+    wanted.secrets.extend(values.iter().filter_map(ValueChange::replaced_secret));
+    wanted.secrets.extend(unused.secrets(SecretChange::Prune));
+    let release = Release { volumes, values, ..Release::new(state, wanted) };
+    let fate =
+        |orphan: Member| match (release.removed().find(|it| *it.0 == orphan.name()), orphan.name())
+        {
+            (None, app) => stack::orphan_warning(&app),
+            (Some((_, Removal::Delete)), app) => {
+                format!("{app} is no longer in the file and is deleted; its volumes are kept")
+            }
+            (Some(_), app) => format!("{app} is no longer in the file and is stopped"),
+        };
+    let orphans = orphans.into_iter().map(fate).chain(stack::strays(&members, change)).collect();
+    Ok(Proposal { release, unbuilt, unused, orphans })
+}
+
+async fn submission(
+    context: &Context,
+    args: &Input,
+    source: &Source,
+    state: &State,
+) -> Result<Submission> {
+    let submission = resolve(context, args, source).await?;
+    let now = state.apps.get(&source.app()).map(|now| &now.member.submission);
+    // An interrupted command may have stored a secret, but not restarted its readers.
+    let is_stale = |now: &&Submission| {
+        source.is_stale || source.secrets_set_ms > now.revision_ms.max(now.restarted_ms)
+    };
+    match now.filter(is_stale).filter(|_| source.spec.kind != Kind::Job) {
+        Some(now) => {
+            let after_ms = now.restarted_ms.max(source.secrets_set_ms) + 1;
+            Ok(Submission { restarted_ms: setup::host::wall_ms().max(after_ms), ..submission })
+        }
+        None => rerun_if_failed(context, submission).await,
+    }
+}
+
+/// Selects the values that only these orphans mount, and that the operator may delete.
+async fn values_of(
+    context: &Context,
+    orphans: Vec<Member>,
+    change: &Change,
+    members: &[Member],
+) -> Result<Selection> {
+    let mut selection = Selection::with_values(context, orphans, BTreeSet::new(), members).await?;
+    let (ring, operator) = (context.trust().await?, context.operator()?);
+    selection.keep_values(|key| {
+        let mut values = change.stack.iter().flat_map(|stack| &stack.values);
+        let is_allowed = |namespace| ring.allows(operator.name(), Verb::Secret, Some(namespace));
+        match key {
+            Key::Sealed(namespace, _) if !is_allowed(namespace) => true,
+            Key::Sealed(namespace, name) | Key::Config(namespace, name) => {
+                values.any(|value| value.namespace == namespace && value.name == name)
+            }
+            _ => true,
+        }
+    });
+    Ok(selection)
+}

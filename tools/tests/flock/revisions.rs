@@ -1,0 +1,155 @@
+//! A project's revisions: renames, rollbacks, failed releases, and the hazards that need consent.
+
+use crate::support::Flock;
+
+/// A flock with the project `shop`.
+struct Shop(Flock);
+
+const DATA: &str = "volumes: ['data:/data'], ";
+const PASSWORD: &str = "secrets: [{ source: pw, target: /pw }], ";
+const CRASH: &str = "entrypoint: [/bin/sh, -c, 'exit 1'], ";
+
+impl Shop {
+    fn new(name: &str) -> Self {
+        let flock = Flock::up(name, 1);
+        flock.import_tools();
+        flock.file("pw", "first");
+        Self(flock)
+    }
+
+    /// Writes the file, given each service's name and further keys.
+    fn file(&self, services: &[(&str, &str)]) -> String {
+        let mut text =
+            "name: shop\nvolumes: { data: }\nsecrets: { pw: { file: pw } }\nservices:\n".to_owned();
+        for (name, keys) in services {
+            let image =
+                if keys.contains("image:") { "" } else { "image: tools, command: /bin/hello, " };
+            text += &format!(
+                "  {name}: {{ {keys}{image}stop_grace_period: 1s, \
+                 deploy: {{ update_config: {{ monitor: 2s, failure_action: rollback }} }} }}\n"
+            );
+        }
+        self.0.file("compose.yaml", &text)
+    }
+
+    fn sh(&self, app: &str, script: &str) -> String {
+        self.0.ok(&["exec", &format!("shop/{app}.0"), "--", "/bin/sh", "-c", script])
+    }
+
+    fn runs(&self, app: &str) -> bool {
+        self.0.say(&["exec", &format!("shop/{app}.0"), "--", "/bin/sh", "-c", ":"]).code == 0
+    }
+
+    fn results(&self) -> Vec<String> {
+        let history = self.0.json(&["history", "shop"]);
+        history.as_array().unwrap().iter().map(|it| it["ended"].as_str().unwrap().into()).collect()
+    }
+
+    #[track_caller]
+    fn ends(&self, code: i32, args: &[&str], part: &str) {
+        let said = self.0.say(args);
+        assert!(
+            said.code == code && said.err.contains(part),
+            "{args:?}: {}\n{}",
+            said.code,
+            said.err
+        );
+    }
+
+    /// Both `plan` and `run` refuse the file, and no revision is made.
+    #[track_caller]
+    fn refuses(&self, file: &str, part: &str) {
+        let before = self.results().len();
+        self.ends(1, &["plan", file, "--force", "all"], part);
+        self.ends(1, &["run", file, "--force", "all"], part);
+        assert_eq!(self.results().len(), before);
+    }
+}
+
+#[test]
+fn a_renamed_database_runs_once_through_stops_starts_and_rollbacks() {
+    let shop = Shop::new("renames");
+    shop.0.ok(&["run", &shop.file(&[("db", DATA)]), "--message", "first commit"]);
+    shop.sh("db", "echo 652 >/data/rows");
+    shop.0.ok(&["run", &shop.file(&[("postgres", DATA)])]);
+    shop.0.ok(&["stop", "shop"]);
+    shop.ends(0, &["start", "shop"], "shop/db stays stopped");
+    shop.ends(1, &["start", "shop/db"], "--force writers");
+    assert!(shop.runs("postgres") && !shop.runs("db"));
+
+    shop.0.ok(&["run", &shop.file(&[("store", DATA)]), "--remove-orphans"]);
+    for (back, gone) in [("postgres", "store"), ("db", "postgres")] {
+        shop.0.ok(&["rollback", "shop"]);
+        assert_eq!(shop.sh(back, "cat /data/rows"), "652\n");
+        assert!(!shop.runs(gone));
+    }
+    assert_eq!(shop.0.json(&["history", "shop"])[0]["message"], "first commit");
+    assert_eq!(shop.0.ok(&["config", "ls", "-o", "name"]), "");
+
+    shop.0.ok(&["rm", "--namespace", "shop", "--yes"]);
+    shop.0.ok(&["run", &shop.file(&[("db", DATA)])]);
+    assert_eq!(shop.results(), ["served"]);
+}
+
+#[test]
+fn a_failed_release_is_undone_as_a_whole_or_says_what_stays() {
+    let shop = Shop::new("undo");
+    shop.0.ok(&["run", &shop.file(&[("db", DATA), ("web", ""), ("worker", PASSWORD)])]);
+    shop.0.file("pw", "second");
+    let worker = format!("{PASSWORD}environment: [V=2], ");
+    let file = shop.file(&[("postgres", DATA), ("web", CRASH), ("worker", &worker)]);
+    shop.ends(3, &["run", &file, "--remove-orphans"], "undoing it");
+    assert!(shop.runs("db") && !shop.runs("postgres"));
+    crate::support::eventually("the old worker is the only one", || {
+        shop.0.pods("n1", "shop/worker").len() == 1
+    });
+    assert_eq!(shop.sh("worker", "cat /pw; echo $V"), "first\n");
+
+    let upgraded = format!("{DATA}image: hello, ");
+    let file = shop.file(&[("db", &upgraded), ("web", CRASH), ("worker", PASSWORD)]);
+    shop.ends(3, &["run", &file], "shop/db stays in its new version");
+    assert_eq!(shop.results(), ["served", "undone", "partial"]);
+}
+
+#[test]
+fn a_refused_release_changes_nothing_and_a_rotated_secret_stays() {
+    let shop = Shop::new("hazards");
+    let password = || shop.0.ok(&["secret", "get", "shop/pw"]);
+    let web = |label: &str, more: &str| {
+        let keys =
+            format!("labels: ['traefik.http.routers.web.rule=Host(`shop.test`)'{label}], {more}");
+        shop.file(&[("web", &format!("{keys}{DATA}{PASSWORD}"))])
+    };
+    shop.0.ok(&[
+        "run",
+        "tools",
+        "--name",
+        "other",
+        "-p",
+        "9000:80",
+        "--detach",
+        "--",
+        "/bin/hello",
+    ]);
+    shop.0.ok(&["run", &web("", "")]);
+    shop.0.file("pw", "second");
+    shop.refuses(&web("", "ports: ['9000:80'], "), "other");
+    shop.refuses(&web(", 'traefik.http.routers.web.middlewares=login@file'", ""), "--force routes");
+    assert_eq!(password(), "first");
+
+    let (file, rotate) =
+        (web("", ""), ["secret", "set", "shop/pw", "--from-command", "echo rotated"]);
+    shop.0.ok(&rotate);
+    shop.refuses(&file, "--force secrets");
+    for value in ["rotated", "third"] {
+        shop.0.file("pw", value);
+        shop.0.ok(&["run", &file]);
+        assert_eq!(shop.sh("web", "cat /pw"), value);
+    }
+    shop.0.ok(&rotate);
+    shop.ends(0, &["rm", &file], "secret shop/pw is kept");
+    shop.ends(1, &["run", &file], "--force secrets");
+    assert_eq!(password(), "rotated");
+    shop.0.ok(&["run", &file, "--force", "secrets", "--detach"]);
+    assert_eq!(password(), "third");
+}
