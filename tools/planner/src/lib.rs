@@ -20,7 +20,7 @@ pub use self::app::App;
 pub use self::hazard::{Hazard, HazardKind};
 pub use self::order::stop_order;
 pub use self::secrets::{Secret, SecretChange, SecretOrigin};
-pub use self::writers::has_left;
+pub use self::writers::{has_left, repository};
 
 /// Where the wanted apps come from. It decides which effects the operator has asked for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

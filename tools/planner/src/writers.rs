@@ -72,13 +72,20 @@ pub(crate) fn hand_over(transition: &mut Transition<'_>) {
     }
 }
 
+/// An image's name without its tag and digest.
+#[must_use]
+pub fn repository(image: &str) -> &str {
+    let name = image.split('@').next().unwrap_or(image);
+    name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(name, _)| name)
+}
+
 /// Whether both run the same program on the volume, as one app under two names does.
 fn are_twins(one: &App, two: &App, volume: &str) -> bool {
     let programs = |app: &App| {
         let mounts = app.mounts.iter().filter(|mount| mount.volume == volume);
         Vec::from_iter(mounts.filter_map(|mount| {
             let it = app.spec.as_ref()?.containers.iter().nth(mount.container)?;
-            Some((it.image.clone(), it.command.clone(), it.args.clone(), mount.path.clone()))
+            Some((repository(&it.image).to_owned(), it.command.clone(), it.args.clone(), mount.path.clone()))
         }))
     };
     let theirs = programs(two);
@@ -124,6 +131,12 @@ pub(crate) fn updates(transition: &Transition<'_>, hazards: &mut Vec<Hazard>) ->
         let others = others.map(|other| (other, wanted.cause != Cause::Command));
         let rest = bystanders.iter().map(|other| (*other, wanted.inactive.contains(&other.name)));
         for (other, is_together) in others.chain(rest) {
+            // Its old pods go on writing while both roll out.
+            if let Some(old) = transition.deployed(&other.name) {
+                let shared = new.common_volumes(old).into_iter();
+                let shared = shared.filter(|volume| !joins(transition, new, old, volume));
+                co_writers.extend(shared.map(|volume| (volume.to_owned(), old.name.clone())));
+            }
             for volume in new.common_volumes(other) {
                 let is_new = joins(transition, new, other, volume);
                 if is_new && !is_together {

@@ -70,7 +70,9 @@ pub fn restored(before: Submission, now: &Submission) -> Submission {
         *now;
     // The newest decisions about volumes are inherited when it is signed.
     let (origin, files) = (original(&before), BTreeMap::new());
-    let before = Submission { revision, revision_ms, restores, ..before };
+    // Its file may have been renamed since.
+    let project = if now.has_project() { &now.project } else { &before.project }.clone();
+    let before = Submission { revision, revision_ms, restores, project, ..before };
     Submission { generation, stopped, retired, run, paused: false, origin, files, ..before }
 }
 

@@ -1,5 +1,6 @@
 //! Relates the deployed apps and their mounts to those of a change.
 
+use planner::repository;
 use sched::spec::{Container, Volume, VolumeKind};
 use sched::{Owner, Spec};
 
@@ -51,12 +52,6 @@ impl VolumeMount<'_> {
     pub(super) fn has_image_of(&self, other: &Self) -> bool {
         repository(&self.container.image) == repository(&other.container.image)
     }
-}
-
-/// An image's name without its tag and digest.
-fn repository(image: &str) -> &str {
-    let name = image.split('@').next().unwrap_or(image);
-    name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(name, _)| name)
 }
 
 /// All mounts of local and named volumes in a spec.
