@@ -26,6 +26,7 @@ fn changes(flock: &Flock, app: &str) -> Vec<(u64, String)> {
 fn loser_of_concurrent_submissions_is_notified() {
     let flock = Flock::up("race", 3);
     run_text(&flock, &hello_spec(1, ""));
+    let mut races = 0;
     for round in 0..8 {
         let start = |node: &str| {
             let name = format!("{node}.toml");
@@ -35,12 +36,19 @@ fn loser_of_concurrent_submissions_is_notified() {
         let said = [start("n1"), start("n2")].map(|child| child.wait_with_output().unwrap());
         let won: Vec<bool> = said.iter().map(|output| output.status.success()).collect();
         let told = said.map(|output| String::from_utf8_lossy(&output.stderr).into_owned());
+        // On a busy machine, one command may be done before the other has read the app.
+        let generation = |text: &str| text.split(" accepted").next().map(str::to_owned);
+        if won == [true, true] && generation(&told[0]) != generation(&told[1]) {
+            continue;
+        }
+        races += 1;
         assert_eq!(won.iter().filter(|won| **won).count(), 1, "round {round}: {told:?}");
         let (winner, loser) = if won[0] { ("n1", &told[1]) } else { ("n2", &told[0]) };
         assert!(loser.contains("theirs won"), "{loser}");
         assert!(loser.contains(&format!("+ # {round} by {winner}")), "{loser}");
         assert!(flock.ok(&["spec", "hello"]).contains(&format!("by {winner}")));
     }
+    assert!(races >= 4, "only {races} rounds were concurrent");
 }
 
 #[test]
