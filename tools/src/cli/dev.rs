@@ -47,6 +47,8 @@ pub struct Dev {
 pub enum DevAction {
     /// Stop the flock and delete all its data
     Stop,
+    /// Add a node to the running flock, and print its name
+    Add,
     /// Simulate a power failure by killing all of a node's processes
     Kill {
         /// Node name, such as n2

@@ -27,6 +27,8 @@ pub enum Request {
     Kill(String),
     /// Start a killed node.
     Start(String),
+    /// Create and start a node. The answer is its name.
+    Add,
 }
 
 /// The supervisor's response: a message for the user, or an error.
@@ -45,6 +47,33 @@ pub(super) fn path() -> PathBuf {
 
 /// Sends a request and reports the response.
 pub fn send(request: &Request, reporter: &dyn Reporter) -> Result<()> {
+    reporter.note(&ask(request)?);
+    if let Request::Start(name) = request {
+        await_api(name, reporter);
+    }
+    Ok(())
+}
+
+/// Adds a node, and returns its name once it has joined.
+pub fn add() -> Result<String> {
+    let name = ask(&Request::Add)?;
+    let flock = dev_flocks::read().context("the dev flock has stopped")?;
+    let node = flock.node(&name).context("the dev flock was replaced meanwhile")?;
+    // It need not see all running nodes: some may be forgotten or cut off.
+    let expected = flock.nodes.iter().filter(|node| node.is_up()).count().min(2);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let start = Instant::now();
+    while let Err(reason) = runtime.block_on(super::supervisor::is_up(node, expected)) {
+        if start.elapsed() > API_TIMEOUT {
+            let log = node.dir().join("agent.log");
+            bail!("{name} was added, but has not joined: {reason}; see {}", log.display());
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(name)
+}
+
+fn ask(request: &Request) -> Result<String> {
     let path = path();
     let mut stream = UnixStream::connect(&path).with_context(|| {
         format!("no dev flock is running ({}); start one with `sudo quelea dev`", path.display())
@@ -57,13 +86,7 @@ pub fn send(request: &Request, reporter: &dyn Reporter) -> Result<()> {
     match serde_json::from_slice::<Answer>(&bytes)
         .context("the dev flock's supervisor sent an invalid response")?
     {
-        Answer::Done(message) => {
-            reporter.note(&message);
-            if let Request::Start(name) = request {
-                await_api(name, reporter);
-            }
-            Ok(())
-        }
+        Answer::Done(message) => Ok(message),
         Answer::Failed(message) => bail!("{message}"),
     }
 }

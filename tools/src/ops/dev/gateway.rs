@@ -3,12 +3,12 @@
 
 use std::fs::File;
 use std::net::Ipv4Addr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
 use nix::sched::{CloneFlags, setns};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch::Receiver;
 use tokio::time::{sleep, timeout};
 
 use crate::ops::dev_flocks::DevNode;
@@ -18,7 +18,7 @@ const POLL: Duration = Duration::from_millis(250);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Starts a thread in the caller's network, the flock's. `machine` is the machine's namespace.
-pub(super) fn start(machine: File, nodes: Arc<[DevNode]>) -> Result<()> {
+pub(super) fn start(machine: File, nodes: Receiver<Vec<DevNode>>) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let both =
         async move { tokio::join!(serve(80, &machine, &nodes), serve(443, &machine, &nodes)) };
@@ -30,15 +30,15 @@ fn has_ingress(node: &DevNode) -> bool {
     node.dir().join("run/ingress").exists()
 }
 
-async fn serve(port: u16, machine: &File, nodes: &Arc<[DevNode]>) {
+async fn serve(port: u16, machine: &File, nodes: &Receiver<Vec<DevNode>>) {
     let mut listener = None;
     loop {
-        let needed = nodes.iter().any(has_ingress);
+        let needed = nodes.borrow().iter().any(has_ingress);
         listener = if needed { listener.or_else(|| bind(port, machine)) } else { None };
         match &listener {
             Some(listener) => {
                 while let Ok(Ok((client, _))) = timeout(POLL, listener.accept()).await {
-                    tokio::spawn(forward(client, port, nodes.clone()));
+                    tokio::spawn(forward(client, port, nodes.borrow().clone()));
                 }
             }
             None => sleep(POLL).await,
@@ -57,7 +57,7 @@ fn bind(port: u16, machine: &File) -> Option<TcpListener> {
     TcpListener::from_std(listener).ok()
 }
 
-async fn forward(mut client: TcpStream, port: u16, nodes: Arc<[DevNode]>) {
+async fn forward(mut client: TcpStream, port: u16, nodes: Vec<DevNode>) {
     for node in nodes.iter().filter(|node| has_ingress(node)) {
         let connect = TcpStream::connect((node.address.as_str(), port));
         if let Ok(Ok(mut ingress)) = timeout(CONNECT_TIMEOUT, connect).await {

@@ -29,6 +29,7 @@ use nix::unistd::Pid;
 use setup::config::{Capacity, NodeFile};
 use setup::grants::GrantsFile;
 use setup::host;
+use tokio::sync::watch;
 
 use super::control::{self, Request};
 use super::node::{self, NodeProcess};
@@ -44,6 +45,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node joins through this many others.
 const SEEDS: usize = 3;
+/// A node's number is the last octet of its address.
+const NODES_MAX: u8 = 250;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The bridge in the supervisor's network namespace.
 const BRIDGE: &str = "flock0";
@@ -82,16 +85,14 @@ impl Plan {
         Ok(granted)
     }
 
-    fn dev_nodes(&self, flock: &FlockInfo) -> Vec<DevNode> {
-        (1..=self.nodes)
-            .map(|n| DevNode {
-                name: format!("n{n}"),
-                address: format!("10.77.{}.{n}", self.subnet),
-                rack: format!("r{}", (n - 1) % self.racks + 1),
-                cgroup: containers::cgroup::node_name(&flock.id, &format!("n{n}")),
-                run_dir: None,
-            })
-            .collect()
+    fn dev_node(&self, n: u8, flock: &FlockInfo) -> DevNode {
+        DevNode {
+            name: format!("n{n}"),
+            address: format!("10.77.{}.{n}", self.subnet),
+            rack: format!("r{}", (n - 1) % self.racks + 1),
+            cgroup: containers::cgroup::node_name(&flock.id, &format!("n{n}")),
+            run_dir: None,
+        }
     }
 }
 
@@ -288,6 +289,10 @@ struct Supervisor {
     nodes: Vec<DevNode>,
     running: BTreeMap<String, NodeProcess>,
     quelead: PathBuf,
+    bundle: Bundle,
+    granted: GrantsFile,
+    proxy: SocketAddr,
+    gateway: watch::Sender<Vec<DevNode>>,
     reporter: Arc<dyn Reporter>,
 }
 
@@ -315,23 +320,52 @@ impl Supervisor {
             Some(given) => copy_bundle(given, &bundle_dir)?,
             None => Bundle::create(&bundle_dir, &dev_flocks::name(), "dev")?,
         };
-        let nodes = plan.dev_nodes(&bundle.info);
-        super::gateway::start(machine, nodes.clone().into())?;
-        let granted = plan.granted()?;
-        for dev in &nodes {
-            bundle.issue_node(&dev.name, &dev.dir().join("credentials"))?;
-            let mut config = config(dev, &nodes, &granted)?;
-            config.join.extend(&plan.join);
-            config.registry.proxy = Some(proxy.to_string());
-            config.registry.no_proxy = vec![format!("10.77.{}.0/24", plan.subnet)];
-            config.dev = true;
-            config.images.second_copies = plan.second_copies;
-            let config = toml::to_string(&config)?;
-            fs::write(dev.dir().join("node.toml"), config)?;
-        }
+        let nodes = Vec::from_iter((1..=plan.nodes).map(|n| plan.dev_node(n, &bundle.info)));
+        let (gateway, receiver) = watch::channel(Vec::new());
+        super::gateway::start(machine, receiver)?;
+        let (granted, running) = (plan.granted()?, BTreeMap::new());
+        let flock = Self { nodes, running, quelead, reporter, bundle, granted, proxy, gateway };
+        flock.nodes.iter().try_for_each(|dev| flock.configure(dev, &flock.nodes, plan))?;
+        flock.publish()?;
+        Ok(flock)
+    }
+
+    /// Writes the credentials and the configuration of a node that joins the first of `seeds`.
+    fn configure(&self, dev: &DevNode, seeds: &[DevNode], plan: &Plan) -> Result<()> {
+        self.bundle.issue_node(&dev.name, &dev.dir().join("credentials"))?;
+        let mut config = config(dev, seeds, plan.nodes.into(), &self.granted)?;
+        config.join.extend(&plan.join);
+        config.registry.proxy = Some(self.proxy.to_string());
+        config.registry.no_proxy = vec![format!("10.77.{}.0/24", plan.subnet)];
+        config.dev = true;
+        config.images.second_copies = plan.second_copies;
+        Ok(fs::write(dev.dir().join("node.toml"), toml::to_string(&config)?)?)
+    }
+
+    /// Gives the list of nodes to commands and to the gateway.
+    fn publish(&self) -> Result<()> {
+        self.gateway.send_replace(self.nodes.clone());
         let supervisor = i32::try_from(std::process::id()).unwrap_or(0);
-        DevFlock { supervisor, bundle: bundle_dir, nodes: nodes.clone() }.write()?;
-        Ok(Self { nodes, running: BTreeMap::new(), quelead, reporter })
+        let bundle = run_dir().join("flock");
+        Ok(DevFlock { supervisor, bundle, nodes: self.nodes.clone() }.write()?)
+    }
+
+    /// Starts one more node, and returns its name.
+    fn add(&mut self, plan: &Plan) -> Result<String> {
+        let number = u8::try_from(self.nodes.len() + 1).ok().filter(|it| *it <= NODES_MAX);
+        let number =
+            number.with_context(|| format!("a dev flock has at most {NODES_MAX} nodes"))?;
+        ensure!(
+            !self.running.is_empty(),
+            "a new node needs a running one to join; start one with `quelea dev start NODE`"
+        );
+        let (dev, mut seeds) = (plan.dev_node(number, &self.bundle.info), self.nodes.clone());
+        seeds.sort_by_key(|seed| !self.running.contains_key(&seed.name));
+        self.configure(&dev, &seeds, plan)?;
+        self.nodes.push(dev.clone());
+        self.publish()?;
+        self.start(&dev.name)?;
+        Ok(dev.name)
     }
 
     fn run(
@@ -373,7 +407,7 @@ impl Supervisor {
             }
             self.note_ended();
             if let Ok((stream, _)) = listener.accept() {
-                let served = control::serve(stream, |request| self.decide(&request));
+                let served = control::serve(stream, |request| self.decide(&request, plan));
                 if let Err(error) = served {
                     self.reporter
                         .note(&format!("cannot serve a request on the control socket: {error:#}"));
@@ -399,8 +433,8 @@ impl Supervisor {
     }
 
     /// Carries out a request and returns the message for the user.
-    fn decide(&mut self, request: &Request) -> Result<String> {
-        let (Request::Kill(name) | Request::Start(name)) = request;
+    fn decide(&mut self, request: &Request, plan: &Plan) -> Result<String> {
+        let (Request::Kill(name) | Request::Start(name)) = request else { return self.add(plan) };
         let names: Vec<&str> = self.nodes.iter().map(|node| node.name.as_str()).collect();
         ensure!(names.contains(&name.as_str()), "no node {name}; there are {}", names.join(", "));
         if let Request::Kill(_) = request {
@@ -431,11 +465,7 @@ impl Supervisor {
         let count = self.nodes.len();
         // One node at a time: asking all of a large flock again and again would slow it down.
         for node in &self.nodes {
-            let ask = || async {
-                let answer = tokio::time::timeout(ANSWER_TIMEOUT, is_up(node, count)).await;
-                answer.context("the node's API does not answer")?
-            };
-            while let Err(reason) = runtime.block_on(ask()) {
+            while let Err(reason) = runtime.block_on(is_up(node, count)) {
                 if signals.read_signal()?.is_some() {
                     return Ok(false);
                 }
@@ -484,7 +514,13 @@ fn log_tail(name: &str) -> String {
     lines.get(lines.len().saturating_sub(20)..).unwrap_or_default().join("\n")
 }
 
-async fn is_up(node: &DevNode, expected: usize) -> Result<()> {
+/// Fails with the reason until a node sees `expected` live nodes, and has its pod network.
+pub(super) async fn is_up(node: &DevNode, expected: usize) -> Result<()> {
+    let answer = tokio::time::timeout(ANSWER_TIMEOUT, check_status(node, expected)).await;
+    answer.context("the node's API does not answer")?
+}
+
+async fn check_status(node: &DevNode, expected: usize) -> Result<()> {
     let endpoint = Endpoint::Unix(node.socket());
     let status: Status =
         endpoint.get(&routes::status()).await.ok().context("the node's API is not up yet")?;
@@ -495,19 +531,18 @@ async fn is_up(node: &DevNode, expected: usize) -> Result<()> {
         bail!("the node has no pod address range yet");
     }
     let nodes: Nodes = endpoint.get(&routes::nodes()).await?;
-    match nodes.nodes.iter().find(|node| node.prefix.is_empty()) {
+    match nodes.nodes.iter().find(|node| node.state != "dead" && node.prefix.is_empty()) {
         Some(node) => bail!("the node does not know the pod address range of {} yet", node.name),
         None => Ok(()),
     }
 }
 
-fn config(dev: &DevNode, all: &[DevNode], granted: &GrantsFile) -> Result<NodeFile> {
-    let count = u64::try_from(all.len()).unwrap_or(1).max(1);
+fn config(dev: &DevNode, seeds: &[DevNode], count: u64, granted: &GrantsFile) -> Result<NodeFile> {
     let label = |key: &str, value: &str| (key.to_owned(), value.to_owned());
     Ok(NodeFile {
         name: Some(dev.name.clone()),
         address: Some(dev.address.parse()?),
-        join: all
+        join: seeds
             .iter()
             .filter(|other| other.name != dev.name)
             .take(SEEDS)
