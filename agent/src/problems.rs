@@ -9,8 +9,8 @@ use gossip::State;
 use records::Grants;
 use storage::volumes::Owner;
 use telemetry::alerts::{
-    APP, BACKUP, CERTIFICATE, CONDITION, COPY, DISK, Id, NODE, PUBLISH, REPLICATION, TASK, UPDATE,
-    VOLUME, View,
+    APP, BACKUP, CERTIFICATE, CONDITION, COPY, DISK, Id, LOSS, NODE, PUBLISH, REPLICATION, TASK,
+    UPDATE, VOLUME, View,
 };
 
 use crate::error::ApiError;
@@ -150,6 +150,10 @@ fn view(
     for (app, reason) in Services::publish_failures(cluster) {
         let summary = format!("a port or host name of {app} is not served\n{reason}");
         problems.insert(id(PUBLISH, &app), summary);
+    }
+    for loss in cluster.sched.losses() {
+        let summary = format!("{} has lost {}\n{}", loss.node, loss.owner.subject(), loss.advice());
+        problems.insert(id(LOSS, &copy_subject(&loss.owner)), summary);
     }
     for (owner, _) in cluster.sched.named_volumes() {
         let Some(it) = replication(cluster, owner).filter(|it| it.state != "healthy") else {

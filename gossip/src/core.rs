@@ -293,6 +293,11 @@ impl Gossip {
         self.keys.ids().map(|id| (id, self.key_frames.get(&id).copied().unwrap_or(0)))
     }
 
+    /// Whether the map has been the same as a peer's at some time since this node started.
+    pub fn has_caught_up(&self) -> bool {
+        self.map.has_matched_peer
+    }
+
     pub fn stats(&self) -> Stats {
         Stats {
             sent: self.net.sealed,

@@ -15,6 +15,7 @@ use crate::spec::{NetworkAccess, Spec, Volume, VolumeKind};
 use crate::tags::tagged;
 
 pub(crate) mod attachment;
+mod binding;
 pub(crate) mod creation;
 mod error;
 mod group;
@@ -24,6 +25,7 @@ mod kind;
 pub(crate) mod new_log;
 pub mod replicated;
 
+pub use binding::{Binding, Loss, binding_key};
 pub use creation::Creation;
 pub use error::VolumeError;
 pub use group::{NewVolume, VolumePlacement};

@@ -234,6 +234,7 @@ impl Sched {
             format!("{pod} {state} on {}{again}: {}", r.node, r.said())
         };
         why.notes = claims.filter(|r| tells(r)).take(SLOTS_MAX).map(|r| line(&r)).collect();
+        why.notes.extend(self.idle_losses(app).iter().take(SLOTS_MAX).map(ToString::to_string));
         let Some(spec) = app.wanted() else { return why };
         if let Some(held) = self.outdated_coordinator(spec, &why.coordinator) {
             why.held = held;
@@ -562,7 +563,11 @@ impl Sched {
                 }
                 None => ("pending".to_owned(), self.daemon_miss(node, spec)),
             };
-            list.push(SlotWhy { state, node: name.clone(), reason, ..SlotWhy::default() });
+            let (reason, fix) = match self.view.loss(spec, 0, name) {
+                Some(loss) => (String::new(), loss.to_string()),
+                None => (reason, String::new()),
+            };
+            list.push(SlotWhy { state, node: name.clone(), reason, fix, ..SlotWhy::default() });
         }
         list
     }

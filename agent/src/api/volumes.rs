@@ -79,18 +79,22 @@ pub(super) struct Listing {
     /// Instead of directories, the replicated and network volumes that this node has read.
     #[serde(default)]
     mounted: bool,
+    /// Also the local volumes that this node has lost.
+    #[serde(default)]
+    lost: bool,
 }
 
 pub(super) async fn list(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
-    Query(Listing { mounted }): Query<Listing>,
+    Query(Listing { mounted, lost }): Query<Listing>,
 ) -> Answer<Vec<Volume>> {
     if mounted {
         let mut all = shared.core.read(Volumes::list_mounted).await?;
         all.retain(|volume| grants.reads(Some(&volume.namespace)));
         return Ok(Json(all));
     }
+    let lost = if lost { shared.core.read(Volumes::list_lost).await? } else { Vec::new() };
     let (moving, failed) = shared.core.read(Volumes::move_status).await?;
     let (node, state) = (shared.name.to_string(), shared.state.clone());
     let found = tokio::task::spawn_blocking(move || {
@@ -125,7 +129,7 @@ pub(super) async fn list(
         };
         let own = volumes::list(&state).into_iter().map(|data| volume(data, false));
         let kept = volumes::list_retained(&state).into_iter().map(|data| volume(data, true));
-        own.chain(kept).filter(|volume| grants.reads(Some(&volume.namespace))).collect()
+        own.chain(kept).chain(lost).filter(|volume| grants.reads(Some(&volume.namespace))).collect()
     });
     let found = found.await.map_err(ApiError::interrupted)?;
     Ok(Json(found))
@@ -268,13 +272,13 @@ pub(super) async fn remove(
         let volume = owner.clone();
         let record = move |cluster: &Cluster| cluster.sched.volume_record(&volume).cloned();
         let record = shared.core.read(record).await?;
-        shared.core.command(ReleaseFiles { owner: owner.clone() }).await??;
+        let was_lost = shared.core.command(ReleaseFiles { owner: owner.clone() }).await??;
         let (state, volume) = (shared.state.clone(), owner.clone());
         let removed = blocking(move || remove_files(&state, &volume, record.as_ref(), now)).await;
         shared.core.patient().command(UnlockFiles { owner: owner.clone(), new: None }).await?;
         retained::measure(&shared.core).await;
         let what = if owner.is_named() { "copy of volume" } else { "volumes of" };
-        match removed? {
+        match removed?.map(|existed| existed || was_lost) {
             Ok(true) => Ok(()),
             Ok(false) => Err(ApiError(
                 ErrorCode::NotFound,

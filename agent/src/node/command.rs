@@ -198,8 +198,8 @@ commands! { n:
     /// Keeps pods away from volumes until [`UnlockFiles`], and returns the epoch for new files.
     LockFiles { owner: Owner, status: &'static str } -> Result<u64, Error>
         = n.volumes.lock(&owner, status, &n.cluster, &n.pods, &mut n.out);
-    /// Forgets volumes and locks them for deletion, until [`UnlockFiles`].
-    ReleaseFiles { owner: Owner } -> Result<(), Error>
+    /// Forgets volumes and locks them for deletion, until [`UnlockFiles`]. True if they were lost.
+    ReleaseFiles { owner: Owner } -> Result<bool, Error>
         = n.volumes.release(&owner, &n.cluster, &n.pods, &mut n.out);
     /// Ends a lock or an export, with the files that were put in place meanwhile and their event.
     UnlockFiles { owner: Owner, new: Option<(Mark, Event)> } -> () = {

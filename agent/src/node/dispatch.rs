@@ -78,12 +78,16 @@ impl Node {
 
     /// Has the worker build a pod, once its names and rules are in place.
     pub(super) fn prepare_pod(&mut self, claim: String) {
-        let Self { cluster, network, pods, images, out, .. } = self;
+        let Self { cluster, network, pods, images, volumes, out, .. } = self;
+        let loss = match volumes.may_prepare(&claim, cluster, pods) {
+            Ok(false) => return,
+            result => result.err(),
+        };
         let denial = pods.get(&claim).and_then(|pod| {
             let mut digests = pod.checkpoint.images.iter();
             digests.find_map(|digest| images.denial(&pod.record().namespace, digest, cluster))
         });
-        pods.prepare(claim, denial, cluster, network, out);
+        pods.prepare(claim, loss.or(denial), cluster, network, out);
     }
 
     fn pod_action(&mut self, action: Action) {
@@ -166,6 +170,7 @@ impl Node {
                 | Key::Imports(..)
                 | Key::Alert(..)
                 | Key::BackupStatus(..)
+                | Key::Binding(..)
                 | Key::Certificate(..),
             )
             | None => {}

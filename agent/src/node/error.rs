@@ -260,6 +260,8 @@ pub(crate) enum Error {
     NewVolume(Box<VolumeError>),
     #[error("volume {owner} not found; see `quelea volume ls`")]
     VolumeNotFound { owner: Owner },
+    #[error("the volumes of {owner} are not on this node's disk; see `quelea volume ls`")]
+    VolumesMissing { owner: Owner },
     #[error("invalid volume or namespace name {name:?}: use at most 63 of a-z, 0-9 and -")]
     InvalidVolumeName { name: String },
     #[error(
@@ -341,6 +343,7 @@ impl Error {
             | PodIdNotFound { .. }
             | ContainerNotFound { .. }
             | VolumeNotFound { .. }
+            | VolumesMissing { .. }
             | NothingToAdopt { .. }
             | ValueNotFound { .. } => ErrorCode::NotFound,
             ChunksMissing { .. }

@@ -310,7 +310,8 @@ impl Node {
         network.update_peers(cluster, out);
         services.apps_changed(network.check_claims(cluster));
         pods.update_peer_files(cluster, network, out);
-        let startable = services.update(cluster, network, pods, out);
+        let mut startable = Vec::from_iter(std::mem::take(&mut self.volumes.bindings.deferred));
+        startable.extend(services.update(cluster, network, pods, out));
         #[cfg(test)]
         if out.is_empty() {
             services.assert_current(cluster, network, pods, out);
@@ -397,6 +398,9 @@ impl Handler for Node {
                 conditions.into_iter().for_each(|condition| out.add_condition(condition));
                 if result.is_err() {
                     images.restore_reserve(cluster, out);
+                }
+                if let Some(pod) = pods.get(&claim) {
+                    volumes.bind(&sched::Owner::of(pod.record()), cluster, out);
                 }
                 pods.prepared(claim, result, &machine.shutdown, out);
             }

@@ -126,6 +126,11 @@ impl LocalPods {
         self.pods.get(claim).map(Box::as_ref)
     }
 
+    /// The claim of a pod that the worker has yet to prepare.
+    pub(super) fn planned(&self, claim: &str) -> Option<&sched::Claim> {
+        Some(&self.get(claim)?.plan.as_ref()?.claim)
+    }
+
     pub(super) fn iter(&self) -> impl Iterator<Item = (&String, &LocalPod)> {
         self.pods.iter().map(|(claim, pod)| (claim, &**pod))
     }
@@ -199,7 +204,7 @@ impl LocalPods {
         self.step(Input::Start { claim: id, ip: addr.ip4.to_string(), images }, out);
     }
 
-    /// Has the worker build the pod, unless `denial` says why it may not use one of its images.
+    /// Has the worker build the pod, unless `denial` says why it may not use an image or a volume.
     pub(super) fn prepare(
         &mut self,
         claim: String,

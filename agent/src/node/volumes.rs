@@ -1,6 +1,7 @@
 //! The local and named volumes on this node. [`Slots`] decides about moves and copies; this part
 //! passes its decisions on to the move threads, the pods and the flock.
 
+mod bindings;
 mod copies;
 mod mounted;
 mod moves;
@@ -70,6 +71,7 @@ pub(crate) struct Volumes {
     node: String,
     pub(super) files: Files,
     moves: Moves,
+    pub(super) bindings: bindings::Bindings,
     orders: Sender<Order>,
     /// The moves that wait for pods to stop.
     stop_waiters: BTreeMap<u64, StopWaiter>,
@@ -92,6 +94,7 @@ impl Volumes {
             ),
             moves: Moves::resume(volumes::mounted::last_copies(state)),
             scanned: Vec::new(),
+            bindings: bindings::Bindings::default(),
             mounts_changed: tasks::Trigger::default(),
             orders,
             stop_waiters: BTreeMap::new(),
@@ -144,8 +147,8 @@ impl Volumes {
         }
     }
 
-    /// Checks that a claim's named volumes are here, binds its slot to this node, and returns the
-    /// epoch of its local volumes. The binding is published before the first byte is written.
+    /// Checks that a claim's named volumes are here, pins its slot to this node, and returns the
+    /// epoch of its local volumes. That is published before the first byte is written.
     ///
     /// # Errors
     /// A named volume is not here, or a volume is locked or moving to another node, or a new one
@@ -159,6 +162,9 @@ impl Volumes {
     ) -> Result<u64, Error> {
         let owner = Owner::of(&claim.record);
         if claim.spec.has_data() && !self.files.contains_key(&owner.hash()) {
+            if cluster.sched.is_bound(&owner) {
+                return Err(Error::VolumesMissing { owner });
+            }
             cluster.sched.check_retained_quota(&owner)?;
         }
         let epoch = self.slots().files_for(claim, &NodeView::new(cluster, pods))?;
@@ -206,7 +212,7 @@ impl Volumes {
     }
 
     /// Forgets volumes and [locks](Self::lock) them for deletion. A slot may then start empty
-    /// elsewhere.
+    /// elsewhere. Returns whether they were lost.
     ///
     /// # Errors
     /// They are in use or will be.
@@ -216,9 +222,16 @@ impl Volumes {
         cluster: &Cluster,
         pods: &LocalPods,
         out: &mut Outbox,
-    ) -> Result<(), Error> {
-        self.slots().give_up(owner, &NodeView::new(cluster, pods))?;
-        self.lock(owner, "being deleted", cluster, pods, out).map(drop)
+    ) -> Result<bool, Error> {
+        let is_lost = self.has_lost(owner, cluster);
+        // A signed epoch would give up a daemon's volumes on all nodes, so this is its way out.
+        if !(is_lost && cluster.sched.is_of_daemon(owner)) {
+            self.slots().give_up(owner, &NodeView::new(cluster, pods))?;
+        }
+        self.lock(owner, "being deleted", cluster, pods, out)?;
+        self.files.remove(&owner.hash());
+        self.unbind(owner, out);
+        Ok(is_lost)
     }
 
     fn order(&mut self, owner: &Owner, what: Action) -> Result<(), Error> {
@@ -239,6 +252,7 @@ impl Volumes {
     ) {
         let (mut slots, view) = (self.slots(), NodeView::new(cluster, pods));
         if let Some(order) = slots.ended_as_duplicate(record, &view) {
+            self.unbind(&order.owner, out);
             out.republish();
             // If the queue is full, an operator has to choose between the two copies.
             let _ = self.orders.try_send(order);
@@ -263,6 +277,7 @@ impl Volumes {
         pods: &LocalPods,
         out: &mut Outbox,
     ) {
+        self.update_bindings(cluster, pods, out);
         self.find_mounted(cluster, pods);
         self.measure_if_due(now_us, cluster, pods);
         let due = self.slots().tick(draining, &NodeView { now_us, ..NodeView::new(cluster, pods) });

@@ -259,7 +259,7 @@ fn record_changed(shell: &mut impl Shell, record: &Record) {
     let (key, body) = (record.key.as_ref(), record.body.as_deref());
     match Key::parse(key) {
         Some(Key::App(namespace, app)) => app_changed(shell, (namespace, app), record),
-        Some(Key::Node(_) | Key::Claim(..) | Key::Rollout(..)) => {
+        Some(Key::Node(_) | Key::Claim(..) | Key::Rollout(..) | Key::Binding(..)) => {
             // The scheduler comes first, so that the shell can share what it has decoded.
             shell.feed_sched(sched::Input::Record { key, body, writer: &record.writer });
             shell.record(record);
@@ -296,7 +296,7 @@ fn record_dropped(shell: &mut impl Shell, key: &str) {
     shell.dropped(key);
     match Key::parse(key) {
         Some(Key::App(namespace, app)) => shell.feed_sched(sched::Input::Void { namespace, app }),
-        Some(Key::Node(_) | Key::Claim(..) | Key::Rollout(..)) => {
+        Some(Key::Node(_) | Key::Claim(..) | Key::Rollout(..) | Key::Binding(..)) => {
             shell.feed_sched(sched::Input::Record { key, body: None, writer: "" });
         }
         Some(Key::Quota(namespace)) => {

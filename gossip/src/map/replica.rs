@@ -123,6 +123,8 @@ pub(crate) struct Replica {
     compare_wait_us: u64,
     compared_root: u64,
     skipped: u32,
+    /// A peer has reported the same root hash since this node started.
+    pub(crate) has_matched_peer: bool,
     serve_slot: u64,
     served_bytes: usize,
     /// The versions that were restored after an absence longer than the tombstone lifetime.
@@ -172,6 +174,7 @@ impl Replica {
             compare_wait_us: timing.sync_us,
             compared_root: 0,
             skipped: 0,
+            has_matched_peer: false,
             serve_slot: 0,
             served_bytes: 0,
             too_old: Vec::new(),

@@ -1,4 +1,4 @@
-//! Records of the map: nodes, claims, rollouts.
+//! Records of the map: nodes, claims, rollouts, volume bindings.
 
 use rand::Rng;
 
@@ -74,6 +74,10 @@ impl Sched {
                 self.learn_outcome(now_us, wall_ms, &key, rng, out);
                 self.follow_listed_stops(now_us, wall_ms, Some(&key), rng, out);
                 result
+            }
+            (Some("d"), (Some(node), Some(namespace), Some(replica))) if end.is_none() => {
+                self.wake_active(now_us + COALESCE_US);
+                self.view.set_binding((node, namespace, replica), body)
             }
             _ => Ok(()),
         };

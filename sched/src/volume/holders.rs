@@ -14,7 +14,7 @@ use crate::view::{AppKey, Node, View};
 
 /// The cap on an epoch above the last one that an operator signed, so that the operator's next
 /// choice always wins.
-const AHEAD_MAX: u64 = 1 << 20;
+pub(super) const AHEAD_MAX: u64 = 1 << 20;
 /// An operator's choice raises a named volume's epoch by this much. A move adds one, so a copy that
 /// moved behind a partition meanwhile still has a lower epoch.
 const CHOICE_STEP: u64 = 1000;
@@ -74,6 +74,9 @@ impl View {
         };
         if let Some((name, _)) = chosen.and_then(|_| self.files(&owner, signed).find(is_chosen)) {
             return Some(BTreeSet::from([name]));
+        }
+        if self.loss(spec, slot, &self.me).is_some() {
+            return Some(BTreeSet::new());
         }
         match self.newest_holder(&owner, signed) {
             Some(holder) => Some(holder.into_iter().collect()),
@@ -136,10 +139,11 @@ impl Sched {
         chosen.map_or(0, |chosen| chosen.epoch)
     }
 
-    /// The highest epoch that any node announces, as far as it counts.
+    /// The highest epoch that any node announces or has lost, as far as it counts.
     #[must_use]
     pub fn newest_files(&self, owner: &Owner) -> u64 {
-        self.holders(owner).map(|(_, files)| files.epoch).max().unwrap_or(0)
+        let bound = self.view.bound(owner, self.signed_epoch(owner)).into_iter().map(|it| it.1);
+        self.holders(owner).map(|(_, files)| files.epoch).chain(bound).max().unwrap_or(0)
     }
 
     /// The epoch for an operator's restore, import, abandonment or deletion: it beats every copy.
@@ -149,7 +153,7 @@ impl Sched {
         let handed = |(_, files): (&str, Files)| files.epoch.saturating_add(files.old_copy.into());
         let newest = self.holders(owner).map(handed).max().unwrap_or(0);
         if !owner.is_named() {
-            return newest.saturating_add(1);
+            return newest.max(self.newest_files(owner)).saturating_add(1);
         }
         let signed = self.signed_epoch(owner);
         let intents = self.view.intents(owner).map(|(_, intent)| intent.epoch);

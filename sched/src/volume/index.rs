@@ -1,17 +1,19 @@
-//! The records of named volumes, and the apps that mount each.
+//! The records of named volumes, the apps that mount each, and the bindings of local ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Owner, VolumeRecord};
+use super::{Binding, Owner, VolumeRecord};
 use crate::sched::Sched;
 use crate::spec::{Spec, Volume, VolumeKind};
 use crate::view::AppKey;
 
-/// Empty in a flock without named volumes.
+/// Empty in a flock without volumes.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     /// Those of deleted volumes too.
     pub(crate) records: BTreeMap<Owner, VolumeRecord>,
+    /// By replica and node.
+    pub(crate) bindings: BTreeMap<(Owner, String), Binding>,
     /// Stopped apps count: they must be able to start again.
     users: BTreeMap<Owner, BTreeSet<AppKey>>,
     mounts: BTreeMap<AppKey, BTreeSet<Owner>>,

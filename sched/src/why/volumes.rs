@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use crate::app::App;
 use crate::record::Files;
 use crate::sched::Sched;
 use crate::spec::{Demand, Spec};
-use crate::volume::{Location, Owner};
+use crate::volume::{Location, Loss, Owner};
 
 /// Why a slot cannot start for lack of its volumes.
 pub(super) struct VolumeWait {
@@ -24,6 +25,18 @@ impl Sched {
         Some(format!("node {coordinator} schedules this app, but lacks {demand}; {}", demand.fix()))
     }
 
+    /// The lost volumes of replicas that are stopped or scaled away, for which no slot waits yet.
+    pub(super) fn idle_losses(&self, app: &App) -> Vec<Loss> {
+        let Some(spec) = app.spec.as_ref().filter(|spec| spec.has_data()) else {
+            return Vec::new();
+        };
+        let own = self.bound_replicas().into_iter().filter(|owner| {
+            (&owner.namespace, &owner.app) == (&spec.namespace, &spec.app)
+                && (app.stopped || (!app.is_daemon() && owner.slot >= spec.replicas))
+        });
+        own.flat_map(|owner| self.losses_of(owner)).collect()
+    }
+
     /// `None` if one live node has all volumes of the slot, or it has none yet.
     pub(super) fn volume_wait(&self, spec: &Spec, slot: u32) -> Option<VolumeWait> {
         let lives = |node: &str| self.view.nodes.get(node).is_some_and(|node| node.live());
@@ -33,7 +46,10 @@ impl Sched {
             let owner = Owner::replica(&spec.namespace, &spec.app, slot);
             let Some(home) = homes.into_iter().find(|home| lives(home)) else {
                 let chosen = spec.files.get(&slot).map(|chosen| (chosen.epoch, &*chosen.node));
-                let fix = self.wait_for_files(&owner, chosen.unwrap_or_default());
+                let fix = match self.view.loss(spec, slot, self.node()) {
+                    Some(loss) => loss.to_string(),
+                    None => self.wait_for_files(&owner, chosen.unwrap_or_default()),
+                };
                 return lost(owner, fix);
             };
             by_node.entry(home).or_default().push(owner);

@@ -97,13 +97,16 @@ pub enum VolumeAction {
         #[arg(long, requires = "from")]
         force: bool,
     },
-    /// Give up a volume whose node is lost; its pods start with a new, empty one
+    /// Give up a volume whose node or disk is lost; its pods start with a new, empty one
     Abandon {
         /// Named volume or replica, as [NAMESPACE/]NAME or [NAMESPACE/]APP.SLOT
         name: String,
         /// Node for the new named volume [default: chosen by the scheduler]
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
+        /// For a daemon, given as APP.0: the node that has lost its volumes
+        #[arg(long, value_name = "NODE", conflicts_with = "to")]
+        on: Option<String>,
     },
     /// Write the files of a volume as a tar, from a snapshot if pods write to it
     ///

@@ -67,20 +67,29 @@ pub async fn files_of(context: &Context, owner: &Owner) -> Result<FilesOf> {
 /// Returns the volumes of all nodes, and the nodes that did not answer.
 pub async fn all(context: &Context) -> Result<(Vec<Volume>, Vec<String>)> {
     let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
-    Ok(volumes_on(context, &nodes).await)
+    Ok(volumes_on(context, &nodes, "").await)
+}
+
+/// Like [`all`], with an entry for the local volumes that a node has lost.
+async fn all_and_lost(context: &Context) -> Result<(Vec<Volume>, Vec<String>)> {
+    let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
+    Ok(volumes_on(context, &nodes, "?lost=true").await)
 }
 
 /// Returns the volumes of the live nodes. Each dead one would take seconds.
 async fn on_live_nodes(context: &Context) -> Result<Vec<Volume>> {
     let mut nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
     nodes.nodes.retain(|node| node.state == "alive");
-    Ok(volumes_on(context, &nodes).await.0)
+    Ok(volumes_on(context, &nodes, "").await.0)
 }
 
-async fn volumes_on(context: &Context, nodes: &Nodes) -> (Vec<Volume>, Vec<String>) {
+async fn volumes_on(context: &Context, nodes: &Nodes, query: &str) -> (Vec<Volume>, Vec<String>) {
     let (mut found, mut unreachable) = (Vec::new(), Vec::new());
     for node in &nodes.nodes {
-        let response = async { on_node(&context.way_to(&nodes.answered_by, &node.name)?).await };
+        let response = async {
+            let endpoint = context.way_to(&nodes.answered_by, &node.name)?;
+            anyhow::Ok(endpoint.get::<Vec<Volume>>(&(routes::volumes() + query)).await?)
+        };
         match response.await {
             Ok(volumes) => found.extend(volumes),
             Err(_) => unreachable.push(node.name.clone()),

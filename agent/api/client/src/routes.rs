@@ -184,8 +184,9 @@ routes! {
             Member, Never, "?next" => "the blob, or BlobProgress";
     }
     "Volumes" {
-        /// Lists the volumes on this node, or its `mounted` replicated and network ones.
-        Volumes, volumes(): GET "/v1/volumes", Operator, Never, "?mounted" => "[Volume]";
+        /// Lists the volumes on this node, also `lost` ones, or its `mounted` replicated and
+        /// network ones.
+        Volumes, volumes(): GET "/v1/volumes", Operator, Never, "?mounted ?lost" => "[Volume]";
         /// Lists the nodes that have a replica's volumes, or with the slot `named` a named volume.
         Volume, volume(namespace, app, slot): GET "/v1/volumes/{namespace}/{app}/{slot}",
             Read, Never, "" => "FilesOf";

@@ -15,6 +15,7 @@ use tasks::duty::{Candidate, Duty};
 // Every node observes these.
 pub const APP: &str = "AppDegraded";
 pub const BACKUP: &str = "BackupFailing";
+pub const LOSS: &str = "VolumeLost";
 pub const NODE: &str = "NodeDown";
 pub const PUBLISH: &str = "PublishFailing";
 pub const REPLICATION: &str = "VolumeDegraded";
@@ -26,7 +27,7 @@ pub const CONDITION: &str = "NodeUnhealthy";
 pub const COPY: &str = "VolumeCopyFailing";
 pub const DISK: &str = "DiskFilling";
 pub const VOLUME: &str = "VolumeFilling";
-pub const NAMES: [&str; 12] = [
+pub const NAMES: [&str; 13] = [
     APP,
     BACKUP,
     CERTIFICATE,
@@ -39,6 +40,7 @@ pub const NAMES: [&str; 12] = [
     COPY,
     REPLICATION,
     VOLUME,
+    LOSS,
 ];
 
 /// The nodes that are responsible for a problem that all can see.

@@ -1,5 +1,7 @@
 //! The flock's volumes as the API shows them.
 
+use std::collections::BTreeSet;
+
 use client::types::{FilesOf, NamedVolume, NetworkLocation};
 use records::Grants;
 use records::storage_class::StorageClass;
@@ -10,16 +12,23 @@ use volume_steps::node::views::{self, View};
 
 use crate::node::{Cluster, Page};
 
-/// The named volumes, and the local volumes of current replicas, that would be lost with a node.
+/// The named volumes, and the local volumes of existing apps, that would be lost with a node.
 pub(crate) fn files_only_on(cluster: &Cluster, node: &str) -> Vec<FilesOf> {
     let sched = &cluster.sched;
     let specs = cluster.apps.keys().filter_map(|(namespace, app)| sched.spec_of(namespace, app));
     let local = specs.filter(|spec| spec.has_data()).flat_map(|spec| {
         (0..spec.replicas).map(move |slot| Owner::replica(&spec.namespace, &spec.app, slot))
     });
-    let owners = local.chain(sched.named_volumes().map(|(owner, _)| owner.clone()));
+    // Bindings also cover the replicas that were scaled away.
+    let has_app =
+        |it: &&Owner| sched.spec_of(&it.namespace, &it.app).is_some_and(|it| it.has_data());
+    let local = BTreeSet::from_iter(
+        local.chain(sched.bound_replicas().into_iter().filter(has_app).cloned()),
+    );
+    let owners = local.into_iter().chain(sched.named_volumes().map(|(owner, _)| owner.clone()));
     let is_only_copy = |owner: &Owner| {
         sched.newest_report(owner).is_some_and(|it| it.primary == node && !it.is_redundant)
+            || sched.losses_of(owner).iter().any(|loss| loss.node == node && !loss.is_of_daemon)
     };
     let only = owners.filter(|owner| sched.files_from(node, owner).is_ok() || is_only_copy(owner));
     only.map(|owner| files_of(cluster, &owner)).collect()

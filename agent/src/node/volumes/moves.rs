@@ -60,6 +60,8 @@ impl Volumes {
         cluster: &Cluster,
         pods: &LocalPods,
     ) -> Result<(String, Vec<Owner>), Error> {
+        // A missing volume would arrive as an empty one.
+        self.verify(owner, cluster, pods);
         let (mut slots, view) = (self.slots(), NodeView::new(cluster, pods));
         let to = slots.order_move(owner, to, &view)?;
         let group = slots.group(owner, &view);

@@ -29,6 +29,7 @@
 //! | `a/<node>/<seat>` | the pod on that seat | the node | [`SEATS_MAX`] a node | as the pod |
 //! | `w/<node>/<hash>` | a sent alert | the node | 512 a node | until resolved |
 //! | `b/<node>/<hash>` | status of backups | the node | its volumes, and two | as the volume |
+//! | `d/<node>/<ns>/<replica>` | a volume binding | the node | its replicas | as their volumes |
 //! | `r/<ns>/<app>/<node>` | rollout status | the node | apps, twice | while it coordinates |
 //!
 //! A verb as the writer means any operator with that [`Verb`]. Records of the CA and of operators
@@ -114,6 +115,8 @@ pub enum Key<'a> {
     Backup,
     /// `b/<node>/<hash>`
     BackupStatus(&'a str, &'a str),
+    /// `d/<node>/<namespace>/<app>.<slot>`
+    Binding(&'a str, &'a str, &'a str),
     /// `g/sites`
     Sites,
     /// `f/<node>/<site>`
@@ -196,6 +199,11 @@ impl<'a> Key<'a> {
                 let (node, hash) = two(rest)?;
                 Key::BackupStatus(node, one(hash)?)
             }
+            "d" => {
+                let (node, rest) = two(rest)?;
+                let (namespace, replica) = two(rest)?;
+                Key::Binding(node, namespace, one(replica)?)
+            }
             "f" => {
                 let (node, rest) = two(rest)?;
                 match two(rest) {
@@ -242,6 +250,7 @@ impl<'a> Key<'a> {
             Key::Backup => Writer::Operator(Verb::Node, None),
             Key::Node(node)
             | Key::BackupStatus(node, _)
+            | Key::Binding(node, ..)
             | Key::Prefix(node)
             | Key::Claim(node, _)
             | Key::Rollout(.., node)
@@ -323,6 +332,7 @@ impl Key<'_> {
             | Key::Imports(..)
             | Key::Alert(..)
             | Key::BackupStatus(..)
+            | Key::Binding(..)
             | Key::Certificate(..) => return None,
         };
         Some((if deleted { gone } else { written }, what))
@@ -347,6 +357,7 @@ impl std::fmt::Display for Key<'_> {
             Key::Ingress => write!(f, "g/ingress"),
             Key::Backup => write!(f, "g/backup"),
             Key::BackupStatus(node, hash) => write!(f, "b/{node}/{hash}"),
+            Key::Binding(node, namespace, replica) => write!(f, "d/{node}/{namespace}/{replica}"),
             Key::Sites => write!(f, "g/sites"),
             Key::Link(node, site) => write!(f, "f/{node}/{site}"),
             Key::Imports(node, site, page) => write!(f, "f/{node}/{site}/{page}"),
@@ -381,6 +392,7 @@ mod tests {
             Key::Sites,
             Key::Backup,
             Key::BackupStatus("n1", "0a"),
+            Key::Binding("n1", "shop", "db.0"),
             Key::Link("n1", "oslo"),
             Key::Imports("n1", "oslo", 7),
             Key::Certificate("n1", "0a-1"),
@@ -407,7 +419,7 @@ mod tests {
 
     #[test]
     fn node_writes_only_its_own_keys() {
-        for key in ["n/n1", "p/n1", "a/n1/0", "r/default/web/n1"] {
+        for key in ["n/n1", "p/n1", "a/n1/0", "d/n1/shop/db.0", "r/default/web/n1"] {
             assert_eq!(Key::parse(key).unwrap().writer(), Writer::Node("n1"), "{key}");
         }
         for key in ["k/n/n1", "k/o/n1"] {

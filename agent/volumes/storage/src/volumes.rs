@@ -80,6 +80,13 @@ pub fn list(state: &Path) -> Vec<Data> {
     below(&state.join(DIR)).into_iter().map(|(owner, dir)| data(owner, dir)).collect()
 }
 
+/// The files of one slot, if it has a directory.
+#[must_use]
+pub fn find(state: &Path, owner: &Owner) -> Option<Data> {
+    let dir = Places::of(state, owner).home();
+    dir.is_dir().then(|| data(owner.clone(), dir))
+}
+
 /// The superseded files and backup copies on this node.
 #[must_use]
 pub fn list_retained(state: &Path) -> Vec<Data> {

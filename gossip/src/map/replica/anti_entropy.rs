@@ -20,6 +20,7 @@ impl Replica {
     /// Schedules anti-entropy if a ping carried a different root hash.
     pub(crate) fn on_root(&mut self, dest: Dest, root: u64, ctx: &mut MapCtx<'_>) {
         let ours = self.store.root();
+        self.has_matched_peer |= root == ours;
         let idle = self.compare.is_none() && self.pulls.is_empty() && self.backlog.is_empty();
         if root == ours || !idle || ctx.now_us < self.compare_after_us {
             return;

@@ -70,7 +70,13 @@ pub(crate) async fn run(context: &Context, typed: &Global, action: &VolumeAction
             let restored = restore::restore(context, &target, &source).await?;
             print_first(format, name, restored.iter().map(|r| (describe_restore(r), &r.answer)))
         }
-        VolumeAction::Abandon { name, to } => abandon(context, format, name, to.as_deref()).await,
+        VolumeAction::Abandon { name, on: Some(node), .. } => {
+            let files = lost::abandon_on(context, &target::parse(name)?, node).await?;
+            print_result(format, name, &format!("{name} starts with new volumes on {node}"), &files)
+        }
+        VolumeAction::Abandon { name, to, on: None } => {
+            abandon(context, format, name, to.as_deref()).await
+        }
         VolumeAction::Export { name, file, volume } => {
             let wanted = OneVolume::resolve(context, name, volume.as_deref()).await?;
             named::export(context, format, &wanted, file.as_deref()).await
@@ -150,14 +156,16 @@ async fn remove(
 ) -> Result<()> {
     let mut print = |volume: &Volume| {
         let (owner, node) = (volumes::owner(volume), &volume.node);
+        let is_lost = volume.state == "missing";
         let mut message = match (owner.is_named(), options.on) {
+            _ if is_lost => format!("gave up {}, which node {node} had lost", owner.subject()),
             _ if node.is_empty() => format!("deleted volume {owner}"),
             (true, Some(_)) => {
                 format!("deleted the outdated data of volume {owner} on node {node}")
             }
             _ => format!("deleted {} on node {node}", owner.subject()),
         };
-        if !options.now && !node.is_empty() {
+        if !options.now && !node.is_empty() && !is_lost {
             let them = if owner.is_named() { "it" } else { "them" };
             message.push_str(&format!(
                 "; `quelea volume restore` can bring {them} back until the volume's `retain` \
@@ -225,6 +233,10 @@ async fn abandon(context: &Context, format: Format, name: &str, to: Option<&str>
             abandoned.with_context(|| format!("cannot abandon {}", owner.subject()))?;
         let nodes = files.nodes.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
         let mut message = match (node, nodes.as_str()) {
+            (None, _) if !files.lost_on.is_empty() => format!(
+                "replica {owner} starts with new volumes; the old ones were lost on {}",
+                files.lost_on.join(", ")
+            ),
             (None, "") => format!("replica {owner} starts with new volumes; it had none"),
             (None, nodes) => {
                 format!("replica {owner} starts with new volumes; the old ones are kept on {nodes}")

@@ -11,7 +11,8 @@ use sched::volume::Kind;
 use serde::Serialize;
 
 use super::{
-    all, files_of, is_adopted, mounted, named, no_files, on_live_nodes, order, owner, target,
+    all_and_lost, files_of, is_adopted, mounted, named, no_files, on_live_nodes, order, owner,
+    target,
 };
 use crate::ops::backup::schedule;
 use crate::ops::context::Context;
@@ -51,7 +52,7 @@ pub struct Detail {
 /// Returns all copies of all volumes, and the nodes that did not answer.
 pub async fn rows(context: &Context) -> Result<(Vec<Row>, Vec<String>)> {
     let volumes = named::list(context).await?;
-    let (found, unreachable) = all(context).await?;
+    let (found, unreachable) = all_and_lost(context).await?;
     let mut rows = join(&volumes, found);
     add_usage(context, &volumes, &mut rows, &unreachable).await?;
     // An older node has no backups.

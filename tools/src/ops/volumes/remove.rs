@@ -11,7 +11,9 @@ use sched::volume::Kind;
 use volume_steps::command::Api as _;
 pub(super) use volume_steps::command::release;
 
-use super::{all, files_of, is_adopted, named, network, no_files, owner, replicated, target};
+use super::{
+    all, all_and_lost, files_of, is_adopted, named, network, no_files, owner, replicated, target,
+};
 use crate::ops::context::Context;
 use crate::ops::failure::missing;
 
@@ -37,7 +39,7 @@ pub async fn remove(
     on_removed: &mut OnRemoved<'_>,
 ) -> Result<()> {
     let wanted = if options.named { target::parse_name(text)? } else { target::parse(text)? };
-    let (mut found, unreachable) = all(context).await?;
+    let (mut found, unreachable) = all_and_lost(context).await?;
     found.retain(|v| {
         (&v.namespace, &v.app) == (&wanted.namespace, &wanted.app)
             && (v.slot == wanted.slot || (wanted.is_named() && !options.named))
@@ -238,7 +240,12 @@ async fn remove_copy(
     on_removed(copy)
 }
 
-async fn delete_on(context: &Context, owner: &Owner, node: &str, now: bool) -> Result<()> {
+pub(super) async fn delete_on(
+    context: &Context,
+    owner: &Owner,
+    node: &str,
+    now: bool,
+) -> Result<()> {
     context.connect(node).await?.delete(owner, now).await
 }
 

@@ -33,8 +33,8 @@ pub struct Volume {
     /// Whether the slot starts from them.
     #[serde(default)]
     pub live: bool,
-    /// `live`, `arriving`, `moved`, `superseded`, `copy`, `deleted`, or `unknown` for a state of a
-    /// later build. Earlier builds leave it empty.
+    /// `live`, `arriving`, `moved`, `superseded`, `copy`, `deleted`, `missing`, or `unknown` for a
+    /// state of a later build. Earlier builds leave it empty.
     #[serde(default)]
     pub state: String,
     /// The current activity, or why they are not live.
@@ -90,6 +90,9 @@ pub struct FilesOf {
     /// The nodes that announce that they are creating the named volume.
     #[serde(default)]
     pub creators: Vec<String>,
+    /// The nodes that have lost a replica's current volumes.
+    #[serde(default)]
+    pub lost_on: Vec<String>,
 }
 
 /// The copy from which a slot is restored.

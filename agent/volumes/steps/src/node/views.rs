@@ -57,7 +57,8 @@ pub fn files_of(view: &impl View, owner: &Owner) -> FilesOf {
     let nodes = sched.holders(owner).map(|(node, files)| (node.to_owned(), files.epoch)).collect();
     let (newest, next_epoch) = (sched.newest_files(owner), sched.next_epoch(owner));
     let creators = sched.creators(owner).map(str::to_owned).collect();
-    FilesOf { namespace, app, slot, newest, next_epoch, nodes, creators }
+    let lost_on = sched.losses_of(owner).into_iter().map(|loss| loss.node).collect();
+    FilesOf { namespace, app, slot, newest, next_epoch, nodes, creators, lost_on }
 }
 
 /// A named volume with the apps of all namespaces, and without its place on network storage.

@@ -147,6 +147,11 @@ impl LocalVolume {
     pub fn owner(&self) -> &Owner {
         &self.owner
     }
+
+    #[must_use]
+    pub fn has_moved(&self) -> bool {
+        self.moved.is_some()
+    }
 }
 
 /// An operation that needs the files for itself.
@@ -256,6 +261,12 @@ impl Moves {
     #[must_use]
     pub fn frozen(&self) -> Vec<u64> {
         self.leaving.iter().filter(|(_, l)| l.is_frozen).map(|(hash, _)| *hash).collect()
+    }
+
+    /// Whether an operation may be changing the owner's directory.
+    #[must_use]
+    pub fn is_busy(&self, owner: &Owner) -> bool {
+        self.leaving.contains_key(&owner.hash())
     }
 
     fn check_idle(&self, owner: &Owner) -> Result<(), SlotError> {

@@ -21,7 +21,7 @@ pub(super) async fn run(context: &Context, format: Format, action: &VolumeAction
     let (Resize { name, .. }
     | MoveAction { name, .. }
     | Restore { name, .. }
-    | Abandon { name, .. }) = action
+    | Abandon { name, on: None, .. }) = action
     else {
         return Ok(false);
     };

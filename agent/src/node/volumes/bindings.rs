@@ -1,0 +1,178 @@
+//! Compares this node's local volumes with their [`Binding`]s. Volumes that exist get a binding.
+//! Those that should exist and do not are no longer announced, so the flock sees them as lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use client::types::Volume;
+use sched::volume::{Binding, binding_key};
+use storage::volumes::{self, Owner};
+
+use super::{Volumes, users};
+use crate::node::outbox::Effect;
+use crate::node::{Cluster, Error, LocalPods, Outbox};
+
+#[derive(Default)]
+pub(in crate::node) struct Bindings {
+    /// What each directory had when it was last read, so that an idle node reads none.
+    on_disk: BTreeMap<u64, Binding>,
+    /// The pods that would create volumes, and wait until this node knows all bindings.
+    pub(in crate::node) deferred: BTreeSet<String>,
+}
+
+impl Volumes {
+    /// Whether the worker may prepare a pod now; it creates the local volumes that it does not find.
+    /// If not, the pod is [deferred](Bindings::deferred).
+    ///
+    /// # Errors
+    /// The replica has had volumes that are not on this disk.
+    pub(in crate::node) fn may_prepare(
+        &mut self,
+        claim: &str,
+        cluster: &Cluster,
+        pods: &LocalPods,
+    ) -> Result<bool, Error> {
+        let Some(planned) = pods.planned(claim).filter(|it| it.spec.has_data()) else {
+            return Ok(true);
+        };
+        let owner = Owner::of(&planned.record);
+        self.read_disk(&owner, cluster);
+        self.drop_if_lost(&owner, cluster);
+        if !self.files.contains_key(&owner.hash()) {
+            return Err(Error::VolumesMissing { owner });
+        }
+        let is_informed = !cluster.sched.may_lack_bindings() || cluster.gossip().has_caught_up();
+        if !is_informed && !self.bindings.on_disk.contains_key(&owner.hash()) {
+            self.bindings.deferred.insert(claim.to_owned());
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    /// Reads the directory of a replica's local volumes, and updates their binding.
+    pub(in crate::node) fn bind(&mut self, owner: &Owner, cluster: &Cluster, out: &mut Outbox) {
+        self.read_disk(owner, cluster);
+        self.write_binding(owner, cluster, out);
+    }
+
+    pub(super) fn unbind(&mut self, owner: &Owner, out: &mut Outbox) {
+        self.bindings.on_disk.remove(&owner.hash());
+        out.push(Effect::Write { key: binding_key(&self.node, owner), body: None });
+    }
+
+    /// Binds volumes that were found, received or restored, and deletes outdated bindings.
+    pub(super) fn update_bindings(
+        &mut self,
+        cluster: &Cluster,
+        pods: &LocalPods,
+        out: &mut Outbox,
+    ) {
+        let Self { bindings, files, .. } = self;
+        bindings
+            .on_disk
+            .retain(|hash, it| files.get(hash).is_some_and(|own| own.epoch == it.epoch));
+        let local = files.values().map(|it| it.owner()).filter(|owner| !owner.is_named());
+        for owner in Vec::from_iter(local.cloned()) {
+            if !self.bindings.on_disk.contains_key(&owner.hash()) {
+                self.verify(&owner, cluster, pods);
+            }
+            self.write_binding(&owner, cluster, out);
+        }
+        let sched = &cluster.sched;
+        for (owner, _) in
+            sched.own_bindings().filter(|(own, it)| sched.is_superseded(own, it.epoch))
+        {
+            self.unbind(owner, out);
+        }
+    }
+
+    /// Stops announcing volumes that are gone. Those of a pod are checked at its next start.
+    pub(super) fn verify(&mut self, owner: &Owner, cluster: &Cluster, pods: &LocalPods) {
+        if !self.moves.is_busy(owner) {
+            self.read_disk(owner, cluster);
+            if users(owner, pods).next().is_none() {
+                self.drop_if_lost(owner, cluster);
+            }
+        }
+    }
+
+    fn live_epoch(&self, owner: &Owner) -> Option<u64> {
+        let live = self.files.get(&owner.hash()).filter(|it| !owner.is_named() && !it.has_moved());
+        live.map(|it| it.epoch)
+    }
+
+    fn read_disk(&mut self, owner: &Owner, cluster: &Cluster) {
+        self.bindings.on_disk.remove(&owner.hash());
+        if let Some(epoch) = self.live_epoch(owner)
+            && let Some(data) = volumes::find(&cluster.config.state, owner)
+            && data.mark.epoch >= epoch
+        {
+            // An adopted volume lives on as a named one.
+            let volumes = data.volumes.into_iter().chain(data.mark.history.adopted.into_keys());
+            self.bindings
+                .on_disk
+                .insert(owner.hash(), Binding { epoch, volumes: volumes.collect() });
+        }
+    }
+
+    fn drop_if_lost(&mut self, owner: &Owner, cluster: &Cluster) {
+        let (sched, Some(epoch)) = (&cluster.sched, self.live_epoch(owner)) else { return };
+        let bound = sched.binding(owner, &self.node).filter(|it| it.epoch == epoch);
+        // The directory of a volume that the app no longer has may be deleted by hand.
+        let is_wanted = |name: &String| {
+            let spec = sched.spec_of(&owner.namespace, &owner.app);
+            spec.is_some_and(|spec| spec.volumes.iter().any(|it| it.is_local() && it.name == *name))
+        };
+        let is_lost = match self.bindings.on_disk.get(&owner.hash()) {
+            Some(found) => {
+                bound.is_some_and(|it| it.volumes.difference(&found.volumes).any(is_wanted))
+            }
+            None => sched.is_bound(owner),
+        };
+        if is_lost {
+            self.files.remove(&owner.hash());
+            self.bindings.on_disk.remove(&owner.hash());
+        }
+    }
+
+    /// Under one epoch a binding only grows.
+    fn write_binding(&self, owner: &Owner, cluster: &Cluster, out: &mut Outbox) {
+        let Some(found) = self.bindings.on_disk.get(&owner.hash()) else { return };
+        let sched = &cluster.sched;
+        let mut binding =
+            match sched.binding(owner, &self.node).filter(|it| it.epoch >= found.epoch) {
+                Some(bound) if bound.volumes.is_superset(&found.volumes) => return,
+                bound => bound.unwrap_or(found).clone(),
+            };
+        // Otherwise each reboot of a diskless machine would need an operator for each daemon.
+        let is_diskless = sched.record_of(&self.node).is_some_and(|it| it.state == "memory");
+        let has_app = sched.spec_of(&owner.namespace, &owner.app).is_some();
+        let is_temporary = is_diskless && (!has_app || sched.is_of_daemon(owner));
+        if !is_temporary && !sched.is_superseded(owner, found.epoch) {
+            binding.volumes.extend(found.volumes.iter().cloned());
+            let (key, body) = (binding_key(&self.node, owner), Some(binding.encode()));
+            out.push(Effect::Write { key, body });
+        }
+    }
+
+    pub(super) fn has_lost(&self, owner: &Owner, cluster: &Cluster) -> bool {
+        cluster.sched.losses_of(owner).iter().any(|loss| loss.node == self.node)
+    }
+
+    /// The local volumes that this node has lost.
+    pub(crate) fn list_lost(&self, cluster: &Cluster) -> Vec<Volume> {
+        let lost = cluster.sched.own_bindings().filter(|(owner, _)| self.has_lost(owner, cluster));
+        let lost = lost.map(|(owner, binding)| Volume {
+            node: self.node.clone(),
+            namespace: owner.namespace.clone(),
+            app: owner.app.clone(),
+            slot: owner.slot,
+            kind: "local".into(),
+            volumes: binding.volumes.iter().cloned().collect(),
+            epoch: binding.epoch,
+            state: "missing".into(),
+            note: "gone from the node's disk; restore or abandon it".into(),
+            ..Volume::default()
+        });
+        lost.collect()
+    }
+}

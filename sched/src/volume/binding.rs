@@ -1,0 +1,177 @@
+//! Tells local volumes that are lost from ones that never existed.
+//!
+//! A node's record lists what is on its disk now, so a blank disk erases that list. A [`Binding`] is
+//! a record of its own, which the node writes once the volumes exist and deletes only on purpose.
+//! After a loss it comes back from the peers. A binding without its files means lost data.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use super::holders::AHEAD_MAX;
+use super::{Kind, Owner};
+use crate::error::Error;
+use crate::record::BODY_MAX;
+use crate::sched::Sched;
+use crate::spec::{self, Spec};
+use crate::tags::tagged;
+use crate::view::View;
+
+tagged! {
+    /// The body of `d/<node>/<namespace>/<app>.<slot>`: the node has had these local volumes.
+    pub struct Binding("volume binding", max BODY_MAX) {
+        1 => epoch: u64,
+        /// Each volume that was on the disk under that epoch.
+        2 => volumes: BTreeSet<String>,
+    }
+}
+
+/// `d/<node>/<namespace>/<app>.<slot>`.
+#[must_use]
+pub fn binding_key(node: &str, Owner { namespace, app, slot }: &Owner) -> String {
+    format!("d/{node}/{namespace}/{app}.{slot}")
+}
+
+/// Data that is gone from its node. Its text names the ways out.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Loss {
+    pub owner: Owner,
+    pub node: String,
+    /// A daemon has separate volumes on each node, all under slot 0.
+    pub is_of_daemon: bool,
+}
+
+impl Loss {
+    /// The commands that end the wait.
+    #[must_use]
+    pub fn advice(&self) -> String {
+        let Self { owner, node, .. } = self;
+        match self.is_of_daemon {
+            true => format!("`quelea volume abandon {owner} --on {node}` starts that pod empty"),
+            false => format!(
+                "`quelea volume restore {owner} --from NODE` uses a copy, `quelea backup restore \
+                 {owner}` a backup, and `quelea volume abandon {owner}` starts empty"
+            ),
+        }
+    }
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "node {} has lost {}; {}", self.node, self.owner.subject(), self.advice())
+    }
+}
+
+impl View {
+    /// Takes in the record `d/<node>/<namespace>/<replica>`.
+    pub(crate) fn set_binding(
+        &mut self,
+        (node, namespace, replica): (&str, &str, &str),
+        body: Option<&[u8]>,
+    ) -> Result<(), Error> {
+        let Some((app, slot)) = replica.split_once('.') else { return Ok(()) };
+        let Ok(slot) = slot.parse() else { return Ok(()) };
+        let key = (Owner::replica(namespace, app, slot), node.to_owned());
+        match body.filter(|_| !key.0.is_named()) {
+            Some(body) => self.volumes.bindings.insert(key, Binding::decode(body)?),
+            None => self.volumes.bindings.remove(&key),
+        };
+        Ok(())
+    }
+
+    /// The node and epoch of each binding of an owner that no operator has given up.
+    pub(super) fn bound(&self, owner: &Owner, signed: u64) -> Vec<(&str, u64)> {
+        let all = self.volumes.bindings.range((owner.clone(), String::new())..);
+        all.take_while(|((own, _), _)| own == owner)
+            .filter(|(_, binding)| binding.epoch >= signed)
+            .map(|((_, node), it)| (node.as_str(), it.epoch.min(signed.saturating_add(AHEAD_MAX))))
+            .collect()
+    }
+
+    fn losses(&self, owner: &Owner, signed: u64, is_of_daemon: bool) -> Vec<Loss> {
+        let is_lost = |(node, epoch): &(&str, u64)| {
+            let record = self.nodes.get(*node).and_then(|node| node.record.as_ref());
+            record.and_then(|it| it.files(owner.hash())).is_none_or(|files| files.epoch < *epoch)
+                && (is_of_daemon || self.files(owner, signed).all(|(_, it)| it.epoch <= *epoch))
+        };
+        let lost = self.bound(owner, signed).into_iter().filter(is_lost);
+        lost.map(|(node, _)| Loss { owner: owner.clone(), node: node.into(), is_of_daemon })
+            .collect()
+    }
+
+    /// The loss that keeps a slot from starting. `node` matters only to a daemon.
+    pub(crate) fn loss(&self, spec: &Spec, slot: u32, node: &str) -> Option<Loss> {
+        let owner = spec.has_data().then(|| Owner::replica(&spec.namespace, &spec.app, slot))?;
+        let signed = spec.files.get(&slot).map_or(0, |chosen| chosen.epoch);
+        let losses = self.losses(&owner, signed, spec.kind == spec::Kind::Daemon);
+        losses.into_iter().find(|loss| !loss.is_of_daemon || loss.node == node)
+    }
+}
+
+impl Sched {
+    /// The bindings that this node has written, also before it lost its disk.
+    pub fn own_bindings(&self) -> impl Iterator<Item = (&Owner, &Binding)> {
+        let own = self.view.volumes.bindings.iter().filter(|((_, node), _)| node == self.node());
+        own.map(|((owner, _), binding)| (owner, binding))
+    }
+
+    #[must_use]
+    pub fn binding(&self, owner: &Owner, node: &str) -> Option<&Binding> {
+        self.view.volumes.bindings.get(&(owner.clone(), node.to_owned()))
+    }
+
+    /// The replicas with a binding on any node.
+    #[must_use]
+    pub fn bound_replicas(&self) -> BTreeSet<&Owner> {
+        self.view.volumes.bindings.keys().map(|(owner, _)| owner).collect()
+    }
+
+    #[must_use]
+    pub fn is_of_daemon(&self, owner: &Owner) -> bool {
+        self.spec_of(&owner.namespace, &owner.app).is_some_and(|it| it.kind == spec::Kind::Daemon)
+    }
+
+    /// Whether a replica has had volumes, so that this node must not create them.
+    #[must_use]
+    pub fn is_bound(&self, owner: &Owner) -> bool {
+        let bound = self.view.bound(owner, self.signed_epoch(owner));
+        bound.iter().any(|(node, _)| *node == self.node() || !self.is_of_daemon(owner))
+    }
+
+    /// Whether an operator's choice or a newer binding has replaced the files of this epoch.
+    #[must_use]
+    pub fn is_superseded(&self, owner: &Owner, epoch: u64) -> bool {
+        let signed = self.signed_epoch(owner);
+        let has_newer = || self.view.bound(owner, signed).iter().any(|(_, own)| *own > epoch);
+        epoch < signed || (!self.is_of_daemon(owner) && has_newer())
+    }
+
+    /// The nodes that have lost the current volumes of a replica.
+    #[must_use]
+    pub fn losses_of(&self, owner: &Owner) -> Vec<Loss> {
+        self.view.losses(owner, self.signed_epoch(owner), self.is_of_daemon(owner))
+    }
+
+    /// The lost named volumes, and the lost local ones of existing apps.
+    #[must_use]
+    pub fn losses(&self) -> Vec<Loss> {
+        let has_app =
+            |it: &&Owner| self.spec_of(&it.namespace, &it.app).is_some_and(|it| it.has_data());
+        let local = self.bound_replicas().into_iter().filter(has_app);
+        // The signed record of a named volume is its binding.
+        let named = self.named_volumes().filter(|(owner, record)| {
+            record.kind() == Kind::Named && self.newest_files(owner) < record.epoch
+        });
+        let named = named.map(|(owner, record)| Loss {
+            owner: owner.clone(),
+            node: record.node.clone(),
+            is_of_daemon: false,
+        });
+        local.flat_map(|owner| self.losses_of(owner)).chain(named).collect()
+    }
+
+    /// Whether peers may know of data that this node has not heard of since its disk was blank.
+    #[must_use]
+    pub fn may_lack_bindings(&self) -> bool {
+        self.polls.log.is_new() && self.view.voters() > 1
+    }
+}
