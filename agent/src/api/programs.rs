@@ -22,7 +22,7 @@ use super::body::json_body;
 use super::pods::PodPath;
 use super::relay::upgraded;
 use crate::error::ApiError;
-use crate::node::command::{Attach, CloseStdin, Connect, Exec, ExecKill};
+use crate::node::command::{Attach, CloseStdin, Connect, Exec, ExecKill, LeasePod};
 use crate::node::{AttachSession, ExecEvent, ExecRequest, ExecSession, LocalPods, container_pid};
 use crate::state::ServerState;
 
@@ -59,6 +59,9 @@ pub(super) struct ExecQuery {
     /// An empty command starts the program of a container with `standby`.
     #[serde(default)]
     standby: bool,
+    /// Runs nothing. A one-off pod ends when this connection does.
+    #[serde(default)]
+    lease: bool,
 }
 
 pub(super) async fn exec_in(
@@ -69,6 +72,21 @@ pub(super) async fn exec_in(
 ) -> Result<Response, ApiError> {
     let answer = upgraded(&request, exec::PROTOCOL);
     let upgrade = hyper::upgrade::on(&mut request);
+    let mut lease = None;
+    if query.lease || query.standby {
+        let command = LeasePod { namespace: namespace.clone(), pod: pod.clone() };
+        lease = Some(shared.core.command(command).await??);
+    }
+    if query.lease {
+        tokio::spawn(async move {
+            if let Ok(upgraded) = upgrade.await {
+                // The client sends nothing, so any result is the end.
+                let _ = TokioIo::new(upgraded).read_u8().await;
+            }
+            drop(lease);
+        });
+        return Ok(answer);
+    }
     let exec: types::Exec = json_body(request.into_body()).await?;
     if exec.argv.is_empty() && !query.standby {
         return Err(ApiError(
@@ -100,6 +118,7 @@ pub(super) async fn exec_in(
         if result.is_err() {
             let _ = shared.core.patient().command(ExecKill { claim, exec: id }).await;
         }
+        drop(lease);
     });
     Ok(answer)
 }

@@ -101,6 +101,7 @@ async fn tunnel(
         .map_err(|error| failed(error.to_string()))?;
     // A failure only costs latency.
     let _ = stream.set_nodelay(true);
+    super::server::keep_alive(&stream);
     tokio::spawn(async move {
         if let Ok(upgraded) = upgrade.await {
             let mut caller = TokioIo::new(upgraded);

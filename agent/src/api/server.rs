@@ -22,6 +22,7 @@ use hyper_util::service::TowerToHyperService;
 use identity::tls::{self, Caller};
 use nix::sys::socket::{setsockopt, sockopt};
 use quelea_http::Stream;
+use rustix::net::sockopt;
 use rustls::{ClientConfig, ServerConfig};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener};
 use tokio::runtime::Handle;
@@ -64,6 +65,9 @@ const HANDOVERS_MAX: usize = 64;
 /// A client offers this protocol (ALPN, RFC 7301) on a connection for votes. No server selects it,
 /// so an older one serves the connection like any other.
 const VOTES_PROTOCOL: &[u8] = b"quelea-votes/1";
+/// An operator's connection ends after 30 s without an answer.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+const KEEPALIVE_PROBES: u32 = 5;
 /// A node's TLS `ClientHello` is shorter.
 const HELLO_BYTES_MAX: usize = 1024;
 
@@ -228,7 +232,19 @@ async fn handshake(
         Some(cert) => Some(tls::caller(cert, from)?),
         None => None,
     };
+    if matches!(caller, Some(Caller::Operator(_))) {
+        keep_alive(stream.get_ref().0);
+    }
     Some((stream, caller))
+}
+
+/// Has the kernel close an idle connection whose peer is gone without a trace (tcp(7)).
+pub(super) fn keep_alive(stream: &TcpStream) {
+    // Without the probes the connection works all the same.
+    let _ = sockopt::set_tcp_keepidle(stream, KEEPALIVE_INTERVAL)
+        .and_then(|()| sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL))
+        .and_then(|()| sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES))
+        .and_then(|()| sockopt::set_socket_keepalive(stream, true));
 }
 
 async fn overloaded() -> ApiError {

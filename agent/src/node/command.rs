@@ -31,6 +31,7 @@ use storage::volumes::slots::{Copy, MovePlan};
 use tokio::sync::{oneshot, watch};
 
 use super::cluster::AppKey;
+use super::pods::one_off::Lease;
 use super::pods::sessions::Answer;
 use super::volumes::hook_request;
 use super::{
@@ -159,6 +160,9 @@ commands! { n:
     /// Runs a program in a container.
     Exec { request: ExecRequest } -> Result<ExecSession, Error> = n.pods.exec(request);
     ExecKill { claim: String, exec: ExecId } -> () = n.pods.exec_kill(&claim, exec);
+    /// Ties a one-off pod to its client.
+    LeasePod { namespace: String, pod: String } -> Result<Lease, Error>
+        = n.pods.lease(&namespace, &pod);
     /// Requests the streams of a container.
     Attach { namespace: String, pod: String, container: Option<String> }
         -> Result<(String, String, Answer<AttachSession>), Error>

@@ -296,6 +296,7 @@ impl Node {
         }
         usage.tick(now_us, pods, cluster, out);
         pods.check_storage(now_us, out);
+        pods.end_without_client(now_us, cluster, out);
         volumes.check_disk(cluster, out);
         if !machine.in_maintenance() && machine.shutdown.serves() {
             volumes.tick(now_us, machine.is_draining(), cluster, pods, out);

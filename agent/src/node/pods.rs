@@ -4,6 +4,7 @@
 mod exits;
 mod host;
 mod layers;
+pub(super) mod one_off;
 mod peers;
 pub(super) mod recovery;
 pub(super) mod sessions;
@@ -45,6 +46,7 @@ pub(crate) struct LocalPod {
     /// Kept until the worker gets it.
     plan: Option<Box<Plan>>,
     shim: Option<Connection>,
+    client: one_off::Client,
     /// By name, as the shim reported them.
     containers: BTreeMap<String, ContainerInfo>,
     /// Notes for the operator, by topic.
@@ -72,6 +74,7 @@ impl LocalPod {
             values_ms,
             plan: None,
             shim: None,
+            client: one_off::Client::default(),
             containers,
             notes,
             storage_check_us: Some(0),

@@ -140,10 +140,11 @@ routes! {
         /// Lists the ended pods of this name whose logs this node has, newest first.
         EndedPods, ended_pods(namespace, pod): GET "/v1/ended/{namespace}/{pod}",
             Read, Never, "" => "[TerminatedPod]";
-        /// Runs a program in a container of this node.
+        /// Runs a program in a container of this node. With `lease` it runs none, and a one-off
+        /// pod ends with the connection.
         Exec, exec(namespace, pod): POST "/v1/pods/{namespace}/{pod}/exec",
             Grant(Verb::Exec), Entry("exec", "pod/{namespace}/{pod}"),
-            "?standby Exec" => "HTTP 101 upgrade";
+            "?standby ?lease Exec" => "HTTP 101 upgrade";
         /// Copies files out of a container of this node, or `into` it, as a tar in exec frames.
         Copy, copy(namespace, pod): POST "/v1/pods/{namespace}/{pod}/copy",
             Grant(Verb::Exec), Entry("copy", "pod/{namespace}/{pod}"),

@@ -124,6 +124,7 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
             let _ = rig.command(Exec { request });
         }
         "ExecKill" => rig.command(ExecKill { claim, exec: ExecId(epoch) }),
+        "LeasePod" => drop(rig.command(LeasePod { namespace, pod })),
         "Attach" => drop(rig.command(Attach { namespace, pod, container: None })),
         "CloseStdin" => rig.command(CloseStdin { claim, container: "main".into() }),
         "Connect" => drop(rig.command(Connect { namespace, pod, port: 80 })),

@@ -115,6 +115,12 @@ pub enum Input {
         /// Whether they succeeded.
         ok: bool,
     },
+    /// Stop a running pod for good: unlike after [`Input::Stop`], nothing replaces it.
+    Complete {
+        claim: String,
+        reason: String,
+        grace_ms: u64,
+    },
     /// The shim has stopped everything, or has vanished.
     ShimGone {
         claim: String,
@@ -310,6 +316,12 @@ impl Pods {
             Input::Over { claim, ok } => {
                 if let Some(pod) = self.up(&claim) {
                     pod.over = Some(ok);
+                }
+            }
+            Input::Complete { claim, reason, grace_ms } => {
+                if let Some(pod) = self.up(&claim) {
+                    (pod.over, pod.last_end) = (Some(true), reason);
+                    pod.halt(now_us, claim, grace_ms, out);
                 }
             }
             Input::ShimGone { claim } => self.shim_gone(&claim, out),

@@ -18,6 +18,7 @@ use crate::cli;
 use crate::ops::app::run_once;
 use crate::ops::context::Context;
 use crate::ops::failure::interruptible;
+use crate::ops::input;
 use crate::ops::pod::exec::{Exit, Frame, Session};
 use crate::output::session;
 use crate::terminal::{self, Raw};
@@ -44,15 +45,32 @@ pub(crate) async fn run_once(context: &Context, args: &cli::RunOnce) -> Result<E
     let (job, timeout) =
         (run_once::create(context, &wanted).await?, Duration::from_secs(args.timeout));
     let code = interruptible(async {
-        let pod = run_once::pod(context, &job, timeout).await?;
+        let (pod, _lease) = run_once::pod(context, &job, timeout).await?;
         let exit = run(context.reach(&pod.node).await?, &pod, &request, args.process.stdin).await?;
         Ok(session::finish(exit, &args.argv, &pod).into())
     });
-    let code = code.await;
+    let code = tokio::select! {
+        code = code => code,
+        Some(code) = terminated(SignalKind::terminate()) => Ok(code),
+        Some(code) = terminated(SignalKind::hangup()) => Ok(code),
+    };
     if let Err(error) = run_once::delete(context, &job, timeout).await {
         context.note(format!("{error:#}; delete the job with `quelea rm {job}`"));
     }
     code
+}
+
+/// Waits for a signal, and returns the exit code that a shell would report. A signal that may be
+/// ignored, as under `nohup`, is left as it is.
+async fn terminated(kind: SignalKind) -> Option<ExitCode> {
+    let number = u8::try_from(kind.as_raw_value()).ok()?;
+    let status = input::SETTINGS.read_text("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    if mask.map_or(kind == SignalKind::hangup(), |mask| mask & (1 << (number - 1)) != 0) {
+        return None;
+    }
+    signal(kind).ok()?.recv().await.map(|()| ExitCode::from(128 + number))
 }
 
 fn request(args: &cli::Process, container: Option<String>, argv: Vec<String>) -> Result<Exec> {

@@ -1,12 +1,13 @@
 //! A one-off command in a pod of its own, with an app's image, variables, volumes and network
 //! rules. The pod belongs to a job whose container stands by; the command is then an exec, so its
-//! streams and its exit code are exact.
+//! streams and its exit code are exact. The pod's node ends it when its [`Lease`] is closed.
 
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use client::routes;
-use client::types::{Pod, Why};
+use client::types::{App, Pod, Why};
+use client::{exec, routes};
 use records::Submission;
 use sched::Spec;
 use sched::spec::{RUNS_AS_LABEL, Role, VolumeKind, template};
@@ -34,8 +35,12 @@ const KEPT: [&str; 11] = [
     "fs_group",
     "share_pid",
 ];
-/// It ends the pod if `quelea` is killed before it has deleted the job.
+/// It ends the pod of a killed `quelea` on a node that knows no leases.
 const DEADLINE: &str = "24h";
+
+/// An idle connection to the pod's node. That of the command cannot serve: while its buffers are
+/// full, the node would not notice its end.
+pub type Lease = hyper::upgrade::Upgraded;
 
 /// What to run.
 #[derive(Debug, Default)]
@@ -71,10 +76,29 @@ pub async fn create(context: &Context, request: &Request) -> Result<String> {
     let document = document(&now.document, &spec, &name, request)?;
     let Submission { namespace, images, require, level, network_volumes, .. } = now;
     let job = format!("{namespace}/{name}");
+    // The next command tries again.
+    let _ = delete_leftovers(context, &spec).await;
     let base = Submission { app: name, document, ..Submission::default() };
     submit(context, Submission { namespace, images, require, level, network_volumes, ..base })
         .await?;
     Ok(job)
+}
+
+/// Deletes the completed jobs of killed clients, which no node can do: an operator signed them.
+async fn delete_leftovers(context: &Context, of: &Spec) -> Result<()> {
+    let route = format!("{}?namespace={}", routes::apps(), of.namespace);
+    let apps: Vec<App> = context.endpoint.get(&route).await?;
+    for App { namespace, app, .. } in apps.iter().filter(|it| it.phase == "completed") {
+        let job = Deployment::get(context, namespace, app).await?.in_effect()?.spec();
+        let is_leftover = |job: Spec| {
+            job.runs_as() == Some(&of.app) && job.containers.iter().any(|it| it.standby)
+        };
+        if *namespace == of.namespace && job.is_ok_and(is_leftover) {
+            let selection = Selection::app(context, &format!("{namespace}/{app}")).await?;
+            remove(context, &selection, None).await?;
+        }
+    }
+    Ok(())
 }
 
 fn document(text: &str, spec: &Spec, name: &str, request: &Request) -> Result<String> {
@@ -149,17 +173,21 @@ fn stand_by(container: &mut Table, Request { entrypoint, args, .. }: &Request) {
     }
 }
 
-/// Waits until the job's pod runs.
-pub async fn pod(context: &Context, job: &str, timeout: Duration) -> Result<Pod> {
+/// Waits until the job's pod runs. An older node gives no lease.
+pub async fn pod(context: &Context, job: &str, timeout: Duration) -> Result<(Pod, Option<Lease>)> {
     let ((namespace, app), start) = (split_namespace(job), Instant::now());
     let mut watched = AppWatcher::new(&context.endpoint, Some(namespace), Some(app)).await?;
+    let mut leases = BTreeMap::new();
     while start.elapsed() < timeout {
         for pod in watched.apps.values().flat_map(|app| &app.pods) {
             if pod.over {
                 bail!("the pod for the command did not start: {}", pod.reason);
             }
+            if let Entry::Vacant(entry) = leases.entry(pod.claim.clone()) {
+                entry.insert(lease(context, pod).await.ok());
+            }
             if pod.state == "running" {
-                return Ok(pod.clone());
+                return Ok((pod.clone(), leases.remove(&pod.claim).flatten()));
             }
         }
         watched.next(POLL_INTERVAL).await?;
@@ -167,6 +195,12 @@ pub async fn pod(context: &Context, job: &str, timeout: Duration) -> Result<Pod>
     let why: Why = context.endpoint.get(&routes::why(namespace, app)).await.unwrap_or_default();
     let (seconds, why) = (timeout.as_secs(), why.text.trim_end());
     Err(undecided(format!("the pod for the command has not started after {seconds} s\n{why}")))
+}
+
+async fn lease(context: &Context, pod: &Pod) -> Result<Lease> {
+    let path = routes::exec(&pod.namespace, &pod.name) + "?lease=true";
+    let node = context.reach(&pod.node).await?;
+    Ok(hyper::upgrade::on(node.upgrade(&path, client::empty(), exec::PROTOCOL).await?).await?)
 }
 
 /// Deletes the job, and waits for its pod, which may hold a volume.
