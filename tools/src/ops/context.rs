@@ -19,6 +19,7 @@ use super::failure::{Code, failure, missing};
 use super::report::Reporter;
 
 mod rights;
+mod second_copy;
 mod signed;
 
 /// The API socket of the local agent.
@@ -52,6 +53,7 @@ pub struct Context {
     /// Its records come from a backup, and are submitted as they were admitted then.
     pub is_restoring: bool,
     bundle: Option<PathBuf>,
+    last_peer: second_copy::LastPeer,
 }
 
 impl Context {
@@ -73,6 +75,7 @@ impl Context {
             namespace: None,
             is_restoring: false,
             bundle: bundle.clone(),
+            last_peer: second_copy::LastPeer::default(),
         };
         if let Some(node) = &target.node {
             if let Some(path) = node.strip_prefix("unix:") {
@@ -124,6 +127,7 @@ impl Context {
             namespace: None,
             is_restoring: false,
             bundle,
+            last_peer: second_copy::LastPeer::default(),
         }
     }
 

@@ -1,23 +1,17 @@
 //! Reading and writing signed records. Long bodies are split into chunks and joined here.
 
-use std::time::Duration;
-
 use anyhow::{Context as _, Result, bail, ensure};
-use client::types::{Nodes, Records, SubmitResponse};
+use client::types::{Records, SubmitResponse};
 use client::{Endpoint, escape, routes};
 use gossip::{Record, Trust as _};
 use hyper::Method;
-use records::{Key, Right, chunks};
+use records::{Right, chunks};
 
 use super::Context;
 use crate::ops::failure::Code;
 
 /// Attempts to read a list that keeps changing.
 const READS_MAX: usize = 10;
-/// How long to wait for a second node to accept a value.
-const COPY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The number of nodes tried for that second copy.
-const COPIES_TRIED_MAX: usize = 3;
 
 impl Context {
     /// Returns the newest version of a record, verified. A replacement is ordered after it.
@@ -120,7 +114,7 @@ impl Context {
         })
     }
 
-    /// Submits a signed record.
+    /// Submits a signed record, and warns if only one node has it.
     ///
     /// # Errors
     /// The node refuses it.
@@ -154,40 +148,18 @@ impl Context {
             self.require(right).await.with_context(|| format!("cannot change {name}"))?;
         }
         let accepted = accepted?;
-        let is_value = matches!(Key::parse(&record.key), Some(Key::Config(..) | Key::Sealed(..)));
-        if is_value && record.body.is_some() {
-            self.copy(&records).await;
-        }
+        Box::pin(self.confirm_second_copy(&accepted.node, &records)).await;
         let own = records.pop().unwrap_or_else(|| record.clone());
         Ok((accepted, Record { body: record.body.clone(), ..own }))
-    }
-
-    /// Submits a value to a second node too. The flock may hold the only copy, and the first node
-    /// could be lost before it has gossiped it.
-    async fn copy(&self, records: &[Record]) {
-        let Ok(nodes) = self.endpoint.get::<Nodes>(&routes::nodes()).await else { return };
-        let live =
-            |node: &&client::types::Node| node.state == "alive" && node.name != nodes.answered_by;
-        let others: Vec<_> = nodes.nodes.iter().filter(live).take(COPIES_TRIED_MAX).collect();
-        for node in &others {
-            let Ok(endpoint) = self.way_to(&nodes.answered_by, &node.name) else { continue };
-            let sent = tokio::time::timeout(COPY_TIMEOUT, send(&endpoint, records, false)).await;
-            if matches!(sent, Ok(Ok(_))) {
-                return;
-            }
-        }
-        if !others.is_empty() {
-            let by = &nodes.answered_by;
-            self.note(format!(
-                "the secret or config is stored only on node {by} so far, and is lost if that \
-                 node fails now: keep your own copy of the value"
-            ));
-        }
     }
 }
 
 /// Submits records in order and returns the response to the last one.
-async fn send(endpoint: &Endpoint, records: &[Record], is_restore: bool) -> Result<SubmitResponse> {
+pub(super) async fn send(
+    endpoint: &Endpoint,
+    records: &[Record],
+    is_restore: bool,
+) -> Result<SubmitResponse> {
     let path = routes::submit() + if is_restore { "?restore=true" } else { "" };
     let (mut node, mut accepted) = (endpoint.kept(), None);
     for record in records {
