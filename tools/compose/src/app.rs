@@ -23,7 +23,7 @@ use crate::{App, Build, Conversion, Error, Files, PullPolicy, Request, ValueObje
 const SERVICES_MAX: usize = 500;
 
 /// Turns a text into a valid app, container or volume name.
-pub(crate) fn name(text: &str) -> String {
+pub fn name(text: &str) -> String {
     let letter = |c: char| match c.to_ascii_lowercase() {
         c if c.is_ascii_lowercase() || c.is_ascii_digit() => c,
         _ => '-',

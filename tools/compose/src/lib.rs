@@ -52,12 +52,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+pub use app::name as project_name;
 pub use encoding::{EncodingError, decode, is_utf16};
 pub use flock::{Flock, Image, LocalVolume};
 pub use load::is_project;
 pub use note::{Note, Weight};
 pub use shares::Share;
 pub use values::value_bytes_max;
+pub use volume_name::keep_or_encode as volume_name;
 pub use yaml::{At, FILE_BYTES_MAX};
 
 /// The hint for unexpanded template braces.

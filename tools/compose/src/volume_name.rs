@@ -37,7 +37,7 @@ pub(crate) fn decode(name: &str) -> Option<String> {
 }
 
 /// For a name that was chosen outside a Compose project: it stays if it is valid.
-pub(crate) fn keep_or_encode(text: &str) -> String {
+pub fn keep_or_encode(text: &str) -> String {
     if is_valid(text) { text.to_owned() } else { encode(text) }
 }
 

@@ -125,7 +125,7 @@ fn a_volume_is_managed_without_any_app() {
         (&volume["size_bytes"], &volume["shared_with"][0]),
         (&(8 << 20).into(), &"ci".into())
     );
-    refused(&flock, "volume create My_Data", "not a valid volume name");
+    refused(&flock, "volume create my:data", "not a valid volume name");
     refused(&flock, "volume create b --on n9", "node n9 not found");
     refused(&flock, "volume inspect b", "no volume b");
 

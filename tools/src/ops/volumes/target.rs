@@ -1,6 +1,6 @@
 //! Finds the volumes that the argument of a command stands for.
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use sched::{Owner, Spec};
 
 use crate::ops::app::deployment::Deployment;
@@ -28,7 +28,7 @@ pub struct Mount {
 impl Mount {
     /// Whether this is its name in the spec or in the flock.
     fn is_called(&self, name: &str) -> bool {
-        self.entry == name || self.owner.app == name
+        self.entry == name || self.owner.app == compose::volume_name(name)
     }
 }
 
@@ -121,14 +121,17 @@ impl OneVolume {
     pub async fn resolve(context: &Context, text: &str, volume: Option<&str>) -> Result<Self> {
         let owner = parse(text)?;
         ensure!(
-            !owner.is_named() || volume.is_none_or(|volume| volume == owner.app),
+            !owner.is_named() || volume.is_none_or(|it| compose::volume_name(it) == owner.app),
             "--volume selects a volume of a replica, but {text} is a named volume; leave it out"
         );
         let spec = spec_of(context, &owner).await?.filter(|it| volume.is_some() || !it.has_data());
         let named =
             spec.iter().flat_map(|it| it.disk_volumes().chain(it.network_volumes(owner.slot)));
         let named = named.filter(|(own, entry)| {
-            own.namespace == owner.namespace && volume.is_none_or(|name| name == entry.name)
+            own.namespace == owner.namespace
+                && volume.is_none_or(|it| {
+                    it == entry.name || (it != own.app && compose::volume_name(it) == own.app)
+                })
         });
         match Vec::from_iter(named.map(|(own, _)| own)).as_slice() {
             [] => Ok(Self { owner, local: volume.map(str::to_owned) }),
@@ -146,33 +149,36 @@ pub(super) fn bare_name(owner: &Owner) -> String {
     split_namespace(&owner.to_string()).1.to_owned()
 }
 
-/// Parses `[NAMESPACE/]NAME` or `[NAMESPACE/]APP.SLOT`.
+/// Parses `[NAMESPACE/]NAME` or `[NAMESPACE/]APP.SLOT`. Names from a Compose file are mapped as
+/// `quelea run` maps them, so `my_shop/pg_data` is `my-shop/pg--data`.
 pub fn parse(text: &str) -> Result<Owner> {
     let (namespace, name) = split_namespace(text);
-    let Some((app, slot)) = name.split_once('.') else { return parse_name(text) };
-    let slot = slot.parse().ok().with_context(|| {
-        format!(
-            "{text} is not a replica or a volume: expected APP.SLOT, such as db.0, or a volume's \
-             name; see `quelea volume ls`"
-        )
-    })?;
-    Ok(Owner::replica(namespace, app, slot))
+    let replica = name.split_once('.').and_then(|(app, slot)| Some((app, slot.parse().ok()?)));
+    let name = replica.map_or(name, |(app, _)| app);
+    let is_valid = |text: &str| {
+        text.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+            && text.chars().any(|c| c.is_ascii_alphanumeric())
+    };
+    ensure!(
+        is_valid(namespace) && is_valid(name),
+        "{text:?} is not a valid volume name: expected [NAMESPACE/]NAME with letters, digits, `-`, \
+         `_` and `.`, or a replica such as db.0; see `quelea volume ls`"
+    );
+    let namespace = compose::project_name(namespace);
+    Ok(match replica {
+        Some((app, slot)) => Owner::replica(&namespace, &compose::project_name(app), slot),
+        None => Owner::named(&namespace, &compose::volume_name(name)),
+    })
 }
 
 /// Parses the `[NAMESPACE/]NAME` of a named volume.
 pub fn parse_name(text: &str) -> Result<Owner> {
-    let (namespace, name) = split_namespace(text);
-    let is_replica = name.split_once('.').is_some_and(|(_, slot)| slot.parse::<u32>().is_ok());
+    let owner = parse(text)?;
     ensure!(
-        !is_replica,
+        owner.is_named(),
         "{text} is a replica, and this command takes a named volume; see `quelea volume ls`"
     );
-    ensure!(
-        identity::name_is_valid(namespace) && identity::name_is_valid(name),
-        "{text:?} is not a valid volume name: use at most 63 of a-z, 0-9 and `-`, optionally \
-         prefixed with NAMESPACE/"
-    );
-    Ok(Owner::named(namespace, name))
+    Ok(owner)
 }
 
 #[cfg(test)]
@@ -183,10 +189,22 @@ mod tests {
     fn a_dot_tells_a_replica_from_a_named_volume() {
         assert_eq!(parse("shop/db.1").unwrap(), Owner::replica("shop", "db", 1));
         assert_eq!(parse("data").unwrap(), Owner::named("default", "data"));
-        for wrong in ["", "db.x", "a/b/c", "../x", "My_Data", "/data"] {
+        for wrong in ["", "..", "a/b/c", "../x", "my data", "/data"] {
             assert!(parse(wrong).is_err(), "{wrong}");
         }
         assert!(parse_name("db.0").unwrap_err().to_string().contains("is a replica"));
+    }
+
+    #[test]
+    fn compose_names_mean_what_a_deployment_makes_of_them() {
+        for (typed, name) in [
+            ("my_shop/pg_data", "my-shop/pg--data"),
+            ("shop/pg--data", "shop/pg--data"),
+            ("PG.Data", "pg-data-651ae06e"),
+            ("shop/my_db.0", "shop/my-db.0"),
+        ] {
+            assert_eq!(parse(typed).unwrap().to_string(), name);
+        }
     }
 
     #[test]
