@@ -28,9 +28,15 @@ pub(crate) fn files_only_on(cluster: &Cluster, node: &str) -> Vec<FilesOf> {
     let owners = local.into_iter().chain(sched.named_volumes().map(|(owner, _)| owner.clone()));
     let is_only_copy = |owner: &Owner| {
         sched.newest_report(owner).is_some_and(|it| it.primary == node && !it.is_redundant)
-            || sched.losses_of(owner).iter().any(|loss| loss.node == node && !loss.is_of_daemon)
     };
-    let only = owners.filter(|owner| sched.files_from(node, owner).is_ok() || is_only_copy(owner));
+    // A stolen node must not displace a real copy by claiming to have lost a newer one.
+    let is_lost = |owner: &Owner| {
+        sched.holder(owner).is_none()
+            && sched.losses_of(owner).iter().any(|loss| loss.node == node && !loss.is_of_daemon)
+    };
+    let only = owners.filter(|owner| {
+        sched.files_from(node, owner).is_ok() || is_only_copy(owner) || is_lost(owner)
+    });
     only.map(|owner| files_of(cluster, &owner)).collect()
 }
 

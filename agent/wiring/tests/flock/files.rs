@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use sched::record::{data_hash, node_key};
 use sched::spec::{EpochOverride, Spec};
+use sched::volume::{Binding, binding_key};
 use sched::{Input, NodeRecord, Owner};
 
 use crate::harness::{Flock, MS, S, app};
@@ -126,6 +127,24 @@ fn files_that_an_operator_gave_up_start_nothing() {
     has(&mut f, &first, Some(3), false);
     f.run(3 * S);
     assert_eq!(home(&f), Some(first));
+}
+
+#[test]
+fn an_older_copy_does_not_stand_in_for_lost_files() {
+    let mut f = Flock::new(3, 3);
+    has(&mut f, "n0", Some(1), false);
+    let binding = Binding { epoch: 2, ..Binding::default() };
+    f.write(&binding_key("n1", &replica()), Some(binding.encode()), "n1");
+    f.run(S);
+    f.submit(&db(), false);
+    f.run(30 * S);
+    assert_eq!(home(&f), None);
+    assert!(f.why("db").to_string().contains("n1 has lost the volumes of db.0"));
+    assert_eq!(f.nodes["n2"].sched.next_epoch(&replica()), 3);
+    // The disk was only unmounted.
+    has(&mut f, "n1", Some(2), false);
+    f.run(3 * S);
+    assert_eq!(home(&f).as_deref(), Some("n1"));
 }
 
 #[test]

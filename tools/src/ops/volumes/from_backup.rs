@@ -191,13 +191,18 @@ async fn destination(
         return Ok((node.clone(), false));
     }
     let found = on_live_nodes(context).await?;
-    let newest = super::files_of(context, target).await?.newest;
+    let client::types::FilesOf { newest, lost_on, .. } = super::files_of(context, target).await?;
     let is_current = |copy: &&client::types::Volume| copy.live && copy.epoch >= newest;
     if let Some(copy) = found.iter().filter(is_current).find(|copy| owner(copy) == *target) {
         return Ok((copy.node.clone(), false));
     }
     if !target.is_named() {
         let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
+        if let Some(node) =
+            nodes.nodes.iter().find(|it| it.state == "alive" && lost_on == [&*it.name])
+        {
+            return Ok((node.name.clone(), false));
+        }
         bail!(
             "no live node has the volumes of {target}; say where the replica is to run, as in \
              --on {}",

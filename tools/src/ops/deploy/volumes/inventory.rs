@@ -292,7 +292,9 @@ async fn local_data(
         let slots = spec.as_ref().filter(|spec| spec.has_data()).map_or(0, |spec| spec.replicas);
         for slot in 0.. {
             let owner = Owner::replica(namespace, app, slot);
-            let files = holders(&mut client, &owner).await?;
+            let mut files = holders(&mut client, &owner).await?;
+            // Lost data is out of reach, and must not look like none.
+            files.nodes.extend(files.lost_on.iter().map(|node| (node.clone(), files.newest)));
             if files.nodes.is_empty() && slot + 1 >= slots.max(SLOTS_MIN) {
                 break;
             }

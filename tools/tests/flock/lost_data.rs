@@ -1,0 +1,142 @@
+//! Lost data is not taken for data that never existed, and a change that may be lost says so.
+
+use std::process::Command;
+use std::time::Duration;
+
+use crate::support::{Flock, eventually};
+
+/// Deploys a counter of visits, and counts one in each of `pods`.
+fn deploy(flock: &Flock, app: &str, top: &str, pods: &[&str]) {
+    let spec = format!(
+        "app = '{app}'\ndrain = '0s'\n{top}\nvolume = [{{ name = 'data', kind = 'local' }}]\n\
+         [[container]]\nname = 'c'\nimage = 'hello'\nenv = {{ DATA = '/data' }}\n\
+         ready = {{ http = ':8080/healthz', every = '200ms' }}\n\
+         mounts = [{{ volume = 'data', path = '/data' }}]\n"
+    );
+    flock.ok(&["run", &flock.file("app.toml", &spec), "--timeout", "60"]);
+    pods.iter().for_each(|pod| assert_eq!(visit(flock, &format!("{app}.{pod}")), 1));
+}
+
+fn visit(flock: &Flock, pod: &str) -> u32 {
+    let mut count = None;
+    eventually(&format!("{pod} answers"), || {
+        let said = flock.say(&["exec", pod, "--", "/hello", "get", "http://127.0.0.1:8080/visits"]);
+        count = said.out.trim().parse().ok();
+        count.is_some()
+    });
+    count.unwrap()
+}
+
+fn erase(flock: &Flock, path: &str) {
+    testkit::output(Command::new("rm").arg("-r").arg(flock.state_dir().join(path))).unwrap();
+}
+
+fn reboot(flock: &Flock, node: &str, erased: &[&str]) {
+    flock.ok(&["dev", "kill", node]);
+    erased.iter().for_each(|path| erase(flock, path));
+    flock.ok(&["dev", "start", node]);
+}
+
+fn await_losses(flock: &Flock, replicas: &[&str]) {
+    eventually(&format!("the alerts name {replicas:?}"), || {
+        let alerts = flock.json(&["alert", "ls"]);
+        let lost = alerts.as_array().unwrap().iter().filter(|it| it["alert"] == "VolumeLost");
+        let subjects = lost.map(|it| it["subject"].as_str().unwrap().replace("default/", ""));
+        Vec::from_iter(subjects) == replicas
+    });
+}
+
+/// Runs the command that `why` prints for starting empty.
+fn abandon_as_advised(flock: &Flock, app: &str) {
+    let mut why = String::new();
+    eventually("why names the loss", || {
+        why = flock.say(&["why", app]).out;
+        why.contains("has lost")
+    });
+    let command = why.split('`').find(|it| it.starts_with("quelea volume abandon")).unwrap();
+    flock.ok(&Vec::from_iter(command.split(' ').skip(1)));
+}
+
+#[test]
+fn replicas_of_a_blank_disk_wait_for_a_decision() {
+    let flock = Flock::up("blank", 3);
+    let pinned = "place = { require = ['node != n1'] }";
+    flock.ok(&["node", "cordon", "n2"]);
+    deploy(&flock, "db", pinned, &["0"]);
+    deploy(&flock, "idle", pinned, &["0"]);
+    deploy(&flock, "many", &format!("{pinned}\nreplicas = 2"), &["0", "1"]);
+    deploy(&flock, "each", "kind = 'daemon'", &["n2", "n3"]);
+    flock.ok(&["node", "uncordon", "n2"]);
+    flock.ok(&["volume", "copy", "db.0", "--to", "n2"]);
+    flock.ok(&["stop", "idle"]);
+    flock.ok(&["scale", "many", "0"]);
+
+    let all = ["db.0", "each.0", "idle.0", "many.0", "many.1"];
+    reboot(&flock, "n3", &["n3"]);
+    await_losses(&flock, &all);
+    reboot(&flock, "n3", &["n3"]);
+    reboot(&flock, "n2", &[]);
+    reboot(&flock, "n1", &[]);
+    assert_eq!(visit(&flock, "each.n2"), 2);
+    // Time for a wrong start.
+    std::thread::sleep(Duration::from_secs(5));
+    await_losses(&flock, &all);
+    assert!(!flock.state_dir().join("n3/volumes/default").exists());
+    assert_eq!(flock.ok(&["volume", "ls"]).matches(" missing ").count(), all.len());
+
+    flock.ok(&["volume", "restore", "db.0", "--from", "n2"]);
+    assert_eq!(visit(&flock, "db.0"), 2);
+    assert!(flock.say(&["volume", "abandon", "each.0"]).err.contains("--on n3"));
+    assert!(flock.say(&["volume", "abandon", "each.0", "--on", "n2"]).err.contains("not lost"));
+    abandon_as_advised(&flock, "each");
+    assert_eq!((visit(&flock, "each.n3"), visit(&flock, "each.n2")), (1, 3));
+    abandon_as_advised(&flock, "idle");
+    flock.ok(&["start", "idle"]);
+    assert_eq!(visit(&flock, "idle.0"), 1);
+    flock.ok(&["volume", "rm", "many.0"]);
+    await_losses(&flock, &["many.1"]);
+
+    // The node's records go with it, but the replica still waits.
+    flock.ok(&["dev", "kill", "n3"]);
+    eventually("n3 is dead", || flock.ok(&["node", "ls"]).contains(" dead "));
+    flock.ok(&["node", "forget", "n3"]);
+    flock.ok(&["scale", "many", "2", "--detach"]);
+    assert_eq!(visit(&flock, "many.0"), 1);
+    assert!(flock.say(&["why", "many"]).out.contains("quelea volume abandon many.1"));
+}
+
+#[test]
+fn a_missing_directory_is_lost_and_a_deleted_volume_is_not() {
+    let flock = Flock::up("no-dir", 1);
+    deploy(&flock, "db", "", &["0"]);
+    for path in ["n1/volumes/default/db/0/data", "n1/volumes/default/db"] {
+        flock.ok(&["stop", "db"]);
+        erase(&flock, path);
+        flock.ok(&["start", "db", "--detach"]);
+        await_losses(&flock, &["db.0"]);
+        reboot(&flock, "n1", &[]);
+        abandon_as_advised(&flock, "db");
+        assert_eq!(visit(&flock, "db.0"), 1);
+        await_losses(&flock, &[]);
+    }
+    flock.ok(&["rm", "db"]);
+    flock.ok(&["volume", "rm", "db"]);
+    deploy(&flock, "db", "", &["0"]);
+}
+
+#[test]
+fn a_change_that_only_one_of_several_nodes_has_is_a_warning() {
+    let flock = Flock::up("one-copy", 1);
+    let warns = |label: &str| {
+        let said = flock.say(&["node", "label", "n1", label]);
+        assert_eq!(said.code, 0, "{said:?}");
+        said.err.contains("only on n1")
+    };
+    assert!(!warns("a=1"));
+    assert_eq!(flock.ok(&["dev", "add"]), "n2\n");
+    assert!(!warns("a=2") && !warns("a-"));
+    flock.sh_in("link", "ip link set n2 nomaster").unwrap();
+    assert!(warns("a=3"), "n2 still counts as alive");
+    eventually("n2 is dead", || flock.ok(&["node", "ls"]).contains(" dead "));
+    assert!(warns("a-"));
+}

@@ -1,0 +1,55 @@
+//! The pod of `quelea app run-once` ends with its client.
+
+use std::fs::File;
+use std::io::Read as _;
+use std::process::{Child, Stdio};
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use crate::support::{Flock, eventually, hello_spec, within};
+
+/// Starts a command through n1 whose input and output are both backed up.
+fn start(flock: &Flock) -> Child {
+    let args = ["--node", "n1", "app", "run-once", "-i", "hello", "--", "flood", "50000000"];
+    let input = File::open("/dev/zero").unwrap();
+    let mut client = flock.command(&args).stdin(input).stdout(Stdio::piped()).spawn().unwrap();
+    client.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    client
+}
+
+fn job_phases(flock: &Flock) -> Vec<String> {
+    let all = flock.json(&["--node", "n2", "ps"]);
+    let jobs = all["apps"].as_array().unwrap().iter().filter(|app| app["kind"] == "job");
+    jobs.map(|job| job["phase"].as_str().unwrap().to_owned()).collect()
+}
+
+#[test]
+fn a_one_off_pod_ends_with_its_client() {
+    let flock = Flock::up("one-off", 3);
+    let more = "mounts = [{ volume = 'data', path = '/data' }]\n\
+                [[volume]]\nname = 'data'\nkind = 'named'\nsource = 'pg--data'\n";
+    flock.ok(&["volume", "create", "pg_data", "--on", "n2"]);
+    flock.ok(&["run", &flock.file("hello.toml", &hello_spec(1, more))]);
+    flock.ok(&["stop", "hello"]);
+
+    let mut client = start(&flock);
+    client.kill().unwrap();
+    client.wait().unwrap();
+    eventually("the pod of a killed client ends", || job_phases(&flock) == ["completed"]);
+    flock.ok(&["volume", "export", "pg_data", &flock.path("data.tar")]);
+    flock.ok(&["volume", "import", "pg_data", &flock.path("data.tar"), "--replace"]);
+
+    let client = start(&flock);
+    kill(Pid::from_raw(client.id().cast_signed()), Signal::SIGTERM).unwrap();
+    assert_eq!(client.wait_with_output().unwrap().status.code(), Some(143));
+    assert!(job_phases(&flock).is_empty(), "it deletes its job, and the one before");
+
+    // No FIN or RST reaches the pod's node.
+    let mut client = start(&flock);
+    flock.sh_in("link", "ip link set n1 nomaster").unwrap();
+    within(Duration::from_secs(60), "the pod ends", || job_phases(&flock) == ["completed"]);
+    client.kill().unwrap();
+    client.wait().unwrap();
+}
