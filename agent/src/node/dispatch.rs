@@ -76,18 +76,24 @@ impl Node {
         Ok(())
     }
 
-    /// Has the worker build a pod, once its names and rules are in place.
+    /// Has the worker build a pod, once its names, rules and volumes are in place.
     pub(super) fn prepare_pod(&mut self, claim: String) {
         let Self { cluster, network, pods, images, volumes, out, .. } = self;
-        let loss = match volumes.may_prepare(&claim, cluster, pods) {
-            Ok(false) => return,
-            result => result.err(),
+        let is_free = !pods.awaits_writer(&claim, cluster, out);
+        let obstacle = match volumes.may_prepare(&claim, cluster, pods) {
+            Err(error) => Some(error),
+            Ok(true) if is_free => None,
+            // It must not run for a moment on its way out.
+            Ok(_) if pods.get(&claim).is_some_and(|pod| pod.is_stopping) => {
+                Some(Error::PodNotRunning { pod: claim.clone() })
+            }
+            Ok(_) => return pods.deferred.push(claim),
         };
         let denial = pods.get(&claim).and_then(|pod| {
             let mut digests = pod.checkpoint.images.iter();
             digests.find_map(|digest| images.denial(&pod.record().namespace, digest, cluster))
         });
-        pods.prepare(claim, loss.or(denial), cluster, network, out);
+        pods.prepare(claim, obstacle.or(denial), cluster, network, out);
     }
 
     fn pod_action(&mut self, action: Action) {

@@ -302,6 +302,7 @@ impl Node {
             volumes.tick(now_us, machine.is_draining(), cluster, pods, out);
         }
         out.republish();
+        std::mem::take(&mut pods.deferred).into_iter().for_each(|claim| self.prepare_pod(claim));
     }
 
     /// Recomputes derived state, once a turn however many changes there were.
@@ -311,8 +312,7 @@ impl Node {
         network.update_peers(cluster, out);
         services.apps_changed(network.check_claims(cluster));
         pods.update_peer_files(cluster, network, out);
-        let mut startable = Vec::from_iter(std::mem::take(&mut self.volumes.bindings.deferred));
-        startable.extend(services.update(cluster, network, pods, out));
+        let startable = services.update(cluster, network, pods, out);
         #[cfg(test)]
         if out.is_empty() {
             services.assert_current(cluster, network, pods, out);

@@ -11,6 +11,7 @@ pub(super) mod sessions;
 mod shims;
 mod storage;
 pub(super) mod values;
+mod writers;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -106,6 +107,8 @@ pub(crate) struct LocalPods {
     reconciler: pods::Pods,
     /// By claim id.
     pods: BTreeMap<String, Box<LocalPod>>,
+    /// The claims that wait for their volumes before they are prepared.
+    pub(super) deferred: Vec<String>,
     sockets: Sockets,
     peer_files: PeerFiles,
     pub(crate) host: PodHost,
@@ -119,6 +122,7 @@ impl LocalPods {
             dir: cluster.config.run.join("pods"),
             reconciler: pods::Pods::new(),
             pods: BTreeMap::new(),
+            deferred: Vec::new(),
             sockets: Sockets::new(registry),
             peer_files: PeerFiles::default(),
             host,

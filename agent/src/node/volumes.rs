@@ -71,7 +71,8 @@ pub(crate) struct Volumes {
     node: String,
     pub(super) files: Files,
     moves: Moves,
-    pub(super) bindings: bindings::Bindings,
+    /// What each replica's directory had when it was last read, so that an idle node reads none.
+    on_disk: BTreeMap<u64, sched::volume::Binding>,
     orders: Sender<Order>,
     /// The moves that wait for pods to stop.
     stop_waiters: BTreeMap<u64, StopWaiter>,
@@ -94,7 +95,7 @@ impl Volumes {
             ),
             moves: Moves::resume(volumes::mounted::last_copies(state)),
             scanned: Vec::new(),
-            bindings: bindings::Bindings::default(),
+            on_disk: BTreeMap::new(),
             mounts_changed: tasks::Trigger::default(),
             orders,
             stop_waiters: BTreeMap::new(),

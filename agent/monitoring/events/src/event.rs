@@ -294,6 +294,10 @@ Event, EventReason, Type;
     /// A volume's files were copied into a replicated volume, or back into a directory.
     VolumeConverted: Normal { volume: String, replicas: u64 }
         = "volume {volume} converted to replicas = {replicas}";
+    /// Two apps of a project write one volume, and no deployment had both: a service was renamed.
+    PodAwaitsWriter: Warning { volume: String, app: String }
+        = "the pod waits because {app} writes volume {volume}; run `quelea stop {app}`, or stop \
+           this app";
     /// This node's copy of a replicated volume has taken over from the other one.
     VolumePromoted: Normal { volume: String, node: String, from: String }
         = "node {node} is now the primary of volume {volume}, instead of {from}";

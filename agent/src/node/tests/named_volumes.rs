@@ -304,3 +304,33 @@ fn no_pod_starts_on_a_volume_that_is_exported_without_a_snapshot() {
     rig.command(UnlockFiles { owner, new: None });
     rig.until("it is free", |rig| frozen(rig) == 0);
 }
+
+#[test]
+fn a_renamed_app_waits_for_the_pod_of_its_old_name() {
+    let run = |rig: &mut Rig, app: &str, others: &[&str]| {
+        let pairs = others.iter().map(|other| ("default/a".into(), format!("default/{other}")));
+        let (project, co_writers) = ("shop".into(), Some(pairs.collect()));
+        let submission = rig.submission(&mounting(app, "", &["a"]));
+        let body = Submission { project, co_writers, ..submission }.encode();
+        rig.put(&format!("s/default/{app}"), Some(body)).unwrap();
+    };
+    let waits = |rig: &mut Rig, app: &str| {
+        rig.why("default", app).is_some_and(|why| why.text.contains("`quelea stop default/old`"))
+    };
+    let mut rig = Rig::new();
+    rig.add_volume(&volume("a"));
+    run(&mut rig, "old", &[]);
+    run(&mut rig, "helper", &["old", "new", "typo"]);
+    rig.until("co-writers run together", |rig| ready_on(rig, "n1") == 2);
+    let mut rig = rig.restart(|_| {});
+    run(&mut rig, "new", &[]);
+    run(&mut rig, "typo", &[]);
+    rig.until("both wait", |rig| waits(rig, "new") && waits(rig, "typo"));
+    for (deleted, left) in [("typo", 3), ("old", 2)] {
+        rig.put(&format!("s/default/{deleted}"), None).unwrap();
+        rig.until("one of them runs beside the helper", |rig| {
+            assert!(rig.machine.pods.len() <= 2);
+            rig.pods().len() == left && ready_on(rig, "n1") == 2
+        });
+    }
+}

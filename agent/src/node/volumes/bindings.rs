@@ -1,8 +1,6 @@
 //! Compares this node's local volumes with their [`Binding`]s. Volumes that exist get a binding.
 //! Those that should exist and do not are no longer announced, so the flock sees them as lost.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use client::types::Volume;
 use sched::volume::{Binding, binding_key};
 use storage::volumes::{self, Owner};
@@ -11,17 +9,9 @@ use super::{Volumes, users};
 use crate::node::outbox::Effect;
 use crate::node::{Cluster, Error, LocalPods, Outbox};
 
-#[derive(Default)]
-pub(in crate::node) struct Bindings {
-    /// What each directory had when it was last read, so that an idle node reads none.
-    on_disk: BTreeMap<u64, Binding>,
-    /// The pods that would create volumes, and wait until this node knows all bindings.
-    pub(in crate::node) deferred: BTreeSet<String>,
-}
-
 impl Volumes {
-    /// Whether the worker may prepare a pod now; it creates the local volumes that it does not find.
-    /// If not, the pod is [deferred](Bindings::deferred).
+    /// Whether the worker may prepare a pod now. It creates the local volumes that it does not
+    /// find, so a node with a blank disk must have heard of all bindings first.
     ///
     /// # Errors
     /// The replica has had volumes that are not on this disk.
@@ -41,11 +31,7 @@ impl Volumes {
             return Err(Error::VolumesMissing { owner });
         }
         let is_informed = !cluster.sched.may_lack_bindings() || cluster.gossip().has_caught_up();
-        if !is_informed && !self.bindings.on_disk.contains_key(&owner.hash()) {
-            self.bindings.deferred.insert(claim.to_owned());
-            return Ok(false);
-        }
-        Ok(true)
+        Ok(is_informed || self.on_disk.contains_key(&owner.hash()))
     }
 
     /// Reads the directory of a replica's local volumes, and updates their binding.
@@ -55,7 +41,7 @@ impl Volumes {
     }
 
     pub(super) fn unbind(&mut self, owner: &Owner, out: &mut Outbox) {
-        self.bindings.on_disk.remove(&owner.hash());
+        self.on_disk.remove(&owner.hash());
         out.push(Effect::Write { key: binding_key(&self.node, owner), body: None });
     }
 
@@ -66,13 +52,11 @@ impl Volumes {
         pods: &LocalPods,
         out: &mut Outbox,
     ) {
-        let Self { bindings, files, .. } = self;
-        bindings
-            .on_disk
-            .retain(|hash, it| files.get(hash).is_some_and(|own| own.epoch == it.epoch));
+        let Self { on_disk, files, .. } = self;
+        on_disk.retain(|hash, it| files.get(hash).is_some_and(|own| own.epoch == it.epoch));
         let local = files.values().map(|it| it.owner()).filter(|owner| !owner.is_named());
         for owner in Vec::from_iter(local.cloned()) {
-            if !self.bindings.on_disk.contains_key(&owner.hash()) {
+            if !self.on_disk.contains_key(&owner.hash()) {
                 self.verify(&owner, cluster, pods);
             }
             self.write_binding(&owner, cluster, out);
@@ -101,16 +85,14 @@ impl Volumes {
     }
 
     fn read_disk(&mut self, owner: &Owner, cluster: &Cluster) {
-        self.bindings.on_disk.remove(&owner.hash());
+        self.on_disk.remove(&owner.hash());
         if let Some(epoch) = self.live_epoch(owner)
             && let Some(data) = volumes::find(&cluster.config.state, owner)
             && data.mark.epoch >= epoch
         {
             // An adopted volume lives on as a named one.
             let volumes = data.volumes.into_iter().chain(data.mark.history.adopted.into_keys());
-            self.bindings
-                .on_disk
-                .insert(owner.hash(), Binding { epoch, volumes: volumes.collect() });
+            self.on_disk.insert(owner.hash(), Binding { epoch, volumes: volumes.collect() });
         }
     }
 
@@ -122,7 +104,7 @@ impl Volumes {
             let spec = sched.spec_of(&owner.namespace, &owner.app);
             spec.is_some_and(|spec| spec.volumes.iter().any(|it| it.is_local() && it.name == *name))
         };
-        let is_lost = match self.bindings.on_disk.get(&owner.hash()) {
+        let is_lost = match self.on_disk.get(&owner.hash()) {
             Some(found) => {
                 bound.is_some_and(|it| it.volumes.difference(&found.volumes).any(is_wanted))
             }
@@ -130,13 +112,13 @@ impl Volumes {
         };
         if is_lost {
             self.files.remove(&owner.hash());
-            self.bindings.on_disk.remove(&owner.hash());
+            self.on_disk.remove(&owner.hash());
         }
     }
 
     /// Under one epoch a binding only grows.
     fn write_binding(&self, owner: &Owner, cluster: &Cluster, out: &mut Outbox) {
-        let Some(found) = self.bindings.on_disk.get(&owner.hash()) else { return };
+        let Some(found) = self.on_disk.get(&owner.hash()) else { return };
         let sched = &cluster.sched;
         let mut binding =
             match sched.binding(owner, &self.node).filter(|it| it.epoch >= found.epoch) {

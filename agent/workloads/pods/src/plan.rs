@@ -103,6 +103,16 @@ pub struct PodCheckpoint {
     pub scratch: BTreeMap<String, Option<u64>>,
     #[serde(default)]
     pub has_network_volumes: bool,
+    /// See [`written_volumes`]; `None` if an older agent wrote this.
+    #[serde(default)]
+    pub writes: Option<Vec<String>>,
+}
+
+/// The named volumes that a pod of this spec can write, as `NAMESPACE/NAME`.
+pub fn written_volumes(spec: &sched::Spec) -> Vec<String> {
+    let written = spec.volumes.iter().filter(|volume| spec.writes(volume));
+    let owners = written.filter_map(|volume| volume.owner(&spec.namespace));
+    owners.map(|owner| format!("{}/{}", owner.namespace, owner.app)).collect()
 }
 
 impl PodCheckpoint {
@@ -254,6 +264,7 @@ impl Plan {
                 .map(|volume| (volume.name.clone(), volume.bound()))
                 .collect(),
             has_network_volumes: self.all_network_volumes().next().is_some(),
+            writes: Some(written_volumes(&self.claim.spec)),
         }
     }
 
@@ -535,6 +546,7 @@ mod tests {
             disk: BTreeMap::new(),
             scratch: BTreeMap::new(),
             has_network_volumes: false,
+            writes: None,
         };
         let mut whole = serde_json::to_value(&kept).unwrap();
         whole.as_object_mut().unwrap().remove("scratch").unwrap();
