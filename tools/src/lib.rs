@@ -39,5 +39,6 @@ pub mod ops;
 pub mod output;
 pub mod port_mapping;
 mod redact;
+mod sys;
 pub mod terminal;
 pub mod text;

@@ -1,6 +1,5 @@
 //! `quelea dev`.
 
-use std::io::Write as _;
 use std::sync::Arc;
 
 use anyhow::Result;
@@ -14,10 +13,7 @@ pub(super) fn run(args: &Dev) -> Result<()> {
         Some(DevAction::Stop) => dev::stop(&Stderr),
         Some(DevAction::Kill { node }) => dev::send(&Request::Kill(node.clone()), &Stderr),
         Some(DevAction::Start { node }) => dev::send(&Request::Start(node.clone()), &Stderr),
-        Some(DevAction::Add) => {
-            let name = dev::add()?;
-            Ok(writeln!(std::io::stdout(), "{name}")?)
-        }
+        Some(DevAction::Add) => dev::add().map(|name| println!("{name}")),
         None => start(args),
     }
 }

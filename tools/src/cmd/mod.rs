@@ -144,6 +144,9 @@ fn run_connected(mut cli: Cli) -> Result<ExitCode> {
         let mut context = Context::find(&chosen)?;
         scope::apply(&mut context, &typed, &mut cli.command).await?;
         rights::check(&context, &mut cli.command).await?;
+        if rights::may_stop_half_way(&cli.command) {
+            crate::sys::explain_interruption();
+        }
         dispatch::run(context, &typed, cli.command).await
     });
     // A thread may be blocked on standard input, and cannot be interrupted.

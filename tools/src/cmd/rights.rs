@@ -85,6 +85,16 @@ fn need(command: &Command) -> Access {
     }
 }
 
+/// Whether an interruption can leave a command half done, and it has no clean-up of its own.
+pub(super) fn may_stop_half_way(command: &Command) -> bool {
+    use VolumeAction::{Export, Import};
+    match command {
+        Command::Plan(_) | Command::Volume(Export { .. } | Import { .. }) => false,
+        Command::Node(NodeAction::Forget { .. }) | Command::Flock(FlockAction::Restore(_)) => true,
+        _ => [DEPLOY, SECRET, IMAGE, NODE, Access::ReadAllOrNode].contains(&need(command)),
+    }
+}
+
 fn need_for_node(action: &NodeAction) -> Access {
     use NodeAction as N;
     match action {

@@ -1,7 +1,8 @@
-//! The pod of `quelea app run-once` ends with its client.
+//! What a killed client leaves behind: no one-off pod, but the changes that were accepted.
 
 use std::fs::File;
 use std::io::Read as _;
+use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
@@ -52,4 +53,16 @@ fn a_one_off_pod_ends_with_its_client() {
     within(Duration::from_secs(60), "the pod ends", || job_phases(&flock) == ["completed"]);
     client.kill().unwrap();
     client.wait().unwrap();
+}
+
+#[test]
+fn an_interrupted_change_says_that_it_goes_on() {
+    let flock = Flock::up("interrupt", 1);
+    let spec = flock.file("hello.toml", &hello_spec(1, "[update]\nwatch = '60s'\n"));
+    let client = flock.command(&["run", &spec]).stderr(Stdio::piped()).spawn().unwrap();
+    eventually("it is submitted", || flock.ok(&["ps"]).contains("hello.0"));
+    kill(Pid::from_raw(client.id().cast_signed()), Signal::SIGTERM).unwrap();
+    let output = client.wait_with_output().unwrap();
+    assert_eq!(output.status.signal(), Some(15));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("Repeat the command"));
 }

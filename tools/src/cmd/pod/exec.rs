@@ -18,7 +18,6 @@ use crate::cli;
 use crate::ops::app::run_once;
 use crate::ops::context::Context;
 use crate::ops::failure::interruptible;
-use crate::ops::input;
 use crate::ops::pod::exec::{Exit, Frame, Session};
 use crate::output::session;
 use crate::terminal::{self, Raw};
@@ -60,14 +59,11 @@ pub(crate) async fn run_once(context: &Context, args: &cli::RunOnce) -> Result<E
     code
 }
 
-/// Waits for a signal, and returns the exit code that a shell would report. A signal that may be
-/// ignored, as under `nohup`, is left as it is.
+/// Waits for a signal, and returns the exit code that a shell would report. A signal that is
+/// ignored stays so.
 async fn terminated(kind: SignalKind) -> Option<ExitCode> {
     let number = u8::try_from(kind.as_raw_value()).ok()?;
-    let status = input::SETTINGS.read_text("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    if mask.map_or(kind == SignalKind::hangup(), |mask| mask & (1 << (number - 1)) != 0) {
+    if crate::sys::is_ignored(number.into()) {
         return None;
     }
     signal(kind).ok()?.recv().await.map(|()| ExitCode::from(128 + number))
