@@ -32,7 +32,7 @@ use super::files::{Slot, owner};
 use crate::error::{Answer, ApiError};
 use crate::node::command::{CopyFiles, MoveFiles, ReleaseFiles, UnlockFiles};
 use crate::node::tenancy::host_paths::HostDirectory;
-use crate::node::{Cluster, Error, LocalPods, Volumes, views};
+use crate::node::{Cluster, Error, LocalPods, Volumes, lost_volumes, views};
 use crate::retained;
 use crate::state::ServerState;
 
@@ -94,7 +94,7 @@ pub(super) async fn list(
         all.retain(|volume| grants.reads(Some(&volume.namespace)));
         return Ok(Json(all));
     }
-    let lost = if lost { shared.core.read(Volumes::list_lost).await? } else { Vec::new() };
+    let lost = if lost { shared.core.read(lost_volumes).await? } else { Vec::new() };
     let (moving, failed) = shared.core.read(Volumes::move_status).await?;
     let (node, state) = (shared.name.to_string(), shared.state.clone());
     let found = tokio::task::spawn_blocking(move || {

@@ -31,7 +31,7 @@ use storage::volumes::slots::{Copy, MovePlan};
 use tokio::sync::{oneshot, watch};
 
 use super::cluster::AppKey;
-use super::pods::one_off::Lease;
+use super::pods::one_off::{self, Lease};
 use super::pods::sessions::Answer;
 use super::volumes::hook_request;
 use super::{
@@ -162,7 +162,7 @@ commands! { n:
     ExecKill { claim: String, exec: ExecId } -> () = n.pods.exec_kill(&claim, exec);
     /// Ties a one-off pod to its client.
     LeasePod { namespace: String, pod: String } -> Result<Lease, Error>
-        = n.pods.lease(&namespace, &pod);
+        = one_off::lease(&mut n.pods, &namespace, &pod);
     /// Requests the streams of a container.
     Attach { namespace: String, pod: String, container: Option<String> }
         -> Result<(String, String, Answer<AttachSession>), Error>

@@ -9,7 +9,7 @@ use wiring::shutdown::{Purpose, Shutdown};
 use wiring::{AWAY_US, App, AppError, Shell};
 
 use super::outbox::{Effect, Output};
-use super::pods::values;
+use super::pods::{values, writers};
 use super::tenancy::host_paths;
 use super::{Error, Node, cluster};
 
@@ -79,7 +79,7 @@ impl Node {
     /// Has the worker build a pod, once its names, rules and volumes are in place.
     pub(super) fn prepare_pod(&mut self, claim: String) {
         let Self { cluster, network, pods, images, volumes, out, .. } = self;
-        let is_free = !pods.awaits_writer(&claim, cluster, out);
+        let is_free = !writers::awaits_writer(pods, &claim, cluster, out);
         let obstacle = match volumes.may_prepare(&claim, cluster, pods) {
             Err(error) => Some(error),
             Ok(true) if is_free => None,

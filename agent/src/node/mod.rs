@@ -84,6 +84,7 @@ use self::replicas::Replicas;
 pub(crate) use self::services::{Services, ingress_authority};
 pub(crate) use self::sites::Sites;
 use self::usage::Usage;
+pub(crate) use self::volumes::lost_volumes;
 pub(crate) use self::volumes::{
     CopyTarget, CreationResult, MoveTarget, Reservations, UsedVolume, Volumes, Writers,
 };
@@ -296,7 +297,7 @@ impl Node {
         }
         usage.tick(now_us, pods, cluster, out);
         pods.check_storage(now_us, out);
-        pods.end_without_client(now_us, cluster, out);
+        self::pods::one_off::end_without_client(pods, now_us, cluster, out);
         volumes.check_disk(cluster, out);
         if !machine.in_maintenance() && machine.shutdown.serves() {
             volumes.tick(now_us, machine.is_draining(), cluster, pods, out);

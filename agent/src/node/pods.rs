@@ -11,7 +11,7 @@ pub(super) mod sessions;
 mod shims;
 mod storage;
 pub(super) mod values;
-mod writers;
+pub(super) mod writers;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -89,6 +89,11 @@ impl LocalPod {
         &self.checkpoint.record
     }
 
+    /// Its claim, until the worker prepares it.
+    pub(super) fn planned(&self) -> Option<&sched::Claim> {
+        self.plan.as_ref().map(|plan| &plan.claim)
+    }
+
     pub(super) fn has_shim(&self) -> bool {
         self.shim.is_some()
     }
@@ -131,11 +136,6 @@ impl LocalPods {
 
     pub(super) fn get(&self, claim: &str) -> Option<&LocalPod> {
         self.pods.get(claim).map(Box::as_ref)
-    }
-
-    /// The claim of a pod that the worker has yet to prepare.
-    pub(super) fn planned(&self, claim: &str) -> Option<&sched::Claim> {
-        Some(&self.get(claim)?.plan.as_ref()?.claim)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&String, &LocalPod)> {

@@ -20,6 +20,7 @@ use storage::volumes::mark::Mark;
 use storage::volumes::slots::{self, Action, Due, Files, Moves, Order, SlotError, Slots, View};
 use storage::volumes::{self, Owner};
 
+pub(crate) use self::bindings::lost_volumes;
 pub(super) use self::copies::hook_request;
 pub(crate) use self::copies::{CopyTarget, Writers};
 pub(crate) use self::mounted::UsedVolume;
@@ -224,7 +225,7 @@ impl Volumes {
         pods: &LocalPods,
         out: &mut Outbox,
     ) -> Result<bool, Error> {
-        let is_lost = self.has_lost(owner, cluster);
+        let is_lost = bindings::has_lost(owner, cluster);
         // A signed epoch would give up a daemon's volumes on all nodes, so this is its way out.
         if !(is_lost && cluster.sched.is_of_daemon(owner)) {
             self.slots().give_up(owner, &NodeView::new(cluster, pods))?;

@@ -1,6 +1,6 @@
 //! Tells local volumes that are lost from ones that never existed.
 //!
-//! A node's record lists what is on its disk now, so a blank disk erases that list. A [`Binding`] is
+//! A node's record lists what is on its disk now, so a blank disk erases the list. A [`Binding`] is
 //! a record of its own, which the node writes once the volumes exist and deletes only on purpose.
 //! After a loss it comes back from the peers. A binding without its files means lost data.
 

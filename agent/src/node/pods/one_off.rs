@@ -37,32 +37,30 @@ impl Client {
     }
 }
 
-impl LocalPods {
-    /// Only the first lease of a one-off pod has an effect.
-    pub(crate) fn lease(&mut self, namespace: &str, pod: &str) -> Result<Lease, Error> {
-        let claim = self.find(namespace, pod)?;
-        Ok(self.pods.get_mut(&claim).map(|pod| pod.client.connect()).unwrap_or_default())
-    }
+/// Only the first lease of a one-off pod has an effect.
+pub(crate) fn lease(pods: &mut LocalPods, namespace: &str, pod: &str) -> Result<Lease, Error> {
+    let claim = pods.find(namespace, pod)?;
+    Ok(pods.pods.get_mut(&claim).map(|pod| pod.client.connect()).unwrap_or_default())
+}
 
-    pub(in crate::node) fn end_without_client(
-        &mut self,
-        now_us: u64,
-        cluster: &Cluster,
-        out: &mut Outbox,
-    ) {
-        let mut ends = Vec::new();
-        for (claim, pod) in &mut self.pods {
-            let spec = cluster.sched.spec_of(&pod.record().namespace, &pod.record().app);
-            let Some(spec) = spec.filter(|spec| spec.runs_as().is_some()) else { continue };
-            // An older client connects only after the init containers.
-            let is_due = pod.client.lease.is_some() || pod.mains_run();
-            if is_due && spec.containers.iter().any(|it| it.standby) && pod.client.is_gone(now_us) {
-                let (claim, reason) = (claim.clone(), "its client has disconnected".to_owned());
-                ends.push(Input::Complete { claim, reason, grace_ms: spec.grace_ms() });
-            }
+pub(in crate::node) fn end_without_client(
+    pods: &mut LocalPods,
+    now_us: u64,
+    cluster: &Cluster,
+    out: &mut Outbox,
+) {
+    let mut ends = Vec::new();
+    for (claim, pod) in &mut pods.pods {
+        let spec = cluster.sched.spec_of(&pod.record().namespace, &pod.record().app);
+        let Some(spec) = spec.filter(|spec| spec.runs_as().is_some()) else { continue };
+        // An older client connects only after the init containers.
+        let is_due = pod.client.lease.is_some() || pod.mains_run();
+        if is_due && spec.containers.iter().any(|it| it.standby) && pod.client.is_gone(now_us) {
+            let (claim, reason) = (claim.clone(), "its client has disconnected".to_owned());
+            ends.push(Input::Complete { claim, reason, grace_ms: spec.grace_ms() });
         }
-        ends.into_iter().for_each(|input| self.step(input, out));
     }
+    ends.into_iter().for_each(|input| pods.step(input, out));
 }
 
 #[cfg(test)]

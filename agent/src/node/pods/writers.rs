@@ -7,22 +7,20 @@ use pods::plan::written_volumes;
 use super::{LocalPod, LocalPods};
 use crate::node::{Cluster, Outbox};
 
-impl LocalPods {
-    /// Whether a new pod must wait for a pod of another app to end. Its note then names that app.
-    pub(in crate::node) fn awaits_writer(
-        &mut self,
-        claim: &str,
-        cluster: &Cluster,
-        out: &mut Outbox,
-    ) -> bool {
-        let Some(new) = self.get(claim) else { return false };
-        // Pods that wait themselves do not count, so the first of two starts.
-        let mut started = self.pods.values().filter(|other| other.plan.is_none());
-        let note = started.find_map(|other| conflict(new, other, cluster));
-        let waits = note.is_some();
-        self.note(claim, "writer".into(), note, out);
-        waits
-    }
+/// Whether a new pod must wait for a pod of another app to end. Its note then names that app.
+pub(in crate::node) fn awaits_writer(
+    pods: &mut LocalPods,
+    claim: &str,
+    cluster: &Cluster,
+    out: &mut Outbox,
+) -> bool {
+    let Some(new) = pods.get(claim) else { return false };
+    // Pods that wait themselves do not count, so the first of two starts.
+    let mut started = pods.pods.values().filter(|other| other.plan.is_none());
+    let note = started.find_map(|other| conflict(new, other, cluster));
+    let waits = note.is_some();
+    pods.note(claim, "writer".into(), note, out);
+    waits
 }
 
 fn conflict(new: &LocalPod, other: &LocalPod, cluster: &Cluster) -> Option<Event> {

@@ -3,6 +3,7 @@
 
 use client::types::Volume;
 use sched::volume::{Binding, binding_key};
+use storage::volumes::slots::Files;
 use storage::volumes::{self, Owner};
 
 use super::{Volumes, users};
@@ -21,7 +22,9 @@ impl Volumes {
         cluster: &Cluster,
         pods: &LocalPods,
     ) -> Result<bool, Error> {
-        let Some(planned) = pods.planned(claim).filter(|it| it.spec.has_data()) else {
+        let Some(planned) =
+            pods.get(claim).and_then(|pod| pod.planned()).filter(|it| it.spec.has_data())
+        else {
             return Ok(true);
         };
         let owner = Owner::of(&planned.record);
@@ -79,14 +82,9 @@ impl Volumes {
         }
     }
 
-    fn live_epoch(&self, owner: &Owner) -> Option<u64> {
-        let live = self.files.get(&owner.hash()).filter(|it| !owner.is_named() && !it.has_moved());
-        live.map(|it| it.epoch)
-    }
-
     fn read_disk(&mut self, owner: &Owner, cluster: &Cluster) {
         self.on_disk.remove(&owner.hash());
-        if let Some(epoch) = self.live_epoch(owner)
+        if let Some(epoch) = live_epoch(&self.files, owner)
             && let Some(data) = volumes::find(&cluster.config.state, owner)
             && data.mark.epoch >= epoch
         {
@@ -97,7 +95,7 @@ impl Volumes {
     }
 
     fn drop_if_lost(&mut self, owner: &Owner, cluster: &Cluster) {
-        let (sched, Some(epoch)) = (&cluster.sched, self.live_epoch(owner)) else { return };
+        let (sched, Some(epoch)) = (&cluster.sched, live_epoch(&self.files, owner)) else { return };
         let bound = sched.binding(owner, &self.node).filter(|it| it.epoch == epoch);
         // The directory of a volume that the app no longer has may be deleted by hand.
         let is_wanted = |name: &String| {
@@ -135,26 +133,30 @@ impl Volumes {
             out.push(Effect::Write { key, body });
         }
     }
+}
 
-    pub(super) fn has_lost(&self, owner: &Owner, cluster: &Cluster) -> bool {
-        cluster.sched.losses_of(owner).iter().any(|loss| loss.node == self.node)
-    }
+fn live_epoch(files: &Files, owner: &Owner) -> Option<u64> {
+    files.get(&owner.hash()).filter(|it| !owner.is_named() && !it.has_moved()).map(|it| it.epoch)
+}
 
-    /// The local volumes that this node has lost.
-    pub(crate) fn list_lost(&self, cluster: &Cluster) -> Vec<Volume> {
-        let lost = cluster.sched.own_bindings().filter(|(owner, _)| self.has_lost(owner, cluster));
-        let lost = lost.map(|(owner, binding)| Volume {
-            node: self.node.clone(),
-            namespace: owner.namespace.clone(),
-            app: owner.app.clone(),
-            slot: owner.slot,
-            kind: "local".into(),
-            volumes: binding.volumes.iter().cloned().collect(),
-            epoch: binding.epoch,
-            state: "missing".into(),
-            note: "gone from the node's disk; restore or abandon it".into(),
-            ..Volume::default()
-        });
-        lost.collect()
-    }
+pub(super) fn has_lost(owner: &Owner, cluster: &Cluster) -> bool {
+    cluster.sched.losses_of(owner).iter().any(|loss| loss.node == cluster.config.name)
+}
+
+/// The local volumes that this node has lost.
+pub(crate) fn lost_volumes(cluster: &Cluster) -> Vec<Volume> {
+    let lost = cluster.sched.own_bindings().filter(|(owner, _)| has_lost(owner, cluster));
+    let lost = lost.map(|(owner, binding)| Volume {
+        node: cluster.config.name.clone(),
+        namespace: owner.namespace.clone(),
+        app: owner.app.clone(),
+        slot: owner.slot,
+        kind: "local".into(),
+        volumes: binding.volumes.iter().cloned().collect(),
+        epoch: binding.epoch,
+        state: "missing".into(),
+        note: "gone from the node's disk; restore or abandon it".into(),
+        ..Volume::default()
+    });
+    lost.collect()
 }
