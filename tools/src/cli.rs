@@ -21,6 +21,7 @@ mod quota;
 mod reference;
 mod scan;
 pub(crate) mod spellings;
+mod sync;
 mod volumes;
 mod workloads;
 
@@ -42,6 +43,7 @@ pub use objects::*;
 pub use parser::{command, parse};
 pub use quota::*;
 pub use scan::{Gate, SbomFormat, Scan};
+pub use sync::*;
 pub use volumes::*;
 pub use workloads::*;
 
@@ -143,6 +145,13 @@ pub enum Command {
     /// Shows what `quelea run` would change, where the pods would go and what would not fit.
     /// Nothing is submitted.
     Plan(Apps),
+    /// Deploy a project from a Git branch, and follow its commits
+    ///
+    /// Each new commit is deployed as by `quelea run`, without --force. One that has failed is not
+    /// deployed again. The files can read nothing outside the repository.
+    ///
+    /// Example: quelea sync https://git.example.com/shop.git deploy --branch main
+    Sync(GitSync),
     /// List apps and their replicas
     Ps {
         /// Show only this app, as [NAMESPACE/]APP

@@ -15,6 +15,7 @@ use super::monitor::{alerts, events, top, usage};
 use super::pod::{exec, forward, logs};
 use super::{
     app, deploy, disks, image, ingress, list, machines, monitor, net, node, pod, registry, site,
+    sync,
 };
 use crate::cli::{
     self, AppAction, Command, FlockAction, Global, Image, KeyAction, NamespaceAction, NodeAction,
@@ -31,6 +32,7 @@ pub(super) async fn run(context: Context, typed: &Global, command: Command) -> R
     match command {
         Command::Run(args) => return deploy::run(&context, format, &args).await,
         Command::Plan(args) => plan::plan(&context, format, &args).await?,
+        Command::Sync(args) => sync::run(&context, typed, &args).await?,
         Command::Ps { app, watch } => list::ps(&context, format, app.as_deref(), watch).await?,
         Command::Scale(args) => return scale::scale(&context, format, &args).await,
         Command::Stop(args) => return deploy::stop(&context, format, &args).await,

@@ -23,6 +23,7 @@ mod registry;
 mod rights;
 mod scope;
 mod site;
+mod sync;
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -33,7 +34,9 @@ pub use self::completion::complete_if_asked;
 use self::data::restore;
 use self::deploy::convert;
 use self::flock::init;
-use crate::cli::{AppAction, Cli, Command, FlockAction, Global, NamespaceAction, NodeAction};
+use crate::cli::{
+    AppAction, Cli, Command, FlockAction, GitSync, Global, NamespaceAction, NodeAction, SyncAction,
+};
 use crate::ops::context::{Context, Target};
 use crate::ops::flocks;
 use crate::ops::list::AppList;
@@ -107,6 +110,10 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode> {
             restore::keys(&dir, &out, format)?;
         }
         Command::Image(crate::cli::Image::Pack(pack)) => image::pack(&pack, format)?,
+        Command::Sync(args) if args.action.is_none() => sync::follow(global, &args)?,
+        Command::Sync(GitSync { action: Some(SyncAction::Unpack { dir }), .. }) => {
+            crate::ops::sync::install::unpack(&dir)?;
+        }
         Command::Boot(args) => boot::run(global, args)?,
         Command::App(AppAction::Spec(crate::cli::Spec { help: Some(key), .. })) => {
             app::explain(format, key.as_deref())?;

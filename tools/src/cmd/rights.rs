@@ -11,7 +11,7 @@ use super::scope::{self, Object};
 use crate::cli::{
     self, AlertAction, AppAction, BackupAction, ClassAction, Command, Config, DiskAction,
     FlockAction, Image, Ingress, KeyAction, NamespaceAction, Net, NodeAction, PodAction,
-    QuotaAction, RackAction, Registry, Secret, SiteAction, VolumeAction,
+    QuotaAction, RackAction, Registry, Secret, SiteAction, SyncAction, VolumeAction,
 };
 use crate::ops::app::stack;
 use crate::ops::context::{Context, split_namespace};
@@ -46,6 +46,11 @@ fn need(command: &Command) -> Access {
         C::Run(_) | C::Plan(_) | C::Scale(_) | C::Stop(_) | C::Start(_) | C::Restart(_) => DEPLOY,
         C::Rm(_) | C::Rollback(_) => DEPLOY,
         C::Ps { .. } | C::Why { .. } | C::Top(_) | C::Events(_) => Access::Read,
+        C::Sync(sync) => match &sync.action {
+            Some(SyncAction::Ls(_)) => Access::Read,
+            Some(SyncAction::Retry { .. } | SyncAction::Rm { .. }) => DEPLOY,
+            Some(SyncAction::Install(_) | SyncAction::Unpack { .. }) | None => Access::Nothing,
+        },
         C::Logs(_) => Access::Logs,
         C::Exec(_) => EXEC,
         C::App(AppAction::Ls(_) | AppAction::Spec(_) | AppAction::History { .. }) => Access::Read,
@@ -153,6 +158,10 @@ fn namespaces(context: &Context, grants: &Grants, command: &mut Command) -> Vec<
         )) => {
             return vec![namespace.clone()];
         }
+        Command::Sync(cli::GitSync {
+            action: Some(SyncAction::Retry { project } | SyncAction::Rm { project }),
+            ..
+        }) => return vec![project.clone()],
         // Either end is enough, and only the node knows whose an address is.
         Command::Flock(FlockAction::Net(Net::Trace { from, to })) => {
             let may_be_own =

@@ -42,6 +42,7 @@ pub mod restore;
 pub mod site;
 pub mod specs;
 pub mod ssh;
+pub mod sync;
 pub mod up;
 pub mod upgrade;
 pub mod values;

@@ -45,6 +45,7 @@ mod sessions;
 mod several;
 mod sites;
 mod support;
+mod sync;
 mod systemd;
 mod trust;
 mod tutorial;

@@ -10,7 +10,7 @@ use telemetry::alerts::NAMES;
 use super::{settings, update};
 use crate::ops::context::Context;
 use crate::ops::failure::missing;
-use crate::ops::{gather, list};
+use crate::ops::{gather, list, sync};
 
 /// Stands for every alert.
 pub const ALL: &str = "all";
@@ -43,6 +43,7 @@ pub async fn list(context: &Context) -> Result<Alerts> {
     alerts.extend(responses.answers.into_iter().flat_map(|(_, alerts)| alerts));
     alerts.sort_by(|a, b| (&a.alert, &a.subject).cmp(&(&b.alert, &b.subject)));
     alerts.dedup_by(|a, b| (&a.alert, &a.subject) == (&b.alert, &b.subject));
+    sync::health::explain(context, &mut alerts).await;
     let notes = gather::describe(&responses.absent, "alerts about its disk and health are missing");
     Ok(Alerts { alerts, notes })
 }

@@ -11,6 +11,7 @@ use compose::{Conversion, Entry, Files, Request, Source, Weight};
 
 use super::NO_PROJECT;
 use crate::ops::report::Reporter;
+use crate::ops::sync::Checkout;
 use crate::text::hanging;
 
 /// The default files of `docker compose`.
@@ -32,6 +33,8 @@ pub struct ComposeOptions {
     pub flock: compose::Flock,
     /// The result is only printed, and no flock is asked.
     pub is_offline: bool,
+    /// What the files may read, instead of this machine's disk and environment.
+    pub checkout: Option<Checkout>,
 }
 
 struct Disk;
@@ -66,8 +69,9 @@ impl Files for Disk {
 /// Whether `docker compose up` would find a project in a directory.
 pub(crate) fn is_project(dir: &Path, args: &ComposeOptions) -> bool {
     let request = request(&[dir.to_owned()], args);
-    request.is_ok_and(|request| {
-        request.files.iter().all(|dir| compose::is_project(&Disk, dir, &request))
+    request.is_ok_and(|request| match &args.checkout {
+        Some(checkout) => checkout.is_project(request),
+        None => request.files.iter().all(|dir| compose::is_project(&Disk, dir, &request)),
     })
 }
 
@@ -118,6 +122,9 @@ fn request(files: &[PathBuf], args: &ComposeOptions) -> Result<Request> {
 /// # Errors
 /// A file is invalid; the error says where.
 pub fn convert(files: &[PathBuf], args: &ComposeOptions) -> Result<Conversion> {
+    if let Some(checkout) = &args.checkout {
+        return Ok(checkout.convert(request(files, args)?)?);
+    }
     let mut converted = compose::convert(&Disk, &request(files, args)?)?;
     for (name, value) in std::env::vars_os().filter(|(_, value)| value.to_str().is_none()) {
         restore_bytes(&mut converted, &name.to_string_lossy(), value)?;

@@ -1,0 +1,218 @@
+//! One pass: fetch the branch, then deploy its commit or compare the project with it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use zeroize::Zeroizing;
+
+use super::git::{self, Commit};
+use super::release::Release;
+use super::status::{State, Status, Step};
+use super::{Settings, drift};
+use crate::ops::app::outcome::{End, Outcome};
+use crate::ops::app::wait::WaitOptions;
+use crate::ops::context::Context;
+use crate::ops::deploy::{plan, together};
+use crate::ops::failure::Code;
+use crate::ops::input;
+use crate::ops::report::Silent;
+use crate::redact;
+
+/// A plan asks registries, which limit requests. While neither the commit nor the project changes,
+/// the gap between two plans doubles up to this many passes.
+const PLAN_GAP_MAX: u32 = 8;
+/// A longer problem is cut.
+const PROBLEM_BYTES_MAX: usize = 4096;
+/// What a pass may take besides `git` and its rollouts. After that a node is taken to hang.
+const PASS_MARGIN: Duration = Duration::from_secs(300);
+
+/// A state and its cause.
+type Verdict = (State, String);
+
+const SYNCED: Verdict = (State::Synced, String::new());
+
+/// Follows one branch for one project.
+pub struct Follower {
+    settings: Settings,
+    /// Once it is known, no commit can choose another.
+    project: Option<String>,
+    commit: Option<Commit>,
+    /// Whether the stored status has been ours.
+    has_taken_over: bool,
+    /// The commit, digest and revisions at the last plan, and the passes since they changed.
+    planned: Option<((String, String, Vec<u64>), u32)>,
+}
+
+impl Follower {
+    /// # Errors
+    /// A setting is invalid.
+    pub fn new(settings: Settings) -> Result<Self> {
+        settings.check()?;
+        let project = settings.project.clone();
+        Ok(Self { settings, project, commit: None, has_taken_over: false, planned: None })
+    }
+
+    /// Makes one pass. A problem of the repository or of a commit is in the returned status.
+    ///
+    /// # Errors
+    /// The flock does not answer or refuses the key, or another follower has the project.
+    pub async fn pass(&mut self, context: &Context, wait: &WaitOptions) -> Result<Status> {
+        // There are four `git` commands. Volumes, jobs, services and a rollback wait in turn.
+        let limit = 4 * (self.settings.git_timeout + wait.timeout) + PASS_MARGIN;
+        let result = tokio::time::timeout(limit, self.try_pass(context, wait)).await;
+        let result = result.with_context(|| format!("{} does not answer", context.endpoint));
+        result.flatten().inspect_err(|_| self.planned = None)
+    }
+
+    async fn try_pass(&mut self, context: &Context, wait: &WaitOptions) -> Result<Status> {
+        let release = self.fetch().await;
+        let stored = match &self.project {
+            Some(project) => Status::load(context, project).await?,
+            None => None,
+        };
+        let mut status = stored.clone().unwrap_or_default();
+        // Two followers would undo each other's deployments for ever. The later one wins.
+        ensure!(
+            !self.has_taken_over || stored.is_none() || status.origin == self.settings.origin,
+            "another sync has taken {} over, for {}; stop that one, and restart this one",
+            status.project,
+            status.origin
+        );
+        status.project = self.project.clone().unwrap_or_default();
+        status.origin = self.settings.origin.clone();
+        self.commit.iter().for_each(|commit| status.commit.clone_from(&commit.id));
+        let (state, problem) = match release {
+            Ok(release) => self.reconcile(context, &release, &mut status, wait).await?,
+            Err(verdict) => {
+                self.planned = None;
+                verdict
+            }
+        };
+        (status.state, status.problem) = (state, self.presentable(&problem));
+        if self.project.is_some() && stored.as_ref() != Some(&status) {
+            status.save(context).await?;
+        }
+        self.has_taken_over = self.project.is_some();
+        Ok(status)
+    }
+
+    async fn fetch(&mut self) -> Result<Release, Verdict> {
+        let commit = git::newest(&self.settings, self.commit.take()).await.map_err(|error| {
+            (State::Unreachable, format!("cannot fetch {}: {error:#}", self.settings.origin.url))
+        })?;
+        let commit = self.commit.insert(commit);
+        let release = Release::read(&self.settings, &commit.root).and_then(|mut release| {
+            let namespace = &release.namespace;
+            let project = self.project.get_or_insert_with(|| namespace.clone());
+            ensure!(namespace == project, "its apps are in {namespace}, not in {project}");
+            release.input.message = format!("{} {}", git::short(&commit.id), commit.subject);
+            Ok(release)
+        });
+        release.map_err(|error| refused(&commit.id, &error))
+    }
+
+    async fn reconcile(
+        &mut self,
+        context: &Context,
+        release: &Release,
+        status: &mut Status,
+        wait: &WaitOptions,
+    ) -> Result<Verdict> {
+        let key = input::SETTINGS.read(context.bundle_dir()?.join("operator.key"));
+        let digest = release.digest(&Zeroizing::new(key.context("cannot read operator.key")?));
+        let revisions = drift::revisions(context, &status.project).await?;
+        if !self.is_plan_due((status.commit.clone(), digest.clone(), revisions)) {
+            return Ok((status.state, status.problem.clone()));
+        }
+        let mut quiet = context.at(context.endpoint.clone());
+        quiet.reporter = Arc::new(Silent);
+        let preview = match (plan::plan(&quiet, &release.input).await, status.step(&digest)) {
+            (Err(error), _) if Code::of(&error) == Code::Unreachable => return Err(error),
+            (Err(_), Step::Hold(error)) => return Ok(failed(status, &error)),
+            (Err(error), _) => return Ok(refused(&status.commit, &error)),
+            (Ok(preview), _) => preview,
+        };
+        let drift = drift::find(context, &preview).await?;
+        match status.step(&digest) {
+            // A slow rollout has ended after all, or an operator has deployed the commit.
+            Step::Hold(_) if drift.differences.is_empty() && drift.is_settled => {
+                status.succeed(&digest, setup::host::wall_ms());
+                Ok(SYNCED)
+            }
+            Step::Hold(error) => Ok(failed(status, &error)),
+            Step::Compare if drift.differences.is_empty() => Ok(SYNCED),
+            Step::Compare if !self.settings.self_heal => Ok(drifted(status, &drift.differences)),
+            Step::Compare | Step::Deploy => match plan::check(&preview) {
+                Ok(()) => self.deploy(context, (release, &digest), status, wait).await,
+                Err(error) => Ok(refused(&status.commit, &error)),
+            },
+        }
+    }
+
+    fn is_plan_due(&mut self, now: (String, String, Vec<u64>)) -> bool {
+        let same = self.planned.take().filter(|(before, _)| *before == now);
+        let passes = same.map_or(0, |(_, passes)| passes.wrapping_add(1));
+        self.planned = Some((now, passes));
+        passes.is_power_of_two() || passes.is_multiple_of(PLAN_GAP_MAX)
+    }
+
+    async fn deploy(
+        &self,
+        context: &Context,
+        (release, digest): (&Release, &str),
+        status: &mut Status,
+        wait: &WaitOptions,
+    ) -> Result<Verdict> {
+        context.note(format!("{}: deploying {}", status.project, release.input.message));
+        status.begin(digest);
+        status.save(context).await?;
+        let failure = match together::run(context, &release.input, wait).await {
+            Ok(rollouts) => failure_of(&rollouts.outcomes),
+            Err(error) => Some((format!("{error:#}"), false)),
+        };
+        let Some((error, is_final)) = failure else {
+            status.succeed(digest, setup::host::wall_ms());
+            return Ok(SYNCED);
+        };
+        status.fail(self.presentable(&error), is_final);
+        Ok(failed(status, &error))
+    }
+
+    /// A message with paths as they are in the repository, and without passwords.
+    fn presentable(&self, text: &str) -> String {
+        let mut text = redact::passwords(text.trim_end());
+        if let Some(commit) = &self.commit {
+            let root = commit.root.display().to_string();
+            text = text.replace(&format!("{root}/"), "").replace(&root, ".");
+        }
+        text.truncate(text.floor_char_boundary(PROBLEM_BYTES_MAX));
+        text
+    }
+}
+
+/// What has failed, and whether that was the release rather than the connection to the flock.
+fn failure_of(outcomes: &[Outcome]) -> Option<(String, bool)> {
+    let failures = Vec::from_iter(outcomes.iter().filter(|it| {
+        matches!(it.outcome, End::Failed | End::Undone | End::Paused | End::Undecided)
+    }));
+    let lines = Vec::from_iter(failures.iter().map(|it| format!("{}: {}", it.app, it.reason)));
+    let is_final = failures.iter().any(|it| it.code != Some(Code::Unreachable));
+    (!lines.is_empty()).then(|| (lines.join("\n"), is_final))
+}
+
+fn refused(commit: &str, error: &anyhow::Error) -> Verdict {
+    let advice = "push a fix; sync forces nothing, so deploy an intended hazard with `quelea run`";
+    (State::Refused, format!("commit {} is refused: {error:#}\n{advice}", git::short(commit)))
+}
+
+fn failed(Status { project, commit, .. }: &Status, error: &str) -> Verdict {
+    let advice = format!("push a fix, or run `quelea sync retry {project}`");
+    (State::Failed, format!("commit {} has failed: {error}\n{advice}", git::short(commit)))
+}
+
+fn drifted(Status { project, commit, .. }: &Status, differences: &[String]) -> Verdict {
+    let (commit, differences) = (git::short(commit), differences.join("; "));
+    let advice = format!("commit the change, or undo it with `quelea sync retry {project}`");
+    (State::Drifted, format!("{project} has drifted from commit {commit}: {differences}\n{advice}"))
+}

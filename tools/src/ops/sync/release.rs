@@ -1,0 +1,149 @@
+//! Turns the files of a commit into the input of `quelea plan` and `quelea run`.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use compose::Files as _;
+use ring::hmac;
+
+use super::{Checkout, Settings, status};
+use crate::ops::input;
+use crate::ops::report::Reporter;
+use crate::ops::specs::foreign::{self, ComposeOptions};
+use crate::ops::specs::{self, Change, Input};
+
+/// What a commit would deploy.
+pub(super) struct Release {
+    /// It forces nothing, so every hazard is refused.
+    pub(super) input: Input,
+    pub(super) namespace: String,
+    /// The conversion for an empty flock.
+    draft: Change,
+}
+
+/// Collects the details of an invalid spec, which its error only counts.
+#[derive(Default)]
+struct Notes(Mutex<String>);
+
+impl Reporter for Notes {
+    fn note(&self, text: &str) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(["\n", text]);
+    }
+}
+
+impl Release {
+    /// Reads the work tree in `root`.
+    pub(super) fn read(settings: &Settings, root: &Path) -> Result<Self> {
+        let variables = settings.files.variables.as_deref().map(read_variables).transpose()?;
+        let checkout = Checkout { root: root.to_owned(), variables: variables.unwrap_or_default() };
+        let compose = ComposeOptions {
+            project: settings.project.clone(),
+            profile: settings.profiles.clone(),
+            env_file: settings.env_files.iter().map(|path| root.join(path)).collect(),
+            checkout: Some(checkout.clone()),
+            ..ComposeOptions::default()
+        };
+        let mut files = Vec::new();
+        for path in &settings.origin.paths {
+            let found = expand(&checkout, root.join(path).components().collect(), &compose);
+            let found = found.with_context(|| format!("cannot read {path}"))?;
+            files.extend(found.iter().map(|file| file.display().to_string()));
+        }
+        let (lenient, notes) =
+            (ComposeOptions { force: vec!["all".into()], ..compose.clone() }, Notes::default());
+        let draft = specs::change(&files, &lenient, &notes)
+            .map_err(|error| anyhow!("{error:#}{}", notes.0.into_inner().unwrap_or_default()))?;
+        let namespace = check(&draft, root)?;
+        let (what, more) = files.split_first().context("no path is given")?;
+        let (what, more) = (what.clone(), more.to_vec());
+        let Settings { pull, remove_orphans, .. } = *settings;
+        let input = Input { what, more, compose, pull, remove_orphans, ..Input::default() };
+        Ok(Self { input, namespace, draft })
+    }
+
+    /// Identifies its specs, configs and secrets, whatever else the commit changes. It is keyed,
+    /// so that readers of the status cannot test guesses of a secret against it.
+    pub(super) fn digest(&self, key: &[u8]) -> String {
+        let mut digest = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key));
+        let values = self.draft.stack.iter().flat_map(|stack| &stack.values);
+        let specs = self.draft.sources.iter().map(|source| source.document.as_bytes());
+        for part in specs.chain(values.map(|value| value.bytes.as_slice())) {
+            digest.update(&part.len().to_le_bytes());
+            digest.update(part);
+        }
+        identity::hex::encode(digest.sign().as_ref())
+    }
+}
+
+fn read_variables(path: &Path) -> Result<BTreeMap<String, String>> {
+    let text = input::SETTINGS.read_text(path);
+    let text = text.with_context(|| format!("cannot read the variables in {}", path.display()))?;
+    let lines = text.lines().map(str::trim_start).zip(1..);
+    let variable = |(line, number): (&str, u32)| {
+        let pair = line.split_once('=').filter(|(name, _)| !name.contains(char::is_whitespace));
+        let pair = pair.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        pair.with_context(|| format!("line {number} of {} is not KEY=VALUE", path.display()))
+    };
+    lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')).map(variable).collect()
+}
+
+/// The arguments of `quelea run` for a path. That command opens them and a directory's specs by
+/// itself, so their links are checked here.
+fn expand(checkout: &Checkout, path: PathBuf, options: &ComposeOptions) -> Result<Vec<PathBuf>> {
+    if !checkout.resolve(&path)?.is_dir() {
+        return Ok(vec![path]);
+    }
+    let mut names = checkout.names(&path)?;
+    names.retain(|name| !name.starts_with('.'));
+    names.sort();
+    let files = |endings: &[&str]| {
+        let names = names.iter().filter(|name| endings.iter().any(|it| name.ends_with(it)));
+        let checked = |name: &String| {
+            let file = path.join(name);
+            checkout.resolve(&file).context(name.clone()).map(|_| file)
+        };
+        names.map(checked).collect::<Result<Vec<_>>>()
+    };
+    if !files(&[".toml"])?.is_empty() || foreign::is_project(&path, options) {
+        return Ok(vec![path]);
+    }
+    let manifests = files(&[".yaml", ".yml"])?;
+    ensure!(!manifests.is_empty(), "it has no Compose file, *.toml spec or *.yaml manifest");
+    Ok(manifests)
+}
+
+/// Refuses what only makes sense on an operator's machine. Returns the namespace.
+fn check(draft: &Change, root: &Path) -> Result<String> {
+    for source in &draft.sources {
+        ensure!(
+            !source.document.contains(&*root.to_string_lossy()),
+            "{} refers to a directory of the checkout, which no node has; mount a small one with \
+             `:ro`, or put its files into the image",
+            source.app()
+        );
+        let mut zones = source.spec.schedule.iter().map(|schedule| &schedule.zone);
+        ensure!(
+            !zones.any(|zone| zone.starts_with('/')),
+            "the time zone of {} is a path outside the repository; write one like `Europe/Berlin`",
+            source.app()
+        );
+    }
+    let mut namespaces = draft.namespaces();
+    for value in draft.stack.iter().flat_map(|stack| &stack.values) {
+        ensure!(value.name != status::CONFIG, "the name {} is reserved; rename it", value.name);
+        namespaces.insert(&value.namespace);
+    }
+    match Vec::from_iter(namespaces).as_slice() {
+        _ if draft.sources.is_empty() => bail!("the files have no app"),
+        [one] => Ok((*one).to_owned()),
+        several => bail!(
+            "the files are for several namespaces ({}); follow each with a sync of its own",
+            several.join(", ")
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests;
