@@ -22,7 +22,7 @@ use hyper_util::service::TowerToHyperService;
 use identity::tls::{self, Caller};
 use nix::sys::socket::{setsockopt, sockopt};
 use quelea_http::Stream;
-use rustix::net::sockopt;
+use rustix::net::sockopt as tcp;
 use rustls::{ClientConfig, ServerConfig};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener};
 use tokio::runtime::Handle;
@@ -241,10 +241,10 @@ async fn handshake(
 /// Has the kernel close an idle connection whose peer is gone without a trace (tcp(7)).
 pub(super) fn keep_alive(stream: &TcpStream) {
     // Without the probes the connection works all the same.
-    let _ = sockopt::set_tcp_keepidle(stream, KEEPALIVE_INTERVAL)
-        .and_then(|()| sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL))
-        .and_then(|()| sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES))
-        .and_then(|()| sockopt::set_socket_keepalive(stream, true));
+    let _ = tcp::set_tcp_keepidle(stream, KEEPALIVE_INTERVAL)
+        .and_then(|()| tcp::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL))
+        .and_then(|()| tcp::set_tcp_keepcnt(stream, KEEPALIVE_PROBES))
+        .and_then(|()| tcp::set_socket_keepalive(stream, true));
 }
 
 async fn overloaded() -> ApiError {

@@ -140,8 +140,7 @@ routes! {
         /// Lists the ended pods of this name whose logs this node has, newest first.
         EndedPods, ended_pods(namespace, pod): GET "/v1/ended/{namespace}/{pod}",
             Read, Never, "" => "[TerminatedPod]";
-        /// Runs a program in a container of this node. With `lease` it runs none, and a one-off
-        /// pod ends with the connection.
+        /// Runs a program in a container of this node, or holds the `lease` of a one-off pod.
         Exec, exec(namespace, pod): POST "/v1/pods/{namespace}/{pod}/exec",
             Grant(Verb::Exec), Entry("exec", "pod/{namespace}/{pod}"),
             "?standby ?lease Exec" => "HTTP 101 upgrade";
@@ -185,8 +184,7 @@ routes! {
             Member, Never, "?next" => "the blob, or BlobProgress";
     }
     "Volumes" {
-        /// Lists the volumes on this node, also `lost` ones, or its `mounted` replicated and
-        /// network ones.
+        /// Lists this node's volumes, also `lost` ones, or `mounted` replicated and network ones.
         Volumes, volumes(): GET "/v1/volumes", Operator, Never, "?mounted ?lost" => "[Volume]";
         /// Lists the nodes that have a replica's volumes, or with the slot `named` a named volume.
         Volume, volume(namespace, app, slot): GET "/v1/volumes/{namespace}/{app}/{slot}",
