@@ -54,10 +54,12 @@ pub(crate) fn check(transition: &Transition<'_>, hazards: &mut Vec<Hazard>) -> B
         let (effect, remedy) = match (change, guarded) {
             (SecretChange::Replace | SecretChange::Empty, _) if is_manual => (
                 format!(
-                    "secret {name} was set apart from these files, which have another value; the \
-                     stored one would be lost"
+                    "secret {name} was changed outside of the project's files, as by `quelea secret \
+                     set`; this would overwrite it with their value"
                 ),
-                Some(format!("to keep it, put the output of `quelea secret get {name}` there")),
+                Some(format!(
+                    "to keep it, save `quelea secret get {name}` in its file or variable"
+                )),
             ),
             (SecretChange::Empty, Some(app)) => (
                 format!("secret {name} would become empty, and may guard the data of {app}"),

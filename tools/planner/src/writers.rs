@@ -85,7 +85,12 @@ fn are_twins(one: &App, two: &App, volume: &str) -> bool {
         let mounts = app.mounts.iter().filter(|mount| mount.volume == volume);
         Vec::from_iter(mounts.filter_map(|mount| {
             let it = app.spec.as_ref()?.containers.get(mount.container)?;
-            Some((repository(&it.image).to_owned(), it.command.clone(), it.args.clone(), mount.path.clone()))
+            Some((
+                repository(&it.image).to_owned(),
+                it.command.clone(),
+                it.args.clone(),
+                mount.path.clone(),
+            ))
         }))
     };
     let theirs = programs(two);
