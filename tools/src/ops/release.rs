@@ -165,6 +165,11 @@ impl Release {
                 (step, timeout, &waited)
             {
                 waited = all_gone(context, apps, timeout).await;
+                if matches!(step, Step::Stop(_)) && waited.is_ok() {
+                    let ran =
+                        apps.iter().filter(|it| !self.state.apps[*it].version.submission.stopped);
+                    ran.for_each(|app| context.note(format!("{app} is stopped")));
+                }
             }
             if waited.is_err() && !self.wanted.apps.is_empty() {
                 break;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use planner::{App, Cause, Removal, SecretChange, Wanted};
 use records::{Key, Submission, Verb};
 use sched::spec::{Container, Kind};
@@ -13,6 +13,7 @@ use super::volumes::VolumePlan;
 use crate::ops::app::remove::Selection;
 use crate::ops::app::stack::{self, Member};
 use crate::ops::context::Context;
+use crate::ops::failure::{Code, failure};
 use crate::ops::release::{Release, State};
 use crate::ops::specs::{Change, Input, Source, ValueChange};
 
@@ -64,13 +65,10 @@ pub(super) async fn propose(
         }
         wanted.apps.push(App::wanted(submission));
     }
-    if errors.len() == 1
-        && let Some((name, error)) = errors.pop()
-    {
-        return Err(error.context(format!("{name}; nothing was submitted")));
+    if let Some((_, first)) = errors.first() {
+        let lines = errors.iter().map(|(name, error)| format!("{name}: {error:#}\n"));
+        return Err(failure(Code::of(first), String::from_iter(lines) + "nothing was submitted"));
     }
-    let errors = Vec::from_iter(errors.iter().map(|(name, error)| format!("{name}: {error:#}")));
-    ensure!(errors.is_empty(), "{}\nnothing was submitted", errors.join("\n"));
     if let Some(stack) = &change.stack {
         let in_full = |app: &String| format!("{}/{app}", stack.namespace);
         wanted.inactive = stack.inactive.iter().map(in_full).collect();
