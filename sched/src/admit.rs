@@ -534,7 +534,6 @@ impl Admit {
         let have = self.local_pods.iter().find(|(_, m)| key.owns(&m.record));
         let have = have.map(|(id, m)| (id.clone(), m.phase, m.record.template));
         let history = self.daemons.get(key).copied().unwrap_or((0, 0));
-        let is_lost = turn.view.loss(&spec, 0, turn.me()).is_some();
         match have {
             // A taint keeps new pods away and evicts none.
             Some((id, ..)) if !fits && misfit != Some(Misfit::Taint) => self.stop(turn, &id),
@@ -547,7 +546,7 @@ impl Admit {
             Some((id, Phase::Failed, _)) if history.1 <= turn.now_us => {
                 self.remove(turn, &id);
                 self.daemons.insert(key.clone(), (history.0, 0));
-                if !is_lost && self.room(turn.view, &spec).is_ok() {
+                if self.room(turn.view, &spec).is_ok() {
                     self.admit(turn, &active, app, 0, 0, 0);
                 }
             }
@@ -557,7 +556,7 @@ impl Admit {
                 self.daemons.remove(key);
                 self.stop(turn, &id);
             }
-            None if fits && !self.drain && !is_lost && self.room(turn.view, &spec).is_ok() => {
+            None if fits && !self.drain && self.room(turn.view, &spec).is_ok() => {
                 self.admit(turn, &active, app, 0, 0, 0);
             }
             _ => {}

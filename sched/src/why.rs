@@ -563,11 +563,7 @@ impl Sched {
                 }
                 None => ("pending".to_owned(), self.daemon_miss(node, spec)),
             };
-            let (reason, fix) = match self.view.loss(spec, 0, name) {
-                Some(loss) => (String::new(), loss.to_string()),
-                None => (reason, String::new()),
-            };
-            list.push(SlotWhy { state, node: name.clone(), reason, fix, ..SlotWhy::default() });
+            list.push(SlotWhy { state, node: name.clone(), reason, ..SlotWhy::default() });
         }
         list
     }

@@ -22,7 +22,6 @@ use hyper_util::service::TowerToHyperService;
 use identity::tls::{self, Caller};
 use nix::sys::socket::{setsockopt, sockopt};
 use quelea_http::Stream;
-use rustix::net::sockopt as tcp;
 use rustls::{ClientConfig, ServerConfig};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener};
 use tokio::runtime::Handle;
@@ -240,6 +239,8 @@ async fn handshake(
 
 /// Has the kernel close an idle connection whose peer is gone without a trace (tcp(7)).
 pub(super) fn keep_alive(stream: &TcpStream) {
+    use rustix::net::sockopt as tcp;
+
     // Without the probes the connection works all the same.
     let _ = tcp::set_tcp_keepidle(stream, KEEPALIVE_INTERVAL)
         .and_then(|()| tcp::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL))

@@ -226,12 +226,8 @@ impl Volumes {
         out: &mut Outbox,
     ) -> Result<bool, Error> {
         let is_lost = bindings::has_lost(owner, cluster);
-        // A signed epoch would give up a daemon's volumes on all nodes, so this is its way out.
-        if !(is_lost && cluster.sched.is_of_daemon(owner)) {
-            self.slots().give_up(owner, &NodeView::new(cluster, pods))?;
-        }
+        self.slots().give_up(owner, &NodeView::new(cluster, pods))?;
         self.lock(owner, "being deleted", cluster, pods, out)?;
-        self.files.remove(&owner.hash());
         self.unbind(owner, out);
         Ok(is_lost)
     }

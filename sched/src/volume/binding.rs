@@ -12,7 +12,6 @@ use super::{Kind, Owner};
 use crate::error::Error;
 use crate::record::BODY_MAX;
 use crate::sched::Sched;
-use crate::spec::{self, Spec};
 use crate::tags::tagged;
 use crate::view::View;
 
@@ -36,22 +35,17 @@ pub fn binding_key(node: &str, Owner { namespace, app, slot }: &Owner) -> String
 pub struct Loss {
     pub owner: Owner,
     pub node: String,
-    /// A daemon has separate volumes on each node, all under slot 0.
-    pub is_of_daemon: bool,
 }
 
 impl Loss {
     /// The commands that end the wait.
     #[must_use]
     pub fn advice(&self) -> String {
-        let Self { owner, node, .. } = self;
-        match self.is_of_daemon {
-            true => format!("`quelea volume abandon {owner} --on {node}` starts that pod empty"),
-            false => format!(
-                "`quelea volume restore {owner} --from NODE` uses a copy, `quelea backup restore \
-                 {owner}` a backup, and `quelea volume abandon {owner}` starts empty"
-            ),
-        }
+        let owner = &self.owner;
+        format!(
+            "`quelea volume restore {owner} --from NODE` uses a copy, `quelea backup restore \
+             {owner}` a backup, and `quelea volume abandon {owner}` starts empty"
+        )
     }
 }
 
@@ -87,23 +81,14 @@ impl View {
             .collect()
     }
 
-    fn losses(&self, owner: &Owner, signed: u64, is_of_daemon: bool) -> Vec<Loss> {
+    pub(crate) fn losses(&self, owner: &Owner, signed: u64) -> Vec<Loss> {
         let is_lost = |(node, epoch): &(&str, u64)| {
             let record = self.nodes.get(*node).and_then(|node| node.record.as_ref());
             record.and_then(|it| it.files(owner.hash())).is_none_or(|files| files.epoch < *epoch)
-                && (is_of_daemon || self.files(owner, signed).all(|(_, it)| it.epoch <= *epoch))
+                && self.files(owner, signed).all(|(_, it)| it.epoch <= *epoch)
         };
         let lost = self.bound(owner, signed).into_iter().filter(is_lost);
-        lost.map(|(node, _)| Loss { owner: owner.clone(), node: node.into(), is_of_daemon })
-            .collect()
-    }
-
-    /// The loss that keeps a slot from starting. `node` matters only to a daemon.
-    pub(crate) fn loss(&self, spec: &Spec, slot: u32, node: &str) -> Option<Loss> {
-        let owner = spec.has_data().then(|| Owner::replica(&spec.namespace, &spec.app, slot))?;
-        let signed = spec.files.get(&slot).map_or(0, |chosen| chosen.epoch);
-        let losses = self.losses(&owner, signed, spec.kind == spec::Kind::Daemon);
-        losses.into_iter().find(|loss| !loss.is_of_daemon || loss.node == node)
+        lost.map(|(node, _)| Loss { owner: owner.clone(), node: node.into() }).collect()
     }
 }
 
@@ -125,30 +110,23 @@ impl Sched {
         self.view.volumes.bindings.keys().map(|(owner, _)| owner).collect()
     }
 
-    #[must_use]
-    pub fn is_of_daemon(&self, owner: &Owner) -> bool {
-        self.spec_of(&owner.namespace, &owner.app).is_some_and(|it| it.kind == spec::Kind::Daemon)
-    }
-
     /// Whether a replica has had volumes, so that this node must not create them.
     #[must_use]
     pub fn is_bound(&self, owner: &Owner) -> bool {
-        let bound = self.view.bound(owner, self.signed_epoch(owner));
-        bound.iter().any(|(node, _)| *node == self.node() || !self.is_of_daemon(owner))
+        !self.view.bound(owner, self.signed_epoch(owner)).is_empty()
     }
 
     /// Whether an operator's choice or a newer binding has replaced the files of this epoch.
     #[must_use]
     pub fn is_superseded(&self, owner: &Owner, epoch: u64) -> bool {
         let signed = self.signed_epoch(owner);
-        let has_newer = || self.view.bound(owner, signed).iter().any(|(_, own)| *own > epoch);
-        epoch < signed || (!self.is_of_daemon(owner) && has_newer())
+        epoch < signed || self.view.bound(owner, signed).iter().any(|(_, own)| *own > epoch)
     }
 
     /// The nodes that have lost the current volumes of a replica.
     #[must_use]
     pub fn losses_of(&self, owner: &Owner) -> Vec<Loss> {
-        self.view.losses(owner, self.signed_epoch(owner), self.is_of_daemon(owner))
+        self.view.losses(owner, self.signed_epoch(owner))
     }
 
     /// The lost named volumes, and the lost local ones of existing apps.
@@ -161,11 +139,8 @@ impl Sched {
         let named = self.named_volumes().filter(|(owner, record)| {
             record.kind() == Kind::Named && self.newest_files(owner) < record.epoch
         });
-        let named = named.map(|(owner, record)| Loss {
-            owner: owner.clone(),
-            node: record.node.clone(),
-            is_of_daemon: false,
-        });
+        let named =
+            named.map(|(owner, record)| Loss { owner: owner.clone(), node: record.node.clone() });
         local.flat_map(|owner| self.losses_of(owner)).chain(named).collect()
     }
 

@@ -75,7 +75,7 @@ impl View {
         if let Some((name, _)) = chosen.and_then(|_| self.files(&owner, signed).find(is_chosen)) {
             return Some(BTreeSet::from([name]));
         }
-        if self.loss(spec, slot, &self.me).is_some() {
+        if !self.losses(&owner, signed).is_empty() {
             return Some(BTreeSet::new());
         }
         match self.newest_holder(&owner, signed) {

@@ -32,7 +32,7 @@ impl Sched {
         };
         let own = self.bound_replicas().into_iter().filter(|owner| {
             (&owner.namespace, &owner.app) == (&spec.namespace, &spec.app)
-                && (app.stopped || (!app.is_daemon() && owner.slot >= spec.replicas))
+                && (app.stopped || owner.slot >= spec.replicas)
         });
         own.flat_map(|owner| self.losses_of(owner)).collect()
     }
@@ -46,7 +46,7 @@ impl Sched {
             let owner = Owner::replica(&spec.namespace, &spec.app, slot);
             let Some(home) = homes.into_iter().find(|home| lives(home)) else {
                 let chosen = spec.files.get(&slot).map(|chosen| (chosen.epoch, &*chosen.node));
-                let fix = match self.view.loss(spec, slot, self.node()) {
+                let fix = match self.losses_of(&owner).first() {
                     Some(loss) => loss.to_string(),
                     None => self.wait_for_files(&owner, chosen.unwrap_or_default()),
                 };

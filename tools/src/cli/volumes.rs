@@ -104,9 +104,6 @@ pub enum VolumeAction {
         /// Node for the new named volume [default: chosen by the scheduler]
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
-        /// For a daemon, given as APP.0: the node that has lost its volumes
-        #[arg(long, value_name = "NODE", conflicts_with = "to")]
-        on: Option<String>,
     },
     /// Write the files of a volume as a tar, from a snapshot if pods write to it
     ///

@@ -65,31 +65,25 @@ fn replicas_of_a_blank_disk_wait_for_a_decision() {
     deploy(&flock, "db", pinned, &["0"]);
     deploy(&flock, "idle", pinned, &["0"]);
     deploy(&flock, "many", &format!("{pinned}\nreplicas = 2"), &["0", "1"]);
-    deploy(&flock, "each", "kind = 'daemon'", &["n2", "n3"]);
     flock.ok(&["node", "uncordon", "n2"]);
     flock.ok(&["volume", "copy", "db.0", "--to", "n2"]);
     flock.ok(&["stop", "idle"]);
     flock.ok(&["scale", "many", "0"]);
 
-    let all = ["db.0", "each.0", "idle.0", "many.0", "many.1"];
+    let all = ["db.0", "idle.0", "many.0", "many.1"];
     reboot(&flock, "n3", &["n3"]);
     await_losses(&flock, &all);
     reboot(&flock, "n3", &["n3"]);
     reboot(&flock, "n2", &[]);
     reboot(&flock, "n1", &[]);
-    assert_eq!(visit(&flock, "each.n2"), 2);
     // Time for a wrong start.
-    std::thread::sleep(Duration::from_secs(5));
+    std::thread::sleep(Duration::from_secs(10));
     await_losses(&flock, &all);
     assert!(!flock.state_dir().join("n3/volumes/default").exists());
     assert_eq!(flock.ok(&["volume", "ls"]).matches(" missing ").count(), all.len());
 
     flock.ok(&["volume", "restore", "db.0", "--from", "n2"]);
     assert_eq!(visit(&flock, "db.0"), 2);
-    assert!(flock.say(&["volume", "abandon", "each.0"]).err.contains("--on n3"));
-    assert!(flock.say(&["volume", "abandon", "each.0", "--on", "n2"]).err.contains("not lost"));
-    abandon_as_advised(&flock, "each");
-    assert_eq!((visit(&flock, "each.n3"), visit(&flock, "each.n2")), (1, 3));
     abandon_as_advised(&flock, "idle");
     flock.ok(&["start", "idle"]);
     assert_eq!(visit(&flock, "idle.0"), 1);

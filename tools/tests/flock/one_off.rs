@@ -28,7 +28,7 @@ fn job_phases(flock: &Flock) -> Vec<String> {
 
 #[test]
 fn a_one_off_pod_ends_with_its_client() {
-    let flock = Flock::up("one-off", 3);
+    let flock = Flock::up("lease", 3);
     let more = "mounts = [{ volume = 'data', path = '/data' }]\n\
                 [[volume]]\nname = 'data'\nkind = 'named'\nsource = 'pg--data'\n";
     flock.ok(&["volume", "create", "pg_data", "--on", "n2"]);

@@ -31,8 +31,7 @@ pub(crate) fn files_only_on(cluster: &Cluster, node: &str) -> Vec<FilesOf> {
     };
     // A stolen node must not displace a real copy by claiming to have lost a newer one.
     let is_lost = |owner: &Owner| {
-        sched.holder(owner).is_none()
-            && sched.losses_of(owner).iter().any(|loss| loss.node == node && !loss.is_of_daemon)
+        sched.holder(owner).is_none() && sched.losses_of(owner).iter().any(|loss| loss.node == node)
     };
     let only = owners.filter(|owner| {
         sched.files_from(node, owner).is_ok() || is_only_copy(owner) || is_lost(owner)

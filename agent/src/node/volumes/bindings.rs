@@ -123,11 +123,7 @@ impl Volumes {
                 Some(bound) if bound.volumes.is_superset(&found.volumes) => return,
                 bound => bound.unwrap_or(found).clone(),
             };
-        // Otherwise each reboot of a diskless machine would need an operator for each daemon.
-        let is_diskless = sched.record_of(&self.node).is_some_and(|it| it.state == "memory");
-        let has_app = sched.spec_of(&owner.namespace, &owner.app).is_some();
-        let is_temporary = is_diskless && (!has_app || sched.is_of_daemon(owner));
-        if !is_temporary && !sched.is_superseded(owner, found.epoch) {
+        if !sched.is_superseded(owner, found.epoch) {
             binding.volumes.extend(found.volumes.iter().cloned());
             let (key, body) = (binding_key(&self.node, owner), Some(binding.encode()));
             out.push(Effect::Write { key, body });

@@ -70,13 +70,7 @@ pub(crate) async fn run(context: &Context, typed: &Global, action: &VolumeAction
             let restored = restore::restore(context, &target, &source).await?;
             print_first(format, name, restored.iter().map(|r| (describe_restore(r), &r.answer)))
         }
-        VolumeAction::Abandon { name, on: Some(node), .. } => {
-            let files = lost::abandon_on(context, &target::parse(name)?, node).await?;
-            print_result(format, name, &format!("{name} starts with new volumes on {node}"), &files)
-        }
-        VolumeAction::Abandon { name, to, on: None } => {
-            abandon(context, format, name, to.as_deref()).await
-        }
+        VolumeAction::Abandon { name, to } => abandon(context, format, name, to.as_deref()).await,
         VolumeAction::Export { name, file, volume } => {
             let wanted = OneVolume::resolve(context, name, volume.as_deref()).await?;
             named::export(context, format, &wanted, file.as_deref()).await

@@ -11,7 +11,7 @@ use sched::volume::VolumeRecord;
 pub use volume_steps::command::replicated::abandon as abandon_replicated;
 pub(super) use volume_steps::command::{replace, successor};
 
-use super::{age, files_of, name, named, on_live_nodes, owner, remove, target};
+use super::{age, files_of, name, named, on_live_nodes, owner, target};
 use crate::ops::app::deployment::{Deployment, newest};
 use crate::ops::app::submit::submit;
 use crate::ops::context::Context;
@@ -46,14 +46,6 @@ pub async fn abandon(context: &Context, owner: &Owner, to: Option<&str>) -> Resu
                  deployed app; see `quelea namespace ls`"
             )));
         }
-        let spec = target::spec_of(context, owner).await?;
-        if let Some(node) = files.lost_on.first() {
-            ensure!(
-                spec.is_none_or(|spec| spec.kind != sched::spec::Kind::Daemon),
-                "{namespace}/{app} is a daemon, and would start empty on all nodes; give up only \
-                 the lost volumes with `quelea volume abandon {owner} --on {node}`"
-            );
-        }
         // Older nodes send no `next_epoch`.
         let epoch = files.next_epoch.max(files.newest.saturating_add(1));
         choose_local(context, owner, epoch, "").await?;
@@ -61,22 +53,6 @@ pub async fn abandon(context: &Context, owner: &Owner, to: Option<&str>) -> Resu
     };
     let copy = newest_kept(&on_live_nodes(context).await?, owner).cloned();
     Ok(Abandonment { files, node, copy })
-}
-
-/// Gives up the volumes of a daemon that one node has lost.
-pub async fn abandon_on(context: &Context, owner: &Owner, node: &str) -> Result<FilesOf> {
-    let spec = target::spec_of(context, owner).await?;
-    ensure!(
-        spec.is_some_and(|spec| spec.kind == sched::spec::Kind::Daemon),
-        "--on is for the volumes of a daemon, given as APP.0; leave it out for {owner}"
-    );
-    let files = files_of(context, owner).await?;
-    ensure!(
-        files.lost_on.iter().any(|own| own == node),
-        "node {node} has not lost the volumes of {owner}; see `quelea volume ls`"
-    );
-    remove::delete_on(context, owner, node, false).await?;
-    Ok(files)
 }
 
 /// Signs which epoch and node hold a replica's local volumes, if its app exists.

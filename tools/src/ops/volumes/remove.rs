@@ -240,12 +240,7 @@ async fn remove_copy(
     on_removed(copy)
 }
 
-pub(super) async fn delete_on(
-    context: &Context,
-    owner: &Owner,
-    node: &str,
-    now: bool,
-) -> Result<()> {
+async fn delete_on(context: &Context, owner: &Owner, node: &str, now: bool) -> Result<()> {
     context.connect(node).await?.delete(owner, now).await
 }
 

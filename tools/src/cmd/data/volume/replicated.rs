@@ -21,7 +21,7 @@ pub(super) async fn run(context: &Context, format: Format, action: &VolumeAction
     let (Resize { name, .. }
     | MoveAction { name, .. }
     | Restore { name, .. }
-    | Abandon { name, on: None, .. }) = action
+    | Abandon { name, .. }) = action
     else {
         return Ok(false);
     };
