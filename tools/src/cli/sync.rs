@@ -8,7 +8,7 @@ use super::spellings::seconds;
 
 /// `quelea sync`.
 #[derive(Args, Debug)]
-#[command(subcommand_negates_reqs = true, disable_help_subcommand = true)]
+#[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
 pub struct GitSync {
     /// Without a subcommand, this process follows the branch
     #[command(subcommand)]

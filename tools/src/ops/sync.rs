@@ -80,7 +80,13 @@ pub struct Settings {
 impl Settings {
     /// Refuses what no commit can make work.
     fn check(&self) -> Result<()> {
-        git::check_url(&self.origin.url)?;
+        let url = &self.origin.url;
+        git::check_url(url)?;
+        ensure!(
+            url.contains(':') || Path::new(url).exists(),
+            "{url} is neither a repository's URL nor a directory; a subcommand goes before any \
+             option, see `quelea sync --help`"
+        );
         self.project.as_deref().map(crate::ops::namespace::check).transpose()?;
         for path in self.origin.paths.iter().chain(&self.env_files) {
             let descends = |part| matches!(part, Component::Normal(_) | Component::CurDir);

@@ -53,7 +53,7 @@ fn a_pass_deploys_a_commit_once_and_consents_to_no_hazard() {
     let first = push(&flock, "Open the shop", &version(1));
     expect(&once(), 0, &["in sync", &first]);
     assert_eq!(flock.ok(&["secret", "get", "shop/password"]), PASSWORD);
-    // HISTORY
+    assert!(flock.ok(&["app", "history", "shop"]).contains(&format!("{first} Open the shop")));
 
     let before = generations(&flock);
     for (compose, cause) in [
@@ -101,6 +101,7 @@ fn drift_and_the_failures_of_git_are_named() {
 
     expect(&once(" --branch next"), 1, &["no branch or tag next"]);
     expect(&once(" --username other"), 1, &["cannot fetch"]);
+    expect(&sync(&flock, "--once status"), 1, &["neither a repository's URL"]);
     let with_token = URL.replace("//", &format!("//git:{TOKEN}@"));
     expect(&sync(&flock, &with_token), 1, &["--token-file"]);
     expect(&sync(&flock, &format!("install {with_token}")), 1, &["--lan INTERFACE"]);
@@ -218,7 +219,8 @@ fn the_app_serves_through_every_failure_and_each_raises_an_alert() {
         flock.ok(&["sync", "rm", "shop"]);
     });
     assert!(runs(&flock, 5));
-    for list in [&["ps"][..], &["secret", "ls"], &["config", "ls"], &["flock", "operator", "ls"]] {
-        assert!(!flock.ok(list).contains("sync"), "{}", flock.ok(list));
+    for list in ["app ls", "secret ls", "config ls", "flock operator ls"] {
+        let listed = flock.ok(&Vec::from_iter(list.split(' ')));
+        assert!(!listed.contains("sync"), "{listed}");
     }
 }

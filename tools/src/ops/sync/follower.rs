@@ -10,7 +10,7 @@ use super::git::{self, Commit};
 use super::release::Release;
 use super::status::{State, Status, Step};
 use super::{Settings, drift};
-use crate::ops::app::outcome::{End, Outcome};
+use crate::ops::app::outcome::Outcome;
 use crate::ops::app::wait::WaitOptions;
 use crate::ops::context::Context;
 use crate::ops::deploy::{plan, together};
@@ -20,7 +20,7 @@ use crate::ops::report::Silent;
 use crate::redact;
 
 /// A plan asks registries, which limit requests. While neither the commit nor the project changes,
-/// the gap between two plans doubles up to this many passes.
+/// only a problem is planned again, after gaps that double up to this many passes.
 const PLAN_GAP_MAX: u32 = 8;
 /// A longer problem is cut.
 const PROBLEM_BYTES_MAX: usize = 4096;
@@ -29,6 +29,9 @@ const PASS_MARGIN: Duration = Duration::from_secs(300);
 
 /// A state and its cause.
 type Verdict = (State, String);
+
+/// A commit, the digest of its release, and the revisions of the project's records.
+type PlanKey = (String, String, Vec<u64>);
 
 const SYNCED: Verdict = (State::Synced, String::new());
 
@@ -40,8 +43,8 @@ pub struct Follower {
     commit: Option<Commit>,
     /// Whether the stored status has been ours.
     has_taken_over: bool,
-    /// The commit, digest and revisions at the last plan, and the passes since they changed.
-    planned: Option<((String, String, Vec<u64>), u32)>,
+    /// What the last plan depended on, and the passes since that changed.
+    planned: Option<(PlanKey, u32)>,
 }
 
 impl Follower {
@@ -122,7 +125,7 @@ impl Follower {
         let key = input::SETTINGS.read(context.bundle_dir()?.join("operator.key"));
         let digest = release.digest(&Zeroizing::new(key.context("cannot read operator.key")?));
         let revisions = drift::revisions(context, &status.project).await?;
-        if !self.is_plan_due((status.commit.clone(), digest.clone(), revisions)) {
+        if !self.is_plan_due((status.commit.clone(), digest.clone(), revisions), status.state) {
             return Ok((status.state, status.problem.clone()));
         }
         let mut quiet = context.at(context.endpoint.clone());
@@ -150,11 +153,12 @@ impl Follower {
         }
     }
 
-    fn is_plan_due(&mut self, now: (String, String, Vec<u64>)) -> bool {
+    fn is_plan_due(&mut self, now: PlanKey, state: State) -> bool {
         let same = self.planned.take().filter(|(before, _)| *before == now);
         let passes = same.map_or(0, |(_, passes)| passes.wrapping_add(1));
         self.planned = Some((now, passes));
-        passes.is_power_of_two() || passes.is_multiple_of(PLAN_GAP_MAX)
+        let is_retry = passes.is_power_of_two() || passes.is_multiple_of(PLAN_GAP_MAX);
+        passes == 0 || (is_retry && state != State::Synced)
     }
 
     async fn deploy(
@@ -193,9 +197,10 @@ impl Follower {
 
 /// What has failed, and whether that was the release rather than the connection to the flock.
 fn failure_of(outcomes: &[Outcome]) -> Option<(String, bool)> {
-    let failures = Vec::from_iter(outcomes.iter().filter(|it| {
-        matches!(it.outcome, End::Failed | End::Undone | End::Paused | End::Undecided)
-    }));
+    let mut failures = Vec::from_iter(outcomes.iter().filter(|it| !it.is_success()));
+    // The apps that were only undone with the failed one share their reason. An alert is short, so
+    // that one comes last.
+    failures.sort_by_key(|it| outcomes.iter().filter(|other| other.reason == it.reason).count());
     let lines = Vec::from_iter(failures.iter().map(|it| format!("{}: {}", it.app, it.reason)));
     let is_final = failures.iter().any(|it| it.code != Some(Code::Unreachable));
     (!lines.is_empty()).then(|| (lines.join("\n"), is_final))

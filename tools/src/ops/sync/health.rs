@@ -1,7 +1,7 @@
 //! Turns a follower's problem into an alert, with what every node has.
 //!
 //! The follower writes one line to a file. Its app's readiness probe fails with that line unless it
-//! is `ok`. That raises `AppDegraded`, and nodes quote a probe's output in `why` and to the webhook.
+//! is `ok`. That raises `AppDegraded`, and nodes quote the line in `why` and to the webhook.
 
 use std::path::Path;
 
