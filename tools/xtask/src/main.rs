@@ -6,6 +6,7 @@ mod check;
 mod cross;
 mod demo;
 mod deps;
+mod drill;
 mod escape;
 mod layers;
 mod nextest;
@@ -65,6 +66,12 @@ enum Task {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
+    /// Play a seeded operator on dev flocks, and check that no command loses data; prints JSON
+    #[command(disable_help_flag = true)]
+    Drill {
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        args: Vec<String>,
+    },
     /// Run a benchmark against its goals and peers
     Bench {
         #[arg(value_parser = clap::builder::PossibleValuesParser::new(bench::names()))]
@@ -112,6 +119,7 @@ fn main() -> Result<()> {
         Task::Style => style::check(),
         Task::Spec(options) => spec::spec(&options),
         Task::Sim { args } => run::sim(&args.iter().map(String::as_str).collect::<Vec<_>>()),
+        Task::Drill { args } => drill::drill(&args),
         Task::Bench { name, options } => bench::bench(&name, &options),
         Task::Image { set } => run::image(&set).map(drop),
         Task::Package(options) => package::package(&options),

@@ -26,7 +26,7 @@ const DEVELOPMENT_CRATES: [&str; 5] =
 /// The only production code that may spell out an API path.
 const ROUTE_TABLE: &str = "agent/api/client/src/routes";
 /// Directories whose code is not production code, at any depth.
-const TEST_DIRS: [&str; 6] = ["tests", "examples", "benches", "fuzz", "sim", "qemu-tests"];
+const TEST_DIRS: [&str; 7] = ["tests", "drill", "examples", "benches", "fuzz", "sim", "qemu-tests"];
 const TEST_PREFIXES: [&str; 3] = ["who_", "what_", "whom_"];
 
 /// Participles that do not end in -ed or -ing.

@@ -1,0 +1,61 @@
+//! The program in the drill's pods: a database that appends numbered writes to its volume.
+//!
+//! It reports to the drill over a socket, in the lines that `drill::witness` reads. Without that
+//! socket, as in a printed script, the lines go to the pod's log.
+
+use std::env;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::net::UnixStream;
+use std::process::ExitCode;
+use std::thread::sleep;
+use std::time::{Duration, UNIX_EPOCH};
+
+const WRITE_INTERVAL: Duration = Duration::from_millis(200);
+
+fn main() -> io::Result<ExitCode> {
+    let mode = env::args().nth(1).unwrap_or_default();
+    match mode.as_str() {
+        "serve" | "one-off" => serve(&mode).map(|()| ExitCode::SUCCESS),
+        "succeed" => Ok(ExitCode::SUCCESS),
+        _ => Ok(ExitCode::FAILURE),
+    }
+}
+
+fn now_ns() -> u128 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos()
+}
+
+fn serve(mode: &str) -> io::Result<()> {
+    let mut witness: Box<dyn Write> = match UnixStream::connect("/witness/socket") {
+        Ok(socket) => Box::new(socket),
+        Err(_) => Box::new(io::stdout()),
+    };
+    let mut report = |line: String| witness.write_all((line + "\n").as_bytes());
+    let [pod, node, version, volume, dir] =
+        ["QUELEA_POD", "QUELEA_NODE", "VERSION", "VOLUME", "DIRECTORY"]
+            .map(|name| env::var(name).unwrap_or_else(|_| "-".into()));
+    let config = fs::read_to_string("/settings").unwrap_or_else(|_| "0".into());
+    let (id, config) = (now_ns(), config.trim());
+    report(format!("{id} {mode} {pod} {node} {version}/{volume}/{config}"))?;
+    if dir == "-" || mode == "one-off" {
+        loop {
+            std::thread::park();
+        }
+    }
+    let path = format!("{dir}/writes");
+    let open = || File::options().create(true).append(true).open(&path);
+    // Every writer holds a shared lock, so the exclusive one is free only for the first.
+    let lock = open()?;
+    let company = if lock.try_lock().is_ok() { "alone" } else { "second-writer" };
+    lock.lock_shared()?;
+    let (at_ns, found) = (now_ns(), fs::read_to_string(&path)?.replace('\n', " "));
+    report(format!("{at_ns} open {company} {found}"))?;
+    for number in 1_u64.. {
+        // No fsync: a dev node's power cut leaves the page cache alone.
+        open()?.write_all(format!("{id}:{number}\n").as_bytes())?;
+        report(format!("{} write {number}", now_ns()))?;
+        sleep(WRITE_INTERVAL);
+    }
+    Ok(())
+}

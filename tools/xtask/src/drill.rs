@@ -1,0 +1,49 @@
+//! `cargo xtask drill`: provides the binaries for `tools/drill`, and runs it.
+
+use std::fs;
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context as _, Result};
+use previous::Profile;
+
+use crate::run;
+
+/// Passes all arguments on, except for `--release`.
+pub(crate) fn drill(args: &[String]) -> Result<()> {
+    let has = |flag: &str| args.iter().any(|arg| arg.split('=').next() == Some(flag));
+    let mut drill = program()?;
+    if !["--binaries", "--help", "-h"].into_iter().any(has) {
+        let dir = if has("--release") { release()? } else { run::build_quick()?.dir };
+        drill.arg("--binaries").arg(dir);
+    }
+    Err(drill.args(args.iter().filter(|arg| *arg != "--release")).exec().into())
+}
+
+fn program() -> Result<Command> {
+    let built =
+        run::executables(&mut run::cargo(&["build", "--quiet", "--locked", "-p", "drill"]))?;
+    let program = built.into_iter().find(|path| path.ends_with("drill"));
+    Ok(command(program.context("cargo did not build the drill")?))
+}
+
+fn command(program: PathBuf) -> Command {
+    let mut drill = Command::new(program);
+    drill.arg("--out").arg(run::root().join("target/drill"));
+    drill
+}
+
+/// Returns a directory with the latest release's programs. `quelea dev` needs them side by side.
+fn release() -> Result<PathBuf> {
+    let mut dir = PathBuf::new();
+    for name in ["quelead", "quelea"] {
+        let built = previous::program(previous::COMMIT, name, Profile::Fast)?;
+        dir = built.with_file_name("bin");
+        fs::create_dir_all(&dir)?;
+        if !dir.join(name).exists() {
+            fs::hard_link(built, dir.join(name))?;
+        }
+    }
+    Ok(dir)
+}
