@@ -132,7 +132,7 @@ impl Generator {
                 Step::Interrupt { action, by, after_ms: (scale + self.below(scale)) as u64 }
             }
             3 => Step::Twice(action),
-            4..=9 => Step::Insist(action),
+            4..=11 => Step::Insist(action),
             _ => Step::Do(action),
         };
         self.steps.push(step);

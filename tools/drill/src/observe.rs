@@ -107,7 +107,7 @@ pub(crate) fn rest(flock: &Flock, mut view: View, listing: Option<&str>) -> Resu
         }
         if !row["kept"].is_null() {
             view.copies.insert((name, node));
-        } else if row["state"] == "live" {
+        } else if row["state"] == "live" && !string(&row["note"]).contains("diverged") {
             let (size_bytes, writes) = (number(&row["size_bytes"]), writes(dir + "/writes"));
             let other = view.volumes.insert(name.clone(), Volume { node, size_bytes, writes });
             ensure!(other.is_none(), "two copies of volume {name} are listed as live");

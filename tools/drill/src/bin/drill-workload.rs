@@ -47,10 +47,13 @@ fn serve(mode: &str) -> io::Result<()> {
     let open = || File::options().create(true).append(true).open(&path);
     // Every writer holds a shared lock, so the exclusive one is free only for the first.
     let lock = open()?;
-    let company = if lock.try_lock().is_ok() { "alone" } else { "second-writer" };
-    lock.lock_shared()?;
+    let company = match lock.try_lock() {
+        Ok(()) => "alone",
+        Err(_) => lock.lock_shared().map(|()| "second-writer")?,
+    };
     let (at_ns, found) = (now_ns(), fs::read_to_string(&path)?.replace('\n', " "));
     report(format!("{at_ns} open {company} {found}"))?;
+    lock.lock_shared()?;
     for number in 1_u64.. {
         // No fsync: a dev node's power cut leaves the page cache alone.
         open()?.write_all(format!("{id}:{number}\n").as_bytes())?;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Verdict, require};
 use crate::step::{Action, VolumeVerb};
-use crate::view::{Access, Pod, Turn, View, Writes};
+use crate::view::{Access, End, Pod, Turn, View, Writes};
 
 #[derive(Default)]
 pub(super) struct Ledger {
@@ -16,7 +16,7 @@ pub(super) struct Ledger {
 #[derive(Default)]
 struct Account {
     acknowledged: Writes,
-    /// The processes that have opened it, in that order.
+    /// The processes that have opened its current data, in that order.
     writers: Vec<Pod>,
     /// Pairs of apps that the operator wants on it together.
     partners: BTreeSet<(String, String)>,
@@ -89,6 +89,9 @@ impl Ledger {
             VolumeVerb::Import { replace } if *replace || account.node.is_none() => {
                 Choice::Archive(turn.archive.clone())
             }
+            VolumeVerb::Restore(None) if turn.end == End::Success => {
+                return account.choices.retain(|choice| *choice != Choice::Empty);
+            }
             _ => return,
         });
     }
@@ -106,6 +109,9 @@ impl Ledger {
                 account.check(name, found, &place)?;
                 account.acknowledged.clone_from(found);
                 account.node = Some(pod.node.clone());
+                if !account.choices.is_empty() {
+                    account.writers.retain(|it| it.node == pod.node);
+                }
                 None
             }
             // The other writer may have gone on since this one has read the volume.
@@ -116,6 +122,8 @@ impl Ledger {
                 let has_partner = account.writers.iter().any(|it| account.may_join(it, pod));
                 account.writers.last().filter(|_| !has_partner)
             }
+            // The operator has given its copy up. `check` requires that the process ends.
+            Access::Write(_) if !account.writers.contains(pod) => None,
             Access::Write(number) => {
                 account.acknowledged.insert(pod.id, *number);
                 let mut later = account.writers.iter().rev().take_while(|it| it.id != pod.id);
@@ -137,6 +145,9 @@ impl Ledger {
         for (name, account) in &self.volumes {
             if let Some(volume) = now.volumes.get(name) {
                 account.check(name, &volume.writes, &format!("on the disk of {}", volume.node))?;
+                let mut pods = now.pods.iter().filter(|pod| pod.volume.as_ref() == Some(name));
+                let detail = format_args!("a pod writes to an outdated copy of {name}");
+                require(pods.all(|pod| pod.node == volume.node), 2, "two-copies-written", detail)?;
             } else if let Some(node) = &account.node {
                 let detail = format_args!("volume {name} was on {node}, and is no longer listed");
                 require(now.off.contains(node), 1, "lost-volume", detail)?;
