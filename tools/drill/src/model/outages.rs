@@ -16,8 +16,9 @@ const PROGRESS: [&str; 5] = [
 
 pub(super) fn check(now: &View) -> Verdict {
     for (name, app) in now.apps.iter().filter(|(_, app)| !app.is_at_rest) {
-        let has_cause = CAUSES.iter().any(|cause| app.why.contains(cause))
-            && !PROGRESS.iter().any(|work| app.why.contains(work));
+        let has_cause = app.why.contains("waits because")
+            || CAUSES.iter().any(|cause| app.why.contains(cause))
+                && !PROGRESS.iter().any(|work| app.why.contains(work));
         let detail = format_args!("{name} does not settle, and `why` gives no cause: {}", app.why);
         require(has_cause, 5, "unexplained", detail)?;
         let is_down = !app.is_job && !app.is_stopped && now.pods_of(name).count() < app.desired;
