@@ -1,7 +1,7 @@
 //! Plays an operator on a dev flock, from a seed, and checks that no sequence of commands loses
 //! data. `docs/testing.md` has the rules.
 //!
-//! [`generator`] makes [`step`]s, [`model`] judges what they did, and [`shrink`] shortens a failure.
+//! [`generator`] makes [`step`]s, [`model`] judges their effects, and [`shrink`] shortens failures.
 //! These have no IO. [`operator`] plays the steps with the real binaries.
 
 pub mod campaign;

@@ -2,13 +2,34 @@
 
 use std::fs;
 use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
 use previous::Profile;
 
-use crate::run;
+use crate::test::{Run, Tier};
+use crate::{run, sim};
+
+/// This seed renames the database, starts the project, fails a release and moves the volume.
+const SHORT: &str = "--start 742 --seeds 1 --steps 10 --shrink 0";
+const LONG: &str = "--seeds 12 --flocks 3 --shrink 0";
+
+pub(crate) fn stage(run: &mut Run) -> Result<()> {
+    let built = &run::build_tests()?.dir;
+    let play = |binaries: &Path, set: &str| {
+        println!("cargo xtask drill {set}");
+        run::check(
+            command(built.join("drill")).arg("--binaries").arg(binaries).args(set.split(' ')),
+        )
+    };
+    run.check("fixed", || play(built, SHORT))?;
+    if run.tier == Tier::Default {
+        return Ok(());
+    }
+    let set = format!("--start {} {LONG}", sim::first_new_seed()?);
+    run.check("new", || play(&run::build_release()?.dir, &set))
+}
 
 /// Passes all arguments on, except for `--release`.
 pub(crate) fn drill(args: &[String]) -> Result<()> {

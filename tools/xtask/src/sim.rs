@@ -73,7 +73,7 @@ pub(crate) fn stage(run: &mut Run) -> Result<()> {
 }
 
 /// It changes with the commit and the day, so that repeating a failed run meets the same seeds.
-fn first_new_seed() -> Result<u64> {
+pub(crate) fn first_new_seed() -> Result<u64> {
     let mut git = Command::new("git");
     let commit = run::output(git.args(["rev-parse", "HEAD"]).current_dir(run::root()))?;
     let commit = u64::from_str_radix(commit.get(..6).unwrap_or_default(), 16)?;

@@ -16,7 +16,9 @@ use clap::Args;
 
 use self::journal::Journal;
 use crate::bench::dashboard;
-use crate::{budgets, check, cross, demo, deps, qemu, released, run, sim, spec, stacks, style};
+use crate::{
+    budgets, check, cross, demo, deps, drill, qemu, released, run, sim, spec, stacks, style,
+};
 
 /// A run builds everything once, and what makes the next build quicker slows this one.
 const INCREMENTAL: &str = "CARGO_INCREMENTAL";
@@ -80,6 +82,7 @@ const STAGES: &[Stage] = &[
         run::build_tests().and_then(|_| demo::demo(false, true))
     }),
     always("sim", "whole clusters on virtual time", sim::stage),
+    always("drill", "an operator's commands and faults on dev flocks", drill::stage),
     always("qemu", "machines and clusters in QEMU", qemu::stage),
     full("upgrade", "from the latest release and back, under load", |_| released::upgrade()),
     full("stacks", "an etcd cluster from its manifest", |_| stacks::stage()),

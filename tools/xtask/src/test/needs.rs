@@ -77,7 +77,7 @@ const UNPRIVILEGED: [&str; 6] = ["fmt", "style", "deps", "clippy", "spec", "sim"
 fn packages(stage: &str, tier: Tier) -> Vec<Requirement<'static>> {
     match stage {
         "unit" => [UNIT, debian::needs()].concat(),
-        "demo" => vec![("ip", "iproute2")],
+        "demo" | "drill" => vec![("ip", "iproute2")],
         "released" | "upgrade" => [SCRIPTS, debian::needs()].concat(),
         "qemu" => qemu::packages(tier),
         "stacks" => vec![("mmdebstrap", "mmdebstrap")],
