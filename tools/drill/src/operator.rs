@@ -97,6 +97,12 @@ impl Operator {
             return Ok(false);
         }
         Ok(match step {
+            // A rotated gossip key is only on the disk: the node needs new credentials (ADR 006).
+            Step::Fault(Fault::BlankDisk(_))
+                if self.game.commands.contains_key(&Action::RotateKey.command()) =>
+            {
+                false
+            }
             Step::Fault(Fault::PowerOff(node) | Fault::BlankDisk(node) | Fault::Lose(node))
             | Step::Interrupt { by: Interruption::PowerCut(node), .. }
             | Step::CutOff(_, node) => self.can_fail(node),
