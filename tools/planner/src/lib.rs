@@ -1,8 +1,8 @@
 //! Plans a change to apps: the deployed and the wanted state in, steps and hazards out.
 //!
 //! `quelea run`, `plan`, `rollback`, `start`, `stop`, `rm` and recovery differ only in the
-//! [`Wanted`] that they pass to [`plan`]. Nothing here does IO, so every refusal is known before
-//! the first write. A plan for the same state after any of the steps finishes the change.
+//! [`DesiredState`] that they pass to [`plan`]. Nothing here does IO, so every refusal is known
+//! before the first write. Planning again after any of the steps finishes the change.
 
 mod app;
 mod hazard;
@@ -47,7 +47,7 @@ pub enum Removal {
 /// The state that a command asks for. Apps that it does not name stay as they are. All names are
 /// `NAMESPACE/NAME`.
 #[derive(Clone, Debug, Default)]
-pub struct Wanted {
+pub struct DesiredState {
     pub cause: Cause,
     /// In the order in which to submit them.
     pub apps: Vec<App>,
@@ -103,7 +103,7 @@ pub struct Plan {
 /// The two states, for the rules.
 struct Transition<'a> {
     deployed: BTreeMap<&'a str, &'a App>,
-    wanted: &'a Wanted,
+    wanted: &'a DesiredState,
     removals: BTreeMap<String, Removal>,
 }
 
@@ -167,7 +167,7 @@ impl<'a> Transition<'a> {
 /// Plans a change. `deployed` has the versions in effect of the apps that `wanted` names, and of
 /// those that may share a volume or a secret with them.
 #[must_use]
-pub fn plan(deployed: &[App], wanted: &Wanted) -> Plan {
+pub fn plan(deployed: &[App], wanted: &DesiredState) -> Plan {
     let deployed = BTreeMap::from_iter(deployed.iter().map(|app| (app.name.as_str(), app)));
     let mut removals = wanted.removals.clone();
     removals.retain(|name, _| deployed.contains_key(name.as_str()));

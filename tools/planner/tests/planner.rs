@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use planner::{App, Cause, Plan, Removal, Secret, SecretChange, SecretOrigin, Step, Wanted};
+use planner::{App, Cause, DesiredState, Plan, Removal, Secret, SecretChange, SecretOrigin, Step};
 use records::Submission;
 
 /// An app of the project `shop`. It mounts the secret `pw`, and `volume` unless that is empty.
@@ -24,9 +24,9 @@ fn app(name: &str, volume: &str, keys: &str) -> Submission {
     app
 }
 
-fn wanted(cause: Cause, apps: &[Submission]) -> Wanted {
+fn wanted(cause: Cause, apps: &[Submission]) -> DesiredState {
     let running = |app: &Submission| App::wanted(Submission { stopped: false, ..app.clone() });
-    Wanted { cause, apps: apps.iter().map(running).collect(), ..Wanted::default() }
+    DesiredState { cause, apps: apps.iter().map(running).collect(), ..DesiredState::default() }
 }
 
 /// The words of `--force` that a plan needs.
@@ -50,7 +50,7 @@ impl Flock {
         self.apps.values().map(|(app, at_ms)| App::deployed(app.clone(), *at_ms)).collect()
     }
 
-    fn plan(&self, wanted: &Wanted) -> Plan {
+    fn plan(&self, wanted: &DesiredState) -> Plan {
         planner::plan(&self.deployed(), wanted)
     }
 
@@ -85,7 +85,7 @@ impl Flock {
         }
     }
 
-    fn apply(&mut self, wanted: &Wanted) -> Plan {
+    fn apply(&mut self, wanted: &DesiredState) -> Plan {
         let plan = self.plan(wanted);
         assert_eq!(refusals(&plan), [""; 0], "{plan:#?}");
         plan.steps.iter().for_each(|step| self.take(step));
@@ -100,7 +100,7 @@ impl Flock {
         self.deployed().iter().for_each(|app| self.stop(&app.name));
     }
 
-    fn start_all(&self) -> Wanted {
+    fn start_all(&self) -> DesiredState {
         let all = self.deployed();
         let own = all.iter().filter(|it| it.submission.stopped && !planner::has_left(it, &all));
         wanted(Cause::Command, &Vec::from_iter(own.map(|app| app.submission.clone())))
@@ -187,7 +187,7 @@ fn a_rollback_to_other_data_needs_consent() {
 #[test]
 fn a_route_is_lost_only_on_purpose_and_its_holder_makes_room() {
     let (mut flock, route) = (Flock::default(), "publish = [{ host = 'shop.test', to = 80 }]");
-    let unpublished = |name: &str| Wanted {
+    let unpublished = |name: &str| DesiredState {
         unpublished: [format!("shop/{name}")].into(),
         ..wanted(Cause::Files, &[app(name, "data", "")])
     };
@@ -221,7 +221,7 @@ fn the_only_copy_of_a_secret_is_neither_replaced_nor_deleted() {
         let mut flock = Flock::default();
         flock.run(&[app("db", volume, "")]);
         let secrets = vec![Secret { name: "shop/pw".into(), origin, change }];
-        let plan = flock.plan(&Wanted { secrets, ..Wanted::default() });
+        let plan = flock.plan(&DesiredState { secrets, ..DesiredState::default() });
         let found = (plan.hazards.len(), refusals(&plan).len(), plan.kept_secrets.len());
         assert_eq!(found, expected, "{volume} {origin:?} {change:?}");
     }

@@ -16,7 +16,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use client::types::PlannedApp;
 use client::{Error, ErrorCode, routes};
-use planner::{App, Cause, Wanted};
+use planner::{App, Cause, DesiredState};
 use records::Submission;
 use sched::spec::{Kind, NetworkAccess};
 
@@ -53,7 +53,7 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
     let app = App::wanted(submission);
     let state = State::around(context, &app).await?;
     let (cause, removals) = (Cause::Files, volumes.removals());
-    let wanted = Wanted { cause, apps: vec![app], removals, ..Wanted::default() };
+    let wanted = DesiredState { cause, apps: vec![app], removals, ..DesiredState::default() };
     let release = Release { volumes, ..Release::new(state, wanted) };
     // If the submission is the only write, its own refusal is early enough.
     if !release.volumes.changes.is_empty() || !release.plan.removals.is_empty() {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::Result;
 use client::types::App;
 use client::{only, routes};
-use planner::{Removal, Wanted};
+use planner::{DesiredState, Removal};
 use records::Key;
 use sched::spec::Kind;
 
@@ -106,7 +106,7 @@ impl Project {
     pub async fn stop(&self, context: &Context, timeout: Option<Duration>) -> Result<Vec<Outcome>> {
         let removals = self.apps().into_iter().map(|app| (app, Removal::Stop)).collect();
         let state = State::new(self.members.clone(), Vec::new())?;
-        let release = Release::new(state, Wanted { removals, ..Wanted::default() });
+        let release = Release::new(state, DesiredState { removals, ..DesiredState::default() });
         let mut outcomes = release.apply(context, timeout).await?.stopped;
         for outcome in outcomes.iter_mut().filter(|_| timeout.is_some()) {
             outcome.outcome = End::Stopped;
@@ -122,7 +122,7 @@ impl Project {
         options: &WaitOptions,
     ) -> Result<Vec<Outcome>> {
         let state = State::read(context, self.namespaces()).await?;
-        let (left, mut wanted) = (state.left(), Wanted::default());
+        let (left, mut wanted) = (state.left(), DesiredState::default());
         for member in self.start_order().filter(|member| member.submission.stopped) {
             let name = member.name();
             if left.contains(&name) {

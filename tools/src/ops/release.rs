@@ -12,11 +12,11 @@ use anyhow::{Context as _, Result, ensure};
 use client::{Error, ErrorCode, full, routes};
 use gossip::Record;
 use hyper::Method;
-use planner::{App, Hazard, Plan, Removal, Step, Update, Wanted};
+use planner::{App, DesiredState, Hazard, Plan, Removal, Step, Update};
 use records::{Key, Submission};
 
-pub use self::rollouts::{Submitted, wait_in_order};
-pub use self::state::{Deployed, State};
+pub use self::rollouts::{Receipt, wait_in_order};
+pub use self::state::{AppState, State};
 use crate::ops::app::deployment::Deployment;
 use crate::ops::app::stop;
 use crate::ops::app::submit::{submit, submit_with};
@@ -28,7 +28,7 @@ use crate::ops::values::versions;
 /// A planned change.
 pub struct Release {
     pub state: State,
-    pub wanted: Wanted,
+    pub wanted: DesiredState,
     pub plan: Plan,
     pub volumes: VolumePlan,
     pub values: Vec<ValueChange>,
@@ -41,7 +41,7 @@ pub struct Release {
 impl Release {
     /// Plans a change that needs no new volumes or values.
     #[must_use]
-    pub fn new(state: State, wanted: Wanted) -> Self {
+    pub fn new(state: State, wanted: DesiredState) -> Self {
         let plan = planner::plan(&state.versions(), &wanted);
         let (volumes, values) = Default::default();
         Self { state, wanted, plan, volumes, values, revision: 0, restores: None }
@@ -51,7 +51,7 @@ impl Release {
     pub async fn of_app(context: &Context, submission: Submission) -> Result<Self> {
         let app = App::wanted(submission);
         let state = State::around(context, &app).await?;
-        Ok(Self::new(state, Wanted { apps: vec![app], ..Wanted::default() }))
+        Ok(Self::new(state, DesiredState { apps: vec![app], ..DesiredState::default() }))
     }
 
     /// The versions that it submits.
@@ -155,8 +155,8 @@ impl Release {
     ///
     /// # Errors
     /// A step failed. No data is lost, and the same command continues.
-    pub async fn apply(&self, context: &Context, timeout: Option<Duration>) -> Result<Submitted> {
-        let (mut submitted, mut waited) = (Submitted::default(), Ok(()));
+    pub async fn apply(&self, context: &Context, timeout: Option<Duration>) -> Result<Receipt> {
+        let (mut submitted, mut waited) = (Receipt::default(), Ok(()));
         for step in &self.plan.steps {
             let taken = self.take(context, step, &mut submitted).await;
             taken.map_err(|error| self.unfinished(error))?;
@@ -189,7 +189,7 @@ impl Release {
         }
     }
 
-    async fn take(&self, context: &Context, step: &Step, submitted: &mut Submitted) -> Result<()> {
+    async fn take(&self, context: &Context, step: &Step, submitted: &mut Receipt) -> Result<()> {
         match step {
             Step::Stop(apps) => {
                 for app in apps {
@@ -230,8 +230,8 @@ impl Release {
         }
     }
 
-    /// Submits in order. Refused versions are retried after the others, which may have freed a port.
-    async fn submit_all(&self, context: &Context, updates: &[Update], submitted: &mut Submitted) {
+    /// Submits in order. Refused versions are retried after the others, which may free a port.
+    async fn submit_all(&self, context: &Context, updates: &[Update], submitted: &mut Receipt) {
         let mut left = Vec::from_iter(updates);
         loop {
             let mut refused = Vec::new();

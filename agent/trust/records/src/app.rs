@@ -84,7 +84,7 @@ sched::tagged! {
         /// The apps that may write a named volume at the same time as this one: pairs of
         /// `NAMESPACE/VOLUME` and `NAMESPACE/APP`. Older clients leave it unset.
         50 => co_writers: Option<Vec<(String, String)>>,
-        /// It is stopped because it was replaced or rolled back, and does not start with its project.
+        /// It was replaced or rolled back, so it stays stopped when its project starts.
         51 => retired: bool,
         _ => unknown,
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use gossip::Record;
-use planner::{Plan, Removal, Secret, SecretChange, Wanted};
+use planner::{DesiredState, Plan, Removal, Secret, SecretChange};
 use records::Key;
 use sched::Spec;
 use serde::Serialize;
@@ -188,7 +188,7 @@ pub async fn remove(
     let removals = selection.apps.iter().map(|app| (app.name(), Removal::Delete)).collect();
     // The operator has confirmed the deletion of a namespace's secrets.
     let secrets = selection.secrets(SecretChange::Delete).filter(|_| selection.namespace.is_none());
-    let wanted = Wanted { removals, secrets: secrets.collect(), ..Wanted::default() };
+    let wanted = DesiredState { removals, secrets: secrets.collect(), ..DesiredState::default() };
     let release = Release::new(State::new(selection.apps.clone(), Vec::new())?, wanted);
     release.check(context, &[])?;
     let waited = match release.apply(context, timeout).await {

@@ -11,7 +11,7 @@ use crate::ops::app::wait::WaitOptions;
 use crate::ops::context::Context;
 use crate::ops::project::revisions::{Entry, Progress, Revisions};
 use crate::ops::release::undo::Aftermath;
-use crate::ops::release::{Release, State, Submitted};
+use crate::ops::release::{Receipt, Release, State};
 use crate::ops::specs::{self, Change, Input};
 use crate::ops::values::versions;
 
@@ -121,7 +121,7 @@ async fn begin(
 async fn wait(
     context: &Context,
     release: &Release,
-    mut submitted: Submitted,
+    mut submitted: Receipt,
     options: &WaitOptions,
 ) -> Vec<Outcome> {
     let mut outcomes = Vec::new();

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use planner::{App, Cause, Removal, SecretChange, Wanted};
+use planner::{App, Cause, DesiredState, Removal, SecretChange};
 use records::{Key, Submission, Verb};
 use sched::spec::{Container, Kind};
 
@@ -40,8 +40,11 @@ pub(super) async fn propose(
 ) -> Result<Proposal> {
     let state = State::read(context, change.namespaces()).await?;
     let values = change.plan_values(context).await?;
-    let mut wanted =
-        Wanted { cause: Cause::Files, removals: volumes.removals(), ..Wanted::default() };
+    let mut wanted = DesiredState {
+        cause: Cause::Files,
+        removals: volumes.removals(),
+        ..DesiredState::default()
+    };
     let (mut unbuilt, mut errors) = (BTreeSet::new(), Vec::new());
     let builds = change.stack.as_ref().map_or(&[][..], |stack| &stack.builds);
     let is_built = |it: &Container| builds.iter().any(|build| build.image == it.image);

@@ -25,7 +25,7 @@ pub struct Revision {
     pub revision: u64,
     pub at_ms: u64,
     pub operator: String,
-    /// `served`, `interrupted`, `partial` if only some of it was undone, or the result of an app that has not.
+    /// `served`, `interrupted`, `partial`, or the result of an app that has not served.
     pub ended: String,
     /// For a rollback, the revision that it restored.
     pub restores: Option<u64>,

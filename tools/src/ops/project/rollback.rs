@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use gossip::{Record, Trust as _};
-use planner::{App, Cause, Removal, Wanted};
+use planner::{App, Cause, DesiredState, Removal};
 use records::{Key, Submission};
 
 use super::Project;
@@ -143,8 +143,8 @@ impl Past<'_> {
             || self.stored.interrupted().is_some_and(|last| last.halted.contains(name))
     }
 
-    async fn wanted(&self) -> Result<Wanted> {
-        let mut wanted = Wanted { cause: Cause::Revision, ..Wanted::default() };
+    async fn wanted(&self) -> Result<DesiredState> {
+        let mut wanted = DesiredState { cause: Cause::Revision, ..DesiredState::default() };
         let members = Vec::from_iter(self.project.members.iter().map(Member::name));
         for name in members.iter().filter(|name| !self.left.contains(*name)) {
             let Some(now) = self.state.apps.get(name) else { continue };
@@ -200,8 +200,8 @@ impl Past<'_> {
         Ok(names)
     }
 
-    /// Whether an absent app of the revision comes back. It does if a later revision has removed it.
-    async fn returns(&self, app: &App, wanted: &Wanted) -> bool {
+    /// Whether an absent app of the revision comes back, as when a later one has removed it.
+    async fn returns(&self, app: &App, wanted: &DesiredState) -> bool {
         let name = &app.name;
         let mut retiring = wanted.removals.keys().map(|it| &self.state.apps[it].version);
         if self.left.contains(name) || retiring.any(|it| !it.common_volumes(app).is_empty()) {

@@ -15,14 +15,14 @@ use crate::ops::context::Context;
 
 /// What the steps of a release have done.
 #[derive(Default)]
-pub struct Submitted {
+pub struct Receipt {
     /// The apps that were stopped first.
     pub stopped: Vec<Outcome>,
     pub records: Vec<Record>,
     pub refused: Vec<(Submission, anyhow::Error)>,
 }
 
-impl Submitted {
+impl Receipt {
     /// Returns the outcomes of the submitted and the refused versions, by name.
     pub async fn wait(self, context: &Context, options: &WaitOptions) -> Vec<Outcome> {
         let is_stopped =

@@ -13,7 +13,7 @@ use crate::ops::context::Context;
 
 /// A deployed app.
 #[derive(Clone)]
-pub struct Deployed {
+pub struct AppState {
     /// Its newest record.
     pub member: Member,
     /// The version in effect, which is an older one after an automatic rollback.
@@ -22,7 +22,7 @@ pub struct Deployed {
     pub status: Option<types::App>,
 }
 
-impl Deployed {
+impl AppState {
     /// Its status, if its rollout has ended well.
     #[must_use]
     pub fn settled(&self) -> Option<&types::App> {
@@ -56,7 +56,7 @@ impl Deployed {
 #[derive(Clone, Default)]
 pub struct State {
     /// By `NAMESPACE/APP`.
-    pub apps: BTreeMap<String, Deployed>,
+    pub apps: BTreeMap<String, AppState>,
 }
 
 impl State {
@@ -86,7 +86,7 @@ impl State {
             let status = statuses.remove(&member.name()).filter(|it| it.rev == member.record.rev);
             let deployment = Deployment { newest: member.submission.clone(), status };
             let version = App::deployed(deployment.in_effect()?, member.record.at_ms);
-            apps.insert(member.name(), Deployed { member, version, status: deployment.status });
+            apps.insert(member.name(), AppState { member, version, status: deployment.status });
         }
         Ok(Self { apps })
     }

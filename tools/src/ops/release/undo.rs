@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, bail, ensure};
 use gossip::Record;
-use planner::{App, Cause, Removal, Wanted};
+use planner::{App, Cause, DesiredState, Removal};
 use records::Submission;
 
-use super::{Deployed, Release, State};
+use super::{AppState, Release, State};
 use crate::ops::app::author;
 use crate::ops::app::deployment::{is_same_version, restored};
 use crate::ops::app::outcome::{End, Outcome};
@@ -153,7 +153,8 @@ impl Aftermath<'_> {
         let (touched, left) = (release.touched(), release.state.left());
         let values = Vec::from_iter(release.values.iter().filter_map(ValueChange::reversed));
         let upgraded = &touched - &self.failures(outcomes);
-        let mut wanted = Wanted { cause: Cause::Revision, upgraded, ..Wanted::default() };
+        let mut wanted =
+            DesiredState { cause: Cause::Revision, upgraded, ..DesiredState::default() };
         let others = release.plan.removals.keys();
         let others = others.filter(|name| release.wanted.apps.iter().all(|it| it.name != **name));
         let mut completed = Vec::new();
@@ -191,7 +192,7 @@ impl Aftermath<'_> {
     async fn earlier(
         &self,
         context: &Context,
-        before: &Deployed,
+        before: &AppState,
         values: &[ValueChange],
     ) -> Result<Submission> {
         let App { name, submission, spec, .. } = &before.version;

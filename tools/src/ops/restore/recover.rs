@@ -110,7 +110,10 @@ pub async fn recover(context: &Context, request: &Request) -> Result<Summary> {
     );
     summary.records += sign_anew(context, "t/", &records).await?;
     let wanted = pending.values().cloned().map(planner::App::wanted).collect();
-    let plan = planner::plan(&[], &planner::Wanted { apps: wanted, ..planner::Wanted::default() });
+    let plan = planner::plan(
+        &[],
+        &planner::DesiredState { apps: wanted, ..planner::DesiredState::default() },
+    );
     for hazard in plan.hazards.iter().filter(|hazard| hazard.is_refused(&[])) {
         summary.stop(&hazard.object, &hazard.effect);
     }
