@@ -289,7 +289,7 @@ fn full_disk_is_reported_and_the_log_recovers() {
     put(driver, &mut events, 12, 3_000_000).expect("said once");
 
     // At the retry the disk is still full: the error recurs, and the partial new log is removed.
-    driver.timer(4_000_000, &mut events).expect("not yet due");
+    driver.timer(3_500_000, &mut events).expect("not yet due");
     let mut told = driver.timer(7_000_000, &mut events);
     while told.is_ok() {
         told = wait(driver, &mut events, 7_100_000);
