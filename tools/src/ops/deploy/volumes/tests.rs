@@ -246,8 +246,8 @@ fn local_data_is_adopted_also_after_edits() {
     ] {
         let plan = case.plan(&specs);
         assert_eq!(steps(&plan), ADOPTION);
-        let db = Submission { namespace: "shop".into(), app: "db".into(), ..Default::default() };
-        assert_eq!(plan.removals()[&format!("{}/{}", db.namespace, db.app)], Removal::Stop);
+        let expected = if specs[0].app == "db" { Removal::Stop } else { Removal::Retire };
+        assert_eq!(plan.removals()["shop/db"], expected);
     }
     assert_eq!(steps(&case.plan_as(None, &[service("db", NAMED)])), ADOPTION, "a spec file");
     let other_app = case.plan_as(None, &[service("web", NAMED)]);
