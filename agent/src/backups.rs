@@ -1,8 +1,8 @@
 //! Scheduled backups with restic, which runs in a pod. See ADR 026.
 //!
 //! [`schedule`] decides what is due. A node backs up the [`volume`]s that it holds, and the
-//! mounted volumes of its pods. One node also backs up the [`flock`]'s state and applies the
-//! retention; [`handover`] decides which. Each reports in status records.
+//! mounted volumes of its pods. One node also backs up the [`flock`]'s state and does the
+//! [`upkeep`]; [`handover`] decides which. Each reports in status records.
 
 mod error;
 mod flock;
@@ -10,8 +10,10 @@ pub(crate) mod handover;
 mod pod;
 pub(crate) mod restic;
 pub(crate) mod restore;
+mod retention;
 mod retries;
 pub(crate) mod schedule;
+mod upkeep;
 pub(crate) mod volume;
 
 use std::path::{Path, PathBuf};
@@ -107,30 +109,43 @@ fn next(cluster: &Cluster, volumes: &Volumes) -> (BackupSettings, Option<Item>, 
 async fn attempt(
     shared: &ServerState,
     settings: &BackupSettings,
-    Item { name: item, status, .. }: Item,
+    Item { name: item, mut status, earlier, .. }: Item,
 ) -> Result<(), ApiError> {
     let (key, began_ms) = (backup::status_key(&shared.name, &item), host::wall_ms());
     let write = |status: &BackupStatus| {
         shared.core.command(WriteBackupStatus { key: key.clone(), status: Some(status.clone()) })
     };
+    if let Some(other) = earlier.filter(|other| other.checked_ms > status.checked_ms) {
+        let BackupStatus { checked_ms, checks, damage, work, .. } = other;
+        status = BackupStatus { checked_ms, checks, damage, work, ..status };
+    }
+    // Routine backups and repeated failures would fill the event list.
+    let (is_requested, had_failed) = (status.request < settings.request, !status.error.is_empty());
+    status.dump_in_doubt |= status.running;
     let repository_id = settings.repository_id.clone();
     let mut status = BackupStatus { item: item.clone(), repository_id, ..status };
     (status.running, status.attempt_ms) = (true, began_ms);
     write(&status).await?;
-    let result = back_up(shared, settings, &item).await;
+    let result = back_up(shared, settings, &mut status).await;
+    status.is_partial = matches!(result, Err(BackupError::Partial { .. }));
+    status.waits_longer = result.as_ref().is_err_and(BackupError::is_costly);
     (status.running, status.request) = (false, settings.request);
     let event = match result {
         Ok((Summary { snapshot_id, data_added_packed: bytes }, method)) => {
             (status.good_ms, status.snapshot) = (began_ms, snapshot_id);
             (status.method, status.added_bytes) = (method.to_owned(), bytes);
             status.error.clear();
-            (item != backup::RETENTION).then_some(Event::BackupCompleted { item, bytes })
+            status.dump_in_doubt = false;
+            (item != backup::RETENTION && (is_requested || had_failed))
+                .then_some(Event::BackupCompleted { item, bytes })
         }
         Err(error) => {
+            status.dump_in_doubt |=
+                matches!(error, BackupError::Dump(_) | BackupError::DumpTimeout { .. });
             let mut error = error.to_string();
             error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
             (status.attempt_ms, status.error) = (host::wall_ms(), error.clone());
-            Some(Event::BackupFailed { item, error })
+            (is_requested || !had_failed).then_some(Event::BackupFailed { item, error })
         }
     };
     write(&status).await?;
@@ -144,18 +159,20 @@ async fn attempt(
 async fn back_up(
     shared: &ServerState,
     settings: &BackupSettings,
-    item: &str,
+    status: &mut BackupStatus,
 ) -> Result<(Summary, &'static str), BackupError> {
     let repository = Repository::of_flock(shared, settings).await?;
     // No dump or snapshot is made, and no pod is held up, for a repository that is out of reach.
     let restic = Restic::open(shared, &repository, Vec::new()).await?;
     restic.check_identity(&settings.repository_id).await?;
-    if item == backup::RETENTION {
-        return restic.apply_retention(&settings.keep).await.map(|()| (Summary::default(), ""));
+    if status.item == backup::RETENTION {
+        return upkeep::run(&restic, settings, status).await.map(|()| (Summary::default(), ""));
     }
     drop(restic);
-    match backup::owner_of(item) {
-        Some(owner) => volume::back_up(shared, settings, &repository, &owner).await,
+    match backup::owner_of(&status.item) {
+        Some(owner) => {
+            volume::back_up(shared, settings, &repository, &owner, status.dump_in_doubt).await
+        }
         None => Ok((flock::back_up(shared, settings, &repository).await?, "")),
     }
 }

@@ -111,6 +111,10 @@ pub(crate) async fn observe(
     for backup in shared.core.read(crate::node::backups::overview).await?.items {
         let summary = match backup.state.as_str() {
             "failed" => format!("the backup of {} has failed", backup.item),
+            "partial" => format!("the backup of {} lacks a volume", backup.item),
+            "damaged" if !backup.error.is_empty() => {
+                "the backup repository is damaged; run `quelea backup repair`".to_owned()
+            }
             "overdue" => format!("the backup of {} is overdue", backup.item),
             _ => continue,
         };

@@ -8,13 +8,13 @@ use axum::extract::{Path, Query, State};
 use axum::response::Json;
 use client::ErrorCode;
 use client::types::{BackupObstacle, BackupSnapshot, Backups, RepositoryContent};
-use client::types::{RestoreBackup, VolumeEpoch};
+use client::types::{ChangeRepositoryKeys, RestoreBackup, VolumeEpoch};
 use events::Event;
 use identity::tls::Caller;
 use records::backup::{self, item_of, owner_of};
 use records::{Grants, Verb};
 use serde::Deserialize;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use super::access::check_grant;
 use super::body::{PIECES_MAX, json_body, streamed};
@@ -115,14 +115,39 @@ pub(super) async fn snapshots(
     State(shared): State<ServerState>,
     slot: Slot,
 ) -> Answer<Vec<BackupSnapshot>> {
-    let item = item_of(&owner(slot)?);
-    detached(async move { Ok(restore::snapshots(&shared, &item).await?.1) }).await.map(Json)
+    snapshots_of(shared, Some(item_of(&owner(slot)?))).await.map(Json)
+}
+
+async fn snapshots_of(
+    shared: ServerState,
+    item: Option<String>,
+) -> Result<Vec<BackupSnapshot>, ApiError> {
+    detached(async move { Ok(restore::snapshots(&shared, item.as_deref()).await?.1) }).await
+}
+
+pub(super) async fn all_snapshots(
+    State(shared): State<ServerState>,
+    Extension(grants): Extension<Grants>,
+) -> Answer<Vec<BackupSnapshot>> {
+    if shared.core.read(backups::settings).await?.repository.is_empty() {
+        return Ok(Json(Vec::new()));
+    }
+    let mut all = snapshots_of(shared, None).await?;
+    all.retain(|snapshot| may_read(&grants, &snapshot.item));
+    Ok(Json(all))
+}
+
+pub(super) async fn change_keys(State(shared): State<ServerState>, body: Body) -> Answer<String> {
+    let ChangeRepositoryKeys { access, add, remove } = json_body(body).await?;
+    let repository = Repository(access);
+    let restic = Restic::open(&shared, &repository, Vec::new()).await?;
+    Ok(Json(restic.change_keys(add.as_deref(), remove.as_deref()).await?))
 }
 
 pub(super) async fn flock_snapshots(
     State(shared): State<ServerState>,
 ) -> Answer<Vec<BackupSnapshot>> {
-    detached(async move { Ok(restore::snapshots(&shared, backup::FLOCK).await?.1) }).await.map(Json)
+    snapshots_of(shared, Some(backup::FLOCK.into())).await.map(Json)
 }
 
 pub(super) async fn restore(
@@ -141,6 +166,8 @@ pub(super) async fn restore(
         check_grant(&grants, &peer.name, Verb::Deploy, Some(&source.namespace))?;
     }
     super::volumes::check_restore_quota(&shared, &owner, &grants).await?;
+    // This future is dropped when its client goes away.
+    let (_client, gone) = oneshot::channel::<()>();
     let restored = detached(async move {
         let shared = ServerState { core: shared.core.patient(), ..shared };
         let (volume, snapshot) = (owner.to_string(), wanted.snapshot.clone());
@@ -151,7 +178,12 @@ pub(super) async fn restore(
             true => OldFiles::Refuse(owner.app.clone()),
             false => OldFiles::KeepIfRoom,
         };
-        let new = Box::pin(async { Ok(restore::download(&shared, &owner, &wanted).await?) });
+        let new = Box::pin(async {
+            tokio::select! {
+                files = restore::download(&shared, &owner, &wanted) => Ok(files?),
+                _ = gone => Err(ApiError::new(ErrorCode::Conflict, "its client has gone away")),
+            }
+        });
         match volume.replace(&shared, old, ("being restored", event), new).await {
             Ok(epoch) => Ok(epoch),
             Err(crate::volume::Error::NotEmpty) => Ok(0),

@@ -69,6 +69,8 @@ fn handler(route: Route) -> Option<MethodRouter<ServerState>> {
         Route::ImportTar | Route::ImportVolumeTar => on(method, volumes::tar::import),
         Route::Backups => on(method, super::backups::list),
         Route::BackupObstacles => on(method, super::backups::obstacles),
+        Route::AllSnapshots => on(method, super::backups::all_snapshots),
+        Route::RepositoryKeys => on(method, super::backups::change_keys),
         Route::FlockSnapshots => on(method, super::backups::flock_snapshots),
         Route::VolumeSnapshots => on(method, super::backups::snapshots),
         Route::RestoreBackup => on(method, super::backups::restore),

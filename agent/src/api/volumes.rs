@@ -110,6 +110,8 @@ pub(super) async fn list(
                 kind: if is_named { "named" } else { "local" }.into(),
                 path: path.display().to_string(),
                 size_bytes: data.mark.bytes,
+                history_ms: data.mark.history.began_ms,
+                began_empty: data.mark.history.began_empty(),
                 adopted: data.mark.history.adopted,
                 volumes: data.volumes,
                 epoch: data.mark.epoch,

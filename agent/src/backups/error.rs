@@ -54,6 +54,18 @@ pub(crate) enum BackupError {
         .owner.subject()
     )]
     Inconsistent { owner: Owner, cause: NoSnapshot },
+    #[error("only {} is saved: {cause}", .saved.join(", "))]
+    Partial { saved: Vec<String>, cause: Box<Self> },
+    #[error(
+        "the last dump command of {owner} has not succeeded, and no pod runs to repeat it. Start the \
+         app, or accept the files as they are with `quelea backup volume {owner} --live`"
+    )]
+    UnfinishedDump { owner: Owner },
+    #[error(
+        "the backup lacks the volume {volume}, and its present files cannot be kept: {error}. Or \
+         restore beside it with --as NEW_NAME"
+    )]
+    CannotKeep { volume: String, error: io::Error },
     #[error("{problem}")]
     ServerSilent { problem: String },
     #[error(transparent)]
@@ -68,7 +80,7 @@ pub(crate) enum BackupError {
     ImagesMissing { images: Vec<String> },
     #[error("cannot read the images of the flock's apps: {0}")]
     Images(#[from] records::backup::ImagesError),
-    #[error("not enough disk space: {0}")]
+    #[error(transparent)]
     NoSpace(#[from] storage::reserve::Shortage),
     /// `op` completes "cannot …".
     #[error("cannot {op}: {error}")]
@@ -89,6 +101,17 @@ impl From<volume::Error> for BackupError {
 }
 
 impl BackupError {
+    /// Whether another attempt would only disturb the app again.
+    pub(super) fn is_costly(&self) -> bool {
+        match self {
+            Self::Partial { cause, .. } => matches!(**cause, Self::Inconsistent { .. }),
+            Self::Inconsistent { cause, .. } => {
+                matches!(cause, NoSnapshot::Disk(storage::volumes::SnapshotError::TooBusy))
+            }
+            _ => false,
+        }
+    }
+
     pub(super) fn io(op: &'static str) -> impl Fn(io::Error) -> Self {
         move |error| Self::Io { op, error }
     }

@@ -25,7 +25,7 @@ use storage::reserve;
 use storage::volumes::StagingDir;
 
 use super::pod::bind;
-use super::restic::{Repository, Restic, Summary, new_file};
+use super::restic::{Label, Repository, Restic, Summary, new_file};
 use super::{BackupError, blocking};
 use crate::node::{Cluster, Images, Volumes, backups, views};
 use crate::state::ServerState;
@@ -71,7 +71,9 @@ pub(super) async fn back_up(
     let restic = Restic::open(shared, repository, binds).await?;
     restic.write_file(backup::STATE_FILE, file).await?;
     let paths = [backup::STATE_FILE, backup::IMAGES_DIR].map(str::to_owned);
-    let summary = restic.back_up(settings, (backup::FLOCK, ""), &paths).await?;
+    let summary = restic
+        .back_up(settings, &Label { item: backup::FLOCK, ..Label::default() }, &paths)
+        .await?;
     if missing.is_empty() {
         Ok(summary)
     } else {
@@ -120,10 +122,16 @@ async fn describe(shared: &ServerState, records: &[Record]) -> Result<FlockState
         flock,
         records: records.iter().map(|record| hex::encode(&record.encode())).collect(),
         completed: versions(|app| app.phase == "completed" && !app.stopped),
-        undone: versions(|app| app.undone),
+        undone: versions(|app| app.undone || serves_previous_version(app)),
+        failed: versions(|app| app.phase == "failed" && !app.stopped),
         volumes: volumes.map(|item| (item.name, item.node.unwrap_or_default())).collect(),
         ..FlockState::default()
     })
+}
+
+/// Whether no pod of an update is ready, for example because it waits for a failed migration.
+fn serves_previous_version(app: &App) -> bool {
+    !app.stopped && app.ready == 0 && app.available > 0
 }
 
 /// Puts the blobs of an image into `dir`. Returns false if no live node has one of them.

@@ -37,7 +37,7 @@ impl Turns {
     }
 
     /// The running pod, if it has all these mounts.
-    fn running_with(&self, TaskMounts { binds, network }: &TaskMounts) -> Option<Arc<Pod>> {
+    fn running_with(&self, TaskMounts { binds, network, .. }: &TaskMounts) -> Option<Arc<Pod>> {
         let pod = self.current.lock().unwrap_or_else(PoisonError::into_inner).upgrade();
         pod.filter(|pod| network.is_none() && binds.iter().all(|b| pod.mounts.binds.contains(b)))
     }

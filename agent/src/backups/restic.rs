@@ -1,7 +1,9 @@
 //! Runs restic's commands in the pod. Credentials reach it in the environment of each command, so
 //! they are on no disk and in no spec.
 
-use std::collections::BTreeMap;
+mod repository;
+mod upkeep;
+
 use std::fs::File;
 use std::io::{self, Seek as _};
 use std::os::fd::OwnedFd;
@@ -9,47 +11,44 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use client::types::{BackupSnapshot, RepositoryAccess, RepositoryContent};
+use client::types::{BackupSnapshot, RepositoryContent};
 use containers::pod::Bind;
 use pods::plan::TaskMounts;
-use records::Key;
 use records::backup::{self, BackupSettings};
-use sched::spec::Demand;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+pub(crate) use self::repository::Repository;
 use super::pod::{Pod, bind};
 use super::retries::{self, Messages};
-use super::{BackupError, blocking, cache_dir};
+use super::{BackupError, cache_dir};
 use crate::calls::Core;
 use crate::moves::tempfile;
 use crate::node::command::{Exec, ExecKill};
-use crate::node::tenancy::host_paths::HostDirectory;
-use crate::node::{Cluster, ExecEvent, ExecRequest, ExecSession, LocalPods};
+use crate::node::{ExecEvent, ExecRequest, ExecSession};
 use crate::state::ServerState;
 
 /// The deadline for opening a repository, which shows whether its storage answers.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
+/// The storage has answered by then, but a slow machine takes long to derive the first key.
+const INIT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The deadline for listing snapshots.
 const LIST_TIMEOUT: Duration = Duration::from_secs(600);
 /// The deadline for moving data. Restic itself gives up on a request that stalls for 5 minutes.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(48 * 3600);
 /// How long a command waits for the lock of another one.
 const LOCK_WAIT: &str = "--retry-lock=10m";
-/// How much later than the settings their secrets may arrive.
-const GOSSIP_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(250);
 /// The most output of one command that is parsed: about 60,000 snapshots.
 const OUTPUT_BYTES_MAX: u64 = 64 << 20;
 /// Longer lines of standard error are cut.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Where the pod sees a repository in a host directory, and the cache.
-const REPOSITORY_DIR: &str = "/repository";
+/// Where the pod sees the cache.
 const CACHE_DIR: &str = "/cache";
 
 /// Writes the credentials that must be files into the pod's memory, and becomes restic.
-const WRAPPER: &str = r#"umask 077; own=/tmp/$$
+const WRAPPER: &str = r#"umask 077; own=/tmp/$$; cd /cache
 if [ -n "$SSH_KEY" ]; then
   printf '%s\n' "$SSH_KEY" >$own.key; printf '%s\n' "$KNOWN_HOSTS" >$own.hosts
   ssh="-i $own.key -o UserKnownHostsFile=$own.hosts -o StrictHostKeyChecking=yes -o BatchMode=yes"
@@ -58,85 +57,21 @@ fi
 if [ -n "$CA_CERT" ]; then printf '%s\n' "$CA_CERT" >$own.pem; set -- --cacert $own.pem "$@"; fi
 exec restic "$@""#;
 
+/// Restic's tag for a snapshot from which a repair has removed data.
+const REPAIRED_TAG: &str = "repaired";
+
 /// Exit codes of restic 0.17 and later.
 const INCOMPLETE: i32 = 3;
 const NO_REPOSITORY: i32 = 10;
 const LOCKED: i32 = 11;
 const WRONG_PASSWORD: i32 = 12;
 
-/// A repository's address and credentials.
-pub(crate) struct Repository(pub(crate) RepositoryAccess);
-
-impl Repository {
-    /// The repository of the settings, with the secrets that they name.
-    pub(crate) async fn of_flock(
-        shared: &ServerState,
-        settings: &BackupSettings,
-    ) -> Result<Self, BackupError> {
-        if settings.repository.is_empty() {
-            return Err(BackupError::NotConfigured);
-        }
-        let (began, mut credentials) = (Instant::now(), BTreeMap::new());
-        for (name, &rev) in &settings.credentials {
-            let (record, pages, holders) = loop {
-                let key = Key::Sealed(backup::NAMESPACE, name).to_string();
-                let read = move |cluster: &Cluster| {
-                    let record = cluster.gossip().get(&key).filter(|record| record.rev >= rev)?;
-                    let record = cluster.assemble(&record)?;
-                    Some((record, cluster.key_pages(&key), cluster.nearest_peers()))
-                };
-                match shared.core.read(read).await? {
-                    Some(found) => break found,
-                    None if began.elapsed() < GOSSIP_TIMEOUT => tokio::time::sleep(POLL).await,
-                    None => {
-                        let (name, node) = (name.clone(), shared.name.to_string());
-                        return Err(BackupError::CredentialMissing { name, node });
-                    }
-                }
-            };
-            let opener = shared.opener.clone();
-            let value = blocking(move || opener.open_record(&record, &pages, &holders)).await??;
-            credentials.insert(name.clone(), String::from_utf8_lossy(&value).into_owned());
-        }
-        Ok(Self(RepositoryAccess { repository: settings.repository.clone(), credentials }))
-    }
-
-    fn is_directory(&self) -> bool {
-        self.0.repository.starts_with('/')
-    }
-
-    fn environment(&self) -> Vec<(String, String)> {
-        let address = if self.is_directory() { REPOSITORY_DIR } else { &self.0.repository };
-        let given = backup::CREDENTIALS.iter().filter_map(|(name, variable)| {
-            Some((*variable, self.0.credentials.get(*name)?.as_str()))
-        });
-        let fixed =
-            [("RESTIC_REPOSITORY", address), ("RESTIC_CACHE_DIR", CACHE_DIR), ("TZ", "UTC")];
-        given.chain(fixed).map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
-    }
-
-    /// The mount of a repository in a host directory. `create` makes a missing directory.
-    async fn mount(&self, shared: &ServerState, create: bool) -> Result<Bind, BackupError> {
-        let (node, path) = (shared.name.to_string(), self.0.repository.clone());
-        let dir = path.clone();
-        let dir = shared.core.read(move |cluster: &Cluster, pods: &LocalPods| {
-            HostDirectory::new(&dir, backup::NAMESPACE, cluster, pods)
-        });
-        let Ok(dir) = dir.await? else {
-            let fix = Demand::HostPath(path.clone()).fix();
-            return Err(BackupError::NotGranted { node, path, fix });
-        };
-        // The directory may be a network mount whose server is gone.
-        let opened = blocking(move || dir.open(create).map(drop));
-        let failed = |detail: String| {
-            let advice = "check that the directory is mounted on every node";
-            BackupError::Storage { repository: path.clone(), detail, advice }
-        };
-        let opened = tokio::time::timeout(OPEN_TIMEOUT, opened).await;
-        let opened = opened.map_err(|_| failed(format!("it does not answer on node {node}")))??;
-        opened.map_err(|error| failed(format!("node {node}: {error}")))?;
-        Ok(bind(path.into(), REPOSITORY_DIR.into(), false))
-    }
+/// What a new snapshot is of.
+#[derive(Default)]
+pub(super) struct Label<'a> {
+    pub(super) item: &'a str,
+    pub(super) method: &'static str,
+    pub(super) tags: Vec<String>,
 }
 
 /// The last line of `restic backup --json`.
@@ -157,18 +92,31 @@ struct Snapshot {
     tags: Vec<String>,
     #[serde(default)]
     summary: serde_json::Value,
+    /// The snapshot that it was rewritten from.
+    original: Option<String>,
+}
+
+fn oldest_first(mut all: Vec<Snapshot>) -> Vec<BackupSnapshot> {
+    all.sort_by(|a, b| a.time.trim_end_matches('Z').cmp(b.time.trim_end_matches('Z')));
+    all.into_iter().map(BackupSnapshot::from).collect()
 }
 
 impl From<Snapshot> for BackupSnapshot {
-    fn from(Snapshot { id, time, hostname, paths, tags, summary }: Snapshot) -> Self {
+    fn from(Snapshot { id, time, hostname, paths, tags, summary, .. }: Snapshot) -> Self {
         let tag = |prefix| tags.iter().find_map(|tag| tag.strip_prefix(prefix)).unwrap_or_default();
         let volume = |path: &String| {
             let name = path.strip_prefix(backup::VOLUMES_DIR)?.strip_prefix('/')?;
             // It becomes a path on this node.
             identity::name_is_valid(name).then(|| name.to_owned())
         };
+        let number = |prefix| tag(prefix).parse().ok();
         Self {
             id,
+            time_ms: pki::rfc3339(&time).unwrap_or(0) * 1000,
+            history_ms: number(backup::CREATED_TAG).or(number(backup::RESTORED_TAG)).unwrap_or(0),
+            began_empty: number(backup::CREATED_TAG).is_some(),
+            partial: tags.iter().any(|tag| tag == backup::PARTIAL_TAG || tag == REPAIRED_TAG),
+            used_bytes: number(backup::USAGE_TAG),
             item: hostname,
             time: format!("{}Z", time.split(['.', 'Z']).next().unwrap_or_default()),
             volumes: paths.iter().filter_map(volume).collect(),
@@ -194,19 +142,20 @@ impl<'a> Restic<'a> {
         repository: &'a Repository,
         binds: Vec<Bind>,
     ) -> Result<Self, BackupError> {
-        Self::open_with(shared, repository, TaskMounts { binds, network: None }).await
+        Self::open_with(shared, repository, TaskMounts { binds, ..TaskMounts::default() }).await
     }
 
     pub(super) async fn open_with(
         shared: &ServerState,
         repository: &'a Repository,
-        TaskMounts { mut binds, network }: TaskMounts,
+        TaskMounts { mut binds, network, .. }: TaskMounts,
     ) -> Result<Self, BackupError> {
         binds.push(bind(cache_dir(&shared.state), CACHE_DIR.into(), false));
-        if repository.is_directory() {
+        let needs_fixed_ids = repository.is_directory();
+        if needs_fixed_ids {
             binds.push(repository.mount(shared, false).await?);
         }
-        let pod = Pod::with(shared, TaskMounts { binds, network }).await?;
+        let pod = Pod::with(shared, TaskMounts { binds, network, needs_fixed_ids }).await?;
         Ok(Self { core: shared.core.patient(), node: shared.name.clone(), repository, _pod: pod })
     }
 
@@ -223,7 +172,7 @@ impl<'a> Restic<'a> {
         let restic = Self::open(shared, repository, Vec::new()).await?;
         let id = match restic.id().await {
             Err(BackupError::NoRepository { .. }) if create => {
-                let created: Identity = restic.json(&["init", "--json"], OPEN_TIMEOUT).await?;
+                let created: Identity = restic.json(&["init", "--json"], INIT_TIMEOUT).await?;
                 return Ok(RepositoryContent { id: created.id, is_new: true, snapshots: vec![] });
             }
             id => id?,
@@ -256,28 +205,30 @@ impl<'a> Restic<'a> {
     ) -> Result<Vec<BackupSnapshot>, BackupError> {
         let mut args = vec!["snapshots", "--json", "--no-lock", "--tag", backup::TAG];
         args.extend(item.into_iter().flat_map(|item| ["--host", item]));
-        let mut found: Vec<Snapshot> = self.json(&args, LIST_TIMEOUT).await?;
-        found.sort_by(|a, b| a.time.trim_end_matches('Z').cmp(b.time.trim_end_matches('Z')));
-        Ok(found.into_iter().map(BackupSnapshot::from).collect())
+        self.json(&args, LIST_TIMEOUT).await.map(oldest_first)
     }
 
     /// Makes a snapshot of these paths of the pod.
     pub(super) async fn back_up(
         &self,
         settings: &BackupSettings,
-        (item, method): (&str, &str),
+        Label { item, method, tags }: &Label<'_>,
         paths: &[String],
     ) -> Result<Summary, BackupError> {
-        let mut tags = format!("{},{}{}", backup::TAG, backup::LINEAGE_TAG, settings.lineage);
-        if !method.is_empty() {
-            tags = format!("{tags},{}{method}", backup::METHOD_TAG);
-        }
+        let mut tags = tags.clone();
+        tags.extend([backup::TAG.into(), [backup::LINEAGE_TAG, &settings.lineage].concat()]);
+        tags.extend((!method.is_empty()).then(|| [backup::METHOD_TAG, method].concat()));
+        let tags = tags.join(",");
         let mut args = vec!["backup", "--json", "--quiet", "--no-scan", "--cleanup-cache"];
         args.extend(["--exclude", "/volumes/*/.quelea-fill.*", "--host", item, "--tag", &tags]);
         args.extend(paths.iter().map(String::as_str));
         let output = new_file()?;
         let (code, messages) = self.run_locking(&args, &output).await?;
         let summary = parse::<Summary>("backup", &output);
+        let is_changing = matches!(*method, "live" | "dump");
+        if code == INCOMPLETE && is_changing && messages.lacks_only_vanished_files() {
+            return summary;
+        }
         if let (INCOMPLETE, Ok(summary)) = (code, &summary) {
             // It must not pass for the latest good one. The error below matters more than this one.
             let _ = self.run_locking(&["forget", &summary.snapshot_id], &new_file()?).await;
@@ -300,20 +251,6 @@ impl<'a> Restic<'a> {
     /// Writes a file of a snapshot, or a directory as a tar.
     pub(crate) async fn dump(&self, id: &str, path: &str, to: OwnedFd) -> Result<(), BackupError> {
         self.run(&["dump", "--no-lock", "--quiet", "--", id, path], to, TRANSFER_TIMEOUT).await
-    }
-
-    /// Deletes the snapshots that `keep` does not cover, and the data that only they use.
-    pub(super) async fn apply_retention(
-        &self,
-        keep: &BTreeMap<String, u32>,
-    ) -> Result<(), BackupError> {
-        let rules = keep.iter().map(|(unit, count)| format!("--keep-{unit}={count}"));
-        let rules = Vec::from_iter(rules);
-        let mut args =
-            vec!["forget", "--prune", "--quiet", "--group-by=host", "--tag", backup::TAG];
-        args.extend(rules.iter().map(String::as_str));
-        let (code, messages) = self.run_locking(&args, &new_file()?).await?;
-        self.check("forget", code, &messages)
     }
 
     /// Writes a file in the pod.
@@ -400,7 +337,9 @@ impl<'a> Restic<'a> {
                 self.core.command(ExecKill { claim, exec }).await?;
                 return Ok((NO_REPOSITORY, messages));
             }
-            if let Some(cause) = messages.lasting_failure(began.elapsed()) {
+            if let Some(cause) =
+                messages.lasting_failure(began.elapsed(), timeout == TRANSFER_TIMEOUT)
+            {
                 break cause.to_owned();
             }
             if began.elapsed() > timeout {
@@ -428,6 +367,10 @@ impl<'a> Restic<'a> {
             1 if command != "restore" => {
                 BackupError::Storage { repository, advice: retries::advice(&detail), detail }
             }
+            1 => BackupError::Restic {
+                command: command.into(),
+                detail: format!("{detail}; if the backup is damaged, choose an earlier one"),
+            },
             _ => BackupError::Restic { command: command.into(), detail },
         })
     }

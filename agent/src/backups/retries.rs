@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// A request that has failed this often, for this long, will not succeed.
+/// A request that is refused this often, for this long, will not succeed.
 const FAILURES_MAX: u32 = 3;
 const FAILING_MAX: Duration = Duration::from_secs(10);
 /// The time to end after a write has failed for good. Restic 0.18 can deadlock instead.
@@ -14,6 +14,15 @@ const REQUESTS_MAX: usize = 64;
 /// The last lines that an error quotes, and the length of each.
 const LINES_MAX: usize = 3;
 const LINE_BYTES_MAX: usize = 300;
+
+/// Words in the errors that waiting does not cure.
+const FULL: &[&str] =
+    &["no space", "quota", "storage full", "insufficient storage", "minimum free"];
+const WRONG_KEY: &[&str] = &["signature", "access key", "access denied"];
+const NO_ACCESS: &[&str] = &["permission denied", "read-only file system"];
+/// Words in the error for a file that was deleted or replaced after restic had listed it.
+const VANISHED: &[&str] =
+    &["no such file or directory", "changed type", "not a directory", "stale"];
 
 struct FailingRequest {
     since: Duration,
@@ -27,12 +36,23 @@ pub(super) struct Messages {
     /// The time and cause of the first write that restic gave up.
     failed_write: Option<(Duration, String)>,
     lines: VecDeque<String>,
+    /// The first error that is about a part of the work, other than a vanished file.
+    pub(super) first_error: Option<String>,
+    has_vanished_files: bool,
 }
 
 impl Messages {
     /// `now` counts from the start of the program.
     pub(super) fn push(&mut self, line: &str, now: Duration) {
+        let is_error = line.contains(r#""message_type":"error""#);
         let line = text_of(line);
+        // A file's name comes before the cause, and must not pass for it.
+        let cause = line.rsplit([':', '"']).next().unwrap_or_default();
+        if is_error && has(cause, VANISHED) {
+            self.has_vanished_files = true;
+        } else if is_error {
+            self.first_error.get_or_insert_with(|| shortened(line.trim().trim_end_matches(':')));
+        }
         if let Some((request, _)) = line.split_once(" operation successful after ") {
             self.requests.remove(request);
         } else if let Some((request, rest)) = line.split_once(" returned error, retrying after ") {
@@ -53,14 +73,21 @@ impl Messages {
         }
     }
 
-    /// The error of a request that keeps failing, or of one that should have ended the program.
-    pub(super) fn lasting_failure(&self, now: Duration) -> Option<&str> {
+    /// The error of a request that keeps failing, or of one that should have ended the program. A
+    /// transfer is worth waiting for a server that is down, for as long as restic does.
+    pub(super) fn lasting_failure(&self, now: Duration, is_transfer: bool) -> Option<&str> {
         let lasts = |request: &&FailingRequest| {
-            request.failures >= FAILURES_MAX && now.saturating_sub(request.since) >= FAILING_MAX
+            (!is_transfer || [FULL, WRONG_KEY, NO_ACCESS].iter().any(|it| has(&request.cause, it)))
+                && request.failures >= FAILURES_MAX
+                && now.saturating_sub(request.since) >= FAILING_MAX
         };
         let fatal = self.failed_write.as_ref().filter(|(at, _)| *at + EXIT_TIMEOUT <= now);
         let retried = || self.requests.values().find(lasts).map(|request| &request.cause);
         fatal.map(|(_, cause)| cause).or_else(retried).map(String::as_str)
+    }
+
+    pub(super) fn lacks_only_vanished_files(&self) -> bool {
+        self.has_vanished_files && self.first_error.is_none()
     }
 
     /// Restic takes a missing bucket for a passing failure, though `restic init` would create it.
@@ -93,13 +120,15 @@ fn shortened(text: &str) -> String {
     text[..text.floor_char_boundary(LINE_BYTES_MAX)].trim_end_matches('.').to_owned()
 }
 
+fn has(cause: &str, words: &[&str]) -> bool {
+    words.iter().any(|word| cause.to_lowercase().contains(word))
+}
+
 /// The next step after a failure of the storage.
 pub(super) fn advice(cause: &str) -> &'static str {
-    let cause = cause.to_lowercase();
-    let has = |words: &[&str]| words.iter().any(|word| cause.contains(word));
-    if has(&["no space", "quota", "storage full", "insufficient storage"]) {
+    if has(cause, FULL) {
         "it is full: make room there, or keep fewer backups"
-    } else if has(&["signature", "access key", "access denied"]) {
+    } else if has(cause, WRONG_KEY) {
         "check the S3 key (AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY), its rights and the bucket's \
          quota"
     } else {
@@ -120,7 +149,7 @@ mod tests {
     fn only_a_request_that_keeps_failing_ends_the_program() {
         let mut messages = Messages::default();
         let lasting = |messages: &Messages, at_s| {
-            messages.lasting_failure(Duration::from_secs(at_s)).map(str::to_owned)
+            messages.lasting_failure(Duration::from_secs(at_s), true).map(str::to_owned)
         };
         for (request, at_s) in [("Save(<data/1>)", 0), ("Save(<data/2>)", 1), ("Save(<data/3>)", 2)]
         {
@@ -136,15 +165,36 @@ mod tests {
     }
 
     #[test]
+    fn a_transfer_outlasts_an_outage() {
+        let mut messages = Messages::default();
+        let line = "Save(<data/1>) returned error, retrying after 1s: 503 Service Unavailable";
+        (0..5).for_each(|_| messages.push(line, Duration::ZERO));
+        assert_eq!(messages.lasting_failure(60 * FAILING_MAX, true), None);
+        assert_eq!(messages.lasting_failure(FAILING_MAX, false), Some("503 Service Unavailable"));
+    }
+
+    #[test]
+    fn an_unreadable_file_is_not_taken_for_a_vanished_one() {
+        let mut messages = Messages::default();
+        let mut is_harmless = |text: &str| {
+            let line = serde_json::json!({"message_type": "error", "error": {"message": text}});
+            messages.push(&line.to_string(), Duration::ZERO);
+            messages.lacks_only_vanished_files()
+        };
+        assert!(is_harmless("lstat /volumes/a/tmp: no such file or directory"));
+        assert!(!is_harmless("read /volumes/a/stale: input/output error"));
+    }
+
+    #[test]
     fn a_program_that_hangs_after_a_failed_write_is_ended() {
         let mut messages = Messages::default();
         for harmless in ["Save(<lock/1>) failed: no space", "Load(<data/1>, 0, 0) failed: gone"] {
             messages.push(harmless, Duration::ZERO);
         }
-        assert_eq!(messages.lasting_failure(FAILING_MAX), None);
+        assert_eq!(messages.lasting_failure(FAILING_MAX, true), None);
         messages.push("Save(<data/1>) failed: write /r/1: no space", FAILING_MAX);
-        assert_eq!(messages.lasting_failure(FAILING_MAX), None, "it may end by itself");
-        let cause = messages.lasting_failure(FAILING_MAX + EXIT_TIMEOUT);
+        assert_eq!(messages.lasting_failure(FAILING_MAX, true), None, "it may end by itself");
+        let cause = messages.lasting_failure(FAILING_MAX + EXIT_TIMEOUT, true);
         assert_eq!(cause, Some("write /r/1: no space"));
     }
 

@@ -6,6 +6,8 @@ use crate::node::backups::Item;
 
 /// A failed backup is tried again after this time, or after its period if that is shorter.
 const RETRY_MS: u64 = 300_000;
+/// The same after a failure that has cost the app a pause or a dump.
+const LATE_RETRY_MS: u64 = 6 * 3_600_000;
 /// The retention waits this long for a backup that another node has not begun.
 const PATIENCE_MS: u64 = 60_000;
 
@@ -48,7 +50,8 @@ fn is_due(settings: &BackupSettings, status: &BackupStatus, now_ms: u64) -> bool
     let every_ms = settings.every_ms.max(1);
     // The distance counts in both directions, because the clock may have been set back.
     if !status.error.is_empty() {
-        return now_ms.abs_diff(status.attempt_ms) >= RETRY_MS.min(every_ms);
+        let retry_ms = if status.waits_longer { LATE_RETRY_MS } else { RETRY_MS };
+        return now_ms.abs_diff(status.attempt_ms) >= retry_ms.min(every_ms);
     }
     match settings.at_minute {
         _ if status.good_ms == 0 => true,
@@ -78,6 +81,7 @@ pub(crate) fn state(
     match () {
         () if !settings.enabled => "off",
         () if settings.skip.contains(&item.name) => "skipped",
+        () if status.is_partial => "partial",
         // It stays so during a retry, so that its alert does not end and fire again.
         () if !status.error.is_empty() => "failed",
         () if now_ms.saturating_sub(since_ms) / 2 >= settings.every_ms => "overdue",
@@ -143,6 +147,9 @@ mod tests {
         assert_eq!(due(&daily(), &items, START + RETRY_MS - 1), None);
         assert_eq!(due(&daily(), &items, START + RETRY_MS), Some("a/c"));
         assert_eq!(due(&daily(), &items[..1], START + RETRY_MS), Some("a/b"));
+        items[0].status.waits_longer = true;
+        assert_eq!(due(&daily(), &items[..1], START + LATE_RETRY_MS - 1), None);
+        assert_eq!(due(&daily(), &items[..1], START + LATE_RETRY_MS), Some("a/b"));
     }
 
     #[test]

@@ -6,10 +6,11 @@ use client::types::BackupObstacle;
 use pods::plan::TaskMounts;
 use records::backup::{self, BackupSettings};
 use sched::Owner;
+use storage::volumes::retention::History;
 use storage::volumes::slots::SlotError;
 
 use super::pod::bind;
-use super::restic::{Repository, Restic, Summary};
+use super::restic::{Label, Repository, Restic, Summary};
 use super::{BackupError, blocking};
 use crate::moves::Mover;
 use crate::node::{self, Cluster, LocalPods, Volumes, Writers, backups};
@@ -26,6 +27,8 @@ struct Source {
     view: View,
     volumes: Vec<String>,
     method: &'static str,
+    /// Why some of the volumes are left out.
+    gap: Option<BackupError>,
 }
 
 /// What the specs say about volumes.
@@ -55,23 +58,67 @@ pub(super) async fn back_up(
     settings: &BackupSettings,
     repository: &Repository,
     owner: &Owner,
+    dump_in_doubt: bool,
 ) -> Result<(Summary, &'static str), BackupError> {
     let item = backup::item_of(owner);
     let volume = Volume::open(&shared.core, &shared.opener, owner).await?;
     let has_writers = lock(&volume).await?;
-    let source = prepare(shared, &volume, has_writers, settings.live.contains(&item)).await;
-    let is_read_in_place = source.as_ref().is_ok_and(|source| source.view.pause().is_none());
+    let source = async {
+        let history = history(shared, &volume, dump_in_doubt).await?;
+        let source = prepare(shared, &volume, has_writers, settings.live.contains(&item), &history);
+        Ok::<_, BackupError>((source.await?, history))
+    };
+    let source = source.await;
+    let is_read_in_place = source.as_ref().is_ok_and(|(source, _)| source.view.pause().is_none());
     if !is_read_in_place {
         volume.unlock().await;
     }
-    let source = source?;
-    let summary = upload(shared, settings, repository, &item, &source).await;
+    let (source, history) = source?;
+    let summary = upload(shared, settings, repository, &item, &source, &history).await;
     if is_read_in_place {
         volume.unlock().await;
     }
-    let method = source.method;
-    blocking(move || drop(source)).await?;
-    Ok((summary?, method))
+    let Source { view, volumes: saved, method, gap } = source;
+    blocking(move || drop(view)).await?;
+    match (summary?, gap) {
+        (summary, None) => Ok((summary, method)),
+        (_, Some(cause)) => Err(BackupError::Partial { saved, cause: Box::new(cause) }),
+    }
+}
+
+/// A mounted volume has no mark. Its record and the status of its backups take that place.
+async fn history(
+    shared: &ServerState,
+    volume: &Volume,
+    dump_in_doubt: bool,
+) -> Result<History, BackupError> {
+    let owner = volume.owner.clone();
+    if !volume.is_mounted() {
+        let found = storage::volumes::find(&shared.state, &owner);
+        return Ok(found.map(|it| it.mark.history).unwrap_or_default());
+    }
+    let read = move |cluster: &Cluster| {
+        let (_, record) = cluster.sched.named_volumes().find(|(own, _)| **own == owner)?;
+        let unfinished_dumps = dump_in_doubt.then_some(owner.app).into_iter().collect();
+        Some(History { unfinished_dumps, ..History::of_record(record) })
+    };
+    Ok(shared.core.read(read).await?.unwrap_or_default())
+}
+
+async fn tags(
+    Source { view, volumes, gap, .. }: &Source,
+    history: &History,
+) -> Result<Vec<String>, BackupError> {
+    let origin = if history.began_empty() { backup::CREATED_TAG } else { backup::RESTORED_TAG };
+    let mut tags = vec![format!("{origin}{}", history.began_ms)];
+    tags.extend(gap.is_some().then(|| backup::PARTIAL_TAG.into()));
+    if let Place::Directory(dir) = view.place() {
+        let dirs = Vec::from_iter(volumes.iter().map(|name| dir.join(name)));
+        let sum =
+            move || dirs.iter().map(|it| storage::disk::used_bytes(it).ok()).sum::<Option<u64>>();
+        tags.extend(blocking(sum).await?.map(|bytes| format!("{}{bytes}", backup::USAGE_TAG)));
+    }
+    Ok(tags)
 }
 
 /// Returns whether pods write to the volume.
@@ -92,7 +139,8 @@ async fn upload(
     settings: &BackupSettings,
     repository: &Repository,
     item: &str,
-    Source { view, volumes, method }: &Source,
+    source @ Source { view, volumes, method, .. }: &Source,
+    history: &History,
 ) -> Result<Summary, BackupError> {
     if volumes.is_empty() {
         // All the replica's local volumes have become named ones.
@@ -107,10 +155,11 @@ async fn upload(
             Place::Mount(volume) => mounts.network = Some((volume.clone(), path)),
         }
     }
+    let label = Label { item, method, tags: tags(source, history).await? };
     let is_mounted = mounts.network.is_some();
     let restic = Restic::open_with(shared, repository, mounts).await?;
     let summary = tokio::select! {
-        summary = restic.back_up(settings, (item, method), &paths) => summary?,
+        summary = restic.back_up(settings, &label, &paths) => summary?,
         Err(error) = watch(shared, view), if is_mounted => return Err(error),
     };
     view.check().await?;
@@ -134,11 +183,20 @@ async fn prepare(
     volume: &Volume,
     has_writers: bool,
     is_live: bool,
+    history: &History,
 ) -> Result<Source, BackupError> {
-    let (owner, volumes) = (volume.owner.clone(), volume.names());
+    let (owner, mut volumes) = (volume.owner.clone(), volume.names());
     let Usage { dumps, is_in_use } =
         shared.core.read(move |cluster: &Cluster| usage(cluster, &owner)).await?;
+    let has_dump = |name: &String| dumps.iter().any(|(volume, _)| volume == name);
     if !has_writers {
+        let count = volumes.len();
+        volumes.retain(|it| is_live || !has_dump(it) || !history.unfinished_dumps.contains(it));
+        let unfinished = BackupError::UnfinishedDump { owner: volume.owner.clone() };
+        if volumes.is_empty() && count > 0 {
+            return Err(unfinished);
+        }
+        let gap = (volumes.len() < count).then_some(unfinished);
         // With a snapshot, a pod that wants to start waits for the disk and not for the upload.
         let taken = if is_in_use { volume.read(None, true).await.ok() } else { None };
         let view = match taken {
@@ -146,23 +204,22 @@ async fn prepare(
             None if is_live => volume.read_live().await?,
             None => volume.read(None, false).await?,
         };
-        return Ok(Source { view, volumes, method: "stopped" });
+        return Ok(Source { view, volumes, method: "stopped", gap });
     }
     run_dumps(shared, &volume.owner, &dumps).await?;
     let mut dumped = volumes.clone();
-    dumped.retain(|name| dumps.iter().any(|(volume, _)| volume == name));
-    let (volumes, method) = match () {
-        () if dumped == volumes => (volumes, "dump"),
-        () if is_live => (volumes, "live"),
+    dumped.retain(has_dump);
+    let (volumes, method, gap) = match () {
+        () if dumped == volumes => (volumes, "dump", None),
+        () if is_live => (volumes, "live", None),
         () => match volume.read(None, true).await {
             Err(Error::Inconsistent { owner, cause }) if !dumped.is_empty() => {
-                tracing::warn!(%owner, %cause, "only the volumes with a dump command are backed up");
-                (dumped, "dump")
+                (dumped, "dump", Some(BackupError::Inconsistent { owner, cause }))
             }
-            view => return Ok(Source { view: view?, volumes, method: "snapshot" }),
+            view => return Ok(Source { view: view?, volumes, method: "snapshot", gap: None }),
         },
     };
-    Ok(Source { view: volume.read_live().await?, volumes, method })
+    Ok(Source { view: volume.read_live().await?, volumes, method, gap })
 }
 
 async fn run_dumps(

@@ -143,8 +143,25 @@ impl Mover {
         Ok(bytes)
     }
 
-    /// Runs the pre-copy hook in a pod and waits for it.
+    /// Runs the pre-copy hook in a pod. The volume's mark tells whether it has succeeded.
     pub(crate) async fn run_before(
+        core: &Core,
+        owner: &Owner,
+        volume: &str,
+        run: &[String],
+    ) -> Result<(), TransferError> {
+        let state = core.read(|cluster: &Cluster| cluster.config.state.clone()).await;
+        let places = Places::of(&state.map_err(stopping)?, owner);
+        let note = |begins| {
+            let (places, volume) = (places.clone(), volume.to_owned());
+            blocking(move || mark::dumping(&Real, &places, &volume, begins))
+        };
+        note(true).await.map_err(stopping)?.map_err(TransferError::Mark)?;
+        Self::run_hook(core, owner, volume, run).await?;
+        note(false).await.map_err(stopping)?.map_err(TransferError::Mark)
+    }
+
+    async fn run_hook(
         core: &Core,
         owner: &Owner,
         volume: &str,

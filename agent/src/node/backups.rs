@@ -152,14 +152,19 @@ fn ranking(cluster: &Cluster) -> Duty<'_> {
 fn volumes(cluster: &Cluster, known: impl Iterator<Item = Owner>) -> BTreeMap<Owner, u64> {
     let sched = &cluster.sched;
     let named = sched.named_volumes().map(|(owner, record)| (owner.clone(), record.created_ms));
+    let named = named.filter(|(owner, _)| !owner.app.starts_with(backup::SCRATCH_PREFIX));
     let specs = cluster.apps.keys().filter_map(|(namespace, app)| sched.spec_of(namespace, app));
     let replicas = specs.filter(|spec| spec.has_data()).flat_map(|spec| {
         let replicas = spec.scale.as_ref().map_or(spec.replicas, |scale| scale.max);
         (0..replicas).map(|slot| Owner::replica(&spec.namespace, &spec.app, slot))
     });
     let replicas = replicas.chain(known.filter(|owner| !owner.is_named())).filter_map(|owner| {
-        sched.spec_of(&owner.namespace, &owner.app).filter(|spec| spec.has_data())?;
-        sched.holders(&owner).next()?;
+        let spec = sched.spec_of(&owner.namespace, &owner.app).filter(|spec| spec.has_data())?;
+        // A replica whose node is lost keeps its place in the list.
+        let is_awaited = spec.files.get(&owner.slot).is_some_and(|it| !it.node.is_empty())
+            && owner.slot < spec.replicas;
+        let is_lost = is_awaited || !sched.losses_of(&owner).is_empty();
+        (is_lost || sched.holders(&owner).next().is_some()).then_some(())?;
         let app = cluster.apps.get(&(owner.namespace.clone(), owner.app.clone()))?;
         Some((owner, app.envelope.since_ms))
     });
@@ -242,9 +247,24 @@ pub(crate) fn prospective_items(cluster: &Cluster, own: &super::Volumes) -> Vec<
 /// The items as operators and alerts see them.
 pub(crate) fn overview(cluster: &Cluster, own: &super::Volumes) -> client::types::Backups {
     let (settings, now_ms) = (settings(cluster), cluster.clock.wall_ms());
+    let items = items(cluster, own);
+    let checks =
+        items.last().into_iter().flat_map(|it| [&it.status].into_iter().chain(&it.earlier));
+    let BackupStatus { checked_ms, damage, .. } =
+        checks.max_by_key(|it| it.checked_ms).cloned().unwrap_or_default();
     let view = |item: Item| {
         let node_alive = item.node.as_ref().is_some_and(|node| cluster.is_live(node));
-        let state = schedule::state(&settings, &item, node_alive, now_ms).to_owned();
+        let mut state = schedule::state(&settings, &item, node_alive, now_ms);
+        let mut error = item.status.error.clone();
+        // A check does not tell which backups need the damaged data.
+        if !damage.is_empty() && matches!(state, "ok" | "running" | "pending") {
+            state = "damaged";
+            if item.name == backup::RETENTION {
+                error = format!(
+                    "the repository is damaged; run `quelea backup repair`. Restic says: {damage}"
+                );
+            }
+        }
         let good = item.earlier.as_ref().filter(|earlier| {
             let was_handed_over = !item.passed_over.is_empty();
             item.status.good_ms == 0 || (was_handed_over && earlier.good_ms > item.status.good_ms)
@@ -252,13 +272,16 @@ pub(crate) fn overview(cluster: &Cluster, own: &super::Volumes) -> client::types
         let BackupStatus { good_ms, snapshot, method, added_bytes, .. } =
             good.unwrap_or(&item.status).clone();
         let is_wanted = settings.enabled && !settings.skip.contains(&item.name);
+        let is_verified = damage.is_empty() && good_ms > 0 && item.created_ms <= checked_ms;
         BackupItem {
-            error: if is_wanted { item.status.error } else { String::new() },
+            verified_ms: if is_verified { checked_ms } else { 0 },
+            tested_ms: settings.tested_ms.get(&item.name).copied().unwrap_or(0),
+            error: if is_wanted { error } else { String::new() },
             request: item.status.request,
             item: item.name,
             node: item.node.unwrap_or_default(),
             node_alive,
-            state,
+            state: state.into(),
             good_ms,
             snapshot,
             method,
@@ -271,10 +294,11 @@ pub(crate) fn overview(cluster: &Cluster, own: &super::Volumes) -> client::types
         let mut rivals = rivals.map(|(node, status)| {
             view(Item { node: Some(node), status, earlier: None, ..item.clone() })
         });
-        let late = rivals.find(|rival| matches!(rival.state.as_str(), "failed" | "overdue"));
+        let late =
+            rivals.find(|rival| matches!(rival.state.as_str(), "failed" | "partial" | "overdue"));
         late.unwrap_or_else(|| view(item))
     };
-    let items = items(cluster, own).into_iter().map(worst).collect();
+    let items = items.into_iter().map(worst).collect();
     client::types::Backups { enabled: settings.enabled, items }
 }
 

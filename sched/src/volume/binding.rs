@@ -43,8 +43,8 @@ impl Loss {
     pub fn advice(&self) -> String {
         let owner = &self.owner;
         format!(
-            "`quelea volume restore {owner} --from NODE` uses a copy, `quelea backup restore \
-             {owner}` a backup, and `quelea volume abandon {owner}` starts empty"
+            "`quelea backup restore {owner} --list` shows its backups and copies, `quelea volume \
+             restore {owner} --from NODE` uses a copy, and `quelea volume abandon {owner}` starts empty"
         )
     }
 }

@@ -325,7 +325,8 @@ impl Sched {
         let Some(newest) = self.newest_report(owner) else {
             return format!(
                 "no node reports a copy of volume {owner}; if both are lost, `quelea volume \
-                 abandon {owner}` replaces it with an empty volume"
+                 abandon {owner}` replaces it with an empty volume, and `quelea backup restore \
+                 {owner} --list` shows the backups that can fill it"
             );
         };
         let is_live = |name: &str| self.view.nodes.get(name).is_some_and(|node| node.live());
@@ -352,7 +353,10 @@ impl Sched {
                 "`quelea volume restore {owner} --from {name}` says what may be lost if you \
                  continue with that copy"
             ),
-            None => format!("`quelea volume abandon {owner}` replaces it with an empty volume"),
+            None => format!(
+                "`quelea volume abandon {owner}` replaces it with an empty volume, and `quelea backup \
+                 restore {owner} --list` shows the backups that can fill it"
+            ),
         };
         format!(
             "no copy of volume {owner} is known to have all writes: {states}. The pod starts when \

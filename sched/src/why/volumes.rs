@@ -169,14 +169,16 @@ impl Sched {
         if newest < signed && owner.is_named() {
             return format!(
                 "no node reports {volume}, which was last known on {signed_node}. If its disk is \
-                 lost, `quelea volume restore {owner} --from NODE` restores a copy, and `quelea \
-                 volume abandon {owner}` replaces it with an empty volume"
+                 lost, `quelea backup restore {owner} --list` shows its backups and copies, `quelea \
+                 volume restore {owner} --from NODE` restores a copy, and `quelea volume \
+                 abandon {owner}` replaces it with an empty volume"
             );
         }
         if newest < signed {
             return format!(
                 "an operator chose the volume on {signed_node}, but that node has not reported it \
-                 yet; `quelea volume abandon {owner}` starts the pod with an empty volume"
+                 yet; `quelea backup restore {owner} --list` shows its backups and copies, and \
+                 `quelea volume abandon {owner}` starts the pod with an empty volume"
             );
         }
         let (last, older): (Vec<_>, Vec<_>) =
@@ -198,9 +200,9 @@ impl Sched {
                 };
                 format!(
                     "{volume} is on {node}, so the pod waits for that node. If {node} will not \
-                     come back, `quelea volume ls` lists the copies on other nodes{older}, `quelea \
-                     volume restore {owner} --from NODE` restores one, and `quelea volume abandon \
-                     {owner}` starts the pod with an empty volume"
+                     come back, `quelea backup restore {owner} --list` shows its backups and \
+                     copies{older}, `quelea volume restore {owner} --from NODE` restores a copy, and \
+                     `quelea volume abandon {owner}` starts the pod with an empty volume"
                 )
             }
             _ => format!(

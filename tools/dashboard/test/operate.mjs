@@ -227,7 +227,7 @@ const tests = {
 
     await quelea('exec shop/files -- rm /files/note');
     await act(page, '#apps', 'Stop', 'quelea stop shop/files');
-    await act(page, '#snapshots', 'Restore', 'quelea backup restore shop/files --snapshot');
+    await act(page, '#snapshots', 'Restore', 'quelea backup restore shop/files --from');
     await act(page, '#apps', 'Start', 'quelea start shop/files');
     assert.equal(await quelea('exec shop/files -- cat /files/note'), 'precious\n');
     await section('Volumes');

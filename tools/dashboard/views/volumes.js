@@ -7,7 +7,7 @@ import { appState, flock } from '../flock.js';
 import { columns, filter, matches, section, source, title } from '../page.js';
 
 const FINE = ['live', 'current', 'healthy', 'ok', 'nfs', 'smb', 'rbd', 'voting', 'running'];
-const BAD = ['missing', 'unreachable', 'unavailable', 'failed', 'overdue', 'diverged'];
+const BAD = ['missing', 'unreachable', 'unavailable', 'failed', 'partial', 'damaged', 'overdue', 'diverged'];
 const IDLE = ['off', 'skipped', 'copy', 'moved', 'deleted'];
 const tone = (state) => Object.entries({ good: FINE, bad: BAD, muted: IDLE }).find(([, all]) => all.includes(state))?.[0] ?? 'warn';
 const stateBadge = (state) => state && badge(tone(state), state);
@@ -58,7 +58,7 @@ function list() {
     section('backups', 'Backups of the flock', all(({ backups }) => (backups.enabled
       ? facts({
         'Apps, secrets, settings': backupState(backups.items.find((item) => item.item === 'flock')),
-        'Removal of old backups': backupState(backups.items.find((item) => item.item === 'retention')),
+        'Check, and removal of old backups': backupState(backups.items.find((item) => item.item === 'retention')),
       })
       : note(off)))),
   ];
@@ -115,12 +115,13 @@ function snapshots(name) {
     source(load, 10_000)((all) => table(all.toReversed(), 'None.', {
       Time: (it) => [time(Date.parse(it.time)), h('small', {}, ` ${ago(Date.parse(it.time))}`)],
       Size: (it) => bytes(it.bytes),
-      From: (it) => it.method,
+      From: (it) => (it.partial ? `${it.method}, partial` : it.method),
       Action: flock.may.deploy && ((it) => actions(
-        action('deploy', 'Restore', restore(it)),
+        action('deploy', 'Restore', ['backup', 'restore', name, '--from', it.id.slice(0, 8)]),
         action('deploy', 'Restore as', [...restore(it), '--as'], field('Name of the new volume', { placeholder: 'new name', size: 10 })))),
     })),
-    flock.may.deploy && note('To restore in place, stop the apps first. The current files are kept as an outdated copy.'));
+    flock.may.deploy && note('A restore stops the apps meanwhile, and keeps the current files as an outdated copy. For all sources: ',
+      code(`quelea backup restore ${name} --list`)));
 }
 
 export function volumes(namespace, own) {

@@ -195,7 +195,7 @@ impl Action {
     /// Reads a command that `quelea why` prints. `None` if it only looks, or has blanks to fill in.
     pub fn from_advice(line: &str) -> Option<Self> {
         let words = Vec::from_iter(line.strip_prefix("quelea ")?.split(' '));
-        let looks = ["ls", "inspect", "logs", "events", "why", "ps", "history", "--help"];
+        let looks = ["ls", "inspect", "logs", "events", "why", "ps", "history", "--help", "--list"];
         let is_blank = |word: &str| word.starts_with(char::is_uppercase);
         if words.len() < 2 || words.iter().any(|word| looks.contains(word) || is_blank(word)) {
             return None;

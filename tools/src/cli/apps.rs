@@ -367,7 +367,7 @@ pub struct Exec {
 }
 
 /// The options of a command in a container.
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 pub struct Process {
     /// Pass standard input to the command
     #[arg(short = 'i', long)]

@@ -46,10 +46,25 @@ pub enum BackupAction {
     },
     /// Choose how a volume is backed up
     Volume(BackupVolume),
-    /// Restore one volume, in place or under a new name
+    /// Restore a volume or a project from a backup or a copy
     ///
-    /// In place, its apps must be stopped, and its current files are kept as an outdated copy.
+    /// --list shows all sources. With --from or --into, the apps are stopped and started again;
+    /// otherwise stop them first. The current files are kept as an outdated copy.
     Restore(RestoreBackup),
+    /// Back up everything now, then read and check all data in the repository
+    Verify,
+    /// Repair a damaged repository, with the data that the volumes still have
+    ///
+    /// A backup whose data cannot be replaced loses those files, and is listed as partial.
+    Repair,
+    /// Restore a backup to a scratch volume, and run a check on it with its app's image
+    Test(TestBackup),
+    /// Change the repository's password
+    Password {
+        /// File with the new password, or - for standard input
+        #[arg(long, value_name = "FILE")]
+        new_password_file: PathBuf,
+    },
     /// Bring back all apps with their data on a new, empty flock
     ///
     /// Apps start only after the volumes are restored. If it is interrupted, run it again.
@@ -118,8 +133,20 @@ pub struct BackupVolume {
 /// `quelea backup restore`.
 #[derive(Args, Debug)]
 pub struct RestoreBackup {
-    /// [NAMESPACE/]NAME, or [NAMESPACE/]APP.SLOT for a replica's local volumes
+    /// [NAMESPACE/]NAME, [NAMESPACE/]APP.SLOT for a replica's local volumes, or PROJECT/ for all
     pub source: String,
+    /// List the backups, copies and retained data, newest first, and change nothing
+    #[arg(long, conflicts_with_all = ["from", "into", "at", "snapshot", "new_name", "on", "overwrite"])]
+    pub list: bool,
+    /// Restore this source from --list, or `latest` for the newest good one
+    #[arg(long, value_name = "SOURCE", conflicts_with_all = ["snapshot", "new_name"])]
+    pub from: Option<String>,
+    /// Restore backups into the volumes of the same names in this project, such as a staging one
+    #[arg(long, value_name = "PROJECT", conflicts_with_all = ["snapshot", "new_name"])]
+    pub into: Option<String>,
+    /// Seconds to wait for each app to stop, and to become ready
+    #[arg(long, default_value_t = 300, value_name = "SECONDS", value_parser = seconds)]
+    pub timeout: u64,
     /// Use the last backup up to this time: 2026-01-31T12:00:00Z, or 2h for two hours ago
     #[arg(long, value_name = "TIME")]
     pub at: Option<String>,
@@ -140,6 +167,22 @@ pub struct RestoreBackup {
     pub overwrite: bool,
 }
 
+/// `quelea backup test`.
+#[derive(Args, Debug)]
+pub struct TestBackup {
+    /// [NAMESPACE/]NAME, or [NAMESPACE/]APP.SLOT for a replica's local volumes
+    pub volume: String,
+    /// Test this backup [default: the newest]
+    #[arg(long, value_name = "ID")]
+    pub snapshot: Option<String>,
+    /// The app whose image, variables and mount path the check gets [default: one that writes]
+    #[arg(long = "in", value_name = "APP")]
+    pub app: Option<String>,
+    /// The check; exit code 0 means that the data is good
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub argv: Vec<String>,
+}
+
 /// `quelea backup recover`.
 #[derive(Args, Debug)]
 pub struct Recover {
@@ -148,8 +191,8 @@ pub struct Recover {
     /// Use the last backups up to this time [default: the latest]
     #[arg(long, value_name = "TIME")]
     pub at: Option<String>,
-    /// Leave the schedule off: for a drill, while the old flock still writes to the repository
-    #[arg(long)]
+    /// A drill: leave the running flock's repository, servers, addresses and webhooks alone
+    #[arg(long, visible_alias = "drill")]
     pub no_schedule: bool,
     /// Finish although volumes or images cannot be restored; their apps stay stopped
     #[arg(long)]

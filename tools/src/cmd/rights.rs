@@ -73,7 +73,11 @@ fn need(command: &Command) -> Access {
         C::Volume(_) | C::Config(_) => DEPLOY,
         C::Backup(backup) => match &backup.action {
             None => READ_ALL,
-            Some(BackupAction::Ls { .. }) => Access::Read,
+            Some(
+                BackupAction::Ls { .. }
+                | BackupAction::Restore(cli::RestoreBackup { list: true, .. }),
+            ) => Access::Read,
+            Some(BackupAction::Test(_)) => Access::Verbs(&[Verb::Deploy, Verb::Exec]),
             Some(BackupAction::Restore(_)) => DEPLOY,
             Some(_) => NODE,
         },

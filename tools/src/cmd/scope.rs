@@ -109,6 +109,7 @@ pub(super) fn names(command: &mut Command) -> (Object, Vec<&mut String>) {
                 (Object::Other, volume.iter_mut().filter(|it| !is_flock(it)).collect())
             }
             BackupAction::Volume(cli::BackupVolume { volume, .. })
+            | BackupAction::Test(cli::TestBackup { volume, .. })
             | BackupAction::Restore(cli::RestoreBackup { source: volume, .. }) => {
                 (Object::Other, vec![volume])
             }

@@ -13,8 +13,10 @@
 //! Scheduled backups, which include volumes, are in [`schedule`].
 
 mod manifest;
+pub mod password;
 pub mod repository;
 pub mod schedule;
+pub mod test_restore;
 
 use std::collections::BTreeSet;
 use std::fs::File;

@@ -15,14 +15,17 @@ mod api;
 pub mod archive;
 pub mod classes;
 pub mod from_backup;
+pub mod from_source;
 pub mod list;
 pub mod lost;
 pub mod mounted;
 pub mod named;
 pub mod network;
+pub mod placement;
 pub mod remove;
 pub mod resize;
 pub mod restore;
+pub mod sources;
 pub mod target;
 pub mod transfer;
 

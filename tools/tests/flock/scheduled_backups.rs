@@ -1,6 +1,7 @@
 //! Scheduled backups with real restic, to SeaweedFS, a directory and an SFTP server.
 
-mod fixtures;
+mod accidents;
+pub(crate) mod fixtures;
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};

@@ -6,6 +6,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use crate::scheduled_backups::fixtures::{CREDENTIALS, restic_root, s3_at};
 use crate::support::{CommandOutput, eventually};
 use crate::up::{Machines, run};
 
@@ -40,7 +41,7 @@ fn single_spaced(text: &str) -> String {
 }
 
 fn import(machines: &Machines, root: &str, tag: &str, options: &str) {
-    let image = machines.flock.path(&format!("{}.oci", tag.replace(':', "-")));
+    let image = machines.flock.path(&format!("{}.oci", tag.replace([':', '/'], "-")));
     let pack = ["image", "pack", root, "--out", &image, "--tag", tag];
     machines.ok(&Vec::from_iter(pack.into_iter().chain(options.split(' '))));
     machines.ok(&["image", "import", &image]);
@@ -75,6 +76,8 @@ fn the_tutorial_works_as_printed() {
     for number in 1..=3 {
         eventually("the machine accepts SSH", || machines.on(number, "echo up") == "up\n");
     }
+    let _storage = s3_at(&machines.flock, &machines.flock.dir.join("s3"), "10.0.0.1");
+    restic_root(&machines.flock);
     let empty = machines.flock.dir.join("empty");
     std::fs::create_dir(&empty).unwrap();
     let steps = steps(PAGE);
@@ -82,7 +85,7 @@ fn the_tutorial_works_as_printed() {
     for Step { script, excerpt } in steps {
         let mut shell = machines.command("bash");
         shell.args(["-e", "-o", "pipefail", "-c", script]).current_dir(&empty).env("no_proxy", "*");
-        let CommandOutput { code, out, err } = shell.output().unwrap().into();
+        let CommandOutput { code, out, err } = shell.envs(CREDENTIALS).output().unwrap().into();
         println!("{script}{err}{out}");
         assert_eq!(code, 0, "these commands failed:\n{script}");
         for line in excerpt.lines() {
@@ -95,6 +98,12 @@ fn the_tutorial_works_as_printed() {
             import_web_server(&machines, "nginx", 80);
         } else if script.contains("quelea up ") {
             import_postgres(&machines);
+            import(
+                &machines,
+                &machines.flock.path("restic"),
+                "restic/restic:0.18.1",
+                "--env PATH=/bin",
+            );
             import_web_server(&machines, "adminer", 8080);
         }
     }

@@ -278,6 +278,9 @@ routes! {
         /// Lists the volumes of this node of which no consistent backup can be made.
         BackupObstacles, backup_obstacles(): GET "/v1/backups/obstacles",
             Operator, Never, "" => "[BackupObstacle]";
+        /// Lists all backups that the caller may read, oldest first. Deleted volumes have them too.
+        AllSnapshots, all_snapshots(): GET "/v1/backups/snapshots",
+            Operator, Never, "" => "[BackupSnapshot]";
         /// Lists the backups of the flock's state, oldest first.
         FlockSnapshots, flock_snapshots(): GET "/v1/backups/flock",
             Read, Never, "" => "[BackupSnapshot]";
@@ -294,6 +297,9 @@ routes! {
         InspectRepository, inspect_repository(): POST "/v1/backups/repository",
             Grant(Verb::Node), Entry("inspect", "backup"),
             "?create RepositoryAccess" => "RepositoryContent";
+        /// Adds or removes a password of a repository.
+        RepositoryKeys, repository_keys(): POST "/v1/backups/repository/keys",
+            Grant(Verb::Node), Entry("rekey", "backup"), "ChangeRepositoryKeys" => "a key's id";
         /// Streams the `state` or the `images` of a backup of a flock's state.
         DownloadBackup, download_backup(snapshot, part):
             POST "/v1/backups/repository/{snapshot}/{part}",

@@ -173,6 +173,8 @@ pub(super) fn settings(cluster: &Cluster) -> (IngressSettings, u64) {
 fn tls_mode(tls: &Tls, host: &str, settings: &IngressSettings, cluster: &Cluster) -> Tls {
     let reachable = !cluster.config.dev || !settings.directory.is_empty();
     match tls {
+        // Failed orders count against the limits of the original flock's hosts.
+        Tls::Auto | Tls::Acme if crate::node::backups::settings(cluster).is_drill => Tls::Internal,
         Tls::Auto if reachable && sched::spec::Web::is_public(host) => Tls::Acme,
         Tls::Auto => Tls::Internal,
         tls => tls.clone(),

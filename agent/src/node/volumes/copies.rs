@@ -121,7 +121,7 @@ impl Volumes {
         {
             let elsewhere =
                 (!usage.writers.is_empty()).then(|| Writers { cgroups: Some(Vec::new()) });
-            let history = Some(History::begin(record.created_ms.max(record.replaced_ms)));
+            let history = Some(History::of_record(record));
             return Ok(CopyTarget {
                 api,
                 epoch: record.epoch,

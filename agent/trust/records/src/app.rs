@@ -86,6 +86,8 @@ sched::tagged! {
         50 => co_writers: Option<Vec<(String, String)>>,
         /// It was replaced or rolled back, so it stays stopped when its project starts.
         51 => retired: bool,
+        /// A restore has stopped it. If that is interrupted, its repetition starts the app.
+        52 => stopped_for_restore: bool,
         _ => unknown,
     }
 }

@@ -24,8 +24,11 @@ pub const FEATURE: &str = "backups";
 
 /// The item of the flock's apps, secrets, settings and imported images.
 pub const FLOCK: &str = "flock";
-/// The item that stands for `restic forget --prune`. It has no snapshots.
+/// The item that stands for `restic check` and `restic forget --prune`. It has no snapshots.
 pub const RETENTION: &str = "retention";
+
+/// The volumes of a test restore have names that begin so, and are not backed up.
+pub const SCRATCH_PREFIX: &str = "quelea-backup-test-";
 
 /// Every snapshot has this tag. Those without it are never listed or deleted.
 pub const TAG: &str = "quelea";
@@ -33,6 +36,21 @@ pub const TAG: &str = "quelea";
 pub const LINEAGE_TAG: &str = "flock=";
 /// The prefix of the tag that says how a volume was made consistent.
 pub const METHOD_TAG: &str = "method=";
+/// The prefixes of the tag with the time at which a volume's files began, in Unix milliseconds: as
+/// a new volume, or by a restore or an import.
+pub const CREATED_TAG: &str = "created=";
+pub const RESTORED_TAG: &str = "restored=";
+/// The prefix of the tag with the disk usage of the files, which leaves their holes out.
+pub const USAGE_TAG: &str = "usage=";
+/// The tag of a snapshot that lacks some of its item's volumes.
+pub const PARTIAL_TAG: &str = "partial";
+
+/// Values of [`BackupSettings::work`]. Each also reads all data.
+pub const VERIFY: &str = "verify";
+/// Drops damaged data from the index, so that the next backups upload it again.
+pub const REPAIR_INDEX: &str = "repair-index";
+/// Removes from the snapshots what is still missing.
+pub const REPAIR_SNAPSHOTS: &str = "repair-snapshots";
 
 /// Snapshots of volumes have one directory for each below this one.
 pub const VOLUMES_DIR: &str = "/volumes";
@@ -90,6 +108,16 @@ sched::tagged! {
         13 => recovered_from: String,
         /// That recovery is unfinished.
         14 => recovering: bool,
+        /// It takes the backups up to this time, in RFC 3339.
+        15 => recovered_at: String,
+        /// It is a drill beside the original flock.
+        16 => is_drill: bool,
+        /// Further work on the repository, and the request that it belongs to.
+        17 => work: Option<(String, u64)>,
+        /// The id of the repository's key that a change of the password has yet to remove.
+        18 => old_key: String,
+        /// By item, when a test restore last passed.
+        19 => tested_ms: BTreeMap<String, u64>,
         _ => unknown,
     }
 }
@@ -113,6 +141,19 @@ sched::tagged! {
         9 => error: String,
         /// [`BackupSettings::request`] at the start of the last attempt that has ended.
         10 => request: u64,
+        /// The last attempt has saved only some of the volumes; `error` says why.
+        11 => is_partial: bool,
+        /// Trying again soon would pause the pods or run their dump in vain.
+        12 => waits_longer: bool,
+        /// A dump command may have been cut off since the last good backup.
+        13 => dump_in_doubt: bool,
+        /// Of [`RETENTION`]: when the last check of the repository began, and how many have passed.
+        14 => checked_ms: u64,
+        15 => checks: u64,
+        /// What that check has found; empty if nothing.
+        16 => damage: String,
+        /// The last [`BackupSettings::work`] that is done, by its request.
+        17 => work: u64,
         _ => unknown,
     }
 }
@@ -135,8 +176,10 @@ pub struct FlockState {
     pub restricted: Vec<String>,
     /// The keys and revisions of apps that had completed.
     pub completed: BTreeSet<(String, u64)>,
-    /// The same for apps whose newest version was rolled back.
+    /// The same for apps whose newest version was rolled back, or did not serve yet.
     pub undone: BTreeSet<(String, u64)>,
+    /// The same for apps that had failed.
+    pub failed: BTreeSet<(String, u64)>,
     /// The items of all volumes, each with the node that had it.
     pub volumes: BTreeMap<String, String>,
 }

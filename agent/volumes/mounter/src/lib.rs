@@ -46,7 +46,8 @@ use storage::volumes::prepare::Seed;
 /// The user namespace slot of every pod that mounts NFS or SMB. Those mounts cannot be idmapped, so
 /// the server stores host ids, which must be the same on all nodes: the pod's plus 65,536,000.
 pub const ID_SLOT: u32 = 1000;
-const ID_OFFSET: u32 = ID_SLOT * IdMap::RANGE;
+/// The host id of root in that slot.
+pub const ID_OFFSET: u32 = ID_SLOT * IdMap::RANGE;
 
 /// One volume of a pod.
 #[derive(Serialize, Deserialize)]

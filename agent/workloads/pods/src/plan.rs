@@ -159,6 +159,8 @@ pub struct TaskMounts {
     pub binds: Vec<Bind>,
     /// A volume whose files the pod reads, and the path at which it sees them.
     pub network: Option<(NetworkVolume, String)>,
+    /// A bind may be on a file server, which stores the pod's host ids.
+    pub needs_fixed_ids: bool,
 }
 
 impl Plan {
@@ -204,7 +206,8 @@ impl Plan {
 
     /// The ids of its user namespace; `None` if its slot does not exist.
     pub fn id_map(&self) -> Option<IdMap> {
-        let is_fixed = self.all_network_volumes().any(NetworkVolume::stores_host_ids);
+        let is_fixed = self.task.needs_fixed_ids
+            || self.all_network_volumes().any(NetworkVolume::stores_host_ids);
         IdMap::slot(if is_fixed { mounter::ID_SLOT } else { self.slot })
     }
 

@@ -133,7 +133,7 @@ fn back_up_and_restore(rack: &mut Rack) -> Result<String> {
 }
 
 fn recover(rack: &mut Rack, storage: Storage, listing: &str) -> Result<()> {
-    let recover = format!("recover {REPOSITORY} --no-schedule");
+    let recover = format!("recover {REPOSITORY}");
     // A replicated volume, which takes several machines, needs no server.
     if rack.ctls.len() == 1 {
         backup(rack, &recover, 1, "quelea volume class add store")?;

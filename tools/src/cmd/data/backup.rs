@@ -1,5 +1,6 @@
 //! `quelea backup`.
 
+mod restore;
 mod scheduled;
 
 use std::path::Path;

@@ -40,7 +40,8 @@ pub(crate) async fn run_once(context: &Context, args: &cli::RunOnce) -> Result<E
     let (app, container, entrypoint) =
         (args.app.clone(), args.container.clone(), args.entrypoint.clone());
     let request = request(&args.process, container.clone(), Vec::new())?;
-    let wanted = run_once::Request { app, container, entrypoint, args: args.argv.clone() };
+    let wanted =
+        run_once::Request { app, container, entrypoint, args: args.argv.clone(), stand_ins: None };
     let (job, timeout) =
         (run_once::create(context, &wanted).await?, Duration::from_secs(args.timeout));
     let code = interruptible(async {
@@ -57,6 +58,24 @@ pub(crate) async fn run_once(context: &Context, args: &cli::RunOnce) -> Result<E
         context.note(format!("{error:#}; delete the job with `quelea rm {job}`"));
     }
     code
+}
+
+/// Runs the command of a job from [`run_once::create`], without input, and returns its exit code.
+pub(crate) async fn run_job(
+    context: &Context,
+    job: &str,
+    argv: &[String],
+    timeout: Duration,
+) -> Result<u8> {
+    let (pod, _lease) = run_once::pod(context, job, timeout).await?;
+    let exit = run(
+        context.reach(&pod.node).await?,
+        &pod,
+        &request(&cli::Process::default(), None, Vec::new())?,
+        false,
+    )
+    .await?;
+    Ok(session::finish(exit, argv, &pod))
 }
 
 /// Waits for a signal, and returns the exit code that a shell would report. A signal that is

@@ -53,10 +53,22 @@ pub struct Request {
     pub entrypoint: Option<String>,
     /// Replaces the entrypoint's arguments, unless it is empty.
     pub args: Vec<String>,
+    /// Named volumes that take the place of these entries of the spec. If it is set, the app's
+    /// other data is out of reach: its other volumes are empty, and the pod has no network.
+    pub stand_ins: Option<BTreeMap<String, String>>,
 }
 
 /// Submits the job, and returns its `NAMESPACE/APP`. The caller must [`delete`] it.
 pub async fn create(context: &Context, request: &Request) -> Result<String> {
+    let (job, of) = prepare(context, request).await?;
+    // The next command tries again.
+    let _ = delete_leftovers(context, &of).await;
+    let name = format!("{}/{}", job.namespace, job.app);
+    submit(context, job).await.map(|_| name)
+}
+
+/// The job, and the spec of its app.
+pub async fn prepare(context: &Context, request: &Request) -> Result<(Submission, Spec)> {
     let (namespace, app) = split_namespace(&request.app);
     let now = Deployment::get(context, namespace, app).await?.in_effect()?;
     let spec = now.spec().ok().context("this version of quelea cannot read the app's spec")?;
@@ -67,21 +79,17 @@ pub async fn create(context: &Context, request: &Request) -> Result<String> {
             &std::process::id().to_le_bytes()
         ]) >> 40
     );
-    for volume in spec.volumes.iter().filter(|volume| volume.is_local()) {
+    for volume in spec.volumes.iter().filter(|it| it.is_local() && request.stand_ins.is_none()) {
         context.note(format!(
             "the local volume {} belongs to a replica, so the command gets an empty one",
             volume.name
         ));
     }
     let document = document(&now.document, &spec, &name, request)?;
-    let Submission { namespace, images, require, level, network_volumes, .. } = now;
-    let job = format!("{namespace}/{name}");
-    // The next command tries again.
-    let _ = delete_leftovers(context, &spec).await;
+    let Submission { namespace, images, require, level, mut network_volumes, .. } = now;
+    network_volumes.retain(|_, _| request.stand_ins.is_none());
     let base = Submission { app: name, document, ..Submission::default() };
-    submit(context, Submission { namespace, images, require, level, network_volumes, ..base })
-        .await?;
-    Ok(job)
+    Ok((Submission { namespace, images, require, level, network_volumes, ..base }, spec))
 }
 
 /// Deletes the completed jobs of killed clients, which no node can do: an operator signed them.
@@ -131,7 +139,15 @@ fn document(text: &str, spec: &Spec, name: &str, request: &Request) -> Result<St
     }
     for (table, volume) in tables(&mut job, "volume").zip(&spec.volumes) {
         table.remove("copy");
-        if volume.is_local() {
+        let has_data = matches!(volume.kind, VolumeKind::Local | VolumeKind::Named)
+            || (volume.path.is_some() && spec.writes(volume));
+        if let Some(source) = request.stand_ins.as_ref().and_then(|all| all.get(&volume.name)) {
+            table.retain(|key, _| key == "name");
+            table.extend([
+                ("kind".into(), "named".into()),
+                ("source".into(), source.clone().into()),
+            ]);
+        } else if volume.is_local() || (has_data && request.stand_ins.is_some()) {
             table.retain(|key, _| key == "name");
             table.insert("kind".into(), "scratch".into());
         } else if volume.kind == VolumeKind::Local {
@@ -139,8 +155,11 @@ fn document(text: &str, spec: &Spec, name: &str, request: &Request) -> Result<St
             table.insert("source".into(), volume.owner_for_slot(spec, 0).app.into());
         }
     }
+    if request.stand_ins.is_some() {
+        job.insert("allow".into(), "from = []\nto = []".parse::<Table>()?.into());
+    }
     // Init containers and sidecars may prepare what a main container needs.
-    let is_main = spec.containers[chosen].role == Role::Main;
+    let is_main = spec.containers[chosen].role == Role::Main && request.stand_ins.is_none();
     let mut containers = Vec::new();
     for (at, table) in tables(&mut job, "container").enumerate() {
         if at == chosen {
@@ -154,7 +173,11 @@ fn document(text: &str, spec: &Spec, name: &str, request: &Request) -> Result<St
     Ok(job.to_string())
 }
 
-fn tables<'a>(spec: &'a mut Table, key: &str) -> impl Iterator<Item = &'a mut Table> {
+/// The entries of an array of tables in a spec.
+pub(in crate::ops) fn tables<'a>(
+    spec: &'a mut Table,
+    key: &str,
+) -> impl Iterator<Item = &'a mut Table> {
     let list = spec.get_mut(key).and_then(Value::as_array_mut);
     list.into_iter().flatten().filter_map(Value::as_table_mut)
 }

@@ -33,10 +33,14 @@ async fn stop_app(context: &Context, namespace: &str, app: &str) -> Result<Recor
     let last = record.filter(|record| record.body.is_some());
     let last = last.ok_or_else(|| no_app(namespace, app))?;
     let submission = Deployment::get(context, namespace, app).await?.in_effect()?;
-    if submission.stopped {
+    if submission.stopped && !submission.stopped_for_restore {
         return Ok(last);
     }
-    let ours = submit(context, Submission { stopped: true, run: 0, ..submission }).await?;
+    let ours = submit(
+        context,
+        Submission { stopped: true, stopped_for_restore: false, run: 0, ..submission },
+    )
+    .await?;
     context.note(format!("{namespace}/{app} is being stopped"));
     Ok(ours)
 }

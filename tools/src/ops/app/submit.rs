@@ -104,6 +104,7 @@ pub async fn submit_with(
     let submission = Submission {
         host_owners: hosts::owners_for(context, &submission).await?,
         retired: submission.retired && submission.stopped,
+        stopped_for_restore: submission.stopped_for_restore && submission.stopped,
         generation,
         address,
         since_ms,

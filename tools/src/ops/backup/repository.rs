@@ -112,7 +112,13 @@ fn given(need: &Credential<'_>) -> Result<Option<String>> {
     Ok(Some(text.with_context(|| format!("{} is empty or is not text", path.display()))?.into()))
 }
 
-async fn stored(context: &Context, secret: &str) -> Result<String> {
+/// Reads a password as `--password-file` does.
+pub(super) fn read_password(file: &PathBuf) -> Result<String> {
+    Ok(given(&Credential { secret: backup::PASSWORD, file: Some(file), required: None })?
+        .unwrap_or_default())
+}
+
+pub(super) async fn stored(context: &Context, secret: &str) -> Result<String> {
     let value = values::get(context, Kind::Secret, &format!("{NAMESPACE}/{secret}")).await?;
     Ok(String::from_utf8_lossy(&value).into_owned())
 }
@@ -174,7 +180,7 @@ pub async fn runner(context: &Context) -> Result<Context> {
 pub fn or_too_old(error: client::Error) -> anyhow::Error {
     match error {
         client::Error::Refused { code: ErrorCode::NoSuchRoute, .. } => anyhow::anyhow!(
-            "a node's build is too old for scheduled backups: run `quelea node upgrade --all` first"
+            "a node's build is too old for this backup command: run `quelea node upgrade --all` first"
         ),
         error => error.into(),
     }

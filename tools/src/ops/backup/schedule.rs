@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use client::routes;
-use client::types::{BackupItem, BackupObstacle, Backups, RepositoryContent};
+use client::types::{BackupItem, BackupObstacle, Backups, Nodes, RepositoryContent};
 use records::Key;
 use records::backup::{self, BackupSettings, KEEP_UNITS, NAMESPACE, item_of};
 use records::sealed::SealedValue;
@@ -157,7 +157,7 @@ pub async fn enable(
         if !settings.enabled || settings.repository_id != opened.content.id {
             settings.since_ms = setup::host::wall_ms();
         }
-        (settings.enabled, settings.recovering) = (true, false);
+        (settings.enabled, settings.recovering, settings.is_drill) = (true, false, false);
         (settings.repository, settings.repository_id) = (address.clone(), opened.content.id);
         (settings.lineage, settings.credentials) = (lineage, credentials);
         settings.request += 1;
@@ -253,15 +253,34 @@ pub async fn overview(context: &Context) -> Result<Backups> {
     context.endpoint.get(&routes::backups()).await.map_err(or_too_old)
 }
 
-/// Makes everything due, and returns the number of that request.
-pub async fn request(context: &Context) -> Result<u64> {
+/// Makes everything due, and returns the number of that request. See [`BackupSettings::work`].
+pub async fn request(context: &Context, work: Option<&str>) -> Result<u64> {
+    if work.is_some() {
+        let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
+        // Such a node would answer the request without that work.
+        let old = nodes.nodes.iter().find(|it| it.state == "alive" && it.version == "0.1.0");
+        ensure!(
+            old.is_none(),
+            "a node's build cannot check backups: run `quelea node upgrade --all` first"
+        );
+    }
     let raise = |settings: &mut BackupSettings| {
         check_configured(settings)?;
         ensure!(settings.enabled, "the schedule is off; turn it on with `quelea backup enable`");
         settings.request += 1;
+        settings.work = work.map(|work| (work.into(), settings.request));
         Ok(())
     };
     Ok(update(context, raise).await?.request)
+}
+
+/// Keeps a node that takes the repository over later from doing a request's work again.
+pub async fn end_work(context: &Context) -> Result<()> {
+    let clear = |settings: &mut BackupSettings| {
+        settings.work = None;
+        Ok(())
+    };
+    update(context, clear).await.map(drop)
 }
 
 /// Waits until the live nodes have answered a request. Each of their steps has a deadline.

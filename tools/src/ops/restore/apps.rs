@@ -37,10 +37,10 @@ impl Apps {
             let (name, version) =
                 (format!("{namespace}/{app}"), (record.key.to_string(), record.rev));
             let (mut submission, mut note) = (Submission::from_body(body)?, String::new());
-            if undone.contains(&version) {
+            if undone.contains(&version) && !submission.fallback.is_empty() {
                 submission = rolled_back(&submission)?;
                 note = format!(
-                    "{name} is restored with its previous version, because its last update was rolled back"
+                    "{name} is restored with its previous version, because its last update did not serve"
                 );
             }
             let before = submission.spec().map(|spec| spec.before).unwrap_or_default();
@@ -60,6 +60,48 @@ impl Apps {
 
     pub(super) fn submissions(&self) -> impl Iterator<Item = &Submission> {
         self.0.values().map(|app| &app.submission)
+    }
+
+    pub(super) fn submissions_mut(&mut self) -> impl Iterator<Item = &mut Submission> {
+        self.0.values_mut().map(|app| &mut app.submission)
+    }
+
+    /// Stops a failed job, such as the migration of a release that never served. The apps of the
+    /// `previous` release have restored data, and need not wait for it.
+    pub(super) fn skip_failed_job(&mut self, name: &str, previous: &BTreeSet<&str>) -> Result<()> {
+        let mut is_awaited = false;
+        for (own, app) in
+            self.0.iter_mut().filter(|(_, app)| app.dependencies.iter().any(|it| it == name))
+        {
+            if previous.contains(own.as_str()) {
+                let mut spec: toml::Table = app.submission.document.parse()?;
+                if let Some(before) = spec.get_mut("before").and_then(toml::Value::as_array_mut) {
+                    before.retain(|it| it.as_str() != name.rsplit('/').next());
+                }
+                app.dependencies.retain(|it| it != name);
+                (app.submission.document, is_awaited) = (spec.to_string(), true);
+            }
+        }
+        if let Some(job) = self.0.get_mut(name).filter(|_| is_awaited) {
+            job.submission.stopped = true;
+            job.note = format!("{name} had failed and stays stopped; deploy its project again");
+        }
+        Ok(())
+    }
+
+    /// A new flock has no earlier versions, so each namespace's history begins with one revision.
+    pub(super) fn merge_revisions(&mut self) {
+        let mut newest = BTreeMap::<String, (u64, u64)>::new();
+        for app in self.submissions() {
+            let own = newest.entry(app.namespace.clone()).or_default();
+            *own = (*own).max((app.revision, app.revision_ms));
+        }
+        for app in self.submissions_mut() {
+            if app.revision > 0 || app.has_project() {
+                (app.revision, app.revision_ms) = newest[&app.namespace];
+            }
+            (app.restores, app.origin) = (None, 0);
+        }
     }
 
     /// Stops the apps that had completed, unless one that starts waits for them: the volumes are

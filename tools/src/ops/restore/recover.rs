@@ -4,6 +4,7 @@
 //! Every step skips what the flock has already, so a recovery can be repeated. Apps come last, and
 //! only after all volumes.
 
+mod drill;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +34,7 @@ use crate::ops::backup::repository::{self, Options, Repository};
 use crate::ops::backup::schedule;
 use crate::ops::context::Context;
 use crate::ops::image::upload::send_missing;
+use crate::ops::project::revisions;
 use crate::ops::values;
 use crate::ops::volumes::{from_backup, named};
 
@@ -43,7 +45,7 @@ pub struct Request {
     pub options: Options,
     /// Use the last backups up to this time.
     pub at: Option<String>,
-    /// Turn the schedule on at the end.
+    /// Turn the schedule on at the end. Otherwise it is a [`drill`].
     pub schedule: bool,
     /// Go on without volumes and images that cannot be restored.
     pub skip_failed: bool,
@@ -74,11 +76,15 @@ pub async fn recover(context: &Context, request: &Request) -> Result<Summary> {
     let (repository, snapshot) = open(context, request, &old).await?;
     let mut json = Vec::new();
     download(&repository, &snapshot, "state", &mut json).await?;
-    let (state, records) = parse(&json)?;
+    let (state, mut records) = parse(&json)?;
+    let newest = repository.content.snapshots.last().map(|it| &it.time);
+    let at = Some(&old.recovered_at).filter(|at| !at.is_empty()).or(request.at.as_ref()).or(newest);
     context.note(format!("restoring the flock {} as of {}", state.flock, snapshot.time));
     if old.recovered_from.is_empty() || old.recovering {
-        begin(context, &repository, &snapshot, &records).await?;
+        let choices = (at.cloned().unwrap_or_default(), !request.schedule);
+        begin(context, &repository, &snapshot, &records, choices).await?;
     }
+    let apps = adapt(context, &state, &mut records, !request.schedule).await?;
     let (id, time) = (snapshot.id.clone(), snapshot.time.clone());
     let mut summary = Summary { snapshot: id, time, ..Summary::default() };
     // Volumes, image names and apps refer to data, and follow below.
@@ -87,10 +93,9 @@ pub async fn recover(context: &Context, request: &Request) -> Result<Summary> {
         summary.records += sign_anew(context, kind, &records).await?;
     }
     restore_secrets(context, &state, &mut summary).await?;
-    let apps = Apps::new(&records, &state.completed, &state.undone)?;
     let mut pending = pending_apps(context, &apps, &mut summary).await?;
     let snapshots = &repository.content.snapshots;
-    let volumes = Volumes { context, state: &state, snapshots, at: request.at.as_deref() };
+    let volumes = Volumes { context, state: &state, snapshots, at: at.map(String::as_str) };
     let mut failures = volumes.restore(&records, &mut pending, &mut summary).await?;
     let images = restore_images(context, (&repository, &snapshot), &records).await?;
     for (digest, reason) in &images {
@@ -140,6 +145,36 @@ pub async fn recover(context: &Context, request: &Request) -> Result<Summary> {
     Ok(summary)
 }
 
+/// Returns the apps as they were serving, and removes from the records what does not come back.
+async fn adapt(
+    context: &Context,
+    state: &FlockState,
+    records: &mut Vec<Record>,
+    is_drill: bool,
+) -> Result<Apps> {
+    let mut apps = Apps::new(records, &state.completed, &state.undone)?;
+    let previous = state.undone.iter().filter_map(|(key, _)| key.strip_prefix("s/")).collect();
+    for name in state.failed.iter().filter_map(|(key, _)| key.strip_prefix("s/")) {
+        apps.skip_failed_job(name, &previous)?;
+    }
+    apps.merge_revisions();
+    records.retain(|it| !matches!(Key::parse(&it.key), Some(Key::Config(_, name)) if name.starts_with(revisions::PREFIX)));
+    context.note("the internal CA (`quelea ingress ca`) and the operators' keys are new, and no earlier versions of the apps come back");
+    if is_drill {
+        let (classes, mut isolation) = (held(context, "y/").await?, drill::Isolation::default());
+        for record in std::mem::take(records) {
+            records.extend(isolation.record(record, &classes)?);
+        }
+        apps.submissions_mut().try_for_each(|app| isolation.app(app))?;
+        context.note(
+            "this is a drill: without storage servers, floating addresses, ACME, webhooks and log \
+             forwarding. Apps still reach the servers that their own settings name",
+        );
+        isolation.notes.iter().for_each(|note| context.note(note));
+    }
+    Ok(apps)
+}
+
 impl Summary {
     fn stop(&mut self, app: &str, reason: &str) {
         let text = self.stopped.entry(app.to_owned());
@@ -159,11 +194,27 @@ async fn open(
     if !is_repeated {
         check_empty(context, old).await?;
     }
+    ensure!(
+        old.recovered_at.is_empty() || old.is_drill != request.schedule,
+        "the recovery of this flock began {} --drill; repeat it that way, or use a new flock",
+        if old.is_drill { "with" } else { "without" }
+    );
     let choose = |content: &RepositoryContent| {
         ensure!(
             !is_repeated || content.id == old.repository_id,
             "this flock was recovered from {}; use a new flock for {address}",
             old.repository
+        );
+        let (all, earlier) =
+            (&content.snapshots, Some(&*old.recovered_at).filter(|at| !at.is_empty()));
+        let items = BTreeSet::from_iter(all.iter().map(|it| it.item.as_str()));
+        let is_same =
+            |item| from_backup::latest(all, item, at) == from_backup::latest(all, item, earlier);
+        ensure!(
+            !is_repeated || at.is_none() || items.into_iter().all(is_same),
+            "this flock has been recovered as of {}. For another time, use a new flock, or restore the \
+             volumes with `quelea backup restore PROJECT/ --from latest --at TIME`; to go on, leave out --at",
+            earlier.unwrap_or("another time")
         );
         let begun = content.snapshots.iter().find(|own| own.id == old.recovered_from);
         if is_repeated && !old.recovering {
@@ -237,6 +288,7 @@ async fn begin(
     repository: &Repository,
     snapshot: &BackupSnapshot,
     records: &[Record],
+    (recovered_at, is_drill): (String, bool),
 ) -> Result<()> {
     let old = records.iter().find(|record| Key::parse(&record.key) == Some(Key::Backup));
     let old =
@@ -249,6 +301,9 @@ async fn begin(
         credentials: repository::store(context, &repository.access).await?,
         recovered_from: snapshot.id.clone(),
         recovering: true,
+        recovered_at,
+        is_drill,
+        work: None,
         ..BackupSettings::decode(old)?
     };
     let replace = |own: &mut BackupSettings| {

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 use client::routes;
-use client::types::{BackupSnapshot, CreateVolume, Nodes, PlaceVolumes, RestoreBackup};
+use client::types::{BackupItem, BackupSnapshot, CreateVolume, Nodes, PlaceVolumes, RestoreBackup};
 use client::types::{VolumeEpoch, WantedVolume};
 use records::backup::item_of;
 use sched::Owner;
@@ -10,10 +10,17 @@ use sched::volume::VolumeRecord;
 use serde::Serialize;
 
 use super::archive::{discard, refuse_waiting_apps};
-use super::{lost, mounted, named, on_live_nodes, owner, path};
+use super::{lost, mounted, named, on_live_nodes, owner, path, target};
+use crate::ops::app::deployment::newest as newest_submission;
 use crate::ops::backup::repository::{or_too_old, runner, runners};
 use crate::ops::context::Context;
 use crate::ops::failure::missing;
+use crate::text;
+
+/// After this time, a volume that has replaced another one is taken to be the wanted one.
+const SUCCESSOR_DOUBT_MS: u64 = 7 * 24 * 3_600_000;
+
+const ID_DIGITS: usize = 64;
 
 /// What to restore, and where.
 #[derive(Clone, Debug)]
@@ -32,6 +39,23 @@ pub struct Request {
     pub overwrite: bool,
 }
 
+impl Request {
+    /// The newest backup, in place.
+    #[must_use]
+    pub fn of(source: &Owner) -> Self {
+        let source = source.clone();
+        Self {
+            source,
+            at: None,
+            snapshot: None,
+            new_name: None,
+            volume: None,
+            node: None,
+            overwrite: false,
+        }
+    }
+}
+
 /// A completed restore.
 #[derive(Clone, Debug, Serialize)]
 pub struct Summary {
@@ -47,6 +71,30 @@ pub async fn snapshots(context: &Context, owner: Option<&Owner>) -> Result<Vec<B
     runner(context).await?.endpoint.get(&route).await.map_err(or_too_old)
 }
 
+/// Lists all backups that the operator may read, oldest first.
+pub async fn all_snapshots(context: &Context) -> Result<Vec<BackupSnapshot>> {
+    runner(context).await?.endpoint.get(&routes::all_snapshots()).await.map_err(or_too_old)
+}
+
+/// A node's reports go with the node, so the repository is asked about the volumes of a lost one.
+pub async fn add_unreported(context: &Context, items: &mut [BackupItem]) {
+    let is_unreported =
+        |item: &BackupItem| item.good_ms == 0 && !item.node_alive && item.state != "skipped";
+    if !items.iter().any(is_unreported) {
+        return;
+    }
+    let all = all_snapshots(context).await.unwrap_or_else(|error| {
+        context.note(format!("the volumes of lost nodes may have backups too: {error:#}"));
+        Vec::new()
+    });
+    for item in items.iter_mut().filter(|item| is_unreported(item)) {
+        if let Some(last) = all.iter().rfind(|it| it.item == item.item && !it.partial) {
+            (item.good_ms, item.snapshot, item.method) =
+                (last.time_ms, last.id.clone(), last.method.clone());
+        }
+    }
+}
+
 /// The last of an item's snapshots up to a time.
 #[must_use]
 pub fn latest<'a>(
@@ -60,20 +108,82 @@ pub fn latest<'a>(
     all.iter().rfind(|own| own.item == item && is_in_time(own))
 }
 
-fn select<'a>(all: &'a [BackupSnapshot], request: &Request) -> Result<&'a BackupSnapshot> {
-    let Request { source, at, .. } = request;
-    let none = |what: &str| {
-        missing(format!("{source} has no backup{what}; see `quelea backup ls {source}`"))
-    };
-    let Some(id) = &request.snapshot else {
-        let before = at.as_ref().map(|at| format!(" from {at} or earlier")).unwrap_or_default();
-        return latest(all, &item_of(source), at.as_deref()).ok_or_else(|| none(&before));
-    };
+/// The backup of one item whose id begins so.
+pub fn by_id<'a>(
+    all: &'a [BackupSnapshot],
+    source: &Owner,
+    id: &str,
+) -> Result<&'a BackupSnapshot> {
     match Vec::from_iter(all.iter().filter(|own| own.id.starts_with(id))).as_slice() {
         [only] if !id.is_empty() => Ok(only),
         [_, _, ..] => bail!("several backups of {source} begin with {id:?}; give more of the id"),
-        _ => Err(none(&format!(" {id:?}"))),
+        _ => Err(no_backup(source, &format!(" {id:?}"))),
     }
+}
+
+fn no_backup(source: &Owner, what: &str) -> anyhow::Error {
+    missing(format!("{source} has no backup{what}; see `quelea backup ls {source}`"))
+}
+
+/// If the volume has lately started again without its data, the last backup from before that.
+/// `all` are those of one item.
+pub fn before_loss(all: &[BackupSnapshot]) -> Option<&BackupSnapshot> {
+    let (newest, mut found) = (all.last()?, None);
+    let mut later = newest;
+    for own in all.iter().rev() {
+        if later.replaces(own) {
+            let is_recent = newest.bytes == 0
+                || newest.time_ms < later.history_ms.saturating_add(SUCCESSOR_DOUBT_MS);
+            if !(later.began_empty && is_recent && later.history_ms >= own.time_ms) {
+                break;
+            }
+            found = Some(own).filter(|it| it.bytes > 0).or(found);
+        }
+        later = own;
+    }
+    found
+}
+
+/// The newest backup, unless it is of an empty successor. If that has files, only the operator
+/// knows which of the two is wanted.
+pub(super) fn newest_good<'a>(
+    all: &'a [BackupSnapshot],
+    source: &Owner,
+) -> Result<Option<&'a BackupSnapshot>> {
+    let Some((old, new)) = before_loss(all).zip(all.last()) else { return Ok(all.last()) };
+    let [before, since] = [old, new].map(|it| {
+        format!(
+            "`quelea backup restore {source} --from {}` ({}, {} old)",
+            if it.id.len() == ID_DIGITS { &it.id[..8] } else { &it.id },
+            text::bytes(it.bytes),
+            text::age(it.time_ms)
+        )
+    });
+    ensure!(
+        all.iter().all(|it| it.time_ms <= old.time_ms || it.bytes == 0),
+        "{source} started again without its data {} ago, so the newest source may not be the one \
+         that you want. Choose:\n  from before that: {before}\n  the newest: {since}",
+        text::age(new.history_ms)
+    );
+    Ok(Some(old))
+}
+
+fn select<'a>(all: &'a [BackupSnapshot], request: &Request) -> Result<&'a BackupSnapshot> {
+    let Request { source, at, .. } = request;
+    let chosen = match (&request.snapshot, at) {
+        (Some(id), _) => return by_id(all, source, id),
+        (None, Some(at)) => latest(all, &item_of(source), Some(at)),
+        (None, None) => newest_good(all, source)?,
+    };
+    let before = at.as_ref().map(|at| format!(" from {at} or earlier")).unwrap_or_default();
+    let chosen = chosen.ok_or_else(|| no_backup(source, &before))?;
+    ensure!(
+        !chosen.partial || request.new_name.is_some(),
+        "backup {0:.8} of {source} is partial; restore it all the same with --snapshot {0:.8}, or see \
+         `quelea backup restore {source} --list`",
+        chosen.id
+    );
+    Ok(chosen)
 }
 
 /// Restores volumes and signs that decision.
@@ -90,13 +200,28 @@ pub async fn restore(context: &Context, request: &Request) -> Result<Summary> {
     );
     let all = snapshots(context, Some(source)).await?;
     let snapshot = select(&all, request)?;
+    if request.at.is_none() && request.snapshot.is_none() && Some(snapshot) != all.last() {
+        context.note(format!(
+            "the newer backups of {source} are of an empty volume, and are passed over"
+        ));
+    }
+    restore_snapshot(context, request, snapshot).await
+}
+
+/// As [`restore`] with a backup that is chosen already, whatever files the target has.
+pub async fn restore_snapshot(
+    context: &Context,
+    request: &Request,
+    snapshot: &BackupSnapshot,
+) -> Result<Summary> {
+    let target = request.new_name.as_ref().unwrap_or(&request.source);
     let has = |name: &String| snapshot.volumes.contains(name);
     ensure!(
         !target.is_named() || request.volume.as_ref().map_or(snapshot.volumes.len() == 1, has),
         "the backup has the volumes {}; choose one with --volume",
         snapshot.volumes.join(", ")
     );
-    if is_mounted {
+    if mounted::kind_of(context, target).await?.is_mounted() {
         let wanted = RestoreBackup {
             overwrite: request.overwrite,
             ..wanted(snapshot, request.volume.clone())
@@ -111,6 +236,19 @@ pub async fn restore(context: &Context, request: &Request) -> Result<Summary> {
         return Ok(Summary { volume: target.to_string(), node, snapshot: snapshot.clone() });
     }
     let (node, is_new) = destination(context, request, target).await?;
+    for name in lacking(target::spec_of(context, target).await?.as_ref(), &snapshot.volumes) {
+        let files = super::files_of(context, target).await?;
+        let stays = files.nodes.get(&node) == Some(&files.newest);
+        ensure!(
+            stays || request.snapshot.is_some(),
+            "the backup lacks the volume {name} of {target}, which would start empty on {node}; to \
+             accept that, run `quelea backup restore {} --from {:.8}`",
+            request.source,
+            snapshot.id
+        );
+        let effect = if stays { "keeps its present files" } else { "starts empty" };
+        context.note(format!("volume {name} of {target} is not in the backup, and {effect}"));
+    }
     let restored = restore_on(context, target, &node, snapshot, request.volume.clone()).await;
     if restored.is_err()
         && is_new
@@ -123,6 +261,13 @@ pub async fn restore(context: &Context, request: &Request) -> Result<Summary> {
         lost::choose_local(context, target, epoch, &node).await?;
     }
     Ok(Summary { volume: target.to_string(), node, snapshot: snapshot.clone() })
+}
+
+/// The local volumes of a spec that are not among these.
+#[must_use]
+pub fn lacking(spec: Option<&sched::Spec>, volumes: &[String]) -> Vec<String> {
+    let local = spec.iter().flat_map(|spec| &spec.volumes).filter(|entry| entry.is_local());
+    local.map(|entry| entry.name.clone()).filter(|name| !volumes.contains(name)).collect()
 }
 
 /// The request for a snapshot, or for one volume of it.
@@ -203,6 +348,11 @@ async fn destination(
         {
             return Ok((node.name.clone(), false));
         }
+        if let Some(app) = newest_submission(context, &target.namespace, &target.app).await?
+            && let Some(node) = super::placement::node_for_replica(context, &app, &found).await?
+        {
+            return Ok((node, false));
+        }
         bail!(
             "no live node has the volumes of {target}; say where the replica is to run, as in \
              --on {}",
@@ -238,6 +388,30 @@ pub async fn restore_on(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_backups_of_an_empty_successor_are_not_the_default() {
+        // Each is its day, the day on which the volume began, whether empty, and its size.
+        let chosen = |later: &[(u64, u64, bool, u64)]| {
+            let all = [&[(2, 1, true, 9), (3, 1, true, 9)], later].concat();
+            let all = Vec::from_iter(all.into_iter().map(|(day, began, began_empty, bytes)| {
+                let [time_ms, history_ms] = [day, began].map(|day| day * 86_400_000);
+                BackupSnapshot {
+                    id: day.to_string(),
+                    time_ms,
+                    history_ms,
+                    began_empty,
+                    bytes,
+                    ..Default::default()
+                }
+            }));
+            select(&all, &Request::of(&Owner::named("shop", "db"))).ok().map(|it| it.id.clone())
+        };
+        assert_eq!(chosen(&[(5, 4, true, 0), (99, 6, true, 0)]).unwrap(), "3");
+        assert_eq!(chosen(&[(5, 4, true, 1)]), None, "a database initialises itself");
+        assert_eq!(chosen(&[(5, 4, true, 1), (11, 4, true, 1)]).unwrap(), "11");
+        assert_eq!(chosen(&[(5, 4, true, 1), (7, 6, false, 9)]).unwrap(), "7", "it was restored");
+    }
 
     #[test]
     fn a_backup_is_chosen_by_time_or_by_the_start_of_its_id() {

@@ -6,14 +6,16 @@ use anyhow::{Result, ensure};
 use client::types::{FilesOf, Volume, Why};
 use client::{ErrorCode, escape, routes};
 use records::Submission;
+use records::backup::owner_of;
 use sched::Owner;
 use sched::volume::VolumeRecord;
 pub use volume_steps::command::replicated::abandon as abandon_replicated;
 pub(super) use volume_steps::command::{replace, successor};
 
-use super::{age, files_of, name, named, on_live_nodes, owner, target};
+use super::{age, files_of, from_backup, name, named, on_live_nodes, owner, target};
 use crate::ops::app::deployment::{Deployment, newest};
 use crate::ops::app::submit::submit;
+use crate::ops::backup::schedule;
 use crate::ops::context::Context;
 use crate::ops::failure::missing;
 
@@ -83,6 +85,7 @@ pub async fn keep_waiting(context: &Context, node: &str) -> Result<()> {
             choose_local(context, &owner, files.newest, node).await?;
             context.note(format!(
                 "{owner} has its volumes on {node}, and will not start until you run one of these: \
+                 `quelea backup restore {owner} --list` shows its backups and copies, \
                  `quelea volume restore {owner} --from NODE` uses an older copy, \
                  `quelea volume abandon {owner}` starts it with new ones"
             ));
@@ -94,6 +97,7 @@ pub async fn keep_waiting(context: &Context, node: &str) -> Result<()> {
             }
             context.note(format!(
                 "volume {owner} is on {node}, and its apps wait for it: \
+                 `quelea backup restore {owner} --list` shows its backups and copies, \
                  `quelea volume restore {owner} --from NODE` uses an older copy, \
                  `quelea volume abandon {owner}` replaces it with an empty volume"
             ));
@@ -131,7 +135,15 @@ pub async fn copies_for(context: &Context, why: &Why) -> Vec<String> {
         return Vec::new();
     }
     // An operator who may not list volumes still gets the rest of the explanation.
-    restore_hints(&awaited, &on_live_nodes(context).await.unwrap_or_default())
+    let copies = restore_hints(&awaited, &on_live_nodes(context).await.unwrap_or_default());
+    let mut items = schedule::overview(context).await.unwrap_or_default().items;
+    items.retain(|it| awaited.iter().any(|name| target::parse(name).ok() == owner_of(&it.item)));
+    from_backup::add_unreported(context, &mut items).await;
+    let backups = items.iter().filter(|it| it.good_ms > 0).filter_map(|it| {
+        let (owner, age) = (owner_of(&it.item)?, age(it.good_ms));
+        Some(format!("{owner}: has a backup from {age} ago: restore the newest data with `quelea backup restore {owner} --from latest`"))
+    });
+    backups.chain(copies).collect()
 }
 
 /// Returns the replicas and named volumes that pods wait for, as commands take them.

@@ -78,6 +78,15 @@ pub async fn restore(
     Ok(restored)
 }
 
+/// Restores exactly this data of a node.
+pub(super) async fn restore_copy(context: &Context, copy: &Volume) -> Result<()> {
+    let (source, node) = (&Source::default(), copy.node.clone());
+    let endpoint = context.reach(&node).await?;
+    effects::note_choice(context, copy, &[]).await?;
+    let restorer = Restorer { context, source, node, endpoint, found: Vec::new() };
+    effects::note_split_apps(context, &restorer.restore(&owner(copy), Some(copy)).await?).await
+}
+
 /// The node that has the data of a deleted named volume.
 async fn node_of_deleted(context: &Context, target: &Target) -> Result<String> {
     let needs_node = "name the node that has the data with --from NODE; see `quelea volume ls`";

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::support::{CommandOutput, Flock};
 
 pub(super) const S3: &str = "s3:http://10.77.0.254:8333/backups/flock";
-pub(super) const CREDENTIALS: [(&str, &str); 3] = [
+pub(crate) const CREDENTIALS: [(&str, &str); 3] = [
     ("AWS_ACCESS_KEY_ID", "test"),
     ("AWS_SECRET_ACCESS_KEY", "test-secret"),
     ("RESTIC_PASSWORD", "test-password"),
@@ -24,7 +24,9 @@ fn programs() -> PathBuf {
 /// A shell command on the nodes' network, with the repository's credentials.
 fn beside(flock: &Flock, script: &str) -> Command {
     let mut command = Command::new("nsenter");
-    command.args(["-n", "-t", flock.supervisor().unwrap().trim(), "sh", "-ec", script]);
+    // Without a dev flock, the test's thread is on the network of its machines.
+    let process = flock.supervisor().unwrap_or_else(|_| "self".into());
+    command.args([&format!("--net=/proc/{}/ns/net", process.trim()), "sh", "-ec", script]);
     let path = format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", programs().display());
     command.env_clear().env("PATH", path).envs(CREDENTIALS).current_dir(&flock.dir);
     command.envs(std::env::var_os("QUELEA_UNPACKED").map(|dir| ("QUELEA_UNPACKED", dir)));
@@ -50,7 +52,7 @@ pub(super) fn backup_ok(flock: &Flock, args: &str) -> CommandOutput {
 }
 
 /// A process that is killed when this is dropped.
-pub(super) struct Server(pub(super) Child);
+pub(crate) struct Server(pub(super) Child);
 
 impl Drop for Server {
     fn drop(&mut self) {
@@ -77,29 +79,31 @@ pub(super) fn serve(flock: &Flock, script: &str, probe: &str) -> Server {
 
 /// Starts SeaweedFS with its data in `dir`. That is also its /tmp, where its sockets have fixed
 /// names. The program is opened first, because the clone may be below /tmp.
-pub(super) fn s3(flock: &Flock, dir: &Path) -> Server {
+pub(crate) fn s3_at(flock: &Flock, dir: &Path, ip: &str) -> Server {
     let weed = programs().join("weed");
     assert!(weed.exists(), "{weed:?} is missing; `cargo xtask test --full unit` fetches it");
     let script = format!(
         "mkdir -p {0}; exec 3<{weed:?} unshare -m sh -ec 'mount --bind {0} /tmp; cd /tmp
-         exec /proc/self/fd/3 server -dir=/tmp -ip=10.77.0.254 -s3 -s3.port.iceberg=0 \
+         exec /proc/self/fd/3 server -dir=/tmp -ip={ip} -s3 -s3.port.iceberg=0 \
          -master.telemetry=false -master.volumeSizeLimitMB=256 -volume.max=32'",
         dir.display()
     );
     // The filer stores a file only when the master has a leader and a volume server.
-    let probe = "curl -sfm 2 -F file=@/etc/os-release http://10.77.0.254:8888/probe/ && \
-                 curl -sm 2 http://10.77.0.254:8333";
-    serve(flock, &script, probe)
+    let probe = format!(
+        "curl -sfm 2 -F file=@/etc/os-release http://{ip}:8888/probe/ && \
+                 curl -sm 2 http://{ip}:8333"
+    );
+    serve(flock, &script, &probe)
 }
 
-/// A flock with the image `restic`, which also serves as a shell for the apps.
-pub(super) fn flock(test: &str, nodes: u8, grant: Option<&Path>) -> Flock {
-    let flock = Flock::named(test);
-    let paths = Vec::from_iter(grant);
-    let grants = flock.file("grants.toml", &format!("host_paths = {paths:?}\n"));
-    flock.ok(&["dev", "--nodes", &nodes.to_string(), "--grants", &grants, "--detach"]);
+pub(super) fn s3(flock: &Flock, dir: &Path) -> Server {
+    s3_at(flock, dir, "10.77.0.254")
+}
+
+/// Puts the files of an image with restic into the test's directory `restic`.
+pub(crate) fn restic_root(flock: &Flock) {
     sh(
-        &flock,
+        flock,
         "mkdir -p restic/bin restic/etc; cp $(which restic busybox ssh) restic/bin
          for name in sh cat sleep find stat sort sha256sum mkdir chown chmod ln head rm dd; do
            ln -s busybox restic/bin/$name
@@ -108,6 +112,15 @@ pub(super) fn flock(test: &str, nodes: u8, grant: Option<&Path>) -> Flock {
            xargs cp -L --parents -t restic
          echo root:x:0:0::/:/bin/sh > restic/etc/passwd",
     );
+}
+
+/// A flock with the image `restic`, which also serves as a shell for the apps.
+pub(super) fn flock(test: &str, nodes: u8, grant: Option<&Path>) -> Flock {
+    let flock = Flock::named(test);
+    let paths = Vec::from_iter(grant);
+    let grants = flock.file("grants.toml", &format!("host_paths = {paths:?}\n"));
+    flock.ok(&["dev", "--nodes", &nodes.to_string(), "--grants", &grants, "--detach"]);
+    restic_root(&flock);
     import(&flock, "restic", &[]);
     flock
 }

@@ -23,7 +23,7 @@ pub struct BackupItem {
     /// The node that backs it up; empty if no single node has the volume.
     pub node: String,
     pub node_alive: bool,
-    /// `ok`, `pending`, `running`, `failed`, `overdue`, `skipped` or `off`.
+    /// `ok`, `pending`, `running`, `failed`, `partial`, `damaged`, `overdue`, `skipped` or `off`.
     pub state: String,
     /// When the last good backup began, in milliseconds since 1970; 0 if there is none.
     pub good_ms: u64,
@@ -37,6 +37,10 @@ pub struct BackupItem {
     pub error: String,
     /// The number of the last `quelea backup now` that was answered.
     pub request: u64,
+    /// When a check last found the repository with its backups intact; 0 for never.
+    pub verified_ms: u64,
+    /// When a test restore last passed; 0 for never.
+    pub tested_ms: u64,
 }
 
 /// A volume of which its node cannot make a consistent backup.
@@ -64,6 +68,38 @@ pub struct BackupSnapshot {
     pub method: String,
     /// The id of the flock that first wrote to the repository.
     pub lineage: String,
+    /// `time` in milliseconds since 1970.
+    pub time_ms: u64,
+    /// When the volume was created, or its files were last replaced; 0 if unknown.
+    pub history_ms: u64,
+    /// It began empty at that time, and not from a restore or an import.
+    pub began_empty: bool,
+    /// It lacks some volumes, or a repair has removed damaged files from it.
+    pub partial: bool,
+    /// The disk usage of its files, if known.
+    pub used_bytes: Option<u64>,
+}
+
+impl BackupSnapshot {
+    /// Whether the volume's files were replaced between an earlier backup and this one.
+    #[must_use]
+    pub fn replaces(&self, earlier: &Self) -> bool {
+        match (earlier.history_ms, self.history_ms) {
+            (0, own_ms) => own_ms > earlier.time_ms.saturating_add(1000),
+            (earlier_ms, own_ms) => own_ms > 0 && own_ms != earlier_ms,
+        }
+    }
+}
+
+/// Adds or removes a password of a repository. The answer is the id of the key that opened it.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ChangeRepositoryKeys {
+    pub access: RepositoryAccess,
+    /// A further password.
+    pub add: Option<String>,
+    /// The id of another key.
+    pub remove: Option<String>,
 }
 
 /// The address and credentials of a repository.

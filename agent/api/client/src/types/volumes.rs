@@ -55,6 +55,11 @@ pub struct Volume {
     /// When they entered this state, in milliseconds since 1970.
     #[serde(default)]
     pub since_ms: u64,
+    /// As in [`BackupSnapshot`](super::BackupSnapshot).
+    #[serde(default)]
+    pub history_ms: u64,
+    #[serde(default)]
+    pub began_empty: bool,
     /// By volume, the last copy made from here; the empty name stands for all volumes.
     #[serde(default)]
     pub copied: BTreeMap<String, VolumeCopy>,

@@ -160,6 +160,9 @@ async fn pass_record<A: Api>(from: &A, to: &A, owner: &Owner) -> Result<(), A::E
 pub async fn abandon<A: Api>(api: &A, owner: &Owner, to: Option<&str>) -> Result<String, A::Error> {
     let record = record(api, owner).await?.ok_or_else(|| Error::NotFound(owner.clone()))?;
     let node = replace(api, owner, record, to).await?;
+    // Its copies and backups must not displace those of the lost data.
+    let created_ms = api.wall_ms();
+    super::record::edit(api, owner, &node, |last| VolumeRecord { created_ms, ..last }).await?;
     let create = CreateVolume { replicas: Some(2), ..CreateVolume::default() };
     let request = Request { owner: owner.clone(), create, node: None, share_with: Vec::new() };
     convert(api, &request, true).await.map(|()| node)

@@ -584,6 +584,20 @@ pub fn copied(disk: &dyn Disk, places: &Places, volume: &str, copied: LastCopy) 
     write(disk, &home, &mark)
 }
 
+/// Records that a volume's dump command begins, or that it has succeeded.
+pub fn dumping(disk: &dyn Disk, places: &Places, volume: &str, begins: bool) -> io::Result<()> {
+    let home = places.home();
+    let Some(mut mark) = read(disk, &home)? else { return Ok(()) };
+    if begins {
+        mark.history.unfinished_dumps.insert(volume.to_owned());
+    } else {
+        // After a power cut, the mark must not vouch for a dump that was only in the cache.
+        disk.sync_all(&home)?;
+        mark.history.unfinished_dumps.remove(volume);
+    }
+    write(disk, &home, &mark)
+}
+
 /// Removes all older files of a slot; false where there are none.
 pub fn discard_retained(disk: &dyn Disk, places: &Places) -> io::Result<bool> {
     let kept = places.all_retained(disk);

@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use fstree::{Cursor, with_path};
+use fstree::with_path;
 
 use super::destination::{Destination, OpenFile};
 use super::mark;
@@ -17,7 +17,7 @@ use super::wire::{Control, Entry, Frame, Frames, Kind, malformed};
 /// # Errors
 /// The other node broke off or sent nonsense, or the disk fails or is full.
 pub fn receive(dir: &Path, from: impl Read) -> io::Result<u64> {
-    apply_stream(dir, from, &mut |_| {}, None)
+    apply_stream(dir, from, &mut |_| {})
 }
 
 /// Receives the final pass and removes volumes that it does not mention; the pod creates those as
@@ -31,25 +31,15 @@ pub fn receive_last(dir: &Path, from: impl Read) -> io::Result<u64> {
     let mut note = |entry: &Entry| {
         unused.retain(|name| entry.kind != Kind::Dir || entry.path != name.as_bytes());
     };
-    let bytes = apply_stream(dir, from, &mut note, None)?;
+    let bytes = apply_stream(dir, from, &mut note)?;
     for path in unused.iter().map(|name| dir.join(name)).filter(|path| path.exists()) {
         std::fs::remove_dir(path)?;
     }
     Ok(bytes)
 }
 
-/// Receives a pass without file data, and reflinks each file from the same path below `whole`.
-pub(super) fn share(dir: &Path, from: impl Read, whole: &Path) -> io::Result<u64> {
-    apply_stream(dir, from, &mut |_| {}, Some(Cursor::open(whole)?))
-}
-
 /// Shows each entry to `note`, and returns the bytes of file data.
-fn apply_stream(
-    dir: &Path,
-    mut from: impl Read,
-    note: &mut dyn FnMut(&Entry),
-    mut originals: Option<Cursor>,
-) -> io::Result<u64> {
+fn apply_stream(dir: &Path, mut from: impl Read, note: &mut dyn FnMut(&Entry)) -> io::Result<u64> {
     let corrupt = |what| malformed(&format!("volume transfer failed on corrupt data: {what}"));
     let mut destination = Destination::open(dir)?;
     let mut frames = Frames::new(&mut from as &mut dyn Read);
@@ -83,14 +73,5 @@ fn apply_stream(
         note(&entry);
         last_path.clone_from(&entry.path);
         open = destination.make(entry).map_err(|error| with_path(&last_path, error))?;
-        if let (Some(new), Some(originals)) = (&open, &mut originals) {
-            reflink(originals, new).map_err(|error| with_path(&last_path, error))?;
-        }
     }
-}
-
-fn reflink(originals: &mut Cursor, new: &OpenFile) -> io::Result<()> {
-    let (parent, name) = fstree::split(&new.entry.path);
-    originals.seek(parent)?;
-    Ok(rustix::fs::ioctl_ficlone(&new.file, originals.open_file(name)?.0)?)
 }

@@ -4,7 +4,7 @@
 //! created volume, or a copy much smaller than the previous one is taken as a sign of an accident
 //! and starts a new history. A move does not: the time of the last copy travels with the files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -51,6 +51,9 @@ pub struct History {
     /// again, since it would start without its data.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub adopted: BTreeMap<String, String>,
+    /// The volumes whose last dump command has begun, but has not succeeded.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unfinished_dumps: BTreeSet<String>,
     /// Fields of a later build.
     #[serde(flatten)]
     pub unknown: BTreeMap<String, UnknownFields>,
@@ -80,6 +83,19 @@ impl History {
     #[must_use]
     pub fn restore(self, now_ms: u64) -> Self {
         Self { began_ms: now_ms, rests_ms: now_ms, ..self }
+    }
+
+    /// Whether the files began as a new volume, and not by a restore or an import.
+    #[must_use]
+    pub fn began_empty(&self) -> bool {
+        self.began_ms != self.rests_ms
+    }
+
+    /// The state of a replicated or network volume.
+    #[must_use]
+    pub fn of_record(record: &sched::volume::VolumeRecord) -> Self {
+        let new = Self::begin(record.created_ms);
+        if record.replaced_ms > record.created_ms { new.restore(record.replaced_ms) } else { new }
     }
 
     /// The state after a move. Earlier versions send none, but have made copies on their own

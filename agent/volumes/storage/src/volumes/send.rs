@@ -1,8 +1,8 @@
 //! Sends a slot's files to another node in passes: first everything, then what has changed.
 //!
-//! A file is read again if its ctime, which programs cannot set, is newer than the last pass. Its
-//! blocks are then compared by SHA-256 with those already sent. Writes through mmap update ctime
-//! only if the page was clean, so each pass starts with a sync.
+//! An entry is sent again if its ctime, which programs cannot set, is newer than the last pass; the
+//! others cost one `stat`. A file's blocks are compared by SHA-256 with those already sent. Writes
+//! through mmap update ctime only if the page was clean, so each pass starts with a sync.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -16,6 +16,7 @@ use containers::userns::IdMap;
 use fstree::{Cursor, HardLinks, Step, Walk};
 use rustix::fs::{FileType, Stat};
 
+use super::destination::Destination;
 use super::mounted::{STAGING, StoredIds};
 use super::wire::{BLOCK_BYTES, Control, Entry, Frame, Kind, PARENT_BYTES_MAX, put};
 
@@ -26,6 +27,9 @@ const CTIME_MARGIN: Duration = Duration::from_secs(2);
 /// Frames are flushed in batches of this size.
 const BATCH_BYTES: usize = 256 << 10;
 
+/// One of this many entries is sent even if it is unchanged, so that no receiver times out.
+const KEEPALIVE_ENTRIES: u64 = 4096;
+
 /// Size of a revision 3 `security.capability`, which includes a root uid.
 const CAPABILITY_3_BYTES: usize = 24;
 
@@ -35,7 +39,9 @@ type Hash = [u8; 16];
 /// The offsets and hashes of a file's blocks, in order. All others hold zeros.
 type Blocks = Vec<(u64, Hash)>;
 /// By the number of the directory and the name, since whole paths can be very long.
-type RemoteTree = BTreeMap<(u64, Vec<u8>), Remote>;
+type RemoteTree = BTreeMap<(u64, Vec<u8>), (Stamp, Remote)>;
+/// An inode and its ctime.
+type Stamp = (u64, (i64, i64));
 
 /// The receiver's version of a path.
 #[derive(Debug)]
@@ -45,9 +51,9 @@ enum Remote {
     },
     File {
         blocks: Blocks,
-        inode: u64,
-        changed: (i64, i64),
     },
+    /// A change replaces it as a whole.
+    Whole,
     /// Each pass sends it anew.
     Other,
 }
@@ -62,8 +68,6 @@ pub struct Sender {
     directories: u64,
     /// The start of the previous pass.
     since: Option<SystemTime>,
-    /// Send no file contents.
-    metadata_only: bool,
     /// No pass follows the next one, which therefore needs no sync.
     is_ending: bool,
     /// Set if the directory is sent as one volume, with that name.
@@ -98,6 +102,8 @@ struct Pass<'a> {
     block: Vec<u8>,
     out: Vec<u8>,
     sink: &'a mut dyn FnMut(Vec<u8>) -> io::Result<()>,
+    /// If it is set, the entries are created there with reflinks, and nothing is sent.
+    clones: Option<Destination>,
     done: PassSummary,
 }
 
@@ -105,11 +111,6 @@ impl Sender {
     /// Sends one volume, or all.
     pub fn of(only: Option<String>) -> Self {
         Self { only, ..Self::default() }
-    }
-
-    /// Sends everything but file contents.
-    pub fn metadata_only() -> Self {
-        Self { metadata_only: true, ..Self::default() }
     }
 
     /// Sends an image directory as this volume.
@@ -140,11 +141,25 @@ impl Sender {
         quiescent: bool,
         sink: &mut dyn FnMut(Vec<u8>) -> io::Result<()>,
     ) -> io::Result<PassSummary> {
+        self.walk(dir, quiescent, sink, None)
+    }
+
+    /// As [`Self::pass`], into a directory of the same file system. Its files share their blocks.
+    pub(super) fn clone_pass(&mut self, dir: &Path, quiescent: bool, to: &Path) -> io::Result<()> {
+        self.walk(dir, quiescent, &mut |_| Ok(()), Some(Destination::open(to)?)).map(drop)
+    }
+
+    fn walk(
+        &mut self,
+        dir: &Path,
+        quiescent: bool,
+        sink: &mut dyn FnMut(Vec<u8>) -> io::Result<()>,
+        clones: Option<Destination>,
+    ) -> io::Result<PassSummary> {
         // A volume may be a file system of its own.
         let root = Cursor::open(dir)?.with_mounts(1);
         let began = SystemTime::now();
-        if !self.metadata_only && !self.is_ending && !matches!(self.root, Some((_, Root::Image(_))))
-        {
+        if !self.is_ending && !matches!(self.root, Some((_, Root::Image(_)))) {
             rustix::fs::syncfs(root.dir()?)?;
         }
         let pass = Pass {
@@ -156,6 +171,7 @@ impl Sender {
             block: vec![0; BLOCK_BYTES],
             out: Vec::with_capacity(BATCH_BYTES + BLOCK_BYTES),
             sink,
+            clones,
             done: PassSummary::default(),
         };
         let done = pass.run(Walk::new(root).at_most(ENTRIES_MAX).strict(quiescent));
@@ -201,6 +217,7 @@ impl Pass<'_> {
                 Step::End => self.end_directory(&walk)?,
             }
         }
+        self.clones.as_mut().map_or(Ok(()), Destination::settle)?;
         self.frame(&Frame::Control(Control::End))?;
         self.flush().map(|()| self.done)
     }
@@ -212,7 +229,10 @@ impl Pass<'_> {
         let gone: Vec<_> = self.before.extract_if(entries, |_, _| true).collect();
         gone.into_iter().try_for_each(|((_, name), _)| {
             let path = walk.archive_path(&self.prefix, &name)?;
-            self.frame(&Frame::Control(Control::Gone { path }))
+            match &mut self.clones {
+                Some(clones) => clones.remove(&path),
+                None => self.frame(&Frame::Control(Control::Gone { path })),
+            }
         })
     }
 
@@ -224,38 +244,56 @@ impl Pass<'_> {
             return Ok(());
         }
         let path = walk.archive_path(&self.prefix, name)?;
+        let mut stamp = stamp_of(stat);
+        let is_keepalive = (self.done.entries + 1).is_multiple_of(KEEPALIVE_ENTRIES);
+        let is_unchanged = self.is_old(stamp.1)
+            && (self.before.get(&key))
+                .is_some_and(|(at, it)| *at == stamp && !matches!(it, Remote::Other));
+        // The last pass must name each volume, and a long path continues the one before it.
+        let is_skipped =
+            is_unchanged && !is_keepalive && walk.depth() > 0 && path.len() <= PARENT_BYTES_MAX;
         let remote = match kind {
             FileType::Directory => {
                 walk.enter(name)?;
                 self.sender.directories += 1;
                 let number = match self.before.get(&key) {
-                    Some(Remote::Directory { number }) => *number,
+                    Some((_, Remote::Directory { number })) => *number,
                     _ => self.sender.directories,
                 };
                 self.parents.push(number);
-                self.send_entry(&path, Kind::Dir, stat, Some(walk.dir()?))?;
+                if !is_skipped {
+                    // Another directory may have taken the name since the walk saw it.
+                    let stat = rustix::fs::fstat(walk.dir()?)?;
+                    self.send_entry(&path, Kind::Dir, &stat, Some(walk.dir()?))?;
+                    stamp = stamp_of(&stat);
+                }
                 Remote::Directory { number }
+            }
+            _ if is_skipped && self.links.earlier(stat, &path)?.is_none() => {
+                self.before.remove(&key).map_or(Remote::Other, |(_, remote)| remote)
             }
             FileType::RegularFile => {
                 let (file, stat) = walk.open_file(name)?;
-                let before = self.before.remove(&key);
-                self.file(&file, &stat, &path, before)?
+                let is_unchanged = is_unchanged && stamp_of(&stat) == stamp;
+                let before = self.before.remove(&key).map(|(_, remote)| remote);
+                stamp = stamp_of(&stat);
+                self.file(&file, &stat, &path, before, is_unchanged)?
             }
             FileType::Symlink => {
                 self.send_entry(&path, Kind::Symlink { to: walk.read_link(name)? }, stat, None)?;
-                Remote::Other
+                Remote::Whole
             }
             FileType::Fifo => {
                 self.send_entry(&path, Kind::Fifo, stat, None)?;
-                Remote::Other
+                Remote::Whole
             }
             // Sockets are recreated by their listeners, and containers have their own device nodes.
             _ => return Ok(()),
         };
         self.before.remove(&key);
-        self.sender.sent.insert(key, remote);
+        self.sender.sent.insert(key, (stamp, remote));
         self.done.entries += 1;
-        Ok(())
+        if is_keepalive { self.flush() } else { Ok(()) }
     }
 
     fn send_entry(
@@ -282,6 +320,11 @@ impl Pass<'_> {
             entry.gid = ids.inside(entry.gid).unwrap_or(0);
             entry.attributes = entry.attributes.into_iter().filter_map(of_volume).collect();
         }
+        if let Some(clones) = &mut self.clones {
+            let Some((new, original)) = clones.make(entry)?.zip(fd) else { return Ok(()) };
+            rustix::fs::ioctl_ficlone(&new.file, original)?;
+            return new.finish();
+        }
         // The previous entry was this one's directory, or was in it.
         let control = match fstree::split(path).0.len() {
             0..=PARENT_BYTES_MAX => Control::Entry(entry),
@@ -299,29 +342,37 @@ impl Pass<'_> {
         stat: &Stat,
         path: &[u8],
         before: Option<Remote>,
+        is_unchanged: bool,
     ) -> io::Result<Remote> {
         if let Some(to) = self.links.earlier(stat, path)? {
             return self.send_entry(path, Kind::Link { to }, stat, None).map(|()| Remote::Other);
         }
+        if self.clones.is_some() {
+            let empty = Kind::File { bytes: 0, fresh: true };
+            return self.send_entry(path, empty, stat, Some(file.as_fd())).map(|()| Remote::Whole);
+        }
         let bytes = u64::try_from(stat.st_size).unwrap_or(0);
-        let changed = (stat.st_ctime, stat.st_ctime_nsec as i64);
-        // Always resend a hard-linked file: the receiver may have one of its names as a separate
-        // file.
-        let linked = stat.st_nlink > 1;
-        let (old, same) = match before {
-            Some(Remote::File { blocks, inode, changed: at }) if !linked => {
-                (Some(blocks), inode == stat.st_ino && at == changed && self.is_old(changed))
+        // A hard-linked file is never patched: the receiver may have other names for it.
+        let is_linked = stat.st_nlink > 1;
+        let old = match before {
+            Some(before) if is_unchanged => {
+                let kind = Kind::File { bytes, fresh: false };
+                return self.send_entry(path, kind, stat, Some(file.as_fd())).map(|()| before);
             }
-            _ => (None, false),
+            Some(Remote::File { blocks }) if !is_linked => Some(blocks),
+            _ => None,
         };
-        let kind = Kind::File { bytes, fresh: old.is_none() };
-        self.send_entry(path, kind, stat, Some(file.as_fd()))?;
-        let blocks = match same || self.sender.metadata_only {
-            true => old,
-            false => self.blocks(file, bytes, &old.unwrap_or_default())?,
-        };
-        let remote = |blocks| Remote::File { blocks, inode: stat.st_ino, changed };
-        Ok(blocks.filter(|_| !linked).map_or(Remote::Other, remote))
+        self.send_entry(
+            path,
+            Kind::File { bytes, fresh: old.is_none() },
+            stat,
+            Some(file.as_fd()),
+        )?;
+        Ok(match self.blocks(file, bytes, &old.unwrap_or_default())? {
+            None => Remote::Other,
+            Some(_) if is_linked => Remote::Whole,
+            Some(blocks) => Remote::File { blocks },
+        })
     }
 
     /// Whether a change at this ctime was covered by the previous pass.
@@ -388,6 +439,10 @@ fn of_volume((name, mut value): (Vec<u8>, Vec<u8>)) -> Option<(Vec<u8>, Vec<u8>)
         value[3] = 2;
     }
     Some((name, value))
+}
+
+fn stamp_of(stat: &Stat) -> Stamp {
+    (stat.st_ino, (stat.st_ctime, stat.st_ctime_nsec as i64))
 }
 
 fn hash(bytes: &[u8]) -> Hash {

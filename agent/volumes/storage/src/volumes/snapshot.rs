@@ -1,21 +1,17 @@
-//! Crash-consistent snapshots of volumes in use: the pods that write there are frozen while the
-//! files are reflinked (`FICLONE`). This needs btrfs, XFS or the like. On other file systems a
-//! [`Draft`] makes one by copying.
+//! Crash-consistent snapshots of volumes in use. A [`Draft`] copies the files, with reflinks
+//! (`FICLONE`) where it can, and freezes the pods that write there for its last pass.
 
-mod copy;
+mod draft;
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use containers::cgroup;
 
-pub use self::copy::{Draft, SnapshotError};
-use super::directory::pipe;
-use super::receive::share;
-use super::send::Sender;
+pub use self::draft::{Draft, SnapshotError};
 use super::{DIR, discard};
 
 /// Below the directory of all volumes.
@@ -75,26 +71,6 @@ fn set_frozen(pod: &Path, frozen: bool) -> io::Result<()> {
 }
 
 impl Snapshot {
-    /// Snapshots the files in `home`, while the cgroups of all pods that write there are frozen.
-    ///
-    /// # Errors
-    /// The file system has no reflinks, or a pod does not freeze.
-    fn take(state: &Path, home: &Path, cgroups: &[PathBuf]) -> io::Result<Self> {
-        let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut snapshot = Self::empty(state)?;
-        // Sync before freezing, to keep the pause short.
-        let root = fs::File::open(home)?;
-        rustix::fs::syncfs(&root)?;
-        let began = Instant::now();
-        let frozen = FreezeGuard::new(cgroups)?;
-        failpoint::hit("frozen");
-        let receive = |stream| share(&snapshot.dir, stream, home);
-        pipe(&mut |sink| Sender::metadata_only().pass(home, true, sink), &receive)?;
-        drop(frozen);
-        snapshot.pause = began.elapsed();
-        Ok(snapshot)
-    }
-
     /// The caller holds [`ONE_AT_A_TIME`].
     fn empty(state: &Path) -> io::Result<Self> {
         let all = state.join(DIR).join(SNAPSHOTS);
@@ -166,7 +142,8 @@ mod tests {
         let cgroups = [idle.clone(), cgroup.clone(), cgroup.with_extension("ended")];
         let mut last = 0;
         for _ in 0..50 {
-            let snapshot = Snapshot::take(&disk.dir, &home, &cgroups).unwrap();
+            let draft = Draft::prepare(&disk.dir, &home, None).unwrap();
+            let snapshot = draft.finish(&cgroups).unwrap();
             let read = |name: &str| number(snapshot.dir().join("data").join(name));
             // One of them may have been cut to nothing at that moment, as after a power cut.
             if let (Some(a), Some(b)) = (read("a"), read("b")) {

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
 use client::types::{BackupItem, BackupSnapshot};
-use records::backup::{BackupSettings, FLOCK, owner_of};
+use records::backup::{self, BackupSettings, FLOCK, owner_of};
 use sched::spec::units::show_duration;
 
 use crate::cli::{self, BackupAction, spellings};
+use crate::ops::backup::password;
 use crate::ops::backup::repository::Options;
 use crate::ops::backup::schedule::{self, Changes, Choice};
 use crate::ops::context::Context;
@@ -26,6 +27,8 @@ const ITEM_COLUMNS: &[Column<BackupItem>] = &[
     column("STATE", |item| item.state.clone()),
     column("LAST GOOD", |item| ago(item.good_ms)),
     column("FROM", |item| item.method.clone()),
+    column("VERIFIED", |item| ago(item.verified_ms)),
+    wide("TESTED", |item| ago(item.tested_ms)),
     wide("ADDED", |item| output::bytes(item.added_bytes)),
     wide("SNAPSHOT", |item| short(&item.snapshot)),
     column("NOTE", note),
@@ -37,6 +40,7 @@ const SNAPSHOT_COLUMNS: &[Column<BackupSnapshot>] = &[
     column("SIZE", |snapshot| output::bytes(snapshot.bytes)),
     column("FROM", |snapshot| snapshot.method.clone()),
     column("VOLUMES", |snapshot| snapshot.volumes.join(" ")),
+    column("NOTE", |snapshot| if snapshot.partial { "partial".into() } else { String::new() }),
 ];
 
 /// An item as commands take it.
@@ -47,7 +51,7 @@ fn name(item: &str) -> String {
     })
 }
 
-fn short(id: &str) -> String {
+pub(super) fn short(id: &str) -> String {
     id.chars().take(SHORT_ID).collect()
 }
 
@@ -57,7 +61,10 @@ fn ago(at_ms: u64) -> String {
 
 fn note(item: &BackupItem) -> String {
     match item.node.as_str() {
-        "" => "no node has its current files; see `quelea volume ls`".into(),
+        "" => format!(
+            "no node has its current files; see `quelea backup restore {} --list`",
+            name(&item.item)
+        ),
         node if !item.node_alive => format!("{node} is down"),
         _ => item.error.clone(),
     }
@@ -86,7 +93,7 @@ fn options(args: &cli::RepositoryOptions) -> Options {
     }
 }
 
-fn moment(text: Option<&str>) -> Result<Option<String>> {
+pub(super) fn moment(text: Option<&str>) -> Result<Option<String>> {
     let moment = text.map(|text| spellings::moment(text, setup::host::wall_ms())).transpose();
     moment.map_err(|error| anyhow!("{}", error.to_string().replacen("--since", "--at", 1)))
 }
@@ -133,7 +140,18 @@ pub(super) async fn run(context: &Context, format: Format, action: &BackupAction
             let name = owner.to_string();
             output::print_result(format, &name, &format!("{name} {effect}"), &settings)
         }
-        BackupAction::Restore(args) => restore(context, format, args).await,
+        BackupAction::Restore(args) => super::restore::run(context, format, args).await,
+        BackupAction::Test(args) => super::restore::test(context, format, args).await,
+        BackupAction::Verify => {
+            report(context, format, schedule::request(context, Some(backup::VERIFY)).await?).await
+        }
+        BackupAction::Repair => repair(context, format).await,
+        BackupAction::Password { new_password_file } => {
+            let settings = password::change(context, new_password_file).await?;
+            let message =
+                "only the new password opens the repository; keep it outside the flock too";
+            output::print_result(format, &settings.repository, message, &settings)
+        }
         BackupAction::Recover(args) => {
             let request = recover::Request {
                 repository: args.repository.clone(),
@@ -158,6 +176,7 @@ pub(super) async fn run(context: &Context, format: Format, action: &BackupAction
 async fn list(context: &Context, format: Format) -> Result<()> {
     let mut backups = schedule::overview(context).await?;
     backups.items.retain(|it| owner_of(&it.item).is_none_or(|it| context.lists(&it.namespace)));
+    from_backup::add_unreported(context, &mut backups.items).await;
     if !backups.enabled {
         context.note("scheduled backups are off; see `quelea backup enable --help`");
     } else if let Ok(settings) = schedule::settings(context).await {
@@ -170,11 +189,43 @@ async fn list(context: &Context, format: Format) -> Result<()> {
 }
 
 async fn now(context: &Context, format: Format, detach: bool) -> Result<()> {
-    let request = schedule::request(context).await?;
+    let request = schedule::request(context, None).await?;
     if detach {
         context.note("the backup has begun: see `quelea backup ls`");
         return Ok(());
     }
+    report(context, format, request).await
+}
+
+/// The backups of the second round upload again what the first one has found missing.
+async fn repair(context: &Context, format: Format) -> Result<()> {
+    context.note("reading all data in the repository");
+    let request = schedule::request(context, Some(backup::REPAIR_INDEX)).await?;
+    if schedule::wait(context, request).await?.last().is_none_or(|it| it.state != "damaged") {
+        return report(context, format, request).await;
+    }
+    context.note("replacing the damaged data from the volumes");
+    let request = schedule::request(context, Some(backup::REPAIR_SNAPSHOTS)).await?;
+    let is_damaged = schedule::wait(context, request).await?.iter().any(|it| it.state == "damaged");
+    schedule::end_work(context).await?;
+    ensure!(
+        !is_damaged,
+        "the repository is still damaged. Check its storage, and start a new one with `quelea backup \
+         enable REPOSITORY`; keep this one, since restic can restore what is intact"
+    );
+    for it in from_backup::all_snapshots(context).await?.iter().filter(|it| it.partial) {
+        context.note(format!(
+            "backup {} of {} from {} is partial",
+            short(&it.id),
+            name(&it.item),
+            it.time
+        ));
+    }
+    report(context, format, request).await
+}
+
+/// Waits for the round of a request, and prints its result.
+async fn report(context: &Context, format: Format, request: u64) -> Result<()> {
     let items = schedule::wait(context, request).await?;
     output::list(format, &items, ITEM_COLUMNS, |item| name(&item.item))?;
     let has_failed = |item: &&BackupItem| {
@@ -184,26 +235,4 @@ async fn now(context: &Context, format: Format, detach: bool) -> Result<()> {
     let failed = Vec::from_iter(failed.map(|item| format!("{}: {}", name(&item.item), note(item))));
     ensure!(failed.is_empty(), "the backup is incomplete:\n{}", failed.join("\n"));
     Ok(())
-}
-
-async fn restore(context: &Context, format: Format, args: &cli::RestoreBackup) -> Result<()> {
-    let source = target::parse(&args.source)?;
-    let qualified = |name: &String| match name.contains('/') {
-        true => target::parse_name(name),
-        false => target::parse_name(&format!("{}/{name}", source.namespace)),
-    };
-    let request = from_backup::Request {
-        new_name: args.new_name.as_ref().map(qualified).transpose()?,
-        at: moment(args.at.as_deref())?,
-        snapshot: args.snapshot.clone(),
-        volume: args.volume.clone(),
-        node: args.on.clone(),
-        overwrite: args.overwrite,
-        source,
-    };
-    let done = from_backup::restore(context, &request).await?;
-    let (id, time) = (short(&done.snapshot.id), &done.snapshot.time);
-    let message =
-        format!("{} is restored on {} from backup {id} of {time}", done.volume, done.node);
-    output::print_result(format, &done.volume, &message, &done)
 }

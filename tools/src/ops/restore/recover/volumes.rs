@@ -4,9 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result};
 use client::types::{BackupSnapshot, CreateVolume, Volume};
-use client::{full, routes};
 use gossip::Record;
-use hyper::Method;
 use records::Submission;
 use records::backup::{self, FlockState, item_of};
 use sched::volume::VolumeRecord;
@@ -14,10 +12,13 @@ use sched::{Owner, Spec};
 
 use super::super::volumes::users;
 use super::Summary;
-use crate::ops::backup::{named_volumes, schedule};
+use crate::ops::backup::{named_volumes, repository, schedule};
 use crate::ops::context::Context;
 use crate::ops::deploy::volumes::planned_apps;
-use crate::ops::volumes::from_backup::{latest, restore_on, restore_on_network, wanted};
+use crate::ops::volumes::from_backup::{
+    before_loss, lacking, latest, restore_on, restore_on_network, wanted,
+};
+use crate::ops::volumes::placement::Capacity;
 use crate::ops::volumes::{self, named, network};
 use crate::text;
 
@@ -35,6 +36,7 @@ struct Progress<'a> {
     /// The items that the old flock left out on purpose.
     skipped: BTreeSet<String>,
     failures: Vec<String>,
+    capacity: Capacity,
     summary: &'a mut Summary,
 }
 
@@ -52,10 +54,15 @@ impl Volumes<'_> {
         let live = found.into_iter().filter(|volume| volume.live);
         let present = live.map(|volume| (volumes::owner(&volume), volume)).collect();
         let skipped = schedule::settings(self.context).await?.skip;
-        let mut progress = Progress { present, skipped, failures: Vec::new(), summary };
         let apps = Vec::from_iter(pending.values().cloned());
+        let capacity = self.create_together(records, &apps, &skipped).await?;
+        let mut progress = Progress { present, skipped, failures: Vec::new(), capacity, summary };
         for (owner, record) in named_volumes(records) {
-            if let Some(reason) = self.restore_named(&owner, record, &apps, &mut progress).await? {
+            let failure = self.restore_named(&owner, record, &apps, &mut progress).await?;
+            let doubt = || {
+                self.doubt(&owner, None).filter(|_| !progress.skipped.contains(&item_of(&owner)))
+            };
+            if let Some(reason) = failure.or_else(doubt) {
                 users(&apps, &owner).iter().for_each(|app| progress.summary.stop(app, &reason));
                 self.context.note(reason);
             }
@@ -66,6 +73,54 @@ impl Volumes<'_> {
             }
         }
         Ok(progress.failures)
+    }
+
+    /// Placed one by one, the volumes would all go to the node that has the most room now. Returns
+    /// what their apps leave of the nodes.
+    async fn create_together(
+        &self,
+        records: &[Record],
+        apps: &[Submission],
+        skipped: &BTreeSet<String>,
+    ) -> Result<Capacity> {
+        let (context, mut requests) = (self.context, Vec::new());
+        for (owner, record) in named_volumes(records) {
+            let is_skipped = skipped.contains(&item_of(&owner));
+            if record.kind() != sched::volume::Kind::Network
+                && (is_skipped || self.snapshot(&owner).is_some())
+                && named::record(context, &owner).await?.is_none()
+            {
+                requests.push(request(&owner, record, if is_skipped { apps } else { &[] }));
+            }
+        }
+        // Each is requested again, and reports its own error then.
+        let _ = named::ensure(context, &requests, &planned_apps(apps)).await;
+        let (mut capacity, volumes) = (Capacity::read(context).await?, named::list(context).await?);
+        for spec in apps.iter().filter(|app| !app.stopped).filter_map(|app| app.spec().ok()) {
+            let first =
+                spec.disk_volumes().next().filter(|_| !spec.has_data()).map(|(owner, _)| owner);
+            let volume = volumes.iter().find(|it| Some(named::owner_of(it)) == first);
+            if let Some(node) = volume.and_then(|it| it.node.as_ref()) {
+                (0..spec.replicas).for_each(|_| _ = capacity.reserve(node, &spec));
+            }
+        }
+        Ok(capacity)
+    }
+
+    /// Why an operator has to look at restored volumes before their app starts.
+    fn doubt(&self, owner: &Owner, spec: Option<&Spec>) -> Option<String> {
+        let snapshot = self.snapshot(owner)?;
+        let list = format!("`quelea backup restore {owner} --list` shows the earlier backups");
+        let own =
+            self.snapshots.iter().filter(|it| it.item == snapshot.item && it.time <= snapshot.time);
+        if before_loss(&Vec::from_iter(own.cloned())).is_some() {
+            self.context.note(format!("{owner} had lately started again without its data; {list}"));
+        }
+        let flaw = match lacking(spec, &snapshot.volumes).pop() {
+            Some(name) => format!("lacks the volume {name}, which would start empty"),
+            None => snapshot.partial.then(|| "is partial".to_owned())?,
+        };
+        Some(format!("the backup of {owner} {flaw}; {list}, and `quelea start` accepts this one"))
     }
 
     fn snapshot(&self, owner: &Owner) -> Option<&BackupSnapshot> {
@@ -96,16 +151,7 @@ impl Volumes<'_> {
         if snapshot.is_none() && !progress.skipped.contains(&item_of(owner)) {
             return Ok(Some(no_backup(owner, "")));
         }
-        let create = CreateVolume {
-            replicas: is_replicated.then_some(2),
-            size_bytes: record.size_bytes,
-            class: record.class,
-            retain_ms: record.retain_ms,
-            fill_for: if snapshot.is_none() { users(apps, owner) } else { Vec::new() },
-            ..CreateVolume::default()
-        };
-        let share_with = record.shared_with;
-        let request = named::Request { owner: owner.clone(), create, node: None, share_with };
+        let request = request(owner, record, if snapshot.is_none() { apps } else { &[] });
         let restored = async {
             let outcome = named::ensure(context, &[request], &planned_apps(apps)).await?.pop();
             let node = outcome.context("it was not created")?.node;
@@ -197,9 +243,13 @@ impl Volumes<'_> {
         let later = (0..spec.replicas).map(|slot| Owner::replica(&spec.namespace, &spec.app, slot));
         let replicas =
             BTreeSet::from_iter(listed.chain(later.filter(|r| self.snapshot(r).is_some())));
-        let mut free = self.planned_nodes(app).await?;
-        let any = free.first().cloned();
+        let mut free = progress.capacity.place(self.context, app, spec).await?;
+        let runner = repository::runners(self.context).await?.into_iter().next();
+        let any = free.first().cloned().or(runner.map(|(node, _)| node));
         for owner in &replicas {
+            if !progress.skipped.contains(&item_of(owner)) && owner.slot < spec.replicas {
+                self.doubt(owner, Some(spec)).inspect(|reason| progress.summary.stop(name, reason));
+            }
             let Some(volume) = progress.present.get(owner) else { continue };
             app.files.insert(owner.slot, (volume.epoch, volume.node.clone()));
             if let Some(index) = free.iter().position(|node| *node == volume.node) {
@@ -235,23 +285,24 @@ impl Volumes<'_> {
                 }
             }
         }
+        for (_, (_, node)) in app.files.range(..spec.replicas).filter(|_| !app.stopped) {
+            progress.capacity.reserve(node, spec);
+        }
         Ok(())
     }
+}
 
-    /// The nodes on which the scheduler would start an app's replicas, one entry for each.
-    async fn planned_nodes(&self, app: &Submission) -> Result<Vec<String>> {
-        let body = full(Submission { stopped: false, ..app.clone() }.to_body()?);
-        let plan: sched::Plan =
-            self.context.endpoint.json(Method::POST, &routes::plan(), body).await?;
-        let each = |(node, count): (String, u32)| std::iter::repeat_n(node, count as usize);
-        let mut nodes = Vec::from_iter(plan.start.into_iter().flat_map(each));
-        if nodes.is_empty() && plan.pending == 0 {
-            // It is scaled to zero.
-            let runners = crate::ops::backup::repository::runners(self.context).await?;
-            nodes.extend(runners.into_iter().take(1).map(|(node, _)| node));
-        }
-        Ok(nodes)
-    }
+/// The request for a volume on disks, which the images of `apps` may fill.
+fn request(owner: &Owner, record: VolumeRecord, apps: &[Submission]) -> named::Request {
+    let create = CreateVolume {
+        replicas: record.is_replicated().then_some(2),
+        size_bytes: record.size_bytes,
+        class: record.class,
+        retain_ms: record.retain_ms,
+        fill_for: users(apps, owner),
+        ..CreateVolume::default()
+    };
+    named::Request { owner: owner.clone(), create, node: None, share_with: record.shared_with }
 }
 
 fn no_backup(owner: &Owner, options: &str) -> String {

@@ -220,6 +220,7 @@ pub(super) const ROWS: &[Row] = &[
     },
     Row {
         names: "NodeVolumes TestClass FlockSnapshots InspectRepository DownloadBackup \
+                RepositoryKeys \
                 Failover Rebalance MovePod Availability Power Retry Console Adopt Upgrade \
                 MachineDetail MachineOrder Rack SetRack Keys RotateKeys Strangers \
                 RelayToStranger Netboot NetbootConnection",
@@ -233,7 +234,7 @@ pub(super) const ROWS: &[Row] = &[
         probes: &[Forbidden],
     },
     Row {
-        names: "Apps Pods Volumes Backups BackupObstacles Namespaces Nodes Node Status \
+        names: "Apps Pods Volumes Backups BackupObstacles AllSnapshots Namespaces Nodes Node Status \
                 NetFlows Sites Ingress Events NamespaceEvents Timeline Alerts AuditLog Usage \
                 History Metrics",
         rule: "the answer leaves that namespace out",

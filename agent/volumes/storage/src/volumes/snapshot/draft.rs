@@ -1,5 +1,5 @@
-//! Snapshots without reflinks: the files are copied while the pods run, and what has
-//! changed since is copied while they are frozen.
+//! The passes of a snapshot: the files are copied while the pods run, and what has changed since
+//! is copied while they are frozen.
 
 use std::fs;
 use std::io;
@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
+use super::super::send::Sender;
 use super::super::source::{Directory, Source, Stream};
 use super::super::{DIR, disk_usage};
 use super::{FreezeGuard, ONE_AT_A_TIME, SNAPSHOTS, Snapshot, can_share};
@@ -26,8 +27,7 @@ pub enum SnapshotError {
     #[error("there are no reflinks, and no room for a temporary copy: {0}")]
     NoRoom(reserve::Shortage),
     #[error(
-        "there are no reflinks, and copying the latest changes would pause the pods for more \
-         than {} s",
+        "finding and copying the latest changes would pause the pods for more than {} s",
         PAUSE_MAX.as_secs()
     )]
     TooBusy,
@@ -36,16 +36,15 @@ pub enum SnapshotError {
 }
 
 /// A copy of files that may have changed while they were read. It is deleted when dropped.
-pub struct Draft(Method);
-
-enum Method {
-    /// A disk with reflinks needs no preparation.
-    Reflinks {
-        state: PathBuf,
-        home: PathBuf,
-    },
-    Copy(Snapshot, Box<dyn Source>),
+pub struct Draft {
+    snapshot: Snapshot,
+    copy: CopyPass,
+    /// What the last pass can be expected to take.
+    shortest_pass: Duration,
 }
+
+/// Applies one pass to a directory.
+type CopyPass = Box<dyn FnMut(Stream, &Path) -> io::Result<()> + Send>;
 
 impl Draft {
     /// Checks that a snapshot of one or all volumes in `home` is possible now. Returns whether it
@@ -74,10 +73,17 @@ impl Draft {
     /// # Errors
     /// As [`Self::check`].
     pub fn prepare(state: &Path, home: &Path, only: Option<&str>) -> Result<Self, SnapshotError> {
-        match Self::check(state, home, only)? {
-            true => Ok(Self(Method::Reflinks { state: state.to_owned(), home: home.to_owned() })),
-            false => Self::of(state, Box::new(Directory::new(home, only)), true),
+        if !Self::check(state, home, only)? {
+            return Self::of(state, Box::new(Directory::new(home, only)), true);
         }
+        let (home, mut sender) = (home.to_owned(), Sender::of(only.map(Into::into)));
+        let clone = move |pass, to: &Path| {
+            if pass == Stream::LastPass {
+                sender.prepare_last_pass(false);
+            }
+            sender.clone_pass(&home, pass == Stream::LastPass, to)
+        };
+        Self::after(state, Box::new(clone), PASSES_MAX)
     }
 
     /// The same for any source; the caller has checked the disk space. Unless the times of its
@@ -90,17 +96,24 @@ impl Draft {
         mut source: Box<dyn Source>,
         show_changes: bool,
     ) -> Result<Self, SnapshotError> {
+        let copy = move |pass, to: &Path| source.copy_into(pass, to).map(drop);
+        Self::after(state, Box::new(copy), if show_changes { PASSES_MAX } else { 0 })
+    }
+
+    fn after(state: &Path, mut copy: CopyPass, passes_max: usize) -> Result<Self, SnapshotError> {
         let turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
         let snapshot = Snapshot::empty(state)?;
         drop(turn);
-        for _ in 0..if show_changes { PASSES_MAX } else { 0 } {
+        let mut passes = Vec::new();
+        for _ in 0..passes_max {
             let began = Instant::now();
-            source.copy_into(Stream::EarlyPass, &snapshot.dir)?;
+            copy(Stream::EarlyPass, &snapshot.dir)?;
+            passes.push(began.elapsed());
             if began.elapsed() < SHORT_PASS {
                 break;
             }
         }
-        Ok(Self(Method::Copy(snapshot, source)))
+        Ok(Self { snapshot, copy, shortest_pass: passes.into_iter().min().unwrap_or_default() })
     }
 
     /// Completes the snapshot while these cgroups are frozen.
@@ -108,10 +121,11 @@ impl Draft {
     /// # Errors
     /// [`SnapshotError::TooBusy`], a pod does not freeze, or the disk fails.
     pub fn finish(self, cgroups: &[PathBuf]) -> Result<Snapshot, SnapshotError> {
-        let (mut snapshot, mut source) = match self.0 {
-            Method::Reflinks { state, home } => return Ok(Snapshot::take(&state, &home, cgroups)?),
-            Method::Copy(snapshot, source) => (snapshot, source),
-        };
+        let Self { mut snapshot, mut copy, shortest_pass } = self;
+        // An early pass also syncs, and competes with the pods.
+        if shortest_pass > 3 * PAUSE_MAX && !cgroups.is_empty() {
+            return Err(SnapshotError::TooBusy);
+        }
         let turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
         let began = Instant::now();
         let frozen = FreezeGuard::new(cgroups)?;
@@ -120,8 +134,8 @@ impl Draft {
         let (done, ended) = mpsc::channel();
         let (passed, pause) = std::thread::scope(|scope| {
             let dir = &snapshot.dir;
-            scope.spawn(move || done.send(source.copy_into(Stream::LastPass, dir)));
-            let passed = ended.recv_timeout(limit);
+            scope.spawn(move || done.send(copy(Stream::LastPass, dir)));
+            let passed = ended.recv_timeout(limit.saturating_sub(began.elapsed()));
             drop((frozen, turn));
             (passed, began.elapsed())
         });
@@ -143,6 +157,42 @@ mod tests {
         file = open(sys.argv[1], 'r+b')\n\
         pages = mmap.mmap(file.fileno(), 0)\n\
         for line in sys.stdin:\n pages[:1] = line[:1].encode()\n print(flush=True)\n";
+
+    /// Unchanged entries keep their inodes and ctimes in the copy, so no pass has touched them.
+    #[test]
+    fn the_pause_copies_only_what_has_changed() {
+        if !rustix::process::geteuid().is_root() {
+            return skip::because("the_pause_copies_only_what_has_changed", "needs root");
+        }
+        let sh = |dir: &Path, script: &str| {
+            let output =
+                Command::new("sh").args(["-ec", script]).current_dir(dir).output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+            String::from_utf8(output.stdout).unwrap()
+        };
+        let fill =
+            "mkdir -p home/data; cd home/data; mkdir same one two z; echo 1 >one/f; echo 2 >two/f
+            echo a >same/file; ln -s file same/link; echo b >mode; echo c >gone; echo d >text
+            echo e >linked; ln linked z/linked; echo f >pair; ln pair twin";
+        let change = "mv one t; mv two one; mv t two; chmod 600 mode; rm gone twin; mv z a
+            cp -p text old; echo D >text; touch -r old text; echo g >twin";
+        let listing = "find . -printf '%p %m %n %l %T@\\n' | sort; grep -r . | sort";
+        let (xfs, plain) = (scratch::Xfs::new("draft"), scratch::temp_dir("draft-changes"));
+        for state in [&xfs.dir, &plain] {
+            sh(state, fill);
+        }
+        std::thread::sleep(Duration::from_millis(2100));
+        for state in [&xfs.dir, &plain] {
+            let draft = Draft::prepare(state, &state.join("home"), None).unwrap();
+            let (data, copy) = (state.join("home/data"), draft.snapshot.dir.join("data"));
+            let stamps = || sh(&copy, "find same -printf '%i %C@ '; sleep 0.02");
+            let before = stamps();
+            sh(&data, change);
+            let _snapshot = draft.finish(&[]).unwrap();
+            assert_eq!((sh(&copy, listing), stamps()), (sh(&data, listing), before), "{state:?}");
+        }
+        fs::remove_dir_all(plain).unwrap();
+    }
 
     /// A write to a page that is dirty already changes no timestamp.
     #[test]

@@ -1,0 +1,200 @@
+//! The day on which backups are needed: lost nodes, damage, broken dumps and recoveries.
+
+use serde_json::Value;
+
+use super::fixtures::{backup, backup_ok, exec, flock, run_files, sh};
+use super::{RESTIC_TIMEOUT, item};
+use crate::support::{Flock, within};
+
+/// A directory for a repository, which outlives the flocks that use it.
+struct Store(Flock);
+
+impl Store {
+    fn new(test: &str) -> Self {
+        Self(Flock::named(&format!("{test}-store")))
+    }
+
+    fn flock(&self, test: &str, nodes: u8) -> Flock {
+        flock(test, nodes, Some(&self.0.dir))
+    }
+
+    fn path(&self) -> String {
+        self.0.path("repository")
+    }
+
+    fn enable(&self, flock: &Flock, keep: u32) {
+        backup_ok(flock, &format!("enable {} --image restic --keep last={keep}", self.path()));
+        super::await_backup(flock);
+        within(RESTIC_TIMEOUT, "the repository is checked", || {
+            item(flock, "retention")["state"] == "ok"
+        });
+    }
+}
+
+#[track_caller]
+fn fails(flock: &Flock, args: &str, words: &str) -> String {
+    let said = backup(flock, args, &[]);
+    assert!(said.code == 1 && said.err.contains(words), "{args}: {said:?}");
+    said.err
+}
+
+/// Runs the first command in a message that restores something.
+fn follow_advice(flock: &Flock, text: &str) {
+    let mut commands = text.split('`').filter_map(|it| it.strip_prefix("quelea backup "));
+    backup_ok(flock, commands.find(|it| it.contains("--from")).expect(text));
+}
+
+/// Deploys `shop/NAME`, which mounts the local volumes `data` and `dump`.
+fn run_database(flock: &Flock, name: &str, dump: &str, container: &str) {
+    let spec = format!(
+        "app = 'shop/{name}'\ndrain = '0s'\nupdate = {{ watch = '0s' }}\n\
+         [[volume]]\nname = 'data'\nkind = 'local'\n[[volume]]\nname = 'dump'\nkind = 'local'\n{dump}\n\
+         [[container]]\nname = 'c'\nimage = 'restic'\ncommand = ['sleep', '9999']\ninit = true\n\
+         mounts = [{{ volume = 'data', path = '/data' }}, {{ volume = 'dump', path = '/dump' }}]\n{container}"
+    );
+    flock.ok(&["run", &flock.file("db.toml", &spec), "--timeout", "60"]);
+}
+
+#[test]
+fn the_advice_after_a_loss_brings_the_data_back() {
+    let store = Store::new("advice");
+    let flock = store.flock("advice", 3);
+    let others = |verb| ["n1", "n2"].map(|node| flock.ok(&[verb, node]));
+    others("cordon");
+    run_files(&flock, "shop", "");
+    run_database(&flock, "db", "", "");
+    others("uncordon");
+    exec(&flock, "shop/web.0", "echo photos >/files/table");
+    exec(&flock, "shop/db.0", "echo orders >/data/table");
+    store.enable(&flock, 1);
+    flock.ok(&["dev", "kill", "n3"]);
+    within(RESTIC_TIMEOUT, "n3 is dead", || flock.ok(&["nodes"]).contains("dead"));
+    flock.ok(&["forget", "n3"]);
+    assert_ne!(item(&flock, "shop/db.0")["good_ms"], 0);
+    follow_advice(&flock, &flock.ok(&["why", "shop/db"]));
+    assert_eq!(exec(&flock, "shop/db.0", "cat /data/table"), "orders\n");
+
+    flock.ok(&["volume", "abandon", "shop/files"]);
+    let initialise =
+        ["exec", "shop/web.0", "--", "/bin/sh", "-c", "echo nothing yet >/files/table"];
+    within(RESTIC_TIMEOUT, "it starts empty", || flock.say(&initialise).code == 0);
+    backup_ok(&flock, "now");
+    follow_advice(&flock, &fails(&flock, "restore shop/ --from latest", "without its data"));
+    assert_eq!(exec(&flock, "shop/web.0", "cat /files/table"), "photos\n");
+
+    let sources = flock.json(&["backup", "restore", "shop/files", "--list"]);
+    let replaced =
+        sources.as_array().unwrap().iter().find(|it| it["kind"] == "superseded").unwrap();
+    backup_ok(&flock, &format!("restore shop/files --from {}", replaced["id"].as_str().unwrap()));
+    assert_eq!(exec(&flock, "shop/web.0", "cat /files/table"), "nothing yet\n");
+}
+
+#[test]
+fn damage_is_found_and_repaired_and_backups_are_tested() {
+    let store = Store::new("damage");
+    let (flock, repository) = (store.flock("damage", 1), store.path());
+    run_files(&flock, "shop", "");
+    let sum = exec(
+        &flock,
+        "shop/web.0",
+        "cd /files; head -c 2100000 /dev/urandom >photo; sha256sum photo >sum; cat sum",
+    );
+    store.enable(&flock, 9);
+    assert_ne!(item(&flock, "shop/files")["verified_ms"], 0);
+    let pack = format!("$(find {repository}/data -size +2000k -size -2200k)");
+    sh(&flock, &format!("echo rot | dd of={pack} bs=1 seek=9999 conv=notrunc"));
+    fails(&flock, "verify", "quelea backup repair");
+    assert_eq!(item(&flock, "shop/files")["state"], "damaged");
+    assert!(flock.ok(&["alerts"]).contains("quelea backup repair"));
+    fails(&flock, "restore shop/files --from latest", "nothing was restored");
+    backup_ok(&flock, "repair");
+
+    backup_ok(&flock, &format!("password --new-password-file {}", flock.file("new", "changed\n")));
+    sh(
+        &flock,
+        &format!("restic -r {repository} -p new cat config; ! restic -r {repository} cat config"),
+    );
+    let check =
+        |script| flock.say(&["backup", "test", "shop/files", "--", "/bin/sh", "-ec", script]);
+    assert!(check("rm /files/photo; exit 7").err.contains("exit code 7"));
+    assert_eq!(item(&flock, "shop/files")["tested_ms"], 0);
+    assert_eq!(check("cd /files; sha256sum -c sum").code, 0);
+    assert_ne!(item(&flock, "shop/files")["tested_ms"], 0);
+    assert!(!flock.ok(&["volume", "ls"]).contains("backup-test"));
+
+    run_files(&flock, "staging", "");
+    fails(&flock, "restore shop --into staging --at 24h", "of that time or earlier");
+    backup_ok(&flock, "restore shop --into staging");
+    for pod in ["shop/web.0", "staging/web.0"] {
+        assert_eq!(exec(&flock, pod, "cd /files; sha256sum photo"), sum);
+    }
+}
+
+#[test]
+fn a_broken_dump_makes_a_partial_backup_which_empties_nothing() {
+    let store = Store::new("half-dump");
+    let flock = store.flock("half-dump", 1);
+    let dump = "copy = { every = '24h', run = ['sh', '-ec', 'echo begin >/dump/all; [ ! -e /data/fail ]; echo end >>/dump/all'] }";
+    run_database(&flock, "db", dump, "");
+    store.enable(&flock, 1);
+    exec(&flock, "shop/db.0", ": >/data/fail");
+    fails(&flock, "now", "shop/db.0");
+    flock.ok(&["stop", "shop/db"]);
+    fails(&flock, "now", "only data is saved");
+    assert_eq!(item(&flock, "shop/db.0")["state"], "partial");
+    fails(&flock, "restore shop/db.0", "is partial");
+    let all = flock.json(&["backup", "ls", "shop/db.0"]);
+    backup_ok(&flock, "disable");
+    flock.ok(&["start", "shop/db"]);
+    for source in ["latest", all[1]["id"].as_str().unwrap()] {
+        backup_ok(&flock, &format!("restore shop/db.0 --from {source}"));
+        assert_eq!(exec(&flock, "shop/db.0", "cat /dump/all"), "begin\nend\n");
+    }
+    drop(flock);
+
+    let new = store.flock("half-dump-new", 1);
+    let said = backup_ok(&new, &format!("recover {} --image restic", store.path())).err;
+    assert!(
+        said.contains("stays stopped: the backup of shop/db.0 lacks the volume dump"),
+        "{said}"
+    );
+    assert!(new.pods("n1", "shop/db").is_empty());
+}
+
+#[test]
+fn a_drill_restores_what_was_serving_where_it_fits() {
+    let store = Store::new("serving");
+    let old = store.flock("serving-old", 3);
+    let nodes = old.json(&["nodes"]);
+    let memory = nodes.get("nodes").unwrap_or(&nodes)[0]["memory_bytes"].as_u64().unwrap();
+    let memory = format!("memory = '{}Mi'\n", (memory >> 20) * 6 / 10);
+    run_files(&old, "shop", &memory);
+    for name in ["db", "queue"] {
+        run_database(&old, name, "", &memory);
+    }
+    let release = |version: u8| {
+        let text = format!(
+            "name: blog\nservices:\n  migrate: {{ image: restic, command: [sh, -c, '[ {version} = 1 ]'] }}\n  \
+             web: {{ image: restic, command: sleep 9999, init: true, environment: [V={version}], \
+             depends_on: {{ migrate: {{ condition: service_completed_successfully }} }} }}\n"
+        );
+        old.file("compose.yaml", &text)
+    };
+    old.ok(&["run", &release(1)]);
+    old.ok(&["run", &release(2), "--detach"]);
+    let has_failed = |apps: Value| apps["apps"][0]["phase"] == "failed";
+    within(RESTIC_TIMEOUT, "the migration fails", || has_failed(old.json(&["ps", "blog/migrate"])));
+    old.ok(&["monitor", "--webhook", "http://10.77.0.254:9/production"]);
+    store.enable(&old, 1);
+    backup_ok(&old, "disable");
+    let files = || sh(&old, &format!("find {} -printf '%p %C@\\n'", store.path()));
+    let (before, new) = (files(), store.flock("serving-new", 3));
+    let recover = format!("recover {} --image restic --timeout 90", store.path());
+    backup_ok(&new, &format!("{recover} --drill"));
+    assert_eq!(exec(&new, "blog/web.0", "echo $V"), "1\n");
+    assert!(!new.ok(&["monitor"]).contains("production"));
+    assert!(new.say(&["rollback", "blog"]).err.contains("no earlier revision"));
+    fails(&new, &format!("{recover} --drill --at 24h"), "has been recovered as of");
+    fails(&new, &recover, "began with --drill");
+    assert_eq!(files(), before);
+}
