@@ -89,6 +89,43 @@ fn a_renamed_database_runs_once_through_stops_starts_and_rollbacks() {
     shop.0.ok(&["rm", "--namespace", "shop", "--yes"]);
     shop.0.ok(&["run", &shop.file(&[("db", DATA)])]);
     assert_eq!(shop.results(), ["served"]);
+
+    shop.0.ok(&["run", &shop.file(&[("postgres", DATA)])]);
+    for verb in ["stop", "rollback", "start"] {
+        shop.0.ok(&[verb, "shop"]);
+    }
+    assert!(shop.runs("db") && !shop.runs("postgres"));
+    let crashing = shop.file(&[("store", &format!("{DATA}{CRASH}"))]);
+    shop.ends(3, &["run", &crashing, "--timeout", "20"], "undoing it");
+    assert!(shop.runs("db"));
+
+    shop.0.ok(&["volume", "create", "shop/spare"]);
+    let text = std::fs::read_to_string(shop.file(&[("db", DATA)])).unwrap();
+    shop.refuses(&shop.0.file("compose.yaml", &text.replace("data:", "spare:")), "new-volumes");
+}
+
+#[test]
+fn no_way_back_loses_a_secret_or_a_service() {
+    let shop = Shop::new("way-back");
+    shop.0.ok(&["run", &shop.file(&[("web", PASSWORD)])]);
+    shop.0.ok(&["run", &shop.file(&[("front", "")]), "--remove-orphans"]);
+    shop.ends(1, &["rollback", "shop"], "cannot return");
+    assert!(shop.runs("front"));
+
+    shop.0.ok(&["run", &shop.file(&[("front", PASSWORD)])]);
+    shop.0.file("pw", "second");
+    let doomed = "entrypoint: [/bin/sh, -c, 'exit 1'], depends_on: { gate: { condition: service_completed_successfully } }, ";
+    let gate =
+        format!("{DATA}entrypoint: [/bin/sh, -c, 'until [ -e /data/open ]; do sleep 1; done'], ");
+    let file = shop.file(&[("front", &format!("{PASSWORD}{doomed}")), ("gate", &gate)]);
+    std::thread::scope(|scope| {
+        scope.spawn(|| shop.ends(3, &["run", &file], "as another command has set it"));
+        crate::support::eventually("the release is under way", || shop.runs("gate"));
+        shop.0.ok(&["secret", "set", "shop/pw", "--from-command", "echo rotated"]);
+        shop.0.say(&["exec", "shop/gate.0", "--", "/bin/sh", "-c", ": >/data/open"]);
+    });
+    assert_eq!(shop.0.ok(&["secret", "get", "shop/pw"]).trim(), "rotated");
+    assert_eq!(shop.results().last().unwrap(), "partial");
 }
 
 #[test]

@@ -11,6 +11,8 @@ use crate::view::{End, Occasion, Turn, View};
 pub(super) struct History {
     /// Every state of the files that was submitted, oldest first.
     files: Vec<Project>,
+    /// The apps and stamps that ran after two commands at once, which may be of no single file.
+    mixtures: Vec<Vec<(String, String)>>,
     /// How many of the last files were deployed in a row, each with a visible change.
     streak: usize,
     /// Apps that a command other than `run` has taken out of line with the files.
@@ -70,6 +72,11 @@ impl History {
                         self.exceptions.contains(app) || now.runs(app, &project.stamp(service))
                     })
                 });
+                let runs = |(app, stamp): &(String, String)| {
+                    self.exceptions.contains(app) || now.runs(app, stamp)
+                };
+                let holds =
+                    holds || self.streak < 2 && self.mixtures.iter().any(|it| it.iter().all(runs));
                 let detail = "`rollback shop` exited with 0, but the earlier release does not run";
                 require(holds, 4, "rollback-incomplete", detail)
             }
@@ -104,6 +111,10 @@ impl History {
                 }
                 _ => self.streak = streak,
             }
+        }
+        if turns.len() > 1 && !now.pods.is_empty() {
+            self.mixtures
+                .push(now.pods.iter().map(|it| (it.app.clone(), it.stamp.clone())).collect());
         }
         // An app that a rollback leaves alone may be down for reasons of its own.
         let waiting = now.apps.iter().filter(|(_, app)| !app.is_at_rest);

@@ -67,6 +67,9 @@ pub struct Outcome {
     /// Whether the update is still in its watch period.
     #[serde(skip)]
     pub on_trial: bool,
+    /// When the wait ended, a pod kept crashing.
+    #[serde(skip)]
+    pub is_crashing: bool,
     /// The exit code of an error.
     #[serde(skip)]
     pub code: Option<Code>,

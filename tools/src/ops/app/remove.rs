@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use gossip::Record;
 use planner::{DesiredState, Plan, Removal, Secret, SecretChange};
-use records::Key;
+use records::{Key, Right, Verb};
 use sched::Spec;
 use serde::Serialize;
 
@@ -59,9 +59,17 @@ impl Selection {
         let own = members.iter().filter(|member| member.is_in(&change)).cloned();
         let values = change.stack.iter().flat_map(|stack| &stack.values);
         let values = values.map(|it| (it.is_secret, it.namespace.clone(), it.name.clone()));
-        let selection =
+        let mut selection =
             Self::with_values(context, own.chain(orphans).collect(), values.collect(), &members)
                 .await?;
+        for record in std::mem::take(&mut selection.values) {
+            match check_right(context, &record).await {
+                Err(error) if Code::of(&error) == Code::Forbidden => {
+                    context.note(format!("{error:#}"))
+                }
+                checked => selection.values.push(checked.map(|()| record)?),
+            }
+        }
         if selection.counts() == (0, 0) {
             let namespaces = Vec::from_iter(change.namespaces()).join(", ");
             return Err(missing(format!(
@@ -131,6 +139,9 @@ impl Selection {
                 "no apps or secrets in the namespace {namespace}; see `quelea ps`"
             )));
         }
+        if let Some(secret) = values.first() {
+            check_right(context, secret).await.context("nothing was deleted")?;
+        }
         Ok(Self { apps, values, namespace: Some(namespace.to_owned()) })
     }
 
@@ -167,6 +178,13 @@ impl Selection {
     pub fn counts(&self) -> (usize, usize) {
         (self.apps.len(), self.values.len())
     }
+}
+
+/// Fails for a secret that the operator may not delete.
+async fn check_right(context: &Context, value: &Record) -> Result<()> {
+    let Some(Key::Sealed(namespace, name)) = Key::parse(&value.key) else { return Ok(()) };
+    let allowed = context.require(Right::Verb(Verb::Secret, Some(namespace))).await;
+    allowed.with_context(|| format!("secret {namespace}/{name} is kept"))
 }
 
 /// Whether it is a secret, its namespace, and its name.

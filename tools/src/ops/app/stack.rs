@@ -154,12 +154,16 @@ pub fn orphan_warning(app: &str) -> String {
 }
 
 /// Names the apps that stay behind when the change takes over others of their file, as after that
-/// file was renamed. They are no orphans, because the file may still be in use.
+/// file was renamed. They are no orphans, because the file may still be in use. Like Docker
+/// Compose, it names a Compose project's at every deployment.
 pub fn strays(members: &[Member], change: &Change) -> Vec<String> {
     let (moved, rest): (Vec<_>, Vec<_>) =
         members.iter().filter(|it| !it.is_from(change)).partition(|it| it.is_in(change));
-    let is_stray =
-        |it: &&Member| moved.iter().any(|app| app.submission.is_same_project(&it.submission));
+    let is_compose = change.stack.as_ref().is_some_and(|stack| stack.is_compose);
+    let is_stray = |Member { submission, .. }: &&Member| {
+        (is_compose && submission.has_project() && !submission.stopped)
+            || moved.iter().any(|app| app.submission.is_same_project(submission))
+    };
     let warn = |it: &Member| {
         let (app, file) = (it.name(), &it.submission.project);
         format!(

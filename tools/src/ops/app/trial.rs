@@ -11,7 +11,7 @@ use sched::Spec;
 use sched::spec::Kind;
 
 /// Crashes after becoming ready that fail the version. One may be due to a late dependency.
-const CRASHES_MAX: u32 = 2;
+pub(super) const CRASHES_MAX: u32 = 2;
 
 #[derive(Debug)]
 pub(super) enum Verdict<'a> {

@@ -15,7 +15,7 @@ use super::conflict;
 use super::outcome::{End, Outcome};
 use super::program::Program;
 use super::stop::{POLL_INTERVAL, gone, stop_program};
-use super::trial::{Trial, Verdict};
+use super::trial::{CRASHES_MAX, Trial, Verdict};
 use super::watch::AppWatcher;
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::pod::logs;
@@ -148,7 +148,9 @@ impl Wait<'_> {
                 }
                 false => format!("{name} is not ready after {seconds} s\n{why}"),
             };
-            let outcome = Outcome { reason, ..Outcome::of(self.ours, End::Undecided) };
+            let is_crashing =
+                pods.iter().any(|it| !it.ready && !it.over && it.restarts >= CRASHES_MAX);
+            let outcome = Outcome { reason, is_crashing, ..Outcome::of(self.ours, End::Undecided) };
             return Ok(Some(match status {
                 Some(status) => outcome.with_status(status),
                 None => outcome,

@@ -39,6 +39,9 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
         let now = State::read(context, change.namespaces()).await?;
         fail_overtaken(&release, &now, &mut outcomes);
         let aftermath = Aftermath { release: &release, records: &records, now };
+        let has_failed = outcomes.iter().any(|it| matches!(it.outcome, End::Undone | End::Failed));
+        let earlier = earlier_remains(&revisions, &release).filter(|_| has_failed);
+        earlier.iter().for_each(|note| context.note(note));
         let Some(entry) = entry.filter(|_| !aftermath.failures(&outcomes).is_empty()) else {
             return unused.delete_values(context, &release.plan).await.map(drop);
         };
@@ -54,6 +57,9 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
         match progress {
             Progress::Failed if entry.progress == Progress::Begun => Ok(()),
             Progress::Failed => revisions.store(context, &Entry { progress, ..entry }).await,
+            _ if earlier.is_some() => {
+                revisions.record(context, &entry, Progress::Partial).await.map(drop)
+            }
             _ => revisions.record(context, &entry, progress).await.map(drop),
         }
     };
@@ -72,6 +78,27 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
     let served = release.wanted.apps.into_iter().filter(|app| is_served(&app.name));
     let published = served.filter_map(|app| app.spec).filter(|it| !it.publish.is_empty()).collect();
     Ok(Rollouts { outcomes, published })
+}
+
+/// Says what stays of the previous revision, if its command ended before it had served or was
+/// undone. The undoing of this one goes back only to that state.
+fn earlier_remains(revisions: &Revisions, release: &Release) -> Option<String> {
+    let last = revisions
+        .last()
+        .filter(|it| matches!(it.progress, Progress::Begun | Progress::Submitted))?;
+    let own =
+        release.state.apps.iter().filter(|(_, it)| it.member.submission.revision == last.revision);
+    let (open, taken): (Vec<_>, Vec<_>) =
+        own.partition(|(_, app)| app.status.as_ref().is_some_and(|it| it.undone));
+    let is_unfinished = last.progress == Progress::Begun
+        || !open.is_empty()
+        || taken.iter().any(|(_, app)| app.status.as_ref().is_some_and(|it| it.on_trial));
+    let secrets = last.changed_secrets.iter().map(|name| format!("secret {name}"));
+    let names =
+        Vec::from_iter(taken.iter().map(|(name, _)| (*name).clone()).chain(secrets)).join(", ");
+    (is_unfinished && !names.is_empty()).then(|| {
+        format!("the unfinished revision {} is not undone, and has changed {names}; the old files bring all of it back", last.revision)
+    })
 }
 
 /// Plans the change, and fails if any part of it would be refused.

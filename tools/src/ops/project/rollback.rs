@@ -41,7 +41,11 @@ impl Project {
             Past { context, project: self, stored: &stored, state: &state, left, target, at_ms };
         let wanted = past.wanted().await.with_context(cannot)?;
         let mut release = Release { restores: Some(target), ..Release::new(state, wanted) };
-        ensure!(!release.touched().is_empty(), "{name} has not changed since revision {target}");
+        ensure!(
+            !release.touched().is_empty(),
+            "{name} has not changed since revision {target}, apart from secrets, which a rollback keeps; \
+             to go further back, pass --revision"
+        );
         let mut configs = Vec::new();
         for version in release.updates() {
             let needed = requirements(context, version).await.with_context(cannot)?;
@@ -172,8 +176,9 @@ impl Past<'_> {
                 Some(now) => restored(version, &now.member.submission),
                 None => Submission { paused: false, run: 0, ..version },
             };
-            let app = App::wanted(Submission { stopped, origin: 0, ..version });
-            if self.project.includes(&app.submission.project) && self.returns(&app, &wanted).await {
+            let app = App::wanted(Submission { stopped, retired: false, origin: 0, ..version });
+            if self.project.includes(&app.submission.project) && self.returns(&app, &wanted).await?
+            {
                 wanted.apps.push(app);
             }
         }
@@ -201,23 +206,28 @@ impl Past<'_> {
     }
 
     /// Whether an absent app of the revision comes back, as when a later one has removed it.
-    async fn returns(&self, app: &App, wanted: &DesiredState) -> bool {
+    async fn returns(&self, app: &App, wanted: &DesiredState) -> Result<bool> {
         let name = &app.name;
         let mut retiring = wanted.removals.keys().map(|it| &self.state.apps[it].version);
         if self.left.contains(name) || retiring.any(|it| !it.common_volumes(app).is_empty()) {
-            return true;
+            return Ok(true);
         }
         let mut later = self.stored.entries.values().filter(|it| it.revision > self.target);
         let reason = match later.any(|it| it.deleted.contains(name) || it.halted.contains(name)) {
+            // The apps that are retired may have taken its place.
+            true if !wanted.removals.is_empty() => {
+                let needed = requirements(self.context, &app.submission).await;
+                needed.map(|_| None).context("a removed app cannot return; run the old file")?
+            }
             true => requirements(self.context, &app.submission).await.err(),
             false => Some(anyhow::anyhow!("no revision has removed it")),
         };
-        let Some(reason) = reason else { return true };
+        let Some(reason) = reason else { return Ok(true) };
         if app.submission.revision > 0 {
             let note = format!("{name} stays deleted ({reason:#}); the old file brings it back");
             self.context.note(note);
         }
-        false
+        Ok(false)
     }
 
     /// An app's version in the revision; `None` if it was no part of it.

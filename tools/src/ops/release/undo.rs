@@ -32,6 +32,14 @@ impl Aftermath<'_> {
     pub fn failures(&self, outcomes: &[Outcome]) -> BTreeSet<String> {
         let has_failed = |outcome: &&Outcome| match outcome.outcome {
             End::Failed | End::Undone | End::Paused => true,
+            // No node gives up on a first version, though the app that it replaces is down.
+            End::Undecided
+                if outcome.is_crashing
+                    && !outcome.on_trial
+                    && self.release.removed().next().is_some() =>
+            {
+                true
+            }
             _ => self.is_rolled_back(&outcome.name()),
         };
         let touched = self.release.touched();
@@ -81,7 +89,7 @@ impl Aftermath<'_> {
         options: &WaitOptions,
     ) -> Result<Progress> {
         let (revision, failures) = (self.release.revision, self.failures(outcomes));
-        let (reverse, completed) = match self.reverse(context, outcomes).await {
+        let (reverse, remains) = match self.reverse(context, outcomes).await {
             Ok(planned) => planned,
             Err(reason) => {
                 context.note(format!(
@@ -100,14 +108,17 @@ impl Aftermath<'_> {
             undone.remove(&back.name());
             progress = Progress::Partial;
         }
-        for job in &completed {
-            context.note(format!("{job} has completed, and stays in its new version"));
+        for note in remains {
+            context.note(note);
             progress = Progress::Partial;
         }
-        let cause = format!("{} has failed", Vec::from_iter(failures).join(", "));
+        let cause = format!("{} has failed", Vec::from_iter(failures.clone()).join(", "));
         for outcome in outcomes.iter_mut().filter(|it| undone.contains(&it.name())) {
             if !matches!(outcome.outcome, End::Failed | End::Undone) {
-                (outcome.outcome, outcome.reason) = (End::Undone, cause.clone());
+                outcome.outcome = End::Undone;
+                if !failures.contains(&outcome.name()) {
+                    outcome.reason.clone_from(&cause);
+                }
             }
         }
         Ok(progress)
@@ -141,8 +152,8 @@ impl Aftermath<'_> {
         Ok(())
     }
 
-    /// Plans the way back. Also returns the jobs that it leaves alone: their old versions would run
-    /// on data that the new ones have migrated.
+    /// Plans the way back. Also says what stays: the old version of a completed job would run on
+    /// data that the new one has migrated.
     async fn reverse(
         &self,
         context: &Context,
@@ -151,13 +162,21 @@ impl Aftermath<'_> {
         self.check(outcomes)?;
         let release = self.release;
         let (touched, left) = (release.touched(), release.state.left());
-        let values = Vec::from_iter(release.values.iter().filter_map(ValueChange::reversed));
+        let (mut values, mut remains) = (Vec::new(), Vec::new());
+        for change in &release.values {
+            match (change.reversed(), change.replaced_secret().map(|it| it.name)) {
+                (None, Some(name)) => remains.push(format!("secret {name} stays at its new value, because this key could not read the old one")),
+                (_, Some(name)) if change.is_overwritten(context).await? => {
+                    remains.push(format!("secret {name} stays as another command has set it meanwhile"));
+                }
+                (reversed, _) => values.extend(reversed),
+            }
+        }
         let upgraded = &touched - &self.failures(outcomes);
         let mut wanted =
             DesiredState { cause: Cause::Revision, upgraded, ..DesiredState::default() };
         let others = release.plan.removals.keys();
         let others = others.filter(|name| release.wanted.apps.iter().all(|it| it.name != **name));
-        let mut completed = Vec::new();
         for name in release.wanted.apps.iter().map(|app| &app.name).chain(others) {
             let now = self.now.apps.get(name);
             let has_run = self.status(name).is_some_and(|status| status.phase == "completed");
@@ -173,7 +192,8 @@ impl Aftermath<'_> {
             });
             match now.filter(|_| is_back || has_run || !touched.contains(name)) {
                 Some(now) => {
-                    completed.extend((has_run && !is_back).then(|| name.clone()));
+                    let note = || format!("{name} has completed, and stays in its new version");
+                    remains.extend((has_run && !is_back).then(note));
                     wanted.unchanged.insert(name.clone());
                     version = now.version.submission.clone();
                 }
@@ -185,7 +205,7 @@ impl Aftermath<'_> {
         if let Some(hazard) = reverse.plan.hazards.iter().find(|it| it.is_refused(&[])) {
             bail!("{}", hazard.effect);
         }
-        Ok((reverse, completed))
+        Ok((reverse, remains))
     }
 
     /// An app's version from before the release, to be submitted again.

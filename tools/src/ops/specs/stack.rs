@@ -62,6 +62,16 @@ impl ValueChange {
         Some(Self { value, state: ValueState::Changed, refusal: None, last, old })
     }
 
+    /// Whether another command has stored a secret of this name since this change did.
+    pub async fn is_overwritten(&self, context: &Context) -> Result<bool> {
+        let key = key(&self.value);
+        let Some(now) = context.record(&key).await?.filter(|_| self.value.is_secret) else {
+            return Ok(false);
+        };
+        let value = values::open(context, &now, &context.records(&format!("{key}/")).await?);
+        Ok(Provenance::of(&now).is_manual || !value.is_ok_and(|it| it[..] == self.value.bytes))
+    }
+
     fn provenance(&self) -> Provenance {
         match self.last.as_ref().map(Provenance::of) {
             Some(stored) if self.state == ValueState::Adopted => {

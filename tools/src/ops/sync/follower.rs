@@ -82,6 +82,9 @@ impl Follower {
             status.project,
             status.origin
         );
+        let is_foreign = stored.is_some() && status.origin != self.settings.origin;
+        // A mistyped address must not displace a follower that works.
+        let takes_over = self.project.is_some() && (release.is_ok() || !is_foreign);
         status.project = self.project.clone().unwrap_or_default();
         status.origin = self.settings.origin.clone();
         self.commit.iter().for_each(|commit| status.commit.clone_from(&commit.id));
@@ -93,10 +96,10 @@ impl Follower {
             }
         };
         (status.state, status.problem) = (state, self.presentable(&problem));
-        if self.project.is_some() && stored.as_ref() != Some(&status) {
+        if takes_over && stored.as_ref() != Some(&status) {
             status.save(context).await?;
         }
-        self.has_taken_over = self.project.is_some();
+        self.has_taken_over = takes_over;
         Ok(status)
     }
 

@@ -73,6 +73,7 @@ impl Release {
             digest.update(&part.len().to_le_bytes());
             digest.update(part);
         }
+        digest.update(&[u8::from(self.input.remove_orphans)]);
         identity::hex::encode(digest.sign().as_ref())
     }
 }

@@ -301,7 +301,7 @@ pub async fn restore_on_network(
 }
 
 /// Whether a named volume exists, and is not known to be empty.
-async fn has_files(context: &Context, wanted: &Owner) -> Result<bool> {
+pub(in crate::ops) async fn has_files(context: &Context, wanted: &Owner) -> Result<bool> {
     if named::find(context, wanted).await?.is_none() {
         return Ok(false);
     }

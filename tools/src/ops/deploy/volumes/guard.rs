@@ -126,7 +126,15 @@ fn refusal(
 ) -> Option<String> {
     let (app, path, name) = (app_name(new.spec), new.path, &data.name);
     let is_same_place = stack.is_same_place(old, new);
-    if is_empty(stack, plan, new) {
+    let is_unused = |owner: &Owner| {
+        let deployed = stack.deployed(&new.spec.namespace, &new.spec.app);
+        let is_its_own =
+            deployed.is_some_and(|it| it.spec.named_volumes().any(|(own, _)| own == *owner));
+        stack.inventory.empty.contains(owner)
+            && !is_its_own
+            && old.named().is_some_and(|old| old != *owner)
+    };
+    if is_empty(stack, plan, new) || new.named().as_ref().is_some_and(is_unused) {
         let is_replaced = is_same_place || (!data.is_used && stack.is_same_service(old, new));
         let volume = new.named().map_or_else(|| new.volume.name.clone(), |owner| owner.to_string());
         let was = &old.volume.name;

@@ -14,6 +14,7 @@ use crate::ops::app::deployment::Deployment;
 use crate::ops::context::Context;
 use crate::ops::specs::Change;
 use crate::ops::volumes::classes::{self, Classes};
+use crate::ops::volumes::from_backup::has_files;
 use crate::ops::volumes::{self, named};
 
 /// The slots that are checked for data even if the app's spec has fewer, or is deleted. Higher ones
@@ -27,6 +28,8 @@ pub struct Inventory {
     pub(super) classes: Classes,
     /// The named volumes of the change that existed once.
     pub(super) deleted: BTreeSet<Owner>,
+    /// Those that exist, but have no files and no running app.
+    pub(super) empty: BTreeSet<Owner>,
     /// The apps of the change; for a Compose or Kubernetes file, all apps of its namespaces.
     pub(super) apps: Vec<DeployedApp>,
     /// The current local data of those apps, also of deleted ones.
@@ -109,6 +112,15 @@ impl Inventory {
             || change.specs().flat_map(|s| &s.volumes).any(|v| v.class.is_some())
         {
             inventory.classes = classes::list(context).await?;
+        }
+        for (owner, _) in change.specs().flat_map(Spec::named_volumes) {
+            let is_idle =
+                |it: &NamedVolume| !it.kind().is_mounted() && it.apps.iter().all(|app| app.stopped);
+            if inventory.named.get(&owner).is_some_and(is_idle)
+                && !has_files(context, &owner).await?
+            {
+                inventory.empty.insert(owner);
+            }
         }
         if inventory.needs_local_data(change) {
             let apps = submissions.iter().map(|(name, submission)| (*name, submission.as_ref()));
