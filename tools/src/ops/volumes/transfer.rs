@@ -13,12 +13,13 @@ use serde::Serialize;
 
 use super::target::{self, Target};
 use super::{POLL_INTERVAL, current, named, on_node, owner, path, refresh};
+use crate::ops::app::deployment;
 use crate::ops::context::Context;
 use crate::ops::failure::{missing, undecided};
 use crate::ops::site::destination::Destination;
 use crate::text;
 
-/// How long the apps of a named volume may take to be ready on its new node.
+/// How long the apps of a volume may take to be ready on its new node.
 const READY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The move of one group of volumes.
@@ -90,7 +91,7 @@ async fn move_group(
     if owners.iter().any(Owner::is_named) {
         await_arrival(context, &moved, &owners, pods).await?;
     } else {
-        await_pods(context, &moved, replicas.map(Owner::to_string).collect(), None).await?;
+        await_pods(context, &moved, replicas.map(Owner::to_string).collect()).await?;
     }
     Ok(moved)
 }
@@ -132,7 +133,7 @@ async fn await_arrival(
 ) -> Result<()> {
     let deadline = Instant::now() + READY_TIMEOUT;
     for owner in owners.iter().filter(|owner| owner.is_named()) {
-        while named::get(context, owner).await?.node.as_ref() != Some(&moved.to) {
+        while named::get(context, owner).await?.node.is_none_or(|node| node == moved.from) {
             if Instant::now() > deadline {
                 return Err(undecided(format!(
                     "volume {owner} has left {}, but {} has not confirmed it yet; see \
@@ -154,27 +155,26 @@ async fn await_arrival(
             && services.contains(&text::name(&pod.namespace, &pod.app))
     });
     let awaited = awaited.map(|pod| text::name(&pod.namespace, &pod.name)).collect();
-    await_pods(context, moved, awaited, Some(deadline)).await
+    await_pods(context, moved, awaited).await
 }
 
-/// Waits until these replicas are ready on the target.
-async fn await_pods(
-    context: &Context,
-    moved: &Move,
-    mut awaited: BTreeSet<String>,
-    deadline: Option<Instant>,
-) -> Result<()> {
-    let mut node = context.endpoint.kept();
+/// Waits until these replicas are ready on their new node, or another command has ended them.
+async fn await_pods(context: &Context, moved: &Move, mut awaited: BTreeSet<String>) -> Result<()> {
+    let (mut node, deadline) = (context.endpoint.kept(), Instant::now() + READY_TIMEOUT);
     while let Some(replica) = awaited.first().cloned() {
-        let Owner { namespace, app, .. } = target::parse(&replica)?;
+        let Owner { namespace, app, slot } = target::parse(&replica)?;
         let pods: Vec<Pod> = node.get(&client::only(&routes::pods(), &namespace, &app)).await?;
-        for pod in pods.iter().filter(|pod| pod.ready && pod.node == moved.to) {
+        for pod in pods.iter().filter(|pod| pod.ready && pod.node != moved.from) {
             awaited.remove(&text::name(&pod.namespace, &pod.name));
+        }
+        let status = deployment::current(&mut node, &namespace, &app).await?;
+        if status.is_none_or(|it| it.stopped || slot >= it.desired || it.phase == "completed") {
+            awaited.remove(&replica);
         }
         if !awaited.contains(&replica) {
             continue;
         }
-        if deadline.is_some_and(|deadline| Instant::now() > deadline) {
+        if Instant::now() > deadline {
             return Err(undecided(format!(
                 "the volumes are now on {}, but {replica} is not ready there yet; see \
                  `quelea why {namespace}/{app}`",
