@@ -102,6 +102,44 @@ impl Drop for Process {
 impl Flock {
     /// Starts three nodes with the workload's image, and an app that holds [`TAKEN_PORT`].
     pub(crate) fn start(binaries: &Path, workload: &Path) -> Result<Self> {
+        let mut flock = Self::empty(binaries, workload, "'$WITNESS', '$PWD/nas'")?;
+        flock.push_images()?;
+        flock.must(&format!(
+            "run workload --name other -p {TAKEN_PORT} --replicas 0 -d -- /workload"
+        ))?;
+        Ok(flock)
+    }
+
+    /// Turns on backups to a directory, with an image of this restic.
+    pub(crate) fn enable_backups(&mut self, restic: &Path) -> Result<()> {
+        self.shell(&format!("mkdir -p restic/bin && cp {restic:?} $(which busybox) restic/bin"))?;
+        self.shell("for it in sh cat sleep; do ln -s busybox restic/bin/$it; done")?;
+        self.shell(
+            r"ldd restic/bin/restic | grep -o '/[^ ]*' | xargs -r cp -L --parents -t restic",
+        )?;
+        self.push_images()?;
+        self.shell("quelea backup enable $PWD/nas/backups --password-file value --image restic --keep last=2")
+    }
+
+    /// A second flock with this one's backup.
+    pub(crate) fn recover(&mut self) -> Result<(Self, Reply)> {
+        let (dir, workload) = (self.dir.display(), self.dir.join("workload/workload"));
+        let mut new = Self::empty(
+            &self.quelea.with_file_name(""),
+            &workload,
+            &format!("'{dir}/nas', '{dir}/witness'"),
+        )?;
+        new.must(&format!("image push {dir}/restic --tag restic"))?;
+        let line = format!(
+            "backup recover {dir}/nas/backups --password-file value --image restic --drill -d"
+        );
+        let reply = new.spawn(&line)?.finish()?;
+        self.script.push(format!("# On a new flock: quelea {line}"));
+        self.note_reply(&reply);
+        Ok((new, reply))
+    }
+
+    fn empty(binaries: &Path, workload: &Path, grants: &str) -> Result<Self> {
         let name =
             format!("drill{}-{}", std::process::id(), SERIAL.fetch_add(1, Ordering::Relaxed));
         let dir = std::env::temp_dir().join(format!("quelea-{name}"));
@@ -115,23 +153,23 @@ impl Flock {
             script: Vec::new(),
             files: BTreeMap::new(),
         };
-        flock.shell("mkdir -m 755 witness workload bad a b && echo x >value && cp value bad")?;
+        flock
+            .shell("mkdir -m 755 nas witness workload bad a b && echo x >value && cp value bad")?;
         fs::copy(workload, flock.dir.join("workload/workload"))
             .with_context(|| format!("cannot copy {}", workload.display()))?;
         flock.script.push(r#"cp "$(command -v drill-workload)" workload/workload"#.into());
-        flock.shell(r#"echo "host_paths = ['$WITNESS']" >grants.toml"#)?;
+        flock.shell(&format!(r#"echo "host_paths = [{grants}]" >grants.toml"#))?;
         // In the host's network, a dev flock would take the ports that its apps publish.
         let dev = "quelea dev --detach --second-copies --grants grants.toml";
         flock.shell(&format!("unshare -n sh -c 'ip link set lo up && {dev}'"))?;
-        flock.push_images()?;
-        flock.must(&format!(
-            "run workload --name other -p {TAKEN_PORT} --replicas 0 -d -- /workload"
-        ))?;
         Ok(flock)
     }
 
     pub(crate) fn push_images(&mut self) -> Result<()> {
-        for image in ["workload", "bad"] {
+        for image in ["workload", "bad"]
+            .into_iter()
+            .chain(self.dir.join("restic").exists().then_some("restic"))
+        {
             self.must(&format!("--node {} image push ./{image} --tag {image}", self.on[0]))?;
         }
         Ok(())
@@ -173,7 +211,7 @@ impl Flock {
         Ok(reply.stdout)
     }
 
-    fn shell(&mut self, line: &str) -> Result<()> {
+    pub(crate) fn shell(&mut self, line: &str) -> Result<()> {
         self.script.push(line.into());
         let output = self.command(Path::new("sh")).args(["-uc", line]).output()?;
         ensure!(output.status.success(), "`{line}`: {}", String::from_utf8_lossy(&output.stderr));

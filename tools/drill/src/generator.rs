@@ -30,6 +30,15 @@ const THEMES: [(usize, Theme); 12] = [
 
 /// Returns the first `count` steps of a seed.
 pub fn steps(seed: u64, count: usize) -> Vec<Step> {
+    generate(seed, count, false)
+}
+
+/// As [`steps`], on a flock with scheduled backups.
+pub fn steps_with_backups(seed: u64, count: usize) -> Vec<Step> {
+    generate(seed, count, true)
+}
+
+fn generate(seed: u64, count: usize, has_backups: bool) -> Vec<Step> {
     let project = Project::first();
     let mut generator = Generator {
         random: seed,
@@ -45,6 +54,10 @@ pub fn steps(seed: u64, count: usize) -> Vec<Step> {
     let mut themes: Vec<Theme> = vec![Generator::release];
     for (weight, theme) in THEMES {
         themes.extend(std::iter::repeat_n(theme, weight * generator.below(3)));
+    }
+    if has_backups {
+        generator.steps.push(Step::Do(Action::Backup("now".into())));
+        themes.extend(std::iter::repeat_n(Generator::backups as Theme, themes.len() / 3 + 1));
     }
     generator.is_rough = generator.one_in(2);
     while generator.steps.len() < count {
@@ -344,6 +357,42 @@ impl Generator {
             actions.remove(1 + self.below(2));
         }
         actions.into_iter().for_each(|action| self.command(action));
+    }
+
+    fn backups(&mut self) {
+        let (volume, backup) = (self.volume().1, |line: &str| Action::Backup(line.into()));
+        let restore = Action::Volume(volume.clone(), VolumeVerb::RestoreLatest);
+        match self.below(12) {
+            0 => return self.steps.push(Step::Recover),
+            1 => {
+                self.steps.push(Step::Fault(Fault::Repository { is_reachable: false }));
+                self.command(backup("now"));
+                self.command(restore.clone());
+                self.steps.push(Step::Fault(Fault::Repository { is_reachable: true }));
+            }
+            2 => {
+                self.steps.push(Step::Fault(Fault::Damage));
+                self.command(restore.clone());
+                self.steps.extend(["verify", "repair"].map(|line| Step::Do(backup(line))));
+            }
+            3 => {
+                self.command(Action::Volume(volume, VolumeVerb::Abandon));
+                self.command(backup("now"));
+            }
+            4 => return self.hardware(),
+            5 => {
+                self.command(backup("disable"));
+                self.command(restore);
+                return self.command(backup("enable"));
+            }
+            6 | 7 => return self.command(backup("now")),
+            8 => {
+                let other = self.any_action();
+                self.steps.push(Step::Race(backup("now"), other));
+            }
+            _ => {}
+        }
+        self.command(restore);
     }
 
     fn maintenance(&mut self) {

@@ -20,6 +20,7 @@ Usage: cargo xtask drill [--release] [OPTIONS]
 
   --release           Test the latest release instead of this clone
   --binaries DIR      Test the quelea and quelead of this directory
+  --backups           Also play backups, restores, recoveries and a failing repository
   --start SEED        The first seed [default: from the clock]
   --seeds COUNT       Number of seeds; each gets a new flock [default: 4]
   --steps COUNT       Steps of each seed [default: 40]
@@ -30,17 +31,31 @@ Usage: cargo xtask drill [--release] [OPTIONS]
   --ignore KIND,...   Play on after these violations, unless the workload reports them
   --out DIR           Directory for the scripts [default: target/drill]";
 
+const RESTIC: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/backup-programs/bin/restic");
+
 fn main() -> Result<ExitCode> {
     let workload = env::current_exe()?.with_file_name("drill-workload");
     let binaries = workload.with_file_name("");
-    let setup =
-        Setup { binaries, workload, patience: Duration::from_secs(120), ignored: Vec::new() };
+    let setup = Setup {
+        binaries,
+        workload,
+        restic: None,
+        patience: Duration::from_secs(120),
+        ignored: Vec::new(),
+    };
     let mut campaign = Campaign { setup, flocks: 2, replays_max: 12, out: "target/drill".into() };
     let (mut start, mut seeds, mut steps) = (UNIX_EPOCH.elapsed()?.as_secs() * 1000, 4, 40);
     let (mut games, mut parser) = (Vec::new(), lexopt::Parser::from_env());
     while let Some(argument) = parser.next()? {
         match argument {
             Long("binaries") => campaign.setup.binaries = std::path::absolute(parser.value()?)?,
+            Long("backups") => {
+                campaign.setup.restic = Some(
+                    fs::canonicalize(RESTIC)
+                        .context("restic is missing; `cargo xtask test` unpacks it")?,
+                )
+            }
             Long("start") => start = parser.value()?.parse()?,
             Long("seeds") => seeds = parser.value()?.parse()?,
             Long("steps") => steps = parser.value()?.parse()?,
@@ -69,7 +84,12 @@ fn main() -> Result<ExitCode> {
     }
     ensure!(campaign.flocks.min(seeds).min(steps) > 0, "a count must be at least 1");
     if games.is_empty() {
-        let game = |seed| (format!("seed-{seed}"), generator::steps(seed, steps));
+        let generate = if campaign.setup.restic.is_some() {
+            generator::steps_with_backups
+        } else {
+            generator::steps
+        };
+        let game = |seed| (format!("seed-{seed}"), generate(seed, steps));
         games.extend((start..=u64::MAX).take(seeds).map(game));
     }
     fs::create_dir_all(&campaign.out)?;

@@ -1,5 +1,6 @@
 //! Judges what commands and faults did, by the five rules of `docs/testing.md`.
 
+mod backups;
 mod data;
 mod effects;
 mod failures;
@@ -12,6 +13,7 @@ use std::fmt;
 
 use serde::Serialize;
 
+pub use self::backups::check_recovery;
 use crate::view::{Access, Pod, Turn, View};
 
 /// A broken rule.
@@ -47,6 +49,7 @@ fn require(holds: bool, rule: u8, kind: &str, detail: impl fmt::Display) -> Verd
 #[derive(Default)]
 pub struct Model {
     data: data::Ledger,
+    backups: backups::Vault,
     releases: releases::History,
     view: View,
     ignored: Vec<String>,
@@ -73,6 +76,11 @@ impl Model {
         self.data.lose_disk(node);
     }
 
+    /// The backups may have lost data.
+    pub fn damage_repository(&mut self) {
+        self.backups.damage();
+    }
+
     /// Checks a report of the workload. A violation is final.
     pub fn access(&mut self, pod: &Pod, access: &Access) -> Verdict {
         self.data.access(pod, access)
@@ -88,6 +96,7 @@ impl Model {
                 failures::check(turn, before, now),
                 effects::check(turn, before, now),
                 self.releases.check(turn, before, now),
+                self.backups.check(turn, now),
                 outages::check_advice(turn, now),
             ]);
         }
@@ -105,6 +114,7 @@ impl Model {
 
     pub fn commit(&mut self, turns: &[Turn], now: View) {
         self.data.commit(&now);
+        self.backups.commit(turns, &self.view);
         self.releases.commit(turns, &self.view, &now);
         self.view = now;
     }

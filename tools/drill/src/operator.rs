@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
 
 use crate::flock::{Flock, Process, Reply};
-use crate::model::{Model, Violation};
+use crate::model::{Model, Violation, check_recovery};
 use crate::observe;
 use crate::setting::Setting;
 use crate::step::{Action, Fault, Interruption, Step, VolumeVerb};
@@ -27,6 +27,8 @@ pub struct Setup {
     /// The directory of `quelea` and `quelead`.
     pub binaries: PathBuf,
     pub workload: PathBuf,
+    /// If it is set, each flock makes backups with this program.
+    pub restic: Option<PathBuf>,
     /// How long the flock may take to satisfy the model after a step.
     pub patience: Duration,
     /// See [`Model::ignoring`].
@@ -49,7 +51,8 @@ pub struct Game {
 /// # Errors
 /// The flock cannot be set up, or the drill is cancelled.
 pub fn play(setup: &Setup, steps: &[Step]) -> Result<Game> {
-    let flock = Flock::start(&setup.binaries, &setup.workload)?;
+    let mut flock = Flock::start(&setup.binaries, &setup.workload)?;
+    setup.restic.iter().try_for_each(|restic| flock.enable_backups(restic))?;
     let witness = Witness::listen(&flock.dir.join("witness/socket"))?;
     let (model, game) = (Model::ignoring(&setup.ignored), Game::default());
     let mut operator = Operator { flock, witness, model, game, patience: setup.patience };
@@ -106,6 +109,7 @@ impl Operator {
             Step::Fault(Fault::PowerOff(node) | Fault::BlankDisk(node) | Fault::Lose(node))
             | Step::Interrupt { by: Interruption::PowerCut(node), .. }
             | Step::CutOff(_, node) => self.can_fail(node),
+            Step::Recover => self.model.view().is_calm(),
             Step::Fault(Fault::PowerOn) => !self.flock.off.is_empty(),
             Step::FollowAdvice(_) => !self.model.view().advice().is_empty(),
             _ => true,
@@ -138,6 +142,7 @@ impl Operator {
                 self.fault(&Fault::PowerOn)
             }
             Step::Fault(fault) => self.fault(fault),
+            Step::Recover => self.recover(),
             Step::FollowAdvice(choice) => {
                 // The app may have recovered since the last step.
                 self.settle(&[])?;
@@ -178,6 +183,12 @@ impl Operator {
             Some(3) => End::Rollback,
             Some(4 | 5 | 8) => End::Incomplete,
             _ if reply.stdout.contains("\"outcome\"") => End::Incomplete,
+            _ if ["for the restore", "apps stay stopped"]
+                .iter()
+                .any(|it| reply.stderr.contains(it)) =>
+            {
+                End::Incomplete
+            }
             _ => End::Refusal,
         };
         let mut turn = Turn::new(action.clone(), end);
@@ -263,12 +274,39 @@ impl Operator {
         }
     }
 
+    fn recover(&mut self) -> Result<()> {
+        let original = self.model.view().clone();
+        if self.run(&Action::Backup("now".into()), Occasion::Plain, Vec::new())?.end != End::Success
+        {
+            return Ok(());
+        }
+        // The recovered pods must not report as the original's.
+        self.flock.shell("mv witness/socket witness/hidden")?;
+        let (new, reply) = self.flock.recover()?;
+        self.count("backup recover", reply.is_ok());
+        let recovered = observe::rest(&new, observe::apps(&new, Vec::new())?, None)?;
+        drop(new);
+        self.flock.shell("mv witness/hidden witness/socket")?;
+        check_recovery(&original, &recovered)?;
+        self.settle(&[])
+    }
+
     fn fault(&mut self, fault: &Fault) -> Result<()> {
         fault.commands().iter().for_each(|command| self.count(command, true));
         match fault {
             Fault::PowerOff(node) => self.flock.power_off(node)?,
             Fault::PowerOn => self.flock.power_on()?,
             Fault::AddNode => self.flock.add_node()?,
+            Fault::Repository { is_reachable: false } => {
+                self.flock.shell("[ -e nas/away ] || mv nas/backups nas/away")?
+            }
+            Fault::Repository { is_reachable: true } => {
+                self.flock.shell("[ ! -e nas/away ] || mv nas/away nas/backups")?
+            }
+            Fault::Damage => {
+                self.flock.shell("rm $(ls -t nas/*/data/*/* | head -n 1)")?;
+                self.model.damage_repository();
+            }
             Fault::Blackout => {
                 self.flock.on.clone().iter().try_for_each(|node| self.flock.power_off(node))?;
                 self.flock.power_on()?;

@@ -25,6 +25,8 @@ pub enum Step {
     Fault(Fault),
     /// Runs a command that `quelea why` prints. The number chooses among several.
     FollowAdvice(usize),
+    /// Makes a backup, and recovers it on a second flock.
+    Recover,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -47,6 +49,12 @@ pub enum Fault {
     /// A node never returns.
     Lose(String),
     AddNode,
+    /// The backup repository goes away, or returns.
+    Repository {
+        is_reachable: bool,
+    },
+    /// The newest file with data in the repository is lost.
+    Damage,
 }
 
 /// An app's name, or `None` for the whole project.
@@ -75,6 +83,8 @@ pub enum Action {
     },
     SetSecret(u32),
     Volume(String, VolumeVerb),
+    /// The arguments of a command for all backups.
+    Backup(String),
     Cordon(String),
     Uncordon(String),
     Drain(String),
@@ -100,6 +110,8 @@ pub enum VolumeVerb {
     Copy(String),
     /// From a node's copy, or else from the deleted volume.
     Restore(Option<String>),
+    /// From the newest backup or copy.
+    RestoreLatest,
     Abandon,
     Remove,
     Prune,
@@ -119,7 +131,7 @@ impl Step {
             | Self::Interrupt { action, .. }
             | Self::CutOff(action, _) => vec![action],
             Self::Race(first, second) => vec![first, second],
-            Self::Fault(_) | Self::FollowAdvice(_) => Vec::new(),
+            Self::Fault(_) | Self::FollowAdvice(_) | Self::Recover => Vec::new(),
         }
     }
 }
@@ -132,6 +144,7 @@ impl Fault {
             Self::PowerOn => &["dev start"],
             Self::Blackout | Self::BlankDisk(_) => &["dev kill", "dev start"],
             Self::AddNode => &["dev add"],
+            Self::Repository { .. } | Self::Damage => &[],
         }
     }
 }
@@ -160,6 +173,7 @@ impl Action {
             }
             Self::SetSecret(_) => format!("secret set shop/pw --from-file {dir}/rotated"),
             Self::Volume(name, verb) => verb.line(name),
+            Self::Backup(line) => format!("backup {line}"),
             Self::Cordon(node) => format!("cordon {node}"),
             Self::Uncordon(node) => format!("uncordon {node}"),
             Self::Drain(node) => format!("drain {node}"),
@@ -177,7 +191,8 @@ impl Action {
     /// The command without its arguments.
     pub fn command(&self) -> String {
         let line = self.line("");
-        let groups = "volume secret config image quota operator alerts ingress registry keys";
+        let groups =
+            "volume secret config image quota operator alerts ingress registry keys backup";
         let is_group = groups.split(' ').any(|group| line.split(' ').next() == Some(group));
         Vec::from_iter(line.split(' ').take(1 + usize::from(is_group))).join(" ")
     }
@@ -204,6 +219,9 @@ impl Action {
         let volume = |name, verb| Self::Volume(short(name), verb);
         Some(match words[..] {
             ["volume", "abandon", name] => volume(name, VolumeVerb::Abandon),
+            ["backup", "restore", name, "--from", "latest"] => {
+                volume(name, VolumeVerb::RestoreLatest)
+            }
             ["volume", "create", name] => volume(name, VolumeVerb::Create),
             ["volume", "move", name, "--to", node] => volume(name, VolumeVerb::Move(node.into())),
             ["volume", "restore", name, "--from", node, ..] => {
@@ -225,6 +243,9 @@ impl VolumeVerb {
             Self::Copy(node) => ("copy", format!(" --to {node}")),
             Self::Restore(Some(node)) => ("restore", format!(" --from {node}")),
             Self::Restore(None) => ("restore", String::new()),
+            Self::RestoreLatest => {
+                return format!("backup restore shop/{name} --from latest --timeout 20");
+            }
             Self::Abandon => ("abandon", String::new()),
             Self::Remove => ("rm", String::new()),
             Self::Prune => ("prune", String::new()),

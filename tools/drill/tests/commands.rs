@@ -29,8 +29,9 @@ fn current_spelling(command: &str) -> String {
 
 fn played() -> BTreeSet<String> {
     let mut commands = BTreeSet::new();
-    for step in (0..200).flat_map(|seed| generator::steps(seed, 40)) {
+    for step in (0..200).flat_map(|seed| generator::steps_with_backups(seed, 40)) {
         commands.extend(step.actions().iter().map(|action| action.command()));
+        commands.extend((step == Step::Recover).then(|| "backup recover".into()));
         if let Step::Fault(fault) = step {
             commands.extend(fault.commands().iter().map(ToString::to_string));
         }

@@ -55,6 +55,7 @@ pub(super) fn has_happened(turn: &Turn, before: &View, now: &View) -> bool {
         Action::Setting { word, is_set, .. } => now.listing.contains(word) == *is_set,
         Action::Start(None)
         | Action::Rollback(None)
+        | Action::Backup(_)
         | Action::Pause(_)
         | Action::RunOnce { .. }
         | Action::Rebalance
@@ -79,7 +80,7 @@ fn volume_has_changed(
             let moves_on = now.nodes.get(node).is_some_and(|wish| wish == "drain");
             new.is_some_and(|it| it.node == *node || moves_on)
         }
-        VolumeVerb::Restore(None) => new.is_some(),
+        VolumeVerb::Restore(None) | VolumeVerb::RestoreLatest => new.is_some(),
         VolumeVerb::Copy(node) => now.copies.contains(&(name.into(), node.clone())),
         VolumeVerb::Abandon => now.pods.iter().all(|pod| {
             pod.volume.as_deref() != Some(name)
@@ -103,6 +104,9 @@ pub(super) fn check_bystanders(turns: &[Turn], before: &View, now: &View) -> Ver
             }
             Action::Restart(Some(app)) | Action::Scale(app, _) => app == name && old.is_stopped,
             Action::Remove(app) | Action::Resume(app) => app == name,
+            Action::Volume(_, VolumeVerb::RestoreLatest) => {
+                turn.end != End::Success || (old.is_stopped && turn.occasion != Occasion::Advice)
+            }
             _ => false,
         });
         let stamp = before.pods_of(name).next().filter(|_| old.is_at_rest).map(|pod| &pod.stamp);
