@@ -306,7 +306,12 @@ impl Sched {
                         if old { "runs an older version".into() } else { r.state.as_str().into() };
                     let reason = if old { r.reason.clone() } else { r.said() };
                     let node = r.node.clone();
-                    list.push(SlotWhy { slot, state, node, reason, ..SlotWhy::default() });
+                    // The old pod stays while the new version's volumes are lost or apart.
+                    let waits = old
+                        && spec.attachments(slot).next().is_none()
+                        && self.volume_wait(spec, slot).is_some();
+                    let answer = waits.then(|| self.pending(key, spec, slot, &tally));
+                    list.push(SlotWhy { slot, state, node, reason, ..answer.unwrap_or_default() });
                 }
                 failed => {
                     // All empty slots of an app have the same answer, unless each waits for its own
