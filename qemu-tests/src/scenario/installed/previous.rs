@@ -15,7 +15,7 @@ use crate::{Disk, Env};
 /// The first node is the volume's witness, and publishes the port that [`count`] asks.
 const REPLICATED_COUNTER: &str = r#"app = "counter"
 place = { require = ["node != n1"] }
-volume = [{ name = "data", kind = "named", size = "64Mi", replicas = 2 }]
+volume = [{ name = "data", kind = "named", size = "128Mi", replicas = 2 }]
 publish = [{ port = 8000, to = 8080 }]
 [[container]]
 name = "web"
