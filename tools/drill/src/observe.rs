@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
 use crate::flock::{Flock, Reply};
-use crate::project::HOST;
+use crate::project::{HOST, MIGRATION};
 use crate::view::{App, Plan, Pod, View, Volume, Writes, parse_writes};
 
 fn text(flock: &Flock, node: &str, line: &str) -> Result<String> {
@@ -67,7 +67,9 @@ pub(crate) fn apps(flock: &Flock, pods: Vec<Pod>) -> Result<View> {
     let mut view = View { pods, off: flock.off.clone(), ..View::default() };
     for app in in_project(&ps["apps"]) {
         let (name, phase) = (string(&app["app"]), string(&app["phase"]));
-        let (is_job, is_stopped) = (app["kind"] == "job", app["stopped"] == true);
+        // While no service waits for the migration, it is a service that ends.
+        let (is_job, is_stopped) =
+            (app["kind"] == "job" || name == MIGRATION, app["stopped"] == true);
         let (desired, running) = (number(&app["desired"]) as usize, view.pods_of(&name).count());
         let listed = in_project(&ps["pods"])
             .filter(|pod| pod["app"] == name && pod["node_alive"] == true && pod["over"] != true);
