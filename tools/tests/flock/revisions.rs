@@ -107,6 +107,12 @@ fn a_renamed_database_runs_once_through_stops_starts_and_rollbacks() {
 #[test]
 fn no_way_back_loses_a_secret_or_a_service() {
     let shop = Shop::new("way-back");
+    shop.0.file("site.conf", "listen 80");
+    shop.0.ok(&["run", &shop.file(&[("site", "volumes: ['./site.conf:/site.conf:ro'], ")])]);
+    shop.0.ok(&["run", &shop.file(&[("front", "")]), "--remove-orphans"]);
+    shop.0.ok(&["rollback", "shop"]);
+    assert_eq!(shop.sh("site", "cat /site.conf"), "listen 80");
+
     shop.0.ok(&["run", &shop.file(&[("web", PASSWORD)])]);
     shop.0.ok(&["run", &shop.file(&[("front", "")]), "--remove-orphans"]);
     shop.ends(1, &["rollback", "shop"], "cannot return");

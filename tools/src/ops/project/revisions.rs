@@ -83,6 +83,7 @@ pub async fn prune(context: &Context, namespace: &str) -> Result<()> {
         for last in &records {
             context.submit(&context.operator()?.record(&last.key, Some(last), None)).await?;
         }
+        values::versions::prune(context, namespace).await?;
     }
     Ok(())
 }

@@ -163,30 +163,37 @@ pub async fn restore(
     Ok(())
 }
 
-/// Deletes old versions that no app mounts or would fall back to, and those of deleted configs.
+/// Deletes old versions that no app mounts or would fall back to.
 pub async fn prune(context: &Context, namespace: &str) -> Result<()> {
     let mut stored = list(context, namespace).await?;
-    let mut used = BTreeSet::new();
+    let (mut used, mut has_apps) = (BTreeSet::new(), false);
     for record in context.records(&format!("s/{namespace}/")).await? {
         let Some(app) = record.body.map(|body| Submission::from_body(&body)).transpose()? else {
             continue;
         };
+        has_apps = true;
         used.extend(app.fallback()?.iter().chain([&app]).flat_map(mounted));
     }
     stored.sort_by_key(|(_, record)| std::cmp::Reverse(record.at_ms));
-    for record in surplus(&stored, &used) {
+    for record in surplus(&stored, &used, has_apps) {
         context.submit(&context.operator()?.record(&record.key, Some(record), None)).await?;
     }
     Ok(())
 }
 
-/// `stored` has the newest first.
-fn surplus<'a>(stored: &'a [(String, Record)], used: &BTreeSet<String>) -> Vec<&'a Record> {
+/// `stored` has the newest first. While a rollback can bring a removed app back, the deleted
+/// configs together keep as many versions as one config does.
+fn surplus<'a>(
+    stored: &'a [(String, Record)],
+    used: &BTreeSet<String>,
+    has_apps: bool,
+) -> Vec<&'a Record> {
     let configs = stored.iter().filter(|(name, _)| !is_version(name));
     let mut room: std::collections::BTreeMap<String, (usize, usize)> =
         configs.map(|(name, _)| (stem(name), (UNUSED_MAX, UNUSED_BYTES_MAX))).collect();
+    let mut deleted = has_apps.then_some((UNUSED_MAX, UNUSED_BYTES_MAX));
     let mut fits = |stem: &str, bytes: usize| {
-        let (count, left) = room.get_mut(stem)?;
+        let (count, left) = room.get_mut(stem).or(deleted.as_mut())?;
         (*count, *left) = (count.checked_sub(1)?, left.checked_sub(bytes)?);
         Some(())
     };
@@ -237,7 +244,8 @@ mod tests {
         all.extend((0..3).map(|n| stored(name("large", &[n]), UNUSED_BYTES_MAX)));
         all.push(stored(name("deleted", b""), 1));
         let used = [name("small", &[11]), name("large", &[2])].into();
-        let deleted = Vec::from_iter(surplus(&all, &used).iter().map(|it| it.key.to_string()));
+        let deleted =
+            Vec::from_iter(surplus(&all, &used, false).iter().map(|it| it.key.to_string()));
         assert_eq!(deleted, [name("small", &[10]), name("large", &[1]), name("deleted", b"")]);
     }
 }
