@@ -79,10 +79,15 @@ async fn all_and_lost(context: &Context) -> Result<(Vec<Volume>, Vec<String>)> {
     Ok(volumes_on(context, &nodes, "?lost=true").await)
 }
 
+/// A suspected node is mostly just slow, and its data is not lost.
+fn is_up(node: &client::types::Node) -> bool {
+    matches!(&*node.state, "alive" | "suspect")
+}
+
 /// Returns the volumes of the live nodes. Each dead one would take seconds.
 async fn on_live_nodes(context: &Context) -> Result<Vec<Volume>> {
     let mut nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
-    nodes.nodes.retain(|node| node.state == "alive");
+    nodes.nodes.retain(is_up);
     Ok(volumes_on(context, &nodes, "").await.0)
 }
 

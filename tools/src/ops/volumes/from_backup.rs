@@ -343,8 +343,7 @@ async fn destination(
     }
     if !target.is_named() {
         let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
-        if let Some(node) =
-            nodes.nodes.iter().find(|it| it.state == "alive" && lost_on == [&*it.name])
+        if let Some(node) = nodes.nodes.iter().find(|it| super::is_up(it) && lost_on == [&*it.name])
         {
             return Ok((node.name.clone(), false));
         }

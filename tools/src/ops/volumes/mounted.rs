@@ -30,7 +30,7 @@ pub(super) async fn on_node(endpoint: &Endpoint) -> Result<Vec<Volume>> {
 pub(super) async fn on_live_nodes(context: &Context, silent: &[String]) -> Result<Vec<Volume>> {
     let (nodes, mut found): (Nodes, _) =
         (context.endpoint.get(&routes::nodes()).await?, Vec::new());
-    for node in nodes.nodes.iter().filter(|it| it.state == "alive" && !silent.contains(&it.name)) {
+    for node in nodes.nodes.iter().filter(|it| super::is_up(it) && !silent.contains(&it.name)) {
         let response = async { on_node(&context.way_to(&nodes.answered_by, &node.name)?).await };
         found.extend(response.await.unwrap_or_default());
     }

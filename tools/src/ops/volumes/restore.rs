@@ -238,7 +238,7 @@ impl Restorer<'_> {
         let (context, to) = (self.context, &self.node);
         let volume = named::get(context, owner).await?;
         let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
-        let mut alive = nodes.nodes.iter().filter(|node| node.state == "alive");
+        let mut alive = nodes.nodes.iter().filter(|node| super::is_up(node));
         match alive.find(|node| Some(&node.name) == volume.node.as_ref()) {
             Some(node) if node.name == *to => {}
             Some(node) => context.note(format!(
