@@ -67,6 +67,13 @@ fn the_advice_after_a_loss_brings_the_data_back() {
     exec(&flock, "shop/web.0", "echo photos >/files/table");
     exec(&flock, "shop/db.0", "echo orders >/data/table");
     store.enable(&flock, 1);
+    for (namespace, may_see) in [("shop", true), ("ci", false)] {
+        let key = flock.path(&format!("key-{namespace}"));
+        let grant = ["--verb", "deploy", "--namespace", namespace];
+        flock.ok(&[&["operator", "add", namespace, "--out", &key], &grant[..]].concat());
+        let said = backup(&flock, &format!("restore shop/ --list --flock {key}"), &[]);
+        assert_eq!(said.out.contains("shop/files"), may_see, "{said:?}");
+    }
     flock.ok(&["dev", "kill", "n3"]);
     within(RESTIC_TIMEOUT, "n3 is dead", || flock.ok(&["nodes"]).contains("dead"));
     flock.ok(&["forget", "n3"]);

@@ -149,7 +149,9 @@ fn try_out(probe: &Probe, row: &Row, flock: &mut Tenants) {
         Probe::Filtered => {
             for route in routes {
                 let (status, text) = flock.call(route.method(), &path(route, "shop"), "");
-                assert!(status == 200 && !text.contains("shop"), "{route:?}: {status} {text}");
+                // This node has no repository. The flock tests of backups list a real one.
+                let expected = if route == Route::AllSnapshots { 502 } else { 200 };
+                assert!(status == expected && !text.contains("shop"), "{route:?}: {status} {text}");
             }
         }
         Probe::Other(test) => test(flock),
