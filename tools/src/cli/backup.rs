@@ -185,6 +185,7 @@ pub struct TestBackup {
 
 /// `quelea backup recover`.
 #[derive(Args, Debug)]
+#[allow(clippy::struct_excessive_bools, reason = "command-line flags")]
 pub struct Recover {
     /// The repository, as for `quelea backup enable`
     pub repository: String,
@@ -192,7 +193,10 @@ pub struct Recover {
     #[arg(long, value_name = "TIME")]
     pub at: Option<String>,
     /// A drill: leave the running flock's repository, servers, addresses and webhooks alone
-    #[arg(long, visible_alias = "drill")]
+    #[arg(long)]
+    pub drill: bool,
+    /// Leave scheduled backups off; all other settings are restored
+    #[arg(long)]
     pub no_schedule: bool,
     /// Finish although volumes or images cannot be restored; their apps stay stopped
     #[arg(long)]

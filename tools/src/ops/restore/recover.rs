@@ -45,8 +45,10 @@ pub struct Request {
     pub options: Options,
     /// Use the last backups up to this time.
     pub at: Option<String>,
-    /// Turn the schedule on at the end. Otherwise it is a [`drill`].
+    /// Turn the schedule on at the end.
     pub schedule: bool,
+    /// Whether it is a [`drill`].
+    pub is_drill: bool,
     /// Go on without volumes and images that cannot be restored.
     pub skip_failed: bool,
     /// How long to wait for the apps; `None` for not at all.
@@ -81,10 +83,10 @@ pub async fn recover(context: &Context, request: &Request) -> Result<Summary> {
     let at = Some(&old.recovered_at).filter(|at| !at.is_empty()).or(request.at.as_ref()).or(newest);
     context.note(format!("restoring the flock {} as of {}", state.flock, snapshot.time));
     if old.recovered_from.is_empty() || old.recovering {
-        let choices = (at.cloned().unwrap_or_default(), !request.schedule);
+        let choices = (at.cloned().unwrap_or_default(), request.is_drill);
         begin(context, &repository, &snapshot, &records, choices).await?;
     }
-    let apps = adapt(context, &state, &mut records, !request.schedule).await?;
+    let apps = adapt(context, &state, &mut records, request.is_drill).await?;
     let (id, time) = (snapshot.id.clone(), snapshot.time.clone());
     let mut summary = Summary { snapshot: id, time, ..Summary::default() };
     // Volumes, image names and apps refer to data, and follow below.
@@ -195,7 +197,7 @@ async fn open(
         check_empty(context, old).await?;
     }
     ensure!(
-        old.recovered_at.is_empty() || old.is_drill != request.schedule,
+        old.recovered_at.is_empty() || old.is_drill == request.is_drill,
         "the recovery of this flock began {} --drill; repeat it that way, or use a new flock",
         if old.is_drill { "with" } else { "without" }
     );

@@ -67,12 +67,16 @@ fn the_advice_after_a_loss_brings_the_data_back() {
     exec(&flock, "shop/web.0", "echo photos >/files/table");
     exec(&flock, "shop/db.0", "echo orders >/data/table");
     store.enable(&flock, 1);
+    // Without `--node`, a dev flock is read through root's socket.
+    let api = flock.json(&["nodes"])["nodes"][0]["api"].as_str().unwrap().to_owned();
     for (namespace, may_see) in [("shop", true), ("ci", false)] {
         let key = flock.path(&format!("key-{namespace}"));
         let grant = ["--verb", "deploy", "--namespace", namespace];
         flock.ok(&[&["operator", "add", namespace, "--out", &key], &grant[..]].concat());
-        let said = backup(&flock, &format!("restore shop/ --list --flock {key}"), &[]);
+        let list = format!("restore shop/ --list --flock {key} --node n1@{api}");
+        let said = flock.on_link(|| backup(&flock, &list, &[])).unwrap();
         assert_eq!(said.out.contains("shop/files"), may_see, "{said:?}");
+        assert!(may_see || said.err.contains("has data or backups"), "{said:?}");
     }
     flock.ok(&["dev", "kill", "n3"]);
     within(RESTIC_TIMEOUT, "n3 is dead", || flock.ok(&["nodes"]).contains("dead"));

@@ -153,11 +153,15 @@ pub(super) async fn run(context: &Context, format: Format, action: &BackupAction
             output::print_result(format, &settings.repository, message, &settings)
         }
         BackupAction::Recover(args) => {
+            if args.no_schedule && !args.drill {
+                context.note(SHARED_WITH_ORIGINAL);
+            }
             let request = recover::Request {
                 repository: args.repository.clone(),
                 options: options(&args.options),
                 at: moment(args.at.as_deref())?,
-                schedule: !args.no_schedule,
+                schedule: !(args.no_schedule || args.drill),
+                is_drill: args.drill,
                 skip_failed: args.skip_failed,
                 timeout: (!args.detach).then_some(Duration::from_secs(args.timeout)),
             };
@@ -172,6 +176,9 @@ pub(super) async fn run(context: &Context, format: Format, action: &BackupAction
         }
     }
 }
+
+const SHARED_WITH_ORIGINAL: &str = "warning: this flock will use the original's storage servers, \
+    floating addresses and webhooks. If the original still runs, use --drill on a new flock";
 
 async fn list(context: &Context, format: Format) -> Result<()> {
     let mut backups = schedule::overview(context).await?;
