@@ -185,7 +185,6 @@ pub struct TestBackup {
 
 /// `quelea backup recover`.
 #[derive(Args, Debug)]
-#[allow(clippy::struct_excessive_bools, reason = "command-line flags")]
 pub struct Recover {
     /// The repository, as for `quelea backup enable`
     pub repository: String,

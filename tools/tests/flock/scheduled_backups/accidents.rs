@@ -55,6 +55,21 @@ fn run_database(flock: &Flock, name: &str, dump: &str, container: &str) {
     flock.ok(&["run", &flock.file("db.toml", &spec), "--timeout", "60"]);
 }
 
+/// The backups that the API lists for a new key, which is limited to one namespace.
+fn backups_seen_from(flock: &Flock, namespace: &str) -> Vec<Value> {
+    let key = flock.path(&format!("key-{namespace}"));
+    let grant = ["--verb", "deploy", "--namespace", namespace];
+    flock.ok(&[&["operator", "add", namespace, "--out", &key], &grant[..]].concat());
+    let addr = flock.json(&["nodes"])["nodes"][0]["api"].as_str().unwrap().parse().unwrap();
+    let tls = identity::tls::client(std::path::Path::new(&key), "operator").unwrap();
+    let endpoint = client::Endpoint::Https { addr, node: "n1".into(), tls };
+    let list = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(endpoint.get(&client::routes::all_snapshots())).unwrap()
+    };
+    flock.on_link(list).unwrap()
+}
+
 #[test]
 fn the_advice_after_a_loss_brings_the_data_back() {
     let store = Store::new("advice");
@@ -67,17 +82,8 @@ fn the_advice_after_a_loss_brings_the_data_back() {
     exec(&flock, "shop/web.0", "echo photos >/files/table");
     exec(&flock, "shop/db.0", "echo orders >/data/table");
     store.enable(&flock, 1);
-    // Without `--node`, a dev flock is read through root's socket.
-    let api = flock.json(&["nodes"])["nodes"][0]["api"].as_str().unwrap().to_owned();
-    for (namespace, may_see) in [("shop", true), ("ci", false)] {
-        let key = flock.path(&format!("key-{namespace}"));
-        let grant = ["--verb", "deploy", "--namespace", namespace];
-        flock.ok(&[&["operator", "add", namespace, "--out", &key], &grant[..]].concat());
-        let list = format!("restore shop/ --list --flock {key} --node n1@{api}");
-        let said = flock.on_link(|| backup(&flock, &list, &[])).unwrap();
-        assert_eq!(said.out.contains("shop/files"), may_see, "{said:?}");
-        assert!(may_see || said.err.contains("has data or backups"), "{said:?}");
-    }
+    assert!(backups_seen_from(&flock, "shop").iter().any(|it| it["item"] == "shop/files"));
+    assert_eq!(backups_seen_from(&flock, "ci"), Vec::<Value>::new());
     flock.ok(&["dev", "kill", "n3"]);
     within(RESTIC_TIMEOUT, "n3 is dead", || flock.ok(&["nodes"]).contains("dead"));
     flock.ok(&["forget", "n3"]);
