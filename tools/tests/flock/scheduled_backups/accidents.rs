@@ -1,4 +1,4 @@
-//! The day on which backups are needed: lost nodes, damage, broken dumps and recoveries.
+//! Disaster recovery: lost nodes, damaged repositories, broken dumps and recovery drills.
 
 use serde_json::Value;
 

@@ -96,7 +96,7 @@ impl BackupSnapshot {
 #[serde(default)]
 pub struct ChangeRepositoryKeys {
     pub access: RepositoryAccess,
-    /// A further password.
+    /// The password to add.
     pub add: Option<String>,
     /// The id of another key.
     pub remove: Option<String>,
