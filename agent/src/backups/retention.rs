@@ -9,6 +9,8 @@ use records::backup::{BackupSettings, KEEP_UNITS};
 
 /// The replacements, and apart from them the losses of data, whose last backup stays for good.
 const ACCIDENTS_MAX: usize = 8;
+/// The largest losses also keep theirs, so that routine ones cannot displace a real one.
+const LARGEST_LOSSES: usize = 4;
 /// The length of each of [`KEEP_UNITS`].
 const UNIT_HOURS: [u64; 6] = [0, 1, 24, 7 * 24, 31 * 24, 366 * 24];
 
@@ -26,7 +28,7 @@ pub(super) fn protected<'a>(
     all: &'a [BackupSnapshot],
     settings: &BackupSettings,
 ) -> BTreeSet<&'a str> {
-    let (mut kept, mut replacements, mut losses) = (BTreeSet::new(), 0, 0);
+    let (mut kept, mut replacements, mut losses) = (BTreeSet::new(), 0, Vec::new());
     let since_ms = all.last().map_or(0, |last| last.time_ms.saturating_sub(reach_ms(settings)));
     let (mut is_frozen, mut lacks_whole) = (false, true);
     for (at, own) in all.iter().enumerate().rev() {
@@ -36,12 +38,14 @@ pub(super) fn protected<'a>(
             replacements += 1;
             (is_frozen, lacks_whole) = (own.time_ms >= since_ms, replacements <= ACCIDENTS_MAX);
         } else if later.bytes < own.bytes / 2 {
-            losses += 1;
-            is_kept = losses <= ACCIDENTS_MAX;
+            losses.push((own.bytes - later.bytes, at));
+            is_kept = losses.len() <= ACCIDENTS_MAX;
         }
         is_kept |= !own.partial && std::mem::take(&mut lacks_whole);
         kept.extend((is_kept || is_frozen).then_some(own.id.as_str()));
     }
+    losses.sort_unstable();
+    kept.extend(losses.iter().rev().take(LARGEST_LOSSES).map(|(_, at)| all[*at].id.as_str()));
     kept
 }
 
@@ -86,6 +90,13 @@ mod tests {
             [2, 4]
         );
         assert_eq!(kept_days(&[(1, 1, 9, false), (2, 1, 9, false), (99, 1, 9, true)]), [2]);
+    }
+
+    #[test]
+    fn routine_losses_do_not_displace_a_larger_one() {
+        let size = |day| if day == 1 { 1000 } else { [9, 3][day as usize % 2] };
+        let days = Vec::from_iter((1..=41).map(|day| (day, 1, size(day), false)));
+        assert_eq!(kept_days(&days), [1, 26, 28, 30, 32, 34, 36, 38, 40, 41]);
     }
 
     #[test]
