@@ -13,6 +13,7 @@ mod guard;
 mod read;
 mod replace;
 pub(crate) mod usage;
+mod view;
 
 use std::io;
 use std::path::PathBuf;
@@ -26,8 +27,8 @@ use sched::Owner;
 use storage::volumes::mark::{Disk as _, Places, Real};
 
 pub(crate) use self::error::{Error, NoSnapshot};
-pub(crate) use self::read::{Place, View};
 pub(crate) use self::replace::{OldFiles, staging};
+pub(crate) use self::view::{Place, View};
 use crate::calls::Core;
 use crate::error::ApiError;
 use crate::node::{self, Cluster};

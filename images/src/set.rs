@@ -67,8 +67,8 @@ const BASE: &[Want] = &[
     Module("ramoops"),
 ];
 
-/// The drivers of `[lan]`, bonds, VLANs, mirrors, network and replicated volumes, and what they ask
-/// for by name. They are loaded at the first use.
+/// The drivers of `[lan]`, bonds, VLANs, mirrors, snapshots, network and replicated volumes, and
+/// what they ask for by name. They are loaded at the first use.
 const ON_DEMAND: &[Want] = &[
     Module("bonding"),
     Module("8021q"),
@@ -87,6 +87,7 @@ const ON_DEMAND: &[Want] = &[
     Module("rbd"),
     Module("drbd"),
     Module("dm_crypt"),
+    Module("dm_snapshot"),
     Module("xts"),
 ];
 

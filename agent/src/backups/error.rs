@@ -108,6 +108,7 @@ impl BackupError {
             Self::Inconsistent { cause, .. } => {
                 matches!(cause, NoSnapshot::Disk(storage::volumes::SnapshotError::TooBusy))
             }
+            Self::Volume(volume::Error::SnapshotFull { .. }) => true,
             _ => false,
         }
     }

@@ -72,6 +72,8 @@ pub(super) struct Label<'a> {
     pub(super) item: &'a str,
     pub(super) method: &'static str,
     pub(super) tags: Vec<String>,
+    /// No file is taken over from the previous snapshot.
+    pub(super) reads_all: bool,
 }
 
 /// The last line of `restic backup --json`.
@@ -212,7 +214,7 @@ impl<'a> Restic<'a> {
     pub(super) async fn back_up(
         &self,
         settings: &BackupSettings,
-        Label { item, method, tags }: &Label<'_>,
+        Label { item, method, tags, reads_all }: &Label<'_>,
         paths: &[String],
     ) -> Result<Summary, BackupError> {
         let mut tags = tags.clone();
@@ -221,6 +223,7 @@ impl<'a> Restic<'a> {
         let tags = tags.join(",");
         let mut args = vec!["backup", "--json", "--quiet", "--no-scan", "--cleanup-cache"];
         args.extend(["--exclude", "/volumes/*/.quelea-fill.*", "--host", item, "--tag", &tags]);
+        args.extend(reads_all.then_some("--force"));
         args.extend(paths.iter().map(String::as_str));
         let output = new_file()?;
         let (code, messages) = self.run_locking(&args, &output).await?;
@@ -230,10 +233,17 @@ impl<'a> Restic<'a> {
             return summary;
         }
         if let (INCOMPLETE, Ok(summary)) = (code, &summary) {
-            // It must not pass for the latest good one. The error below matters more than this one.
-            let _ = self.run_locking(&["forget", &summary.snapshot_id], &new_file()?).await;
+            self.withdraw(summary).await;
         }
         self.check("backup", code, &messages).and(summary)
+    }
+
+    /// Removes a snapshot that must not pass for the latest good one. The caller has an error that
+    /// matters more than a failure here.
+    pub(super) async fn withdraw(&self, summary: &Summary) {
+        if let Ok(output) = new_file() {
+            let _ = self.run_locking(&["forget", &summary.snapshot_id], &output).await;
+        }
     }
 
     /// Restores the volume of this name, or all, into the pod's directory of volumes.

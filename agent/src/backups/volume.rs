@@ -22,6 +22,9 @@ const DUMP_TIMEOUT_HOURS: u64 = 6;
 const BUSY_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The method of a snapshot that lacks what its pods had not synced.
+const UNSYNCED: &str = "unsynced";
+
 /// Files that restic can read.
 struct Source {
     view: View,
@@ -69,12 +72,12 @@ pub(super) async fn back_up(
         Ok::<_, BackupError>((source.await?, history))
     };
     let source = source.await;
-    let is_read_in_place = source.as_ref().is_ok_and(|(source, _)| source.view.pause().is_none());
+    let is_read_in_place = source.as_ref().is_ok_and(|(source, _)| source.view.pause.is_none());
     if !is_read_in_place {
         volume.unlock().await;
     }
     let (source, history) = source?;
-    let summary = upload(shared, settings, repository, &item, &source, &history).await;
+    let summary = upload(shared, settings, repository, &volume, &source, &history).await;
     if is_read_in_place {
         volume.unlock().await;
     }
@@ -138,7 +141,7 @@ async fn upload(
     shared: &ServerState,
     settings: &BackupSettings,
     repository: &Repository,
-    item: &str,
+    volume: &Volume,
     source @ Source { view, volumes, method, .. }: &Source,
     history: &History,
 ) -> Result<Summary, BackupError> {
@@ -152,21 +155,31 @@ async fn upload(
     for (name, path) in volumes.iter().zip(paths.clone()) {
         match view.place() {
             Place::Directory(dir) => mounts.binds.push(bind(dir.join(name), path, true)),
+            Place::MountPoint(dir) => mounts.binds.push(bind(dir.into(), path, true)),
             Place::Mount(volume) => mounts.network = Some((volume.clone(), path)),
         }
     }
-    let label = Label { item, method, tags: tags(source, history).await? };
-    let is_mounted = mounts.network.is_some();
+    let tags = tags(source, history).await?;
+    let item = &backup::item_of(&volume.owner);
     let restic = Restic::open_with(shared, repository, mounts).await?;
+    // There a file can be older than its times, by which restic would take it for unchanged.
+    let reads_all = volume.has_block_snapshots()
+        && restic.snapshots(Some(item)).await?.last().is_some_and(|it| it.method == UNSYNCED);
+    let label = Label { item, method, tags, reads_all };
     let summary = tokio::select! {
-        summary = restic.back_up(settings, &label, &paths) => summary?,
-        Err(error) = watch(shared, view), if is_mounted => return Err(error),
+        summary = restic.back_up(settings, &label, &paths) => summary,
+        Err(error) = watch(shared, view) => return Err(error),
     };
-    view.check().await?;
-    Ok(summary)
+    if let Err(error) = view.check().await {
+        if let Ok(summary) = summary {
+            restic.withdraw(&summary).await;
+        }
+        return Err(error.into());
+    }
+    summary
 }
 
-/// Ends when the backup of a mounted volume cannot go on.
+/// Ends when the backup cannot go on.
 async fn watch(shared: &ServerState, view: &View) -> Result<(), BackupError> {
     loop {
         view.check().await?;
@@ -199,7 +212,7 @@ async fn prepare(
         let gap = (volumes.len() < count).then_some(unfinished);
         // With a snapshot, a pod that wants to start waits for the disk and not for the upload.
         let taken = if is_in_use { volume.read(None, true).await.ok() } else { None };
-        let view = match taken {
+        let view = match taken.filter(|it| it.pause.is_some_and(|it| it.is_complete)) {
             Some(view) => view,
             None if is_live => volume.read_live().await?,
             None => volume.read(None, false).await?,
@@ -216,7 +229,12 @@ async fn prepare(
             Err(Error::Inconsistent { owner, cause }) if !dumped.is_empty() => {
                 (dumped, "dump", Some(BackupError::Inconsistent { owner, cause }))
             }
-            view => return Ok(Source { view: view?, volumes, method: "snapshot", gap: None }),
+            view => {
+                let view = view?;
+                let method =
+                    if view.pause.is_some_and(|it| it.is_complete) { "snapshot" } else { UNSYNCED };
+                return Ok(Source { view, volumes, method, gap: None });
+            }
         },
     };
     Ok(Source { view: volume.read_live().await?, volumes, method, gap })

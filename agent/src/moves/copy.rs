@@ -85,7 +85,8 @@ impl Mover {
             None if to.starts_with('/') => self.copy_to_directory(job, to).await?,
             None => self.copy_here(job, to, epoch).await?,
         };
-        let paused_ms = view.pause().map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX));
+        let paused_ms =
+            view.pause.map(|it| u64::try_from(it.duration.as_millis()).unwrap_or(u64::MAX));
         Ok(Event::VolumeCopied { pod: owner.to_string(), to: to.to_owned(), bytes, paused_ms })
     }
 

@@ -27,6 +27,12 @@ pub(crate) enum Error {
         .owner.subject()
     )]
     Inconsistent { owner: Owner, cause: NoSnapshot },
+    #[error(
+        "the snapshot was lost while it was read, because more than {} was written to its disk, or \
+         that has failed. Free space on the node, or choose a quieter time",
+        show_size(*.bytes)
+    )]
+    SnapshotFull { bytes: u64 },
     #[error("the volume is not empty; use --replace, which keeps its files as an old copy")]
     NotEmpty,
     #[error("its present files cannot be kept as an old copy: {0}. Or delete them first")]

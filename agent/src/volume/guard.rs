@@ -137,10 +137,20 @@ pub(super) struct Reader(pub(super) Arc<Guard>);
 
 impl Source for Reader {
     fn read(&mut self, stream: Stream, sink: &mut Sink<'_>) -> io::Result<PassSummary> {
-        let mut last = None;
-        let mut delay = |piece| last.replace(piece).map_or(Ok(()), &mut *sink);
-        let read = self.0.session()?.read(stream, &mut delay);
-        self.0.check_blocking().map_err(io::Error::other)?;
-        read.and_then(|summary| last.map_or(Ok(()), sink).map(|()| summary))
+        read_checked(sink, &mut |sink| self.0.session()?.read(stream, sink), &|| {
+            self.0.check_blocking()
+        })
     }
+}
+
+/// Holds back the last piece of a stream until `check` has passed. Its error explains that of `read`.
+pub(super) fn read_checked(
+    sink: &mut Sink<'_>,
+    read: &mut dyn FnMut(&mut Sink<'_>) -> io::Result<PassSummary>,
+    check: &dyn Fn() -> Result<(), Error>,
+) -> io::Result<PassSummary> {
+    let mut last = None;
+    let read = read(&mut |piece| last.replace(piece).map_or(Ok(()), &mut *sink));
+    check().map_err(io::Error::other)?;
+    read.and_then(|summary| last.map_or(Ok(()), sink).map(|()| summary))
 }

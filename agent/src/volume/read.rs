@@ -1,16 +1,16 @@
 //! Consistent reads: of volumes that nobody writes to, or of a snapshot.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
-use pods::network_volumes::NetworkVolume;
+use records::storage_class::Protocol;
 use storage::reserve;
-use storage::volumes::source::{Directory, Source};
-use storage::volumes::{Draft, Snapshot, SnapshotError};
+use storage::volumes::block::{self, DiskSnapshot};
+use storage::volumes::{Draft, SnapshotError};
 
 use super::error::Conflict;
 use super::guard::{Guard, Reader, Tolerance};
+use super::view::{Files, View};
 use super::{Error, NoSnapshot, Storage, Volume, blocking};
 use crate::node::command::{BeginExport, UnlockFiles};
 use crate::node::{self, Cluster, LocalPods, Writers};
@@ -22,54 +22,10 @@ const ATTEMPTS_MAX: usize = 3;
 pub(super) const PAUSED_BYTES_MAX: u64 = 128 << 20;
 pub(super) const PAUSED_ENTRIES_MAX: u64 = 1000;
 
-/// Volumes in a state that can be read. Dropping a snapshot may block for a moment.
-pub(crate) struct View {
-    files: Files,
-    /// Set if it holds the files.
-    snapshot: Option<Snapshot>,
-}
-
-enum Files {
+/// The files that pods use.
+enum Live {
     Directory(PathBuf),
     Mounted(Arc<Guard>),
-}
-
-/// Where another program finds the files of a [`View`].
-pub(crate) enum Place<'a> {
-    /// The directory that has the volumes.
-    Directory(&'a Path),
-    Mount(&'a NetworkVolume),
-}
-
-impl View {
-    /// One or all of the volumes. It is valid as long as the view, and is read once.
-    pub(crate) fn source(&self, only: Option<&str>) -> Box<dyn Source> {
-        match &self.files {
-            Files::Directory(dir) => Box::new(Directory::new(dir, only)),
-            Files::Mounted(guard) => Box::new(Reader(guard.clone())),
-        }
-    }
-
-    /// What is read there counts only if [`Self::check`] succeeds afterwards.
-    pub(crate) fn place(&self) -> Place<'_> {
-        match &self.files {
-            Files::Directory(dir) => Place::Directory(dir),
-            Files::Mounted(guard) => Place::Mount(&guard.mount.volume),
-        }
-    }
-
-    /// Fails once a pod has spoilt the view, or needs the volume on another node.
-    pub(crate) async fn check(&self) -> Result<(), Error> {
-        match &self.files {
-            Files::Mounted(guard) => guard.check().await,
-            Files::Directory(_) => Ok(()),
-        }
-    }
-
-    /// How long the pods were paused; `None` unless it is a snapshot.
-    pub(crate) fn pause(&self) -> Option<Duration> {
-        self.snapshot.as_ref().map(|snapshot| snapshot.pause)
-    }
 }
 
 impl Volume {
@@ -97,14 +53,21 @@ impl Volume {
         self.in_place(Tolerance::Writers).await
     }
 
-    async fn in_place(&self, tolerated: Tolerance) -> Result<View, Error> {
-        let files = match &self.storage {
-            Storage::Directory(home) => Files::Directory(home.clone()),
+    async fn live(&self, tolerated: Tolerance) -> Result<Live, Error> {
+        Ok(match &self.storage {
+            Storage::Directory(home) => Live::Directory(home.clone()),
             Storage::Mounted(mount) => {
-                Files::Mounted(Guard::new(&self.core, mount, tolerated).await?)
+                Live::Mounted(Guard::new(&self.core, mount, tolerated).await?)
             }
+        })
+    }
+
+    async fn in_place(&self, tolerated: Tolerance) -> Result<View, Error> {
+        let files = match self.live(tolerated).await? {
+            Live::Directory(home) => Files::Directory(home),
+            Live::Mounted(guard) => Files::Mounted(guard),
         };
-        Ok(View { files, snapshot: None })
+        Ok(View { files, pause: None })
     }
 
     fn inconsistent(&self, cause: impl Into<NoSnapshot>) -> Error {
@@ -121,7 +84,9 @@ impl Volume {
 
     /// Fails if a snapshot is known to be impossible. It pauses nothing.
     pub(crate) async fn check_snapshot(&self) -> Result<(), Error> {
-        if let Files::Directory(home) = self.snapshot_source().await? {
+        if !self.has_room_for_block_snapshot().await?
+            && let Live::Directory(home) = self.snapshot_source().await?
+        {
             let state = self.state.clone();
             let checked = blocking(move || Draft::check(&state, &home, None)).await?;
             checked.map_err(|error| self.inconsistent(error))?;
@@ -129,16 +94,15 @@ impl Volume {
         Ok(())
     }
 
-    async fn snapshot_source(&self) -> Result<Files, Error> {
+    async fn snapshot_source(&self) -> Result<Live, Error> {
         self.cgroups().await?;
-        let View { files, .. } =
-            self.in_place(Tolerance::LocalWriters).await.map_err(|error| match error {
-                Error::Conflict(Conflict::Pod { node }) => {
-                    self.inconsistent(NoSnapshot::SeveralNodes { node })
-                }
-                error => error,
-            })?;
-        if let Files::Mounted(guard) = &files {
+        let files = self.live(Tolerance::LocalWriters).await.map_err(|error| match error {
+            Error::Conflict(Conflict::Pod { node }) => {
+                self.inconsistent(NoSnapshot::SeveralNodes { node })
+            }
+            error => error,
+        })?;
+        if let Live::Mounted(guard) = &files {
             let usage = self.usage().await?;
             let is_small =
                 usage.used_bytes <= PAUSED_BYTES_MAX && usage.entries <= PAUSED_ENTRIES_MAX;
@@ -151,13 +115,66 @@ impl Volume {
         Ok(files)
     }
 
+    /// Whether it is on a device of which the kernel can take snapshots.
+    pub(crate) fn has_block_snapshots(&self) -> bool {
+        match &self.storage {
+            Storage::Directory(home) => DiskSnapshot::covers(&self.state, home),
+            Storage::Mounted(mount) => matches!(mount.volume.class.check(), Ok(Protocol::Drbd)),
+        }
+    }
+
+    async fn has_room_for_block_snapshot(&self) -> Result<bool, Error> {
+        let own = self.clone();
+        Ok(blocking(move || own.has_block_snapshots() && block::store_bytes(&own.state).is_some())
+            .await?)
+    }
+
     async fn snapshot(&self, only: Option<&str>) -> Result<View, Error> {
+        if self.has_room_for_block_snapshot().await? {
+            match self.block_snapshot().await {
+                Err(Error::Io(error)) => {
+                    tracing::warn!(owner = %self.owner, %error, "the kernel takes no snapshot; copying")
+                }
+                view => return view,
+            }
+        }
+        self.copy(only).await
+    }
+
+    async fn block_snapshot(&self) -> Result<View, Error> {
+        let frozen = self.cgroups().await.unwrap_or_default();
+        let (state, cgroups) = (self.state.clone(), frozen.clone());
+        let (files, mut pause) = match &self.storage {
+            Storage::Directory(home) => {
+                let (snapshot, pause) =
+                    blocking(move || DiskSnapshot::take(&state, &cgroups)).await??;
+                let dir = snapshot.path_of(home)?;
+                (Files::DiskSnapshot(snapshot, dir), pause)
+            }
+            Storage::Mounted(mount) => {
+                let guard = Guard::new(&self.core, mount, Tolerance::Writers).await?;
+                let own = guard.clone();
+                let (id, dir, pause) =
+                    blocking(move || own.session()?.snapshot(&state, &cgroups)).await??;
+                (Files::DeviceSnapshot(guard, id, dir), pause)
+            }
+        };
+        pause.is_complete &= self.has_only_writers(&frozen).await.unwrap_or(false);
+        Ok(View { files, pause: Some(pause) })
+    }
+
+    /// A pod that has started meanwhile was not frozen.
+    async fn has_only_writers(&self, frozen: &[PathBuf]) -> Result<bool, Error> {
+        Ok(self.cgroups().await?.iter().all(|cgroup| frozen.contains(cgroup)))
+    }
+
+    async fn copy(&self, only: Option<&str>) -> Result<View, Error> {
         for _ in 0..ATTEMPTS_MAX {
             let (state, only) = (self.state.clone(), only.map(str::to_owned));
             let files = self.snapshot_source().await?;
             let draft = blocking(move || match files {
-                Files::Directory(home) => Draft::prepare(&state, &home, only.as_deref()),
-                Files::Mounted(guard) => {
+                Live::Directory(home) => Draft::prepare(&state, &home, only.as_deref()),
+                Live::Mounted(guard) => {
                     // Mounting takes no part of the pause.
                     guard.session()?;
                     Draft::of(&state, Box::new(Reader(guard.clone())), guard.mount.is_block())
@@ -166,13 +183,9 @@ impl Volume {
             let draft = draft.await?.map_err(|error| self.inconsistent(error))?;
             let frozen = self.cgroups().await?;
             let (taken, frozen) = blocking(move || (draft.finish(&frozen), frozen)).await?;
-            // A pod that started meanwhile was not frozen.
-            if self.cgroups().await?.iter().all(|cgroup| frozen.contains(cgroup)) {
+            if self.has_only_writers(&frozen).await? {
                 let taken = taken.map_err(|error| self.inconsistent(error))?;
-                return Ok(View {
-                    files: Files::Directory(taken.dir().into()),
-                    snapshot: Some(taken),
-                });
+                return Ok(View { pause: Some(taken.pause), files: Files::Copy(taken) });
             }
         }
         Err(self.inconsistent(NoSnapshot::WritersChanged))

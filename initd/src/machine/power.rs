@@ -70,6 +70,9 @@ pub(crate) fn sync_and_unmount() {
         }
     }
     rustix::fs::sync();
+    // A snapshot keeps a file of the state disk open.
+    let state = blockdev::MappedDevice(blockdev::STATE_DEVICE.into());
+    let _ = blockdev::snapshot::Origin::try_lock(&state).and_then(|it| it.discard_all());
     mounts::unmount_all();
 }
 

@@ -8,7 +8,7 @@ use bootdisk::{Device as _, Purpose};
 use client::types::Disk;
 use initd::machine::disk::{Candidate, Content, SuperblockProbe, installation, scan};
 
-use crate::{Error, Installation, Result, mirror, sys};
+use crate::{Error, Installation, Result, mirror};
 
 pub(crate) const STATE: &str = "state";
 pub(crate) const BOOT: &str = "boot";
@@ -131,7 +131,7 @@ pub(crate) fn claim(disk: &str) -> Result<File> {
 /// Has the kernel see a disk's new partitions. udev may hold the disk for a moment.
 pub(crate) fn reread(disk: &str, file: &File) -> Result<()> {
     for _ in 0..20 {
-        match sys::reread_partitions(file) {
+        match blockdev::reread_partitions(file) {
             Err(error) if error.raw_os_error() == Some(libc::EBUSY) => {}
             other => return other.map_err(Error::disk("read the partitions of", disk)),
         }

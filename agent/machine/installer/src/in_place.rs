@@ -9,12 +9,12 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use blockdev::Extent;
 use bootdisk::table::{self, ALIGN_BYTES};
 use bootdisk::{ESP_BYTES, ESP_BYTES_MIN, Esp, Purpose};
 use initd::machine::disk::scan;
 use rustix::fs::{FallocateFlags, IFlags, fallocate, ioctl_getflags, ioctl_setflags};
 
-use crate::sys::{self, Extent};
 use crate::{Error, Payload, Result, fresh};
 
 const NAME: &str = "boot-partition";
@@ -53,7 +53,7 @@ fn reserve(path: &Path, bytes_min: u64) -> io::Result<Option<Range<u64>>> {
     let room = rustix::fs::fstatvfs(&file)?;
     let bytes = (room.f_bavail * room.f_frsize).saturating_sub(SPARE_BYTES).min(SEARCH_BYTES);
     let found = match fallocate(&file, FallocateFlags::empty(), 0, bytes) {
-        Ok(()) => longest_run(&sys::extents(&file)?),
+        Ok(()) => longest_run(&blockdev::extents(&file)?),
         Err(_) => None,
     };
     let Some((at, run)) = found.filter(|(_, run)| run.end - run.start >= bytes_min) else {
@@ -66,7 +66,7 @@ fn reserve(path: &Path, bytes_min: u64) -> io::Result<Option<Range<u64>>> {
     ioctl_setflags(&file, ioctl_getflags(&file)? | IFlags::IMMUTABLE)?;
     rustix::fs::syncfs(&file)?;
     // Writing to blocks that the file does not own would destroy the file system.
-    if longest_run(&sys::extents(&file)?) != Some((0, run.clone())) {
+    if longest_run(&blockdev::extents(&file)?) != Some((0, run.clone())) {
         return Err(io::Error::other("the file system has moved its blocks"));
     }
     Ok(Some(run))

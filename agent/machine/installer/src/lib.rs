@@ -15,7 +15,6 @@ mod installation;
 pub mod mirror;
 mod plan;
 mod repair;
-mod sys;
 
 pub use error::{Error, Result};
 pub use image::Image;

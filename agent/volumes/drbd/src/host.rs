@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 use std::path::Path;
-use std::process::{Command, Stdio};
 use std::{fs, io};
 
 use replication::CopyObstacle;
@@ -50,14 +49,9 @@ pub fn check_host(root: &Path, minors: Range<u16>) -> Result<(), CopyObstacle> {
 
 /// Loads the drivers, and returns the number of DRBD's netlink family.
 pub(crate) fn load() -> io::Result<u16> {
-    let modprobe = fs::read_to_string("/proc/sys/kernel/modprobe")?;
-    // The last two are optional: without them the kernel takes a slower cipher, or has its own.
-    for module in MODULES.into_iter().chain(["xts", "aesni_intel"]) {
-        if !Path::new("/sys/module").join(module).exists() {
-            let mut command = Command::new(modprobe.trim());
-            command.arg(module).stdout(Stdio::null()).stderr(Stdio::null()).status()?;
-        }
-    }
+    blockdev::load_modules(&MODULES)?;
+    // Without these the kernel takes a slower cipher, or has its own.
+    blockdev::load_modules(&["xts", "aesni_intel"])?;
     let family = netlink::family()?;
     fs::write(HELPER_SETTING, NO_HELPER)?;
     Ok(family)

@@ -13,7 +13,6 @@ mod host;
 mod metadata;
 mod netlink;
 mod stack;
-mod sys;
 
 use std::io;
 

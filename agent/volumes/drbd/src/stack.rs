@@ -6,10 +6,11 @@ use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
+use blockdev::MappedDevice;
 use replication::{Device, Disk, Link, Resource};
 
 use crate::netlink::Minor;
-use crate::{Error, crypt, host, metadata, sys};
+use crate::{Error, crypt, host, metadata};
 
 /// Sizes are rounded up to this.
 const UNIT_BYTES: u64 = 1 << 20;
@@ -63,8 +64,8 @@ impl Stack {
         self.minor().and_then(call).map_err(Error::of(op))
     }
 
-    fn crypt_name(&self) -> String {
-        format!("quelea-{}", self.port)
+    fn crypt_name(&self) -> MappedDevice {
+        MappedDevice(format!("quelea-{}", self.port))
     }
 
     fn device(&self) -> PathBuf {
@@ -116,7 +117,7 @@ impl Stack {
         let sectors =
             fs::read_to_string(size).ok().and_then(|text| text.trim().parse::<u64>().ok());
         // A device without a table, or without its link, has to be opened or closed again.
-        let open = crypt::bytes(&self.crypt_name());
+        let open = self.crypt_name().bytes();
         let open_bytes =
             open.map_or(0, |bytes| if self.link.is_symlink() { bytes.max(1) } else { 1 });
         // An attach that was interrupted shows as one without a disk.
@@ -166,8 +167,8 @@ impl Stack {
     pub fn fill<T>(&mut self, fill: impl FnOnce(&Path) -> T) -> Result<T, Error> {
         let run = |stack: &mut Self| {
             stack.minor()?;
-            let data = sys::open_rw(stack.file("data", stack.files()))?;
-            let (_guard, below) = sys::attach_loop(&data)?;
+            let data = blockdev::open_rw(stack.file("data", stack.files()))?;
+            let (_guard, below) = blockdev::attach_loop(&data)?;
             let opened =
                 crypt::open(&stack.crypt_name(), &below, data.metadata()?.len(), &stack.key);
             let result = opened.map(|device| fill(&device));
@@ -191,9 +192,10 @@ impl Stack {
             if minor.status()?.is_some() {
                 return Err(io::Error::other(format!("/dev/drbd{} is in use", minor.number)));
             }
-            let meta = sys::open_rw(meta)?;
+            let meta = blockdev::open_rw(meta)?;
             metadata::recover(&meta, was_current)?;
-            let (data, meta) = (sys::attach_loop(&sys::open_rw(data)?)?, sys::attach_loop(&meta)?);
+            let (data, meta) =
+                (blockdev::attach_loop(&blockdev::open_rw(data)?)?, blockdev::attach_loop(&meta)?);
             record.parent().map_or(Ok(()), fs::create_dir_all)?;
             abi::file::replace(
                 &record,
@@ -212,7 +214,7 @@ impl Stack {
         let (name, link, record) = (self.crypt_name(), self.link.clone(), self.attach_file());
         self.run("stop the copy", |minor| {
             let _ = fs::remove_file(link);
-            let is_open = crypt::bytes(&name).is_some();
+            let is_open = name.bytes().is_some();
             if is_open {
                 kill()?;
             }
@@ -286,9 +288,9 @@ impl Stack {
     pub fn grow(&mut self, bytes: u64) -> Result<(), Error> {
         let grow = || {
             let (_, files, device) = self.attachment().ok_or(io::ErrorKind::NotFound)?;
-            let data = sys::open_rw(self.file("data", files))?;
+            let data = blockdev::open_rw(self.file("data", files))?;
             data.set_len(bytes.max(data.metadata()?.len())).and_then(|()| data.sync_all())?;
-            sys::grow_loop(&sys::open_rw(device)?)
+            blockdev::grow_loop(&blockdev::open_rw(device)?)
         };
         grow().map_err(Error::of("grow the file of the copy"))
     }

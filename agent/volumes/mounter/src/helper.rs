@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use containers::userns::IdMap;
 use serde::{Deserialize, Serialize};
 use storage::disk::VolumeUsage;
+use storage::volumes::block;
 use storage::volumes::mounted::StoredIds;
 use storage::volumes::source::{Directory, Source as _, Stream};
 
@@ -29,8 +30,10 @@ pub(crate) enum Request {
     Test(Share),
     Provision(Share),
     Delete(Share),
-    /// Mounts the volume with this name for the two requests below.
+    /// Mounts the volume with this name for the three requests below.
     Open(Share, String),
+    /// With the node's state directory. Later reads are of the snapshot.
+    Snapshot(block::Step, PathBuf),
     Read(Stream),
     Restore(Restore, RestoreStep),
     Measure {
@@ -57,6 +60,7 @@ pub(crate) type Reply = Result<Answer, Cause>;
 #[derive(Default)]
 struct Helper {
     volume: Option<(Directory, StoredIds)>,
+    snapshot: Option<block::Builder>,
     /// Closing the last descriptor of a mount may block, so those stay open until after the reply.
     open: Vec<OwnedFd>,
 }
@@ -87,8 +91,15 @@ impl Helper {
                 let ids = mount::for_request(mounts, &share)?;
                 self.volume = Some((Directory::mounted(&dir, &name, ids), ids));
             }
-            Request::Read(_) if restore::is_interrupted(&dir) => {
+            Request::Read(_) | Request::Snapshot(..) if restore::is_interrupted(&dir) => {
                 return Err(Cause::RestoreInterrupted);
+            }
+            Request::Snapshot(step, state) => {
+                let (id, target) = mounts.snapshot();
+                self.volume()?.0.relocate(&target);
+                let builder =
+                    self.snapshot.get_or_insert_with(|| block::Builder::new(id, dir, target));
+                builder.run(step, &state).map_err(Cause::io("take a snapshot"))?;
             }
             Request::Read(stream) => {
                 let read = self.volume()?.0.read(stream, &mut send_data);

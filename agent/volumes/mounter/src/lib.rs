@@ -31,6 +31,7 @@ mod tree;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use blockdev::snapshot::SnapshotId;
 use containers::userns::IdMap;
 use records::storage_class::Protocol;
 use serde::{Deserialize, Serialize};
@@ -116,6 +117,12 @@ impl Mounts {
     #[must_use]
     pub fn path(&self, name: &str) -> PathBuf {
         self.0.join(name)
+    }
+
+    /// The id and the mount point of a request's snapshot.
+    fn snapshot(&self) -> (SnapshotId, PathBuf) {
+        let id = self.0.file_name().unwrap_or_default().to_string_lossy();
+        (SnapshotId(id.into_owned()), self.path("_snapshot"))
     }
 
     /// Where a volume with [`PodVolume::reads_all`] is read.

@@ -58,6 +58,13 @@ pub(crate) fn all(
         }
         wait(FORCE_TIMEOUT, force);
     }
+    let (id, dir) = mounts.snapshot();
+    if dir.exists() {
+        let origin =
+            all.iter().find_map(|(_, info)| Some(rustix::fs::stat(&info.path).ok()?.st_rdev));
+        storage::volumes::block::discard(&id, &dir, origin)
+            .map_err(Cause::io("remove a snapshot"))?;
+    }
     let views = shares.iter().map(|(name, _)| mounts::root_view(name));
     let views = views.filter(|view| mounts::device_of(mounts, view).is_some());
     for name in views.chain(shares.iter().chain(&images).map(|(name, _)| name.clone())) {

@@ -1,13 +1,15 @@
 //! A volume that is mounted for one operation of the agent.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::sync::{Mutex, PoisonError};
 
+use blockdev::snapshot::SnapshotId;
 use storage::disk::VolumeUsage;
 use storage::volumes::send::PassSummary;
 use storage::volumes::source::{Sink, Stream};
+use storage::volumes::{Pause, block};
 
 use crate::child::{self, Pipes};
 use crate::helper::{Answer, Request};
@@ -53,6 +55,19 @@ impl Session {
     pub fn read(&self, stream: Stream, sink: &mut Sink<'_>) -> io::Result<PassSummary> {
         let read = self.call(&Request::Read(stream), sink)?.usage;
         Ok(PassSummary { bytes: read.used_bytes, entries: read.entries })
+    }
+
+    /// Has the kernel take a snapshot of a replicated volume while these cgroups pause, and returns
+    /// its mount point. It lasts as long as the session, which is of no use after an error.
+    pub fn snapshot(
+        &self,
+        state: &Path,
+        cgroups: &[PathBuf],
+    ) -> io::Result<(SnapshotId, PathBuf, Pause)> {
+        let mut run =
+            |step| self.call(&Request::Snapshot(step, state.into()), &mut |_| Ok(())).map(drop);
+        let (id, dir) = self.mounts.snapshot();
+        Ok((id, dir, block::take(cgroups, &mut run)?))
     }
 
     pub fn usage(&self) -> io::Result<VolumeUsage> {

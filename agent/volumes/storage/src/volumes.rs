@@ -40,7 +40,7 @@ pub use import::{import, keep};
 pub use named::{adopt, create, resize};
 use prepare::bound;
 pub use sched::Owner;
-pub use snapshot::{Draft, Snapshot, SnapshotError};
+pub use snapshot::{Draft, Pause, Snapshot, SnapshotError, block};
 pub use staging::StagingDir;
 
 /// Below the state directory.

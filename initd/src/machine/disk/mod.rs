@@ -330,7 +330,10 @@ fn mount(name: &str, point: &str) -> Result<(Superblock, OwnedFd), Error> {
     // Without `prjquota`, usage is counted but limits are not enforced.
     let options =
         if superblock.quota { c"errors=remount-ro,prjquota" } else { c"errors=remount-ro" };
-    rustix::mount::mount(&device, point, "ext4", flags, options).map_err(|e| {
+    let mount = |device: &Path| rustix::mount::mount(device, point, "ext4", flags, options);
+    let mounted =
+        if point == STAGE { through_mapper(&device, bytes, mount) } else { mount(&device) };
+    mounted.map_err(|e| {
         if superblock.quota && !supports_quotas() {
             Error::NoQuotaModule { name: name.to_owned(), error: e.into() }
         } else {
@@ -361,6 +364,17 @@ fn mount(name: &str, point: &str) -> Result<(Superblock, OwnedFd), Error> {
         Ok(root) => Ok((superblock, root)),
         Err(e) => Err(Error::io("open", name, e)),
     }
+}
+
+/// Mounts a disk through a mapped device, which allows snapshots (ADR 035) and ends with the mount.
+/// An image without the device mapper mounts the disk itself.
+fn through_mapper<T>(disk: &Path, bytes: u64, mount: impl Fn(&Path) -> T) -> T {
+    super::coldplug::Coldplug::open().modprobe("dm_mod");
+    let device = blockdev::MappedDevice(blockdev::STATE_DEVICE.into());
+    let mounted =
+        device.set_table(&[blockdev::Target::linear(disk, 0, bytes)]).map(|it| mount(&it));
+    let _ = device.remove_when_closed();
+    mounted.unwrap_or_else(|_| mount(disk))
 }
 
 /// The space that root can still write, which includes the reserved blocks. It excludes the

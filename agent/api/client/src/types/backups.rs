@@ -29,7 +29,7 @@ pub struct BackupItem {
     pub good_ms: u64,
     /// Its snapshot in the repository.
     pub snapshot: String,
-    /// How it was made consistent: `stopped`, `snapshot`, `dump` or `live`.
+    /// How it was made consistent: `stopped`, `snapshot`, `unsynced`, `dump` or `live`.
     pub method: String,
     /// What it added to the repository.
     pub added_bytes: u64,

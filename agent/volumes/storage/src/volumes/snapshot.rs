@@ -1,24 +1,23 @@
-//! Crash-consistent snapshots of volumes in use. A [`Draft`] copies the files, with reflinks
-//! (`FICLONE`) where it can, and freezes the pods that write there for its last pass.
+//! Crash-consistent snapshots of volumes in use. Where the kernel cannot take one ([`block`]), a
+//! [`Draft`] copies the files, with reflinks (`FICLONE`) if it can.
 
+pub mod block;
 mod draft;
+mod pause;
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
-
-use containers::cgroup;
 
 pub use self::draft::{Draft, SnapshotError};
+pub use self::pause::Pause;
 use super::{DIR, discard};
 
 /// Below the directory of all volumes.
 const SNAPSHOTS: &str = ".snapshots";
-const FREEZE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Two volumes can have a pod in common, which the first snapshot to end would resume.
+/// Guards the names in [`SNAPSHOTS`].
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
 /// A snapshot; it is deleted when dropped.
@@ -26,48 +25,7 @@ static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 pub struct Snapshot {
     state: PathBuf,
     dir: PathBuf,
-    /// How long the pods were frozen.
-    pub pause: Duration,
-}
-
-/// Keeps pods frozen until dropped.
-struct FreezeGuard<'a>(&'a [PathBuf]);
-
-impl<'a> FreezeGuard<'a> {
-    /// A pod whose cgroup is gone has ended, and writes nothing.
-    fn new(pods: &'a [PathBuf]) -> io::Result<Self> {
-        let frozen = Self(pods);
-        for pod in pods {
-            set_frozen(pod, true)?;
-        }
-        let began = Instant::now();
-        while !pods.iter().all(|pod| cgroup::is_frozen(pod) || !pod.exists()) {
-            if began.elapsed() > FREEZE_TIMEOUT {
-                return Err(io::Error::other(
-                    "timed out pausing the pod's processes for a snapshot",
-                ));
-            }
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        Ok(frozen)
-    }
-}
-
-impl Drop for FreezeGuard<'_> {
-    fn drop(&mut self) {
-        for pod in self.0 {
-            if let Err(error) = set_frozen(pod, false) {
-                tracing::error!(%error, "cannot resume a pod after a snapshot");
-            }
-        }
-    }
-}
-
-fn set_frozen(pod: &Path, frozen: bool) -> io::Result<()> {
-    match cgroup::freeze(pod, frozen) {
-        Err(error) if pod.exists() => Err(io::Error::other(error)),
-        _ => Ok(()),
-    }
+    pub pause: Pause,
 }
 
 impl Snapshot {
@@ -78,7 +36,7 @@ impl Snapshot {
         let free = (0..).map(|n: u32| all.join(n.to_string())).find(|dir| !dir.exists());
         let dir = free.unwrap_or_default();
         fs::create_dir(&dir)?;
-        Ok(Self { state: state.to_owned(), dir, pause: Duration::ZERO })
+        Ok(Self { state: state.to_owned(), dir, pause: Pause::default() })
     }
 
     pub fn dir(&self) -> &Path {
@@ -106,11 +64,16 @@ fn can_share(dir: &Path) -> io::Result<()> {
 
 /// Removes the snapshots of an earlier agent.
 pub(super) fn forget_all(state: &Path) {
+    block::DiskSnapshot::discard_all(state);
     discard(state, &state.join(DIR).join(SNAPSHOTS));
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use containers::cgroup;
+
     use super::*;
 
     /// What a program writes into two files one after the other is never newer in the first one.

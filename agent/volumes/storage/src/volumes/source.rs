@@ -64,6 +64,11 @@ impl Directory {
         let sender = Sender::of_mount(name, ids);
         Self { dir: dir.to_owned(), volume: Some(dir.to_owned()), ids: Some(ids), sender }
     }
+
+    /// Reads a mounted volume from another mount point.
+    pub fn relocate(&mut self, dir: &Path) {
+        (self.dir, self.volume) = (dir.to_owned(), Some(dir.to_owned()));
+    }
 }
 
 impl Source for Directory {

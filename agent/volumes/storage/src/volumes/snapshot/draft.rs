@@ -4,13 +4,13 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{PoisonError, mpsc};
+use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use super::super::send::Sender;
 use super::super::source::{Directory, Source, Stream};
 use super::super::{DIR, disk_usage};
-use super::{FreezeGuard, ONE_AT_A_TIME, SNAPSHOTS, Snapshot, can_share};
+use super::{ONE_AT_A_TIME, SNAPSHOTS, Snapshot, can_share, pause};
 use crate::reserve;
 
 /// Pods resume after this time, and the snapshot fails. Three failed liveness probes take longer.
@@ -119,28 +119,24 @@ impl Draft {
     /// Completes the snapshot while these cgroups are frozen.
     ///
     /// # Errors
-    /// [`SnapshotError::TooBusy`], a pod does not freeze, or the disk fails.
+    /// [`SnapshotError::TooBusy`], or the disk fails.
     pub fn finish(self, cgroups: &[PathBuf]) -> Result<Snapshot, SnapshotError> {
         let Self { mut snapshot, mut copy, shortest_pass } = self;
         // An early pass also syncs, and competes with the pods.
         if shortest_pass > 3 * PAUSE_MAX && !cgroups.is_empty() {
             return Err(SnapshotError::TooBusy);
         }
-        let turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
-        let began = Instant::now();
-        let frozen = FreezeGuard::new(cgroups)?;
-        failpoint::hit("frozen");
-        let limit = if cgroups.is_empty() { Duration::MAX } else { PAUSE_MAX };
-        let (done, ended) = mpsc::channel();
-        let (passed, pause) = std::thread::scope(|scope| {
-            let dir = &snapshot.dir;
-            scope.spawn(move || done.send(copy(Stream::LastPass, dir)));
-            let passed = ended.recv_timeout(limit.saturating_sub(began.elapsed()));
-            drop((frozen, turn));
-            (passed, began.elapsed())
-        });
-        passed.map_err(|_| SnapshotError::TooBusy)??;
-        snapshot.pause = pause;
+        let mut copied = Ok(());
+        let mut last_pass = || {
+            copied = copy(Stream::LastPass, &snapshot.dir);
+            Ok(())
+        };
+        snapshot.pause = pause::during(cgroups, PAUSE_MAX, &mut last_pass)?;
+        // A pass that the pods have disturbed may also fail.
+        if !snapshot.pause.is_complete {
+            return Err(SnapshotError::TooBusy);
+        }
+        copied?;
         Ok(snapshot)
     }
 }

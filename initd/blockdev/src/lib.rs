@@ -1,0 +1,31 @@
+//! The kernel's stacked block devices, driven without `losetup`, `dmsetup` or LVM.
+
+mod mapper;
+pub mod snapshot;
+mod store;
+mod sys;
+
+pub use mapper::{MappedDevice, Target};
+pub use sys::{Extent, attach_loop, extents, grow_loop, open_rw, reread_partitions};
+
+/// The mapped device that has the state file system of a machine that boots Quelea. No name of LVM
+/// lacks a hyphen.
+pub const STATE_DEVICE: &str = "quelea_state";
+
+/// Loads those of these modules that the kernel has and has not loaded.
+///
+/// # Errors
+/// `modprobe` cannot be started.
+pub fn load_modules(modules: &[&str]) -> std::io::Result<()> {
+    use std::process::{Command, Stdio};
+    let modprobe = std::fs::read_to_string("/proc/sys/kernel/modprobe")?;
+    for module in modules.iter().filter(|it| !std::path::Path::new("/sys/module").join(it).exists())
+    {
+        Command::new(modprobe.trim())
+            .arg(module)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .status()?;
+    }
+    Ok(())
+}

@@ -1,0 +1,125 @@
+//! The ioctls of disks, of loop devices (loop(4)) and of the device mapper (linux/dm-ioctl.h).
+
+#![allow(unsafe_code)]
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::path::{Path, PathBuf};
+
+const BLKRRPART: u32 = 0x125F;
+const FS_IOC_FIEMAP: u32 = 0xC020_660B;
+const LOOP_SET_CAPACITY: u32 = 0x4C07;
+const LOOP_CONFIGURE: u32 = 0x4C0A;
+const LOOP_CTL_GET_FREE: u32 = 0x4C82;
+const LO_FLAGS_AUTOCLEAR: u32 = 4;
+const LO_FLAGS_DIRECT_IO: u32 = 16;
+/// Another process may take a free loop device between the two ioctls.
+const LOOP_TRIES_MAX: usize = 32;
+/// One call lists this many extents; ext4's have up to 128 MiB each.
+const EXTENTS_MAX: usize = 2048;
+/// The size of struct dm_ioctl.
+pub(crate) const MAPPER_HEADER_BYTES: usize = 312;
+
+/// The argument of an ioctl, as bytes. It is larger than each structure of a fixed size.
+pub(crate) struct Buffer(Vec<u8>);
+
+impl Buffer {
+    pub(crate) fn new() -> Self {
+        Self(vec![0; 1024])
+    }
+
+    pub(crate) fn put(&mut self, offset: usize, bytes: &[u8]) {
+        self.0.resize(self.0.len().max(offset + bytes.len()), 0);
+        self.0[offset..offset + bytes.len()].copy_from_slice(bytes);
+    }
+
+    /// Zeros beyond its end.
+    pub(crate) fn get<const N: usize>(&self, offset: usize) -> [u8; N] {
+        self.0.get(offset..).and_then(<[u8]>::first_chunk).copied().unwrap_or([0; N])
+    }
+
+    pub(crate) fn text(&self, offset: usize) -> String {
+        let bytes = self.0.iter().skip(offset).take_while(|byte| **byte != 0);
+        bytes.map(|byte| char::from(*byte)).collect()
+    }
+}
+
+fn ioctl(file: &File, request: u32, argument: &mut Buffer) -> io::Result<i32> {
+    // SAFETY: every request of this module takes no argument, or a structure without pointers that
+    // fits the buffer. `mapper` and `extents` tell the kernel how long theirs is.
+    let result =
+        unsafe { libc::ioctl(file.as_raw_fd(), request as libc::Ioctl, argument.0.as_mut_ptr()) };
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
+}
+
+/// Opens an existing file or device for reading and writing.
+pub fn open_rw(path: impl AsRef<Path>) -> io::Result<File> {
+    File::options().read(true).write(true).open(path)
+}
+
+/// Has the kernel read a disk's partition table again.
+pub fn reread_partitions(disk: &File) -> io::Result<()> {
+    ioctl(disk, BLKRRPART, &mut Buffer::new()).map(drop)
+}
+
+/// Attaches a file to a free loop device, which ends with its last user. It bypasses the page
+/// cache, so that a failing disk fails the write that it loses.
+pub fn attach_loop(file: &File) -> io::Result<(File, PathBuf)> {
+    let control = open_rw("/dev/loop-control")?;
+    // struct loop_config: the descriptor, then struct loop_info64 with its flags.
+    let mut config = Buffer::new();
+    config.put(0, &file.as_raw_fd().to_ne_bytes());
+    config.put(60, &(LO_FLAGS_AUTOCLEAR | LO_FLAGS_DIRECT_IO).to_ne_bytes());
+    for _ in 0..LOOP_TRIES_MAX {
+        let number = ioctl(&control, LOOP_CTL_GET_FREE, &mut config)?;
+        let path = PathBuf::from(format!("/dev/loop{number}"));
+        let device = open_rw(&path)?;
+        match ioctl(&device, LOOP_CONFIGURE, &mut config) {
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {}
+            result => return result.map(|_| (device, path)),
+        }
+    }
+    Err(io::ErrorKind::ResourceBusy.into())
+}
+
+/// Has a loop device follow the size of its file.
+pub fn grow_loop(device: &File) -> io::Result<()> {
+    ioctl(device, LOOP_SET_CAPACITY, &mut Buffer::new()).map(drop)
+}
+
+/// Sends a command to the device mapper. `buffer` has a struct dm_ioctl, and gets the answer.
+pub(crate) fn mapper(command: u8, buffer: &mut Buffer) -> io::Result<()> {
+    // The interface's major version, and the buffer's size.
+    buffer.put(0, &4_u32.to_ne_bytes());
+    buffer.put(12, &(buffer.0.len() as u32).to_ne_bytes());
+    buffer.put(16, &(MAPPER_HEADER_BYTES as u32).to_ne_bytes());
+    // _IOWR(0xfd, command, struct dm_ioctl)
+    let request = 0xC000_FD00 | (MAPPER_HEADER_BYTES as u32) << 16 | u32::from(command);
+    ioctl(&open_rw("/dev/mapper/control")?, request, buffer).map(drop)
+}
+
+/// A run of a file's blocks, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Extent {
+    pub in_file: u64,
+    pub on_disk: u64,
+    pub bytes: u64,
+    /// The `FIEMAP_EXTENT_` flags of linux/fiemap.h.
+    pub flags: u32,
+}
+
+/// Where the first extents of a file lie on its disk.
+pub fn extents(file: &File) -> io::Result<Vec<Extent>> {
+    // struct fiemap, and then each struct fiemap_extent.
+    let start_of = |index: usize| 32 + 56 * index;
+    let mut map = Buffer(vec![0; start_of(EXTENTS_MAX)]);
+    map.put(8, &u64::MAX.to_ne_bytes());
+    map.put(24, &(EXTENTS_MAX as u32).to_ne_bytes());
+    ioctl(file, FS_IOC_FIEMAP, &mut map)?;
+    let extent = |at: usize| {
+        let [in_file, on_disk, bytes] = [0, 8, 16].map(|it| u64::from_ne_bytes(map.get(at + it)));
+        Extent { in_file, on_disk, bytes, flags: u32::from_ne_bytes(map.get(at + 40)) }
+    };
+    Ok((0..u32::from_ne_bytes(map.get(20)) as usize).map(start_of).map(extent).collect())
+}
