@@ -310,6 +310,30 @@ pub const ALL: &[Scenario] = &[
         run: network_volumes::backup::replicated,
     },
     Scenario {
+        name: "backup_of_database",
+        about: "PostgreSQL under load on a replicated volume is backed up without a dump; restored, it has every earlier commit and passes pg_amcheck",
+        smoke: false,
+        run: network_volumes::backup::database::run,
+    },
+    Scenario {
+        name: "backup_of_nfs_in_a_drill",
+        about: "a second flock recovers with --drill, and changes nothing on the NFS server or in the repository",
+        smoke: false,
+        run: network_volumes::backup::drill::run,
+    },
+    Scenario {
+        name: "backup_of_large_volumes",
+        about: "the longest pause of an app whose volume has a million files, or 10 GB",
+        smoke: false,
+        run: network_volumes::backup::large::run,
+    },
+    Scenario {
+        name: "kernel_snapshots",
+        about: "they keep their moment; a full store, a killed agent and a shutdown harm no volume and leave nothing behind",
+        smoke: false,
+        run: replicated_volumes::snapshots::run,
+    },
+    Scenario {
         name: "volume_operations",
         about: "each operation on each kind of volume keeps the files, or is refused as declared",
         smoke: false,

@@ -55,10 +55,13 @@ impl Rack {
         files.file_from(&format!("{IMAGE_DIR}/busybox"), 0o755, "/bin/busybox".as_ref())?;
         files.file(&format!("{IMAGE_DIR}/writer"), 0o755, WRITER)?;
         files.file(&format!("{IMAGE_DIR}/seeded/file"), 0o644, "from the image\n")?;
+        // A machine with operator's keys of its own is another flock.
+        let is_alone = builder.files(1).iter().any(|(name, _)| name.starts_with("flock/"));
         let mut cluster = builder.extra_of(0, files).spare_ports(1).start()?;
         let mut server = Host::start(&cluster.dir, cluster.vms.len())?;
         server.run(servers)?;
-        let mut ctls = up(&mut cluster)?;
+        let members = if is_alone { 1 } else { cluster.vms.len() };
+        let mut ctls = up_in_flocks_of(&mut cluster, members)?;
         import(&mut ctls[0], "box", &format!("/{IMAGE_DIR}"), "/busybox")?;
         Ok(Self { server, cluster, ctls, operator: vec![QUELEA] })
     }

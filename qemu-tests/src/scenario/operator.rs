@@ -100,9 +100,12 @@ pub(super) use flock;
 
 /// Waits until all machines have an address and see each other; returns their control channels.
 pub(super) fn up(cluster: &mut Cluster) -> Result<Vec<Ctl>> {
+    up_in_flocks_of(cluster, cluster.vms.len())
+}
+
+pub(super) fn up_in_flocks_of(cluster: &mut Cluster, nodes: usize) -> Result<Vec<Ctl>> {
     cluster.network_up()?;
     let mut ctls = controls(cluster)?;
-    let nodes = ctls.len();
     one_view(&mut ctls.iter_mut().collect::<Vec<_>>(), nodes, seconds(30))?;
     Ok(ctls)
 }

@@ -4,6 +4,7 @@
 pub(super) mod database;
 mod faults;
 pub(super) mod life_cycle;
+pub(super) mod snapshots;
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};

@@ -1,13 +1,21 @@
 //! A network or replicated volume is backed up to S3 and restored in place. Then all machines and
 //! servers are lost, and new ones recover from S3 alone.
 
+pub(in crate::scenario) mod database;
+pub(in crate::scenario) mod drill;
+pub(in crate::scenario) mod large;
+
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use images::cpio::Archive;
+use serde_json::Value;
 
 use super::{COMMAND_TIMEOUT_MS, QUELEA, Rack, app};
 use crate::cluster::Builder;
+use crate::figures::Figure;
+use crate::pace::eventually;
 use crate::scenario::{Outcome, operator::*, passed};
 use crate::{Disk, Env};
 
@@ -29,10 +37,12 @@ const LISTING: &str = "cd /data; stat -c '%n %u:%g %a %F' . link note private pr
 type Storage = fn(&mut Rack) -> Result<()>;
 
 pub(in crate::scenario) fn nfs(env: &Env, test: &str) -> Result<Outcome> {
-    run(env, test, 1, |rack| {
-        rack.server.run(super::NFS_SERVER)?;
-        rack.quelea(&["volume", "class", "add", "store", "--nfs", "10.77.0.200:/export"]).map(drop)
-    })
+    run(env, test, 1, add_nfs)
+}
+
+fn add_nfs(rack: &mut Rack) -> Result<()> {
+    rack.server.run(super::NFS_SERVER)?;
+    rack.quelea(&["volume", "class", "add", "store", "--nfs", "10.77.0.200:/export"]).map(drop)
 }
 
 pub(in crate::scenario) fn rbd(env: &Env, test: &str) -> Result<Outcome> {
@@ -60,10 +70,7 @@ fn run(env: &Env, test: &str, nodes: usize, storage: Storage) -> Result<Outcome>
     passed(env, old.cluster, Vec::new());
     let mut new = start(flock!(env, test, nodes), &bucket)?;
     let result = recover(&mut new, storage, &listing);
-    new.explain(result)?;
-    drop(new.server);
-    crate::vm::remove_dir(&bucket);
-    Ok(passed(env, new.cluster, Vec::new()))
+    finish(env, new, &bucket, result.map(|()| Vec::new()))
 }
 
 /// Where `cargo xtask qemu` installs restic and SeaweedFS.
@@ -73,6 +80,11 @@ fn program(name: &str) -> Result<PathBuf> {
 }
 
 pub(super) fn start(builder: Builder<'_>, bucket: &Path) -> Result<Rack> {
+    start_with(builder, Archive::new(), bucket)
+}
+
+/// The first machine gets `own_files`. One without a disk gets one.
+fn start_with(builder: Builder<'_>, own_files: Archive, bucket: &Path) -> Result<Rack> {
     let mut files = Archive::new();
     files.file_from(&format!("{IMAGE_DIR}/bin/restic"), 0o755, &program("restic")?)?;
     files.file_from(&format!("{IMAGE_DIR}/bin/busybox"), 0o755, "/bin/busybox".as_ref())?;
@@ -81,11 +93,45 @@ pub(super) fn start(builder: Builder<'_>, bucket: &Path) -> Result<Rack> {
         files.symlink(&format!("{IMAGE_DIR}/bin/{name}"), "busybox")?;
     }
     let builder = builder.args("quelea.state=format:auto").memory_mib(1024);
-    let builder = builder.each(|_, machine| machine.disks.push(Disk::virtio(2048)));
+    let builder = builder.each(|_, machine| machine.disks.resize(1, Disk::virtio(2048)));
     let script = format!("weed={} data={}\n{S3}", program("weed")?.display(), bucket.display());
-    let mut rack = Rack::start(builder, files, &script)?;
-    import(&mut rack.ctls[0], "restic", &format!("/{IMAGE_DIR}"), "/bin/sh")?;
-    Ok(rack)
+    let mut rack = Rack::start(builder.extra(files), own_files, &script)?;
+    import_restic(&mut rack).map(|()| rack)
+}
+
+fn import_restic(rack: &mut Rack) -> Result<()> {
+    import(&mut rack.ctls[0], "restic", &format!("/{IMAGE_DIR}"), "/bin/sh")
+}
+
+/// Explains an error, or else removes the machines and the bucket.
+pub(super) fn finish(
+    env: &Env,
+    mut rack: Rack,
+    bucket: &Path,
+    result: Result<Vec<Figure>>,
+) -> Result<Outcome> {
+    let figures = rack.explain(result)?;
+    drop(rack.server);
+    crate::vm::remove_dir(bucket);
+    Ok(passed(env, rack.cluster, figures))
+}
+
+/// Waits for the first backup of an item, which must succeed. Returns its row.
+fn wait_for_backup(rack: &mut Rack, item: &str, timeout: Duration) -> Result<Value> {
+    let row = eventually(timeout, item, || {
+        std::thread::sleep(seconds(15));
+        let all = query(&mut rack.ctls[0], &["backup", "ls"])?;
+        let has_ended =
+            |it: &&Value| it["item"] == item && (it["state"] == "ok" || it["error"] != "");
+        all.as_array()
+            .into_iter()
+            .flatten()
+            .find(has_ended)
+            .cloned()
+            .with_context(|| all.to_string())
+    })?;
+    ensure!(row["state"] == "ok", "{row}");
+    Ok(row)
 }
 
 /// Runs `quelea backup`, which must end with this status and say these words.

@@ -11,7 +11,7 @@ use super::backup::{self, IDLE, REPOSITORY, backup};
 use super::{COMMAND_TIMEOUT_MS, IMAGE_DIR, Rack};
 use crate::Env;
 use crate::pace::eventually;
-use crate::scenario::{Outcome, operator::*, passed};
+use crate::scenario::{Outcome, operator::*};
 
 const CONTENTS: &str = "find . | sort; md5sum .hidden note hard other private/file; readlink link; \
                         stat -c '%n %s %Y' note private/file; md5sum sparse; \
@@ -46,10 +46,7 @@ pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
     let bucket = crate::vm::test_dir(&format!("{test}-s3"))?;
     let mut rack = backup::start(flock!(env, test, 3), &bucket)?;
     let result = run_all(&mut rack, &Vec::from_iter(CASES.iter().filter(is_wanted)));
-    rack.explain(result)?;
-    drop(rack.server);
-    crate::vm::remove_dir(&bucket);
-    Ok(passed(env, rack.cluster, Vec::new()))
+    backup::finish(env, rack, &bucket, result.map(|()| Vec::new()))
 }
 
 fn run_all(rack: &mut Rack, cases: &[&Case]) -> Result<()> {

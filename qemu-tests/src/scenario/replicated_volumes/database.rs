@@ -18,10 +18,12 @@ use crate::pace::eventually;
 use crate::scenario::data::{IMAGE, postgres};
 use crate::scenario::{Outcome, operator::*};
 
-const PROGRAMS: &str = include_str!("database.sh");
+pub(in crate::scenario) const AMCHECK: &str =
+    "/pg/pg_amcheck -h /tmp -U postgres --install-missing --heapallindexed -d postgres";
+pub(in crate::scenario) const PROGRAMS: &str = include_str!("database.sh");
 const FAULTS_MIN: usize = 30;
 
-const CLIENT: &str = r#"app = "client"
+pub(in crate::scenario) const CLIENT: &str = r#"app = "client"
 place = { require = ["node == n1"] }
 [[container]]
 name = "c"
@@ -29,7 +31,7 @@ image = "pg"
 command = ["/bin/writer"]
 "#;
 
-fn database(app: &str, place: &str, replicas: u8) -> String {
+pub(in crate::scenario) fn database(app: &str, place: &str, replicas: u8) -> String {
     format!(
         r#"app = "{app}"
 place = {{ require = ["{place}"] }}
@@ -154,8 +156,7 @@ fn endure(env: &Env, test: &str, run: &mut Run) -> Result<Vec<Figure>> {
         pauses.entry(fault).or_default().push(pause);
     }
     run.rack.healthy("db")?;
-    let check = "/pg/pg_amcheck -h /tmp -U postgres --install-missing --heapallindexed -d postgres";
-    run.in_database(check).context("pg_amcheck")?;
+    run.in_database(AMCHECK).context("pg_amcheck")?;
     let lower = |metric: &str, value, unit, goal| Figure::lower(test, metric, value, unit, goal);
     let higher = |metric, value| Figure { better: "higher", ..lower(metric, value, "", None) };
     // A lost row has failed the scenario.

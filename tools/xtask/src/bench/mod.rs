@@ -6,6 +6,7 @@
 //! (null without a goal). A median also has `spread`, which maps each contender to `low` and `high`
 //! (the 10th and 90th percentiles) and the number of `samples`. A terminal gets a table.
 
+mod backup;
 mod container;
 pub(crate) mod dashboard;
 mod exec;
@@ -53,6 +54,7 @@ struct Bench {
 }
 
 const BENCHES: &[Bench] = &[
+    Bench { name: "backup", parts: || backup::NAMES.to_vec(), run: backup::run },
     Bench { name: "container", parts: || container::NAMES.to_vec(), run: container::run },
     Bench { name: "dashboard", parts: Vec::new, run: |_, report| dashboard::run(report) },
     Bench { name: "exec", parts: || exec::NAMES.to_vec(), run: exec::run },
