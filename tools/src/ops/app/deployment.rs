@@ -72,7 +72,14 @@ pub fn restored(before: Submission, now: &Submission) -> Submission {
     let (origin, files) = (original(&before), BTreeMap::new());
     // Its file may have been renamed since.
     let project = if now.has_project() { &now.project } else { &before.project }.clone();
-    let before = Submission { revision, revision_ms, restores, project, ..before };
+    let before = Submission {
+        revision,
+        revision_ms,
+        restores,
+        project,
+        stopped_for_restore: now.stopped_for_restore,
+        ..before
+    };
     Submission { generation, stopped, retired, run, paused: false, origin, files, ..before }
 }
 
@@ -143,6 +150,10 @@ mod tests {
             |ended: &str| Submission { stopped: true, ended: ended.into(), ..failed_update() };
         let good = in_effect(stopped("undone"), false);
         assert_eq!((good.document.as_str(), good.stopped), ("good", true));
+        assert!(
+            in_effect(Submission { stopped_for_restore: true, ..stopped("undone") }, false)
+                .stopped_for_restore
+        );
         assert_eq!(in_effect(stopped("served"), false).document, "bad");
     }
 
