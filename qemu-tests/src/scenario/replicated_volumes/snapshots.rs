@@ -14,9 +14,11 @@ use crate::scenario::{Outcome, operator::*};
 /// The machine of the pods.
 const HOME: usize = 1;
 const SIGKILL: i32 = 9;
-/// Larger than all buffers on the way to the reader, and not synced.
-const WRITE: &str =
-    "dd if=/dev/zero bs=1M count=24 | tr '\\0' $v | dd of=/data/file conv=notrunc ibs=64k obs=1M";
+/// Overwrites the end of a file that is larger than all buffers on the way to the reader.
+const WRITE: &str = "dd of=/data/file bs=1M seek=16 conv=notrunc 2>/dev/null";
+/// Leaves room for a store of about 40 MiB.
+const FILL_DISK: &str =
+    "cd /var/lib/quelea; fallocate -l $(($(stat -fc %a .) / 256 - 220))M filler";
 
 pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
     let mut rack = Rack::start(flock!(env, test, 3).memory_mib(512), Archive::new(), 640)?;
@@ -40,12 +42,12 @@ impl Trial<'_> {
             "app = '{name}'\nupdate = {{ watch = '1s' }}\nplace = {{ require = ['node == n2'] }}"
         );
         let volume =
-            format!("kind = 'named'\nsource = '{name}'\nsize = '256Mi'\nreplicas = {replicas}");
+            format!("kind = 'named'\nsource = '{name}'\nsize = '128Mi'\nreplicas = {replicas}");
         self.rack.deploy(&app(&top, &volume, "['/busybox', 'sleep', '86400']"))?;
         if replicas > 1 {
             self.rack.healthy(name)?;
         }
-        self.keeps_its_moment().context("writes and a resize")?;
+        self.keeps_its_moment(replicas > 1).context("writes and a resize")?;
         self.overflows().context("a full store")?;
         self.begin_export()?;
         let pid = agent(&mut self.rack.ctls[HOME])?;
@@ -61,22 +63,28 @@ impl Trial<'_> {
         })
     }
 
-    fn keeps_its_moment(&mut self) -> Result<()> {
-        let sum = self.in_pod(&format!("v=1; {{ {WRITE}; }} 2>/dev/null; md5sum </data/file"))?;
+    fn keeps_its_moment(&mut self, is_device: bool) -> Result<()> {
+        let sum = self.in_pod(&format!("dd if=/dev/zero of=/data/file bs=1M count=16 2>/dev/null; printf 1 | {WRITE}; md5sum </data/file"))?;
         self.begin_export()?;
-        self.rack.quelea(&["volume", "resize", self.name, "288Mi"])?;
-        self.in_pod(&format!("v=2; {WRITE}; sync"))?;
+        // The resize of a directory waits for the export.
+        if is_device {
+            self.rack.quelea(&["volume", "resize", self.name, "192Mi"])?;
+            self.in_pod("until test $(stat -fc %b /data) -gt 32768; do sleep 1; done")?;
+        }
+        self.in_pod(&format!("printf 2 | {WRITE}; sync"))?;
         self.end_export(sum.trim())
     }
 
     fn overflows(&mut self) -> Result<()> {
         let sum = self.in_pod("md5sum </data/file")?;
+        self.rack.on_machine(HOME, FILL_DISK)?;
         self.begin_export()?;
         self.in_pod(
-            "dd if=/dev/zero of=/data/more bs=1M count=150 conv=fsync && rm /data/more && sync",
+            "dd if=/dev/zero of=/data/more bs=1M count=56 conv=fsync && rm /data/more && sync",
         )?;
         self.end_export("the snapshot was lost")?;
-        self.rack.on_machine(HOME, "echo 3 >/proc/sys/vm/drop_caches")?;
+        self.rack
+            .on_machine(HOME, "rm /var/lib/quelea/filler; echo 3 >/proc/sys/vm/drop_caches")?;
         ensure!(self.in_pod("md5sum </data/file")? == sum, "the volume has changed");
         Ok(())
     }
@@ -112,6 +120,7 @@ impl Trial<'_> {
     }
 
     fn begin_export(&mut self) -> Result<()> {
+        one_view(&mut [&mut self.rack.ctls[0]], 3, seconds(60))?;
         let script = format!(
             "rm -f /tmp/go; {{ {QUELEA} volume export {} || echo failed >&2; }} |
              {{ until test -e /tmp/go; do sleep 1; done; tar -xO ./file | md5sum; }}",
@@ -123,8 +132,10 @@ impl Trial<'_> {
 
     /// The export must print these words, and leave no device.
     fn end_export(&mut self, words: &str) -> Result<()> {
-        self.wait_until(0, "touch /tmp/go; cat /tmp/export", |text| text.contains(words))?;
-        eprintln!("     {}: {}", self.name, self.rack.ctls[0].read("/tmp/export")?.trim_end());
+        self.wait_until(0, "touch /tmp/go; cat /tmp/export", |text| text.contains("  -\n"))?;
+        let text = self.rack.ctls[0].read("/tmp/export")?;
+        ensure!(text.contains(words), "the export has printed: {text}");
+        eprintln!("     {}: {}", self.name, text.trim_end());
         let devices = "cat /sys/block/dm-*/dm/name /sys/block/loop*/loop/backing_file; true";
         let traces = ["_snapshot", "_store", "_real", "deleted"];
         self.wait_until(HOME, devices, |all| !traces.iter().any(|it| all.contains(it)))
