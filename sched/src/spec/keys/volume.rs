@@ -100,9 +100,8 @@ pub const VOLUME: Section = Section {
 /// `copy` of a volume.
 pub const COPY: Section = Section {
     name: "`copy`",
-    what: "Scheduled backups of a volume, taken while its pod runs. To get a consistent backup, \
-         set the `run` key to a command that writes a dump first, or use a disk that supports \
-         snapshots (btrfs, XFS).",
+    what: "Scheduled backups of a volume, taken while its pod runs. The pod pauses for a snapshot, \
+         unless the `run` key names a command that writes a dump first.",
     place: Place::Table("[[volume]]", "name = \"data\"\nsize = \"1Gi\"\nkind = \"local\""),
     keys: &[
         key(
