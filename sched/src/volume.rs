@@ -29,6 +29,7 @@ pub use binding::{Binding, Loss, binding_key};
 pub use creation::Creation;
 pub use error::VolumeError;
 pub use group::{NewVolume, VolumePlacement};
+pub use holders::CHOICE_STEP;
 pub(crate) use holders::Location;
 pub use kind::{Kind, Operation, Support, SupportError};
 pub use replicated::ReplicaReport;

@@ -250,11 +250,17 @@ impl Volumes {
     ) {
         let (mut slots, view) = (self.slots(), NodeView::new(cluster, pods));
         if let Some(order) = slots.ended_as_duplicate(record, &view) {
-            self.unbind(&order.owner, out);
-            out.republish();
-            // If the queue is full, an operator has to choose between the two copies.
-            let _ = self.orders.try_send(order);
+            self.withdraw(order, out);
         }
+    }
+
+    fn withdraw(&mut self, order: Order, out: &mut Outbox) {
+        if !order.owner.is_named() {
+            self.unbind(&order.owner, out);
+        }
+        out.republish();
+        // If the queue is full, an operator has to choose between the two copies.
+        let _ = self.orders.try_send(order);
     }
 
     /// By owner: the current activity or problem, and the reason why the last move failed.
@@ -287,6 +293,7 @@ impl Volumes {
                 }
                 // If the queue is full, a later tick or the next agent repeats the order.
                 Due::Order(order) => drop(self.orders.try_send(order)),
+                Due::Withdrawal(order) => self.withdraw(order, out),
                 Due::Move { owner, to } => {
                     if let Err(error) = self.order_move(&owner, to.as_deref(), cluster, pods) {
                         let (pod, error) = (owner.to_string(), error.to_string());

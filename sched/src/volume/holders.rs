@@ -17,7 +17,7 @@ use crate::view::{AppKey, Node, View};
 pub(super) const AHEAD_MAX: u64 = 1 << 20;
 /// An operator's choice raises a named volume's epoch by this much. A move adds one, so a copy that
 /// moved behind a partition meanwhile still has a lower epoch.
-const CHOICE_STEP: u64 = 1000;
+pub const CHOICE_STEP: u64 = 1000;
 
 /// Where an app finds a named volume.
 #[derive(Clone, Debug, PartialEq, Eq)]

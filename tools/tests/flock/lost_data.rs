@@ -134,3 +134,35 @@ fn a_change_that_only_one_of_several_nodes_has_is_a_warning() {
     eventually("n2 is dead", || flock.ok(&["node", "ls"]).contains(" dead "));
     assert!(warns("a-"));
 }
+
+#[test]
+fn a_restore_that_is_never_signed_does_not_take_over_at_the_next_start() {
+    let flock = Flock::up("unsigned", 2);
+    flock.ok(&["node", "cordon", "n2"]);
+    deploy(&flock, "db", "", &["0"]);
+    let named = flock.ok(&["spec", "db"]).replace("'db'", "'web'").replace("'local'", "'named'");
+    flock.ok(&["run", &flock.file("web.toml", &named)]);
+    assert_eq!(visit(&flock, "web.0"), 1);
+    flock.ok(&["node", "uncordon", "n2"]);
+    for (volume, route) in
+        [("db.0", "db/0".into()), ("data", format!("data/{}", sched::volume::NAMED))]
+    {
+        flock.ok(&["volume", "copy", volume, "--to", "n2"]);
+        // The first half of `volume restore`.
+        let mut curl = Command::new("curl");
+        curl.args(["-s", "--fail-with-body", "--json", r#"{"kept":"0"}"#, "--unix-socket"]);
+        curl.arg(flock.run_dir().join("nodes/n2/run/api.sock"));
+        testkit::output(curl.arg(format!("http://node/v1/volumes/default/{route}/restore")))
+            .unwrap();
+    }
+    assert_eq!(["db.0", "web.0"].map(|pod| visit(&flock, pod)), [2, 2]);
+    crate::support::within(Duration::from_secs(90), "both restores are undone", || {
+        std::thread::sleep(Duration::from_secs(1));
+        let listed = flock.ok(&["volume", "ls"]);
+        listed.matches("was interrupted").count() == 2 && !listed.contains("diverged")
+    });
+    for app in ["db", "web"] {
+        flock.ok(&["restart", app]);
+        assert_eq!(visit(&flock, &format!("{app}.0")), 3);
+    }
+}

@@ -78,6 +78,10 @@ pub fn tick(flock: &mut impl Flock, node: usize, drains: bool) -> io::Result<()>
     for due in flock.decide(node, |slots, view| slots.tick(drains, view))? {
         match due {
             Due::Order(due) => order(flock, node, due),
+            Due::Withdrawal(due) => {
+                order(flock, node, due);
+                flock.publish(node);
+            }
             Due::Move { owner, to } => match order_move(flock, node, &owner, to.as_deref()) {
                 Ok(()) if to.is_some() => flock.hit("move of the rest of a group"),
                 Ok(()) => flock.hit("move for a drain"),

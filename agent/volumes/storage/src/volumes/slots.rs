@@ -18,6 +18,7 @@ mod copies;
 mod due;
 mod mounted;
 mod transfer;
+mod unsigned;
 
 pub use copies::missed_copies;
 pub use mounted::MountedVolume;
@@ -77,6 +78,8 @@ pub struct Copy {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Due {
     Order(Order),
+    /// The node no longer announces these files, and the order sets them aside.
+    Withdrawal(Order),
     /// The files must move: for a drain, or to the node that has the rest of their group.
     Move {
         owner: Owner,
@@ -182,6 +185,8 @@ pub struct Moves {
     failed: BTreeMap<u64, (u64, String)>,
     /// Slots of which old copies lie here, and since when they have been ready.
     old: BTreeMap<u64, (Owner, Option<u64>)>,
+    /// The volumes whose replacement no operator has signed, and since when their pods ignore it.
+    unsigned: BTreeMap<u64, u64>,
     /// The time of the next sweep.
     sweep_us: u64,
     mounted: BTreeMap<u64, MountedVolume>,

@@ -33,6 +33,7 @@ impl Slots<'_> {
             due.push(Due::Order(Order { owner: Owner::replica("", "", 0), what: Action::Sweep }));
         }
         due.extend(self.unconfirmed_handovers(view).into_iter().map(Due::Order));
+        due.extend(self.withdraw_unsigned(view).into_iter().map(Due::Withdrawal));
         due.extend(self.resizes(view).into_iter().map(Due::Order));
         due.extend(self.moves_due(drains, view));
         let old = self.expired_old_copies(view).into_iter();

@@ -1,0 +1,73 @@
+//! Undoes a restore or an abandonment whose command has ended before it could sign the result.
+//!
+//! Only a signature stops the pods on the old data, but the next pod would start on the new data.
+//! All that was written in between would be left behind without notice.
+
+use std::collections::BTreeMap;
+
+use sched::volume::CHOICE_STEP;
+
+use super::{Action, LocalVolume, Order, Slots, View};
+
+const SIGNATURE_TIMEOUT_US: u64 = 30_000_000;
+/// A replica's epoch does not tell a restore from a move, so only a restore of this age counts.
+const RESTORE_AGE_MS_MAX: u64 = 24 * 3_600_000;
+
+/// Whether these files replace ones that are still valid, and in use.
+fn is_ignored(
+    LocalVolume { owner, epoch, history, moved, .. }: &LocalVolume,
+    view: &impl View,
+) -> bool {
+    let (sched, signed) = (view.sched(), view.sched().signed_epoch(owner));
+    let is_choice = match owner.is_named() {
+        true => epoch.saturating_sub(signed) >= CHOICE_STEP,
+        false => {
+            *epoch > signed
+                && !history.began_empty()
+                && history.began_ms.abs_diff(view.now_ms()) < RESTORE_AGE_MS_MAX
+        }
+    };
+    let has_pod = |node: &str| {
+        let runs = |namespace: &str, app: &str| {
+            sched
+                .claims_of(namespace, app, None)
+                .any(|it| it.node == node && it.holds() && it.uses(owner))
+        };
+        runs(&owner.namespace, &owner.app)
+            || sched.volume_users(owner).any(|it| runs(&it.namespace, &it.app))
+    };
+    is_choice
+        && moved.is_none()
+        && view.pod(owner).is_none()
+        && sched.holders(owner).any(|(node, old)| {
+            !old.old_copy
+                && (signed..*epoch).contains(&old.epoch)
+                && view.is_live(node)
+                && has_pod(node)
+        })
+}
+
+impl Slots<'_> {
+    pub(super) fn withdraw_unsigned(&mut self, view: &impl View) -> Vec<Order> {
+        let (now_us, before) = (view.now_us(), &self.moves.unsigned);
+        let ignored = self
+            .files
+            .iter()
+            .filter(|(hash, it)| !self.moves.leaving.contains_key(hash) && is_ignored(it, view));
+        let since = BTreeMap::from_iter(
+            ignored.map(|(hash, _)| (*hash, *before.get(hash).unwrap_or(&now_us))),
+        );
+        // An order that waited behind a transfer could hit the files of a repeated command.
+        let is_idle = self.moves.leaving.is_empty();
+        let late = since
+            .iter()
+            .filter(|(_, since_us)| is_idle && now_us >= *since_us + SIGNATURE_TIMEOUT_US);
+        let what = Action::Supersede {
+            reason: "its command was interrupted, and the pods have kept their data",
+        };
+        let late = late.filter_map(|(hash, _)| self.files.remove(hash));
+        let orders = late.map(|it| Order { owner: it.owner, what: what.clone() }).collect();
+        self.moves.unsigned = since;
+        orders
+    }
+}
