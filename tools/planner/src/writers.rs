@@ -21,7 +21,7 @@ fn are_rivals(one: &App, two: &App, volume: &str) -> bool {
             && (first.is_same_project(second)
                 || first.retired
                 || second.retired
-                || are_twins(one, two, volume))
+                || are_twins(one, two, volume, true))
             && !first.shares_with(second, volume)
             && (gave_way(one, two) || gave_way(two, one)))
 }
@@ -80,7 +80,7 @@ pub fn repository(image: &str) -> &str {
 }
 
 /// Whether both run the same program on the volume, as one app under two names does.
-fn are_twins(one: &App, two: &App, volume: &str) -> bool {
+fn are_twins(one: &App, two: &App, volume: &str, at_one_path: bool) -> bool {
     let programs = |app: &App| {
         let mounts = app.mounts.iter().filter(|mount| mount.volume == volume);
         Vec::from_iter(mounts.filter_map(|mount| {
@@ -89,7 +89,7 @@ fn are_twins(one: &App, two: &App, volume: &str) -> bool {
                 repository(&it.image).to_owned(),
                 it.command.clone(),
                 it.args.clone(),
-                mount.path.clone(),
+                at_one_path.then(|| mount.path.clone()),
             ))
         }))
     };
@@ -98,12 +98,16 @@ fn are_twins(one: &App, two: &App, volume: &str) -> bool {
 }
 
 /// The hazard of `new` joining a running app on a volume.
-fn second_writer(cause: Cause, new: &App, other: &App, volume: &str) -> Hazard {
-    let is_asked = cause == Cause::Files
+fn second_writer(transition: &Transition<'_>, new: &App, other: &App, volume: &str) -> Hazard {
+    // One has replaced the other before, whatever their files and specs are now.
+    let has_given_way =
+        transition.deployed(&new.name).is_some_and(|it| it.submission.retired && it.writes(volume));
+    let is_asked = transition.wanted.cause == Cause::Files
+        && !has_given_way
         && !(new.submission.has_project()
             && other.submission.has_project()
             && new.submission.namespace == other.submission.namespace
-            && are_twins(new, other, volume));
+            && are_twins(new, other, volume, false));
     let (name, other) = (&new.name, &other.name);
     let (effect, remedy) = match is_asked {
         true => (
@@ -148,7 +152,7 @@ pub(crate) fn updates(transition: &Transition<'_>, hazards: &mut Vec<Hazard>) ->
                     if !new.runs() || !other.runs() {
                         continue;
                     }
-                    hazards.push(second_writer(wanted.cause, new, other, volume));
+                    hazards.push(second_writer(transition, new, other, volume));
                 }
                 // Unless the other app is submitted with this pair, nodes would keep them apart.
                 is_changed |= is_new && wanted.unchanged.contains(&other.name);

@@ -228,6 +228,25 @@ fn the_only_copy_of_a_secret_is_neither_replaced_nor_deleted() {
 }
 
 #[test]
+fn a_renamed_service_from_a_renamed_file_does_not_join_its_old_name() {
+    for (is_retired, (old, new), expected) in [
+        (false, ("/data", "/srv"), &["writers"][..]),
+        (true, ("'i'", "'j'"), &["writers"]),
+        (false, ("'i'", "'j'"), &[]),
+    ] {
+        let (mut flock, renamed) = (Flock::default(), app("postgres", "data", ""));
+        flock.run(&[app("db", "data", "")]);
+        if is_retired {
+            flock.store(Submission { stopped: true, retired: true, ..renamed.clone() });
+        }
+        let (project, document) = ("production.yaml".into(), renamed.document.replace(old, new));
+        let plan =
+            flock.plan(&wanted(Cause::Files, &[Submission { project, document, ..renamed }]));
+        assert_eq!(refusals(&plan), expected, "{is_retired} {new}");
+    }
+}
+
+#[test]
 fn dependencies_and_further_names_stop_last() {
     let order = |apps: &[Submission]| {
         let groups = planner::stop_order(wanted(Cause::Command, apps).apps.iter().collect());
