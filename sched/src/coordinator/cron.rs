@@ -9,6 +9,10 @@ use crate::view::AppKey;
 /// A manually requested run begins within this many minutes, or never.
 const MANUAL_RUN_MINUTES: u32 = 10;
 
+/// A clock that goes back by more than this was wrong, and its runs do not count. After a smaller
+/// step, no run is repeated.
+const CLOCK_STEP_MINUTES_MAX: u32 = 10;
+
 /// What is known of the runs of a cron app: minutes since 1970, 0 for none.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Runs {
@@ -49,7 +53,8 @@ impl Turn<'_> {
         }
         let Some(schedule) = &spec.schedule else { return };
         // A manual run may share its minute with a scheduled one.
-        let asked = schedule.extra > runs.last && schedule.extra + MANUAL_RUN_MINUTES >= now;
+        let asked =
+            schedule.extra > runs.last && schedule.extra.abs_diff(now) <= MANUAL_RUN_MINUTES;
         if runs.last <= runs.done && asked {
             (runs.last, runs.decided) = (schedule.extra, runs.decided.max(schedule.extra));
             return;
@@ -81,6 +86,11 @@ impl Turn<'_> {
     /// Learns of runs from claims and other coordinators, and ignores runs in the future.
     fn learn_runs(&self, key: &AppKey, app: &mut App, now: u32) {
         let mut runs = app.runs;
+        for minute in [&mut runs.last, &mut runs.decided, &mut runs.done, &mut runs.looked] {
+            if *minute > now + CLOCK_STEP_MINUTES_MAX {
+                *minute = 0;
+            }
+        }
         let claims: Vec<(u32, bool)> = self
             .view
             .claims_of(key)

@@ -59,6 +59,8 @@ pub(crate) struct Node {
 
 pub(crate) struct Flock {
     pub(crate) now: u64,
+    /// The error of all wall clocks.
+    pub(crate) clock_offset_ms: i64,
     rng: Xoshiro256PlusPlus,
     pub(crate) nodes: BTreeMap<String, Node>,
     queue: BTreeMap<(u64, u64), (String, Ev)>,
@@ -126,6 +128,7 @@ impl Flock {
     pub(crate) fn new(nodes: usize, racks: usize) -> Self {
         let mut flock = Self {
             now: 10 * S,
+            clock_offset_ms: 0,
             rng: Xoshiro256PlusPlus::seed_from_u64(7),
             nodes: BTreeMap::new(),
             queue: BTreeMap::new(),
@@ -319,7 +322,7 @@ impl Flock {
         }
         let node = self.nodes.get_mut(name).unwrap();
         let mut out = Vec::new();
-        let wall = WALL_MS + self.now / 1000;
+        let wall = (WALL_MS + self.now / 1000).saturating_add_signed(self.clock_offset_ms);
         node.sched.step(self.now, wall, input, &mut self.rng, &mut out);
         for output in out {
             wiring::sched_output(&mut Turn { flock: self, node: name }, output);

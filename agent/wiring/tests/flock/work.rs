@@ -85,6 +85,20 @@ fn work(f: &mut Flock, us: u64) {
     }
 }
 
+#[test]
+fn runs_go_on_when_the_clock_jumps_by_years_and_none_is_repeated_after_a_small_step() {
+    const DECADE_MS: i64 = 3650 * 86_400_000;
+    let mut f = Flock::new(3, 3);
+    f.submit(&app("tick", EACH_MINUTE, ""), false);
+    for offset_ms in [0, DECADE_MS, 0, -DECADE_MS, 0, -120_000] {
+        let before = f.starts.len();
+        f.clock_offset_ms = offset_ms;
+        work(&mut f, 5 * MINUTE);
+        assert!(f.starts.len() >= before + 2, "off by {offset_ms} ms: {:?}", runs(&f));
+    }
+    assert!(runs(&f).values().all(|count| *count == 1), "{:?}", runs(&f));
+}
+
 /// Each minute has exactly one run, whenever its coordinator is lost.
 #[test]
 fn each_run_begins_once_whoever_coordinates() {
