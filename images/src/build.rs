@@ -88,7 +88,8 @@ pub struct BuildReport {
     pub cmdline: String,
     /// Names the contents, as nodes report it.
     pub build: String,
-    /// What the directory lacks because a package could not be downloaded.
+    /// What the directory lacks, or has in an older version,
+    /// because a package could not be downloaded.
     pub warnings: Vec<String>,
     /// The number of modules, including dependencies.
     pub modules: usize,
@@ -176,7 +177,7 @@ impl Build {
             release,
             cmdline,
             build,
-            warnings,
+            warnings: [apt.warnings(), warnings].concat(),
             modules: image.closure.modules.len(),
             modules_bytes: image.module_bytes,
             quelead_bytes: image.quelead_bytes,

@@ -6,6 +6,7 @@ use abi::Arch;
 use std::{
     path::{Path, PathBuf},
     process::Command,
+    sync::{Arc, Mutex},
 };
 
 /// In an unpacked package, the name of the file that it came from, which has its version.
@@ -17,6 +18,8 @@ pub struct Apt {
     options: Vec<String>,
     pub(crate) arch: Arch,
     pub(crate) cache: PathBuf,
+    /// Shared with its clones.
+    warnings: Arc<Mutex<Vec<String>>>,
 }
 
 impl Apt {
@@ -25,14 +28,20 @@ impl Apt {
     #[must_use]
     pub fn new(arch: Arch, cache: &Path) -> Self {
         if arch == Arch::HOST {
-            return Self { options: Vec::new(), arch, cache: cache.into() };
+            return Self {
+                options: Vec::new(),
+                arch,
+                cache: cache.into(),
+                warnings: Arc::default(),
+            };
         }
         let options = vec![
             format!("-oAPT::Architecture={arch}"),
             format!("-oAPT::Architectures={arch}"),
             "-oDir::State::status=/dev/null".into(),
         ];
-        Self { options, arch, cache: cache.join(arch.name()) }.with_own_lists("apt-main", &[])
+        Self { options, arch, cache: cache.join(arch.name()), warnings: Arc::default() }
+            .with_own_lists("apt-main", &[])
     }
 
     /// The component `non-free-firmware` of the build machine's Debian mirrors, which few machines
@@ -68,6 +77,17 @@ impl Apt {
         run(Command::new("apt-cache").args(&self.options).args(["depends", name]))
     }
 
+    pub(crate) fn warn_of_cache(&self, name: &str, cause: &Error) {
+        if let Ok(mut all) = self.warnings.lock() {
+            all.push(format!("{name} is taken from the cache, and may lack fixes; run `apt-get update` and build again: {cause}"));
+        }
+    }
+
+    /// A sentence for each package that the cache had to provide.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        self.warnings.lock().map(|all| all.clone()).unwrap_or_default()
+    }
+
     fn get(&self) -> Command {
         let mut command = Command::new("apt-get");
         command.arg("-q").args(&self.options);
@@ -89,7 +109,11 @@ impl Apt {
         let made = self.refresh(name, &place, &staging);
         let _ = fstree::remove(&staging);
         // Without a network, or if another process has unpacked the same package first.
-        if place.is_dir() { Ok(place) } else { made.map(|()| place) }
+        match made {
+            Err(error) if place.is_dir() => self.warn_of_cache(name, &error),
+            made => made?,
+        }
+        Ok(place)
     }
 
     fn refresh(&self, name: &str, place: &Path, staging: &Path) -> Result<()> {

@@ -63,7 +63,9 @@ impl Kernel {
     pub fn fetch(flavour: Flavour, apt: &Apt) -> Result<Self> {
         match Self::current(flavour, apt) {
             Ok(kernel) => Ok(kernel),
-            Err(error) => Self::cached(flavour, apt)?.ok_or(error),
+            Err(error) => Self::cached(flavour, apt)?
+                .inspect(|it| apt.warn_of_cache(&format!("the kernel {}", it.release), &error))
+                .ok_or(error),
         }
     }
 

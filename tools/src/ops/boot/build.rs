@@ -60,6 +60,14 @@ fn check_binary(path: &std::path::Path) -> Result<()> {
     if setup::service::libc::is_dynamic(&bytes) {
         bail!("{} is dynamically linked; the boot image needs a static quelead", path.display());
     }
+    // It is put together here, or this program would have it too.
+    let usage = std::hint::black_box(["usage:", "quelead", "agent"]).join(" ");
+    if !String::from_utf8_lossy(&bytes).contains(&usage) {
+        bail!(
+            "{} is not quelead, and a machine cannot boot with it; correct --quelead",
+            path.display()
+        );
+    }
     Ok(())
 }
 
@@ -108,7 +116,8 @@ mod tests {
         let error = check_binary(dynamic).unwrap_err().to_string();
         assert!(error.contains("dynamically linked"), "{error}");
         // Tests are static, as nodes are.
-        check_binary(&std::env::current_exe().unwrap()).unwrap();
+        let error = check_binary(&std::env::current_exe().unwrap()).unwrap_err().to_string();
+        assert!(error.contains("is not quelead"), "{error}");
         let error = check_binary(std::path::Path::new("/etc/passwd")).unwrap_err().to_string();
         assert!(error.contains("is not an ELF program"), "{error}");
     }
