@@ -62,6 +62,7 @@ pub(crate) struct Mover {
     pub(crate) state: PathBuf,
     pub(crate) store: Arc<Store>,
     pub(crate) opener: Arc<client::opener::Opener>,
+    pub(crate) purger: Arc<std::sync::Mutex<volumes::Purger>>,
 }
 
 impl Mover {
@@ -104,7 +105,12 @@ impl Mover {
                 }
             }
             Action::Sweep => {
-                if let Err(error) = volumes::purge_deleted(&self.state, host::wall_ms()) {
+                let purged = self
+                    .purger
+                    .lock()
+                    .map(|mut it| it.run(&self.state, std::time::Instant::now()))
+                    .ok();
+                if let Some(Err(error)) = purged {
                     tracing::warn!(%error, "cannot purge deleted volumes from the disk");
                 }
                 let mut kept = volumes::list_retained(&self.state);

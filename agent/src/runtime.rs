@@ -286,6 +286,7 @@ fn start(
             Some(JobResult::Measured(monitor.scan(&layers)))
         })?;
         let mover = Mover {
+            purger: Arc::default(),
             opener: opener.clone(),
             core: core.patient(),
             tls: tls::client(&config.credentials, "node")?,

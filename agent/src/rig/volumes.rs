@@ -73,6 +73,7 @@ impl Rig {
         let tls = tls::client(&self.cluster().config.credentials, "node").unwrap();
         let (state, store) = (self.shared.state.clone(), self.shared.store.clone());
         Mover {
+            purger: Default::default(),
             core: self.shared.core.patient(),
             tls,
             state,

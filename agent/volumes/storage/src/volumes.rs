@@ -25,6 +25,7 @@ pub mod mark;
 pub mod mounted;
 mod named;
 pub mod prepare;
+mod purge;
 pub mod receive;
 pub mod retention;
 pub mod send;
@@ -39,6 +40,7 @@ pub use error::{Error, RecoveryError};
 pub use import::{import, keep};
 pub use named::{adopt, create, resize};
 use prepare::bound;
+pub use purge::Purger;
 pub use sched::Owner;
 pub use snapshot::{Draft, Pause, Snapshot, SnapshotError, block};
 pub use staging::StagingDir;
@@ -149,18 +151,6 @@ pub fn recover(state: &Path) -> Vec<RecoveryError> {
 
 /// Default retention of deleted volumes.
 pub const RETAIN_MS: u64 = 7 * 24 * 3_600_000;
-
-/// Removes deleted volumes whose retention has ended.
-pub fn purge_deleted(state: &Path, now_ms: u64) -> std::io::Result<()> {
-    let old = |data: &Data| {
-        let retain_ms = data.mark.retain_ms.unwrap_or(RETAIN_MS);
-        data.mark.state == State::Deleted && now_ms.saturating_sub(data.mark.since_ms) >= retain_ms
-    };
-    for data in list_retained(state).into_iter().filter(old) {
-        mark::discard(&Real, &state.join(DIR), &data.dir)?;
-    }
-    sweep(state)
-}
 
 /// The [trash](crate::trash) of volumes.
 #[must_use]

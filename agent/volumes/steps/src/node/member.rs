@@ -26,6 +26,8 @@ const ACTION_PAUSE: Duration = Duration::from_millis(5);
 const VIEW_AGE: Duration = Duration::from_secs(1);
 /// A failure is reported for this long, unless the copy is attached anew.
 const ERROR_AGE: Duration = Duration::from_secs(30);
+/// The time for which a retired copy has been kept is stored at this interval.
+const RETENTION_STEP: Duration = Duration::from_secs(3600);
 const ERROR_CHARS_MAX: usize = 120;
 
 /// The disk, kernel and network of one membership. Its calls may block.
@@ -81,6 +83,8 @@ pub struct Membership {
     reported: Option<ReplicaReport>,
     /// The last failure, and its time.
     error: Option<(String, Duration)>,
+    /// The time up to which the file counts the retention.
+    counted: Option<Duration>,
 }
 
 fn now_us(machine: &impl Machine) -> u64 {
@@ -92,7 +96,16 @@ impl Membership {
     #[must_use]
     pub fn new(set: u64, file: MemberFile) -> Option<Self> {
         let (replica, view) = (Replica::new(file.durable.clone()?), FlockView::default());
-        Some(Self { set, file, replica, view, viewed: None, reported: None, error: None })
+        Some(Self {
+            set,
+            file,
+            replica,
+            view,
+            viewed: None,
+            reported: None,
+            error: None,
+            counted: None,
+        })
     }
 
     /// Handles the messages that have arrived, each with its authenticated sender, and does what is
@@ -186,7 +199,8 @@ impl Membership {
         };
         self.replica.step(&input, &mut out);
         let durable = Some(self.replica.durable());
-        let file = MemberFile { durable, retired_ms: 0, ..self.file.clone() };
+        self.counted = None;
+        let file = MemberFile { durable, retired_ms: 0, kept_ms: 0, ..self.file.clone() };
         if let Err(error) = self.store(machine, file) {
             self.fail(machine, &error);
             self.file.durable.iter().for_each(|stored| self.replica = Replica::new(stored.clone()));
@@ -225,8 +239,15 @@ impl Membership {
         let now_ms = machine.wall_ms();
         let retired_ms = Some(self.file.retired_ms).filter(|at_ms| *at_ms > 0).unwrap_or(now_ms);
         let retain_ms = record.retain_ms.unwrap_or(storage::volumes::RETAIN_MS);
-        if now_ms < retired_ms.saturating_add(retain_ms) {
-            self.store(machine, MemberFile { retired_ms, ..self.file.clone() })?;
+        let now = machine.elapsed();
+        let passed = now.saturating_sub(*self.counted.get_or_insert(now));
+        let before_ms = if self.file.retired_ms > 0 { self.file.kept_ms } else { 0 };
+        let kept_ms = before_ms.saturating_add(passed.as_millis() as u64);
+        if kept_ms < retain_ms {
+            if self.file.retired_ms == 0 || passed >= RETENTION_STEP {
+                self.store(machine, MemberFile { retired_ms, kept_ms, ..self.file.clone() })?;
+                self.counted = Some(now);
+            }
             return Ok(Next::Pause(IDLE_TICK));
         }
         machine.act(Action::Delete, &self.replica, &Device::default())?;

@@ -17,6 +17,8 @@ sched::tagged! {
         6 => retired_ms: u64,
         /// The volume's files are still being copied into it. An agent that finds this deletes it.
         7 => is_draft: bool,
+        /// For how long agents have run since `retired_ms`. Unlike a wall clock, this cannot jump.
+        8 => kept_ms: u64,
         _ => unknown,
     }
 }

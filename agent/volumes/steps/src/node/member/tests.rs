@@ -131,17 +131,24 @@ fn a_conversion_waits_for_its_signature_and_gives_way_to_another() {
 #[test]
 fn a_deleted_copy_stays_for_the_retention_which_an_undeletion_resets() {
     let mut node = Node::new();
-    node.record.retain_ms = Some(100);
-    for (now_ms, deleted, operations) in [
-        (1, true, "down store"),
-        (100, true, "down"),
-        (100, false, "store attach"),
-        (200, true, "down store"),
-        (300, true, "down delete forget"),
+    const HOUR_MS: u64 = 3_600_000;
+    node.record.retain_ms = Some(3 * HOUR_MS);
+    // Each row is an agent, which takes turns in these hours.
+    for (hours, deleted, operations) in [
+        (&[1, 1, 3][..], true, "down store down down store"),
+        (&[4], false, "store attach"),
+        (&[5, 7], true, "down store down store"),
+        (&[90_000], true, "down"),
+        (&[8, 9], true, "down down delete forget"),
     ] {
-        (node.now_ms, node.record.deleted) = (now_ms, deleted);
-        assert_eq!(node.start(SET, Vec::new()), operations, "at {now_ms}");
+        let mut membership = Membership::new(SET, node.file.clone()).unwrap();
+        for hour in hours {
+            (node.now_ms, node.record.deleted) = (hour * HOUR_MS, deleted);
+            membership.turn(&mut node, Vec::new());
+        }
+        assert_eq!(std::mem::take(&mut node.operations).join(" "), operations, "at {hours:?}");
     }
+    node.record.retain_ms = Some(0);
     assert_eq!(Node { failing: "down", ..node }.start(SET, Vec::new()), "down");
 }
 

@@ -104,9 +104,18 @@ fn a_deleted_volume_is_purged_after_its_own_retention() {
     create(&state, &owner(), 1, &volume(0), &[], &polling()).unwrap();
     resize(&state, &owner(), &Volume { retain_ms: Some(50), ..volume(0) }, &polling()).unwrap();
     mark::set_aside(&Real, &Places::of(&state, &owner()), State::Deleted, 1000).unwrap();
-    volumes::purge_deleted(&state, 1049).unwrap();
+    let start = std::time::Instant::now();
+    let agent = |rounds_ms: &[u64]| {
+        let mut purger = volumes::Purger::default();
+        for ms in rounds_ms {
+            purger.run(&state, start + std::time::Duration::from_millis(*ms)).unwrap();
+        }
+    };
+    // By the wall clock it was deleted in 1970.
+    agent(&[0, 20, 30]);
+    agent(&[500, 519]);
     assert_eq!(volumes::list_retained(&state)[0].owner, owner());
-    volumes::purge_deleted(&state, 1050).unwrap();
+    agent(&[600, 601]);
     assert!(volumes::list_retained(&state).is_empty() && volumes::list(&state).is_empty());
     fs::remove_dir_all(state).unwrap();
 }
