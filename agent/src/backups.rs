@@ -169,6 +169,11 @@ async fn back_up(
         return upkeep::run(&restic, settings, status).await.map(|()| (Summary::default(), ""));
     }
     drop(restic);
+    // The work of a command that was interrupted stays in the settings.
+    let is_new =
+        |(_, request): &(String, u64)| *request == settings.request && *request > status.request;
+    let settings =
+        &BackupSettings { work: settings.work.clone().filter(is_new), ..settings.clone() };
     match backup::owner_of(&status.item) {
         Some(owner) => {
             volume::back_up(shared, settings, &repository, &owner, status.dump_in_doubt).await

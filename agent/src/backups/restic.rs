@@ -220,6 +220,7 @@ impl<'a> Restic<'a> {
         let mut tags = tags.clone();
         tags.extend([backup::TAG.into(), [backup::LINEAGE_TAG, &settings.lineage].concat()]);
         tags.extend((!method.is_empty()).then(|| [backup::METHOD_TAG, method].concat()));
+        tags.extend(settings.work.is_some().then(|| backup::EXTRA_TAG.into()));
         let tags = tags.join(",");
         let mut args = vec!["backup", "--json", "--quiet", "--no-scan", "--cleanup-cache"];
         args.extend(["--exclude", "/volumes/*/.quelea-fill.*", "--host", item, "--tag", &tags]);

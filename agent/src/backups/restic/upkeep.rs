@@ -28,6 +28,20 @@ struct Group {
     remove: Option<Vec<Snapshot>>,
 }
 
+impl Group {
+    /// The snapshots that checks and repairs have made displace none of the `last` ordinary ones.
+    fn expired(self, last: usize) -> (Vec<BackupSnapshot>, Vec<String>) {
+        let mut ids = Vec::from_iter(self.remove.iter().flatten().map(|it| it.id.clone()));
+        let all = Vec::from_iter([self.keep, self.remove].into_iter().flatten().flatten());
+        let extra = all.iter().filter(|it| it.tags.iter().any(|tag| tag == backup::EXTRA_TAG));
+        let (extra, all) = (Vec::from_iter(extra.map(|it| it.id.clone())), oldest_first(all));
+        for kept in all.iter().rev().filter(|it| !extra.contains(&it.id)).take(last) {
+            ids.retain(|id| *id != kept.id);
+        }
+        (all, ids)
+    }
+}
+
 impl Restic<'_> {
     /// Checks the structure, and reads one part of the data. It takes no lock, which would keep
     /// all backups waiting.
@@ -46,8 +60,13 @@ impl Restic<'_> {
             return self.check("check", code, &messages).map(|()| None);
         }
         let packs = summary["broken_packs"].as_array().into_iter().flatten();
+        let mut first_error = messages.first_error.clone().unwrap_or_else(|| messages.summary());
+        if first_error.contains("failed to load snapshot") {
+            first_error +=
+                "; no repair removes that file, so delete it from `snapshots` in the repository";
+        }
         Ok(Some(Damage {
-            first_error: messages.first_error.clone().unwrap_or_else(|| messages.summary()),
+            first_error,
             broken_packs: packs.filter_map(|id| Some(id.as_str()?.to_owned())).collect(),
         }))
     }
@@ -87,12 +106,8 @@ impl Restic<'_> {
         if output.metadata().is_ok_and(|it| it.len() == 0) {
             return Ok(Vec::new());
         }
-        let groups =
-            parse::<Vec<Group>>("forget", &output)?.into_iter().map(|Group { keep, remove }| {
-                let ids = remove.iter().flatten().map(|it| it.id.clone()).collect();
-                (oldest_first([keep, remove].into_iter().flatten().flatten().collect()), ids)
-            });
-        Ok(groups.collect())
+        let last = keep.get("last").map_or(1, |count| *count as usize);
+        Ok(parse::<Vec<Group>>("forget", &output)?.into_iter().map(|it| it.expired(last)).collect())
     }
 
     /// Deletes snapshots, and the data that only they use.

@@ -88,6 +88,8 @@ sched::tagged! {
         51 => retired: bool,
         /// A restore has stopped it. If that is interrupted, its repetition starts the app.
         52 => stopped_for_restore: bool,
+        /// When that restore began. Later backups and copies hold what it is to replace.
+        53 => restore_sources_ms: u64,
         _ => unknown,
     }
 }

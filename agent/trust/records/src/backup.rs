@@ -45,6 +45,9 @@ pub const USAGE_TAG: &str = "usage=";
 /// The tag of a snapshot that lacks some of its item's volumes.
 pub const PARTIAL_TAG: &str = "partial";
 
+/// The tag of a snapshot that was made for a check or a repair.
+pub const EXTRA_TAG: &str = "extra";
+
 /// Values of [`BackupSettings::work`]. Each also reads all data.
 pub const VERIFY: &str = "verify";
 /// Drops damaged data from the index, so that the next backups upload it again.

@@ -78,6 +78,7 @@ pub fn restored(before: Submission, now: &Submission) -> Submission {
         restores,
         project,
         stopped_for_restore: now.stopped_for_restore,
+        restore_sources_ms: now.restore_sources_ms,
         ..before
     };
     Submission { generation, stopped, retired, run, paused: false, origin, files, ..before }

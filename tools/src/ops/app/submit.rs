@@ -104,6 +104,7 @@ pub async fn submit_with(
     let submission = Submission {
         host_owners: hosts::owners_for(context, &submission).await?,
         retired: submission.retired && submission.stopped,
+        restore_sources_ms: if submission.stopped { submission.restore_sources_ms } else { 0 },
         stopped_for_restore: submission.stopped_for_restore && submission.stopped,
         generation,
         address,

@@ -16,7 +16,7 @@ pub async fn change(context: &Context, file: &PathBuf) -> Result<BackupSettings>
     let (password, mut settings) =
         (repository::read_password(file)?, schedule::settings(context).await?);
     ensure!(!settings.repository.is_empty(), "this flock has no backup repository");
-    ensure!(!settings.is_drill, "this flock is a drill, and the repository belongs to another one");
+    ensure!(!settings.is_drill, schedule::DRILL_REFUSAL);
     let mut old =
         RepositoryAccess { repository: settings.repository.clone(), ..Default::default() };
     for name in settings.credentials.keys() {

@@ -24,6 +24,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a node may take to list its obstacles, which includes measuring its volumes.
 const OBSTACLES_TIMEOUT: Duration = Duration::from_secs(20);
 
+pub(super) const DRILL_REFUSAL: &str = "this flock is a drill, and the repository belongs to another \
+    one; for backups of its own, run `quelea backup enable` with a new repository";
+
 /// Changes to the settings. What is not given keeps its value.
 #[derive(Clone, Debug, Default)]
 pub struct Changes {
@@ -128,9 +131,11 @@ pub async fn enable(
     apply(changes, &mut old.clone())?;
     let address = changes.repository.as_ref().unwrap_or(&old.repository);
     ensure!(!address.is_empty(), "name the repository; see `quelea backup enable --help`");
+    ensure!(!old.is_drill || *address != old.repository, DRILL_REFUSAL);
     let own_id = context.bundle()?.info.id;
     let lineage = if old.lineage.is_empty() { own_id.clone() } else { old.lineage.clone() };
     let check = |content: &RepositoryContent| {
+        ensure!(!old.is_drill || content.id != old.repository_id, DRILL_REFUSAL);
         let is_own = |id: &String| *id == lineage || *id == own_id;
         ensure!(
             content.snapshots.iter().all(|snapshot| is_own(&snapshot.lineage)),
@@ -266,6 +271,7 @@ pub async fn request(context: &Context, work: Option<&str>) -> Result<u64> {
     }
     let raise = |settings: &mut BackupSettings| {
         check_configured(settings)?;
+        ensure!(!settings.is_drill, DRILL_REFUSAL);
         ensure!(settings.enabled, "the schedule is off; turn it on with `quelea backup enable`");
         settings.request += 1;
         settings.work = work.map(|work| (work.into(), settings.request));

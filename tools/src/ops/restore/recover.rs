@@ -130,6 +130,12 @@ pub async fn recover(context: &Context, request: &Request) -> Result<Summary> {
             context.note(reason);
             summary.stopped.remove(&name);
         }
+        if app.stopped_for_restore {
+            summary.stop(
+                &name,
+                "a restore of its volumes was unfinished; repeat that, or run `quelea start`",
+            );
+        }
         app.stopped |= summary.stopped.contains_key(&name);
         let again = || format!("app {name} was not restored; run the recovery again to continue");
         submit(&context.restoring(), app).await.with_context(again)?;
@@ -322,7 +328,9 @@ async fn finish(context: &Context, is_scheduled: bool) -> Result<()> {
         }
         Ok(())
     });
-    context.note(match settings.await?.enabled {
+    let BackupSettings { enabled, is_drill, .. } = settings.await?;
+    context.note(match enabled {
+        _ if is_drill => "a drill makes no backups",
         true => "scheduled backups are on; the old flock must not write to this repository again",
         false => "scheduled backups are off; `quelea backup enable` turns them on",
     });

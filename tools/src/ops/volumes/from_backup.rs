@@ -145,15 +145,16 @@ pub fn before_loss(all: &[BackupSnapshot]) -> Option<&BackupSnapshot> {
 }
 
 /// The newest backup, unless it is of an empty successor. If that has files, only the operator
-/// knows which of the two is wanted.
+/// knows which of the two is wanted. The advice has `option` before an id, to keep the target.
 pub(super) fn newest_good<'a>(
     all: &'a [BackupSnapshot],
     source: &Owner,
+    option: &str,
 ) -> Result<Option<&'a BackupSnapshot>> {
     let Some((old, new)) = before_loss(all).zip(all.last()) else { return Ok(all.last()) };
     let [before, since] = [old, new].map(|it| {
         format!(
-            "`quelea backup restore {source} --from {}` ({}, {} old)",
+            "`quelea backup restore {source} {option} {}` ({}, {} old)",
             if it.id.len() == ID_DIGITS { &it.id[..8] } else { &it.id },
             text::bytes(it.bytes),
             text::age(it.time_ms)
@@ -173,7 +174,14 @@ fn select<'a>(all: &'a [BackupSnapshot], request: &Request) -> Result<&'a Backup
     let chosen = match (&request.snapshot, at) {
         (Some(id), _) => return by_id(all, source, id),
         (None, Some(at)) => latest(all, &item_of(source), Some(at)),
-        (None, None) => newest_good(all, source)?,
+        (None, None) => newest_good(
+            all,
+            source,
+            &request
+                .new_name
+                .as_ref()
+                .map_or("--from".into(), |it| format!("--as {it} --snapshot")),
+        )?,
     };
     let before = at.as_ref().map(|at| format!(" from {at} or earlier")).unwrap_or_default();
     let chosen = chosen.ok_or_else(|| no_backup(source, &before))?;

@@ -42,8 +42,26 @@ pub async fn restore(
     found: &Sources,
     request: &Request,
 ) -> Result<BTreeMap<String, Source>> {
-    let steps = choose(context, found, request).await?;
+    if let Some(node) = &request.node {
+        context.reach(node).await?;
+    }
+    let mut steps = choose(context, found, request, u64::MAX).await?;
     let apps = users(context, &steps).await?;
+    let begun =
+        apps.iter().filter(|app| app.stopped_for_restore).map(|app| app.restore_sources_ms).max();
+    // The clocks of this machine and of the nodes may differ. Backups have whole seconds.
+    let now_ms = setup::host::wall_ms() - 1000;
+    let newest_ms = found.volumes.values().flatten().map(|it| it.time_ms).fold(now_ms, u64::max);
+    let restore_sources_ms = begun.unwrap_or(newest_ms);
+    if request.id.is_none()
+        && request.at_ms.is_none()
+        && steps.iter().any(|it| it.source.time_ms > restore_sources_ms)
+    {
+        context.note(
+            "an earlier restore is unfinished, so the sources that were made since are passed over",
+        );
+        steps = choose(context, found, request, restore_sources_ms).await?;
+    }
     // An earlier attempt may have restored some of the volumes.
     let is_resumed = apps.iter().any(|app| app.stopped);
     let mut restored = BTreeMap::new();
@@ -52,7 +70,13 @@ pub async fn restore(
             context.note(format!("stopping {}/{} for the restore", app.namespace, app.app));
             submit(
                 context,
-                Submission { stopped: true, stopped_for_restore: true, run: 0, ..app.clone() },
+                Submission {
+                    stopped: true,
+                    stopped_for_restore: true,
+                    restore_sources_ms,
+                    run: 0,
+                    ..app.clone()
+                },
             )
             .await?;
         }
@@ -66,6 +90,14 @@ pub async fn restore(
         anyhow::Ok(())
     };
     let Err(error) = result.await else {
+        let has_newer = |it: &Step<'_>| {
+            found.volumes[&it.from]
+                .iter()
+                .any(|own| own.backup.is_some() && own.time_ms > it.source.time_ms)
+        };
+        if request.into.is_none() && steps.iter().any(has_newer) {
+            context.note("the newest backup is still of the replaced data; once you have checked the result, run `quelea backup now`");
+        }
         return start(context, &apps, Some(request.timeout))
             .await
             .map(|()| restored)
@@ -87,6 +119,7 @@ async fn choose<'a>(
     context: &Context,
     found: &'a Sources,
     request: &Request,
+    until_ms: u64,
 ) -> Result<Vec<Step<'a>>> {
     ensure!(
         request.id.is_none() || found.project.is_none(),
@@ -98,6 +131,7 @@ async fn choose<'a>(
         None => None,
     };
     let (items, mut steps) = (schedule::overview(context).await?.items, Vec::new());
+    let option = request.into.as_ref().map_or("--from".into(), |it| format!("--into {it} --from"));
     for (from, all) in &found.volumes {
         let namespace = request.into.clone().unwrap_or_else(|| from.namespace.clone());
         let to = Owner { namespace, ..from.clone() };
@@ -109,15 +143,17 @@ async fn choose<'a>(
             context.note(format!("{to} keeps its files, because {from} is left out of backups"));
             continue;
         }
-        let all = Vec::from_iter(all.iter().filter(|it| it.backup.is_some() || to == *from));
+        let all = Vec::from_iter(
+            all.iter().filter(|it| it.time_ms <= until_ms && (it.backup.is_some() || to == *from)),
+        );
         let source = match &request.id {
             Some(id) => all
                 .iter()
                 .copied()
                 .find(|it| it.id == *id || it.backup.as_ref().is_some_and(|it| it.id == *id)),
-            None => {
-                found.check_complete().and_then(|()| sources::latest(from, &all, request.at_ms))?
-            }
+            None => found
+                .check_complete()
+                .and_then(|()| sources::latest(from, &all, request.at_ms, &option))?,
         };
         let Some(source) = source else {
             found.check_complete()?;

@@ -184,9 +184,10 @@ pub(super) fn latest<'a>(
     owner: &Owner,
     all: &[&'a Source],
     at_ms: Option<u64>,
+    option: &str,
 ) -> Result<Option<&'a Source>> {
     if at_ms.is_none() {
-        from_backup::newest_good(&timeline(all), owner)?;
+        from_backup::newest_good(&timeline(all), owner, option)?;
     }
     let is_wanted = |it: &&Source| at_ms.map_or(it.note.is_empty(), |at_ms| it.time_ms <= at_ms);
     Ok(all.iter().copied().filter(|it| it.is_candidate).find(is_wanted))

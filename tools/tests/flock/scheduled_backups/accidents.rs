@@ -1,5 +1,7 @@
 //! Disaster recovery: lost nodes, damaged repositories, broken dumps and recovery drills.
 
+use std::io::BufRead as _;
+
 use serde_json::Value;
 
 use super::fixtures::{backup, backup_ok, exec, flock, run_files, sh};
@@ -96,6 +98,7 @@ fn the_advice_after_a_loss_brings_the_data_back() {
         ["exec", "shop/web.0", "--", "/bin/sh", "-c", "echo nothing yet >/files/table"];
     within(RESTIC_TIMEOUT, "it starts empty", || flock.say(&initialise).code == 0);
     backup_ok(&flock, "now");
+    fails(&flock, "restore shop/files --as look", "--as shop/look --snapshot");
     follow_advice(&flock, &fails(&flock, "restore shop/ --from latest", "without its data"));
     assert_eq!(exec(&flock, "shop/web.0", "cat /files/table"), "photos\n");
 
@@ -116,7 +119,8 @@ fn damage_is_found_and_repaired_and_backups_are_tested() {
         "shop/web.0",
         "cd /files; head -c 2100000 /dev/urandom >photo; sha256sum photo >sum; cat sum",
     );
-    store.enable(&flock, 9);
+    store.enable(&flock, 1);
+    let first = item(&flock, "shop/files")["snapshot"].clone();
     assert_ne!(item(&flock, "shop/files")["verified_ms"], 0);
     let pack = format!("$(find {repository}/data -size +2000k -size -2200k)");
     sh(&flock, &format!("echo rot | dd of={pack} bs=1 seek=9999 conv=notrunc"));
@@ -125,6 +129,11 @@ fn damage_is_found_and_repaired_and_backups_are_tested() {
     assert!(flock.ok(&["alerts"]).contains("quelea backup repair"));
     fails(&flock, "restore shop/files --from latest", "nothing was restored");
     backup_ok(&flock, "repair");
+    assert_eq!(
+        flock.json(&["backup", "ls", "shop/files"])[0]["id"],
+        first,
+        "the repair has displaced it"
+    );
 
     backup_ok(&flock, &format!("password --new-password-file {}", flock.file("new", "changed\n")));
     sh(
@@ -213,5 +222,24 @@ fn a_drill_restores_what_was_serving_where_it_fits() {
     assert!(new.say(&["rollback", "blog"]).err.contains("no earlier revision"));
     fails(&new, &format!("{recover} --drill --at 24h"), "has been recovered as of");
     fails(&new, &recover, "began with --drill");
+    fails(&new, "enable", "is a drill");
     assert_eq!(files(), before);
+}
+
+#[test]
+fn a_repeated_restore_passes_over_the_backups_of_what_it_replaces() {
+    let store = Store::new("repeat");
+    let flock = store.flock("repeat", 1);
+    run_files(&flock, "shop", "");
+    exec(&flock, "shop/web.0", "echo good >/files/table");
+    store.enable(&flock, 3);
+    exec(&flock, "shop/web.0", "echo wrecked >/files/table");
+    let mut first = flock.command(&["backup", "restore", "shop/", "--from", "latest"]);
+    let mut first = super::Server(first.stderr(std::process::Stdio::piped()).spawn().unwrap());
+    let mut notes = std::io::BufReader::new(first.0.stderr.take().unwrap()).lines();
+    assert!(notes.any(|line| line.unwrap().contains("accepted by")));
+    drop(first);
+    backup_ok(&flock, "now");
+    assert!(backup_ok(&flock, "restore shop/ --from latest").err.contains("is unfinished"));
+    assert_eq!(exec(&flock, "shop/web.0", "cat /files/table"), "good\n");
 }

@@ -97,7 +97,7 @@ fn measure(
     ] {
         report.add(Figure::new(
             "backup",
-            &format!("{metric}_{name}"),
+            format!("{metric}_{name}"),
             Some(value),
             unit,
             Better::Lower,

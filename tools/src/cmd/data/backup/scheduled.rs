@@ -217,8 +217,9 @@ async fn repair(context: &Context, format: Format) -> Result<()> {
     schedule::end_work(context).await?;
     ensure!(
         !is_damaged,
-        "the repository is still damaged. Check its storage, and start a new one with `quelea backup \
-         enable REPOSITORY`; keep this one, since restic can restore what is intact"
+        "the repository is still damaged. `quelea backup ls` says how. If that cannot be mended, \
+         start a new one with `quelea backup enable REPOSITORY`; \
+         keep this one, since restic can restore what is intact"
     );
     for it in from_backup::all_snapshots(context).await?.iter().filter(|it| it.partial) {
         context.note(format!(
