@@ -4,6 +4,7 @@ mod alerts;
 pub(crate) mod courier;
 mod devices;
 mod event_copies;
+mod grants;
 pub(crate) mod health;
 mod heartbeat;
 mod history;
@@ -53,6 +54,9 @@ pub(crate) fn start(runtime: Handle, node: &Node, shared: &ServerState, tls: &Ar
     driver.add(Box::new(logs::LogForwarder::new(shared, http, settings())));
     let mounts = Volumes::of(node).mounts_changed.subscribe();
     driver.add(Box::new(crate::volume::usage::UsageMeter::new(shared.core.clone(), mounts)));
+    if pods::grants::CONDITIONS.iter().any(|it| Outbox::of(node).has_condition(*it)) {
+        driver.add(Box::new(grants::GrantScanner::new(shared.core.clone(), config.grants.clone())));
+    }
     if !config.tiebreakers.is_empty() {
         driver.add(Box::new(tiebreaker::Prober::new(shared, cluster)));
     }

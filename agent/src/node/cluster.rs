@@ -96,6 +96,13 @@ pub(crate) struct Cluster {
     changes: watch::Sender<u64>,
 }
 
+/// Whether operators have removed all other nodes, so that the seeds in its settings are outdated.
+fn is_last_node(name: &str, gossip: &gossip::Gossip) -> bool {
+    let is_other = |it: &gossip::Record| Key::parse(&it.key) != Some(Key::NodeKey(name));
+    let mut others = gossip.versions("k/n/").filter(is_other).peekable();
+    others.peek().is_some() && others.all(|key| key.is_tombstone())
+}
+
 /// Inputs.
 impl Cluster {
     pub(super) fn open(
@@ -112,7 +119,7 @@ impl Cluster {
         let keys = keys::load(&config, &credentials)?;
         let driver = open::open(&config, &keys, trust.clone(), maintenance, now_us, out)?;
         // A node with seeds starts nothing until it has met one.
-        let bootstrap = config.join.is_empty();
+        let bootstrap = config.join.is_empty() || is_last_node(&config.name, driver.gossip());
         let mut sched =
             Sched::new(sched::Config { bootstrap, ..sched::Config::new(&config.name) }, now_us);
         sched.watch();
@@ -145,7 +152,7 @@ impl Cluster {
 
     /// The first node of a flock has joined at once; the others wait for their seeds.
     pub(super) fn begin_join(&mut self) {
-        let joined = self.config.is_first();
+        let joined = self.config.is_first() || is_last_node(self.name(), self.gossip());
         let wait_us = if joined { 0 } else { JOIN_TIMEOUT_US };
         self.join = Join { joined, deadline_us: Some(self.clock.now_us() + wait_us) };
     }

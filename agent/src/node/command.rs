@@ -103,6 +103,9 @@ commands! { n:
     TiebreakerReplied {} -> () = n.cluster.step_sched(Input::TiebreakerReplied, &mut n.out);
     /// The CDI specs have changed.
     SetDevices { inventory: Inventory } -> () = n.pods.host.set_devices(inventory, &mut n.out);
+    /// Offers granted resources that have appeared.
+    SetGrants { granted: ::pods::grants::HostGrants } -> () =
+        n.pods.host.set_grants(granted, &mut n.out);
     /// Starts using gossip keys that are already on disk.
     InstallKeys { ring: Ring } -> Result<KeyStatus, Error>
         = n.cluster.install_keys(ring, &mut n.out).inspect(|_| n.services.ingress_changed());

@@ -194,7 +194,7 @@ impl Outbox {
         self.conditions.retain(|(other, _)| *other != reason);
     }
 
-    pub(super) fn has_condition(&self, reason: ConditionReason) -> bool {
+    pub(crate) fn has_condition(&self, reason: ConditionReason) -> bool {
         self.conditions.iter().any(|(other, _)| *other == reason)
     }
 

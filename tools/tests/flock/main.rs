@@ -37,6 +37,7 @@ mod one_off;
 mod operators;
 mod parity;
 mod projects;
+mod reboots;
 mod registry;
 mod revisions;
 mod scheduled_backups;

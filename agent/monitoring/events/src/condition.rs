@@ -191,7 +191,7 @@ Condition, ConditionReason, Impact;
     /// Pods that need the path are placed elsewhere. Create it, or remove the grant.
     HostPathMissing: Limitation { path: String }
         = "the host path {path}, which [grants] in node.toml lets pods mount, is missing on this \
-           node; create it or remove the entry, then restart the agent";
+           node; create it, or remove the entry and restart the agent";
     /// Pods that need the interface are placed elsewhere. Correct its name, or remove the grant.
     InterfaceMissing: Limitation { interface: String }
         = "the network interface {interface}, which [grants] in node.toml offers to pods, is \
@@ -199,11 +199,11 @@ Condition, ConditionReason, Impact;
     /// Pods that need the tool are placed elsewhere. Install it, or remove the grant.
     HostToolMissing: Limitation { path: String }
         = "the host tool {path}, which [grants] in node.toml offers to pods, is missing on this \
-           node; install it or remove the entry, then restart the agent";
+           node; install it, or remove the entry and restart the agent";
     /// Pods that need the device are placed elsewhere. Load its driver, or remove the grant.
     DeviceMissing: Limitation { device: String, path: String }
-        = "the granted device {device} is missing: {path} does not exist; load its driver or \
-           remove it from [grants] in node.toml, then restart the agent";
+        = "the granted device {device} is missing: {path} does not exist; load its driver, or \
+           remove it from [grants] in node.toml and restart the agent";
     /// Pods that need the device are placed elsewhere. Correct the grant in `node.toml`.
     DeviceInvalid: Limitation { device: String, path: String, max: u64 }
         = "the granted device {device} is invalid: {path} is not a device file, or a directory \

@@ -81,6 +81,18 @@ impl PodHost {
         record.features = self.features.clone().into();
     }
 
+    pub(in crate::node) fn set_grants(
+        &mut self,
+        granted: pods::grants::HostGrants,
+        out: &mut Outbox,
+    ) {
+        self.grants = Arc::new(granted.grants);
+        self.namespaces =
+            granted.namespaces.into_iter().map(|(name, own)| (name, Arc::new(own))).collect();
+        self.features.extend(granted.features);
+        out.replace_conditions(&pods::grants::CONDITIONS, granted.conditions);
+    }
+
     /// Offers these devices to the scheduler. Running pods keep theirs.
     pub(in crate::node) fn set_devices(&mut self, inventory: Inventory, out: &mut Outbox) {
         // The longest name is the UUID where there is one. An index shifts when a device fails.

@@ -275,6 +275,7 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
             rig.command(ReportLoad { app: (namespace, app.into()), load });
         }
         "TiebreakerReplied" => rig.command(TiebreakerReplied {}),
+        "SetGrants" => rig.command(SetGrants { granted: Default::default() }),
         "SetDevices" => rig.command(SetDevices { inventory: Default::default() }),
         // It needs Quelea's PID 1 and a signed boot image.
         "StartUpgrade" | "ReportBoot" | "SetConditions" => {}

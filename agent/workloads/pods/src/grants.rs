@@ -7,12 +7,21 @@ use std::path::{Path, PathBuf};
 use containers::cgroup::Cgroups;
 use containers::grants::{DeviceGrant, Grants};
 use containers::seccomp::own;
-use events::Condition;
+use events::{Condition, ConditionReason};
 use sched::spec::{Demand, Features, scoped_feature};
 use setup::grants::{GRANTS_MAX, GrantsFile};
 
 /// The name under which all of `host_tools` is granted.
 pub const HOST_TOOLS: &str = "host_tools";
+/// The reasons of [`HostGrants::conditions`].
+pub const CONDITIONS: [ConditionReason; 6] = [
+    ConditionReason::HostPathMissing,
+    ConditionReason::DeviceMissing,
+    ConditionReason::DeviceInvalid,
+    ConditionReason::HostToolMissing,
+    ConditionReason::InterfaceMissing,
+    ConditionReason::SeccompProfileInvalid,
+];
 /// The huge page sizes that specs may request, with the kernel's directory for each.
 const HUGE_PAGES: [(&str, u64, &str); 2] = [
     ("2Mi", 2 << 20, "/sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages"),
