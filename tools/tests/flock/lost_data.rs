@@ -100,6 +100,22 @@ fn replicas_of_a_blank_disk_wait_for_a_decision() {
 }
 
 #[test]
+fn replaced_data_stays_outdated_when_its_replacement_is_lost() {
+    let flock = Flock::up("outdated", 2);
+    flock.ok(&["node", "cordon", "n2"]);
+    deploy(&flock, "db", "", &["0"]);
+    flock.ok(&["node", "uncordon", "n2"]);
+    flock.ok(&["volume", "copy", "db.0", "--to", "n2"]);
+    flock.ok(&["volume", "restore", "db.0", "--from", "n2"]);
+    eventually("it has moved", || flock.ok(&["ps", "db"]).contains("n2    ready"));
+    reboot(&flock, "n2", &["n2"]);
+    await_losses(&flock, &["db.0"]);
+    assert!(flock.ok(&["volume", "ls"]).contains("diverged"));
+    flock.ok(&["volume", "restore", "db.0", "--from", "n1"]);
+    assert_eq!(visit(&flock, "db.0"), 2);
+}
+
+#[test]
 fn a_missing_directory_is_lost_and_a_deleted_volume_is_not() {
     let flock = Flock::up("no-dir", 1);
     deploy(&flock, "db", "", &["0"]);

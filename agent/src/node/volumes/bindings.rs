@@ -40,7 +40,7 @@ impl Volumes {
     /// Reads the directory of a replica's local volumes, and updates their binding.
     pub(in crate::node) fn bind(&mut self, owner: &Owner, cluster: &Cluster, out: &mut Outbox) {
         self.read_disk(owner, cluster);
-        self.write_binding(owner, cluster, out);
+        write_binding(owner, self.on_disk.get(&owner.hash()), cluster, out);
     }
 
     pub(super) fn unbind(&mut self, owner: &Owner, out: &mut Outbox) {
@@ -62,7 +62,7 @@ impl Volumes {
             if !self.on_disk.contains_key(&owner.hash()) {
                 self.verify(&owner, cluster, pods);
             }
-            self.write_binding(&owner, cluster, out);
+            write_binding(&owner, self.on_disk.get(&owner.hash()), cluster, out);
         }
         let sched = &cluster.sched;
         for (owner, _) in
@@ -113,21 +113,20 @@ impl Volumes {
             self.on_disk.remove(&owner.hash());
         }
     }
+}
 
-    /// Under one epoch a binding only grows.
-    fn write_binding(&self, owner: &Owner, cluster: &Cluster, out: &mut Outbox) {
-        let Some(found) = self.on_disk.get(&owner.hash()) else { return };
-        let sched = &cluster.sched;
-        let mut binding =
-            match sched.binding(owner, &self.node).filter(|it| it.epoch >= found.epoch) {
-                Some(bound) if bound.volumes.is_superset(&found.volumes) => return,
-                bound => bound.unwrap_or(found).clone(),
-            };
-        if !sched.is_superseded(owner, found.epoch) {
-            binding.volumes.extend(found.volumes.iter().cloned());
-            let (key, body) = (binding_key(&self.node, owner), Some(binding.encode()));
-            out.push(Effect::Write { key, body });
-        }
+/// Under one epoch a binding only grows.
+fn write_binding(owner: &Owner, found: Option<&Binding>, cluster: &Cluster, out: &mut Outbox) {
+    let (sched, Some(found)) = (&cluster.sched, found) else { return };
+    let mut binding = match sched.binding(owner, sched.node()).filter(|it| it.epoch >= found.epoch)
+    {
+        Some(bound) if bound.volumes.is_superset(&found.volumes) => return,
+        bound => bound.unwrap_or(found).clone(),
+    };
+    if !sched.is_superseded(owner, found.epoch) {
+        binding.volumes.extend(found.volumes.iter().cloned());
+        let (key, body) = (binding_key(sched.node(), owner), Some(binding.encode()));
+        out.push(Effect::Write { key, body });
     }
 }
 

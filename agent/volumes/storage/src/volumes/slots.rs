@@ -241,8 +241,7 @@ impl Moves {
     ) -> (BTreeMap<u64, String>, BTreeMap<u64, String>) {
         let live = files.iter().filter(|(_, local)| local.moved.is_none());
         let diverged = live.filter_map(|(hash, local)| {
-            let is_given_up =
-                local.owner.is_named() && local.epoch < view.sched().signed_epoch(&local.owner);
+            let is_given_up = view.sched().is_superseded(&local.owner, local.epoch);
             let cause = match newer_than(name, local, view) {
                 Some(node) => format!("the pod now uses newer data on {node}"),
                 None if is_given_up => "the volume was deleted or replaced".to_owned(),
