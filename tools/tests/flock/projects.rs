@@ -91,6 +91,22 @@ fn versions_of_a_project_include_its_config_files() {
 }
 
 #[test]
+fn the_rollback_of_one_app_leaves_a_shared_config_to_the_others() {
+    let flock = flock("shared");
+    let app = format!("{{ image: tools, command: /bin/hello, configs: [conf], {QUICK} }}");
+    let stack = format!(
+        "name: shop\nservices:\n  a: {app}\n  b: {app}\nconfigs: {{ conf: {{ file: conf }} }}"
+    );
+    for content in ["old", "new"] {
+        flock.file("conf", content);
+        flock.ok(&["run", &flock.file("compose.yaml", &stack)]);
+    }
+    flock.ok(&["rollback", "shop/a"]);
+    flock.ok(&["restart", "shop"]);
+    assert_eq!(["shop/a.0", "shop/b.0"].map(|pod| sh(&flock, pod, "cat /conf")), ["old", "new"]);
+}
+
+#[test]
 fn dependencies_start_first_and_stop_last_also_across_a_reboot() {
     let flock = flock("order");
     let service = |name: &str, start_s: u8, stop_s: u8| {

@@ -164,7 +164,7 @@ pub async fn rollback(
     release.check_conflicts(context).await.with_context(cannot)?;
     release.check(context, force).with_context(cannot)?;
     context.note(format!("rolling {namespace}/{app} back to generation {target}"));
-    versions::restore(context, namespace, &configs).await?;
+    versions::restore(context, namespace, &configs, |it| it == app).await?;
     apply_and_wait(context, options, &release).await
 }
 

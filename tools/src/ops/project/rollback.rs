@@ -65,7 +65,9 @@ impl Project {
         }
         let entry = stored.begin(context, &mut release, "").await?;
         for (namespace, needed) in &configs {
-            versions::restore(context, namespace, needed).await?;
+            let is_rolled_back =
+                |app: &str| release.updates().any(|it| it.namespace == *namespace && it.app == app);
+            versions::restore(context, namespace, needed, is_rolled_back).await?;
         }
         let mut submitted = release.apply(context, Some(options.timeout)).await?;
         let mut outcomes = std::mem::take(&mut submitted.stopped);

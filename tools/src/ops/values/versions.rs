@@ -151,31 +151,40 @@ pub async fn needed_by(
     Ok(needed)
 }
 
-/// Makes the result of [`needed_by`] the current content of its configs.
+/// Makes the result of [`needed_by`] the current content of its configs. Those that an app outside
+/// the rollback mounts in another version stay, or its next restart would take the old content.
 pub async fn restore(
     context: &Context,
     namespace: &str,
     needed: &[(String, Record)],
+    is_rolled_back: impl Fn(&str) -> bool,
 ) -> Result<()> {
+    let apps = if needed.is_empty() { Vec::new() } else { apps(context, namespace).await? };
+    let others = apps.iter().filter(|it| !it.retired && !is_rolled_back(&it.app));
+    let kept = BTreeSet::from_iter(others.flat_map(mounted));
     for (config, record) in needed {
-        copy(context, record, namespace, config).await?;
+        let restored = name(config, &content(record)?);
+        if kept.iter().all(|version| *version == restored || !belongs_to(version, config)) {
+            copy(context, record, namespace, config).await?;
+        }
     }
     Ok(())
+}
+
+async fn apps(context: &Context, namespace: &str) -> Result<Vec<Submission>> {
+    let records = context.records(&format!("s/{namespace}/")).await?;
+    records.into_iter().filter_map(|it| it.body).map(|it| Ok(Submission::from_body(&it)?)).collect()
 }
 
 /// Deletes old versions that no app mounts or would fall back to.
 pub async fn prune(context: &Context, namespace: &str) -> Result<()> {
     let mut stored = list(context, namespace).await?;
-    let (mut used, mut has_apps) = (BTreeSet::new(), false);
-    for record in context.records(&format!("s/{namespace}/")).await? {
-        let Some(app) = record.body.map(|body| Submission::from_body(&body)).transpose()? else {
-            continue;
-        };
-        has_apps = true;
-        used.extend(app.fallback()?.iter().chain([&app]).flat_map(mounted));
+    let (mut used, apps) = (BTreeSet::new(), apps(context, namespace).await?);
+    for app in &apps {
+        used.extend(app.fallback()?.iter().chain([app]).flat_map(mounted));
     }
     stored.sort_by_key(|(_, record)| std::cmp::Reverse(record.at_ms));
-    for record in surplus(&stored, &used, has_apps) {
+    for record in surplus(&stored, &used, !apps.is_empty()) {
         context.submit(&context.operator()?.record(&record.key, Some(record), None)).await?;
     }
     Ok(())
