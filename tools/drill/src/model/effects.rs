@@ -37,6 +37,8 @@ pub(super) fn has_happened(turn: &Turn, before: &View, now: &View) -> bool {
             let mut apps = now.apps.iter().filter(|(app, it)| covers(target, app) && !it.is_job);
             apps.all(|(app, _)| is_stopped(app) && has_ended(app))
         }
+        // The released outcome `unchanged`, which has to say that the app is down.
+        Action::Start(Some(app)) if turn.output.contains("is not stopped, but") => !is_stopped(app),
         Action::Start(Some(app)) => now.is_up(app),
         Action::Rollback(Some(app)) | Action::Resume(app) => now.is_up(app) || is_stopped(app),
         Action::Restart(target) => {
