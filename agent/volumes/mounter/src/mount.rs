@@ -67,8 +67,17 @@ fn id_offset(share: &Share) -> u32 {
     if share.protocol.is_block() { 0 } else { ID_OFFSET }
 }
 
+/// Linux has one SMB lease key for all hard links of a file, and servers refuse it for a second name
+/// until the first is closed, which the kernel does in the background.
+fn without_leases(share: &Share) -> Share {
+    let mut share = share.clone();
+    share.options.extend((share.protocol == Protocol::Smb).then(|| "nolease".into()));
+    share
+}
+
 pub(crate) fn for_pod(mounts: &Mounts, volume: &PodVolume, ids: IdMap) -> Result<(), Cause> {
     let PodVolume { name, share, seed, group, reads_all } = volume;
+    let share = if *reads_all { &without_leases(share) } else { share };
     let dir = mount(mounts, name, share, &share.path, false)?;
     if restore::is_interrupted(&dir) {
         return Err(Cause::RestoreInterrupted);
@@ -103,7 +112,7 @@ fn mount_root_view(mounts: &Mounts, name: &str) -> io::Result<()> {
 
 /// Mounts a volume at [`TEMPORARY`].
 pub(crate) fn for_request(mounts: &Mounts, share: &Share) -> Result<StoredIds, Cause> {
-    mount(mounts, TEMPORARY, share, &share.path, false)?;
+    mount(mounts, TEMPORARY, &without_leases(share), &share.path, false)?;
     Ok(StoredIds { offset: id_offset(share) })
 }
 

@@ -71,8 +71,6 @@ pub(crate) fn nfs(share: &Share, server: SocketAddr, path: &str) -> Arguments {
 pub(crate) fn smb(share: &Share, server: SocketAddr, path: &str) -> Arguments {
     let mut options = vec![format!("ip={},port={},nosharesock", server.ip(), server.port())];
     options.push(format!("uid={ID_OFFSET},gid={ID_OFFSET},mfsymlinks"));
-    // Until a deferred close has ended, the server refuses to open another hard link of that file.
-    options.extend((!has(share, &["closetimeo"])).then(|| "closetimeo=0".into()));
     // The server knows one user, so the pod's users all have that user's rights.
     if !has(share, &["file_mode", "dir_mode"]) {
         options.push("file_mode=0777,dir_mode=0777,noperm".into());

@@ -13,9 +13,9 @@ use crate::Env;
 use crate::pace::eventually;
 use crate::scenario::{Outcome, operator::*};
 
-const CONTENTS: &str = "find . | sort; md5sum .hidden note hard other private/file; readlink link; \
+/// `hard` is compared by its inode: on SMB, Linux cannot always open it right after `note`.
+const CONTENTS: &str = "find . | sort; md5sum .hidden note other private/file; readlink link; \
                         stat -c '%n %s %Y' note private/file; md5sum sparse; \
-                        for i in $(seq 20); do echo note hard; done | xargs cat | wc -c; \
                         stat -c %i note hard | uniq | wc -l";
 /// SMB stores none of this.
 const METADATA: &str = "; find . | sort | xargs stat -c '%n %u:%g %a %F'; \
