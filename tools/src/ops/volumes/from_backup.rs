@@ -153,9 +153,10 @@ pub(super) fn newest_good<'a>(
 ) -> Result<Option<&'a BackupSnapshot>> {
     let Some((old, new)) = before_loss(all).zip(all.last()) else { return Ok(all.last()) };
     let [before, since] = [old, new].map(|it| {
+        let id = if it.id.len() == ID_DIGITS { &it.id[..8] } else { &it.id };
+        let arguments = format!("{source} {option} {id}");
         format!(
-            "`quelea backup restore {source} {option} {}` ({}, {} old)",
-            if it.id.len() == ID_DIGITS { &it.id[..8] } else { &it.id },
+            "`quelea backup restore {arguments}` ({}, {} old)",
             text::bytes(it.bytes),
             text::age(it.time_ms)
         )
