@@ -114,8 +114,9 @@ impl Flock {
     pub(crate) fn enable_backups(&mut self, restic: &Path) -> Result<()> {
         self.shell(&format!("mkdir -p restic/bin && cp {restic:?} $(which busybox) restic/bin"))?;
         self.shell("for it in sh cat sleep; do ln -s busybox restic/bin/$it; done")?;
+        // Some builds need a loader although `ldd` calls them static.
         self.shell(
-            r"ldd restic/bin/restic | grep -o '/[^ ]*' | xargs -r cp -L --parents -t restic",
+            r"ldd restic/bin/restic /bin/sh | grep -o '/lib[^ ]*' | sort -u | xargs -r cp -L --parents -t restic",
         )?;
         self.push_images()?;
         self.shell("quelea backup enable $PWD/nas/backups --password-file value --image restic --keep last=2")

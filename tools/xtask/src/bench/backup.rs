@@ -1,4 +1,5 @@
-//! Time and memory of backing up, restoring and moving large volumes in use. It needs 31 GB of disk.
+//! Time and memory of backing up, restoring and moving large volumes in use. It needs 31 GB of
+//! disk.
 
 use std::fs;
 use std::process::Command;
@@ -21,7 +22,7 @@ const FILL: [&str; 2] = [
 const CHECKSUM: &str = "tar --sort=name --numeric-owner -c . | cksum";
 const IMAGE: &str = r"mkdir -p nas image/bin; cp $(which restic busybox) image/bin; echo x >password
     for name in sh cat sleep; do ln -s busybox image/bin/$name; done
-    ldd image/bin/restic | grep -o '/[^ ]*' | xargs -r cp -L --parents -t image";
+    ldd image/bin/restic /bin/sh | grep -o '/lib[^ ]*' | sort -u | xargs -r cp -L --parents -t image";
 const APP: &str = r#"app = "writer"
 [[volume]]
 name = "data"
