@@ -67,6 +67,14 @@ impl Shop {
 }
 
 #[test]
+fn a_failed_release_says_that_it_has_started_a_stopped_app() {
+    let shop = Shop::new("stopped");
+    shop.0.ok(&["run", &shop.file(&[("web", "")])]);
+    shop.0.ok(&["stop", "shop"]);
+    shop.ends(3, &["run", &shop.file(&[("web", CRASH)])], "shop/web was stopped before, and stays");
+}
+
+#[test]
 fn a_renamed_database_runs_once_through_stops_starts_and_rollbacks() {
     let shop = Shop::new("renames");
     shop.0.ok(&["run", &shop.file(&[("db", DATA)]), "--message", "first commit"]);

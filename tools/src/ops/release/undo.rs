@@ -108,6 +108,11 @@ impl Aftermath<'_> {
             undone.remove(&back.name());
             progress = Progress::Partial;
         }
+        for App { name, .. } in reverse.wanted.apps.iter().filter(|it| !it.submission.stopped) {
+            if self.release.state.apps.get(name).is_some_and(|it| it.version.submission.stopped) {
+                context.note(format!("{name} was stopped before, and stays started"));
+            }
+        }
         for note in remains {
             context.note(note);
             progress = Progress::Partial;
