@@ -183,11 +183,22 @@ pub(super) async fn files_of(State(shared): State<ServerState>, slot: Slot) -> A
 }
 
 /// The volumes that would be lost with a node.
+#[derive(serde::Deserialize)]
+pub(super) struct Scope {
+    #[serde(default)]
+    unused: bool,
+}
+
 pub(super) async fn only_on(
     State(shared): State<ServerState>,
     Path(name): Path<String>,
+    Query(Scope { unused }): Query<Scope>,
 ) -> Answer<Vec<FilesOf>> {
-    shared.core.read(move |cluster: &Cluster| views::files_only_on(cluster, &name)).await.map(Json)
+    let list = move |cluster: &Cluster| {
+        let more = unused.then(|| views::unused_files_only_on(cluster, &name));
+        [views::files_only_on(cluster, &name), more.unwrap_or_default()].concat()
+    };
+    shared.core.read(list).await.map(Json)
 }
 
 async fn host_directory(

@@ -15,7 +15,7 @@ use sched::spec::{Schedule, schedule};
 use sched::{AppStatus, ClaimRecord, NodeRecord, Sched};
 use storage::volumes::Owner;
 
-pub(crate) use self::volumes::{files_of, files_only_on, named_volumes_page};
+pub(crate) use self::volumes::{files_of, files_only_on, named_volumes_page, unused_files_only_on};
 use super::pods::LocalPod;
 use super::services::unpublished;
 use super::{Cluster, LocalPods, Network, Outbox, Page, Services};

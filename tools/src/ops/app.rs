@@ -6,6 +6,7 @@ pub mod conflict;
 pub mod deployment;
 pub mod history;
 pub mod lifecycle;
+pub mod losses;
 pub mod outcome;
 mod program;
 pub mod remove;

@@ -19,6 +19,7 @@ use zeroize::Zeroizing;
 
 pub use self::provenance::{Provenance, planned, set_ms};
 use self::source::is_ended_line;
+use crate::ops::app::losses;
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::cosign;
 use crate::ops::project::revisions;
@@ -75,7 +76,8 @@ pub async fn secrets(context: &Context) -> Result<Vec<View>> {
 pub async fn configs(context: &Context) -> Result<Vec<View>> {
     let records = context.records("c/").await?;
     let is_internal = |name: &str| {
-        versions::is_version(name) || split_namespace(name).1.starts_with(revisions::PREFIX)
+        let (_, name) = split_namespace(name);
+        versions::is_version(name) || name.starts_with(revisions::PREFIX) || name == losses::CONFIG
     };
     Ok(records.iter().filter_map(view).filter(|view| !is_internal(&view.name)).collect())
 }

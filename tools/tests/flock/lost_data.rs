@@ -97,6 +97,20 @@ fn replicas_of_a_blank_disk_wait_for_a_decision() {
     flock.ok(&["scale", "many", "2", "--detach"]);
     assert_eq!(visit(&flock, "many.0"), 1);
     assert!(flock.say(&["why", "many"]).out.contains("quelea volume abandon many.1"));
+
+    // Also in a new app of that name.
+    let spec = flock.file("many.toml", &flock.ok(&["spec", "many"]));
+    let run_again = || {
+        flock.ok(&["rm", "many"]);
+        flock.ok(&["run", &spec, "--detach"]);
+    };
+    run_again();
+    assert_eq!(visit(&flock, "many.0"), 2);
+    assert!(flock.say(&["why", "many"]).out.contains("quelea volume abandon many.1"));
+    flock.ok(&["volume", "abandon", "many.1"]);
+    assert_eq!(visit(&flock, "many.1"), 1);
+    run_again();
+    assert_eq!(visit(&flock, "many.1"), 2);
 }
 
 #[test]

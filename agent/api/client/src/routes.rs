@@ -232,9 +232,9 @@ routes! {
             POST "/v1/volumes/{namespace}/{app}/{slot}/restore",
             Grant(Verb::Deploy), Entry("restore", "volume/{namespace}/{app}.{slot}"),
             "RestoreFiles" => "RestoreFiles";
-        /// Lists the replicas' volumes and named volumes that would be lost with a node.
+        /// Lists the volumes that would be lost with a node; with `unused`, also of deleted apps.
         NodeVolumes, node_volumes(name): GET "/v1/nodes/{name}/files",
-            Read, Never, "" => "[FilesOf]";
+            Read, Never, "?unused" => "[FilesOf]";
         /// Lists the named volumes of the flock.
         NamedVolumes, named_volumes(): GET "/v1/named-volumes",
             Operator, Never, "" => "[NamedVolume]";

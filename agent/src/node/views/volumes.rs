@@ -26,17 +26,28 @@ pub(crate) fn files_only_on(cluster: &Cluster, node: &str) -> Vec<FilesOf> {
         local.chain(sched.bound_replicas().into_iter().filter(has_app).cloned()),
     );
     let owners = local.into_iter().chain(sched.named_volumes().map(|(owner, _)| owner.clone()));
-    let is_only_copy = |owner: &Owner| {
-        sched.newest_report(owner).is_some_and(|it| it.primary == node && !it.is_redundant)
-    };
-    // A stolen node must not displace a real copy by claiming to have lost a newer one.
-    let is_lost = |owner: &Owner| {
-        sched.holder(owner).is_none() && sched.losses_of(owner).iter().any(|loss| loss.node == node)
-    };
-    let only = owners.filter(|owner| {
-        sched.files_from(node, owner).is_ok() || is_only_copy(owner) || is_lost(owner)
-    });
+    let only = owners.filter(|owner| is_only_on(cluster, node, owner));
     only.map(|owner| files_of(cluster, &owner)).collect()
+}
+
+/// The local volumes that would be lost with a node, and that no app has now.
+pub(crate) fn unused_files_only_on(cluster: &Cluster, node: &str) -> Vec<FilesOf> {
+    let sched = &cluster.sched;
+    let unused = sched.bound_replicas().into_iter().filter(|owner| {
+        !sched.spec_of(&owner.namespace, &owner.app).is_some_and(|it| it.has_data())
+            && is_only_on(cluster, node, owner)
+    });
+    unused.map(|owner| files_of(cluster, owner)).collect()
+}
+
+fn is_only_on(cluster: &Cluster, node: &str, owner: &Owner) -> bool {
+    let sched = &cluster.sched;
+    let is_only_copy =
+        sched.newest_report(owner).is_some_and(|it| it.primary == node && !it.is_redundant);
+    // A stolen node must not displace a real copy by claiming to have lost a newer one.
+    let is_lost = sched.holder(owner).is_none()
+        && sched.losses_of(owner).iter().any(|loss| loss.node == node);
+    sched.files_from(node, owner).is_ok() || is_only_copy || is_lost
 }
 
 /// The named volumes that belong to, or are shared with, a namespace that these grants show.

@@ -72,7 +72,13 @@ pub async fn submit_with(
         _ => (address(context, &namespace, &app).await?, setup::host::wall_ms()),
     };
     // An operator's decisions about volumes carry over until they are replaced.
-    let mut files = before.as_ref().map(|before| before.files.clone()).unwrap_or_default();
+    let mut files = match &before {
+        Some(before) => before.files.clone(),
+        None if submission.spec().is_ok_and(|it| it.has_data()) => {
+            super::losses::of_app(context, &namespace, &app).await?
+        }
+        None => Default::default(),
+    };
     files.extend(submission.files.clone());
     // Otherwise the next spec change would replace all pods once more.
     let restarted_ms = before.as_ref().map_or(0, |before| before.restarted_ms);

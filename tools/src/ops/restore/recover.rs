@@ -29,6 +29,7 @@ use serde::Serialize;
 use self::volumes::Volumes;
 use super::all_ready;
 use super::apps::Apps;
+use crate::ops::app::losses;
 use crate::ops::app::submit::submit;
 use crate::ops::backup::repository::{self, Options, Repository};
 use crate::ops::backup::schedule;
@@ -166,7 +167,7 @@ async fn adapt(
         apps.skip_failed_job(name, &previous)?;
     }
     apps.merge_revisions();
-    records.retain(|it| !matches!(Key::parse(&it.key), Some(Key::Config(_, name)) if name.starts_with(revisions::PREFIX)));
+    records.retain(|it| !matches!(Key::parse(&it.key), Some(Key::Config(_, name)) if name.starts_with(revisions::PREFIX) || name == losses::CONFIG));
     context.note("the internal CA (`quelea ingress ca`) and the operators' keys are new, and no earlier versions of the apps come back");
     if is_drill {
         let (classes, mut isolation) = (held(context, "y/").await?, drill::Isolation::default());

@@ -14,6 +14,7 @@ pub(super) use volume_steps::command::{replace, successor};
 
 use super::{age, files_of, from_backup, name, named, on_live_nodes, owner, target};
 use crate::ops::app::deployment::{Deployment, newest};
+use crate::ops::app::losses;
 use crate::ops::app::submit::submit;
 use crate::ops::backup::schedule;
 use crate::ops::context::Context;
@@ -42,7 +43,9 @@ pub async fn abandon(context: &Context, owner: &Owner, to: Option<&str>) -> Resu
         Some(replace(context, owner, record.unwrap_or_default(), to).await?)
     } else {
         ensure!(to.is_none(), "--to is for named volumes; the scheduler places replica {owner}");
-        if newest(context, namespace, app).await?.is_none() {
+        if newest(context, namespace, app).await?.is_none()
+            && !losses::set(context, owner, None).await?
+        {
             return Err(missing(format!(
                 "no app {namespace}/{app} in this flock: `quelea volume abandon` works only for a \
                  deployed app; see `quelea namespace ls`"
@@ -64,6 +67,11 @@ pub(super) async fn choose_local(
     epoch: u64,
     node: &str,
 ) -> Result<()> {
+    sign_choice(context, replica, epoch, node).await?;
+    losses::set(context, replica, None).await.map(drop)
+}
+
+async fn sign_choice(context: &Context, replica: &Owner, epoch: u64, node: &str) -> Result<()> {
     let last = Deployment::find(context, &replica.namespace, &replica.app).await?;
     let Some(last) = last.map(|last| last.in_effect()).transpose()? else { return Ok(()) };
     let files = BTreeMap::from([(replica.slot, (epoch, node.to_owned()))]);
@@ -73,7 +81,8 @@ pub(super) async fn choose_local(
 /// Makes the pods whose only volumes are on a revoked node wait for an operator's decision, instead
 /// of starting empty or on an older copy.
 pub async fn keep_waiting(context: &Context, node: &str) -> Result<()> {
-    let response = context.endpoint.get(&routes::node_volumes(escape(node))).await;
+    let response =
+        context.endpoint.get(&(routes::node_volumes(escape(node)) + "?unused=true")).await;
     let only: Vec<FilesOf> = match response {
         // An older node lacks this route.
         Err(client::Error::Refused { code: ErrorCode::NoSuchRoute, .. }) => return Ok(()),
@@ -82,7 +91,8 @@ pub async fn keep_waiting(context: &Context, node: &str) -> Result<()> {
     for files in only {
         let owner = Owner::replica(&files.namespace, &files.app, files.slot);
         if !owner.is_named() {
-            choose_local(context, &owner, files.newest, node).await?;
+            sign_choice(context, &owner, files.newest, node).await?;
+            losses::set(context, &owner, Some((files.newest, node.to_owned()))).await?;
             context.note(format!(
                 "{owner} has its volumes on {node}, and will not start until you run one of these: \
                  `quelea backup restore {owner} --list` shows its backups and copies, \
