@@ -9,6 +9,7 @@
 
 pub(crate) mod convert;
 mod file;
+mod watchdog;
 mod worker;
 
 use std::collections::BTreeMap;
@@ -125,6 +126,16 @@ impl Memberships {
             self.create(set, (&invitation.owner(), epoch), invitation.key.clone(), |_| layout)?;
         self.spawn(set, file);
         Ok(())
+    }
+
+    /// This node's copy, if `node` is the secondary that it is to bring up to date.
+    pub(crate) fn source_for(&self, set: u64, node: &str) -> Option<drbd::Stack> {
+        let host = self.host().ok()?;
+        let (_, file) = file::list(&host.state).into_iter().find(|(own, _)| *own == set)?;
+        let votes = &file.durable.as_ref()?.votes;
+        let is_source = votes.layout.primary.member == votes.me
+            && votes.layout.secondary.as_ref()?.member.node == node;
+        file.stack(&host.state, &host.run, set).filter(|_| is_source)
     }
 
     /// Takes all copies out of the kernel, so that the state disk can be unmounted.

@@ -63,6 +63,7 @@ fn handler(route: Route) -> Option<MethodRouter<ServerState>> {
         Route::DeleteNetworkFiles => on(method, volumes::network::delete),
         Route::CreateVolume => on(method, volumes::named::create),
         Route::ConvertVolume => on(method, volumes::replicated::convert),
+        Route::ReplicaBlocks => on(method, volumes::replicated::used_blocks),
         Route::ReplicaMessage => on(method, volumes::replicated::message),
         Route::VolumeUsage => on(method, volumes::network::usage),
         Route::ExportTar | Route::ExportVolumeTar => on(method, volumes::tar::export),
@@ -138,7 +139,7 @@ pub(crate) fn members(state: ServerState) -> Router {
 
 /// The API of the connections that carry votes.
 pub(super) fn voters(state: ServerState) -> Router {
-    guarded(state, &[Route::ReplicaMessage])
+    guarded(state, &[Route::ReplicaMessage, Route::ReplicaBlocks])
 }
 
 fn guarded(state: ServerState, routes: &[Route]) -> Router {

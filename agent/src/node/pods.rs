@@ -54,6 +54,8 @@ pub(crate) struct LocalPod {
     notes: BTreeMap<String, String>,
     /// When the servers of its network volumes are checked next; `None` during a check.
     storage_check_us: Option<u64>,
+    /// The IO of one of its volumes hangs, so it is not ready whatever its probes say.
+    is_stuck: bool,
     pub(super) is_stopping: bool,
     /// At a shutdown, the claims that stop before it, and the time by which it must have stopped.
     stops_after: Option<(Vec<String>, u64)>,
@@ -79,6 +81,7 @@ impl LocalPod {
             containers,
             notes,
             storage_check_us: Some(0),
+            is_stuck: false,
             is_stopping: false,
             stops_after: None,
         }
@@ -166,7 +169,10 @@ impl LocalPods {
         }
     }
 
-    pub(super) fn step(&mut self, input: Input, out: &mut Outbox) {
+    pub(super) fn step(&mut self, mut input: Input, out: &mut Outbox) {
+        if let Input::Running { claim, ready } = &mut input {
+            *ready &= !self.pods.get(claim).is_some_and(|pod| pod.is_stuck);
+        }
         let mut actions = Vec::new();
         self.reconciler.step(self.clock.now_us(), input, &mut actions);
         out.queue(actions.into_iter().map(Box::new).map(Output::Pods));

@@ -93,7 +93,7 @@ impl Replicas {
     }
 }
 
-/// The sizes of this node's copies. Their files are sparse, and may grow to that.
+/// The sizes of this node's copies.
 pub(super) fn promised_bytes(cluster: &Cluster) -> u64 {
     let record = cluster.nodes.get(cluster.name());
     record.iter().flat_map(|own| own.replicas.values()).map(|report| report.size_bytes).sum()

@@ -47,7 +47,7 @@ impl Memberships {
             MemberFile { is_draft: true, ..file.clone() }.store(&dir).map_err(&failed)?;
             let stack = file.stack(&host.state, &host.run, set);
             let mut stack = stack.ok_or_else(|| failed(io::ErrorKind::InvalidData.into()))?;
-            stack.create(1, bytes)?;
+            stack.create(1, bytes, None)?;
             stack.fill(|device| {
                 format_and_copy(device, from, &host.run.join(format!("convert/{set}")))
             })??;

@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use client::{Endpoint, routes};
-use drbd::{Error, Stack};
+use client::{Endpoint, ErrorCode, routes};
+use drbd::{Error, Stack, UsedBlocks};
 use hyper::Method;
 use mounter::Mounts;
 use netshim::nft::replica as firewall;
@@ -28,6 +28,7 @@ use crate::node::replicas::PORTS;
 
 const FIREWALL_CHECK: Duration = Duration::from_secs(5);
 const SEND_TIMEOUT: Duration = Duration::from_secs(4);
+const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a turn waits for a busy core thread if it has a view already.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(20);
 
@@ -73,6 +74,10 @@ pub(super) fn run(
         logged_epoch: file.durable.as_ref()?.votes.layout.epoch,
         firewall_checked: Instant::now(),
     };
+    if worker.stack.observe().is_ok_and(|device| device.resource.is_some()) {
+        worker.stack.upgrade().unwrap_or_else(|error| worker.warn(&error));
+    }
+    let _watchdog = super::watchdog::start(host, file.owner(), worker.stack.clone());
     let (mut membership, mut pause) = (Membership::new(set, file)?, Duration::ZERO);
     loop {
         let mut messages = Vec::new();
@@ -108,6 +113,26 @@ impl Worker<'_> {
         };
         let me = replica.me();
         address(me).zip(address(&replica.layout().peer_of(me)?.member))
+    }
+
+    fn endpoint(&self, node: String) -> Option<Endpoint> {
+        Some(Endpoint::Https {
+            addr: *self.addresses.get(&node)?,
+            node,
+            tls: self.host.tls.clone(),
+        })
+    }
+
+    /// Asks the primary. `None` if it runs a release that cannot tell.
+    fn used_blocks(&self, replica: &Replica) -> io::Result<Option<UsedBlocks>> {
+        let primary = self.endpoint(replica.layout().primary.member.node.clone());
+        let (primary, path) =
+            (primary.ok_or(io::ErrorKind::NotFound)?, routes::replica_blocks(self.set));
+        let request = async { tokio::time::timeout(LISTING_TIMEOUT, primary.get(&path)).await };
+        match self.host.runtime.block_on(request)? {
+            Err(error) if error.code() == Some(ErrorCode::NoSuchRoute) => Ok(None),
+            answer => answer.map(Some).map_err(io::Error::other),
+        }
     }
 
     fn take_down(&mut self, replica: &Replica) -> Result<(), Error> {
@@ -181,7 +206,11 @@ impl Machine for Worker<'_> {
         let bytes = device.resource.map_or(0, |resource| resource.bytes);
         let stack = &mut self.stack;
         match action {
-            Action::Create { files, bytes } => stack.create(files, bytes),
+            Action::Create { files, bytes } => {
+                let used =
+                    self.used_blocks(replica).map_err(Error::of("list the primary's blocks"))?;
+                self.stack.create(files, bytes, used.as_ref())
+            }
             Action::Delete => stack.delete(),
             Action::Attach { was_current } => {
                 let obstacle = drbd::check_host("/".as_ref(), PORTS).map_err(io::Error::other);
@@ -224,6 +253,11 @@ impl Machine for Worker<'_> {
         }
     }
 
+    fn release_space(&mut self) {
+        // A witness has no copy.
+        let _ = self.stack.release_space();
+    }
+
     fn store(&mut self, file: &MemberFile) -> io::Result<()> {
         file.store(&self.dir())?;
         let layout = file.durable.as_ref().map(|durable| &durable.votes.layout);
@@ -245,9 +279,8 @@ impl Machine for Worker<'_> {
     }
 
     fn send(&mut self, to: String, envelope: Envelope) {
-        let Some(&addr) = self.addresses.get(&to) else { return };
+        let Some(endpoint) = self.endpoint(to) else { return };
         let body = client::full(envelope.encode());
-        let endpoint = Endpoint::Https { addr, node: to, tls: self.host.tls.clone() };
         let path = routes::replica_message(self.set);
         // A message that is lost is repeated.
         self.host.runtime.spawn(async move {

@@ -143,7 +143,8 @@ impl Source for Reader {
     }
 }
 
-/// Holds back the last piece of a stream until `check` has passed. Its error explains that of `read`.
+/// Holds back the last piece of a stream until `check` has passed. Its error explains that of
+/// `read`.
 pub(super) fn read_checked(
     sink: &mut Sink<'_>,
     read: &mut dyn FnMut(&mut Sink<'_>) -> io::Result<PassSummary>,

@@ -2,15 +2,25 @@
 
 mod mapper;
 pub mod snapshot;
+mod stall;
 mod store;
 mod sys;
 
+use std::path::{Path, PathBuf};
+
 pub use mapper::{MappedDevice, Target};
+pub use stall::Activity;
 pub use sys::{Extent, attach_loop, extents, grow_loop, open_rw, reread_partitions};
 
 /// The mapped device that has the state file system of a machine that boots Quelea. No name of LVM
 /// lacks a hyphen.
 pub const STATE_DEVICE: &str = "quelea_state";
+
+/// The directory in `/sys/block` of a device in `/dev`.
+#[must_use]
+pub fn sysfs(device: &Path) -> PathBuf {
+    Path::new("/sys/block").join(device.file_name().unwrap_or_default())
+}
 
 /// Loads those of these modules that the kernel has and has not loaded.
 ///
@@ -19,8 +29,7 @@ pub const STATE_DEVICE: &str = "quelea_state";
 pub fn load_modules(modules: &[&str]) -> std::io::Result<()> {
     use std::process::{Command, Stdio};
     let modprobe = std::fs::read_to_string("/proc/sys/kernel/modprobe")?;
-    for module in modules.iter().filter(|it| !std::path::Path::new("/sys/module").join(it).exists())
-    {
+    for module in modules.iter().filter(|it| !Path::new("/sys/module").join(it).exists()) {
         Command::new(modprobe.trim())
             .arg(module)
             .stdout(Stdio::null())

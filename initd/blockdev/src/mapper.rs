@@ -103,7 +103,12 @@ impl MappedDevice {
 
     /// The devices whose tables name it.
     pub(crate) fn holders(&self) -> io::Result<Vec<Self>> {
-        let entries = fs::read_dir(self.sysfs()?.join("holders"))?.flatten();
+        Self::above(&self.path()?)
+    }
+
+    /// The devices whose tables name this one of `/dev`.
+    pub fn above(device: &Path) -> io::Result<Vec<Self>> {
+        let entries = fs::read_dir(crate::sysfs(device).join("holders"))?.flatten();
         Ok(entries.filter_map(|entry| Self::in_sysfs(entry.path())).collect())
     }
 

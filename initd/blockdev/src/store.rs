@@ -27,8 +27,8 @@ fn blocks(extents: &[Extent], disk: &Path) -> Vec<Target> {
     extents.iter().filter(is_usable).map(line).collect()
 }
 
-/// Creates `store` in the file system of `dir`. If the snapshot is of that very file system, a write
-/// through it would wait for itself, so the store writes to the file's blocks on `own_disk`.
+/// Creates `store` in the file system of `dir`. If the snapshot is of that very file system, a
+/// write through it would wait for itself, so the store writes to the file's blocks on `own_disk`.
 pub(crate) fn create(
     store: &MappedDevice,
     dir: &Path,
@@ -41,7 +41,7 @@ pub(crate) fn create(
     rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, bytes)?;
     // After a power cut, the blocks must not belong to their former file again.
     file.sync_all()?;
-    let (_open, device) = sys::attach_loop(&file)?;
+    let (_open, device) = sys::attach_loop(&file, None)?;
     let table = match own_disk {
         None => vec![Target::linear(&device, 0, bytes)],
         Some(disk) => {

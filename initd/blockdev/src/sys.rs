@@ -64,12 +64,13 @@ pub fn reread_partitions(disk: &File) -> io::Result<()> {
 }
 
 /// Attaches a file to a free loop device, which ends with its last user. It bypasses the page
-/// cache, so that a failing disk fails the write that it loses.
-pub fn attach_loop(file: &File) -> io::Result<(File, PathBuf)> {
+/// cache, unless `sector_bytes` is given and is less than the disk's.
+pub fn attach_loop(file: &File, sector_bytes: Option<u32>) -> io::Result<(File, PathBuf)> {
     let control = open_rw("/dev/loop-control")?;
-    // struct loop_config: the descriptor, then struct loop_info64 with its flags.
+    // struct loop_config: the descriptor, the sector size, then struct loop_info64 with its flags.
     let mut config = Buffer::new();
     config.put(0, &file.as_raw_fd().to_ne_bytes());
+    config.put(4, &sector_bytes.unwrap_or(0).to_ne_bytes());
     config.put(60, &(LO_FLAGS_AUTOCLEAR | LO_FLAGS_DIRECT_IO).to_ne_bytes());
     for _ in 0..LOOP_TRIES_MAX {
         let number = ioctl(&control, LOOP_CTL_GET_FREE, &mut config)?;

@@ -18,6 +18,8 @@ use crate::view::View;
 
 /// The volumes of which one node can be a member. Its record lists them and must stay small.
 pub const MEMBERSHIPS_MAX: u16 = 64;
+/// The node label that says how long the node may be down before others get its copies and votes.
+pub const REPLACE_AFTER_LABEL: &str = "replicas/replace-after";
 /// The labels of failure domains, widest first.
 const DOMAINS: [&str; 3] = ["row", "rack", "power"];
 
@@ -88,6 +90,12 @@ pub enum CopyObstacle {
 }
 
 impl NodeRecord {
+    /// The value of its [`REPLACE_AFTER_LABEL`].
+    #[must_use]
+    pub fn replace_after_ms(&self) -> Option<u64> {
+        crate::spec::units::duration_ms(self.labels.get(REPLACE_AFTER_LABEL)?).ok()
+    }
+
     /// Why the node holds no copies of replicated volumes, if it says so.
     #[must_use]
     pub fn copy_obstacle(&self) -> Option<CopyObstacle> {
@@ -347,7 +355,12 @@ impl Sched {
             Some(_) => format!("the copy on {name} is outdated"),
         });
         let states = states.collect::<Vec<_>>().join(", and ");
-        let mut usable = copies.filter(|name| report(name).is_some_and(|own| own.is_consistent));
+        // A replaced copy is kept until its successor is complete.
+        let all = self.view.reports(record.replica_set).map(|(name, _)| name);
+        let mut usable = copies
+            .map(String::as_str)
+            .chain(all)
+            .filter(|name| report(name).is_some_and(|own| own.is_consistent));
         let choice = match usable.next() {
             Some(name) => format!(
                 "`quelea volume restore {owner} --from {name}` says what may be lost if you \

@@ -14,6 +14,7 @@ use hyper::Method;
 use records::{Key, NodeLabels, parse_label};
 use sched::record::DRAIN;
 use sched::spec::{TAINT_PREFIX, defaults};
+use sched::volume::replicated::REPLACE_AFTER_LABEL;
 use serde::Serialize;
 
 use super::context::Context;
@@ -257,6 +258,11 @@ pub async fn label(context: &Context, name: &str, changes: &[String]) -> Result<
             continue;
         }
         given.labels.extend(labels(std::slice::from_ref(change))?);
+    }
+    if let Some(delay) = given.labels.get(REPLACE_AFTER_LABEL)
+        && sched::spec::units::duration_ms(delay).is_err()
+    {
+        bail!("the label {REPLACE_AFTER_LABEL} needs a duration such as 2h, not {delay:?}");
     }
     if given.labels.contains_key("node") {
         bail!("the label `node` is reserved: it is always the node's name");

@@ -441,6 +441,9 @@ routes! {
         /// Internal, between nodes: a message among the voters of a replicated volume.
         ReplicaMessage, replica_message(set): POST "/v1/replicas/{set}",
             Member, Never, "a message" => "";
+        /// Internal, between nodes: the blocks that a new copy of a replicated volume has to fetch.
+        ReplicaBlocks, replica_blocks(set): GET "/v1/replicas/{set}/blocks",
+            Member, Never, "" => "ranges of bytes";
         /// Internal, between nodes: announces a move or a copy of a replica's volumes.
         ExpectFiles, expect_files(namespace, app, slot):
             POST "/v1/files/{namespace}/{app}/{slot}/expect",

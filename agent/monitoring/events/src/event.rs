@@ -209,6 +209,8 @@ Event, EventReason, Type;
         = "replacing the crashing pod to apply a new version of the secret or config {value}";
     /// The pod's reads and writes wait until the server is back.
     VolumeServerUnreachable: Warning { error: String } = "{error}";
+    /// A replicated volume has completed no request for 25 s. The pod is not ready until it does.
+    VolumeStuck: Warning { error: String } = "{error}";
     /// The volume's directory was replaced on the server, or Ceph has fenced this node.
     VolumeMountBroken: Warning { error: String } = "{error}; replacing the pod to mount it again";
     /// The pod keeps the previous version. Restart the app to apply the new one.

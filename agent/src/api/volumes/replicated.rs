@@ -61,6 +61,23 @@ pub(in crate::api) async fn message(
         .map_err(|error: std::io::Error| ApiError::new(ErrorCode::Internal, error))
 }
 
+pub(in crate::api) async fn used_blocks(
+    State(shared): State<ServerState>,
+    Extension(caller): Extension<Caller>,
+    Path(set): Path<String>,
+) -> Answer<drbd::UsedBlocks> {
+    let denied = || {
+        ApiError::new(
+            ErrorCode::Forbidden,
+            "permission denied: only the volume's secondary may ask",
+        )
+    };
+    let (Caller::Node(peer), Ok(set)) = (caller, set.parse()) else { return Err(denied()) };
+    let list = move || shared.replicas.source_for(set, &peer.name).map(|mut it| it.used_blocks());
+    let used = blocking(list).await?.ok_or_else(denied)?;
+    used.map(Json).map_err(|error| ApiError::new(ErrorCode::Conflict, error))
+}
+
 pub(in crate::api) async fn convert(
     State(shared): State<ServerState>,
     Extension(grants): Extension<records::Grants>,

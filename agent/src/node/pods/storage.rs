@@ -43,6 +43,8 @@ impl LocalPods {
     ) {
         let Some(pod) = self.pods.get_mut(claim) else { return };
         pod.storage_check_us = is_final.then(|| self.clock.now_us() + CHECK_INTERVAL_US);
+        let is_stuck = problem.as_ref().is_some_and(|it| it.cause == Cause::Stuck);
+        let has_changed = std::mem::replace(&mut pod.is_stuck, is_stuck) != is_stuck && pod.ready;
         match problem {
             Some(error @ mounter::Error { cause: Cause::Broken { .. }, .. }) => {
                 let event = Event::VolumeMountBroken { error: error.to_string() };
@@ -51,8 +53,14 @@ impl LocalPods {
                 self.step(Input::Broken { claim: claim.to_owned(), failure }, out);
             }
             problem => {
-                let note = problem.map(|e| Event::VolumeServerUnreachable { error: e.to_string() });
+                let note = problem.map(|it| it.to_string()).map(|error| match is_stuck {
+                    true => Event::VolumeStuck { error },
+                    false => Event::VolumeServerUnreachable { error },
+                });
                 self.note(claim, TOPIC.into(), note, out);
+                if has_changed {
+                    self.step(Input::Running { claim: claim.to_owned(), ready: true }, out);
+                }
             }
         }
     }

@@ -18,8 +18,9 @@ pub(crate) fn open(
 ) -> io::Result<PathBuf> {
     let mut options = String::from("aes-xts-plain64 ");
     key.cipher.iter().for_each(|byte| _ = write!(options, "{byte:02x}"));
-    // Without its queues, dm-crypt adds no thread switches to a commit.
-    let rest = "0 3 allow_discards no_read_workqueue no_write_workqueue";
+    // Without its queues, dm-crypt adds no thread switches to a commit. Discards would give
+    // the reserved space away.
+    let rest = "0 2 no_read_workqueue no_write_workqueue";
     let _ = write!(options, " 0 {} {rest}", below.display());
     let target = Target { bytes, kind: "crypt".into(), options };
     match device.bytes() {

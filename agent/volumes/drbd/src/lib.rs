@@ -1,14 +1,16 @@
 //! One copy of a replicated volume in the kernel, driven without vendor tools (ADR 027).
 //!
 //! ```text
-//!  ext4 ─▶ dm-crypt ─▶ DRBD ─▶ loop ─▶ data.N, meta.N   sparse files on the state disk
-//!                       └──▶ TCP ─▶ the other copy       which sees only ciphertext
+//!  ext4 ─▶ dm-crypt ─▶ flush filter ─▶ DRBD ─▶ loop ─▶ data.N, meta.N   on the state disk
+//!                                       └──▶ TCP ─▶ the other copy       sees only ciphertext
 //! ```
 //!
 //! The kernel keeps all of this when the agent ends, and [`Stack::observe`] finds it again. What
 //! to do next is decided in the crate `replication`.
 
 mod crypt;
+mod data;
+mod flush_filter;
 mod host;
 mod metadata;
 mod netlink;
@@ -17,6 +19,7 @@ mod stack;
 use std::io;
 
 pub use host::check_host;
+pub use metadata::UsedBlocks;
 pub use stack::{Key, Stack, stored_bytes};
 
 /// A step that has failed. It can be repeated.

@@ -20,6 +20,7 @@ const NO_MINOR: u32 = u32::MAX;
 const GET_STATUS: u8 = 2;
 const NEW_MINOR: u8 = 5;
 const NEW_RESOURCE: u8 = 7;
+const RESOURCE_OPTIONS: u8 = 9;
 const CONNECT: u8 = 10;
 const DISCONNECT: u8 = 11;
 const ATTACH: u8 = 12;
@@ -27,6 +28,7 @@ const RESIZE: u8 = 13;
 const PRIMARY: u8 = 14;
 const SECONDARY: u8 = 15;
 const DETACH: u8 = 18;
+const SUSPEND_IO: u8 = 23;
 const RESUME_IO: u8 = 24;
 const DOWN: u8 = 27;
 
@@ -34,6 +36,7 @@ const DOWN: u8 = 27;
 const REPLY: u16 = 1;
 const CONTEXT: u16 = 2;
 const DISK_CONF: u16 = 3;
+const RESOURCE_CONF: u16 = 4;
 const NET_CONF: u16 = 5;
 const ROLE_PARMS: u16 = 6;
 const RESIZE_PARMS: u16 = 7;
@@ -105,6 +108,8 @@ pub(crate) struct Minor {
 pub(crate) struct Status {
     /// Without the fields that DRBD does not know.
     pub(crate) resource: Resource,
+    /// Its current UUID; `None` without a disk.
+    pub(crate) uuid: Option<u64>,
     /// The attributes with the addresses of its connection; empty if it has none.
     addresses: Vec<Vec<u8>>,
 }
@@ -146,6 +151,13 @@ fn resource(info: &[u8]) -> Option<Resource> {
     })
 }
 
+/// max-buffers. A resynchronisation copies at most half of it in 100 ms: 1.25 GiB/s with 8 GiB of
+/// memory.
+fn buffer_pages() -> u32 {
+    let info = rustix::system::sysinfo();
+    (info.totalram * u64::from(info.mem_unit) / 4096 / 32).clamp(2048, 65536) as u32
+}
+
 impl Minor {
     /// Returns DRBD's code, and the reply's attributes.
     fn send(self, command: u8, minor: u32, parts: &[Vec<u8>]) -> io::Result<(i32, Vec<u8>)> {
@@ -179,11 +191,17 @@ impl Minor {
         let context = find_attribute(&reply, CONTEXT).unwrap_or_default();
         let address = |kind| Some(attribute(kind, find_attribute(context, kind)?));
         let addresses = [3, 4].into_iter().filter_map(address).collect();
-        Ok(Some(Status { resource: resource(info).ok_or(io::ErrorKind::InvalidData)?, addresses }))
+        let uuid =
+            find_attribute(info, 7).and_then(|all| Some(u64::from_ne_bytes(*all.first_chunk()?)));
+        Ok(Some(Status {
+            uuid,
+            resource: resource(info).ok_or(io::ErrorKind::InvalidData)?,
+            addresses,
+        }))
     }
 
     /// Creates the device on these block devices.
-    pub(crate) fn attach(self, data: &Path, meta: &Path) -> io::Result<()> {
+    pub(crate) fn attach(self, data: &Path, meta: &Path, is_synchronous: bool) -> io::Result<()> {
         self.call(NEW_RESOURCE, NO_MINOR, &[nested(CONTEXT, &[self.name()])])?;
         self.call(NEW_MINOR, self.number, &[nested(CONTEXT, &[number(1, 0), self.name()])])?;
         let path = |kind, path: &Path| text(kind, path.as_os_str().as_encoded_bytes());
@@ -196,12 +214,16 @@ impl Minor {
             number(6, 2),
             number(7, 2),
             number(10, ACTIVE_EXTENTS),
-            // Resynchronise with up to 400 MiB/s, and with 8 MiB/s while pods use the disk.
-            number(8, 400 << 10),
-            number(11, 0),
-            number(15, 8 << 10),
-            // rs-discard-granularity: zeros stay holes.
-            number(25, 1 << 20),
+            // A resynchronisation begins with 40 MiB/s, and then keeps as much in flight as takes
+            // 0.2 s, up to 4 GiB/s. While pods use the disk, it takes at most 64 MiB/s.
+            number(8, 40 << 10),
+            number(11, 5),
+            number(12, 2),
+            number(13, 0),
+            number(14, 4 << 20),
+            number(15, 64 << 10),
+            // disk-flushes
+            flag(17, !is_synchronous),
         ];
         self.call(ATTACH, self.number, &[nested(DISK_CONF, &settings)])
     }
@@ -217,12 +239,14 @@ impl Minor {
             text(2, b"sha256"),
             // Protocol C: a write ends when both disks have it.
             number(6, 3),
-            // connect-int 3 s, timeout 2 s, ping-int 3 s, ping-timeout 1 s, ko-count 3.
+            // connect-int 3 s, timeout 2 s, ping-int 3 s, ping-timeout 1 s. With ko-count, a peer
+            // that answers pings has 20 s for a write.
             number(7, 3),
             number(8, 20),
             number(9, 3),
             number(10, 10),
-            number(13, 3),
+            number(13, 10),
+            number(14, buffer_pages()),
             flag(25, discard),
         ];
         let context = nested(CONTEXT, &[self.name(), address(3, own), address(4, peer)]);
@@ -247,6 +271,16 @@ impl Minor {
         self.call(SECONDARY, self.number, &[nested(ROLE_PARMS, &[])])
     }
 
+    /// Without this, a write that only an inconsistent peer has stored counts as done.
+    pub(crate) fn freeze_without_data(self) -> io::Result<()> {
+        let parts = [nested(CONTEXT, &[self.name()]), nested(RESOURCE_CONF, &[number(2, 1)])];
+        self.call(RESOURCE_OPTIONS, NO_MINOR, &parts)
+    }
+
+    pub(crate) fn suspend(self) -> io::Result<()> {
+        self.call(SUSPEND_IO, self.number, &[])
+    }
+
     pub(crate) fn resume(self) -> io::Result<()> {
         self.call(RESUME_IO, self.number, &[])
     }
@@ -256,7 +290,7 @@ impl Minor {
         self.call(RESIZE, self.number, &[nested(RESIZE_PARMS, &[flag(3, true)])])
     }
 
-    /// Fails all IO from now on.
+    /// Fails all IO from now on. The kernel panics if the disk then completes a request of a pod.
     pub(crate) fn force_detach(self) -> io::Result<()> {
         self.call(DETACH, self.number, &[nested(DETACH_PARMS, &[flag(1, true)])])
     }

@@ -3,17 +3,26 @@
 use std::fs::{self, File};
 use std::io;
 use std::net::SocketAddr;
-use std::os::unix::fs::{MetadataExt as _, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, mpsc};
+use std::thread::{self, sleep};
+use std::time::Duration;
 
-use blockdev::MappedDevice;
+use blockdev::{Activity, MappedDevice};
 use replication::{Device, Disk, Link, Resource};
 
-use crate::netlink::Minor;
-use crate::{Error, crypt, host, metadata};
+use crate::netlink::{Minor, Status};
+use crate::{Error, UsedBlocks, crypt, data, flush_filter, host, metadata};
 
 /// Sizes are rounded up to this.
 const UNIT_BYTES: u64 = 1 << 20;
+/// The same on every disk, so that both copies accept the same direct IO.
+const SECTOR_BYTES: u32 = 512;
+/// The time in which the peer hears of a failed disk, and begins a newer history.
+const NOTIFICATION_TIME: Duration = Duration::from_secs(1);
+/// How long the caller waits for a new table of a device in use.
+const EXCHANGE_TIME: Duration = Duration::from_secs(1);
 
 /// The secrets that the members of a volume share.
 #[derive(Clone)]
@@ -30,7 +39,17 @@ pub fn stored_bytes(size_bytes: u64) -> u64 {
     size_bytes.next_multiple_of(UNIT_BYTES)
 }
 
+/// Whether a condition comes true within 3 s.
+fn soon(condition: impl Fn() -> bool) -> bool {
+    (0..30).any(|_| {
+        let is_true = condition();
+        sleep(Duration::from_millis(if is_true { 0 } else { 100 }));
+        is_true
+    })
+}
+
 /// One copy.
+#[derive(Clone)]
 pub struct Stack {
     /// Has the files.
     dir: PathBuf,
@@ -41,13 +60,16 @@ pub struct Stack {
     key: Key,
     /// Known once the drivers are loaded.
     family: Option<u16>,
+    /// See [`Resource::is_flushed`].
+    is_flushed: bool,
+    opening: Arc<Mutex<()>>,
 }
 
 impl Stack {
     /// It touches nothing yet.
     #[must_use]
     pub fn new(dir: PathBuf, link: PathBuf, port: u16, key: Key) -> Self {
-        Self { dir, link, port, key, family: None }
+        Self { dir, link, port, key, family: None, is_flushed: false, opening: Arc::default() }
     }
 
     fn minor(&mut self) -> io::Result<Minor> {
@@ -95,10 +117,41 @@ impl Stack {
         entries.filter_map(number).max().unwrap_or(0)
     }
 
-    /// The disk space that the copy takes.
+    fn data(&self) -> io::Result<File> {
+        blockdev::open_rw(self.file("data", self.files()))
+    }
+
+    /// The requests of an attached copy to its disk: for the data, and for the meta data.
     #[must_use]
-    pub fn used_bytes(&self) -> u64 {
-        fs::metadata(self.file("data", self.files())).map_or(0, |data| data.blocks() * 512)
+    pub fn activity(&self) -> Vec<Activity> {
+        let below = fs::read_dir(blockdev::sysfs(&self.device()).join("slaves"));
+        below.into_iter().flatten().flatten().map(|it| Activity::of(&it.path())).collect()
+    }
+
+    /// What a blank copy has to fetch from this one.
+    ///
+    /// # Errors
+    /// This one is connected, so that later writes would not reach its bitmap, or is unusable.
+    pub fn used_blocks(&mut self) -> Result<UsedBlocks, Error> {
+        let mut list = || {
+            let status = self.minor()?.status()?.filter(|Status { resource, .. }| {
+                resource.link < Link::Resyncing && resource.disk >= Disk::Consistent
+            });
+            let uuid = status.and_then(|it| it.uuid).ok_or(io::ErrorKind::ResourceBusy)?;
+            data::used(&self.data()?).map(|ranges| UsedBlocks { uuid, ranges })
+        };
+        list().map_err(Error::of("list the used blocks"))
+    }
+
+    /// Frees the unused space of a copy that is not attached.
+    pub fn release_space(&self) -> Result<(), Error> {
+        self.data().and_then(|it| data::release(&it)).map_err(Error::of("free its unused space"))
+    }
+
+    /// Makes a copy synchronous that an earlier release has attached.
+    pub fn upgrade(&self) -> Result<(), Error> {
+        let done = self.data().and_then(|it| data::make_synchronous(&it));
+        done.map(drop).map_err(Error::of("make its file synchronous"))
     }
 
     /// Looks at the copy. While it is in the kernel, this does not wait for its disk.
@@ -110,34 +163,45 @@ impl Stack {
         let Some((attach, files, data)) = self.attachment() else {
             let files = self.files();
             let file_bytes = fs::metadata(self.file("data", files)).map_or(0, |data| data.len());
-            return Ok(Device { files, file_bytes, resource: None });
+            let meta = File::open(self.file("meta", files));
+            let is_consistent = meta.and_then(|it| metadata::is_consistent(&it)).unwrap_or(false);
+            return Ok(Device { files, file_bytes, is_consistent, resource: None });
         };
         let status = self.minor().and_then(Minor::status).map_err(failed)?;
-        let size = Path::new("/sys/block").join(data.file_name().unwrap_or_default()).join("size");
+        let size = blockdev::sysfs(&data).join("size");
         let sectors =
             fs::read_to_string(size).ok().and_then(|text| text.trim().parse::<u64>().ok());
-        // A device without a table, or without its link, has to be opened or closed again.
+        // A device without its table, link or filter has to be opened or closed again.
         let open = self.crypt_name().bytes();
-        let open_bytes =
-            open.map_or(0, |bytes| if self.link.is_symlink() { bytes.max(1) } else { 1 });
+        let is_whole = flush_filter::is_only_user(&self.device(), open)
+            && (open.is_none() || self.link.is_symlink());
+        let open_bytes = if is_whole { open.unwrap_or(0) } else { 1 };
         // An attach that was interrupted shows as one without a disk.
         let resource = status.map(|status| status.resource).unwrap_or_default();
-        let resource = Some(Resource { attach, open_bytes, ..resource });
-        Ok(Device { files, file_bytes: sectors.unwrap_or(0) * 512, resource })
+        let is_consistent = resource.disk >= Disk::Consistent;
+        let resource =
+            Some(Resource { attach, open_bytes, is_flushed: self.is_flushed, ..resource });
+        Ok(Device { files, file_bytes: sectors.unwrap_or(0) * 512, is_consistent, resource })
     }
 
-    /// Replaces the files with blank ones.
+    /// Replaces the files with blank ones. Without `used`, they will fetch every block.
     ///
     /// # Errors
     /// The disk fails or is full.
-    pub fn create(&mut self, files: u64, bytes: u64) -> Result<(), Error> {
+    pub fn create(
+        &mut self,
+        files: u64,
+        bytes: u64,
+        used: Option<&UsedBlocks>,
+    ) -> Result<(), Error> {
         self.delete()?;
         let create = || {
             let data = File::create_new(self.file("data", files))?;
+            data::reserve(&data, bytes)?;
             data.set_len(bytes).and_then(|()| data.sync_all())?;
             // The copy exists once its meta data has its name.
             let draft = self.file("draft", files);
-            metadata::create(&File::create_new(&draft)?)?;
+            metadata::create(&File::create_new(&draft)?, bytes, used)?;
             fs::rename(draft, self.file("meta", files))?;
             File::open(&self.dir)?.sync_all()
         };
@@ -167,14 +231,13 @@ impl Stack {
     pub fn fill<T>(&mut self, fill: impl FnOnce(&Path) -> T) -> Result<T, Error> {
         let run = |stack: &mut Self| {
             stack.minor()?;
-            let data = blockdev::open_rw(stack.file("data", stack.files()))?;
-            let (_guard, below) = blockdev::attach_loop(&data)?;
+            let data = stack.data()?;
+            let (_guard, below) = blockdev::attach_loop(&data, None)?;
             let opened =
                 crypt::open(&stack.crypt_name(), &below, data.metadata()?.len(), &stack.key);
             let result = opened.map(|device| fill(&device));
             // udev may have it open for a moment.
-            let pause = || std::thread::sleep(std::time::Duration::from_millis(100));
-            (0..50).find(|_| crypt::close(&stack.crypt_name()).inspect_err(|_| pause()).is_ok());
+            soon(|| crypt::close(&stack.crypt_name()).is_ok());
             crypt::close(&stack.crypt_name()).and_then(|()| data.sync_all()).and(result)
         };
         run(self).map_err(Error::of("set up the encrypted device"))
@@ -188,20 +251,29 @@ impl Stack {
         let files = self.files();
         let (data, meta) = (self.file("data", files), self.file("meta", files));
         let record = self.attach_file();
+        self.is_flushed = false;
         self.run("attach the copy", |minor| {
             if minor.status()?.is_some() {
                 return Err(io::Error::other(format!("/dev/drbd{} is in use", minor.number)));
             }
             let meta = blockdev::open_rw(meta)?;
             metadata::recover(&meta, was_current)?;
+            let data = blockdev::open_rw(data)?;
+            // A copy of an earlier release may not fit. It keeps direct IO, because a loop device
+            // takes a short buffered write for a complete one.
+            let sector_bytes =
+                data::reserve(&data, data.metadata()?.len()).ok().map(|()| SECTOR_BYTES);
+            let is_synchronous = data::make_synchronous(&data)?;
+            // The page cache may have writes that the disk has refused.
+            rustix::fs::fadvise(&data, 0, None, rustix::fs::Advice::DontNeed)?;
             let (data, meta) =
-                (blockdev::attach_loop(&blockdev::open_rw(data)?)?, blockdev::attach_loop(&meta)?);
+                (blockdev::attach_loop(&data, sector_bytes)?, blockdev::attach_loop(&meta, None)?);
             record.parent().map_or(Ok(()), fs::create_dir_all)?;
             abi::file::replace(
                 &record,
                 format!("{attach} {files} {}", data.1.display()).as_bytes(),
             )?;
-            minor.attach(&data.1, &meta.1)
+            minor.attach(&data.1, &meta.1, is_synchronous)
         })
     }
 
@@ -212,6 +284,7 @@ impl Stack {
     /// It is still mounted, but takes no more writes. Repeat the call.
     pub fn down(&mut self, kill: impl Fn() -> io::Result<()>) -> Result<(), Error> {
         let (name, link, record) = (self.crypt_name(), self.link.clone(), self.attach_file());
+        let (device, below) = (self.device(), self.activity());
         self.run("stop the copy", |minor| {
             let _ = fs::remove_file(link);
             let is_open = name.bytes().is_some();
@@ -219,9 +292,17 @@ impl Stack {
                 kill()?;
             }
             if let Some(status) = minor.status()? {
+                let Resource { is_primary, disk, link, .. } = status.resource;
+                if is_primary && disk == Disk::Diskless && link >= Link::Resyncing {
+                    sleep(NOTIFICATION_TIME);
+                }
                 minor.disconnect()?;
-                if status.resource.is_primary {
-                    if status.resource.disk > Disk::Diskless && is_open {
+                if is_primary {
+                    if disk > Disk::Diskless && is_open {
+                        minor.suspend()?;
+                        if !soon(|| !below.iter().any(Activity::is_busy)) {
+                            return Err(io::ErrorKind::ResourceBusy.into());
+                        }
                         minor.force_detach()?;
                         // A pod may have started meanwhile.
                         kill()?;
@@ -229,6 +310,7 @@ impl Stack {
                     minor.resume()?;
                 }
                 crypt::close(&name)?;
+                flush_filter::remove_others(&device, 0)?;
                 minor.down()?;
             }
             fs::remove_file(record)
@@ -245,6 +327,7 @@ impl Stack {
         pair: u64,
         discard: bool,
     ) -> Result<(), Error> {
+        self.is_flushed = false;
         let secret = format!("{}{pair:x}", self.key.handshake);
         self.run("connect to the other copy", |minor| minor.connect(addresses, &secret, discard))
     }
@@ -263,10 +346,12 @@ impl Stack {
         self.run("disconnect from the other copy", Minor::disconnect)
     }
 
-    /// Writes what the disk has cached.
+    /// Writes what the disk has cached. A failure detaches the copy, since it is reported only
+    /// once.
     pub fn flush(&mut self) -> Result<(), Error> {
-        let data = File::open(self.file("data", self.files()));
-        data.and_then(|data| data.sync_all()).map_err(Error::of("flush the copy"))
+        let flushed = self.data().and_then(|data| data.sync_all());
+        self.is_flushed = flushed.is_ok();
+        self.run("flush the copy", |minor| flushed.inspect_err(|_| drop(minor.force_detach())))
     }
 
     /// Makes the copy the primary.
@@ -289,6 +374,8 @@ impl Stack {
         let grow = || {
             let (_, files, device) = self.attachment().ok_or(io::ErrorKind::NotFound)?;
             let data = blockdev::open_rw(self.file("data", files))?;
+            // The size is decided, and was checked against the disk. The next attach tries again.
+            let _ = data::reserve(&data, bytes);
             data.set_len(bytes.max(data.metadata()?.len())).and_then(|()| data.sync_all())?;
             blockdev::grow_loop(&blockdev::open_rw(device)?)
         };
@@ -302,15 +389,37 @@ impl Stack {
 
     /// Provides the device for pods with this size.
     pub fn open(&mut self, bytes: u64) -> Result<(), Error> {
-        let opened = crypt::open(&self.crypt_name(), &self.device(), bytes, &self.key);
-        let linked = opened
-            .and_then(|to| if self.link.is_symlink() { Ok(()) } else { symlink(to, &self.link) });
-        linked.map_err(Error::of("set up the encrypted device"))
+        // A new table waits for the IO in flight. If that freezes, the caller has to resume it.
+        let ((sender, result), mut stack) = (mpsc::sync_channel(1), self.clone());
+        let patience = if self.link.is_symlink() { EXCHANGE_TIME } else { Duration::MAX };
+        let thread =
+            thread::Builder::new().spawn(move || sender.send(stack.open_now(bytes)).is_ok());
+        let busy = |_| Err(io::ErrorKind::ResourceBusy.into());
+        let opened = thread.and_then(|_| result.recv_timeout(patience).unwrap_or_else(busy));
+        opened.map_err(Error::of("set up the encrypted device"))
+    }
+
+    fn open_now(&mut self, bytes: u64) -> io::Result<()> {
+        let opening = self.opening.clone();
+        let _turn = opening.try_lock().map_err(|_| io::ErrorKind::ResourceBusy)?;
+        let is_new = !self.link.is_symlink();
+        self.minor()?.freeze_without_data()?;
+        let is_synchronous = data::make_synchronous(&self.data()?)?;
+        let filter = flush_filter::open(&self.device(), bytes, is_synchronous)?;
+        let device = crypt::open(&self.crypt_name(), &filter.path()?, bytes, &self.key)?;
+        // An earlier release, after a rollback, would not remove it.
+        filter.remove_when_closed()?;
+        if is_new {
+            symlink(device, &self.link)?;
+        }
+        flush_filter::remove_others(&self.device(), bytes)
     }
 
     /// Removes the device for pods. That fails while it is mounted.
     pub fn close(&mut self) -> Result<(), Error> {
         let _ = fs::remove_file(&self.link);
-        crypt::close(&self.crypt_name()).map_err(Error::of("remove the encrypted device"))
+        crypt::close(&self.crypt_name())
+            .and_then(|()| flush_filter::remove_others(&self.device(), 0))
+            .map_err(Error::of("remove the encrypted device"))
     }
 }

@@ -49,6 +49,8 @@ pub enum Cause {
          answer; see `quelea volume ls`"
     )]
     NotPrimary,
+    #[error("its reads and writes are stuck; check this node's disk, and see `quelea volume ls`")]
+    Stuck,
     #[error("the image holds no ext4 or XFS file system that this node can mount")]
     NoFileSystem,
     #[error("this node's kernel has no `{module}` module; install it, or upgrade the boot image")]

@@ -201,7 +201,17 @@ impl Mounts {
     pub fn check(&self, report: impl Fn(Option<Error>, bool)) {
         for (name, info) in mounts::list(self) {
             let problem = |cause| Some(Error { subject: info.subject.clone(), cause });
-            let on_silence = || report(problem(Cause::NoAnswer), false);
+            let is_replicated = info.protocol == Protocol::Drbd;
+            let on_silence = || match is_replicated {
+                true => {
+                    replicated::watch(info.path.as_ref(), || report(problem(Cause::Stuck), false))
+                }
+                false => report(problem(Cause::NoAnswer), false),
+            };
+            // The probe may be answered from the cache.
+            if is_replicated {
+                on_silence();
+            }
             if let Err(cause) = child::watch(self, &helper::Request::Probe { name }, on_silence) {
                 return report(problem(cause), true);
             }

@@ -67,8 +67,8 @@ fn id_offset(share: &Share) -> u32 {
     if share.protocol.is_block() { 0 } else { ID_OFFSET }
 }
 
-/// Linux has one SMB lease key for all hard links of a file, and servers refuse it for a second name
-/// until the first is closed, which the kernel does in the background.
+/// Linux has one SMB lease key for all hard links of a file, and servers refuse it for a second
+/// name until the first is closed, which the kernel does in the background.
 fn without_leases(share: &Share) -> Share {
     let mut share = share.clone();
     share.options.extend((share.protocol == Protocol::Smb).then(|| "nolease".into()));

@@ -2,7 +2,7 @@
 //! that device: the agent promotes this node's copy, and links the device at the share's path.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use initd::machine::disk;
@@ -12,6 +12,8 @@ use crate::{Cause, Share, helper, options, release};
 
 /// A promotion waits for DRBD's timeouts and for a swap.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(22);
+/// More than a primary waits for a slow secondary.
+const STALL_TIME: Duration = Duration::from_secs(25);
 
 pub(crate) fn mount(share: &Share, target: &Path) -> Result<(), Cause> {
     let (device, flags) = (Path::new(&share.path), options::flags(share));
@@ -21,7 +23,7 @@ pub(crate) fn mount(share: &Share, target: &Path) -> Result<(), Cause> {
     release::wait(PROMOTION_TIMEOUT, || {
         // The kernel logs each mount of a device that does not exist.
         mounted = rustix::fs::stat(device).and_then(|_| {
-            rustix::mount::mount(device, target, "ext4", flags, c"errors=remount-ro,discard")
+            rustix::mount::mount(device, target, "ext4", flags, c"errors=remount-ro")
         });
         !is_absent(mounted)
     });
@@ -38,4 +40,20 @@ pub(crate) fn probe(device: &Path, target: &Path) -> Result<(), Errno> {
     // The next probe tries again.
     let _ = disk::grow_volume(device, target);
     rustix::fs::stat(device).map(drop)
+}
+
+/// Returns when the device is idle or has completed a request, and reports if that takes long.
+pub(crate) fn watch(device: &Path, on_stall: impl FnOnce()) {
+    // The mapped devices above the lowest one also count flushes, which end at once.
+    let below = |device: &PathBuf| {
+        let first = blockdev::sysfs(device).join("slaves").read_dir().ok()?.next()?.ok()?;
+        first.path().join("dm").exists().then(|| first.path())
+    };
+    let lowest = std::iter::successors(device.read_link().ok(), below).last();
+    if let Some(activity) =
+        lowest.map(|it| blockdev::Activity::of(&it)).filter(|it| it.stalls_for(STALL_TIME))
+    {
+        on_stall();
+        activity.wait_for_progress();
+    }
 }

@@ -7,6 +7,8 @@ pub struct Device {
     pub files: u64,
     /// The size of its data file.
     pub file_bytes: u64,
+    /// Its data is usable, though perhaps old.
+    pub is_consistent: bool,
     /// `None` unless the kernel knows the copy.
     pub resource: Option<Resource>,
 }
@@ -22,8 +24,10 @@ pub struct Resource {
     /// Valid while the copies are connected.
     pub peer_disk: Disk,
     pub peer_is_primary: bool,
-    /// The primary has lost its peer, and holds back all IO.
+    /// The primary has lost its peer or its last good disk, and holds back all IO.
     pub is_frozen: bool,
+    /// [`Action::Flush`] has succeeded since it was last connected.
+    pub is_flushed: bool,
     /// The size of the replicated device.
     pub bytes: u64,
     /// The size of the device that pods mount; 0 while there is none.

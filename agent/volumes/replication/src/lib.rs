@@ -5,7 +5,7 @@
 //! the local [`Device`], and returns the next [`Action`] for it.
 //!
 //! Gossip and clocks only decide *when* a change is proposed. No acknowledged write is lost,
-//! whatever they say, because of five rules:
+//! whatever they say, because of these rules:
 //!
 //! 1. A primary writes without its peer only after it has swapped the peer out of the layout.
 //! 2. A secondary is promoted without its peer only after it has swapped itself in as the primary.
@@ -14,6 +14,8 @@
 //!    acknowledged writes meanwhile. For the same reason a primary connects to its peer only after
 //!    it has recorded that they are paired.
 //! 5. A deposed primary kills its pods before it lets their frozen writes end.
+//! 6. A restarted primary lets a current secondary take over, instead of overwriting it.
+//! 7. A primary freezes when neither disk is up to date. The crate `drbd` sets that.
 
 mod device;
 mod layout;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::replica::{Input, Peer};
 use crate::{DataCopy, Layout, Member};
 
-/// A member whose node is down for this long is replaced. A server reboots in less.
+/// By default, a member whose node is down for this long is replaced. A server reboots in less.
 const DOWN_US: u64 = 300_000_000;
 /// So is one whose node is up for this long, but has lost its files or cannot use them.
 const BROKEN_US: u64 = 20_000_000;
@@ -50,7 +50,8 @@ impl Repairs {
         let key = (member.token, peer.is_live);
         let since_us =
             *absent.entry(key).or_insert(*self.absent.get(&key).unwrap_or(&input.now_us));
-        input.now_us >= since_us + if peer.is_live { BROKEN_US } else { DOWN_US }
+        let down_us = peer.replace_after_ms.map_or(DOWN_US, |ms| ms.saturating_mul(1000));
+        input.now_us >= since_us.saturating_add(if peer.is_live { BROKEN_US } else { down_us })
     }
 
     /// What the primary of this layout should change.

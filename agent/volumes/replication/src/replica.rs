@@ -36,6 +36,8 @@ pub struct Durable {
 pub struct Peer {
     pub node: String,
     pub is_live: bool,
+    /// How long it may be down before it is replaced, if an operator has set that.
+    pub replace_after_ms: Option<u64>,
     pub report: Option<ReplicaReport>,
 }
 
@@ -70,8 +72,6 @@ pub struct Replica {
     register: Register,
     isolated_until: u64,
     repairs: Repairs,
-    /// The attach whose cached blocks were flushed since it was last connected.
-    flushed: u64,
     /// Since when the peer has been of no use.
     lonely_us: Option<u64>,
     /// Attempts to attach or connect since the copy last made progress.
@@ -119,7 +119,9 @@ impl Resource {
         self.has_peer() && self.disk == Disk::UpToDate
     }
 
-    fn is_in_sync(&self) -> bool {
+    /// Both copies are connected and up to date.
+    #[must_use]
+    pub fn is_in_sync(&self) -> bool {
         self.is_newest() && self.link == Link::Connected && self.peer_disk == Disk::UpToDate
     }
 }
@@ -132,7 +134,6 @@ impl Replica {
             register: Register::new(votes),
             isolated_until,
             repairs: Repairs::default(),
-            flushed: 0,
             lonely_us: None,
             attempts: 0,
             propose_us: 0,
@@ -212,7 +213,7 @@ impl Replica {
             }
             (_, Some(_)) => (Some(Action::Down), None),
             (Some(own), None) => (self.start(&own, input), None),
-            (None, None) => ((input.device.files != 0).then_some(Action::Delete), None),
+            (None, None) => (self.has_spare_files(input).then_some(Action::Delete), None),
         };
         out.action = action;
         // An empty swap settles the epoch if the earlier proposal is not completed.
@@ -225,6 +226,24 @@ impl Replica {
         {
             self.register.propose(layout, &mut out.messages);
         }
+    }
+
+    /// A replaced copy is kept until the volume has two current ones again.
+    fn has_spare_files(&self, input: &Input<'_>) -> bool {
+        let layout = self.layout();
+        let mut reports = input.peers.iter().filter_map(|peer| peer.report.as_ref());
+        let is_redundant =
+            layout.is_redundant() || reports.any(|it| it.is_redundant && it.epoch > layout.epoch);
+        input.device.files != 0 && (is_redundant || !input.device.is_consistent)
+    }
+
+    /// Rule 6: whether the secondary may be current, and may have writes that this copy lacks.
+    fn yields_to_secondary(&self, input: &Input<'_>) -> bool {
+        let layout = self.layout();
+        let peer = input.report_of(layout.secondary.as_ref());
+        self.leads()
+            && layout.is_redundant()
+            && peer.is_none_or(|it| it.is_current || it.epoch != layout.epoch)
     }
 
     fn must_stop(&self, own: &DataCopy, resource: &Resource, input: &Input<'_>) -> bool {
@@ -272,9 +291,6 @@ impl Replica {
         if resource.is_in_sync() || (is_alone && resource.is_primary) {
             self.attempts = 0;
         }
-        if resource.link != Link::StandAlone {
-            self.flushed = 0;
-        }
         self.lonely_us = match resource.has_peer() || is_alone {
             true => None,
             false => self.lonely_us.or(Some(input.now_us)),
@@ -306,6 +322,9 @@ impl Replica {
             return ((resource.link != Link::StandAlone).then_some(Action::Disconnect), None);
         }
         if resource.link == Link::StandAlone {
+            if !is_complete && self.yields_to_secondary(input) {
+                return (None, None);
+            }
             let is_due = is_due(&mut self.connect_us, input.now_us, CONNECT_PAUSE_US);
             self.attempts = self.attempts.saturating_add(is_due.into());
             let discard = !self.leads() && own.attach == 0;
@@ -345,9 +364,8 @@ impl Replica {
         if resource.link != Link::StandAlone {
             return (Some(Action::Disconnect), None);
         }
-        // A secondary acknowledges writes that are still in its disk's cache.
-        if !resource.is_primary && self.flushed != resource.attach {
-            self.flushed = resource.attach;
+        // Unless its file is synchronous, a secondary acknowledges writes that are still cached.
+        if !resource.is_primary && !resource.is_flushed {
             return (Some(Action::Flush), None);
         }
         (None, Some(self.layout().led_by(self.me(), resource.attach, false)))
@@ -417,10 +435,10 @@ impl Replica {
             .or_else(|| (!is_needed && resource.is_in_sync()).then_some(Action::Demote))
     }
 
-    /// What this node announces; `None` if it is no member and is not invited.
+    /// What this node announces; `None` if it is no member, has no files and is not invited.
     #[must_use]
     pub fn report(&self, now_us: u64, device: &Device) -> Option<ReplicaReport> {
-        if !self.is_voter() && now_us >= self.invited_until_us {
+        if !self.is_voter() && device.files == 0 && now_us >= self.invited_until_us {
             return None;
         }
         let (layout, me) = (self.layout(), self.me());
@@ -440,7 +458,8 @@ impl Replica {
             witness: node(layout.witness.as_ref()),
             is_redundant: layout.is_redundant(),
             is_attached: attached.is_some(),
-            is_consistent: resource.disk >= Disk::Consistent,
+            is_consistent: resource.disk >= Disk::Consistent
+                || (own.is_none() && device.is_consistent),
             is_current,
             can_serve: is_current && !(resource.is_frozen && is_stuck),
             follows_primary: resource.is_in_sync() && resource.peer_is_primary,

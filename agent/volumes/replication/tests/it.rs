@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use replication::register::{Body, Message, Register, Votes};
-use replication::{DataCopy, Durable, Layout, Member, Output, Replica};
+use replication::{Action, DataCopy, Device, Durable, Input, Layout, Member, Output, Replica};
 use stateright::{Checker as _, Model, Property};
 
 const NODES: [&str; 3] = ["a", "b", "w"];
@@ -137,5 +137,32 @@ fn a_former_member_takes_a_layout_from_a_stranger_only_with_an_invitation() {
         let message = Message { from: 9, layout: Layout::first(stranger.clone(), 50, 0), body };
         replica.receive(0, "y", message, &mut Output::default());
         assert_eq!(replica.layout().epoch, epoch);
+    }
+}
+
+#[test]
+fn a_replaced_copy_is_kept_until_its_successor_is_current() {
+    for (successor, is_consistent, is_kept) in
+        [(0, true, true), (0, false, false), (5, true, false)]
+    {
+        let mut layout = first();
+        layout.secondary.as_mut().unwrap().attach = successor;
+        let votes = Votes::new(member(3), layout);
+        let mut replica = Replica::new(Durable { votes, isolated_until: 0 });
+        let device = Device { files: 1, file_bytes: 1, is_consistent, resource: None };
+        let input = Input {
+            now_us: 0,
+            device,
+            is_wanted: false,
+            size_bytes: 1,
+            peers: &[],
+            copy_nodes: &[],
+            witness_nodes: &[],
+            is_misplaced: false,
+        };
+        let mut out = Output::default();
+        replica.step(&input, &mut out);
+        assert_eq!(out.action, (!is_kept).then_some(Action::Delete));
+        assert_eq!(replica.report(0, &device).unwrap().is_consistent, is_consistent);
     }
 }

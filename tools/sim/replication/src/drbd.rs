@@ -2,7 +2,8 @@
 //!
 //! Data is the set of writes that it contains. It has the behaviours that lose data in careless
 //! hands: a failed disk freezes nothing, the two ends notice events at different times, a power cut
-//! takes a secondary's cache, and a frozen write is reported as done when the device goes down.
+//! takes the cache of a secondary whose file is not synchronous, and a frozen write is reported as
+//! done when the device goes down.
 
 use std::collections::BTreeSet;
 
@@ -16,10 +17,16 @@ pub struct Files {
     pub writes: BTreeSet<u64>,
     /// The last write, while it is only in the disk's cache.
     pub(crate) cached: Option<u64>,
+    /// A cached write that a power cut has taken.
+    pub(crate) dropped: Option<u64>,
+    /// Writes that the primary's disk has refused, while this secondary has yet to hear of that.
+    pub(crate) unannounced: Vec<u64>,
     /// DRBD's UUIDs: a new one is added whenever the copy may get writes that its peer does not.
     pub(crate) history: Vec<u64>,
+    /// It has a bitmap UUID: from a new UUID until it is a target, or its peer has caught up.
+    pub(crate) is_ahead: bool,
     pub(crate) is_consistent: bool,
-    /// It was the primary when it lost power.
+    /// It was the primary when it lost power or its disk.
     pub(crate) has_crashed: bool,
 }
 
@@ -66,7 +73,9 @@ pub(crate) fn compare([one, other]: [(&Files, &Kernel); 2]) -> Direction {
         (true, false) => true,
         (false, true) => false,
         _ if own == its && !one.0.has_crashed && !other.0.has_crashed => return Direction::InSync,
-        _ if own == its => one.0.has_crashed,
+        _ if own == its => {
+            one.1.resource.is_primary || (one.0.has_crashed && !other.1.resource.is_primary)
+        }
         _ if own.starts_with(its) => true,
         _ if its.starts_with(own) => false,
         _ if discards(one.1) == discards(other.1) => return Direction::Refused,
@@ -82,7 +91,19 @@ pub(crate) fn compare([one, other]: [(&Files, &Kernel); 2]) -> Direction {
 impl Kernel {
     /// `drbd_uuid_new_current`. It writes to the metadata, so a copy without its disk cannot.
     pub(crate) fn new_uuid(&self, files: &mut Files, id: u64) {
-        files.history.extend((self.resource.disk > Disk::Diskless).then_some(id));
+        if self.resource.disk > Disk::Diskless {
+            files.history.push(id);
+            files.unannounced.clear();
+            files.is_ahead = true;
+        }
+    }
+
+    /// `__drbd_chk_io_error_`. The meta data may still take the mark of an inconsistent copy.
+    pub(crate) fn detach(&mut self, files: &mut Files, is_marked: bool) {
+        if std::mem::take(&mut self.resource.disk) > Disk::Diskless {
+            files.has_crashed |= self.resource.is_primary;
+            files.is_consistent &= !is_marked;
+        }
     }
 
     /// This end has noticed that the connection is gone, or has dropped it.

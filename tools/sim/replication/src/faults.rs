@@ -12,8 +12,8 @@ impl World {
         draws.into_iter().find(|at| self.volume.machines[*at].files.is_some()).unwrap_or(draws[0])
     }
 
-    /// Whether a machine may be lost for good: the other copy and a majority survive.
-    fn can_lose(&self, at: usize) -> bool {
+    /// Whether a current copy and a majority survive the loss of any machine.
+    fn is_healthy(&self) -> bool {
         let votes = self.volume.machines.iter().filter_map(|machine| machine.votes.as_ref());
         let layouts = votes.map(|durable| &durable.votes.layout);
         let Some(layout) = layouts.max_by_key(|layout| layout.epoch) else { return false };
@@ -30,8 +30,7 @@ impl World {
             })
         };
         // During a resize the secondary is not current.
-        self.lost.is_none_or(|lost| lost == at)
-            && layout.size_bytes == self.size_bytes
+        layout.size_bytes == self.size_bytes
             && layout.voters().filter(|voter| is_healthy(index(&voter.node))).count() == 3
             && layout.copies().all(is_current)
     }
@@ -40,7 +39,7 @@ impl World {
         let (at, other) = (self.victim(), self.volume.rng.random_range(0..NODES));
         let until_us = self.volume.now_us + self.volume.rng.random_range(0..25 * S);
         self.volume.marks.faults += 1;
-        match self.volume.rng.random_range(0..16) {
+        match self.volume.rng.random_range(0..17) {
             0..3 => self.volume.machines[at].cut_power(),
             3 => self.volume.machines.iter_mut().for_each(crate::machine::Machine::cut_power),
             4 => self.volume.cuts[at][other] = until_us,
@@ -56,6 +55,13 @@ impl World {
                 let machine = &mut self.volume.machines[at];
                 (machine.replica, machine.late_action, machine.agent_us) = (None, None, until_us);
             }
+            // A controller that fails a request, and takes the machine down.
+            16 if self.volume.machines[at].runs(self.volume.now_us) => {
+                self.volume.machines[at].has_failed_disk = true;
+                self.volume.run(at);
+                self.volume.machines[at].cut_power();
+                self.volume.machines[at].has_failed_disk = false;
+            }
             12 => self.size_bytes += 1,
             13 => self.delay_us = self.volume.rng.random_range(0..3 * S),
             // A drain, or a scheduler that is wrong.
@@ -64,21 +70,24 @@ impl World {
         }
     }
 
-    /// Takes a machine's disk, or the whole machine, while the volume is healthy. No other fault
-    /// follows until the volume has had the time to notice.
-    pub(crate) fn lose_machine(&mut self) -> bool {
+    /// Takes a machine's disk, or the whole machine, at any moment. Returns whether the volume has
+    /// to recover; otherwise it may wait for an operator.
+    pub(crate) fn lose_machine(&mut self) -> Option<bool> {
         let at = self.victim();
         let is_quiet =
             self.volume.cuts.iter().flatten().all(|until_us| *until_us < self.volume.now_us);
-        if !is_quiet || !self.can_lose(at) {
-            return false;
+        let must_recover = is_quiet && self.is_healthy();
+        if self.lost.is_some_and(|lost| lost != at)
+            || !(must_recover || self.volume.rng.random_bool(0.2))
+        {
+            return None;
         }
         let machine = &mut self.volume.machines[at];
         machine.cut_power();
         (machine.votes, machine.files) = (None, None);
         self.lost = self.volume.rng.random_bool(0.5).then_some(at);
         self.volume.marks.losses += 1;
-        true
+        Some(must_recover)
     }
 
     /// Some faults end; with `all`, every one.

@@ -24,14 +24,15 @@ impl Volume {
 
     pub(crate) fn run_kernel(&mut self, at: usize) -> Option<()> {
         let (now_us, peer) = (self.now_us, self.connected_peer(at));
-        let (delay_us, id) = (self.rng.random_range(0..4 * S), self.rng.random());
+        let (delay_us, id) = (self.rng.random_range(0..4 * S), self.rng.random::<u64>());
         let has_failed = self.machines[at].has_failed_disk;
         let (files, kernel) = self.machines[at].copy()?;
-        if has_failed {
-            kernel.resource.disk = Disk::Diskless;
+        // Otherwise a write finds the failure.
+        if has_failed && id % 4 == 0 {
+            kernel.detach(files, id % 8 == 0);
         }
         match peer {
-            Some(peer) => self.exchange_states(at, peer),
+            Some(peer) => self.exchange_states(at, peer, id % 3 == 0),
             None if kernel.connection != 0 => {
                 if now_us >= *kernel.timeout_us.get_or_insert(now_us + delay_us) {
                     kernel.lose_peer(Link::Connecting);
@@ -45,7 +46,8 @@ impl Volume {
         }
     }
 
-    fn exchange_states(&mut self, at: usize, peer: usize) -> Option<()> {
+    /// The news of a failed disk waits in a queue until `is_notified`, and can pass a barrier.
+    fn exchange_states(&mut self, at: usize, peer: usize, is_notified: bool) -> Option<()> {
         let (now_us, id) = (self.now_us, self.rng.random::<u64>());
         let [(files, own), (its_files, its)] = self.pair(at, peer)?;
         own.timeout_us = None;
@@ -55,13 +57,15 @@ impl Volume {
         if own.resource.disk == Disk::Inconsistent && has_source && now_us >= own.synced_us {
             (files.writes, files.history) = (its_files.writes.clone(), its_files.history.clone());
             (files.is_consistent, files.has_crashed, its_files.has_crashed) = (true, false, false);
+            its_files.is_ahead = false;
             own.resource.disk = Disk::UpToDate;
             // The source hears of it later, unless the link fails first.
             its.synced_us = now_us + S / 2;
         }
         let has_failed = its.resource.disk == Disk::Diskless;
-        // The news follows the last barrier on one socket, and `receive_Barrier` flushes.
-        files.cached.take_if(|_| has_failed);
+        if has_failed && !is_notified {
+            return None;
+        }
         if now_us >= own.synced_us || has_failed {
             let is_written = own.resource.is_primary || its.resource.is_primary;
             if has_failed && own.resource.peer_disk != Disk::Diskless && is_written {
@@ -80,7 +84,7 @@ impl Volume {
         let (peer, secret, _) = self.machines[at].kernel.as_ref()?.config?;
         let is_open = self.reaches(at, peer) && self.reaches(peer, at) && self.rng.random_bool(0.2);
         let (connection, end_us) =
-            (self.rng.random(), self.now_us + self.rng.random_range(0..8 * S));
+            (self.rng.random(), self.now_us + self.rng.random_range(0..self.resync_us_max));
         let [one, other] = self.pair(at, peer).filter(|_| is_open)?;
         let (_, its_secret, _) =
             other.1.config.filter(|its| its.0 == at && other.1.connection == 0)?;
@@ -100,6 +104,12 @@ impl Volume {
             // A write stays in the primary's transfer log until the peer has flushed it.
             source.0.writes.extend(&target.0.writes);
             target.0.writes.clone_from(&source.0.writes);
+        } else {
+            // `drbd_gen_and_send_sync_uuid`. A mixture of old and new blocks is worthless.
+            target.0.history.clone_from(&source.0.history);
+            source.1.new_uuid(source.0, connection);
+            target.0.writes.clear();
+            target.0.is_ahead = false;
         }
         source.1.resource.disk = Disk::UpToDate;
         target.1.resource.disk =
@@ -132,30 +142,44 @@ impl Volume {
         let (is_unfenced, starts) =
             (self.without == Some(Rule::PrimarySwaps), self.rng.random_bool(0.3));
         let pod_runs = self.machines[at].pod_runs && !self.machines[at].is_read_only;
+        let (has_failed, is_marked) = (self.machines[at].has_failed_disk, self.rng.random());
         let (files, kernel) = self.machines[at].copy()?;
         let resource = kernel.resource;
         if (resource.is_frozen && !is_unfenced)
             || (kernel.pending.is_none() && !(pod_runs && starts))
+            || resource.disk.max(resource.peer_disk) < Disk::UpToDate
         {
             return None;
         }
         let write = *kernel.pending.get_or_insert(next);
-        let mut is_stored = resource.disk > Disk::Diskless;
+        if has_failed {
+            kernel.detach(files, is_marked);
+        }
+        let mut is_stored = kernel.resource.disk > Disk::Diskless;
         if is_stored {
             files.writes.insert(write);
             files.cached = None;
         }
+        let has_data = is_stored || resource.peer_disk == Disk::UpToDate;
+        if !has_data && self.without != Some(Rule::FreezeWithoutData) {
+            kernel.resource.is_frozen = true;
+            return None;
+        }
         if kernel.connection != 0 {
+            let has_failed = self.machines[peer?].has_failed_disk;
             let (its_files, its) = self.machines[peer?].copy()?;
+            if has_failed {
+                its.detach(its_files, is_marked);
+            }
+            // Either side's success is enough, and no flush waits for the peer.
             if its.resource.disk > Disk::Diskless {
                 its_files.writes.insert(write);
-                // Unless it has the only copy, the primary does not wait for the peer's flush.
-                its_files.cached = Some(write).filter(|_| is_stored);
-                is_stored |= its.resource.disk == Disk::UpToDate;
+                its_files.cached = self.has_caches.then_some(write);
+                let is_unannounced =
+                    has_data && !is_stored && its.resource.peer_disk > Disk::Diskless;
+                its_files.unannounced.extend(is_unannounced.then_some(write));
+                is_stored = true;
             }
-            // Both ends know of a failed disk before the write ends.
-            self.exchange_states(at, peer?);
-            self.exchange_states(peer?, at);
         }
         self.machines[at].kernel.as_mut()?.pending = None;
         if is_stored && pod_runs {
@@ -176,8 +200,9 @@ impl Volume {
                 machine.files = disk.map(|()| Files { number, bytes, ..Files::default() });
             }
             Action::Delete => machine.files = None,
-            Action::Attach { .. } => {
-                let files = disk.and(machine.files.as_ref())?;
+            Action::Attach { was_current } => {
+                let files = disk.and(machine.files.as_mut())?;
+                files.is_consistent |= files.is_ahead || (was_current && !files.history.is_empty());
                 let resource = Resource {
                     attach: if without == Some(Rule::AttachIds) { 1 } else { id },
                     disk: match (files.is_consistent, without) {
@@ -190,7 +215,15 @@ impl Volume {
                 };
                 machine.kernel = Some(Kernel { resource, ..Kernel::default() });
             }
+            Action::Flush if disk.is_none() => {
+                let (files, kernel) = machine.copy()?;
+                kernel.detach(files, id % 3 == 0);
+                return None;
+            }
             Action::Down => {
+                // `Stack::down` leaves time for the news of a failed disk.
+                peer.and_then(|peer| self.exchange_states(peer, at, true));
+                let machine = &mut self.machines[at];
                 let pending = machine.kernel.take()?.pending;
                 let is_alive =
                     std::mem::take(&mut machine.pod_runs) && without == Some(Rule::KillFirst);
@@ -213,6 +246,7 @@ impl Volume {
         let secret = replica.layout().copies().map(|copy| copy.files).sum();
         let kernel = self.machines[at].kernel.as_mut()?;
         (kernel.config, kernel.resource.link) = (Some((node, secret, discard)), Link::Connecting);
+        kernel.resource.is_flushed = false;
         Some(())
     }
 
@@ -230,11 +264,11 @@ impl Volume {
                     kernel.new_uuid(files, id);
                 }
             }
-            Action::Flush => files.cached = None,
+            Action::Flush => (files.cached, resource.is_flushed) = (None, true),
             Action::Promote { force: true } if resource.disk > Disk::Diskless => {
                 (resource.is_primary, resource.disk, files.is_consistent) =
                     (true, Disk::UpToDate, true);
-                files.history.push(id);
+                kernel.new_uuid(files, id);
             }
             Action::Promote { .. } => {
                 let is_free = peer.is_some_and(|peer| !peer.is_primary);

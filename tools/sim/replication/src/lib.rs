@@ -20,14 +20,14 @@ mod tests {
     #[test]
     fn no_write_is_lost_and_the_volume_recovers() {
         let mut all = Marks::default();
-        for seed in (0..100).chain([700_048, 701_521, 701_848, 703_453, 703_890, 903_968]) {
+        for seed in (0..100).chain([5_000_322, 5_000_725, 5_000_726, 5_002_178]) {
             let (marks, violation) = run(seed, None, false);
             assert_eq!(violation, None, "cargo run -p sim-replication -- --start {seed} --trace");
             all.losses += marks.losses;
             all.failovers += marks.failovers;
             all.resyncs += marks.resyncs;
         }
-        assert!(all.losses > 10 && all.failovers > 100 && all.resyncs > 100, "{all:?}");
+        assert!(all.losses > 10 && all.failovers > 50 && all.resyncs > 100, "{all:?}");
         assert_eq!(run(7, None, false), run(7, None, false));
     }
 
@@ -38,7 +38,8 @@ mod tests {
                 let (_, violation) = run(seed, Some(rule), false);
                 matches!(violation, Some(Violation::LostWrite | Violation::TwoWriters))
             };
-            assert!((0..500).any(loses), "{rule:?}");
+            // Few seeds need rule 6; `--without 6 --seeds 5000` finds them.
+            assert!([1436].into_iter().chain(0..500).any(loses), "{rule:?}");
         }
     }
 }

@@ -36,7 +36,13 @@ impl Machine {
 
     pub fn device(&self) -> Device {
         let (files, file_bytes) = self.files.as_ref().map_or((0, 0), |own| (own.number, own.bytes));
-        Device { files, file_bytes, resource: self.kernel.as_ref().map(|own| own.resource) }
+        let is_consistent = self.files.as_ref().is_some_and(|own| own.is_consistent);
+        Device {
+            files,
+            file_bytes,
+            is_consistent,
+            resource: self.kernel.as_ref().map(|own| own.resource),
+        }
     }
 
     /// The files and the kernel's state of an attached copy.
@@ -49,7 +55,8 @@ impl Machine {
             files.has_crashed |= kernel.resource.is_primary;
         }
         if let Some(files) = &mut self.files {
-            files.cached.take().map(|write| files.writes.remove(&write));
+            files.dropped =
+                files.cached.take().filter(|write| files.writes.remove(write)).or(files.dropped);
         }
         (self.kernel, self.replica, self.late_action) = (None, None, None);
         (self.is_off, self.pod_runs) = (true, false);

@@ -17,7 +17,7 @@ fn main() -> Result<ExitCode, lexopt::Error> {
             Long("trace") => has_trace = true,
             Long("without") => {
                 let rule = Rule::ALL.get(parser.value()?.parse::<usize>()?.wrapping_sub(1));
-                without = Some(*rule.ok_or("--without takes a rule from 1 to 5")?);
+                without = Some(*rule.ok_or("--without takes a rule from 1 to 7")?);
             }
             other => return Err(other.unexpected()),
         }
@@ -38,6 +38,7 @@ fn main() -> Result<ExitCode, lexopt::Error> {
         "faults": sum(|marks| marks.faults),
         "machines_lost": sum(|marks| marks.losses),
         "writes": sum(|marks| marks.writes),
+        "writes_at_risk_in_double_faults": sum(|marks| marks.writes_at_risk),
         "failovers": sum(|marks| marks.failovers),
         "two_writers": count(Violation::TwoWriters),
         "lost_writes": count(Violation::LostWrite),

@@ -8,12 +8,17 @@ use replication::Disk;
 
 use crate::drbd::Files;
 use crate::machine::Machine;
-use crate::world::{Marks, Rule, Violation};
+use crate::world::{Marks, Rule, S, Violation};
 
 /// All that is below the agents. Its user sets the time, the faults and the pods.
 pub struct Volume {
     pub(crate) rng: StdRng,
     pub(crate) without: Option<Rule>,
+    /// The files are not synchronous, as on ZFS.
+    pub(crate) has_caches: bool,
+    pub(crate) resync_us_max: u64,
+    /// When a primary was last without its disk.
+    pub(crate) diskless_us: u64,
     pub now_us: u64,
     /// The first is called `n0`.
     pub machines: Vec<Machine>,
@@ -33,6 +38,9 @@ impl Volume {
         Self {
             rng: StdRng::seed_from_u64(seed),
             without: None,
+            has_caches: false,
+            resync_us_max: 8 * S,
+            diskless_us: 0,
             now_us: 0,
             machines: (0..machines).map(|_| Machine::default()).collect(),
             cuts: vec![vec![0; machines]; machines],
@@ -45,9 +53,35 @@ impl Volume {
 
     /// Runs a machine's kernel and pod for a tenth of a second.
     pub fn run(&mut self, at: usize) {
+        self.count_double_faults();
         self.run_kernel(at);
         self.run_pod(at);
         self.write(at);
+        let resource = self.machines[at].device().resource;
+        if resource.is_some_and(|own| own.is_primary && own.disk == Disk::Diskless) {
+            self.diskless_us = self.now_us + self.machines.len() as u64;
+        }
+    }
+
+    /// Gives up the writes that the manual does not promise: the primary's disk fails, and so does
+    /// the secondary before it has heard of that, or has flushed. If it is not current yet, its
+    /// link counts.
+    fn count_double_faults(&mut self) {
+        for at in 0..self.machines.len() {
+            let is_connected = self.connected_peer(at).is_some();
+            let machine = &mut self.machines[at];
+            let is_attached =
+                machine.device().resource.is_some_and(|own| own.disk > Disk::Diskless);
+            let is_current = machine.report.as_ref().is_some_and(|own| own.is_current);
+            let Some(files) = &mut machine.files else { continue };
+            let mut writes =
+                Vec::from_iter(files.dropped.take().filter(|it| *it <= self.diskless_us));
+            if !is_attached || !(is_connected || is_current) {
+                writes.append(&mut files.unannounced);
+            }
+            writes.retain(|write| self.acknowledged.remove(write));
+            self.marks.writes_at_risk += writes.len() as u64;
+        }
     }
 
     pub(crate) fn reaches(&self, from: usize, to: usize) -> bool {

@@ -16,7 +16,7 @@ pub(crate) const S: u64 = 1_000_000;
 const TICK_US: u64 = S / 10;
 const FAULTS_US: u64 = 240 * S;
 /// The time for a repair: longer than a primary waits for a machine that is down.
-const REPAIR_US: u64 = 420 * S;
+const REPAIR_US: u64 = 600 * S;
 
 /// A rule that a run can leave out, by breaking what it relies on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,12 +31,23 @@ pub enum Rule {
     AttachIds,
     /// 5: a deposed primary's pod outlives its device.
     KillFirst,
+    /// 6: a restarted primary connects to a current secondary.
+    Yield,
+    /// 7: a primary without a disk goes on with an inconsistent peer.
+    FreezeWithoutData,
 }
 
 impl Rule {
     /// In the order of their numbers.
-    pub const ALL: [Self; 5] =
-        [Self::PrimarySwaps, Self::SecondarySwaps, Self::InSync, Self::AttachIds, Self::KillFirst];
+    pub const ALL: [Self; 7] = [
+        Self::PrimarySwaps,
+        Self::SecondarySwaps,
+        Self::InSync,
+        Self::AttachIds,
+        Self::KillFirst,
+        Self::Yield,
+        Self::FreezeWithoutData,
+    ];
 }
 
 /// What has happened in a run.
@@ -46,6 +57,8 @@ pub struct Marks {
     /// Machines or disks that were lost for good.
     pub losses: u64,
     pub writes: u64,
+    /// Acknowledged writes that two faults at once may have taken.
+    pub writes_at_risk: u64,
     pub failovers: u64,
     pub resyncs: u64,
 }
@@ -92,11 +105,22 @@ pub fn run(seed: u64, without: Option<Rule>, has_trace: bool) -> (Marks, Option<
     world.lost = world.volume.rng.random_bool(0.5).then_some(NODES - 1);
     world.volume.machines[NODES - 1].is_off = world.lost.is_some();
     let rate = [0.003, 0.01, 0.04][world.volume.rng.random_range(0..3)];
+    world.volume.has_caches = world.volume.rng.random_bool(0.25);
+    world.volume.resync_us_max = [8, 8, 90][world.volume.rng.random_range(0..3)] * S;
     let mut end_us = FAULTS_US;
     while world.volume.now_us < end_us && world.volume.violation.is_none() {
-        if world.volume.rng.random_bool(0.001) && world.lose_machine() {
+        if world.volume.rng.random_bool(0.001)
+            && let Some(must_recover) = world.lose_machine()
+        {
             let start_us = world.volume.now_us;
             world.settle();
+            let waits = matches!(
+                world.volume.violation,
+                Some(Violation::Unavailable | Violation::Degraded)
+            );
+            if waits && !must_recover {
+                return (world.volume.marks, None);
+            }
             end_us += world.volume.now_us - start_us;
         } else if world.volume.rng.random_bool(rate) {
             world.inject_fault();
@@ -292,8 +316,9 @@ impl World {
 
     fn peer(&self, at: usize, peer: usize) -> Peer {
         let known = self.gossip[peer].front().filter(|(at_us, _)| *at_us <= self.volume.now_us);
-        let report = known.and_then(|(_, report)| report.clone());
-        Peer { node: name(peer), is_live: self.is_live(at, peer), report }
+        let mut report = known.and_then(|(_, report)| report.clone());
+        report.iter_mut().for_each(|it| it.is_current &= self.volume.without != Some(Rule::Yield));
+        Peer { node: name(peer), is_live: self.is_live(at, peer), replace_after_ms: None, report }
     }
 
     fn finish_turn(&mut self, at: usize, out: Output) {

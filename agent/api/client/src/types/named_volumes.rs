@@ -64,7 +64,7 @@ pub struct Replication {
 #[serde(default)]
 pub struct ReplicaMember {
     pub node: String,
-    /// `primary`, `secondary` or `witness`.
+    /// `primary`, `secondary` or `witness`; `replaced` for a former copy of an unavailable volume.
     pub role: String,
     /// `current`, `syncing`, `outdated`, `unverified`, `failed`, `voting` or `unreachable`.
     pub state: String,

@@ -48,6 +48,8 @@ pub trait Machine {
     fn idle(&mut self, _replica: &Replica, _device: &Device) -> Result<(), Error> {
         Ok(())
     }
+    /// Frees the reserved space of a copy that is out of use.
+    fn release_space(&mut self) {}
     /// Replaces the membership's file durably.
     fn store(&mut self, file: &MemberFile) -> io::Result<()>;
     /// Gives the file and the copy to another set, atomically and durably.
@@ -245,6 +247,7 @@ impl Membership {
         let kept_ms = before_ms.saturating_add(passed.as_millis() as u64);
         if kept_ms < retain_ms {
             if self.file.retired_ms == 0 || passed >= RETENTION_STEP {
+                machine.release_space();
                 self.store(machine, MemberFile { retired_ms, kept_ms, ..self.file.clone() })?;
                 self.counted = Some(now);
             }

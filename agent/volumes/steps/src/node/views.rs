@@ -44,6 +44,7 @@ pub fn flock(view: &impl View, owner: &Owner, set: u64, layout: &Layout) -> Floc
     let peer = |name: &str| Peer {
         node: name.to_owned(),
         is_live: view.is_live(name),
+        replace_after_ms: sched.record_of(name).and_then(|record| record.replace_after_ms()),
         report: sched.record_of(name).and_then(|record| record.replicas.get(&set).cloned()),
     };
     let peers = names.into_iter().filter(|name| *name != me).map(peer).collect();
@@ -93,13 +94,14 @@ pub fn replication(view: &impl View, owner: &Owner) -> Option<Replication> {
     let set = sched.volume_record(owner).filter(|record| record.is_replicated())?.replica_set;
     let (newest, serving) =
         (sched.newest_report(owner).cloned().unwrap_or_default(), sched.serving_nodes(owner));
-    let member = |(role, node): (&str, &String)| {
+    let member = |(role, node): (&str, &str)| {
         let report = sched.record_of(node).and_then(|record| record.replicas.get(&set));
         let own = report.cloned().unwrap_or_default();
         let is_named = role == "primary" || newest.is_redundant;
         let state = match role {
             _ if !view.is_live(node) => "unreachable",
             "witness" if report.is_some() => "voting",
+            "replaced" => "outdated",
             _ if !own.is_attached => "failed",
             _ if own.is_current && is_named => "current",
             _ if own.synced_percent.is_some() && !own.is_consistent => "syncing",
@@ -107,23 +109,31 @@ pub fn replication(view: &impl View, owner: &Owner) -> Option<Replication> {
             _ => "outdated",
         };
         ReplicaMember {
-            node: node.clone(),
+            node: node.into(),
             role: role.into(),
             state: state.into(),
             synced_percent: own.synced_percent.filter(|_| state == "syncing"),
-            can_serve: serving.contains(node.as_str()),
+            can_serve: serving.contains(node),
             is_consistent: own.is_consistent && state != "unreachable",
             size_bytes: own.size_bytes,
             error: own.error,
         }
     };
     let roles = [
-        ("primary", &newest.primary),
+        ("primary", newest.primary.as_str()),
         ("secondary", &newest.secondary),
         ("witness", &newest.witness),
     ];
-    let members: Vec<_> =
-        roles.into_iter().filter(|(_, node)| !node.is_empty()).map(member).collect();
+    // Such a copy matters only when no other can serve.
+    let replaced = sched.replica_reports(set).filter(|(node, report)| {
+        serving.is_empty() && report.is_consistent && roles.iter().all(|(_, own)| own != node)
+    });
+    let members: Vec<_> = roles
+        .into_iter()
+        .chain(replaced.map(|(node, _)| ("replaced", node)))
+        .filter(|(_, node)| !node.is_empty())
+        .map(member)
+        .collect();
     let working = members.iter().filter(|own| ["current", "voting"].contains(&&*own.state)).count();
     let (state, reason) = match working {
         _ if serving.is_empty() => ("unavailable", sched.replica_wait(owner)),

@@ -229,7 +229,7 @@ pub(super) const ROWS: &[Row] = &[
     },
     Row {
         names: "SecretKey EventCopies Notify ReplicaMessage ExpectFiles SendFiles SendLastFiles \
-                TakeFiles KeepFiles",
+                TakeFiles KeepFiles ReplicaBlocks",
         rule: "refused: only nodes call them",
         probes: &[Forbidden],
     },

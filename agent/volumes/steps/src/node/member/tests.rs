@@ -58,7 +58,7 @@ impl Machine for Node {
     }
 
     fn observe(&mut self) -> Result<Device, Error> {
-        Ok(Device { files: 1, file_bytes: 1, resource: None })
+        Ok(Device { files: 1, file_bytes: 1, ..Device::default() })
     }
 
     fn act(&mut self, action: Action, _: &Replica, _: &Device) -> Result<(), Error> {
