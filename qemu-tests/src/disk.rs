@@ -38,6 +38,9 @@ pub struct Disk {
     bus: Bus,
     size_bytes: u64,
     read_only: bool,
+    sector_bytes: u32,
+    /// With a volatile cache, the time of a write.
+    pub(crate) delay_ms: Option<u32>,
     fill: Option<fn(&Path) -> Result<()>>,
     path: PathBuf,
 }
@@ -46,7 +49,15 @@ impl Disk {
     /// A blank disk of that many MiB.
     #[must_use]
     pub fn new(bus: Bus, size_mib: u64) -> Self {
-        Self { bus, size_bytes: size_mib << 20, read_only: false, fill: None, path: PathBuf::new() }
+        Self {
+            bus,
+            size_bytes: size_mib << 20,
+            read_only: false,
+            sector_bytes: 512,
+            delay_ms: None,
+            fill: None,
+            path: PathBuf::new(),
+        }
     }
 
     /// A blank virtio disk.
@@ -72,6 +83,13 @@ impl Disk {
     pub fn read_only(mut self) -> Self {
         self.read_only = true;
         self
+    }
+
+    /// Gives it this sector size, and a cache that a power cut empties. Each write takes
+    /// `delay_ms`.
+    #[must_use]
+    pub fn cached(self, sector_bytes: u32, delay_ms: u32) -> Self {
+        Self { sector_bytes, delay_ms: Some(delay_ms), ..self }
     }
 
     /// Sets a function that writes the disk's contents before the first boot.
@@ -105,10 +123,11 @@ impl Disk {
     /// QEMU's arguments for it, the `index`-th of its machine.
     pub(crate) fn arguments(&self, index: usize) -> Vec<String> {
         let read_only = if self.read_only { "on" } else { "off" };
-        let drive = format!(
-            "if=none,id=disk{index},format=raw,read-only={read_only},file={}",
-            self.path.display()
-        );
+        let file = match self.delay_ms {
+            Some(_) => format!("nbd:unix:{}", crate::disk_cache::socket(&self.path).display()),
+            None => self.path.display().to_string(),
+        };
+        let drive = format!("if=none,id=disk{index},format=raw,read-only={read_only},file={file}");
         if self.bus == Bus::Unplugged {
             return vec!["-drive".into(), drive];
         }
@@ -124,6 +143,8 @@ impl Disk {
             Bus::Virtio | Bus::Nvme | Bus::Ahci | Bus::Unplugged => None,
         };
         let adapter = adapter.map(|name| ["-device".into(), format!("{name},id=hba{index}")]);
+        let device =
+            format!("{device},logical_block_size={0},physical_block_size={0}", self.sector_bytes);
         let device = format!("{device},drive=disk{index},serial=test{index}{place},id=dev{index}");
         let mut arguments: Vec<String> = adapter.into_iter().flatten().collect();
         arguments.extend(["-drive".into(), drive, "-device".into(), device]);

@@ -17,6 +17,7 @@ pub mod accel;
 pub mod cluster;
 pub mod ctl;
 pub mod disk;
+mod disk_cache;
 pub mod env;
 pub mod fabric;
 pub mod figures;

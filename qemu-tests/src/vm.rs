@@ -1,6 +1,7 @@
 //! One machine: a QEMU process, its serial line with the time of every line, its monitor and its
 //! control channel.
 
+use crate::disk_cache::DiskCache;
 use crate::{
     accel,
     ctl::Ctl,
@@ -110,6 +111,7 @@ type Lines = Arc<Mutex<Vec<Line>>>;
 pub struct Vm {
     plan: Plan,
     child: Child,
+    pub(crate) caches: Vec<DiskCache>,
     started: Instant,
     lines: Lines,
     /// Ends with the serial line.
@@ -167,6 +169,8 @@ impl Vm {
         }
         sys::die_with_us(&mut command);
         let started = Instant::now();
+        let cache = |disk: &Disk| Some(DiskCache::start(disk.path(), disk.delay_ms?));
+        let caches = plan.disks.iter().filter_map(cache).collect::<Result<_>>()?;
         let mut child = command.spawn().context("start QEMU")?;
         let lines = Lines::default();
         let serial = child.stdout.take().context("QEMU has no stdout")?;
@@ -176,7 +180,7 @@ impl Vm {
         let reader = std::thread::Builder::new()
             .name(format!("serial{n}"))
             .spawn(move || read_serial(serial, log, (started, pid), &into))?;
-        Ok(Self { plan, child, started, lines, reader: Some(reader) })
+        Ok(Self { plan, child, caches, started, lines, reader: Some(reader) })
     }
 
     /// The plan it was started from.
@@ -324,6 +328,7 @@ impl Vm {
     pub fn kill(&mut self) -> Result<()> {
         self.child.kill()?;
         self.child.wait()?;
+        self.caches.clear();
         self.drain_serial();
         Ok(())
     }

@@ -9,7 +9,10 @@
 //! - `eat MIB`, `fork N`, `spin`: misbehaving workloads, for tests of limits.
 //! - `show PATH`: prints a file.
 //! - `term MS`: a workload that takes MS milliseconds to exit cleanly after SIGTERM.
+//! - `commit ADDRESS`, `judge`: writers on `/data`, and the record of what they have acknowledged.
 
+#[path = "../guest/commits.rs"]
+mod commits;
 #[path = "../wire.rs"]
 #[allow(dead_code, unreachable_pub)]
 mod wire;
@@ -43,6 +46,10 @@ fn main() -> ExitCode {
         (Some("ip"), _, _) => lo_up(),
         (_, Some("ctl"), _) => ctl(),
         (_, Some("copy"), _) => copy(args.get(2)),
+        (_, Some("commit"), _) => {
+            commits::exit(commits::write(args.get(2).and_then(|it| it.to_str())))
+        }
+        (_, Some("judge"), _) => commits::exit(commits::judge()),
         (_, Some("eat"), _) => eat(number(args.get(2))),
         (_, Some("fork"), _) => fork(number(args.get(2))),
         (_, Some("fill"), _) => fill(),

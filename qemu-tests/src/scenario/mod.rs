@@ -352,6 +352,30 @@ pub const ALL: &[Scenario] = &[
         run: replicated_volumes::life_cycle::run,
     },
     Scenario {
+        name: "replicated_secondary_is_lost",
+        about: "100 times, under writers with fsync, empty flushes and O_DIRECT on unequal disks: none hangs or loses a write",
+        smoke: false,
+        run: replicated_volumes::endurance::secondary,
+    },
+    Scenario {
+        name: "replicated_disks_fail",
+        about: "the same with 100 faults of both copies, with disks that hang or fail during a resynchronisation",
+        smoke: false,
+        run: replicated_volumes::endurance::random,
+    },
+    Scenario {
+        name: "replicated_terabyte",
+        about: "a new volume of 1 TiB can fail over within two minutes",
+        smoke: false,
+        run: replicated_volumes::sizes::terabyte,
+    },
+    Scenario {
+        name: "replicated_resync_speed",
+        about: "a blank disk fetches the 2 GB that are used, beside a plain TCP copy",
+        smoke: false,
+        run: replicated_volumes::sizes::resync,
+    },
+    Scenario {
         name: "replicated_database_outlives_faults",
         about: "PostgreSQL under load loses no commit in 30 faults, and passes pg_amcheck",
         smoke: false,

@@ -2,8 +2,10 @@
 //! clients, and is the witness.
 
 pub(super) mod database;
+pub(super) mod endurance;
 mod faults;
 pub(super) mod life_cycle;
+pub(super) mod sizes;
 pub(super) mod snapshots;
 
 use std::thread::sleep;
@@ -65,10 +67,17 @@ struct Rack {
 
 impl Rack {
     /// Gives each machine a state disk, and imports the image `box`. The first gets `files`.
-    fn start(builder: Builder<'_>, mut files: Archive, disk_mib: u64) -> Result<Self> {
+    fn start(builder: Builder<'_>, files: Archive, disk_mib: u64) -> Result<Self> {
+        Self::on_disks(builder, files, &[Disk::virtio(disk_mib)])
+    }
+
+    /// The machines take the disks in turn.
+    fn on_disks(builder: Builder<'_>, mut files: Archive, disks: &[Disk]) -> Result<Self> {
         files.file_from(&format!("{IMAGE_DIR}/busybox"), 0o755, "/bin/busybox".as_ref())?;
         files.file(&format!("{IMAGE_DIR}/counter"), 0o755, COUNTER)?;
-        let builder = builder.args("quelea.state=format:auto").disk(&Disk::virtio(disk_mib));
+        let builder = builder
+            .args("quelea.state=format:auto")
+            .each(|n, it| it.disks.push(disks[n % disks.len()].clone()));
         let mut busybox = Archive::new();
         busybox.file_from("busybox", 0o755, "/bin/busybox".as_ref())?;
         let mut cluster = builder.extra(busybox).extra_of(0, files).start()?;

@@ -25,6 +25,8 @@ const PACKAGES: &[Requirement] = &[
 ];
 
 const MORE_PACKAGES: &[Requirement] = &[
+    // For disks with a volatile cache.
+    ("nbdkit", "nbdkit"),
     // For `nfs_*`, `smb_*` and `rbd_*`.
     ("ganesha.nfsd", "nfs-ganesha"),
     ("/usr/lib/x86_64-linux-gnu/ganesha/libfsalvfs.so", "nfs-ganesha-vfs"),

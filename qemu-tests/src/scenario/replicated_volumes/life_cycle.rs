@@ -106,28 +106,17 @@ fn resize(rack: &mut Rack) -> Result<()> {
     Ok(())
 }
 
-/// First under the secondary, then under the primary.
+/// First under the secondary, then under the primary. Their space is reserved.
 fn full_disk(rack: &mut Rack) -> Result<()> {
     for is_primary in [false, true] {
         let (primary, secondary) = rack.healthy("data")?;
         let machine = if is_primary { primary } else { secondary };
         let file = "/var/lib/quelea/filler";
         rack.on_machine(machine, &format!("fallocate -l 2G {file}; cat /dev/zero >> {file}; :"))?;
-        // More than the node frees of its ballast. The primary's pod is killed in the middle.
-        rack.attempt(&[
-            "exec",
-            "counter.0",
-            "--",
-            "/busybox",
-            "dd",
-            "if=/dev/zero",
-            "of=/data/big",
-            "bs=1M",
-            "count=40",
-            "conv=fsync",
-        ])?;
-        let state = rack.wait_for("data", seconds(60), |state| state["state"] == "degraded")?;
-        eprintln!("     {}", state["members"]);
+        // More than the node frees of its ballast.
+        rack.in_pod("counter.0", "dd if=/dev/zero of=/data/big bs=1M count=40 conv=fsync")?;
+        ensure!(rack.healthy("data")? == (primary, secondary), "it has failed over");
+        ensure!(!rack.cluster.vms[machine].has_printed("Detaching"), "the copy has failed");
         rack.counts_on()?;
         rack.on_machine(machine, &format!("rm {file}"))?;
         rack.in_pod("counter.0", "rm /data/big; sync; sleep 3")?;
@@ -228,6 +217,9 @@ fn replacement(rack: &mut Rack) -> Result<()> {
     rack.counts_on()?;
     rack.power_on(primary)?;
     let (primary, secondary) = rack.healthy("data")?;
+    rack.refuses(&["node", "label", &name(primary), "replicas/replace-after=soon"], "duration")?;
+    rack.quelea(&["node", "label", &name(primary), "replicas/replace-after=1m"])?;
+    rack.counts_on()?;
     rack.cluster.vms[primary].kill()?;
     let start = Instant::now();
     rack.counts_on()?;
@@ -240,6 +232,7 @@ fn replacement(rack: &mut Rack) -> Result<()> {
             && state["members"][1]["node"] == "n1"
     })?;
     ensure!(state["members"][0]["node"] == name(secondary), "{state}");
+    ensure!((60..300).contains(&start.elapsed().as_secs()), "the label has no effect");
     eprintln!("     two current copies again after {} s", start.elapsed().as_secs());
     Ok(())
 }
