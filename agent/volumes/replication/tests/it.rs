@@ -147,7 +147,7 @@ fn a_replaced_copy_is_kept_until_its_successor_is_current() {
     {
         let mut layout = first();
         layout.secondary.as_mut().unwrap().attach = successor;
-        let votes = Votes::new(member(3), layout);
+        let votes = Votes::new(Member { token: 9, ..member(2) }, layout);
         let mut replica = Replica::new(Durable { votes, isolated_until: 0 });
         let device = Device { files: 1, file_bytes: 1, is_consistent, resource: None };
         let input = Input {
