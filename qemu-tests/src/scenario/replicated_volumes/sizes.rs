@@ -26,6 +26,7 @@ pub(in crate::scenario) fn terabyte(env: &Env, test: &str) -> Result<Outcome> {
         rack.quelea(&["volume", "create", "data", "--size", "1Ti", "--replicas", "2"])?;
         rack.healthy("data")?;
         let took = began.elapsed().as_secs_f64();
+        rack.quelea(&["node", "uncordon", "n1"])?;
         start_writers(&mut rack, "1Ti")?;
         commits(&mut rack)?;
         let (primary, _) = rack.healthy("data")?;
