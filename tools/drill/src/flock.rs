@@ -18,6 +18,9 @@ use crate::project::TAKEN_PORT;
 const COMMAND_TIME_MAX: Duration = Duration::from_secs(240);
 /// How many of its last lines of output a command gets as comments in the script.
 const OUTPUT_LINES_MAX: usize = 14;
+/// A restic repository with the password `x`. Its key has a low scrypt cost (N = 128): with the
+/// cost that `restic init` chooses, opening the repository takes half of a drill's CPU time.
+const EMPTY_REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/repository");
 
 /// Numbers the flocks and the output files of this process.
 static SERIAL: AtomicU32 = AtomicU32::new(0);
@@ -119,6 +122,7 @@ impl Flock {
             r"ldd restic/bin/restic /bin/sh | grep -o '/lib[^ ]*' | sort -u | xargs -r cp -L --parents -t restic",
         )?;
         self.push_images()?;
+        self.shell(&format!("cp -r {EMPTY_REPOSITORY:?} nas/backups"))?;
         self.shell("quelea backup enable $PWD/nas/backups --password-file value --image restic --keep last=2")
     }
 
