@@ -72,6 +72,9 @@ impl Aftermath<'_> {
                     "stays in its new version"
                 }
                 (Some(old), Some(new)) if new.stopped && !old.stopped => "stays stopped",
+                (Some(old), Some(new)) if old.stopped && !new.stopped => {
+                    "was stopped before, and stays started"
+                }
                 _ => continue,
             };
             context.note(format!("{name} {fate}"));
