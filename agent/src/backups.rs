@@ -30,7 +30,7 @@ use self::restic::{Repository, Restic, Summary};
 use crate::error::ApiError;
 use crate::node::backups::{self, Item};
 use crate::node::command::{Report, WriteBackupStatus};
-use crate::node::{Cluster, Volumes};
+use crate::node::{Cluster, Outbox, Volumes, duty};
 use crate::state::ServerState;
 
 /// The interval at which the schedule is checked while backups are enabled.
@@ -91,7 +91,11 @@ async fn take_up_next(shared: &ServerState) -> Result<Next, Error> {
 }
 
 /// The settings, the item that this node takes up next, and its outdated status records.
-fn next(cluster: &Cluster, volumes: &Volumes) -> (BackupSettings, Option<Item>, Vec<String>) {
+fn next(
+    cluster: &Cluster,
+    volumes: &Volumes,
+    out: &Outbox,
+) -> (BackupSettings, Option<Item>, Vec<String>) {
     let settings = backups::settings(cluster);
     if !settings.enabled {
         return (settings, None, Vec::new());
@@ -101,7 +105,9 @@ fn next(cluster: &Cluster, volumes: &Volumes) -> (BackupSettings, Option<Item>, 
     let (is_live, now_ms) = (|node: &str| cluster.is_live(node), cluster.clock.wall_ms());
     items.iter_mut().for_each(|item| handover::keep_trying(&settings, item, cluster.name()));
     let due = schedule::next(&settings, &items, cluster.name(), is_live, now_ms);
-    let due = due.filter(|_| cluster.has_joined()).map(|index| items.swap_remove(index));
+    let due = due
+        .filter(|_| cluster.has_joined() && out.has_compared_clocks)
+        .map(|index| items.swap_remove(index));
     (settings, due, outdated)
 }
 
@@ -166,7 +172,10 @@ async fn back_up(
     let restic = Restic::open(shared, &repository, Vec::new()).await?;
     restic.check_identity(&settings.repository_id).await?;
     if status.item == backup::RETENTION {
-        return upkeep::run(&restic, settings, status).await.map(|()| (Summary::default(), ""));
+        let may_delete = shared.core.read(duty::do_clocks_agree).await?;
+        return upkeep::run(&restic, settings, status, may_delete)
+            .await
+            .map(|()| (Summary::default(), ""));
     }
     drop(restic);
     // The work of a command that was interrupted stays in the settings.

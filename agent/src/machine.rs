@@ -7,8 +7,9 @@
 
 mod boot_files;
 mod cabling;
+pub(crate) mod disk_upkeep;
 pub(crate) mod health;
-mod network;
+pub(crate) mod network;
 pub(crate) mod orders;
 pub mod peer_server;
 pub mod rescue;
@@ -46,7 +47,7 @@ pub(crate) struct MachineState {
     /// The boot server for other machines, while this node runs one.
     pub(crate) peer_server: Mutex<Option<peer_server::Process>>,
     hardware: Mutex<hardware::Sample>,
-    /// When an operator last asked for `rack.toml`.
+    /// When an operator last asked for `rack.toml` or the settings.
     asked: Mutex<Option<Instant>>,
 }
 
@@ -92,7 +93,7 @@ impl MachineState {
         *self.asked.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 
-    fn was_asked(&self, since: Instant) -> bool {
+    pub(crate) fn was_asked(&self, since: Instant) -> bool {
         self.asked.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| at > since)
     }
 
@@ -115,10 +116,17 @@ pub(crate) fn wanted_network(rack: &str, node: &str) -> Option<String> {
     Some(own_settings(&Rack::parse(rack).ok()?, node)?.network.to_text())
 }
 
-/// Whether this machine's network or disks would follow a change of its `rack.toml`.
+/// The node settings that the `rack.toml` in a directory has for this machine.
+pub(crate) fn rack_settings(dir: &Path, node: &str) -> [setup::settings::Values; 2] {
+    let rack = Rack::parse(&boot_facts::read(&dir.join(rack::FILE))).ok();
+    rack.and_then(|rack| own_settings(&rack, node)).map(|it| it.settings).unwrap_or_default()
+}
+
+/// Whether this machine's network, disks or settings would follow a change of its `rack.toml`.
 pub(crate) fn changes_machine(old: &str, new: &Rack, node: &str) -> bool {
-    let effect =
-        |rack: &Rack| own_settings(rack, node).map(|it| (it.network.to_text(), it.install));
+    let effect = |rack: &Rack| {
+        own_settings(rack, node).map(|it| (it.network.to_text(), it.install, it.settings))
+    };
     effect(&Rack::parse(old).unwrap_or_default()) != effect(new)
 }
 

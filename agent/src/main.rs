@@ -66,6 +66,9 @@ fn main() -> ExitCode {
     if all.get(1).is_some_and(|role| role == agent::copier::ROLE) {
         return code(agent::copier::main());
     }
+    if all.get(1).is_some_and(|role| role == agent::debugger::ROLE) {
+        return code(agent::debugger::main());
+    }
     if all.get(1).is_some_and(|role| role == mounter::ROLE) {
         return code(mounter::main());
     }
@@ -227,6 +230,7 @@ fn run(role: Role) -> ExitCode {
                 Ok(agent::node::Exit::Quit) => {}
                 Ok(agent::node::Exit::Serve) => return reexec(&config),
                 Err(error) => {
+                    agent::logging::keep(&format!("quelead: {error:#}"));
                     eprintln!("quelead: {}", printable(&format!("{error:#}")));
                     return ExitCode::FAILURE;
                 }

@@ -4,13 +4,14 @@ mod alerts;
 pub(crate) mod courier;
 mod devices;
 mod event_copies;
-mod grants;
 pub(crate) mod health;
 mod heartbeat;
 mod history;
 mod housekeeping;
 mod load;
 mod logs;
+mod peers;
+mod settings;
 mod tiebreaker;
 
 use std::sync::Arc;
@@ -40,6 +41,7 @@ pub(crate) fn start(runtime: Handle, node: &Node, shared: &ServerState, tls: &Ar
     driver.add(Box::new(alerts::AlertSender::new(shared, courier(), settings())));
     driver.add(Box::new(heartbeat::Heartbeat::new(shared, courier(), settings())));
     driver.add(Box::new(housekeeping::HeapTrimmer));
+    driver.add(Box::new(peers::PeerCheck::new(shared, tls.clone())));
     // The other tasks need pods, or a state disk that works.
     if Machine::of(node).in_maintenance() {
         return;
@@ -51,19 +53,21 @@ pub(crate) fn start(runtime: Handle, node: &Node, shared: &ServerState, tls: &Ar
     driver.add(Box::new(history::Recorder::new(shared)));
     driver.add(Box::new(housekeeping::LogRetention::new(config)));
     driver.add(Box::new(load::LoadMeter::new(shared, cluster.watch().1)));
-    driver.add(Box::new(logs::LogForwarder::new(shared, http, settings())));
+    driver.add(Box::new(logs::LogForwarder::new(shared, http.clone(), settings())));
     let mounts = Volumes::of(node).mounts_changed.subscribe();
     driver.add(Box::new(crate::volume::usage::UsageMeter::new(shared.core.clone(), mounts)));
-    if pods::grants::CONDITIONS.iter().any(|it| Outbox::of(node).has_condition(*it)) {
-        driver.add(Box::new(grants::GrantScanner::new(shared.core.clone(), config.grants.clone())));
-    }
-    if !config.tiebreakers.is_empty() {
-        driver.add(Box::new(tiebreaker::Prober::new(shared, cluster)));
-    }
+    // The first pull may come before the first run of the next task.
+    shared.puller.set_proxy(config.registry.proxy());
+    let changes = cluster.triggers.node_settings.subscribe();
+    driver.add(Box::new(settings::SettingsTask::new(shared, http, changes)));
+    driver.add(Box::new(tiebreaker::Prober::new(shared, cluster)));
     let boot = shared.machine.boot();
     // Only a machine that Quelea boots has these facts.
     if !boot.state.is_empty() {
         driver.add(Box::new(machine::health::HardwareCheck::new(shared, &boot)));
+        if boot.state == "disk" {
+            driver.add(Box::new(machine::disk_upkeep::DiskUpkeep::new(shared)));
+        }
         driver.add(Box::new(machine::watch::MachineCheck::new(shared, boot)));
     }
 }

@@ -203,13 +203,20 @@ fn view(
     View { members, impaired, failing, legacy, published, problems, observers, silenced }
 }
 
-/// Adds the conditions with which a node may be unable to send its own alert: maintenance, and
-/// unhealthy tasks. Returns the nodes with the latter.
+/// With a wrong clock, the certificate of the webhook looks invalid.
+fn is_reported_by_peers(cluster: &Cluster, node: &str) -> bool {
+    duty::in_maintenance(cluster, node)
+        || !duty::conditions(cluster, node, &[ConditionReason::ClockSkew]).is_empty()
+}
+
+/// Adds the conditions with which a node may be unable to send its own alert. Returns the nodes
+/// with unhealthy tasks.
 fn add_reported(cluster: &Cluster, problems: &mut BTreeMap<Id, String>) -> BTreeSet<String> {
     let mut failing = BTreeSet::new();
     for (node, _) in metrics::members(cluster) {
-        if duty::in_maintenance(cluster, node) {
-            let cause = duty::conditions(cluster, node, &[ConditionReason::Maintenance]).join("\n");
+        if is_reported_by_peers(cluster, node) {
+            let reasons = [ConditionReason::Maintenance, ConditionReason::ClockSkew];
+            let cause = duty::conditions(cluster, node, &reasons).join("\n");
             let summary = format!("{node} is unhealthy\n{cause}");
             problems.entry(id(CONDITION, node)).or_insert(summary);
         }
@@ -230,7 +237,7 @@ fn observer<'a>(
 ) -> Option<&'a str> {
     match id.name.as_str() {
         CERTIFICATE => hosts.get(id.subject.as_str())?.nodes.first().map(String::as_str),
-        CONDITION if duty::in_maintenance(cluster, &id.subject) => None,
+        CONDITION if is_reported_by_peers(cluster, &id.subject) => None,
         CONDITION | DISK => Some(&id.subject),
         VOLUME => cluster.reader_of(&copy_owner(&id.subject)?),
         COPY => metrics::copying_node(cluster, &copy_owner(&id.subject)?),

@@ -71,6 +71,7 @@ pub fn run(config_path: &Path, maintenance: Option<&str>) -> anyhow::Result<Exit
         }
         file => file?,
     };
+    crate::logging::keep_in(&file.run);
     if maintenance.is_some() && !file.credentials.join("node.pem").exists() {
         tracing::info!("no node credentials in {}", file.credentials.display());
         return stranger::run(config_path, &file).map(|()| Exit::Quit);

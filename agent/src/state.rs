@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use client::opener::Opener;
+use identity::tls::Peer;
 use imagefs::Store;
 use journal::Journal;
 use tokio::net::TcpStream;
@@ -65,6 +66,25 @@ pub(crate) struct MonitorState {
     pub(crate) tasks: tasks::Board,
     /// The hours until the state disk is full, if that is within a day.
     pub(crate) disk_trend: Mutex<Option<u64>>,
+    pub(crate) settings: Mutex<client::types::SettingsStatus>,
+    /// By name, the nodes that this one has refused. Each has a certificate of the flock's CA.
+    pub(crate) rejections: Mutex<BTreeMap<String, Rejection>>,
+}
+
+/// The last request of a node that cannot be a member.
+pub(crate) struct Rejection {
+    pub(crate) peer: Peer,
+    /// Its own key is valid, but it has missed a rotation of the gossip key.
+    pub(crate) has_old_gossip_key: bool,
+    pub(crate) at: Instant,
+}
+
+impl MonitorState {
+    pub(crate) fn reject(&self, peer: &Peer, has_old_gossip_key: bool) {
+        let rejection = Rejection { peer: peer.clone(), has_old_gossip_key, at: Instant::now() };
+        let mut all = self.rejections.lock().unwrap_or_else(PoisonError::into_inner);
+        all.insert(peer.name.clone(), rejection);
+    }
 }
 
 /// The blobs that this node sends to others.

@@ -412,6 +412,7 @@ impl Gossip {
         if self.swim.is_stale_generation(nid, generation)
             || self.swim.reuses_generation(nid, generation, opened.boot) && is_hello_ack()
         {
+            self.take_new_key(nid, dest, reader, step);
             // One message suffices: the sender repeats the rest after raising its generation.
             let message = Message::next(&mut reader)?;
             let done = self.with_swim(step, |swim, ctx| {
@@ -420,6 +421,7 @@ impl Gossip {
             return done.then_some(opened.key);
         }
         if nid != me.nid && self.swim.admit(nid, generation, nonce, step.now_us).is_none() {
+            self.take_new_key(nid, dest, reader, step);
             return self.signed_only(nid, (generation, nonce), reader, step).then_some(opened.key);
         }
         let mut probed = nid == me.nid;
@@ -493,6 +495,7 @@ impl Gossip {
                     Message::Ping { root, .. } => {
                         self.with_map(step, |map, ctx| map.on_root(dest, root, ctx));
                     }
+                    Message::Outdated { .. } => self.send_own_key(dest),
                     Message::HelloAck(_, up_s) if nid != self.swim.table.my_nid() => {
                         self.with_map(step, |map, ctx| {
                             map.on_peer_uptime(up_s, ctx);

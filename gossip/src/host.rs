@@ -1,13 +1,6 @@
-//! The wall clock and the discovery group, which also programs without a driver need.
+//! The discovery group, which also programs without a driver need.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::time::{SystemTime, UNIX_EPOCH};
-
-/// Milliseconds since the Unix epoch; 0 if the clock is set before it.
-#[must_use]
-pub fn wall_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64)
-}
 
 /// The multicast group for [`crate::Config::discover`], given a node's address and gossip port;
 /// `None` for a loopback address. All flocks share it and are separated by their keys. It is

@@ -52,6 +52,7 @@
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, unused_imports))]
 
 mod api;
+pub mod clock;
 mod config;
 mod core;
 #[cfg(target_os = "linux")]
@@ -80,6 +81,7 @@ mod trust;
 mod wire;
 
 pub use api::{Event, Expect, Input, Output, Persist};
+pub use clock::wall_ms;
 pub use config::{
     BODY_MAX_BYTES, Config, Limits, MEMBERS_MAX, PACKET_MAX_BYTES, PACKET_SAFE_BYTES, Profile,
     SEEDS_MAX, Timing, UNICAST_MAX_BYTES,
@@ -87,7 +89,7 @@ pub use config::{
 pub use core::{Gossip, PersistedState, Stats};
 pub use error::{Corruption, Error};
 pub use frame::{KEYS_MAX, KeyRing, SecretKey};
-pub use host::{group_for, wall_ms};
+pub use host::group_for;
 pub use map::{BodyParts, Codec, Record, Rev};
 pub use member::{Identity, Member, MemberInfo, MemberProof, State};
 pub use trust::{Delivery, PROOF_BYTES, Proof, Trust, TrustAll};

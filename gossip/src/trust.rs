@@ -47,6 +47,11 @@ pub trait Trust: fmt::Debug + Send + Sync {
     /// or revokes its key. Gossip then revalidates that writer's records and pending updates.
     fn learn(&self, record: &Record) -> Option<Arc<str>>;
 
+    /// The key of the record that holds a member's public key.
+    fn member_key(&self, _member: &str) -> Option<String> {
+        None
+    }
+
     /// The key of the record that holds the public key for this one. If this record is refused and
     /// that one is missing, it is pulled at once.
     fn signer_key(&self, _record: &Record) -> Option<String> {

@@ -22,7 +22,9 @@ const MICROCODE: [(&str, &str); 2] = [
     ("intel-ucode", "kernel/x86/microcode/GenuineIntel.bin"),
 ];
 /// Files that may be missing, by the start of their names.
-pub const EXCEPTIONS: [&str; 3] = [
+pub const EXCEPTIONS: [&str; 4] = [
+    // Only defaults, for a board whose own firmware has no parameters.
+    "isci/",
     // Patches for the PHY of 2.5 and 5 Gbit/s desktop cards, newer than Debian 12's package.
     "rtl_nic/rtl8125d",
     "rtl_nic/rtl8126a",

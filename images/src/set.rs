@@ -113,6 +113,9 @@ const RACK: &[Want] = &[
     Module("qede"),
     Module("ata_piix"),
     Module("mpt3sas"),
+    Module("mptsas"),
+    Module("lpfc"),
+    Module("qla2xxx"),
     Module("mpi3mr"),
     Module("megaraid_sas"),
     Module("hpsa"),
@@ -147,6 +150,8 @@ const AMD64: OfArch = OfArch {
     on_demand: &[Module("aesni_intel")],
     rack: &[
         Module("vmd"),
+        Module("isci"),
+        Module("acpi_cpufreq"),
         Module("vmw_pvscsi"),
         // Intel's watchdog is a device of one of the two bridges.
         Module("iTCO_wdt"),

@@ -143,9 +143,9 @@ impl Disk {
             Bus::Virtio | Bus::Nvme | Bus::Ahci | Bus::Unplugged => None,
         };
         let adapter = adapter.map(|name| ["-device".into(), format!("{name},id=hba{index}")]);
+        let device = format!("{device},drive=disk{index},serial=test{index}{place},id=dev{index}");
         let device =
             format!("{device},logical_block_size={0},physical_block_size={0}", self.sector_bytes);
-        let device = format!("{device},drive=disk{index},serial=test{index}{place},id=dev{index}");
         let mut arguments: Vec<String> = adapter.into_iter().flatten().collect();
         arguments.extend(["-drive".into(), drive, "-device".into(), device]);
         arguments

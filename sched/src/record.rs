@@ -144,7 +144,7 @@ tagged! {
         /// Its firmware has no UEFI, and cannot boot its disk.
         77 => bios: bool,
         /// It tries new network settings: if it falls silent, its pods are not replaced for
-        /// [`STAYS_MS`].
+        /// twice [`STAYS_MS`].
         78 => tries_network: bool,
         /// The switches that carry its traffic, by LLDP.
         79 => switches: Vec<String>,

@@ -15,7 +15,7 @@ use crate::api::MemberState;
 use crate::catalog::Catalog;
 use crate::changes::Changes;
 use crate::packed::ClaimId;
-use crate::record::{ClaimRecord, NodeRecord};
+use crate::record::{ClaimRecord, NodeRecord, STAYS_MS};
 use crate::spec::{Spec, TAINT_PREFIX};
 use crate::volume::index::Index;
 
@@ -143,13 +143,16 @@ impl Node {
         self.record.as_deref().is_some_and(NodeRecord::in_maintenance)
     }
 
-    /// Its agent said that it leaves or may be cut off, and that its pods stay.
-    pub(crate) fn stays(&self) -> bool {
-        self.record.as_ref().is_some_and(|record| match self.state {
-            Some(MemberState::Left) => record.stays,
-            Some(MemberState::Dead) => record.tries_network,
-            _ => false,
-        })
+    /// Until when its pods are awaited, if its agent said that it leaves or may be cut off.
+    pub(crate) fn stays_until_us(&self) -> Option<u64> {
+        let record = self.record.as_ref()?;
+        let wait_ms = match self.state? {
+            MemberState::Left if record.stays => STAYS_MS,
+            // The trial, and spanning tree after its revert.
+            MemberState::Dead if record.tries_network => 2 * STAYS_MS,
+            _ => return None,
+        };
+        Some(self.died_us + wait_ms * 1000)
     }
 
     pub(crate) fn label(&self, key: &str) -> &str {

@@ -184,7 +184,7 @@ fn general_advice(reject: &Reject) -> &'static str {
              shows their state"
         }
         Reject::Draining | Reject::Cordoned => "run `quelea node uncordon NODE`, or add nodes",
-        Reject::Tiebreaker => "add a node, or raise `pods` under [capacity] in a node's node.toml",
+        Reject::Tiebreaker => "add a node, or run `quelea node set NODE capacity.pods=250`",
         Reject::Architecture => {
             "use an image that also has this architecture, or add a node of the image's own"
         }
@@ -199,7 +199,7 @@ fn general_advice(reject: &Reject) -> &'static str {
         Reject::Cpu => "lower the containers' `cpu`, stop other apps, or add nodes",
         Reject::Memory => "lower the containers' `memory`, stop other apps, or add nodes",
         Reject::Pods => {
-            "stop other apps, add nodes, or raise `pods` under [capacity] in a node's node.toml"
+            "stop other apps, add nodes, or run `quelea node set NODE capacity.pods=250`"
         }
         Reject::Skew(_) => "raise `max_skew` in `place.spread`, or make that spread `soft`",
         Reject::Avoided => {
@@ -462,7 +462,7 @@ impl Sched {
                 }
                 Reject::Lacks(at) => {
                     let demand = spec.demands().into_iter().nth(*at);
-                    advice = demand.map_or_else(String::new, |d| d.fix());
+                    advice = demand.map_or_else(String::new, |d| d.fix(Some(&spec.namespace)));
                 }
                 Reject::Disk => {
                     advice = "free disk space (`quelea volume ls` lists volumes, `quelea volume \
@@ -577,7 +577,7 @@ impl Sched {
         let free = node.free();
         let features = node.record.as_ref().map(|r| &r.features);
         if let Some((_, demand)) = features.and_then(|f| spec.lacking(f)) {
-            return format!("the node lacks {demand}: {}", demand.fix());
+            return format!("the node lacks {demand}: {}", demand.fix(Some(&spec.namespace)));
         }
         let short = spec.devices().into_iter().find(|(kind, need)| node.free_devices(kind) < *need);
         if let Some((kind, need)) = short {

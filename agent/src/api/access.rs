@@ -37,7 +37,12 @@ pub(super) async fn guard(
     let path = request.uri().path().to_owned();
     match authorize(&shared.trust, &caller, route, &path) {
         Ok(grants) => request.extensions_mut().insert(grants),
-        Err(refused) => return refused.into_response(),
+        Err(refused) => {
+            if let (ErrorCode::KeyRevoked, Caller::Node(peer)) = (refused.0, &caller) {
+                shared.monitor.reject(peer, false);
+            }
+            return refused.into_response();
+        }
     };
     let response = next.run(request).await;
     let status = response.status();

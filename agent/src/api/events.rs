@@ -72,7 +72,9 @@ pub(super) async fn timeline(
     Query(TimelineQuery { since_ms, observations }): Query<TimelineQuery>,
 ) -> Answer<Timeline> {
     let is_wanted = move |NodeEvent { event, .. }: &NodeEvent| {
-        event.at_ms >= since_ms && (observations || !event.is_observation())
+        // Events of a clock that was ahead would be in every recent period.
+        let at_ms = if gossip::clock::is_in_future(event.at_ms) { 0 } else { event.at_ms };
+        at_ms >= since_ms && (observations || !event.is_observation())
     };
     let (now_ms, own_grants) = (setup::host::wall_ms(), grants.clone());
     let read = move |out: &Outbox| {

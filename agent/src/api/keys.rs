@@ -1,9 +1,12 @@
-//! Rotation of the gossip keys, which an operator drives node by node.
+//! Rotation of the gossip keys, which an operator drives node by node, and their recovery.
 
 use axum::extract::State;
-use axum::{Json, body::Body};
+use axum::{Extension, Json, body::Body};
 use client::ErrorCode;
-use identity::rotation::{KeyStatus, Step};
+use client::types::GossipKeys;
+use identity::rotation::{KeyStatus, Step, recovery_statement};
+use identity::tls::Caller;
+use ring::signature::{ED25519, UnparsedPublicKey};
 
 use super::body::small_body;
 use crate::error::{Answer, ApiError};
@@ -45,4 +48,26 @@ pub(super) async fn step(State(shared): State<ServerState>, body: Body) -> Answe
         })?;
     let applied = shared.core.command(InstallKeys { ring }).await?;
     applied.map(Json).map_err(ApiError::from)
+}
+
+/// Root needs no signature, since it can read the keys from the disk.
+pub(super) async fn recover(
+    State(shared): State<ServerState>,
+    Extension(caller): Extension<Caller>,
+    body: Body,
+) -> Answer<GossipKeys> {
+    let signature = small_body(body).await?;
+    let (dir, ring) =
+        shared.core.read(|it: &Cluster| (it.credentials.dir.clone(), it.keys.text())).await?;
+    let failed = |error| ApiError::new(ErrorCode::Internal, error);
+    if let Caller::Operator(peer) | Caller::Node(peer) = caller {
+        let authority = identity::tls::authority(&dir).map_err(failed)?;
+        UnparsedPublicKey::new(&ED25519, authority)
+            .verify(&recovery_statement(&peer.public), &signature)
+            .map_err(|_| {
+                ApiError::new(ErrorCode::Forbidden, "the gossip keys need a signature by ca.key")
+            })?;
+    }
+    let key = identity::read_text(&dir.join("gossip.key")).map_err(failed)?;
+    Ok(Json(GossipKeys { key, ring }))
 }

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use axum::Extension;
 use axum::body::Body;
-use axum::extract::{Path, State};
+use axum::extract::{Path, Query, State};
 use axum::response::Json;
 use client::ErrorCode;
 use client::types;
+use identity::tls::Caller;
 use records::Grants;
 use setup::host;
 use setup::upgrade::UpgradeReceiver;
@@ -127,6 +128,29 @@ pub(super) async fn console() -> Answer<types::Console> {
     let read = receiver.await.map_err(ApiError::interrupted)?;
     read.map(Json)
         .map_err(|error| ApiError(ErrorCode::Internal, format!("cannot read /dev/kmsg: {error}")))
+}
+
+pub(super) async fn agent_log() -> Answer<types::Console> {
+    Ok(Json(crate::logging::read()))
+}
+
+#[derive(serde::Deserialize)]
+pub(super) struct PeerQuery {
+    key_epoch: Option<u64>,
+}
+
+pub(super) async fn peer_status(
+    State(shared): State<ServerState>,
+    Extension(caller): Extension<Caller>,
+    Query(query): Query<PeerQuery>,
+) -> Answer<types::PeerStatus> {
+    let key_epoch = shared.core.read(Cluster::key_status).await?.epoch;
+    if let Caller::Node(peer) = &caller
+        && query.key_epoch.is_some_and(|theirs| theirs < key_epoch)
+    {
+        shared.monitor.reject(peer, true);
+    }
+    Ok(Json(types::PeerStatus { time_ms: gossip::clock::system_ms(), key_epoch }))
 }
 
 pub(crate) fn read_console() -> std::io::Result<types::Console> {

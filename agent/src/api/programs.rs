@@ -32,7 +32,7 @@ const LINGER: Duration = Duration::from_secs(5);
 const CHUNK_BYTES: usize = 16 * 1024;
 
 /// The descriptors of a program.
-struct Streams {
+pub(super) struct Streams {
     input: Option<OwnedFd>,
     output: OwnedFd,
     errors: Option<OwnedFd>,
@@ -42,7 +42,7 @@ struct Streams {
 
 impl Streams {
     /// Also returns the program's ends.
-    fn pipes() -> Result<(Self, [OwnedFd; 3]), ApiError> {
+    pub(super) fn pipes() -> Result<(Self, [OwnedFd; 3]), ApiError> {
         let failed =
             |e| ApiError(ErrorCode::Internal, format!("cannot create a pipe for exec: {e}"));
         let (stdin_read, stdin) = std::io::pipe().map_err(failed)?;
@@ -161,7 +161,7 @@ pub(super) async fn copy(
     Ok(answer)
 }
 
-async fn pump_exec(
+pub(super) async fn pump_exec(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     pipes: Option<Streams>,
     mut events: mpsc::Receiver<ExecEvent>,
@@ -339,7 +339,7 @@ async fn pump_input(
     Ok(())
 }
 
-fn resize(terminal: &OwnedFd, columns: u16, rows: u16) {
+pub(super) fn resize(terminal: &OwnedFd, columns: u16, rows: u16) {
     let (ws_xpixel, ws_ypixel) = (0, 0);
     let size = rustix::termios::Winsize { ws_col: columns, ws_row: rows, ws_xpixel, ws_ypixel };
     // The program may have ended.

@@ -30,6 +30,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_rustls::server::TlsStream;
 
 use super::limiter::{Bounds, BusyGuard, Limiter, Permit};
+use super::revocable::Revocable;
 use super::router;
 use crate::error::ApiError;
 use crate::state::ServerState;
@@ -98,6 +99,7 @@ pub(crate) async fn serve(
         }
     };
     let _ = ready.send(Ok(()));
+    crate::debugger::kill_leftovers(&shared.machine.run);
     let app = router::members(shared.clone());
     listener.spawn(serve_network(tcp, shared, (Handle::current(), app.clone()), tls));
     serve_local(unix, app).await;
@@ -125,6 +127,7 @@ struct Server {
     /// Enforces [`HANDOVERS_MAX`].
     handovers: Arc<Semaphore>,
     acceptor: tokio_rustls::TlsAcceptor,
+    trust: Arc<records::Keyring>,
     members: (Router, Limiter),
     invitees: (Router, Limiter),
 }
@@ -141,12 +144,13 @@ async fn serve_network(
             runtime,
             handovers: Arc::new(Semaphore::new(HANDOVERS_MAX)),
             acceptor: tls.clone().into(),
+            trust: shared.trust.clone(),
             members: (members, Limiter::new(CONNECTIONS)),
             invitees: (invitees, Limiter::new(INVITEES)),
         })
     };
     let api = server(api, app, router::invitees(shared.clone()));
-    let votes = server(Handle::current(), router::voters(shared), Router::new());
+    let votes = server(Handle::current(), router::voters(shared.clone()), Router::new());
     let unproven = Limiter::new(HANDSHAKES);
     loop {
         let Ok((stream, from)) = listener.accept().await else {
@@ -203,6 +207,7 @@ impl Server {
             proven = timeout_at(deadline, handshake(stream, self.acceptor.clone(), from)) => proven,
         };
         let Ok(Some((stream, caller))) = proven else { return };
+        let stream = Revocable::new(stream, caller.as_ref(), &self.trust);
         let (app, limiter) = if caller.is_some() { &self.members } else { &self.invitees };
         match tokio::time::timeout(SLOT_TIMEOUT, limiter.wait(from.ip().to_canonical())).await {
             Ok(permit) => {

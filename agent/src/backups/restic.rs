@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use client::types::{BackupSnapshot, RepositoryContent};
 use containers::pod::Bind;
+use gossip::clock;
 use pods::plan::TaskMounts;
 use records::backup::{self, BackupSettings};
 use serde::Deserialize;
@@ -98,9 +99,13 @@ struct Snapshot {
     original: Option<String>,
 }
 
+/// Those of a clock that was ahead come first, or they would be the latest for years.
 fn oldest_first(mut all: Vec<Snapshot>) -> Vec<BackupSnapshot> {
     all.sort_by(|a, b| a.time.trim_end_matches('Z').cmp(b.time.trim_end_matches('Z')));
-    all.into_iter().map(BackupSnapshot::from).collect()
+    let mut all = Vec::from_iter(all.into_iter().map(BackupSnapshot::from));
+    let misdated = all.iter().filter(|it| clock::is_in_future(it.time_ms)).count();
+    all.rotate_right(misdated);
+    all
 }
 
 impl From<Snapshot> for BackupSnapshot {
@@ -224,6 +229,11 @@ impl<'a> Restic<'a> {
         let tags = tags.join(",");
         let mut args = vec!["backup", "--json", "--quiet", "--no-scan", "--cleanup-cache"];
         args.extend(["--exclude", "/volumes/*/.quelea-fill.*", "--host", item, "--tag", &tags]);
+        // The pod has the machine's clock.
+        let now_ms = Some(clock::wall_ms())
+            .filter(|ms| ms.abs_diff(clock::system_ms()) > clock::TOLERANCE_MS);
+        let time = now_ms.and_then(|ms| pki::utc(ms / 1000)).map(|it| format!("--time={it}"));
+        args.extend(time.as_deref());
         args.extend(reads_all.then_some("--force"));
         args.extend(paths.iter().map(String::as_str));
         let output = new_file()?;

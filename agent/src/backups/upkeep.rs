@@ -16,6 +16,7 @@ pub(super) async fn run(
     restic: &Restic<'_>,
     settings: &BackupSettings,
     status: &mut BackupStatus,
+    may_delete: bool,
 ) -> Result<(), BackupError> {
     let work =
         settings.work.as_ref().filter(|(_, it)| *it > status.work && *it == settings.request);
@@ -41,7 +42,7 @@ pub(super) async fn run(
         }
         status.work = settings.request;
     }
-    if !status.damage.is_empty() {
+    if !status.damage.is_empty() || !may_delete {
         return Ok(());
     }
     let mut expired = Vec::new();

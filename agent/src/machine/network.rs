@@ -169,18 +169,23 @@ async fn is_reachable(shared: &ServerState, since: Instant) -> Result<bool, ApiE
             !shared.machine.run.join(OPERATOR_FILE).exists() || shared.machine.was_asked(since)
         );
     }
+    Ok(reaches_any(own, &peers).await)
+}
+
+/// Whether one of a few peers accepts a connection from this address.
+pub(crate) async fn reaches_any(own: IpAddr, peers: &[SocketAddr]) -> bool {
     let chosen = Vec::from_iter(peers.sample(&mut rand::rng(), PROBES_MAX).copied());
     for peer in chosen {
         if tokio::time::timeout(PROBE_TIMEOUT, connect(own, peer)).await.is_ok_and(|it| it.is_ok())
         {
-            return Ok(true);
+            return true;
         }
     }
-    Ok(false)
+    false
 }
 
 /// The node's address, and the API addresses of the other nodes or else of its seeds.
-fn peers(cluster: &Cluster) -> (IpAddr, Vec<SocketAddr>) {
+pub(crate) fn peers(cluster: &Cluster) -> (IpAddr, Vec<SocketAddr>) {
     let (config, name) = (&cluster.config, cluster.name());
     let others = cluster
         .gossip()

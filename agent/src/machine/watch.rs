@@ -89,6 +89,7 @@ impl MachineCheck {
         let changes = shared.machine.changed.count();
         if std::mem::replace(&mut watcher.changes, changes) != changes {
             (watcher.disks, watcher.install_error, watcher.server_error) = (None, None, None);
+            shared.core.read(|cluster: &Cluster| cluster.triggers.node_settings.fire()).await?;
         }
         let now = watcher.turn(shared).await?;
         let is_trial = now.0.is_on_trial || now.0.tries_network;

@@ -20,7 +20,6 @@ const TIMEOUT: Duration = Duration::from_millis(900);
 
 pub(super) struct Prober {
     core: Core,
-    tiebreakers: Vec<Tiebreaker>,
     /// Counts the scheduler's requests.
     requests: WakeUp,
 }
@@ -38,11 +37,7 @@ impl Task for Prober {
 impl Prober {
     pub(super) fn new(shared: &ServerState, cluster: &Cluster) -> Self {
         let requests = cluster.triggers.tiebreaker_probe.subscribe();
-        Self {
-            core: shared.core.clone(),
-            tiebreakers: cluster.config.tiebreakers.clone(),
-            requests,
-        }
+        Self { core: shared.core.clone(), requests }
     }
 
     async fn probe(&self) -> Result<Next, Error> {
@@ -50,7 +45,7 @@ impl Prober {
             return Ok(Next::Off);
         }
         let mut pings = JoinSet::new();
-        for tiebreaker in &self.tiebreakers {
+        for tiebreaker in &self.core.read(|it: &Cluster| it.config.tiebreakers.clone()).await? {
             let addresses = match tiebreaker {
                 Tiebreaker::Address(ip) => vec![*ip],
                 Tiebreaker::Gateway => default_gateways(

@@ -66,7 +66,14 @@ fn check(
         return Ok(());
     }
     let body = record.body.as_deref();
+    let is_unseen = |held: gossip::Record| held.body.is_some() && held.hash != record.prev;
     match (Key::parse(key), body) {
+        // A command changes some of its values, and must not drop those of another.
+        (Some(Key::NodeSettings(_)), _)
+            if !is_restored && cluster.signed_record(key).is_some_and(is_unseen) =>
+        {
+            Err(Error::StaleRevision { key: key.into() })
+        }
         (Some(Key::App(namespace, app)), Some(body)) => {
             let wiring::App { submission, spec, images: named, .. } =
                 wiring::read(namespace, app, body)?;
@@ -124,6 +131,14 @@ fn check(
             match super::backups::unsupported_nodes(cluster).filter(|_| is_on && !was_on) {
                 Some(nodes) => Err(Error::BackupsUnsupported { nodes }),
                 None => Ok(()),
+            }
+        }
+        // An older node might not replicate the record.
+        (Some(kind @ Key::NodeSettings(_)), Some(body)) => {
+            let feature = records::NodeSettings::FEATURE;
+            match cluster.nodes.iter().find(|(_, it)| !it.features.contains_key(feature)) {
+                Some((node, _)) => Err(Error::SettingsUnsupported { node: node.clone() }),
+                None => Ok(kind.check(body)?),
             }
         }
         (Some(Key::NodeKey(node)), None) if node == cluster.config.name => {

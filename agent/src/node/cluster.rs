@@ -72,6 +72,8 @@ pub(crate) struct Triggers {
     /// The scheduler wants the tiebreaker addresses pinged.
     pub(crate) tiebreaker_probe: Trigger,
     pub(crate) monitor_settings: Trigger,
+    /// Node settings, this node's labels or its `rack.toml` have changed.
+    pub(crate) node_settings: Trigger,
 }
 
 pub(crate) struct Cluster {
@@ -85,7 +87,7 @@ pub(crate) struct Cluster {
     pub(crate) apps: Apps,
     pub(crate) triggers: Triggers,
     driver: Driver,
-    keys: identity::rotation::Ring,
+    pub(crate) keys: identity::rotation::Ring,
     rng: StdRng,
     join: Join,
     /// This node's record as last published.
@@ -390,6 +392,9 @@ impl Cluster {
 
     pub(super) fn publish(&mut self, record: NodeRecord, out: &mut Outbox) {
         if self.published.as_ref() != Some(&record) {
+            if self.published_labels() != Some(&record.labels) {
+                self.triggers.node_settings.fire();
+            }
             self.published = Some(record.clone());
             self.step_sched(sched::Input::SelfRecord(record), out);
         }

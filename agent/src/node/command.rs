@@ -103,9 +103,27 @@ commands! { n:
     TiebreakerReplied {} -> () = n.cluster.step_sched(Input::TiebreakerReplied, &mut n.out);
     /// The CDI specs have changed.
     SetDevices { inventory: Inventory } -> () = n.pods.host.set_devices(inventory, &mut n.out);
-    /// Offers granted resources that have appeared.
-    SetGrants { granted: ::pods::grants::HostGrants } -> () =
-        n.pods.host.set_grants(granted, &mut n.out);
+    /// Applies node settings, with the granted resources that exist. Running pods keep theirs.
+    Configure { file: setup::config::NodeFile, granted: ::pods::grants::HostGrants } -> () = {
+        n.cluster.config.update(file);
+        n.services.ingress_changed();
+        n.pods.host.set_grants(&n.cluster.config, granted, &mut n.out);
+        n.pump();
+    };
+    /// Takes the result of a comparison of clocks.
+    ReportClock { skew: Option<Condition> } -> () = {
+        n.out.has_compared_clocks = true;
+        n.backups.changed.fire();
+        n.out.replace_conditions(&[ConditionReason::ClockSkew], Vec::from_iter(skew));
+        n.pump();
+    };
+    /// Gets a tool image, for a pod of that namespace or for the node. Returns its digest.
+    FetchTool { image: ImageRecord, namespace: Option<String> }
+        -> Result<(String, super::images::Arrival), Error>
+        = n.images.fetch_tool(&image, namespace.as_deref(), &n.cluster, &mut n.out);
+    /// Runs something on the worker thread.
+    CallWorker { call: ::pods::worker::Call } -> Result<(), Error>
+        = n.out.submit_job(::pods::worker::Job::Call(call));
     /// Starts using gossip keys that are already on disk.
     InstallKeys { ring: Ring } -> Result<KeyStatus, Error>
         = n.cluster.install_keys(ring, &mut n.out).inspect(|_| n.services.ingress_changed());

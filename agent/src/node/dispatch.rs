@@ -45,7 +45,12 @@ impl Node {
                 Effect::Devices(names) => cluster.step_sched(sched::Input::Devices(names), out),
                 Effect::LostSites(sites) => cluster.step_sched(sched::Input::LostSites(sites), out),
                 Effect::Write { key, body } => cluster.write(&key, body, out),
-                Effect::Pod(input) => pods.step(input, out),
+                Effect::Pod(input) => {
+                    if let ::pods::Input::Fetched { digest, result } = &input {
+                        images.notify_waiters(digest, result, cluster);
+                    }
+                    pods.step(input, out);
+                }
                 Effect::Note { claim, topic, note } => {
                     pods.note(&claim, topic, note.map(|n| *n), out)
                 }
@@ -64,6 +69,10 @@ impl Node {
     /// Collects a new pod's secrets, address, volumes and images. A failure is retried.
     fn start_pod(&mut self, claim: sched::Claim) -> Result<(), Error> {
         let Self { cluster, network, pods, images, volumes, out, .. } = self;
+        let own_key = cluster.signed_record(&Key::NodeKey(cluster.name()).to_string());
+        if own_key.is_some_and(|record| record.is_tombstone()) {
+            return Err(Error::NodeRemoved);
+        }
         let sources = super::pods::Sources {
             values: values::resolve(&claim.spec, cluster)?,
             network_volumes: cluster.network_volumes_of(&claim.spec, claim.record.slot)?,
@@ -133,6 +142,7 @@ impl Node {
         sites.record_changed(key.as_ref(), cluster);
         self.backups.record_changed(key.as_ref());
         match key {
+            Some(Key::NodeSettings(_)) => cluster.triggers.node_settings.fire(),
             Some(Key::Monitor) => cluster.triggers.monitor_settings.fire(),
             Some(Key::ImageName(reference)) => images.name_changed(reference, body, cluster, out),
             Some(Key::Sealed(namespace, name) | Key::Config(namespace, name)) => {
@@ -142,6 +152,10 @@ impl Node {
             Some(Key::NodeKey(_)) if body.is_some() => network.peers_changed(),
             Some(Key::NodeKey(name)) => {
                 out.event(format!("node/{name}"), Event::NodeEvicted { node: name.into() });
+                // The others have replaced its pods, also those that must run only once.
+                if name == cluster.name() {
+                    out.push(Effect::FailPods(Error::NodeRemoved.to_string()));
+                }
             }
             Some(Key::Node(name)) => {
                 let change = cluster.node_changed(name, body, out);
@@ -213,6 +227,9 @@ impl Shell for Node {
                 network.member_changed(member, cluster);
                 pods.peers_changed();
                 services.member_changed(member, cluster);
+            }
+            gossip::Event::Forgotten { name } => {
+                super::volumes::inherit_bindings(name, cluster, out)
             }
             gossip::Event::NameConflict { addr } => machine.name_conflict(*addr, cluster, out),
             gossip::Event::DeclaredDead => machine.report_absence("declared dead", out),

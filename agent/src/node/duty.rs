@@ -3,7 +3,7 @@
 use events::ConditionReason;
 use tasks::duty::{Candidate, Duty, FEATURE};
 
-use super::{Cluster, metrics};
+use super::{Cluster, Outbox, metrics};
 
 /// Whether a node's build stands in for no other node, or its record is still unknown.
 pub(crate) fn is_legacy(cluster: &Cluster, node: &str) -> bool {
@@ -25,6 +25,12 @@ pub(crate) fn conditions<'a>(
 
 pub(crate) fn in_maintenance(cluster: &Cluster, node: &str) -> bool {
     cluster.nodes.get(node).is_some_and(|record| record.in_maintenance())
+}
+
+/// Whether ages can be trusted enough to delete by them.
+pub(crate) fn do_clocks_agree(cluster: &Cluster, out: &Outbox) -> bool {
+    let has_skew = |node| !conditions(cluster, node, &[ConditionReason::ClockSkew]).is_empty();
+    out.has_compared_clocks && !candidates(cluster).any(|it| has_skew(it.name))
 }
 
 /// The live nodes. They all have the same order, so their names rank them.

@@ -71,6 +71,13 @@ pub(crate) enum Error {
     )]
     BackupsUnsupported { nodes: String },
     #[error(
+        "the older build on {node} takes no node settings: run `quelea node upgrade --all` first, \
+         or `quelea node forget` nodes that are gone"
+    )]
+    SettingsUnsupported { node: String },
+    #[error("image {reference} is not built for this node's architecture, {}", abi::Arch::HOST)]
+    OtherPlatform { reference: String },
+    #[error(
         "app {app} needs {needs}, and {nodes} runs an older one: run `quelea node upgrade --all` \
          first, or `quelea node forget` nodes that are gone"
     )]
@@ -152,6 +159,8 @@ pub(crate) enum Error {
     NoApiAddress { node: String },
     #[error("node {node} cannot evict itself: send the request to another node with --node")]
     SelfEviction { node: String },
+    #[error("this node was removed from the flock, so it runs no pods; see docs/repairs.md")]
+    NodeRemoved,
     #[error("node {node} cannot rotate its gossip key: {error}")]
     KeyStep { node: String, error: identity::rotation::StepError },
     #[error("node {node} cannot use the new gossip keys: {error}")]
@@ -214,7 +223,7 @@ pub(crate) enum Error {
     PodNotFound { namespace: String, pod: String, node: String },
     #[error("pod {pod} (id {claim}) does not run on {node}; see `quelea ps`")]
     PodIdNotFound { pod: String, claim: String, node: String },
-    #[error("{pod} is not running yet; see `quelea ps`")]
+    #[error("{pod} is not running now; see `quelea ps`")]
     PodNotRunning { pod: String },
     #[error("{node} has no movable pod with the id {claim}; run `quelea flock rebalance` again")]
     PodNotMovable { node: String, claim: String },
@@ -249,7 +258,7 @@ pub(crate) enum Error {
     // Volumes.
     #[error(transparent)]
     Volume(Box<SlotError>),
-    #[error("{node} does not grant {needed}: {}", .needed.fix())]
+    #[error("{node} does not grant {needed}: {}", .needed.fix(None))]
     NotGranted { node: String, needed: sched::spec::Demand },
     #[error("no container of {owner} mounts the volume {volume}")]
     VolumeNotMounted { owner: Owner, volume: String },
@@ -351,6 +360,7 @@ impl Error {
             | ImageInUse { .. }
             | NodeNotLive { .. }
             | SelfEviction { .. }
+            | NodeRemoved
             | KeyStep { .. }
             | InviteExpired { .. }
             | InviteUsed { .. }
@@ -385,7 +395,10 @@ impl Error {
             },
             StaleRevision { .. } | StaleVolume { .. } => ErrorCode::StaleRevision,
             ServiceAddressTaken { .. } => ErrorCode::AddressInUse,
-            BackupsUnsupported { .. } | KeysUnsupported { .. } => ErrorCode::UpgradeRequired,
+            BackupsUnsupported { .. }
+            | SettingsUnsupported { .. }
+            | OtherPlatform { .. }
+            | KeysUnsupported { .. } => ErrorCode::UpgradeRequired,
             ChunksUnsupported { .. } | HostsUnsupported { .. } | VolumesUnsupported { .. } => {
                 ErrorCode::UpgradeRequired
             }

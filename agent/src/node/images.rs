@@ -19,12 +19,16 @@ use imagefs::{ImageRecord, Store};
 use pods::plan::Plan;
 use pods::{Failure, Input};
 use sched::NodeRecord;
+use tokio::sync::oneshot;
 use wiring::images::Flock;
 
 use self::known::KnownImages;
 use super::cluster::{AppChange, AppRecord};
 use super::outbox::Effect;
 use super::{Cluster, Error, Outbox};
+
+/// Fires when an image is on this node, or cannot be fetched.
+pub(crate) type Arrival = oneshot::Receiver<Result<(), Failure>>;
 
 pub(crate) struct Images {
     store: Arc<Store>,
@@ -33,6 +37,8 @@ pub(crate) struct Images {
     /// Decides which images this node keeps.
     index: wiring::images::Images,
     collector: gc::Collector,
+    /// The debug sessions that wait for an image, with its digest.
+    waiters: Vec<(String, oneshot::Sender<Result<(), Failure>>)>,
 }
 
 impl Images {
@@ -43,6 +49,7 @@ impl Images {
             records: KnownImages::default(),
             index: Default::default(),
             collector: gc::Collector::default(),
+            waiters: Vec::new(),
         }
     }
 
@@ -198,6 +205,45 @@ impl Images {
             }
         };
         out.push(Effect::Pod(Input::Fetched { digest, result: Err(Failure::retryable(error)) }));
+    }
+
+    /// Fetches an image that no spec needs, under the rules for the apps of `namespace`.
+    pub(super) fn fetch_tool(
+        &mut self,
+        image: &ImageRecord,
+        namespace: Option<&str>,
+        cluster: &Cluster,
+        out: &mut Outbox,
+    ) -> Result<(String, Arrival), Error> {
+        let other = || Error::OtherPlatform { reference: image.reference.clone() };
+        let image = image.for_machine(&Platform::here()).ok_or_else(other)?;
+        let (digest, (sender, arrival)) = (image.manifest_digest.to_string(), oneshot::channel());
+        if let Some(denial) = namespace.and_then(|it| self.denial(it, &digest, cluster)) {
+            return Err(denial);
+        }
+        if self.is_present(&digest) {
+            super::reply(sender, Ok(()));
+            return Ok((digest, arrival));
+        }
+        // Nobody has signed this record, so it replaces none.
+        if !self.records.contains(&digest) {
+            self.records.insert(image.clone());
+        }
+        self.waiters.push((digest.clone(), sender));
+        self.fetch(digest.clone(), cluster, out);
+        Ok((digest, arrival))
+    }
+
+    pub(super) fn notify_waiters(
+        &mut self,
+        digest: &str,
+        result: &Result<(), Failure>,
+        cluster: &Cluster,
+    ) {
+        while let Some(at) = self.waiters.iter().position(|(own, _)| own == digest) {
+            super::reply(self.waiters.swap_remove(at).1, result.clone());
+            self.forget_if_unused(digest, cluster);
+        }
     }
 
     pub(super) fn fetched(&mut self, fetched: FetchResult, cluster: &Cluster, out: &mut Outbox) {

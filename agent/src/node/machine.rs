@@ -182,6 +182,11 @@ impl Machine {
         self.kernel_confirmed
     }
 
+    /// `node.toml` as written.
+    pub(crate) fn file(&self) -> &NodeFile {
+        &self.file
+    }
+
     pub(crate) fn config_path(&self) -> &std::path::Path {
         &self.file_path
     }

@@ -38,6 +38,7 @@ mod pages;
 mod pods;
 pub(crate) mod replicas;
 mod services;
+pub(crate) mod settings;
 mod sites;
 pub(crate) mod tenancy;
 #[cfg(test)]
@@ -201,7 +202,11 @@ impl Node {
         cluster.register(&registry, GOSSIP)?;
         let grants = (granted.grants, granted.namespaces, granted.features);
         let replicas = Replicas::new(resources.cgroup.is_some());
-        let host = PodHost::new(&cluster.config, resources.cgroup, grants, resources.layering);
+        let mut host = PodHost::new(&cluster.config, resources.cgroup, grants, resources.layering);
+        if settings::restore(&mut cluster, &machine) {
+            let granted = ::pods::grants::HostGrants::open(&cluster.config.grants, None);
+            host.set_grants(&cluster.config, granted, &mut out);
+        }
         let mut node = Self {
             network: Network::open(&cluster, maintenance)?,
             pods: LocalPods::new(&cluster, registry, host),

@@ -83,6 +83,8 @@ pub(crate) struct Outbox {
     events: Events,
     /// The current conditions with their messages.
     conditions: BTreeSet<(ConditionReason, String)>,
+    /// Until then, the lack of the condition `ClockSkew` means nothing.
+    pub(crate) has_compared_clocks: bool,
     record_stale: bool,
     longest_turn_us: u64,
 }
@@ -104,6 +106,7 @@ impl Outbox {
             events: Events::after(journal.clone()),
             journal,
             conditions: conditions.map(|one| (one.reason(), one.to_string())).collect(),
+            has_compared_clocks: false,
             record_stale: false,
             longest_turn_us: 0,
         }

@@ -20,6 +20,7 @@ use storage::volumes::mark::Mark;
 use storage::volumes::slots::{self, Action, Due, Files, Moves, Order, SlotError, Slots, View};
 use storage::volumes::{self, Owner};
 
+pub(super) use self::bindings::inherit_bindings;
 pub(crate) use self::bindings::lost_volumes;
 pub(super) use self::copies::hook_request;
 pub(crate) use self::copies::{CopyTarget, Writers};

@@ -83,7 +83,7 @@ impl FakeMachine {
             Job::CheckStorage { claim, .. } => {
                 Some(JobResult::StorageChecked { claim, problem: None, is_final: true })
             }
-            Job::Resume(_) => unreachable!("only the real worker resumes its jobs"),
+            Job::Resume(_) | Job::Call(_) => unreachable!("only the real worker takes these"),
             Job::WriteValues { claim, values, .. } => {
                 let given = values.iter().map(|v| (v.container.clone(), v.given.name.clone()));
                 self.given.extend(given.map(|(container, name)| (claim.clone(), container, name)));

@@ -264,7 +264,8 @@ impl Rig {
             name: config.name.as_str().into(),
             journal,
         };
-        let node = Node::open(config, resources).unwrap();
+        let mut node = Node::open(config, resources).unwrap();
+        crate::node::command::ReportClock { skew: None }.run(&mut node);
         let operator = OperatorKey::open(&dir.join("flock")).unwrap();
         Self {
             node,

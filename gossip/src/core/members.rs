@@ -7,7 +7,8 @@ use crate::api::{Event, Output};
 use crate::config::UNICAST_MAX_BYTES;
 use crate::error::Error;
 use crate::member::{Nid, State};
-use crate::message::Message;
+use crate::message::{Message, RecordView, put_record, tag};
+use crate::outbox::{Dest, ROOM_BYTES};
 use crate::wire::Reader;
 
 impl Gossip {
@@ -67,6 +68,36 @@ impl Gossip {
         let records = step.out.split_off(before.min(step.out.len()));
         self.with_swim(step, |swim, ctx| names.iter().for_each(|name| swim.rekeyed(name, ctx)));
         step.out.extend(records);
+    }
+
+    /// Sends this node's key record to a peer that knows the name with another key.
+    pub(super) fn send_own_key(&mut self, dest: Dest) {
+        let Some(record) = self.swim.key_to_send().and_then(|key| self.get(&key)) else { return };
+        let mut encoded = Vec::new();
+        put_record(&mut encoded, &record);
+        if encoded.len() + 3 <= ROOM_BYTES {
+            self.net.push(dest, tag::MAP_RECORD, |out| out.extend_from_slice(&encoded));
+        }
+    }
+
+    /// Takes only the sender's key record from a frame that is otherwise dropped. If the CA has
+    /// replaced the key, that removes the old member, and the sender can join.
+    pub(super) fn take_new_key(
+        &mut self,
+        nid: Nid,
+        dest: Dest,
+        mut reader: Reader<'_>,
+        step: &mut Step<'_>,
+    ) {
+        while let Some(message) = Message::next(&mut reader) {
+            if let Message::MapRecord(bytes) = message
+                && let Some(record) = RecordView::read(&mut Reader::new(bytes))
+                && self.swim.key_of(nid).is_some_and(|key| key == record.key)
+                && self.version(record.key).is_some_and(|old| old.rev < record.rev)
+            {
+                return self.with_map(step, |map, ctx| map.on_record(dest, &record, ctx));
+            }
+        }
     }
 
     /// Handles a frame whose counter was already seen: a replay, or a counter that another holder

@@ -86,6 +86,10 @@ impl Trust for Signer {
         Some(self.keys().contains_key(member))
     }
 
+    fn member_key(&self, member: &str) -> Option<String> {
+        Some(format!("{PREFIX}{member}"))
+    }
+
     fn signer_key(&self, record: &Record) -> Option<String> {
         (!record.key.starts_with(PREFIX)).then(|| format!("{PREFIX}{}", record.writer))
     }

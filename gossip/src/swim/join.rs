@@ -31,6 +31,8 @@ pub(crate) struct Join {
     pub(super) seeds: Vec<SocketAddr>,
     pub(super) joined: bool,
     tries: u32,
+    /// The sender of the current frame should get this node's key record.
+    needs_key_sent: bool,
     hello_windows: BTreeMap<u64, ReplayWindow>,
     answer_second: u64,
     answers: u64,
@@ -87,6 +89,16 @@ impl Swim {
                 self.send_hello(*seed, ctx);
             }
         }
+    }
+
+    /// The key of this node's key record, once after a peer has shown that it may lack it.
+    pub(crate) fn key_to_send(&mut self) -> Option<String> {
+        std::mem::take(&mut self.join.needs_key_sent).then(|| self.key_of(self.table.my_nid()))?
+    }
+
+    /// The key of a member's key record.
+    pub(crate) fn key_of(&self, nid: Nid) -> Option<String> {
+        self.trust.member_key(&self.table.get(nid)?.member.name)
     }
 
     /// Handles a frame from a non-member. If the frame already described its sender (`introduced`),
@@ -283,6 +295,9 @@ impl Swim {
             });
             // Otherwise any node could lock us out with a generation that cannot be exceeded.
             if !signed {
+                // The peer may know an earlier key of this name.
+                self.join.needs_key_sent = true;
+                self.join.add(&[dest.addr]);
                 return;
             }
         }

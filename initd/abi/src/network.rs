@@ -22,7 +22,7 @@ pub const ERROR_FILE: &str = "network.error";
 /// In `/run/quelea`: `PORT`, `SWITCH` and `SWITCH'S PORT`, separated by tabs, for each port.
 pub const LLDP_FILE: &str = "lldp";
 /// Settings that are not confirmed after this time are reverted.
-pub const TRIAL_S: u64 = 45;
+pub const TRIAL_S: u64 = 60;
 
 /// An address with a prefix length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -35,7 +35,7 @@ pub(crate) fn entry(slot: Slot) -> String {
 
 impl BootFiles {
     /// The files of `EFI/BOOT`.
-    fn loader(&self) -> io::Result<Vec<(&'static str, &Content)>> {
+    pub fn loader(&self) -> io::Result<Vec<(&'static str, &Content)>> {
         let EfiNames { on_disk, grub_on_disk, systemd_boot, shim, grub, .. } = self.efi();
         let names: &[(&str, &str)] = match self.is_signed() {
             true => &[(on_disk, systemd_boot)],
@@ -45,11 +45,6 @@ impl BootFiles {
             Ok((*to, self.get(from).ok_or_else(|| invalid(format!("the boot files lack {from}")))?))
         };
         names.iter().map(file).collect()
-    }
-
-    /// Fails unless a disk could boot these files.
-    pub fn check_bootable(&self) -> io::Result<()> {
-        self.loader().map(drop)
     }
 }
 

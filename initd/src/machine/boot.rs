@@ -106,7 +106,7 @@ impl Boot {
                 self.watchdog = Watchdog::open(self.cmdline.watchdog);
                 self.watchdog.tend(monotonic_ms(), true);
                 if self.cmdline.slot.is_some() {
-                    self.await_disk();
+                    self.await_installation();
                     self.begin_network();
                 }
                 if failed > 0 {
@@ -191,6 +191,24 @@ impl Boot {
                 self.outcome = Some(disk::handle_report(line.as_deref()));
             }
             Some(Err(why)) => self.outcome = Some(Outcome::Fault(why.to_string())),
+        }
+    }
+
+    /// Without its disk, an installed machine has no keys, and anybody could adopt it.
+    fn await_installation(&mut self) {
+        loop {
+            self.await_disk();
+            let is_fault = matches!(self.outcome, Some(Outcome::Fault(_)));
+            if !is_fault || Path::new(NODE_CONFIG).exists() {
+                return;
+            }
+            if self.cmdline.trial_s.is_some() {
+                log!("state: this kernel does not find the installed disk; going back");
+                super::power::halt(super::Power::Reboot);
+            }
+            log!("state: still waiting for the disk that this machine is installed on");
+            std::thread::sleep(PET_SLICE);
+            self.begin_disk();
         }
     }
 

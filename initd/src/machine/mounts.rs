@@ -72,6 +72,8 @@ const SYSCTLS: &[(&str, &str)] = &[
     ("kernel/pid_max", "4194304"),
     // An oops in a driver leaves a half-dead node, and the cluster copes better with a dead one.
     ("kernel/panic_on_oops", "1"),
+    // Elasticsearch needs more than the kernel's default. Distributions use this value.
+    ("vm/max_map_count", "1048576"),
     ("fs/inotify/max_user_instances", "1024"),
     ("fs/protected_hardlinks", "1"),
     ("fs/protected_symlinks", "1"),

@@ -68,8 +68,10 @@ const IPV6_ONLY_WAIT_US: u64 = 5_000_000;
 const TIME_WAIT_US: u64 = 1_500_000;
 /// If there is no network device after this time, that is logged.
 const DEVICELESS_US: u64 = 2_000_000;
-/// How long the other ports wait for the boot port to get its lease.
+/// How long the other ports wait for the boot port to get a carrier.
 const BOOT_PORT_WAIT_US: u64 = 20_000_000;
+/// And then its lease. Classic spanning tree blocks a port for up to 50 s.
+const SPANNING_TREE_WAIT_US: u64 = 60_000_000;
 /// The metric of the routes of a lease under network settings, where static routes come first. The
 /// flock's network comes last.
 const LEASE_METRIC: u32 = 100;
@@ -248,12 +250,14 @@ impl Netd {
         for (_, mut nic) in self.nics.extract_if(.., |n, _| ports.iter().all(|it| it.index != *n)) {
             nic.lose("was unplugged");
         }
-        let is_late = now >= self.configuration.since_us + BOOT_PORT_WAIT_US;
+        let boot_port = settings::boot_port();
+        let has_carrier = ports.iter().any(|it| it.carrier && Some(it.mac) == boot_port);
+        let wait_us = if has_carrier { SPANNING_TREE_WAIT_US } else { BOOT_PORT_WAIT_US };
+        let is_late = now >= self.configuration.since_us + wait_us;
         let is_open = is_late
             || self.cmdline.device.is_some()
             || self.nics.values().any(|it| it.lease.is_some());
-        let first =
-            settings::boot_port().filter(|mac| !is_open && ports.iter().any(|it| it.mac == *mac));
+        let first = boot_port.filter(|mac| !is_open && ports.iter().any(|it| it.mac == *mac));
         for link in ports.iter().filter(|it| it.carrier && first.is_none_or(|mac| it.mac == mac)) {
             if !link.is(self.cmdline.device.as_ref()) || self.nics.contains_key(&link.index) {
                 continue;

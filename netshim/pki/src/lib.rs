@@ -59,6 +59,14 @@ pub fn rfc3339(text: &str) -> Option<u64> {
     OffsetDateTime::parse(text, &Rfc3339).ok()?.unix_timestamp().try_into().ok()
 }
 
+/// Unix seconds as `2026-12-31 23:59:00`; `None` after the year 9999.
+#[must_use]
+pub fn utc(unix_s: u64) -> Option<String> {
+    let time = OffsetDateTime::from_unix_timestamp(unix_s.try_into().ok()?).ok()?;
+    let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.to_hms());
+    Some(format!("{year}-{:02}-{day:02} {hour:02}:{minute:02}:{second:02}", u8::from(month)))
+}
+
 /// A distinguished name that consists of a common name.
 fn common_name(name: &str) -> rcgen::DistinguishedName {
     let mut whole = rcgen::DistinguishedName::new();

@@ -13,6 +13,7 @@ mod limits;
 mod netboot;
 mod network;
 mod network_volumes;
+mod no_shell;
 mod operator;
 mod power;
 mod rack;
@@ -326,6 +327,30 @@ pub const ALL: &[Scenario] = &[
         about: "the longest pause of an app whose volume has a million files, or 10 GB",
         smoke: false,
         run: network_volumes::backup::large::run,
+    },
+    Scenario {
+        name: "wrong_clock_destroys_nothing",
+        about: "a clock ten years ahead, ten behind, and corrected: alert, data, cron, backups, HTTPS",
+        smoke: false,
+        run: network_volumes::backup::clock::run,
+    },
+    Scenario {
+        name: "node_without_a_shell",
+        about: "a netbooted node gets a device and a proxy by command, keeps them, and runs tcpdump",
+        smoke: false,
+        run: no_shell::run,
+    },
+    Scenario {
+        name: "install_is_kept_up",
+        about: "an installed mirror: scrub, trim, and lost boot entries",
+        smoke: false,
+        run: installed::disks::upkeep,
+    },
+    Scenario {
+        name: "install_waits_for_its_disk",
+        about: "an installed machine does not start without its disk",
+        smoke: false,
+        run: installed::disks::late,
     },
     Scenario {
         name: "kernel_snapshots",

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::api::MemberState;
 use crate::app::{App, CoordinatorState};
 use crate::hash;
-use crate::record::{ClaimRecord, ClaimState, STAYS_MS};
+use crate::record::{ClaimRecord, ClaimState};
 use crate::turn::Turn;
 use crate::view::{Amounts, AppKey, View};
 
@@ -99,9 +99,9 @@ pub(crate) fn gather(
             if let Some(n) = node.filter(|n| n.state == Some(MemberState::Dead)) {
                 slot.wait_until = slot.wait_until.max(n.died_us + replace_us);
             }
-            if let Some(n) = node.filter(|n| n.stays()) {
+            if let Some(until_us) = node.and_then(|n| n.stays_until_us()) {
                 // Its agent starts anew and its pods run on.
-                slot.wait_until = slot.wait_until.max(n.died_us + STAYS_MS * 1000);
+                slot.wait_until = slot.wait_until.max(until_us);
             }
         } else if r.state == ClaimState::Failed {
             slot.failed.push((id.to_owned(), r.node.clone(), r.reason.clone()));

@@ -138,9 +138,11 @@ impl Demand {
         }
     }
 
-    /// What an operator can do about it.
+    /// What an operator can do about it. A grant is for `namespace`, or for all.
     #[must_use]
-    pub fn fix(&self) -> String {
+    pub fn fix(&self, namespace: Option<&str>) -> String {
+        let scope = namespace.map(|name| format!("namespace.{name}.")).unwrap_or_default();
+        let grant = |key: &str, values: &[&str]| node_set(&format!("grants.{scope}{key}"), values);
         match self {
             Self::Controller(name) => {
                 format!(
@@ -155,47 +157,41 @@ impl Demand {
             Self::Cpus(_) => "set `cpuset` to CPUs that the nodes have".to_owned(),
             Self::Hugepages { page, .. } => {
                 format!(
-                    "reserve {page} huge pages on a node (vm.nr_hugepages or the kernel command \
-                     line), then restart its agent"
+                    "reserve {page} huge pages on a node, with the kernel command line or \
+                     `quelea node set NODE sysctl.vm.nr_hugepages=COUNT`"
                 )
             }
             Self::Device(name) => {
                 // The Compose converter names /dev/net/tun `net-tun`.
                 let path = if name == "tun" { "net/tun".into() } else { name.replace('-', "/") };
-                let line = format!("[grants] devices = {{ {name} = [\"/dev/{path}\"] }}");
-                format!("check the device's path on a node, {}", in_node_toml(&line))
+                let command = grant(&format!("devices.{name}="), &[&format!("/dev/{path}")]);
+                format!("check the device's path on a node, and run {command}")
             }
             Self::Interface(name) => {
-                let line = format!("[grants] interfaces = {{ {name:?} = \"eth0\" }}");
-                format!("look up the interface's name on a node, {}", in_node_toml(&line))
+                let command = grant(&format!("interfaces.{name}="), &["eth0"]);
+                format!("look up the interface's name on a node, and run {command}")
             }
             Self::HostTool(path) => {
-                let line =
-                    format!(r#"[grants] host_tools = [{path:?}, "/lib", "/lib64", "/usr/lib"]"#);
-                format!(
-                    "to let pods use the host program and its libraries, {}",
-                    in_node_toml(&line)
-                )
+                let command = grant("host_tools+=", &[path, "/lib", "/lib64", "/usr/lib"]);
+                format!("to let pods use the host program and its libraries, run {command}")
             }
             Self::Seccomp(name) => {
-                let line =
-                    format!("[grants] seccomp = {{ {name} = \"/etc/quelea/seccomp/{name}\" }}");
-                format!("copy the seccomp filter to a node, {}", in_node_toml(&line))
+                let path = format!("/etc/quelea/seccomp/{name}");
+                let command = grant(&format!("seccomp.{name}="), &[&path]);
+                format!("copy the seccomp filter to a node, and run {command}")
             }
             Self::HostPath(path) => {
-                let grant = in_node_toml(&format!("[grants] host_paths = [{path:?}]"));
+                let command = grant("host_paths+=", &[path]);
                 match path.starts_with("/dev/") {
-                    true => format!(
-                        "for a directory of devices, use `devices` instead; otherwise {grant}"
-                    ),
-                    false => format!(
-                        "grant it to one namespace (docs/namespaces.md), or for all, {grant}"
-                    ),
+                    true => {
+                        format!("for a directory of devices, use `devices`; else run {command}")
+                    }
+                    false => format!("grant it with {command}"),
                 }
             }
             Self::DiskClass(class) => {
-                let line = format!("[capacity] disk_class = \"{class}\"");
-                format!("remove `class` from the volume, or {}", in_node_toml(&line))
+                let command = node_set("capacity.disk_class=", &[class]);
+                format!("remove `class` from the volume, or run {command}")
             }
             Self::Rlimit(name) => {
                 format!(
@@ -207,10 +203,21 @@ impl Demand {
     }
 }
 
-/// The advice to change node.toml. `setting` is a heading and a key, and ends the text so that it
-/// can be copied.
-fn in_node_toml(setting: &str) -> String {
-    format!("add these two lines to the node's node.toml and restart its agent: {setting}")
+/// The command that changes a node setting, in backticks. `key` includes `=` or `+=`. A tenant
+/// chooses the values, so they must not break out of the administrator's shell word.
+#[must_use]
+pub fn node_set(key: &str, values: &[&str]) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
+    let escape = |c| if is_plain(c) { c.to_string() } else { format!("\\U{:08x}", u32::from(c)) };
+    let key = key.replace(|c| !is_plain(c) && !"+=".contains(c), "-");
+    let change = match values.iter().all(|value| value.chars().all(is_plain)) {
+        true => key + &values.join(","),
+        false => {
+            let items = values.iter().map(|it| String::from_iter(it.chars().map(escape)));
+            format!("'{key}[\"{}\"]'", Vec::from_iter(items).join("\",\""))
+        }
+    };
+    format!("`quelea node set NODE {change}`")
 }
 
 impl fmt::Display for Demand {

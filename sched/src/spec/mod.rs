@@ -45,7 +45,7 @@ pub use container::{
 pub use containers::Containers;
 pub use demand::{
     Demand, Features, PODS_LEVEL, REPLICATION_LEVEL, SCHEDULING_LEVEL, VOLUMES_LEVEL,
-    built_in_features, scoped_feature,
+    built_in_features, node_set, scoped_feature,
 };
 pub use diag::Diagnostic;
 pub use expr::Expr;

@@ -7,7 +7,6 @@
 use std::cmp::Reverse;
 
 use super::Owner;
-use crate::record::STAYS_MS;
 use crate::spec::NetworkAccess;
 use crate::view::View;
 
@@ -15,7 +14,7 @@ impl View {
     /// Whether another node may take a volume from this one.
     fn can_be_fenced(&self, name: &str, access: NetworkAccess) -> bool {
         let Some(node) = self.nodes.get(name) else { return false };
-        let restarts = node.stays() && self.now_us < node.died_us + STAYS_MS * 1000;
+        let restarts = node.stays_until_us().is_some_and(|until_us| self.now_us < until_us);
         access != NetworkAccess::SingleNode && !node.live() && !restarts
     }
 

@@ -21,6 +21,9 @@ tagged! {
         1 => epoch: u64,
         /// Each volume that was on the disk under that epoch.
         2 => volumes: BTreeSet<String>,
+        /// If not empty, the node that had them. Its own record became void with its key, and the
+        /// writer stands in until it has a new one.
+        3 => of_node: String,
     }
 }
 
@@ -77,7 +80,10 @@ impl View {
         let all = self.volumes.bindings.range((owner.clone(), String::new())..);
         all.take_while(|((own, _), _)| own == owner)
             .filter(|(_, binding)| binding.epoch >= signed)
-            .map(|((_, node), it)| (node.as_str(), it.epoch.min(signed.saturating_add(AHEAD_MAX))))
+            .map(|((_, writer), it)| {
+                let node = if it.of_node.is_empty() { writer } else { &it.of_node };
+                (node.as_str(), it.epoch.min(signed.saturating_add(AHEAD_MAX)))
+            })
             .collect()
     }
 
@@ -87,8 +93,8 @@ impl View {
             record.and_then(|it| it.files(owner.hash())).is_none_or(|files| files.epoch < *epoch)
                 && self.files(owner, signed).all(|(_, it)| it.epoch <= *epoch)
         };
-        let lost = self.bound(owner, signed).into_iter().filter(is_lost);
-        lost.map(|(node, _)| Loss { owner: owner.clone(), node: node.into() }).collect()
+        let lost = BTreeSet::from_iter(self.bound(owner, signed).into_iter().filter(is_lost));
+        lost.into_iter().map(|(node, _)| Loss { owner: owner.clone(), node: node.into() }).collect()
     }
 }
 
@@ -101,7 +107,16 @@ impl Sched {
 
     #[must_use]
     pub fn binding(&self, owner: &Owner, node: &str) -> Option<&Binding> {
-        self.view.volumes.bindings.get(&(owner.clone(), node.to_owned()))
+        self.view
+            .volumes
+            .bindings
+            .get(&(owner.clone(), node.to_owned()))
+            .filter(|it| it.of_node.is_empty())
+    }
+
+    /// Every binding, with its writer.
+    pub fn bindings(&self) -> impl Iterator<Item = (&Owner, &str, &Binding)> {
+        self.view.volumes.bindings.iter().map(|((owner, writer), it)| (owner, writer.as_str(), it))
     }
 
     /// The replicas with a binding on any node.

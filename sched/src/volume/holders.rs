@@ -18,6 +18,9 @@ pub(super) const AHEAD_MAX: u64 = 1 << 20;
 /// An operator's choice raises a named volume's epoch by this much. A move adds one, so a copy that
 /// moved behind a partition meanwhile still has a lower epoch.
 pub const CHOICE_STEP: u64 = 1000;
+/// The same for local volumes. Their choice is deleted with the app, so the sum of all steps must
+/// stay below [`AHEAD_MAX`].
+const LOCAL_CHOICE_STEP: u64 = 10;
 
 /// Where an app finds a named volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -153,7 +156,7 @@ impl Sched {
         let handed = |(_, files): (&str, Files)| files.epoch.saturating_add(files.old_copy.into());
         let newest = self.holders(owner).map(handed).max().unwrap_or(0);
         if !owner.is_named() {
-            return newest.max(self.newest_files(owner)).saturating_add(1);
+            return newest.max(self.newest_files(owner)).saturating_add(LOCAL_CHOICE_STEP);
         }
         let signed = self.signed_epoch(owner);
         let intents = self.view.intents(owner).map(|(_, intent)| intent.epoch);

@@ -22,7 +22,10 @@ impl Sched {
         let features = &self.record_of(coordinator)?.features;
         let lacks = |demand: &Demand| matches!(demand, Demand::Volumes(_)) && !demand.met(features);
         let demand = spec.demands().into_iter().find(lacks)?;
-        Some(format!("node {coordinator} schedules this app, but lacks {demand}; {}", demand.fix()))
+        Some(format!(
+            "node {coordinator} schedules this app, but lacks {demand}; {}",
+            demand.fix(None)
+        ))
     }
 
     /// The lost volumes of replicas that are stopped or scaled away, for which no slot waits yet.
@@ -176,7 +179,7 @@ impl Sched {
         }
         if newest < signed {
             return format!(
-                "an operator chose the volume on {signed_node}, but that node has not reported it \
+                "the current volume is on {signed_node}, which was removed or has not reported it \
                  yet; `quelea backup restore {owner} --list` shows its backups and copies, and \
                  `quelea volume abandon {owner}` starts the pod with an empty volume"
             );

@@ -349,7 +349,7 @@ fn demands_are_listed_and_checked_against_features() {
     let (_, demand) = spec.lacking(&features).unwrap();
     assert_eq!((demand.to_string(), demand), ("CPU number 8".into(), Demand::Cpus(9)));
     features.remove("device.kvm");
-    assert!(spec.lacking(&features).is_some_and(|(_, d)| !d.fix().is_empty()));
+    assert!(spec.lacking(&features).is_some_and(|(_, d)| !d.fix(None).is_empty()));
     let plain = Spec::parse(&with(""), "a").unwrap();
     assert_eq!(plain.lacking(&BTreeMap::new()), None, "an old node takes an old spec");
 }

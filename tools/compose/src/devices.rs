@@ -39,10 +39,8 @@ pub(crate) fn translate(
         let path = text.split(':').next().unwrap_or_default();
         note_options(requests.notes, service, item, &text);
         let grant = name(path.trim_start_matches("/dev/"));
-        let text = format!(
-            "nodes must grant this device in node.toml: [grants] devices = {{ {grant} = \
-             [\"{path}\"] }}"
-        );
+        let command = sched::spec::node_set(&format!("grants.devices.{grant}="), &[path]);
+        let text = format!("nodes must grant this device: {command}");
         requests.notes.add(Weight::Lacking, &format!("devices: {path}"), service, &item.at, text);
         container.table.push("devices", grant);
     }

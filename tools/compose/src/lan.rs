@@ -38,10 +38,9 @@ pub(crate) fn translate(
                 Some("only a service with one replica can have one, on one such network".into())
             }
             () if flock.interfaces.as_ref().is_some_and(|all| !all.contains(interface)) => {
-                Some(format!(
-                    "no node grants the interface; add `interfaces = {{ {interface:?} = {interface:?} }}` \
-                 to [grants] in a node's node.toml, and restart its agent"
-                ))
+                let key = format!("grants.interfaces.{interface}=");
+                let command = sched::spec::node_set(&key, &[interface]);
+                Some(format!("no node grants the interface; run {command}"))
             }
             () => invalid("lan", lan.clone()),
         };

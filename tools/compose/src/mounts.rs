@@ -40,8 +40,8 @@ pub(crate) fn mount_entry(
 }
 
 pub(crate) fn note_host_path(at: &At, path: &Path, notes: &mut Notes) {
-    let note =
-        format!("nodes must grant this host path in node.toml: [grants] host_paths = [{path:?}]");
+    let command = sched::spec::node_set("grants.host_paths+=", &[&path.to_string_lossy()]);
+    let note = format!("nodes must grant this host path: {command}");
     notes.add(Weight::Lacking, "volumes", &path.display().to_string(), at, note);
 }
 

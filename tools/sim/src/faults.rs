@@ -66,7 +66,9 @@ impl World {
             Fault::ClockJump => {
                 self.marks.hit("fault clock jump");
                 let jump = self.rng.random_range(-3_600_000..=3_600_000_i64);
-                self.machines[node].wall_offset_ms = jump;
+                // One in four is a reset clock, up to ten years off.
+                self.machines[node].wall_offset_ms =
+                    if jump % 4 == 0 { jump * 87_660 } else { jump };
             }
             Fault::ClockDrift => {
                 self.marks.hit("fault clock drift");

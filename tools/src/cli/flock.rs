@@ -29,7 +29,7 @@ pub enum FlockAction {
     /// Limit what a namespace may reserve
     #[command(subcommand)]
     Quota(QuotaAction),
-    /// List or rotate the gossip encryption keys
+    /// Rotate the gossip key; export or recover the operator's keys
     #[command(subcommand)]
     Key(KeyAction),
     /// Inspect the pod network, DNS and network policies
@@ -75,6 +75,23 @@ pub enum KeyAction {
     Ls,
     /// Rotate the gossip key without downtime; run it again to resume after an interruption
     Rotate(Rotate),
+    /// Write a recovery file, to store away from this computer
+    ///
+    /// Whoever has it controls the flock. It stays valid when nodes are added and keys are rotated.
+    Export {
+        /// The file to create
+        file: PathBuf,
+    },
+    /// Get the flock's keys back from a recovery file, while its apps keep running
+    ///
+    /// Give --node NAME@ADDRESS unless a node that the file lists still answers.
+    Recover {
+        /// A recovery file, or a directory that `quelea backup DIR` has written
+        file: PathBuf,
+        /// Directory for the keys [default: ~/.config/quelea/NAME]
+        #[arg(long, value_name = "DIR")]
+        out: Option<PathBuf>,
+    },
 }
 
 /// `quelea flock key rotate`.

@@ -19,6 +19,9 @@ pub struct Up {
     /// Also replace a different build of quelead, one node at a time; pods keep running
     #[arg(long)]
     pub upgrade: bool,
+    /// Forget a dead node first, so that its reinstalled machine can take its name
+    #[arg(long)]
+    pub replace: bool,
 }
 
 /// `quelea node rm`.
@@ -45,8 +48,8 @@ pub struct Doctor {
     /// the flock's machines that boot Quelea]
     #[arg(value_name = "HOST")]
     pub hosts: Vec<String>,
-    /// Also write the state of the flock to this file, for a bug report: JSON without secrets,
-    /// logs, config files, variables and arguments
+    /// Also write a support bundle to this file: the flock's state and the nodes' logs as JSON,
+    /// without secrets, pods' logs, config files, variables and arguments
     #[arg(long, value_name = "FILE")]
     pub report: Option<std::path::PathBuf>,
 }
@@ -66,4 +69,7 @@ pub struct Invite {
     /// Print a command for a machine that has the Quelea package; it needs no `curl`
     #[arg(long)]
     pub installed: bool,
+    /// Forget a dead node of that name first
+    #[arg(long)]
+    pub replace: bool,
 }

@@ -39,6 +39,26 @@ pub enum NodeAction {
         #[arg(required = true, value_name = "KEY[=VALUE]|KEY-")]
         taints: Vec<String>,
     },
+    /// Change grants, capacity, the registry proxy or sysctls of nodes
+    ///
+    /// The keys are those of node.toml with dots, and sysctl.NAME. They apply at once, and also to
+    /// nodes that match later. Running pods keep what they were granted.
+    ///
+    /// Example: quelea node set n1 grants.devices.kvm=/dev/kvm grants.host_paths+=/srv/media
+    Set {
+        /// A node's name, a label such as rack=a3, or `all`
+        #[arg(value_name = "NODE|LABEL|all")]
+        target: String,
+        /// KEY=VALUE sets, and KEY- removes a setting; KEY+=A,B and KEY-=A change a list
+        #[arg(required = true, value_name = "CHANGE")]
+        changes: Vec<String>,
+    },
+    /// List the settings of `quelea node set`
+    Settings {
+        /// Show those that apply to this node, also from rack.toml
+        #[arg(value_name = "NODE")]
+        target: Option<String>,
+    },
     /// Mark a node as unschedulable; its pods keep running
     Cordon {
         /// Node name
@@ -73,6 +93,30 @@ pub enum NodeAction {
         /// Node name
         #[arg(value_name = "NODE")]
         target: String,
+    },
+    /// Print or follow the log of a node's agent or kernel
+    Logs {
+        /// Node name
+        #[arg(value_name = "NODE")]
+        target: String,
+        /// Show the log of the kernel and of init instead
+        #[arg(short, long)]
+        kernel: bool,
+        /// Stream new lines until interrupted, also across a reboot
+        #[arg(short, long)]
+        follow: bool,
+    },
+    /// Run a tool image as root on a node
+    ///
+    /// It sees the node's network, processes and devices, and its files below /host.
+    ///
+    /// Example: quelea node debug n1 -it --image busybox
+    Debug {
+        /// Node name
+        #[arg(value_name = "NODE")]
+        target: String,
+        #[command(flatten)]
+        tool: super::DebugTool,
     },
     /// Take a node out of maintenance mode after a repair
     Retry {
@@ -111,10 +155,11 @@ pub enum NodeAction {
     /// List, wipe, replace or repair the disks of nodes
     #[command(subcommand)]
     Disk(DiskAction),
-    /// Drain a node and uninstall Quelea from it over SSH
+    /// Drain a node and remove it from the flock
     ///
-    /// The node leaves the flock, and its credentials and configuration are deleted. Its volumes,
-    /// images and logs stay in /var/lib/quelea, unless you give --purge.
+    /// Quelea is uninstalled over SSH, and the node's credentials and configuration are deleted.
+    /// Its volumes, images and logs stay in /var/lib/quelea, unless you give --purge. A machine
+    /// that boots Quelea is switched off instead, and keeps its disks as they are.
     Rm(Remove),
     /// Remove a dead or departed node from the member list
     ///
@@ -202,6 +247,9 @@ pub struct Adopt {
     /// Connect to the machine directly instead of through a node
     #[arg(long, requires = "fingerprint")]
     pub here: bool,
+    /// Forget a dead node of that name first
+    #[arg(long)]
+    pub replace: bool,
     /// New name of the node
     #[arg(long)]
     pub name: String,

@@ -1,8 +1,8 @@
 //! The verbs of `quelea app`, `quelea pod` and `quelea namespace`.
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 
-use super::{Attach, Convert, PortForward, RunOnce, Spec, Start, Watch};
+use super::{Attach, Convert, PortForward, Process, Pull, RunOnce, Spec, Start, Watch};
 
 /// `quelea app`.
 #[derive(Subcommand, Debug)]
@@ -82,8 +82,41 @@ pub enum PodAction {
     ///
     /// Input is passed on only if the container's spec sets `stdin`.
     Attach(Attach),
+    /// Run a tool image in a replica's network and process namespaces
+    ///
+    /// It can capture the pod's packets, and sees the container's files below /target.
+    ///
+    /// Example: quelea pod debug web.0 --image nicolaka/netshoot -- tcpdump -n
+    Debug {
+        /// Replica, as [NAMESPACE/]APP.SLOT, or APP for the first replica
+        #[arg(value_name = "REPLICA")]
+        target: String,
+        /// Container name [default: the first main container]
+        #[arg(short, long)]
+        container: Option<String>,
+        #[command(flatten)]
+        tool: DebugTool,
+    },
     /// Forward local ports to a replica
     PortForward(PortForward),
+}
+
+/// The options of `quelea pod debug` and `quelea node debug`.
+#[derive(Args, Debug)]
+#[command(mut_arg("user", |it| it.help("Run as UID or UID:GID [default: 0]")))]
+#[command(mut_arg("workdir", |it| it.help("Working directory [default: /]")))]
+pub struct DebugTool {
+    /// The image with the tools
+    #[arg(long)]
+    pub image: String,
+    /// When to ask the registry for the image
+    #[arg(long, value_enum, env = "QUELEA_PULL", default_value_t = Pull::Missing)]
+    pub pull: Pull,
+    #[command(flatten)]
+    pub process: Process,
+    /// Command and its arguments [default: the image's]
+    #[arg(last = true, value_name = "COMMAND")]
+    pub argv: Vec<String>,
 }
 
 /// `quelea namespace`.

@@ -12,10 +12,10 @@ use super::deploy::plan;
 use super::flock::{audit, keys, operator, quota};
 use super::image::{export, push, scan};
 use super::monitor::{alerts, events, top, usage};
-use super::pod::{exec, forward, logs};
+use super::pod::{debug, exec, forward, logs};
 use super::{
-    app, deploy, disks, image, ingress, list, machines, monitor, net, node, pod, registry, site,
-    sync,
+    app, deploy, disks, image, ingress, list, machines, monitor, net, node, pod, registry,
+    settings, site, sync,
 };
 use crate::cli::{
     self, AppAction, Command, FlockAction, Global, Image, KeyAction, NamespaceAction, NodeAction,
@@ -63,6 +63,9 @@ pub(super) async fn run(context: Context, typed: &Global, command: Command) -> R
         Command::Backup(args) => backup::run(&context, format, &args).await?,
         Command::Ingress(action) => ingress::run(&context, format, &action).await?,
         Command::Alert(action) => alerts::run(&context, format, &action).await?,
+        Command::Node(NodeAction::Debug { target, tool }) => {
+            return debug::node(&context, &target, &tool).await;
+        }
         Command::Node(action) => run_node(&context, format, action).await?,
         Command::Flock(action) => run_flock(&context, format, action).await?,
         Command::Site(action) => site::run(&context, format, action).await?,
@@ -103,6 +106,9 @@ async fn run_pod(context: &Context, format: Format, action: PodAction) -> Result
         PodAction::Inspect { target } => pod::show(context, format, &target).await?,
         PodAction::Cp { from, to, container } => {
             crate::ops::pod::copy::copy(context, &from, &to, container.as_deref()).await?;
+        }
+        PodAction::Debug { target, container, tool } => {
+            return debug::pod(context, &target, container, &tool).await;
         }
         PodAction::Attach(args) => return exec::attach(context, &args).await,
         PodAction::PortForward(args) => forward::forward(context, &args).await?,
@@ -147,13 +153,18 @@ async fn run_node(context: &Context, format: Format, action: NodeAction) -> Resu
         N::Reboot(args) => node::power(context, format, &args, Power::Reboot).await,
         N::Poweroff(args) => node::power(context, format, &args, Power::Off).await,
         N::Upgrade(args) => node::upgrade(context, format, &args).await,
-        N::Console { target } => node::console(context, format, &target).await,
+        N::Console { target } => node::logs(context, format, &target, true, false).await,
+        N::Logs { target, kernel, follow } => {
+            node::logs(context, format, &target, kernel, follow).await
+        }
+        N::Set { target, changes } => settings::set(context, format, &target, &changes).await,
+        N::Settings { target } => settings::list(context, format, target.as_deref()).await,
         N::Retry { target } => node::retry(context, format, &target).await,
         N::Invite(args) => machines::invite(context, format, &args).await,
         N::Install(args) => disks::install(context, format, &args).await,
         N::Disk(action) => disks::run(context, format, action).await,
         N::Forget { target } => node::forget(context, format, &target).await,
-        N::Strangers(_) | N::Adopt(_) | N::Init { .. } | N::Rm(_) => Ok(()),
+        N::Strangers(_) | N::Adopt(_) | N::Init { .. } | N::Rm(_) | N::Debug { .. } => Ok(()),
     }
 }
 
@@ -169,6 +180,8 @@ async fn run_flock(context: &Context, format: Format, action: FlockAction) -> Re
         FlockAction::Rack(action) => disks::rack(context, format, &action).await,
         FlockAction::Rebalance(args) => node::rebalance(context, format, &args).await,
         FlockAction::Restore(args) => restore::restore(context, format, &args).await,
-        FlockAction::Doctor(_) | FlockAction::Init { .. } => Ok(()),
+        FlockAction::Key(KeyAction::Export { .. } | KeyAction::Recover { .. })
+        | FlockAction::Doctor(_)
+        | FlockAction::Init { .. } => Ok(()),
     }
 }

@@ -16,8 +16,8 @@ use crate::output::{self, Format, Stderr, print_result};
 
 /// `quelea up`.
 pub(super) fn up(global: &Global, args: cli::Up) -> Result<()> {
-    let cli::Up { hosts, name, labels, upgrade } = args;
-    let options = up::Options { hosts, name, labels, upgrade };
+    let cli::Up { hosts, name, labels, upgrade, replace } = args;
+    let options = up::Options { hosts, name, labels, upgrade, replace };
     print_nodes(global.output, &up::install(&options, &super::target(global))?)
 }
 
@@ -30,6 +30,16 @@ pub(super) fn upgrade_all(global: &Global) -> Result<()> {
 pub(super) fn remove(global: &Global, args: cli::Remove) -> Result<()> {
     let cli::Remove { target, purge, force, timeout } = args;
     let options = remove::Options { target, purge, force, timeout_s: timeout };
+    if remove::machine(&options, &super::target(global))? {
+        let name = &options.target;
+        let message = format!("{name} is switched off and removed; take it out of rack.toml");
+        return print_result(
+            global.output,
+            name,
+            &message,
+            &json!({ "name": name, "host": name, "purged": false }),
+        );
+    }
     let outcome = remove::remove(&options, &super::target(global))?;
     let (name, host) = (outcome.name.as_deref().unwrap_or("no node"), options.target);
     let data =
@@ -41,6 +51,9 @@ pub(super) fn remove(global: &Global, args: cli::Remove) -> Result<()> {
 /// `quelea node invite`.
 pub(super) async fn invite(context: &Context, format: Format, args: &cli::Invite) -> Result<()> {
     let name = &args.target;
+    if args.replace {
+        crate::ops::node::replace(context, name).await?;
+    }
     let Invitation { expires_ms, by_curl, installed } =
         invite::invite(context, name, &args.labels, args.expires).await?;
     if format == Format::Json {
@@ -62,7 +75,9 @@ pub(super) async fn invite(context: &Context, format: Format, args: &cli::Invite
 pub(super) fn doctor(global: &Global, args: &cli::Doctor) -> Result<ExitCode> {
     let Report { rows, unreachable } = doctor::check(&args.hosts, &super::target(global), &Stderr)?;
     if let Some(file) = &args.report {
-        doctor::bug_report::write(file, &rows, super::target(global))?;
+        if !doctor::bug_report::write(file, &rows, super::target(global))? {
+            eprintln!("warning: no node answered, so the report has nothing about the flock");
+        }
         eprintln!(
             "the report is in {}; it has names, addresses and error messages, so read it before you share it",
             file.display()

@@ -22,6 +22,7 @@ mod pod;
 mod registry;
 mod rights;
 mod scope;
+mod settings;
 mod site;
 mod sync;
 
@@ -35,7 +36,8 @@ use self::data::restore;
 use self::deploy::convert;
 use self::flock::init;
 use crate::cli::{
-    AppAction, Cli, Command, FlockAction, GitSync, Global, NamespaceAction, NodeAction, SyncAction,
+    AppAction, Cli, Command, FlockAction, GitSync, Global, KeyAction, NamespaceAction, NodeAction,
+    SyncAction,
 };
 use crate::ops::context::{Context, Target};
 use crate::ops::flocks;
@@ -100,6 +102,12 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode> {
         Command::App(AppAction::Convert(args)) => convert::convert(format, &args)?,
         Command::Flock(FlockAction::Init { dir, name, operator, pods }) => {
             init::flock(format, &dir, (&name, &operator), pods.as_deref())?;
+        }
+        Command::Flock(FlockAction::Key(KeyAction::Export { file })) => {
+            flock::keys::export(global, &file)?
+        }
+        Command::Flock(FlockAction::Key(KeyAction::Recover { file, out })) => {
+            flock::keys::recover(global, &file, out)?
         }
         Command::Node(NodeAction::Init { name, out, labels }) => {
             init::node(global, &name, &labels, &out)?

@@ -219,13 +219,23 @@ async fn upgrade_from(
     print_result(format, name, &message, &after)
 }
 
-/// `quelea node console`.
-pub(super) async fn console(context: &Context, format: Format, name: &str) -> Result<()> {
-    let console = node::console(context, name).await?;
-    if format == Format::Json {
-        return output::json(&console);
+/// `quelea node logs`, `quelea node console`.
+pub(super) async fn logs(
+    context: &Context,
+    format: Format,
+    name: &str,
+    of_kernel: bool,
+    follows: bool,
+) -> Result<()> {
+    let log = node::logs::read(context, name, of_kernel).await?;
+    match (format, follows) {
+        (Format::Json, true) => bail!("--follow prints only text"),
+        (Format::Json, false) => return output::json(&log),
+        _ => print!("{}", log.text),
     }
-    print!("{}", console.text);
+    if follows {
+        node::logs::follow(context, name, of_kernel, log.text, |text| print!("{text}")).await;
+    }
     Ok(())
 }
 
@@ -239,7 +249,9 @@ pub(super) async fn retry(context: &Context, format: Format, name: &str) -> Resu
 pub(super) async fn forget(context: &Context, format: Format, name: &str) -> Result<()> {
     match node::forget(context, name).await? {
         Some(node) => {
-            let message = format!("node {name} is forgotten; it needs new credentials to rejoin");
+            let message = format!(
+                "node {name} is forgotten, with its labels and settings; it needs new credentials to rejoin"
+            );
             print_result(format, name, &message, &node)
         }
         None => {
@@ -312,6 +324,9 @@ pub(super) async fn strangers(global: &Global, args: &cli::Strangers) -> Result<
 /// `quelea node adopt`: of an unconfigured machine with `--fingerprint`, otherwise of a node.
 pub(super) async fn adopt(global: &Global, args: &cli::Adopt) -> Result<()> {
     let target = super::target(global);
+    if args.replace {
+        node::replace(&Context::find(&target)?, &args.name).await?;
+    }
     let new = Adoption { name: &args.name, labels: &args.labels, timeout_s: args.timeout };
     let adopt::Outcome { answer, is_up } = match &args.fingerprint {
         Some(fingerprint) => {

@@ -1,5 +1,6 @@
 //! `quelea pod`: replicas and their containers.
 
+pub(super) mod debug;
 pub(super) mod exec;
 pub(super) mod forward;
 pub(super) mod logs;

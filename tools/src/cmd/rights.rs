@@ -59,6 +59,7 @@ fn need(command: &Command) -> Access {
         C::App(AppAction::Convert(_)) => Access::Nothing,
         C::Pod(PodAction::Ls { .. } | PodAction::Inspect { .. }) => Access::Read,
         C::Pod(PodAction::Cp { .. } | PodAction::Attach(_) | PodAction::PortForward(_)) => EXEC,
+        C::Pod(PodAction::Debug { .. }) => Access::Verbs(&[Verb::Debug]),
         C::Namespace(NamespaceAction::Ls(_)) => Access::Read,
         C::Namespace(NamespaceAction::Use { .. }) => Access::Nothing,
         C::Secret(Secret::Ls(_)) | C::Config(Config::Ls(_) | Config::Get { .. }) => Access::Read,
@@ -107,11 +108,12 @@ pub(super) fn may_stop_half_way(command: &Command) -> bool {
 fn need_for_node(action: &NodeAction) -> Access {
     use NodeAction as N;
     match action {
-        N::Disk(DiskAction::Ls { .. }) => READ_ALL,
-        N::Console { .. } => Access::Flock(Right::Logs(None)),
+        N::Disk(DiskAction::Ls { .. }) | N::Settings { .. } => READ_ALL,
+        N::Debug { .. } => Access::Flock(Right::Verb(Verb::Debug, None)),
+        N::Console { .. } | N::Logs { .. } => Access::Flock(Right::Logs(None)),
         N::Label { .. } | N::Taint { .. } | N::Cordon { .. } | N::Uncordon { .. } => NODE,
         N::Drain(_) | N::Reboot(_) | N::Poweroff(_) | N::Retry { .. } => NODE,
-        N::Upgrade(_) | N::Install(_) | N::Disk(_) => NODE,
+        N::Upgrade(_) | N::Install(_) | N::Disk(_) | N::Set { .. } => NODE,
         N::Ls(_) | N::Inspect { .. } | N::Strangers(_) | N::Invite(_) => Access::Nothing,
         N::Adopt(_) | N::Init { .. } | N::Rm(_) | N::Forget { .. } => Access::Nothing,
     }

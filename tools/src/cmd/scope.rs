@@ -78,7 +78,7 @@ pub(super) fn names(command: &mut Command) -> (Object, Vec<&mut String>) {
         | Command::App(AppAction::RunNow { app })
         | Command::App(AppAction::Pause { app })
         | Command::Why { app, .. }
-        | Command::Pod(PodAction::Inspect { target: app })
+        | Command::Pod(PodAction::Inspect { target: app } | PodAction::Debug { target: app, .. })
         | Command::App(AppAction::RunOnce(cli::RunOnce { app, .. }))
         | Command::Exec(cli::Exec { pod: app, .. })
         | Command::Pod(PodAction::Attach(cli::Attach { pod: app, .. }))

@@ -5,3 +5,4 @@ pub mod init;
 pub mod keys;
 pub mod operator;
 pub mod quota;
+pub mod recovery;

@@ -2,13 +2,15 @@
 
 pub mod adopt;
 pub(crate) mod health;
+pub mod logs;
 pub mod rebalance;
+pub mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use client::types::{Availability, Console, Node, Nodes, Pod, PowerOrder, Why};
+use client::types::{Availability, Node, Nodes, Pod, PowerOrder, Why};
 use client::{full, routes};
 use hyper::Method;
 use records::{Key, NodeLabels, parse_label};
@@ -187,11 +189,6 @@ pub async fn wait_for_power(
     Ok(node)
 }
 
-/// Returns the end of a node's kernel and init log.
-pub async fn console(context: &Context, name: &str) -> Result<Console> {
-    Ok(context.reach(name).await?.get(&routes::console()).await?)
-}
-
 /// Takes a node out of maintenance mode by restarting its agent.
 pub async fn retry(context: &Context, name: &str) -> Result<Availability> {
     call(context, name, Method::POST, &routes::retry(), &BTreeMap::<String, String>::new()).await
@@ -218,6 +215,16 @@ pub async fn forget(context: &Context, name: &str) -> Result<Option<Node>> {
     }
     revoke(context, name).await?;
     Ok(Some(node.clone()))
+}
+
+/// Frees the name of a dead node for its new machine, which gets its labels and settings.
+pub async fn replace(context: &Context, name: &str) -> Result<()> {
+    let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
+    let Some(node) = nodes.nodes.iter().find(|node| node.name == name) else { return Ok(()) };
+    if matches!(node.state.as_str(), "alive" | "suspect") {
+        bail!("node {name} is {}: only a dead or departed node can be replaced", node.state);
+    }
+    revoke_key(context, name).await
 }
 
 /// Sets and removes taints, also in kubectl's spelling. Returns the same as [`label`].
@@ -281,16 +288,23 @@ pub async fn label(context: &Context, name: &str, changes: &[String]) -> Result<
 
 /// Revokes a node's key, which voids its records everywhere and drops it from the member count.
 pub async fn revoke(context: &Context, name: &str) -> Result<()> {
+    revoke_key(context, name).await?;
+    // A later machine with this name must not inherit the labels and grants.
+    for key in
+        [Key::Labels(name), Key::NodeSettings(&format!("node={name}"))].map(|it| it.to_string())
+    {
+        if let Some(last) = context.record(&key).await?.filter(|last| last.body.is_some()) {
+            context.submit(&context.operator()?.record(&key, Some(&last), None)).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn revoke_key(context: &Context, name: &str) -> Result<()> {
     let bundle = context.bundle()?;
     let secrets = values::readable_by(context, name).await?;
     volumes::lost::keep_waiting(context, name).await?;
-    let record = bundle.certify(Key::NodeKey(name), None)?;
-    context.submit(&record).await?;
-    // A later machine with this name must not inherit the labels.
-    let labels = Key::Labels(name).to_string();
-    if let Some(last) = context.record(&labels).await?.filter(|last| last.body.is_some()) {
-        context.submit(&context.operator()?.record(&labels, Some(&last), None)).await?;
-    }
+    context.submit(&bundle.certify(Key::NodeKey(name), None)?).await?;
     values::warn_of(context, name, &secrets);
     Ok(())
 }
@@ -305,7 +319,7 @@ pub fn labels(texts: &[String]) -> Result<Labels> {
 pub fn is_free(nodes: &Nodes, name: &str) -> Result<()> {
     if nodes.nodes.iter().any(|n| n.name == name) {
         bail!(
-            "the flock has a node {name} already; choose another name, or run `quelea node forget {name}`"
+            "the flock has a node {name} already; choose another name, or give --replace if it is dead"
         );
     }
     Ok(())

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use client::routes;
 use client::types::{Nodes, Volume};
 use identity::FlockInfo;
@@ -13,7 +13,7 @@ use setup::service::facts::Facts;
 
 use super::context::{Context, Target};
 use super::flocks::{self, Host, Hosts};
-use super::node::{drain, revoke, until};
+use super::node::{self, Power, drain, revoke, until};
 use super::ssh::{Sockets, Ssh};
 
 /// How long to wait until the other nodes see that it has left.
@@ -96,6 +96,28 @@ pub fn remove(args: &Options, target: &Target) -> Result<Outcome> {
         hosts.write(dir)?;
     }
     Ok(Outcome { name, keeps_data: !args.purge && facts.has_state })
+}
+
+/// Drains, switches off and forgets a node whose PID 1 is Quelea. False for any other target.
+pub fn machine(args: &Options, target: &Target) -> Result<bool> {
+    let name = &args.target;
+    let context =
+        identity::name_is_valid(name).then(|| Context::find(&flocks::choose(target.clone())?));
+    let Some(Ok(context)) = context else { return Ok(false) };
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        let Ok(nodes) = super::list::nodes(&context).await else { return Ok(false) };
+        let found = nodes.nodes.iter().find(|node| node.name == *name && !node.phase.is_empty());
+        let Some(found) = found else { return Ok(false) };
+        ensure!(!args.purge, "--purge cannot erase the disks of {name}, which boots Quelea");
+        ensure!(nodes.answered_by != *name, "you are connected to {name}: choose another --node");
+        context.bundle()?.authority()?;
+        leave(&context, name, args).await?;
+        if matches!(found.state.as_str(), "alive" | "suspect") {
+            node::power(&context, name, Power::Off).await?;
+            node::wait_for_power(&context, found, Power::Off, args.timeout_s).await?;
+        }
+        revoke(&context, name).await.map(|()| true)
+    })
 }
 
 /// Connects to another node, which drains and forgets this one. `None` if no other node answers.

@@ -25,6 +25,7 @@ use setup::service::plan::{self, Plan};
 
 use self::files::Files;
 use super::context::{Context, Target};
+use super::flock::recovery;
 use super::flocks::{self, Host, Hosts};
 use super::report::Reporter;
 use super::ssh::{self, Sockets, Ssh, now_s};
@@ -44,6 +45,8 @@ pub struct Options {
     pub labels: Vec<String>,
     /// Whether to replace another build of `quelead`.
     pub upgrade: bool,
+    /// Whether a machine without credentials takes the place of a dead node of its name.
+    pub replace: bool,
 }
 
 /// A machine that passed the checks, with its plan.
@@ -76,11 +79,11 @@ pub fn install(args: &Options, target: &Target) -> Result<Nodes> {
     let mut hosts = Hosts::read(&dir)?;
     // Drop forgotten nodes.
     hosts.nodes.retain(|host| nodes.contains(&host.name));
-    name_all(&mut machines, &hosts, nodes)?;
+    name_all(&mut machines, &hosts, nodes, args.replace)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let options = Target { flock: Some(dir.clone()), node: None, ..target.clone() };
     if !hosts.nodes.is_empty() {
-        runtime.block_on(check_names(&options, &machines))?;
+        runtime.block_on(check_names(&options, &machines, args.replace))?;
     }
     // Reject invalid labels before the flock is created.
     let others: Vec<IpAddr> = hosts.nodes.iter().map(|host| host.address).collect();
@@ -98,6 +101,14 @@ pub fn install(args: &Options, target: &Target) -> Result<Nodes> {
     }
     // Saved before the installation, so that a repeated call gives each machine the same name.
     hosts.write(&dir)?;
+    let recovery_file = dir.join("recovery.json");
+    if !recovery_file.exists() {
+        recovery::export(&dir, &recovery_file)?;
+        reporter.note(&recovery::advice(&recovery_file));
+    }
+    for Machine { ssh, host, .. } in machines.iter().filter(|it| it.plan.has_moved) {
+        ssh.script(&plan::readdress(host.address, &others))?;
+    }
     let credentials = machines
         .iter()
         .map(|machine| match machine.plan.credentials {
@@ -123,6 +134,7 @@ fn outcome(Machine { ssh, facts, plan, host }: &Machine, labels: bool) -> String
     let mut text = format!("{}: {name}, {}, Linux {}", ssh.host, facts.system(), facts.kernel);
     text += match plan {
         Plan { credentials: true, .. } => ": installed",
+        Plan { has_moved: true, .. } => ": has its new address",
         _ if plan.is_done() => ": nothing to do",
         _ => ": installation completed",
     };
@@ -246,7 +258,12 @@ fn inspect_hosts(
 }
 
 /// Names each node: its current name, else its recorded name, else its host name.
-fn name_all(machines: &mut [Machine], hosts: &Hosts, mut taken: BTreeSet<String>) -> Result<()> {
+fn name_all(
+    machines: &mut [Machine],
+    hosts: &Hosts,
+    mut taken: BTreeSet<String>,
+    replace: bool,
+) -> Result<()> {
     taken.extend(hosts.nodes.iter().map(|host| host.name.clone()));
     let mut given = BTreeMap::<String, String>::new();
     for machine in machines {
@@ -257,6 +274,7 @@ fn name_all(machines: &mut [Machine], hosts: &Hosts, mut taken: BTreeSet<String>
         let known = hosts.nodes.iter().find(|host| host.address == machine.host.address);
         let name = own
             .or_else(|| known.map(|host| host.name.clone()))
+            .or_else(|| replace.then(|| plan::name(&machine.facts.hostname, &BTreeSet::new())))
             .unwrap_or_else(|| plan::name(&machine.facts.hostname, &taken));
         if let Some(other) = given.insert(name.clone(), machine.ssh.host.clone()) {
             bail!(
@@ -272,7 +290,7 @@ fn name_all(machines: &mut [Machine], hosts: &Hosts, mut taken: BTreeSet<String>
 
 /// Refuses to reinstall a node that the flock still knows, because peers ignore a second machine
 /// with that name. Passes if no node answers.
-async fn check_names(options: &Target, machines: &[Machine]) -> Result<()> {
+async fn check_names(options: &Target, machines: &[Machine], replace: bool) -> Result<()> {
     let Ok(context) = flocks::choose(options.clone()).and_then(|options| Context::find(&options))
     else {
         return Ok(());
@@ -280,9 +298,11 @@ async fn check_names(options: &Target, machines: &[Machine]) -> Result<()> {
     let Ok(known) = context.endpoint.get::<Nodes>(&routes::nodes()).await else { return Ok(()) };
     for machine in machines.iter().filter(|machine| machine.plan.credentials) {
         let name = &machine.host.name;
-        if let Some(node) = known.nodes.iter().find(|node| node.name == *name) {
+        if replace {
+            super::node::replace(&context, name).await?;
+        } else if let Some(node) = known.nodes.iter().find(|node| node.name == *name) {
             bail!(
-                "no machine was changed: {} has lost its credentials, but the flock still lists it as node {name} ({}): run `quelea node forget {name}`, then repeat the command",
+                "no machine was changed: {} has lost its credentials, but the flock still lists it as node {name} ({}): repeat the command with --replace, or run `quelea node forget {name}` first",
                 machine.ssh.host,
                 node.state
             );

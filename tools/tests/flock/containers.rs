@@ -151,7 +151,7 @@ fn a_host_tool_runs_where_it_is_granted_only() {
         why = flock.ok(&["why", "other"]);
         why.contains("lacks the permission to run /bin/dash of the host")
     });
-    assert!(why.contains("host_tools = [\"/bin/dash\", "), "what to do: {why}");
+    assert!(why.contains("host_tools+=/bin/dash,"), "what to do: {why}");
 }
 
 #[test]

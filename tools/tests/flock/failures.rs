@@ -155,8 +155,8 @@ fn required_feature_that_a_node_lacks_is_refused() {
     let flock = Flock::up("lacks", 1);
     flock.import_tools();
     for (name, more, words) in [
-        ("device", "devices = [\"gpu\"]", ["a device named gpu", "[grants] devices"]),
-        ("filter", "seccomp = \"mine\"", ["a system call filter named mine", "[grants] seccomp"]),
+        ("device", "devices = [\"gpu\"]", ["a device named gpu", "devices.gpu=/dev/gpu"]),
+        ("filter", "seccomp = \"mine\"", ["a system call filter named mine", "seccomp.mine="]),
         ("cpus", "cpuset = \"0-8000\"", ["lacks ", "fix: "]),
     ] {
         start(&flock, name, &container("/bin/sh", more));

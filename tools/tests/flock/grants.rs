@@ -16,20 +16,19 @@ fn the_suggested_grants_give_a_pod_files_sockets_devices_and_programs() {
         ("/dev/zero".into(), "/dev/sink"),
     ];
 
-    let (mut volumes, mut list, mut host_paths) = (String::new(), String::new(), Vec::new());
-    let line =
-        |demand: sched::spec::Demand| demand.fix().split_once("[grants] ").unwrap().1.to_owned();
+    flock.ok(&["dev", "--nodes", "1", "--detach"]);
+    let (mut volumes, mut list) = (String::new(), String::new());
+    let follow = |demand: sched::spec::Demand| {
+        let advice = demand.fix(Some("default")).replace("NODE", "n1");
+        let command = advice.split('`').find_map(|it| it.strip_prefix("quelea ")).unwrap();
+        flock.ok(&Vec::from_iter(command.split(' ')));
+    };
     for (at, (source, target)) in mounts.iter().enumerate() {
         volumes += &format!("[[volume]]\nname = \"v{at}\"\nkind = \"host\"\npath = {source:?}\n");
         list += &format!("{{ volume = \"v{at}\", path = {target:?} }}, ");
-        let advised: toml::Table =
-            line(sched::spec::Demand::HostPath(source.clone())).parse().unwrap();
-        host_paths.push(advised["host_paths"][0].clone());
+        follow(sched::spec::Demand::HostPath(source.clone()));
     }
-    let tool = line(sched::spec::Demand::HostTool("/bin/sh".into()));
-    let grants =
-        flock.file("grants", &format!("host_paths = {}\n{tool}", toml::Value::from(host_paths)));
-    flock.ok(&["dev", "--nodes", "1", "--detach", "--grants", &grants]);
+    follow(sched::spec::Demand::HostTool("/bin/sh".into()));
     flock.import_tools();
 
     let script =

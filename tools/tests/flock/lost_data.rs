@@ -196,3 +196,29 @@ fn a_restore_that_is_never_signed_does_not_take_over_at_the_next_start() {
         assert_eq!(visit(&flock, &format!("{app}.0")), 3);
     }
 }
+
+#[test]
+fn a_machine_with_a_new_disk_and_key_rejoins_and_its_replicas_wait() {
+    let flock = Flock::up("rekey", 3);
+    deploy(&flock, "db", "place = { require = ['node == n3'] }", &["0"]);
+    let (bundle, keys) =
+        (flock.run_dir().join("flock"), flock.run_dir().join("nodes/n3/credentials"));
+    // The second time, the flock knows a higher generation.
+    for _ in 0..2 {
+        flock.reconfigure("n3", |file| {
+            file.remove("join");
+            erase(&flock, "n3");
+            flock.line(&format!(
+                "--flock {} node init n3 --out {}",
+                bundle.display(),
+                keys.display()
+            ));
+        });
+        eventually("n3 knows its loss", || flock.line("--node n3 volume ls").contains("missing"));
+        await_losses(&flock, &["db.0"]);
+        reboot(&flock, "n3", &[]);
+    }
+    abandon_as_advised(&flock, "db");
+    assert_eq!(visit(&flock, "db.0"), 1);
+    await_losses(&flock, &[]);
+}

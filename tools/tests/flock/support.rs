@@ -138,6 +138,27 @@ impl Flock {
         said.out
     }
 
+    /// Runs `quelea` with the words of a line, which must succeed.
+    pub(crate) fn line(&self, line: &str) -> String {
+        self.ok(&Vec::from_iter(line.split(' ')))
+    }
+
+    /// Runs `quelea` with the words of a line, which must fail and say `text`.
+    pub(crate) fn refuses(&self, line: &str, text: &str) {
+        let said = self.say(&Vec::from_iter(line.split(' ')));
+        assert!(said.code != 0 && said.err.contains(text), "{line}: {}{}", said.out, said.err);
+    }
+
+    /// Restarts a node after an edit of its `node.toml`.
+    pub(crate) fn reconfigure(&self, node: &str, edit: impl FnOnce(&mut toml::Table)) {
+        self.ok(&["dev", "kill", node]);
+        let path = self.run_dir().join("nodes").join(node).join("node.toml");
+        let mut table = std::fs::read_to_string(&path).unwrap().parse().unwrap();
+        edit(&mut table);
+        std::fs::write(path, table.to_string()).unwrap();
+        self.ok(&["dev", "start", node]);
+    }
+
     pub(crate) fn json(&self, args: &[&str]) -> Value {
         self.0.json(args).unwrap()
     }

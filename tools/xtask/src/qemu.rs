@@ -27,6 +27,9 @@ const PACKAGES: &[Requirement] = &[
 const MORE_PACKAGES: &[Requirement] = &[
     // For disks with a volatile cache.
     ("nbdkit", "nbdkit"),
+    // For `node_without_a_shell`.
+    ("tcpdump", "tcpdump"),
+    ("python3", "python3"),
     // For `nfs_*`, `smb_*` and `rbd_*`.
     ("ganesha.nfsd", "nfs-ganesha"),
     ("/usr/lib/x86_64-linux-gnu/ganesha/libfsalvfs.so", "nfs-ganesha-vfs"),

@@ -148,6 +148,10 @@ routes! {
         Copy, copy(namespace, pod): POST "/v1/pods/{namespace}/{pod}/copy",
             Grant(Verb::Exec), Entry("copy", "pod/{namespace}/{pod}"),
             "?path ?container ?into" => "HTTP 101 upgrade";
+        /// Runs a tool image in the network and process namespaces of a container of this node.
+        DebugPod, debug_pod(namespace, pod): POST "/v1/pods/{namespace}/{pod}/debug",
+            Grant(Verb::Debug), Entry("debug", "pod/{namespace}/{pod}"),
+            "DebugRequest" => "HTTP 101 upgrade";
         /// Attaches to the streams of a container of this node.
         Attach, attach(namespace, pod): POST "/v1/pods/{namespace}/{pod}/attach",
             Grant(Verb::Exec), Entry("attach", "pod/{namespace}/{pod}"),
@@ -336,6 +340,18 @@ routes! {
             Grant(Verb::Node), Entry("retry", "node/{self}"), "" => "Availability";
         /// Returns the tail of this machine's kernel log.
         Console, console(): GET "/v1/node/console", Logs, Never, "" => "Console";
+        /// Returns the tail of the agent's log since the machine booted.
+        AgentLog, agent_log(): GET "/v1/node/log", Logs, Never, "" => "Console";
+        /// Runs a tool image as root on this node. It also needs the grant `node`.
+        DebugNode, debug_node(): POST "/v1/node/debug",
+            Grant(Verb::Debug), Entry("debug", "node/{self}"), "DebugRequest" => "HTTP 101 upgrade";
+        /// Returns the settings that this node has besides `node.toml`.
+        Settings, settings(): GET "/v1/node/settings", Read, Never, "" => "SettingsStatus";
+        /// Returns what new settings of a target would lead to. It changes nothing.
+        CheckSettings, check_settings(): POST "/v1/node/settings",
+            Grant(Verb::Node), Never, "SettingsSource" => "SettingsStatus";
+        /// Returns this machine's time. A node that cannot gossip gives its `key_epoch`.
+        PeerStatus, peer_status(): GET "/v1/node/peer", Member, Never, "?key_epoch" => "PeerStatus";
         /// Gives this machine, which is in maintenance, its own name and credentials.
         Adopt, adopt(): POST "/v1/node/adopt",
             Grant(Verb::Node), Entry("adopt", "node/{self}"), "Adopt" => "AdoptAnswer";
@@ -359,6 +375,10 @@ routes! {
         RotateKeys, rotate_keys(): POST "/v1/keys",
             Grant(Verb::Node), Entry("rotate", "keys/{self}"),
             "the key rotation step" => "the gossip keys' status";
+        /// Internal to `quelea flock key recover`: gives the gossip keys to the holder of `ca.key`.
+        RecoverKeys, recover_keys(): POST "/v1/keys/recover",
+            Grant(Verb::Node), Entry("recover", "keys/{self}"),
+            "the CA's signature for the caller's key" => "GossipKeys";
         /// Tunnels to another node. The caller's TLS ends there, where its grants are checked.
         Relay, relay(node): POST "/v1/relay/{node}", Operator, Never, "" => "HTTP 101 upgrade";
     }
@@ -494,8 +514,8 @@ mod tests {
     fn every_change_that_needs_a_grant_is_audited() {
         for &route in Route::ALL {
             let changes = matches!(route.access(), Access::Grant(_));
-            // The image is audited when its last blob has arrived.
-            let exempt = route == Route::RestoreBlob;
+            // The image is audited when its last blob has arrived. A check changes nothing.
+            let exempt = matches!(route, Route::RestoreBlob | Route::CheckSettings);
             assert!(!changes || exempt || route.audit() != Audit::Never, "{route:?}");
             let reads = matches!(route.access(), Access::Read | Access::Logs | Access::Scraper);
             assert!(!reads || route.method() == Method::GET, "{route:?}");

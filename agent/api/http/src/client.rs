@@ -67,7 +67,7 @@ fn with_cause(error: &hyper::Error) -> String {
 pub struct Client {
     /// The command that adds a CA, for errors. Without one they point to the machine's trust store.
     trust_command: Option<&'static str>,
-    proxy: Option<Proxy>,
+    proxy: Mutex<Option<Proxy>>,
     proxy_loopback: bool,
     trust: Trust,
     response_timeout: Duration,
@@ -88,12 +88,17 @@ impl Client {
     pub fn new(proxy: Option<Proxy>, proxy_loopback: bool, authorities: String) -> Self {
         Self {
             trust_command: None,
-            proxy,
+            proxy: Mutex::new(proxy),
             proxy_loopback,
             trust: Trust::new(authorities),
             response_timeout: IDLE_TIMEOUT,
             plain: Mutex::default(),
         }
+    }
+
+    /// Changes the proxy of later connections.
+    pub fn set_proxy(&self, proxy: Option<Proxy>) {
+        *self.proxy.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = proxy;
     }
 
     /// Names the command that adds a CA in errors about untrusted certificates.
@@ -194,7 +199,8 @@ impl Client {
         let carried = |proxy: &&Proxy| {
             (self.proxy_loopback || !url.is_loopback()) && proxy.carries(host, port)
         };
-        let proxy = self.proxy.as_ref().filter(carried);
+        let proxy = self.proxy.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
+        let proxy = proxy.as_ref().filter(carried);
         let stream = match proxy {
             Some(proxy) => through(proxy, host, port).await.map_err(|error| Error::Proxy {
                 server: server(),

@@ -40,6 +40,8 @@ pub struct View {
     pub account: [u8; 32],
     /// The addresses of all nodes, to explain failed challenges.
     pub addresses: BTreeSet<IpAddr>,
+    /// The way to the CA.
+    pub proxy: Option<Proxy>,
 }
 
 /// A record key, and its new body or `None` to delete it.
@@ -60,7 +62,6 @@ pub struct Status {
 pub struct Manager {
     node: String,
     secret: SealingSecret,
-    proxy: Option<Proxy>,
     started_s: u64,
     renewals: BTreeMap<String, Renewal>,
     /// A cache of decoded records and their hosts, since opening a sealed key is expensive.
@@ -81,17 +82,12 @@ impl Manager {
     ///
     /// # Errors
     /// The wakeup socket cannot be created.
-    pub fn new(
-        node: String,
-        secret: SealingSecret,
-        proxy: Option<Proxy>,
-        started_s: u64,
-    ) -> io::Result<Self> {
+    pub fn new(node: String, secret: SealingSecret, started_s: u64) -> io::Result<Self> {
         let (sender, receiver) = UnixStream::pair()?;
         receiver.set_nonblocking(true)?;
         let waker = (Arc::new(sender), receiver);
         let (renewals, entries, task, deadline_s) = Default::default();
-        Ok(Self { node, secret, proxy, started_s, renewals, entries, task, waker, deadline_s })
+        Ok(Self { node, secret, started_s, renewals, entries, task, waker, deadline_s })
     }
 
     /// When [`Self::step`] is due, apart from once a minute and after each change.
@@ -208,7 +204,7 @@ impl Manager {
             settings: view.settings.clone(),
             account: view.account,
             eab_key,
-            proxy: self.proxy.clone(),
+            proxy: view.proxy.clone(),
             addresses: view.addresses.clone(),
             report: Box::new(move |event| {
                 // Both fail only while the agent exits.

@@ -294,6 +294,10 @@ impl Renewal {
         let Some((attempt, writer, seen_s)) = &self.attempt else { return 0 };
         // The writer's clock may be ahead.
         let since_s = attempt.at_s.min(*seen_s);
+        if since_s > cx.now_s + TAKEOVER_S {
+            // This node's clock was ahead too.
+            return 0;
+        }
         let live = || cx.host.peers.iter().any(|peer| peer.live && peer.name == *writer);
         if attempt.running && writer != cx.me && live() {
             return since_s + TAKEOVER_S.max(attempt.backoff_s.min(BACKOFF_MAX_S));

@@ -21,7 +21,7 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use client::opener::Opener;
 use client::types::HttpTraffic;
@@ -153,7 +153,7 @@ impl Supervisor {
 }
 
 fn now_s() -> u64 {
-    UNIX_EPOCH.elapsed().map_or(0, |now| now.as_secs())
+    gossip::wall_ms() / 1000
 }
 
 /// The internal CA's certificate in PEM, for clients to trust.

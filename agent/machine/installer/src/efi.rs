@@ -56,16 +56,32 @@ fn load_option(disk: &str, esp: &Esp) -> io::Result<Vec<u8>> {
         .concat())
 }
 
+fn is_ours(number: &u16) -> bool {
+    let entry = fs::read(entry_path(*number)).unwrap_or_default();
+    entry.get(10..).is_some_and(|rest| rest.starts_with(&utf16(DESCRIPTION)))
+}
+
+/// Also one that an operator has taken out of the boot order.
+pub(crate) fn has_entry() -> bool {
+    (0..ENTRIES_MAX).any(|number| is_ours(&number))
+}
+
+/// The value of a variable, whose name includes its GUID; empty if there is none.
+pub(crate) fn variable(name: &str) -> Vec<u8> {
+    let bytes = fs::read(Path::new(DIR).join(name)).unwrap_or_default();
+    bytes.get(ATTRIBUTES.len()..).unwrap_or_default().to_vec()
+}
+
+pub(crate) fn has_secure_boot() -> bool {
+    variable(&format!("SecureBoot-{GLOBAL}")) == [1]
+}
+
 /// Puts entries for these disks at the start of the boot order. With `is_new`, they take the place
 /// of those of earlier installations; else they follow ours.
 pub(crate) fn register(disks: &[String], is_new: bool) -> Result<(), EntryError> {
     if !Path::new("/sys/firmware/efi").exists() {
         return Err(EntryError::Bios);
     }
-    let is_ours = |number: &u16| {
-        let entry = fs::read(entry_path(*number)).unwrap_or_default();
-        entry.get(10..).is_some_and(|rest| rest.starts_with(&utf16(DESCRIPTION)))
-    };
     let order = fs::read(path("BootOrder")).unwrap_or_default();
     let order = order.chunks_exact(2).skip(2).map(|pair| u16::from_le_bytes([pair[0], pair[1]]));
     let (mut ours, others): (Vec<u16>, Vec<u16>) = order.partition(is_ours);

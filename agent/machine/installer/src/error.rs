@@ -22,6 +22,16 @@ pub enum Error {
     )]
     ManyBlank { found: String },
     #[error(
+        "a mirror would leave much of the larger blank disk unused: {found}; name one by its \
+         serial number, or both"
+    )]
+    UnequalBlank { found: String },
+    #[error(
+        "this machine's Secure Boot has revoked the loader {file} ({cause}); run `apt-get update`, \
+         and make new boot files with `quelea boot build`"
+    )]
+    RevokedLoader { file: &'static str, cause: String },
+    #[error(
         "{disk} is not blank; to erase it, repeat the command with --wipe, or run `quelea node disk wipe`"
     )]
     NotBlank { disk: String },

@@ -10,7 +10,7 @@ use initd::machine::disk::installation::{ID_FILE, boot_partition};
 use initd::machine::disk::scan;
 use netboot::bootdir::Manifest;
 
-use crate::{Error, Image, Result};
+use crate::{Error, Image, Result, efi, revocation};
 
 pub struct Installation {
     pub id: u32,
@@ -110,7 +110,7 @@ impl Installation {
         trial: Option<Trial>,
         booted: Option<(Slot, &str)>,
     ) -> Result<Slot> {
-        files.check_bootable().map_err(Error::Image)?;
+        revocation::check(files)?;
         self.settle()?;
         // The loader has fallen back to the idle slot, which is then the only one known to boot.
         if let Some((slot, build)) = booted.filter(|(slot, _)| *slot != self.selection.default)
@@ -144,7 +144,18 @@ impl Installation {
         self.esps.retain(|(_, esp)| build_on(esp).as_ref() == Some(&build));
         self.select(Selection { default: slot, trial: None, generation })?;
         let files = self.slot(slot)?;
+        // The loader that has booted this machine stays, if an old slot has a revoked one.
+        if matches!(revocation::check(&files), Err(Error::RevokedLoader { .. })) {
+            return Ok(());
+        }
         self.each(|esp| esp.write_loader(&files))
+    }
+
+    /// Registers the disks again if the firmware has lost its entries. Returns whether it has.
+    #[must_use]
+    pub fn restore_boot_entries(&self) -> bool {
+        let disks = Vec::from_iter(self.esps.iter().map(|(disk, _)| disk.clone()));
+        !efi::has_entry() && efi::register(&disks, false).is_ok()
     }
 
     fn node_files(&self) -> Option<(u64, NodeFiles)> {

@@ -15,6 +15,7 @@ mod installation;
 pub mod mirror;
 mod plan;
 mod repair;
+mod revocation;
 
 pub use error::{Error, Result};
 pub use image::Image;
@@ -32,7 +33,7 @@ pub struct Payload {
 
 /// Carries out a plan. Returns the installation's id, and a sentence about the result.
 pub fn install(plan: &Plan, payload: &Payload) -> Result<(u32, String)> {
-    payload.boot.check_bootable().map_err(Error::Image)?;
+    revocation::check(&payload.boot)?;
     // 0 is the id of a boot medium.
     let id = u32::from_le_bytes(random()?).max(1);
     let (disks, what) = match plan {

@@ -43,6 +43,11 @@ impl Plan {
             chosen.extend(all.iter().filter(|disk| disk.blank && disk.bytes >= DISK_BYTES_MIN));
             match chosen.len() {
                 0 => return Err(Error::NoneBlank { found: disks::names(all) }),
+                2 if chosen[0].bytes.abs_diff(chosen[1].bytes)
+                    > chosen[0].bytes.min(chosen[1].bytes) / 2 =>
+                {
+                    return Err(Error::UnequalBlank { found: disks::names(all) });
+                }
                 1 | 2 => {}
                 _ => return Err(Error::ManyBlank { found: disks::names(all) }),
             }

@@ -59,6 +59,12 @@ pub struct NodeFile {
     /// A node of `quelea dev`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dev: bool,
+    /// False forbids `quelea node set` for this node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remote_settings: Option<bool>,
+    /// False forbids `quelea node debug` on this node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remote_debug: Option<bool>,
     /// What one half of an evenly split flock pings; the default gateway where absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tiebreakers: Option<Vec<Tiebreaker>>,
@@ -89,6 +95,8 @@ impl Default for NodeFile {
             join: Vec::new(),
             discover: None,
             tiebreakers: None,
+            remote_settings: None,
+            remote_debug: None,
             credentials: default_credentials(),
             state: default_state(),
             run: default_run(),
@@ -392,6 +400,13 @@ impl NodeFile {
 }
 
 impl NodeConfig {
+    /// Takes over the keys that can change while the node runs.
+    pub fn update(&mut self, file: NodeFile) {
+        self.tiebreakers = file.tiebreakers.unwrap_or_else(|| vec![Tiebreaker::Gateway]);
+        (self.capacity, self.images) = (file.capacity, file.images);
+        (self.registry, self.grants) = (file.registry, file.grants);
+    }
+
     /// Warnings about likely mistakes: names that no spec or expression can refer to, and top-level
     /// keys that ended up below `[labels]`.
     #[must_use]

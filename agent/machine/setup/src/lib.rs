@@ -10,6 +10,7 @@ pub mod host;
 mod join;
 pub mod order;
 pub mod service;
+pub mod settings;
 mod units;
 pub mod unknown_keys;
 pub mod upgrade;

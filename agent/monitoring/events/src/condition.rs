@@ -43,6 +43,41 @@ Condition, ConditionReason, Impact;
     /// The node runs no pods and waits for an operator. Fix the cause; the condition clears when
     /// an operator ends maintenance.
     Maintenance: Failure { cause: String } = "maintenance: {cause}";
+    /// The machine's clock differs from its peers' by more than 30 s. Clears when they agree.
+    ClockSkew: Failure { difference: String, effect: String }
+        = "the clock is {difference}; {effect}; give the nodes a time server (docs/repairs.md)";
+    /// The other nodes refuse this one. Clears when it has valid credentials.
+    NodeRejected: Failure { peer: String, cause: String }
+        = "node {peer} rejects this node: {cause}; give it new credentials (docs/repairs.md)";
+    /// This node refuses another machine. Clears three minutes after its last attempt.
+    PeerRejected: Limitation { node: String, address: String, cause: String }
+        = "rejected node {node} at {address}: {cause}; switch it off, or give it new credentials \
+           (docs/repairs.md)";
+    /// Node settings are invalid here, or were reverted. Clears when they are corrected.
+    NodeSettingsFailed: Failure { error: String }
+        = "node settings are not in effect: {error}; see `quelea node settings`";
+    /// Pods that need the path are placed elsewhere. Create it, or remove the grant.
+    HostPathMissing: Limitation { path: String }
+        = "the granted host path {path} is missing on this node; create it, or remove the grant";
+    /// Pods that need the interface are placed elsewhere. Correct its name, or remove the grant.
+    InterfaceMissing: Limitation { interface: String }
+        = "the granted network interface {interface} is missing on this node; correct or remove \
+           the grant";
+    /// Pods that need the tool are placed elsewhere. Install it, or remove the grant.
+    HostToolMissing: Limitation { path: String }
+        = "the granted host tool {path} is missing on this node; install it, or remove the grant";
+    /// Pods that need the device are placed elsewhere. Load its driver, or remove the grant.
+    DeviceMissing: Limitation { device: String, path: String }
+        = "the granted device {device} is missing: {path} does not exist; load its driver, or \
+           remove the grant";
+    /// Pods that need the device are placed elsewhere. Correct the grant.
+    DeviceInvalid: Limitation { device: String, path: String, max: u64 }
+        = "the granted device {device} is invalid: {path} is not a device file, or a directory \
+           under /dev with 1 to {max} device files; correct the grant";
+    /// Pods that need the profile are placed elsewhere. Correct the file.
+    SeccompProfileInvalid: Limitation { profile: String, path: String, error: String }
+        = "cannot load the seccomp profile {profile} from {path}: {error}; pods that need it are \
+           placed elsewhere; correct the file";
     /// PID 1 found a fault while booting. Clears when the machine boots without it.
     BootFault: Failure { error: String } = "boot: {error}";
     /// A boot partition cannot be read or written, or its default slot does not boot. `quelea
@@ -188,31 +223,6 @@ Condition, ConditionReason, Impact;
     /// No spec can refer to a label, disk class or device of `node.toml`. Correct its name.
     InvalidNodeSetting: Limitation { error: String }
         = "invalid setting in node.toml: {error}; correct it, then restart the agent";
-    /// Pods that need the path are placed elsewhere. Create it, or remove the grant.
-    HostPathMissing: Limitation { path: String }
-        = "the host path {path}, which [grants] in node.toml lets pods mount, is missing on this \
-           node; create it, or remove the entry and restart the agent";
-    /// Pods that need the interface are placed elsewhere. Correct its name, or remove the grant.
-    InterfaceMissing: Limitation { interface: String }
-        = "the network interface {interface}, which [grants] in node.toml offers to pods, is \
-           missing on this node; correct or remove the entry, then restart the agent";
-    /// Pods that need the tool are placed elsewhere. Install it, or remove the grant.
-    HostToolMissing: Limitation { path: String }
-        = "the host tool {path}, which [grants] in node.toml offers to pods, is missing on this \
-           node; install it, or remove the entry and restart the agent";
-    /// Pods that need the device are placed elsewhere. Load its driver, or remove the grant.
-    DeviceMissing: Limitation { device: String, path: String }
-        = "the granted device {device} is missing: {path} does not exist; load its driver, or \
-           remove it from [grants] in node.toml and restart the agent";
-    /// Pods that need the device are placed elsewhere. Correct the grant in `node.toml`.
-    DeviceInvalid: Limitation { device: String, path: String, max: u64 }
-        = "the granted device {device} is invalid: {path} is not a device file, or a directory \
-           under /dev with 1 to {max} device files; correct [grants] in node.toml, then restart \
-           the agent";
-    /// Pods that need the profile are placed elsewhere. Correct the file.
-    SeccompProfileInvalid: Limitation { profile: String, path: String, error: String }
-        = "cannot load the seccomp profile {profile} from {path}: {error}; pods that need it are \
-           placed elsewhere; correct the file, then restart the agent";
     /// The clean-up at start failed. Unmount the leftovers, or reboot.
     MountCleanupFailed: Limitation { error: String }
         = "cannot unmount the file systems of terminated pods: {error}; unmount them by hand, or \

@@ -90,7 +90,7 @@ impl Repository {
             HostDirectory::new(&dir, backup::NAMESPACE, cluster, pods)
         });
         let Ok(dir) = dir.await? else {
-            let fix = Demand::HostPath(path.clone()).fix();
+            let fix = Demand::HostPath(path.clone()).fix(Some(backup::NAMESPACE));
             return Err(BackupError::NotGranted { node, path, fix });
         };
         // The directory may be a network mount whose server is gone.

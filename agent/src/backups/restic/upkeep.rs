@@ -97,8 +97,23 @@ impl Restic<'_> {
         &self,
         keep: &BTreeMap<String, u32>,
     ) -> Result<Vec<(Vec<BackupSnapshot>, Vec<String>)>, BackupError> {
-        let rules =
-            Vec::from_iter(keep.iter().map(|(unit, count)| format!("--keep-{unit}={count}")));
+        let items = self.expired_by(keep, 0).await?;
+        // Restic takes those of a clock that was ahead for the newest, so they get places besides.
+        let is_misdated = |it: &&BackupSnapshot| gossip::clock::is_in_future(it.time_ms);
+        match items.iter().map(|(all, _)| all.iter().filter(is_misdated).count()).max() {
+            None | Some(0) => Ok(items),
+            Some(misdated) => self.expired_by(keep, misdated).await,
+        }
+    }
+
+    async fn expired_by(
+        &self,
+        keep: &BTreeMap<String, u32>,
+        more: usize,
+    ) -> Result<Vec<(Vec<BackupSnapshot>, Vec<String>)>, BackupError> {
+        let rules = Vec::from_iter(
+            keep.iter().map(|(unit, count)| format!("--keep-{unit}={}", *count as usize + more)),
+        );
         let mut args = vec!["forget", "--dry-run", "--no-lock", "--json", "--group-by=host"];
         args.extend(["--tag", backup::TAG].into_iter().chain(rules.iter().map(String::as_str)));
         let output = new_file()?;

@@ -80,6 +80,9 @@ fn tend(
         own.confirm(slot)?;
         results.push(format!("slot {} has passed its trial and is now the default", slot.name()));
     }
+    if !are_same && own.restore_boot_entries() {
+        results.push("the firmware had lost its boot entries, and has them again".into());
+    }
     // Not at every turn, or a failing disk would be added again and again.
     if !are_same && mirror::check() == Some(Health::Degraded) {
         match mirror::rejoin(&mut own) {

@@ -130,7 +130,12 @@ impl Images {
         };
         let lacks =
             reserve::check(&cluster.config.state, 0).map_or_else(|lacks| lacks.bytes(), |()| 0);
-        let now_ms = cluster.clock.wall_ms();
+        // At time 0 no image is old.
+        let now_ms = if crate::node::duty::do_clocks_agree(cluster, out) {
+            cluster.clock.wall_ms()
+        } else {
+            0
+        };
         let file = &cluster.config.images;
         let bounds = Bounds {
             unused_ms: file.unused_hours.saturating_mul(3_600_000),

@@ -31,6 +31,16 @@ pub(crate) struct PodHost {
     pub(crate) layering: String,
 }
 
+/// The features that no grant gives.
+fn add_own_features(config: &NodeConfig, features: &mut Features) {
+    let class = config.capacity.disk_class.clone().map(Demand::DiskClass);
+    features.extend(class.map(|class| (class.feature(), 1)));
+    features.extend(sched::spec::built_in_features());
+    for name in [records::backup::FEATURE, tasks::duty::FEATURE, records::NodeSettings::FEATURE] {
+        features.insert(name.into(), 1);
+    }
+}
+
 impl PodHost {
     pub(crate) fn new(
         config: &NodeConfig,
@@ -38,11 +48,7 @@ impl PodHost {
         (grants, namespaces, mut features): (Grants, BTreeMap<String, Grants>, Features),
         layering: String,
     ) -> Self {
-        let class = config.capacity.disk_class.clone().map(Demand::DiskClass);
-        features.extend(class.map(|class| (class.feature(), 1)));
-        features.extend(sched::spec::built_in_features());
-        features.insert(records::backup::FEATURE.into(), 1);
-        features.insert(tasks::duty::FEATURE.into(), 1);
+        add_own_features(config, &mut features);
         let namespaces = namespaces.into_iter().map(|(name, own)| (name, Arc::new(own))).collect();
         let (grants, devices) = (Arc::new(grants), Inventory::default());
         Self { cgroup, grants, namespaces, devices, features, layering }
@@ -83,13 +89,16 @@ impl PodHost {
 
     pub(in crate::node) fn set_grants(
         &mut self,
+        config: &NodeConfig,
         granted: pods::grants::HostGrants,
         out: &mut Outbox,
     ) {
         self.grants = Arc::new(granted.grants);
         self.namespaces =
             granted.namespaces.into_iter().map(|(name, own)| (name, Arc::new(own))).collect();
+        self.features.retain(|name, _| name.starts_with("cgroup."));
         self.features.extend(granted.features);
+        add_own_features(config, &mut self.features);
         out.replace_conditions(&pods::grants::CONDITIONS, granted.conditions);
     }
 

@@ -263,7 +263,7 @@ impl LocalPods {
     }
 
     /// The claim of a local pod and the named container, by default its first main one.
-    fn find_container(
+    pub(crate) fn find_container(
         &self,
         namespace: &str,
         pod: &str,

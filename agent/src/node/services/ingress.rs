@@ -203,9 +203,9 @@ fn start_supervisor(
     let secret = cluster.credentials.sealing_secret()?;
     let cgroup = pods.host.ingress_cgroup();
     let started_s = cluster.clock.wall_ms().saturating_sub(cluster.clock.now_us() / 1000) / 1000;
-    let (name, proxy) = (cluster.config.name.clone(), cluster.config.registry.proxy());
+    let name = cluster.config.name.clone();
     let config = Config {
-        acme: acme::Manager::new(name, cluster.credentials.sealing_secret()?, proxy, started_s)?,
+        acme: acme::Manager::new(name, cluster.credentials.sealing_secret()?, started_s)?,
         run: cluster.config.run.clone(),
         cgroup,
         opener: Arc::new(Opener::new(secret, cluster.trust.clone(), tls)),

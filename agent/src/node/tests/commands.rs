@@ -275,7 +275,12 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
             rig.command(ReportLoad { app: (namespace, app.into()), load });
         }
         "TiebreakerReplied" => rig.command(TiebreakerReplied {}),
-        "SetGrants" => rig.command(SetGrants { granted: Default::default() }),
+        "Configure" => {
+            rig.command(Configure { file: Default::default(), granted: Default::default() })
+        }
+        "ReportClock" => rig.command(ReportClock { skew: None }),
+        // They need the real worker: see tools/tests/flock/diagnosis.rs.
+        "FetchTool" | "CallWorker" => {}
         "SetDevices" => rig.command(SetDevices { inventory: Default::default() }),
         // It needs Quelea's PID 1 and a signed boot image.
         "StartUpgrade" | "ReportBoot" | "SetConditions" => {}

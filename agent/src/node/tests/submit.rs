@@ -160,3 +160,15 @@ fn the_audit_log_says_what_a_record_changes() {
     assert_eq!(deed(&rig, Some(started.encode())), ("start".into(), app(), 2, 3));
     assert_eq!(deed(&rig, None), ("delete".into(), app(), 2, 0));
 }
+
+#[test]
+fn a_node_that_learns_of_its_removal_runs_no_pods() {
+    let mut rig = Rig::new();
+    rig.up(&spec("web", ""), 1);
+    let gone = rig.bundle.certify(records::Key::NodeKey(rig.cluster().name()), None).unwrap();
+    rig.node.cluster.step_gossip(gossip::Input::PutSigned(gone), &mut rig.node.out);
+    rig.until("its pod is gone", |rig| rig.machine.pods.is_empty());
+    rig.run(&spec("other", "")).unwrap();
+    rig.settle();
+    assert!(rig.machine.pods.is_empty());
+}

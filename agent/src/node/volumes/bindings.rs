@@ -70,6 +70,16 @@ impl Volumes {
         {
             self.unbind(owner, out);
         }
+        for (owner, writer, inherited) in sched.bindings().filter(|(.., it)| !it.of_node.is_empty())
+        {
+            let own = sched.binding(owner, &inherited.of_node);
+            if writer == self.node && own.is_some_and(|own| own.epoch >= inherited.epoch) {
+                out.push(Effect::Write { key: binding_key(writer, owner), body: None });
+            } else if inherited.of_node == self.node && own.is_none() && sched.may_lack_bindings() {
+                let own = Binding { of_node: String::new(), ..inherited.clone() };
+                write_binding(owner, Some(&own), cluster, out);
+            }
+        }
     }
 
     /// Stops announcing volumes that are gone. Those of a pod are checked at its next start.
@@ -90,7 +100,10 @@ impl Volumes {
         {
             // An adopted volume lives on as a named one.
             let volumes = data.volumes.into_iter().chain(data.mark.history.adopted.into_keys());
-            self.on_disk.insert(owner.hash(), Binding { epoch, volumes: volumes.collect() });
+            self.on_disk.insert(
+                owner.hash(),
+                Binding { epoch, volumes: volumes.collect(), ..Binding::default() },
+            );
         }
     }
 
@@ -112,6 +125,29 @@ impl Volumes {
             self.files.remove(&owner.hash());
             self.on_disk.remove(&owner.hash());
         }
+    }
+}
+
+/// Stands in for the bindings of a node that has a new key, before they are dropped as void.
+/// Otherwise its replicas would start empty. `quelea node forget` sees to a revoked key.
+pub(in crate::node) fn inherit_bindings(node: &str, cluster: &mut Cluster, out: &mut Outbox) {
+    if cluster.trust.node(node).is_none() {
+        return;
+    }
+    let (writer, mut records) = (cluster.name().to_owned(), Vec::new());
+    for (owner, of, it) in cluster.sched.bindings() {
+        let is_newer = cluster.sched.binding(owner, &writer).is_none_or(|own| own.epoch < it.epoch);
+        if of == node && it.of_node.is_empty() && is_newer {
+            let body = Binding { of_node: node.into(), ..it.clone() }.encode();
+            records.push((binding_key(&writer, owner), body));
+        }
+    }
+    for (key, body) in records {
+        cluster.step_sched(
+            sched::Input::Record { key: &key, body: Some(&body), writer: &writer },
+            out,
+        );
+        cluster.write(&key, Some(body), out);
     }
 }
 

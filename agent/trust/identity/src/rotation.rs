@@ -41,6 +41,12 @@ const FILE_BYTES_MAX: usize = 256 * 1024;
 /// The version of the file that this build knows.
 const VERSION: u32 = 1;
 
+/// What the CA signs to have a node give the gossip keys to the operator with this public key.
+#[must_use]
+pub fn recovery_statement(operator: &[u8]) -> Vec<u8> {
+    [b"quelea gossip key recovery v1", operator].concat()
+}
+
 /// Why a ring's file cannot be read. It never quotes a line, which may contain a key.
 #[derive(Debug, thiserror::Error)]
 enum ParseError {

@@ -21,6 +21,7 @@
 //! | `g/monitor` | log and alert destinations | `node` | one | forever |
 //! | `g/backup` | the backup repository and schedule | `node` | one | forever |
 //! | `g/sites` | this site's name, the joined sites | `node` | one | forever |
+//! | `g/node_settings/<target>` | settings of nodes | `node` | targets | until deleted |
 //! | `f/<node>/<site>` | a gateway's link | the node | 3 a site | while a gateway |
 //! | `f/<node>/<site>/<page>` | that site's apps | the node | 32 a link | as the link |
 //! | `e/<node>/<slot>` | ACME certificate or order | the node | 8 a host | until it expires |
@@ -109,6 +110,8 @@ pub enum Key<'a> {
     Quota(&'a str),
     /// `g/ingress`
     Ingress,
+    /// `g/node_settings/<target>`. No node has that name, so no older build lets a node write it.
+    NodeSettings(&'a str),
     /// `g/monitor`
     Monitor,
     /// `g/backup`
@@ -195,6 +198,7 @@ impl<'a> Key<'a> {
             "g" if rest == "monitor" => Key::Monitor,
             "g" if rest == "sites" => Key::Sites,
             "g" if rest == "backup" => Key::Backup,
+            "g" => Key::NodeSettings(rest.strip_prefix("node_settings/")?),
             "b" => {
                 let (node, hash) = two(rest)?;
                 Key::BackupStatus(node, one(hash)?)
@@ -247,7 +251,7 @@ impl<'a> Key<'a> {
             Key::Labels(_) | Key::Quota(_) | Key::Ingress | Key::Monitor | Key::Sites => {
                 Writer::Operator(Verb::Node, None)
             }
-            Key::Backup => Writer::Operator(Verb::Node, None),
+            Key::Backup | Key::NodeSettings(_) => Writer::Operator(Verb::Node, None),
             Key::Node(node)
             | Key::BackupStatus(node, _)
             | Key::Binding(node, ..)
@@ -288,6 +292,7 @@ impl Key<'_> {
             Key::Registry(_) => RegistryRoute::decode(body).map(drop),
             Key::Quota(_) => sched::quota::Quota::decode(body).map(drop),
             Key::Volume(..) => sched::volume::VolumeRecord::decode(body).map(drop),
+            Key::NodeSettings(_) => crate::NodeSettings::decode(body).map(drop),
             Key::Monitor => crate::MonitorSettings::decode(body).map(drop),
             Key::Backup => crate::backup::BackupSettings::decode(body).map(drop),
             Key::Sites => crate::SiteSettings::decode(body).map(drop),
@@ -317,6 +322,7 @@ impl Key<'_> {
             Key::StorageClass(name) => (("set", "delete"), format!("class/{name}")),
             Key::Registry(prefix) => (("set", "delete"), format!("registry/{prefix}")),
             Key::Quota(namespace) => (("set", "delete"), format!("quota/{namespace}")),
+            Key::NodeSettings(target) => (("set", "delete"), format!("settings/{target}")),
             Key::Monitor => (("set", "delete"), "monitor".into()),
             Key::Backup => (("set", "delete"), "backup".into()),
             Key::Sites => (("set", "delete"), "sites".into()),
@@ -353,6 +359,7 @@ impl std::fmt::Display for Key<'_> {
             Key::Registry(prefix) => write!(f, "m/{prefix}"),
             Key::Labels(node) => write!(f, "l/{node}"),
             Key::Quota(namespace) => write!(f, "q/{namespace}"),
+            Key::NodeSettings(target) => write!(f, "g/node_settings/{target}"),
             Key::Monitor => write!(f, "g/monitor"),
             Key::Ingress => write!(f, "g/ingress"),
             Key::Backup => write!(f, "g/backup"),
@@ -398,6 +405,7 @@ mod tests {
             Key::Certificate("n1", "0a-1"),
             Key::Alert("n1", "0a"),
             Key::Labels("n1"),
+            Key::NodeSettings("taint/gpu=true"),
             Key::Quota("shop"),
             Key::Node("n1"),
             Key::Prefix("n1"),

@@ -21,11 +21,20 @@ pub enum Verb {
     Node,
     /// Read metrics. A key with this verb alone reads nothing else.
     Metrics,
+    /// Run a tool image in the namespaces of a pod, or as root on a node.
+    Debug,
 }
 
 impl Verb {
-    pub const ALL: [Verb; 6] =
-        [Verb::Deploy, Verb::Image, Verb::Secret, Verb::Exec, Verb::Node, Verb::Metrics];
+    pub const ALL: [Verb; 7] = [
+        Verb::Deploy,
+        Verb::Image,
+        Verb::Secret,
+        Verb::Exec,
+        Verb::Node,
+        Verb::Metrics,
+        Verb::Debug,
+    ];
 
     /// The name used on the command line and in records.
     #[must_use]
@@ -37,6 +46,7 @@ impl Verb {
             Verb::Exec => "exec",
             Verb::Node => "node",
             Verb::Metrics => "metrics",
+            Verb::Debug => "debug",
         }
     }
 

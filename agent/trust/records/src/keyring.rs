@@ -179,6 +179,10 @@ impl Trust for Keyring {
         (old != new || new.is_none()).then_some(name)
     }
 
+    fn member_key(&self, member: &str) -> Option<String> {
+        Some(Key::NodeKey(member).to_string())
+    }
+
     fn signer_key(&self, record: &Record) -> Option<String> {
         let key = chunks::parse(&record.key).map_or(&*record.key, |(of, ..)| of);
         match Key::parse(key)?.writer() {

@@ -31,6 +31,7 @@ mod key_record;
 mod keyring;
 mod label;
 mod monitor;
+mod node_settings;
 pub mod registry;
 pub mod sealed;
 mod sites;
@@ -52,6 +53,7 @@ pub use key_record::{Grants, KeyRecord, Verb};
 pub use keyring::{Keyring, Sign, Signatures};
 pub use label::{LabelError, check_named, check_not_misplaced_setting, parse_label, trimmed};
 pub use monitor::{MonitorSettings, Silence};
+pub use node_settings::NodeSettings;
 pub use sites::{Contact, PEER_SITES_MAX, PeerSite, SITE_PORT, SiteSettings, verify_contact};
 
 /// Bounds of the map for a flock of 1,000 nodes with 250 pods each.

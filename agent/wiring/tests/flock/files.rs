@@ -123,7 +123,7 @@ fn files_that_an_operator_gave_up_start_nothing() {
     choose(&mut f, 3, &first);
     f.run(5 * S);
     assert_eq!(home(&f), None);
-    assert!(f.why("db").to_string().contains(&format!("chose the volume on {first}")));
+    assert!(f.why("db").to_string().contains(&format!("current volume is on {first}")));
     has(&mut f, &first, Some(3), false);
     f.run(3 * S);
     assert_eq!(home(&f), Some(first));
@@ -140,7 +140,7 @@ fn an_older_copy_does_not_stand_in_for_lost_files() {
     f.run(30 * S);
     assert_eq!(home(&f), None);
     assert!(f.why("db").to_string().contains("n1 has lost the volumes of db.0"));
-    assert_eq!(f.nodes["n2"].sched.next_epoch(&replica()), 3);
+    assert_eq!(f.nodes["n2"].sched.next_epoch(&replica()), 12, "a move under way makes it 3");
     // The disk was only unmounted.
     has(&mut f, "n1", Some(2), false);
     f.run(3 * S);

@@ -90,6 +90,7 @@ struct State {
 
 /// A registry client and the versions of the settings that it was built from.
 struct CachedClient {
+    proxy: Option<quelea_http::Proxy>,
     client: Client,
     versions: Versions,
     /// Why some logins cannot be decrypted on this node.
@@ -99,8 +100,8 @@ struct CachedClient {
 /// Gets blobs from registries into a store, each once.
 pub struct Puller {
     store: Arc<Store>,
-    /// From node.toml.
-    settings: Settings,
+    /// The node's own.
+    settings: Mutex<Settings>,
     opener: Arc<Opener>,
     state: Mutex<State>,
 }
@@ -115,7 +116,12 @@ impl Puller {
     /// `opener` decrypts logins with the node's key.
     #[must_use]
     pub fn new(store: Arc<Store>, settings: Settings, opener: Arc<Opener>) -> Arc<Self> {
-        Arc::new(Self { store, settings, opener, state: Mutex::default() })
+        Arc::new(Self { store, settings: Mutex::new(settings), opener, state: Mutex::default() })
+    }
+
+    /// Changes the proxy of later pulls.
+    pub fn set_proxy(&self, proxy: Option<quelea_http::Proxy>) {
+        self.settings.lock().unwrap_or_else(PoisonError::into_inner).proxy = proxy;
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -124,15 +130,21 @@ impl Puller {
 
     /// Returns a client for the current settings.
     fn cached(&self, known: &RegistryAccess) -> Arc<CachedClient> {
+        let own = self.settings.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let versions = known.versions();
         let last = self.lock().client.clone();
-        if let Some(last) = last.filter(|last| last.versions == versions) {
+        if let Some(last) = last.filter(|last| last.versions == versions && last.proxy == own.proxy)
+        {
             return last;
         }
         // Decrypting may wait for other nodes, so the lock is not held.
-        let (settings, login_errors) = known.settings(&self.settings, &self.opener);
-        let cached =
-            Arc::new(CachedClient { client: Client::new(settings), versions, login_errors });
+        let (settings, login_errors) = known.settings(&own, &self.opener);
+        let cached = Arc::new(CachedClient {
+            client: Client::new(settings),
+            versions,
+            login_errors,
+            proxy: own.proxy,
+        });
         self.lock().client = Some(cached.clone());
         cached
     }

@@ -263,16 +263,19 @@ mod tests {
         std::fs::remove_dir_all(dir).unwrap();
     }
 
-    /// What a node grants after the line that `why` suggests was added to its node.toml.
+    /// What a node grants after the command that `why` suggests.
     fn after_advice(demand: &Demand) -> HostGrants {
-        let advice = demand.fix();
-        let granted = file(advice.split_once("[grants] ").unwrap().1);
-        granted.check().unwrap();
-        HostGrants::open(&granted, None)
+        use setup::settings::{Settings, Values, change};
+        let (advice, mut values) = (demand.fix(None), Values::new());
+        let word = advice.split_once(" NODE ").unwrap().1.trim_matches(['`', '\'']);
+        assert!(!word.contains([' ', '\'', '`']), "{word}");
+        change(&mut values, word).unwrap();
+        let settings = Settings::merge(&Default::default(), &Vec::from_iter(&values)).unwrap();
+        HostGrants::open(&settings.file.grants, None)
     }
 
     #[test]
-    fn the_line_that_why_suggests_meets_the_demand() {
+    fn the_command_that_why_suggests_meets_the_demand() {
         let dir = scratch::temp_dir("grants-advice");
         let path = |name: &str| dir.join(name).display().to_string();
         std::fs::write(path("zone \"a\""), "").unwrap();
@@ -285,7 +288,7 @@ mod tests {
             Demand::HostTool("/bin/sh".into()),
         ];
         for demand in paths.map(|name| Demand::HostPath(path(name))).into_iter().chain(others) {
-            assert!(demand.met(&after_advice(&demand).features), "{}", demand.fix());
+            assert!(demand.met(&after_advice(&demand).features), "{}", demand.fix(None));
         }
         let link = after_advice(&Demand::HostPath(path("localtime")));
         assert!(!Demand::HostPath(path("socket")).met(&link.features));

@@ -4,6 +4,8 @@
 //! Jobs run one at a time, in order, and answer with a [`JobResult`]. What must wait for a storage
 //! server goes to a thread of its own, and comes back as [`Job::Resume`].
 
+mod tool;
+
 use std::fs;
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -65,6 +67,8 @@ pub enum Job {
     CheckStorage { claim: String, dir: PathBuf },
     /// The worker's own: the rest of a job that has waited for a storage server.
     Resume(Continuation),
+    /// Work for another thread, which gets its result by itself.
+    Call(Call),
     /// Write new versions of a pod's secrets and configs; answer with [`JobResult::ValuesWritten`].
     WriteValues { claim: String, dir: PathBuf, values: Vec<Value> },
     /// List the images; answer with [`JobResult::Surveyed`].
@@ -87,6 +91,9 @@ pub enum Job {
     /// answer with [`JobResult::Published`].
     Publish(Vec<nft::PortMapping>),
 }
+
+/// See [`Job::Call`].
+pub type Call = Box<dyn FnOnce(&mut Worker) + Send>;
 
 /// The rest of a job.
 pub type Continuation = Box<dyn FnOnce(&mut Worker) -> JobResult + Send>;
@@ -280,6 +287,10 @@ impl Worker {
                         (background.report)(JobResult::StorageChecked { claim, problem, is_final });
                     });
                 });
+                None
+            }
+            Job::Call(call) => {
+                call(self);
                 None
             }
             Job::Resume(rest) => Some(rest(self)),

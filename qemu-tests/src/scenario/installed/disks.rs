@@ -77,3 +77,28 @@ pub(in crate::scenario) fn repair(env: &Env, test: &str) -> Result<Outcome> {
     check_count(&mut site, 0, &mut acknowledged)?;
     Ok(site.passed(Vec::new()))
 }
+
+pub(in crate::scenario) fn upkeep(env: &Env, test: &str) -> Result<Outcome> {
+    let (mut site, mut acknowledged) = installed(env, test, 2)?;
+    site.sh("mkdir box; cp /bin/busybox box; quelea image push box --tag box
+        quelea node debug n1 --image box -- /busybox sh -ec '
+            cd /host/var/lib/quelea; echo 0 | tee scrubbed trimmed; sync; cd /sys/firmware/efi/efivars
+            for it in Boot0*; do if tr -d \"\\\\0\" <$it | grep -q Quelea; then rm $it; fi; done'")?;
+    site.restart(0)?;
+    site.await_installed(0)?;
+    site.await_text("events", "lost its boot entries", true)?;
+    site.await_text("node logs n1 --kernel", "data-check", true)?;
+    site.await_text("node logs n1", "trimmed the state disk", true)?;
+    check_count(&mut site, 0, &mut acknowledged)?;
+    Ok(site.passed(Vec::new()))
+}
+
+/// The kernel runs as if from a slot, and the disk never appears.
+pub(in crate::scenario) fn late(env: &Env, test: &str) -> Result<Outcome> {
+    let arguments = "quelea.slot=a-1a2b3c4d quelea.state.wait=1";
+    let mut cluster = crate::Cluster::builder(env, test).args(arguments).start()?;
+    let vm = &mut cluster.vms[0];
+    vm.in_order(0, &["still waiting for the disk"; 3], std::time::Duration::from_secs(60))?;
+    ensure!(!vm.has_printed("in memory only"), "{}", vm.tail());
+    Ok(crate::scenario::passed(env, cluster, Vec::new()))
+}

@@ -1,6 +1,7 @@
 //! A network or replicated volume is backed up to S3 and restored in place. Then all machines and
 //! servers are lost, and new ones recover from S3 alone.
 
+pub(in crate::scenario) mod clock;
 pub(in crate::scenario) mod database;
 pub(in crate::scenario) mod drill;
 pub(in crate::scenario) mod large;

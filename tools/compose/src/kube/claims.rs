@@ -120,9 +120,8 @@ pub(super) fn part_owner(namespace: &str, claim: &str, subpath: &str) -> Owner {
 
 /// The `[[volume]]` entry of a directory that nodes must grant.
 pub(super) fn host_entry(cx: &mut Cx<'_>, app: &str, name: &str, path: &str, at: &At) -> Table {
-    let note = format!(
-        "nodes must grant the host path {path} in node.toml: [grants] host_paths = [\"{path}\"]"
-    );
+    let command = sched::spec::node_set("grants.host_paths+=", &[path]);
+    let note = format!("nodes must grant the host path {path}: {command}");
     cx.notes.add(Weight::Lacking, "hostPath", app, at, note);
     Table::default().with("name", app::name(name)).with("kind", "host").with("path", path)
 }

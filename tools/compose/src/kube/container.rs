@@ -242,10 +242,8 @@ fn resources(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) {
             continue;
         }
         let short = app::name(name.rsplit('/').next().unwrap_or_default());
-        let note = format!(
-            "nodes must grant this device in node.toml: [grants] devices = {{ {short} = \
-             [\"/dev/…\"] }}"
-        );
+        let command = sched::spec::node_set(&format!("grants.devices.{short}="), &["/dev/NAME"]);
+        let note = format!("nodes must grant this device: {command}");
         cx.notes.add(Weight::Lacking, name, &pod.object.name, &node.at, note);
         table.push("devices", short);
     }

@@ -221,7 +221,7 @@ impl Workload<'_> {
             place.push(key, apps);
         } else {
             let text =
-                format!("nodes need the label `{topology}`; set it under [labels] in node.toml");
+                format!("nodes need the label `{topology}`; set it with `quelea node label`");
             cx.notes.add(Weight::Lacking, "topologyKey", &self.object.name, &term.at, text);
             place.push(key, Table::default().with("apps", apps).with("by", topology));
         }

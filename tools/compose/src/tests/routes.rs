@@ -343,5 +343,8 @@ networks: { lan: { driver: macvlan, driver_opts: { parent: eth0 }, ipam: { confi
             .contains("[lan]\ninterface = \"eth0\"\naddress = \"10.0.0.9/24\"")
     );
     let without = with("other");
-    assert!(!without.apps[0].text.contains("[lan]") && without.notes_text().contains("[grants]"));
+    assert!(
+        !without.apps[0].text.contains("[lan]")
+            && without.notes_text().contains("grants.interfaces")
+    );
 }

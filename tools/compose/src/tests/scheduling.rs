@@ -27,7 +27,7 @@ fn every_way_to_ask_for_a_gpu_becomes_a_count() {
         (
             "devices: [nvidia.com/gpu=0, nvidia.com/gpu=1, '/dev/kvm:/dev/kvm']".into(),
             &["kvm", "nvidia.com/gpu=2"],
-            "[grants] devices",
+            "grants.devices",
         ),
     ] {
         let done = of(&format!("  a: {{ image: i, {keys} }}"));

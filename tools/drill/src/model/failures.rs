@@ -19,7 +19,10 @@ pub(super) fn check(turn: &Turn, before: &View, now: &View) -> Verdict {
             require(false, 3, &format!("refusal-changes-{what}"), detail)
         }
         (End::Refusal, None) if turn.occasion == Occasion::Repetition => {
-            let is_done = effects::has_happened(turn, before, now) && now.is_calm();
+            // A deletion is complete whatever ails the other apps.
+            let is_deletion = matches!(turn.action, Action::Remove(_) | Action::RemoveFile(_));
+            let is_done =
+                effects::has_happened(turn, before, now) && (is_deletion || now.is_calm());
             let detail = format_args!("`{command}` was interrupted halfway, and is now refused");
             require(is_done || !now.off.is_empty(), 3, "cannot-repeat", detail)
         }

@@ -12,7 +12,7 @@ use crate::clock::Clock;
 const FEW_EVERY_US: u64 = 8 * S;
 /// Most nodes in one of those.
 const FEW_MAX: usize = 4;
-/// The largest wall clock jump; longer than tombstones live.
+/// The largest ordinary wall clock jump; longer than tombstones live.
 const JUMP_MS_MAX: i64 = 40 * 24 * 3_600_000;
 /// How much a clock gains or loses at worst, parts in a million.
 const DRIFT_PPM_MAX: i64 = 50_000;
@@ -74,7 +74,9 @@ impl Flock {
             Few::ClockJump => {
                 self.marks.hit("fault clock jump");
                 let jump_ms = self.rng.random_range(-JUMP_MS_MAX..=JUMP_MS_MAX);
-                self.slots[node].wall_offset_ms = jump_ms;
+                // One in four is a reset clock, up to ten years off.
+                self.slots[node].wall_offset_ms =
+                    if jump_ms % 4 == 0 { jump_ms * 91 } else { jump_ms };
             }
             Few::ClockDrift => {
                 self.marks.hit("fault clock drift");

@@ -231,7 +231,7 @@ async fn abandon(context: &Context, format: Format, name: &str, to: Option<&str>
                 "replica {owner} starts with new volumes; the old ones were lost on {}",
                 files.lost_on.join(", ")
             ),
-            (None, "") => format!("replica {owner} starts with new volumes; it had none"),
+            (None, "") => format!("replica {owner} starts with new volumes; no node has old ones"),
             (None, nodes) => {
                 format!("replica {owner} starts with new volumes; the old ones are kept on {nodes}")
             }

@@ -31,6 +31,7 @@ pub(crate) fn flock(
     println!("flock {name} ({}) created in {}", bundle.info.id, dir.display());
     println!("pods get addresses from {}", bundle.info.pods);
     println!("keep that directory safe: whoever has it can run anything on the flock");
+    println!("`quelea flock key export FILE` writes a recovery file, to store elsewhere");
     println!("next: quelea --flock {} node init NAME --out DIR", dir.display());
     Ok(())
 }

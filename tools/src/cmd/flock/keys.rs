@@ -1,11 +1,15 @@
 //! `quelea flock key`.
 
+use std::path::{Path, PathBuf};
+
 use anyhow::Result;
 use identity::rotation::KeyStatus;
+use serde_json::json;
 
-use crate::cli::Rotate;
+use crate::cli::{Global, Rotate};
 use crate::ops::context::Context;
 use crate::ops::flock::keys::{self, Progress};
+use crate::ops::flock::recovery;
 use crate::output::{self, Column, Format, column, wide};
 
 fn ids(ids: &[u8]) -> String {
@@ -64,4 +68,19 @@ pub(crate) async fn rotate(context: &Context, format: Format, args: &Rotate) -> 
         Format::Table | Format::Wide => {}
     }
     Ok(())
+}
+
+/// `quelea flock key export`.
+pub(crate) fn export(global: &Global, file: &Path) -> Result<()> {
+    recovery::export(&recovery::bundle_of(&crate::cmd::target(global))?, file)?;
+    let name = file.display().to_string();
+    output::print_result(global.output, &name, &recovery::advice(file), &json!({ "file": file }))
+}
+
+/// `quelea flock key recover`.
+pub(crate) fn recover(global: &Global, file: &Path, out: Option<PathBuf>) -> Result<()> {
+    let dir = recovery::recover(&crate::cmd::target(global), file, out)?;
+    let name = dir.display().to_string();
+    let message = format!("the flock's keys are in {name}");
+    output::print_result(global.output, &name, &message, &json!({ "dir": dir }))
 }

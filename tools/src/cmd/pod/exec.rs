@@ -88,7 +88,11 @@ async fn terminated(kind: SignalKind) -> Option<ExitCode> {
     signal(kind).ok()?.recv().await.map(|()| ExitCode::from(128 + number))
 }
 
-fn request(args: &cli::Process, container: Option<String>, argv: Vec<String>) -> Result<Exec> {
+pub(super) fn request(
+    args: &cli::Process,
+    container: Option<String>,
+    argv: Vec<String>,
+) -> Result<Exec> {
     let mut env = Vec::new();
     if args.tty {
         let term = std::env::var("TERM").unwrap_or_else(|_| "xterm".to_owned());
@@ -142,7 +146,7 @@ pub(crate) async fn attach(context: &Context, args: &cli::Attach) -> Result<Exit
 }
 
 /// Connects a session to this process's standard streams and terminal.
-async fn relay(with: Session, terminal: bool, stdin: bool) -> Result<Exit> {
+pub(super) async fn relay(with: Session, terminal: bool, stdin: bool) -> Result<Exit> {
     let (sender, frames) = mpsc::channel(INPUT_MAX);
     if terminal {
         tokio::spawn(sizes(sender.clone()));

@@ -1,7 +1,7 @@
 //! Collects the state of a flock for a bug report, without secret values.
 //!
-//! Logs, config files and the values of variables and arguments are left out. What remains may
-//! quote a program, so every secret that the operator can read is also searched for and replaced.
+//! Pods' logs, config files and the values of variables and arguments are left out. What remains
+//! may quote a program, so every secret that the operator can read is searched for and replaced.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -9,7 +9,6 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
-use client::types::Status;
 use client::{Endpoint, routes};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -24,11 +23,17 @@ use crate::ops::values::{self, Kind};
 use crate::ops::{flocks, gather, image, ingress, list, volumes};
 
 const REDACTED: &str = "[redacted]";
-/// The spec keys whose values programs get.
-const PRIVATE_KEYS: [&str; 9] =
-    ["env", "args", "command", "exec", "run", "headers", "labels", "http", "https"];
-/// What follows these words in a line is a container's output.
-const OUTPUT: &str = "last output: ";
+/// The ends of the spec keys below which nothing is shown: the operator names those keys.
+const PRIVATE_KEYS: [&str; 5] = ["env", "args", "command", "headers", "labels"];
+/// The spec keys whose texts are shown. Any other text may hold a password.
+const PUBLIC_KEYS: &str = "app kind name image role user restart schedule zone overlap deadline \
+    before drain cpu cpu_max memory memory_high disk size volume path subpath source class retain \
+    every timeout grace start_grace signal ports protocol nodes address host tls interface mode \
+    devices profile caps require spread unique by with apart tolerate watch ready_within on_failure";
+/// What follows these words in a line is a container's output, or a probe's command and output.
+const OUTPUTS: [&str; 2] = ["last output: ", "` probe ("];
+/// A hidden value of this length is searched for whatever its key is called.
+const UNIQUE_BYTES_MIN: usize = 20;
 /// Shorter values are not searched for: they would match ordinary words.
 const VALUE_BYTES_MIN: usize = 6;
 const EVENTS_MS: u64 = 86_400_000;
@@ -41,11 +46,12 @@ fn part<T: Serialize>(result: Result<T>) -> Value {
     value.unwrap_or_else(|error| json!({ "error": format!("{error:#}") }))
 }
 
-/// Writes the report. Without a flock that answers, it has only the findings and that error.
+/// Writes the report. Without a flock that answers, it has only the findings and that error,
+/// and `false` is returned.
 ///
 /// # Errors
 /// The file cannot be written.
-pub fn write(file: &Path, findings: &[Row], target: Target) -> Result<()> {
+pub fn write(file: &Path, findings: &[Row], target: Target) -> Result<bool> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let context = flocks::choose(target).and_then(|target| Context::find(&target));
     let report = json!({
@@ -57,7 +63,8 @@ pub fn write(file: &Path, findings: &[Row], target: Target) -> Result<()> {
     let mut options = std::fs::File::options();
     let opened = options.write(true).create(true).truncate(true).mode(0o600).open(file);
     let written = opened.and_then(|mut file| file.write_all(format!("{report:#}\n").as_bytes()));
-    written.with_context(|| format!("cannot write the report to {}", file.display()))
+    written.with_context(|| format!("cannot write the report to {}", file.display()))?;
+    Ok(report["flock"]["nodes"]["nodes"].is_array())
 }
 
 async fn collect(context: &Context) -> Value {
@@ -65,7 +72,11 @@ async fn collect(context: &Context) -> Value {
     let since_ms = setup::host::wall_ms().saturating_sub(EVENTS_MS);
     let mut report = json!({
         "nodes": part(list::nodes(context).await),
-        "status": part(status(context).await),
+        "status": part(of_each_node(context, routes::status()).await),
+        "machines": part(of_each_node(context, routes::machine_detail()).await),
+        "settings": part(of_each_node(context, routes::settings()).await),
+        "agent_logs": part(of_each_node(context, routes::agent_log()).await),
+        "kernel_logs": part(of_each_node(context, routes::console()).await),
         "apps": part(list::apps(context, None).await),
         "why": part(explanations(context).await),
         "specs": part(specs(context, &mut private).await),
@@ -90,8 +101,11 @@ async fn collect(context: &Context) -> Value {
     report
 }
 
-async fn status(context: &Context) -> Result<Value> {
-    let call = |node: Endpoint, _: &str| async move { node.get::<Status>(&routes::status()).await };
+async fn of_each_node(context: &Context, path: String) -> Result<Value> {
+    let call = |node: Endpoint, _: &str| {
+        let path = path.clone();
+        async move { node.get::<Value>(&path).await }
+    };
     let responses = gather::from_each(context, &list::nodes(context).await?, call).await?;
     Ok(json!({ "nodes": BTreeMap::from_iter(responses.answers), "absent": responses.absent }))
 }
@@ -122,15 +136,21 @@ async fn specs(context: &Context, private: &mut Vec<String>) -> Result<BTreeMap<
 fn redact(value: &mut Value, key: &str, is_private: bool, private: &mut Vec<String>) {
     match value {
         Value::Object(table) => table.iter_mut().for_each(|(key, value)| {
-            redact(value, key, is_private || PRIVATE_KEYS.contains(&key.as_str()), private);
+            redact(
+                value,
+                key,
+                is_private || PRIVATE_KEYS.iter().any(|end| key.ends_with(end)),
+                private,
+            );
         }),
         Value::Array(items) => items.iter_mut().for_each(|it| redact(it, key, is_private, private)),
-        _ if is_private => {
+        _ if is_private || value.is_string() && !PUBLIC_KEYS.split(' ').any(|it| it == key) => {
             let text = std::mem::replace(value, REDACTED.into());
             let key = key.to_ascii_lowercase();
-            if ["pass", "secret", "token", "key", "auth"].iter().any(|word| key.contains(word)) {
-                private.extend(text.as_str().map(str::to_owned));
-            }
+            let words = ["pass", "secret", "token", "key", "auth"];
+            let is_password = key != "secrets" && words.iter().any(|word| key.contains(word));
+            let text = text.as_str().filter(|it| is_password || it.len() >= UNIQUE_BYTES_MIN);
+            private.extend(text.map(str::to_owned));
         }
         _ => {}
     }
@@ -140,14 +160,14 @@ fn redact(value: &mut Value, key: &str, is_private: bool, private: &mut Vec<Stri
 fn scrub(value: &mut Value, private: &[String]) {
     match value {
         Value::Object(table) => {
-            table.remove("last_output");
+            table.retain(|key, _| key != "last_output" && key != "probe_error");
             table.values_mut().for_each(|value| scrub(value, private));
         }
         Value::Array(items) => items.iter_mut().for_each(|item| scrub(item, private)),
         Value::String(text) => {
-            let without_output = |line: &str| match line.split_once(OUTPUT) {
-                Some((start, _)) => format!("{start}{OUTPUT}{REDACTED}"),
-                None => line.to_owned(),
+            let without_output = |line: &str| {
+                let ends = OUTPUTS.iter().filter_map(|words| Some(line.find(words)? + words.len()));
+                ends.min().map_or_else(|| line.into(), |end| format!("{}{REDACTED}", &line[..end]))
             };
             *text = Vec::from_iter(text.split('\n').map(without_output)).join("\n");
             for value in private {
@@ -155,6 +175,7 @@ fn scrub(value: &mut Value, private: &[String]) {
                     *text = text.replace(value, REDACTED);
                 }
             }
+            *text = Vec::from_iter(text.split('\n').map(crate::redact::passwords)).join("\n");
         }
         _ => {}
     }
@@ -168,12 +189,14 @@ mod tests {
     fn values_of_programs_and_their_output_are_removed() {
         let container = json!({
             "image": "web:1", "args": ["--pin=1234"], "env": { "DB_PASSWORD": "sesame", "PIN": 1234 },
+            "request_headers": { "name": "1234" }, "later_key": "1234",
         });
         let (mut spec, mut private) = (json!({ "container": [container] }), Vec::new());
         redact(&mut spec, "", false, &mut private);
         let mut report = json!({
             "spec": spec,
             "why": "exited; last output: pin 1234\nprobe failed: wrong password sesame",
+            "note": "`ready` probe (exec check 1234) failed: 1234",
             "fields": { "last_output": "pin 1234" },
         });
         scrub(&mut report, &private);

@@ -4,7 +4,7 @@ use std::io;
 
 use anyhow::{Context as _, Result, bail};
 use client::exec::{self, Kind, NO_INPUT_HEADER, TERMINAL_HEADER};
-use client::types::{Exec, Pod};
+use client::types::{DebugRequest, Exec, Pod};
 use client::{Endpoint, empty, escape, full, routes};
 use hyper::Response;
 use hyper::body::Incoming;
@@ -50,6 +50,13 @@ impl Session {
         let path = routes::exec(&pod.namespace, &pod.name) + query;
         let body = full(serde_json::to_vec(request)?);
         let response = endpoint.upgrade(&path, body, exec::PROTOCOL).await?;
+        Ok(Self { endpoint, response })
+    }
+
+    /// Starts a tool image, by the route of a pod or of the node.
+    pub async fn debug(endpoint: Endpoint, path: &str, request: &DebugRequest) -> Result<Self> {
+        let response =
+            endpoint.upgrade(path, full(serde_json::to_vec(request)?), exec::PROTOCOL).await?;
         Ok(Self { endpoint, response })
     }
 

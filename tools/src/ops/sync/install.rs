@@ -142,8 +142,8 @@ async fn api(context: &Context, placement: &Placement) -> Result<Vec<String>> {
     if let Some((interface, _)) = &placement.lan {
         ensure!(
             nodes.iter().any(|node| node.interfaces.contains(interface)),
-            "no node grants the interface {interface}; add `interfaces = {{ {interface} = \"eth0\" \
-             }}` to [grants.namespace.{NAMESPACE}] in their node.toml, and restart their agents"
+            "no node grants the interface {interface}; {}",
+            sched::spec::Demand::Interface(interface.clone()).fix(Some(NAMESPACE))
         );
     }
     if !placement.api.is_empty() {

@@ -19,10 +19,10 @@ pub(super) fn all(
     hosts: &Hosts,
     files: &Files,
 ) -> Result<()> {
-    let (serving, new): (Vec<&Machine>, Vec<&Machine>) = machines
-        .iter()
-        .filter(|machine| machine.plan.service != Service::Keep)
-        .partition(|machine| machine.facts.active && !machine.plan.credentials);
+    let (serving, new): (Vec<&Machine>, Vec<&Machine>) =
+        machines.iter().filter(|machine| machine.plan.service != Service::Keep).partition(
+            |machine| machine.facts.active && !machine.plan.credentials && !machine.plan.has_moved,
+        );
     let start = |machine: &&Machine| machine.ssh.script(service::START).map(drop);
     on_all(new.iter().copied(), |machine| machine.ssh.host.clone(), start)?;
     for machine in serving {

@@ -94,7 +94,8 @@ pub async fn keep_waiting(context: &Context, node: &str) -> Result<()> {
             sign_choice(context, &owner, files.newest, node).await?;
             losses::set(context, &owner, Some((files.newest, node.to_owned()))).await?;
             context.note(format!(
-                "{owner} has its volumes on {node}, and will not start until you run one of these: \
+                "{owner} has its volumes on {node}, and will not start until you add that machine \
+                 again, or run one of these: \
                  `quelea backup restore {owner} --list` shows its backups and copies, \
                  `quelea volume restore {owner} --from NODE` uses an older copy, \
                  `quelea volume abandon {owner}` starts it with new ones"

@@ -151,7 +151,10 @@ fn describe<'a>(
             ..source(&it.volumes, flaw)
         }
     }));
-    all.sort_by_key(|source| std::cmp::Reverse(source.time_ms));
+    // What a clock that was ahead has dated must not pass for the newest.
+    all.sort_by_cached_key(|it| {
+        (gossip::clock::is_in_future(it.time_ms), std::cmp::Reverse(it.time_ms))
+    });
     let timeline = timeline(&Vec::from_iter(&all));
     let last_good_ms = from_backup::before_loss(&timeline).map_or(u64::MAX, |it| it.time_ms);
     for source in all.iter_mut().filter(|it| it.note.is_empty() && it.time_ms > last_good_ms) {

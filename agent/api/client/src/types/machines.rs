@@ -91,7 +91,7 @@ pub struct RackFile {
     pub network_error: String,
     /// In a response: the value that the next signed order must name.
     pub challenge: String,
-    /// In a request: the signed order, which a change of the node's `network` or `install` needs.
+    /// In a request: the signed order, which a change of `network`, `install` or `settings` needs.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub order: String,
 }

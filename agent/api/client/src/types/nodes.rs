@@ -121,10 +121,10 @@ pub struct PowerOrder {
     pub power: String,
 }
 
-/// The tail of the kernel log, which includes PID 1's messages.
+/// The tail of the agent's log, or of the kernel's, which includes PID 1's messages.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Console {
-    /// Lines `[SECONDS] TEXT`, the oldest first.
+    /// Lines, the oldest first. Those of the kernel are `[SECONDS] TEXT`.
     pub text: String,
     /// Older lines were left out.
     pub cut: bool,
@@ -235,4 +235,49 @@ pub struct Event {
     /// The values in the message, by name.
     #[serde(default)]
     pub fields: BTreeMap<String, String>,
+}
+
+/// The settings that a node has from `rack.toml` and from `quelea node set`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SettingsStatus {
+    /// A later one overrides an earlier one.
+    pub sources: Vec<SettingsSource>,
+    /// The node has yet to apply them, or to reach its flock with them.
+    pub pending: bool,
+    /// Why some are not in effect; empty if all are.
+    pub error: String,
+    /// Grants that this machine lacks, as messages.
+    pub missing: Vec<String>,
+}
+
+/// The node settings of one target.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SettingsSource {
+    /// `rack.toml`, `all`, or a label such as `rack=a3` or `node=n1`.
+    pub target: String,
+    /// The revision of its record; 0 for `rack.toml`.
+    pub rev: u64,
+    /// TOML values by dotted key.
+    pub values: BTreeMap<String, String>,
+}
+
+/// What a node compares with its peers.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PeerStatus {
+    /// The machine's own clock, milliseconds since 1970.
+    pub time_ms: u64,
+    /// The rotations of the gossip key that it has finished.
+    pub key_epoch: u64,
+}
+
+/// The flock's gossip keys, as the files of a bundle have them.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct GossipKeys {
+    /// `gossip.key`.
+    pub key: String,
+    /// `gossip.ring`.
+    pub ring: String,
 }

@@ -114,3 +114,12 @@ pub struct Container {
     /// Output missing from the log since the pod started, because of `log.rate` or a full disk.
     pub log_dropped_bytes: u64,
 }
+
+/// A program of a tool image to run in the namespaces of a pod or a node. Frames follow.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct DebugRequest {
+    /// The image's record, in hex.
+    pub image: String,
+    /// Without `argv`, the image's own command runs. `user` takes only numbers.
+    pub process: Exec,
+}

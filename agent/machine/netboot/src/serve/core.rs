@@ -415,6 +415,10 @@ impl Core {
             }
             options.sort();
         }
+        // Of equal priorities iPXE takes the last offer, which would be an installed node's.
+        if self.config.delivery != Delivery::Adoption && request.client == Client::Ipxe {
+            options.push((175, vec![1, 1, 1]));
+        }
         let reply = Reply {
             verdict,
             server: self.config.server,

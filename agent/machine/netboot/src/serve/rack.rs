@@ -32,6 +32,7 @@ use abi::{boot::Wish, network::Network};
 use records::{check_named, check_not_misplaced_setting, trimmed};
 use sched::spec::explained;
 use serde::Deserialize;
+use setup::settings::{self, Values};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
@@ -93,6 +94,8 @@ struct Settings {
     install: Option<Install>,
     secure_boot: bool,
     network: network::Table,
+    #[serde(deserialize_with = "node_settings")]
+    settings: Values,
 }
 
 #[derive(Debug, Deserialize)]
@@ -125,6 +128,13 @@ struct Entry {
     address: Option<IpAddr>,
     #[serde(default)]
     network: network::Table,
+    #[serde(default, deserialize_with = "node_settings")]
+    settings: Values,
+}
+
+fn node_settings<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Values, D::Error> {
+    let values = settings::flatten(&toml::Table::deserialize(from)?);
+    settings::check(&values).map_err(serde::de::Error::custom).map(|()| values)
 }
 
 /// One machine's effective settings.
@@ -139,6 +149,8 @@ pub struct Machine {
     pub cmdline: String,
     pub install: Install,
     pub network: Network,
+    /// Node settings: the defaults, then its own.
+    pub settings: [Values; 2],
     /// Its firmware starts only signed loaders.
     pub secure_boot: bool,
     /// Why it must not run pods; such a machine is given no credentials.
@@ -257,6 +269,7 @@ impl Rack {
             install,
             network,
             secure_boot: entry.secure_boot.unwrap_or(self.defaults.secure_boot),
+            settings: [self.defaults.settings.clone(), entry.settings.clone()],
             maintenance: None,
         })
     }

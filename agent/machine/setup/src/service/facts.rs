@@ -34,7 +34,9 @@ pub struct Facts {
     pub apparmor_limits: bool,
     /// The interface with the default route.
     pub link: String,
-    /// Its MTU.
+    /// The addresses of all interfaces; empty without `ip`.
+    pub addresses: Vec<std::net::IpAddr>,
+    /// The MTU of `link`.
     pub mtu: Option<u32>,
     /// Servers that /etc/resolv.conf names.
     pub resolvers: Vec<String>,
@@ -93,6 +95,7 @@ impl Facts {
                 "user_namespaces" => facts.user_namespaces = value.parse().ok(),
                 "apparmor" => facts.apparmor_limits = value == "1",
                 "link" => facts.link = value.into(),
+                "address" => facts.addresses.extend(value.parse::<std::net::IpAddr>()),
                 "mtu" => facts.mtu = value.parse().ok(),
                 "resolver" => facts.resolvers.push(value.into()),
                 "ufw" => line(facts.ufw.get_or_insert_default()),

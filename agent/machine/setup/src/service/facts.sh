@@ -14,6 +14,7 @@ fact first_process "$(cat /proc/1/comm)"
 [ -e /sys/fs/cgroup/cgroup.controllers ] && fact cgroup v2
 lines os_release /etc/os-release
 lines route /proc/net/route
+ip -o address show 2>/dev/null | awk '{ sub("/.*", "", $4); print "address=" $4 }'
 
 fact controllers "$(cat /sys/fs/cgroup/cgroup.controllers 2>/dev/null)"
 [ -c /dev/net/tun ] && fact tun yes

@@ -42,6 +42,8 @@ pub struct Plan {
     pub service: Service,
     /// Whether the machine runs a different build, which is left in place.
     pub other_build: bool,
+    /// Whether the machine no longer has the address in its `node.toml`.
+    pub has_moved: bool,
 }
 
 /// What to do with the service.
@@ -83,6 +85,12 @@ pub fn plan(facts: &Facts, request: &InstallRequest<'_>) -> Result<Plan, Vec<Str
     let files: BTreeSet<String> =
         request.sha256.iter().filter(differs).map(|(path, _)| path.clone()).collect();
     let credentials = !is_member || !has_credentials;
+    let address = facts.node.as_ref().and_then(|file| file.as_ref().ok()?.address);
+    let is_gone = |old| !facts.addresses.is_empty() && !facts.addresses.contains(&old);
+    if !credentials && address.is_some_and(is_gone) {
+        let (other_build, service) = (!files.is_empty(), Service::Restart);
+        return Ok(Plan { has_moved: true, other_build, service, ..Plan::default() });
+    }
     if facts.active && !credentials && !request.upgrade {
         let service = if facts.enabled { Service::Keep } else { Service::Start };
         return Ok(Plan { other_build: !files.is_empty(), service, ..Plan::default() });
@@ -92,7 +100,7 @@ pub fn plan(facts: &Facts, request: &InstallRequest<'_>) -> Result<Plan, Vec<Str
         (true, false) => Service::Restart,
         _ => Service::Start,
     };
-    Ok(Plan { files, credentials, service, other_build: false })
+    Ok(Plan { files, credentials, service, ..Plan::default() })
 }
 
 /// Why the `quelead` that `plan` copies would not start on the machine. `required` is the glibc
@@ -135,6 +143,19 @@ pub fn name(hostname: &str, taken: &BTreeSet<String>) -> String {
     let numbered = (2..).map(|number| format!("{name}-{number}"));
     let mut names = std::iter::once(name.to_owned()).chain(numbered);
     names.find(|name| !taken.contains(name)).unwrap_or_default()
+}
+
+/// A script that puts a new address and current seeds into `node.toml`, and keeps the rest.
+pub fn readdress(address: IpAddr, others: &[IpAddr]) -> String {
+    let seeds = others.iter().filter(|other| **other != address).take(SEEDS_MAX);
+    let seeds = Vec::from_iter(seeds.map(ToString::to_string));
+    format!(
+        r#"printf -- '--- quelea\n'
+sed -i -E '/^\s*\[/,$b
+s/^\s*address\s*=.*/address = "{address}"/
+s/^\s*join\s*=.*\]/join = {seeds:?}/' /etc/quelea/node.toml
+"#
+    )
 }
 
 /// The text of `node.toml`.

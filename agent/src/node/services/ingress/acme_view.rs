@@ -46,6 +46,7 @@ pub(super) fn build(
         addresses: addresses.map(|ip| (*ip).into()).chain(settings.addresses.clone()).collect(),
         settings,
         settings_ms: revision,
+        proxy: cluster.config.registry.proxy(),
         account: cluster.derive_key(ACCOUNT),
     }
 }

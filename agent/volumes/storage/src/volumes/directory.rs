@@ -75,6 +75,8 @@ pub fn copy_to(
             copies.push((dir, mark));
         }
     }
+    // Copies from a clock that was ahead would displace each new one.
+    copies.sort_by_key(|(_, mark)| mark.since_ms <= now_ms);
     for (old, _) in mark::outdated_copies(&copies, keep as usize) {
         fstree::remove(old)?;
     }

@@ -28,7 +28,8 @@ impl Isolation {
     ) -> Result<Option<Record>> {
         let Some(body) = record.body.as_deref() else { return Ok(Some(record)) };
         let body = match Key::parse(&record.key) {
-            Some(Key::Monitor) => None,
+            // Granted paths and interfaces may lead to the original's files and network.
+            Some(Key::Monitor | Key::NodeSettings(_)) => None,
             Some(Key::StorageClass(_)) if !StorageClass::decode(body)?.is_replicated() => None,
             Some(Key::Ingress) => {
                 let IngressSettings {

@@ -213,7 +213,7 @@ pub(super) const ROWS: &[Row] = &[
         names: "App Why AppHistory Pod Logs Lookup EndedPods Exec Copy Attach Forward Volume \
                 DeleteVolume PruneVolume MoveVolume CopyVolume ExportVolume ImportVolume \
                 RestoreVolume CreateVolume ExportTar ImportTar ConvertVolume \
-                ExportVolumeTar ImportVolumeTar VolumeUsage \
+                ExportVolumeTar ImportVolumeTar VolumeUsage DebugPod \
                 CreateNetworkFiles DeleteNetworkFiles VolumeSnapshots RestoreBackup",
         rule: "refused by the namespace in the path",
         probes: &[Forbidden],
@@ -223,7 +223,8 @@ pub(super) const ROWS: &[Row] = &[
                 RepositoryKeys \
                 Failover Rebalance MovePod Availability Power Retry Console Adopt Upgrade \
                 MachineDetail MachineOrder Rack SetRack Keys RotateKeys Strangers \
-                RelayToStranger Netboot NetbootConnection",
+                RelayToStranger Netboot NetbootConnection AgentLog DebugNode Settings \
+                CheckSettings RecoverKeys",
         rule: "refused: they are about the whole flock",
         probes: &[Forbidden],
     },
@@ -236,7 +237,7 @@ pub(super) const ROWS: &[Row] = &[
     Row {
         names: "Apps Pods Volumes Backups BackupObstacles AllSnapshots Namespaces Nodes Node Status \
                 NetFlows Sites Ingress Events NamespaceEvents Timeline Alerts AuditLog Usage \
-                History Metrics",
+                History Metrics PeerStatus",
         rule: "the answer leaves that namespace out",
         probes: &[Filtered],
     },

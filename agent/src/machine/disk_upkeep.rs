@@ -1,0 +1,62 @@
+//! Trims the state disk every week, and reads both disks of its mirror every month, so that a bad
+//! sector is rewritten while the other disk still has the data.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use initd::machine::disk::mirror;
+use nix::errno::Errno;
+use tasks::{Next, Run, Schedule, Task};
+
+use crate::state::ServerState;
+
+const HOUR: Duration = Duration::from_secs(3600);
+const DAY_MS: u64 = 86_400_000;
+
+pub(crate) struct DiskUpkeep {
+    state: PathBuf,
+}
+
+impl DiskUpkeep {
+    pub(crate) fn new(shared: &ServerState) -> Self {
+        Self { state: shared.state.clone() }
+    }
+}
+
+/// Runs `work` if the time in the file `stamp` is so many days away. A new disk waits that long.
+fn every(days: u64, stamp: &Path, work: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
+    let now_ms = gossip::wall_ms();
+    if let Some(last_ms) = fs::read_to_string(stamp).ok().and_then(|it| it.trim().parse().ok()) {
+        if now_ms.abs_diff(last_ms) < days * DAY_MS {
+            return Ok(());
+        }
+        work()?;
+    }
+    fs::write(stamp, now_ms.to_string())
+}
+
+impl Task for DiskUpkeep {
+    fn schedule(&self) -> Schedule {
+        Schedule { stuck_after: HOUR, ..Schedule::every("disk-upkeep", HOUR) }
+    }
+
+    fn run(&mut self) -> Run<'_> {
+        Box::pin(async {
+            let has = |name, value| mirror::attribute(name).is_some_and(|own| own == value);
+            if has("sync_action", "idle") && has("degraded", "0") {
+                every(30, &self.state.join("scrubbed"), &|| mirror::set("sync_action", "check"))?;
+            }
+            every(7, &self.state.join("trimmed"), &|| {
+                match crate::sys::trim(&File::open(&self.state)?) {
+                    Ok(()) => tracing::info!("trimmed the state disk"),
+                    Err(Errno::EOPNOTSUPP) => {}
+                    Err(error) => return Err(error.into()),
+                }
+                Ok(())
+            })?;
+            Ok(Next::Period)
+        })
+    }
+}

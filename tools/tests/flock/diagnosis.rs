@@ -1,0 +1,103 @@
+//! Tool images, the logs of nodes, and the support bundle.
+
+use std::io::Read as _;
+use std::process::Stdio;
+
+use crate::support::{Flock, eventually, hello_spec, pids_with};
+
+#[test]
+fn a_tool_sees_its_pod_and_nothing_of_the_node() {
+    let flock = Flock::up("debug", 2);
+    flock.import_tools();
+    flock.ok(&[
+        "run",
+        &flock.file("hello.toml", &hello_spec(1, "[place]\nrequire = ['node == n2']\n")),
+    ]);
+    let debug = |target: &str, script: &str| {
+        let target = Vec::from_iter(target.split(' '));
+        flock.say(&[&target[..], &["--image", "tools", "--", "sh", "-ec", script]].concat())
+    };
+    let said = debug(
+        "pod debug hello.0",
+        "hello get http://127.0.0.1:8080/healthz; test -x /target/hello; echo x >/file
+         cat /proc/self/status /proc/[0-9]*/comm; echo /proc/self/fd/*
+         echo x >/proc/sys/kernel/hostname || exit 7",
+    );
+    assert_eq!(said.code, 7, "{}{}", said.out, said.err);
+    for line in ["CapEff:\t0000000000002000", "NoNewPrivs:\t1", "Seccomp:\t2", "\nhello\n"] {
+        assert!(said.out.contains(line), "{line}: {}", said.out);
+    }
+    assert!(
+        ["Uid:\t0\t", "zygote", "fd/4"].iter().all(|it| !said.out.contains(it)),
+        "{}",
+        said.out
+    );
+    let line = format!("{} pod debug hello.0 -t --image tools -- stty", flock.program().display());
+    let mut with_terminal = std::process::Command::new("script");
+    let said = testkit::output(flock.of(&mut with_terminal).args(["-qec", &line, "/dev/null"]));
+    assert!(said.unwrap().contains("baud"));
+    flock.refuses("pod debug hello.0 --image tools -- nothing", "cannot run nothing");
+
+    let config = flock.run_dir().join("nodes/n2/node.toml");
+    let said = debug("node debug n2", &format!("cat /host{} /proc/net/dev", config.display()));
+    assert!(said.out.contains("name = \"n2\"") && said.out.contains("mesh0"), "{}", said.err);
+    let audit = flock.line("flock audit");
+    for subject in ["pod/default/hello.0", "node/n2"] {
+        assert!(audit.lines().any(|it| it.contains("debug") && it.contains(subject)), "{audit}");
+    }
+
+    let seconds = format!("86400.{}", std::process::id());
+    let script = format!("sleep {seconds} & echo; wait");
+    let start = |target: &str| {
+        let mut client = flock.command(&Vec::from_iter(target.split(' ')));
+        client.args(["--image", "tools", "--", "sh", "-c", &script]).stdout(Stdio::piped());
+        let mut client = client.spawn().unwrap();
+        client.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        client
+    };
+    let mut client = start("node debug n2");
+    client.kill().unwrap();
+    client.wait().unwrap();
+    let mounts = format!("/proc/{}/mounts", flock.agent_of("n2").unwrap());
+    eventually("a killed client leaves nothing", || {
+        let mounts = std::fs::read_to_string(&mounts).unwrap();
+        pids_with(&seconds).is_empty() && !mounts.contains("/run/debug-")
+    });
+
+    for (name, verbs, pod_code) in [("ann", "deploy,exec,node", 1), ("bob", "debug", 0)] {
+        let key = flock.path(name);
+        flock.ok(&["flock", "operator", "add", name, "--verb", verbs, "--out", &key]);
+        assert_eq!(debug(&format!("--flock {key} pod debug hello.0"), "true").code, pod_code);
+        let said = debug(&format!("--flock {key} node debug n2"), "true");
+        assert!(said.err.contains("without the grant"), "{}", said.err);
+    }
+    let mut client = start(&format!("--flock {} pod debug hello.0", flock.path("bob")));
+    flock.line("flock operator rm bob");
+    eventually("the session of a revoked key ends", || pids_with(&seconds).is_empty());
+    assert!(!client.wait().unwrap().success());
+
+    let mut client = start("node debug n2");
+    let agent = flock.agent_of("n2").unwrap().to_string();
+    testkit::output(std::process::Command::new("kill").args(["-KILL", &agent])).unwrap();
+    eventually("the next agent ends a session", || pids_with(&seconds).is_empty());
+    assert!(!client.wait().unwrap().success());
+    flock.reconfigure("n1", |file| drop(file.insert("remote_debug".into(), false.into())));
+    flock.refuses("node debug n1 --image tools", "remote_debug");
+}
+
+#[test]
+fn the_support_bundle_has_the_logs_of_nodes_but_no_secret() {
+    let flock = Flock::up("bundle", 2);
+    flock.ok(&["secret", "set", "token", "--from-file", &flock.file("token", "planted-value")]);
+    // An error message quotes this path.
+    flock.line("node set n2 grants.host_paths+=/planted-value registry.proxy=http://a:planted-login@127.0.0.1:9");
+    assert!(flock.line("node logs n2").contains("planted-value"));
+    flock.say(&["flock", "doctor", "--report", &flock.path("report.json")]);
+    let text = std::fs::read_to_string(flock.path("report.json")).unwrap();
+    assert!(!text.contains("planted"));
+    let report: serde_json::Value = serde_json::from_str(&text).unwrap();
+    let of_n2 = |part: &str| report["flock"][part]["nodes"]["n2"].to_string();
+    assert!(of_n2("agent_logs").contains("host path /[redacted] is missing"));
+    assert!(of_n2("settings").contains("127.0.0.1:9") && of_n2("machines").contains("disks"));
+    assert!(of_n2("kernel_logs").contains("text"));
+}
