@@ -87,7 +87,7 @@ pub(in crate::scenario) fn upkeep(env: &Env, test: &str) -> Result<Outcome> {
     site.restart(0)?;
     site.await_installed(0)?;
     site.await_text("events", "lost its boot entries", true)?;
-    site.await_text("node logs n1 --kernel", "data-check", true)?;
+    site.await_text("node logs n1 --kernel", "check of RAID array", true)?;
     site.await_text("node logs n1", "trimmed the state disk", true)?;
     check_count(&mut site, 0, &mut acknowledged)?;
     Ok(site.passed(Vec::new()))
