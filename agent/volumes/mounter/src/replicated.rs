@@ -32,7 +32,10 @@ pub(crate) fn mount(share: &Share, target: &Path) -> Result<(), Cause> {
     }
     mounted.map_err(|errno| Cause::io("mount it")(io::Error::from(errno)))?;
     helper::report_progress();
-    disk::grow_volume(device, target).map_err(Cause::io("grow its file system"))
+    // ext4 refuses while another mount grows it, or if it has errors. The data is usable all the
+    // same, and each probe tries again.
+    let _ = disk::grow_volume(device, target);
+    Ok(())
 }
 
 /// Fails if this node is no longer the primary. Grows the file system if the device has grown.
