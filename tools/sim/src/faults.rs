@@ -66,9 +66,13 @@ impl World {
             Fault::ClockJump => {
                 self.marks.hit("fault clock jump");
                 let jump = self.rng.random_range(-3_600_000..=3_600_000_i64);
-                // One in four is a reset clock, up to ten years off.
-                self.machines[node].wall_offset_ms =
-                    if jump % 4 == 0 { jump * 87_660 } else { jump };
+                self.machines[node].wall_offset_ms = jump;
+                // One in four is a reset clock, up to ten years off. A real agent takes its peers'
+                // time within 10 s; here that takes a minute.
+                if jump % 4 == 0 {
+                    self.machines[node].wall_offset_ms *= 87_660;
+                    self.queue.push(self.now + 60_000_000, Ev::Heal(Heal::Clock(node)));
+                }
             }
             Fault::ClockDrift => {
                 self.marks.hit("fault clock drift");

@@ -97,6 +97,7 @@ pub(crate) enum Heal {
     Cut(usize, usize),
     Loss(u64),
     Delay(u64),
+    Clock(usize),
     Overload,
 }
 

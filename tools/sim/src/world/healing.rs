@@ -15,6 +15,7 @@ impl World {
             Heal::Delay(token) if token == self.token => {
                 self.net.jitter_us = self.drawn.latency_us / 4;
             }
+            Heal::Clock(node) => self.correct_clock(node),
             Heal::Overload => self.leave_host(),
             _ => {}
         }
@@ -46,6 +47,14 @@ impl World {
         self.plan_wake(node);
     }
 
+    /// Corrects a clock that was reset. One that is up to an hour off stays so.
+    fn correct_clock(&mut self, node: usize) {
+        let offset_ms = &mut self.machines[node].wall_offset_ms;
+        if offset_ms.abs() > 3_600_000 {
+            *offset_ms = 0;
+        }
+    }
+
     pub(super) fn heal_all(&mut self) {
         self.calm = true;
         self.leave_host();
@@ -56,6 +65,7 @@ impl World {
             self.machines[node].disk_slow = false;
             self.machines[node].tears = None;
             self.steady(node);
+            self.correct_clock(node);
         }
         self.net.loss = self.drawn.loss.min(10);
         self.net.jitter_us = self.drawn.latency_us / 4;
