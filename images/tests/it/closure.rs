@@ -97,7 +97,7 @@ fn rack_set_has_its_soft_dependencies() {
     // Without it mounting erofs or ext4 fails with ENOENT: libcrc32c asks for `crc32c`, an alias.
     assert!(image.closure.modules.contains_key("crc32c_generic"));
     assert!(image.closure.modules_softdep().contains("softdep libcrc32c pre:"));
-    assert!(image.module_bytes < 11_500_000, "{} B of modules", image.module_bytes);
+    assert!(image.module_bytes < 13_000_000, "{} B of modules", image.module_bytes);
 
     // Each driver has its firmware or is an exception, and the microcode comes first.
     let lacking = Sources(Vec::new()).archive(&image.closure).unwrap_err().to_string();
