@@ -46,7 +46,12 @@ fn measure(
     vm.power_button()?;
     vm.ended(seconds(120))?;
     let disk = vm.plan().disks[0].path().display();
-    rack.server.run(&format!("mkdir disk; mount -o loop {disk} disk; (cd disk/volumes/default/v/named/v; {fill}); umount disk"))?;
+    // The host's kernel may lack quotas. e2fsck counts the new files, and then exits with 1.
+    rack.server.run(&format!(
+        "debugfs -wR 'feature -quota -project' {disk}; mkdir disk; mount -o loop {disk} disk
+         (cd disk/volumes/default/v/named/v; {fill}); umount disk
+         debugfs -wR 'feature quota project' {disk}; e2fsck -fy {disk} || [ $? = 1 ]"
+    ))?;
     rack.power_on(0)?;
     rack.home_of("writer", seconds(300))?;
     rack.shell("writer.0", ": >/data/log")?;
