@@ -11,12 +11,18 @@ use crate::sys;
 /// Without the paravirtual clock, a paused guest's time behaves as it does under emulation.
 pub(crate) const KVM_CPU: &str = "max,kvmclock=off";
 
-/// Whether guests of this architecture run on KVM. `QUELEA_NO_KVM=1` turns it off.
+/// Whether guests of this architecture run on KVM.
 #[must_use]
 pub fn uses_kvm(arch: Arch) -> bool {
-    static WORKS: LazyLock<bool> =
-        LazyLock::new(|| std::env::var_os("QUELEA_NO_KVM").is_none() && probe().unwrap_or(false));
+    static WORKS: LazyLock<bool> = LazyLock::new(|| is_wanted() && probe().unwrap_or(false));
     arch == Arch::Amd64 && *WORKS
+}
+
+/// Some nested hosts create a machine in which Linux then prints nothing, so there it takes
+/// `QUELEA_KVM=1`.
+fn is_wanted() -> bool {
+    let cpus = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    std::env::var("QUELEA_KVM").map_or(!cpus.contains(" hypervisor"), |value| value == "1")
 }
 
 /// Creates a machine, because a nested host may have `/dev/kvm` and still refuse its CPU.
