@@ -10,6 +10,7 @@ pub(crate) struct AuditAction {
     /// Generations of the app.
     pub(crate) before: u64,
     pub(crate) after: u64,
+    pub(crate) host_access: Vec<String>,
 }
 
 impl AuditAction {

@@ -71,6 +71,8 @@ pub struct Rules {
     pub closed_ports: Vec<u16>,
     /// Set if pods may use IPv6 outside the flock, except for these addresses of its machines.
     pub ipv6_egress: Option<BTreeSet<Ipv6Addr>>,
+    /// The local pods that may connect to their node's servers.
+    pub host_clients: Vec<Ipv4Addr>,
 }
 
 /// Why a packet is dropped.
@@ -156,6 +158,10 @@ impl Policy {
             Party::Outside(_) | Party::OutsideIpv6 | Party::Nobody => false,
         };
         self.answers.retain(|_, answer| !answer.parties.iter().any(gone));
+    }
+
+    pub(crate) fn is_host_client(&self, pod: IpAddr) -> bool {
+        self.rules.host_clients.iter().any(|client| *client == pod)
     }
 
     /// Whether no app has rules.

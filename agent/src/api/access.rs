@@ -172,6 +172,7 @@ fn audit_entry(action: AuditAction, caller: &Caller, node: &str) -> Change {
         from,
         before: action.before,
         after: action.after,
+        host_access: action.host_access,
     }
 }
 

@@ -7,7 +7,7 @@ use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::response::Json;
 use client::ErrorCode;
-use client::types::{Only, PlannedApp};
+use client::types::{Offers, Only, PlannedApp};
 use identity::tls::Caller;
 use records::{Grants, Verb};
 use serde::Deserialize;
@@ -77,6 +77,13 @@ pub(super) async fn why(
         })
         .await?;
     view.map(Json).ok_or_else(|| no_such_app(&namespace, &app))
+}
+
+pub(super) async fn offers(
+    State(shared): State<ServerState>,
+    Path(namespace): Path<String>,
+) -> Answer<Offers> {
+    Ok(Json(shared.core.read(move |cluster: &Cluster| tenancy::offers(&namespace, cluster)).await?))
 }
 
 /// Refuses what admission would, before the client has stored anything for a deployment.

@@ -136,7 +136,9 @@ fn parse_user(text: &str) -> Option<(u32, u32)> {
 fn users_of(pid: u32) -> io::Result<(File, u32)> {
     let map = std::fs::read_to_string(format!("/proc/{pid}/uid_map"))?;
     let root = map.split_whitespace().nth(1).and_then(|id| id.parse().ok()).filter(|id| *id > 0);
-    let root = root.ok_or_else(|| io::Error::other("the container has no user namespace"))?;
+    let root = root.ok_or_else(|| {
+        io::Error::other("the container has no user namespace; use `quelea node debug`")
+    })?;
     Ok((File::open(format!("/proc/{pid}/ns/user"))?, root))
 }
 

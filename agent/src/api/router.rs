@@ -28,6 +28,7 @@ fn handler(route: Route) -> Option<MethodRouter<ServerState>> {
         Route::Records => on(method, records::list),
         Route::Submit => on(method, records::submit),
         Route::Plan => on(method, records::plan),
+        Route::Offers => on(method, apps::offers),
         Route::CheckSpecs => on(method, apps::check),
         Route::Pods => on(method, pod_list::list),
         Route::Pod => on(method, pods::detail),

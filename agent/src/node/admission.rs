@@ -218,7 +218,7 @@ pub(super) fn audit_action(record: &gossip::Record, cluster: &Cluster) -> Option
     let read = |record: &gossip::Record| {
         Submission::from_body(cluster.assemble(record)?.body.as_deref()?).ok()
     };
-    let (mut before, mut after) = (0, 0);
+    let (mut before, mut after, mut host_access) = (0, 0, Vec::new());
     let key = Key::parse(&record.key)?;
     let deletes = |body: &[u8]| {
         matches!(key, Key::Volume(..)) && VolumeRecord::decode(body).is_ok_and(|new| new.deleted)
@@ -228,6 +228,7 @@ pub(super) fn audit_action(record: &gossip::Record, cluster: &Cluster) -> Option
         let (old, new) = (old.as_ref().and_then(read), read(record));
         before = old.as_ref().map_or(0, |old| old.generation);
         after = new.as_ref().map_or(0, |new| new.generation);
+        host_access.extend(new.iter().flat_map(Submission::spec).flat_map(|spec| spec.host_access));
         verb = match new {
             Some(new) if new.stopped => "stop",
             Some(_) if old.is_some_and(|old| old.stopped) => "start",
@@ -236,5 +237,5 @@ pub(super) fn audit_action(record: &gossip::Record, cluster: &Cluster) -> Option
     }
     let verb = if signed_anew { "sign anew" } else { verb };
     let signer = Some(record.writer.to_string());
-    Some(AuditAction { signer, verb: verb.to_owned(), what, before, after })
+    Some(AuditAction { signer, verb: verb.to_owned(), what, before, after, host_access })
 }

@@ -3,6 +3,7 @@
 
 mod exits;
 mod host;
+mod host_network;
 mod layers;
 pub(super) mod one_off;
 mod peers;
@@ -47,6 +48,8 @@ pub(crate) struct LocalPod {
     /// Kept until the worker gets it.
     plan: Option<Box<Plan>>,
     shim: Option<Connection>,
+    /// Set for a pod on the node's network.
+    relay: Option<listeners::relay::Relay>,
     client: one_off::Client,
     /// By name, as the shim reported them.
     containers: BTreeMap<String, ContainerInfo>,
@@ -77,6 +80,7 @@ impl LocalPod {
             values_ms,
             plan: None,
             shim: None,
+            relay: None,
             client: one_off::Client::default(),
             containers,
             notes,
@@ -202,7 +206,11 @@ impl LocalPods {
             dir: self.pod_dir(&id),
             addr,
             slot: free_userns_slot(&self.pods, &id),
-            place: Place { node: self.node.clone(), labels: cluster.config.labels.clone() },
+            place: Place {
+                node: self.node.clone(),
+                address: cluster.config.address,
+                labels: cluster.config.labels.clone(),
+            },
             cgroups: self.host.cgroup.as_ref().map(|cgroup| (cgroup.pod(&id), cgroup.shim(&id))),
             grants: self.host.grants_for(&claim.spec, cluster),
             disk: cluster.config.state.clone(),
@@ -229,7 +237,7 @@ impl LocalPods {
         let Some(mut plan) = self.pods.get_mut(&claim).and_then(|pod| pod.plan.take()) else {
             return;
         };
-        let assigned = host::devices_by_container(&plan.claim);
+        let assigned = host::devices_by_container(&plan.claim, &self.host.devices);
         let failure = denial.map(Failure::retryable).or_else(|| {
             plan.assign_devices(&self.host.devices, &assigned).err().map(Failure::retryable)
         });

@@ -8,6 +8,7 @@ mod floating;
 mod ingress;
 mod ipv6;
 mod policy;
+pub(crate) mod pool;
 mod ports;
 mod start_gate;
 mod table;
@@ -23,7 +24,7 @@ use netshim::addr::{Prefix4, Prefix6};
 use netshim::names::{Directory, Server, SharedDirectory, SiteNames};
 use netshim::policy::Rules;
 use netshim::service::{Table, TableUpdate};
-use pods::worker::POD_MTU;
+use pods::worker::{Job, POD_MTU};
 use records::Key;
 use sched::spec::Allow;
 use wiring::ports::{Conflicts, Firewall};
@@ -93,6 +94,8 @@ struct Failover {
 struct Edge {
     floating: FloatingAddresses,
     ipv6: Ipv6,
+    /// As last given to the firewall.
+    host_clients: Vec<Ipv4Addr>,
 }
 
 impl Services {
@@ -246,6 +249,14 @@ impl Services {
         let pause_us = pause_us.saturating_mul(cluster.batch_factor()).min(PAUSE_MAX_US);
         let pause_us = pause_us + cluster.overload_pause_us();
         self.update_ports(cluster, pods, out);
+        pods.update_relays(cluster);
+        // The worker does this before it prepares a pod that reuses one of the addresses.
+        let clients = &self.rules.host_clients;
+        if *clients != self.edge.host_clients
+            && out.submit_job(Job::AdmitToHost(clients.clone())).is_ok()
+        {
+            self.edge.host_clients.clone_from(clients);
+        }
         self.paused_until_us = cluster.clock.now_us().saturating_add(pause_us);
         self.backlog.is_due = self.backlog.has_work();
         self.updates += 1;
@@ -292,7 +303,10 @@ impl Services {
             }
         });
         // Rules must not be built from a new policy and old entries.
-        let rules = is_last.then(|| policy.rules(&self.shelf.get(), cluster, network));
+        let rules = is_last.then(|| Rules {
+            host_clients: pods.host_clients(),
+            ..policy.rules(&self.shelf.get(), cluster, network)
+        });
         if let Some(rules) = rules.filter(|rules| *rules != self.rules) {
             match network.overlay().set_rules(rules.clone()) {
                 Ok(()) => self.rules = rules,

@@ -59,6 +59,19 @@ pub(super) fn is_takeover(new: &Submission, cluster: &Cluster) -> bool {
         && stored.is_some_and(|app| Submission { author_namespaces, ..app.whole() } == *new)
 }
 
+/// It leaves out what belongs to other namespaces.
+pub(crate) fn offers(namespace: &str, cluster: &Cluster) -> client::types::Offers {
+    let scope = sched::spec::scoped_feature(namespace, "");
+    let nodes = cluster.nodes.iter().map(|(node, record)| {
+        let all = record.features.iter();
+        let all = all.map(|(name, n)| (name.strip_prefix(&scope).unwrap_or(name).to_owned(), *n));
+        (node.clone(), all.filter(|(name, _)| !name.starts_with('@')).collect())
+    });
+    let mut pool = super::services::pool::owners(cluster);
+    pool.retain(|_, owner| owner.is_none_or(|owner| owner == namespace));
+    client::types::Offers { nodes: nodes.collect(), pool: pool.into_keys().collect() }
+}
+
 /// Checks the specs of a deployment, before its client stores volumes or secrets for them.
 pub(crate) fn check_specs(specs: &[Spec], grants: &Grants, cluster: &Cluster) -> Result<(), Error> {
     for spec in specs {
@@ -122,6 +135,9 @@ fn check_spec(
     backends::check(spec, together, may_deploy, cluster)?;
     host_paths::check(spec, may_deploy(records::backup::NAMESPACE), cluster)?;
     check_ports(spec, old, grants)?;
+    if let Some(reason) = super::services::pool::refusal(spec, old, cluster) {
+        return Err(Refusal::PoolAddress { reason });
+    }
     check_anti_affinity(spec, old, grants)?;
     check_copies(spec, old, grants)
 }

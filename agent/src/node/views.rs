@@ -217,7 +217,8 @@ pub(crate) fn why(
         why.generation = stored.envelope.generation;
     }
     let mut text = why.to_string();
-    for line in services.explain(namespace, app, cluster) {
+    let access = cluster.sched.spec_of(namespace, app).and_then(|spec| spec.host_access_advice());
+    for line in services.explain(namespace, app, cluster).into_iter().chain(access) {
         text.push_str(&format!("\n{line}"));
     }
     let pod = |slot| Owner { namespace: namespace.into(), app: app.into(), slot }.to_string();
@@ -326,6 +327,15 @@ fn claims_page(
     after: Option<&str>,
     is_live: impl Fn(&str) -> bool,
 ) -> Page<Pod> {
+    let spec = |record: &ClaimRecord| sched.spec_of(&record.namespace, &record.app);
+    let reason = |record: &ClaimRecord| {
+        let lacking = spec(record).map(|spec| spec.lacking_host_access()).unwrap_or_default();
+        match (record.said(), lacking.join(", ")) {
+            (said, lacking) if lacking.is_empty() || said == sched::record::UNREADY_TEXT => said,
+            (said, lacking) if said.is_empty() => format!("lacks host access: {lacking}"),
+            (said, lacking) => format!("{said}; lacks host access: {lacking}"),
+        }
+    };
     let view = |record: &ClaimRecord| Pod {
         namespace: record.namespace.clone(),
         app: record.app.clone(),
@@ -338,7 +348,8 @@ fn claims_page(
         primary: record.primary,
         ip: record.ip.clone(),
         restarts: record.restarts,
-        reason: record.said(),
+        reason: reason(record),
+        host_access: spec(record).map(|spec| spec.host_access.to_vec()).unwrap_or_default(),
         generation: sched.version_of(record),
         started_ms: record.started_ms,
         claim: record.id.clone(),

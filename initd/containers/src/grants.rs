@@ -24,8 +24,8 @@ pub struct Grants {
     pub closed: Option<PathBuf>,
     /// The network interface for each name.
     pub interfaces: BTreeMap<String, String>,
-    /// Pods may run in the node's own network.
-    pub host_network: bool,
+    /// The kinds of access to the node, such as its network.
+    pub host_access: Vec<String>,
     /// System call filters, compiled by [`seccomp::own::compile`](crate::seccomp::own::compile).
     pub seccomp: BTreeMap<String, Vec<Insn>>,
     /// The edits for the counted devices of one pod, by container name. This is empty in the node's
@@ -92,12 +92,13 @@ impl Grants {
         Ok(ContainerSpec::host(container, paths, argv.iter().cloned()))
     }
 
-    /// Whether a pod may run in the node's network.
+    /// Whether a pod may have this access to the node.
     ///
     /// # Errors
     /// [`Error::NotGranted`].
-    pub fn network(&self) -> Result<()> {
-        if self.host_network { Ok(()) } else { Err(refused("host network", "")) }
+    pub fn check_access(&self, word: &str) -> Result<()> {
+        let is_granted = self.host_access.iter().any(|granted| granted == word);
+        if is_granted { Ok(()) } else { Err(refused("host access", word)) }
     }
 
     /// A filter by name: `default`, `compat`, `i386` or one of the node's. There is no
@@ -142,7 +143,7 @@ mod tests {
                 ("more".into(), vec!["/usr/lib".into(), "/opt".into()]),
             ]),
             directories: Vec::new(),
-            host_network: false,
+            host_access: Vec::new(),
             interfaces: BTreeMap::new(),
             seccomp: BTreeMap::from([("db".into(), crate::seccomp::COMPAT.to_vec())]),
             assigned: BTreeMap::new(),
@@ -155,7 +156,7 @@ mod tests {
         let words = ["/bin/x".to_owned()];
         for (error, want) in [
             (none.devices("gpu").map(drop), "device \"gpu\": not granted on this node"),
-            (none.network(), "host network: not granted on this node"),
+            (none.check_access("network"), "host network: not granted on this node"),
             (none.filter("db").map(drop), "seccomp profile \"db\": not granted on this node"),
             (
                 none.filter("unconfined").map(drop),

@@ -29,7 +29,7 @@ use crate::error::{Error, Result};
 use crate::seccomp::Insn;
 
 /// Version byte of an encoded [`PodSpec`].
-pub const SPEC_VERSION: u8 = 7;
+pub const SPEC_VERSION: u8 = 8;
 /// Largest encoded spec. Larger ones are refused by the encoder and by the decoder.
 pub const SPEC_BYTES_MAX: usize = 1 << 20;
 /// Most containers in a pod.
@@ -63,8 +63,10 @@ pub struct PodSpec {
     pub shim_cgroup: Option<PathBuf>,
     /// Limits on the pod as a whole.
     pub resources: Resources,
-    /// Run in the host's network. Exactly one of this and a network namespace is required.
+    /// Run in the host's network. A network namespace is then only kept open.
     pub host_network: bool,
+    /// Run in the host's PID namespace.
+    pub host_pid: bool,
     /// The addresses that probes and port forwarding try, in order; 127.0.0.1 if there are none.
     /// They are the pod's own, so a probe sees what clients see.
     pub addresses: Vec<IpAddr>,
@@ -120,6 +122,10 @@ pub struct ContainerSpec {
     /// program.
     pub caps: Caps,
     pub seccomp: Seccomp,
+    /// It gets all devices of the host, and `/proc` and `/sys` writable and unmasked.
+    pub privileged: bool,
+    /// The targets of the binds that leave out the mounts below their sources.
+    pub non_recursive: Vec<String>,
     /// Bind mounts from the host.
     pub binds: Vec<Bind>,
     /// Host directories that containers can write to. A bind source cannot leave them through a
@@ -338,6 +344,8 @@ impl ContainerSpec {
             init_yields: false,
             caps: Caps::STRICT,
             seccomp: Seccomp::Default,
+            privileged: false,
+            non_recursive: Vec::new(),
             binds: Vec::new(),
             granted: Vec::new(),
             closed: None,
@@ -411,12 +419,18 @@ impl PodSpec {
             shim_cgroup: None,
             resources: Resources::default(),
             host_network: false,
+            host_pid: false,
             addresses: Vec::new(),
             share_pid: false,
             sysctls: Vec::new(),
             volumes: Vec::new(),
             containers: Vec::new(),
         }
+    }
+
+    /// Whether a container's first process is not PID 1, so that its end kills no other.
+    pub(crate) fn shares_pids(&self) -> bool {
+        self.share_pid || self.host_pid
     }
 
     /// Version byte and postcard.

@@ -1,14 +1,14 @@
-//! The firewall's rules for floating addresses and for the pods' IPv6.
+//! The firewall's rules for floating addresses, the pods' IPv6, and pods that may reach the host.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
 use super::message::Batch;
 use super::rule::Step::{
-    Accept, Destination, Drop, Family, InterfaceIn, InterfaceOut, Masquerade, Port, Ports,
-    Protocol, Refuse, Reply, Reset, State, Syn,
+    Accept, Destination, Drop, Family, InterfaceIn, InterfaceOut, Masquerade, OriginalDestination,
+    Port, Ports, Protocol, Refuse, Reply, Reset, SetSource, Source, State, Syn,
 };
-use super::rule::{ESTABLISHED, NFPROTO_IPV6, RELATED, TCP, UDP};
+use super::rule::{ESTABLISHED, NFPROTO_IPV4, NFPROTO_IPV6, RELATED, TCP, UDP};
 use super::{Chain, INPUT, POSTROUTING, PortMapping, TABLE, add_chain, add_rule};
 use crate::Error;
 
@@ -26,6 +26,8 @@ pub struct Edge {
     pub floating: Vec<(IpAddr, bool)>,
     /// Pods reach the outside by IPv6.
     pub ipv6: bool,
+    /// The pods that reach the machine's servers at their gateway.
+    pub host_clients: Vec<Ipv4Addr>,
 }
 
 impl Edge {
@@ -35,7 +37,24 @@ impl Edge {
             add_chain(batch, TABLE, &HANDOVER);
         }
         let mut add = |chain: &Chain, rule: &[_]| add_rule(batch, TABLE, chain, rule);
+        // A pod's packet to a published port returns to the overlay, which takes no pod's address
+        // as a source from the host.
+        let (from_pods, to_pods, v4) =
+            (InterfaceIn(true), InterfaceOut(true), Family(NFPROTO_IPV4));
+        for pod in &self.host_clients {
+            let (from, gateway) =
+                (Source((*pod).into()), Ipv4Addr::from(pod.to_bits() & !0xff | 1));
+            add(&INPUT, &[from_pods, from, Destination(gateway.into()), Accept]);
+            add(&POSTROUTING, &[from, to_pods, OriginalDestination(gateway), Masquerade]);
+        }
         for (ip, is_closed) in &self.floating {
+            // Policies see an outside client, as they do for the pods of other nodes.
+            if let IpAddr::V4(ip) = *ip {
+                add(
+                    &POSTROUTING,
+                    &[v4, from_pods, to_pods, OriginalDestination(ip), SetSource(ip)],
+                );
+            }
             let (to, tcp) = (Destination(*ip), Protocol(TCP));
             if *is_closed {
                 add(&HANDOVER, &[to, tcp, Syn, Drop]);

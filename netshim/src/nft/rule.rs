@@ -38,6 +38,9 @@ pub(super) enum Step {
     FromThisMachine,
     Source(IpAddr),
     Destination(IpAddr),
+    /// The destination before it was translated.
+    OriginalDestination(Ipv4Addr),
+    SetSource(Ipv4Addr),
     /// The destination port of TCP or UDP.
     Port(u16),
     /// The same from the first to the last of these.
@@ -175,6 +178,16 @@ impl Step {
         match self {
             Step::Source(ip) => is_address(ip, (12, 8)),
             Step::Destination(ip) => is_address(ip, (16, 24)),
+            Step::OriginalDestination(ip) => {
+                // NFT_CT_DST_IP in the direction IP_CT_DIR_ORIGINAL.
+                let load = [number(1, REGISTER), number(2, 20), attribute(3, &[0])];
+                vec![expression("ct", &load), compare(EQUAL, &ip.octets())]
+            }
+            Step::SetSource(ip) => {
+                let nat = [number(1, 0), number(2, NFPROTO_IPV4.into()), number(3, REGISTER)];
+                let load = [number(1, REGISTER), value(2, &ip.octets())];
+                vec![expression("immediate", &load), expression("nat", &nat)]
+            }
             Step::Port(number) => vec![port(REGISTER), compare(EQUAL, &number.to_be_bytes())],
             Step::Ports(first, last) => {
                 let (first, last) = (first.to_be_bytes(), last.to_be_bytes());

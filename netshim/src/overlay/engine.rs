@@ -310,7 +310,7 @@ impl<R: Rng> Engine<R> {
             IpAddr::V4(ip) => self.services.lookup(PROTOCOL_TCP, (ip, port), true).is_some(),
             IpAddr::V6(_) => false,
         };
-        flags & (SYN | ACK) == SYN && !published
+        flags & (SYN | ACK) == SYN && !published && !self.policy.is_host_client(inner.source)
     }
 
     fn large_to_peer(

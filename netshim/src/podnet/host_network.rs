@@ -11,7 +11,7 @@
 //! forwarding, and systemd-networkd removes addresses from every link that it manages.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -124,7 +124,11 @@ impl HostNetwork {
         let mut state = self.state();
         // A program that starts later does not take a port from an app.
         let lost = |one: &InUse| !state.ports.iter().any(|held| held.has(one));
-        let in_use: Vec<InUse> = in_use.into_iter().filter(lost).collect();
+        let mut in_use: Vec<InUse> = in_use.into_iter().filter(lost).collect();
+        // A floating address leads to no program of the host.
+        in_use.retain(|one| {
+            state.edge.floating.iter().all(|(ip, _)| Some(*ip) != one.address.map(IpAddr::V4))
+        });
         let ports = ports.iter().flat_map(|port| port.without(&in_use)).collect();
         let before = std::mem::replace(&mut state.ports, ports);
         if state.closed.is_none()
@@ -138,9 +142,20 @@ impl HostNetwork {
 
     /// Sets the floating addresses of [`nft::Edge`]. After a failure the next check tries again.
     pub fn set_floating(&self, floating: Vec<(IpAddr, bool)>) {
+        self.change_edge(|edge| edge.floating = floating);
+    }
+
+    /// The same for the pods that may reach the host's servers.
+    pub fn admit(&self, pods: Vec<Ipv4Addr>) {
+        self.change_edge(|edge| edge.host_clients = pods);
+    }
+
+    fn change_edge(&self, change: impl FnOnce(&mut nft::Edge)) {
         let mut state = self.state();
-        if state.edge.floating != floating {
-            (state.edge.floating, state.is_stale) = (floating, true);
+        let before = state.edge.clone();
+        change(&mut state.edge);
+        if state.edge != before {
+            state.is_stale = true;
             if state.wanted.is_some() && state.closed.is_none() {
                 let _ = state.write_table();
             }

@@ -120,6 +120,9 @@ pub struct Container {
     /// The container is set up, but its program starts only by exec.
     #[serde(default)]
     pub standby: bool,
+    /// See [`host_access`](super::host_access).
+    #[serde(default)]
+    pub host_access: Vec<String>,
 }
 
 impl Container {
@@ -137,6 +140,7 @@ impl Container {
     /// The CDI kinds (`vendor.com/class`) that it asks for, each with its count.
     pub fn counted_devices(&self) -> impl Iterator<Item = (&str, u32)> {
         let entries = self.devices.iter().filter_map(|entry| entry.split_once('='));
+        let entries = entries.filter(|(kind, _)| !self.has_host_access(kind));
         entries.filter_map(|(kind, count)| Some((kind, count.parse().ok()?)))
     }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::units::show_size;
-use super::{Check, Container, NetworkAccess, RouteOptions, Serve, Spec, VolumeKind};
+use super::{Check, Container, NetworkAccess, RouteOptions, Serve, Spec, VolumeKind, host_access};
 
 /// A node's features: name → amount.
 pub type Features = BTreeMap<String, u64>;
@@ -23,8 +23,8 @@ pub const REPLICATION_LEVEL: u64 = 2;
 
 /// The level of pod features of this build. 1: host names, aliases, mapped ports, headless
 /// services, probes with headers or TLS, `standby` and `{{ pod.env.NAME }}`. 2: route options and
-/// `[lan]`.
-pub const PODS_LEVEL: u64 = 2;
+/// `[lan]`. 3: host access, `pool` and `unready`.
+pub const PODS_LEVEL: u64 = 3;
 
 /// The features that every node of this build has, whatever its machine and configuration.
 #[must_use]
@@ -77,6 +77,8 @@ pub enum Demand {
     Interface(String),
     /// A build that knows this level of pod features; see [`PODS_LEVEL`].
     Pods(u64),
+    /// A kind of [`host_access`] that the node grants to the app's namespace.
+    HostAccess { namespace: String, word: String },
 }
 
 impl Demand {
@@ -98,6 +100,7 @@ impl Demand {
             Self::Drbd => "drbd".to_owned(),
             Self::Interface(name) => format!("interface.{name}"),
             Self::Pods(_) => "pods".to_owned(),
+            Self::HostAccess { word, .. } => format!("access.{word}"),
         }
     }
 
@@ -152,6 +155,9 @@ impl Demand {
             }
             Self::Scheduling(_) | Self::Volumes(_) | Self::Pods(_) => {
                 "upgrade the nodes: `quelea node upgrade --all`".to_owned()
+            }
+            Self::HostAccess { namespace, word } => {
+                format!("grant it with {}", host_access::grant_command(namespace, &[word]))
             }
             Self::Drbd => "install the kernel modules `drbd` and `dm-crypt`".to_owned(),
             Self::Cpus(_) => "set `cpuset` to CPUs that the nodes have".to_owned(),
@@ -243,7 +249,11 @@ impl fmt::Display for Demand {
                  `fs_group`",
             ),
             Self::Interface(name) => write!(f, "a network interface granted as {name}"),
-            Self::Pods(2..) => f.write_str(
+            Self::HostAccess { word, .. } => write!(f, "a grant of the host access `{word}`"),
+            Self::Pods(3..) => {
+                f.write_str("a Quelea version that supports host access, `pool` and `unready`")
+            }
+            Self::Pods(2) => f.write_str(
                 "a Quelea version that supports route options in [[publish]], and [lan]",
             ),
             Self::Pods(_) => f.write_str(
@@ -275,7 +285,7 @@ impl Spec {
             if volume.network.is_some() {
                 continue;
             }
-            list.extend(volume.path.clone().map(Demand::HostPath));
+            list.extend(volume.path.clone().filter(|path| path != "/").map(Demand::HostPath));
             list.extend(volume.class.clone().map(Demand::DiskClass));
             let to = volume.copy.as_ref().and_then(|copy| copy.to.clone());
             list.extend(to.filter(|to| to.starts_with('/')).map(Demand::HostPath));
@@ -296,6 +306,15 @@ impl Spec {
             list.push(Demand::Pods(2));
         }
         list.extend(self.lan.as_ref().map(|lan| Demand::Interface(lan.interface.clone())));
+        if !self.host_access.is_empty()
+            || self.serve.unready
+            || self.publish.iter().any(|it| it.pool)
+        {
+            list.push(Demand::Pods(3));
+        }
+        for word in self.host_access.iter().cloned() {
+            list.push(Demand::HostAccess { namespace: self.namespace.clone(), word });
+        }
         list.sort();
         list.dedup();
         list

@@ -350,7 +350,7 @@ impl<'a, 'i> Table<'a, 'i> {
         let Some(header) = header.filter(|_| bare && !cx.accepted) else { return false };
         let word: &str = name.get_ref();
         // These became keys after the releases, whose specs may have variables of such names.
-        if ["domainname", "fs_group", "hostname", "lan", "standby"].contains(&word) {
+        if ["domainname", "fs_group", "host_access", "hostname", "lan", "standby"].contains(&word) {
             return false;
         }
         let text = cx.text.get(item.span()).unwrap_or_default();

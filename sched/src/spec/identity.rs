@@ -85,7 +85,7 @@ fn split_container<'a>(
         retries, no_retry, deadline_ms, role, backoff, live, start, primary, cpu_max_milli,
         memory_high_bytes, disk_bytes, io, cpuset, hugepages, rlimits, tmpfs, mounts, secrets,
         configs, devices, profile, seccomp, init, exec, ready_after_ms, stdin, groups, log,
-        oom_score_adj, standby,
+        oom_score_adj, standby, host_access,
         // Stored specs with `init = true` have the hash of the default and must keep it.
         init_stays: _,
     } = container;
@@ -124,6 +124,7 @@ fn split_container<'a>(
         ("oom_score_adj", unless_default(oom_score_adj)),
         ("subpaths", subpaths.iter().any(Option::is_some).then(|| encode(&subpaths))),
         ("standby", unless_default(standby)),
+        ("host_access", unless_default(host_access)),
     ];
     extensions.extend(later.into_iter().filter_map(|(name, value)| Some((index, name, value?))));
     BaseContainer {
@@ -180,6 +181,8 @@ impl Spec {
         let Spec {
             containers, volumes, fs_group, share_pid, hosts, sysctls, restarted_ms, hostname,
             domainname, lan,
+            // It follows from the fields above.
+            host_access: _,
             // These name the app. The namespace also resolves the names of volumes.
             namespace, app: _, labels: _, version: _,
             // These decide how many pods run, where and when.

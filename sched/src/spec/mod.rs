@@ -24,6 +24,7 @@ pub mod demand;
 pub mod diag;
 pub mod expr;
 mod fields;
+pub mod host_access;
 mod identity;
 pub mod keys;
 mod network;
@@ -105,6 +106,9 @@ pub struct Spec {
     /// Its containers see and may signal each other's processes.
     #[serde(default)]
     pub share_pid: bool,
+    /// All [`host_access`] of its containers, `hosts` and volumes, sorted.
+    #[serde(default)]
+    pub host_access: Box<[String]>,
     /// The group that owns its writable volumes and that every container is a member of, as
     /// Kubernetes' `fsGroup`.
     #[serde(default)]

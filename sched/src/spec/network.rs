@@ -36,6 +36,9 @@ pub struct Publish {
     pub nodes: Vec<Expr>,
     /// The only node address that publishes it; `None` for all.
     pub address: Option<Ipv4Addr>,
+    /// `address` is from the pool. There the port hides those of all addresses, and the ingress.
+    #[serde(default)]
+    pub pool: bool,
     /// Set for host names: requests then pass the ingress, and no port is forwarded.
     #[serde(default)]
     pub web: Option<Web>,
@@ -63,6 +66,9 @@ impl Publish {
     /// Whether the two conflict on one node.
     #[must_use]
     pub fn clashes(&self, other: &Self) -> bool {
+        if (self.pool || other.pool) && self.address != other.address {
+            return false;
+        }
         let has = |publish: &Self, web: &Web| {
             let range = publish.port..=publish.end_port;
             publish.tcp && web.ports().iter().any(|port| range.contains(port))
@@ -113,6 +119,9 @@ pub struct Serve {
     /// The app's names resolve to its replicas instead of its address.
     #[serde(default)]
     pub headless: bool,
+    /// Replicas count as backends whether or not they are ready.
+    #[serde(default)]
+    pub unready: bool,
 }
 
 impl Serve {

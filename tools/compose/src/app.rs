@@ -8,7 +8,6 @@ use sched::Spec;
 use sched::spec::is_cap_without_effect;
 
 use crate::depends::Parts;
-use crate::deployed;
 use crate::load::{Project, is_true};
 use crate::networks::Networks;
 use crate::note::{Notes, Weight};
@@ -18,6 +17,7 @@ use crate::volumes::Volumes;
 use crate::write::{Document, Table, Toml};
 use crate::yaml::{At, Key, Node};
 use crate::{App, Build, Conversion, Error, Files, PullPolicy, Request, ValueObject};
+use crate::{deployed, host_access};
 
 /// Services of one project.
 const SERVICES_MAX: usize = 500;
@@ -106,7 +106,7 @@ pub(crate) fn translate(
     if deployed::has_all(&request.flock, &apps) {
         cx.notes.accept_unenforced();
     }
-    let shares = cx.volumes.shares();
+    let (shares, copies) = (cx.volumes.shares(), cx.volumes.copies.clone());
     let unpublished = cx.routes.unpublished.iter().map(|it| name(&cx.parts.of[it].pod)).collect();
     let Cx { notes, values, builds, pull_policies, .. } = cx;
     let (notes, refused) = notes.finish(&request.force);
@@ -124,6 +124,8 @@ pub(crate) fn translate(
         pull_policies,
         non_root_images: BTreeSet::new(),
         unmounted: Vec::new(),
+        copies,
+        is_chart: false,
         shares,
         notes,
     })
@@ -529,11 +531,23 @@ pub(crate) fn caps(
         all.iter().filter(|cap| !dropped(cap)).map(|cap| (*cap).to_owned()).collect();
     for (cap, at) in add {
         if cap == "ALL" {
-            let message =
-                "adding all capabilities is not supported; list the ones that the container needs";
-            notes.add(Weight::Lacking, "capabilities: ALL", service, &at, message);
+            host_access::add(table, sched::spec::host_access::PRIVILEGED);
             table.set("profile", "compat");
             return;
+        }
+        if cap == "NET_BROADCAST" {
+            notes.add(
+                Weight::Needless,
+                "capabilities: NET_BROADCAST",
+                service,
+                &at,
+                "Linux does not use it",
+            );
+            continue;
+        }
+        if sched::spec::host_access::is_root(&cap) && !is_cap_without_effect(&cap) {
+            host_access::add(table, &cap);
+            continue;
         }
         match refused_cap(&cap) {
             None if !caps.contains(&cap) => caps.push(cap),

@@ -228,7 +228,10 @@ fn volume(item: &mut Node, base: &Base<'_>) -> Result<(), Error> {
         match option {
             "ro" | "rw" => {
                 entries.retain(|(key, _)| *key != "read_only");
-                entries.extend((option == "ro").then(|| ("read_only", Node::text(&at, "true"))));
+                entries.push((
+                    "read_only",
+                    Node::text(&at, if option == "ro" { "true" } else { "false" }),
+                ));
             }
             "nocopy" => {
                 entries.push(("volume", map(&at, vec![("nocopy", Node::text(&at, "true"))])))

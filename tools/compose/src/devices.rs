@@ -67,6 +67,8 @@ pub(crate) fn translate(
     }
     for (kind, count) in requests.counts.into_iter().filter(|(_, count)| *count > 0) {
         note_counted(notes, &kind, service, &node.at);
+        // Docker shares them. Without that grant, the count applies.
+        crate::host_access::add(&mut container.table, &kind);
         container.table.push("devices", format!("{kind}={count}"));
     }
     Ok(())
@@ -90,10 +92,10 @@ fn note_options(notes: &mut Notes, service: &str, item: &Node, text: &str) {
     }
 }
 
-/// Says what a counted device needs, and that it is not shared.
+/// Says what a counted device needs.
 pub(crate) fn note_counted(notes: &mut Notes, kind: &str, of: &str, at: &At) {
     let text = "a node needs a CDI file for this device kind in /etc/cdi; the node picks free \
-                devices and assigns each to one pod at a time";
+                devices and assigns each to one pod at a time, unless they are shared by `host_access`";
     notes.add(Weight::Differs, &format!("devices: {kind}"), of, at, text);
 }
 

@@ -23,6 +23,10 @@ pub struct Flock {
     pub specs: Vec<Spec>,
     /// The names under which nodes grant network interfaces; `None` if that is unknown.
     pub interfaces: Option<BTreeSet<String>>,
+    /// What each node grants to the project's namespace.
+    pub grants: Vec<sched::spec::Features>,
+    /// By namespace, the addresses of the pool that no other namespace has.
+    pub pool: BTreeMap<String, Vec<std::net::Ipv4Addr>>,
     /// The images that could be looked up, by their names in the input.
     pub images: BTreeMap<String, Image>,
 }
@@ -47,6 +51,11 @@ pub struct LocalVolume {
 }
 
 impl Flock {
+    pub(crate) fn grants_path(&self, path: &Path) -> bool {
+        let demand = sched::spec::Demand::HostPath(path.display().to_string());
+        self.grants.iter().any(|features| demand.met(features))
+    }
+
     /// Whether a named volume has its files on a node's disk, or will adopt some there.
     pub(crate) fn is_on_disk(&self, owner: &Owner, has_local: bool) -> bool {
         !self.on_network.contains(owner) && (has_local || self.named.contains(owner))

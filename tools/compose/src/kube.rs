@@ -12,6 +12,7 @@ mod network;
 mod placement;
 mod pod;
 mod policies;
+mod pool;
 mod projected;
 mod routes;
 mod security;
@@ -87,10 +88,16 @@ pub(crate) struct Cx<'a> {
     maps: BTreeMap<(bool, String, String), &'a Node>,
     claims: claims::Claims<'a>,
     shares: Vec<crate::Share>,
+    pool: pool::Assignments,
     needless: Vec<String>,
     non_root_images: BTreeSet<String>,
     /// The size of all variables and arguments so far.
     expanded_bytes: usize,
+}
+
+fn is_from_helm(object: &Object<'_>) -> bool {
+    let labels = texts(object.node.at_path("metadata.labels"));
+    labels.iter().any(|(key, value)| key == "helm.sh/chart" || value == "Helm")
 }
 
 /// Whether a document is an object of Kubernetes.
@@ -154,6 +161,7 @@ pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Convers
         maps: BTreeMap::new(),
         claims: claims::Claims::new(&objects),
         shares: Vec::new(),
+        pool: pool::Assignments::new(),
         needless: Vec::new(),
         non_root_images: BTreeSet::new(),
     };
@@ -203,6 +211,7 @@ pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Convers
         values: cx.values,
         unmounted,
         shares: cx.shares,
+        is_chart: objects.iter().any(is_from_helm),
         non_root_images: cx.non_root_images,
         notes,
         ..Conversion::default()

@@ -24,6 +24,7 @@ mod encoding;
 mod environment;
 mod flock;
 mod health;
+mod host_access;
 mod kube;
 mod lan;
 mod load;
@@ -139,6 +140,10 @@ pub struct Conversion {
     pub non_root_images: BTreeSet<String>,
     /// Volumes to create although no app mounts them. The specs describe all others.
     pub unmounted: Vec<UnmountedVolume>,
+    /// The files and directories of this machine that fill named volumes.
+    pub copies: BTreeMap<sched::Owner, PathBuf>,
+    /// Helm has rendered the input, perhaps with new random passwords.
+    pub is_chart: bool,
     /// The servers that the input names. Their classes must exist before their volumes.
     pub shares: Vec<Share>,
     /// The most important first.
@@ -286,11 +291,14 @@ fn starts_as_toml(text: &str) -> bool {
 /// accept.
 pub fn convert(files: &dyn Files, request: &Request) -> Result<Conversion, Error> {
     let paths = load::paths(files, request)?;
-    let converted = match load::objects(files, request, &paths)? {
+    let mut converted = match load::objects(files, request, &paths)? {
         Some(documents) => kube::translate(request, &documents)?,
         None => app::translate(files, request, load::load(files, request, &paths)?)?,
     };
     converted.values.iter().try_for_each(values::check_size)?;
+    if request.is_offline {
+        host_access::note_grants(&mut converted);
+    }
     Ok(converted)
 }
 

@@ -1,6 +1,7 @@
 //! Translates a service's `volumes` into volumes, host directories or config objects.
 
 pub(crate) mod files;
+mod local;
 mod system;
 
 use std::path::{Path, PathBuf};
@@ -228,6 +229,12 @@ impl Reader<'_, '_> {
         let read_only = is_true(item, "read_only")
             || (is_host && flags.split(',').any(|flag| flag.trim() == "ro"));
         let subpath = item.text_at("volume.subpath").filter(|path| is_volume && !path.is_empty());
+        let subpath = match &from {
+            Some(From::Volume(Source::File(path))) => {
+                path.file_name().map(|it| it.display().to_string())
+            }
+            _ => subpath,
+        };
         let options = item.get("x-quelea").cloned();
         item.consume_at("x-quelea");
         if options.is_some() && !matches!(from, Some(From::Volume(_))) {
@@ -279,8 +286,8 @@ impl Reader<'_, '_> {
             notes.add(Weight::Differs, "volumes", &shown, at, note);
         }
         if directory.is_none() && !is_true(item, "read_only") {
-            let note = "a mounted file is read-only; add `:ro`, or if the service writes to it, keep \
-                        it in a volume";
+            let note =
+                "a mounted file is read-only; add `:ro`, or if the service writes to it, `:rw`";
             notes.add(Weight::Differs, "volumes", &shown, at, note);
         }
         from
@@ -360,14 +367,14 @@ impl Reader<'_, '_> {
             return None;
         }
         if source == Path::new("/") {
-            let note = "mounting the node's root directory is not supported; mount only the directories \
-                 that the container needs";
-            notes.add(Weight::Lacking, "volumes: /", service, at, note);
-            return None;
+            return Some(From::Host(source.to_owned()));
         }
         if SYSTEM.iter().any(|path| source.starts_with(path)) {
             note_host_path(at, source, notes);
             return Some(From::Host(source.to_owned()));
+        }
+        if let Some(volume) = self.written_file(service, item, source, target) {
+            return Some(volume);
         }
         match self.files.stat(source) {
             Some(Entry::File { bytes, mode }) => {
@@ -377,7 +384,7 @@ impl Reader<'_, '_> {
                 }
                 let note = format!(
                     "{shown} is too large to mount (more than {most} bytes); add the file to the \
-                     image"
+                     image, or mount its directory"
                 );
                 notes.change("large-files", "volumes", service, at, note);
                 None
@@ -402,56 +409,6 @@ impl Reader<'_, '_> {
                 None
             }
             None => Some(self.directories.add(source, base(item))),
-        }
-    }
-
-    /// Translates a bind mount of a directory that exists on the operator's machine.
-    fn directory(
-        &mut self,
-        service: &str,
-        item: &Node,
-        source: &Path,
-        target: &str,
-        notes: &mut Notes,
-    ) -> From {
-        let is_config = is_true(item, "read_only")
-            || target.starts_with("/etc/")
-            || target.contains("entrypoint");
-        match self.small_files(source, target) {
-            Some(files) if files.is_empty() => self.directories.add(source, base(item)),
-            Some(_) if is_config => {
-                From::Files { source: source.to_owned(), directory: Some(base(item)) }
-            }
-            Some(files) if files.iter().all(|(path, _)| is_placeholder(path)) => {
-                let container = Container::of_service(self.request, &self.project.name, service);
-                let deployed = container.volumes().find(|(path, _)| *path == target);
-                if deployed.is_none_or(|(_, volume)| volume.path.is_none()) {
-                    return self.directories.add(source, base(item));
-                }
-                let key = format!("volumes: {}", self.project.shown(source));
-                container.note_kept(&key, "it is a host path, not a new volume", &item.at, notes);
-                From::Host(source.to_owned())
-            }
-            _ if self.directories.is_in_volume(source) => {
-                let note = "the directory is a named volume already, so the files on this machine \
-                            are not used; copy them in with `quelea volume import`";
-                notes.add(Weight::Differs, "volumes", &self.project.shown(source), &item.at, note);
-                self.directories.add(source, base(item))
-            }
-            _ => {
-                note_host_path(&item.at, source, notes);
-                if !is_true(item, "read_only") {
-                    let note = "a host path does not move with its pod; grant it on one node only";
-                    notes.add(
-                        Weight::Differs,
-                        "volumes",
-                        &self.project.shown(source),
-                        &item.at,
-                        note,
-                    );
-                }
-                From::Host(source.to_owned())
-            }
         }
     }
 

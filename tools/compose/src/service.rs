@@ -1,5 +1,6 @@
 //! Translates the keys of one Compose service.
 
+use sched::spec::host_access::{NETWORK, PID, PRIVILEGED};
 use sched::spec::{template, units};
 
 use crate::app::{Cx, caps, name, sysctl};
@@ -9,7 +10,7 @@ use crate::note::{DOCKER_SOCKET, SANDBOX, SECCOMP, SECURITY_MODULES, Weight, is_
 use crate::scalar::truth;
 use crate::write::{Container, Document, Table, Toml};
 use crate::yaml::{Key, Node};
-use crate::{Error, deploy, devices, health, ports, tmpfs};
+use crate::{Error, deploy, devices, health, host_access, ports, tmpfs};
 
 /// Keys that can be dropped without loss, or whose meaning is covered elsewhere.
 const NEEDLESS: [&str; 14] = [
@@ -44,7 +45,7 @@ const ELSEWHERE: [&str; 12] = [
     "volumes_from",
 ];
 /// Compose keys without an equivalent, each with its alternative.
-const LACKING: [(&str, &str); 14] = [
+const LACKING: [(&str, &str); 13] = [
     ("cpu_rt_period", "real-time CPU scheduling is not supported"),
     ("cpu_rt_runtime", "real-time CPU scheduling is not supported"),
     ("credential_spec", "this Windows-only key is not supported"),
@@ -62,7 +63,6 @@ const LACKING: [(&str, &str); 14] = [
     ("post_start", "start hooks are not supported; run the command in the entrypoint"),
     ("pre_start", "start hooks are not supported; run the command in the entrypoint"),
     ("pre_stop", "stop hooks are not supported; handle the stop signal in the program"),
-    ("privileged", "privileged containers are not supported; use `cap_add` and `devices`"),
     ("provider", "provider services are not supported; only containers can run"),
     ("runtime", "other container runtimes are not supported; the built-in one is used"),
 ];
@@ -158,7 +158,7 @@ fn other(
         // The loader has applied them.
         "profiles" => value.consume(),
         "cgroup" | "uts" | "userns_mode" if text == "host" => {
-            let note = "host namespaces are not supported; the pod gets its own";
+            let note = "this namespace of the host is not supported; the pod gets its own";
             cx.notes.add(Weight::Lacking, &format!("{name}: host"), service, &key.at, note);
         }
         _ if NEEDLESS.contains(&name) => {
@@ -173,6 +173,9 @@ fn other(
         "deploy" => deploy::deploy(cx, scope, table, value)?,
         "scale" => replicas(cx, scope, key, number(value)?),
         "networks" => cx.networks(service, value),
+        "network_mode" if text == "host" => host_access::add(table, NETWORK),
+        "pid" if text == "host" => host_access::add(table, PID),
+        "privileged" if truth(&text) == Some(true) => host_access::add(table, PRIVILEGED),
         "network_mode" => network_mode(cx, service, value),
         "labels" => deploy::labels(cx, service, value),
         "read_only" | "init" if truth(&text) == Some(true) => table.set(name, true),
@@ -242,7 +245,7 @@ fn other(
         "runtime" if is_sandbox(&text) => cx.notes.unenforced(name, service, &key.at, SANDBOX),
         "secrets" | "configs" => cx.given(service, name, value, table)?,
         "logging" => logging(cx, service, value, table),
-        "extra_hosts" => hosts(cx, service, value, scope.document),
+        "extra_hosts" => hosts(value, scope.document),
         "blkio_config" => blkio(value, table)?,
         "pid" | "ipc" => namespace(cx, service, key, &text, scope.document),
         "sysctls" => {
@@ -433,19 +436,10 @@ fn covers(outer: &Table, inner: &Table) -> bool {
 }
 
 fn network_mode(cx: &mut Cx<'_>, service: &str, value: &Node) {
-    match value.scalar().unwrap_or_default().as_str() {
-        "host" => {
-            let note = "host networking is not supported: the container sees only its pod's \
-                        network; list the ports to publish in `ports`. For broadcasts and an \
-                        address on the local network, use a `macvlan` network instead";
-            cx.notes.add(Weight::Blocker, "network_mode: host", service, &value.at, note);
-        }
-        text if text.starts_with("container:") && cx.is_lead(service) => {
-            let note = "only services of the same file can share a network; use network_mode: \
-                        service:NAME";
-            cx.notes.add(Weight::Lacking, "network_mode: container", service, &value.at, note);
-        }
-        _ => {}
+    if value.scalar().is_some_and(|mode| mode.starts_with("container:")) && cx.is_lead(service) {
+        let note = "only services of the same file can share a network; use network_mode: \
+                    service:NAME";
+        cx.notes.add(Weight::Lacking, "network_mode: container", service, &value.at, note);
     }
 }
 
@@ -513,19 +507,10 @@ fn logging(cx: &mut Cx<'_>, service: &str, value: &Node, table: &mut Table) {
     }
 }
 
-fn hosts(cx: &mut Cx<'_>, service: &str, value: &Node, document: &mut Document) {
+fn hosts(value: &Node, document: &mut Document) {
     for (key, address) in value.entries() {
         // A spec has one address for each name.
         let address = address.items().first().unwrap_or(address).scalar().unwrap_or_default();
-        if address == "host-gateway" {
-            let note = format!(
-                "`host-gateway` is not supported for {}; pods reach only the published ports of \
-                 a node, so run that server as an app, or on a machine outside the flock",
-                key.name
-            );
-            cx.notes.add(Weight::Lacking, "extra_hosts", service, &key.at, note);
-            continue;
-        }
         let address = address.trim_start_matches('[').trim_end_matches(']').to_owned();
         let hosts = match document.top.get("hosts") {
             Some(Toml::Table(hosts)) => hosts.clone(),
@@ -554,8 +539,7 @@ fn blkio(value: &Node, table: &mut Table) -> Result<(), Error> {
 
 fn namespace(cx: &mut Cx<'_>, service: &str, key: &Key, text: &str, document: &mut Document) {
     if text == "host" {
-        let note = "host namespaces are not supported; the pod gets its own PID and IPC namespaces";
-        cx.notes.add(Weight::Lacking, &format!("{}: host", key.name), service, &key.at, note);
+        host_access::note_ipc("ipc: host", service, &key.at, &mut cx.notes);
     } else if text.contains(':') && key.name == "pid" {
         document.top.set("share_pid", true);
     } else if text.starts_with("service:") && cx.is_lead(service) {

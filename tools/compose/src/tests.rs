@@ -398,10 +398,10 @@ configs: { motd: { content: "hi ${SET}" } }
     let expected = [
         ("init", VolumeKind::Named),
         ("data", VolumeKind::Named),
-        ("shop-full", VolumeKind::Host),
+        ("full", VolumeKind::Named),
         ("media", VolumeKind::Named),
     ];
-    assert_eq!(kinds, expected, "what is there stays where it is; what is not begins as a volume");
+    assert_eq!(kinds, expected);
     let container = &spec.containers[0];
     let given = |given: &[sched::spec::ValueMount]| -> Vec<String> {
         given.iter().map(|g| format!("{} {}", g.name, g.path.clone().unwrap_or_default())).collect()
@@ -421,7 +421,7 @@ configs: { motd: { content: "hi ${SET}" } }
         "what nobody else may read is sealed"
     );
     assert!(done.values.iter().any(|value| value.name == "motd" && value.bytes == b"hi v"));
-    assert!(done.notes_text().contains("(/shop/full): nodes must grant"), "{}", done.notes_text());
+    assert_eq!(Vec::from_iter(done.copies.values()), [std::path::Path::new("/shop/full")]);
 }
 
 #[test]
@@ -453,7 +453,7 @@ fn a_change_of_meaning_needs_force() {
 fn notes_are_merged_and_sorted_by_weight() {
     let service = |name: &str| {
         format!(
-            "  {name}: {{ image: i, privileged: true, annotations: {{ a: b }}, dns: 1.1.1.1, volumes: [\"/var/run/docker.sock:/s\"], \
+            "  {name}: {{ image: i, ipc: host, annotations: {{ a: b }}, dns: 1.1.1.1, volumes: [\"/var/run/docker.sock:/s\"], \
              labels: {{ traefik.enable: true, traefik.x: y, other: z }} }}\n"
         )
     };

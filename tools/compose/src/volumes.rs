@@ -12,7 +12,7 @@ mod of_images;
 mod options;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use sched::Owner;
 
@@ -34,8 +34,10 @@ pub(crate) type Mounts = BTreeMap<String, Vec<Mount>>;
 pub(crate) enum Source {
     /// A key of the top-level `volumes`.
     Key(String),
-    /// An empty or missing directory, by its absolute path.
+    /// A directory, by its absolute path.
     Directory(PathBuf),
+    /// A file that a service writes.
+    File(PathBuf),
     /// A mount without a source.
     Anonymous { service: String, target: String },
 }
@@ -62,6 +64,8 @@ pub(crate) struct Volumes<'a> {
     project: &'a Project,
     request: &'a Request,
     pub(crate) mounts: Mounts,
+    /// See [`Conversion::copies`](crate::Conversion::copies).
+    pub(crate) copies: BTreeMap<Owner, PathBuf>,
     by_source: BTreeMap<Source, Volume>,
 }
 
@@ -73,6 +77,19 @@ fn uses(mounts: &Mounts) -> impl Iterator<Item = (&String, &Mount, &Source)> {
             _ => None,
         })
     })
+}
+
+/// Gives the readers of a file the volume in which another service writes it.
+fn share_written_files(mounts: &mut Mounts, directories: &Directories<'_>, parts: &Parts) {
+    let services = mounts.iter_mut().filter(|(name, _)| !parts.is_daemon(&parts.of[*name].pod));
+    for mount in services.flat_map(|(_, mounts)| mounts) {
+        if let From::Files { source, directory: None } = mount.from.clone()
+            && directories.copied.contains(&source)
+        {
+            mount.subpath = source.file_name().map(|name| name.display().to_string());
+            (mount.from, mount.files) = (From::Volume(Source::File(source)), Vec::new());
+        }
+    }
 }
 
 fn anonymous(namespace: &str, service: &str, target: &str) -> Owner {
@@ -146,10 +163,12 @@ impl<'a> Volumes<'a> {
         for (key, service) in project.services() {
             mounts.insert(key.name.clone(), reader.of(&key.name, service, notes)?);
         }
+        share_written_files(&mut mounts, &directories, parts);
         add_volumes((request, &project.name), &mut mounts, &mut directories, notes);
         of_images::add(request, project, parts, &mut mounts, notes);
         let names = EntryNames::new(project, &request.flock, &directories, &mounts);
-        let mut volumes = Self { project, request, mounts, by_source: BTreeMap::new() };
+        let mut volumes =
+            Self { project, request, mounts, copies: BTreeMap::new(), by_source: BTreeMap::new() };
         volumes.check_subpaths(&names, notes);
         inherit::volumes_from(project, &mut volumes.mounts, notes)?;
         directories.find_host_paths(&mut volumes.mounts, &names, notes);
@@ -169,6 +188,9 @@ impl<'a> Volumes<'a> {
                 }
                 Source::Directory(path) => {
                     Some(Identity { owner: directories.owner(path), is_external: false })
+                }
+                Source::File(path) => {
+                    Some(Identity { owner: directories.file_owner(path), is_external: false })
                 }
                 Source::Anonymous { service, target } => {
                     let owner = anonymous(&project.name, service, target);
@@ -191,9 +213,27 @@ impl<'a> Volumes<'a> {
                 _ => None,
             };
             let share = share.and_then(|s| s.unless_on_disk(&request.flock, has_data, &at, notes));
+            if let (Source::Directory(path) | Source::File(path), Some(identity)) =
+                (&source, &identity)
+                && directories.copied.iter().any(|copied| copied.starts_with(path))
+            {
+                volumes.add_copy(path, &identity.owner, &at, notes);
+            }
             volumes.by_source.insert(source, Volume { entry_name, identity, share, pods });
         }
         Ok(volumes)
+    }
+
+    fn add_copy(&mut self, path: &Path, volume: &Owner, at: &At, notes: &mut Notes) {
+        self.copies.insert(volume.clone(), path.to_owned());
+        if self.request.is_offline {
+            let shown = self.project.shown(path);
+            let note = format!(
+                "running the Compose file copies these files into a volume; to run the specs \
+                 instead, fill it first with `quelea volume import {volume}`"
+            );
+            notes.add(Weight::Differs, "volumes", &shown, at, note);
+        }
     }
 
     pub(crate) fn shares(&self) -> Vec<Share> {
@@ -239,6 +279,14 @@ impl<'a> Volumes<'a> {
             None if parts.of[pod].is_job => return Ok(of_kind("scratch")),
             None => of_kind("local"),
         };
+        // Printed specs copy nothing, and must not start without the data.
+        if self.request.is_offline
+            && table.text("kind") == Some("named")
+            && mount.options.is_none()
+            && identity.as_ref().is_some_and(|it| self.copies.contains_key(&it.owner))
+        {
+            table.set("external", true);
+        }
         if mount.no_copy {
             table.set("fill", false);
         }

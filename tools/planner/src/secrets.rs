@@ -27,6 +27,8 @@ pub enum SecretOrigin {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SecretChange {
     Replace,
+    /// It is replaced by a Helm chart, which may make up a new value each time.
+    Render,
     /// It is replaced by nothing, as by a variable that is not set.
     Empty,
     /// It is deleted with the apps of a file that still defines it.
@@ -52,18 +54,29 @@ pub(crate) fn check(transition: &Transition<'_>, hazards: &mut Vec<Hazard>) -> B
         };
         let guarded = readers.iter().find(|app| app.has_data()).map(|app| &app.name);
         let (effect, remedy) = match (change, guarded) {
-            (SecretChange::Replace | SecretChange::Empty, _) if is_manual => (
-                format!(
-                    "secret {name} was changed outside of the project's files, as by `quelea secret \
+            (SecretChange::Replace | SecretChange::Render | SecretChange::Empty, _)
+                if is_manual =>
+            {
+                (
+                    format!(
+                        "secret {name} was changed outside of the project's files, as by `quelea secret \
                      set`; this would overwrite it with their value"
-                ),
-                Some(format!(
-                    "to keep it, save `quelea secret get {name}` in its file or variable"
-                )),
-            ),
+                    ),
+                    Some(format!(
+                        "to keep it, save `quelea secret get {name}` in its file or variable"
+                    )),
+                )
+            }
             (SecretChange::Empty, Some(app)) => (
                 format!("secret {name} would become empty, and may guard the data of {app}"),
                 Some("check its file or variable".to_owned()),
+            ),
+            (SecretChange::Render, Some(app)) => (
+                format!(
+                    "the chart has a new value for secret {name}, but the data of {app} may still \
+                     need the old one; many charts generate a password at each `helm template`"
+                ),
+                Some(format!("put `quelea secret get {name}` into the chart's values")),
             ),
             (SecretChange::Replace, Some(app)) => (
                 format!(

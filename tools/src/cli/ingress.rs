@@ -45,6 +45,9 @@ pub struct IngressSet {
     /// Floating addresses, IPv4 or IPv6: one live node holds each. The list replaces the old one
     #[arg(long, value_name = "IP,...", value_delimiter = ',')]
     pub address: Option<Vec<String>>,
+    /// Further floating IPv4 addresses, of which each LoadBalancer Service gets its own
+    #[arg(long, value_name = "IP,...", value_delimiter = ',')]
+    pub pool: Option<Vec<String>>,
     /// Program on the nodes that moves a routed address, run as PROGRAM acquire ADDRESS NODE
     #[arg(long, value_name = "PROGRAM")]
     pub address_hook: Option<String>,

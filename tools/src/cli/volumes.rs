@@ -126,7 +126,7 @@ pub enum VolumeAction {
     Import {
         /// Named volume or replica, as [NAMESPACE/]NAME or [NAMESPACE/]APP.SLOT
         name: String,
-        /// File to read, or `-` [default: standard input]
+        /// Tar file or directory to read, or `-` [default: standard input]
         file: Option<PathBuf>,
         /// Which volume of the replica, if it has several
         #[arg(long, value_name = "NAME")]

@@ -116,6 +116,7 @@ pub(super) async fn run(context: &Context, format: Format, action: &Ingress) -> 
 fn changes(args: &IngressSet) -> Changes {
     Changes {
         addresses: args.address.clone(),
+        pool: args.pool.clone(),
         address_hook: args.address_hook.clone(),
         ipv6: args.ipv6.as_ref().map(|switch| switch == "on"),
         trusted_proxies: args.trusted_proxies.clone(),
@@ -134,7 +135,11 @@ fn show(format: Format, settings: &IngressSettings) -> Result<()> {
     let ranges =
         |all: &[IpRange]| Vec::from_iter(all.iter().map(|(ip, len)| format!("{ip}/{len}")));
     let rows = [
-        ("address", Vec::from_iter(settings.addresses.iter().map(ToString::to_string)).join(",")),
+        (
+            "address",
+            Vec::from_iter(settings.common_addresses().iter().map(ToString::to_string)).join(","),
+        ),
+        ("pool", Vec::from_iter(settings.pool().iter().map(ToString::to_string)).join(",")),
         ("address_hook", settings.address_hook.clone()),
         ("ipv6", if settings.ipv6 { "on" } else { "" }.to_owned()),
         ("trusted_proxies", ranges(&settings.trusted_proxies).join(",")),

@@ -1,6 +1,7 @@
 //! Deploys an image, a spec, or several specs as one change.
 
 mod constraints;
+mod grants;
 mod images;
 mod level;
 pub mod plan;
@@ -105,6 +106,7 @@ async fn load(context: &Context, args: &Input) -> Result<(Change, VolumePlan)> {
             (change, inventory)
         }
     };
+    grants::fit(context, &mut change, &inventory).await?;
     volumes::network::resolve(&mut change, &inventory);
     let volumes = VolumePlan::new(context, args, &change, inventory).await?;
     Ok((change, volumes))
@@ -129,6 +131,10 @@ async fn several(context: &Context, args: &Input) -> Result<(Change, Inventory)>
         let client::types::Nodes { nodes, .. } =
             context.endpoint.get(&client::routes::nodes()).await?;
         flock.interfaces = Some(nodes.into_iter().flat_map(|node| node.interfaces).collect());
+    }
+    for (namespace, offers) in grants::read(context, &draft).await? {
+        flock.grants.extend(offers.nodes.into_values());
+        flock.pool.insert(namespace, offers.pool);
     }
     let options = ComposeOptions { flock, ..args.compose.clone() };
     let mut change = specs::change(&what, &options, reporter)?;

@@ -33,6 +33,8 @@ const REQUESTS_MAX: usize = 32;
 pub struct Changes {
     /// The floating addresses.
     pub addresses: Option<Vec<String>>,
+    /// Further ones, which apps take for themselves.
+    pub pool: Option<Vec<String>>,
     /// The path on the nodes of the program that moves them.
     pub address_hook: Option<String>,
     pub ipv6: Option<bool>,
@@ -231,6 +233,25 @@ async fn update(
     Ok(new)
 }
 
+fn apply_addresses(settings: &mut IngressSettings, args: &Changes) -> Result<()> {
+    let pool = args.pool.as_deref().map(floating::parse).transpose().context("invalid --pool")?;
+    let pool = pool.unwrap_or_else(|| settings.pool().into_iter().map(IpAddr::V4).collect());
+    let common = match &args.addresses {
+        Some(texts) => floating::parse(texts)?,
+        None => settings.common_addresses().into_iter().filter(|ip| !pool.contains(ip)).collect(),
+    };
+    settings.pooled.clear();
+    for ip in &pool {
+        ensure!(!common.contains(ip), "{ip} cannot be in both --address and --pool");
+        let IpAddr::V4(ip) = ip else {
+            anyhow::bail!("--pool takes only IPv4 addresses, not {ip}")
+        };
+        settings.pooled.push(*ip);
+    }
+    settings.addresses = [common, pool].concat();
+    Ok(())
+}
+
 fn apply(settings: &mut IngressSettings, args: &Changes) -> Result<()> {
     let set = |field: &mut String, value: &Option<String>| {
         value.iter().for_each(|value| *field = value.trim().to_owned())
@@ -271,9 +292,7 @@ fn apply(settings: &mut IngressSettings, args: &Changes) -> Result<()> {
         }
         None => {}
     }
-    if let Some(texts) = &args.addresses {
-        settings.addresses = floating::parse(texts)?;
-    }
+    apply_addresses(settings, args)?;
     if let Some(texts) = &args.trusted_proxies {
         settings.trusted_proxies = ranges("--trusted-proxies", texts)?;
     }

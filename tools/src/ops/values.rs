@@ -77,7 +77,10 @@ pub async fn configs(context: &Context) -> Result<Vec<View>> {
     let records = context.records("c/").await?;
     let is_internal = |name: &str| {
         let (_, name) = split_namespace(name);
-        versions::is_version(name) || name.starts_with(revisions::PREFIX) || name == losses::CONFIG
+        versions::is_version(name)
+            || name.starts_with(revisions::PREFIX)
+            || name == losses::CONFIG
+            || name.starts_with(crate::ops::deploy::volumes::copies::PREFIX)
     };
     Ok(records.iter().filter_map(view).filter(|view| !is_internal(&view.name)).collect())
 }

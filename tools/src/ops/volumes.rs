@@ -132,7 +132,10 @@ async fn refresh(endpoint: &Endpoint, before: &Volume) -> Result<Option<Volume>>
 }
 
 /// Returns an owner's current data, of any kind, and the endpoint of the node that reads it.
-async fn current(context: &Context, wanted: &Owner) -> Result<(Endpoint, Volume)> {
+pub(in crate::ops) async fn current(
+    context: &Context,
+    wanted: &Owner,
+) -> Result<(Endpoint, Volume)> {
     if wanted.is_named() {
         let volume = named::get(context, wanted).await?;
         if volume.kind().is_mounted() {

@@ -82,6 +82,7 @@ const POD_COLUMNS: &[Column<Pod>] = &[
     column("AGE", |p| output::age(p.started_ms)),
     wide("CLAIM", |p| p.claim.clone()),
     wide("DEVICES", |p| or_dash(&p.devices.join(", "))),
+    wide("HOST ACCESS", |p| or_dash(&p.host_access.join(","))),
     column("REASON", |p| p.reason.clone()),
 ];
 

@@ -90,12 +90,27 @@ fn no_device_is_given_twice_across_restarts_of_agent_and_machine() {
             .contains("rejected example.com/gpu (need 1; best node n1 has 0 free)")
     );
 
+    flock.line("node set n1 grants.namespace.ml.host_access+=example.com/gpu");
+    let sharing =
+        spec.replace("train", "ml/serve").replace("12", "2") + "host_access = ['example.com/gpu']";
+    flock.ok(&["run", &flock.file("serve.toml", &sharing)]);
+    for pod in ["ml/serve.0", "ml/serve.1"] {
+        flock.ok(&["exec", pod, "--", "/bin/sh", "-c", "echo >/dev/gpu0 >/dev/gpu7"]);
+    }
+    flock.line("rm ml/serve");
+
     let agent = format!("quelead agent --config {}", flock.run_dir().display());
     let [killed] = pids_with(&agent)[..] else { panic!("one agent") };
     kill(Pid::from_raw(killed), SIGKILL).unwrap();
     eventually("the next agent has tried to place the other four", || {
         let said = flock.say(&["events"]);
-        pids_with(&agent) != [killed] && said.out.matches("CoordinatorElected").count() > 1
+        pids_with(&agent) != [killed]
+            && said
+                .out
+                .lines()
+                .filter(|it| it.contains("CoordinatorElected") && it.contains("train"))
+                .count()
+                > 1
     });
     each_has_its_own();
 

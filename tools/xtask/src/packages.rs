@@ -21,7 +21,9 @@ use crate::run;
 pub(crate) type Requirement<'a> = (&'a str, &'a str);
 
 /// The packages that are unpacked, each with the prefixes of the dependencies that go with it.
-const UNPACKED: [(&str, &[&str]); 5] = [
+const UNPACKED: [(&str, &[&str]); 7] = [
+    ("avahi-daemon", &[]),
+    ("prometheus-node-exporter", &[]),
     ("qemu-system-x86", QEMU_PARTS),
     ("qemu-system-arm", QEMU_PARTS),
     ("postgresql", &["postgresql-1", "postgresql-client-1"]),
@@ -100,7 +102,11 @@ pub(crate) fn install(needs: &[Requirement]) -> Result<()> {
 pub(crate) fn expose(command: &mut Command) -> &mut Command {
     let (root, backups) = (dir().join("root"), backups::bin());
     let own = env::var("PATH").unwrap_or_default();
-    let path = format!("{}:{own}:{SYSTEM_PATH}:{}/usr/bin", backups.display(), root.display());
+    let path = format!(
+        "{0}:{own}:{SYSTEM_PATH}:{1}/usr/bin:{1}/usr/sbin",
+        backups.display(),
+        root.display()
+    );
     command.envs(debian::config_for_guests().map(|file| ("APT_CONFIG", file)));
     command.env("PATH", path).env("QUELEA_UNPACKED", root)
 }

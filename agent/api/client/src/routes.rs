@@ -123,6 +123,8 @@ routes! {
             Operator, ByHandler, "?restore a signed record" => "SubmitResponse";
         /// Reports what deploying an app spec would change. Needs `deploy` in its namespace.
         Plan, plan(): POST "/v1/plan", Operator, Never, "an app spec" => "the planned changes";
+        /// Lists what the nodes grant to a namespace, and the addresses that it can take.
+        Offers, offers(namespace): GET "/v1/plan/offers/{namespace}", Read, Never, "" => "Offers";
         /// Refuses specs that reach beyond the caller's rights or a disk quota. It changes nothing.
         CheckSpecs, check_specs(): POST "/v1/plan/check", Operator, Never, "[PlannedApp]" => "null";
     }

@@ -4,12 +4,12 @@
 //! Like pods, the process outlives the agent, and the next agent reconnects to its socket. It runs
 //! only while there are routes.
 //!
-//! [`floating`] and [`ipv6_ports`] are the other ways in, each with a thread while it is used.
+//! [`floating`] and [`relay`] are the other ways in, each with a thread while it is used.
 
 mod certificates;
 pub mod floating;
-pub mod ipv6_ports;
 mod process;
+pub mod relay;
 mod role;
 mod traffic;
 mod users;

@@ -16,6 +16,7 @@
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
+use sched::spec::host_access;
 use serde::{Deserialize, Serialize};
 
 /// The limit on entries of each kind.
@@ -38,6 +39,9 @@ pub struct GrantsFile {
     pub interfaces: BTreeMap<String, String>,
     /// Name → file of a system call filter.
     pub seccomp: BTreeMap<String, PathBuf>,
+    /// See [`host_access`]. Only a namespace can have it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub host_access: Vec<String>,
     /// Namespace → what only its apps get, besides the above.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub namespace: BTreeMap<String, GrantsFile>,
@@ -56,6 +60,14 @@ pub enum GrantsError {
     /// A path is relative or contains `..`.
     #[error("[grants] {key}: {} is not an absolute path without `..`", .path.display())]
     NotAbsolute { key: &'static str, path: PathBuf },
+    /// A word of `host_access` is unknown.
+    #[error("[grants] host_access: `{word}` is unknown; use {}", host_access::CHOICES)]
+    UnknownAccess { word: String },
+    /// `host_access` would apply to every namespace.
+    #[error(
+        "host access is granted to one namespace at a time; use grants.namespace.NAME.host_access"
+    )]
+    AccessForAll,
     /// A namespace's name is invalid, or its table has namespaces again.
     #[error(
         "[grants.namespace.{name}]: expected the name of one namespace (a-z, 0-9 and -), with the \
@@ -78,6 +90,17 @@ impl GrantsFile {
     /// # Errors
     /// The first mistake.
     pub fn check(&self) -> Result<(), GrantsError> {
+        if self.host_access.is_empty() {
+            self.check_entries()
+        } else {
+            Err(GrantsError::AccessForAll)
+        }
+    }
+
+    fn check_entries(&self) -> Result<(), GrantsError> {
+        if let Some(word) = self.host_access.iter().find(|word| !host_access::is_valid(word)) {
+            return Err(GrantsError::UnknownAccess { word: word.clone() });
+        }
         let lengths = [
             ("devices", self.devices.len()),
             ("host_tools", self.host_tools.len()),
@@ -104,7 +127,7 @@ impl GrantsFile {
 
     fn len(&self) -> usize {
         let named = self.devices.len() + self.interfaces.len() + self.seccomp.len();
-        named + self.host_tools.len() + self.host_paths.len()
+        named + self.host_access.len() + self.host_tools.len() + self.host_paths.len()
     }
 
     fn check_namespaces(&self) -> Result<(), GrantsError> {
@@ -112,7 +135,7 @@ impl GrantsFile {
             if !identity::name_is_valid(name) || !own.namespace.is_empty() {
                 return Err(GrantsError::Namespace { name: name.clone() });
             }
-            own.check()?;
+            own.check_entries()?;
             let others = self.namespace.values().flat_map(|other| &other.host_paths);
             let others = others.filter(|path| !own.host_paths.contains(path));
             for other in others.chain(&self.host_paths) {
@@ -149,6 +172,8 @@ mod tests {
             ("host_paths = ['/s']\nnamespace.a.host_paths = ['/s/']", "/s/ includes /s"),
             ("namespace = { a.host_paths = ['/s'], b.host_paths = ['/s/b'] }", "/s includes /s/b"),
             ("host_paths = [\"/srv/../etc\"]", "host_paths: /srv/../etc is not an absolute path"),
+            ("host_access = ['pid']", "one namespace at a time"),
+            ("namespace.a.host_access = ['all']", "`all` is unknown"),
             (many.as_str(), "host_tools: more than 64"),
         ] {
             assert!(check(text).unwrap_err().to_string().contains(part), "{text}");

@@ -45,7 +45,7 @@ pub enum SettingError {
     /// The key is unknown, or only `node.toml` can have it.
     #[error(
         "no node setting {0}: use {keys}, sysctl.NAME, or grants[.namespace.NAME] followed by \
-         .host_paths, .host_tools, .devices.NAME, .interfaces.NAME or .seccomp.NAME",
+         .host_access, .host_paths, .host_tools, .devices.NAME, .interfaces.NAME or .seccomp.NAME",
         keys = KEYS.map(|(key, _)| key).join(", ")
     )]
     Key(String),
@@ -63,7 +63,7 @@ pub enum SettingError {
 /// What a key takes, if it exists.
 pub fn shape(key: &str) -> Result<Shape, SettingError> {
     let of_grant = |parts: &[&str]| match parts {
-        ["host_paths" | "host_tools"] => Some(Shape::Union),
+        ["host_access" | "host_paths" | "host_tools"] => Some(Shape::Union),
         ["devices", name] if identity::name_is_valid(name) => Some(Shape::List),
         ["interfaces" | "seccomp", name] if !name.is_empty() => Some(Shape::Text),
         _ => None,

@@ -123,11 +123,22 @@ impl PodHost {
     }
 }
 
-/// Divides a claim's devices among its containers, in the order of the spec.
-pub(super) fn devices_by_container(claim: &sched::Claim) -> BTreeMap<String, Vec<String>> {
+/// Divides a claim's devices among its containers, in the order of the spec, and adds the shared ones.
+pub(super) fn devices_by_container(
+    claim: &sched::Claim,
+    inventory: &Inventory,
+) -> BTreeMap<String, Vec<String>> {
     let mut left = claim.record.devices.clone();
     let mut assigned = BTreeMap::<String, Vec<String>>::new();
     for container in &claim.spec.containers {
+        for kind in container.shared_devices() {
+            let names = match inventory.kinds.get(kind) {
+                Some(all) => all.iter().map(|device| format!("{kind}={}", device.name)).collect(),
+                // It is reported as missing.
+                None => vec![format!("{kind}=all")],
+            };
+            assigned.entry(container.name.clone()).or_default().extend(names);
+        }
         for (kind, count) in container.counted_devices() {
             let of_kind = |name: &mut String| name.split_once('=').is_some_and(|(k, _)| k == kind);
             let taken = left.extract_if(.., of_kind).take(count as usize);

@@ -82,7 +82,7 @@ impl LocalPods {
     pub(super) fn watch_shim(
         &mut self,
         claim: &str,
-        shim: Shim,
+        mut shim: Shim,
         shutdown: &Shutdown,
         out: &mut Outbox,
     ) {
@@ -98,6 +98,10 @@ impl LocalPods {
             );
         }
         if let Some(pod) = self.pods.get_mut(claim) {
+            if pod.checkpoint.has_host_access(sched::spec::host_access::NETWORK) {
+                // A shim that is gone is noticed below.
+                let _ = shim.request_fds();
+            }
             pod.shim = Some(Connection { shim, sessions: Sessions::default(), token });
             self.sockets.claims.insert(token, claim.to_owned());
         }
@@ -177,6 +181,7 @@ impl LocalPods {
                 let note = Event::ContainerNotReady { container, error: text };
                 self.note(&claim, topic, Some(note), out);
             }
+            ShimEvent::Fds { netns: Some(netns), .. } => self.start_relay(&claim, netns, out),
             ShimEvent::Primary(primary) => {
                 let observed = sched::PodObservation::Primary(primary);
                 out.observe(&claim, observed);

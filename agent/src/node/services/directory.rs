@@ -46,7 +46,7 @@ pub(super) fn changed_entries(
         let spec = cluster.sched.spec_of(&key.0, &key.1);
         let backends = match policy.selected.get(key).zip(spec) {
             Some((served, spec)) => selected_backends(served, spec, cluster, network),
-            None => replicas(key, spec.is_some_and(|spec| spec.serve.near), cluster, network),
+            None => replicas(key, spec.map(|spec| &spec.serve), cluster, network),
         };
         // A service for other apps has their named ports.
         let served = policy.selected.get(key).into_iter().flatten();
@@ -67,7 +67,13 @@ pub(super) fn changed_entries(
 
 /// An entry with nothing but the replicas of an app that own an address. Their distance
 /// is 0 unless the service prefers `near` ones.
-fn replicas(key: &AppKey, near: bool, cluster: &Cluster, network: &Network) -> App {
+fn replicas(
+    key: &AppKey,
+    serve: Option<&sched::spec::Serve>,
+    cluster: &Cluster,
+    network: &Network,
+) -> App {
+    let (near, unready) = serve.map(|serve| (serve.near, serve.unready)).unwrap_or_default();
     let rack = |node: &str| cluster.nodes.get(node).and_then(|record| record.labels.get("rack"));
     let own_rack = rack(cluster.name());
     let drains = cluster.drained_spec(&key.0, &key.1).is_some();
@@ -77,7 +83,8 @@ fn replicas(key: &AppKey, near: bool, cluster: &Cluster, network: &Network) -> A
             node if own_rack.is_some() && rack(node) == own_rack => 1,
             _ => 2,
         };
-        let is_ready = !is_unreachable && cluster.sched.is_ready(record);
+        let is_ready = !is_unreachable
+            && (cluster.sched.is_ready(record) || (unready && !record.state.is_over()));
         let is_terminating = !is_unreachable && drains && cluster.sched.is_terminating(record);
         Backend { slot: record.slot, distance, ..Backend::new(ip, is_ready) }
             .with(Condition::Terminating, is_terminating)
@@ -106,7 +113,7 @@ fn selected_backends(
 ) -> App {
     let mut pods = Vec::new();
     for key in served {
-        let other = replicas(key, spec.serve.near, cluster, network);
+        let other = replicas(key, Some(&spec.serve), cluster, network);
         // A single DNS label that is unique within the service.
         let label = |pod| format!("{}-{}", key.1, other.label_of(pod));
         pods.extend(other.pods.iter().map(|pod| (label(pod), *pod)));

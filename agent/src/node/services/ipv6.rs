@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddrV4};
 
 use events::{Condition, ConditionReason};
-use listeners::ipv6_ports::{Plan, Relay};
+use listeners::relay::{Plan, Relay};
 use netshim::podnet::HostNetwork;
 use wiring::ports::Firewall;
 
@@ -52,7 +52,7 @@ impl Ipv6 {
                 out.clear_condition(ConditionReason::Ipv6PortsFailed);
             }
             Some(relay) => relay.apply(plan),
-            None => match Relay::start(plan) {
+            None => match Relay::start(plan, None) {
                 Ok(relay) => self.relay = Some(relay),
                 Err(error) => {
                     out.set_condition(&Condition::Ipv6PortsFailed { error: error.to_string() });

@@ -41,6 +41,7 @@ impl Services {
         let mut allocation = allocate(apps, &self.publishing, labels, &tenancy::hosts(cluster));
         let copies = cluster.nodes.get(cluster.name()).into_iter().flat_map(|own| &own.replicas);
         copies.for_each(|(_, copy)| allocation.reserve(copy.port));
+        super::pool::withdraw_strays(&mut allocation, cluster);
         let Allocation { ports, hosts, mut conflicts } = allocation;
         let mut refusals = policy.refusals.clone();
         refusals.retain(|app, _| cluster.apps.get(app).is_some_and(|it| !it.envelope.stopped));
@@ -49,7 +50,8 @@ impl Services {
             conflicts.entry(app).or_default().extend(reasons);
         }
         self.ingress.update(&hosts, policy, cluster, pods, out);
-        let (settings, Edge { floating, ipv6 }) = (ingress::settings(cluster).0, &mut self.edge);
+        let (settings, Edge { floating, ipv6, .. }) =
+            (ingress::settings(cluster).0, &mut self.edge);
         floating.configure(&settings, self.ingress.is_failing(), cluster);
         if std::mem::replace(&mut ipv6.is_enabled, settings.ipv6) != settings.ipv6 {
             out.republish();

@@ -33,6 +33,8 @@ pub(crate) enum Refusal {
          publish another `port`, and name the app's own port in `to`"
     )]
     Port { port: u16 },
+    #[error("{reason}")]
+    PoolAddress { reason: String },
     #[error(
         "the rule {rule} in `place.apart` would also keep apps of another namespace off nodes, \
          which needs the grant `deploy` in {scope}; choose the app's nodes with `place.require`"

@@ -75,7 +75,11 @@ impl Bed {
             dir: self.dir.join("pods").join(&id),
             addr: PodAddr { ip4: [10, 9, 9, 9].into(), ip6: "fd00::9".parse().expect("address") },
             slot: 1,
-            place: Place { node: "n1".into(), labels: Default::default() },
+            place: Place {
+                node: "n1".into(),
+                address: [127, 0, 0, 1].into(),
+                labels: Default::default(),
+            },
             cgroups: None,
             grants: Arc::new(Grants::default()),
             disk: self.dir.clone(),

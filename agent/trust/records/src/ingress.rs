@@ -35,11 +35,25 @@ sched::tagged! {
         13 => ipv6: bool,
         /// Like `proxies`.
         14 => proxies6: Vec<(Ipv6Addr, u8)>,
+        /// Those of `addresses` that apps may take; see [`IngressSettings::pool`].
+        15 => pooled: Vec<Ipv4Addr>,
         _ => unknown,
     }
 }
 
 impl IngressSettings {
+    /// The pool, without the addresses that an older client has removed.
+    #[must_use]
+    pub fn pool(&self) -> Vec<Ipv4Addr> {
+        self.pooled.iter().copied().filter(|ip| self.addresses.contains(&(*ip).into())).collect()
+    }
+
+    /// The floating addresses outside the pool.
+    #[must_use]
+    pub fn common_addresses(&self) -> Vec<IpAddr> {
+        self.addresses.iter().copied().filter(|ip| self.pooled.iter().all(|it| it != ip)).collect()
+    }
+
     /// The load balancers that send a PROXY header.
     #[must_use]
     pub fn all_proxies(&self) -> Vec<IpRange> {

@@ -65,6 +65,11 @@ impl HostGrants {
         for (namespace, file) in &file.namespace {
             let mut own = Self { grants: opened.grants.clone(), ..Self::default() };
             own.add(file);
+            own.grants.host_access.clone_from(&file.host_access);
+            for word in file.host_access.iter().cloned() {
+                own.features
+                    .insert(Demand::HostAccess { namespace: namespace.clone(), word }.feature(), 1);
+            }
             let scoped = own.features.keys().map(|name| (scoped_feature(namespace, name), 1));
             opened.features.extend(scoped);
             opened.conditions.extend(own.conditions);

@@ -18,6 +18,7 @@
 pub mod cdi;
 pub mod ended;
 pub mod grants;
+mod host_access;
 pub mod logs;
 pub mod network_volumes;
 pub mod peers;

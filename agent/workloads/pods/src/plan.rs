@@ -2,6 +2,7 @@
 //! IO.
 
 use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use containers::pod::{Bind, ContainerSpec, Device, File, PodSpec, Volume};
 use containers::userns::IdMap;
 use imagefs::Image;
 use netshim::ipam::PodAddr;
-use sched::spec;
+use sched::spec::{self, host_access};
 use serde::{Deserialize, Serialize};
 
 mod container;
@@ -37,6 +38,13 @@ pub enum Error {
     UnknownContainer { container: String },
     #[error("container {container}: {error}")]
     Container { container: String, error: ContainerError },
+    #[error(transparent)]
+    HostAccess(containers::Error),
+    #[error(
+        "a pod with this host access has no user namespace, and cannot use the files of an NFS or \
+         SMB volume; mount the share on the node, and use a host path"
+    )]
+    HostUsersOnShare,
 }
 
 /// Why one container cannot be built.
@@ -106,6 +114,8 @@ pub struct PodCheckpoint {
     /// See [`written_volumes`]; `None` if an older agent wrote this.
     #[serde(default)]
     pub writes: Option<Vec<String>>,
+    #[serde(default)]
+    pub host_access: Box<[String]>,
 }
 
 /// The named volumes that a pod of this spec can write, as `NAMESPACE/NAME`.
@@ -116,16 +126,21 @@ pub fn written_volumes(spec: &sched::Spec) -> Vec<String> {
 }
 
 impl PodCheckpoint {
+    pub fn has_host_access(&self, word: &str) -> bool {
+        self.host_access.iter().any(|own| own == word)
+    }
+
     /// Whether this is a main container.
     pub fn is_main(&self, container: &str) -> bool {
         self.mains.is_empty() || self.mains.iter().any(|name| name == container)
     }
 }
 
-/// The node's name and labels, as pods see them.
+/// The node's name, address and labels, as pods see them.
 #[derive(Clone, Debug)]
 pub struct Place {
     pub node: String,
+    pub address: IpAddr,
     pub labels: BTreeMap<String, String>,
 }
 
@@ -204,8 +219,40 @@ impl Plan {
         Ok(())
     }
 
-    /// The ids of its user namespace; `None` if its slot does not exist.
+    /// Admission has checked the grants, but one may have been withdrawn since.
+    pub(crate) fn check_host_access(&self) -> Result<(), Error> {
+        let mut words = self.claim.spec.host_access.iter();
+        words.try_for_each(|word| self.grants.check_access(word)).map_err(Error::HostAccess)?;
+        let has_share = self.all_network_volumes().any(NetworkVolume::stores_host_ids);
+        if has_share && self.claim.spec.has_host_users() {
+            Err(Error::HostUsersOnShare)
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(crate) fn has_host_network(&self) -> bool {
+        self.claim.spec.has_host_access(host_access::NETWORK)
+    }
+
+    /// The addresses on which its programs can listen.
+    fn addresses(&self) -> [IpAddr; 2] {
+        match self.has_host_network() {
+            true => [self.place.address; 2],
+            false => [self.addr.ip4.into(), self.addr.ip6.into()],
+        }
+    }
+
+    fn gateway(&self) -> Ipv4Addr {
+        let [a, b, c, _] = self.addr.ip4.octets();
+        Ipv4Addr::new(a, b, c, 1)
+    }
+
+    /// The host ids of its users; `None` if its slot does not exist.
     pub fn id_map(&self) -> Option<IdMap> {
+        if self.claim.spec.has_host_users() {
+            return Some(IdMap { outside: 0, len: IdMap::RANGE });
+        }
         let is_fixed = self.task.needs_fixed_ids
             || self.all_network_volumes().any(NetworkVolume::stores_host_ids);
         IdMap::slot(if is_fixed { mounter::ID_SLOT } else { self.slot })
@@ -268,6 +315,7 @@ impl Plan {
                 .collect(),
             has_network_volumes: self.all_network_volumes().next().is_some(),
             writes: Some(written_volumes(&self.claim.spec)),
+            host_access: self.claim.spec.host_access.clone(),
         }
     }
 
@@ -299,9 +347,12 @@ impl Plan {
         };
         let mut text = format!(
             "127.0.0.1 localhost\n::1 localhost ip6-localhost\n{} {name}\n{} {name}\n",
-            self.addr.ip4, self.addr.ip6
+            self.addresses()[0],
+            self.addresses()[1]
         );
         for (name, ip) in &self.claim.spec.hosts {
+            let ip =
+                if *ip == host_access::GATEWAY_PLACEHOLDER { self.gateway().into() } else { *ip };
             text.push_str(&format!("{ip} {name}\n"));
         }
         text
@@ -310,14 +361,14 @@ impl Plan {
     /// `/etc/resolv.conf`: the node's name server, at the gateway's address. Short names need no
     /// search list there.
     pub fn resolv_conf(&self) -> String {
-        let [a, b, c, _] = self.addr.ip4.octets();
-        format!("nameserver {a}.{b}.{c}.1\n")
+        format!("nameserver {}\n", self.gateway())
     }
 
     /// The pod's host name: the spec's, or its name with a dash for the dot, in at most 63 bytes
     /// (RFC 1123).
     pub fn hostname(&self) -> String {
         let own = self.claim.spec.hostname.as_deref().map(|name| self.filled(name));
+        let own = own.or_else(|| self.has_host_network().then(|| self.place.node.clone()));
         own.filter(|name| !name.is_empty()).unwrap_or_else(|| host_name(&self.claim.pod_name()))
     }
 
@@ -343,9 +394,14 @@ impl Plan {
         }
         // The pod's weight applies among pods, and the containers' weights within it.
         pod.resources.cpu_weight = Some(container::cpu_weight(self.claim.spec.cpu_milli()));
-        pod.share_pid = self.claim.spec.share_pid;
+        pod.host_network = self.has_host_network();
+        pod.host_pid = self.claim.spec.has_host_access(host_access::PID);
+        pod.share_pid = self.claim.spec.share_pid && !pod.host_pid;
         pod.sysctls = self.claim.spec.sysctls.clone().into_iter().collect();
-        pod.addresses = vec![self.addr.ip4.into(), self.addr.ip6.into()];
+        pod.addresses = match pod.host_network {
+            true => vec![self.place.address, Ipv4Addr::LOCALHOST.into()],
+            false => self.addresses().into(),
+        };
         let volume = |v: &spec::Volume| Volume {
             name: v.name.clone(),
             // Default sizes and the owners depend on the machine: see `prepare::complete`.
@@ -452,7 +508,7 @@ impl Plan {
             ("HOSTNAME", self.hostname()),
             ("QUELEA_POD", self.claim.pod_name()),
             ("QUELEA_SLOT", self.claim.record.slot.to_string()),
-            ("QUELEA_POD_IP", self.addr.ip4.to_string()),
+            ("QUELEA_POD_IP", self.addresses()[0].to_string()),
             ("QUELEA_POD_IP6", self.addr.ip6.to_string()),
             ("QUELEA_NODE", self.place.node.clone()),
             ("QUELEA_ROW", self.label("row")),
@@ -473,7 +529,7 @@ impl Plan {
     fn lookup(&self, name: &str) -> Option<String> {
         Some(match name {
             "pod.name" => self.claim.pod_name(),
-            "pod.ip" => self.addr.ip4.to_string(),
+            "pod.ip" => self.addresses()[0].to_string(),
             "pod.slot" => self.claim.record.slot.to_string(),
             "node.name" => self.place.node.clone(),
             "app.name" => self.claim.spec.app.clone(),
@@ -549,6 +605,7 @@ mod tests {
             disk: BTreeMap::new(),
             scratch: BTreeMap::new(),
             has_network_volumes: false,
+            host_access: Box::default(),
             writes: None,
         };
         let mut whole = serde_json::to_value(&kept).unwrap();

@@ -8,7 +8,7 @@ mod tool;
 
 use std::fs;
 use std::io;
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::str::FromStr as _;
 use std::sync::Arc;
@@ -90,6 +90,8 @@ pub enum Job {
     /// Publish exactly these ports in the host's firewall, except those that host programs use;
     /// answer with [`JobResult::Published`].
     Publish(Vec<nft::PortMapping>),
+    /// Let exactly these pods reach the host's servers.
+    AdmitToHost(Vec<std::net::Ipv4Addr>),
 }
 
 /// See [`Job::Call`].
@@ -102,7 +104,9 @@ pub type Continuation = Box<dyn FnOnce(&mut Worker) -> JobResult + Send>;
 struct Launch {
     spec: PodSpec,
     net: PodNet,
-    userns: (OwnedFd, IdMap),
+    /// `None` for a pod with the users of the host.
+    userns: Option<OwnedFd>,
+    ids: IdMap,
 }
 
 /// The result of a job.
@@ -314,6 +318,10 @@ impl Worker {
             Job::WritePeerFiles { files } => {
                 Some(JobResult::PeerFilesWritten { failed: write_peer_files(&files) })
             }
+            Job::AdmitToHost(pods) => {
+                self.host.admit(pods);
+                None
+            }
             Job::Publish(ports) => Some(JobResult::Published(self.host.publish(&ports))),
         }
     }
@@ -324,6 +332,7 @@ impl Worker {
         overlay: &Overlay,
         conditions: &mut Vec<Condition>,
     ) -> Result<(Launch, Vec<mounter::PodVolume>), Failure> {
+        plan.check_host_access().map_err(Failure::retryable)?;
         let space = Space::of(plan, &self.upper)
             .map_err(PrepareError::file("read the size of the disk at", &self.upper))?;
         space.place_scratch(plan);
@@ -331,10 +340,12 @@ impl Worker {
         write_files(plan, peers, space)?;
         failpoint::hit("files");
         let map = plan.id_map().ok_or(PrepareError::IdRange { slot: plan.slot })?;
-        let userns = userns::create(map).map_err(PrepareError::UserNamespace)?;
+        let userns = (!plan.claim.spec.has_host_users()).then(|| userns::create(map)).transpose();
+        let userns = userns.map_err(PrepareError::UserNamespace)?;
+        let users = userns.as_ref().map(OwnedFd::as_fd);
         // If the pod's directory cannot be idmapped, its files belong to the pod's host ids
         // instead.
-        let mapped = userns::maps(&plan.dir, userns.as_fd());
+        let mapped = users.is_some_and(|users| userns::maps(&plan.dir, users));
         let owner = if mapped { 0 } else { map.outside };
         for name in OWN_FILES {
             let path = plan.dir.join(name);
@@ -353,7 +364,7 @@ impl Worker {
             let upper = self.upper(plan, space, at, container)?;
             let root = self
                 .mounts
-                .assemble(&self.store, &image, &dir, upper, Some(userns.as_fd()))
+                .assemble(&self.store, &image, &dir, upper, users)
                 .map_err(|error| PrepareError::Root { container: container.name.clone(), error })?;
             roots.push(Some((image, root.path)));
             failpoint::hit("root");
@@ -373,6 +384,10 @@ impl Worker {
         for bind in spec.containers.iter_mut().flat_map(|container| &mut container.binds) {
             bind.idmap &= mapped || !bind.source.starts_with(&plan.dir);
         }
+        if plan.claim.spec.has_host_access(sched::spec::host_access::ROOTFS) {
+            let run = plan.dir.ancestors().nth(2).unwrap_or(&plan.dir);
+            crate::host_access::split_root_mounts(&mut spec, &[&plan.disk, run]);
+        }
         let layers = self.upper.join(&plan.claim.id);
         let scratch = prepare::scratch::Scratch {
             layers: &layers,
@@ -382,29 +397,8 @@ impl Worker {
         };
         scratch.add(&plan.claim.spec, images, &mut spec).map_err(Failure::retryable)?;
         let volumes = plan.volumes_to_mount(&self.opener, images).map_err(Failure::retryable)?;
-        let netns = plan.owns_network().then(|| userns::network(userns.as_fd())).transpose();
-        let netns = netns.map_err(PrepareError::NetworkNamespace)?;
-        let net = podnet::create(&PodConfig {
-            netns: netns.map(Arc::new),
-            ip4: plan.addr.ip4,
-            ip6: plan.addr.ip6,
-            mtu: POD_MTU,
-            offload: true,
-            low_ports: plan.low_ports(),
-            resolver: true,
-        })
-        .map_err(PrepareError::Network)?;
-        if let Some(lan) = &plan.claim.spec.lan {
-            let config = plan.lan(lan).ok_or(PrepareError::Interface(lan.interface.clone()))?;
-            podnet::add_lan(&net.netns, plan.addr.ip4, &config).map_err(PrepareError::Network)?;
-        }
-        failpoint::hit("network");
-        let missing = net.missing.iter().map(ToString::to_string);
-        conditions.extend(missing.map(|error| Condition::PodNetworkFeatureMissing { error }));
-        let tun = net.tun.try_clone().map_err(PrepareError::Tun)?;
-        overlay.add_pod(plan.addr.ip4, plan.addr.ip6, tun).map_err(PrepareError::Overlay)?;
-        failpoint::hit("overlay");
-        Ok((Launch { spec, net, userns: (userns, map) }, volumes))
+        let net = create_network(plan, users, overlay, conditions)?;
+        Ok((Launch { spec, net, userns, ids: map }, volumes))
     }
 
     fn mount_and_launch(
@@ -416,7 +410,7 @@ impl Worker {
     ) {
         let (claim, mounts) = (plan.claim.id.clone(), plan.network_mounts());
         self.background.run(move |background| {
-            let mounted = volumes.into_iter().try_for_each(|v| mounts.mount(v, launch.userns.1));
+            let mounted = volumes.into_iter().try_for_each(|v| mounts.mount(v, launch.ids));
             (background.submit)(Job::Resume(Box::new(move |worker| {
                 let result =
                     mounted.map_err(Failure::retryable).and_then(|()| worker.launch(&launch));
@@ -425,11 +419,11 @@ impl Worker {
         });
     }
 
-    fn launch(&mut self, Launch { spec, net, userns }: &Launch) -> Result<Shim, Failure> {
+    fn launch(&mut self, Launch { spec, net, userns, ids }: &Launch) -> Result<Shim, Failure> {
         let fds = PodFds {
             netns: Some(net.netns.as_fd()),
             tun: Some(net.tun.as_fd()),
-            userns: Some((userns.0.as_fd(), userns.1)),
+            userns: userns.as_ref().map(|userns| (userns.as_fd(), *ids)),
         };
         let shim = self.zygote.spawn(spec, fds);
         failpoint::hit("shim");
@@ -553,6 +547,38 @@ impl Worker {
     }
 }
 
+/// A pod on the node's network gets one too, in which the agent listens for it.
+fn create_network(
+    plan: &Plan,
+    users: Option<BorrowedFd<'_>>,
+    overlay: &Overlay,
+    conditions: &mut Vec<Condition>,
+) -> Result<PodNet, PrepareError> {
+    let netns = users.filter(|_| plan.owns_network()).map(userns::network).transpose();
+    let netns = netns.map_err(PrepareError::NetworkNamespace)?;
+    let net = podnet::create(&PodConfig {
+        netns: netns.map(Arc::new),
+        ip4: plan.addr.ip4,
+        ip6: plan.addr.ip6,
+        mtu: POD_MTU,
+        offload: true,
+        low_ports: plan.low_ports(),
+        resolver: true,
+    })
+    .map_err(PrepareError::Network)?;
+    if let Some(lan) = &plan.claim.spec.lan {
+        let config = plan.lan(lan).ok_or(PrepareError::Interface(lan.interface.clone()))?;
+        podnet::add_lan(&net.netns, plan.addr.ip4, &config).map_err(PrepareError::Network)?;
+    }
+    failpoint::hit("network");
+    let missing = net.missing.iter().map(ToString::to_string);
+    conditions.extend(missing.map(|error| Condition::PodNetworkFeatureMissing { error }));
+    let tun = net.tun.try_clone().map_err(PrepareError::Tun)?;
+    overlay.add_pod(plan.addr.ip4, plan.addr.ip6, tun).map_err(PrepareError::Overlay)?;
+    failpoint::hit("overlay");
+    Ok(net)
+}
+
 /// Creates the pod's directory and its small files.
 fn write_files(plan: &Plan, peers: &[u8], space: Space) -> Result<(), PrepareError> {
     let make = |dir: &Path| fs::create_dir_all(dir).map_err(PrepareError::file("create", dir));
@@ -576,7 +602,10 @@ fn write_files(plan: &Plan, peers: &[u8], space: Space) -> Result<(), PrepareErr
     }
     let [hostname, resolv_conf] = OWN_FILES;
     write(hostname, format!("{}\n", plan.hostname()).as_bytes())?;
-    write(resolv_conf, plan.resolv_conf().as_bytes())?;
+    match plan.has_host_network() {
+        true => write(resolv_conf, &fs::read("/etc/resolv.conf").unwrap_or_default())?,
+        false => write(resolv_conf, plan.resolv_conf().as_bytes())?,
+    }
     let path = plan.info_dir().join(PEERS_NAME);
     abi::file::replace(&path, peers).map_err(PrepareError::file("write", &path))?;
     for container in &plan.claim.spec.containers {

@@ -163,16 +163,21 @@ pub(crate) fn is_restricted(cgroup: &Path) -> bool {
 /// [`Error::Sys`]: `EPERM` without CAP_BPF or CAP_SYS_ADMIN, `EINVAL` or `ENOSYS` where the kernel
 /// has no such filters.
 pub fn restrict(cgroup: &Path, rules: &[Rule]) -> Result<()> {
+    set_filter(cgroup, &program(rules))
+}
+
+/// Overrides the parent's filter with one that denies nothing.
+pub(crate) fn allow_all(cgroup: &Path) -> Result<()> {
+    set_filter(cgroup, &[insn(MOV64_IMM, 0, 0, 0, 1), insn(EXIT, 0, 0, 0, 0)])
+}
+
+fn set_filter(cgroup: &Path, filter: &[Insn]) -> Result<()> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let dir = rustix::fs::open(cgroup, flags, Mode::empty())
         .map_err(|e| Error::sys("open", cgroup.display(), e))?;
-    load(rules)
+    sys::load_device_filter(filter)
         .and_then(|program| attach(dir.as_fd(), &program))
         .map_err(|e| Error::sys("attach the device filter to cgroup", cgroup.display(), e))
-}
-
-fn load(rules: &[Rule]) -> rustix::io::Result<OwnedFd> {
-    sys::load_device_filter(&program(rules))
 }
 
 fn attach(cgroup: BorrowedFd<'_>, program: &OwnedFd) -> rustix::io::Result<()> {

@@ -86,7 +86,10 @@ pub(super) fn attachments(
     conditions: &mut Vec<Condition>,
 ) -> Result<Vec<Attach>, Failure> {
     let outside = owner.outside;
-    let nodes = device_nodes(context, spec)?;
+    let mut nodes = device_nodes(context, spec)?;
+    if spec.privileged {
+        nodes.extend(mounts::host_nodes());
+    }
     let _ids = AsPodRoot::new(outside);
     let mut list: Vec<Attach> = Vec::new();
     let ours = |made: rustix::io::Result<OwnedFd>, target: &str, step| {
@@ -99,7 +102,7 @@ pub(super) fn attachments(
             Failure::new(Step::Rootfs, e, format!("cannot create /{target} in the container"))
         })?;
     }
-    list.push(ours(mounts::sysfs(), "sys", Step::Sys)?);
+    list.push(ours(mounts::sysfs(spec.privileged), "sys", Step::Sys)?);
     let dev = mounts::dev(outside, &nodes).and_then(|dev| {
         if spec.stdin == Stdin::Terminal {
             // The child puts the container's terminal here.
@@ -283,7 +286,11 @@ impl MountSource<'_> {
                 check(&source, false).map_err(refuse)?;
                 let source = part_of(source, b.subpath.as_deref(), &b.target, owner)?;
                 check(&source, !b.read_only).map_err(refuse)?;
-                let tree = mounts::whole(&source).map_err(fail)?;
+                let tree = match spec.non_recursive.contains(&b.target) {
+                    true => mounts::tree(&beneath::path_of(&source)),
+                    false => mounts::whole(&source),
+                };
+                let tree = tree.map_err(fail)?;
                 if let Some(fd) = owner.userns.filter(|_| b.idmap)
                     && let Err(e) = sys::mount_setattr(tree.as_fd(), true, 0, Some(fd))
                 {

@@ -114,9 +114,12 @@ fn prepare(plan: &Plan<'_>, pipes: &Pipes<'_>) -> Result<(), (StepError, bool)> 
     }
     match &plan.space {
         Namespaces::New { root, attach, cgroup, empty, .. } => {
-            mount_all(root, attach, *cgroup, plan.terminal).map_err(early)?;
+            mount_all(root, attach, *cgroup, plan).map_err(early)?;
             if let Some(hooks) = &plan.hooks {
                 create_hooks(hooks, root, empty.host_mounts(), plan.userns).map_err(early)?;
+            }
+            if !plan.privileged {
+                mask(root).map_err(early)?;
             }
             enter_root(root).map_err(early)?;
         }
@@ -138,7 +141,7 @@ fn mount_all(
     root: &OwnedFd,
     attach: &[Attach],
     cgroup: bool,
-    terminal: bool,
+    plan: &Plan<'_>,
 ) -> Result<(), StepError> {
     if cgroup {
         // With CLONE_INTO_CGROUP, clone3 would make the shim's cgroup the namespace's root.
@@ -156,12 +159,13 @@ fn mount_all(
         at(a.step, i, put(root, &a.tree, &a.target, a.follow))?;
         if i == 0 && cgroup {
             // The first mount is /sys, where the kernel provides the mount point fs/cgroup.
-            let view = hidden | MountAttrFlags::MOUNT_ATTR_RDONLY;
+            let view =
+                if plan.privileged { hidden } else { hidden | MountAttrFlags::MOUNT_ATTR_RDONLY };
             let tree = at(Step::Sys, 0, mounted(c"cgroup2", view))?;
             at(Step::Sys, 0, put(root, &tree, c"sys/fs/cgroup", false))?;
         }
     }
-    if terminal {
+    if plan.terminal {
         // The first terminal of a new devpts is number 0.
         let tree = at(Step::Stdio, 1, find(root, c"dev/pts/0", false).and_then(|tty| copy(&tty)))?;
         at(Step::Stdio, 1, put(root, &tree, c"dev/console", false))?;
@@ -205,8 +209,6 @@ fn start_hooks(plan: &Plan<'_>) -> Result<(), StepError> {
 }
 
 fn enter_root(root: &OwnedFd) -> Result<(), StepError> {
-    mask(root)?;
-
     // The root is mounted on the namespace's root, so there is nothing above it to escape to, and
     // only an empty directory beneath it.
     at(Step::Pivot, 0, rustix::process::fchdir(root))?;

@@ -28,7 +28,7 @@ pub(crate) use empty::EmptyNamespace;
 pub use fault::ExecFault;
 pub(crate) use hooks::Hooks;
 pub(crate) use pause::PauseProcess;
-pub(crate) use plan::{Context, JoinTarget, LaunchErrorContext, Plan, Stdio};
+pub(crate) use plan::{Context, JoinTarget, LaunchErrorContext, Plan, Stdio, own_pids};
 pub(crate) use volumes::Volumes;
 
 use crate::sys;

@@ -205,6 +205,31 @@ pub(super) struct Node {
     pub(super) number: Dev,
 }
 
+/// The devices that the host has now, without those of which a container has its own.
+pub(super) fn host_nodes() -> Vec<Node> {
+    const OWN: [&str; 4] = ["console", "mqueue", "pts", "shm"];
+    let (mut nodes, mut prefixes) = (Vec::new(), vec![String::new()]);
+    while let Some(prefix) = prefixes.pop() {
+        for entry in std::fs::read_dir(format!("/dev/{prefix}")).into_iter().flatten().flatten() {
+            let name = format!("{prefix}{}", entry.file_name().display());
+            let Ok(stat) = rustix::fs::lstat(entry.path()) else { continue };
+            match FileType::from_raw_mode(stat.st_mode) {
+                _ if OWN.contains(&name.as_str()) => {}
+                FileType::Directory => prefixes.push(name + "/"),
+                kind @ (FileType::BlockDevice | FileType::CharacterDevice) => {
+                    nodes.push(Node {
+                        name,
+                        block: kind == FileType::BlockDevice,
+                        number: stat.st_rdev,
+                    });
+                }
+                _ => {}
+            }
+        }
+    }
+    nodes
+}
+
 /// Creates a container's `/dev`. The image's `/dev` is ignored.
 ///
 /// Granted nodes are created, not bind-mounted: a host node would belong to `nobody` in the user
@@ -282,12 +307,12 @@ pub(super) fn mqueue() -> Result<OwnedFd> {
     filesystem("mqueue", &[], attributes)
 }
 
-/// `/sys` of the caller's network namespace, read-only.
-pub(super) fn sysfs() -> Result<OwnedFd> {
-    let attributes = MountAttrFlags::MOUNT_ATTR_NOSUID
+/// `/sys` of the caller's network namespace.
+pub(super) fn sysfs(is_writable: bool) -> Result<OwnedFd> {
+    let mut attributes = MountAttrFlags::MOUNT_ATTR_NOSUID
         | MountAttrFlags::MOUNT_ATTR_NODEV
-        | MountAttrFlags::MOUNT_ATTR_NOEXEC
-        | MountAttrFlags::MOUNT_ATTR_RDONLY;
+        | MountAttrFlags::MOUNT_ATTR_NOEXEC;
+    attributes.set(MountAttrFlags::MOUNT_ATTR_RDONLY, !is_writable);
     filesystem("sysfs", &[], attributes)
 }
 

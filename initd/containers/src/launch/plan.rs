@@ -33,7 +33,7 @@ pub(crate) struct Context<'a> {
     pub(crate) userns: Option<(BorrowedFd<'a>, IdMap)>,
     /// The containers have cgroups: they get a cgroup namespace and a read-only view of it.
     pub(crate) cgroup: bool,
-    /// PID 1 of the PID namespace that they share, if they do.
+    /// The PID namespace that they share, or its PID 1.
     pub(crate) pids: Option<BorrowedFd<'a>>,
     pub(crate) volumes: Option<&'a Volumes>,
     /// The cgroup lets only devices of the spec through.
@@ -97,6 +97,7 @@ pub(crate) struct Plan<'a> {
     /// The host's own `/proc`.
     pub(super) proc: OwnedFd,
     pub(super) caps: u64,
+    pub(super) privileged: bool,
     pub(super) uid: u32,
     pub(super) gid: u32,
     pub(super) groups: Vec<u32>,
@@ -299,6 +300,7 @@ impl<'a> Plan<'a> {
             last_pid: run.init.and_then(|_| random_pid()),
             proc: host_proc()?,
             caps: spec.caps.0,
+            privileged: spec.privileged,
             uid: user.uid,
             gid: user.gid,
             groups: user.groups,
@@ -402,7 +404,7 @@ fn within<T>(
 }
 
 /// The shim's PID namespace.
-fn own_pids() -> Result<OwnedFd, Failure> {
+pub(crate) fn own_pids() -> Result<OwnedFd, Failure> {
     let flags = rustix::fs::OFlags::RDONLY | rustix::fs::OFlags::CLOEXEC;
     rustix::fs::open("/proc/self/ns/pid", flags, rustix::fs::Mode::empty())
         .map_err(|e| Failure::new(Step::Setns, e, "cannot open /proc/self/ns/pid"))

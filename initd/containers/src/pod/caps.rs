@@ -52,6 +52,7 @@ const CAP_NAMES: [&str; 41] = [
 
 impl Caps {
     pub const NONE: Self = Self(0);
+    pub const ALL: Self = Self((1 << CAP_NAMES.len()) - 1);
     /// The eight that each container gets: CHOWN DAC_OVERRIDE FOWNER FSETID KILL SETGID SETUID
     /// NET_BIND_SERVICE.
     pub const STRICT: Self =

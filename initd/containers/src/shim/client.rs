@@ -77,7 +77,7 @@ impl Shim {
         process: impl FnOnce(OwnedFd) -> Result<OwnedFd>,
     ) -> Result<Self> {
         spec.check()?;
-        if spec.host_network == fds.netns.is_some() {
+        if !spec.host_network && fds.netns.is_none() {
             let why = "a pod must have either its own network namespace or the host network";
             return Err(Error::Spec { field: "host_network".into(), why });
         }

@@ -117,10 +117,14 @@ impl Shell {
             let userns = self.resources.userns.as_ref().map(|(fd, _)| fd.as_fd());
             self.pause = Some(PauseProcess::start(userns)?);
         }
+        let host_pids = self.spec.host_pid.then(launch::own_pids).transpose()?;
         let context = Context {
             userns: self.resources.userns.as_ref().map(|(fd, map)| (fd.as_fd(), *map)),
             cgroup: cgroup.is_some(),
-            pids: self.pause.as_ref().map(PauseProcess::pidfd),
+            pids: host_pids
+                .as_ref()
+                .map(OwnedFd::as_fd)
+                .or(self.pause.as_ref().map(PauseProcess::pidfd)),
             volumes: self.resources.volumes.as_ref(),
             device_filter: self.resources.device_filter,
             empty: &self.resources.empty,
@@ -238,7 +242,7 @@ impl Shell {
         if let Some(log) = &mut c.log {
             log.end(wall_ns());
         }
-        if self.spec.share_pid {
+        if self.spec.shares_pids() {
             // In a PID namespace of its own, the other processes would have died with the first.
             c.kill_cgroup();
         }
@@ -267,7 +271,7 @@ impl Shell {
     /// If a program demands to be PID 1, runs it without the built-in init from now on. That is
     /// impossible in a shared PID namespace.
     fn becomes_pid_1(&mut self, i: usize, exit: Exit) -> bool {
-        let shared = self.spec.share_pid;
+        let shared = self.spec.shares_pids();
         let spec = self.spec.containers.get_mut(i).filter(|c| c.init && c.init_yields && !shared);
         let log = self.containers.get_mut(i).and_then(|c| c.log.as_mut());
         let (Some(spec), Some(log)) = (spec, log) else { return false };

@@ -158,10 +158,11 @@ fn enter(mut spec: PodSpec, mut resources: PodResources) -> Result<PodSetup> {
             resources.host_namespaces.push(fd.map_err(|e| Error::sys("open", path, e))?);
         }
     }
-    match &resources.netns {
+    match resources.netns.as_ref().filter(|_| !spec.host_network) {
         Some(netns) => sys::setns(netns.as_fd(), libc::CLONE_NEWNET)
             .map_err(|e| Error::sys("setns", "network namespace", e))?,
-        None if spec.host_network && spec.sysctls.is_empty() => {}
+        None if spec.host_network
+            && !spec.sysctls.iter().any(|(name, _)| name.starts_with("net.")) => {}
         None => {
             let why = "a pod without a network namespace must use the host network and no sysctls";
             return Err(Error::Spec { field: "host_network".into(), why });
@@ -239,6 +240,9 @@ fn device_filters(spec: &PodSpec, conditions: &mut Vec<Condition>) -> bool {
 }
 
 fn device_filter(pod: &Path, c: &ContainerSpec) -> Result<()> {
+    if c.privileged {
+        return devices::allow_all(&pod.join(&c.name));
+    }
     // The default filter on the pods' parent cgroup already covers this case.
     if c.devices.is_empty() && pod.parent().is_some_and(devices::is_restricted) {
         return Ok(());

@@ -127,7 +127,8 @@ pub const SPEC: Section = Section {
         ),
         key(
             "hosts",
-            "Extra `/etc/hosts` entries: host names and their addresses.",
+            "Extra `/etc/hosts` entries: host names and their addresses. The address `host-gateway` \
+             leads to the servers of the pod's node, and needs the host access `gateway`.",
             "hosts = { db = \"10.0.0.9\" }",
         ),
         key(

@@ -246,6 +246,13 @@ pub const CONTAINER: Section = Section {
             "caps = [\"NET_BIND_SERVICE\"]",
         ),
         key(
+            "host_access",
+            "Access to the node, which it must grant to the app's namespace: `network`, `gateway` \
+             and `pid` for the whole pod; `privileged`, a capability such as `SYS_ADMIN`, or a CDI \
+             kind to share such as `nvidia.com/gpu` for this container. Default: none.",
+            "host_access = [\"network\"]",
+        ),
+        key(
             "seccomp",
             "The seccomp filter: `default`, `compat`, `i386`, or the name of a filter installed on \
              the nodes. `i386` is the `default` filter extended to 32-bit x86 programs. If unset, \

@@ -42,7 +42,7 @@ pub(super) const ELSEWHERE: &[(&str, &str)] = &[
     ("workingDir", "workdir = \"/srv\""),
     ("cap_add", "caps = [\"CHOWN\", \"NET_RAW\"], the container's full list of capabilities"),
     ("cap_drop", "caps = [\"CHOWN\"], the container's full list of capabilities; [] drops all"),
-    ("privileged", "privileged containers are not supported; use `caps` and `devices`"),
+    ("privileged", "host_access = [\"privileged\"] in [[container]]; prefer `caps` and `devices`"),
     ("security_opt", "seccomp = \"compat\", profile = \"compat\""),
     (
         "securityContext",

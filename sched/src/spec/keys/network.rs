@@ -35,6 +35,12 @@ pub const PUBLISH: Section = Section {
             "address = \"203.0.113.7\"",
         ),
         key(
+            "pool",
+            "`address` is one of `quelea ingress set --pool`, and the app's namespace takes it. The \
+             port may then be one that the ingress or another app has on the nodes. Default: false.",
+            "address = \"203.0.113.8\"\npool = true",
+        ),
+        key(
             "host",
             "One or more host names to serve on ports 443 and 80 of the nodes. `*.example.com` \
              matches one level of subdomains. Set the `to` key to the port that the containers \
@@ -265,6 +271,12 @@ pub const SERVICE: Section = Section {
             "The app's names resolve to the addresses of its replicas, not to its service address. \
              Default: false.",
             "headless = true",
+        ),
+        key(
+            "unready",
+            "The app's names and address also lead to replicas that are not ready, so that the \
+             members of a cluster find each other. Default: false.",
+            "unready = true",
         ),
     ],
     later: &["host", "tls"],

@@ -177,6 +177,7 @@ fn container(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Container> {
         exec,
         log: log(cx, table),
         stdin: stdin(cx, table),
+        host_access: super::host_access::words(cx, table),
         standby: table.boolean(cx, "standby").unwrap_or(false),
     };
     known_variables(cx, table, &container);

@@ -41,7 +41,7 @@ pub(super) fn devices(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Vec<String> {
 }
 
 /// `vendor.com/class`. Both parts start with a letter and end with a letter or digit.
-fn is_cdi_kind(text: &str) -> bool {
+pub(in crate::spec) fn is_cdi_kind(text: &str) -> bool {
     let is_part = |part: &str| {
         part.len() <= 63
             && part.starts_with(|c: char| c.is_ascii_alphabetic())

@@ -2,6 +2,7 @@
 
 mod container;
 mod devices;
+mod host_access;
 mod limits;
 mod named_volume;
 mod names;
@@ -15,6 +16,7 @@ mod syntax;
 mod values;
 pub use security::is_cap_without_effect;
 pub use syntax::explained;
+pub(super) use {devices::is_cdi_kind, security::is_host_capability};
 mod job;
 #[cfg(test)]
 mod tests;
@@ -160,6 +162,7 @@ fn document(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
         volumes,
         limits_required,
         share_pid,
+        host_access: Box::default(),
         fs_group,
         sysctls,
         hosts,
@@ -182,6 +185,7 @@ fn document(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
     if !for_others {
         scale::read(cx, &top, &mut spec);
         network::lan::read(cx, &top, &mut spec);
+        host_access::read(cx, &top, &mut spec);
         named_volume::limit_surge(cx, &top, &mut spec);
         named_volume::check_placement(cx, &top, &spec);
     }

@@ -8,6 +8,7 @@ use toml::de::DeValue;
 
 use super::{names, selector_lint};
 use crate::spec::fields::{Cx, Table};
+use crate::spec::host_access::{GATEWAY_NAME, GATEWAY_PLACEHOLDER};
 use crate::spec::network::PUBLISHED_PORTS_MAX;
 use crate::spec::{Allow, Expr, Kind, PUBLISH_MAX, PeerSelector, Publish, Serve, ValueError, keys};
 
@@ -22,7 +23,7 @@ pub(super) fn host(cx: &mut Cx<'_>, name: &str, value: &Spanned<DeValue<'_>>) ->
         return None;
     }
     let text = value.get_ref().as_str().unwrap_or_default();
-    let address = text.parse().ok();
+    let address = if text == GATEWAY_NAME { Some(GATEWAY_PLACEHOLDER) } else { text.parse().ok() };
     if address.is_none() && name.parse::<IpAddr>().is_ok() {
         let help = format!("hosts = {{ {text:?} = {name:?} }}");
         cx.error_help(
@@ -86,9 +87,14 @@ pub(super) fn publish(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Vec<Publish> {
             }
         }
         let address = table.read(cx, "address", published_at).flatten();
+        let pool = table.boolean(cx, "pool").unwrap_or_default();
+        if pool && (address.is_none() || web.is_some()) {
+            let help = "set `port`, and `address` to one of `quelea ingress set --pool`";
+            cx.error_help(table.span.clone(), "`pool` needs a port and an address", help);
+        }
         let Some(port) = port else { continue };
         let (to, tcp) = (to.unwrap_or(port), tcp.unwrap_or(true));
-        let published = Publish { port, end_port, to, tcp, nodes, address, web };
+        let published = Publish { port, end_port, to, tcp, nodes, address, pool, web };
         if list.iter().any(|other| other.clashes(&published) && other.nodes == published.nodes) {
             cx.error(table.span.clone(), format!("{} is published twice", published.name()));
             continue;
@@ -141,6 +147,7 @@ pub(super) fn serve(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> (Serve,
         aliases: names::aliases(cx, &table),
         ports: names::ports(cx, &table),
         headless: table.boolean(cx, "headless").unwrap_or_default(),
+        unready: table.boolean(cx, "unready").unwrap_or_default(),
         ..Serve::default()
     };
     let (apps, external) = (table.strings(cx, "apps"), table.strings(cx, "external"));

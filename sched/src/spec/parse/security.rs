@@ -43,8 +43,8 @@ const CAPS_WITHOUT_EFFECT: [(&str, &str); 7] = [
     ),
 ];
 
-/// Capabilities that no container gets: they affect the whole machine.
-const CAPS_NEVER: [&str; 19] = [
+/// Capabilities that affect the whole machine. Only `host_access` gives them.
+const HOST_CAPS: [&str; 19] = [
     "AUDIT_CONTROL",
     "AUDIT_READ",
     "BLOCK_SUSPEND",
@@ -72,6 +72,10 @@ pub fn is_cap_without_effect(cap: &str) -> bool {
     CAPS_WITHOUT_EFFECT.iter().any(|(name, _)| *name == cap)
 }
 
+pub(in crate::spec) fn is_host_capability(cap: &str) -> bool {
+    HOST_CAPS.contains(&cap) || is_cap_without_effect(cap)
+}
+
 pub(super) fn caps(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Vec<String>> {
     let mut caps = Vec::new();
     for at in table.strings(cx, "caps")? {
@@ -79,7 +83,7 @@ pub(super) fn caps(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Vec<String>
         let bare = upper.strip_prefix("CAP_").unwrap_or(&upper);
         // A stored spec keeps running as it was.
         let without_effect = CAPS_WITHOUT_EFFECT.iter().find(|(name, _)| *name == bare);
-        let stored = cx.stored && (CAPS_NEVER.contains(&bare) || without_effect.is_some());
+        let stored = cx.stored && (HOST_CAPS.contains(&bare) || without_effect.is_some());
         if CAPS.contains(&bare) || stored {
             caps.push(bare.to_owned());
             continue;
@@ -88,9 +92,16 @@ pub(super) fn caps(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Vec<String>
             cx.error_help(at.span, format!("capability `{bare}` has no effect in a pod"), *help);
             continue;
         }
-        if CAPS_NEVER.contains(&bare) {
+        if HOST_CAPS.contains(&bare) {
             let message = format!("capability `{bare}` is not allowed: it affects the whole node");
-            cx.error_help(at.span, message, format!("allowed capabilities: {}", CAPS.join(", ")));
+            cx.error_help(
+                at.span,
+                message,
+                format!(
+                    "use host_access = [\"{bare}\"], which needs a grant; allowed capabilities: {}",
+                    CAPS.join(", ")
+                ),
+            );
             continue;
         }
         let message = format!("`{}` is not a valid capability", at.value);
@@ -105,8 +116,7 @@ pub(super) fn caps(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Vec<String>
 }
 
 fn near_cap(bare: &str) -> Option<String> {
-    let all =
-        CAPS.iter().chain(&CAPS_NEVER).chain(CAPS_WITHOUT_EFFECT.iter().map(|(name, _)| name));
+    let all = CAPS.iter().chain(&HOST_CAPS).chain(CAPS_WITHOUT_EFFECT.iter().map(|(name, _)| name));
     let lower: Vec<String> = all.map(|c| c.to_lowercase()).collect();
     let refs: Vec<&str> = lower.iter().map(String::as_str).collect();
     crate::spec::diag::nearest(bare, &refs).map(str::to_uppercase)

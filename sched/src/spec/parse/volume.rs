@@ -166,7 +166,8 @@ fn volume(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Volume> {
         }
         size(cx, table, "size", VOLUME_MIN..=VOLUME_MAX).unwrap_or(0)
     };
-    let path = table.read(cx, "path", path);
+    let path =
+        table.read(cx, "path", |text| if text == "/" { Ok(text.into()) } else { path(text) });
     let class = table.read(cx, "class", |text| match name(text) {
         true => Ok(text.to_owned()),
         false => Err(ValueError::DiskClass(text.to_owned())),

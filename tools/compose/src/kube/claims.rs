@@ -122,7 +122,10 @@ pub(super) fn part_owner(namespace: &str, claim: &str, subpath: &str) -> Owner {
 pub(super) fn host_entry(cx: &mut Cx<'_>, app: &str, name: &str, path: &str, at: &At) -> Table {
     let command = sched::spec::node_set("grants.host_paths+=", &[path]);
     let note = format!("nodes must grant the host path {path}: {command}");
-    cx.notes.add(Weight::Lacking, "hostPath", app, at, note);
+    // The root directory is host access.
+    if path != "/" {
+        cx.notes.add(Weight::Lacking, "hostPath", app, at, note);
+    }
     Table::default().with("name", app::name(name)).with("kind", "host").with("path", path)
 }
 

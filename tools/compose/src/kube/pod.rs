@@ -116,18 +116,10 @@ pub(super) fn pod(
                 document.top.set("deadline", format!("{}s", value.scalar().unwrap_or_default()))
             }
             "hostAliases" => hosts(value, document),
-            "hostNetwork" if is_true(spec, name) => {
-                let note = "host networking is not supported: the pod sees only its own network (for broadcasts, see `quelea app spec --help lan`); \
-                            open its ports on the node with `hostPort`";
-                cx.notes.add(Weight::Blocker, name, &object.name, &key.at, note);
+            "hostIPC" if is_true(spec, name) => {
+                crate::host_access::note_ipc(name, &object.name, &key.at, &mut cx.notes)
             }
-            "hostNetwork" | "hostPID" | "hostIPC" => {
-                if is_true(spec, name) {
-                    let note = "host namespaces are not supported; the pod gets its own network, \
-                                PID and IPC namespaces";
-                    cx.notes.add(Weight::Lacking, name, &object.name, &key.at, note);
-                }
-            }
+            "hostNetwork" | "hostPID" | "hostIPC" => {}
             _ if NEEDLESS.contains(&name) => {
                 value.consume();
                 cx.needless(name);
@@ -245,7 +237,7 @@ fn source(
         }
         return Source::of_entry(table);
     }
-    if let Some(path) = text("hostPath", "path").filter(|path| path != "/") {
+    if let Some(path) = text("hostPath", "path") {
         return Source::of_entry(claims::host_entry(cx, &object.name, name, &path, &node.at));
     }
     if let Some(entry) = super::network::inline(cx, object, name, node) {

@@ -75,7 +75,8 @@ fn add(
         let is_encrypted = routes.iter().any(|route| route.tls != "none");
         let is_taken = |entry: &mut Table| {
             let is_port = |port| entry.get("port") == Some(&Toml::Number(port));
-            entry.get("protocol").is_none() && (is_port(80) || (is_encrypted && is_port(443)))
+            entry.get("protocol").or(entry.get("pool")).is_none()
+                && (is_port(80) || (is_encrypted && is_port(443)))
         };
         let has_yielded = entries.extract_if(.., is_taken).count() > 0;
         let (namespace, owner) = (&object.namespace, &object.name);

@@ -1,5 +1,7 @@
 //! A container's security context, which overrides its pod's.
 
+use sched::spec::host_access::{NETWORK, PID, PRIVILEGED};
+
 use super::container::Pod;
 use super::{Cx, texts};
 use crate::app::caps;
@@ -18,9 +20,14 @@ pub(super) fn translate(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut
     if own.is_some_and(|own| is_true(own, "readOnlyRootFilesystem")) {
         table.set("read_only", true);
     }
-    if own.is_some_and(|own| is_true(own, "privileged")) {
-        let note = "privileged containers are not supported; use `caps` and `devices`";
-        cx.notes.add(Weight::Lacking, "privileged", name, &node.at, note);
+    for (of, key, word) in [
+        (own, "privileged", PRIVILEGED),
+        (Some(pod.spec), "hostNetwork", NETWORK),
+        (Some(pod.spec), "hostPID", PID),
+    ] {
+        if of.is_some_and(|of| is_true(of, key)) {
+            crate::host_access::add(table, word);
+        }
     }
     for group in all.map(|all| all.strings_at("supplementalGroups")).unwrap_or_default() {
         table.push("groups", group);

@@ -26,10 +26,14 @@ pub(super) fn services(
         let name = app::name(&service.name);
         let own = targets.iter().find(|at| app::name(&apps[**at].0.name) == name);
         for at in &targets {
-            publish(cx, service, &mut apps[*at].1);
+            let address = super::pool::address(cx, service, apps[*at].0, objects);
+            publish(cx, service, address, &mut apps[*at].1);
         }
         note_addresses(cx, service);
-        let route = routing(service, &apps[targets[0]].1);
+        let mut route = routing(service, &apps[targets[0]].1);
+        if crate::load::is_true(service.spec(), "publishNotReadyAddresses") {
+            route.set("unready", true);
+        }
         if let (Some(own), 1) = (own, targets.len()) {
             apps[*own].1.table("service").0.extend(route.0);
             continue;
@@ -151,7 +155,12 @@ pub(super) fn set_protocol(
     true
 }
 
-fn publish(cx: &mut Cx<'_>, service: &Object<'_>, document: &mut Document) {
+fn publish(
+    cx: &mut Cx<'_>,
+    service: &Object<'_>,
+    address: Option<std::net::Ipv4Addr>,
+    document: &mut Document,
+) {
     let spec = service.spec();
     let kind = spec.get("type").and_then(Node::scalar).unwrap_or_default();
     for item in spec.get("ports").map(Node::items).unwrap_or_default() {
@@ -169,6 +178,9 @@ fn publish(cx: &mut Cx<'_>, service: &Object<'_>, document: &mut Document) {
         let mut table = inline(&[("port", u64::from(open).into())]);
         if to != open {
             table.set("to", u64::from(to));
+        }
+        if let Some(address) = address {
+            table = table.with("address", address.to_string()).with("pool", true);
         }
         if set_protocol(cx, service, item, &mut table)
             && matches!(kind.as_str(), "LoadBalancer" | "NodePort")

@@ -75,7 +75,7 @@ pub(crate) fn add_volumes(
                 if mount.no_copy && !mount.read_only {
                     let note = "the files from this machine are read-only; new ones are kept in a \
                                 named volume, which ties the service to one node; add `:ro` if it \
-                                writes none";
+                                writes none, or `:rw` if it changes them";
                     notes.add(Weight::Differs, "volumes", &mount.target, &mount.at, note);
                 }
             }

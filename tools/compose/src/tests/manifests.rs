@@ -98,10 +98,11 @@ fn only_rights_that_a_workload_has_need_force() {
 
 #[test]
 fn a_service_that_cannot_work_leads_the_notes() {
-    let text = "services: { a: { image: i, typo: 1, privileged: true }, b: { image: i, network_mode: host } }";
+    let text = "services: { a: { image: i, typo: 1 }, \
+                b: { image: i, volumes: [/var/run/docker.sock:/s] } }";
     assert_eq!(
         in_flock(text, &Flock::default(), &["all"]).unwrap().notes[0].key,
-        "network_mode: host"
+        "volumes: docker.sock"
     );
 }
 

@@ -70,7 +70,30 @@ fn placeholders_leave_a_directory_empty() {
         assert_eq!(done.mounts("a"), [format!("{target} shop/dir---data")]);
         assert!(done.values.is_empty() && done.notes.is_empty());
     }
-    assert_eq!(mounting("./full:/data").mounts("a"), ["/data Host(/shop/full)"]);
+}
+
+#[test]
+fn only_the_data_of_the_project_is_copied() {
+    for (mount, copied) in [
+        ("./full:/data", Some("/shop/full")),
+        ("./etc:/etc/app:rw", Some("/shop/etc")),
+        ("./etc/app.conf:/a:rw", Some("/shop/etc/app.conf")),
+        ("./data/.gitkeep:/empty", Some("/shop/data/.gitkeep")),
+        ("./etc/app.conf:/a", None),
+        ("/home/ann:/home", None),
+        ("../etc/ssl:/ssl:rw", None),
+        ("../etc/passwd:/p:rw", None),
+    ] {
+        let copies = mounting(mount).copies;
+        assert_eq!(copies.values().next().and_then(|path| path.to_str()), copied, "{mount}");
+    }
+    let done = first(
+        "a: { image: i, volumes: ['./etc/app.conf:/a:rw'] }, b: { image: i, volumes: ['./etc/app.conf:/a'] }",
+    );
+    assert_eq!(done.mounts("a"), done.mounts("b"));
+    let granting = Flock { grants: vec![[("path./shop/".into(), 1)].into()], ..flock(&[]) };
+    let done = run("a: { image: i, volumes: ['./full:/data'] }", &granting, "");
+    assert_eq!(done.mounts("a"), ["/data Host(/shop/full)"]);
 }
 
 #[test]

@@ -199,7 +199,7 @@ fn a_directory_keeps_its_volume_in_another_checkout_and_with_local_files() {
     assert_eq!(mounts("/one/x", "/home/a", &[], Flock::default()), expected);
     assert_eq!(mounts("/home/b/two/y", "/home/b", &[], Flock::default()), expected);
     let local = [("/one/x/d/file", "")];
-    assert_eq!(mounts("/one/x", "/home/a", &local, Flock::default())[0], "/1 Host(/one/x/d)");
+    assert_eq!(mounts("/one/x", "/home/a", &local, Flock::default()), expected);
     assert_eq!(mounts("/one/x", "/home/a", &local, with_named(&["shop/dir---d"])), expected);
 }
 

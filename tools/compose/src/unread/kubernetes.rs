@@ -16,7 +16,7 @@ pub(crate) const RULES: Rules = &[
          allowPrivilegeEscalation=false procMount=Default seccompProfile.type=RuntimeDefault \
          supplementalGroupsPolicy=Merge mountPropagation=None recursiveReadOnly optional=false \
          readOnly=false volumeMode=Filesystem type=RollingUpdate partition=0 suspend=false \
-         paused=false publishNotReadyAddresses=false externalTrafficPolicy=Cluster \
+         paused=false externalTrafficPolicy=Cluster \
          internalTrafficPolicy=Cluster ipFamilies=IPv4 ipFamilyPolicy=SingleStack clusterIPs=None \
          podManagementPolicy=Parallel completionMode tolerations.effect \
          tolerations.operator=Exists tolerations.operator=Equal \
@@ -52,15 +52,10 @@ pub(crate) const RULES: Rules = &[
         Effect::Differs("a process never gains privileges, so `sudo` and the like do not work"),
     ),
     (
-        "publishNotReadyAddresses",
-        Effect::Lacking(
-            "the Service's name leads to pods that are not ready only while none is ready; list \
-             peers by their own names, such as db-1.SERVICE, which always resolve",
-        ),
-    ),
-    (
         "loadBalancerIP loadBalancerClass",
-        Effect::Differs("the Service has no address of its own; its ports are open on every node"),
+        Effect::Differs(
+            "ignored; a Service gets an address of its own only from `quelea ingress set --pool`",
+        ),
     ),
     ("externalIPs", Effect::Lacking("no port is opened for these; use `type: LoadBalancer`")),
     ("ports.nodePort", Effect::Differs("only a Service of the type NodePort opens this port")),

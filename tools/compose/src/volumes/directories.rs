@@ -1,4 +1,4 @@
-//! Empty and missing directories as named volumes.
+//! Mounted directories as named volumes.
 //!
 //! A directory's files are in the volume of the nearest directory at or above it that has one. A
 //! directory gets a volume only if there is none such, so no edit moves files: a new child becomes
@@ -35,6 +35,8 @@ pub(crate) struct Directories<'a> {
     bases: BTreeMap<PathBuf, Base>,
     /// In the order of the file, which decided their names in release 5157855.
     pub(crate) paths: Vec<PathBuf>,
+    /// The directories and files whose content on this machine belongs into their volumes.
+    pub(crate) copied: BTreeSet<PathBuf>,
 }
 
 /// The part of `path` that is strictly below `parent`.
@@ -53,7 +55,14 @@ fn directory(mount: &Mount) -> Option<PathBuf> {
 impl<'a> Directories<'a> {
     pub(super) fn new(project: &'a Project, request: &'a Request) -> Self {
         let home = request.vars.get("HOME").map_or("/", String::as_str).into();
-        Self { project, flock: &request.flock, home, bases: BTreeMap::new(), paths: Vec::new() }
+        Self {
+            project,
+            flock: &request.flock,
+            home,
+            bases: BTreeMap::new(),
+            paths: Vec::new(),
+            copied: BTreeSet::new(),
+        }
     }
 
     /// Records a mounted directory.
@@ -81,6 +90,13 @@ impl<'a> Directories<'a> {
             Base::Root => format!("root{}", path.display()),
         };
         Some(Owner::named(&self.project.name, &encode(&text)))
+    }
+
+    /// The volume that holds one file: that of `file0/a.db` for ./a.db, `file1/a.db` for ../a.db.
+    pub(crate) fn file_owner(&self, path: &Path) -> Owner {
+        let mut bases = self.project.dir.ancestors().enumerate();
+        let text = bases.find_map(|(up, dir)| Some(format!("file{up}/{}", below(path, dir)?)));
+        Owner::named(&self.project.name, &encode(&text.unwrap_or_default()))
     }
 
     /// The directory that a volume's name spells.

@@ -70,6 +70,10 @@ fn volumes(project: &Project, directories: &Directories<'_>, mounts: &Mounts) ->
             Source::Directory(path) => {
                 (directories.owner(path), of_directories[path].clone(), suffixes(project, path))
             }
+            Source::File(path) => {
+                let owner = directories.file_owner(path);
+                (owner.clone(), owner.app, Vec::new())
+            }
             Source::Anonymous { service, target } => {
                 let name = app::name(&format!("{service}-{}", target.trim_start_matches('/')));
                 (anonymous(&project.name, service, target), name, Vec::new())

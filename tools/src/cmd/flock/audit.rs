@@ -19,11 +19,15 @@ fn what(change: &Change) -> String {
     if let Some((namespace, prefix)) = sealed.and_then(|key| login(&key)) {
         return format!("login/{namespace}/{prefix}");
     }
-    match (change.before, change.after) {
+    let what = match (change.before, change.after) {
         (0, 0) => change.what.clone(),
         (0, after) => format!("{} (generation {after})", change.what),
         (before, 0) => format!("{} (generation {before})", change.what),
         (before, after) => format!("{} (generation {before} → {after})", change.what),
+    };
+    match change.host_access.join(", ") {
+        access if access.is_empty() => what,
+        access => format!("{what} with host access: {access}"),
     }
 }
 

@@ -156,6 +156,10 @@ fn document(text: &str, spec: &Spec, name: &str, request: &Request) -> Result<St
         }
     }
     if request.stand_ins.is_some() {
+        if let Some(Value::Table(hosts)) = job.get_mut("hosts") {
+            hosts.retain(|_, ip| ip.as_str() != Some(sched::spec::host_access::GATEWAY_NAME));
+        }
+        tables(&mut job, "container").for_each(|table| drop(table.remove("host_access")));
         job.insert("allow".into(), "from = []\nto = []".parse::<Table>()?.into());
     }
     // Init containers and sidecars may prepare what a main container needs.

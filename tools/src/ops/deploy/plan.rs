@@ -40,6 +40,7 @@ pub struct View {
     pub unused_volumes: Vec<UnusedVolume>,
     /// The secrets and configs of its file that it mounts and that would be stored.
     pub values: Vec<String>,
+    pub host_access: Box<[String]>,
 }
 
 /// The effect that a change would have.
@@ -192,5 +193,6 @@ async fn of(
         volumes,
         unused_volumes: unused.cloned().collect(),
         values: Vec::new(),
+        host_access: spec.host_access.clone(),
     })
 }

@@ -6,6 +6,7 @@
 //! of [`VolumePlan::apply`] can be repeated, and the next plan continues where it was interrupted.
 
 mod adoption;
+pub mod copies;
 mod decide;
 mod guard;
 pub mod inventory;
@@ -54,6 +55,8 @@ pub enum Action {
     Replicate,
     /// Those of a replicated volume are copied into a directory.
     Unreplicate,
+    /// It gets files from this machine.
+    Copy,
 }
 
 /// A change to one named volume.
@@ -66,7 +69,7 @@ pub struct VolumeChange {
     pub node: String,
     /// 0 for no limit.
     pub size_bytes: u64,
-    /// The replica whose files are adopted.
+    /// The replica whose files are adopted, or the path that is copied.
     pub from: Option<String>,
     /// Its place on network storage.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -90,6 +93,7 @@ impl fmt::Display for VolumeChange {
             Action::Create if self.size_bytes == 0 => write!(f, "create"),
             Action::Create => write!(f, "create with {size}"),
             Action::Adopt => write!(f, "adopt the files of {}", self.from.as_deref().unwrap_or("")),
+            Action::Copy => write!(f, "copy {} into it", self.from.as_deref().unwrap_or("")),
             Action::Grow => write!(f, "grow to {size}"),
             Action::Share => write!(f, "share with another namespace"),
             Action::Replicate => write!(f, "convert to replicas = 2"),
@@ -141,6 +145,7 @@ pub struct VolumePlan {
     /// Why the change must not be made, each with the way out.
     refusals: Vec<String>,
     requests: Vec<Request>,
+    copies: Vec<copies::LocalCopy>,
     /// The shares whose storage classes must be saved first.
     shares: Vec<compose::Share>,
 }
@@ -186,6 +191,7 @@ impl VolumePlan {
             choices.forbidden = others;
         }
         inventory.read_deletions(context, change).await?;
+        inventory.copies = copies::due(context, change, &inventory).await?;
         let plan = decide::plan(&Stack { change, inventory: &inventory }, &choices);
         plan.warnings.iter().for_each(|warning| context.note(warning));
         Ok(plan)
@@ -281,6 +287,9 @@ impl VolumePlan {
         if self.requests.is_empty() {
             return Ok(());
         }
+        for copy in &self.copies {
+            copy.announce(context).await?;
+        }
         let outcomes = named::ensure(context, &self.requests, &planned_apps(submissions)).await?;
         for request in &self.requests {
             confirm_adoption(context, request).await?;
@@ -289,6 +298,9 @@ impl VolumePlan {
             let outcome = outcomes.iter().find(|outcome| outcome.owner == change.owner());
             let node = outcome.map_or(&change.node, |outcome| &outcome.node).clone();
             context.note(VolumeChange { node, ..change.clone() });
+        }
+        for copy in &self.copies {
+            copy.run(context).await?;
         }
         Ok(())
     }

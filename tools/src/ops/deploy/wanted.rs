@@ -84,6 +84,10 @@ pub(super) async fn propose(
         unused = values_of(context, orphans.clone(), change, &members).await?;
     }
     wanted.secrets.extend(values.iter().filter_map(ValueChange::replaced_secret));
+    if change.stack.as_ref().is_some_and(|stack| stack.is_chart) {
+        let replaced = wanted.secrets.iter_mut().filter(|it| it.change == SecretChange::Replace);
+        replaced.for_each(|secret| secret.change = SecretChange::Render);
+    }
     wanted.secrets.extend(unused.secrets(SecretChange::Prune));
     let release = Release { volumes, values, ..Release::new(state, wanted) };
     let fate =

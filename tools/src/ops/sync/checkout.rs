@@ -51,6 +51,14 @@ impl Checkout {
     /// As [`compose::convert`]. Nothing is built, because a builder reads and runs what it is told.
     pub(in crate::ops) fn convert(&self, request: Request) -> Result<Conversion, compose::Error> {
         let mut converted = compose::convert(self, &self.confine(request))?;
+        for path in converted.copies.values() {
+            let message = |error| format!("cannot copy {}: {error}", path.display());
+            self.resolve(path).map_err(|error| compose::Error {
+                at: None,
+                message: message(error),
+                help: None,
+            })?;
+        }
         // A name without a slash is one that the converter made up, or of no registry of the user.
         for build in converted.builds.drain(..).filter(|build| build.image.contains('/')) {
             converted.pull_policies.insert(build.image, PullPolicy::Missing);

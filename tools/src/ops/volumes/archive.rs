@@ -23,8 +23,10 @@ use crate::ops::failure::interruptible;
 use crate::text;
 
 mod input;
+mod local;
 
 pub use input::Input;
+pub use local::LocalFiles;
 
 /// A completed export or import.
 #[derive(Clone, Debug, Serialize)]

@@ -60,6 +60,10 @@ const UNIT: &[Requirement] = &[
     ("/usr/include/seccomp.h", "libseccomp-dev"),
 ];
 
+/// Real users of host access.
+const FULL_UNIT: &[Requirement] =
+    &[("avahi-daemon", "avahi-daemon"), ("prometheus-node-exporter", "prometheus-node-exporter")];
+
 const SCRIPTS: &[Requirement] = &[
     ("ip", "iproute2"),
     ("nft", "nftables"),
@@ -76,6 +80,7 @@ const UNPRIVILEGED: [&str; 6] = ["fmt", "style", "deps", "clippy", "spec", "sim"
 
 fn packages(stage: &str, tier: Tier) -> Vec<Requirement<'static>> {
     match stage {
+        "unit" if tier == Tier::Full => [UNIT, FULL_UNIT, debian::needs()].concat(),
         "unit" => [UNIT, debian::needs()].concat(),
         "demo" | "drill" => vec![("ip", "iproute2")],
         "released" | "upgrade" => [SCRIPTS, debian::needs()].concat(),

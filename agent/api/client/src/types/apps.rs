@@ -134,6 +134,19 @@ pub struct Change {
     pub before: u64,
     /// The app's generation after; 0 for none.
     pub after: u64,
+    /// The host access of that generation.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub host_access: Vec<String>,
+}
+
+/// What the flock offers to the apps of one namespace.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Offers {
+    /// By node, its features and its grants for the namespace.
+    pub nodes: std::collections::BTreeMap<String, sched::spec::Features>,
+    /// The addresses of the pool that no other namespace has.
+    pub pool: Vec<std::net::Ipv4Addr>,
 }
 
 /// Why an app is not in its desired state.

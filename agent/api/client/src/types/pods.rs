@@ -34,6 +34,8 @@ pub struct Pod {
     pub claim: String,
     /// Its counted devices, such as `nvidia.com/gpu=0`.
     pub devices: Vec<String>,
+    /// The host access in its app's spec.
+    pub host_access: Vec<String>,
 }
 
 /// An entry of a pod's `/run/quelea/peers.json`: a replica of the same app, or the pod itself.

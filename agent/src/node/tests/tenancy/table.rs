@@ -43,7 +43,7 @@ enum Probe {
 
 const GRANTS: &str = "[grants]\nhost_paths = ['/var']\n[grants.namespace.shop]\n\
     host_paths = ['/usr']\nhost_tools = ['/bin/sh']\ndevices.null = ['/dev/null']\n\
-    interfaces.home = 'lo'\n";
+    interfaces.home = 'lo'\nhost_access = ['privileged', 'gateway']\n";
 
 /// A flock in which `shop` has one of everything.
 fn flock() -> Tenants {

@@ -43,6 +43,7 @@ pub(super) fn fill(
     container.groups.clone_from(&from.groups);
     container.caps = caps(from)?;
     container.seccomp = seccomp(from, grants)?;
+    crate::host_access::add_privileges(container, from);
     container.tmpfs = from.tmpfs.iter().map(tmpfs).collect();
     container.volumes = from.mounts.iter().map(volume).collect();
     for name in from.granted_devices() {

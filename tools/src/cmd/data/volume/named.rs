@@ -133,6 +133,11 @@ pub(super) async fn import(
 ) -> Result<()> {
     let owner = &wanted.owner;
     let input = match file_of(file) {
+        Some(path) if path.is_dir() => {
+            let files = archive::LocalFiles::scan(path)?;
+            let progress = context.reporter().upload(files.bytes);
+            Input::of_files(path.display().to_string(), files, progress)
+        }
         Some(path) => {
             let file =
                 File::open(path).with_context(|| format!("cannot read {}", path.display()))?;

@@ -99,6 +99,7 @@ pub(super) fn plan(stack: &Stack<'_>, choices: &Choices) -> VolumePlan {
     network::check(stack, choices.may_add_classes, &mut plan);
     replicas::check(stack, &mut plan);
     guard::check(stack, choices, &mut plan);
+    plan.add_copies(stack);
     takeover::find_predecessors(stack, &mut plan);
     plan
 }
@@ -117,6 +118,24 @@ impl VolumePlan {
             address: None,
             replicated: request.create.replicas == Some(2),
         });
+    }
+
+    /// A volume that adopts files gets none from this machine, because those are older.
+    fn add_copies(&mut self, stack: &Stack<'_>) {
+        for copy in &stack.inventory.copies {
+            let Some(request) = self
+                .requests
+                .iter_mut()
+                .find(|it| it.owner == copy.owner && it.create.adopt.is_none())
+            else {
+                continue;
+            };
+            // The copy hides the image's files.
+            request.create.fill_for.clear();
+            let request = request.clone();
+            self.add_change(&request, Action::Copy, "", Some(copy.path.display().to_string()));
+            self.copies.push(copy.clone());
+        }
     }
 
     fn use_existing(
@@ -200,7 +219,8 @@ impl VolumePlan {
                 return self.refusals.push(no_external(demand));
             }
             Origin::Empty => {
-                if was_deleted && !on_network {
+                let is_copied = stack.inventory.copies.iter().any(|copy| copy.owner == *owner);
+                if was_deleted && !on_network && !is_copied {
                     self.warnings.push(format!("volume {owner} was deleted; the new one is empty"));
                 }
                 self.add_change(&request, Action::Create, "", None);

@@ -30,6 +30,7 @@ pub struct Inventory {
     pub(super) deleted: BTreeSet<Owner>,
     /// Those that exist, but have no files and no running app.
     pub(super) empty: BTreeSet<Owner>,
+    pub(super) copies: Vec<super::copies::LocalCopy>,
     /// The apps of the change; for a Compose or Kubernetes file, all apps of its namespaces.
     pub(super) apps: Vec<DeployedApp>,
     /// The current local data of those apps, also of deleted ones.
@@ -173,6 +174,15 @@ impl Inventory {
             }
         }
         Ok(())
+    }
+
+    /// The node of one of a spec's named volumes on a disk.
+    pub(in crate::ops::deploy) fn home_of(&self, spec: &Spec) -> Option<&String> {
+        spec.disk_volumes().find_map(|(owner, _)| self.named.get(&owner)?.node.as_ref())
+    }
+
+    pub(in crate::ops::deploy) fn specs(&self) -> impl Iterator<Item = &Spec> {
+        self.apps.iter().map(|app| &app.spec)
     }
 
     /// What the converter of Compose and Kubernetes files needs to know.

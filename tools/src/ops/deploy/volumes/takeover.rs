@@ -43,6 +43,10 @@ pub(super) fn find_predecessors(stack: &Stack<'_>, plan: &mut VolumePlan) {
             matches!(plan.action(owner), Some(Action::Replicate | Action::Unreplicate))
                 || is_converted(stack, old, owner)
         });
+        let copied = plan
+            .copies
+            .iter()
+            .find(|copy| old.spec.named_volumes().any(|(owner, _)| owner == copy.owner));
         let reason = match (adopter(stack, plan, old), &successor) {
             _ if let Some(volume) = converted.filter(|_| relation == Relation::Member) => {
                 format!("volume {volume} is converted")
@@ -50,6 +54,9 @@ pub(super) fn find_predecessors(stack: &Stack<'_>, plan: &mut VolumePlan) {
             (Some(volume), _) => format!("volume {volume} takes over its files"),
             (None, Some((new, volume))) if relation.is_own() => {
                 format!("{} takes over its volume {volume}", new.app())
+            }
+            _ if let Some(copy) = copied.filter(|_| relation == Relation::Member) => {
+                format!("volume {} gets the files of {}", copy.owner, copy.path.display())
             }
             _ => continue,
         };

@@ -49,10 +49,28 @@ impl Input {
         source: impl Read + Send + 'static,
         on_read: impl FnMut(u64) + Send + 'static,
     ) -> Self {
+        Self::produced_by(name, |out| decompress(WithProgress(source, on_read), out))
+    }
+
+    /// The same for files that it packs itself.
+    pub fn of_files(
+        name: String,
+        files: super::LocalFiles,
+        mut on_read: impl FnMut(u64) + Send + 'static,
+    ) -> Self {
+        Self::produced_by(name, move |out| {
+            files.pack(WithProgress(out, &mut on_read)).map(|()| on_read(0))
+        })
+    }
+
+    fn produced_by(
+        name: String,
+        produce: impl FnOnce(&mut Chunker) -> io::Result<()> + Send + 'static,
+    ) -> Self {
         let (sender, chunks) = mpsc::channel(QUEUE_MAX);
         std::thread::spawn(move || {
             let mut out = Chunker { sender, withheld: VecDeque::new(), filling: Vec::new() };
-            let result = decompress(ProgressReader(source, on_read), &mut out);
+            let result = produce(&mut out);
             if let Err(error) = result.and_then(|()| out.finish()) {
                 // Nobody listens if the import has failed already.
                 let _ = out.sender.blocking_send(Err(error));
@@ -97,12 +115,22 @@ impl futures_core::Stream for Input {
     }
 }
 
-/// A reader that reports its progress.
-struct ProgressReader<R, F>(R, F);
+/// A reader or writer that reports its progress.
+struct WithProgress<R, F>(R, F);
 
-impl<R: Read, F: FnMut(u64)> Read for ProgressReader<R, F> {
+impl<R: Read, F: FnMut(u64)> Read for WithProgress<R, F> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.0.read(buffer).inspect(|bytes| (self.1)(*bytes as u64))
+    }
+}
+
+impl<W: Write, F: FnMut(u64)> Write for WithProgress<W, F> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes).inspect(|bytes| (self.1)(*bytes as u64))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
     }
 }
 

@@ -103,11 +103,12 @@ pub(super) const ROWS: &[Row] = &[
         ],
     },
     Row {
-        names: "publish.port publish.end_port publish.address",
+        names: "publish.port publish.end_port publish.address publish.pool",
         rule: "refused for a port of another app, and for [the flock's own](#ports)",
         probes: &[
             Refused("publish = [{ port = 5432, address = '127.0.0.1' }]", "", "by shop/db"),
             Refused("publish = [{ port = 443 }]", "", "by shop/db"),
+            Refused("publish = [{ port = 443, address = '192.0.2.1', pool = true }]", "", "pool"),
             Refused("publish = [{ port = 7755 }]", "", "reserved"),
             Refused("publish = [{ port = 7410, end_port = 7999 }]", "", "reserved"),
             Refused("publish = [{ port = 7403, protocol = 'udp' }]", "", "reserved"),
@@ -153,12 +154,14 @@ pub(super) const ROWS: &[Row] = &[
     },
     Row {
         names: "container.exec container.devices container.seccomp lan.interface lan.address \
-                lan.gateway lan.mac",
+                lan.gateway lan.mac container.host_access",
         rule: "needs a grant for the namespace",
         probes: &[
             NotGranted("", "exec = ['/bin/sh'],"),
             NotGranted("", "devices = ['null'],"),
             NotGranted("", "seccomp = 'db',"),
+            NotGranted("", "host_access = ['privileged'],"),
+            NotGranted("hosts.h = 'host-gateway'", ""),
             NotGranted("lan = { interface = 'home', address = '192.0.2.9/24' }", ""),
         ],
     },
@@ -213,7 +216,7 @@ pub(super) const ROWS: &[Row] = &[
         names: "App Why AppHistory Pod Logs Lookup EndedPods Exec Copy Attach Forward Volume \
                 DeleteVolume PruneVolume MoveVolume CopyVolume ExportVolume ImportVolume \
                 RestoreVolume CreateVolume ExportTar ImportTar ConvertVolume \
-                ExportVolumeTar ImportVolumeTar VolumeUsage DebugPod \
+                ExportVolumeTar ImportVolumeTar VolumeUsage DebugPod Offers \
                 CreateNetworkFiles DeleteNetworkFiles VolumeSnapshots RestoreBackup",
         rule: "refused by the namespace in the path",
         probes: &[Forbidden],
@@ -302,7 +305,7 @@ pub(super) const LOCAL_KEYS: &[(&str, &str)] = &[
          rate_burst sticky_cookie scheme compress",
     ),
     ("lan", "mode"),
-    ("service", "role near sticky aliases ports headless"),
+    ("service", "role near sticky aliases ports headless unready"),
     ("place", "spread unique with"),
     ("spread", "by max_skew mode"),
     ("with", "by"),

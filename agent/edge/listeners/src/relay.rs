@@ -1,15 +1,16 @@
-//! Published ports for IPv6 clients. Service addresses are IPv4, and so are many apps' listeners,
-//! so a thread relays each connection and each datagram, as Docker's proxy does.
+//! A thread that relays connections and datagrams to IPv4 addresses, as Docker's proxy does. It
+//! serves the IPv6 clients of published ports, and the clients of a pod on the node's network.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4, SocketAddrV6};
-use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use nix::sys::socket::{self as raw, ControlMessage, ControlMessageOwned, MsgFlags, SockaddrIn6};
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
+use rustix::thread::move_into_link_name_space;
 use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -44,13 +45,15 @@ pub struct Relay {
 }
 
 impl Relay {
+    /// Listens on all addresses of `netns`, or without one on the IPv6 addresses of the machine.
+    ///
     /// # Errors
     /// The thread cannot be created.
-    pub fn start(plan: Plan) -> io::Result<Self> {
+    pub fn start(plan: Plan, netns: Option<OwnedFd>) -> io::Result<Self> {
         let ((plan, receiver), problem) = (watch::channel(plan), Arc::<Mutex<_>>::default());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let work = run(receiver, problem.clone());
-        let thread = std::thread::Builder::new().name("ipv6-ports".into()).stack_size(STACK_BYTES);
+        let work = run(receiver, netns, problem.clone());
+        let thread = std::thread::Builder::new().name("relay".into()).stack_size(STACK_BYTES);
         thread.spawn(move || runtime.block_on(work))?;
         Ok(Self { plan, problem })
     }
@@ -84,7 +87,11 @@ impl Port {
     }
 }
 
-async fn run(mut plan: watch::Receiver<Plan>, problem: Arc<Mutex<Option<String>>>) {
+async fn run(
+    mut plan: watch::Receiver<Plan>,
+    netns: Option<OwnedFd>,
+    problem: Arc<Mutex<Option<String>>>,
+) {
     let sessions = Arc::new(Semaphore::new(SESSIONS_MAX));
     let mut tasks = BTreeMap::<(bool, u16), JoinHandle<()>>::new();
     loop {
@@ -96,7 +103,8 @@ async fn run(mut plan: watch::Receiver<Plan>, problem: Arc<Mutex<Option<String>>
         closed.for_each(|(_, task)| task.abort());
         wanted.retain(|key| !tasks.contains_key(key));
         for key @ (is_tcp, number) in wanted {
-            match open(Port { key, plan: plan.clone(), sessions: sessions.clone() }) {
+            match open(Port { key, plan: plan.clone(), sessions: sessions.clone() }, netns.as_ref())
+            {
                 Ok(task) => drop(tasks.insert(key, task)),
                 Err(error) => {
                     let protocol = if is_tcp { "tcp" } else { "udp" };
@@ -112,12 +120,20 @@ async fn run(mut plan: watch::Receiver<Plan>, problem: Arc<Mutex<Option<String>>
     }
 }
 
-fn open(port: Port) -> io::Result<JoinHandle<()>> {
+fn open(port: Port, netns: Option<&OwnedFd>) -> io::Result<JoinHandle<()>> {
     let (is_tcp, number) = port.key;
     let kind = if is_tcp { SocketType::STREAM } else { SocketType::DGRAM };
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    let socket: OwnedFd = net::socket_with(AddressFamily::INET6, kind, flags, None)?;
-    sockopt::set_ipv6_v6only(&socket, true)?;
+    let create = || net::socket_with(AddressFamily::INET6, kind, flags, None);
+    let socket = match netns {
+        Some(netns) => std::thread::scope(|scope| {
+            let inside = || move_into_link_name_space(netns.as_fd(), None).and_then(|()| create());
+            let thread = std::thread::Builder::new().spawn_scoped(scope, inside)?;
+            io::Result::Ok(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?)
+        })?,
+        None => create()?,
+    };
+    sockopt::set_ipv6_v6only(&socket, netns.is_none())?;
     sockopt::set_socket_reuseaddr(&socket, is_tcp)?;
     net::bind(&socket, &SocketAddrV6::new(Ipv6Addr::UNSPECIFIED, number, 0, 0))?;
     if is_tcp {

@@ -1,0 +1,112 @@
+//! Decides what becomes of the files and directories that a service mounts from this machine.
+//! docs/compose.md has the same rules as a table.
+
+use std::path::Path;
+
+use super::{From, Reader, base, is_placeholder, note_host_path, system};
+use crate::Entry;
+use crate::deployed::Container;
+use crate::load::is_true;
+use crate::note::{Notes, Weight};
+use crate::values::{is_private, value_bytes_max};
+use crate::volumes::{Base, Source};
+use crate::yaml::Node;
+
+const SQLITE_HEADER: &[u8] = b"SQLite format 3\0";
+
+/// Most files of settings lack `:ro`, so only an explicit `:rw` says that a service writes them.
+fn says_writable(item: &Node) -> bool {
+    item.get("read_only").is_some() && !is_true(item, "read_only")
+}
+
+impl Reader<'_, '_> {
+    /// Whether the path belongs to the project, and the service can have a named volume.
+    fn may_copy(&self, service: &str, item: &Node, source: &Path) -> bool {
+        let (dir, is_relative) = (&self.project.dir, base(item) == Base::Project);
+        let node = self.project.services().iter().find(|(key, _)| key.name == service);
+        let mode = node.and_then(|(_, node)| node.text_at("deploy.mode")).unwrap_or_default();
+        let is_above = dir.parent().is_none_or(|parent| parent.starts_with(source));
+        (is_relative || source.starts_with(dir))
+            && !is_above
+            && !system::contains(source, dir, is_relative)
+            && !mode.starts_with("global")
+    }
+
+    /// A file that holds data gets a volume of its own.
+    pub(super) fn written_file(
+        &mut self,
+        service: &str,
+        item: &Node,
+        source: &Path,
+        target: &str,
+    ) -> Option<From> {
+        let has_volume = self.request.flock.named.contains(&self.directories.file_owner(source));
+        let volume = From::Volume(Source::File(source.to_owned()));
+        let Some(Entry::File { bytes, mode }) = self.files.stat(source) else {
+            return has_volume.then_some(volume);
+        };
+        let most = value_bytes_max(is_private(mode));
+        let is_data = || {
+            bytes == 0
+                || bytes > most as u64
+                || self.files.read(source, most).is_ok_and(|it| it.starts_with(SQLITE_HEADER))
+        };
+        let is_config = is_true(item, "read_only")
+            || Container::of_service(self.request, &self.project.name, service).has_files(target);
+        let is_written = has_volume || says_writable(item) || (!is_config && is_data());
+        (is_written && self.may_copy(service, item, source)).then(|| {
+            self.directories.copied.insert(source.to_owned());
+            volume
+        })
+    }
+
+    /// Translates a bind mount of a directory that exists on this machine.
+    pub(super) fn directory(
+        &mut self,
+        service: &str,
+        item: &Node,
+        source: &Path,
+        target: &str,
+        notes: &mut Notes,
+    ) -> From {
+        let (at, shown) = (&item.at, self.project.shown(source));
+        let container = Container::of_service(self.request, &self.project.name, service);
+        let deployed = container.volumes().find(|(path, _)| *path == target).map(|(_, it)| it);
+        let (small, may_copy) =
+            (self.small_files(source, target), self.may_copy(service, item, source));
+        let is_empty =
+            small.as_ref().is_some_and(|all| all.iter().all(|(path, _)| is_placeholder(path)));
+        let is_granted = self.request.flock.grants_path(source);
+        if deployed.is_some_and(|volume| volume.path.as_ref().is_some_and(|path| source == path)) {
+            if is_empty || (may_copy && !is_granted) {
+                container.note_kept(
+                    &format!("volumes: {shown}"),
+                    "it is a host path, not a volume",
+                    at,
+                    notes,
+                );
+            }
+            return From::Host(source.to_owned());
+        }
+        let is_settings = target.starts_with("/etc/") || target.contains("entrypoint");
+        let is_config = is_true(item, "read_only")
+            || (is_settings && (!says_writable(item) || container.has_files(target)));
+        if is_config && small.is_some_and(|files| !files.is_empty()) {
+            return From::Files { source: source.to_owned(), directory: Some(base(item)) };
+        }
+        if !is_empty && !self.directories.is_in_volume(source) && (is_granted || !may_copy) {
+            if !is_granted {
+                note_host_path(at, source, notes);
+            }
+            return From::Host(source.to_owned());
+        }
+        if !is_empty && may_copy {
+            self.directories.copied.insert(source.to_owned());
+        } else if !is_empty {
+            let note = "the directory is a named volume already, so the files on this machine \
+                        are not used; copy them in with `quelea volume import`";
+            notes.add(Weight::Differs, "volumes", &shown, at, note);
+        }
+        self.directories.add(source, base(item))
+    }
+}

@@ -1,0 +1,61 @@
+//! Bind mounts of a Compose project that have files on the operator's machine.
+
+use std::process::Command;
+
+use crate::support::{Flock, eventually};
+
+const FILES: &str = "mkdir -p data/sub site; echo old >data/row; echo 1 >site/page; : >app.db
+    ln data/row data/sub/hard; ln -s row data/link; truncate -s 1G data/sparse; mkfifo data/pipe
+    chown -R 33:33 data app.db; chmod 700 data";
+
+fn project(flock: &Flock, mounts: &str) -> String {
+    flock.import_tools();
+    testkit::output(Command::new("sh").args(["-ec", FILES]).current_dir(&flock.dir)).unwrap();
+    let text = format!(
+        "name: shop\nservices:\n  db: {{ image: tools, user: web, entrypoint: [/bin/sleep, '999'], \
+         deploy: {{ update_config: {{ monitor: 200ms }} }}, volumes: [{mounts}] }}"
+    );
+    flock.file("compose.yaml", &text)
+}
+
+#[test]
+fn files_are_copied_into_volumes_and_never_over_newer_data() {
+    let flock = Flock::up("copied", 1);
+    let file = project(&flock, "./data:/data, ./site:/site, ./app.db:/app.db");
+    let sh = |script| flock.ok(&["exec", "shop/db", "--", "sh", "-ec", script]);
+    // As an interrupted command leaves it.
+    flock.line("volume create shop/dir---data");
+    assert_eq!(flock.ok(&["plan", &file]).matches(" into it").count(), 3);
+    flock.ok(&["run", &file]);
+    assert_eq!(sh("cat /data/link; echo new >/data/row; echo kept >/app.db"), "old\n");
+    assert!(
+        flock.json(&["volume", "inspect", "shop/dir---data"])["bytes"].as_u64() < Some(1 << 20)
+    );
+
+    for name in ["data/row", "site/page", "app.db"] {
+        flock.file(name, "edited\n");
+    }
+    let said = flock.say(&["run", &file]).err;
+    assert_eq!(said.matches("may have newer data").count(), 2, "{said}");
+    assert_eq!(sh("cat /data/sub/hard /site/page /app.db"), "new\nedited\nkept\n");
+
+    flock.ok(&["rm", &file]);
+    assert!(!flock.say(&["run", &file]).err.contains("into it"));
+    assert_eq!(sh("cat /data/row /site/page /app.db"), "new\nedited\nkept\n");
+}
+
+#[test]
+fn a_granted_directory_ties_its_writer_to_one_node() {
+    let flock = Flock::up("tied", 2);
+    let file = project(&flock, "./data:/data");
+    let grant =
+        |node| flock.line(&format!("node set {node} grants.host_paths+={}", flock.path("data")));
+    grant("n2");
+    eventually("it is a host path", || flock.say(&["plan", &file]).err.contains("tied to node n2"));
+    flock.ok(&["run", &file]);
+    grant("n1");
+    flock.line("stop shop");
+    flock.ok(&["run", &file]);
+    assert!(flock.line("app spec shop/db").contains("node == n2"));
+    assert_eq!(flock.pods("n1", "shop/db")[0]["node"], "n2");
+}
