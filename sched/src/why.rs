@@ -310,7 +310,11 @@ impl Sched {
                     let waits = old
                         && spec.attachments(slot).next().is_none()
                         && self.volume_wait(spec, slot).is_some();
-                    let answer = waits.then(|| self.pending(key, spec, slot, &tally));
+                    let misfits = self
+                        .record_of(&node)
+                        .is_some_and(|it| crate::place::fits(spec, it).is_err());
+                    let answer =
+                        (waits || (old && misfits)).then(|| self.pending(key, spec, slot, &tally));
                     list.push(SlotWhy { slot, state, node, reason, ..answer.unwrap_or_default() });
                 }
                 failed => {

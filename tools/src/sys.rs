@@ -22,14 +22,15 @@ pub(crate) fn is_ignored(signal: libc::c_int) -> bool {
 /// script at Ctrl-C, and it works during blocking calls.
 pub(crate) fn explain_interruption() {
     extern "C" fn handle(signal: libc::c_int) {
-        // SAFETY: the text is static, and both calls are async-signal-safe (signal-safety(7)).
+        // SAFETY: the text is static, and these calls are async-signal-safe (signal-safety(7)).
         unsafe {
             libc::write(libc::STDERR_FILENO, INTERRUPTED.as_ptr().cast(), INTERRUPTED.len());
+            // A handler that is installed later calls this one, so SA_RESETHAND would not do.
+            libc::signal(signal, libc::SIG_DFL);
             libc::raise(signal);
         }
     }
-    let action =
-        SigAction::new(SigHandler::Handler(handle), SaFlags::SA_RESETHAND, SigSet::empty());
+    let action = SigAction::new(SigHandler::Handler(handle), SaFlags::empty(), SigSet::empty());
     for signal in [Signal::SIGINT, Signal::SIGTERM] {
         if !is_ignored(signal as libc::c_int) {
             // SAFETY: the handler shares no state, and the previous action is not used.

@@ -120,6 +120,7 @@ pub(super) async fn list(
                 note: moving.unwrap_or_else(|| note(&data.mark.state, is_named)),
                 fault: failed.get(&hash).filter(|_| !kept).cloned().unwrap_or_default(),
                 written_ms: usage.written_ms,
+                fingerprint: usage.fingerprint,
                 bytes: usage.bytes,
                 kept: name.filter(|_| kept),
                 since_ms: data.mark.since_ms,

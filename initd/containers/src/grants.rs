@@ -156,7 +156,7 @@ mod tests {
         let words = ["/bin/x".to_owned()];
         for (error, want) in [
             (none.devices("gpu").map(drop), "device \"gpu\": not granted on this node"),
-            (none.check_access("network"), "host network: not granted on this node"),
+            (none.check_access("network"), "host access \"network\": not granted on this node"),
             (none.filter("db").map(drop), "seccomp profile \"db\": not granted on this node"),
             (
                 none.filter("unconfined").map(drop),

@@ -1,11 +1,15 @@
 //! Measures the disk space of a tree.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io;
 use std::path::Path;
 
 use rustix::fs::FileType;
 
 use crate::{Cursor, Entry, Limit, Walk};
+
+/// A fingerprint covers this much of each directory's path, so that deep trees stay cheap.
+const PATH_BYTES_MAX: usize = 1024;
 
 /// What is below a directory, without other file systems.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -17,6 +21,9 @@ pub struct Usage {
     pub entries: u64,
     /// The latest modification, in milliseconds since 1970.
     pub written_ms: u64,
+    /// Changes with any file or link; 0 without any. Directories and empty files of 1970 do not
+    /// count: the runtime creates those as mount points.
+    pub fingerprint: u64,
     /// Why a part is not counted. Code that enforces a size must then assume the worst.
     pub limit: Option<Limit>,
 }
@@ -41,6 +48,15 @@ pub fn measure(dir: &Path, entries_max: u64) -> io::Result<Usage> {
         let ms = ms.saturating_add(stat.st_mtime_nsec as u64 / 1_000_000);
         usage.written_ms = usage.written_ms.max(ms);
         if kind != FileType::Directory {
+            if stat.st_size > 0 || ms > 0 {
+                let dir = walk.path().rchunks(PATH_BYTES_MAX).next();
+                let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((
+                    dir,
+                    stat.st_ctime,
+                    stat.st_ctime_nsec,
+                ));
+                usage.fingerprint = usage.fingerprint.wrapping_add(hash);
+            }
             usage.apparent_bytes = usage.apparent_bytes.saturating_add(stat.st_size as u64 / names);
             continue;
         }

@@ -45,6 +45,25 @@ fn files_are_copied_into_volumes_and_never_over_newer_data() {
 }
 
 #[test]
+fn mount_points_are_no_writes_and_a_volume_stays_one() {
+    let flock = Flock::up("recopied", 1);
+    let file = project(&flock, "./data:/data, /data/cache, ./site:/etc/site");
+    let sh = |script| flock.ok(&["exec", "shop/db", "--", "sh", "-ec", script]);
+    flock.ok(&["run", &file]);
+    (0..16).for_each(|number| drop(flock.file(&format!("site/{number}"), "")));
+    flock.file("data/row", "edited\n");
+    flock.ok(&["run", &file]);
+    assert_eq!(sh("cat /data/row /etc/site/page /etc/site/15; : >/data/mark"), "edited\n1\n");
+
+    ["sparse", "pipe"]
+        .iter()
+        .for_each(|it| std::fs::remove_file(flock.path(&format!("data/{it}"))).unwrap());
+    let text = std::fs::read_to_string(&file).unwrap().replace(":/data, /data/cache", ":/data:ro");
+    flock.ok(&["run", &flock.file("compose.yaml", &text)]);
+    sh("cat /data/mark");
+}
+
+#[test]
 fn a_granted_directory_ties_its_writer_to_one_node() {
     let flock = Flock::up("tied", 2);
     let file = project(&flock, "./data:/data");

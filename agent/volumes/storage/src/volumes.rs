@@ -181,13 +181,18 @@ pub struct DiskUsage {
     pub written_ms: u64,
     /// Allocated bytes.
     pub bytes: u64,
+    /// See [`fstree::Usage::fingerprint`]; `None` unless all was read.
+    pub fingerprint: Option<u64>,
 }
 
 /// Measures a slot's volumes.
 #[must_use]
 pub fn disk_usage(dir: &Path) -> DiskUsage {
-    let mut usage = DiskUsage::default();
-    for own in names(dir).iter().filter_map(|name| disk::measure_volume(&dir.join(name)).ok()) {
+    let mut usage = DiskUsage { fingerprint: Some(0), ..DiskUsage::default() };
+    for own in names(dir).iter().map(|name| disk::measure_volume(&dir.join(name)).ok()) {
+        let whole = own.filter(|it| it.limit.is_none()).zip(usage.fingerprint);
+        usage.fingerprint = whole.map(|(own, sum)| own.fingerprint.wrapping_add(sum));
+        let own = own.unwrap_or_default();
         usage.written_ms = usage.written_ms.max(own.written_ms);
         usage.bytes = usage.bytes.saturating_add(own.bytes);
     }

@@ -136,7 +136,11 @@ pub(super) fn ensure(base: BorrowedFd<'_>, path: &str, directory: bool) -> Resul
             let parent = open(above)?;
             if whole && !directory {
                 let flags = OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-                rustix::fs::openat(&parent, name, flags, Mode::from_raw_mode(0o644))?;
+                let file = rustix::fs::openat(&parent, name, flags, Mode::from_raw_mode(0o644))?;
+                // In a volume, this time tells it from a file of the app.
+                let never = rustix::fs::Timespec::default();
+                let times = rustix::fs::Timestamps { last_access: never, last_modification: never };
+                let _ = rustix::fs::futimens(file, &times);
             } else {
                 rustix::fs::mkdirat(&parent, name, Mode::from_raw_mode(0o755))?;
             }

@@ -89,8 +89,15 @@ impl Reader<'_, '_> {
             return From::Host(source.to_owned());
         }
         let is_settings = target.starts_with("/etc/") || target.contains("entrypoint");
-        let is_config = is_true(item, "read_only")
-            || (is_settings && (!says_writable(item) || container.has_files(target)));
+        let stays_volume = may_copy
+            && deployed.is_some()
+            && self.directories.is_in_volume(source)
+            && !container.has_files(target);
+        let is_config = if is_true(item, "read_only") {
+            !stays_volume
+        } else {
+            is_settings && (!says_writable(item) || container.has_files(target))
+        };
         if is_config && small.is_some_and(|files| !files.is_empty()) {
             return From::Files { source: source.to_owned(), directory: Some(base(item)) };
         }

@@ -184,6 +184,9 @@ async fn tie(
         return Ok(());
     };
     context.note(format!("{app} is tied to node {node}, where it writes {paths}; a placement constraint in its file overrides that"));
+    if others.is_empty() && granting.len() > 1 {
+        context.note(format!("other nodes grant {paths} too; if the files of {app} are on one of those, add such a constraint"));
+    }
     let rules =
         spec.place.require.iter().map(ToString::to_string).chain([format!("node == {node}")]);
     let rules = Vec::from_iter(rules);

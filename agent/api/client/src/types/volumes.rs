@@ -46,6 +46,9 @@ pub struct Volume {
     /// The last write, in milliseconds since 1970.
     #[serde(default)]
     pub written_ms: u64,
+    /// Changes whenever a file does; 0 without files, and null if it is unknown.
+    #[serde(default)]
+    pub fingerprint: Option<u64>,
     /// Disk usage.
     #[serde(default)]
     pub bytes: u64,

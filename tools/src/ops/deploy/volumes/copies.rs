@@ -3,9 +3,9 @@
 //! A volume is filled before its first app exists. Later edits follow only while nothing has
 //! written to it: a receipt in the flock describes both sides as they were after the last copy.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use records::Key;
 use sched::Owner;
 use serde::{Deserialize, Serialize};
@@ -24,19 +24,15 @@ pub const PREFIX: &str = "quelea-copy-";
 struct Receipt {
     /// Of the local files; empty while a copy is under way.
     digest: String,
-    volume: Option<Footprint>,
+    volume: Option<u64>,
 }
 
-/// A volume's last modification and its disk usage, of which a write changes at least one.
-type Footprint = (u64, u64);
-
 /// `None` if a write might not show.
-async fn footprint(context: &Context, owner: &Owner) -> Result<Option<Footprint>> {
+async fn fingerprint(context: &Context, owner: &Owner) -> Result<Option<u64>> {
     if named::get(context, owner).await?.kind().is_mounted() {
         return Ok(None);
     }
-    let (_, data) = current(context, owner).await?;
-    Ok((data.written_ms <= setup::host::wall_ms()).then_some((data.written_ms, data.bytes)))
+    Ok(current(context, owner).await?.1.fingerprint)
 }
 
 /// A copy that is due.
@@ -46,11 +42,20 @@ pub(super) struct LocalCopy {
     pub(super) path: PathBuf,
     files: LocalFiles,
     /// Set if the volume has files, which are replaced.
-    replaces: Option<Footprint>,
+    replaces: Option<u64>,
 }
 
 fn key(owner: &Owner) -> String {
     Key::Config(&owner.namespace, &format!("{PREFIX}{:016x}", owner.hash())).to_string()
+}
+
+fn not_copied(path: &Path, owner: &Owner) -> String {
+    format!(
+        "{} is not copied, because volume {owner} may have newer data; to overwrite that, see \
+         `quelea {} --help`",
+        path.display(),
+        if path.is_dir() { "volume import" } else { "pod cp" }
+    )
 }
 
 /// Returns the copies that are due, and reports the files that are not used. It changes nothing.
@@ -70,19 +75,19 @@ pub(super) async fn due(
             let is_unfilled = volume.apps.is_empty()
                 && (inventory.empty.contains(&owner)
                     || is_mounted && receipt.as_ref().is_some_and(|it| it.digest.is_empty()));
-            let now = footprint(context, &owner).await.ok().flatten();
+            let now = fingerprint(context, &owner).await.ok().flatten();
+            // It has held only mount points so far.
+            if receipt.is_none() && !is_unfilled && now == Some(0) {
+                receipt = Some(Receipt { digest: String::new(), volume: now });
+            }
             receipt.take_if(|it| now.is_none() || it.volume != now);
             if receipt.is_none() && !is_unfilled {
-                context.note(format!(
-                    "{} is not copied, because volume {owner} may have newer data; to overwrite \
-                     that, see `quelea volume import --help`",
-                    path.display()
-                ));
+                context.note(not_copied(&path, &owner));
                 continue;
             }
         }
         let files = LocalFiles::scan(&path).with_context(|| {
-            format!("nothing was submitted: cannot read the files for volume {owner}; run this as a user who can")
+            format!("nothing was submitted: cannot read the files for volume {owner}")
         })?;
         if receipt.as_ref().is_none_or(|it| it.digest != files.digest) {
             due.push(LocalCopy { owner, path, files, replaces: receipt.and_then(|it| it.volume) });
@@ -103,18 +108,17 @@ impl LocalCopy {
     /// The volume exists, and its apps are stopped.
     pub(super) async fn run(&self, context: &Context) -> Result<()> {
         let Self { owner, path, files, replaces } = self.clone();
-        if replaces.is_some() {
-            ensure!(
-                footprint(context, &owner).await? == replaces,
-                "an app has just written to volume {owner}, so its files are kept"
-            );
+        // An app may write when it stops.
+        if replaces.is_some() && fingerprint(context, &owner).await? != replaces {
+            context.note(not_copied(&path, &owner));
+            return Ok(());
         }
         let (digest, progress) = (files.digest.clone(), context.reporter().upload(files.bytes));
         let input = Input::of_files(path.display().to_string(), files, progress);
         let volume = OneVolume { owner: owner.clone(), local: None };
         let imported = archive::import(context, &volume, input, replaces.is_some()).await;
         imported.with_context(|| format!("cannot copy {} into volume {owner}", path.display()))?;
-        self.store(context, Receipt { digest, volume: footprint(context, &owner).await? }).await
+        self.store(context, Receipt { digest, volume: fingerprint(context, &owner).await? }).await
     }
 
     async fn store(&self, context: &Context, receipt: Receipt) -> Result<()> {

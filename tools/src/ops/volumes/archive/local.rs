@@ -30,6 +30,11 @@ impl LocalFiles {
         let (mut hash, mut bytes, mut modified) =
             (Context::new(&SHA256), 0, SystemTime::UNIX_EPOCH);
         walk(path, &mut |path, name, seen| {
+            if seen.uid().max(seen.gid()) > u16::MAX.into() {
+                return Err(io::Error::other(
+                    "containers have only the ids 0 to 65535; change its owner",
+                ));
+            }
             modified = modified.max(seen.modified()?);
             hash.update(format!("{name:?} {}", seen.mode()).as_bytes());
             if seen.is_symlink() {
