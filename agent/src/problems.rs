@@ -165,7 +165,9 @@ fn view(
         };
         let members =
             it.members.iter().map(|own| format!("\n{} {}: {}", own.role, own.node, own.state));
-        let summary = format!("volume {owner} is {}{}", it.state, String::from_iter(members));
+        let reason = (!it.reason.is_empty()).then(|| format!("\n{}", it.reason));
+        let details = String::from_iter(members.chain(reason));
+        let summary = format!("volume {owner} is {}{details}", it.state);
         problems.insert(id(REPLICATION, &copy_subject(owner)), summary);
     }
     let routes = services.ingress_routes(&Grants::default(), cluster);

@@ -4,11 +4,14 @@
 //! ```text
 //! <state>/replicas/<set>/member           its keys and votes
 //!                        data.N, meta.N   its copy, if it has one
+//!                        lost.N           the blocks that bad sectors have taken
+//!                        verified         how far the copies are compared
 //! <run>/replicas/<set>                    links to the device for pods, on the primary
 //! ```
 
 pub(crate) mod convert;
 mod file;
+mod verify;
 mod watchdog;
 mod worker;
 
@@ -128,14 +131,34 @@ impl Memberships {
         Ok(())
     }
 
-    /// This node's copy, if `node` is the secondary that it is to bring up to date.
-    pub(crate) fn source_for(&self, set: u64, node: &str) -> Option<drbd::Stack> {
+    /// This node's copy, if its layout and its membership pass a check.
+    pub(crate) fn copy_if(
+        &self,
+        set: u64,
+        check: &dyn Fn(&Layout, &Member) -> bool,
+    ) -> Option<drbd::Stack> {
         let host = self.host().ok()?;
         let (_, file) = file::list(&host.state).into_iter().find(|(own, _)| *own == set)?;
         let votes = &file.durable.as_ref()?.votes;
-        let is_source = votes.layout.primary.member == votes.me
-            && votes.layout.secondary.as_ref()?.member.node == node;
-        file.stack(&host.state, &host.run, set).filter(|_| is_source)
+        file.stack(&host.state, &host.run, set).filter(|_| check(&votes.layout, &votes.me))
+    }
+
+    /// Makes this node the primary, and runs e2fsck. Returns the end of its output.
+    pub(crate) fn repair(&self, set: u64, program: &installer::Fsck) -> anyhow::Result<String> {
+        let (run, stack) =
+            (&self.host()?.run, self.copy_if(set, &|it, me| it.copy_of(me).is_some()));
+        let stack = stack.ok_or_else(|| anyhow::anyhow!("it has no copy"))?;
+        let device = crate::node::cluster::storage::device_path(run, set);
+        let mut output =
+            mounter::Mounts::temporary(run).hold(&device, || program.run(&device))??;
+        if let kib @ 1.. = stack.lost_bytes() >> 10 {
+            output += &format!(
+                "\nbad sectors have taken {kib} KiB, so files may have wrong content: check the data \
+                 with the app's own tools, or restore a backup"
+            );
+        }
+        stack.acknowledge_loss();
+        Ok(output)
     }
 
     /// Takes all copies out of the kernel, so that the state disk can be unmounted.

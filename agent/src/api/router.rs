@@ -64,6 +64,8 @@ fn handler(route: Route) -> Option<MethodRouter<ServerState>> {
         Route::DeleteNetworkFiles => on(method, volumes::network::delete),
         Route::CreateVolume => on(method, volumes::named::create),
         Route::ConvertVolume => on(method, volumes::replicated::convert),
+        Route::RepairVolume => on(method, volumes::replicated::repair),
+        Route::ReplicaDigests => on(method, volumes::replicated::digests),
         Route::ReplicaBlocks => on(method, volumes::replicated::used_blocks),
         Route::ReplicaMessage => on(method, volumes::replicated::message),
         Route::VolumeUsage => on(method, volumes::network::usage),
@@ -147,7 +149,7 @@ pub(crate) fn members(state: ServerState) -> Router {
 
 /// The API of the connections that carry votes.
 pub(super) fn voters(state: ServerState) -> Router {
-    guarded(state, &[Route::ReplicaMessage, Route::ReplicaBlocks])
+    guarded(state, &[Route::ReplicaMessage, Route::ReplicaBlocks, Route::ReplicaDigests])
 }
 
 fn guarded(state: ServerState, routes: &[Route]) -> Router {

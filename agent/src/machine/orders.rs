@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 
 use bootdisk::{NodeFiles, Trial};
+use client::ErrorCode;
 use client::types::{MachineDetail, OrderResponse};
 use events::Event;
-use installer::{Error, Image, Installation, Payload, Plan, carry, disks, mirror};
+use installer::{Error, Fsck, Image, Installation, Payload, Plan, carry, disks, mirror};
 use netboot::bootdir::{FSCK, MANIFEST, Manifest};
 use setup::boot_facts::{self, Boot};
 use setup::order::Action;
@@ -82,6 +83,37 @@ pub(crate) async fn run(
     Ok(OrderResponse { message, reboots, boot })
 }
 
+/// The fetched image, or else the one on this machine's disk or boot medium.
+fn image(staging: Option<&StagingDir>) -> installer::Result<Image> {
+    if let Some(staging) = staging {
+        return Image::open(&staging.0);
+    }
+    match Installation::open() {
+        Ok(own) => Image::check(own.slot(own.selection.default)?),
+        Err(_) => Image::of_medium().unwrap_or(Err(Error::NoImage)),
+    }
+}
+
+/// The host's e2fsck, or else that of the boot image.
+pub(crate) async fn fsck(shared: &ServerState) -> Result<Fsck, ApiError> {
+    let unpack = |staging: Option<StagingDir>| {
+        blocking(move || {
+            Fsck::unpack(image(staging.as_ref())?.files.get(FSCK).ok_or(Error::NoImage)?)
+        })
+    };
+    if let Some(program) = Fsck::of_host() {
+        return Ok(program);
+    }
+    let _turn = shared.machine.turn().await;
+    if let Ok(program) = unpack(None).await {
+        return Ok(program);
+    }
+    match StagingDir::fetch(&shared.state, &shared.machine.config_dir).await? {
+        None => Err(ApiError::new(ErrorCode::Conflict, "it has no e2fsck; install e2fsprogs")),
+        staging => unpack(staging).await,
+    }
+}
+
 impl Job {
     /// Refuses what can be refused before files are fetched. Returns whether the boot server has
     /// to provide them.
@@ -104,13 +136,7 @@ impl Job {
     }
 
     fn image(&self) -> installer::Result<Image> {
-        if let Some(staging) = &self.staging {
-            return Image::open(&staging.0);
-        }
-        match Installation::open() {
-            Ok(own) => Image::check(own.slot(own.selection.default)?),
-            Err(_) => Image::of_medium().unwrap_or(Err(Error::NoImage)),
-        }
+        image(self.staging.as_ref())
     }
 
     fn run(self) -> installer::Result<String> {

@@ -21,6 +21,7 @@ use volume_steps::node::views::{self, FlockView};
 
 use super::Host;
 use super::file::{self, MemberFile, OnDisk as _};
+use super::verify::{Peer, Verifier};
 use crate::node::Cluster;
 use crate::node::cluster::storage::device_path;
 use crate::node::command::ReportReplica;
@@ -47,6 +48,7 @@ struct Worker<'a> {
     set: u64,
     owner: Owner,
     stack: Stack,
+    verifier: Verifier,
     start: Instant,
     addresses: Addresses,
     /// A view that the core thread has yet to deliver.
@@ -63,11 +65,13 @@ pub(super) fn run(
     file: MemberFile,
     mailbox: &Receiver<Mail>,
 ) -> Option<(u64, MemberFile)> {
+    let stack = file.stack(&host.state, &host.run, set)?;
     let mut worker = Worker {
         host,
         set,
         owner: file.owner(),
-        stack: file.stack(&host.state, &host.run, set)?,
+        verifier: Verifier::start(host, set, stack.clone()),
+        stack,
         start: Instant::now(),
         addresses: Addresses::new(),
         refresh: None,
@@ -121,6 +125,19 @@ impl Worker<'_> {
             node,
             tls: self.host.tls.clone(),
         })
+    }
+
+    /// The same on both copies, and another one for other files.
+    fn pair(&self, replica: &Replica) -> u64 {
+        replica.layout().copies().fold(self.set, |sum, it| sum.wrapping_add(it.files))
+    }
+
+    /// The other copy, if it is this one that compares the two. A failover does not change that.
+    fn compared_peer(&self, replica: &Replica) -> Option<Peer> {
+        let (layout, me) = (replica.layout(), replica.me());
+        let other = layout.copy_of(me).and(layout.peer_of(me));
+        let node = other.filter(|it| it.member.node < me.node)?.member.node.clone();
+        Some(Peer { pair: self.pair(replica), endpoint: self.endpoint(node.clone())?, node })
     }
 
     /// Asks the primary. `None` if it runs a release that cannot tell.
@@ -215,16 +232,18 @@ impl Machine for Worker<'_> {
             Action::Attach { was_current } => {
                 let obstacle = drbd::check_host("/".as_ref(), PORTS).map_err(io::Error::other);
                 obstacle.map_err(Error::of("use this node"))?;
-                stack.attach(rand::random::<u64>().max(1), was_current)
+                let layout = replica.layout();
+                if layout.primary.member == *replica.me() && !layout.is_redundant() {
+                    stack.discard_bad_blocks().unwrap_or_else(|error| self.warn(&error));
+                }
+                self.stack.attach(rand::random::<u64>().max(1), was_current)
             }
             Action::Down => self.take_down(replica),
             Action::Connect { discard } => {
                 let unknown = || Error::of("find the other copy's node")(io::ErrorKind::NotFound);
                 let (own, peer) = self.addresses(replica).ok_or_else(unknown)?;
                 firewall::protect(own.port(), peer).map_err(Error::of("close its TCP port"))?;
-                let pair =
-                    replica.layout().copies().fold(self.set, |sum, it| sum.wrapping_add(it.files));
-                self.stack.connect((own, peer), pair, discard)
+                self.stack.connect((own, peer), self.pair(replica), discard)
             }
             Action::Disconnect => stack.disconnect(),
             Action::Flush => stack.flush(),
@@ -251,6 +270,12 @@ impl Machine for Worker<'_> {
             true => Ok(()),
             false => firewall::protect(own.port(), peer).map_err(Error::of("close its TCP port")),
         }
+    }
+
+    fn damage(&self, replica: &Replica) -> Option<String> {
+        let mut shared = self.verifier.shared();
+        shared.peer = self.compared_peer(replica);
+        shared.damage.clone()
     }
 
     fn release_space(&mut self) {

@@ -401,6 +401,18 @@ pub const ALL: &[Scenario] = &[
         run: replicated_volumes::sizes::resync,
     },
     Scenario {
+        name: "replicated_damage",
+        about: "differing copies, bad sectors and file system errors are reported and repaired",
+        smoke: false,
+        run: replicated_volumes::damage::run,
+    },
+    Scenario {
+        name: "replicated_rolling_upgrades",
+        about: "PostgreSQL under load loses no commit in three upgrades of both copies' machines",
+        smoke: false,
+        run: replicated_volumes::database::upgrades,
+    },
+    Scenario {
         name: "replicated_database_outlives_faults",
         about: "PostgreSQL under load loses no commit in 30 faults, and passes pg_amcheck",
         smoke: false,

@@ -158,9 +158,8 @@ pub(super) fn agent_crash_loop_maintenance(env: &Env, test: &str) -> Result<Outc
 
 /// Two boot images for `quelea node upgrade` of the second machine, as files of the first: a
 /// generic one, and one with a configuration that no agent accepts.
-fn upgrades(env: &Env) -> Result<Archive> {
+pub(super) fn upgrades(env: &Env, mut files: Archive) -> Result<Archive> {
     let node = env.node.as_ref().context("no quelead")?;
-    let mut files = Archive::new();
     files.file_from("usr/lib/upgrade/kernel", 0o644, &env.vmlinuz)?;
     let broken = images::node_archive(&[("node.toml".into(), b"name = ".to_vec())])?.to_bytes();
     for (name, config) in [("good", &[][..]), ("broken", &broken)] {
@@ -171,7 +170,7 @@ fn upgrades(env: &Env) -> Result<Archive> {
 
 pub(super) fn kexec_upgrade_rolls_back(env: &Env, test: &str) -> Result<Outcome> {
     let builder = flock!(env, test, 2).memory_mib(512).reboots();
-    let mut cluster = builder.extra_of(0, upgrades(env)?).start()?;
+    let mut cluster = builder.extra_of(0, upgrades(env, Archive::new())?).start()?;
     let mut ctls = up(&mut cluster)?;
     let n1 = &mut ctls.remove(0);
     drop(ctls);

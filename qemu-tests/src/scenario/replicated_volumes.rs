@@ -1,6 +1,7 @@
 //! Replicated volumes on the kernel's DRBD. The first machine has the operator's keys and the
 //! clients, and is the witness.
 
+pub(super) mod damage;
 pub(super) mod database;
 pub(super) mod endurance;
 mod faults;

@@ -20,6 +20,10 @@ use crate::view::View;
 pub const MEMBERSHIPS_MAX: u16 = 64;
 /// The node label that says how long the node may be down before others get its copies and votes.
 pub const REPLACE_AFTER_LABEL: &str = "replicas/replace-after";
+/// The node label that says how often the node's copies are compared with their peers.
+pub const VERIFY_EVERY_LABEL: &str = "replicas/verify-every";
+/// Begins a [`ReplicaReport::error`] that lasts until an operator acts.
+pub const DAMAGED: &str = "damaged: ";
 /// The labels of failure domains, widest first.
 const DOMAINS: [&str; 3] = ["row", "rack", "power"];
 
@@ -56,7 +60,7 @@ pub struct ReplicaReport {
     pub synced_percent: Option<u8>,
     /// The size of its copy.
     pub size_bytes: u64,
-    /// Why its last step failed.
+    /// Why its last step failed, or what is [`DAMAGED`].
     pub error: String,
 }
 
@@ -94,6 +98,12 @@ impl NodeRecord {
     #[must_use]
     pub fn replace_after_ms(&self) -> Option<u64> {
         crate::spec::units::duration_ms(self.labels.get(REPLACE_AFTER_LABEL)?).ok()
+    }
+
+    /// The value of its [`VERIFY_EVERY_LABEL`].
+    #[must_use]
+    pub fn verify_every_ms(&self) -> Option<u64> {
+        crate::spec::units::duration_ms(self.labels.get(VERIFY_EVERY_LABEL)?).ok()
     }
 
     /// Why the node holds no copies of replicated volumes, if it says so.

@@ -26,6 +26,13 @@ pub enum VolumeAction {
         /// New limit, such as 20Gi, and not below the current use; 0 for no limit
         size: String,
     },
+    /// Check and repair the file system of a replicated volume, with e2fsck
+    ///
+    /// Stop its apps first. Files that have lost their name are put into its directory lost+found.
+    Repair {
+        /// Replicated volume, as [NAMESPACE/]NAME
+        name: String,
+    },
     /// Delete a named volume, or the local volumes of a deleted app or removed replica
     ///
     /// A named volume must not be in any app's spec. The data can be restored until the volume's

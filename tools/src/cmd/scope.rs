@@ -48,6 +48,7 @@ fn volume_names(action: &mut VolumeAction) -> Vec<&mut String> {
         VolumeAction::Create(cli::VolumeCreate { name, .. })
         | VolumeAction::Inspect { name }
         | VolumeAction::Resize { name, .. }
+        | VolumeAction::Repair { name }
         | VolumeAction::Rm { name, .. }
         | VolumeAction::Prune { name, .. }
         | VolumeAction::Move { name, .. }

@@ -16,7 +16,7 @@ use hyper::Method;
 use records::{Key, NodeLabels, parse_label};
 use sched::record::DRAIN;
 use sched::spec::{TAINT_PREFIX, defaults};
-use sched::volume::replicated::REPLACE_AFTER_LABEL;
+use sched::volume::replicated::{REPLACE_AFTER_LABEL, VERIFY_EVERY_LABEL};
 use serde::Serialize;
 
 use super::context::Context;
@@ -266,10 +266,12 @@ pub async fn label(context: &Context, name: &str, changes: &[String]) -> Result<
         }
         given.labels.extend(labels(std::slice::from_ref(change))?);
     }
-    if let Some(delay) = given.labels.get(REPLACE_AFTER_LABEL)
-        && sched::spec::units::duration_ms(delay).is_err()
-    {
-        bail!("the label {REPLACE_AFTER_LABEL} needs a duration such as 2h, not {delay:?}");
+    for label in [REPLACE_AFTER_LABEL, VERIFY_EVERY_LABEL] {
+        if let Some(time) = given.labels.get(label)
+            && sched::spec::units::duration_ms(time).is_err()
+        {
+            bail!("the label {label} needs a duration such as 2h, not {time:?}");
+        }
     }
     if given.labels.contains_key("node") {
         bail!("the label `node` is reserved: it is always the node's name");

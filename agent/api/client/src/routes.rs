@@ -266,6 +266,11 @@ routes! {
             POST "/v1/named-volumes/{namespace}/{name}/convert",
             Grant(Verb::Deploy), Entry("convert", "volume/{namespace}/{name}"),
             "ConvertVolume" => "Conversion";
+        /// Runs e2fsck on a replicated volume that no pod uses.
+        RepairVolume, repair_volume(namespace, name):
+            POST "/v1/named-volumes/{namespace}/{name}/repair",
+            Grant(Verb::Deploy), Entry("repair", "volume/{namespace}/{name}"),
+            "" => "the end of its output, as a string";
         /// Checks that this node can use a storage class's server.
         TestClass, test_class(): POST "/v1/storage-classes/test",
             Grant(Verb::Node), Entry("test", "storage-class"), "TestClass" => "null";
@@ -466,6 +471,9 @@ routes! {
         /// Internal, between nodes: the blocks that a new copy of a replicated volume has to fetch.
         ReplicaBlocks, replica_blocks(set): GET "/v1/replicas/{set}/blocks",
             Member, Never, "" => "ranges of bytes";
+        /// Internal, between nodes: describes a part of a replicated volume to its other copy.
+        ReplicaDigests, replica_digests(set, at): GET "/v1/replicas/{set}/digests/{at}",
+            Member, Never, "" => "digests";
         /// Internal, between nodes: announces a move or a copy of a replica's volumes.
         ExpectFiles, expect_files(namespace, app, slot):
             POST "/v1/files/{namespace}/{app}/{slot}/expect",

@@ -21,7 +21,7 @@ pub use error::{Error, Result};
 pub use image::Image;
 pub use installation::Installation;
 pub use plan::Plan;
-pub use repair::repair;
+pub use repair::{Fsck, repair};
 
 use bootdisk::{BootFiles, NodeFiles};
 

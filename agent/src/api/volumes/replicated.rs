@@ -1,4 +1,4 @@
-//! Replicated volumes: the conversion of a volume, and the messages among its voters.
+//! Replicated volumes: conversions, repairs, and the requests among their members.
 
 use axum::Extension;
 use axum::body::Body;
@@ -9,6 +9,7 @@ use client::types::{Conversion, ConvertVolume};
 use events::Event;
 use identity::tls::Caller;
 use replication::register::Body as MessageBody;
+use replication::{Layout, Member};
 use sched::Owner;
 use storage::volumes::mark::{Mark, Places};
 use storage::volumes::source::Stream;
@@ -61,21 +62,63 @@ pub(in crate::api) async fn message(
         .map_err(|error: std::io::Error| ApiError::new(ErrorCode::Internal, error))
 }
 
+/// This node's copy, if the caller has the other one.
+async fn copy_for(
+    shared: ServerState,
+    caller: Caller,
+    set: &str,
+    must_lead: bool,
+) -> Result<drbd::Stack, ApiError> {
+    let denied = || {
+        ApiError::new(
+            ErrorCode::Forbidden,
+            "permission denied: only the volume's other copy may ask",
+        )
+    };
+    let (Caller::Node(peer), Ok(set)) = (caller, set.parse()) else { return Err(denied()) };
+    let is_peer = move |layout: &Layout, me: &Member| {
+        layout.copy_of(me).and(layout.peer_of(me)).is_some_and(|it| it.member.node == peer.name)
+            && (!must_lead || layout.primary.member == *me)
+    };
+    blocking(move || shared.replicas.copy_if(set, &is_peer)).await?.ok_or_else(denied)
+}
+
 pub(in crate::api) async fn used_blocks(
     State(shared): State<ServerState>,
     Extension(caller): Extension<Caller>,
     Path(set): Path<String>,
 ) -> Answer<drbd::UsedBlocks> {
-    let denied = || {
-        ApiError::new(
-            ErrorCode::Forbidden,
-            "permission denied: only the volume's secondary may ask",
-        )
-    };
-    let (Caller::Node(peer), Ok(set)) = (caller, set.parse()) else { return Err(denied()) };
-    let list = move || shared.replicas.source_for(set, &peer.name).map(|mut it| it.used_blocks());
-    let used = blocking(list).await?.ok_or_else(denied)?;
+    let mut copy = copy_for(shared, caller, &set, true).await?;
+    let used = blocking(move || copy.used_blocks()).await?;
     used.map(Json).map_err(|error| ApiError::new(ErrorCode::Conflict, error))
+}
+
+pub(in crate::api) async fn digests(
+    State(shared): State<ServerState>,
+    Extension(caller): Extension<Caller>,
+    Path((set, at)): Path<(String, String)>,
+) -> Answer<drbd::Digests> {
+    let mut copy = copy_for(shared, caller, &set, false).await?;
+    let at = at.parse::<u64>().map_err(|error| ApiError::new(ErrorCode::InvalidRequest, error))?;
+    let digests = blocking(move || copy.digests(at)).await?;
+    digests.map(Json).map_err(|error| ApiError::new(ErrorCode::Conflict, error))
+}
+
+pub(in crate::api) async fn repair(
+    State(shared): State<ServerState>,
+    Path((namespace, name)): Path<(String, String)>,
+) -> Answer<String> {
+    let owner = named(namespace, name)?;
+    let prefix = format!("node {} cannot repair volume {owner}", shared.name);
+    let refused = |cause: String| ApiError(ErrorCode::Conflict, format!("{prefix}: {cause}"));
+    let find = move |cluster: &Cluster| {
+        cluster.sched.volume_record(&owner).filter(|it| it.is_replicated()).map(|it| it.replica_set)
+    };
+    let set = shared.core.read(find).await?;
+    let set = set.ok_or_else(|| refused(Obstacle::NotReplicated.to_string()))?;
+    let program = crate::machine::orders::fsck(&shared).await.map_err(|error| refused(error.1))?;
+    let output = blocking(move || shared.replicas.repair(set, &program)).await?;
+    output.map(Json).map_err(|error| refused(error.to_string()))
 }
 
 pub(in crate::api) async fn convert(

@@ -14,12 +14,14 @@ mod flush_filter;
 mod host;
 mod metadata;
 mod netlink;
+mod sectors;
 mod stack;
 
 use std::io;
 
 pub use host::check_host;
 pub use metadata::UsedBlocks;
+pub use sectors::{Digests, PIECE_BYTES};
 pub use stack::{Key, Stack, stored_bytes};
 
 /// A step that has failed. It can be repeated.

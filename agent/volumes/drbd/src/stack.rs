@@ -1,5 +1,7 @@
 //! The files and kernel devices of one copy.
 
+mod damage;
+
 use std::fs::{self, File};
 use std::io;
 use std::net::SocketAddr;
@@ -220,7 +222,7 @@ impl Stack {
             entries.try_for_each(|entry| fs::remove_file(entry.path()))?;
             File::open(&self.dir)?.sync_all()
         };
-        let deleted = ["meta.", "draft.", "data."].into_iter().try_for_each(delete);
+        let deleted = ["meta.", "draft.", "data.", "lost."].into_iter().try_for_each(delete);
         deleted.map_err(Error::of("delete the files of the copy"))
     }
 

@@ -9,12 +9,14 @@
 //! <run>/network/<pod or request>/<volume>        the mount point
 //!                                <volume>.json   what is mounted there; written first
 //!                                <volume>_root   the same files as the host's root reads them
+//!                                <volume>.offer  other pods may bind this mount
 //! ```
 //!
 //! These directories are apart from the pods', which are deleted with all that is in them.
 
 mod child;
 mod error;
+mod file_server;
 mod fill;
 mod helper;
 mod mount;
@@ -166,6 +168,20 @@ impl Mounts {
     /// Names the server and the cause.
     pub fn delete(&self, share: Share) -> Result<(), Error> {
         self.once(share, helper::Request::Delete).map(drop)
+    }
+
+    /// Keeps the device of a replicated volume on this node during `work`, without mounting it.
+    ///
+    /// # Errors
+    /// This node does not become the primary.
+    pub fn hold<T>(&self, device: &Path, work: impl FnOnce() -> T) -> Result<T, Cause> {
+        let result = replicated::request(self, device).map(|()| work());
+        mounts::remove(self).and(result)
+    }
+
+    /// The node's runtime directory.
+    fn run(&self) -> &Path {
+        self.0.ancestors().nth(2).unwrap_or(&self.0)
     }
 
     /// Measures a volume that a pod has mounted.

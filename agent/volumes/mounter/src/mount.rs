@@ -15,12 +15,22 @@ use storage::disk::VolumeUsage;
 use storage::volumes::mounted::StoredIds;
 use storage::volumes::prepare;
 
+use crate::mounts::MountInfo;
 use crate::{Cause, Contents, ID_OFFSET, Mounts, PodVolume, Share};
-use crate::{fill, helper, mounts, options, rbd, replicated, restore, tree};
+use crate::{file_server, fill, helper, mounts, options, rbd, replicated, restore, tree};
 
 /// The mount point of a request that is not a pod's.
 pub(crate) const TEMPORARY: &str = "volume";
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    /// It shares its mount of a file server with the node's other pods.
+    App,
+    /// A blank image is formatted.
+    Provision,
+    Other,
+}
 
 /// Mounts `path` of the server, and reports progress for as long as the server answers.
 fn mount(
@@ -28,20 +38,35 @@ fn mount(
     name: &str,
     share: &Share,
     path: &str,
-    format: bool,
+    purpose: Purpose,
 ) -> Result<PathBuf, Cause> {
     let servers = if share.protocol == Protocol::Drbd { Vec::new() } else { share.addresses()? };
     let target = mounts.path(name);
-    mounts::add(mounts, name, share)?;
+    let info =
+        MountInfo { protocol: share.protocol, path: share.path.clone(), subject: share.subject() };
+    mounts::add(mounts, name, &info)?;
     let remote = |kind: &str, (source, data): options::Arguments| {
         let data = CString::new(data).map_err(|_| Cause::Options)?;
-        let mounted = rustix::mount::mount(source, &target, kind, options::flags(share), &*data);
-        mounted.map_err(|errno| Cause::of_mount(errno, kind))
+        let mount = || {
+            let mounted =
+                rustix::mount::mount(source, &target, kind, options::flags(share), &*data);
+            mounted.map_err(|errno| Cause::of_mount(errno, kind))
+        };
+        if purpose == Purpose::App {
+            file_server::mount_shared(mounts, name, share, mount)
+        } else {
+            mount()
+        }
     };
     match share.protocol {
-        Protocol::Nfs => remote("nfs", options::nfs(share, servers[0], path))?,
+        Protocol::Nfs => {
+            file_server::take_unique_name(servers[0]).map_err(Cause::io("name the NFS client"))?;
+            remote("nfs", options::nfs(share, servers[0], path))?;
+        }
         Protocol::Smb => remote("cifs", options::smb(share, servers[0], path))?,
-        Protocol::Rbd => rbd::mount(share, &servers, mounts, &target, format)?,
+        Protocol::Rbd => {
+            rbd::mount(share, &servers, mounts, &target, purpose == Purpose::Provision)?
+        }
         Protocol::Drbd => replicated::mount(share, &target)?,
     }
     report_while_answered(mounts, name);
@@ -77,8 +102,9 @@ fn without_leases(share: &Share) -> Share {
 
 pub(crate) fn for_pod(mounts: &Mounts, volume: &PodVolume, ids: IdMap) -> Result<(), Cause> {
     let PodVolume { name, share, seed, group, reads_all } = volume;
-    let share = if *reads_all { &without_leases(share) } else { share };
-    let dir = mount(mounts, name, share, &share.path, false)?;
+    let (share, purpose) =
+        if *reads_all { (&without_leases(share), Purpose::Other) } else { (share, Purpose::App) };
+    let dir = mount(mounts, name, share, &share.path, purpose)?;
     if restore::is_interrupted(&dir) {
         return Err(Cause::RestoreInterrupted);
     }
@@ -112,7 +138,7 @@ fn mount_root_view(mounts: &Mounts, name: &str) -> io::Result<()> {
 
 /// Mounts a volume at [`TEMPORARY`].
 pub(crate) fn for_request(mounts: &Mounts, share: &Share) -> Result<StoredIds, Cause> {
-    mount(mounts, TEMPORARY, &without_leases(share), &share.path, false)?;
+    mount(mounts, TEMPORARY, &without_leases(share), &share.path, Purpose::Other)?;
     Ok(StoredIds { offset: id_offset(share) })
 }
 
@@ -131,7 +157,7 @@ pub(crate) fn test(mounts: &Mounts, share: &Share) -> Result<(), Cause> {
     match share.protocol {
         Protocol::Drbd => Ok(()),
         Protocol::Rbd => rbd::test(share, &share.addresses()?),
-        _ => mount(mounts, TEMPORARY, share, &share.class_path, false).map(drop),
+        _ => mount(mounts, TEMPORARY, share, &share.class_path, Purpose::Other).map(drop),
     }
 }
 
@@ -143,7 +169,7 @@ fn directory(share: &Share, root: &Path) -> Option<PathBuf> {
 }
 
 pub(crate) fn provision(mounts: &Mounts, share: &Share) -> Result<Contents, Cause> {
-    let root = mount(mounts, TEMPORARY, share, &share.class_path, true)?;
+    let root = mount(mounts, TEMPORARY, share, &share.class_path, Purpose::Provision)?;
     let dir = match directory(share, &root) {
         Some(dir) => create_directory(&dir).map(|()| dir).map_err(|error| match error.kind() {
             io::ErrorKind::PermissionDenied => Cause::io("create its directory")(
@@ -182,7 +208,7 @@ pub(crate) fn delete(mounts: &Mounts, share: &Share) -> Result<(), Cause> {
     let failed = Cause::io("delete its files");
     let dir = directory(share, &mounts.path(TEMPORARY));
     let dir = dir.ok_or_else(|| failed(io::Error::other("it is a whole share or image")))?;
-    mount(mounts, TEMPORARY, share, &share.class_path, false)?;
+    mount(mounts, TEMPORARY, share, &share.class_path, Purpose::Other)?;
     fstree::remove(dir).map_err(failed)
 }
 

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use records::storage_class::Protocol;
 use serde::{Deserialize, Serialize};
 
-use crate::{Cause, Mounts, Share};
+use crate::{Cause, Mounts};
 
 /// The content of `<volume>.json`. It has no secret.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -28,14 +28,25 @@ pub(crate) fn root_view(name: &str) -> String {
 }
 
 /// Creates a mount point, and records what it is for.
-pub(crate) fn add(mounts: &Mounts, name: &str, share: &Share) -> Result<MountInfo, Cause> {
-    let info =
-        MountInfo { protocol: share.protocol, path: share.path.clone(), subject: share.subject() };
+pub(crate) fn add(mounts: &Mounts, name: &str, info: &MountInfo) -> Result<(), Cause> {
     let failed = Cause::io("create the mount point");
     fs::DirBuilder::new().recursive(true).mode(0o700).create(mounts.path(name)).map_err(&failed)?;
-    let text = serde_json::to_vec(&info).map_err(|error| failed(error.into()))?;
-    fs::write(info_path(mounts, name), text).map_err(failed)?;
-    Ok(info)
+    let text = serde_json::to_vec(info).map_err(|error| failed(error.into()))?;
+    fs::write(info_path(mounts, name), text).map_err(failed)
+}
+
+/// Keeps other helpers from mounting or unmapping the same thing until the file is closed.
+pub(crate) fn lock(mounts: &Mounts, key: &str) -> Result<fs::File, Cause> {
+    let take = || -> std::io::Result<fs::File> {
+        // Helpers of an earlier release use this name too.
+        let dir = mounts.run().join("rbd-locks");
+        fs::create_dir_all(&dir)?;
+        let name = format!("{:016x}", sched::hash::stable(&[key.as_bytes()]));
+        let file = fs::File::create(dir.join(name))?;
+        rustix::fs::flock(&file, rustix::fs::FlockOperation::LockExclusive)?;
+        Ok(file)
+    };
+    take().map_err(Cause::io("lock it on this node"))
 }
 
 /// Reads only the files beside the mount points.

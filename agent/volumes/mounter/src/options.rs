@@ -25,6 +25,8 @@ const GENERIC: [(&str, MountFlags); 14] = [
 ];
 /// Ceph's second protocol has this port; the kernel speaks the first unless it is told.
 const MSGR2_PORT: u16 = 3300;
+/// Twice this is well within the hour for which Ceph locks a node out.
+const REQUEST_TIMEOUT_S: u32 = 900;
 
 /// The source and the data of mount(2).
 pub(crate) type Arguments = (String, String);
@@ -45,7 +47,7 @@ fn has(share: &Share, keys: &[&str]) -> bool {
 }
 
 pub(crate) fn nfs(share: &Share, server: SocketAddr, path: &str) -> Arguments {
-    // Each pod has a superblock of its own, so that it can be cut off alone.
+    // Each volume has a superblock of its own, so that it can be cut off alone.
     let mut options = vec![format!("addr={}", server.ip()), "nosharecache".to_owned()];
     options.push(format!("port={}", server.port()));
     if server.is_ipv6() && !has(share, &["proto"]) {
@@ -97,6 +99,9 @@ pub(crate) fn rbd(share: &Share, monitors: &[SocketAddr], pool: &str, image: &st
     // fencing of one image leaves the others alone.
     let mut options =
         vec![format!("name={user},exclusive,noshare,mount_timeout=15,lock_timeout=15")];
+    if !has(share, &["osd_request_timeout"]) {
+        options.push(format!("osd_request_timeout={REQUEST_TIMEOUT_S}"));
+    }
     if monitors.iter().all(|monitor| monitor.port() == MSGR2_PORT) && !has(share, &["ms_mode"]) {
         options.push("ms_mode=prefer-crc".into());
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use initd::machine::disk;
 use records::storage_class::Protocol;
-use rustix::fs::{FlockOperation, Mode, OFlags};
+use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
 use crate::{Cause, Mounts, Share, helper, mounts, options, release};
@@ -56,19 +56,6 @@ fn command(verb: &str, line: &str) -> Result<(), Errno> {
     written.map(drop).map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))
 }
 
-/// Keeps other helpers from mapping or unmapping the image until the file is closed.
-fn lock(mounts: &Mounts, path: &str) -> Result<File, Cause> {
-    let take = || -> io::Result<File> {
-        let dir = mounts.0.ancestors().nth(2).unwrap_or(&mounts.0).join("rbd-locks");
-        fs::create_dir_all(&dir)?;
-        let file =
-            File::create(dir.join(format!("{:016x}", sched::hash::stable(&[path.as_bytes()]))))?;
-        rustix::fs::flock(&file, FlockOperation::LockExclusive)?;
-        Ok(file)
-    };
-    take().map_err(Cause::io("lock the image on this node"))
-}
-
 /// Logs in to Ceph. The kernel cannot tell a missing pool from a missing image.
 pub(crate) fn test(share: &Share, monitors: &[SocketAddr]) -> Result<(), Cause> {
     let pool = share.class_path.split('/').next().unwrap_or_default();
@@ -109,7 +96,7 @@ pub(crate) fn mount(
     target: &Path,
     format: bool,
 ) -> Result<(), Cause> {
-    let _lock = lock(mounts, &share.path)?;
+    let _lock = mounts::lock(mounts, &share.path)?;
     let device = map(share, monitors)?;
     if format {
         disk::format_volume(&device).map_err(Cause::io("format the image"))?;
@@ -137,9 +124,9 @@ pub(crate) fn mount(
 
 /// Unmaps an image and so frees its lock, unless other mounts than these are for it.
 pub(crate) fn unmap(path: &str, own: &Mounts) -> Result<(), Cause> {
-    let _lock = lock(own, path)?;
+    let _lock = mounts::lock(own, path)?;
     let Some(number) = mapped(path) else { return Ok(()) };
-    let others = Mounts::list(own.0.ancestors().nth(2).unwrap_or(&own.0));
+    let others = Mounts::list(own.run());
     let has_mounted = |mounts: &Mounts| {
         mounts::list(mounts).iter().any(|(name, info)| {
             info.protocol == Protocol::Rbd
@@ -159,9 +146,14 @@ pub(crate) fn unmap(path: &str, own: &Mounts) -> Result<(), Cause> {
 }
 
 /// Reads from the image, past the page cache. That fails once this node is blocklisted.
+///
+/// Ceph forgets a blocklisted node after an hour. A mapping whose requests time out is therefore
+/// removed under its users, so that none of their writes can arrive after that.
 pub(crate) fn probe(path: &str) -> Result<(), Errno> {
-    let flags = OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC;
-    let device =
-        rustix::fs::open(device(&mapped(path).ok_or(Errno::NOENT)?), flags, Mode::empty())?;
-    rustix::io::pread(device, &mut Block([0; 4096]).0, 0).map(drop)
+    let (number, flags) = (mapped(path).ok_or(Errno::NOENT)?, OFlags::DIRECT | OFlags::CLOEXEC);
+    let file = rustix::fs::open(device(&number), flags, Mode::empty())?;
+    match rustix::io::pread(&file, &mut Block([0; 4096]).0, 0) {
+        Err(Errno::TIMEDOUT) => command("remove", &format!("{number} force")).and(Err(Errno::IO)),
+        read => read.map(drop),
+    }
 }

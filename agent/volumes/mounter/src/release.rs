@@ -10,7 +10,7 @@ use records::storage_class::Protocol;
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::{UnmountFlags, unmount};
 
-use crate::{Cause, Mounts, mounts, rbd};
+use crate::{Cause, Mounts, file_server, mounts, rbd};
 
 /// How long a server has to take the last writes.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(8);
@@ -38,6 +38,10 @@ pub(crate) fn all(
         let path = mounts.path(name);
         // The descriptor keeps the mount busy, so that a forced unmount can be repeated.
         open.extend(rustix::fs::open(&path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).ok());
+        // The last pod flushes the cache. Force would fail the requests of the others too.
+        if file_server::leave(mounts, name) {
+            continue;
+        }
         let flush = move || fs::File::open(path).is_ok_and(|dir| rustix::fs::syncfs(dir).is_ok());
         flushes.extend(thread::Builder::new().spawn(flush).ok());
     }

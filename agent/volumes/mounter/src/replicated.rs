@@ -6,9 +6,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use initd::machine::disk;
+use records::storage_class::Protocol;
 use rustix::io::Errno;
 
-use crate::{Cause, Share, helper, options, release};
+use crate::mounts::{self, MountInfo};
+use crate::{Cause, Mounts, Share, helper, options, release};
 
 /// A promotion waits for DRBD's timeouts and for a swap.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(22);
@@ -30,12 +32,28 @@ pub(crate) fn mount(share: &Share, target: &Path) -> Result<(), Cause> {
     if is_absent(mounted) {
         return Err(Cause::NotPrimary);
     }
-    mounted.map_err(|errno| Cause::io("mount it")(io::Error::from(errno)))?;
+    mounted.map_err(|errno| match errno {
+        Errno::INVAL | Errno::UCLEAN | Errno::BADMSG => Cause::Damaged,
+        errno => Cause::io("mount it")(io::Error::from(errno)),
+    })?;
     helper::report_progress();
     // ext4 refuses while another mount grows it, or if it has errors. The data is usable all the
     // same, and each probe tries again.
     let _ = disk::grow_volume(device, target);
     Ok(())
+}
+
+/// Asks for the device, and waits until it is there and nobody else asks for it.
+pub(crate) fn request(own: &Mounts, device: &Path) -> Result<(), Cause> {
+    let path = device.display().to_string();
+    let info = MountInfo { protocol: Protocol::Drbd, subject: path.clone(), path };
+    mounts::add(own, crate::mount::TEMPORARY, &info)?;
+    // The agent may have decided just now to remove the device of the previous user.
+    std::thread::sleep(Duration::from_secs(1));
+    if !release::wait(PROMOTION_TIMEOUT, || Mounts::users_of(own.run(), device).len() == 1) {
+        return Err(Cause::InUse);
+    }
+    release::wait(PROMOTION_TIMEOUT, || device.exists()).then_some(()).ok_or(Cause::NotPrimary)
 }
 
 /// Fails if this node is no longer the primary. Grows the file system if the device has grown.

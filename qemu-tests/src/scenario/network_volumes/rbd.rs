@@ -1,4 +1,5 @@
-//! PostgreSQL on a Ceph image moves in a drain, after a power cut, and away from a frozen machine.
+//! PostgreSQL on a Ceph image moves in a drain, after a power cut, and away from a machine that is
+//! frozen or cut off.
 
 use std::collections::BTreeSet;
 use std::thread::sleep;
@@ -78,6 +79,7 @@ fn deploy(rack: &mut Rack) -> Result<()> {
             POOL,
             "--user",
             "flock",
+            "--option=osd_request_timeout=40",
             "--password-file",
             file,
         ]
@@ -91,7 +93,7 @@ fn deploy(rack: &mut Rack) -> Result<()> {
 }
 
 fn endure(rack: &mut Rack, test: &str) -> Result<Vec<Figure>> {
-    let faults: [(&str, Fault, Fault); 3] = [
+    let faults: [(&str, Fault, Fault); 4] = [
         (
             "drain_s",
             |rack, machine| rack.quelea(&["drain", &name(machine)]).map(drop),
@@ -99,6 +101,7 @@ fn endure(rack: &mut Rack, test: &str) -> Result<Vec<Figure>> {
         ),
         ("power_cut_s", |rack, machine| rack.cluster.vms[machine].kill(), Rack::power_on),
         ("freeze_s", |rack, machine| rack.cluster.vms[machine].pause(true), resume),
+        ("partition_s", |rack, machine| rack.cluster.vms[machine].link(false), return_late),
     ];
     let (mut figures, mut rows) = (Vec::new(), 0);
     for (metric, fault, repair) in faults {
@@ -134,10 +137,21 @@ fn endure(rack: &mut Rack, test: &str) -> Result<Vec<Figure>> {
     Ok(figures)
 }
 
-/// Resumes a machine, and waits until it has given up its pod and its mapping.
 fn resume(rack: &mut Rack, machine: usize) -> Result<()> {
     rack.cluster.vms[machine].pause(false)?;
-    rack.wait_for_members(3)?;
+    rack.wait_for_members(3).and_then(|()| lets_go(rack, machine))
+}
+
+/// The machine returns after Ceph has forgotten that it is locked out.
+fn return_late(rack: &mut Rack, machine: usize) -> Result<()> {
+    lets_go(rack, machine)?;
+    rack.server.run("ceph -c ceph.conf osd blocklist clear")?;
+    rack.cluster.vms[machine].link(true)?;
+    rack.wait_for_members(3)
+}
+
+/// Waits until a machine has given up its mapping.
+fn lets_go(rack: &mut Rack, machine: usize) -> Result<()> {
     eventually(seconds(120), "the old machine lets go", || {
         sleep(seconds(1));
         let devices = rack.ctls[machine].list("/sys/bus/rbd/devices")?;

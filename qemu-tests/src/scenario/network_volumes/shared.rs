@@ -58,7 +58,10 @@ fn use_nfs(rack: &mut Rack) -> Result<usize> {
     rack.refuses(&add("10.77.0.200:/absent"), "no such export")?;
     rack.quelea(&add(NFS_EXPORT))?;
     compose(rack, r#"type: nfs, o: "addr=10.77.0.200,nfsvers=4,rw", device: ":/export/media""#)?;
+    share_a_cache(rack)?;
     let files = lose_power(rack)?;
+    let clients = rack.server.run("find . -name '*Linux NFSv4*'")?;
+    ensure!(clients.contains("NFSv4.1 n1-"), "the server knows these clients: {clients}");
     // A pod could otherwise speak NFS itself, from the node's address.
     let answer = rack.shell("shop/web.0", "nc 10.77.0.200 2049 </dev/null; echo status $?")?;
     ensure!(answer.contains("status 1"), "a pod has reached the NFS port: {answer}");
@@ -97,6 +100,7 @@ fn use_smb(rack: &mut Rack) -> Result<usize> {
         rack,
         r#"type: cifs, o: "username=daemon,password=sesame,seal", device: //10.77.0.200/export/media"#,
     )?;
+    share_a_cache(rack)?;
     let files = lose_power(rack)?;
     delete(rack).map(|()| files)
 }
@@ -110,6 +114,18 @@ fn compose(rack: &mut Rack, options: &str) -> Result<()> {
     let files = rack.shell("shop/web.0", "cat /media/file /seeded/file")?;
     ensure!(files == "on the server\nfrom the image\n", "{files}");
     Ok(())
+}
+
+/// Two pods of one node have one superblock, and each can end without the other.
+fn share_a_cache(rack: &mut Rack) -> Result<()> {
+    let top = "app = 'pair'\nreplicas = 2\nplace = { require = ['node == n1'] }";
+    rack.deploy("pair.toml", &app(top, "source = 'pair'\nclass = 'nas'", IDLE))?;
+    let one = rack.shell("pair.1", "echo word > /data/file; stat -c %d:%i /data/file")?;
+    let other = rack.shell("pair.0", "stat -c %d:%i /data/file")?;
+    ensure!(one == other, "the pods have the files {one} and {other}");
+    rack.quelea(&["scale", "pair", "1"])?;
+    ensure!(rack.shell("pair.0", "sync; cat /data/file")? == "word\n", "the file has changed");
+    rack.quelea(&["rm", "pair"]).map(drop)
 }
 
 /// Returns the number of acknowledged files, all of which are there.

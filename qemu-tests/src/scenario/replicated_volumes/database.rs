@@ -5,6 +5,7 @@ use std::thread::sleep;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
+use images::cpio::Archive;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;
@@ -108,8 +109,8 @@ impl Run {
     }
 }
 
-fn start(env: &Env, test: &str, builder: Builder<'_>) -> Result<Run> {
-    let mut rack = Rack::start(builder.memory_mib(768), postgres(env, test, PROGRAMS)?, 2048)?;
+fn start(builder: Builder<'_>, files: Archive) -> Result<Run> {
+    let mut rack = Rack::start(builder.memory_mib(768), files, 2048)?;
     rack.quelea(&["image", "import", &format!("/{IMAGE}")])?;
     rack.deploy(&database("db", "node != n1", 2))?;
     Ok(Run { rack, committed: BTreeSet::new(), times: Vec::new() })
@@ -119,7 +120,7 @@ fn start(env: &Env, test: &str, builder: Builder<'_>) -> Result<Run> {
 pub(in crate::scenario) fn faults(env: &Env, test: &str) -> Result<Outcome> {
     let names = FAULTS.map(|(name, _)| name);
     ensure!(env.options.only.iter().all(|it| names.contains(&&**it)), "the faults are {names:?}");
-    let mut run = start(env, test, flock!(env, test, 3))?;
+    let mut run = start(flock!(env, test, 3), postgres(env, test, PROGRAMS)?)?;
     let result = endure(env, test, &mut run);
     run.rack.finish(env, result)
 }
@@ -180,9 +181,34 @@ fn endure(env: &Env, test: &str, run: &mut Run) -> Result<Vec<Figure>> {
     Ok(figures)
 }
 
+/// The machines with copies take turns, each as soon as the volume is healthy, as with `--all`. The
+/// first machine stays, because it runs the commands and the client.
+pub(in crate::scenario) fn upgrades(env: &Env, test: &str) -> Result<Outcome> {
+    let files = crate::scenario::power::upgrades(env, postgres(env, test, PROGRAMS)?)?;
+    let mut run = start(flock!(env, test, 3).reboots(), files)?;
+    let mut upgrade = || {
+        run.rack.deploy(CLIENT)?;
+        let image = ["--kernel=/usr/lib/upgrade/kernel", "--initramfs=/usr/lib/upgrade/good"];
+        for round in 1..=3 {
+            let (primary, secondary) = run.rack.healthy("db")?;
+            for node in [secondary, primary].map(name) {
+                run.rack.healthy("db").and_then(|_| run.commits())?;
+                run.rack.quelea(&[&["node", "upgrade", &node][..], &image].concat())?;
+                run.commits().and_then(|()| run.check_rows())?;
+                eprintln!("     round {round}, {node}: {} commits", run.committed.len());
+            }
+        }
+        run.rack.healthy("db")?;
+        run.in_database(AMCHECK).context("pg_amcheck")?;
+        Ok(vec![Figure::lower(test, "longest_pause_s", run.longest_pause(0), "s", None)])
+    };
+    let result = upgrade();
+    run.rack.finish(env, result)
+}
+
 /// Runs pgbench on a replicated and on a plain volume of the same machine, in turns.
 pub(in crate::scenario) fn speed(env: &Env, test: &str) -> Result<Outcome> {
-    let mut run = start(env, test, flock!(env, test, 3))?;
+    let mut run = start(flock!(env, test, 3), postgres(env, test, PROGRAMS)?)?;
     let rack = &mut run.rack;
     let mut measure = || {
         let (primary, _) = rack.healthy("db")?;

@@ -37,6 +37,10 @@ pub(crate) async fn run(context: &Context, typed: &Global, action: &VolumeAction
         }
         VolumeAction::Inspect { name } => list::inspect(context, format, name).await,
         VolumeAction::Resize { name, size } => named::resize(context, format, name, size).await,
+        VolumeAction::Repair { name } => anyhow::bail!(
+            "{name} is not a replicated volume; see `quelea volume ls`. Other volumes are repaired \
+             on their server, or with their node's disk by `quelea node disk repair`"
+        ),
         VolumeAction::Rm { name, now, on, named } => {
             let options = remove::Options { now: *now, on: on.as_deref(), named: *named };
             remove(context, format, name, options).await

@@ -42,6 +42,8 @@ pub enum Error {
          run that"
     )]
     InUse { owner: Owner, apps: String },
+    #[error("cannot repair volume {owner} while {apps} may use it; `quelea stop` its apps")]
+    RepairInUse { owner: Owner, apps: String },
     #[error(transparent)]
     Unsupported(#[from] sched::volume::SupportError),
     #[error(transparent)]

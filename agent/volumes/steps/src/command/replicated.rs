@@ -6,6 +6,7 @@ use std::time::Duration;
 use client::types::{
     Conversion, ConvertVolume, CreateVolume, NamedVolume, ReplicaMember, Replication,
 };
+use sched::volume::replicated::DAMAGED;
 use sched::volume::{VolumeRecord, volume_key};
 use sched::{Owner, VolumeError};
 
@@ -77,6 +78,21 @@ fn check_stopped(owner: &Owner, volume: &NamedVolume) -> Result<(), Error> {
     match apps.is_empty() {
         true => Ok(()),
         false => Err(Error::InUse { owner: owner.clone(), apps: apps.join(", ") }),
+    }
+}
+
+/// The node that repairs a volume's file system: if possible, the one that reports the damage.
+pub async fn repairing_node<A: Api>(
+    api: &A,
+    owner: &Owner,
+    state: &Replication,
+) -> Result<String, A::Error> {
+    if let Err(Error::InUse { owner, apps }) = check_stopped(owner, &get(api, owner).await?) {
+        return Err(Error::RepairInUse { owner, apps }.into());
+    }
+    match state.members.iter().find(|it| it.can_serve && it.error.starts_with(DAMAGED)) {
+        Some(member) => Ok(member.node.clone()),
+        None => Ok(serving_node(owner, state)?),
     }
 }
 
@@ -221,6 +237,12 @@ fn loss(copy: &ReplicaMember, state: &Replication) -> String {
     let others = state.members.iter().filter(|it| it.node != copy.node && it.role != "witness");
     let other = others.map(|it| it.node.as_str()).next().unwrap_or("the other node");
     let node = &copy.node;
+    if state.members.iter().filter(|it| it.state == "current").count() == 2 {
+        return format!(
+            "the copy on {other} is given up. Stop the volume's apps first, or their writes of that \
+             moment would be lost"
+        );
+    }
     let lost = match copy.state.as_str() {
         "current" => format!(
             "the copy on {node} has all writes, unless {other} has gone on without it behind a \

@@ -12,6 +12,7 @@ pub use drbd::Error;
 use replication::register::{Body, Message};
 use replication::{Action, Device, Input, Layout, Output, Replica, ReplicaReport};
 use sched::volume::VolumeRecord;
+use sched::volume::replicated::DAMAGED;
 
 pub use self::file::{Envelope, MemberFile};
 use super::views::FlockView;
@@ -47,6 +48,10 @@ pub trait Machine {
     /// Called in turns without an action.
     fn idle(&mut self, _replica: &Replica, _device: &Device) -> Result<(), Error> {
         Ok(())
+    }
+    /// What is wrong with the volume's data, and the way out.
+    fn damage(&self, _replica: &Replica) -> Option<String> {
+        None
     }
     /// Frees the reserved space of a copy that is out of use.
     fn release_space(&mut self) {}
@@ -215,7 +220,8 @@ impl Membership {
             machine.send(to, Envelope { namespace, name, message: Some(message), key });
         }
         self.error.take_if(|(_, at)| machine.elapsed() > *at + ERROR_AGE);
-        let error = self.error.as_ref().map(|(text, _)| text.clone()).unwrap_or_default();
+        let damage = machine.damage(&self.replica).map(|text| format!("{DAMAGED}{text}"));
+        let error = damage.or_else(|| Some(self.error.as_ref()?.0.clone())).unwrap_or_default();
         let report = self.replica.report(now_us(machine), &device);
         self.report(machine, report.map(|report| ReplicaReport { error, ..report }));
         let Some(action) = out.action else {

@@ -135,10 +135,11 @@ pub fn replication(view: &impl View, owner: &Owner) -> Option<Replication> {
         .map(member)
         .collect();
     let working = members.iter().filter(|own| ["current", "voting"].contains(&&*own.state)).count();
+    let damage = members.iter().find(|it| it.error.starts_with(sched::volume::replicated::DAMAGED));
     let (state, reason) = match working {
         _ if serving.is_empty() => ("unavailable", sched.replica_wait(owner)),
-        3 => ("healthy", String::new()),
-        _ => ("degraded", String::new()),
+        3 if damage.is_none() => ("healthy", String::new()),
+        _ => ("degraded", damage.map(|it| it.error.clone()).unwrap_or_default()),
     };
     Some(Replication { state: state.into(), reason, epoch: newest.epoch, members })
 }

@@ -1,6 +1,7 @@
 //! The subcommands of `quelea volume` that work differently on a replicated volume.
 
 use anyhow::{Result, ensure};
+use client::{escape, routes};
 use sched::spec::units::{self, show_size};
 
 use crate::cli::VolumeAction;
@@ -16,10 +17,11 @@ fn needs_choice(state: &client::types::Replication, node: &str) -> bool {
 
 /// Returns false if the action is not one of those, or its volume is not replicated.
 pub(super) async fn run(context: &Context, format: Format, action: &VolumeAction) -> Result<bool> {
-    use VolumeAction::{Abandon, Move as MoveAction, Resize, Restore};
+    use VolumeAction::{Abandon, Move as MoveAction, Repair, Resize, Restore};
 
     let (Resize { name, .. }
     | MoveAction { name, .. }
+    | Repair { name }
     | Restore { name, .. }
     | Abandon { name, .. }) = action
     else {
@@ -52,6 +54,12 @@ pub(super) async fn run(context: &Context, format: Format, action: &VolumeAction
             let loss =
                 replicated::take_copy(context, &owner, &state, (from.as_deref(), *force)).await?;
             format!("volume {owner} continues with one copy, and gets a new second one; {loss}")
+        }
+        (Repair { .. }, Some(state)) => {
+            let node = replicated::repairing_node(context, &owner, &state).await?;
+            let route = routes::repair_volume(escape(&owner.namespace), escape(&owner.app));
+            let output: String = context.reach(&node).await?.post(&route, &()).await?;
+            format!("{output}\nthe file system of volume {owner} has no errors now")
         }
         (Abandon { to, .. }, Some(state)) => {
             ensure!(

@@ -215,7 +215,7 @@ pub(super) const ROWS: &[Row] = &[
     Row {
         names: "App Why AppHistory Pod Logs Lookup EndedPods Exec Copy Attach Forward Volume \
                 DeleteVolume PruneVolume MoveVolume CopyVolume ExportVolume ImportVolume \
-                RestoreVolume CreateVolume ExportTar ImportTar ConvertVolume \
+                RestoreVolume CreateVolume ExportTar ImportTar ConvertVolume RepairVolume \
                 ExportVolumeTar ImportVolumeTar VolumeUsage DebugPod Offers \
                 CreateNetworkFiles DeleteNetworkFiles VolumeSnapshots RestoreBackup",
         rule: "refused by the namespace in the path",
@@ -233,7 +233,7 @@ pub(super) const ROWS: &[Row] = &[
     },
     Row {
         names: "SecretKey EventCopies Notify ReplicaMessage ExpectFiles SendFiles SendLastFiles \
-                TakeFiles KeepFiles ReplicaBlocks",
+                TakeFiles KeepFiles ReplicaBlocks ReplicaDigests",
         rule: "refused: only nodes call them",
         probes: &[Forbidden],
     },
