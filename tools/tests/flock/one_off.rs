@@ -53,6 +53,9 @@ fn a_one_off_pod_ends_with_its_client() {
     within(Duration::from_secs(60), "the pod ends", || job_phases(&flock) == ["completed"]);
     client.kill().unwrap();
     client.wait().unwrap();
+
+    flock.line("--node n2 node forget n1");
+    eventually("no completed job is left to run again", || job_phases(&flock).is_empty());
 }
 
 #[test]

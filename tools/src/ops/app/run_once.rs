@@ -62,7 +62,7 @@ pub struct Request {
 pub async fn create(context: &Context, request: &Request) -> Result<String> {
     let (job, of) = prepare(context, request).await?;
     // The next command tries again.
-    let _ = delete_leftovers(context, &of).await;
+    let _ = delete_leftovers(context, Some(&of)).await;
     let name = format!("{}/{}", job.namespace, job.app);
     submit(context, job).await.map(|_| name)
 }
@@ -93,15 +93,17 @@ pub async fn prepare(context: &Context, request: &Request) -> Result<(Submission
 }
 
 /// Deletes the completed jobs of killed clients, which no node can do: an operator signed them.
-async fn delete_leftovers(context: &Context, of: &Spec) -> Result<()> {
-    let route = format!("{}?namespace={}", routes::apps(), of.namespace);
-    let apps: Vec<App> = context.endpoint.get(&route).await?;
+/// Without an app, those of all apps.
+pub(in crate::ops) async fn delete_leftovers(context: &Context, of: Option<&Spec>) -> Result<()> {
+    let query = of.map(|it| format!("?namespace={}", it.namespace)).unwrap_or_default();
+    let apps: Vec<App> = context.endpoint.get(&(routes::apps() + &query)).await?;
     for App { namespace, app, .. } in apps.iter().filter(|it| it.phase == "completed") {
         let job = Deployment::get(context, namespace, app).await?.in_effect()?.spec();
+        let is_meant = |app: &str| of.is_none_or(|it| it.namespace == *namespace && it.app == app);
         let is_leftover = |job: Spec| {
-            job.runs_as() == Some(&of.app) && job.containers.iter().any(|it| it.standby)
+            job.runs_as().is_some_and(is_meant) && job.containers.iter().any(|it| it.standby)
         };
-        if *namespace == of.namespace && job.is_ok_and(is_leftover) {
+        if job.is_ok_and(is_leftover) {
             let selection = Selection::app(context, &format!("{namespace}/{app}")).await?;
             remove(context, &selection, None).await?;
         }
