@@ -13,6 +13,7 @@ use crate::ops::input;
 use crate::ops::report::Reporter;
 use crate::ops::specs::foreign::{self, ComposeOptions};
 use crate::ops::specs::{self, Change, Input};
+use crate::ops::volumes::archive::LocalFiles;
 
 /// What a commit would deploy.
 pub(super) struct Release {
@@ -63,7 +64,7 @@ impl Release {
         Ok(Self { input, namespace, draft })
     }
 
-    /// Identifies its specs, configs and secrets, whatever else the commit changes. It is keyed,
+    /// Identifies its specs, values and mounted files, whatever else the commit changes. It is keyed,
     /// so that readers of the status cannot test guesses of a secret against it.
     pub(super) fn digest(&self, key: &[u8]) -> String {
         let mut digest = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key));
@@ -73,6 +74,11 @@ impl Release {
             digest.update(&part.len().to_le_bytes());
             digest.update(part);
         }
+        // The deployment reports files that cannot be read.
+        let copies = self.draft.stack.iter().flat_map(|stack| stack.copies.values());
+        copies
+            .flat_map(|path| LocalFiles::scan(path))
+            .for_each(|it| digest.update(it.digest.as_bytes()));
         digest.update(&[u8::from(self.input.remove_orphans)]);
         identity::hex::encode(digest.sign().as_ref())
     }

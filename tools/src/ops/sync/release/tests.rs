@@ -98,7 +98,10 @@ fn links_within_the_checkout_work_and_nothing_is_built() {
     assert_eq!(release.namespace, "shop");
     assert_eq!(release.draft.stack.as_ref().unwrap().builds, []);
     assert!(output(Ok(release.draft)).contains("own-value"));
-    let error = read(&workspace(), ".", &web("volumes: ['./conf:/data']")).err().unwrap();
+    let copied = read(&workspace(), ".", &web("volumes: ['./conf:/data']")).unwrap();
+    assert_eq!(copied.draft.stack.unwrap().copies.len(), 1);
+    let daemon = web("volumes: ['./conf:/data'], deploy: { mode: global }");
+    let error = read(&workspace(), ".", &daemon).err().unwrap();
     assert!(error.to_string().contains("which no node has"), "{error}");
 }
 
@@ -110,6 +113,8 @@ fn the_digest_follows_specs_and_values_but_not_the_checkout() {
     assert_eq!(digest(&first, &compose), digest(&second, &compose));
     assert_ne!(digest(&first, &compose), digest(&first, &compose.replace(": i", ": j")));
     std::fs::write(second.path().join("shop/conf/own.conf"), "edited").unwrap();
+    let copied = web("volumes: ['./conf:/data']");
+    assert_ne!(digest(&first, &copied), digest(&second, &copied));
     assert_ne!(digest(&first, &compose), digest(&second, &compose));
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::fs::{self, File, Metadata};
-use std::io::{self, Write};
+use std::io::{self, Read as _, Write};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -43,7 +43,11 @@ impl LocalFiles {
                 bytes += seen.len().min(seen.blocks() * 512);
                 hash.update(&seen.len().to_le_bytes());
                 match seen.len() {
-                    ..=HASHED_BYTES_MAX => hash.update(&fs::read(path)?),
+                    ..=HASHED_BYTES_MAX => {
+                        let mut content = Vec::new();
+                        File::open(path)?.take(HASHED_BYTES_MAX).read_to_end(&mut content)?;
+                        hash.update(&content);
+                    }
                     _ => hash.update(&File::open(path)?.metadata()?.mtime().to_le_bytes()),
                 }
             }
