@@ -92,9 +92,9 @@ impl Verifier {
 }
 
 /// The pieces that differ or cannot be read: each with its index, and both digests.
-fn suspects([own, other]: &[Digests; 2]) -> Vec<(u64, (Option<u64>, Option<u64>))> {
-    let pairs = own.pieces.iter().copied().zip(other.pieces.iter().copied());
-    (0..).zip(pairs).filter(|(_, (own, other))| own != other || own.is_none()).collect()
+fn suspects([own, other]: &[Digests; 2]) -> Vec<(u64, [Option<u64>; 2])> {
+    let pairs = own.pieces.iter().copied().zip(other.pieces.iter().copied()).map(<[_; 2]>::from);
+    (0..).zip(pairs).filter(|(_, [own, other])| own != other || own.is_none()).collect()
 }
 
 impl Thread {
@@ -169,8 +169,8 @@ impl Thread {
         }
         let finding = left.first().map(|(index, digests)| {
             let (what, good) = match digests {
-                (None, Some(_)) => (format!("{} has a bad sector", self.node), &*peer.node),
-                (Some(_), None) => (format!("{} has a bad sector", peer.node), &*self.node),
+                [None, Some(_)] => (format!("{} has a bad sector", self.node), &*peer.node),
+                [Some(_), None] => (format!("{} has a bad sector", peer.node), &*self.node),
                 _ => ("its copies differ".into(), "NODE"),
             };
             let mib = (at + index * PIECE_BYTES) >> 20;

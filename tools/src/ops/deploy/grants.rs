@@ -64,6 +64,9 @@ pub(super) async fn fit(
             edit(context, source, |document| withhold(document, &missing))?;
         }
         source.spec.host_access_advice().iter().for_each(|advice| context.note(advice));
+        if missing.iter().any(|word| word == GATEWAY) {
+            context.note(format!("until then, its names for `{GATEWAY_NAME}` do not resolve"));
+        }
         if !source.spec.host_access.is_empty() {
             context.note(format!(
                 "{} has host access: {}",
