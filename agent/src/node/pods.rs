@@ -3,7 +3,7 @@
 
 mod exits;
 mod host;
-mod host_network;
+pub(super) mod host_network;
 mod layers;
 pub(super) mod one_off;
 mod peers;

@@ -249,7 +249,7 @@ impl Services {
         let pause_us = pause_us.saturating_mul(cluster.batch_factor()).min(PAUSE_MAX_US);
         let pause_us = pause_us + cluster.overload_pause_us();
         self.update_ports(cluster, pods, out);
-        pods.update_relays(cluster);
+        super::pods::host_network::update_relays(pods, cluster);
         // The worker does this before it prepares a pod that reuses one of the addresses.
         let clients = &self.rules.host_clients;
         if *clients != self.edge.host_clients
@@ -304,7 +304,7 @@ impl Services {
         });
         // Rules must not be built from a new policy and old entries.
         let rules = is_last.then(|| Rules {
-            host_clients: pods.host_clients(),
+            host_clients: super::pods::host_network::host_clients(pods),
             ..policy.rules(&self.shelf.get(), cluster, network)
         });
         if let Some(rules) = rules.filter(|rules| *rules != self.rules) {

@@ -38,14 +38,14 @@ pub(super) struct Peer {
 }
 
 #[derive(Default)]
-pub(super) struct Shared {
+pub(super) struct Exchange {
     pub(super) peer: Option<Peer>,
     pub(super) damage: Option<String>,
 }
 
 /// The thread ends when this is dropped.
 pub(super) struct Verifier {
-    shared: Arc<Mutex<Shared>>,
+    shared: Arc<Mutex<Exchange>>,
     _guard: SyncSender<()>,
 }
 
@@ -69,7 +69,7 @@ struct Thread {
     end: Receiver<()>,
 }
 
-fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
+fn lock(shared: &Mutex<Exchange>) -> MutexGuard<'_, Exchange> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -86,7 +86,7 @@ impl Verifier {
         Self { shared, _guard: guard }
     }
 
-    pub(super) fn shared(&self) -> MutexGuard<'_, Shared> {
+    pub(super) fn shared(&self) -> MutexGuard<'_, Exchange> {
         lock(&self.shared)
     }
 }
@@ -102,7 +102,7 @@ impl Thread {
         (self.end.recv_timeout(time) == Err(RecvTimeoutError::Timeout)).then_some(())
     }
 
-    fn run(mut self, shared: &Mutex<Shared>) {
+    fn run(mut self, shared: &Mutex<Exchange>) {
         let stored = fs::read(&self.path).unwrap_or_default();
         let mut progress: Progress = serde_json::from_slice(&stored).unwrap_or_default();
         let mut pause = IDLE_PAUSE;

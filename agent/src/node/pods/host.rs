@@ -123,7 +123,7 @@ impl PodHost {
     }
 }
 
-/// Divides a claim's devices among its containers, in the order of the spec, and adds the shared ones.
+/// Divides a claim's devices among its containers, in the spec's order, and adds the shared ones.
 pub(super) fn devices_by_container(
     claim: &sched::Claim,
     inventory: &Inventory,

@@ -14,43 +14,41 @@ use super::{LocalPods, about_claim};
 use crate::node::outbox::Effect;
 use crate::node::{Cluster, Outbox};
 
-impl LocalPods {
-    /// `netns` has the pod's overlay address.
-    pub(super) fn start_relay(&mut self, claim: &str, netns: OwnedFd, out: &mut Outbox) {
-        let Some(pod) = self.pods.get_mut(claim) else { return };
-        match Relay::start(Plan::default(), Some(netns)) {
-            Ok(relay) => pod.relay = Some(relay),
-            Err(error) => {
-                let event = Event::PodNetworkRestoreFailed { error: error.to_string() };
-                out.event(about_claim(claim, Some(pod)), event);
-            }
-        }
-        out.push(Effect::ServicesChanged);
-    }
-
-    pub(in crate::node) fn update_relays(&self, cluster: &Cluster) {
-        for (pod, relay) in self.pods.values().filter_map(|pod| Some((pod, pod.relay.as_ref()?))) {
-            let record = pod.record();
-            let Some(spec) = cluster.sched.spec_of(&record.namespace, &record.app) else {
-                continue;
-            };
-            // Never loopback, whose clients many programs trust.
-            let node = match (cluster.config.address, pod.checkpoint.addr.ip4.octets()) {
-                (IpAddr::V4(address), _) => address,
-                (IpAddr::V6(_), [a, b, c, _]) => Ipv4Addr::new(a, b, c, 1),
-            };
-            let published = spec.publish.iter().flat_map(|publish| publish.ports());
-            let targets = published.chain(spec.serve.ports.iter().copied()).map(|(_, to)| to);
-            let ports = targets.chain(spec.ports().into_values()).flat_map(|port| {
-                [true, false].map(|is_tcp| ((is_tcp, port), SocketAddrV4::new(node, port)))
-            });
-            relay.apply(Plan { ports: ports.collect(), addresses: None });
+/// `netns` has the pod's overlay address.
+pub(super) fn start_relay(pods: &mut LocalPods, claim: &str, netns: OwnedFd, out: &mut Outbox) {
+    let Some(pod) = pods.pods.get_mut(claim) else { return };
+    match Relay::start(Plan::default(), Some(netns)) {
+        Ok(relay) => pod.relay = Some(relay),
+        Err(error) => {
+            let event = Event::PodNetworkRestoreFailed { error: error.to_string() };
+            out.event(about_claim(claim, Some(pod)), event);
         }
     }
+    out.push(Effect::ServicesChanged);
+}
 
-    /// The addresses of the pods that may connect to the node's servers.
-    pub(in crate::node) fn host_clients(&self) -> Vec<Ipv4Addr> {
-        let all = self.pods.values().map(|pod| &pod.checkpoint);
-        all.filter(|pod| pod.has_host_access(GATEWAY)).map(|pod| pod.addr.ip4).collect()
+pub(in crate::node) fn update_relays(pods: &LocalPods, cluster: &Cluster) {
+    for (pod, relay) in pods.pods.values().filter_map(|pod| Some((pod, pod.relay.as_ref()?))) {
+        let record = pod.record();
+        let Some(spec) = cluster.sched.spec_of(&record.namespace, &record.app) else {
+            continue;
+        };
+        // Never loopback, whose clients many programs trust.
+        let node = match (cluster.config.address, pod.checkpoint.addr.ip4.octets()) {
+            (IpAddr::V4(address), _) => address,
+            (IpAddr::V6(_), [a, b, c, _]) => Ipv4Addr::new(a, b, c, 1),
+        };
+        let published = spec.publish.iter().flat_map(|publish| publish.ports());
+        let targets = published.chain(spec.serve.ports.iter().copied()).map(|(_, to)| to);
+        let ports = targets.chain(spec.ports().into_values()).flat_map(|port| {
+            [true, false].map(|is_tcp| ((is_tcp, port), SocketAddrV4::new(node, port)))
+        });
+        relay.apply(Plan { ports: ports.collect(), addresses: None });
     }
+}
+
+/// The addresses of the pods that may connect to the node's servers.
+pub(in crate::node) fn host_clients(pods: &LocalPods) -> Vec<Ipv4Addr> {
+    let all = pods.pods.values().map(|pod| &pod.checkpoint);
+    all.filter(|pod| pod.has_host_access(GATEWAY)).map(|pod| pod.addr.ip4).collect()
 }

@@ -181,7 +181,9 @@ impl LocalPods {
                 let note = Event::ContainerNotReady { container, error: text };
                 self.note(&claim, topic, Some(note), out);
             }
-            ShimEvent::Fds { netns: Some(netns), .. } => self.start_relay(&claim, netns, out),
+            ShimEvent::Fds { netns: Some(netns), .. } => {
+                super::host_network::start_relay(self, &claim, netns, out)
+            }
             ShimEvent::Primary(primary) => {
                 let observed = sched::PodObservation::Primary(primary);
                 out.observe(&claim, observed);

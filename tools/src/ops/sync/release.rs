@@ -64,7 +64,7 @@ impl Release {
         Ok(Self { input, namespace, draft })
     }
 
-    /// Identifies its specs, values and mounted files, whatever else the commit changes. It is keyed,
+    /// Identifies its specs, values and files, whatever else the commit changes. It is keyed,
     /// so that readers of the status cannot test guesses of a secret against it.
     pub(super) fn digest(&self, key: &[u8]) -> String {
         let mut digest = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key));

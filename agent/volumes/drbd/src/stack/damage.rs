@@ -30,7 +30,7 @@ impl Stack {
             if bad.is_empty() {
                 return Ok(());
             }
-            // First, so that no loss goes unreported, and a disk that fails as a whole loses nothing.
+            // First, so that no loss goes unreported, and a wholly failing disk loses nothing.
             let mut list =
                 File::options().append(true).create(true).open(self.file("lost", files))?;
             bad.iter().try_for_each(|at| writeln!(list, "{at}"))?;
