@@ -185,7 +185,8 @@ fn endure(env: &Env, test: &str, run: &mut Run) -> Result<Vec<Figure>> {
 /// first machine stays, because it runs the commands and the client.
 pub(in crate::scenario) fn upgrades(env: &Env, test: &str) -> Result<Outcome> {
     let files = crate::scenario::power::upgrades(env, postgres(env, test, PROGRAMS)?)?;
-    let mut run = start(flock!(env, test, 3).reboots(), files)?;
+    let builder = flock!(env, test, 3).each(|_, machine| machine.memory_mib = Some(2048));
+    let mut run = start(builder.reboots(), files)?;
     let mut upgrade = || {
         run.rack.deploy(CLIENT)?;
         let image = ["--kernel=/usr/lib/upgrade/kernel", "--initramfs=/usr/lib/upgrade/good"];
