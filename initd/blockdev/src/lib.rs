@@ -1,6 +1,7 @@
 //! The kernel's stacked block devices, driven without `losetup`, `dmsetup` or LVM.
 
 mod mapper;
+pub mod scsi;
 pub mod snapshot;
 mod stall;
 mod store;
@@ -15,6 +16,15 @@ pub use sys::{Extent, attach_loop, extents, grow_loop, open_rw, reread_partition
 /// The mapped device that has the state file system of a machine that boots Quelea. No name of LVM
 /// lacks a hyphen.
 pub const STATE_DEVICE: &str = "quelea_state";
+/// With a pool's id, the mapped device that has its file system.
+pub const POOL_DEVICE_PREFIX: &str = "quelea_pool_";
+
+/// Whether a disk or partition is reached over iSCSI, so that any access may block.
+#[must_use]
+pub fn is_remote(name: &str) -> bool {
+    let place = Path::new("/sys/class/block").join(name).read_link().unwrap_or_default();
+    place.to_string_lossy().contains("/platform/host")
+}
 
 /// The directory in `/sys/block` of a device in `/dev`.
 #[must_use]

@@ -8,6 +8,8 @@ use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 
 const BLKRRPART: u32 = 0x125F;
+const SG_IO: u32 = 0x2285;
+const SCSI_TIMEOUT_MS: u32 = 120_000;
 const FS_IOC_FIEMAP: u32 = 0xC020_660B;
 const LOOP_SET_CAPACITY: u32 = 0x4C07;
 const LOOP_CONFIGURE: u32 = 0x4C0A;
@@ -51,6 +53,30 @@ fn ioctl(file: &File, request: u32, argument: &mut Buffer) -> io::Result<i32> {
     let result =
         unsafe { libc::ioctl(file.as_raw_fd(), request as libc::Ioctl, argument.0.as_mut_ptr()) };
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
+}
+
+/// Runs a SCSI command. Returns the status of the disk, and that of the transport.
+pub(crate) fn scsi(
+    disk: &File,
+    command: &[u8],
+    transfer: crate::scsi::Transfer,
+    data: &mut [u8],
+    sense: &mut [u8; 32],
+) -> io::Result<(u8, u16)> {
+    // struct sg_io_hdr.
+    let mut header = Buffer::new();
+    header.put(0, [i32::from(b'S'), transfer as i32].map(i32::to_ne_bytes).as_flattened());
+    header.put(8, &[command.len() as u8, sense.len() as u8]);
+    header.put(12, &(data.len() as u32).to_ne_bytes());
+    let pointers = [data.as_mut_ptr(), command.as_ptr().cast_mut(), sense.as_mut_ptr()];
+    header.put(16, pointers.map(|it| it.expose_provenance().to_ne_bytes()).as_flattened());
+    header.put(40, &SCSI_TIMEOUT_MS.to_ne_bytes());
+    // SAFETY: the header points to three buffers that outlive the call, and has no length above
+    // theirs. The kernel only reads the command.
+    if unsafe { libc::ioctl(disk.as_raw_fd(), SG_IO as libc::Ioctl, header.0.as_mut_ptr()) } < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok((header.get::<1>(64)[0], u16::from_ne_bytes(header.get(68))))
 }
 
 /// Opens an existing file or device for reading and writing.

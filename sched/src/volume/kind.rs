@@ -116,7 +116,7 @@ impl Kind {
             (Self::Local, Convert) => Limited("to 2, but not back"),
             (Self::Replicated, Move) => Limited("to its other copy"),
             (Self::Replicated, Shrink) => No("set `replicas = 1`, resize it, and set 2 again"),
-            (Self::Network, Snapshot) => Limited("on RBD; small ones on NFS and SMB"),
+            (Self::Network, Snapshot) => Limited("on RBD and iSCSI; small ones on NFS and SMB"),
             (Self::Network, Move) => No("its pods can run on any node"),
             (Self::Network, Grow | Shrink | Size) => No("set the limit on the server"),
             (Self::Network, Convert) => No("export it into a new volume"),

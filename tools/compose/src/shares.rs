@@ -1,5 +1,5 @@
-//! NFS, SMB and RBD volumes that a file names with their server. Each becomes a storage class of
-//! its own, for that one volume.
+//! Network volumes that a file names with their server. Each becomes a storage class of its own,
+//! for that one volume.
 
 use std::fmt;
 
@@ -15,7 +15,7 @@ pub struct Share {
     /// The name of its storage class, which the specs refer to.
     pub class: String,
     pub owner: Owner,
-    /// `nfs`, `smb` or `rbd`.
+    /// `nfs`, `smb`, `rbd` or `iscsi`.
     pub protocol: &'static str,
     /// `HOST[:PORT]`.
     pub servers: Vec<String>,
@@ -36,6 +36,10 @@ impl fmt::Debug for Share {
             self.options.join(",")
         )
     }
+}
+
+pub(crate) fn has_chap(iscsi: &Node) -> bool {
+    iscsi.text_at("chapAuthSession").as_deref() == Some("true")
 }
 
 fn server(host: &str, port: Option<&str>) -> String {
@@ -133,12 +137,12 @@ impl Share {
         Ok(Some(share))
     }
 
-    /// The share of a PersistentVolume's `spec` or a pod's volume, if it has `nfs` or `rbd`. `key`
-    /// returns the Ceph key in a Secret.
+    /// The share of a PersistentVolume's `spec` or a pod's volume, if it names a server. `key`
+    /// returns an entry of a Secret.
     pub(crate) fn of_kubernetes(
         owner: &Owner,
         source: &Node,
-        key: impl Fn(&Node) -> Option<String>,
+        key: impl Fn(&Node, &str) -> Option<String>,
     ) -> Option<Self> {
         let options = source.strings_at("mountOptions");
         let options = options.iter().flat_map(|option| option.split(','));
@@ -146,12 +150,22 @@ impl Share {
             let share = Self::new(owner, "nfs", &nfs.text_at("path")?);
             return Some(share.with_options(&nfs.text_at("server")?, options));
         }
+        if let Some(iscsi) = source.get("iscsi") {
+            let chap = |name| key(iscsi.get("secretRef").filter(|_| has_chap(iscsi))?, name);
+            let path = format!("{}/{}", iscsi.text_at("iqn")?, iscsi.text_at("lun")?);
+            return Some(Self {
+                servers: vec![iscsi.text_at("targetPortal")?],
+                user: chap("node.session.auth.username").unwrap_or_default(),
+                password: chap("node.session.auth.password"),
+                ..Self::new(owner, "iscsi", &path)
+            });
+        }
         let rbd = source.get("rbd")?;
         let pool = rbd.text_at("pool").unwrap_or_else(|| "rbd".into());
         Some(Self {
             servers: rbd.strings_at("monitors"),
             user: rbd.text_at("user").unwrap_or_else(|| "admin".into()),
-            password: rbd.get("secretRef").and_then(key),
+            password: rbd.get("secretRef").and_then(|secret| key(secret, "key")),
             ..Self::new(owner, "rbd", &format!("{pool}/{}", rbd.text_at("image")?))
         })
     }

@@ -6,7 +6,7 @@ import { ago, badge, bytes, code, facts, h, joined, named, note, qualified, tabl
 import { appState, flock } from '../flock.js';
 import { columns, filter, matches, section, source, title } from '../page.js';
 
-const FINE = ['live', 'current', 'healthy', 'ok', 'nfs', 'smb', 'rbd', 'voting', 'running'];
+const FINE = ['live', 'current', 'healthy', 'ok', 'nfs', 'smb', 'rbd', 'iscsi', 'voting', 'running'];
 const BAD = ['missing', 'unreachable', 'unavailable', 'failed', 'partial', 'damaged', 'overdue', 'diverged'];
 const IDLE = ['off', 'skipped', 'copy', 'moved', 'deleted'];
 const tone = (state) => Object.entries({ good: FINE, bad: BAD, muted: IDLE }).find(([, all]) => all.includes(state))?.[0] ?? 'warn';

@@ -181,14 +181,17 @@ pub struct ClassAdd {
     /// Ceph pool, as MONITOR[:PORT][,MONITOR...]:POOL; with --volume, POOL/IMAGE
     #[arg(long, value_name = "POOL", group = "server")]
     pub rbd: Option<String>,
+    /// iSCSI LUN, as PORTAL[:PORT]/TARGET/LUN; needs --volume
+    #[arg(long, value_name = "LUN", group = "server")]
+    pub iscsi: Option<String>,
     /// No server: each volume of the class has this many copies on the nodes' disks
     #[arg(long, value_name = "COUNT", group = "server", value_parser = ["2"])]
     #[arg(conflicts_with_all = ["user", "password_file", "options", "namespaces", "volume"])]
     pub replicas: Option<String>,
-    /// SMB or Ceph user [default: a guest; admin]
+    /// SMB, Ceph or CHAP user [default: a guest; admin; none]
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
-    /// File with the user's password or Ceph key, or `-` for standard input
+    /// File with the user's password, Ceph key or CHAP secret, or `-` for standard input
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
     /// Mount options of the kernel's client, such as vers=4.2 or seal
@@ -197,7 +200,7 @@ pub struct ClassAdd {
     /// Only these namespaces may have volumes of the class [default: all]
     #[arg(long, value_name = "NAMESPACES", value_delimiter = ',')]
     pub namespaces: Vec<String>,
-    /// The class is for this one volume, which is the export, share or image as a whole
+    /// The class is for this one volume, which is the export, share, image or LUN as a whole
     #[arg(long, value_name = "NAME", conflicts_with = "namespaces")]
     pub volume: Option<String>,
 }

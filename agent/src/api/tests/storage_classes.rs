@@ -72,9 +72,9 @@ fn a_spec_gets_a_network_volume_only_with_the_access_of_its_record() {
     use sched::spec::NetworkAccess::{Shared, SingleNode};
 
     let (mut rig, data) = (Rig::new(), Owner::named("default", "data"));
-    assert_eq!(rig.cluster().nfs_ports(), [0; 0]);
+    assert_eq!(rig.cluster().storage_ports(), [0; 0]);
     rig.put("y/nas", Some(nas().encode())).unwrap();
-    assert_eq!(rig.cluster().nfs_ports(), [2049, 2050]);
+    assert_eq!(rig.cluster().storage_ports(), [2049, 2050]);
     rig.sign_volume(&data, |record| {
         on_nas(record);
         record.single_node = true;

@@ -6,7 +6,7 @@ use axum::response::Json;
 use client::ErrorCode;
 use client::types::{NetworkFiles, TestClass};
 use mounter::{Contents, Mounts, Share};
-use records::storage_class::StorageClass;
+use records::storage_class::{ISCSI_FEATURE, Protocol, StorageClass};
 use tokio::sync::Semaphore;
 
 use super::lock::{blocking, detached};
@@ -29,6 +29,13 @@ pub(in crate::api) async fn test(State(shared): State<ServerState>, body: Body) 
         identity::hex::decode(&class).ok_or_else(|| invalid("`class` is not in hex".into()))?;
     let class = StorageClass::decode(&bytes).map_err(|error| invalid(error.to_string()))?;
     let share = Share::new(&class, None, secret.as_bytes()).map_err(|e| invalid(e.to_string()))?;
+    let find_old = |cluster: &Cluster| cluster.node_without(ISCSI_FEATURE);
+    if class.check() == Ok(Protocol::Iscsi)
+        && let Some(node) = shared.core.read(find_old).await?
+    {
+        let message = format!("node {node} runs a build without iSCSI; upgrade all nodes first");
+        return Err(ApiError(ErrorCode::Conflict, message));
+    }
     on_server(&shared, share, Mounts::test).await.map(Json)
 }
 

@@ -100,6 +100,11 @@ impl Cluster {
         }
     }
 
+    pub(crate) fn node_without(&self, feature: &str) -> Option<String> {
+        let old = self.nodes.iter().find(|(_, record)| !record.features.contains_key(feature));
+        old.map(|(name, _)| name.clone())
+    }
+
     /// The node that copies, exports and measures volumes. `None` if any may, or none can.
     pub(crate) fn reader_of(&self, owner: &Owner) -> Option<&str> {
         match self.network_usage(owner) {
@@ -207,13 +212,14 @@ impl Cluster {
         Ok(volumes)
     }
 
-    /// The ports of NFS that pods must not reach; none without an NFS class.
-    pub(crate) fn nfs_ports(&self) -> Vec<u16> {
+    /// The ports that pods must not reach, because their servers trust the nodes' addresses.
+    pub(crate) fn storage_ports(&self) -> Vec<u16> {
         let bodies = self.gossip().range("y/").filter_map(|record| record.body);
         let classes = bodies.filter_map(|body| StorageClass::decode(&body).ok());
         let mut ports = BTreeSet::new();
-        for class in classes.filter(|class| class.protocol == Protocol::Nfs.name()) {
-            ports.insert(Protocol::Nfs.default_port());
+        for class in classes {
+            let Ok(protocol @ (Protocol::Nfs | Protocol::Iscsi)) = class.check() else { continue };
+            ports.insert(protocol.default_port());
             ports.extend(class.servers.iter().filter_map(|server| host_and_port(server)?.1));
         }
         ports.into_iter().collect()

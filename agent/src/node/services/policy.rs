@@ -157,7 +157,7 @@ pub(in crate::node) fn labels_in(
 }
 
 pub(super) fn compile(cluster: &Cluster) -> Policy {
-    Policy { closed_ports: cluster.nfs_ports(), ..compile_selectors(cluster) }
+    Policy { closed_ports: cluster.storage_ports(), ..compile_selectors(cluster) }
 }
 
 fn compile_selectors(cluster: &Cluster) -> Policy {

@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 
 /// The namespace of the secrets that hold the classes' passwords and keys.
 pub const SECRET_NAMESPACE: &str = "quelea-system";
+/// The feature of nodes that know iSCSI classes.
+pub const ISCSI_FEATURE: &str = "iscsi";
 const SERVERS_MAX: usize = 9;
 /// Mount options that come from other fields, or that would put a password into the record.
 const RESERVED_OPTIONS: [&str; 13] = [
@@ -37,10 +39,11 @@ sched::tagged! {
         /// `HOST[:PORT]`; several only for Ceph's monitors.
         2 => servers: Vec<String>,
         /// NFS: `/EXPORT`. SMB: `SHARE[/DIRECTORY]`. RBD: `POOL`, with `volume` `POOL/IMAGE`.
+        /// iSCSI: `TARGET/LUN`.
         3 => path: String,
         /// Mount options.
         4 => options: Vec<String>,
-        /// For SMB and RBD.
+        /// For SMB, RBD and CHAP.
         5 => user: String,
         /// The secret in [`SECRET_NAMESPACE`] with the user's password or key; empty for none.
         6 => secret: String,
@@ -59,6 +62,7 @@ pub enum Protocol {
     Nfs,
     Smb,
     Rbd,
+    Iscsi,
     /// Two copies on the nodes' own disks; it has no server.
     Drbd,
 }
@@ -71,6 +75,7 @@ impl Protocol {
             Self::Nfs => "nfs",
             Self::Smb => "smb",
             Self::Rbd => "rbd",
+Self::Iscsi => "iscsi",
             Self::Drbd => "drbd",
         }
     }
@@ -78,7 +83,7 @@ impl Protocol {
     /// Whether a volume is a block device with a file system of its own.
     #[must_use]
     pub fn is_block(self) -> bool {
-        matches!(self, Self::Rbd | Self::Drbd)
+        matches!(self, Self::Rbd | Self::Iscsi | Self::Drbd)
     }
 
     #[must_use]
@@ -87,6 +92,7 @@ impl Protocol {
             Self::Nfs => 2049,
             Self::Smb => 445,
             Self::Rbd => 6789,
+Self::Iscsi => 3260,
             Self::Drbd => 7500,
         }
     }
@@ -98,6 +104,7 @@ impl fmt::Display for Protocol {
             Self::Nfs => "NFS server",
             Self::Smb => "SMB server",
             Self::Rbd => "Ceph cluster",
+Self::Iscsi => "iSCSI target",
             Self::Drbd => "replicated device",
         })
     }
@@ -107,9 +114,9 @@ impl fmt::Display for Protocol {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClassError {
-    #[error("storage protocol {0:?} is not supported: use nfs, smb or rbd")]
+    #[error("storage protocol {0:?} is not supported: use nfs, smb, rbd or iscsi")]
     Protocol(String),
-    #[error("NFS and SMB take one server, and Ceph up to {SERVERS_MAX} monitors; {0} are given")]
+    #[error("NFS, SMB and iSCSI take one server, and Ceph up to {SERVERS_MAX} monitors; {0} are given")]
     ServerCount(usize),
     #[error("{0:?} is not a server: expected HOST or HOST:PORT, with an IPv6 address in brackets")]
     Server(String),
@@ -122,6 +129,8 @@ pub enum ClassError {
     Option(String),
     #[error("{0:?} is not a valid user name")]
     User(String),
+    #[error("a LUN holds one volume; name that with --volume [NAMESPACE/]NAME")]
+    NoVolume,
 }
 
 /// Splits `HOST[:PORT]`.
@@ -141,6 +150,14 @@ pub fn host_and_port(server: &str) -> Option<(&str, Option<u16>)> {
     (!host.is_empty() && host.chars().all(is_name)).then_some((host, port))
 }
 
+/// Splits the path of an iSCSI class. Higher LUNs have several notations.
+#[must_use]
+pub fn target_and_lun(path: &str) -> Option<(&str, u16)> {
+    let (target, text) = path.split_once('/')?;
+    let lun = text.parse().ok().filter(|lun: &u16| *lun < 1 << 14 && lun.to_string() == text)?;
+    (!target.is_empty() && is_one_word(target)).then_some((target, lun))
+}
+
 /// Whether a text can stand in a list of mount options without becoming two.
 fn is_one_word(text: &str) -> bool {
     !text.contains(|c: char| c == ',' || c.is_whitespace() || c.is_control())
@@ -155,7 +172,7 @@ impl StorageClass {
         if self.is_replicated() {
             return Ok(Protocol::Drbd);
         }
-        let mut known = [Protocol::Nfs, Protocol::Smb, Protocol::Rbd].into_iter();
+        let mut known = [Protocol::Nfs, Protocol::Smb, Protocol::Rbd, Protocol::Iscsi].into_iter();
         let protocol = known.find(|protocol| protocol.name() == self.protocol);
         let protocol = protocol.ok_or_else(|| ClassError::Protocol(self.protocol.clone()))?;
         let servers_max = if protocol == Protocol::Rbd { SERVERS_MAX } else { 1 };
@@ -185,6 +202,8 @@ impl StorageClass {
         let (fits, expected) = match protocol {
             Protocol::Nfs => (path.starts_with('/'), "/EXPORT"),
             Protocol::Smb => (!path.is_empty() && !path.starts_with('/'), "SHARE[/DIRECTORY]"),
+            Protocol::Iscsi if self.volume.is_empty() => return Err(ClassError::NoVolume),
+            Protocol::Iscsi => (target_and_lun(path).is_some(), "TARGET/LUN"),
             Protocol::Rbd if self.volume.is_empty() => (is_pool(1), "POOL"),
             Protocol::Rbd | Protocol::Drbd => (is_pool(2), "POOL/IMAGE"),
         };
@@ -222,7 +241,7 @@ impl StorageClass {
     /// Which nodes may mount a volume of the class.
     #[must_use]
     pub fn access(&self, single_node: bool) -> NetworkAccess {
-        match (self.is_rbd(), single_node) {
+        match (self.is_rbd() || self.protocol == Protocol::Iscsi.name(), single_node) {
             _ if self.is_replicated() => NetworkAccess::Replicated,
             (true, _) => NetworkAccess::Fenced,
             (false, true) => NetworkAccess::SingleNode,
@@ -246,6 +265,7 @@ impl StorageClass {
         let servers = self.servers.join(",");
         match self.protocol == Protocol::Smb.name() {
             _ if self.is_replicated() => "two nodes' disks".to_owned(),
+            _ if self.protocol == Protocol::Iscsi.name() => format!("{servers}/{path}"),
             true => format!("//{servers}/{path}"),
             false => format!("{servers}:{path}"),
         }
@@ -293,7 +313,10 @@ mod tests {
         let with =
             |option: &str| StorageClass { options: vec![option.into()], ..class("smb", "a", "s") };
         for wrong in [
-            class("iscsi", "nas", "/x"),
+            class("ftp", "nas", "/x"),
+            class("iscsi", "san", "iqn.a/1"),
+            StorageClass { volume: "a/b".into(), ..class("iscsi", "san", "iqn.a/01") },
+            StorageClass { volume: "a/b".into(), ..class("iscsi", "san", "iqn.a\0A=b/1") },
             class("nfs", "nas,addr=1", "/x"),
             class("nfs", "nas:0", "/x"),
             class("nfs", "nas", "x"),

@@ -51,11 +51,13 @@ pub enum Cause {
     NotPrimary,
     #[error("its reads and writes are stuck; check this node's disk, and see `quelea volume ls`")]
     Stuck,
-    #[error("its file system is damaged; stop its apps, and run `quelea volume repair`")]
+    #[error("its file system is damaged; stop its apps, and run `quelea volume repair NAME`")]
     Damaged,
     #[error("a pod, a backup or another command is using it; repeat this when that has ended")]
     InUse,
-    #[error("the image holds no ext4 or XFS file system that this node can mount")]
+    #[error("{error}")]
+    Iscsi { error: String },
+    #[error("it holds no ext4 or XFS file system that this node can mount; only a blank one is formatted")]
     NoFileSystem,
     #[error("this node's kernel has no `{module}` module; install it, or upgrade the boot image")]
     NoModule { module: String },

@@ -1,5 +1,5 @@
-//! Volumes on NFS, SMB and Ceph RBD, mounted by the kernel's clients (ADR 025), and the mounts
-//! of replicated volumes.
+//! Volumes on NFS, SMB, iSCSI and Ceph RBD, mounted by the kernel's clients (ADR 025), and the
+//! mounts of replicated volumes.
 //!
 //! Any access to a silent server can block for good, even through SIGKILL. So the agent never
 //! touches these mounts. It has a child, `quelead netfs`, do each step, and gives up on one that
@@ -14,11 +14,13 @@
 //!
 //! These directories are apart from the pods', which are deleted with all that is in them.
 
+mod block;
 mod child;
 mod error;
 mod file_server;
 mod fill;
 mod helper;
+mod lun;
 mod mount;
 mod mounts;
 mod options;
@@ -132,7 +134,7 @@ impl Mounts {
     pub fn readable_path(&self, name: &str, protocol: Protocol) -> PathBuf {
         match protocol {
             Protocol::Nfs => self.path(&mounts::root_view(name)),
-            Protocol::Smb | Protocol::Rbd | Protocol::Drbd => self.path(name),
+            Protocol::Smb | Protocol::Rbd | Protocol::Iscsi | Protocol::Drbd => self.path(name),
         }
     }
 

@@ -17,7 +17,7 @@ use storage::volumes::prepare;
 
 use crate::mounts::MountInfo;
 use crate::{Cause, Contents, ID_OFFSET, Mounts, PodVolume, Share};
-use crate::{file_server, fill, helper, mounts, options, rbd, replicated, restore, tree};
+use crate::{file_server, fill, helper, lun, mounts, options, rbd, replicated, restore, tree};
 
 /// The mount point of a request that is not a pod's.
 pub(crate) const TEMPORARY: &str = "volume";
@@ -67,6 +67,7 @@ fn mount(
         Protocol::Rbd => {
             rbd::mount(share, &servers, mounts, &target, purpose == Purpose::Provision)?
         }
+        Protocol::Iscsi => lun::mount(share, servers[0], mounts, &target, purpose == Purpose::Provision)?,
         Protocol::Drbd => replicated::mount(share, &target)?,
     }
     report_while_answered(mounts, name);
@@ -156,6 +157,7 @@ pub(crate) fn measure(mounts: &Mounts, name: &str) -> Result<VolumeUsage, Cause>
 pub(crate) fn test(mounts: &Mounts, share: &Share) -> Result<(), Cause> {
     match share.protocol {
         Protocol::Drbd => Ok(()),
+        Protocol::Iscsi => lun::test(share, share.addresses()?[0]),
         Protocol::Rbd => rbd::test(share, &share.addresses()?),
         _ => mount(mounts, TEMPORARY, share, &share.class_path, Purpose::Other).map(drop),
     }
@@ -218,6 +220,7 @@ pub(crate) fn probe(mounts: &Mounts, name: &str) -> Result<(), Cause> {
         return Ok(());
     };
     let answer = match info.protocol {
+        Protocol::Iscsi => return lun::probe(mounts, name, &info.path),
         Protocol::Rbd => rbd::probe(&info.path),
         Protocol::Drbd => replicated::probe(info.path.as_ref(), &mounts.path(name)),
         _ => rustix::fs::statvfs(mounts.path(name)).map(drop),

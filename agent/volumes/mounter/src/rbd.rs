@@ -6,23 +6,18 @@
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
-use initd::machine::disk;
 use records::storage_class::Protocol;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
-use crate::{Cause, Mounts, Share, helper, mounts, options, release};
+use crate::{Cause, Mounts, Share, block, helper, mounts, options, release};
 
 const BUS: &str = "/sys/bus/rbd";
 /// The name of an image that no volume can have.
 const NO_IMAGE: &str = "quelea_connection_test";
-/// The mounts of a pod that has just been killed are gone by then.
-const UNMAP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Aligned as direct IO needs it.
 #[repr(align(4096))]
@@ -97,48 +92,18 @@ pub(crate) fn mount(
     format: bool,
 ) -> Result<(), Cause> {
     let _lock = mounts::lock(mounts, &share.path)?;
-    let device = map(share, monitors)?;
-    if format {
-        disk::format_volume(&device).map_err(Cause::io("format the image"))?;
-        helper::report_progress();
-    }
-    let flags = options::flags(share);
-    let mount = |kind, data| rustix::mount::mount(&device, target, kind, flags, data);
-    let mounted = match mount("ext4", c"errors=remount-ro") {
-        Err(Errno::INVAL) => mount("xfs", c"").map_err(|_| Errno::INVAL),
-        mounted => mounted,
-    };
-    mounted.map_err(|errno| match errno {
-        Errno::INVAL => Cause::NoFileSystem,
-        errno => Cause::io("mount the image")(io::Error::from(errno)),
-    })?;
-    helper::report_progress();
-    if format && crate::tree::is_empty(target).unwrap_or(false) {
-        // PostgreSQL refuses a directory with this in it.
-        let _ = fs::remove_dir(target.join("lost+found"));
-        let opened = fs::set_permissions(target, fs::Permissions::from_mode(0o1777));
-        opened.map_err(Cause::io("set the mode of the new file system"))?;
-    }
-    disk::grow_volume(&device, target).map_err(Cause::io("grow the file system to its image"))
+    block::mount(&map(share, monitors)?, share, target, format)
 }
 
 /// Unmaps an image and so frees its lock, unless other mounts than these are for it.
 pub(crate) fn unmap(path: &str, own: &Mounts) -> Result<(), Cause> {
     let _lock = mounts::lock(own, path)?;
     let Some(number) = mapped(path) else { return Ok(()) };
-    let others = Mounts::list(own.run());
-    let has_mounted = |mounts: &Mounts| {
-        mounts::list(mounts).iter().any(|(name, info)| {
-            info.protocol == Protocol::Rbd
-                && info.path == path
-                && mounts::device_of(mounts, name).is_some()
-        })
-    };
-    if others.iter().any(|(_, mounts)| has_mounted(mounts)) {
+    if block::is_mounted(own, Protocol::Rbd, path) {
         return Ok(());
     }
     let mut removed = Ok(());
-    release::wait(UNMAP_TIMEOUT, || {
+    release::wait(block::UNMOUNT_TIMEOUT, || {
         removed = command("remove", &number);
         removed != Err(Errno::BUSY)
     });

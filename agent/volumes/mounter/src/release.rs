@@ -10,7 +10,7 @@ use records::storage_class::Protocol;
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::{UnmountFlags, unmount};
 
-use crate::{Cause, Mounts, file_server, mounts, rbd};
+use crate::{Cause, Mounts, file_server, lun, mounts, rbd};
 
 /// How long a server has to take the last writes.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(8);
@@ -75,8 +75,12 @@ pub(crate) fn all(
         let detached = unmount(mounts.path(&name), UnmountFlags::DETACH);
         detached.map_err(Cause::io("unmount a network volume"))?;
     }
-    for (_, info) in all.iter().filter(|(_, info)| info.protocol == Protocol::Rbd) {
-        rbd::unmap(&info.path, mounts)?;
+    for (_, info) in &all {
+        match info.protocol {
+            Protocol::Rbd => rbd::unmap(&info.path, mounts)?,
+            Protocol::Iscsi => lun::detach(&info.path, mounts)?,
+            Protocol::Nfs | Protocol::Smb | Protocol::Drbd => {}
+        }
     }
     mounts::remove(mounts)
 }

@@ -50,6 +50,7 @@ pub(super) fn names(more: Option<&str>) -> Vec<String> {
         .filter_map(|entry| entry.file_name().into_string().ok())
         // NVMe multipath has a hidden device for each path, with the same serial number.
         .filter(|name| !skipped(name) && attribute(name, "hidden").is_none_or(|it| it == "0"))
+        .filter(|name| !blockdev::is_remote(name))
         .take(DEVICES_MAX)
         .collect();
     names.sort();

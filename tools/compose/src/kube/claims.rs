@@ -98,7 +98,7 @@ impl<'a> Claims<'a> {
     /// Whether the PersistentVolume of a claim may only be read.
     pub(super) fn is_read_only(&self, namespace: &str, name: &str) -> bool {
         let volume = self.bound.get(&(namespace.to_owned(), name.to_owned()));
-        let mut sources = ["nfs", "rbd"].into_iter().filter_map(|kind| volume?.spec().get(kind));
+        let mut sources = ["nfs", "rbd", "iscsi"].into_iter().filter_map(|kind| volume?.spec().get(kind));
         sources.any(|source| crate::load::is_true(source, "readOnly"))
     }
 
@@ -217,7 +217,7 @@ fn host_path(cx: &mut Cx<'_>, volume: &Object<'_>, claim: &str, has_files: bool)
     if path.is_none() {
         spec.consume();
         let note = format!(
-            "only `nfs`, `rbd`, `hostPath` and `local` are supported, and for a DaemonSet only the \
+            "only `nfs`, `rbd`, `iscsi`, `hostPath` and `local` are supported, and for a DaemonSet only the \
              last two; {claim} would become an empty volume on a node's disk"
         );
         cx.notes.change("shares", VOLUME, &volume.name, at, note);

@@ -1,4 +1,4 @@
-//! `nfs` and `rbd` volumes, and claims of a storage class.
+//! `nfs`, `rbd` and `iscsi` volumes, and claims of a storage class.
 
 use sched::Owner;
 
@@ -12,19 +12,25 @@ use crate::{Share, app, volume_name};
 /// Adds the share of a PersistentVolume's `spec` or of a pod's volume, and returns its class.
 /// `None` if it has another type.
 pub(super) fn share(cx: &mut Cx<'_>, owner: &Owner, source: &Node) -> Option<String> {
-    let key = |reference: &Node| {
+    let key = |reference: &Node, key: &str| {
         let namespace = reference
             .text_at("namespace")
             .map_or_else(|| owner.namespace.clone(), |name| app::name(&name));
         let secret = cx.maps.get(&(true, namespace, reference.text_at("name")?))?;
-        let encoded = || super::decode_base64(&secret.text_at("data.key")?);
-        secret.text_at("stringData.key").or_else(|| String::from_utf8(encoded()?).ok())
+        let entry = |part| secret.get(part)?.get(key)?.scalar();
+        let encoded = || super::decode_base64(&entry("data")?);
+        entry("stringData").or_else(|| String::from_utf8(encoded()?).ok())
     };
     let share = Share::of_kubernetes(owner, source, key)?;
     if share.protocol == "rbd" && share.password.is_none() {
         let note = "the Ceph key is not in the input files; add the Secret that `secretRef` names, \
                     with the key in `key`";
         cx.notes.add(Weight::Lacking, "rbd", &owner.app, &source.at, note);
+    }
+    if source.get("iscsi").is_some_and(crate::shares::has_chap) && share.password.is_none() {
+        let note = "the CHAP secret is not in the input files; add the Secret that `secretRef` \
+                    names, with `node.session.auth.username` and `node.session.auth.password`";
+        cx.notes.add(Weight::Lacking, "iscsi", &owner.app, &source.at, note);
     }
     let class = share.class.clone();
     if cx.shares.iter().all(|known| known.class != class) {
@@ -68,11 +74,11 @@ pub(super) fn inline(
     if has_files || object.kind == "DaemonSet" {
         return None;
     }
-    let found = Share::of_kubernetes(&Owner::named(&object.namespace, &name), node, |_| None)?;
+    let found = Share::of_kubernetes(&Owner::named(&object.namespace, &name), node, |_, _| None)?;
     let place = format!("{}:{}", found.servers.join(","), found.path);
     let stem = format!("{}-{}", found.protocol, found.path.rsplit('/').next().unwrap_or_default());
-    // The image is the same whichever monitors are listed.
-    let identity = if found.protocol == "rbd" { &found.path } else { &place };
+    // An image or a LUN is the same whichever servers are listed.
+    let identity = if found.protocol == "nfs" { &place } else { &found.path };
     let owner = Owner::named(&object.namespace, &volume_name::hashed(&stem, identity));
     let class = share(cx, &owner, node)?;
     let entry = named_entry(&name, &object.namespace, &Identity { owner, is_external: false });

@@ -242,7 +242,7 @@ fn source(
     }
     if let Some(entry) = super::network::inline(cx, object, name, node) {
         let read_only =
-            ["nfs", "rbd"].iter().any(|kind| text(kind, "readOnly").as_deref() == Some("true"));
+            ["nfs", "rbd", "iscsi"].iter().any(|kind| text(kind, "readOnly").as_deref() == Some("true"));
         return Source::Volume(Volume { entry, claim: None, read_only });
     }
     node.consume();

@@ -123,7 +123,7 @@ fn a_persistent_volume_is_on_its_node_or_refused() {
     assert_eq!(fresh(&local).mounts("web"), ["/v Host(/disk):x"]);
     assert!(fresh(&local).apps[0].text.contains("node == n2"));
     let nfs = with("nfs: { server: nas, path: /x }");
-    assert!(error(&with("iscsi: { lun: 0 }"), &Flock::default()).ends_with("--force shares"));
+    assert!(error(&with("fc: { lun: 0 }"), &Flock::default()).ends_with("--force shares"));
     for texts in [local, nfs] {
         assert_eq!(
             objects(&texts, &with_named(&["shop/files"])).mounts("web"),
@@ -222,6 +222,17 @@ fn a_replicating_storage_class_applies_to_claims_and_to_their_templates() {
     let volumes =
         objects(&[claim("files", "storageClassName: safe"), set], &flock).spec("db").volumes;
     assert_eq!(Vec::from_iter(volumes.iter().map(|volume| volume.replicas)), [Some(2); 2]);
+}
+
+#[test]
+fn an_iscsi_volume_takes_its_chap_secret() {
+    let secret = "---\napiVersion: v1\nkind: Secret\nmetadata: { name: chap, namespace: shop }\n\
+                  data: { node.session.auth.username: YQ==, node.session.auth.password: Yg== }\n";
+    let lun = "iscsi: { targetPortal: 'san:3260', iqn: iqn.a, lun: 2, chapAuthSession: true, \
+               secretRef: { name: chap } }";
+    let done = fresh(&[secret.into(), object("Pod", "db", &pod(lun, ""))]);
+    assert_eq!(format!("{:?}", done.shares), "[iscsi san:3260:iqn.a/2 ]");
+    assert_eq!((&*done.shares[0].user, done.shares[0].password.as_deref()), ("a", Some("b")));
 }
 
 #[test]

@@ -42,6 +42,7 @@ pub fn parse_address(protocol: Protocol, text: &str) -> Result<StorageClass> {
             text.trim_start_matches("smb:").strip_prefix("//").and_then(|t| t.split_once('/')),
             "//SERVER/SHARE",
         ),
+        Protocol::Iscsi => (text.trim_start_matches("iscsi://").split_once('/'), "PORTAL/TARGET/LUN"),
         Protocol::Drbd => return Ok(StorageClass::replicated()),
         Protocol::Rbd => (text.rsplit_once(':'), "MONITOR[,MONITOR...]:POOL"),
     };
@@ -85,7 +86,12 @@ pub async fn add(
     let protocol = class.check()?;
     let right = context.require(records::Right::Verb(Verb::Node, None)).await;
     right.with_context(|| format!("cannot add storage class {name}"))?;
-    let (key, before) = (Key::StorageClass(name).to_string(), list(context).await?.remove(name));
+    let mut others = list(context).await?;
+    let (key, before) = (Key::StorageClass(name).to_string(), others.remove(name));
+    let has_lun = |it: &StorageClass| it.check() == Ok(Protocol::Iscsi) && it.path == class.path;
+    if let Some((other, it)) = others.iter().find(|(_, it)| has_lun(it)) {
+        bail!("{} is already volume {}, by storage class {other}; use another LUN", it.path, it.volume);
+    }
     if let Some(before) = &before {
         check_change(context, name, before, class).await?;
     }
@@ -99,6 +105,10 @@ pub async fn add(
     ensure!(
         protocol != Protocol::Nfs || value.is_empty(),
         "NFS takes no password: the server admits nodes by their addresses"
+    );
+    ensure!(
+        protocol != Protocol::Iscsi || value.is_empty() == class.user.is_empty(),
+        "CHAP needs both a user and a secret; give --user and --password-file"
     );
     let text = std::str::from_utf8(&value).context("the password is not text")?;
     let secret_name = if value.is_empty() { String::new() } else { secret_name(name) };

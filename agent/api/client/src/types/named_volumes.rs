@@ -100,7 +100,7 @@ pub struct Conversion {
 /// Where a volume on network storage is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkLocation {
-    /// `nfs`, `smb` or `rbd`; `drbd` for a replicated volume.
+    /// `nfs`, `smb`, `rbd` or `iscsi`; `drbd` for a replicated volume.
     pub protocol: String,
     /// The servers and the path, as mount(8) takes them.
     pub address: String,

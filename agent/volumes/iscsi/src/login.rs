@@ -1,0 +1,207 @@
+//! The login phase (RFC 7143, sections 6, 11.12 and 12.1.3).
+
+use std::collections::BTreeMap;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+
+use base64::Engine as _;
+use md5::{Digest as _, Md5};
+
+use crate::{Error, Result, field};
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const HEADER_BYTES: usize = 48;
+const TEXT_BYTES_MAX: usize = 8192;
+const REDIRECTS_MAX: usize = 3;
+/// Requests for the next stage that a target may put off.
+const TRANSITS_MAX: usize = 4;
+const DEFAULT_PORT: u16 = 3260;
+pub(crate) const FIRST_COMMAND: u32 = 1;
+pub(crate) const SEGMENT_BYTES: u32 = 256 << 10;
+
+const SECURITY: u8 = 0;
+const OPERATIONAL: u8 = 1;
+const FULL_FEATURE: u8 = 3;
+const TRANSIT: u8 = 0x80;
+
+const OFFER: &str = "HeaderDigest=None,CRC32C\0DataDigest=None,CRC32C\0DefaultTime2Wait=0\0\
+    DefaultTime2Retain=0\0ErrorRecoveryLevel=0\0InitialR2T=No\0ImmediateData=Yes\0\
+    MaxBurstLength=16776192\0FirstBurstLength=262144\0MaxOutstandingR2T=1\0MaxConnections=1\0\
+    DataPDUInOrder=Yes\0DataSequenceInOrder=Yes\0";
+
+/// Who logs in where. It has no `Debug`, because of its secret.
+pub struct Login<'a> {
+    pub initiator: &'a str,
+    pub target: &'a str,
+    /// Empty without CHAP.
+    pub user: &'a str,
+    pub secret: &'a str,
+    /// Tells the session from all others of this initiator.
+    pub session: [u8; 5],
+}
+
+/// What the target has said so far.
+#[derive(Default)]
+pub(crate) struct Answers {
+    pub(crate) keys: BTreeMap<String, String>,
+    pub(crate) next_status: u32,
+    stage: u8,
+}
+
+impl Login<'_> {
+    /// Returns a connection in the full feature phase.
+    pub(crate) fn connect(&self, mut portal: SocketAddr) -> Result<(TcpStream, Answers)> {
+        for _ in 0..REDIRECTS_MAX {
+            let mut stream = TcpStream::connect_timeout(&portal, TIMEOUT)?;
+            stream.set_nodelay(true)?;
+            stream.set_read_timeout(Some(TIMEOUT))?;
+            let mut answers = Answers::default();
+            match self.negotiate(&mut stream, &mut answers) {
+                Err(Error::Refused(0x100..0x200)) => {
+                    portal = answers.redirection().ok_or(Error::Protocol("its new address"))?;
+                }
+                result => return result.map(|()| (stream, answers)),
+            }
+        }
+        Err(Error::Protocol("too many redirections"))
+    }
+
+    fn negotiate(&self, stream: &mut (impl Read + Write), answers: &mut Answers) -> Result<()> {
+        let Self { initiator, target, user, .. } = self;
+        let methods = if user.is_empty() { "None" } else { "CHAP,None" };
+        let greeting = format!(
+            "InitiatorName={initiator}\0TargetName={target}\0SessionType=Normal\0AuthMethod={methods}\0"
+        );
+        self.exchange(stream, Some(OPERATIONAL), &greeting, answers)?;
+        let proof = match answers.keys.get("AuthMethod").map(String::as_str) {
+            Some("CHAP") => {
+                self.exchange(stream, None, "CHAP_A=5\0", answers)?;
+                self.proof(answers).ok_or(Error::Protocol("its CHAP challenge"))?
+            }
+            Some("None") | None => String::new(),
+            Some(_) => return Err(Error::Denied { initiator: self.initiator.into() }),
+        };
+        let offer = format!("{OFFER}MaxRecvDataSegmentLength={SEGMENT_BYTES}\0");
+        for (from, to, mut text) in [(SECURITY, OPERATIONAL, proof), (OPERATIONAL, FULL_FEATURE, offer)] {
+            for _ in 0..TRANSITS_MAX {
+                if answers.stage == from {
+                    self.exchange(stream, Some(to), &std::mem::take(&mut text), answers)?;
+                }
+            }
+        }
+        (answers.stage == FULL_FEATURE).then_some(()).ok_or(Error::Protocol("the login never ends"))
+    }
+
+    /// The response to a challenge (RFC 1994, 4.1).
+    fn proof(&self, Answers { keys, .. }: &Answers) -> Option<String> {
+        let id = keys.get("CHAP_I")?;
+        let id = id.strip_prefix("0x").map_or_else(|| id.parse(), |it| u8::from_str_radix(it, 16));
+        let challenge = match keys.get("CHAP_C")?.split_at_checked(2)? {
+            ("0x" | "0X", text) => identity::hex::decode(&text.to_ascii_lowercase())?,
+            (_, text) => base64::engine::general_purpose::STANDARD.decode(text).ok()?,
+        };
+        let digest = Md5::digest([&[id.ok()?], self.secret.as_bytes(), &challenge].concat());
+        Some(format!("CHAP_N={}\0CHAP_R=0x{}\0", self.user, identity::hex::encode(&digest)))
+    }
+
+    fn exchange(
+        &self,
+        stream: &mut (impl Read + Write),
+        next_stage: Option<u8>,
+        text: &str,
+        answers: &mut Answers,
+    ) -> Result<()> {
+        let flags = answers.stage << 2 | next_stage.map_or(0, |next| TRANSIT | next);
+        let mut request = [[0x43, flags, 0, 0], (text.len() as u32).to_be_bytes()].concat();
+        // An ISID in the random format.
+        request.extend([0x80].into_iter().chain(self.session));
+        request.resize(24, 0);
+        request.extend([FIRST_COMMAND, answers.next_status].map(u32::to_be_bytes).as_flattened());
+        request.resize(HEADER_BYTES, 0);
+        request.extend(text.as_bytes());
+        request.resize(request.len().next_multiple_of(4), 0);
+        stream.write_all(&request)?;
+
+        let mut header = [0; HEADER_BYTES];
+        stream.read_exact(&mut header)?;
+        let len = u32::from_be_bytes(field(&header, 4)) as usize;
+        if header[0] & 0x3f != 0x23 || len > TEXT_BYTES_MAX {
+            return Err(Error::Protocol("it is not an iSCSI login response"));
+        }
+        let mut text = vec![0; len.next_multiple_of(4)];
+        stream.read_exact(&mut text)?;
+        let text = String::from_utf8_lossy(&text);
+        let pairs = text.split('\0').filter_map(|pair| pair.split_once('='));
+        answers.keys.extend(pairs.map(|(key, value)| (key.to_owned(), value.to_owned())));
+        answers.next_status = u32::from_be_bytes(field(&header, 24)).wrapping_add(1);
+        if header[1] & TRANSIT != 0 {
+            answers.stage = header[1] & 3;
+        }
+        match u16::from_be_bytes(field(&header, 36)) {
+            0 => Ok(()),
+            0x201 | 0x202 => Err(Error::Denied { initiator: self.initiator.into() }),
+            0x203 | 0x204 => Err(Error::NoTarget { initiator: self.initiator.into() }),
+            status => Err(Error::Refused(status)),
+        }
+    }
+}
+
+impl Answers {
+    fn redirection(&self) -> Option<SocketAddr> {
+        let address = self.keys.get("TargetAddress")?.split(',').next()?;
+        address.parse().or_else(|_| format!("{address}:{DEFAULT_PORT}").parse()).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    const LOGIN: Login<'_> =
+        Login { initiator: "iqn.a", target: "iqn.b", user: "u", secret: "b", session: [1; 5] };
+
+    /// A target that sends these responses, each as its flags, status and text.
+    fn target(responses: &[(u8, u16, &str)]) -> SocketAddr {
+        let mut bytes = Vec::new();
+        for (flags, status, text) in responses {
+            let len = (text.len() as u32).to_be_bytes();
+            let parts = [&[0x23, *flags, 0, 0][..], &len, &[0; 28], &status.to_be_bytes(), &[0; 10]];
+            bytes.extend(parts.concat().into_iter().chain(text.bytes()));
+            bytes.resize(bytes.len().next_multiple_of(4), 0);
+        }
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        std::thread::spawn(move || {
+            let mut stream = listener.accept()?.0;
+            stream.write_all(&bytes).and_then(|()| stream.read_to_end(&mut bytes))
+        });
+        address
+    }
+
+    #[test]
+    fn the_proof_is_the_digest_of_id_secret_and_challenge() {
+        // The digest of "abc" is in RFC 1321.
+        for (id, challenge) in [("97", "0x63"), ("0x61", "0bYw==")] {
+            let keys = [("CHAP_I".into(), id.into()), ("CHAP_C".into(), challenge.into())].into();
+            let proof = LOGIN.proof(&Answers { keys, ..Answers::default() }).unwrap();
+            assert_eq!(proof, "CHAP_N=u\0CHAP_R=0x900150983cd24fb0d6963f7d28e17f72\0");
+        }
+    }
+
+    #[test]
+    fn a_redirection_is_followed() {
+        let real = target(&[(0x81, 0, "AuthMethod=None"), (0x87, 0, "MaxBurstLength=4096")]);
+        let group = target(&[(0, 0x101, &format!("TargetAddress={real},1"))]);
+        assert_eq!(LOGIN.connect(group).unwrap().1.keys["MaxBurstLength"], "4096");
+    }
+
+    #[test]
+    fn a_target_cannot_keep_the_login_going() {
+        for responses in [&[(0, 0, ""); 20][..], &[(0, 0, &"x".repeat(9000))]] {
+            assert!(matches!(LOGIN.connect(target(responses)), Err(Error::Protocol(_))));
+        }
+    }
+}
