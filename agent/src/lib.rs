@@ -36,6 +36,7 @@ mod monitor;
 pub mod moves;
 pub mod namespace;
 pub mod node;
+mod pools;
 mod problems;
 mod replicas;
 mod retained;

@@ -14,6 +14,7 @@ pub(crate) mod orders;
 pub mod peer_server;
 pub mod rescue;
 pub(crate) mod start;
+pub mod unlock;
 pub(crate) mod watch;
 
 use std::path::{Path, PathBuf};
@@ -47,6 +48,7 @@ pub(crate) struct MachineState {
     /// The boot server for other machines, while this node runs one.
     pub(crate) peer_server: Mutex<Option<peer_server::Process>>,
     hardware: Mutex<hardware::Sample>,
+    pub(crate) pools: crate::pools::PoolTurns,
     /// When an operator last asked for `rack.toml` or the settings.
     asked: Mutex<Option<Instant>>,
 }
@@ -125,7 +127,7 @@ pub(crate) fn rack_settings(dir: &Path, node: &str) -> [setup::settings::Values;
 /// Whether this machine's network, disks or settings would follow a change of its `rack.toml`.
 pub(crate) fn changes_machine(old: &str, new: &Rack, node: &str) -> bool {
     let effect = |rack: &Rack| {
-        own_settings(rack, node).map(|it| (it.network.to_text(), it.install, it.settings))
+        own_settings(rack, node).map(|it| (it.network.to_text(), it.install, it.settings, it.pools))
     };
     effect(&Rack::parse(old).unwrap_or_default()) != effect(new)
 }
@@ -141,6 +143,21 @@ pub(crate) fn first_report(dir: Option<&Path>) -> BootReport {
         switches,
         ..BootReport::default()
     }
+}
+
+/// The pools that `rack.toml` has for this machine.
+pub(crate) fn rack_pools(shared: &crate::state::ServerState) -> Vec<rack::Pool> {
+    let rack = Rack::parse(&shared.machine.rack_text()).ok();
+    rack.and_then(|rack| own_settings(&rack, &shared.name)).map(|it| it.pools).unwrap_or_default()
+}
+
+/// The machine's own disks. One that was pulled and put back has another entry than before.
+pub(crate) fn block_devices() -> Vec<u64> {
+    use std::os::unix::fs::DirEntryExt as _;
+
+    let entries = std::fs::read_dir("/sys/block").into_iter().flatten().flatten();
+    let local = entries.filter(|it| !blockdev::is_remote(&it.file_name().to_string_lossy()));
+    local.filter(|it| it.path().join("device").exists()).map(|it| it.ino()).collect()
 }
 
 /// The slot that the machine has booted.

@@ -54,6 +54,7 @@ pub(crate) fn start(runtime: Handle, node: &Node, shared: &ServerState, tls: &Ar
     driver.add(Box::new(housekeeping::LogRetention::new(config)));
     driver.add(Box::new(load::LoadMeter::new(shared, cluster.watch().1)));
     driver.add(Box::new(logs::LogForwarder::new(shared, http.clone(), settings())));
+    driver.add(Box::new(crate::pools::PoolCheck(shared.clone())));
     let mounts = Volumes::of(node).mounts_changed.subscribe();
     driver.add(Box::new(crate::volume::usage::UsageMeter::new(shared.core.clone(), mounts)));
     // The first pull may come before the first run of the next task.

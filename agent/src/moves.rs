@@ -93,7 +93,7 @@ impl Mover {
             Action::Copy(copy) => runtime.block_on(self.copy(owner, copy)),
             Action::Resize { bytes, retain_ms } => {
                 let record = VolumeRecord { size_bytes: bytes, retain_ms, ..Default::default() };
-                let quotas = quota_mode(&self.store);
+                let quotas = quota_mode(&self.store, &self.state, &owner);
                 let result = volumes::resize(&self.state, &owner, &record.volume(&owner), &quotas);
                 let _ = runtime.block_on(self.core.command(EndResize { owner, result }));
             }
@@ -178,11 +178,15 @@ impl Mover {
     }
 }
 
-/// Probes how the disk limits volumes. Probes share a directory, so they run one at a time.
-pub(crate) fn quota_mode(store: &Store) -> QuotaMode {
+/// Probes how the disk of an owner limits volumes. Probes share a directory, so they take turns.
+pub(crate) fn quota_mode(store: &Store, state: &Path, owner: &Owner) -> QuotaMode {
     static PROBE: Mutex<()> = Mutex::new(());
     let _turn = PROBE.lock();
-    disk::bounding(&store.upper_dir("x").with_file_name(""))
+    storage::pools::quota_mode(
+        state,
+        owner,
+        &disk::bounding(&store.upper_dir("x").with_file_name("")),
+    )
 }
 
 /// Writes to a body, from a thread that may block.

@@ -155,7 +155,10 @@ fn view(
         let summary = format!("a port or host name of {app} is not served\n{reason}");
         problems.insert(id(PUBLISH, &app), summary);
     }
-    for loss in cluster.sched.losses() {
+    // An offline pool has an alert of its own.
+    for loss in
+        cluster.sched.losses().iter().filter(|it| cluster.sched.offline_pool(&it.owner).is_none())
+    {
         let summary = format!("{} has lost {}\n{}", loss.node, loss.owner.subject(), loss.advice());
         problems.insert(id(LOSS, &copy_subject(&loss.owner)), summary);
     }

@@ -5,12 +5,14 @@
 //! <state>/replicas/<set>/member           its keys and votes
 //!                        data.N, meta.N   its copy, if it has one
 //!                        lost.N           the blocks that bad sectors have taken
+//!                        copy             links to the directory of those three on a pool
 //!                        verified         how far the copies are compared
 //! <run>/replicas/<set>                    links to the device for pods, on the primary
 //! ```
 
 pub(crate) mod convert;
 mod file;
+pub(crate) mod place;
 mod verify;
 mod watchdog;
 mod worker;
@@ -174,7 +176,10 @@ impl Memberships {
 /// The directories of copies whose volume was deleted or replaced, and since when.
 pub(crate) fn retired(state: &Path) -> Vec<(Owner, PathBuf, u64)> {
     let retired = file::list(state).into_iter().filter(|(_, file)| file.retired_ms > 0);
-    retired.map(|(set, file)| (file.owner(), file::dir(state, set), file.retired_ms)).collect()
+    let place = |dir: PathBuf| dir.join(storage::pools::COPY_LINK).read_link().unwrap_or(dir);
+    retired
+        .map(|(set, file)| (file.owner(), place(file::dir(state, set)), file.retired_ms))
+        .collect()
 }
 
 /// Takes the copies of a node that has no agent and no pods out of the kernel.

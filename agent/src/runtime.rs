@@ -245,7 +245,9 @@ fn start(
     let puller = Puller::new(store.clone(), settings, opener.clone());
     let mut layering = String::new();
     if !idle {
-        let failed = volumes::recover(&config.state).into_iter();
+        crate::pools::resume(&config.state);
+        let failed =
+            storage::pools::bases(&config.state).into_iter().flat_map(|it| volumes::recover(&it));
         conditions.extend(
             failed.map(|error| Condition::VolumeRecoveryFailed { error: error.to_string() }),
         );
@@ -264,7 +266,14 @@ fn start(
             adopted.iter().any(|pod| pod.claim == id) || remains.iter().any(|own| own == id)
         };
         network_volumes::sweep(&config.run, is_pod, &background);
-        let trash = vec![store.upper_trash(), volumes::trash_dir(&config.state)];
+        let (layer_trash, state) = (store.upper_trash(), config.state.clone());
+        let trash = move || {
+            let bases = storage::pools::bases(&state).into_iter();
+            [layer_trash.clone()]
+                .into_iter()
+                .chain(bases.map(|it| volumes::trash_dir(&it)))
+                .collect()
+        };
         let report = background.report.clone();
         storage::trash::start(trash, move |leftover| report(JobResult::TrashEmptied(leftover)))
             .context("cannot start the trash thread")?;

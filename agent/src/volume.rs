@@ -97,6 +97,11 @@ impl Volume {
         Ok(core.read(read).await??)
     }
 
+    /// The root of the disk that has its directory, its copies and its snapshots.
+    fn base(&self) -> PathBuf {
+        storage::pools::base_of(&self.state, &self.owner)
+    }
+
     pub(crate) fn is_mounted(&self) -> bool {
         matches!(self.storage, Storage::Mounted(_))
     }

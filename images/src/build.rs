@@ -2,7 +2,7 @@
 //! `quelead`, the UKI.
 
 use crate::{
-    BootDir, Error, Extra, Initramfs, Kernel, Result, Set, Uki,
+    BootDir, Error, Extra, Initramfs, Kernel, Part, Result, Set, Uki,
     bootdir::{self, FIRMWARE, FSCK, IPXE, MANIFEST, Manifest, UKI, sha256},
     deb::{self, Apt},
     firmware,
@@ -47,6 +47,7 @@ pub struct BuildOptions {
     pub firmware_dir: Option<PathBuf>,
     /// A disk image for a USB stick.
     pub medium: bool,
+    pub parts: Vec<Part>,
     pub signing: Option<SigningKey>,
 }
 
@@ -136,8 +137,17 @@ impl Build {
         if kernel.arch != apt.arch {
             return Err(Error::OtherArchitecture { kernel: kernel.arch, quelead: apt.arch });
         }
-        let mut image = Initramfs::build(self.set, &kernel, &self.quelead, &self.extra)?
-            .with_roots(&self.cache, &self.authorities)?;
+        let mut image = Initramfs::with_modules_of(
+            &self.options.parts,
+            self.set,
+            &kernel,
+            &self.quelead,
+            &self.extra,
+        )?
+        .with_roots(&self.cache, &self.authorities)?;
+        if self.options.parts.contains(&Part::Encryption) {
+            crate::part::add_encryption_programs(&mut image.archive, &apt)?;
+        }
         std::fs::create_dir_all(&self.out).map_err(Error::io("create", &self.out))?;
         let (mut dir, warnings) = self.gather(&apt, &kernel, &image)?;
         let manifest = &mut dir.manifest;
@@ -148,7 +158,7 @@ impl Build {
                 String::from_iter(parts) + &sha256(&image.archive.to_bytes()) + &manifest.cmdline;
             manifest.build = sha256(all.as_bytes()).chars().take(12).collect();
             let facts = String::from_utf8_lossy(image.archive.get(FACTS).unwrap_or_default());
-            let facts = format!("{facts}build={}\n", manifest.build);
+            let facts = format!("{facts}build={}\nsigned={}\n", manifest.build, manifest.signed);
             image.archive.file(FACTS, 0o644, facts)?;
         }
         dir.files.insert("initramfs.cpio", image.to_bytes()?.into());
@@ -202,6 +212,7 @@ impl Build {
             release: kernel.release.clone(),
             cmdline: bootdir::join(self.set.cmdline(kernel.arch), &self.cmdline),
             signed: self.options.signing.is_some(),
+            parts: self.options.parts.iter().map(|part| part.name().to_owned()).collect(),
             ..Manifest::default()
         };
         let mut files = BTreeMap::from([("vmlinuz", read(&kernel.vmlinuz)?)]);

@@ -72,9 +72,10 @@ impl Apt {
         self
     }
 
-    /// What `apt-cache depends` prints of a package.
-    pub(crate) fn depends(&self, name: &str) -> Result<String> {
-        run(Command::new("apt-cache").args(&self.options).args(["depends", name]))
+    /// What `apt-cache depends` prints of packages, whose names are separated by spaces.
+    pub(crate) fn depends(&self, names: &str) -> Result<String> {
+        let mut command = Command::new("apt-cache");
+        run(command.env("LC_ALL", "C").args(&self.options).arg("depends").args(names.split(' ')))
     }
 
     pub(crate) fn warn_of_cache(&self, name: &str, cause: &Error) {
@@ -129,7 +130,7 @@ impl Apt {
         if is_current() {
             return Ok(());
         }
-        run(self.get().args(["download", name]).current_dir(staging))?;
+        run(self.get().args([&index, "download", name]).current_dir(staging))?;
         let root = extract(staging)?;
         std::fs::write(root.join(ORIGIN), offered).map_err(Error::io("write", &root))?;
         if is_current() {

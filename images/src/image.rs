@@ -1,7 +1,7 @@
 //! The initramfs, and its kernel and iPXE script.
 
 use crate::{
-    Error, Result,
+    Error, Part, Result,
     bootdir::sha256,
     cpio::Archive,
     kernel::Kernel,
@@ -75,8 +75,20 @@ impl Initramfs {
     /// [`Error::NoModule`], [`Error::Incomplete`], [`Error::BadModule`], [`Error::Archive`],
     /// [`Error::Io`].
     pub fn build(set: Set, kernel: &Kernel, quelead: &Path, extra: &[Extra]) -> Result<Self> {
-        let tree = Tree::open(&kernel.modules)?;
-        let mut closure = tree.closure(&set.wants(kernel.arch))?;
+        Self::with_modules_of(&[], set, kernel, quelead, extra)
+    }
+
+    /// As [`Self::build`], with the modules of optional parts.
+    pub fn with_modules_of(
+        parts: &[Part],
+        set: Set,
+        kernel: &Kernel,
+        quelead: &Path,
+        extra: &[Extra],
+    ) -> Result<Self> {
+        let (tree, mut wants) = (Tree::open(&kernel.modules)?, set.wants(kernel.arch));
+        parts.iter().for_each(|part| wants.extend_from_slice(part.modules()));
+        let mut closure = tree.closure(&wants)?;
         let at_boot = tree.closure(&set.wants_at_boot(kernel.arch))?;
         let mut archive = Archive::new();
         for dir in ["dev", "proc", "sys", "run", "etc/quelea", "var/lib/quelea", "root"] {

@@ -110,7 +110,7 @@ pub fn canonical(name: &str) -> String {
 
 /// The bytes of one section of a little-endian ELF64 file, `None` when the file is not one or lacks
 /// it.
-fn elf_section<'a>(elf: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
+pub(crate) fn elf_section<'a>(elf: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
     const SHDR: usize = 64;
     let u16_at = |at: usize| Some(u16::from_le_bytes(elf.get(at..at + 2)?.try_into().ok()?));
     let u32_at = |at: usize| Some(u32::from_le_bytes(elf.get(at..at + 4)?.try_into().ok()?));

@@ -117,7 +117,13 @@ impl Env {
                 if let Some(hello) = hello.clone() {
                     extra.push(Extra { path: HELLO.into(), mode: 0o755, source: hello });
                 }
-                let mut image = Initramfs::build(Set::Qemu, &kernel, quelead, &extra)?;
+                let mut image = Initramfs::with_modules_of(
+                    &[images::Part::Iscsi],
+                    Set::Qemu,
+                    &kernel,
+                    quelead,
+                    &extra,
+                )?;
                 if options.stand_in {
                     image.archive.symlink("init", &format!("/{GUEST}"))?;
                 }

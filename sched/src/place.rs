@@ -96,7 +96,7 @@ fn fits_with(
 pub(crate) fn has_room(spec: &Spec, node: &NodeRecord) -> bool {
     // A volume without a size needs some free space.
     let needed = spec.volume_bytes().max(1);
-    !spec.has_data() || node.volume_bytes.is_none_or(|free| free >= needed)
+    !spec.has_data() || node.room_for(spec.local_class()).is_none_or(|free| free >= needed)
 }
 
 /// The nodes rejected, by reason.

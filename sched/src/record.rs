@@ -154,6 +154,10 @@ tagged! {
         81 => commit: String,
         /// By namespace with a disk quota: the data on its disk that no volume's size covers.
         82 => retained_bytes: BTreeMap<String, u64>,
+        /// By the class of its pools: the most that one of them has for new volumes.
+        83 => pool_bytes: BTreeMap<String, u64>,
+        /// The volumes that wait for a pool that is offline, by [`data_hash`].
+        84 => offline_volumes: Vec<u64>,
     }
 }
 

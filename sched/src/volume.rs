@@ -23,8 +23,10 @@ mod holders;
 pub(crate) mod index;
 mod kind;
 pub(crate) mod new_log;
+mod pool;
 pub mod replicated;
 
+pub use self::pool::DEFAULT_POOL;
 pub use binding::{Binding, Loss, binding_key};
 pub use creation::Creation;
 pub use error::VolumeError;

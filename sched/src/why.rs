@@ -234,7 +234,12 @@ impl Sched {
             format!("{pod} {state} on {}{again}: {}", r.node, r.said())
         };
         why.notes = claims.filter(|r| tells(r)).take(SLOTS_MAX).map(|r| line(&r)).collect();
-        why.notes.extend(self.idle_losses(app).iter().take(SLOTS_MAX).map(ToString::to_string));
+        why.notes.extend(
+            self.idle_losses(app)
+                .iter()
+                .take(SLOTS_MAX)
+                .map(|loss| self.offline_pool(&loss.owner).unwrap_or_else(|| loss.to_string())),
+        );
         let Some(spec) = app.wanted() else { return why };
         if let Some(held) = self.outdated_coordinator(spec, &why.coordinator) {
             why.held = held;
@@ -397,7 +402,9 @@ impl Sched {
                 format!("need {}; best node {best} has {have} free", show_size(spec.memory_bytes()))
             }
             Reject::Disk => {
-                let free = |name: &&str| self.view.nodes.get(*name)?.record.as_ref()?.volume_bytes;
+                let free = |name: &&str| {
+                    self.view.nodes.get(*name)?.record.as_ref()?.room_for(spec.local_class())
+                };
                 let best = nodes.iter().filter_map(|n| Some((free(n)?, n))).max();
                 let need = show_size(spec.volume_bytes());
                 best.map_or_else(String::new, |(have, best)| {

@@ -30,7 +30,7 @@ pub(super) async fn order(
     State(shared): State<ServerState>,
     body: Body,
 ) -> Result<(Extension<AuditAction>, Json<OrderResponse>), ApiError> {
-    let operators = shared.core.read(Machine::order_signers).await??;
+    let operators = shared.core.read(Machine::pool_signers).await?;
     let turn = tokio::time::timeout(TURN_TIMEOUT, shared.machine.turn()).await.map_err(|_| {
         ApiError(
             ErrorCode::Conflict,
@@ -45,6 +45,11 @@ pub(super) async fn order(
     shared.machine.end_challenge();
     let audit =
         AuditAction { signer: Some(signer), ..AuditAction::on(&shared.name, &action.describe()) };
+    if let order::Action::Pool(action) = action {
+        let done = tokio::spawn(crate::pools::orders::run(shared, turn, action));
+        return Ok((Extension(audit), Json(done.await.map_err(ApiError::interrupted)??)));
+    }
+    shared.core.read(Machine::order_signers).await??;
     let staging = match &upload {
         Some(upload) => Some(StagingDir::receive(&shared.state, upload, &mut body).await?),
         None => None,
@@ -86,7 +91,7 @@ pub(super) async fn set_rack(
         shared.machine.end_challenge();
     } else if crate::machine::changes_machine(&shared.machine.rack_text(), &new, node) {
         let message = format!(
-            "this rack.toml changes `network` or `install` of node {node}, which needs an \
+            "this rack.toml changes `network`, `install`, `pools` or `settings` of node {node}, which needs an \
              operator's signed order; run `quelea flock rack apply` with the flock's bundle, and \
              with a `quelea` that is as new as the node"
         );

@@ -104,7 +104,7 @@ pub(super) async fn expect(
     let expected = ExpectFiles { owner: owner.clone(), from: from.clone(), epoch, copy };
     let answer = shared.core.command(expected).await?;
     let wanted = answer.map_err(|error| ApiError::new(ErrorCode::Conflict, error))?;
-    let (state, store) = (shared.state.clone(), shared.store.clone());
+    let (state, store, own) = (shared.state.clone(), shared.store.clone(), owner.clone());
     let places = Places::of(&state, &owner);
     if copy {
         let scheduled = wanted.iter().filter_map(|volume| Some(volume.copy.as_ref()?.keep));
@@ -113,8 +113,8 @@ pub(super) async fn expect(
     }
     let made = tokio::task::spawn_blocking(move || {
         std::fs::create_dir_all(&state)?;
-        reserve::check(&state, transfer.bytes.unwrap_or(0)).map_err(io::Error::other)?;
-        let bounding = quota_mode(&store);
+        reserve::check(places.base(), transfer.bytes.unwrap_or(0)).map_err(io::Error::other)?;
+        let bounding = quota_mode(&store, &state, &own);
         volumes::expect(&state, &places, (transfer.epoch, &from, history), &wanted, &bounding)
             .map_err(io::Error::other)
     });

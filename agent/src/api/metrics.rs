@@ -53,6 +53,7 @@ pub(super) async fn scrape(
     apps(&mut out, &coordinated);
     pods(&mut out, &local);
     volume_usage(&mut out, &in_use);
+    pools(&mut out, &shared.core.read(crate::node::Volumes::list_pools).await?);
     replicated_volumes(&mut out, &volumes);
     ingress(&mut out, routes);
     Ok(([(header::CONTENT_TYPE, CONTENT_TYPE)], out.text).into_response())
@@ -132,6 +133,18 @@ fn volume_usage(out: &mut Exposition, volumes: &[UsedVolume]) {
     add("volume_used_bytes", |it| it.used_bytes, "Space used by a volume that a pod mounts.");
     add("volume_free_bytes", |it| it.free_bytes, "What can still be written to the volume.");
     add("volume_limit_bytes", |it| it.limit_bytes, "Size of the volume or its share; 0 for none.");
+}
+
+fn pools(out: &mut Exposition, pools: &[client::types::Pool]) {
+    let mut add = |name: &str, value: fn(&client::types::Pool) -> u64, help: &str| {
+        out.family(name, help);
+        for pool in pools {
+            out.sample(&[("pool", &*pool.id), ("class", &*pool.class)], value(pool));
+        }
+    };
+    add("pool_online", |it| it.is_usable().into(), "1 if pods can start on the pool.");
+    add("pool_size_bytes", |it| it.bytes, "Size of the pool's file system.");
+    add("pool_free_bytes", |it| it.free_bytes, "What can still be written to the pool.");
 }
 
 fn replicated_volumes(out: &mut Exposition, volumes: &[(Owner, bool, ReplicaMember)]) {

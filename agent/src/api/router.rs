@@ -138,7 +138,7 @@ fn handler(route: Route) -> Option<MethodRouter<ServerState>> {
         Route::SendLastFiles => on(method, files::last),
         Route::TakeFiles => on(method, files::take),
         Route::KeepFiles => on(method, files::keep),
-        Route::StrangerCard | Route::AdoptStranger => return None,
+        Route::StrangerCard | Route::AdoptStranger | Route::UnlockDisk => return None,
     })
 }
 

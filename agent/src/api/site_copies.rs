@@ -55,7 +55,7 @@ pub(super) async fn import(
     let free_bytes = crate::retained::check(&shared.core, &owner).await?;
     let (state, places) = (shared.state.clone(), Places::of(&shared.state, &owner));
     let kept = consume(&mut body, UPLOAD_IDLE, move |stream| {
-        reserve::check(&state, bytes).map_err(io::Error::other)?;
+        reserve::check(places.base(), bytes).map_err(io::Error::other)?;
         let taken = CopySource { volume: Some(volume), by_hand: true, bytes: None };
         // No volume's size limits this stream.
         let mut stream = stream.take(free_bytes);

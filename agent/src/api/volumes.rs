@@ -263,7 +263,8 @@ fn restore_files(
     } else {
         let kept = source.kept.as_deref();
         if let Some(dir) = kept.and_then(|kept| places.copy(&mark::Real, kept)) {
-            reserve::check(state, volumes::disk_usage(&dir).bytes).map_err(io::Error::other)?;
+            reserve::check(places.base(), volumes::disk_usage(&dir).bytes)
+                .map_err(io::Error::other)?;
         }
         mark::restore(&mark::Real, &places, kept, epoch, host::wall_ms())
     }

@@ -52,7 +52,8 @@ pub(crate) async fn download(
         _ => return Err(BackupError::AmbiguousVolume { volumes }),
     };
     let is_whole = only.is_none() || volumes.len() == 1;
-    reserve::check(&shared.state, used_bytes.filter(|_| is_whole).unwrap_or(0).min(bytes))?;
+    let base = storage::pools::base_of(&shared.state, owner);
+    reserve::check(&base, used_bytes.filter(|_| is_whole).unwrap_or(0).min(bytes))?;
     let sources = only.clone().map_or(volumes, |only| vec![only]);
     let names = if owner.is_named() { vec![owner.app.clone()] } else { sources.clone() };
     let staging = with_other_volumes(shared, owner, &names).await?;
@@ -63,7 +64,7 @@ pub(crate) async fn download(
         let restic = Restic::open(shared, &repository, binds.collect()).await?;
         tokio::select! {
             restored = restic.restore(&id, only.as_deref()) => restored,
-            shortage = disk_full(&shared.state) => Err(shortage.into()),
+            shortage = disk_full(&base) => Err(shortage.into()),
         }
     };
     let filled = filled.await;

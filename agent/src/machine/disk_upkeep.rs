@@ -1,5 +1,5 @@
-//! Trims the state disk every week, and reads both disks of its mirror every month, so that a bad
-//! sector is rewritten while the other disk still has the data.
+//! Trims the state disk and the pools every week, and reads both disks of each mirror every month,
+//! so that a bad sector is rewritten while the other disk still has the data.
 
 use std::fs::{self, File};
 use std::io;
@@ -37,6 +37,21 @@ fn every(days: u64, stamp: &Path, work: &dyn Fn() -> io::Result<()>) -> io::Resu
     fs::write(stamp, now_ms.to_string())
 }
 
+fn tend(name: &str, root: &Path, array: mirror::Array<'_>) -> io::Result<()> {
+    let has = |name, value| array.attribute(name).is_some_and(|own| own == value);
+    if has("sync_action", "idle") && has("degraded", "0") {
+        every(30, &root.join("scrubbed"), &|| array.set("sync_action", "check"))?;
+    }
+    every(7, &root.join("trimmed"), &|| {
+        match crate::sys::trim(&File::open(root)?) {
+            Ok(()) => tracing::info!("trimmed {name}"),
+            Err(Errno::EOPNOTSUPP) => {}
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
+    })
+}
+
 impl Task for DiskUpkeep {
     fn schedule(&self) -> Schedule {
         Schedule { stuck_after: HOUR, ..Schedule::every("disk-upkeep", HOUR) }
@@ -44,18 +59,12 @@ impl Task for DiskUpkeep {
 
     fn run(&mut self) -> Run<'_> {
         Box::pin(async {
-            let has = |name, value| mirror::attribute(name).is_some_and(|own| own == value);
-            if has("sync_action", "idle") && has("degraded", "0") {
-                every(30, &self.state.join("scrubbed"), &|| mirror::set("sync_action", "check"))?;
+            tend("the state disk", &self.state, mirror::STATE)?;
+            for (id, root) in storage::pools::responsive(&self.state) {
+                let disks = installer::pool::PoolDisks::new(&id);
+                let work = move || tend(&format!("pool {id}"), &root, disks.array());
+                crate::volume::blocking(work).await??;
             }
-            every(7, &self.state.join("trimmed"), &|| {
-                match crate::sys::trim(&File::open(&self.state)?) {
-                    Ok(()) => tracing::info!("trimmed the state disk"),
-                    Err(Errno::EOPNOTSUPP) => {}
-                    Err(error) => return Err(error.into()),
-                }
-                Ok(())
-            })?;
             Ok(Next::Period)
         })
     }

@@ -6,25 +6,28 @@ use bootdisk::{NodeFiles, Trial};
 use client::ErrorCode;
 use client::types::{MachineDetail, OrderResponse};
 use events::Event;
+use initd::machine::disk::encrypted;
 use installer::{Error, Fsck, Image, Installation, Payload, Plan, carry, disks, mirror};
 use netboot::bootdir::{FSCK, MANIFEST, Manifest};
 use setup::boot_facts::{self, Boot};
-use setup::order::Action;
+use setup::order::{Action, DiskKey};
 
 pub(crate) use super::boot_files::{BodyReader, StagingDir};
 use super::{Turn, blocking, booted_slot};
 use crate::error::ApiError;
-use crate::node::Cluster;
 use crate::node::command::{Report, RequestPower};
+use crate::node::{Cluster, Volumes};
 use crate::state::ServerState;
 
 /// The hardware and slots. A machine of another init has no slots.
 pub(crate) async fn detail(shared: &ServerState) -> Result<MachineDetail, ApiError> {
     let (boot, challenge) = (shared.machine.boot(), shared.machine.challenge());
-    let sample = shared.machine.sample();
+    let (sample, pools) = (shared.machine.sample(), shared.core.read(Volumes::list_pools).await?);
     blocking(move || {
         let disks = disks::list(&boot.state_device);
-        let mut detail = MachineDetail { disks, challenge, ..MachineDetail::default() };
+        let encrypted = encrypted::is_open();
+        let mut detail =
+            MachineDetail { disks, pools, encrypted, challenge, ..MachineDetail::default() };
         super::health::describe(&mut detail, sample);
         if let Ok(installation) = Installation::open() {
             detail.default_slot = installation.selection.default.name().into();
@@ -47,6 +50,8 @@ struct Job {
     boot: Boot,
     config_dir: PathBuf,
     state: PathBuf,
+    /// The disks that `rack.toml` gives to pools.
+    data_disks: Vec<String>,
 }
 
 /// Carries out an order, and reboots the machine if the order needs that.
@@ -57,7 +62,8 @@ pub(crate) async fn run(
     staging: Option<StagingDir>,
 ) -> Result<OrderResponse, ApiError> {
     let (config_dir, state) = (shared.machine.config_dir.clone(), shared.state.clone());
-    let job = Job { action, staging, boot: shared.machine.boot(), config_dir, state };
+    let data_disks = super::rack_pools(shared).into_iter().flat_map(|it| it.disks).collect();
+    let job = Job { action, staging, boot: shared.machine.boot(), config_dir, state, data_disks };
     let (job, needs_files) =
         blocking(move || job.check().map(|needs_files| (job, needs_files))).await?;
     let staging = match job.staging {
@@ -80,7 +86,7 @@ pub(crate) async fn run(
             std::future::pending::<()>().await;
         });
     }
-    Ok(OrderResponse { message, reboots, boot })
+    Ok(OrderResponse { message, reboots, boot, pool: String::new() })
 }
 
 /// The fetched image, or else the one on this machine's disk or boot medium.
@@ -96,6 +102,12 @@ fn image(staging: Option<&StagingDir>) -> installer::Result<Image> {
 
 /// The host's e2fsck, or else that of the boot image.
 pub(crate) async fn fsck(shared: &ServerState) -> Result<Fsck, ApiError> {
+    let _turn = shared.machine.turn().await;
+    fsck_in_turn(shared).await
+}
+
+/// The same for a caller that has the turn.
+pub(crate) async fn fsck_in_turn(shared: &ServerState) -> Result<Fsck, ApiError> {
     let unpack = |staging: Option<StagingDir>| {
         blocking(move || {
             Fsck::unpack(image(staging.as_ref())?.files.get(FSCK).ok_or(Error::NoImage)?)
@@ -104,7 +116,6 @@ pub(crate) async fn fsck(shared: &ServerState) -> Result<Fsck, ApiError> {
     if let Some(program) = Fsck::of_host() {
         return Ok(program);
     }
-    let _turn = shared.machine.turn().await;
     if let Ok(program) = unpack(None).await {
         return Ok(program);
     }
@@ -120,7 +131,14 @@ impl Job {
     fn check(&self) -> installer::Result<bool> {
         let is_installed = Installation::own_id().is_some();
         match &self.action {
-            Action::Install { disks, wipe } if !is_installed => drop(self.plan(disks, *wipe)?),
+            Action::Install { disks, wipe } | Action::InstallEncrypted { disks, wipe, .. }
+                if !is_installed =>
+            {
+                drop(self.plan(disks, *wipe)?)
+            }
+            Action::InstallEncrypted { .. } if !encrypted::is_open() => {
+                return Err(Error::PlainState);
+            }
             Action::Repair if self.boot.state == "disk" => return Err(Error::StateMounted),
             Action::Repair => {}
             _ => return Ok(false),
@@ -131,7 +149,12 @@ impl Job {
     fn plan(&self, wanted: &[String], wipe: bool) -> installer::Result<Plan> {
         let device = self.boot.state_device.as_str();
         let state = (!device.is_empty()).then_some((device, self.state.as_path()));
-        let plan = Plan::new(&disks::list(device), wanted, wipe, state)?;
+        let mut all = disks::list(device);
+        all.retain(|it| {
+            !wanted.is_empty()
+                || ![&it.serial, &it.name].iter().any(|it| self.data_disks.contains(it))
+        });
+        let plan = Plan::new(&all, wanted, wipe, state)?;
         carry::check_room(&plan, &self.state).map(|()| plan)
     }
 
@@ -142,10 +165,14 @@ impl Job {
     fn run(self) -> installer::Result<String> {
         let listed = || disks::list(&self.boot.state_device);
         match &self.action {
-            Action::Install { .. } if Installation::own_id().is_some() => {
+            Action::Install { .. } | Action::InstallEncrypted { .. }
+                if Installation::own_id().is_some() =>
+            {
                 self.write_slot(None, None)
             }
-            Action::Install { disks, wipe } => self.install(disks, *wipe),
+            Action::Install { disks, wipe } => self.install(disks, *wipe, None),
+            Action::InstallEncrypted { disks, wipe, key } => self.install(disks, *wipe, Some(key)),
+            Action::Pool(_) => unreachable!("the API passes these to `pools::orders`"),
             Action::Upgrade { trial_s, cmdline } => {
                 let trial = (*trial_s > 0).then_some(Trial { seconds: *trial_s });
                 self.write_slot(trial, cmdline.as_deref())
@@ -173,18 +200,28 @@ impl Job {
         }
     }
 
-    fn install(&self, wanted: &[String], wipe: bool) -> installer::Result<String> {
+    fn install(
+        &self,
+        wanted: &[String],
+        wipe: bool,
+        key: Option<&DiskKey>,
+    ) -> installer::Result<String> {
         let served = std::fs::read(self.config_dir.join(MANIFEST)).unwrap_or_default();
         let shared = Manifest::parse(&served).unwrap_or_default().cmdline;
         let cmdline = boot_facts::read("/proc/cmdline".as_ref());
-        let payload = Payload {
+        let mut payload = Payload {
             boot: self.image()?.for_machine(&cmdline, &shared),
             node: NodeFiles::read(&self.config_dir).map_err(Error::io("read the node's files"))?,
         };
         let plan = self.plan(wanted, wipe)?;
+        key.map(|key| payload.encrypt(&plan, &key.0)).transpose()?;
         let (id, message) = installer::install(&plan, &payload)?;
         Installation::set_own_id(id)?;
-        carry::prepare(&plan).map(|()| message)
+        if key.is_some() {
+            let sealed = encrypted::public_part(&payload.node).write(&self.config_dir);
+            sealed.map_err(Error::io("keep the sealed key"))?;
+        }
+        carry::prepare(&plan, key.is_some()).map(|()| message)
     }
 
     fn write_slot(&self, trial: Option<Trial>, cmdline: Option<&str>) -> installer::Result<String> {

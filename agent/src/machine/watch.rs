@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use events::{Condition, ConditionReason};
 use installer::Installation;
-use netboot::serve::rack::{Install, Rack, Switches};
+use netboot::serve::rack::{Install, Pool, Rack, Switches};
 use setup::boot_facts::{self, Boot, Net};
 use setup::order::Action;
 use tasks::{Error, Next, Run, Schedule, Task};
@@ -31,6 +31,7 @@ const REASONS: &[ConditionReason] = &[
     ConditionReason::BootDiskFailed,
     ConditionReason::MirrorDegraded,
     ConditionReason::InstallPending,
+    ConditionReason::PoolPending,
     ConditionReason::NetbootServerFailed,
     ConditionReason::RackFileInvalid,
     ConditionReason::NetworkSettingsFailed,
@@ -41,6 +42,8 @@ const REASONS: &[ConditionReason] = &[
 struct Settings {
     text: String,
     install: Install,
+    /// Those that the node does not have yet.
+    pools: Vec<Pool>,
     /// `None` without a valid file.
     network: Option<String>,
     switches: Switches,
@@ -57,6 +60,7 @@ struct Watcher {
     rack_error: Option<Condition>,
     /// The last failures, which count until they are retried.
     install_error: Option<(Instant, Condition)>,
+    pool_error: Option<(Instant, Condition)>,
     server_error: Option<(Instant, Condition)>,
 }
 
@@ -89,6 +93,7 @@ impl MachineCheck {
         let changes = shared.machine.changed.count();
         if std::mem::replace(&mut watcher.changes, changes) != changes {
             (watcher.disks, watcher.install_error, watcher.server_error) = (None, None, None);
+            watcher.pool_error = None;
             shared.core.read(|cluster: &Cluster| cluster.triggers.node_settings.fire()).await?;
         }
         let now = watcher.turn(shared).await?;
@@ -123,6 +128,10 @@ impl Watcher {
         } else if !is_changing {
             self.install(shared).await?;
         }
+        // An installation comes first, since it decides whether pools are encrypted.
+        if self.boot.state == "disk" {
+            self.add_pools(shared).await;
+        }
         let (booted, default) = (booted_slot(&self.boot), self.disks.as_ref().map(|it| it.default));
         let is_other = booted.is_some() && default.is_some() && booted != default;
         if is_other && !self.boot.is_trial {
@@ -143,7 +152,8 @@ impl Watcher {
             dhcp_server: net.dhcp_server,
             is_bios: !std::path::Path::new("/sys/firmware/efi").exists(),
         };
-        let failures = [&self.install_error, &self.server_error].into_iter().flatten();
+        let failures =
+            [&self.install_error, &self.pool_error, &self.server_error].into_iter().flatten();
         conditions.extend(failures.map(|(_, it)| it).chain(&self.rack_error).cloned());
         Ok((report, conditions))
     }
@@ -161,9 +171,30 @@ impl Watcher {
         self.rack = Settings {
             text,
             network: own.as_ref().map(|own| own.network.to_text()),
+            pools: own.iter().flat_map(|own| own.pools.clone()).collect(),
             install: own.map(|own| own.install).unwrap_or_default(),
             switches: rack.map(|rack| rack.switches).unwrap_or_default(),
         };
+    }
+
+    async fn add_pools(&mut self, shared: &ServerState) {
+        self.pool_error.take_if(|(at, _)| at.elapsed() >= RETRY_INTERVAL);
+        if self.pool_error.is_some() {
+            return;
+        }
+        for pool in std::mem::take(&mut self.rack.pools) {
+            // After an order that reboots the machine, no turn comes.
+            let Ok(turn) = tokio::time::timeout(TRIAL_INTERVAL, shared.machine.turn()).await else {
+                self.rack.pools.push(pool);
+                continue;
+            };
+            if let Err(ApiError(_, error)) = crate::pools::orders::ensure(shared, turn, &pool).await
+            {
+                let condition = Condition::PoolPending { class: pool.class.clone(), error };
+                self.pool_error = Some((Instant::now(), condition));
+                self.rack.pools.push(pool);
+            }
+        }
     }
 
     async fn install(&mut self, shared: &ServerState) -> Result<(), ApiError> {

@@ -134,7 +134,7 @@ impl Mover {
         let copy = State::Copy { from: node.to_owned(), taken };
         let mark = Mark { epoch, state: copy, history, ..Mark::default() };
         let kept = blocking(move || {
-            reserve::check(&state, bytes).map_err(io::Error::other)?;
+            reserve::check(places.base(), bytes).map_err(io::Error::other)?;
             volumes::keep(&state, &places, mark, keep, &mut |dir| {
                 source.copy_into(Stream::LastPass, dir)
             })

@@ -10,7 +10,7 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
 use client::invited::Admission;
-use client::types::{Adopt, Change, CreateVolume, Image, SubmitResponse};
+use client::types::{Adopt, Change, CreateVolume, Image, Pool, SubmitResponse};
 use containers::shim::ExecId;
 use events::{Condition, ConditionReason, Event};
 use fetch::registry::known::RegistryAccess;
@@ -33,7 +33,7 @@ use tokio::sync::{oneshot, watch};
 use super::cluster::AppKey;
 use super::pods::one_off::{self, Lease};
 use super::pods::sessions::Answer;
-use super::volumes::hook_request;
+use super::volumes::{PoolError, hook_request};
 use super::{
     AttachSession, BootReport, CopyTarget, CreationResult, Error, ExecRequest, ExecSession,
     MoveTarget, Node, TransferError, admission,
@@ -222,7 +222,17 @@ commands! { n:
         = n.volumes.fail_export(&owner, cause, &n.cluster);
     /// Keeps pods away from volumes until [`UnlockFiles`], and returns the epoch for new files.
     LockFiles { owner: Owner, status: &'static str } -> Result<u64, Error>
-        = n.volumes.lock(&owner, status, &n.cluster, &n.pods, &mut n.out);
+        = n.volumes.assign_again(&owner, &n.cluster).map_err(Error::from)
+            .and_then(|()| n.volumes.lock(&owner, status, &n.cluster, &n.pods, &mut n.out));
+    /// Puts a pool online. Returns the owners whose volumes there are outdated.
+    AttachPool { pool: Pool, contents: storage::pools::Contents } -> Result<Vec<Owner>, PoolError>
+        = n.volumes.attach_pool(pool, contents, &n.cluster, &mut n.out);
+    /// The result of a pool's check.
+    ReportPool { pool: Pool } -> ()
+        = n.volumes.report_pool(pool, &n.cluster, &mut n.pods, &mut n.out);
+    /// Takes a pool off this node.
+    ForgetPool { id: String, force: bool } -> Result<(), PoolError>
+        = n.volumes.forget_pool(&id, force, &n.cluster, &mut n.pods, &mut n.out);
     /// Forgets volumes and locks them for deletion, until [`UnlockFiles`]. True if they were lost.
     ReleaseFiles { owner: Owner } -> Result<bool, Error>
         = n.volumes.release(&owner, &n.cluster, &n.pods, &mut n.out);

@@ -312,6 +312,8 @@ pub(crate) enum Error {
     TakesNoVolumes { node: String },
     #[error("node {node} does not have the current volumes of {replica}; see `quelea volume ls`")]
     NothingToAdopt { node: String, replica: Owner },
+    #[error(transparent)]
+    Pool(#[from] super::volumes::PoolError),
 }
 
 impl Error {
@@ -377,6 +379,7 @@ impl Error {
             | NotGranted { .. }
             | NoPodForHook { .. }
             | TakesNoVolumes { .. }
+            | Pool(_)
             | Storage(_)
             | VolumeNotMounted { .. } => ErrorCode::Conflict,
             NewVolume(error) => match **error {

@@ -93,12 +93,6 @@ impl Replicas {
     }
 }
 
-/// The sizes of this node's copies.
-pub(super) fn promised_bytes(cluster: &Cluster) -> u64 {
-    let record = cluster.nodes.get(cluster.name());
-    record.iter().flat_map(|own| own.replicas.values()).map(|report| report.size_bytes).sum()
-}
-
 /// The volumes of which this node has a copy: whether each is healthy, and the copy's state.
 pub(crate) fn own_volumes(cluster: &Cluster, grants: &Grants) -> Vec<(Owner, bool, ReplicaMember)> {
     let own = cluster.nodes.get(cluster.name());

@@ -6,6 +6,7 @@ mod copies;
 mod mounted;
 mod moves;
 mod named;
+mod pools;
 mod quota;
 
 use std::collections::BTreeMap;
@@ -28,6 +29,7 @@ pub(crate) use self::mounted::UsedVolume;
 pub(crate) use self::moves::MoveTarget;
 use self::moves::StopWaiter;
 pub(crate) use self::named::CreationResult;
+pub(crate) use self::pools::PoolError;
 pub(crate) use self::quota::Reservations;
 use super::pods::LocalPod;
 use super::{Cluster, Error, LocalPods, Outbox};
@@ -73,6 +75,8 @@ pub(crate) struct Volumes {
     node: String,
     pub(super) files: Files,
     moves: Moves,
+    /// By their ids, as last checked.
+    pools: BTreeMap<String, client::types::Pool>,
     /// What each replica's directory had when it was last read, so that an idle node reads none.
     on_disk: BTreeMap<u64, sched::volume::Binding>,
     orders: Sender<Order>,
@@ -97,6 +101,7 @@ impl Volumes {
             ),
             moves: Moves::resume(volumes::mounted::last_copies(state)),
             scanned: Vec::new(),
+            pools: pools::known(state),
             on_disk: BTreeMap::new(),
             mounts_changed: tasks::Trigger::default(),
             orders,
@@ -116,18 +121,7 @@ impl Volumes {
         (record.old_copies, record.moved_to) = slots::old_copies(&self.files);
         record.retained_bytes = self.retained.largest();
         record.frozen = self.moves.frozen();
-        record.volume_bytes = self.available_bytes(cluster);
-    }
-
-    /// Space left for new volumes: the disk minus its reserve, the sizes of limited volumes and the
-    /// use of unlimited ones.
-    pub(super) fn available_bytes(&self, cluster: &Cluster) -> Option<u64> {
-        let disk = disk::file_system(&cluster.config.state).ok()?;
-        let all = disk.bytes.saturating_sub(imagefs::Limits::reserve_of(disk.bytes));
-        let open =
-            self.unlimited_bytes.values().fold(0, |sum: u64, bytes| sum.saturating_add(*bytes));
-        let all = all.saturating_sub(super::replicas::promised_bytes(cluster));
-        Some(all.saturating_sub(slots::promised_bytes(&self.files)).saturating_sub(open))
+        self.describe_disks(cluster, record);
     }
 
     pub(super) fn measured(&mut self, scan: &UsageScan) {
@@ -166,10 +160,12 @@ impl Volumes {
         let owner = Owner::of(&claim.record);
         if claim.spec.has_data() && !self.files.contains_key(&owner.hash()) {
             if cluster.sched.is_bound(&owner) {
+                self.check_pool(&owner, cluster)?;
                 return Err(Error::VolumesMissing { owner });
             }
             cluster.sched.check_retained_quota(&owner)?;
         }
+        self.claim_pools(claim, cluster)?;
         let epoch = self.slots().files_for(claim, &NodeView::new(cluster, pods))?;
         if claim.spec.has_data() {
             out.republish();
@@ -226,6 +222,7 @@ impl Volumes {
         pods: &LocalPods,
         out: &mut Outbox,
     ) -> Result<bool, Error> {
+        self.check_pool(owner, cluster)?;
         let is_lost = bindings::has_lost(owner, cluster);
         self.slots().give_up(owner, &NodeView::new(cluster, pods))?;
         self.lock(owner, "being deleted", cluster, pods, out)?;

@@ -47,13 +47,14 @@ impl Memberships {
             MemberFile { is_draft: true, ..file.clone() }.store(&dir).map_err(&failed)?;
             let stack = file.stack(&host.state, &host.run, set);
             let mut stack = stack.ok_or_else(|| failed(io::ErrorKind::InvalidData.into()))?;
+            super::place::renew(host, set, owner, &mut stack).map_err(&failed)?;
             stack.create(1, bytes, None)?;
             stack.fill(|device| {
                 format_and_copy(device, from, &host.run.join(format!("convert/{set}")))
             })??;
             Ok(file.store(&dir).map_err(&failed)?)
         };
-        fill().inspect_err(|_: &ConversionError| drop(fstree::remove(&dir)))?;
+        fill().inspect_err(|_: &ConversionError| drop(file::remove(&dir)))?;
         self.spawn(set, file);
         Ok(set)
     }

@@ -32,10 +32,15 @@ pub(super) fn list(state: &Path) -> Vec<(u64, MemberFile)> {
     fs::read_dir(state.join(DIR)).into_iter().flatten().flatten().filter_map(read).collect()
 }
 
+/// Deletes a membership with its copy.
+pub(super) fn remove(dir: &Path) -> io::Result<()> {
+    super::place::remove(dir).and_then(|()| fstree::remove(dir))
+}
+
 /// Deletes what interrupted conversions have left.
 pub(super) fn remove_drafts(state: &Path) {
     for (set, _) in list(state).iter().filter(|(_, file)| file.is_draft) {
-        let _ = fstree::remove(dir(state, *set));
+        let _ = remove(&dir(state, *set));
     }
 }
 

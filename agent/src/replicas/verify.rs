@@ -12,6 +12,7 @@ use std::{fs, thread};
 
 use client::{Endpoint, routes};
 use drbd::{Digests, PIECE_BYTES, Stack};
+use sched::volume::replicated::CHOOSE_A_COPY;
 use serde::{Deserialize, Serialize};
 
 use super::{Host, STACK_BYTES, file};
@@ -123,7 +124,7 @@ impl Thread {
             }
             kib => format!("{kib} KiB of its only current copy were unreadable and are lost"),
         };
-        Some(format!("{what}; run `quelea volume repair`"))
+        Some(format!("{what}; run `quelea volume repair NAME`"))
     }
 
     fn store(&self, progress: &Progress) {
@@ -174,7 +175,7 @@ impl Thread {
                 _ => ("its copies differ".into(), "NODE"),
             };
             let mib = (at + index * PIECE_BYTES) >> 20;
-            format!("{what} at {mib} MiB; keep one copy with `quelea volume restore --from {good}`")
+            format!("{what} at {mib} MiB; {CHOOSE_A_COPY} `quelea volume restore NAME --from {good} --force`")
         });
         match both.iter().filter_map(|it| it.next).filter(|next| *next > at).min() {
             Some(next) if finding.is_none() => progress.at = next,

@@ -19,9 +19,9 @@ use sched::Owner;
 use volume_steps::node::member::{Envelope, Machine, Membership, Next};
 use volume_steps::node::views::{self, FlockView};
 
-use super::Host;
 use super::file::{self, MemberFile, OnDisk as _};
 use super::verify::{Peer, Verifier};
+use super::{Host, place};
 use crate::node::Cluster;
 use crate::node::cluster::storage::device_path;
 use crate::node::command::ReportReplica;
@@ -226,9 +226,13 @@ impl Machine for Worker<'_> {
             Action::Create { files, bytes } => {
                 let used =
                     self.used_blocks(replica).map_err(Error::of("list the primary's blocks"))?;
+                place::renew(self.host, self.set, &self.owner, &mut self.stack)
+                    .map_err(Error::of("choose the disk of the copy"))?;
                 self.stack.create(files, bytes, used.as_ref())
             }
-            Action::Delete => stack.delete(),
+            Action::Delete => stack.delete().and_then(|()| {
+                place::remove(&self.dir()).map_err(Error::of("delete the directory of the copy"))
+            }),
             Action::Attach { was_current } => {
                 let obstacle = drbd::check_host("/".as_ref(), PORTS).map_err(io::Error::other);
                 obstacle.map_err(Error::of("use this node"))?;
@@ -259,6 +263,10 @@ impl Machine for Worker<'_> {
 
     /// Follows a node to its new address, and puts back rules that another program has flushed.
     fn idle(&mut self, replica: &Replica, device: &Device) -> Result<(), Error> {
+        // The flush fails, and so detaches a copy that would keep its pool from being unmounted.
+        if device.resource.is_some() && place::is_offline(&self.host.state, self.set) {
+            return self.stack.flush();
+        }
         let is_open = device.resource.is_some_and(|resource| resource.link != Link::StandAlone);
         let is_due = is_open && self.firewall_checked.elapsed() > FIREWALL_CHECK;
         let Some((own, peer)) = self.addresses(replica).filter(|_| is_due) else { return Ok(()) };
@@ -275,7 +283,7 @@ impl Machine for Worker<'_> {
     fn damage(&self, replica: &Replica) -> Option<String> {
         let mut shared = self.verifier.shared();
         shared.peer = self.compared_peer(replica);
-        shared.damage.clone()
+        shared.damage.as_ref().map(|text| text.replace("NAME", &self.owner.to_string()))
     }
 
     fn release_space(&mut self) {
@@ -300,7 +308,7 @@ impl Machine for Worker<'_> {
     }
 
     fn forget(&mut self) -> io::Result<()> {
-        fstree::remove(self.dir())
+        file::remove(&self.dir())
     }
 
     fn send(&mut self, to: String, envelope: Envelope) {

@@ -17,7 +17,7 @@
 //! and one fixed datagram, whose answer is no longer than it. Neither a stranger nor the search for
 //! one changes a flock's state.
 
-mod server;
+pub(crate) mod server;
 
 use std::path::Path;
 use std::time::Duration;
@@ -52,6 +52,7 @@ fn card(fingerprint: Fingerprint, net: &Net, file: &NodeFile) -> Card {
         disks: blocks.filter(|b| b.path().join("device").exists()).count(),
         kernel: line("/proc/sys/kernel/osrelease".into()),
         version: env!("CARGO_PKG_VERSION").into(),
+        locked: false,
     }
 }
 
@@ -123,6 +124,12 @@ async fn serve(file: &NodeFile, config_path: &Path, closed: bool) -> anyhow::Res
         );
         return std::future::pending().await;
     }
+    let (identity, card) = introduce(file).await?;
+    server::serve(identity, card, file, config_path).await
+}
+
+/// Makes a key, and waits until the machine has an address.
+pub(crate) async fn introduce(file: &NodeFile) -> anyhow::Result<(Server, Card)> {
     let identity = Server::generate()?;
     let net = loop {
         let net = Net::read(&file.run);
@@ -132,7 +139,7 @@ async fn serve(file: &NodeFile, config_path: &Path, closed: bool) -> anyhow::Res
         tokio::time::sleep(ADDRESS_POLL).await;
     };
     let card = card(identity.fingerprint, &net, file);
-    server::serve(identity, card, file, config_path).await
+    Ok((identity, card))
 }
 
 #[cfg(test)]

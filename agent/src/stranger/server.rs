@@ -29,7 +29,7 @@ const CONNECTIONS_MAX: usize = 4;
 /// The longest life of a connection.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long an adopted machine keeps listening, so that its response arrives.
-const LINGER: Duration = Duration::from_millis(500);
+pub(crate) const LINGER: Duration = Duration::from_millis(500);
 /// The least time between two answers to discovery.
 const ANSWER_PAUSE: Duration = Duration::from_millis(20);
 /// Pause after a connection could not be accepted.
@@ -50,13 +50,6 @@ pub(super) async fn serve(
     file: &NodeFile,
     path: &Path,
 ) -> anyhow::Result<()> {
-    use anyhow::Context as _;
-
-    let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, API_PORT));
-    let listener =
-        TcpListener::bind(any).await.with_context(|| format!("cannot listen on TCP {any}"))?;
-    let socket =
-        UdpSocket::bind(any).await.with_context(|| format!("cannot listen on UDP {any}"))?;
     let advice = format!(
         "no configuration: to adopt this machine, type: quelea node adopt {} --fingerprint {} \
          --name {}",
@@ -64,10 +57,12 @@ pub(super) async fn serve(
         card.fingerprint,
         file.name.as_deref().unwrap_or("NAME")
     );
-    tracing::info!("{advice}");
-    if !setup::boot_facts::Boot::read(&file.run).state.is_empty() {
-        initd::machine::write_kernel_log(&advice);
-    }
+    let announce = || {
+        tracing::info!("{advice}");
+        if !setup::boot_facts::Boot::read(&file.run).state.is_empty() {
+            initd::machine::write_kernel_log(&advice);
+        }
+    };
     let state = Arc::new(Adoption {
         card,
         file: file.clone(),
@@ -75,12 +70,30 @@ pub(super) async fn serve(
         taken: AtomicBool::new(false),
         adopted: Notify::new(),
     });
+    listen(identity, &state.card, &router(Arc::clone(&state)), &announce, &state.adopted).await
+}
+
+/// Serves `app` and answers searches until `done`. It calls `announce` once it listens.
+pub(crate) async fn listen(
+    identity: identity::pinned::Server,
+    card: &Card,
+    app: &Router,
+    announce: &dyn Fn(),
+    done: &Notify,
+) -> anyhow::Result<()> {
+    use anyhow::Context as _;
+
+    let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, API_PORT));
+    let listener =
+        TcpListener::bind(any).await.with_context(|| format!("cannot listen on TCP {any}"))?;
+    let socket =
+        UdpSocket::bind(any).await.with_context(|| format!("cannot listen on UDP {any}"))?;
+    announce();
     let tls = tokio_rustls::TlsAcceptor::from(identity.tls);
-    let app = router(Arc::clone(&state));
     tokio::select! {
-        () = state.adopted.notified() => {}
-        () = answer(&socket, &state.card) => {}
-        () = accept(&listener, &tls, &app) => {}
+        () = done.notified() => {}
+        () = answer(&socket, card) => {}
+        () = accept(&listener, &tls, app) => {}
     }
     Ok(())
 }

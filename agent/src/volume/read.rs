@@ -87,7 +87,7 @@ impl Volume {
         if !self.has_room_for_block_snapshot().await?
             && let Live::Directory(home) = self.snapshot_source().await?
         {
-            let state = self.state.clone();
+            let state = self.base();
             let checked = blocking(move || Draft::check(&state, &home, None)).await?;
             checked.map_err(|error| self.inconsistent(error))?;
         }
@@ -109,7 +109,7 @@ impl Volume {
             if !guard.mount.is_block() && !is_small {
                 return Err(self.inconsistent(NoSnapshot::TooLarge));
             }
-            let room = reserve::check(&self.state, usage.used_bytes);
+            let room = reserve::check(&self.base(), usage.used_bytes);
             room.map_err(|shortage| self.inconsistent(SnapshotError::NoRoom(shortage)))?;
         }
         Ok(files)
@@ -118,14 +118,14 @@ impl Volume {
     /// Whether it is on a device of which the kernel can take snapshots.
     pub(crate) fn has_block_snapshots(&self) -> bool {
         match &self.storage {
-            Storage::Directory(home) => DiskSnapshot::covers(&self.state, home),
+            Storage::Directory(home) => DiskSnapshot::covers(&self.base(), home),
             Storage::Mounted(mount) => matches!(mount.volume.class.check(), Ok(Protocol::Drbd)),
         }
     }
 
     async fn has_room_for_block_snapshot(&self) -> Result<bool, Error> {
         let own = self.clone();
-        Ok(blocking(move || own.has_block_snapshots() && block::store_bytes(&own.state).is_some())
+        Ok(blocking(move || own.has_block_snapshots() && block::store_bytes(&own.base()).is_some())
             .await?)
     }
 
@@ -143,7 +143,7 @@ impl Volume {
 
     async fn block_snapshot(&self) -> Result<View, Error> {
         let frozen = self.cgroups().await.unwrap_or_default();
-        let (state, cgroups) = (self.state.clone(), frozen.clone());
+        let (state, cgroups) = (self.base(), frozen.clone());
         let (files, mut pause) = match &self.storage {
             Storage::Directory(home) => {
                 let (snapshot, pause) =
@@ -170,7 +170,7 @@ impl Volume {
 
     async fn copy(&self, only: Option<&str>) -> Result<View, Error> {
         for _ in 0..ATTEMPTS_MAX {
-            let (state, only) = (self.state.clone(), only.map(str::to_owned));
+            let (state, only) = (self.base(), only.map(str::to_owned));
             let files = self.snapshot_source().await?;
             let draft = blocking(move || match files {
                 Live::Directory(home) => Draft::prepare(&state, &home, only.as_deref()),

@@ -50,7 +50,7 @@ pub(crate) async fn staging(
     owner: &Owner,
     names: Vec<String>,
 ) -> Result<StagingDir, ApiError> {
-    let owner = owner.clone();
+    let (own, owner) = (owner.clone(), owner.clone());
     let read = move |cluster: &Cluster| {
         let has_sizes = cluster.sched.kind_of(&owner).check(Operation::Size, &owner).is_ok();
         let known = cluster.sched.volumes_of(&owner).filter(|_| has_sizes).unwrap_or_default();
@@ -62,7 +62,15 @@ pub(crate) async fn staging(
     };
     let targets = shared.core.patient().read(read).await?;
     let (state, store) = (shared.state.clone(), shared.store.clone());
-    let created = blocking(move || StagingDir::new(&state, targets, &quota_mode(&store))).await?;
+    let created = blocking(move || {
+        StagingDir::on(
+            &state,
+            storage::pools::base_of(&state, &own),
+            targets,
+            &quota_mode(&store, &state, &own),
+        )
+    })
+    .await?;
     created.map_err(disk_error)
 }
 
@@ -161,7 +169,7 @@ impl Exchange {
         let step = |step| session.restore(&self.files, step);
         let VolumeUsage { used_bytes, free_bytes, limit_bytes, .. } = session.usage()?;
         let needed_bytes = disk::used_bytes(&self.files.from)?;
-        let keeps = match reserve::check(&self.volume.state, used_bytes) {
+        let keeps = match reserve::check(&self.volume.base(), used_bytes) {
             _ if !self.contents.has_files => false,
             Err(shortage) if self.old == OldFiles::Keep => return Err(Error::CannotKeep(shortage)),
             room => room.is_ok(),

@@ -1,5 +1,8 @@
 //! Values of kernel arguments that PID 1 reads and that the tools check before a boot.
 
+/// The optional part of an image that opens encrypted disks, and the place of its programs.
+pub const ENCRYPTION_PART: &str = "encryption";
+pub const ENCRYPTION_DIR: &str = "/usr/lib/quelea/encryption";
 /// The allowed values of `quelea.trial=`: how many seconds a new kernel has to be confirmed.
 pub const TRIAL_S: std::ops::RangeInclusive<u64> = 10..=3600;
 

@@ -34,7 +34,8 @@ pub fn run(disk: &File, command: &[u8], transfer: Transfer, data: &mut [u8]) -> 
             (2, _, 5) => return Ok(Status::IllegalRequest),
             (2, _, 6) => {}
             _ => {
-                let text = format!("SCSI status {status}, host status {transport}, sense key {key}");
+                let text =
+                    format!("SCSI status {status}, host status {transport}, sense key {key}");
                 return Err(io::Error::other(text));
             }
         }

@@ -39,8 +39,8 @@ impl Purpose {
 /// A boot partition on a disk.
 #[derive(Clone)]
 pub struct Esp {
-    device: Arc<dyn Device>,
-    at: u64,
+    pub(crate) device: Arc<dyn Device>,
+    pub(crate) at: u64,
     pub(crate) geometry: Geometry,
     /// Names the installation: both disks of a mirror have the same.
     pub id: u32,

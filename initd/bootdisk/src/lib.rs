@@ -24,7 +24,7 @@ pub mod table;
 pub use device::{Content, Device};
 pub use esp::{Esp, Purpose};
 pub use geometry::{ESP_BYTES, ESP_BYTES_MIN};
-pub use node_files::NodeFiles;
+pub use node_files::{NodeFiles, NodeFilesArea};
 pub use selection::{Selection, Slot, SlotArgument, Trial};
 pub use slot::{BootFiles, INITRDS, KERNEL};
 

@@ -10,6 +10,7 @@ pub const SUPERBLOCK_AT: usize = 4096;
 /// The file system's offset in its partition.
 pub const DATA_AT: u64 = 1 << 20;
 const NAME: &[u8] = b"quelea:state";
+const POOL_NAME: &[u8] = b"quelea:pool";
 const MAGIC: u32 = 0xa92b_4efc;
 const FEATURE_BITMAP: u32 = 1;
 const FEATURE_RECOVERY: u32 = 2;
@@ -38,6 +39,8 @@ pub struct Member {
     pub active: [bool; 2],
     /// It does not have all the data yet.
     pub is_rebuilding: bool,
+    /// The mirror has a pool, not the node's state.
+    pub is_pool: bool,
 }
 
 fn checksum(block: &[u8]) -> u32 {
@@ -54,16 +57,25 @@ fn checksum(block: &[u8]) -> u32 {
 }
 
 impl Member {
-    /// Reads the start of a partition; `None` unless it is a member of a state mirror.
+    /// One of the two members of a new mirror.
+    #[must_use]
+    pub fn first(array: [u8; 16], number: u32, data_bytes: u64, is_pool: bool) -> Self {
+        let (events, updated_s, active) = (1, 0, [true; 2]);
+        Self { array, data_bytes, number, events, updated_s, active, is_rebuilding: false, is_pool }
+    }
+
+    /// Reads the start of a partition; `None` unless it is a member of a mirror of ours.
     #[must_use]
     pub fn parse(start: &[u8]) -> Option<Self> {
         let block = start.get(SUPERBLOCK_AT..SUPERBLOCK_AT + 4096)?;
         let u32_at = |at| u32::from_le_bytes(field(block, at));
         let u64_at = |at| u64::from_le_bytes(field(block, at));
-        let is_ours = u32_at(0) == MAGIC && block.get(32..)?.starts_with(NAME);
+        let is_pool = block.get(32..)?.starts_with(POOL_NAME);
+        let is_ours = u32_at(0) == MAGIC && (is_pool || block.get(32..)?.starts_with(NAME));
         let is_active = |number: usize| u16::from_le_bytes(field(block, ROLES_AT + 2 * number)) < 2;
         (is_ours && u32_at(CHECKSUM_AT) == checksum(block) && u32_at(160) < 2).then(|| Self {
             array: field(block, 16),
+            is_pool,
             data_bytes: u64_at(80).saturating_mul(512),
             number: u32_at(160),
             events: u64_at(200),
@@ -81,7 +93,7 @@ impl Member {
         let mut block = vec![0; 4096];
         put(&mut block, 0, [MAGIC, 1, FEATURE_BITMAP].map(u32::to_le_bytes).as_flattened());
         put(&mut block, 16, &self.array);
-        put(&mut block, 32, NAME);
+        put(&mut block, 32, if self.is_pool { POOL_NAME } else { NAME });
         // The level, then the number of disks.
         put(&mut block, 72, &1u32.to_le_bytes());
         put(&mut block, 80, &sectors.to_le_bytes());
@@ -156,6 +168,7 @@ mod tests {
             updated_s: events,
             active,
             is_rebuilding: false,
+            is_pool: false,
         }
     }
 

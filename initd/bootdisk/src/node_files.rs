@@ -14,7 +14,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Component, Path};
 
-use crate::{Esp, field, invalid};
+use crate::{Device, Esp, field, invalid};
 
 const HEADER_BYTES: usize = 16;
 const DEPTH_MAX: usize = 4;
@@ -103,32 +103,55 @@ impl NodeFiles {
     }
 }
 
-impl Esp {
-    fn node_files_in(&self, half: usize) -> io::Result<Option<(u64, NodeFiles)>> {
-        let area = self.geometry.node_files(half);
-        let header = self.content(area.start, HEADER_BYTES as u64).to_vec()?;
+/// The place of `node.bin` on a device.
+pub struct NodeFilesArea<'a> {
+    pub device: &'a dyn Device,
+    pub at: u64,
+    pub half_bytes: u64,
+}
+
+impl NodeFilesArea<'_> {
+    fn half(&self, half: u64) -> io::Result<Option<(u64, NodeFiles)>> {
+        let at = self.at + half * self.half_bytes;
+        let header = self.device.read_vec(at, HEADER_BYTES)?;
         let len = HEADER_BYTES as u64 + u64::from(u32::from_le_bytes(field(&header, 12)));
-        let bytes = self.content(area.start, len.min(self.geometry.size(&area))).to_vec()?;
+        let bytes = self.device.read_vec(at, len.min(self.half_bytes) as usize)?;
         let is_whole = crc32fast::hash(&bytes[4..]) == u32::from_le_bytes(field(&header, 0));
         let files = NodeFiles::parse(&bytes[HEADER_BYTES..]).filter(|_| is_whole);
         Ok(files.map(|files| (u64::from_le_bytes(field(&header, 4)), files)))
     }
 
     /// The node's files with their generation; `None` if there are none.
-    pub fn node_files(&self) -> io::Result<Option<(u64, NodeFiles)>> {
-        let halves = [self.node_files_in(0)?, self.node_files_in(1)?];
-        Ok(halves.into_iter().flatten().max_by_key(|(generation, _)| *generation))
+    pub fn read(&self) -> io::Result<Option<(u64, NodeFiles)>> {
+        Ok([self.half(0)?, self.half(1)?].into_iter().flatten().max_by_key(|(it, _)| *it))
     }
 
     /// Replaces the node's files. `generation` must be higher than the current one.
-    pub fn write_node_files(&self, generation: u64, files: &NodeFiles) -> io::Result<()> {
-        let of = |half| Ok::<_, io::Error>(self.node_files_in(half)?.map(|(it, _)| it));
-        let area = self.geometry.node_files(usize::from(of(1)? < of(0)?));
-        let bytes = files.encode(generation);
-        if bytes.len() as u64 > self.geometry.size(&area) {
-            let (kib, max) = (bytes.len() >> 10, self.geometry.size(&area) >> 10);
+    pub fn write(&self, generation: u64, files: &NodeFiles) -> io::Result<()> {
+        let of = |half| Ok::<_, io::Error>(self.half(half)?.map(|(it, _)| it));
+        let (older, bytes) = (u64::from(of(1)? < of(0)?), files.encode(generation));
+        if bytes.len() as u64 > self.half_bytes {
+            let (kib, max) = (bytes.len() >> 10, self.half_bytes >> 10);
             return Err(invalid(format!("/etc/quelea has {kib} KiB; the limit is {max} KiB")));
         }
-        self.commit_cluster(area.start, &bytes)
+        self.device.commit(self.at + older * self.half_bytes, &bytes)
+    }
+}
+
+impl Esp {
+    fn node_files_area(&self) -> NodeFilesArea<'_> {
+        let first = self.geometry.node_files(0);
+        let at = self.at + self.geometry.offset(first.start);
+        NodeFilesArea { device: &*self.device, at, half_bytes: self.geometry.size(&first) }
+    }
+
+    /// See [`NodeFilesArea::read`].
+    pub fn node_files(&self) -> io::Result<Option<(u64, NodeFiles)>> {
+        self.node_files_area().read()
+    }
+
+    /// See [`NodeFilesArea::write`].
+    pub fn write_node_files(&self, generation: u64, files: &NodeFiles) -> io::Result<()> {
+        self.node_files_area().write(generation, files)
     }
 }

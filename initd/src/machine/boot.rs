@@ -2,7 +2,7 @@
 
 use super::cmdline::{Cmdline, Ip};
 use super::console::log;
-use super::disk::{self, Outcome};
+use super::disk::{self, Outcome, encrypted};
 use super::helpers::Helper;
 use super::phase::{self, Action, Event, Machine, Phase};
 use super::watchdog::Watchdog;
@@ -15,8 +15,9 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::time::{ClockId, clock_gettime};
 use std::{
     io::Read as _,
+    os::unix::process::CommandExt as _,
     path::Path,
-    process::ChildStdout,
+    process::{ChildStdout, Command, Stdio},
     time::{Duration, Instant},
 };
 
@@ -118,6 +119,7 @@ impl Boot {
             Phase::State => {
                 // An installed machine has its host name on its disk.
                 self.await_disk();
+                self.await_key();
                 let mut faults = state::settle(&self.cmdline, self.hostname.as_deref());
                 faults.extend(self.mount_state());
                 let now_s = clock_gettime(ClockId::Realtime).tv_sec;
@@ -199,7 +201,8 @@ impl Boot {
         loop {
             self.await_disk();
             let is_fault = matches!(self.outcome, Some(Outcome::Fault(_)));
-            if !is_fault || Path::new(NODE_CONFIG).exists() {
+            if !is_fault || Path::new(NODE_CONFIG).exists() || encrypted::locked_device().is_some()
+            {
                 return;
             }
             if self.cmdline.trial_s.is_some() {
@@ -209,6 +212,31 @@ impl Boot {
             log!("state: still waiting for the disk that this machine is installed on");
             std::thread::sleep(PET_SLICE);
             self.begin_disk();
+        }
+    }
+
+    /// No agent runs beside a locked disk.
+    fn await_key(&mut self) {
+        if let Err(error) = disk::tpm::end_boot() {
+            self.fault(Phase::State, format!("cannot extend the TPM's PCR 15: {error}"));
+        }
+        while encrypted::locked_device().is_some() {
+            if let Some(Outcome::Fault(why)) = &self.outcome {
+                log!("state: {why}");
+            }
+            if self.cmdline.trial_s.is_some() {
+                log!("state: this image cannot unlock the disk; going back");
+                super::power::halt(super::Power::Reboot);
+            }
+            let mut command = Command::new("/proc/self/exe");
+            let server = command.arg0(encrypted::UNLOCKER).stdout(Stdio::piped()).spawn();
+            // It prints a line when it has the key.
+            if let Some(stdout) = server.ok().and_then(|mut child| child.stdout.take()) {
+                read_line(stdout, Duration::MAX, &mut self.watchdog);
+            }
+            std::thread::sleep(PET_SLICE);
+            self.begin_disk();
+            self.await_disk();
         }
     }
 

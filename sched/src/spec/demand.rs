@@ -197,7 +197,9 @@ impl Demand {
             }
             Self::DiskClass(class) => {
                 let command = node_set("capacity.disk_class=", &[class]);
-                format!("remove `class` from the volume, or run {command}")
+                format!(
+                    "remove `class` from the volume, add a disk with `quelea node pool add`, or run {command}"
+                )
             }
             Self::Rlimit(name) => {
                 format!(

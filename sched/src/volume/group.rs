@@ -47,7 +47,7 @@ struct Group<'a> {
 #[derive(Default)]
 struct Needs<'a> {
     specs: Vec<Cow<'a, Spec>>,
-    bytes: u64,
+    sizes: Sizes,
     demands: BTreeSet<Demand>,
 }
 
@@ -61,7 +61,9 @@ enum Strictness {
 }
 
 /// Resources and disk space promised to earlier groups of the same request, by node.
-type Reservations = BTreeMap<String, (Amounts, u64)>;
+type Reservations = BTreeMap<String, (Amounts, Sizes)>;
+/// The class and the size of each of some volumes.
+type Sizes = Vec<(Option<String>, u64)>;
 
 impl<'a> Needs<'a> {
     fn of(specs: impl Iterator<Item = &'a Spec> + Clone) -> Self {
@@ -76,11 +78,11 @@ impl<'a> Needs<'a> {
             spec
         });
         let demands = BTreeSet::from([Demand::Volumes(VOLUMES_LEVEL)]);
-        Self { specs: relaxed.collect(), bytes: 0, demands }
+        Self { specs: relaxed.collect(), sizes: Vec::new(), demands }
     }
 
     fn add_volume(&mut self, size_bytes: u64, class: Option<&String>) {
-        self.bytes = self.bytes.saturating_add(size_bytes);
+        self.sizes.push((class.cloned(), size_bytes));
         self.demands.extend(class.cloned().map(Demand::DiskClass));
     }
 }
@@ -280,9 +282,9 @@ impl Sched {
             let anchor = wanted.or_else(|| others.filter_map(node_of).find(counts));
             let node =
                 self.first_home(&volume.owner, &needs, &reserved, anchor, wanted.is_some())?;
-            let (amounts, bytes) = reserved.entry(node.clone()).or_default();
+            let (amounts, sizes) = reserved.entry(node.clone()).or_default();
             *amounts = amounts.plus(self.missing_amounts(&needs, &node));
-            *bytes = bytes.saturating_add(needs.bytes);
+            sizes.extend_from_slice(&needs.sizes);
             nodes.extend(members().map(|member| (member.owner.clone(), node.clone())));
         }
         let placement = |volume: &NewVolume| {
@@ -326,7 +328,9 @@ impl Sched {
         // A cordoned node still starts the pods of its volumes, so it also takes their new volumes.
         let node =
             anchor.filter(|_| !is_named).and_then(|name| self.view.nodes.get_key_value(name));
-        match node.filter(|(_, node)| node.live() && disk_rejection(node, needs, 0).is_none()) {
+        match node
+            .filter(|(_, node)| node.live() && disk_rejection(node, needs, &Sizes::new()).is_none())
+        {
             Some((name, _)) => Ok(name.clone()),
             None => Err(VolumeError::NoNode { owner: owner.clone(), rejections: reasons }),
         }
@@ -362,11 +366,11 @@ impl Sched {
         let (mut feasible, mut rejected) = (BTreeSet::new(), BTreeMap::<_, Vec<&str>>::new());
         let roster = self.view.nodes.iter().filter(|(_, node)| node.on_roster());
         for (name, node) in roster.filter(|(name, _)| wanted.is_none_or(|only| only == *name)) {
-            let (amounts, bytes) = reserved.get(name).copied().unwrap_or_default();
+            let (amounts, sizes) = reserved.get(name).cloned().unwrap_or_default();
             let rejection = (from == Some(name))
                 .then(|| ALREADY_THERE.to_owned())
                 .or_else(|| state_rejection(node).map(str::to_owned))
-                .or_else(|| disk_rejection(node, needs, bytes))
+                .or_else(|| disk_rejection(node, needs, &sizes))
                 .or_else(|| of_apps.remove(name))
                 .or_else(|| {
                     let need = self.missing_amounts(needs, name).plus(amounts);
@@ -405,9 +409,14 @@ impl Sched {
     ) -> Option<String> {
         let score = |name: &&&str| {
             let node = self.view.nodes.get(**name)?;
-            let (amounts, bytes) = reserved.get(**name).copied().unwrap_or_default();
+            let (amounts, sizes) = reserved.get(**name).cloned().unwrap_or_default();
             let memory = node.free().minus(amounts).memory_bytes;
-            let disk = node.record.as_ref()?.volume_bytes.unwrap_or(0).saturating_sub(bytes);
+            let (record, class) =
+                (node.record.as_ref()?, needs.sizes.first().and_then(|it| it.0.as_deref()));
+            let disk = record
+                .room_for(class)
+                .unwrap_or(0)
+                .saturating_sub(bytes_beside(record, class, &sizes));
             // Taints say nothing against a group whose apps tolerate them.
             Some(match needs.specs.is_empty() {
                 true => (!node.is_tainted, disk, memory),
@@ -444,7 +453,7 @@ fn state_rejection(node: &Node) -> Option<&'static str> {
     }
 }
 
-fn disk_rejection(node: &Node, needs: &Needs<'_>, reserved_bytes: u64) -> Option<String> {
+fn disk_rejection(node: &Node, needs: &Needs<'_>, reserved: &Sizes) -> Option<String> {
     let record = node.record.as_ref()?;
     if let Some(demand) = needs.demands.iter().find(|demand| !demand.met(&record.features)) {
         return Some(format!("lacks {demand}"));
@@ -452,12 +461,21 @@ fn disk_rejection(node: &Node, needs: &Needs<'_>, reserved_bytes: u64) -> Option
     if record.data.len() >= NODE_VOLUMES_MAX {
         return Some(format!("has the maximum of {NODE_VOLUMES_MAX} volumes"));
     }
-    if record.disk_failing {
-        return Some("its disk is failing".into());
-    }
-    // A volume without a size needs some free space.
-    let needed = needs.bytes.saturating_add(reserved_bytes).max(1);
-    record.volume_bytes.filter(|free| *free < needed).map(|_| "not enough disk space".to_owned())
+    needs.sizes.iter().map(|(class, _)| class.as_deref()).find_map(|class| {
+        if record.disk_failing && record.pool_for(class).is_none() {
+            return Some("its disk is failing".into());
+        }
+        let [own, others] = [&needs.sizes, reserved].map(|it| bytes_beside(record, class, it));
+        // A volume without a size needs some free space.
+        let needed = own.saturating_add(others).max(1);
+        record.room_for(class).filter(|free| *free < needed).map(|_| "not enough disk space".into())
+    })
+}
+
+/// The sum of the sizes that a node puts on the same disk as a volume of this class.
+fn bytes_beside(record: &crate::NodeRecord, class: Option<&str>, sizes: &Sizes) -> u64 {
+    let same = sizes.iter().filter(|it| record.pool_for(it.0.as_deref()) == record.pool_for(class));
+    same.map(|it| it.1).fold(0, u64::saturating_add)
 }
 
 fn room_rejection(node: &Node, need: Amounts) -> Option<String> {

@@ -24,6 +24,8 @@ pub const REPLACE_AFTER_LABEL: &str = "replicas/replace-after";
 pub const VERIFY_EVERY_LABEL: &str = "replicas/verify-every";
 /// Begins a [`ReplicaReport::error`] that lasts until an operator acts.
 pub const DAMAGED: &str = "damaged: ";
+/// In the report of damage that only one of the copies has.
+pub const CHOOSE_A_COPY: &str = "keep one copy with";
 /// The labels of failure domains, widest first.
 const DOMAINS: [&str; 3] = ["row", "rack", "power"];
 
@@ -400,5 +402,5 @@ fn can_hold_copy(node: &NodeRecord, class: Option<&String>, size_bytes: u64) -> 
     let mut demands = class.cloned().map(Demand::DiskClass).into_iter().chain([Demand::Drbd]);
     demands.all(|demand| demand.met(&node.features))
         && !node.tiebreaker
-        && node.volume_bytes.is_none_or(|free| free >= size_bytes)
+        && node.room_for(class.map(String::as_str)).is_none_or(|free| free >= size_bytes)
 }

@@ -43,7 +43,12 @@ impl Sched {
     /// `None` if one live node has all volumes of the slot, or it has none yet.
     pub(super) fn volume_wait(&self, spec: &Spec, slot: u32) -> Option<VolumeWait> {
         let lives = |node: &str| self.view.nodes.get(node).is_some_and(|node| node.live());
-        let lost = |owner: Owner, fix| Some(VolumeWait { fix, lost: Some(owner) });
+        let lost = |owner: Owner, fix| {
+            Some(match self.offline_pool(&owner) {
+                Some(fix) => VolumeWait { fix, lost: None },
+                None => VolumeWait { fix, lost: Some(owner) },
+            })
+        };
         let mut by_node: BTreeMap<&str, Vec<Owner>> = BTreeMap::new();
         if let Some(homes) = self.view.local_homes(spec, slot) {
             let owner = Owner::replica(&spec.namespace, &spec.app, slot);

@@ -129,6 +129,9 @@ pub struct Build {
     /// Also write usb.img, a disk image for a USB stick or a BMC's virtual media
     #[arg(long)]
     pub usb: bool,
+    /// Optional parts of the image, separated by commas
+    #[arg(long, value_name = "PARTS", value_delimiter = ',', value_parser = images::Part::ALL.map(images::Part::name))]
+    pub with: Vec<String>,
     /// Sign the unified kernel image for Secure Boot with this private key (PEM); needs sbsign
     #[arg(long, value_name = "FILE", requires = "sign_cert")]
     pub sign_key: Option<PathBuf>,

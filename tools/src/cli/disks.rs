@@ -1,4 +1,4 @@
-//! Arguments of `quelea node install`, `quelea node disk` and `quelea flock rack`.
+//! Arguments of `quelea node install`, `unlock`, `disk` and `pool`, and of `quelea flock rack`.
 
 use std::path::PathBuf;
 
@@ -17,6 +17,9 @@ pub struct Install {
     /// Erase the named disks if they are not blank
     #[arg(long, requires = "disks")]
     pub wipe: bool,
+    /// Encrypt the disks, with a key that is sealed to the TPM and saved in the bundle
+    #[arg(long, conflicts_with = "ssh")]
+    pub encrypt: bool,
     /// The boot directory to install [default: that of the machine's boot server or USB stick]
     #[arg(long, value_name = "DIR")]
     pub boot: Option<PathBuf>,
@@ -73,6 +76,102 @@ pub enum DiskAction {
         #[arg(long, value_name = "DIR")]
         boot: Option<PathBuf>,
     },
+}
+
+/// `quelea node unlock`.
+#[derive(Args, Debug)]
+pub struct Unlock {
+    /// Node name
+    #[arg(value_name = "NODE")]
+    pub target: String,
+    /// The machine's address, as its console shows it
+    pub address: String,
+    /// The fingerprint on its console
+    #[arg(long, value_name = "HEX")]
+    pub fingerprint: String,
+    /// The recovery key [default: disk-keys/NODE.key in the bundle]
+    #[arg(long, value_name = "FILE")]
+    pub key_file: Option<PathBuf>,
+}
+
+/// Where a pool is.
+#[derive(Args, Debug)]
+#[group(required = true, multiple = false)]
+pub struct PoolPlace {
+    /// Serial number of the disk, from `quelea node disk ls`; twice for a mirror
+    #[arg(long = "disk", value_name = "SERIAL")]
+    pub disks: Vec<String>,
+    /// On a host with its own operating system: the directory at which it mounts the disk
+    #[arg(long, value_name = "DIR")]
+    pub path: Option<String>,
+}
+
+/// One pool of a node.
+#[derive(Args, Debug)]
+pub struct PoolName {
+    /// Node name
+    #[arg(value_name = "NODE")]
+    pub target: String,
+    /// The pool's id, or its class
+    pub pool: String,
+}
+
+/// `quelea node pool`.
+#[derive(Subcommand, Debug)]
+pub enum PoolAction {
+    /// List the pools of all nodes, or of one
+    Ls {
+        /// Node name
+        #[arg(value_name = "NODE")]
+        target: Option<String>,
+    },
+    /// Make a pool of a disk, a mirrored pair or a mounted directory
+    Add {
+        /// Node name
+        #[arg(value_name = "NODE")]
+        target: String,
+        /// The `class` of its volumes; `default` also takes those without one
+        class: String,
+        #[command(flatten)]
+        place: PoolPlace,
+        /// Erase the disks if they are not blank
+        #[arg(long, conflicts_with = "path")]
+        wipe: bool,
+    },
+    /// Use a pool whose disk comes from another node, with its volumes
+    ///
+    /// Volumes that have been restored or deleted meanwhile stay on it as numbered copies.
+    Import {
+        /// Node name
+        #[arg(value_name = "NODE")]
+        target: String,
+        #[command(flatten)]
+        place: PoolPlace,
+        /// For an encrypted pool: the recovery key of its previous node
+        #[arg(long, value_name = "FILE", conflicts_with = "path")]
+        key_file: Option<PathBuf>,
+    },
+    /// Take a pool off its node; its data stays on the disk
+    Rm {
+        #[command(flatten)]
+        name: PoolName,
+        /// Also if it has volumes, whose pods then stop and wait
+        #[arg(long)]
+        force: bool,
+    },
+    /// Rebuild a pool's degraded mirror onto a new disk
+    Replace {
+        #[command(flatten)]
+        name: PoolName,
+        /// Serial number of the new disk
+        #[arg(value_name = "SERIAL")]
+        disk: String,
+        /// Erase the new disk if it is not blank
+        #[arg(long)]
+        wipe: bool,
+    },
+    /// Run e2fsck on a pool that is offline because of errors
+    Repair(PoolName),
 }
 
 /// `quelea flock rack`.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 use super::spellings::InvalidValue;
-use super::{DiskAction, Install, Invite, Remove, Watch};
+use super::{DiskAction, Install, Invite, PoolAction, Remove, Unlock, Watch};
 
 /// `quelea node`.
 #[derive(Subcommand, Debug)]
@@ -155,6 +155,11 @@ pub enum NodeAction {
     /// List, wipe, replace or repair the disks of nodes
     #[command(subcommand)]
     Disk(DiskAction),
+    /// Put volumes on further disks of nodes
+    #[command(subcommand)]
+    Pool(PoolAction),
+    /// Send the recovery key to a machine whose TPM does not unlock its disk
+    Unlock(Unlock),
     /// Drain a node and remove it from the flock
     ///
     /// Quelea is uninstalled over SSH, and the node's credentials and configuration are deleted.

@@ -5,10 +5,10 @@ use client::types::Disk;
 use serde_json::json;
 use setup::order::Action;
 
-use crate::cli::{DiskAction, Global, Install, RackAction};
+use crate::cli::{DiskAction, Global, Install, RackAction, Unlock};
 use crate::ops::context::Context;
 use crate::ops::flocks;
-use crate::ops::machine::{self, NodeDisk, install, rack, rescue};
+use crate::ops::machine::{self, NodeDisk, encryption, install, rack, rescue};
 use crate::output::{self, Column, Format, column, print_result};
 
 const COLUMNS: &[Column<NodeDisk>] = &[
@@ -36,7 +36,15 @@ pub(super) fn describe(disk: &Disk) -> String {
 
 /// `quelea node install NODE`.
 pub(super) async fn install(context: &Context, format: Format, args: &Install) -> Result<()> {
-    let action = Action::Install { disks: args.disks.clone(), wipe: args.wipe };
+    let (disks, wipe) = (args.disks.clone(), args.wipe);
+    let action = match args.encrypt {
+        true => Action::InstallEncrypted {
+            disks,
+            wipe,
+            key: encryption::key_for(context, &args.target).await?,
+        },
+        false => Action::Install { disks, wipe },
+    };
     let node =
         install::install(context, &args.target, action, args.boot.as_deref(), args.timeout).await?;
     let message = format!("node {} has booted from slot {} of its disk", node.name, node.slot);
@@ -64,6 +72,19 @@ pub(super) fn install_by_ssh(global: &Global, args: &Install) -> Result<()> {
         &message,
         &json!({ "name": args.target, "message": report }),
     )
+}
+
+/// `quelea node unlock`.
+pub(super) async fn unlock(global: &Global, args: &Unlock) -> Result<()> {
+    let Unlock { target: name, address, fingerprint, key_file } = args;
+    let file = match (key_file, &global.flock) {
+        (Some(file), _) => file.clone(),
+        (None, Some(bundle)) => encryption::key_path(bundle, name),
+        (None, None) => anyhow::bail!("give the flock's bundle with --flock, or --key-file"),
+    };
+    encryption::unlock(address, fingerprint, &encryption::read_key(&file)?).await?;
+    let message = format!("the disk of {name} is unlocked, and the node starts");
+    print_result(global.output, name, &message, &json!({ "name": name }))
 }
 
 /// `quelea node disk`.

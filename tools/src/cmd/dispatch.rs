@@ -162,9 +162,15 @@ async fn run_node(context: &Context, format: Format, action: NodeAction) -> Resu
         N::Retry { target } => node::retry(context, format, &target).await,
         N::Invite(args) => machines::invite(context, format, &args).await,
         N::Install(args) => disks::install(context, format, &args).await,
+        N::Pool(action) => super::pools::run(context, format, action).await,
         N::Disk(action) => disks::run(context, format, action).await,
         N::Forget { target } => node::forget(context, format, &target).await,
-        N::Strangers(_) | N::Adopt(_) | N::Init { .. } | N::Rm(_) | N::Debug { .. } => Ok(()),
+        N::Strangers(_)
+        | N::Adopt(_)
+        | N::Unlock(_)
+        | N::Init { .. }
+        | N::Rm(_)
+        | N::Debug { .. } => Ok(()),
     }
 }
 

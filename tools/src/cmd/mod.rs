@@ -19,6 +19,7 @@ mod monitor;
 mod net;
 mod node;
 mod pod;
+mod pools;
 mod registry;
 mod rights;
 mod scope;
@@ -149,6 +150,9 @@ fn run_connected(mut cli: Cli) -> Result<ExitCode> {
             Command::Node(NodeAction::Adopt(args)) => {
                 node::adopt(&cli.global, args).await?;
                 return anyhow::Ok(ExitCode::SUCCESS);
+            }
+            Command::Node(NodeAction::Unlock(args)) => {
+                return disks::unlock(&cli.global, args).await.map(|()| ExitCode::SUCCESS);
             }
             Command::Node(NodeAction::Strangers(args)) => {
                 node::strangers(&cli.global, args).await?;

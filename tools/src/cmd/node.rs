@@ -32,7 +32,7 @@ const CARDS: &[Column<Card>] = &[
     column("CPUS", |c| c.cpus.to_string()),
     column("MEMORY", |c| output::bytes(c.memory_mib << 20)),
     column("DISKS", |c| c.disks.to_string()),
-    column("NAME", |c| c.name.clone()),
+    column("NAME", |c| c.name.clone() + if c.locked { "(locked)" } else { "" }),
     wide("UUID", |c| c.uuid.clone()),
     wide("KERNEL", |c| c.kernel.clone()),
     wide("VERSION", |c| c.version.clone()),
@@ -95,6 +95,13 @@ pub(super) async fn show(context: &Context, format: Format, name: &str) -> Resul
         );
     }
     detail.disks.iter().for_each(|disk| line("disk", &super::disks::describe(disk)));
+    detail
+        .pools
+        .iter()
+        .for_each(|it| line("pool", &format!("{} ({}): {}", it.id, it.class, it.state)));
+    if detail.encrypted {
+        line("encryption", "LUKS2");
+    }
     for (key, value) in &node.labels {
         let from = node.label_from.get(key).map_or("unknown", String::as_str);
         line("label", &format!("{key}={value} (from {from})"));

@@ -108,14 +108,18 @@ pub(super) fn may_stop_half_way(command: &Command) -> bool {
 fn need_for_node(action: &NodeAction) -> Access {
     use NodeAction as N;
     match action {
-        N::Disk(DiskAction::Ls { .. }) | N::Settings { .. } => READ_ALL,
+        N::Disk(DiskAction::Ls { .. })
+        | N::Pool(cli::PoolAction::Ls { .. })
+        | N::Settings { .. } => READ_ALL,
         N::Debug { .. } => Access::Flock(Right::Verb(Verb::Debug, None)),
         N::Console { .. } | N::Logs { .. } => Access::Flock(Right::Logs(None)),
         N::Label { .. } | N::Taint { .. } | N::Cordon { .. } | N::Uncordon { .. } => NODE,
         N::Drain(_) | N::Reboot(_) | N::Poweroff(_) | N::Retry { .. } => NODE,
-        N::Upgrade(_) | N::Install(_) | N::Disk(_) | N::Set { .. } => NODE,
+        N::Upgrade(_) | N::Install(_) | N::Disk(_) | N::Pool(_) | N::Set { .. } => NODE,
         N::Ls(_) | N::Inspect { .. } | N::Strangers(_) | N::Invite(_) => Access::Nothing,
-        N::Adopt(_) | N::Init { .. } | N::Rm(_) | N::Forget { .. } => Access::Nothing,
+        N::Adopt(_) | N::Unlock(_) | N::Init { .. } | N::Rm(_) | N::Forget { .. } => {
+            Access::Nothing
+        }
     }
 }
 
@@ -216,8 +220,12 @@ pub(super) async fn check(context: &Context, command: &mut Command) -> Result<()
     // Root sees everything, and is refused only what takes the operator's key.
     let is_order = matches!(
         command,
-        Command::Node(NodeAction::Upgrade(_) | NodeAction::Install(_) | NodeAction::Disk(_))
-            | Command::Flock(FlockAction::Rack(_))
+        Command::Node(
+            NodeAction::Upgrade(_)
+                | NodeAction::Install(_)
+                | NodeAction::Disk(_)
+                | NodeAction::Pool(_)
+        ) | Command::Flock(FlockAction::Rack(_))
     );
     let takes_key = need == SECRET || (need == NODE && is_order);
     if need == Access::Nothing || is_list || (context.is_root() && !takes_key) {

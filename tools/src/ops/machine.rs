@@ -1,7 +1,9 @@
 //! Machines that Quelea boots: signed orders for their disks, installation, and `rack.toml`.
 
 pub mod cold_start;
+pub mod encryption;
 pub mod install;
+pub mod pools;
 pub mod rack;
 pub mod rescue;
 pub mod rolling;
@@ -85,6 +87,15 @@ pub struct NodeDisk {
 
 /// The disks of one node, or of all that are alive.
 pub async fn disks(context: &Context, only: Option<&str>) -> Result<Vec<NodeDisk>> {
+    let all = details(context, only).await?.into_iter();
+    Ok(all
+        .flat_map(|(node, it)| {
+            it.disks.into_iter().map(move |disk| NodeDisk { node: node.clone(), disk })
+        })
+        .collect())
+}
+
+async fn details(context: &Context, only: Option<&str>) -> Result<Vec<(String, MachineDetail)>> {
     let nodes = match only {
         Some(name) => vec![node::get(context, name).await?],
         None => super::list::nodes(context).await?.nodes,
@@ -92,9 +103,7 @@ pub async fn disks(context: &Context, only: Option<&str>) -> Result<Vec<NodeDisk
     let mut all = Vec::new();
     for Node { name, .. } in nodes.iter().filter(|node| only.is_some() || node.state == "alive") {
         match detail(context, name).await {
-            Ok(Some(it)) => {
-                all.extend(it.disks.into_iter().map(|disk| NodeDisk { node: name.clone(), disk }))
-            }
+            Ok(Some(it)) => all.push((name.clone(), it)),
             Ok(None) => context.note(format!("{name} runs a build that does not list its disks")),
             Err(error) if only.is_none() => context.note(format!("{name}: {error:#}")),
             Err(error) => return Err(error),

@@ -455,6 +455,9 @@ routes! {
         /// Makes a machine that has not joined a flock yet a node of the caller's flock.
         AdoptStranger, adopt_stranger(): POST "/v1/adopt",
             Unadopted, Never, "Adopt" => "AdoptAnswer";
+        /// Gives a machine with a locked disk its recovery key.
+        UnlockDisk, unlock_disk(): POST "/v1/unlock",
+            Unadopted, Never, "string" => "null";
     }
     "Between nodes" {
         /// Internal, between nodes: returns a secret's key, encrypted for the calling node.

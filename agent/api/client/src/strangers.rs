@@ -22,6 +22,7 @@ use crate::routes::Route;
 
 pub const CARD_PATH: &str = Route::StrangerCard.pattern();
 pub const ADOPT_PATH: &str = Route::AdoptStranger.pattern();
+pub const UNLOCK_PATH: &str = Route::UnlockDisk.pattern();
 /// The UDP port of unadopted machines; nodes do not listen on it.
 pub const PORT: u16 = API_PORT;
 /// The length of a question. No answer is longer, which rules out amplification attacks.
@@ -56,6 +57,8 @@ pub struct Card {
     pub disks: usize,
     pub kernel: String,
     pub version: String,
+    /// It is a node that waits for the key of its disk, and cannot be adopted.
+    pub locked: bool,
 }
 
 /// A question with these random bytes.

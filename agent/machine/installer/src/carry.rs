@@ -10,7 +10,7 @@ use std::io;
 use std::path::Path;
 
 use initd::machine::SHUTDOWN_HOOK;
-use initd::machine::disk::{Content, mirror, mount_at, scan};
+use initd::machine::disk::{Content, encrypted, mirror, mount_at, scan};
 
 use crate::{Error, Plan, Result, fresh};
 
@@ -41,14 +41,20 @@ pub fn check_room(plan: &Plan, state: &Path) -> Result<()> {
 }
 
 /// Mounts the state file system that a plan has made, and sets the hook.
-pub fn prepare(plan: &Plan) -> Result<()> {
+pub fn prepare(plan: &Plan, is_encrypted: bool) -> Result<()> {
     let Plan::Fresh { disks, has_state: true, .. } = plan else { return Ok(()) };
     let mut parts = scan::all();
     parts.retain(|part| part.parent.as_ref().is_some_and(|disk| disks.contains(disk)));
-    let device = match parts.iter().find(|part| matches!(part.content, Content::Ext(_))) {
+    let mut device = match parts
+        .iter()
+        .find(|part| matches!(part.content, Content::Ext(_) | Content::Encrypted(_)))
+    {
         Some(part) => part.name.clone(),
         None => mirror::start(&mirror::members(&parts))?,
     };
+    if is_encrypted {
+        device = encrypted::open(&device).map_err(Error::disk("decrypt", &device))?;
+    }
     mount_at(&device, TARGET)?;
     let hook =
         std::env::current_exe().and_then(|own| std::os::unix::fs::symlink(own, SHUTDOWN_HOOK));

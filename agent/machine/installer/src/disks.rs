@@ -8,7 +8,7 @@ use bootdisk::{Device as _, Purpose};
 use client::types::Disk;
 use initd::machine::disk::{Candidate, Content, SuperblockProbe, installation, scan};
 
-use crate::{Error, Installation, Result, mirror};
+use crate::{Error, Installation, Result, mirror, pool};
 
 pub(crate) const STATE: &str = "state";
 pub(crate) const BOOT: &str = "boot";
@@ -20,7 +20,11 @@ const END_BYTES: u64 = 2 << 20;
 const BACKUP_AT: u64 = 128 << 20;
 
 fn describe(content: &Content) -> String {
+    if let Some(id) = pool::id_of(content) {
+        return format!("pool {id}");
+    }
     match content {
+        Content::Encrypted(_) => format!("{NODE_STATE}, encrypted"),
         Content::Blank => "blank".into(),
         Content::Ext(SuperblockProbe::Other(label)) if label.is_empty() => {
             "an ext file system".into()
@@ -54,7 +58,7 @@ pub fn list(state_device: &str) -> Vec<Disk> {
                 Vec::from_iter(parts.iter().map(|it| describe(&it.content))).join("; ")
             );
         }
-        let mirror = parts.iter().find_map(|part| mirror::role(&part.name));
+        let mirror = parts.iter().find_map(|part| mirror::role(mirror::STATE, &part.name));
         let has_state = parts.iter().chain([&whole]).any(|it| it.name == state_device);
         let is_own = esp.is_some_and(|esp| Some(esp.id) == own);
         let role = match mirror {
@@ -64,7 +68,7 @@ pub fn list(state_device: &str) -> Vec<Disk> {
                 mirror::LEFT_OUT.into()
             }
             None if is_own => BOOT.into(),
-            None => String::new(),
+            None => pool::role(whole).unwrap_or_default(),
         };
         let is_unfinished = matches!(whole.content, Content::Unfinished(_));
         Disk {
@@ -116,6 +120,16 @@ pub fn check_spare(disk: &Disk) -> Result<()> {
         return Ok(());
     }
     Err(Error::OwnDisk { disk: name(disk), role: disk.role.clone() })
+}
+
+/// Erases those of these disks that are not blank, if that is allowed and the node needs none.
+pub(crate) fn make_blank(disks: &[&Disk], may_wipe: bool) -> Result<()> {
+    disks.iter().try_for_each(|disk| check_spare(disk))?;
+    let mut used = disks.iter().filter(|disk| !disk.blank).peekable();
+    match used.peek() {
+        Some(disk) if !may_wipe => Err(Error::NotBlank { disk: name(disk) }),
+        _ => wipe(&Vec::from_iter(used.map(|disk| disk.name.clone()))),
+    }
 }
 
 /// Opens a whole disk for writing, unless it or one of its partitions is in use.

@@ -73,7 +73,7 @@ pub enum Error {
          test the change of the loader; use `quelea node install --boot DIR`"
     )]
     OtherLoader,
-    #[error("this node's state is not on a mirror")]
+    #[error("there is no running mirror to add the disk to")]
     NoMirror,
     #[error("both disks of the mirror work or are being rebuilt; detach the one to replace first")]
     MirrorComplete,
@@ -86,6 +86,40 @@ pub enum Error {
     StateMounted,
     #[error("e2fsck could not repair {device}:\n{output}")]
     Unrepaired { device: String, output: String },
+    #[error("this machine has no TPM 2.0; enable it in the firmware, or install without --encrypt")]
+    NoTpm,
+    #[error("the {0} boot image cannot open encrypted disks; build it with `--with encryption`")]
+    NoEncryptionPart(&'static str),
+    #[error(
+        "this node has its state on a disk, which cannot be encrypted in place; drain it, boot it \
+         with `state = \"memory\"`, and install it with --wipe"
+    )]
+    PlainState,
+    #[error(
+        "the disk key is bound to the boot at installation; for an image that is signed with your \
+         key, enable Secure Boot and boot that image first"
+    )]
+    OtherChain,
+    #[error("{disk} holds no pool")]
+    NoPool { disk: String },
+    #[error("its disk is missing; put it back, or see `quelea node pool import --help`")]
+    PoolMissing,
+    #[error(
+        "the disk of its mirror that has the newest data is missing; put it back, or accept older \
+         data with `quelea node pool import`"
+    )]
+    PoolOutdated,
+    #[error("several disks have a copy of it; detach all but one")]
+    PoolCloned,
+    #[error("its previous mount is still in use")]
+    PoolBusy,
+    #[error("its file system has errors; run `quelea node pool repair`")]
+    PoolDamaged,
+    #[error(
+        "it is encrypted with another key; import it on a node with encrypted disks, and pass its \
+         previous node's key with --key-file"
+    )]
+    PoolKey,
     #[error("the kernel's random number generator failed")]
     Random,
     /// `op` is a verb.

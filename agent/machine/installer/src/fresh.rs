@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bootdisk::md::{DATA_AT, Member};
 use bootdisk::table::{self, ALIGN_BYTES, Kind, Partition, Table};
 use bootdisk::{ESP_BYTES, Esp, Purpose, Slot};
-use initd::machine::disk::{format_state, scan};
+use initd::machine::disk::{encrypted, format_state, scan};
 
 use crate::{Error, Payload, Result, disks, random};
 
@@ -65,7 +65,10 @@ impl<'a> NewDisk<'a> {
 pub(crate) fn fill(esp: &Esp, Payload { boot, node }: &Payload) -> io::Result<()> {
     esp.write_slot(Slot::A, boot)?;
     esp.write_loader(boot)?;
-    esp.write_node_files(1, node)
+    match encrypted::is_used_by(node) {
+        true => esp.write_node_files(1, &encrypted::public_part(node)),
+        false => esp.write_node_files(1, node),
+    }
 }
 
 pub(crate) fn install(names: &[String], has_state: bool, id: u32, payload: &Payload) -> Result<()> {
@@ -78,25 +81,19 @@ pub(crate) fn install(names: &[String], has_state: bool, id: u32, payload: &Payl
     let state = match disks.len() {
         _ if !has_state => None,
         1 => Some((Kind::State, room)),
-        // A replacement of the same nominal size may be a little smaller.
-        _ => Some((Kind::Mirror, (room - room / 256) / ALIGN_BYTES * ALIGN_BYTES)),
+        _ => Some((Kind::Mirror, crate::mirror::member_bytes(room))),
     };
     if let Some((kind, bytes)) = state {
         let at = STATE_AT + if kind == Kind::Mirror { DATA_AT } else { 0 };
         let places: Vec<(&File, u64)> = disks.iter().map(|disk| (&*disk.file, at)).collect();
-        format_state(&places).map_err(Error::disk("format", &names.join(" and ")))?;
+        let formatted = match encrypted::is_used_by(&payload.node) {
+            true => crate::encryption::format(names, at, STATE_AT + bytes - at, &payload.node),
+            false => format_state(&places),
+        };
+        formatted.map_err(Error::disk("format", &names.join(" and ")))?;
         let array = random()?;
         for (number, disk) in (0..).zip(&disks).filter(|_| kind == Kind::Mirror) {
-            let (data_bytes, active) = (bytes - DATA_AT, [true; 2]);
-            let member = Member {
-                array,
-                data_bytes,
-                number,
-                events: 1,
-                updated_s: 0,
-                active,
-                is_rebuilding: false,
-            };
+            let member = Member::first(array, number, bytes - DATA_AT, false);
             member.write(&*disk.file, STATE_AT, random()?).map_err(disk.failed())?;
         }
     }

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use bootdisk::{BootFiles, Esp, NodeFiles, Purpose, Selection, Slot, Trial};
 use initd::machine::disk::installation::{ID_FILE, boot_partition};
-use initd::machine::disk::scan;
+use initd::machine::disk::{encrypted, scan};
 use netboot::bootdir::Manifest;
 
 use crate::{Error, Image, Result, efi, revocation};
@@ -111,6 +111,9 @@ impl Installation {
         booted: Option<(Slot, &str)>,
     ) -> Result<Slot> {
         revocation::check(files)?;
+        if self.is_encrypted() {
+            crate::encryption::check_image(files)?;
+        }
         self.settle()?;
         // The loader has fallen back to the idle slot, which is then the only one known to boot.
         if let Some((slot, build)) = booted.filter(|(slot, _)| *slot != self.selection.default)
@@ -163,8 +166,22 @@ impl Installation {
         copies.max_by_key(|(generation, _)| *generation)
     }
 
+    #[must_use]
+    pub fn is_encrypted(&self) -> bool {
+        encrypted::is_open() || self.node_files().is_some_and(|(_, it)| encrypted::is_used_by(&it))
+    }
+
     /// Stores the node's files, on each disk on which they differ.
     pub fn save(&self, files: &NodeFiles) -> Result<()> {
+        if !self.is_encrypted() && !encrypted::is_used_by(files) {
+            return self.save_in_clear(files);
+        }
+        encrypted::save(files)
+            .map_err(Error::io("store the node's files on its encrypted disk"))?;
+        self.save_in_clear(&encrypted::public_part(files))
+    }
+
+    fn save_in_clear(&self, files: &NodeFiles) -> Result<()> {
         let generation = self.node_files().map_or(0, |(generation, _)| generation) + 1;
         self.each(|esp| match esp.node_files()? {
             Some((_, stored)) if stored == *files => Ok(()),

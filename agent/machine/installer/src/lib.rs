@@ -1,12 +1,13 @@
 //! Installs a node on its disks, and keeps its boot slots and its mirror (ADR 029). Every function
 //! blocks on disks.
 //!
-//! Invariant: a disk is written only if it is blank, belongs to this node's installation, or is
-//! named in an order to wipe it. Installing in place writes only a new file and an unused sector.
+//! Invariant: a disk is written only if it is blank, is in use by this node, or is named in an
+//! order. Installing in place writes only a new file and an unused sector.
 
 pub mod carry;
 pub mod disks;
 mod efi;
+mod encryption;
 mod error;
 mod fresh;
 mod image;
@@ -14,6 +15,7 @@ mod in_place;
 mod installation;
 pub mod mirror;
 mod plan;
+pub mod pool;
 mod repair;
 mod revocation;
 

@@ -1,11 +1,12 @@
-//! Watches the state mirror, and gives it a second disk again.
+//! Watches a mirror, and gives it a second disk again.
 
 use std::io;
 
 use bootdisk::md::{DATA_AT, Member};
-use bootdisk::table::Kind;
+use bootdisk::table::{ALIGN_BYTES, Kind};
 use client::types::Disk;
-use initd::machine::disk::mirror::{self as md, DEVICE};
+pub use initd::machine::disk::mirror::STATE;
+use initd::machine::disk::mirror::{self as md, Array};
 use initd::machine::disk::{Candidate, Content, scan};
 
 use crate::fresh::{NewDisk, STATE_AT};
@@ -23,19 +24,19 @@ pub enum Health {
 }
 
 /// The partitions that the kernel has in the mirror, each with its state.
-fn attached() -> Vec<(String, String)> {
+pub(crate) fn attached(array: Array<'_>) -> Vec<(String, String)> {
     let entries =
-        std::fs::read_dir(format!("/sys/block/{DEVICE}/md")).into_iter().flatten().flatten();
+        std::fs::read_dir(format!("/sys/block/{}/md", array.0)).into_iter().flatten().flatten();
     let member = |name: &str| {
-        Some((name.strip_prefix("dev-")?.to_owned(), md::attribute(&format!("{name}/state"))?))
+        Some((name.strip_prefix("dev-")?.to_owned(), array.attribute(&format!("{name}/state"))?))
     };
     entries.filter_map(|entry| member(entry.file_name().to_str()?)).collect()
 }
 
-pub(crate) fn role(partition: &str) -> Option<String> {
-    let state = md::attribute(&format!("dev-{partition}/state"))?;
+pub(crate) fn role(array: Array<'_>, partition: &str) -> Option<String> {
+    let state = array.attribute(&format!("dev-{partition}/state"))?;
     let percent = || {
-        let progress = md::attribute("sync_completed")?;
+        let progress = array.attribute("sync_completed")?;
         let (done, all) = progress.split_once(" / ")?;
         (done.parse::<u64>().ok()? * 100).checked_div(all.parse().ok()?)
     };
@@ -53,18 +54,18 @@ pub(crate) fn members_on(all: &[Candidate], disk: &str) -> Vec<(String, Member)>
 
 /// Releases members that have failed or were pulled. `None` without a mirror.
 #[must_use]
-pub fn check() -> Option<Health> {
-    md::attribute("degraded")?;
-    for (partition, state) in attached() {
+pub fn check(array: Array<'_>) -> Option<Health> {
+    array.attribute("degraded")?;
+    for (partition, state) in attached(array) {
         // md notices a pulled disk only at its next write.
         if state.contains("faulty") || scan::attribute(&partition, "dev").is_none() {
             let file = format!("dev-{partition}/state");
-            let _ = md::set(&file, "faulty");
-            let _ = md::set(&file, "remove");
+            let _ = array.set(&file, "faulty");
+            let _ = array.set(&file, "remove");
         }
     }
-    let working = attached().iter().filter(|(_, state)| !state.contains("faulty")).count();
-    Some(match md::attribute("degraded")?.as_str() {
+    let working = attached(array).iter().filter(|(_, state)| !state.contains("faulty")).count();
+    Some(match array.attribute("degraded")?.as_str() {
         "0" => Health::Complete,
         _ if working == 2 => Health::Rebuilding,
         _ => Health::Degraded,
@@ -72,35 +73,42 @@ pub fn check() -> Option<Health> {
 }
 
 /// The superblock for a new member, made from that of the working one.
-fn new_member(all: &[Candidate]) -> Result<Member> {
+pub(crate) fn new_member(array: Array<'_>, members: Vec<(String, Member)>) -> Result<Member> {
     let is_working =
-        |name: &String| attached().iter().any(|it| it.0 == *name && it.1.contains("in_sync"));
+        |name: &String| attached(array).iter().any(|it| it.0 == *name && it.1.contains("in_sync"));
     let (_, working) =
-        md::members(all).into_iter().find(|(name, _)| is_working(name)).ok_or(Error::NoMirror)?;
+        members.into_iter().find(|(name, _)| is_working(name)).ok_or(Error::NoMirror)?;
     let active = [working.number == 0, working.number == 1];
     Ok(Member { number: 1 - working.number, events: 0, active, is_rebuilding: true, ..working })
 }
 
+/// What a mirror takes of its room. A replacement of the same nominal size may be a little smaller.
+pub(crate) fn member_bytes(room: u64) -> u64 {
+    (room - room / 256) / ALIGN_BYTES * ALIGN_BYTES
+}
+
+/// Starts to copy the data to a new member.
+pub(crate) fn recover(array: Array<'_>, member: &str) -> Result<()> {
+    let started = array.add(member).and_then(|()| match array.set("sync_action", "recover") {
+        // The kernel has begun by itself.
+        Err(error) if error.kind() == io::ErrorKind::ResourceBusy => Ok(()),
+        started => started,
+    });
+    started.map_err(Error::disk("add to the mirror the", member))
+}
+
 fn rebuild(disk: &str) -> Result<()> {
-    let add = || {
-        let (partition, _) = members_on(&scan::all(), disk).pop().ok_or(io::ErrorKind::NotFound)?;
-        md::add(&partition)?;
-        match md::set("sync_action", "recover") {
-            // The kernel has begun by itself.
-            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => Ok(()),
-            started => started,
-        }
-    };
-    add().map_err(Error::disk("add to the mirror the", disk))
+    let missing = || Error::disk("find the new partition of", disk)(io::ErrorKind::NotFound.into());
+    recover(STATE, &members_on(&scan::all(), disk).pop().ok_or_else(missing)?.0)
 }
 
 /// Partitions a disk like the mirror's working one, and starts to copy the data to it.
 pub fn replace(disk: &Disk, wipe: bool) -> Result<()> {
-    if check().ok_or(Error::NoMirror)? != Health::Degraded {
+    if check(STATE).ok_or(Error::NoMirror)? != Health::Degraded {
         return Err(Error::MirrorComplete);
     }
     disks::check_spare(disk)?;
-    let member = new_member(&scan::all())?;
+    let member = new_member(STATE, md::members(&scan::all()))?;
     let bytes = member.data_bytes + DATA_AT;
     if NewDisk::claim(&disk.name)?.room() < bytes {
         return Err(Error::TooSmall {
@@ -108,11 +116,7 @@ pub fn replace(disk: &Disk, wipe: bool) -> Result<()> {
             mib: ((STATE_AT + bytes) >> 20) + 1,
         });
     }
-    match (disk.blank, wipe) {
-        (true, _) => {}
-        (false, true) => disks::wipe(std::slice::from_ref(&disk.name))?,
-        (false, false) => return Err(Error::NotBlank { disk: disks::name(disk) }),
-    }
+    disks::make_blank(&[disk], wipe)?;
     let new = NewDisk::claim(&disk.name)?;
     let installation = Installation::open()?;
     installation.copy_to(&new.begin(installation.id)?).map_err(new.failed())?;
@@ -127,7 +131,7 @@ pub fn replace(disk: &Disk, wipe: bool) -> Result<()> {
 /// returns its name. One that has run alone may have data of its own, and is left to the operator.
 pub fn rejoin(installation: &mut Installation) -> Result<Option<String>> {
     let all = scan::all();
-    let member = new_member(&all)?;
+    let member = new_member(STATE, md::members(&all))?;
     for disk in disks::list("") {
         let is_unfinished = |it: &Candidate| {
             it.name == disk.name && it.content == Content::Unfinished(installation.id)

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use bootdisk::Content as FileContent;
-use initd::machine::disk::{Content, SuperblockProbe, installation, mirror, scan};
+use initd::machine::disk::{Content, SuperblockProbe, encrypted, installation, mirror, scan};
 
 use crate::{Error, Installation, Result, disks};
 
@@ -18,8 +18,14 @@ const LINES_MAX: usize = 20;
 const ERRORS_LEFT: i32 = 4;
 
 fn device() -> Result<String> {
-    if mirror::attribute("degraded").is_some() {
-        return Ok(mirror::DEVICE.into());
+    if let Ok(device) = encrypted::file_system().path() {
+        return Ok(device.display().to_string());
+    }
+    // e2fsck must never see the encrypted side of a mirror.
+    if mirror::STATE.attribute("degraded").is_some()
+        && !Installation::open().is_ok_and(|it| it.is_encrypted())
+    {
+        return Ok(mirror::STATE.0.into());
     }
     let mut all = scan::all();
     installation::narrow(&mut all, Installation::own_id());

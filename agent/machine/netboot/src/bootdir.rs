@@ -64,6 +64,9 @@ pub struct Manifest {
     /// `uki.efi` is signed with an operator's key, and must be served as it is.
     #[serde(default)]
     pub signed: bool,
+    /// The optional parts that its initramfs has.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub parts: Vec<String>,
     /// Name of each file, and its sha256 in hex.
     pub sha256: BTreeMap<String, String>,
 }

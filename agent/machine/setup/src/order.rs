@@ -38,6 +38,78 @@ pub enum Action {
         wipe: bool,
     },
     Repair,
+    InstallEncrypted {
+        disks: Vec<String>,
+        wipe: bool,
+        key: DiskKey,
+    },
+    Pool(PoolAction),
+}
+
+/// The recovery key of a node's disks.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskKey(pub String);
+
+impl std::fmt::Debug for DiskKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("(secret)")
+    }
+}
+
+/// Where a pool is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PoolPlace {
+    Disks(Vec<String>),
+    Directory(String),
+}
+
+/// `pool` is an id, or the class of only one of the node's pools. New variants go at the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PoolAction {
+    Add {
+        class: String,
+        place: PoolPlace,
+        wipe: bool,
+    },
+    /// Pools with an id in `in_use` are refused: another node has them online.
+    Import {
+        place: PoolPlace,
+        key: Option<DiskKey>,
+        in_use: Vec<String>,
+    },
+    Remove {
+        pool: String,
+        force: bool,
+    },
+    Replace {
+        pool: String,
+        disk: String,
+        wipe: bool,
+    },
+    Repair {
+        pool: String,
+    },
+}
+
+impl PoolAction {
+    fn describe(&self) -> String {
+        let place = |place: &PoolPlace| match place {
+            PoolPlace::Disks(disks) => disks.join(" "),
+            PoolPlace::Directory(path) => path.clone(),
+        };
+        let wiping = |wipe: &bool| if *wipe { "wipe and " } else { "" };
+        match self {
+            Self::Add { class, place: on, wipe } => {
+                format!("{}add pool {class} on {}", wiping(wipe), place(on))
+            }
+            Self::Import { place: on, .. } => format!("import pool on {}", place(on)),
+            Self::Remove { pool, .. } => format!("remove pool {pool}"),
+            Self::Replace { pool, disk, wipe } => {
+                format!("{}mirror pool {pool} on {disk}", wiping(wipe))
+            }
+            Self::Repair { pool } => format!("repair pool {pool}"),
+        }
+    }
 }
 
 /// A boot directory that follows an order.
@@ -73,6 +145,10 @@ impl Action {
             Self::Replace { disk, wipe: true } => format!("wipe and mirror {disk}"),
             Self::Replace { disk, .. } => format!("mirror {disk}"),
             Self::Repair => "repair".into(),
+            Self::InstallEncrypted { disks, wipe, .. } => {
+                Self::Install { disks: disks.clone(), wipe: *wipe }.describe() + ", encrypted"
+            }
+            Self::Pool(action) => action.describe(),
         }
     }
 }

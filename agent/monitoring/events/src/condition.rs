@@ -85,6 +85,16 @@ Condition, ConditionReason, Impact;
     BootDiskFailed: Failure { error: String } = "boot partition: {error}";
     /// One disk of the state mirror has failed or is missing. Clears when another is rebuilt.
     MirrorDegraded: Failure { state: String } = "only one disk of the state mirror is current; {state}";
+    /// A pool is missing, has failed or does not answer, and its volumes wait. Clears when it is
+    /// back, or after `quelea node pool rm`.
+    PoolOffline: Failure { error: String } = "{error}; see `quelea node pool ls`";
+    /// One disk of a pool's mirror has failed or is missing. Clears when another is rebuilt.
+    PoolDegraded: Failure { pools: String }
+        = "only one disk of the mirror of {pools} is current; see `quelea node pool ls`";
+    /// Less than a tenth of a pool is free. Clears when an eighth is.
+    PoolFilling: Failure { pools: String } = "{pools} is almost full; delete or move volumes";
+    /// A pool of `rack.toml` cannot be made. Clears when its disks are there and blank.
+    PoolPending: Limitation { class: String, error: String } = "cannot make the pool {class} of rack.toml: {error}";
     /// NVMe's critical warning or SATA's SMART status, of a disk with the node's state. Move its
     /// volumes with `quelea node drain`, or replace that disk of a mirror. Clears with the warning.
     StateDiskFailing: Failure { disk: String, warning: String }

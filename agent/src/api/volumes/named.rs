@@ -186,7 +186,8 @@ fn make(
     let CreateVolume { size_bytes, retain_ms, .. } = *request;
     let record =
         VolumeRecord { size_bytes, retain_ms, class: request.class.clone(), ..Default::default() };
-    let (state, entry, quotas) = (&shared.state, record.volume(owner), quota_mode(&shared.store));
+    let (state, entry, quotas) =
+        (&shared.state, record.volume(owner), quota_mode(&shared.store, &shared.state, owner));
     let (source, volume) = (source_of(owner, request), owner.to_string());
     let (made, event) = match source.as_ref().zip(request.adopt.as_ref()) {
         Some((from, local)) => (

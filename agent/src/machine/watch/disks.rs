@@ -7,7 +7,7 @@ use installer::{Error, Installation};
 
 use super::{TRIAL_INTERVAL, Watcher};
 use crate::error::ApiError;
-use crate::machine::{blocking, booted_slot};
+use crate::machine::{block_devices, blocking, booted_slot};
 use crate::node::Machine;
 use crate::node::command::Report;
 use crate::state::ServerState;
@@ -15,16 +15,10 @@ use crate::state::ServerState;
 /// The boot partitions as last seen.
 #[derive(Clone)]
 pub(super) struct Disks {
-    /// The names in `/sys/block`.
-    devices: Vec<std::ffi::OsString>,
+    devices: Vec<u64>,
     pub(super) first: String,
     pub(super) default: Slot,
     pub(super) files: NodeFiles,
-}
-
-fn block_devices() -> Vec<std::ffi::OsString> {
-    let entries = std::fs::read_dir("/sys/block").into_iter().flatten().flatten();
-    entries.filter(|it| it.path().join("device").exists()).map(|it| it.file_name()).collect()
 }
 
 impl Watcher {
@@ -35,7 +29,7 @@ impl Watcher {
         conditions: &mut Vec<Condition>,
     ) -> Result<(), ApiError> {
         let Ok(turn) = tokio::time::timeout(TRIAL_INTERVAL, shared.machine.turn()).await else {
-            conditions.extend(mirror_condition(mirror::check()));
+            conditions.extend(mirror_condition(mirror::check(mirror::STATE)));
             return Ok(());
         };
         let is_confirmed = shared.core.read(Machine::is_kernel_confirmed).await?;
@@ -47,8 +41,17 @@ impl Watcher {
             tend(old, files, confirmed)
         });
         let tended = tended.await;
-        conditions.extend(mirror_condition(mirror::check()));
+        conditions.extend(mirror_condition(mirror::check(mirror::STATE)));
         let (disks, results) = tended?;
+        if disks
+            .files
+            .0
+            .get(initd::machine::disk::tpm::SEALED_FILE)
+            .is_some_and(|it| it.1.is_empty())
+        {
+            let error = "the TPM has not taken the disk key, so the next boot waits for `quelea node unlock`";
+            conditions.push(Condition::BootDiskFailed { error: error.into() });
+        }
         self.disks = Some(disks);
         for result in results {
             shared
@@ -84,7 +87,7 @@ fn tend(
         results.push("the firmware had lost its boot entries, and has them again".into());
     }
     // Not at every turn, or a failing disk would be added again and again.
-    if !are_same && mirror::check() == Some(Health::Degraded) {
+    if !are_same && mirror::check(mirror::STATE) == Some(Health::Degraded) {
         match mirror::rejoin(&mut own) {
             Ok(disk) => {
                 results.extend(disk.map(|it| format!("the mirror is being rebuilt on {it}")))

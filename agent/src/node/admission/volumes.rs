@@ -106,7 +106,7 @@ fn check_replicated(
     }
     let copies = sched.replica_reports(record.replica_set).filter(|(_, it)| it.size_bytes > 0);
     for (node, _) in copies.filter(|_| size_bytes > old_bytes && old_bytes > 0) {
-        let free_bytes = sched.record_of(node).and_then(|record| record.volume_bytes);
+        let free_bytes = sched.record_of(node).and_then(|it| it.room_for(record.class.as_deref()));
         if let Some(free_bytes) =
             free_bytes.map(|free| free + old_bytes).filter(|free| *free < size_bytes)
         {
@@ -131,7 +131,7 @@ fn check_size(owner: &Owner, record: &VolumeRecord, sched: &Sched) -> Result<(),
     sched.check_volume_quota(&[resized])?;
     // A new volume got its space when it was created, and the use of an unlimited one is unknown.
     let (Some(before @ 1..), Some(node)) = (before, sched.holder(owner)) else { return Ok(()) };
-    let free_bytes = sched.record_of(node).and_then(|record| record.volume_bytes);
+    let free_bytes = sched.record_of(node).and_then(|it| it.room_for(record.class.as_deref()));
     match free_bytes.map(|free| free.saturating_add(before)).filter(|free| *free < size_bytes) {
         Some(free_bytes) => {
             let (node, owner) = (node.to_owned(), owner.clone());

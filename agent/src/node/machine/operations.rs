@@ -159,6 +159,11 @@ impl Machine {
         Ok(operators_with(records::Verb::Node, cluster))
     }
 
+    /// Any node takes orders for pools, which may be directories.
+    pub(crate) fn pool_signers(cluster: &Cluster) -> Vec<([u8; 32], String)> {
+        operators_with(records::Verb::Node, cluster)
+    }
+
     /// The receiver that stages and verifies a boot image.
     pub(crate) fn upgrade_receiver(&self, cluster: &Cluster) -> Result<UpgradeReceiver, Error> {
         self.require_init(cluster)?;

@@ -36,7 +36,12 @@ fn add_own_features(config: &NodeConfig, features: &mut Features) {
     let class = config.capacity.disk_class.clone().map(Demand::DiskClass);
     features.extend(class.map(|class| (class.feature(), 1)));
     features.extend(sched::spec::built_in_features());
-    for name in [records::backup::FEATURE, tasks::duty::FEATURE, records::NodeSettings::FEATURE, records::storage_class::ISCSI_FEATURE] {
+    for name in [
+        records::backup::FEATURE,
+        tasks::duty::FEATURE,
+        records::NodeSettings::FEATURE,
+        records::storage_class::ISCSI_FEATURE,
+    ] {
         features.insert(name.into(), 1);
     }
 }

@@ -33,6 +33,15 @@ impl LocalPods {
         }
     }
 
+    /// Ends a pod whose volume will not work again.
+    pub(in crate::node) fn mount_broken(&mut self, claim: &str, error: String, out: &mut Outbox) {
+        let Some(pod) = self.pods.get(claim) else { return };
+        let event = Event::VolumeMountBroken { error };
+        let failure = Failure::retryable(&event);
+        out.event(About::pod(pod.record()), event);
+        self.step(Input::Broken { claim: claim.to_owned(), failure }, out);
+    }
+
     /// A silent server is a note on the pod. A broken mount needs a new pod, which mounts again.
     pub(in crate::node) fn storage_checked(
         &mut self,
@@ -47,10 +56,7 @@ impl LocalPods {
         let has_changed = std::mem::replace(&mut pod.is_stuck, is_stuck) != is_stuck && pod.ready;
         match problem {
             Some(error @ mounter::Error { cause: Cause::Broken { .. }, .. }) => {
-                let event = Event::VolumeMountBroken { error: error.to_string() };
-                let failure = Failure::retryable(&event);
-                out.event(About::pod(pod.record()), event);
-                self.step(Input::Broken { claim: claim.to_owned(), failure }, out);
+                self.mount_broken(claim, error.to_string(), out);
             }
             problem => {
                 let note = problem.map(|it| it.to_string()).map(|error| match is_stuck {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::OwnedFd;
 
-use client::types::{Adopt, Change, CreateVolume, LocalVolume};
+use client::types::{Adopt, Change, CreateVolume, LocalVolume, Pool};
 use containers::shim::{ExecId, PodPhase};
 use events::Event;
 use rand::rngs::StdRng;
@@ -46,6 +46,11 @@ impl Moves {
             self.still.insert(owner);
         }
     }
+}
+
+fn pool(state: &str) -> Pool {
+    let [id, class, state, path] = ["0123abcd", "ssd", state, "/absent"].map(String::from);
+    Pool { id, class, state, path, ..Pool::default() }
 }
 
 fn document(rng: &mut StdRng, app: &str) -> String {
@@ -242,6 +247,11 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
             });
         }
         "ReportRetained" => rig.command(ReportRetained { bytes: [(owner.namespace, 1)].into() }),
+        "AttachPool" => {
+            drop(rig.command(AttachPool { pool: pool(Pool::ONLINE), contents: Default::default() }))
+        }
+        "ReportPool" => rig.command(ReportPool { pool: pool(Pool::OFFLINE) }),
+        "ForgetPool" => drop(rig.command(ForgetPool { id: pool("").id, force: rng.random() })),
         "OldCopiesFound" => rig.command(OldCopiesFound { owners: vec![owner] }),
         "RunBeforeCopy" => {
             let (volume, argv, stdio) =

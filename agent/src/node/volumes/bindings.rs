@@ -186,7 +186,10 @@ pub(crate) fn lost_volumes(cluster: &Cluster) -> Vec<Volume> {
         volumes: binding.volumes.iter().cloned().collect(),
         epoch: binding.epoch,
         state: "missing".into(),
-        note: "gone from the node's disk; restore or abandon it".into(),
+        note: match cluster.sched.offline_pool(owner) {
+            Some(_) => "its pool is offline; see `quelea node pool ls`".into(),
+            None => "gone from the node's disk; restore or abandon it".into(),
+        },
         ..Volume::default()
     });
     lost.collect()

@@ -43,6 +43,14 @@ impl Volumes {
             return Err(Error::TakesNoVolumes { node: self.node.clone() });
         }
         self.check_creation(owner, request, cluster, pods)?;
+        match &request.adopt {
+            Some(local) => self.assign_beside(
+                owner,
+                &Owner::replica(&owner.namespace, &local.app, local.slot),
+                cluster,
+            )?,
+            None => self.assign(owner, request.class.as_deref(), cluster)?,
+        }
         self.lock(owner, "being created", cluster, pods, out)?;
         if let Some(local) = &request.adopt {
             let source = Owner::replica(&owner.namespace, &local.app, local.slot);
@@ -76,7 +84,8 @@ impl Volumes {
             let node = sched.holder(owner).unwrap_or(&record.node).to_owned();
             return Err(VolumeError::Exists { owner: owner.clone(), node }.into());
         }
-        let class = request.class.clone().map(Demand::DiskClass);
+        let class =
+            request.class.clone().filter(|class| !self.has_pool(class)).map(Demand::DiskClass);
         if let Some(needed) = class.filter(|class| !class.met(pods.host.features())) {
             return Err(Error::NotGranted { node, needed });
         }
@@ -95,7 +104,8 @@ impl Volumes {
             is_replicated: false,
         };
         sched.check_volume_quota(&[new])?;
-        match self.available_bytes(cluster).filter(|free| *free < size_bytes) {
+        let pool = self.choose_pool(request.class.as_deref(), cluster)?;
+        match self.available_bytes(cluster).remove(&pool).filter(|free| *free < size_bytes) {
             Some(free_bytes) => Err(Error::NoDiskSpace { node, owner, size_bytes, free_bytes }),
             None => Ok(()),
         }

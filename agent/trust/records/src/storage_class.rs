@@ -75,7 +75,7 @@ impl Protocol {
             Self::Nfs => "nfs",
             Self::Smb => "smb",
             Self::Rbd => "rbd",
-Self::Iscsi => "iscsi",
+            Self::Iscsi => "iscsi",
             Self::Drbd => "drbd",
         }
     }
@@ -92,7 +92,7 @@ Self::Iscsi => "iscsi",
             Self::Nfs => 2049,
             Self::Smb => 445,
             Self::Rbd => 6789,
-Self::Iscsi => 3260,
+            Self::Iscsi => 3260,
             Self::Drbd => 7500,
         }
     }
@@ -104,7 +104,7 @@ impl fmt::Display for Protocol {
             Self::Nfs => "NFS server",
             Self::Smb => "SMB server",
             Self::Rbd => "Ceph cluster",
-Self::Iscsi => "iSCSI target",
+            Self::Iscsi => "iSCSI target",
             Self::Drbd => "replicated device",
         })
     }
@@ -116,7 +116,9 @@ Self::Iscsi => "iSCSI target",
 pub enum ClassError {
     #[error("storage protocol {0:?} is not supported: use nfs, smb, rbd or iscsi")]
     Protocol(String),
-    #[error("NFS, SMB and iSCSI take one server, and Ceph up to {SERVERS_MAX} monitors; {0} are given")]
+    #[error(
+        "NFS, SMB and iSCSI take one server, and Ceph up to {SERVERS_MAX} monitors; {0} are given"
+    )]
     ServerCount(usize),
     #[error("{0:?} is not a server: expected HOST or HOST:PORT, with an IPv6 address in brackets")]
     Server(String),

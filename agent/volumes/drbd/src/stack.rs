@@ -53,7 +53,7 @@ fn soon(condition: impl Fn() -> bool) -> bool {
 /// One copy.
 #[derive(Clone)]
 pub struct Stack {
-    /// Has the files.
+    /// Has the files, or the link `copy` to their directory.
     dir: PathBuf,
     /// Points to the device for pods while that is open. A reboot empties its directory.
     link: PathBuf,
@@ -96,8 +96,12 @@ impl Stack {
         format!("/dev/drbd{}", self.port).into()
     }
 
+    fn dir(&self) -> PathBuf {
+        self.dir.join("copy").read_link().unwrap_or_else(|_| self.dir.clone())
+    }
+
     fn file(&self, kind: &str, files: u64) -> PathBuf {
-        self.dir.join(format!("{kind}.{files}"))
+        self.dir().join(format!("{kind}.{files}"))
     }
 
     /// Has `ATTACH_ID FILES LOOP_DEVICE` of the current attach.
@@ -113,7 +117,7 @@ impl Stack {
 
     /// The number of the complete files; 0 if there are none.
     fn files(&self) -> u64 {
-        let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
+        let entries = fs::read_dir(self.dir()).into_iter().flatten().flatten();
         let number =
             |entry: fs::DirEntry| entry.file_name().to_str()?.strip_prefix("meta.")?.parse().ok();
         entries.filter_map(number).max().unwrap_or(0)
@@ -205,7 +209,7 @@ impl Stack {
             let draft = self.file("draft", files);
             metadata::create(&File::create_new(&draft)?, bytes, used)?;
             fs::rename(draft, self.file("meta", files))?;
-            File::open(&self.dir)?.sync_all()
+            File::open(self.dir())?.sync_all()
         };
         create().map_err(Error::of("create the files of the copy"))
     }
@@ -218,9 +222,9 @@ impl Stack {
         let delete = |prefix: &str| {
             let is_meant =
                 |entry: &fs::DirEntry| entry.file_name().to_string_lossy().starts_with(prefix);
-            let mut entries = fs::read_dir(&self.dir)?.flatten().filter(is_meant);
+            let mut entries = fs::read_dir(self.dir())?.flatten().filter(is_meant);
             entries.try_for_each(|entry| fs::remove_file(entry.path()))?;
-            File::open(&self.dir)?.sync_all()
+            File::open(self.dir())?.sync_all()
         };
         let deleted = ["meta.", "draft.", "data.", "lost."].into_iter().try_for_each(delete);
         deleted.map_err(Error::of("delete the files of the copy"))

@@ -39,7 +39,9 @@ pub enum Error {
     NoReservations,
     #[error("another system has registered the key {0:#x} on the LUN; detach it there first")]
     ForeignKey(u64),
-    #[error("another node has reserved the LUN; it is taken over 30 s after that node falls silent")]
+    #[error(
+        "another node has reserved the LUN; it is taken over 30 s after that node falls silent"
+    )]
     Reserved,
     #[error("another node has taken the LUN over, or the connection to the target has ended")]
     Fenced,

@@ -83,7 +83,9 @@ impl Login<'_> {
             Some(_) => return Err(Error::Denied { initiator: self.initiator.into() }),
         };
         let offer = format!("{OFFER}MaxRecvDataSegmentLength={SEGMENT_BYTES}\0");
-        for (from, to, mut text) in [(SECURITY, OPERATIONAL, proof), (OPERATIONAL, FULL_FEATURE, offer)] {
+        for (from, to, mut text) in
+            [(SECURITY, OPERATIONAL, proof), (OPERATIONAL, FULL_FEATURE, offer)]
+        {
             for _ in 0..TRANSITS_MAX {
                 if answers.stage == from {
                     self.exchange(stream, Some(to), &std::mem::take(&mut text), answers)?;
@@ -168,7 +170,8 @@ mod tests {
         let mut bytes = Vec::new();
         for (flags, status, text) in responses {
             let len = (text.len() as u32).to_be_bytes();
-            let parts = [&[0x23, *flags, 0, 0][..], &len, &[0; 28], &status.to_be_bytes(), &[0; 10]];
+            let parts =
+                [&[0x23, *flags, 0, 0][..], &len, &[0; 28], &status.to_be_bytes(), &[0; 10]];
             bytes.extend(parts.concat().into_iter().chain(text.bytes()));
             bytes.resize(bytes.len().next_multiple_of(4), 0);
         }

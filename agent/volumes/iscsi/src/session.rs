@@ -108,8 +108,13 @@ impl Session {
             }
         });
         // Nobody reconnects, so requests need not wait for that.
-        let own = [(RECEIVE_BYTES, SEGMENT_BYTES), (NEXT_STATUS, answers.next_status), (RECOVERY_TIMEOUT_S, 1)];
-        let values = negotiated.into_iter().chain(own).map(|(key, value)| (key, format!("{value}\0")));
+        let own = [
+            (RECEIVE_BYTES, SEGMENT_BYTES),
+            (NEXT_STATUS, answers.next_status),
+            (RECOVERY_TIMEOUT_S, 1),
+        ];
+        let values =
+            negotiated.into_iter().chain(own).map(|(key, value)| (key, format!("{value}\0")));
         for (number, text) in values.chain([(TARGET_NAME, format!("{target}\0"))]) {
             call(SET_PARAMETER, &[self.id, 0, number, text.len() as u32], text.as_bytes())?;
         }
@@ -117,7 +122,10 @@ impl Session {
     }
 
     fn scan(self) -> Result<()> {
-        fs::write(format!("/sys/class/scsi_host/host{}/scan", self.host), format!("0 0 {}", self.lun))?;
+        fs::write(
+            format!("/sys/class/scsi_host/host{}/scan", self.host),
+            format!("0 0 {}", self.lun),
+        )?;
         if !fs::read_to_string(self.attribute("type")).is_ok_and(|kind| kind.trim() == "0") {
             return Err(Error::NoLun);
         }
@@ -132,12 +140,16 @@ impl Session {
 
     fn attribute(self, name: &str) -> PathBuf {
         let Self { id, host, lun } = self;
-        format!("/sys/class/iscsi_session/session{id}/device/target{host}:0:0/{host}:0:0:{lun}/{name}").into()
+        format!(
+            "/sys/class/iscsi_session/session{id}/device/target{host}:0:0/{host}:0:0:{lun}/{name}"
+        )
+        .into()
     }
 
     /// The LUN's file in `/dev`. Fails once the connection has ended.
     pub fn device(self) -> Result<PathBuf> {
-        let state = fs::read_to_string(format!("/sys/class/iscsi_session/session{}/state", self.id));
+        let state =
+            fs::read_to_string(format!("/sys/class/iscsi_session/session{}/state", self.id));
         let entry = fs::read_dir(self.attribute("block")).into_iter().flatten().flatten().next();
         let entry = entry.filter(|_| state.is_ok_and(|it| it.trim() == "LOGGED_IN"));
         Ok(Path::new("/dev").join(entry.ok_or(Error::Fenced)?.file_name()))

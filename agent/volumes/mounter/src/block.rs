@@ -15,7 +15,12 @@ use crate::{Cause, Mounts, Share, helper, mounts, options};
 pub(crate) const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// With `format`, a blank device gets a file system first.
-pub(crate) fn mount(device: &Path, share: &Share, target: &Path, format: bool) -> Result<(), Cause> {
+pub(crate) fn mount(
+    device: &Path,
+    share: &Share,
+    target: &Path,
+    format: bool,
+) -> Result<(), Cause> {
     if format {
         disk::format_volume(device).map_err(Cause::io("format the device"))?;
         helper::report_progress();
@@ -44,7 +49,9 @@ pub(crate) fn mount(device: &Path, share: &Share, target: &Path, format: bool) -
 pub(crate) fn is_mounted(own: &Mounts, protocol: Protocol, path: &str) -> bool {
     Mounts::list(own.run()).iter().any(|(_, mounts)| {
         mounts::list(mounts).iter().any(|(name, info)| {
-            info.protocol == protocol && info.path == path && mounts::device_of(mounts, name).is_some()
+            info.protocol == protocol
+                && info.path == path
+                && mounts::device_of(mounts, name).is_some()
         })
     })
 }

@@ -57,7 +57,9 @@ pub enum Cause {
     InUse,
     #[error("{error}")]
     Iscsi { error: String },
-    #[error("it holds no ext4 or XFS file system that this node can mount; only a blank one is formatted")]
+    #[error(
+        "it holds no ext4 or XFS file system that this node can mount; only a blank one is formatted"
+    )]
     NoFileSystem,
     #[error("this node's kernel has no `{module}` module; install it, or upgrade the boot image")]
     NoModule { module: String },

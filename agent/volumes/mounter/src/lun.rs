@@ -59,7 +59,8 @@ impl Attachment {
         let (target, lun) = target_and_lun(&share.path).ok_or(Error::NoLun)?;
         let (initiator, mut session) = (&initiator(), [0; 5]);
         identity::random(&mut session).map_err(Cause::io("choose a session id"))?;
-        let node = stable(&[initiator.as_bytes(), read("/sys/class/dmi/id/product_uuid").as_bytes()]);
+        let node =
+            stable(&[initiator.as_bytes(), read("/sys/class/dmi/id/product_uuid").as_bytes()]);
         let key = reservation::key(node as u32, stable(&[&session]) as u32);
         let login = Login { initiator, target, user: &share.user, secret: &share.secret, session };
         let session = Session::open(portal, &login, lun)?;
@@ -127,7 +128,8 @@ pub(crate) fn mount(
 /// Frees a LUN for other nodes, unless other mounts than these are for it.
 pub(crate) fn detach(path: &str, own: &Mounts) -> Result<(), Cause> {
     let _lock = mounts::lock(own, path)?;
-    let unused = Attachment::find(own, path).filter(|_| !block::is_mounted(own, Protocol::Iscsi, path));
+    let unused =
+        Attachment::find(own, path).filter(|_| !block::is_mounted(own, Protocol::Iscsi, path));
     let Some(attachment) = unused else { return Ok(()) };
     if let Ok(device) = attachment.session.device() {
         let open = || rustix::fs::open(&device, OFlags::EXCL | OFlags::CLOEXEC, Mode::empty());
@@ -147,7 +149,10 @@ pub(crate) fn probe(mounts: &Mounts, name: &str, path: &str) -> Result<(), Cause
         let number = it.session.device().map(|device| read(blockdev::sysfs(&device).join("dev")));
         number.is_ok_and(|number| Some(number) == mounts::device_of(mounts, name))
     };
-    match Attachment::find(mounts, path).filter(is_mounted).map_or(Err(Error::Fenced), |it| it.defend()) {
+    match Attachment::find(mounts, path)
+        .filter(is_mounted)
+        .map_or(Err(Error::Fenced), |it| it.defend())
+    {
         Err(error @ Error::Fenced) => Err(Cause::Broken { error: error.to_string() }),
         result => result.map_err(|_| Cause::NoAnswer),
     }

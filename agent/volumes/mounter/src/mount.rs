@@ -67,7 +67,9 @@ fn mount(
         Protocol::Rbd => {
             rbd::mount(share, &servers, mounts, &target, purpose == Purpose::Provision)?
         }
-        Protocol::Iscsi => lun::mount(share, servers[0], mounts, &target, purpose == Purpose::Provision)?,
+        Protocol::Iscsi => {
+            lun::mount(share, servers[0], mounts, &target, purpose == Purpose::Provision)?
+        }
         Protocol::Drbd => replicated::mount(share, &target)?,
     }
     report_while_answered(mounts, name);

@@ -2,12 +2,14 @@
 //!
 //! ```text
 //!  disk      limits on what containers and volumes write, by quota or by measuring
+//!  pools     further file systems for volumes, and which volume is on which
 //!  reserve   the space that is kept free for the node's own state
 //!  trash     the thread that deletes large trees, and reports those that stay
 //!  volumes   persistent volumes: ownership, backup copies, snapshots, moves between nodes
 //! ```
 
 pub mod disk;
+pub mod pools;
 pub mod reserve;
 pub mod trash;
 pub mod volumes;

@@ -58,16 +58,16 @@ pub(crate) fn empty(trash: &Path) -> io::Result<Option<Leftover>> {
 /// # Errors
 /// No thread can be started.
 pub fn start(
-    dirs: Vec<PathBuf>,
+    dirs: impl Fn() -> Vec<PathBuf> + Send + 'static,
     report: impl Fn(Option<Leftover>) + Send + 'static,
 ) -> io::Result<()> {
     let run = move || {
         THREAD.get_or_init(thread::current);
         let mut reported = None;
         loop {
-            let results = dirs.iter().map(|dir| {
-                empty(dir).unwrap_or_else(|error| Some(Leftover { path: dir.clone(), error }))
-            });
+            let results = dirs()
+                .into_iter()
+                .map(|dir| empty(&dir).unwrap_or_else(|error| Some(Leftover { path: dir, error })));
             let leftover = results.fold(None, Option::or);
             let path = leftover.as_ref().map(|leftover| leftover.path.clone());
             if path != reported {

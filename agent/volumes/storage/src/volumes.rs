@@ -4,6 +4,7 @@
 //! A slot runs only on the node that has its files, and only an operator deletes them. [`mark`]
 //! describes how they move between nodes.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -13,7 +14,7 @@ use sched::spec::{self, VolumeKind};
 use self::mark::{Mark, Places, Real, State};
 use self::retention::History;
 use crate::disk::{self, QuotaMode};
-use crate::trash;
+use crate::{pools, trash};
 
 pub mod archive;
 mod destination;
@@ -72,14 +73,20 @@ pub struct Data {
 /// Where the files of a slot are.
 #[must_use]
 pub fn slot_dir(state: &Path, namespace: &str, app: &str, slot: u32) -> PathBuf {
-    Places::new(&state.join(DIR), namespace, app, slot).home()
+    Places::of(state, &Owner::replica(namespace, app, slot)).home()
 }
 
 /// The slots that have files on this node, sorted. Files with an unreadable mark count as
 /// superseded, so no pod starts from them.
 #[must_use]
 pub fn list(state: &Path) -> Vec<Data> {
-    below(&state.join(DIR)).into_iter().map(|(owner, dir)| data(owner, dir)).collect()
+    let mut all = Vec::new();
+    for base in pools::bases(state) {
+        let found = below(&base.join(DIR)).into_iter();
+        all.extend(found.filter(|(owner, _)| pools::base_of(state, owner) == base));
+    }
+    all.sort();
+    all.into_iter().map(|(owner, dir)| data(owner, dir)).collect()
 }
 
 /// The files of one slot, if it has a directory.
@@ -92,12 +99,18 @@ pub fn find(state: &Path, owner: &Owner) -> Option<Data> {
 /// The superseded files and backup copies on this node.
 #[must_use]
 pub fn list_retained(state: &Path) -> Vec<Data> {
-    let all = below(&state.join(DIR).join(mark::KEPT));
-    let kept = all.into_iter().flat_map(|(owner, _)| {
-        let kept = Places::of(state, &owner).all_retained(&Real);
+    let all = pools::bases(state).into_iter().flat_map(|it| below(&it.join(DIR).join(mark::KEPT)));
+    let kept = BTreeSet::from_iter(all.map(|(owner, _)| owner)).into_iter().flat_map(|owner| {
+        let kept = Places::on(state, state, &owner).all_retained(&Real);
         kept.into_iter().map(move |(dir, _)| data(owner.clone(), dir)).collect::<Vec<_>>()
     });
     kept.collect()
+}
+
+/// The owners that have a transfer or retained copies on one disk.
+pub(crate) fn staged_and_retained(base: &Path) -> Vec<Owner> {
+    let found = [mark::ARRIVING, mark::KEPT].map(|dir| below(&base.join(DIR).join(dir)));
+    found.into_iter().flatten().filter(|(_, dir)| !names(dir).is_empty()).map(|it| it.0).collect()
 }
 
 fn data(owner: Owner, dir: PathBuf) -> Data {
@@ -161,8 +174,13 @@ pub fn trash_dir(state: &Path) -> PathBuf {
 /// Frees the space of discarded directories. Files that cannot be deleted raise an alert, and fail
 /// no work on other volumes.
 pub fn sweep(state: &Path) -> std::io::Result<()> {
-    if trash::empty(&trash_dir(state))?.is_some() {
-        trash::wake();
+    for base in pools::bases(state) {
+        match trash::empty(&trash_dir(&base)) {
+            Ok(Some(_)) => trash::wake(),
+            Err(error) if base == state => return Err(error),
+            // A failed pool has its own condition.
+            Ok(None) | Err(_) => {}
+        }
     }
     Ok(())
 }

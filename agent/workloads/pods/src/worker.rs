@@ -374,7 +374,11 @@ impl Worker {
         let images = Roots { paths: &paths, ids: map };
         let made = plan.volumes().prepare(plan.epoch, images, &self.bounding);
         if !made.map_err(Failure::retryable)? {
-            conditions.push(Condition::VolumeSizeNotEnforced { cause: self.bounding.to_string() });
+            let cause = match &self.bounding {
+                QuotaMode::Quota => "a pool has no project quotas".into(),
+                mode => mode.to_string(),
+            };
+            conditions.push(Condition::VolumeSizeNotEnforced { cause });
         }
         let given = values::write(&self.opener, &plan.dir, &plan.values, owner)
             .map_err(Failure::retryable)?;

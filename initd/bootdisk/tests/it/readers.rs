@@ -67,6 +67,7 @@ fn blkid_knows_a_mirror_member() {
         updated_s: 1_800_000_000,
         active: [true; 2],
         is_rebuilding: false,
+        is_pool: false,
     };
     member.write(&file, 0, [9; 16]).unwrap();
     let mut start = file.read_vec(0, 8192).unwrap();

@@ -11,7 +11,9 @@ pub enum Content {
     Blank,
     /// An ext file system or its remains.
     Ext(SuperblockProbe),
-    /// Half of a state mirror.
+    /// A LUKS2 volume of ours, with the label of its file system.
+    Encrypted(String),
+    /// Half of a mirror of ours.
     Mirror(bootdisk::md::Member),
     /// The remains of the installation with this id, which was interrupted.
     Unfinished(u32),
@@ -52,7 +54,8 @@ impl Candidate {
             Content::Ext(_) => {
                 format!("disk {} is a state disk (it holds a Quelea node's data)", self.name)
             }
-            Content::Mirror(_) => format!("disk {} is half of a state mirror", self.name),
+            Content::Mirror(_) => format!("disk {} is half of a mirror", self.name),
+            Content::Encrypted(label) => format!("disk {} holds {label}, encrypted", self.name),
             Content::Unfinished(_) => {
                 format!("disk {} holds an unfinished installation", self.name)
             }

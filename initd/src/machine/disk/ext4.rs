@@ -99,10 +99,15 @@ pub(super) fn size(block: &[u8]) -> Option<(u64, u64)> {
 /// Parses the [`BYTES`] at [`OFFSET`] of a device of `device_bytes`.
 #[must_use]
 pub(super) fn parse(block: &[u8], device_bytes: u64) -> SuperblockProbe {
+    parse_as(LABEL, block, device_bytes)
+}
+
+/// The same for a file system of ours that has another label.
+pub(super) fn parse_as(own: &str, block: &[u8], device_bytes: u64) -> SuperblockProbe {
     let Some(read) = Reader::new(block) else { return SuperblockProbe::None };
     let label = read.label();
     let has_magic = read.u16(AT_MAGIC) == MAGIC;
-    if label != LABEL {
+    if label != own {
         return if has_magic { SuperblockProbe::Other(label) } else { SuperblockProbe::None };
     }
     match whole(&read, has_magic, device_bytes) {

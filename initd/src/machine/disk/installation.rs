@@ -5,10 +5,10 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use bootdisk::{Esp, Purpose};
+use bootdisk::{Esp, NodeFiles, Purpose};
 
 use super::super::console::log;
-use super::{Candidate, scan};
+use super::{Candidate, encrypted, scan};
 
 /// Holds the id of the installation that this machine belongs to, if there is one.
 pub const ID_FILE: &str = "/run/quelea/installation";
@@ -50,12 +50,17 @@ pub fn narrow(devices: &mut Vec<Candidate>, booted: Option<u32>) -> Option<u32> 
 }
 
 /// Writes the node's newest files to `/etc/quelea`, and tells the agent of the installation.
-pub(super) fn restore(id: u32) {
+/// Returns them if the rest is encrypted.
+pub(super) fn restore(id: u32) -> Option<NodeFiles> {
     let own = installed(&scan::all()).into_iter().filter(|(_, esp)| esp.id == id);
     let copies = own.filter_map(|(_, esp)| esp.node_files().ok().flatten());
     let Some((_, files)) = copies.max_by_key(|(generation, _)| *generation) else {
-        return log!("state: no disk has the node's keys and settings");
+        log!("state: no disk has the node's keys and settings");
+        return None;
     };
+    // A disk that was exchanged during the boot must not configure a machine that has the key.
+    let is_encrypted = encrypted::is_used_by(&files) || encrypted::locked_device().is_some();
+    let files = if is_encrypted { encrypted::public_part(&files) } else { files };
     let restored = files.write(Path::new("/etc/quelea")).and_then(|()| {
         std::fs::create_dir_all("/run/quelea")?;
         std::fs::write(ID_FILE, id.to_string())
@@ -63,4 +68,5 @@ pub(super) fn restore(id: u32) {
     if let Err(error) = restored {
         log!("state: cannot restore the node's keys and settings to /etc/quelea: {error}");
     }
+    is_encrypted.then_some(files)
 }

@@ -1,4 +1,4 @@
-//! Runs the state mirror through sysfs (Documentation/admin-guide/md.rst).
+//! Runs mirrors through sysfs (Documentation/admin-guide/md.rst).
 
 use std::io;
 use std::path::Path;
@@ -8,36 +8,49 @@ use bootdisk::md::{self, Member};
 use super::super::{coldplug::Coldplug, console::log};
 use super::{Candidate, Content, Error, scan};
 
-/// The mirror's device. mdadm also counts down from this one.
-pub const DEVICE: &str = "md127";
+/// A mirror, by the name of its device.
+#[derive(Clone, Copy)]
+pub struct Array<'a>(pub &'a str);
 
-/// An attribute of the mirror, such as `degraded` or `dev-sda2/state`.
-#[must_use]
-pub fn attribute(file: &str) -> Option<String> {
-    scan::attribute(DEVICE, &format!("md/{file}"))
-}
+/// mdadm also counts down from this one.
+pub const STATE: Array<'static> = Array("md127");
 
-/// Sets an attribute.
-///
-/// # Errors
-/// The kernel refuses.
-pub fn set(file: &str, value: &str) -> io::Result<()> {
-    std::fs::write(Path::new("/sys/block").join(DEVICE).join("md").join(file), value)
-}
+impl Array<'_> {
+    /// An attribute, such as `degraded` or `dev-sda2/state`.
+    #[must_use]
+    pub fn attribute(self, file: &str) -> Option<String> {
+        scan::attribute(self.0, &format!("md/{file}"))
+    }
 
-/// Gives the mirror a partition that has a superblock.
-///
-/// # Errors
-/// The partition is gone, or the kernel refuses it.
-pub fn add(partition: &str) -> io::Result<()> {
-    set("new_dev", &scan::attribute(partition, "dev").ok_or(io::ErrorKind::NotFound)?)
+    pub fn set(self, file: &str, value: &str) -> io::Result<()> {
+        std::fs::write(Path::new("/sys/block").join(self.0).join("md").join(file), value)
+    }
+
+    /// Gives it a device that has a superblock.
+    pub fn add(self, member: &str) -> io::Result<()> {
+        self.set("new_dev", &scan::attribute(member, "dev").ok_or(io::ErrorKind::NotFound)?)
+    }
+
+    /// Starts it with these members, unless it runs.
+    pub fn assemble(self, members: &[String]) -> io::Result<()> {
+        if self.attribute("degraded").is_some() {
+            return Ok(());
+        }
+        Coldplug::open().modprobe("raid1");
+        if self.attribute("array_state").is_none() {
+            std::fs::write("/sys/module/md_mod/parameters/new_array", self.0)?;
+        }
+        self.set("metadata_version", "1.2")?;
+        members.iter().try_for_each(|member| self.add(member))?;
+        self.set("array_state", "active")
+    }
 }
 
 /// The partitions that are halves of a state mirror.
 #[must_use]
 pub fn members(devices: &[Candidate]) -> Vec<(String, Member)> {
     let member = |device: &Candidate| match &device.content {
-        Content::Mirror(member) => Some((device.name.clone(), member.clone())),
+        Content::Mirror(member) if !member.is_pool => Some((device.name.clone(), member.clone())),
         _ => None,
     };
     devices.iter().filter_map(member).collect()
@@ -62,15 +75,8 @@ pub fn start(members: &[(String, Member)]) -> Result<String, Error> {
     if chosen.is_empty() {
         return Err(Error::MirrorIncomplete(names.join(", ")));
     }
-    Coldplug::open().modprobe("raid1");
-    let assemble = || {
-        std::fs::write("/sys/module/md_mod/parameters/new_array", DEVICE)?;
-        set("metadata_version", "1.2")?;
-        chosen.iter().try_for_each(|partition| add(partition))?;
-        set("array_state", "active")
-    };
-    assemble().map_err(|error| Error::io("assemble", DEVICE, error))?;
+    STATE.assemble(&chosen).map_err(|error| Error::io("assemble", STATE.0, error))?;
     let alone = if chosen.len() < 2 { " alone" } else { "" };
-    log!("state: the mirror {DEVICE} runs on {}{alone}", chosen.join(" and "));
-    Ok(DEVICE.to_owned())
+    log!("state: the mirror {} runs on {}{alone}", STATE.0, chosen.join(" and "));
+    Ok(STATE.0.to_owned())
 }

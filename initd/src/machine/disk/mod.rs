@@ -9,22 +9,25 @@
 //! no untrusted data. If the helper does not report in time, the machine keeps state in memory, and
 //! a late mount stays unused.
 //!
-//! On an installed machine it also restores `/etc/quelea` and starts the mirror.
+//! On an installed machine it also restores `/etc/quelea`, starts the mirror and decrypts it.
 //!
 //! A disk with any content is never formatted here, whatever the settings, and nothing is repaired
 //! beyond the journal's replay. Both take an operator's order to the agent.
 
 mod choose;
+pub mod encrypted;
 mod ext4;
 pub mod installation;
+pub mod luks;
 pub mod mirror;
 pub mod scan;
 mod template;
+pub mod tpm;
 mod volume;
 
 pub use choose::{Candidate, Content, Decision, FormatRefusal, Refusal, choose};
 pub use ext4::{Damage, LABEL, Superblock, SuperblockProbe};
-pub use volume::{format_new_volume, format_volume, grow_volume};
+pub use volume::{format_new_volume, format_pool, format_volume, grow_volume, is_intact};
 
 use super::cmdline::Cmdline;
 use super::console::log;
@@ -167,17 +170,18 @@ pub(super) fn main<'a>(mut args: impl Iterator<Item = &'a OsStr>) -> i32 {
     let wait_s = args.next().and_then(OsStr::to_str).and_then(|s| s.parse().ok()).unwrap_or(0);
     let mut id = args.next().and_then(OsStr::to_str).and_then(|id| id.parse().ok());
     let chosen = find_device(&wish.unwrap_or_default(), Duration::from_secs(wait_s), &mut id);
-    if let Some(id) = id {
-        installation::restore(id);
-    }
-    let mounted = chosen.and_then(|chosen| match chosen {
-        Some(name) => mount(&name, STAGE).map(|(superblock, root)| Some((name, superblock, root))),
-        None => Ok(None),
+    let sealed = id.and_then(installation::restore);
+    let mounted = chosen.and_then(|chosen| {
+        let Some(name) = chosen else { return Ok(None) };
+        let unlock =
+            |files| encrypted::unlock(&name, &files).map_err(|e| Error::io("unlock", &name, e));
+        let device = sealed.map_or(Ok(name.clone()), unlock)?;
+        Ok(Some((name, mount(&device, STAGE)?, device)))
     });
     match mounted {
-        Ok(Some((name, superblock, root))) => {
+        Ok(Some((name, (superblock, root), device))) => {
             println!("disk {name}");
-            grow(&name, &superblock, root);
+            grow(&device, &superblock, root);
             0
         }
         Ok(None) => {
@@ -214,6 +218,10 @@ fn find_device(wish: &Wish, wait: Duration, id: &mut Option<u32>) -> Result<Opti
                 continue;
             }
             return mirror::start(&members).map(Some);
+        }
+        let encrypted = devices.iter().find(|it| it.content == Content::Encrypted(LABEL.into()));
+        if let Some(device) = encrypted.filter(|_| id.is_some()) {
+            return Ok(Some(device.name.clone()));
         }
         // A labelled disk may appear at any time until the timeout. A disk is formatted only once
         // the scan has settled.

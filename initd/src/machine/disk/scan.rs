@@ -155,6 +155,9 @@ pub(super) fn classify(
     if let Some(member) = bootdisk::md::Member::parse(first) {
         return Content::Mirror(member);
     }
+    if let Some(label) = super::luks::label(first) {
+        return Content::Encrypted(label);
+    }
     let block = first.get(ext4::OFFSET..ext4::OFFSET + ext4::BYTES).unwrap_or_default();
     match ext4::parse(block, bytes) {
         SuperblockProbe::None => {}

@@ -34,6 +34,21 @@ pub fn format_new_volume(device: &Path) -> io::Result<()> {
     write_template(device, false, LABEL)
 }
 
+/// Formats a device whatever it holds, with project quotas.
+pub fn format_pool(device: &Path, label: &str) -> io::Result<()> {
+    write_template(device, true, label)
+}
+
+/// Whether a device has an ext4 with this label that needs no repair.
+pub fn is_intact(device: &Path, label: &str) -> io::Result<bool> {
+    let mut block = [0; ext4::BYTES];
+    File::open(device)?.read_exact_at(&mut block, ext4::OFFSET as u64)?;
+    Ok(matches!(
+        ext4::parse_as(label, &block, device_bytes(device)?),
+        ext4::SuperblockProbe::Ours(_)
+    ))
+}
+
 /// Grows the ext4 that is mounted at `root` to the size of its device. Other file systems, and
 /// read-only mounts, are left alone.
 ///

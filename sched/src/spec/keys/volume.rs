@@ -53,10 +53,11 @@ pub const VOLUME: Section = Section {
         ),
         key(
             "class",
-            "The disk class that a `named` or `local` volume needs. Each node declares its class \
-             with `disk_class` under [capacity] in its node.toml. For a `named` volume it can also \
-             be a storage class of `quelea volume class ls`, which puts the volume on NFS, SMB or \
-             Ceph. Default: any disk.",
+            "The disk class that a `named` or `local` volume needs: that of a pool of `quelea node \
+             pool ls`, or a node's `disk_class` under [capacity] in its node.toml. For a `named` \
+             volume it can also be a storage class of `quelea volume class ls`, which puts the \
+             volume on NFS, SMB, iSCSI or Ceph. Default: a pool of the class `default`, or the \
+             state disk.",
             "kind = \"local\"\nclass = \"ssd\"",
         ),
         key(

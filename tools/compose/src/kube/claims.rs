@@ -98,7 +98,8 @@ impl<'a> Claims<'a> {
     /// Whether the PersistentVolume of a claim may only be read.
     pub(super) fn is_read_only(&self, namespace: &str, name: &str) -> bool {
         let volume = self.bound.get(&(namespace.to_owned(), name.to_owned()));
-        let mut sources = ["nfs", "rbd", "iscsi"].into_iter().filter_map(|kind| volume?.spec().get(kind));
+        let mut sources =
+            ["nfs", "rbd", "iscsi"].into_iter().filter_map(|kind| volume?.spec().get(kind));
         sources.any(|source| crate::load::is_true(source, "readOnly"))
     }
 

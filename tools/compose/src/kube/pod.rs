@@ -241,8 +241,9 @@ fn source(
         return Source::of_entry(claims::host_entry(cx, &object.name, name, &path, &node.at));
     }
     if let Some(entry) = super::network::inline(cx, object, name, node) {
-        let read_only =
-            ["nfs", "rbd", "iscsi"].iter().any(|kind| text(kind, "readOnly").as_deref() == Some("true"));
+        let read_only = ["nfs", "rbd", "iscsi"]
+            .iter()
+            .any(|kind| text(kind, "readOnly").as_deref() == Some("true"));
         return Source::Volume(Volume { entry, claim: None, read_only });
     }
     node.consume();

@@ -1,7 +1,7 @@
 //! `quelea boot build`.
 
 use anyhow::Result;
-use images::{BuildOptions, BuildReport, Set, SigningKey};
+use images::{BuildOptions, BuildReport, Part, Set, SigningKey};
 
 use crate::cli::{Build, SetName};
 use crate::ops::boot::build;
@@ -24,6 +24,10 @@ pub(super) fn run(format: Format, args: &Build) -> Result<()> {
             firmware: args.set == SetName::Rack && !args.no_firmware,
             firmware_dir: args.firmware_dir.clone(),
             medium: args.usb,
+            parts: Part::ALL
+                .into_iter()
+                .filter(|it| args.with.contains(&it.name().into()))
+                .collect(),
             signing: signing.map(|(key, certificate)| SigningKey { key, certificate }),
         },
     };

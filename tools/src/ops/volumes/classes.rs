@@ -42,7 +42,9 @@ pub fn parse_address(protocol: Protocol, text: &str) -> Result<StorageClass> {
             text.trim_start_matches("smb:").strip_prefix("//").and_then(|t| t.split_once('/')),
             "//SERVER/SHARE",
         ),
-        Protocol::Iscsi => (text.trim_start_matches("iscsi://").split_once('/'), "PORTAL/TARGET/LUN"),
+        Protocol::Iscsi => {
+            (text.trim_start_matches("iscsi://").split_once('/'), "PORTAL/TARGET/LUN")
+        }
         Protocol::Drbd => return Ok(StorageClass::replicated()),
         Protocol::Rbd => (text.rsplit_once(':'), "MONITOR[,MONITOR...]:POOL"),
     };
@@ -90,7 +92,11 @@ pub async fn add(
     let (key, before) = (Key::StorageClass(name).to_string(), others.remove(name));
     let has_lun = |it: &StorageClass| it.check() == Ok(Protocol::Iscsi) && it.path == class.path;
     if let Some((other, it)) = others.iter().find(|(_, it)| has_lun(it)) {
-        bail!("{} is already volume {}, by storage class {other}; use another LUN", it.path, it.volume);
+        bail!(
+            "{} is already volume {}, by storage class {other}; use another LUN",
+            it.path,
+            it.volume
+        );
     }
     if let Some(before) = &before {
         check_change(context, name, before, class).await?;

@@ -79,7 +79,7 @@ pub async fn restore(
 }
 
 /// Restores exactly this data of a node.
-pub(super) async fn restore_copy(context: &Context, copy: &Volume) -> Result<()> {
+pub(in crate::ops) async fn restore_copy(context: &Context, copy: &Volume) -> Result<()> {
     let (source, node) = (&Source::default(), copy.node.clone());
     let endpoint = context.reach(&node).await?;
     effects::note_choice(context, copy, &[]).await?;

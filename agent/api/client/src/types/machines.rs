@@ -15,6 +15,9 @@ pub struct MachineDetail {
     /// The IPv4 address of the BMC; empty if unknown.
     pub bmc: String,
     pub disks: Vec<Disk>,
+    /// Its state disk is encrypted, and so are new pools.
+    pub encrypted: bool,
+    pub pools: Vec<Pool>,
     /// Empty unless Quelea boots the machine.
     pub ports: Vec<Port>,
     /// The image in each boot slot, as `BUILD (KERNEL)`; empty unless the node is installed.
@@ -25,6 +28,43 @@ pub struct MachineDetail {
     pub movable_pods: u32,
     /// The next order must name this.
     pub challenge: String,
+}
+
+/// A file system for volumes, besides the node's state disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Pool {
+    pub id: String,
+    pub class: String,
+    /// `online`, `degraded`, `rebuilding`, `stalled` or `offline`.
+    pub state: String,
+    /// Why it is offline.
+    pub error: String,
+    /// Its mount point.
+    pub path: String,
+    pub encrypted: bool,
+    pub bytes: u64,
+    pub free_bytes: u64,
+    /// What is not set aside for its volumes.
+    pub available_bytes: u64,
+    /// The current volumes on it, and the replicated ones that have a copy there.
+    pub volumes: Vec<String>,
+}
+
+impl Pool {
+    pub const ONLINE: &str = "online";
+    pub const DEGRADED: &str = "degraded";
+    pub const REBUILDING: &str = "rebuilding";
+    pub const STALLED: &str = "stalled";
+    pub const OFFLINE: &str = "offline";
+    /// In the note of a volume that was current on the previous node of its pool.
+    pub const IMPORTED: &str = "imported with pool";
+
+    /// Whether pods may start on it.
+    #[must_use]
+    pub fn is_usable(&self) -> bool {
+        self.state != Self::STALLED && self.state != Self::OFFLINE
+    }
 }
 
 /// A whole disk.
@@ -77,6 +117,9 @@ pub struct OrderResponse {
     pub reboots: bool,
     /// The node's boot counter before that.
     pub boot: u64,
+    /// The id of the pool that the order was about.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub pool: String,
 }
 
 /// A node's copy of `rack.toml`.

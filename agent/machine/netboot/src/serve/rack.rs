@@ -20,6 +20,7 @@
 //! state = "disk"                    # optional: quelea.state=: auto, memory, disk, format:WHICH
 //! install = "auto"                  # optional: or serial numbers, two for a mirror
 //! secure_boot = true                # optional: boot by shim and GRUB
+//! pools = [{ class = "ssd", disks = ["S4EV07"] }]  # optional: data disks
 //!
 //! [[machine]]                       # a whole rack at once
 //! mac = "52:54:00:13:*:*"           # whole bytes may be *
@@ -127,9 +128,34 @@ struct Entry {
     secure_boot: Option<bool>,
     address: Option<IpAddr>,
     #[serde(default)]
+    pools: Vec<Pool>,
+    #[serde(default)]
     network: network::Table,
     #[serde(default, deserialize_with = "node_settings")]
     settings: Values,
+}
+
+/// A pool that a machine makes of blank disks.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Pool {
+    pub class: String,
+    /// Serial numbers; two for a mirror.
+    pub disks: Vec<String>,
+}
+
+fn check_pools(pools: &[Pool], install: &Install) -> Result<(), MachineError> {
+    let mut taken =
+        BTreeSet::from_iter(if let Install::Disks(disks) = install { &disks[..] } else { &[] });
+    for Pool { class, disks } in pools {
+        if !name_is_valid(class)
+            || !(1..=2).contains(&disks.len())
+            || !disks.iter().all(|it| taken.insert(it))
+        {
+            return Err(MachineError::Pool { class: class.clone() });
+        }
+    }
+    Ok(())
 }
 
 fn node_settings<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Values, D::Error> {
@@ -148,6 +174,7 @@ pub struct Machine {
     pub address: Option<IpAddr>,
     pub cmdline: String,
     pub install: Install,
+    pub pools: Vec<Pool>,
     pub network: Network,
     /// Node settings: the defaults, then its own.
     pub settings: [Values; 2],
@@ -250,6 +277,7 @@ impl Rack {
         if install != Install::Off && state.is_some_and(|state| state == "memory") {
             return Err(MachineError::InstallInMemory);
         }
+        check_pools(&entry.pools, &install)?;
         let cmdline = [
             self.defaults.cmdline.trim(),
             entry.cmdline.trim(),
@@ -267,6 +295,7 @@ impl Rack {
             address: entry.address,
             cmdline: cmdline.split_whitespace().collect::<Vec<_>>().join(" "),
             install,
+            pools: entry.pools.clone(),
             network,
             secure_boot: entry.secure_boot.unwrap_or(self.defaults.secure_boot),
             settings: [self.defaults.settings.clone(), entry.settings.clone()],

@@ -34,7 +34,7 @@ impl Stack {
             let mut list =
                 File::options().append(true).create(true).open(self.file("lost", files))?;
             bad.iter().try_for_each(|at| writeln!(list, "{at}"))?;
-            list.sync_all().and_then(|()| File::open(&self.dir)?.sync_all())?;
+            list.sync_all().and_then(|()| File::open(self.dir())?.sync_all())?;
             let still = sectors::bad_blocks(&self.file("data", files), at)?;
             if still == bad { sectors::discard(&self.data()?, &bad) } else { Ok(()) }
         };

@@ -44,6 +44,8 @@ pub enum Error {
     InUse { owner: Owner, apps: String },
     #[error("cannot repair volume {owner} while {apps} may use it; `quelea stop` its apps")]
     RepairInUse { owner: Owner, apps: String },
+    #[error("a repair of volume {owner} could spread the damage of one copy: {finding}")]
+    CopiesDiffer { owner: Owner, finding: String },
     #[error(transparent)]
     Unsupported(#[from] sched::volume::SupportError),
     #[error(transparent)]

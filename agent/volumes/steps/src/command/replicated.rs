@@ -90,6 +90,13 @@ pub async fn repairing_node<A: Api>(
     if let Err(Error::InUse { owner, apps }) = check_stopped(owner, &get(api, owner).await?) {
         return Err(Error::RepairInUse { owner, apps }.into());
     }
+    if let Some(member) =
+        state.members.iter().find(|it| it.error.contains(sched::volume::replicated::CHOOSE_A_COPY))
+    {
+        return Err(
+            Error::CopiesDiffer { owner: owner.clone(), finding: member.error.clone() }.into()
+        );
+    }
     match state.members.iter().find(|it| it.can_serve && it.error.starts_with(DAMAGED)) {
         Some(member) => Ok(member.node.clone()),
         None => Ok(serving_node(owner, state)?),

@@ -282,7 +282,7 @@ pub fn restore_from(
     let copied = mark::read(&UntrustedDisk, from).ok().flatten().unwrap_or_default();
     let source = places.named().map(|name| source_of(name, from, &copied)).transpose()?;
     let arriving = places.arriving();
-    mark::discard(&Real, &state.join(DIR), &arriving)?;
+    mark::discard(&Real, &places.base().join(DIR), &arriving)?;
     fs::create_dir_all(&arriving)?;
     copy_back(from, source.as_deref(), &arriving)?;
     if let Some((source, name)) = source.as_deref().zip(places.named()) {

@@ -46,7 +46,7 @@ pub fn keep(
     count: u32,
     fill: &mut dyn FnMut(&Path) -> io::Result<u64>,
 ) -> io::Result<u64> {
-    let dir = staging(state)?;
+    let dir = staging(places.base())?;
     let kept = fill(&dir).and_then(|bytes| {
         Real.sync_all(&dir)?;
         own.since_ms = identity::wall_ms();
@@ -55,7 +55,7 @@ pub fn keep(
         }
         mark::retain(&Real, places, &dir, &own, count as usize).map(|()| bytes)
     });
-    let bytes = kept.inspect_err(|_| discard(state, &dir))?;
+    let bytes = kept.inspect_err(|_| discard(places.base(), &dir))?;
     sweep(state).map(|()| bytes)
 }
 

@@ -169,17 +169,36 @@ pub struct Places {
     /// The directory of all volumes.
     root: PathBuf,
     slot: PathBuf,
+    /// The same directories of the node's other disks, which may have retained copies.
+    other_roots: Vec<PathBuf>,
 }
 
 impl Places {
     pub fn new(root: &Path, namespace: &str, app: &str, slot: u32) -> Self {
         let slot = if slot == NAMED { NAMED_DIR.to_owned() } else { slot.to_string() };
-        Self { root: root.to_owned(), slot: Path::new(namespace).join(app).join(slot) }
+        Self {
+            root: root.to_owned(),
+            slot: Path::new(namespace).join(app).join(slot),
+            other_roots: Vec::new(),
+        }
     }
 
-    /// The paths of an owner's files below a node's state directory.
+    /// The paths of an owner's files, on its pool or else below the node's state directory.
     pub fn of(state: &Path, owner: &Owner) -> Self {
-        Self::new(&state.join(super::DIR), &owner.namespace, &owner.app, owner.slot)
+        Self::on(state, &crate::pools::base_of(state, owner), owner)
+    }
+
+    pub(crate) fn on(state: &Path, base: &Path, owner: &Owner) -> Self {
+        let others = crate::pools::bases(state).into_iter().filter(|other| other != base);
+        Self {
+            other_roots: others.map(|other| other.join(super::DIR)).collect(),
+            ..Self::new(&base.join(super::DIR), &owner.namespace, &owner.app, owner.slot)
+        }
+    }
+
+    /// The root of its pool, or the state directory.
+    pub fn base(&self) -> &Path {
+        self.root.parent().unwrap_or(&self.root)
     }
 
     /// The directory that pods mount.
@@ -200,13 +219,18 @@ impl Places {
         self.root.join(KEPT).join(&self.slot)
     }
 
+    /// The directories of its retained copies on all disks.
+    fn all_kept(&self, disk: &dyn Disk) -> Vec<PathBuf> {
+        let dirs =
+            self.other_roots.iter().chain([&self.root]).map(|it| it.join(KEPT).join(&self.slot));
+        dirs.flat_map(|dir| disk.names(&dir).into_iter().map(move |name| dir.join(name))).collect()
+    }
+
     /// The slot's superseded files and backup copies with their marks, oldest first.
     pub fn all_retained(&self, disk: &dyn Disk) -> Vec<(PathBuf, Mark)> {
-        let dir = self.kept();
-        let mut kept: Vec<(PathBuf, Mark)> = disk
-            .names(&dir)
+        let mut kept: Vec<(PathBuf, Mark)> = self
+            .all_kept(disk)
             .into_iter()
-            .map(|name| dir.join(name))
             .filter_map(|path| Some((path.clone(), read_mark(disk, &path).ok()??)))
             .collect();
         kept.sort_by_key(|(_, mark)| (mark.since_ms, mark.epoch));
@@ -421,9 +445,17 @@ pub fn set_aside(disk: &dyn Disk, places: &Places, state: State, since_ms: u64) 
 
 /// Moves a directory to the slot's retained copies, under the lowest free number.
 fn move_to_kept(disk: &dyn Disk, places: &Places, dir: &Path) -> io::Result<()> {
-    let names = disk.names(&places.kept());
-    let free = (0..).map(|n: u32| n.to_string()).find(|name| !names.contains(name));
+    let taken = places.all_kept(disk);
+    let free =
+        (0..).map(|n: u32| n.to_string()).find(|name| !taken.iter().any(|it| it.ends_with(name)));
     rename_synced(disk, dir, &places.kept().join(free.unwrap_or_default()))
+}
+
+/// Gives new numbers to the retained copies whose numbers are also used on another disk.
+pub(crate) fn renumber(disk: &dyn Disk, places: &Places) -> io::Result<()> {
+    let (all, mut names) = (places.all_kept(disk), disk.names(&places.kept()));
+    names.retain(|name| all.iter().filter(|path| path.ends_with(name)).count() > 1);
+    names.iter().try_for_each(|name| move_to_kept(disk, places, &places.kept().join(name)))
 }
 
 /// Makes superseded files, a backup copy or the leftover of a move live again, and returns their
@@ -462,7 +494,7 @@ pub fn restore(
     // Stage them like an incoming transfer.
     let arriving = places.arriving();
     discard(disk, &places.root, &arriving)?;
-    let is_copy = matches!(mark.state, State::Copy { .. });
+    let is_copy = matches!(mark.state, State::Copy { .. }) || !path.starts_with(&places.root);
     let mut mark = live(&path, mark)?;
     if is_copy {
         disk.make_dirs(&arriving)?;
@@ -540,9 +572,7 @@ pub(super) fn retain(
 ) -> io::Result<()> {
     write(disk, dir, own)?;
     let own = group(disk, dir, own);
-    let names = disk.names(&places.kept());
-    let free = (0..).map(|n: u32| n.to_string()).find(|name| !names.contains(name));
-    rename_synced(disk, dir, &places.kept().join(free.unwrap_or_default()))?;
+    move_to_kept(disk, places, dir)?;
     let mut copies = places.all_retained(disk);
     copies.retain(|(path, mark)| own.is_some() && group(disk, path, mark) == own);
     for (path, _) in outdated_copies(&copies, keep) {
@@ -625,7 +655,9 @@ pub fn discard(disk: &dyn Disk, root: &Path, dir: &Path) -> io::Result<()> {
     if !disk.is_dir(dir) {
         return Ok(());
     }
-    let removed = root.join(REMOVED);
+    // A retained copy may be on another disk than its volume.
+    let own_root = dir.ancestors().find(|above| above.ends_with(KEPT)).and_then(Path::parent);
+    let removed = own_root.unwrap_or(root).join(REMOVED);
     let names = disk.names(&removed);
     let free = (0..).map(|n: u32| n.to_string()).find(|name| !names.contains(name));
     rename_synced(disk, dir, &removed.join(free.unwrap_or_default()))

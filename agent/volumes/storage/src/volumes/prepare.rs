@@ -73,14 +73,15 @@ impl PodVolumes<'_> {
             Ok((owner, volume))
         });
         let named = named.collect::<Result<Vec<_>, MountError>>()?;
+        let quotas = |owner: &Owner| crate::pools::quota_mode(self.state, owner, bounding);
         let mut enforced = true;
         if self.spec.has_data() {
-            enforced = self.prepare_local(epoch, roots, bounding)?;
+            enforced = self.prepare_local(epoch, roots, &quotas(&self.replica()))?;
         }
         for (owner, volume) in &named {
             let home = Places::of(self.state, owner).home();
             let dir = home.join(&owner.app);
-            enforced &= bound(&dir, volume, bounding)?;
+            enforced &= bound(&dir, volume, &quotas(owner))?;
             let is_filled = fill::named::fill(&home, owner, volume, self.spec, roots)?;
             self.apply_group(&dir, volume, is_filled)?;
         }

@@ -151,6 +151,12 @@ impl LocalVolume {
         &self.owner
     }
 
+    /// The disk space that is reserved for them.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     #[must_use]
     pub fn has_moved(&self) -> bool {
         self.moved.is_some()
@@ -259,6 +265,11 @@ impl Moves {
     pub fn arriving_from(&self, owner: &Owner, from: &str) -> Option<u64> {
         let (sender, epoch) = self.arriving.get(&owner.hash())?;
         (sender == from).then_some(*epoch)
+    }
+
+    #[must_use]
+    pub fn is_arriving(&self, owner: &Owner) -> bool {
+        self.arriving.contains_key(&owner.hash())
     }
 
     /// The files on which no pod may start, for [`sched::NodeRecord::frozen`].

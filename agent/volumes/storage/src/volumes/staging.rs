@@ -14,6 +14,8 @@ use crate::disk::QuotaMode;
 #[derive(Debug)]
 pub struct StagingDir {
     state: PathBuf,
+    /// The root of the disk that it is on.
+    base: PathBuf,
     dir: PathBuf,
     volumes: Vec<Volume>,
 }
@@ -24,8 +26,18 @@ impl StagingDir {
     /// # Errors
     /// The disk fails or is full.
     pub fn new(state: &Path, volumes: Vec<Volume>, bounding: &QuotaMode) -> io::Result<Self> {
-        let dir = super::import::staging(state)?;
-        let staging = Self { state: state.to_owned(), dir, volumes };
+        Self::on(state, state.to_owned(), volumes, bounding)
+    }
+
+    /// The same on the disk with the root `base`, which must be that of the volumes to replace.
+    pub fn on(
+        state: &Path,
+        base: PathBuf,
+        volumes: Vec<Volume>,
+        bounding: &QuotaMode,
+    ) -> io::Result<Self> {
+        let dir = super::import::staging(&base)?;
+        let staging = Self { state: state.to_owned(), base, dir, volumes };
         for volume in &staging.volumes {
             let dir = staging.dir.join(&volume.name);
             fs::create_dir(&dir)?;
@@ -67,7 +79,7 @@ impl StagingDir {
 impl Drop for StagingDir {
     fn drop(&mut self) {
         // It is gone after `install`.
-        super::discard(&self.state, &self.dir);
+        super::discard(&self.base, &self.dir);
     }
 }
 

@@ -72,10 +72,15 @@ fn class_of(args: &ClassAdd) -> Result<StorageClass> {
     if args.replicas.is_some() {
         return Ok(StorageClass::replicated());
     }
-    let given =
-        [(Protocol::Nfs, &args.nfs), (Protocol::Smb, &args.smb), (Protocol::Rbd, &args.rbd), (Protocol::Iscsi, &args.iscsi)];
+    let given = [
+        (Protocol::Nfs, &args.nfs),
+        (Protocol::Smb, &args.smb),
+        (Protocol::Rbd, &args.rbd),
+        (Protocol::Iscsi, &args.iscsi),
+    ];
     let given = given.into_iter().find_map(|(protocol, text)| Some((protocol, text.as_ref()?)));
-    let (protocol, address) = given.context("name the server with --nfs, --smb, --rbd or --iscsi")?;
+    let (protocol, address) =
+        given.context("name the server with --nfs, --smb, --rbd or --iscsi")?;
     if let Some(name) = args.namespaces.iter().find(|name| !identity::name_is_valid(name)) {
         anyhow::bail!("{name:?} is not a valid namespace: use a-z, 0-9 and `-`");
     }

@@ -77,6 +77,11 @@ pub enum MachineError {
     /// Such a machine would not find its own installation.
     #[error("`install` cannot be combined with state = \"memory\"")]
     InstallInMemory,
+    #[error(
+        "invalid pool {class:?}: it needs a class of a-z, 0-9 and `-`, and one or two disks that \
+         neither `install` nor another pool names"
+    )]
+    Pool { class: String },
     /// `network` has a mistake.
     #[error("line {line}: {what}")]
     Network { line: usize, what: String },

@@ -267,7 +267,7 @@ pub(super) const ROWS: &[Row] = &[
         probes: &[],
     },
     Row {
-        names: "JoinScript JoinBinary Join StrangerCard AdoptStranger",
+        names: "JoinScript JoinBinary Join StrangerCard AdoptStranger UnlockDisk",
         rule: "not served to operators' keys of a flock",
         probes: &[],
     },

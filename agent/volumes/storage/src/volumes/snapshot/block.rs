@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use blockdev::snapshot::{Origin, SnapshotId};
-use blockdev::{MappedDevice, STATE_DEVICE};
+use blockdev::{MappedDevice, POOL_DEVICE_PREFIX, STATE_DEVICE};
 use rustix::mount::{MountFlags, UnmountFlags};
 use serde::{Deserialize, Serialize};
 
@@ -126,7 +126,7 @@ pub fn discard(id: &SnapshotId, dir: &Path, origin: Option<u64>) -> io::Result<(
     fs::remove_dir(dir)
 }
 
-/// A snapshot of the node's state disk. Dropping it does not block.
+/// A snapshot of the node's state disk, or of a pool. Dropping it does not block.
 pub struct DiskSnapshot {
     pub id: SnapshotId,
     state: PathBuf,
@@ -137,8 +137,11 @@ impl DiskSnapshot {
     #[must_use]
     pub fn covers(state: &Path, home: &Path) -> bool {
         const ROOT_INODE: u64 = 2;
-        let is_on_disk = |path: &Path| device_of(path).is_some_and(|it| it.0 == STATE_DEVICE);
-        is_on_disk(state)
+        let device = device_of(state);
+        let is_on_disk = |path: &Path| device_of(path) == device;
+        device
+            .as_ref()
+            .is_some_and(|it| it.0 == STATE_DEVICE || it.0.starts_with(POOL_DEVICE_PREFIX))
             && fs::metadata(state).is_ok_and(|it| it.ino() == ROOT_INODE)
             && fs::read_dir(home).is_ok_and(|all| all.flatten().all(|it| is_on_disk(&it.path())))
     }
