@@ -23,10 +23,12 @@ pub mod fabric;
 pub mod figures;
 pub mod firmware;
 mod host;
+mod hotplug;
 pub mod pace;
 pub mod qmp;
 pub mod scenario;
 mod sys;
+mod tpm;
 pub mod vm;
 pub mod wire;
 

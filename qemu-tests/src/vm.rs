@@ -112,6 +112,7 @@ pub struct Vm {
     plan: Plan,
     child: Child,
     pub(crate) caches: Vec<DiskCache>,
+    tpm: Option<crate::tpm::Tpm>,
     started: Instant,
     lines: Lines,
     /// Ends with the serial line.
@@ -167,6 +168,7 @@ impl Vm {
             command.arg("-kernel").arg(&plan.kernel).arg("-initrd").arg(&initrd);
             command.args(["-append", &format!("{} {}", kernel_args(plan.arch), plan.args)]);
         }
+        let tpm = crate::tpm::Tpm::attach(&path("tpm"), &mut command)?;
         sys::die_with_us(&mut command);
         let started = Instant::now();
         let cache = |disk: &Disk| Some(DiskCache::start(disk.path(), disk.delay_ms?));
@@ -180,7 +182,7 @@ impl Vm {
         let reader = std::thread::Builder::new()
             .name(format!("serial{n}"))
             .spawn(move || read_serial(serial, log, (started, pid), &into))?;
-        Ok(Self { plan, child, caches, started, lines, reader: Some(reader) })
+        Ok(Self { plan, child, caches, tpm, started, lines, reader: Some(reader) })
     }
 
     /// The plan it was started from.
@@ -329,6 +331,7 @@ impl Vm {
         self.child.kill()?;
         self.child.wait()?;
         self.caches.clear();
+        drop(self.tpm.take());
         self.drain_serial();
         Ok(())
     }

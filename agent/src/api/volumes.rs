@@ -256,10 +256,10 @@ fn restore_files(
     directory: Option<HostDirectory>,
     epoch: u64,
 ) -> io::Result<Mark> {
-    let (state, places) = (&shared.state, Places::of(&shared.state, owner));
+    let places = Places::of(&shared.state, owner);
     if let Some(directory) = directory {
         let from = directory.open(false).map_err(io::Error::other)?;
-        volumes::restore_from(state, &places, &beneath::path_of(&from), epoch, host::wall_ms())
+        volumes::restore_from(&places, &beneath::path_of(&from), epoch, host::wall_ms())
     } else {
         let kept = source.kept.as_deref();
         if let Some(dir) = kept.and_then(|kept| places.copy(&mark::Real, kept)) {

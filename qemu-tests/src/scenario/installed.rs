@@ -3,6 +3,7 @@
 
 pub(super) mod basic;
 pub(super) mod disks;
+pub(super) mod encrypted;
 pub(super) mod faults;
 pub(super) mod previous;
 pub(super) mod rack;

@@ -293,6 +293,36 @@ pub const ALL: &[Scenario] = &[
         run: network_volumes::rbd::run,
     },
     Scenario {
+        name: "iscsi_volume_is_fenced",
+        about: "the same on iSCSI, also when the target restarts; a wrong secret, a used LUN and a target without reservations are refused",
+        smoke: false,
+        run: network_volumes::iscsi::run,
+    },
+    Scenario {
+        name: "gluster_volume_is_shared",
+        about: "pods on two machines write to GlusterFS through its NFS server",
+        smoke: false,
+        run: network_volumes::gluster::run,
+    },
+    Scenario {
+        name: "pool_disk_moves",
+        about: "a data disk is pulled under load, put back and put into another machine; no write is lost, and other volumes keep running",
+        smoke: false,
+        run: network_volumes::pools::moves,
+    },
+    Scenario {
+        name: "pool_mirror_outlives_disks",
+        about: "a mirrored pool loses and replaces disks, and never serves from an outdated one",
+        smoke: false,
+        run: network_volumes::pools::mirror,
+    },
+    Scenario {
+        name: "pool_of_replicated_volume",
+        about: "a replicated volume fails over when the disk of its pool is pulled, and heals when that is back",
+        smoke: false,
+        run: network_volumes::pools::replicated,
+    },
+    Scenario {
         name: "backup_of_nfs_volume",
         about: "it is backed up to S3 and restored in place; a new machine and a new server recover it with its owners and modes",
         smoke: false,
@@ -531,6 +561,24 @@ pub const ALL: &[Scenario] = &[
         about: "either disk of a mirror fails while running, is missing at boot, and is replaced",
         smoke: false,
         run: installed::disks::mirror,
+    },
+    Scenario {
+        name: "encrypted_machine",
+        about: "its disks show no key and no data; it outlives power cuts, also in its installation, upgrades and a cleared TPM",
+        smoke: false,
+        run: installed::encrypted::life_cycle,
+    },
+    Scenario {
+        name: "encrypted_rack",
+        about: "two machines start unattended; an encrypted pool is repaired, and moves to the other",
+        smoke: false,
+        run: installed::encrypted::rack,
+    },
+    Scenario {
+        name: "encrypted_with_own_key",
+        about: "the TPM releases the key only to a verified boot, and only before the agent starts",
+        smoke: false,
+        run: installed::encrypted::own_key,
     },
     Scenario {
         name: "install_repairs_state",

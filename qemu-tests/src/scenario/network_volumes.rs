@@ -1,7 +1,10 @@
-//! Volumes on real NFS, SMB and Ceph servers, which run on the host behind a port of the switch.
+//! Volumes on real storage servers, which run on the host behind a port of the switch.
 
 pub(super) mod backup;
+pub(super) mod gluster;
+pub(super) mod iscsi;
 pub(super) mod operations;
+pub(super) mod pools;
 pub(super) mod rbd;
 pub(super) mod shared;
 pub(super) mod silence;
@@ -22,6 +25,7 @@ use crate::pace::{self, eventually};
 const NFS_SERVER: &str = include_str!("network_volumes/nfs.sh");
 const SMB_SERVER: &str = include_str!("network_volumes/smb.sh");
 const CEPH_SERVER: &str = include_str!("network_volumes/ceph.sh");
+const ISCSI_SERVER: &str = include_str!("network_volumes/iscsi.sh");
 const QUELEA: &str = "/usr/bin/quelea";
 const COMMAND_TIMEOUT_MS: u64 = 400_000;
 /// Bad input must be refused within this time.
@@ -89,6 +93,25 @@ impl Rack {
         ensure!(took < REFUSAL_TIMEOUT.mul_f64(pace::stretch()), "quelea {args:?} took {took:?}");
         eprintln!("     {:.0} s: {}", took.as_secs_f64(), error.trim_end());
         Ok(())
+    }
+
+    /// As [`Self::quelea`], for arguments without spaces.
+    fn run(&mut self, line: &str) -> Result<String> {
+        self.quelea(&Vec::from_iter(line.split(' ')))
+    }
+
+    fn fails(&mut self, line: &str, words: &str) -> Result<()> {
+        self.refuses(&Vec::from_iter(line.split(' ')), words)
+    }
+
+    /// Repeats a command until it prints these words, whether it fails or not.
+    fn wait_for_text(&mut self, line: &str, words: &str) -> Result<()> {
+        eventually(seconds(120), line, || {
+            sleep(seconds(1));
+            let said = self.run(line).unwrap_or_else(|error| error.to_string());
+            ensure!(said.contains(words), "no {words:?} in: {said}");
+            Ok(())
+        })
     }
 
     /// Deploys a file, and waits for its apps.

@@ -17,7 +17,7 @@ fn deploy(flock: &Flock, app: &str, top: &str, pods: &[&str]) {
     pods.iter().for_each(|pod| assert_eq!(visit(flock, &format!("{app}.{pod}")), 1));
 }
 
-fn visit(flock: &Flock, pod: &str) -> u32 {
+pub(crate) fn visit(flock: &Flock, pod: &str) -> u32 {
     let mut count = None;
     eventually(&format!("{pod} answers"), || {
         let said = flock.say(&["exec", pod, "--", "/hello", "get", "http://127.0.0.1:8080/visits"]);

@@ -41,6 +41,7 @@ mod node_settings;
 mod one_off;
 mod operators;
 mod parity;
+mod pools;
 mod projects;
 mod reboots;
 mod registry;

@@ -216,7 +216,16 @@ fn power_cuts_and_wrong_credentials_lose_nothing() {
 }
 
 /// A small file system that is unmounted when this is dropped.
-struct SmallDisk(PathBuf);
+pub(crate) struct SmallDisk(pub(crate) PathBuf);
+
+impl SmallDisk {
+    pub(crate) fn mount(dir: &std::path::Path) -> Self {
+        let make =
+            "mkdir disk; truncate -s 96M image; mkfs.ext4 -qm0 image; mount -o loop image disk";
+        testkit::output(Command::new("sh").args(["-ec", make]).current_dir(dir)).unwrap();
+        Self(dir.join("disk"))
+    }
+}
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
@@ -227,9 +236,7 @@ impl Drop for SmallDisk {
 #[test]
 fn a_directory_and_sftp_take_backups_and_a_full_one_is_reported() {
     let storage = Flock::named("backup-disk");
-    let disk = SmallDisk(storage.dir.join("disk"));
-    let make = "mkdir disk; truncate -s 96M image; mkfs.ext4 -qm0 image; mount -o loop image disk";
-    testkit::output(Command::new("sh").args(["-ec", make]).current_dir(&storage.dir)).unwrap();
+    let disk = SmallDisk::mount(&storage.dir);
     let flock = flock("backup-full", 1, Some(&disk.0));
     run_files(&flock, "shop", "");
     exec(&flock, "shop/web.0", FILL);

@@ -38,6 +38,12 @@ const MORE_PACKAGES: &[Requirement] = &[
     ("ceph-osd", "ceph-osd"),
     ("rbd", "ceph-common"),
     ("pgrep", "procps"),
+    // For `iscsi_*`, `gluster_*` and `encrypted_*`.
+    ("tgtd", "tgt"),
+    ("glusterd", "glusterfs-server"),
+    ("/usr/lib/x86_64-linux-gnu/ganesha/libfsalgluster.so", "nfs-ganesha-gluster"),
+    ("swtpm", "swtpm"),
+    ("cryptsetup", "cryptsetup-bin"),
     // For the scenarios with a database.
     ("/usr/lib/postgresql", "postgresql"),
     ("/usr/share/zoneinfo/Etc", "tzdata"),

@@ -174,6 +174,7 @@ mod tests {
 
     fn a_card() -> Card {
         Card {
+            locked: false,
             name: "n".repeat(63),
             fingerprint: Fingerprint([7; 16]).to_string(),
             address: "255.255.255.255".into(),

@@ -89,7 +89,7 @@ pub(crate) fn member_bytes(room: u64) -> u64 {
 
 /// Starts to copy the data to a new member.
 pub(crate) fn recover(array: Array<'_>, member: &str) -> Result<()> {
-    let started = array.add(member).and_then(|()| match array.set("sync_action", "recover") {
+    let started = array.attach(member).and_then(|()| match array.set("sync_action", "recover") {
         // The kernel has begun by itself.
         Err(error) if error.kind() == io::ErrorKind::ResourceBusy => Ok(()),
         started => started,

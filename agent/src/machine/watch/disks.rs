@@ -49,7 +49,7 @@ impl Watcher {
             .get(initd::machine::disk::tpm::SEALED_FILE)
             .is_some_and(|it| it.1.is_empty())
         {
-            let error = "the TPM has not taken the disk key, so the next boot waits for `quelea node unlock`";
+            let error = "the TPM has not taken the disk key, so the next boot waits for `quelea node unlock`; check the TPM and Secure Boot";
             conditions.push(Condition::BootDiskFailed { error: error.into() });
         }
         self.disks = Some(disks);

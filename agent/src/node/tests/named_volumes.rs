@@ -243,14 +243,17 @@ fn a_new_size_is_applied_unless_the_files_exceed_it() {
     let mut rig = Rig::new();
     let owner = volume("data");
     std::fs::write(rig.add_volume(&owner).join("file"), vec![1; 2 << 20]).unwrap();
-    let free = rig.node.volumes.available_bytes(rig.cluster()).unwrap();
+    let free = rig.node.volumes.available_bytes(rig.cluster()).remove(&None).unwrap();
     for (size_bytes, reason) in [(8 << 20, "VolumeResized"), (1 << 20, "VolumeResizeFailed")] {
         rig.sign_volume(&owner, |record| record.size_bytes = size_bytes).unwrap();
         rig.until("it is tried", |rig| {
             rig.run_orders();
             rig.events_of(reason).len() == 1
         });
-        assert_eq!(rig.node.volumes.available_bytes(rig.cluster()), Some(free - (8 << 20)));
+        assert_eq!(
+            rig.node.volumes.available_bytes(rig.cluster()).remove(&None),
+            Some(free - (8 << 20))
+        );
     }
 }
 

@@ -62,7 +62,10 @@ impl Volumes {
 
     /// The room for new volumes, by pool and for the state disk: each disk minus its reserve, the
     /// sizes of limited volumes and the use of unlimited ones.
-    pub(super) fn available_bytes(&self, cluster: &Cluster) -> BTreeMap<Option<String>, u64> {
+    pub(in crate::node) fn available_bytes(
+        &self,
+        cluster: &Cluster,
+    ) -> BTreeMap<Option<String>, u64> {
         let state = &cluster.config.state;
         let sizes = self
             .pools

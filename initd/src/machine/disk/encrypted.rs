@@ -98,12 +98,21 @@ pub(super) fn unlock(name: &str, public: &NodeFiles) -> io::Result<String> {
     let opened = open(name).inspect_err(|_| drop(fs::remove_file(KEY_FILE)))?;
     let stored = area(&File::open(whole().path()?)?)?.read()?;
     let (_, mut files) = stored.ok_or_else(|| io::Error::other("it lacks the node's keys"))?;
-    if is_from_operator && let Err(error) = tpm::seal(&mut files, tpm::is_boot_verified()) {
+    if is_from_operator && let Err(error) = seal_again(&mut files) {
         log!("state: cannot seal the disk key to the TPM: {error}");
         files.0.insert(tpm::SEALED_FILE.into(), (0o600, Vec::new()));
     }
     files.write(CONFIG_DIR.as_ref())?;
     fs::remove_file(LOCKED_FILE).map(|()| opened)
+}
+
+/// A key that was bound to Secure Boot is never sealed to less.
+fn seal_again(files: &mut NodeFiles) -> io::Result<()> {
+    let was_bound = files.0.get(tpm::POLICY_FILE).is_some_and(|(_, policy)| !policy.is_empty());
+    match tpm::is_boot_verified() {
+        false if was_bound => Err(io::Error::other("Secure Boot has not verified this image")),
+        is_verified => tpm::seal(files, is_verified),
+    }
 }
 
 #[cfg(test)]

@@ -27,7 +27,7 @@ impl Array<'_> {
     }
 
     /// Gives it a device that has a superblock.
-    pub fn add(self, member: &str) -> io::Result<()> {
+    pub fn attach(self, member: &str) -> io::Result<()> {
         self.set("new_dev", &scan::attribute(member, "dev").ok_or(io::ErrorKind::NotFound)?)
     }
 
@@ -41,7 +41,7 @@ impl Array<'_> {
             std::fs::write("/sys/module/md_mod/parameters/new_array", self.0)?;
         }
         self.set("metadata_version", "1.2")?;
-        members.iter().try_for_each(|member| self.add(member))?;
+        members.iter().try_for_each(|member| self.attach(member))?;
         self.set("array_state", "active")
     }
 }

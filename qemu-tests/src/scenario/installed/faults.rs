@@ -12,7 +12,7 @@ use crate::{Disk, Env};
 
 /// When the power fails.
 #[derive(Clone, Copy, Debug)]
-enum Point {
+pub(super) enum Point {
     /// The machine has written this many KiB more.
     Written(u64),
     /// Its console has shown this.
@@ -29,7 +29,7 @@ fn throttle(site: &Site) -> Result<()> {
 }
 
 /// Runs a command, cuts the power at a point of it, and switches the machine on again.
-fn interrupt(site: &mut Site, command: &str, point: Point) -> Result<()> {
+pub(super) fn interrupt(site: &mut Site, command: &str, point: Point) -> Result<()> {
     throttle(site)?;
     let (mark, before) = (site.cluster.vms[0].mark(), site.cluster.vms[0].written_bytes()?);
     site.spawn("order", command)?;
@@ -49,7 +49,7 @@ fn interrupt(site: &mut Site, command: &str, point: Point) -> Result<()> {
 }
 
 /// The size of a slot's files in KiB.
-fn slot_kib(site: &mut Site) -> Result<u64> {
+pub(super) fn slot_kib(site: &mut Site) -> Result<u64> {
     Ok(site.sh("cat boot/vmlinuz boot/initramfs.cpio | wc -c")?.trim().parse::<u64>()? >> 10)
 }
 

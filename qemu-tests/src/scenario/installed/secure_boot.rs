@@ -7,7 +7,7 @@ use crate::scenario::Outcome;
 use crate::scenario::site::{Site, machine, rack_toml};
 use crate::{Disk, Env};
 
-const OWN_KEY: &str =
+pub(super) const OWN_KEY: &str =
     "--set rack --no-firmware --sign-key db.key --sign-cert /usr/share/ovmf/PkKek-1-snakeoil.pem";
 
 /// Boots from the network, installs, upgrades, and starts again without a server.

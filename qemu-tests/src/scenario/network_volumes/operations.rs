@@ -32,7 +32,10 @@ struct Case {
     keys: &'static str,
 }
 
-const CASES: [Case; 6] = [
+const CASES: [Case; 9] = [
+    Case { name: "iscsi", kind: Kind::Network, keys: "kind = 'named'\nclass = 'iscsi'" },
+    Case { name: "pool", kind: Kind::Named, keys: "kind = 'named'\nclass = 'pool'" },
+    Case { name: "pool-local", kind: Kind::Local, keys: "kind = 'local'\nclass = 'pool'" },
     Case { name: "nfs", kind: Kind::Network, keys: "kind = 'named'\nclass = 'nfs'" },
     Case { name: "smb", kind: Kind::Network, keys: "kind = 'named'\nclass = 'smb'" },
     Case { name: "rbd", kind: Kind::Network, keys: "kind = 'named'\nclass = 'rbd'" },
@@ -45,7 +48,7 @@ pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
     let only = &env.options.only;
     let is_wanted = |case: &&Case| only.is_empty() || only.iter().any(|it| it == case.name);
     let bucket = crate::vm::test_dir(&format!("{test}-s3"))?;
-    let mut rack = backup::start(flock!(env, test, 3), &bucket)?;
+    let mut rack = backup::start(flock!(env, test, 3).qemu(&crate::hotplug::CONTROLLER), &bucket)?;
     let result = run_all(&mut rack, &Vec::from_iter(CASES.iter().filter(is_wanted)));
     backup::finish(env, rack, &bucket, result.map(|()| Vec::new()))
 }
@@ -55,6 +58,10 @@ fn run_all(rack: &mut Rack, cases: &[&Case]) -> Result<()> {
 
     rack.server.run(include_str!("sample.sh"))?;
     sh(rack, "wget -qO /tmp/sample.tar http://10.77.0.200:8000/sample.tar")?;
+    for machine in [1, 2] {
+        super::pools::plug(rack, machine, &format!("data{machine}"))?;
+        rack.run(&format!("node pool add n{} pool --disk data{machine}", machine + 1))?;
+    }
     // All volumes share one round of backups. The other two disturb the rest.
     let late = [Backup, Abandon, Convert];
     let early = Operation::ALL.into_iter().filter(|it| *it != Import && !late.contains(it));
@@ -151,6 +158,10 @@ impl Trial<'_> {
                 super::CEPH_SERVER,
                 "--rbd 10.77.0.200:volumes/default.pgdata --volume rbd --user flock --password-file -",
             ),
+            "iscsi" => (
+                super::ISCSI_SERVER,
+                "--iscsi 10.77.0.200/iqn.2026-01.test:san/1 --volume iscsi --user flock --password-file -",
+            ),
             _ => return Ok(()),
         };
         let key = self.rack.server.run(&format!("mkdir {name}; cd {name}\n{server}"))?;
@@ -239,6 +250,8 @@ impl Trial<'_> {
                 let is_plausible =
                     (100_000..20 << 20).contains(&volume["bytes"].as_u64().unwrap_or(0));
                 ensure!(volume["kind"] == kind.name() && is_plausible, "{volume}");
+                let is_on_pool = volume.to_string().contains("/pools/");
+                ensure!(is_on_pool == name.starts_with("pool"), "{volume}");
                 Ok(())
             }
             Operation::Export => {
@@ -349,6 +362,7 @@ impl Trial<'_> {
         self.rack.home_of(self.case.name, seconds(120))?;
         ensure!(self.in_pod("ls -A /data")?.is_empty(), "the new volume has files");
         self.rack.power_on(machine)?;
+        super::pools::plug(self.rack, machine, &format!("data{machine}"))?;
         self.replace(&format!("volume import {} /tmp/out.tar", self.target()))
     }
 }

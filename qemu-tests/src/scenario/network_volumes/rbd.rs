@@ -24,7 +24,7 @@ place = { require = ["node != n1"] }
 [[volume]]
 name = "pgdata"
 kind = "named"
-class = "ceph"
+class = "store"
 fill = false
 [[container]]
 name = "db"
@@ -50,22 +50,34 @@ image = "pg"
 command = ["/bin/writer"]
 "#;
 
-type Fault = fn(&mut Rack, usize) -> Result<()>;
+pub(super) type Fault = fn(&mut Rack, usize) -> Result<()>;
 
 pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
+    with_database(env, test, |rack, test| {
+        add_class(rack)?;
+        let figures = endure(rack, test, [resume, return_late])?;
+        check_image(rack).map(|()| figures)
+    })
+}
+
+pub(super) fn with_database(
+    env: &Env,
+    test: &str,
+    steps: fn(&mut Rack, &str) -> Result<Vec<Figure>>,
+) -> Result<Outcome> {
     let builder = flock!(env, test, 3).args("quelea.state=format:auto");
     let builder = builder.each(|_, machine| {
         machine.disks.push(Disk::virtio(2048));
         machine.memory_mib = Some(1024);
     });
     let mut rack = Rack::start(builder, postgres(env, test, PROGRAMS)?, "true")?;
-    let result = deploy(&mut rack).and_then(|()| endure(&mut rack, test));
+    let result = steps(&mut rack, test);
     let figures = rack.explain(result)?;
     drop(rack.server);
     Ok(passed(env, rack.cluster, figures))
 }
 
-fn deploy(rack: &mut Rack) -> Result<()> {
+fn add_class(rack: &mut Rack) -> Result<()> {
     let key = rack.server.run(super::CEPH_SERVER)?;
     rack.ctls[0].write("/tmp/right", &key)?;
     rack.ctls[0].write("/tmp/wrong", &rack.server.run("ceph-authtool --gen-print-key")?)?;
@@ -74,7 +86,7 @@ fn deploy(rack: &mut Rack) -> Result<()> {
             "volume",
             "class",
             "add",
-            "ceph",
+            "store",
             "--rbd",
             POOL,
             "--user",
@@ -86,13 +98,19 @@ fn deploy(rack: &mut Rack) -> Result<()> {
     };
     rack.refuses(&add("/tmp/wrong"), "denies access")?;
     rack.quelea(&add("/tmp/right"))?;
-    rack.refuses(&["volume", "create", "absent", "--class", "ceph"], "rbd create")?;
-    rack.quelea(&["image", "import", &format!("/{IMAGE}")])?;
-    eprintln!("{}", rack.deploy("db.toml", DATABASE)?);
-    rack.deploy("client.toml", CLIENT).map(drop)
+    rack.refuses(&["volume", "create", "absent", "--class", "store"], "rbd create")
 }
 
-fn endure(rack: &mut Rack, test: &str) -> Result<Vec<Figure>> {
+/// Runs the database on the class `store` through all faults. The two functions
+/// bring a machine back that was frozen, and one that was cut off.
+pub(super) fn endure(
+    rack: &mut Rack,
+    test: &str,
+    [resume, return_late]: [Fault; 2],
+) -> Result<Vec<Figure>> {
+    rack.quelea(&["image", "import", &format!("/{IMAGE}")])?;
+    eprintln!("{}", rack.deploy("db.toml", DATABASE)?);
+    rack.deploy("client.toml", CLIENT)?;
     let faults: [(&str, Fault, Fault); 4] = [
         (
             "drain_s",
@@ -119,7 +137,15 @@ fn endure(rack: &mut Rack, test: &str) -> Result<Vec<Figure>> {
         eprintln!("     {metric}: {took:.0}; {rows} rows");
         figures.push(Figure::lower(test, metric, took, "s", None));
     }
-    // A write of the old machine would have damaged the file system.
+    figures.push(Figure::lower(test, "acknowledged_rows", rows as f64, "rows", None));
+    // One of these has failed the scenario.
+    figures.push(Figure::lower(test, "commits_lost", 0.0, "rows", Some(0.0)));
+    figures.push(Figure::lower(test, "writes_after_takeover", 0.0, "files", Some(0.0)));
+    Ok(figures)
+}
+
+/// A write of the old machine would have damaged the file system.
+fn check_image(rack: &mut Rack) -> Result<()> {
     rack.quelea(&["stop", "db"])?;
     eventually(seconds(60), "the image is unmapped", || {
         let status = rack.server.run("rbd -c ceph.conf status volumes/default.pgdata")?;
@@ -130,11 +156,7 @@ fn endure(rack: &mut Rack, test: &str) -> Result<Vec<Figure>> {
         "export CEPH_CONF=$PWD/ceph.conf
          rbd export --no-progress volumes/default.pgdata image && e2fsck -fn image",
     )?;
-    figures.push(Figure::lower(test, "acknowledged_rows", rows as f64, "rows", None));
-    // One of these has failed the scenario.
-    figures.push(Figure::lower(test, "commits_lost", 0.0, "rows", Some(0.0)));
-    figures.push(Figure::lower(test, "writes_after_takeover", 0.0, "files", Some(0.0)));
-    Ok(figures)
+    Ok(())
 }
 
 fn resume(rack: &mut Rack, machine: usize) -> Result<()> {
@@ -162,7 +184,7 @@ fn lets_go(rack: &mut Rack, machine: usize) -> Result<()> {
 
 /// Waits for new commits. Then every row and file that any machine has acknowledged must be there:
 /// a file that the old machine wrote after the takeover would not. Returns the number of rows.
-fn verify(rack: &mut Rack, home: usize) -> Result<usize> {
+pub(super) fn verify(rack: &mut Rack, home: usize) -> Result<usize> {
     let exec = |rack: &mut Rack, pod, argv: &[&str]| -> Result<BTreeSet<String>> {
         let text = rack.ctls[0].run(&[&[super::QUELEA, "exec", pod, "--"], argv].concat())?;
         Ok(text.split_inclusive('\n').filter_map(|l| Some(l.strip_suffix('\n')?.into())).collect())

@@ -20,6 +20,9 @@ use crate::ops::backup::schedule;
 use crate::ops::context::Context;
 use crate::ops::failure::missing;
 
+/// How long `quelea why` waits for the backup repository.
+const LISTING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
+
 /// The result of giving volumes up.
 pub struct Abandonment {
     /// Where the old data is.
@@ -150,11 +153,17 @@ pub async fn copies_for(context: &Context, why: &Why) -> Vec<String> {
     let mut items = schedule::overview(context).await.unwrap_or_default().items;
     items.retain(|it| awaited.iter().any(|name| target::parse(name).ok() == owner_of(&it.item)));
     from_backup::add_unreported(context, &mut items).await;
-    let backups = items.iter().filter(|it| it.good_ms > 0).filter_map(|it| {
-        let (owner, age) = (owner_of(&it.item)?, age(it.good_ms));
-        Some(format!("{owner}: has a backup from {age} ago: restore the newest data with `quelea backup restore {owner} --from latest`"))
-    });
-    backups.chain(copies).collect()
+    let (mut backups, deadline) = (Vec::new(), tokio::time::Instant::now() + LISTING_TIMEOUT);
+    for it in items.iter().filter(|it| it.good_ms > 0) {
+        let (Some(owner), age) = (owner_of(&it.item), age(it.good_ms)) else { continue };
+        let found =
+            tokio::time::timeout_at(deadline, super::sources::find(context, &owner.to_string()))
+                .await;
+        backups.push(found.ok().and_then(|it| it.ok()?.open_choice()).unwrap_or_else(|| {
+            format!("{owner}: has a backup from {age} ago: restore the newest data with `quelea backup restore {owner} --from latest`")
+        }));
+    }
+    [backups, copies].concat()
 }
 
 /// Returns the replicas and named volumes that pods wait for, as commands take them.

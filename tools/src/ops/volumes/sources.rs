@@ -44,6 +44,15 @@ pub struct Sources {
 }
 
 impl Sources {
+    /// The choice that `--from latest` would leave to the operator.
+    pub(super) fn open_choice(&self) -> Option<String> {
+        let mut all = self
+            .volumes
+            .iter()
+            .map(|(owner, all)| latest(owner, &Vec::from_iter(all), None, "--from"));
+        all.find_map(Result::err).map(|choice| choice.to_string())
+    }
+
     pub fn check_complete(&self) -> Result<()> {
         match &self.repository_error {
             Some(error) => bail!(

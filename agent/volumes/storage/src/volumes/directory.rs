@@ -272,13 +272,7 @@ pub fn volume_in_copy(name: &str, from: &Path) -> io::Result<String> {
 
 /// Restores a slot or a named volume from a host directory and returns its new mark. Its previous
 /// files are kept as superseded.
-pub fn restore_from(
-    state: &Path,
-    places: &Places,
-    from: &Path,
-    epoch: u64,
-    now_ms: u64,
-) -> io::Result<Mark> {
+pub fn restore_from(places: &Places, from: &Path, epoch: u64, now_ms: u64) -> io::Result<Mark> {
     let copied = mark::read(&UntrustedDisk, from).ok().flatten().unwrap_or_default();
     let source = places.named().map(|name| source_of(name, from, &copied)).transpose()?;
     let arriving = places.arriving();
@@ -338,7 +332,7 @@ mod tests {
         assert!(last.exists(), "copies by hand take no place of scheduled ones");
 
         fs::write(places.home().join("dump/file"), "lost").unwrap();
-        restore_from(&state, &places, last, 7, 1).unwrap();
+        restore_from(&places, last, 7, 1).unwrap();
         assert_eq!(fs::read_to_string(places.home().join("dump/file")).unwrap(), "later");
         assert_eq!(mark::read(&Real, &places.home()).unwrap().unwrap().epoch, 7);
         assert_eq!(places.all_retained(&Real).len(), 1, "what it had before is kept");
@@ -379,7 +373,7 @@ mod tests {
         let places = Places::of(&state, &named);
         for (copy, text) in copies.iter().zip(["named", "the only volume", "of the same name"]) {
             fill(&state, &named, "db", "damaged");
-            restore_from(&state, &places, copy, 1001, 1).unwrap();
+            restore_from(&places, copy, 1001, 1).unwrap();
             assert_eq!(fs::read_to_string(places.home().join("db/file")).unwrap(), text);
             assert_eq!(volumes_in(&places.home()), ["db"]);
         }
@@ -403,7 +397,7 @@ mod tests {
             (own, "the copy is empty"),
             (several, "has the volumes cache, uploads, but none called db"),
         ] {
-            let refusal = restore_from(&state, &places, &from, 1001, 1).unwrap_err().to_string();
+            let refusal = restore_from(&places, &from, 1001, 1).unwrap_err().to_string();
             assert!(refusal.contains(words), "{refusal}");
             assert_eq!(fs::read_to_string(places.home().join("db/file")).unwrap(), "current");
             assert!(places.all_retained(&Real).is_empty());

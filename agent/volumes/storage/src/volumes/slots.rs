@@ -230,12 +230,6 @@ pub fn old_copies(files: &Files) -> (Vec<u64>, Vec<String>) {
     files.iter().filter_map(|(hash, local)| Some((*hash, local.moved.as_ref()?.0.clone()))).unzip()
 }
 
-/// Disk space reserved for volumes.
-#[must_use]
-pub fn promised_bytes(files: &Files) -> u64 {
-    files.values().map(|local| local.bytes).fold(0, u64::saturating_add)
-}
-
 impl Moves {
     /// Messages for operators, by slot: the transfer status or divergence, and the last error.
     #[must_use]

@@ -177,7 +177,7 @@ fn a_slot_moves_and_is_restored_without_a_directory_for_its_adopted_volume() {
     assert_eq!(volumes::list(&target)[0].volumes, ["cache"]);
 
     for (from, has_data) in [(&part_before, false), (&whole_before, true), (&after, false)] {
-        let mark = volumes::restore_from(&state, &places, from, 9, 7).unwrap();
+        let mark = volumes::restore_from(&places, from, 9, 7).unwrap();
         assert_eq!(home.join("data").exists(), has_data, "{from:?}");
         assert_eq!(mark.history.adopted.is_empty(), has_data, "{from:?}");
     }
