@@ -417,6 +417,11 @@ impl Admit {
         for id in ids {
             self.stop(turn, &id);
         }
+        self.find_specs(key, app);
+    }
+
+    /// Gives adopted pods their specs, which may have arrived before them or after.
+    pub(crate) fn find_specs(&mut self, key: &AppKey, app: &App) {
         for local_pod in
             self.local_pods.values_mut().filter(|m| m.spec.is_none() && key.owns(&m.record))
         {

@@ -247,7 +247,11 @@ impl Sched {
             },
             Input::Pod { claim, observed } => self.admit.observed(&mut turn, claim, observed),
             Input::Adopt { claim, record, observed } => {
+                let key = AppKey::of(&record);
                 self.admit.adopt(&mut turn, claim, record, observed);
+                if let Some(app) = self.apps.get(&key) {
+                    self.admit.find_specs(&key, app);
+                }
             }
             Input::Leave { claim } => self.admit.stop(&mut turn, claim),
             Input::Unwritten { key, reason } => {

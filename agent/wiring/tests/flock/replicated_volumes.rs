@@ -84,6 +84,20 @@ impl Flock {
 }
 
 #[test]
+fn a_pod_that_a_new_agent_has_adopted_follows_a_move() {
+    let mut f = Flock::replicated();
+    f.submit(&database(""), false);
+    let (first, second) = f.settle();
+    // An agent reads the specs in its log before it adopts pods.
+    for claim in f.nodes[first].pods.clone().values() {
+        let observed = sched::PodObservation::Running { ip: "10.0.0.1".into(), ready: true };
+        f.step(first, Input::Adopt { claim: &claim.id, record: claim.record.clone(), observed });
+    }
+    f.sign_replicated(Some((second.into(), 1)));
+    assert_eq!(f.settle().0, second);
+}
+
+#[test]
 fn a_pod_follows_a_move_a_drain_and_a_power_cut_to_the_other_copy() {
     let mut f = Flock::replicated();
     f.submit(&database(""), false);
