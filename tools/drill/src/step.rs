@@ -112,6 +112,8 @@ pub enum VolumeVerb {
     Restore(Option<String>),
     /// From the newest backup or copy.
     RestoreLatest,
+    /// From the backup or copy with this id.
+    RestoreSource(String),
     Abandon,
     Remove,
     Prune,
@@ -222,6 +224,9 @@ impl Action {
             ["backup", "restore", name, "--from", "latest"] => {
                 volume(name, VolumeVerb::RestoreLatest)
             }
+            ["backup", "restore", name, "--from", id] => {
+                volume(name, VolumeVerb::RestoreSource(id.into()))
+            }
             ["volume", "create", name] => volume(name, VolumeVerb::Create),
             ["volume", "move", name, "--to", node] => volume(name, VolumeVerb::Move(node.into())),
             ["volume", "restore", name, "--from", node, ..] => {
@@ -245,6 +250,9 @@ impl VolumeVerb {
             Self::Restore(None) => ("restore", String::new()),
             Self::RestoreLatest => {
                 return format!("backup restore shop/{name} --from latest --timeout 20");
+            }
+            Self::RestoreSource(id) => {
+                return format!("backup restore shop/{name} --from {id} --timeout 20");
             }
             Self::Abandon => ("abandon", String::new()),
             Self::Remove => ("rm", String::new()),

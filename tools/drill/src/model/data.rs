@@ -85,7 +85,9 @@ impl Ledger {
                 account.node = None;
                 Choice::Empty
             }
-            VolumeVerb::Restore(Some(_)) | VolumeVerb::RestoreLatest => Choice::OlderCopy,
+            VolumeVerb::Restore(Some(_))
+            | VolumeVerb::RestoreLatest
+            | VolumeVerb::RestoreSource(_) => Choice::OlderCopy,
             VolumeVerb::Import { replace } if *replace || account.node.is_none() => {
                 Choice::Archive(turn.archive.clone())
             }

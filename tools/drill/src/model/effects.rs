@@ -82,7 +82,9 @@ fn volume_has_changed(
             let moves_on = now.nodes.get(node).is_some_and(|wish| wish == "drain");
             new.is_some_and(|it| it.node == *node || moves_on)
         }
-        VolumeVerb::Restore(None) | VolumeVerb::RestoreLatest => new.is_some(),
+        VolumeVerb::Restore(None) | VolumeVerb::RestoreLatest | VolumeVerb::RestoreSource(_) => {
+            new.is_some()
+        }
         VolumeVerb::Copy(node) => now.copies.contains(&(name.into(), node.clone())),
         VolumeVerb::Abandon => now.pods.iter().all(|pod| {
             pod.volume.as_deref() != Some(name)
@@ -106,7 +108,7 @@ pub(super) fn check_bystanders(turns: &[Turn], before: &View, now: &View) -> Ver
             }
             Action::Restart(Some(app)) | Action::Scale(app, _) => app == name && old.is_stopped,
             Action::Remove(app) | Action::Resume(app) => app == name,
-            Action::Volume(_, VolumeVerb::RestoreLatest) => {
+            Action::Volume(_, VolumeVerb::RestoreLatest | VolumeVerb::RestoreSource(_)) => {
                 turn.end != End::Success || (old.is_stopped && turn.occasion != Occasion::Advice)
             }
             _ => false,
