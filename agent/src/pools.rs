@@ -207,12 +207,11 @@ impl Turn {
         record.boot = boot_id();
         record.write(state, id)?;
         crate::replicas::place::remove_unused(state, &record.root, &self.shared.name);
-        let pool =
-            Pool { bytes: contents.room.bytes, ..status(id, record, Pool::ONLINE, String::new()) };
+        self.activity(|it| it.search = None);
+        let pool = self.examine(record)?;
         for owner in self.command(AttachPool { pool, contents })?? {
             pools::set_aside(state, &record.root, &owner, "replaced while its pool was offline")?;
         }
-        self.activity(|it| it.search = None);
         Ok(())
     }
 

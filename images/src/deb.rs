@@ -75,6 +75,7 @@ impl Apt {
     /// What `apt-cache depends` prints of packages, whose names are separated by spaces.
     pub(crate) fn depends(&self, names: &str) -> Result<String> {
         let mut command = Command::new("apt-cache");
+        command.args(self.cache.is_dir().then(|| self.index()));
         run(command.env("LC_ALL", "C").args(&self.options).arg("depends").args(names.split(' ')))
     }
 
@@ -117,11 +118,26 @@ impl Apt {
         Ok(place)
     }
 
+    /// As [`Self::unpacked`], with one question to apt about all that the cache has.
+    pub(crate) fn all_unpacked(&self, names: &[String]) -> Result<Vec<PathBuf>> {
+        let offered = run(self.get().args([&self.index(), "download", "--print-uris"]).args(names))
+            .unwrap_or_default();
+        let one = |name: &String| match std::fs::read_to_string(self.cache.join(name).join(ORIGIN))
+        {
+            Ok(file) if offered.split(' ').any(|word| word == file) => Ok(self.cache.join(name)),
+            _ => self.unpacked(name),
+        };
+        names.iter().map(one).collect()
+    }
+
+    /// Container images turn apt's own index off, and building it takes a second each time.
+    fn index(&self) -> String {
+        let file = std::path::absolute(self.cache.join(format!("apt-{}.bin", self.options.len())));
+        format!("-oDir::Cache::pkgcache={}", file.unwrap_or_default().display())
+    }
+
     fn refresh(&self, name: &str, place: &Path, staging: &Path) -> Result<()> {
-        // Container images turn apt's own index off, and building it takes a second each time.
-        let index =
-            std::path::absolute(place.with_file_name(format!("apt-{}.bin", self.options.len())));
-        let index = format!("-oDir::Cache::pkgcache={}", index.unwrap_or_default().display());
+        let index = self.index();
         let uri =
             run(self.get().args([&index, "download", "--print-uris", name]).current_dir(staging))?;
         let offered = uri.split(' ').nth(1).unwrap_or_default();

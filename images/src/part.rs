@@ -61,8 +61,7 @@ fn directories(apt: &Apt, packages: &[&str]) -> Result<Vec<PathBuf>> {
     let mut wanted = Vec::from_iter(packages.iter().map(|name| (*name).to_owned()));
     let (mut seen, mut dirs) = (BTreeSet::new(), Vec::new());
     while !wanted.is_empty() {
-        for name in &wanted {
-            let root = apt.unpacked(name)?;
+        for root in apt.all_unpacked(&wanted)? {
             for place in ["bin", "sbin", "lib/x86_64-linux-gnu", "lib/aarch64-linux-gnu"] {
                 dirs.extend([root.join(place), root.join("usr").join(place)]);
             }
@@ -70,8 +69,7 @@ fn directories(apt: &Apt, packages: &[&str]) -> Result<Vec<PathBuf>> {
         let text = apt.depends(&wanted.join(" "))?;
         let names =
             text.lines().filter_map(|line| Some(line.split_once("Depends: ")?.1.to_owned()));
-        wanted =
-            names.filter(|name| name.starts_with("lib") && seen.insert(name.clone())).collect();
+        wanted = names.filter(|name| name.contains("lib") && seen.insert(name.clone())).collect();
     }
     Ok(dirs)
 }

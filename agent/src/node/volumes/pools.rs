@@ -196,7 +196,7 @@ impl Volumes {
     pub(in crate::node) fn attach_pool(
         &mut self,
         pool: Pool,
-        Contents { homes, others, room }: Contents,
+        Contents { homes, others }: Contents,
         cluster: &Cluster,
         out: &mut Outbox,
     ) -> Result<Vec<Owner>, PoolError> {
@@ -223,7 +223,7 @@ impl Volumes {
         }
         pools::set_root(state, id, Some(pool.path.as_ref()))?;
         self.files.extend(slots::found(current.into_iter().map(|data| (data.owner, data.mark))));
-        self.pools.insert(id.clone(), Pool { free_bytes: room.free_bytes, ..pool });
+        self.pools.insert(id.clone(), pool);
         out.replace_conditions(&REASONS, self.pool_conditions(out));
         Ok(replaced.into_iter().map(|data| data.owner).collect())
     }

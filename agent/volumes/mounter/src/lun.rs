@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use iscsi::{Error, Login, Session, reservation};
@@ -13,6 +14,7 @@ use rustix::io::Errno;
 use sched::hash::stable;
 use serde::{Deserialize, Serialize};
 
+use crate::mount::PROGRESS_INTERVAL;
 use crate::{Cause, Mounts, Share, block, helper, mounts, release};
 
 /// The content of `<run>/iscsi/<hash of TARGET/LUN>`.
@@ -95,11 +97,11 @@ pub(crate) fn test(share: &Share, portal: SocketAddr) -> Result<(), Cause> {
     Ok(result?)
 }
 
-fn attach(share: &Share, portal: SocketAddr, mounts: &Mounts) -> Result<Session, Cause> {
+fn attach(share: &Share, portal: SocketAddr, mounts: &Mounts) -> Result<Attachment, Cause> {
     if let Some(old) = Attachment::find(mounts, &share.path) {
         match old.defend() {
             Err(Error::Fenced) => old.session.close(),
-            result => return Ok(result.map(|()| old.session)?),
+            result => return Ok(result.map(|()| old)?),
         }
     }
     let (new, file) = (Attachment::log_in(share, portal)?, file(mounts, &share.path));
@@ -108,7 +110,7 @@ fn attach(share: &Share, portal: SocketAddr, mounts: &Mounts) -> Result<Session,
         fs::write(file, serde_json::to_vec(&new)?)
     };
     record().inspect_err(|_| new.session.close()).map_err(Cause::io("record the session"))?;
-    Ok(new.reserve().map(|()| new.session)?)
+    Ok(new.reserve().map(|()| new)?)
 }
 
 /// Reserves and mounts a LUN. With `format`, a blank one gets a file system first.
@@ -120,9 +122,18 @@ pub(crate) fn mount(
     format: bool,
 ) -> Result<(), Cause> {
     let _lock = mounts::lock(mounts, &share.path)?;
-    let session = attach(share, portal, mounts)?;
-    session.rescan()?;
-    block::mount(&session.device()?, share, target, format)
+    let attachment = attach(share, portal, mounts)?;
+    attachment.session.rescan()?;
+    let (device, (_guard, end)) = (attachment.session.device()?, mpsc::channel::<()>());
+    // Formatting, or replaying a journal, can take longer than the agent or a challenger waits.
+    let _ = std::thread::Builder::new().spawn(move || {
+        while end.recv_timeout(PROGRESS_INTERVAL) == Err(RecvTimeoutError::Timeout)
+            && attachment.defend().is_ok()
+        {
+            helper::report_progress();
+        }
+    });
+    block::mount(&device, share, target, format)
 }
 
 /// Frees a LUN for other nodes, unless other mounts than these are for it.

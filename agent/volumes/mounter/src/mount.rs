@@ -21,7 +21,7 @@ use crate::{file_server, fill, helper, lun, mounts, options, rbd, replicated, re
 
 /// The mount point of a request that is not a pod's.
 pub(crate) const TEMPORARY: &str = "volume";
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
+pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use sched::Owner;
 use serde::{Deserialize, Serialize};
 
-use crate::disk::{self, QuotaMode, Room};
+use crate::disk::{self, QuotaMode};
 use crate::volumes::mark::{self, Places, Real, State};
 use crate::volumes::{self, Data};
 
@@ -218,7 +218,6 @@ pub struct Contents {
     pub homes: Vec<Data>,
     /// The owners of retained copies and of transfers.
     pub others: Vec<Owner>,
-    pub room: Room,
 }
 
 /// Readies a pool that is about to go online: finishes what was interrupted there, and gives its
@@ -234,7 +233,7 @@ pub fn prepare(state: &Path, record: &mut Record) -> io::Result<Contents> {
     for owner in &others {
         mark::renumber(&Real, &Places::on(state, root, owner))?;
     }
-    Ok(Contents { homes: volumes::list(root), others, room: disk::file_system(root)? })
+    Ok(Contents { homes: volumes::list(root), others })
 }
 
 /// Makes an owner's volumes on a pool a retained copy.

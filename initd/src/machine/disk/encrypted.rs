@@ -122,7 +122,7 @@ mod tests {
     #[test]
     fn neither_keys_nor_trust_are_on_the_boot_partition() {
         let names =
-            ["ca.pem", "gossip.ring", "network", "node.key", "node.toml", "rack.toml", "tpm.priv"];
+            ["ca.pem", "gossip.key", "network", "node.key", "node.toml", "rack.toml", "tpm.priv"];
         let files = NodeFiles(names.map(|name| (name.to_owned(), (0o600, Vec::new()))).into());
         assert_eq!(Vec::from_iter(public_part(&files).0.into_keys()), ["network", "tpm.priv"]);
     }

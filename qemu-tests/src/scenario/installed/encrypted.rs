@@ -90,10 +90,7 @@ fn search_disks(site: &mut Site) -> Result<()> {
             "for it in /host/var/lib/quelea /host/run/quelea/pools/*; do echo {PLANTED} >$it/note; done; sync"
         ),
     )?;
-    let keys = on_node(
-        site,
-        "cd /host/etc/quelea; grep -h . *.key gossip.ring /host/run/quelea/disk.key",
-    )?;
+    let keys = on_node(site, "cd /host/etc/quelea; grep -h . *.key /host/run/quelea/disk.key")?;
     let words = keys.split_whitespace().filter(|word| word.len() >= 40);
     // The first bytes of PKCS #8 are the same for all keys.
     let wanted = Vec::from_iter(words.map(|word| &word[word.len() - 16..]).chain([PLANTED]));
