@@ -51,7 +51,7 @@ impl PoolTurns {
 }
 
 /// Takes the pools offline that have gone since the last agent, before their volumes are listed.
-pub(crate) fn resume(state: &Path) {
+pub(crate) fn resume(state: &Path, node: &str) {
     let (deadline, mut checks) = (Instant::now() + RESUME_TIMEOUT, Vec::new());
     for (id, Record { root, is_stalled, .. }) in pools::list(state) {
         let (sender, result) = mpsc::channel();
@@ -62,7 +62,9 @@ pub(crate) fn resume(state: &Path) {
     for (id, result) in checks {
         let marker = result.recv_timeout(deadline.saturating_duration_since(Instant::now()));
         // After a reboot, only `attach` is sure to find all of a pool's volumes.
-        if marker.ok().flatten().is_none_or(|it| it.id != id) || !is_same_boot(state, &id) {
+        if marker.ok().flatten().is_none_or(|it| it.id != id || it.node != node)
+            || !is_same_boot(state, &id)
+        {
             let _ = pools::set_root(state, &id, None);
         }
     }
@@ -210,7 +212,12 @@ impl Turn {
         self.activity(|it| it.search = None);
         let pool = self.examine(record)?;
         for owner in self.command(AttachPool { pool, contents })?? {
-            pools::set_aside(state, &record.root, &owner, "replaced while its pool was offline")?;
+            pools::set_aside(
+                state,
+                &record.root,
+                &owner,
+                "replaced or deleted while its pool was offline",
+            )?;
         }
         Ok(())
     }

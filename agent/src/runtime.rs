@@ -245,7 +245,7 @@ fn start(
     let puller = Puller::new(store.clone(), settings, opener.clone());
     let mut layering = String::new();
     if !idle {
-        crate::pools::resume(&config.state);
+        crate::pools::resume(&config.state, &config.name);
         let failed =
             storage::pools::bases(&config.state).into_iter().flat_map(|it| volumes::recover(&it));
         conditions.extend(

@@ -366,7 +366,7 @@ impl Sched {
             // Without its files it starts on no node, whatever else they lack.
             Some(wait) => (wait.fix, wait.lost),
             None => {
-                let fix = self.move_advice(spec);
+                let fix = self.move_advice(spec, slot);
                 (fix.unwrap_or_else(|| self.fix(&placement, &rejected)), None)
             }
         };

@@ -159,7 +159,7 @@ impl Volumes {
     ) -> Result<u64, Error> {
         let owner = Owner::of(&claim.record);
         if claim.spec.has_data() && !self.files.contains_key(&owner.hash()) {
-            if cluster.sched.is_bound(&owner) {
+            if !cluster.sched.may_create(&owner, &claim.spec) {
                 self.check_pool(&owner, cluster)?;
                 return Err(Error::VolumesMissing { owner });
             }

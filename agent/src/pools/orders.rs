@@ -273,14 +273,12 @@ impl Job {
             let old = Marker::read(&record.root)?;
             let new = self.marker(&id, &old.class)?;
             // Whether its volumes are still current is for the operator's command to sign.
-            if old != new {
-                let reason = match old.flock == new.flock {
-                    true => format!("{} {id}", Pool::IMPORTED),
-                    false => format!("from node {} of another flock", old.node),
-                };
-                for data in pools::prepare(state, &mut record.clone())?.homes {
-                    pools::set_aside(state, &record.root, &data.owner, &reason)?;
-                }
+            let reason = match old.flock == new.flock {
+                true => format!("{} {id}", Pool::IMPORTED),
+                false => format!("from node {} of another flock", old.node),
+            };
+            for data in pools::prepare(state, &mut record.clone())?.homes {
+                pools::set_aside(state, &record.root, &data.owner, &reason)?;
             }
             self.adopt(&turn, new, record.clone())
         };

@@ -131,6 +131,14 @@ impl Sched {
         !self.view.bound(owner, self.signed_epoch(owner)).is_empty()
     }
 
+    /// Whether a pod of this spec may begin with new local volumes. A pod that is retried can be
+    /// older than an operator's choice, whose node has not bound its files yet.
+    #[must_use]
+    pub fn may_create(&self, owner: &Owner, spec: &crate::Spec) -> bool {
+        let known = spec.files.get(&owner.slot).map_or(0, |chosen| chosen.epoch);
+        !self.is_bound(owner) && known >= self.signed_epoch(owner)
+    }
+
     /// Whether an operator's choice or a newer binding has replaced the files of this epoch.
     #[must_use]
     pub fn is_superseded(&self, owner: &Owner, epoch: u64) -> bool {

@@ -468,7 +468,12 @@ fn disk_rejection(node: &Node, needs: &Needs<'_>, reserved: &Sizes) -> Option<St
         let [own, others] = [&needs.sizes, reserved].map(|it| bytes_beside(record, class, it));
         // A volume without a size needs some free space.
         let needed = own.saturating_add(others).max(1);
-        record.room_for(class).filter(|free| *free < needed).map(|_| "not enough disk space".into())
+        record.room_for(class).filter(|free| *free < needed).map(|free| {
+            match record.pool_for(class) {
+                Some(class) if free == 0 => format!("its pool of class {class} is full or offline"),
+                _ => "not enough disk space".into(),
+            }
+        })
     })
 }
 

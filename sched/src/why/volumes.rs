@@ -156,9 +156,10 @@ impl Sched {
         )
     }
 
-    /// The move that would place an app which does not fit the node of its named volumes.
-    pub(super) fn move_advice(&self, spec: &Spec) -> Option<String> {
-        let (owner, _) = spec.disk_volumes().next()?;
+    /// The move that would place an app which does not fit the node of its volumes.
+    pub(super) fn move_advice(&self, spec: &Spec, slot: u32) -> Option<String> {
+        let local = spec.local_class().map(|_| Owner::replica(&spec.namespace, &spec.app, slot));
+        let owner = spec.disk_volumes().next().map(|it| it.0).or(local)?;
         let from = self.holder(&owner)?;
         let to = self.new_home_from(from, &self.group_on(from, &owner), None).ok()?;
         Some(format!(
@@ -206,9 +207,12 @@ impl Sched {
                     [] => String::new(),
                     older => format!(" (older copies are on {})", names(older)),
                 };
+                let pools = self.record_of(node).filter(|it| !it.pool_bytes.is_empty());
+                let disk = pools
+                    .map_or("", |_| "`quelea node pool import NODE` takes over its data disk, ");
                 format!(
                     "{volume} is on {node}, so the pod waits for that node. If {node} will not \
-                     come back, `quelea backup restore {owner} --list` shows its backups and \
+                     come back, {disk}`quelea backup restore {owner} --list` shows its backups and \
                      copies{older}, `quelea volume restore {owner} --from NODE` restores a copy, and \
                      `quelea volume abandon {owner}` starts the pod with an empty volume"
                 )

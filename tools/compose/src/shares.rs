@@ -152,7 +152,8 @@ impl Share {
         }
         if let Some(iscsi) = source.get("iscsi") {
             let chap = |name| key(iscsi.get("secretRef").filter(|_| has_chap(iscsi))?, name);
-            let path = format!("{}/{}", iscsi.text_at("iqn")?, iscsi.text_at("lun")?);
+            let path =
+                format!("{}/{}", iscsi.text_at("iqn")?, iscsi.text_at("lun")?.parse::<u16>().ok()?);
             return Some(Self {
                 servers: vec![iscsi.text_at("targetPortal")?],
                 user: chap("node.session.auth.username").unwrap_or_default(),

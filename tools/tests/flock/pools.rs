@@ -59,6 +59,8 @@ fn volumes_follow_their_pool_and_never_start_empty() {
 
     // Data that an operator has given up does not come back with its pool.
     unmount(&two);
+    await_text(&flock, "node drain n3", "on a pool that is offline");
+    ok("node uncordon n3");
     ok("volume abandon data");
     assert_eq!(visit(&flock, "named.0"), 1);
     ok(&format!("node pool import n1 --path {away}"));
@@ -66,4 +68,10 @@ fn volumes_follow_their_pool_and_never_start_empty() {
     assert!(!ok("node pool ls").contains("n3"));
     ok("volume restore data --from n1");
     assert_eq!(visit(&flock, "named.0"), 4);
+
+    // The old node retries its pods while the new one is being chosen.
+    ok("node pool rm n1 ssd --force");
+    ok(&format!("node pool import n3 --path {away}"));
+    assert_eq!(visits(), [5, 5]);
+    assert!(!flock.state_dir().join("n1/volumes/default/local").exists());
 }

@@ -87,6 +87,10 @@ impl Volumes {
         for (id, bytes) in directories.chain(copies) {
             room.entry(id).and_modify(|room| *room = room.saturating_sub(bytes));
         }
+        // Without quotas, volumes may have taken more than their sizes.
+        for pool in self.pools.values() {
+            room.entry(Some(pool.id.clone())).and_modify(|room| *room = pool.free_bytes.min(*room));
+        }
         room
     }
 
@@ -192,7 +196,7 @@ impl Volumes {
         }
     }
 
-    /// Announces the volumes of a pool. Returns those that newer ones on this node have replaced.
+    /// Announces the volumes of a pool. Returns those that were replaced meanwhile.
     pub(in crate::node) fn attach_pool(
         &mut self,
         pool: Pool,
@@ -210,9 +214,13 @@ impl Volumes {
                     || self.moves.is_arriving(owner)
                     || self.check_pool(owner, cluster).is_err())
         };
-        let (replaced, current): (Vec<_>, Vec<_>) =
-            homes.into_iter().partition(|it| is_elsewhere(&it.owner));
-        let others = others.iter().filter(|owner| !is_elsewhere(owner));
+        let (replaced, current): (Vec<_>, Vec<_>) = homes.into_iter().partition(|it| {
+            is_elsewhere(&it.owner) || it.mark.epoch < cluster.sched.signed_epoch(&it.owner)
+        });
+        let others = others
+            .iter()
+            .chain(replaced.iter().map(|it| &it.owner))
+            .filter(|owner| !is_elsewhere(owner));
         let own = Vec::from_iter(current.iter().map(|data| &data.owner).chain(others));
         own.iter().try_for_each(|owner| pools::assign(state, owner, Some(id)))?;
         for gone in pools::owners(state, id)
@@ -238,8 +246,8 @@ impl Volumes {
     ) {
         let before = self.pool_conditions(out).len();
         let old = self.pools.insert(pool.id.clone(), pool.clone()).unwrap_or_default();
-        let has_changed = (&old.state, &old.error, old.bytes >> 30)
-            != (&pool.state, &pool.error, pool.bytes >> 30);
+        let has_changed = (&old.state, &old.error, old.free_bytes.checked_ilog2(), old.bytes >> 30)
+            != (&pool.state, &pool.error, pool.free_bytes.checked_ilog2(), pool.bytes >> 30);
         if has_changed && pool.state == Pool::OFFLINE {
             self.detach_pool(&pool.id, cluster, pods, out);
         }

@@ -205,7 +205,9 @@ impl StorageClass {
             Protocol::Nfs => (path.starts_with('/'), "/EXPORT"),
             Protocol::Smb => (!path.is_empty() && !path.starts_with('/'), "SHARE[/DIRECTORY]"),
             Protocol::Iscsi if self.volume.is_empty() => return Err(ClassError::NoVolume),
-            Protocol::Iscsi => (target_and_lun(path).is_some(), "TARGET/LUN"),
+            Protocol::Iscsi => {
+                (target_and_lun(path).is_some(), "TARGET/LUN, with a LUN below 16384")
+            }
             Protocol::Rbd if self.volume.is_empty() => (is_pool(1), "POOL"),
             Protocol::Rbd | Protocol::Drbd => (is_pool(2), "POOL/IMAGE"),
         };

@@ -29,7 +29,7 @@ pub enum Error {
     #[error("the target's answer is invalid or not supported: {0}")]
     Protocol(&'static str),
     #[error(
-        "this node's kernel has no `iscsi_tcp` module; build the boot image with `--with iscsi`"
+        "this node's kernel has no `iscsi_tcp` module; install it, or build the boot image with `--with iscsi`"
     )]
     NoModule,
     #[error(

@@ -47,7 +47,7 @@ impl fmt::Display for Shortage {
         if self.wanted_bytes > 0 {
             write!(f, ", but {} is needed", show_size(self.wanted_bytes))?;
         }
-        f.write_str("; stop apps or remove images (`quelea image rm`), or enlarge the disk")
+        f.write_str("; stop apps or remove images (`quelea image rm`), delete files in volumes, or enlarge the disk")
     }
 }
 

@@ -140,7 +140,7 @@ pub(in crate::scenario) fn replicated(env: &Env, test: &str) -> Result<Outcome> 
         }
         deploy_writer(rack, "named", "replicas = 2")?;
         for _ in 0..2 {
-            rack.wait_for_text("volume ls", "healthy")?;
+            rack.wait_for_text("volume inspect v -o json", "healthy")?;
             let home = rack.home_of("named", seconds(120))?;
             rack.cluster.vms[home].pull(serials[home])?;
             rack.wait_for_writes(&[1 - home])?;

@@ -253,6 +253,10 @@ fn source(
         "downwardAPI" | "hostPath" => {
             "this volume is not supported and is not mounted; pass the data in `env` instead"
         }
+        _ if node.get("iscsi").is_some() => {
+            "`iscsi` needs `targetPortal`, `iqn` and `lun`, and no DaemonSet; it would become an \
+             empty local volume on the node's disk"
+        }
         _ => {
             "this volume type is not supported; it would become an empty local volume on the \
              node's disk"

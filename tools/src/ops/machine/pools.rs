@@ -1,7 +1,7 @@
 //! Lists pools, and moves one with its volumes to another node.
 
 use anyhow::{Context as _, Result, ensure};
-use client::types::{OrderResponse, Pool, Volume};
+use client::types::{Node, OrderResponse, Pool, Volume};
 use serde::Serialize;
 use setup::order::{Action, DiskKey, PoolAction, PoolPlace};
 
@@ -24,6 +24,33 @@ pub async fn list(context: &Context, only: Option<&str>) -> Result<Vec<NodePool>
             it.pools.into_iter().map(move |pool| NodePool { node: node.clone(), pool })
         })
         .collect())
+}
+
+#[must_use]
+pub fn has_offline(node: &Node) -> bool {
+    node.condition_details.iter().any(|it| it.reason == "PoolOffline")
+}
+
+/// Fails if a drain had to leave volumes behind because their pool is offline.
+pub async fn check_drained(context: &Context, node: &str) -> Result<()> {
+    if has_offline(&crate::ops::node::get(context, node).await?) {
+        let offline =
+            list(context, Some(node)).await?.into_iter().filter(|it| !it.pool.is_usable());
+        let left = Vec::from_iter(offline.flat_map(|it| it.pool.volumes)).join(", ");
+        ensure!(
+            left.is_empty(),
+            "node {node} still has {left} on a pool that is offline; see `quelea node pool ls`"
+        );
+    }
+    Ok(())
+}
+
+/// A storage class would take the volumes of the pools that have its name.
+pub async fn check_no_pool(context: &Context, class: &str) -> Result<()> {
+    let is_free =
+        list(context, None).await.unwrap_or_default().iter().all(|it| it.pool.class != class);
+    ensure!(is_free, "{class} is the class of a pool; choose another name");
+    Ok(())
 }
 
 pub async fn check_class(context: &Context, class: &str) -> Result<()> {

@@ -352,14 +352,17 @@ async fn destination(
     }
     if !target.is_named() {
         let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
-        if let Some(node) = nodes.nodes.iter().find(|it| super::is_up(it) && lost_on == [&*it.name])
-        {
-            return Ok((node.name.clone(), false));
-        }
+        let old = nodes.nodes.iter().find(|it| super::is_up(it) && lost_on == [&*it.name]);
+        // Its node may have lost the only disk that suits the volumes.
         if let Some(app) = newest_submission(context, &target.namespace, &target.app).await?
+            && (old.is_none_or(crate::ops::machine::pools::has_offline)
+                || app.spec().is_ok_and(|it| it.local_class().is_some()))
             && let Some(node) = super::placement::node_for_replica(context, &app, &found).await?
         {
             return Ok((node, false));
+        }
+        if let Some(node) = old {
+            return Ok((node.name.clone(), false));
         }
         bail!(
             "no live node has the volumes of {target}; say where the replica is to run, as in \

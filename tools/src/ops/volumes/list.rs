@@ -215,7 +215,12 @@ fn absent(volume: &NamedVolume, found: &[Volume]) -> Vec<Volume> {
     }
     let own: Vec<&Volume> = found.iter().filter(|copy| owner(copy) == wanted).collect();
     if volume.nodes.is_empty() && !own.iter().any(|copy| copy.live) {
-        return vec![entry("", 0, MISSING, "no node has the data; restore a copy, or abandon it")];
+        return vec![entry(
+            "",
+            0,
+            MISSING,
+            "no node has the data; bring its disk back, restore a copy, or abandon it",
+        )];
     }
     let silent = volume.nodes.iter().filter(|(node, _)| own.iter().all(|c| c.node != **node));
     let entries = silent.map(|(node, epoch)| {

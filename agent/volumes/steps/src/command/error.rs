@@ -25,8 +25,8 @@ pub enum Error {
     #[error("no node can hold volume {0}")]
     NoNode(Owner),
     #[error(
-        "no single node has the current data of volume {0}: it is being moved, or was lost; see \
-         `quelea volume inspect {0}`"
+        "no single node has the current data of volume {0}: it is being moved, its pool is \
+         offline, or it was lost; see `quelea volume inspect {0}`"
     )]
     NoHolder(Owner),
     /// The deletion or conversion is signed.

@@ -45,6 +45,7 @@ pub(super) async fn run(context: &Context, format: Format, action: &ClassAction)
         ClassAction::Ls => output::list(format, &rows(context).await?, COLUMNS, |r| r.name.clone()),
         ClassAction::Add(args) => {
             let (name, class) = (&args.name, class_of(args)?);
+            crate::ops::machine::pools::check_no_pool(context, name).await?;
             let file = args.password_file.clone().map(|path| match path.as_os_str() == "-" {
                 true => Source::Stdin,
                 false => Source::File(path),
