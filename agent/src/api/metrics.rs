@@ -53,7 +53,7 @@ pub(super) async fn scrape(
     apps(&mut out, &coordinated);
     pods(&mut out, &local);
     volume_usage(&mut out, &in_use);
-    pools(&mut out, &shared.core.read(crate::node::Volumes::list_pools).await?);
+    pools(&mut out, &shared.core.read(crate::node::list_pools).await?);
     replicated_volumes(&mut out, &volumes);
     ingress(&mut out, routes);
     Ok(([(header::CONTENT_TYPE, CONTENT_TYPE)], out.text).into_response())

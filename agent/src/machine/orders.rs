@@ -16,13 +16,13 @@ pub(crate) use super::boot_files::{BodyReader, StagingDir};
 use super::{Turn, blocking, booted_slot};
 use crate::error::ApiError;
 use crate::node::command::{Report, RequestPower};
-use crate::node::{Cluster, Volumes};
+use crate::node::{Cluster, list_pools};
 use crate::state::ServerState;
 
 /// The hardware and slots. A machine of another init has no slots.
 pub(crate) async fn detail(shared: &ServerState) -> Result<MachineDetail, ApiError> {
     let (boot, challenge) = (shared.machine.boot(), shared.machine.challenge());
-    let (sample, pools) = (shared.machine.sample(), shared.core.read(Volumes::list_pools).await?);
+    let (sample, pools) = (shared.machine.sample(), shared.core.read(list_pools).await?);
     blocking(move || {
         let disks = disks::list(&boot.state_device);
         let encrypted = encrypted::is_open();

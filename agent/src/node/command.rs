@@ -33,6 +33,7 @@ use tokio::sync::{oneshot, watch};
 use super::cluster::AppKey;
 use super::pods::one_off::{self, Lease};
 use super::pods::sessions::Answer;
+use super::volumes::pool_changes::{attach_pool, forget_pool, report_pool};
 use super::volumes::{PoolError, hook_request};
 use super::{
     AttachSession, BootReport, CopyTarget, CreationResult, Error, ExecRequest, ExecSession,
@@ -222,17 +223,17 @@ commands! { n:
         = n.volumes.fail_export(&owner, cause, &n.cluster);
     /// Keeps pods away from volumes until [`UnlockFiles`], and returns the epoch for new files.
     LockFiles { owner: Owner, status: &'static str } -> Result<u64, Error>
-        = n.volumes.assign_again(&owner, &n.cluster).map_err(Error::from)
+        = n.volumes.disks(&n.cluster).assign_again(&owner).map_err(Error::from)
             .and_then(|()| n.volumes.lock(&owner, status, &n.cluster, &n.pods, &mut n.out));
     /// Puts a pool online. Returns the owners whose volumes there are outdated.
     AttachPool { pool: Pool, contents: storage::pools::Contents } -> Result<Vec<Owner>, PoolError>
-        = n.volumes.attach_pool(pool, contents, &n.cluster, &mut n.out);
+        = attach_pool(&mut n.volumes, pool, contents, &n.cluster, &mut n.out);
     /// The result of a pool's check.
     ReportPool { pool: Pool } -> ()
-        = n.volumes.report_pool(pool, &n.cluster, &mut n.pods, &mut n.out);
+        = report_pool(&mut n.volumes, pool, &n.cluster, &mut n.pods, &mut n.out);
     /// Takes a pool off this node.
     ForgetPool { id: String, force: bool } -> Result<(), PoolError>
-        = n.volumes.forget_pool(&id, force, &n.cluster, &mut n.pods, &mut n.out);
+        = forget_pool(&mut n.volumes, &id, force, &n.cluster, &mut n.pods, &mut n.out);
     /// Forgets volumes and locks them for deletion, until [`UnlockFiles`]. True if they were lost.
     ReleaseFiles { owner: Owner } -> Result<bool, Error>
         = n.volumes.release(&owner, &n.cluster, &n.pods, &mut n.out);

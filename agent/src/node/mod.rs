@@ -85,10 +85,10 @@ use self::replicas::Replicas;
 pub(crate) use self::services::{Services, ingress_authority};
 pub(crate) use self::sites::Sites;
 use self::usage::Usage;
-pub(crate) use self::volumes::lost_volumes;
 pub(crate) use self::volumes::{
     CopyTarget, CreationResult, MoveTarget, Reservations, UsedVolume, Volumes, Writers,
 };
+pub(crate) use self::volumes::{list_pools, lost_volumes};
 pub use crate::event_loop::Exit;
 use crate::event_loop::{GOSSIP, Handler};
 

@@ -33,6 +33,7 @@ use wiring::shutdown::Shutdown;
 
 pub(super) use self::host::PodHost;
 use self::shims::{Connection, ContainerInfo, Sockets};
+pub(super) use self::storage::mount_broken;
 use super::outbox::Output;
 use super::{Cluster, Error, Network, Outbox};
 use crate::events::About;

@@ -6,6 +6,7 @@ mod copies;
 mod mounted;
 mod moves;
 mod named;
+pub(super) mod pool_changes;
 mod pools;
 mod quota;
 
@@ -29,7 +30,7 @@ pub(crate) use self::mounted::UsedVolume;
 pub(crate) use self::moves::MoveTarget;
 use self::moves::StopWaiter;
 pub(crate) use self::named::CreationResult;
-pub(crate) use self::pools::PoolError;
+pub(crate) use self::pools::{PoolError, list_pools};
 pub(crate) use self::quota::Reservations;
 use super::pods::LocalPod;
 use super::{Cluster, Error, LocalPods, Outbox};
@@ -121,7 +122,7 @@ impl Volumes {
         (record.old_copies, record.moved_to) = slots::old_copies(&self.files);
         record.retained_bytes = self.retained.largest();
         record.frozen = self.moves.frozen();
-        self.describe_disks(cluster, record);
+        self.disks(cluster).describe(record);
     }
 
     pub(super) fn measured(&mut self, scan: &UsageScan) {
@@ -160,12 +161,12 @@ impl Volumes {
         let owner = Owner::of(&claim.record);
         if claim.spec.has_data() && !self.files.contains_key(&owner.hash()) {
             if !cluster.sched.may_create(&owner, &claim.spec) {
-                self.check_pool(&owner, cluster)?;
+                self.disks(cluster).check_pool(&owner)?;
                 return Err(Error::VolumesMissing { owner });
             }
             cluster.sched.check_retained_quota(&owner)?;
         }
-        self.claim_pools(claim, cluster)?;
+        self.disks(cluster).claim_pools(claim)?;
         let epoch = self.slots().files_for(claim, &NodeView::new(cluster, pods))?;
         if claim.spec.has_data() {
             out.republish();
@@ -222,7 +223,7 @@ impl Volumes {
         pods: &LocalPods,
         out: &mut Outbox,
     ) -> Result<bool, Error> {
-        self.check_pool(owner, cluster)?;
+        self.disks(cluster).check_pool(owner)?;
         let is_lost = bindings::has_lost(owner, cluster);
         self.slots().give_up(owner, &NodeView::new(cluster, pods))?;
         self.lock(owner, "being deleted", cluster, pods, out)?;

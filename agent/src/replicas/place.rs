@@ -33,7 +33,7 @@ pub(super) fn renew(
     let (dir, owner) = (file::dir(&host.state, set), owner.clone());
     let choose = move |volumes: &Volumes, cluster: &Cluster| {
         let class = cluster.sched.volume_record(&owner).and_then(|it| it.class.as_deref());
-        volumes.choose_pool(class, cluster).map_err(io::Error::other)
+        volumes.disks(cluster).choose_pool(class).map_err(io::Error::other)
     };
     let pool =
         host.runtime.block_on(host.core.read(choose)).map_err(|it| io::Error::other(it.1))??;

@@ -29,7 +29,10 @@ pub(in crate::api) async fn test(State(shared): State<ServerState>, body: Body) 
         identity::hex::decode(&class).ok_or_else(|| invalid("`class` is not in hex".into()))?;
     let class = StorageClass::decode(&bytes).map_err(|error| invalid(error.to_string()))?;
     let share = Share::new(&class, None, secret.as_bytes()).map_err(|e| invalid(e.to_string()))?;
-    let find_old = |cluster: &Cluster| cluster.node_without(ISCSI_FEATURE);
+    let find_old = |cluster: &Cluster| {
+        let old = cluster.nodes.iter().find(|(_, it)| !it.features.contains_key(ISCSI_FEATURE));
+        old.map(|(name, _)| name.clone())
+    };
     if class.check() == Ok(Protocol::Iscsi)
         && let Some(node) = shared.core.read(find_old).await?
     {

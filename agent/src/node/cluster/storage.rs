@@ -100,11 +100,6 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn node_without(&self, feature: &str) -> Option<String> {
-        let old = self.nodes.iter().find(|(_, record)| !record.features.contains_key(feature));
-        old.map(|(name, _)| name.clone())
-    }
-
     /// The node that copies, exports and measures volumes. `None` if any may, or none can.
     pub(crate) fn reader_of(&self, owner: &Owner) -> Option<&str> {
         match self.network_usage(owner) {

@@ -20,6 +20,20 @@ impl LocalPod {
     }
 }
 
+/// Ends a pod whose volume will not work again.
+pub(in crate::node) fn mount_broken(
+    pods: &mut LocalPods,
+    claim: &str,
+    error: String,
+    out: &mut Outbox,
+) {
+    let Some(pod) = pods.pods.get(claim) else { return };
+    let event = Event::VolumeMountBroken { error };
+    let failure = Failure::retryable(&event);
+    out.event(About::pod(pod.record()), event);
+    pods.step(Input::Broken { claim: claim.to_owned(), failure }, out);
+}
+
 impl LocalPods {
     /// Starts the checks that are due.
     pub(in crate::node) fn check_storage(&mut self, now_us: u64, out: &mut Outbox) {
@@ -31,15 +45,6 @@ impl LocalPods {
                 pod.storage_check_us = out.submit_job(job).err().map(|_| now_us);
             }
         }
-    }
-
-    /// Ends a pod whose volume will not work again.
-    pub(in crate::node) fn mount_broken(&mut self, claim: &str, error: String, out: &mut Outbox) {
-        let Some(pod) = self.pods.get(claim) else { return };
-        let event = Event::VolumeMountBroken { error };
-        let failure = Failure::retryable(&event);
-        out.event(About::pod(pod.record()), event);
-        self.step(Input::Broken { claim: claim.to_owned(), failure }, out);
     }
 
     /// A silent server is a note on the pod. A broken mount needs a new pod, which mounts again.
@@ -56,7 +61,7 @@ impl LocalPods {
         let has_changed = std::mem::replace(&mut pod.is_stuck, is_stuck) != is_stuck && pod.ready;
         match problem {
             Some(error @ mounter::Error { cause: Cause::Broken { .. }, .. }) => {
-                self.mount_broken(claim, error.to_string(), out);
+                mount_broken(self, claim, error.to_string(), out);
             }
             problem => {
                 let note = problem.map(|it| it.to_string()).map(|error| match is_stuck {

@@ -91,18 +91,18 @@ fn volume_without_a_size_takes_the_room_that_it_uses() {
     let mut rig = Rig::new();
     rig.up(&kv("").replace("size = \"64Mi\"\n", ""), 1);
     let owner = sched::Owner::replica("default", "kv", 0).hash();
-    let before = rig.node.volumes.available_bytes(rig.cluster()).remove(&None).unwrap();
+    let before = rig.node.volumes.disks(rig.cluster()).available_bytes().remove(&None).unwrap();
     for held in [5 << 20, 3 << 20] {
         measured(&mut rig, UsageScan { open: vec![(owner, held)], ..UsageScan::default() });
         assert_eq!(
-            rig.node.volumes.available_bytes(rig.cluster()).remove(&None),
+            rig.node.volumes.disks(rig.cluster()).available_bytes().remove(&None),
             Some(before - held)
         );
     }
     // The app is stopped, but its volume still takes space.
     measured(&mut rig, UsageScan::default());
     assert_eq!(
-        rig.node.volumes.available_bytes(rig.cluster()).remove(&None),
+        rig.node.volumes.disks(rig.cluster()).available_bytes().remove(&None),
         Some(before - (3 << 20))
     );
 }

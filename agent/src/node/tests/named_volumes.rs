@@ -243,7 +243,7 @@ fn a_new_size_is_applied_unless_the_files_exceed_it() {
     let mut rig = Rig::new();
     let owner = volume("data");
     std::fs::write(rig.add_volume(&owner).join("file"), vec![1; 2 << 20]).unwrap();
-    let free = rig.node.volumes.available_bytes(rig.cluster()).remove(&None).unwrap();
+    let free = rig.node.volumes.disks(rig.cluster()).available_bytes().remove(&None).unwrap();
     for (size_bytes, reason) in [(8 << 20, "VolumeResized"), (1 << 20, "VolumeResizeFailed")] {
         rig.sign_volume(&owner, |record| record.size_bytes = size_bytes).unwrap();
         rig.until("it is tried", |rig| {
@@ -251,7 +251,7 @@ fn a_new_size_is_applied_unless_the_files_exceed_it() {
             rig.events_of(reason).len() == 1
         });
         assert_eq!(
-            rig.node.volumes.available_bytes(rig.cluster()).remove(&None),
+            rig.node.volumes.disks(rig.cluster()).available_bytes().remove(&None),
             Some(free - (8 << 20))
         );
     }

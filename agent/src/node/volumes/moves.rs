@@ -220,7 +220,7 @@ impl Volumes {
     ) -> Result<Vec<Volume>, Error> {
         let view = NodeView::new(cluster, pods);
         expect_transfer(&mut self.slots(), owner, (from, epoch), copy, &view)?;
-        self.assign_again(owner, cluster)?;
+        self.disks(cluster).assign_again(owner)?;
         let sched = &cluster.sched;
         let volumes = sched.volumes_of(owner).ok_or_else(|| not_found(owner))?;
         let own = sched.spec_of(&owner.namespace, &owner.app).filter(|_| !owner.is_named());

@@ -44,12 +44,10 @@ impl Volumes {
         }
         self.check_creation(owner, request, cluster, pods)?;
         match &request.adopt {
-            Some(local) => self.assign_beside(
-                owner,
-                &Owner::replica(&owner.namespace, &local.app, local.slot),
-                cluster,
-            )?,
-            None => self.assign(owner, request.class.as_deref(), cluster)?,
+            Some(local) => self
+                .disks(cluster)
+                .assign_beside(owner, &Owner::replica(&owner.namespace, &local.app, local.slot))?,
+            None => self.disks(cluster).assign(owner, request.class.as_deref())?,
         }
         self.lock(owner, "being created", cluster, pods, out)?;
         if let Some(local) = &request.adopt {
@@ -84,8 +82,11 @@ impl Volumes {
             let node = sched.holder(owner).unwrap_or(&record.node).to_owned();
             return Err(VolumeError::Exists { owner: owner.clone(), node }.into());
         }
-        let class =
-            request.class.clone().filter(|class| !self.has_pool(class)).map(Demand::DiskClass);
+        let class = request
+            .class
+            .clone()
+            .filter(|class| !self.disks(cluster).has_pool(class))
+            .map(Demand::DiskClass);
         if let Some(needed) = class.filter(|class| !class.met(pods.host.features())) {
             return Err(Error::NotGranted { node, needed });
         }
@@ -104,8 +105,9 @@ impl Volumes {
             is_replicated: false,
         };
         sched.check_volume_quota(&[new])?;
-        let pool = self.choose_pool(request.class.as_deref(), cluster)?;
-        match self.available_bytes(cluster).remove(&pool).filter(|free| *free < size_bytes) {
+        let pool = self.disks(cluster).choose_pool(request.class.as_deref())?;
+        match self.disks(cluster).available_bytes().remove(&pool).filter(|free| *free < size_bytes)
+        {
             Some(free_bytes) => Err(Error::NoDiskSpace { node, owner, size_bytes, free_bytes }),
             None => Ok(()),
         }
