@@ -308,6 +308,8 @@ impl Admit {
             Phase::Active
         };
         let mut local_pod = LocalPod::new(turn.now_us, record, None, phase);
+        // Its earlier tries are unknown, so it is replaced if it fails.
+        local_pod.tries = crate::api::LOCAL_TRIES_MAX;
         // It may have promised to stay before this agent started.
         local_pod.promises.insert(String::new(), turn.now_us + leave::PROMISE_US);
         self.local_pods.insert(id.to_owned(), local_pod);
