@@ -10,7 +10,8 @@ const ENTRY_BYTES: usize = 32;
 const DIRECTORY: u8 = 0x10;
 const VOLUME_LABEL: u8 = 0x08;
 const LONG_NAME: u8 = 0x0f;
-/// 1 January 2026. Some firmware refuses a date of zero.
+/// 1 January 2026. EDK II does not rename a file with a date of zero, which is how systemd-boot
+/// counts a trial.
 const DATE: u16 = (2026 - 1980) << 9 | 1 << 5 | 1;
 /// Where the 13 characters of a long name's entry lie.
 const CHARACTERS_AT: [usize; 13] = [1, 3, 5, 7, 9, 14, 16, 18, 20, 22, 24, 28, 30];
@@ -142,7 +143,10 @@ fn entry(name: [u8; 11], attributes: u8, cluster: u32, bytes: u32) -> [u8; ENTRY
     put(&mut out, 0, &name);
     out[11] = attributes;
     put(&mut out, 20, &((cluster >> 16) as u16).to_le_bytes());
-    put(&mut out, 24, &DATE.to_le_bytes());
+    // Created, accessed and written.
+    for at in [16, 18, 24] {
+        put(&mut out, at, &DATE.to_le_bytes());
+    }
     put(&mut out, 26, &(cluster as u16).to_le_bytes());
     put(&mut out, 28, &bytes.to_le_bytes());
     out

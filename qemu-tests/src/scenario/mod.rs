@@ -594,7 +594,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "install_own_key",
-        about: "a UKI signed with the operator's key boots from the network and from disk; an unsigned upgrade is refused",
+        about: "a UKI signed with the operator's key boots from the network and from disk; a failed upgrade is rolled back, an unsigned one refused",
         smoke: false,
         run: installed::secure_boot::own_key,
     },

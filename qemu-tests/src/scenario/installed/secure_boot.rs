@@ -45,6 +45,8 @@ pub(in crate::scenario) fn own_key(env: &Env, test: &str) -> Result<Outcome> {
         "openssl pkey -in /usr/share/ovmf/PkKek-1-snakeoil.key -passin pass:snakeoil -out db.key",
     )?;
     boot_and_upgrade(&mut site, OWN_KEY, "")?;
+    site.build("panics", OWN_KEY, "console=ttyS0 rdinit=/absent")?;
+    site.refuses("upgrade n1 --boot panics --trial 60", "rolled back")?;
     site.build("unsigned", "", "")?;
     site.refuses("upgrade n1 --boot unsigned", "signed")?;
     Ok(site.passed(Vec::new()))
