@@ -108,7 +108,7 @@ fn measure(
 }
 
 fn run_volume(name: &str, fill: &str, size: &str, report: &mut Report) -> Result<()> {
-    let flock = Flock::named(&run::build_quick()?.dir, &format!("bench-{}", std::process::id()))?;
+    let flock = Flock::named(&run::build_quick()?.dir, &format!("{name}-{}", std::process::id()))?;
     let quelea = |line: &str| {
         run::output(flock.command(&Vec::from_iter(line.split(' '))).current_dir(&flock.dir))
     };
