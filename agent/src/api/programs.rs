@@ -29,6 +29,7 @@ use crate::state::ServerState;
 /// How long the caller gets to close the connection after the last frame. Closing it here with the
 /// caller's data in flight would reset it, and the exit code could be lost.
 const LINGER: Duration = Duration::from_secs(5);
+const LEASE_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(30);
 const CHUNK_BYTES: usize = 16 * 1024;
 
 /// The descriptors of a program.
@@ -59,9 +60,18 @@ pub(super) struct ExecQuery {
     /// An empty command starts the program of a container with `standby`.
     #[serde(default)]
     standby: bool,
-    /// Runs nothing. A one-off pod ends when this connection does.
+    /// Runs nothing. A one-off pod ends with this connection: see [`hold_lease`].
     #[serde(default)]
     lease: bool,
+}
+
+/// Returns when the client is gone. It sends one byte, which shows that it has the response. TCP
+/// keepalive notices its loss only from then on, as it does not probe while data is unacknowledged.
+async fn hold_lease(mut client: impl AsyncRead + Unpin) {
+    if let Ok(Ok(_)) = tokio::time::timeout(LEASE_CONFIRMATION_TIMEOUT, client.read_u8()).await {
+        // Any result is the end.
+        let _ = client.read_u8().await;
+    }
 }
 
 pub(super) async fn exec_in(
@@ -80,8 +90,7 @@ pub(super) async fn exec_in(
     if query.lease {
         tokio::spawn(async move {
             if let Ok(upgraded) = upgrade.await {
-                // The client sends nothing, so any result is the end.
-                let _ = TokioIo::new(upgraded).read_u8().await;
+                hold_lease(TokioIo::new(upgraded)).await;
             }
             drop(lease);
         });

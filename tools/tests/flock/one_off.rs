@@ -49,9 +49,6 @@ fn a_one_off_pod_ends_with_its_client() {
 
     // No FIN or RST reaches the pod's node.
     let mut client = start(&flock);
-    // Only an idle lease is covered: keepalive does not probe while data is unacknowledged
-    // (docs/known-faults.md).
-    std::thread::sleep(Duration::from_secs(1));
     flock.sh_in("link", "ip link set n1 nomaster").unwrap();
     within(Duration::from_secs(60), "the pod ends", || job_phases(&flock) == ["completed"]);
     client.kill().unwrap();

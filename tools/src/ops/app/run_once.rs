@@ -8,9 +8,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use client::types::{App, Pod, Why};
 use client::{exec, routes};
+use hyper_util::rt::TokioIo;
 use records::Submission;
 use sched::Spec;
 use sched::spec::{RUNS_AS_LABEL, Role, VolumeKind, template};
+use tokio::io::AsyncWriteExt as _;
 use toml::{Table, Value};
 
 use super::deployment::Deployment;
@@ -229,7 +231,12 @@ pub async fn pod(context: &Context, job: &str, timeout: Duration) -> Result<(Pod
 async fn lease(context: &Context, pod: &Pod) -> Result<Lease> {
     let path = routes::exec(&pod.namespace, &pod.name) + "?lease=true";
     let node = context.reach(&pod.node).await?;
-    Ok(hyper::upgrade::on(node.upgrade(&path, client::empty(), exec::PROTOCOL).await?).await?)
+    let answer = node.upgrade(&path, client::empty(), exec::PROTOCOL).await?;
+    let mut lease = TokioIo::new(hyper::upgrade::on(answer).await?);
+    // The node gives up a lease that is not confirmed.
+    lease.write_u8(0).await?;
+    lease.flush().await?;
+    Ok(lease.into_inner())
 }
 
 /// Deletes the job, and waits for its pod, which may hold a volume.
