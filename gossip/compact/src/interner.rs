@@ -1,7 +1,8 @@
 //! Reference-counted byte strings that many values share, named by small numbers.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use crate::BTreeMap;
 
 /// Numbers are reused, so they stay short as varints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
