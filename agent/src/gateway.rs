@@ -3,10 +3,10 @@
 
 pub mod process;
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use compact::BTreeMap;
 use crossbeam_channel::{Receiver, Sender};
 use netshim::Overlay;
 use netshim::keys::PublicKey;

@@ -4,7 +4,6 @@
 //! The machine is checked before the invite is used up. After an interruption, the same command
 //! resumes.
 
-use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::unix::fs::PermissionsExt;
@@ -17,6 +16,7 @@ use anyhow::{Context as _, Result, bail};
 use client::invited::Admission;
 use client::types::Nodes;
 use client::{Endpoint, Error};
+use compact::BTreeMap;
 use identity::{base64, hex, invite, pinned};
 use setup::config::NodeFile;
 use setup::service::facts::Facts;

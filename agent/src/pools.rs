@@ -3,7 +3,6 @@
 
 pub(crate) mod orders;
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::{Duration, Instant};
@@ -11,6 +10,7 @@ use std::{io, thread};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use client::types::Pool;
+use compact::BTreeMap;
 use installer::mirror::{self, Health};
 use installer::pool::PoolDisks;
 use storage::pools::{self, Marker, Record};

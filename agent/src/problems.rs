@@ -1,9 +1,9 @@
 //! Finds the flock's problems, from which alerts are made.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
 
 use client::types::{Alert, App, IngressRoute, Only};
+use compact::{BTreeMap, BTreeSet, Sort as _};
 use events::ConditionReason;
 use gossip::State;
 use records::Grants;
@@ -37,7 +37,7 @@ pub(crate) async fn current(
 ) -> Result<Vec<Alert>, ApiError> {
     let (mut view, mut details) = observe(shared, BTreeSet::new(), is_own_only).await?;
     let settings = shared.core.read(metrics::settings).await?;
-    view.published.sort_by_key(|(_, sent)| sent.sequence);
+    view.published.stable_sort_by_key(|(_, sent)| sent.sequence);
     let mut open = BTreeMap::from_iter(view.published.iter().map(|(_, it)| (it.id(), it)));
     open.retain(|_, sent| sent.is_firing);
     if is_own_only {

@@ -17,13 +17,13 @@ mod verify;
 mod watchdog;
 mod worker;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, SyncSender};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
+use compact::BTreeMap;
 use containers::cgroup::NodeCgroup;
 use replication::{Layout, Member};
 use sched::Owner;

@@ -1,9 +1,9 @@
 //! Measures what namespaces with a disk quota hold on this node besides the volumes in use: copies,
 //! and deleted, replaced and unused volumes. It lists the disk, so no operation has to keep count.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use compact::BTreeMap;
 use storage::disk;
 use storage::volumes::mark::{Places, Real, State};
 use storage::volumes::{self, Data, Owner};

@@ -1,12 +1,12 @@
 //! What the API's handlers and the monitor's tasks share.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use client::opener::Opener;
+use compact::{BTreeMap, BTreeSet};
 use identity::tls::Peer;
 use imagefs::Store;
 use journal::Journal;

@@ -1,8 +1,9 @@
 //! Sets the machine's sysctls, and puts back those that are no longer wanted.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
+
+use compact::BTreeMap;
 
 /// In the run directory: a file with the original value of each sysctl that was changed.
 const ORIGINALS: &str = "sysctl";

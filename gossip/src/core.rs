@@ -3,9 +3,9 @@
 mod members;
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use compact::BTreeMap;
 use rand::Rng;
 
 use crate::api::{Event, Input, Output};

@@ -13,8 +13,9 @@
 //! [`PACKET_SAFE_BYTES`]. Only longer frames set "don't fragment", so a very narrow path may
 //! fragment safe-sized frames, while oversized ones are lost and detected.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
+
+use compact::BTreeMap;
 
 use crate::config::{PACKET_MAX_BYTES, PACKET_SAFE_BYTES};
 use crate::member::Nid;

@@ -11,9 +11,9 @@ mod signer;
 pub use compromised::{CompromisedNode, Forgery, LAST_GENERATION};
 pub use signer::Signer;
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use compact::BTreeMap;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
 

@@ -64,9 +64,10 @@ mod update;
 pub(crate) use join::Join;
 pub(crate) use unicast::encode_unicast;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
+use compact::BTreeMap;
 use rand::Rng;
 
 use crate::api::{Event, Output};

@@ -1,6 +1,6 @@
 //! Deadlines of a core.
 
-use std::collections::BTreeSet;
+use compact::BTreeSet;
 
 /// Deadlines in order. Owners cancel lazily: they ignore a timer whose time differs from the
 /// deadline that they stored.

@@ -192,7 +192,7 @@ fn differences(one: &Path, two: &Path, path: &str, found: &mut Vec<String>) -> u
     let names = |dir: &Path| -> Vec<String> {
         fs::read_dir(dir).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap()).collect()
     };
-    let all: std::collections::BTreeSet<String> = names(&a).into_iter().chain(names(&b)).collect();
+    let all: compact::BTreeSet<String> = names(&a).into_iter().chain(names(&b)).collect();
     let below =
         |name: &String| if path.is_empty() { name.clone() } else { format!("{path}/{name}") };
     1 + all.iter().map(|name| differences(one, two, &below(name), found)).sum::<usize>()

@@ -11,6 +11,8 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use compact::Sort as _;
+
 use crate::error::{Error, Result};
 
 /// Zeros of this length, at a multiple of it, are left out of a sparse file. Shorter holes would
@@ -184,7 +186,7 @@ pub(crate) fn names(dir: &Path) -> Result<Vec<String>> {
                 names.push(name);
             }
         }
-        names.sort();
+        names.stable_sort();
         Ok(names)
     };
     read().map_err(|e| Error::io("readdir", dir, e))

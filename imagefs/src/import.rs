@@ -18,6 +18,7 @@ use crate::oci::{
 };
 use crate::record::{BlobKind, ImageHints, ImageRecord, LayerRecord};
 use crate::store::{LayerWriter, Store};
+use compact::Sort as _;
 use source::{Blob, Source};
 
 /// Bytes hashed and written at a time; they stay in the CPU's cache in between.
@@ -370,7 +371,7 @@ fn locate_oci(source: &mut Source, index: &[u8], wanted: Option<&str>) -> Result
     let have = || {
         let mut names: Vec<String> =
             all.iter().flat_map(|d| d.names().next()).map(str::to_string).collect();
-        names.sort();
+        names.stable_sort();
         names.dedup();
         names
     };

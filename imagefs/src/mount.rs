@@ -23,7 +23,6 @@ mod layer;
 mod overlay;
 mod through;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 
@@ -33,6 +32,7 @@ use crate::error::{Error, Result};
 use crate::quota::Quota;
 use crate::record::Image;
 use crate::store::{LayerFiles, Pin, Store};
+use compact::{BTreeMap, BTreeSet};
 use holder::Holder;
 pub use info::namespace_is_private;
 

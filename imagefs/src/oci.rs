@@ -3,8 +3,7 @@
 //! `oci-spec` is not used: it adds builders and macros for documents of which few fields matter
 //! here.
 
-use std::collections::BTreeMap;
-
+use compact::{BTreeMap, Sort as _};
 use serde::{Deserialize, Serialize};
 
 use crate::digest::Digest;
@@ -361,7 +360,7 @@ pub fn pick(manifests: Vec<Descriptor>, architectures: &[String]) -> Result<Vec<
         let nearest = fitting.iter().map(|(distance, _)| *distance).min().unwrap_or_default();
         // Keep all variants of the architecture itself; failing that, one compatible architecture.
         fitting.retain(|(distance, _)| *distance < OTHER_ARCHITECTURE || *distance == nearest);
-        fitting.sort_by_key(|(distance, _)| std::cmp::Reverse(*distance));
+        fitting.stable_sort_by_key(|(distance, _)| std::cmp::Reverse(*distance));
         if nearest >= OTHER_ARCHITECTURE {
             fitting.truncate(1);
         }

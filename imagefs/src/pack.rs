@@ -3,13 +3,13 @@
 //! Members are sorted, times are fixed, owners are root unless asked otherwise, gzip has no name
 //! and no time. So two machines with equal trees and equal versions of this crate get one digest.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
 use std::io::{BufWriter, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use compact::{BTreeMap, Sort as _};
 use flate2::{Compression, GzBuilder};
 use serde::Serialize;
 
@@ -254,7 +254,7 @@ impl<W: Write> Packer<'_, W> {
         for entry in fs::read_dir(dir).map_err(io)? {
             entries.push(entry.map_err(io)?.file_name());
         }
-        entries.sort();
+        entries.stable_sort();
         for name in entries {
             let path = dir.join(&name);
             let mut inside = [prefix, name.as_bytes()].concat();
@@ -383,6 +383,6 @@ fn xattrs(path: &Path, with_acls: bool) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
         value.truncate(n);
         out.push((name.to_vec(), value));
     }
-    out.sort();
+    out.stable_sort();
     Ok(out)
 }

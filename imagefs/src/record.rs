@@ -1,8 +1,8 @@
 //! Blob references and the image record that is replicated through the flock.
 
-use std::collections::BTreeSet;
 use std::fmt;
 
+use compact::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::digest::Digest;

@@ -21,7 +21,6 @@ mod partial;
 mod tests;
 mod unpack;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, Permissions};
 use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt;
@@ -31,6 +30,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use compact::{BTreeMap, BTreeSet, Sort as _};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
@@ -344,7 +344,7 @@ impl Store {
             .iter()
             .filter_map(|name| self.read_ref(&dir.join(name)).ok().flatten())
             .collect();
-        out.sort_by(|a, b| a.reference.cmp(&b.reference));
+        out.stable_sort_by(|a, b| a.reference.cmp(&b.reference));
         Ok(out)
     }
 

@@ -9,8 +9,7 @@
 
 mod names;
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use compact::{BTreeMap, BTreeSet, Sort as _};
 use serde::{Deserialize, Serialize};
 
 use crate::tarfmt::{Kind, Member, TarFault};
@@ -382,7 +381,7 @@ impl Builder {
                 node.nlink += nlink;
             }
         }
-        inherit.sort();
+        inherit.stable_sort();
         self.mark();
         Ok(Tree { nodes: self.nodes, inherit })
     }
@@ -426,7 +425,7 @@ impl Builder {
             if matches!(&node.body, Body::Dir(d) if d.opaque) {
                 node.attrs.xattrs.push((b"trusted.overlay.opaque".to_vec(), b"y".to_vec()));
             }
-            node.attrs.xattrs.sort();
+            node.attrs.xattrs.stable_sort();
         }
     }
 }

@@ -10,10 +10,10 @@ use crate::{
     medium, roots,
 };
 use abi::{Arch, EfiNames};
+use compact::BTreeMap;
 use netboot::ipxe;
 use serde::Serialize;
 use std::{
-    collections::BTreeMap,
     path::{Path, PathBuf},
     process::Command,
 };

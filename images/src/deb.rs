@@ -52,7 +52,7 @@ impl Apt {
         let targets = run(self.get().args(["indextargets", "--format", format]));
         let targets = targets.unwrap_or_default();
         let mirrors = targets.lines().filter_map(|line| line.strip_prefix("Debian "));
-        let mirrors = std::collections::BTreeSet::from_iter(mirrors).into_iter();
+        let mirrors = compact::BTreeSet::from_iter(mirrors).into_iter();
         let sources: String = mirrors.map(|it| format!("deb {it} non-free-firmware\n")).collect();
         let _ = std::fs::create_dir_all(self.cache.join("apt"));
         let _ = crate::image::put(&self.cache.join("apt/sources.list"), sources.as_bytes());

@@ -11,10 +11,11 @@ use crate::{
     modinfo::{ModInfo, canonical},
 };
 use std::{
-    collections::{BTreeMap, BTreeSet},
     fmt::Write as _,
     path::{Path, PathBuf},
 };
+
+use compact::{BTreeMap, BTreeSet};
 
 /// Deepest directory below `kernel/` that is searched. What lies deeper is not found.
 const DEPTH_MAX: usize = 12;

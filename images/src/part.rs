@@ -1,9 +1,9 @@
 //! The optional parts of an image: their modules, and Debian's programs with their libraries.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use abi::boot::{ENCRYPTION_DIR, ENCRYPTION_PART};
+use compact::BTreeSet;
 
 use crate::cpio::Archive;
 use crate::deb::Apt;

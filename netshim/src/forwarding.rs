@@ -11,8 +11,9 @@
 //! against the peer's prefix where it arrives. A packet from a peer is never sent to a peer. Tables
 //! are replaced as a whole, never edited while a packet is in flight.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
+
+use compact::{BTreeMap, BTreeSet};
 
 use crate::addr::{Prefix4, Prefix6, Range4};
 use crate::counters::DropReason;

@@ -2,7 +2,7 @@
 //!
 //! `fuzz/` has a target for each, and `tests/corpus.rs` replays the corpora.
 
-use std::collections::BTreeSet;
+use compact::BTreeSet;
 
 use crate::addr::{OVERLAY4, Prefix4, Prefix6};
 use crate::ipam::{Claim, Input, Ipam, Output, key};

@@ -4,7 +4,6 @@
 //! Each scan walks all of the machine's connections and takes milliseconds, so it must not run on a
 //! latency-sensitive thread.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -13,6 +12,7 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use compact::{BTreeMap, BTreeSet};
 use crossbeam_channel::Sender;
 
 use abi::netlink::{self, NLM_F_DUMP, read_replies};

@@ -1,6 +1,5 @@
 //! The overlay's public interface: starts the data thread and sends it commands.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::fd::OwnedFd;
@@ -9,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
+use compact::{BTreeMap, BTreeSet, Sort as _};
 use crossbeam_channel::{Receiver, Sender, TrySendError};
 use mio::{Poll, Waker};
 
@@ -489,7 +489,7 @@ fn has_aes() -> bool {
 
 /// Separates valid peers from rejected ones.
 fn admit(mut peers: Vec<Peer>, list: &RouteInputs) -> (Vec<Peer>, Vec<RejectedPeer>) {
-    peers.sort_by(|a, b| a.name.cmp(&b.name));
+    peers.stable_sort_by(|a, b| a.name.cmp(&b.name));
     let mut refused = Vec::new();
     let mut kept: Vec<Peer> = Vec::new();
     let (mut keys, mut fours, mut sixes) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());

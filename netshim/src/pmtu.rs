@@ -16,9 +16,9 @@
 //! to [`SAFE_BYTES`]. A peer that answers no probe runs an earlier build; its path counts as
 //! full-size until this machine's kernel rejects a datagram.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use compact::BTreeSet;
 use heapless::Vec as FixedVec;
 
 use crate::session::PeerId;

@@ -5,9 +5,11 @@
 //! has no handshake, so a reply passes as long as the original sender is still allowed. An app
 //! without rules may talk to any other, and replicas of one app can always reach each other.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
+
+use compact::BTreeSet;
 
 use crate::addr::Prefix4;
 use crate::wire::{Inner, PROTOCOL_ICMP, PROTOCOL_ICMPV6, PROTOCOL_TCP};

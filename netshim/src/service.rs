@@ -23,7 +23,7 @@
 //! The table holds [`FLOWS_MAX`] connections. Closed ones expire soon; idle ones are evicted only
 //! when it is full.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
@@ -39,6 +39,7 @@ pub(crate) mod fuzz;
 mod persist;
 
 pub use backend::{Backend, Condition, Conditions, FAR, REMOTE};
+use compact::{BTreeMap, BTreeSet};
 use flows::{ENDED, Flow, Flows, Key, Kind};
 pub use persist::{ConnectionEntry, kept};
 

@@ -13,10 +13,11 @@
 //! initiator has proved that it has it. Only authenticated packets move the replay window. Every
 //! table is bounded by the number of peers.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::ops::Range;
 
+use compact::{BTreeMap, BTreeSet};
 use rand::Rng;
 
 use crate::counters::DropReason;

@@ -13,9 +13,11 @@
 //! The translation is one to one, and the client's node picks the replica. Gateways therefore hold
 //! no connection state, and any of them can carry any packet.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
+
+use compact::BTreeMap;
 
 use crate::addr::Range4;
 use crate::service::{self, Place, Service};

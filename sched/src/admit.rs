@@ -1,8 +1,9 @@
 //! Admission: accepts or refuses offers against the node's real capacity. It is the only writer of
 //! `a/<me>/*` and `n/<me>`.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+use compact::{BTreeMap, BTreeSet};
 
 use crate::api::{Output, PodObservation};
 use crate::app::App;

@@ -1,7 +1,8 @@
 //! What goes into and comes out of [`Sched`](crate::Sched).
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+use compact::{BTreeMap, BTreeSet};
 
 use crate::autoscale::Load;
 use crate::error::Error;

@@ -1,8 +1,9 @@
 //! The state of one app on this node, and its coordinator's state.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
+
+use compact::{BTreeMap, BTreeSet};
 
 use crate::autoscale::Autoscaler;
 use crate::coordinator::Runs;

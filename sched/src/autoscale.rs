@@ -4,8 +4,7 @@
 //! the target that asks for most. It rises after `UP_AFTER_US` and falls to the peak of a whole
 //! `down_after` window. Nothing but the result is stored, in the rollout record.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::reason::ScaleReason;

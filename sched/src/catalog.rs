@@ -1,7 +1,8 @@
 //! The specs and quotas that placing one app needs to know of the others.
 
-use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::sync::Arc;
+
+use compact::{BTreeMap, BTreeSet, btree_map};
 
 use crate::quota::Quota;
 use crate::spec::{Affinity, Spec};

@@ -1,6 +1,6 @@
 //! A change log of apps for watchers: [`Sched::changed`].
 
-use std::collections::BTreeMap;
+use compact::BTreeMap;
 
 use crate::sched::Sched;
 use crate::view::AppKey;

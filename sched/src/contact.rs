@@ -6,7 +6,7 @@
 //! roster. On a healthy LAN this costs one round trip after an idle period, and nothing while
 //! starts continue.
 
-use std::collections::{BTreeMap, BTreeSet};
+use compact::{BTreeMap, BTreeSet};
 
 use crate::msg::Message;
 use crate::turn::Turn;

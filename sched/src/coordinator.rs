@@ -1,8 +1,9 @@
 //! The coordinator of an app: offers empty slots, stops surplus pods, and moves those that cannot
 //! stay.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+use compact::{BTreeMap, BTreeSet, Sort as _};
 
 use crate::api::Event;
 use crate::app::{App, CoordinatorState, PendingOffer, SlotHistory};
@@ -405,7 +406,7 @@ impl Turn<'_> {
             return;
         }
         // Of two in one slot the ready one stays.
-        unanswered_stops.sort();
+        unanswered_stops.stable_sort();
         let slots = gather(self, key, app, coordination);
         let mut kept = BTreeSet::new();
         for (_, id, number, done) in unanswered_stops {

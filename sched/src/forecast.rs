@@ -1,7 +1,6 @@
 //! What would happen to each node's pods if that node died now.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::api::SMALL_FLOCK;

@@ -4,9 +4,9 @@
 //! `fuzz/` has a target for each; `tests/corpus.rs` replays what the fuzzer has found worth
 //! keeping.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use compact::BTreeMap;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
 

@@ -1,7 +1,9 @@
 //! The partition guard: holds starts after losses. A mass failure looks like a partition, and
 //! duplicates started during a partition are costly when it heals.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
+
+use compact::BTreeSet;
 
 use crate::api::{Config, MemberState};
 use crate::hash;

@@ -1,6 +1,6 @@
 //! Placement: filters nodes, counting rejections; [`select`] then chooses among the rest.
 
-use std::collections::{BTreeMap, BTreeSet};
+use compact::{BTreeMap, BTreeSet};
 
 use crate::api::MemberState;
 use crate::record::NodeRecord;

@@ -1,8 +1,8 @@
 //! Where the pods of a spec would go if it were submitted now.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use compact::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::app::App;

@@ -1,7 +1,6 @@
 //! Namespace quotas: what a namespace may reserve, and what its specs count for.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::record::{BODY_MAX, ClaimRecord};

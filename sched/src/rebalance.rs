@@ -4,9 +4,9 @@
 //! The scheduler never moves a healthy pod for balance by itself. Each move of a plan is asked of
 //! the pod's node, and the app's coordinator then treats it like a drain of that one pod.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use compact::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::place::{Placement, Tally};

@@ -9,10 +9,10 @@
 //!
 //! Of several rollout records, a reader uses that of the node that it considers the coordinator.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
+use compact::BTreeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::image_set::ImageSet;

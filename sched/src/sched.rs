@@ -1,8 +1,9 @@
 //! One node's scheduler: the coordinator of some apps, and admission for itself.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
+use compact::{BTreeMap, BTreeSet};
 use rand::Rng;
 
 use crate::admit::Admit;

@@ -1,8 +1,9 @@
 //! An app's status: the coordinator's rollout record, and the counts that any node computes.
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
+
+use compact::BTreeMap;
 
 use crate::api::{Event, Output};
 use crate::app::{App, CoordinatorState};

@@ -3,9 +3,11 @@
 mod app_key;
 mod claims;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
+
+use compact::{BTreeMap, BTreeSet};
 
 pub(crate) use self::app_key::AppKey;
 pub use self::claims::ClaimRef;

@@ -3,9 +3,9 @@
 //! Any node can answer: it filters against its own view, with the code that the coordinator places
 //! with.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use compact::{BTreeMap, BTreeSet, Sort as _};
 use serde::{Deserialize, Serialize};
 
 use crate::app::App;
@@ -360,7 +360,7 @@ impl Sched {
                 detail: self.detail(reject, nodes, spec, tally),
             })
             .collect();
-        list.sort_by_key(|r| std::cmp::Reverse(r.nodes));
+        list.stable_sort_by_key(|r| std::cmp::Reverse(r.nodes));
         let (fix, lost) = match self.volume_wait(spec, slot) {
             _ if !feasible.is_empty() => (String::new(), None),
             // Without its files it starts on no node, whatever else they lack.

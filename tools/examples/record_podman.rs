@@ -4,13 +4,13 @@
 //! As root, with podman installed: `cargo run -p quelea --example record_podman`. Podman is given a
 //! runtime that copies the file and starts nothing.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, bail};
+use compact::BTreeMap;
 use imagefs::PackOptions;
 use serde_json::{Map, Value, json};
 

@@ -1,10 +1,10 @@
 //! `--site`, and `sites` in a spec: runs a command at each site, with that site's own keys.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use compact::BTreeMap;
 
 use crate::cli::{
     AppAction, Apps, Cli, Command, Global, Image, NamespaceAction, NodeAction, PodAction,

@@ -1,8 +1,8 @@
 //! The records of a flock at rest whose nodes run 100 pods each. Every app has an image of its own.
 
-use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
+use compact::BTreeMap;
 use gossip::{Record, Trust as _};
 use identity::OperatorKey;
 use imagefs::{Digest, ImageHints, ImageRecord, LayerRecord};

@@ -6,10 +6,10 @@
 //! is evicted, so a flooding client evicts itself.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use compact::BTreeMap;
 use tokio::sync::{Notify, oneshot};
 
 #[derive(Clone, Copy, Debug)]

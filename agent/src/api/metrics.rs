@@ -181,7 +181,7 @@ type Labels<'a> = [(&'a str, &'a str); 2];
 
 fn ingress(out: &mut Exposition, mut routes: Vec<IngressRoute>) {
     out.family("certificate_expiry_timestamp_seconds", "When a host's certificate expires.");
-    let hosts: std::collections::BTreeMap<_, _> =
+    let hosts: compact::BTreeMap<_, _> =
         routes.iter().filter_map(|route| Some((route.host.clone(), route.expires_s?))).collect();
     for (host, expires_s) in hosts {
         out.sample(&[("host", &host)], expires_s.saturating_mul(1_000_000));

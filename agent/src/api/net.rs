@@ -1,6 +1,5 @@
 //! This node's network: overlay peers, tracked connections, policy traces and the ingress.
 
-use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use axum::Extension;
@@ -8,6 +7,7 @@ use axum::extract::{Path, Query, State};
 use axum::response::Json;
 use client::ErrorCode;
 use client::types::{Flow, IngressRoute, NetPeer, Trace};
+use compact::BTreeMap;
 use netshim::names::Directory;
 use netshim::service::{self, ConnectionEntry, Place};
 use records::Grants;

@@ -9,7 +9,6 @@
 //! ports of one interface, for one operator at a time, and closes them when the operator
 //! disconnects or times out.
 
-use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +17,7 @@ use axum::extract::{Extension, Path, Query, Request, State};
 use axum::response::Response;
 use client::ErrorCode;
 use client::netboot::{Frame, Hello, PORTS, PROTOCOL, Peer, SESSION_FIRST};
+use compact::BTreeMap;
 use events::Event;
 use hyper_util::rt::TokioIo;
 use identity::tls::Caller;

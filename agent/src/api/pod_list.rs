@@ -6,6 +6,7 @@ use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
 use client::ErrorCode;
 use client::types::{Only, Pod};
+use compact::Sort as _;
 use records::Grants;
 use tokio::sync::mpsc;
 
@@ -92,7 +93,7 @@ impl PodArray {
     }
 
     fn flush(&mut self, json: &mut Vec<u8>) -> std::io::Result<()> {
-        self.pending.sort_by(|a, b| (slot(&a.name), &a.name).cmp(&(slot(&b.name), &b.name)));
+        self.pending.stable_sort_by(|a, b| (slot(&a.name), &a.name).cmp(&(slot(&b.name), &b.name)));
         for pod in self.pending.drain(..) {
             json.push(if std::mem::replace(&mut self.has_elements, true) { b',' } else { b'[' });
             serde_json::to_writer(&mut *json, &pod)?;

@@ -7,7 +7,6 @@ pub(super) mod replicated;
 mod steps;
 pub(super) mod tar;
 
-use std::collections::BTreeMap;
 use std::io;
 
 use axum::Extension;
@@ -16,6 +15,7 @@ use axum::extract::{Path, Query, State};
 use axum::response::Json;
 use client::ErrorCode;
 use client::types::{self, FilesOf, RestoreFiles, Volume, VolumeCopy};
+use compact::BTreeMap;
 use containers::beneath;
 use events::Event;
 use records::{Grants, Verb};

@@ -1,7 +1,6 @@
 //! Backs up the flock's state: the operators' records, the secrets in plain text, and the images
 //! that no registry has. The state passes through memory only.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Seek as _, Write as _};
 use std::net::SocketAddr;
@@ -11,6 +10,7 @@ use std::time::Duration;
 
 use client::types::{App, Only};
 use client::{Endpoint, empty, paths};
+use compact::BTreeMap;
 use gossip::Record;
 use http_body_util::BodyExt as _;
 use hyper::Method;

@@ -4,8 +4,7 @@
 //! The status records decide, so all nodes agree. An item passes to the next node in rank while a
 //! node's last attempt has failed or its next one is late, and returns when that node succeeds.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use records::backup::{BackupSettings, BackupStatus, FLOCK};
 use tasks::duty::{Duty, Outcome};
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use client::types::{BackupSnapshot, RepositoryContent};
+use compact::Sort as _;
 use containers::pod::Bind;
 use gossip::clock;
 use pods::plan::TaskMounts;
@@ -101,7 +102,7 @@ struct Snapshot {
 
 /// Those of a clock that was ahead come first, or they would be the latest for years.
 fn oldest_first(mut all: Vec<Snapshot>) -> Vec<BackupSnapshot> {
-    all.sort_by(|a, b| a.time.trim_end_matches('Z').cmp(b.time.trim_end_matches('Z')));
+    all.stable_sort_by(|a, b| a.time.trim_end_matches('Z').cmp(b.time.trim_end_matches('Z')));
     let mut all = Vec::from_iter(all.into_iter().map(BackupSnapshot::from));
     let misdated = all.iter().filter(|it| clock::is_in_future(it.time_ms)).count();
     all.rotate_right(misdated);

@@ -2,9 +2,8 @@
 //!
 //! Those rules assume that a newer backup is a better one. After an accident it is not.
 
-use std::collections::BTreeSet;
-
 use client::types::BackupSnapshot;
+use compact::{BTreeSet, Sort as _};
 use records::backup::{BackupSettings, KEEP_UNITS};
 
 /// The replacements, and apart from them the losses of data, whose last backup stays for good.
@@ -44,7 +43,7 @@ pub(super) fn protected<'a>(
         is_kept |= !own.partial && std::mem::take(&mut lacks_whole);
         kept.extend((is_kept || is_frozen).then_some(own.id.as_str()));
     }
-    losses.sort_unstable();
+    losses.stable_sort();
     kept.extend(losses.iter().rev().take(LARGEST_LOSSES).map(|(_, at)| all[*at].id.as_str()));
     kept
 }

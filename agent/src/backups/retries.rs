@@ -1,8 +1,10 @@
 //! Reads restic's standard error. Restic retries a refused request for a quarter of an hour, so a
 //! wrong key or a full bucket has to be recognised from its messages. No IO.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
+
+use compact::BTreeMap;
 
 /// A request that is refused this often, for this long, will not succeed.
 const FAILURES_MAX: u32 = 3;

@@ -1,8 +1,8 @@
 //! The switches that carry the node's traffic, and the rack that `rack.toml` assigns to them.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
+use compact::BTreeSet;
 use netboot::serve::rack::Switches;
 use setup::boot_facts;
 

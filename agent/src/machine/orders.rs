@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use bootdisk::{NodeFiles, Trial};
 use client::ErrorCode;
 use client::types::{MachineDetail, OrderResponse};
+use compact::Sort as _;
 use events::Event;
 use initd::machine::disk::encrypted;
 use installer::{Error, Fsck, Image, Installation, Payload, Plan, carry, disks, mirror};
@@ -184,7 +185,7 @@ impl Job {
                     disks::check_spare(disk)?;
                     names.push(disk.name.clone());
                 }
-                names.sort();
+                names.stable_sort();
                 names.dedup();
                 disks::wipe(&names).map(|()| format!("wiped {}", names.join(" and ")))
             }

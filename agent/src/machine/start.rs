@@ -1,12 +1,12 @@
 //! Before the node starts: gets the keys of a machine that has booted without them, switches an
 //! installed machine that has booted from elsewhere to its own kernel, and sets up its network.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use client::Endpoint;
+use compact::BTreeMap;
 use identity::pinned::{self, Fingerprint};
 use initd::init::link::{ALIVE_EVERY_MS, AgentEnd, ToAgent, ToInit};
 use installer::{Installation, carry};

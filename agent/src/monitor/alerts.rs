@@ -1,9 +1,9 @@
 //! Posts the flock's problems to the webhook.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
+use compact::BTreeMap;
 use serde_json::{Value, json};
 use tasks::{Error, Next, Run, Schedule, Task, WakeUp};
 use telemetry::alerts::{APP, Alerts, Notification, PUBLISH, UPDATE};

@@ -1,10 +1,10 @@
 //! Samples the machine, its pods and its ingress into the ring, and follows the disk's trend.
 
-use std::collections::BTreeMap;
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use client::history::{INGRESS, MACHINE, Point};
+use compact::BTreeMap;
 use records::Grants;
 use setup::host;
 use tasks::{Error, Next, Run, Schedule, Task};

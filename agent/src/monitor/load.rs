@@ -1,11 +1,11 @@
 //! Measures the load of apps that have `[scale]`, for their coordinators: the CPU, memory and own
 //! metric of the ready pods here, and the requests at this node's ingress.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use client::types::HttpTraffic;
+use compact::BTreeMap;
 use containers::cgroup;
 use sched::autoscale::{Load, REPORT_INTERVAL_US};
 use sched::spec::ScaleMetric;

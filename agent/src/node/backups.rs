@@ -1,9 +1,8 @@
 //! Backups on the core thread: their settings, the items with their status records, and the pod
 //! that runs restic. The work is in [`crate::backups`].
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use client::types::BackupItem;
+use compact::{BTreeMap, BTreeSet};
 use pods::plan::TaskMounts;
 use records::Key;
 use records::backup::{self, APP, BackupSettings, BackupStatus, NAMESPACE};

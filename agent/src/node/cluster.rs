@@ -8,12 +8,12 @@ mod open;
 pub(super) mod reports;
 pub(crate) mod storage;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::Context as _;
 use client::opener::HOLDERS_MAX;
+use compact::{BTreeMap, BTreeSet, Sort as _};
 use events::{Condition, Event};
 use gossip::driver::{Driver, DriverStats};
 use identity::Credentials;
@@ -493,7 +493,7 @@ impl Cluster {
                 Some((m.rtt_us, m.name.to_string(), api))
             })
             .collect();
-        near.sort();
+        near.stable_sort();
         near.into_iter().take(HOLDERS_MAX).map(|(_, name, addr)| (name, addr)).collect()
     }
 

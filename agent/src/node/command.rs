@@ -5,12 +5,12 @@
 //! longer, the answer holds a channel for its result. The effects of one command are dispatched
 //! before the next begins.
 
-use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
 use client::invited::Admission;
 use client::types::{Adopt, Change, CreateVolume, Image, Pool, SubmitResponse};
+use compact::BTreeMap;
 use containers::shim::ExecId;
 use events::{Condition, ConditionReason, Event};
 use fetch::registry::known::RegistryAccess;

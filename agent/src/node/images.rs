@@ -6,10 +6,10 @@ pub(super) mod registries;
 mod views;
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use compact::{BTreeMap, Sort as _};
 use crossbeam_channel::{Sender, TrySendError};
 use events::{Condition, Event};
 use fetch::registry::known::RegistryAccess;
@@ -337,6 +337,6 @@ fn holders(digest: &str, cluster: &Cluster) -> Vec<(String, SocketAddr)> {
             Some((unsure, distance, member.name.to_string(), api))
         })
         .collect();
-    holders.sort();
+    holders.stable_sort();
     holders.into_iter().map(|(_, _, name, addr)| (name, addr)).collect()
 }

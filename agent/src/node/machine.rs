@@ -234,7 +234,7 @@ impl Machine {
             let from =
                 record.label_from.iter().map(|(key, from)| (key.to_string(), from.to_string()));
             let from = from.chain([("rack".into(), "its switch".into())]);
-            record.label_from = std::collections::BTreeMap::from_iter(from).into();
+            record.label_from = compact::BTreeMap::from_iter(from).into();
         }
     }
 

@@ -1,8 +1,8 @@
 //! The state that metrics and monitoring read from the core thread, and the records of alerts.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use compact::{BTreeMap, Sort as _};
 use records::{Key, MonitorSettings};
 use storage::volumes::Owner;
 use telemetry::alerts::{self, Notification};
@@ -46,7 +46,7 @@ pub(crate) fn pods(cluster: &Cluster, pods: &LocalPods) -> Vec<PodState> {
         }
     });
     let mut pods: Vec<PodState> = pods.collect();
-    pods.sort_unstable_by(|a, b| {
+    pods.stable_sort_by(|a, b| {
         (&a.name, &a.namespace, b.is_ready).cmp(&(&b.name, &b.namespace, a.is_ready))
     });
     pods.dedup_by(|a, b| (&a.name, &a.namespace) == (&b.name, &b.namespace));

@@ -3,12 +3,12 @@
 mod addresses;
 mod host;
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use compact::BTreeMap;
 use events::{Condition, ConditionReason, Event};
 use identity::Credentials;
 use netshim::ipam::{self, Ipam, PodAddresses, Prefix4};

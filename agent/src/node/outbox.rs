@@ -1,8 +1,9 @@
 //! Everything that a part emits: effects on other parts, jobs, events and node conditions.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
+use compact::{BTreeMap, BTreeSet};
 use crossbeam_channel::{Sender, TrySendError};
 use events::{Condition, ConditionReason, Entry, Impact};
 use journal::Journal;

@@ -14,9 +14,9 @@ mod storage;
 pub(super) mod values;
 pub(super) mod writers;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use compact::BTreeMap;
 use containers::shim::Shim;
 use containers::userns::IdMap;
 use events::Event;

@@ -1,10 +1,10 @@
 //! Replicated volumes on the core thread: this node's reports, and what the flock's reports say.
 //! The work is in [`crate::replicas`].
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use client::types::{ReplicaMember, Replication};
+use compact::BTreeMap;
 use events::{Condition, ConditionReason, Event};
 use records::Grants;
 use sched::spec::Demand;

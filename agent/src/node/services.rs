@@ -14,11 +14,11 @@ mod start_gate;
 mod table;
 mod trace;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use compact::{BTreeMap, BTreeSet};
 use events::Condition;
 use netshim::addr::{Prefix4, Prefix6};
 use netshim::names::{Directory, Server, SharedDirectory, SiteNames};

@@ -1,11 +1,11 @@
 //! This flock as a site: feeds [`sites::Site`], and hands its results to the gateway thread, the
 //! map, the data thread and the DNS server. In a flock without a site name it does nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Instant;
 
 use client::types;
+use compact::{BTreeMap, BTreeSet};
 use events::{ConditionReason, Event};
 use netshim::service::{Backend, Condition};
 use netshim::sites::alias;

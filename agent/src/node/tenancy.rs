@@ -7,9 +7,9 @@ pub(crate) mod backends;
 pub(crate) mod host_paths;
 mod refusal;
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 
+use compact::BTreeSet;
 use records::{Grants, HostShares, Key, Submission, Verb};
 use sched::spec::Publish;
 use sched::volume::replicated::MEMBERSHIPS_MAX;

@@ -1,11 +1,11 @@
 //! Periodic measurements of local pods, taken on other threads: the disk use of writable layers and
 //! volumes, and the memory of containers without a limit, which counts for placement.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
+use compact::BTreeMap;
 use containers::cgroup;
 use crossbeam_channel::Sender;
 use events::Condition;

@@ -2,13 +2,13 @@
 
 mod volumes;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use client::types::{
     App, AppDetail, Node as NodeView, NodeCondition, Only, Pod, PodUsage, Status, Why,
 };
+use compact::{BTreeMap, BTreeSet, Sort as _};
 use events::{Condition, Entry as _};
 use records::Grants;
 use sched::spec::{Schedule, schedule};
@@ -25,7 +25,7 @@ pub(crate) fn member_names(cluster: &Cluster) -> Vec<String> {
     let gossip = cluster.gossip();
     let members = std::iter::once(gossip.me()).chain(gossip.members());
     let mut names: Vec<String> = members.map(|member| member.name.to_string()).collect();
-    names.sort_unstable();
+    names.stable_sort();
     names
 }
 

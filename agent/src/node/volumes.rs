@@ -10,9 +10,9 @@ pub(super) mod pool_changes;
 mod pools;
 mod quota;
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
+use compact::BTreeMap;
 use crossbeam_channel::Sender;
 use events::{Condition, ConditionReason, Event};
 use sched::{NodeRecord, Sched};

@@ -1,6 +1,5 @@
 //! The thread of one membership: the shell around [`Membership`].
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::net::SocketAddr;
@@ -9,6 +8,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use client::{Endpoint, ErrorCode, routes};
+use compact::BTreeMap;
 use drbd::{Error, Stack, UsedBlocks};
 use hyper::Method;
 use mounter::Mounts;

@@ -1,8 +1,8 @@
 //! A fake machine: the worker, the fetcher and the shims, without containers.
 
-use std::collections::BTreeMap;
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 
+use compact::BTreeMap;
 use containers::shim::fake::{FakeShim, Reply, Request};
 use containers::shim::{ContainerState, ContainerStatus, Exit, PodPhase, PodStatus, Shim};
 use fetch::{FetchError, FetchResult};

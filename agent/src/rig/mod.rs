@@ -5,7 +5,6 @@ mod machine;
 mod peer;
 mod volumes;
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::AsRawFd as _;
 use std::path::PathBuf;
@@ -16,6 +15,7 @@ use axum::body::Body;
 use axum::http::{Method, Request};
 use bundle::Bundle;
 use client::opener::Opener;
+use compact::BTreeMap;
 use crossbeam_channel::{Receiver, bounded};
 use fetch::pull::Puller;
 use http_body_util::BodyExt as _;

@@ -1,10 +1,11 @@
 //! A fake node with real gossip and a real scheduler. Its pods run at once.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
+use compact::BTreeMap;
 use gossip::driver::{Driver, DriverConfig};
 use identity::Credentials;
 use netshim::ipam;

@@ -1,9 +1,9 @@
 //! How full volumes are. The disk scan measures the directories that pods use, and a task the
 //! mounted volumes.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use compact::BTreeMap;
 use mounter::Mounts;
 use sched::Owner;
 use storage::disk::VolumeUsage;

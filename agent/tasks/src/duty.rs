@@ -13,6 +13,8 @@
 //!
 //! Views differ for moments, and during a partition. A job must be safe to do twice.
 
+use compact::Sort as _;
+
 /// The node feature of builds that stand in for other nodes.
 pub const FEATURE: &str = "duty";
 
@@ -49,7 +51,7 @@ impl<'a> Duty<'a> {
         let mut all = Vec::from_iter(candidates);
         let lowest = all.iter().map(|it| (it.order, it.name)).min();
         all.retain(|it| !it.is_legacy || (!it.is_impaired && Some((it.order, it.name)) == lowest));
-        all.sort_unstable_by_key(|it| (it.is_impaired, it.order, it.name));
+        all.stable_sort_by_key(|it| (it.is_impaired, it.order, it.name));
         Self(all.into_iter().map(|it| it.name).collect())
     }
 

@@ -1,10 +1,10 @@
 //! Which app owns a service address. Pure: nodes that know the same apps reach the same answer,
 //! in whatever order the records arrived.
 
-use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 
+use compact::{BTreeMap, Sort as _};
 use records::Envelope;
 
 /// The namespace and name of an app.
@@ -27,7 +27,7 @@ impl ServiceAddresses {
         let claimants = self.claimants.entry(ip).or_default();
         claimants.reserve_exact(1);
         claimants.push((submission.since_ms, app.clone()));
-        claimants.sort_unstable();
+        claimants.stable_sort();
     }
 
     pub fn remove(&mut self, app: &AppKey, submission: Envelope) {

@@ -1,9 +1,9 @@
 //! Decodes an app's record, `s/<namespace>/<app>`.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use abi::Arch;
+use compact::BTreeMap;
 use imagefs::ImageRecord;
 use imagefs::oci::Platform;
 use records::{Submission, SubmissionError};

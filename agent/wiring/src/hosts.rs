@@ -1,8 +1,7 @@
 //! Which namespace owns a host name, and whose routes are served on it (ADR 031). Pure: nodes that
 //! know the same records reach the same answer.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use records::HostShares;
 use sched::Spec;
 use sched::spec::Web;

@@ -12,10 +12,10 @@ mod choose;
 mod inventory;
 mod superseded;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use compact::{BTreeMap, BTreeSet};
 use inventory::Inventory;
 use sched::NodeRecord;
 

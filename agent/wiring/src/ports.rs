@@ -1,9 +1,9 @@
 //! Which app owns a published port or host name on a node, and keeping the node's firewall in line
 //! with that. Pure: the shell passes in the apps, the time and the kernel's answers.
 
-use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
+use compact::{BTreeMap, Sort as _};
 use netshim::listening::InUse;
 use netshim::nft;
 use records::Envelope;
@@ -61,7 +61,7 @@ pub fn allocate<'a>(
         let since_ms = submission.since_ms;
         claims.extend(here.map(|publish| Claim { since_ms, app, publish, address }));
     }
-    claims.sort_by_key(|claim| {
+    claims.stable_sort_by_key(|claim| {
         let is_guest = claim.hosts().any(|host| names.owner(host) != Some(&claim.app.0));
         (is_guest, claim.since_ms, claim.app)
     });

@@ -189,3 +189,11 @@ impl<'de, T: Deserialize<'de> + Ord> Deserialize<'de> for BTreeSet<T> {
         Vec::<T>::deserialize(deserializer).map(Self::from_iter)
     }
 }
+
+impl<T: Ord + Clone> std::ops::Sub for &BTreeSet<T> {
+    type Output = BTreeSet<T>;
+
+    fn sub(self, other: Self) -> BTreeSet<T> {
+        self.difference(other).cloned().collect()
+    }
+}

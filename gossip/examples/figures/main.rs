@@ -14,9 +14,9 @@ mod peers_figures;
 #[path = "../../tests/it/world/mod.rs"]
 mod world;
 
-use std::collections::BTreeSet;
 use std::time::Instant;
 
+use compact::BTreeSet;
 use gossip::rig::MapFlock;
 use gossip::{Event, State};
 use world::{MS, S, World, name};

@@ -1,11 +1,12 @@
 //! The parent process: starts the nodes, sends commands, and collects their timestamped reports.
 
-use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::UdpSocket;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
+
+use compact::BTreeMap;
 
 use crate::node::clock_us;
 use crate::scenario::{self, Samples, TIMEOUT_S};

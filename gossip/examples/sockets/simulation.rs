@@ -1,7 +1,6 @@
 //! The scenario on virtual time, with the start times and latencies measured on real sockets.
 
-use std::collections::BTreeSet;
-
+use compact::BTreeSet;
 use gossip::{Event, State};
 
 use crate::scenario::{self, BODY, Samples, TIMEOUT_S};

@@ -4,8 +4,9 @@
 //! The disk is a model. Writes and renames are durable only after an fsync; a power cut keeps any
 //! part of the rest that a kernel might have written back.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
+
+use compact::{BTreeMap, BTreeSet};
 
 use super::*;
 

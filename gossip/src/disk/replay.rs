@@ -2,9 +2,10 @@
 //! memory, so it is streamed twice: first to check it and find each key's last entry, then to load
 //! those.
 
-use std::collections::BTreeMap;
 use std::io::{self, Cursor, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
+
+use compact::BTreeMap;
 
 use super::failed;
 use super::files::LogReader;

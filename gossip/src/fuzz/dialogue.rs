@@ -1,9 +1,9 @@
 //! Structure-aware fuzzing by peers with the gossip key: well-formed messages with arbitrary
 //! fields, records served in pieces, key rotation, clock jumps, and a model of the disk.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use compact::BTreeMap;
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
 

@@ -8,9 +8,10 @@ mod pull;
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
+use compact::{BTreeMap, BTreeSet};
 use rand::Rng;
 
 use crate::api::{Event, Expect, Output, Persist};

@@ -2,8 +2,9 @@
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+use compact::{BTreeMap, BTreeSet};
 
 use crate::config::Limits;
 use crate::map::packed::Codec;

@@ -4,9 +4,9 @@
 //! Keys are symmetric and not secret. A node signs with its assigned key, and others verify with
 //! the record `k/n/<node>`, which only the authority writes.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use compact::BTreeMap;
 use ring::digest;
 
 use crate::map::Record;

@@ -1,6 +1,6 @@
 //! Dissemination of membership updates, in gossip rounds and piggybacked on other packets.
 
-use std::collections::BTreeMap;
+use compact::BTreeMap;
 
 use crate::member::{Nid, State};
 use crate::message::{Status, Update, tag};

@@ -1,7 +1,8 @@
 //! Joining the flock, reconnecting to dead members, and leaving.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
+
+use compact::{BTreeMap, Sort as _};
 
 use crate::api::Event;
 use crate::config::SEEDS_MAX;
@@ -163,7 +164,7 @@ impl Swim {
         let mut hello_targets: Vec<SocketAddr> = dead.map(|(_, e)| e.member.addr).collect();
         let unknown = |addr: &&SocketAddr| **addr != me && !self.table.has_live_addr(**addr);
         hello_targets.extend(self.join.seeds.iter().filter(unknown));
-        hello_targets.sort();
+        hello_targets.stable_sort();
         hello_targets.dedup();
         hello_targets
     }

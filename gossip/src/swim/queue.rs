@@ -1,6 +1,6 @@
 //! The broadcast queue: updates with the fewest transmits go first.
 
-use std::collections::BTreeMap;
+use compact::{BTreeMap, Sort as _};
 
 use crate::member::Nid;
 use crate::swim::table::{Entry, Table};
@@ -184,7 +184,7 @@ impl Queue {
             level.extend(group.iter().rev().map(|(_, item)| *item));
             if oldest < last {
                 // The level is two sorted runs, so this is a single merge.
-                level.sort_by_key(|item| item.stamp);
+                level.stable_sort_by_key(|item| item.stamp);
             }
         }
     }
@@ -218,7 +218,7 @@ fn stamp_of(unlisted: &BTreeMap<Nid, u64>, table: &Table, item: Item) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
+    use compact::BTreeMap;
     use std::net::SocketAddr;
 
     use proptest::prelude::*;

@@ -8,7 +8,7 @@
 //!
 //! Only new information is verified. Each entry stores its signature, so any node can serve a pull.
 
-use std::collections::BTreeMap;
+use compact::BTreeMap;
 
 use crate::api::{Event, Output, Persist};
 use crate::member::{MEMBER_PROOF_BYTES, MemberInfo, Nid, SelfReport, join_proof, split_proof};

@@ -403,7 +403,7 @@ pub(crate) fn shuffle<T>(items: &mut [T], rng: &mut dyn Rng) {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+    use compact::BTreeSet;
 
     use proptest::prelude::*;
 

@@ -10,7 +10,7 @@
 //! Counters are per sender and recipient, and duplicates are dropped whichever path they took. An
 //! unanswered message can therefore be resent through a third member, which cannot alter it.
 
-use std::collections::BTreeMap;
+use compact::BTreeMap;
 
 use crate::api::Event;
 use crate::config::{MEMBERS_MAX, UNICAST_MAX_BYTES};

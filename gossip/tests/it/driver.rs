@@ -386,7 +386,7 @@ fn clones_draw_their_own_boot_ids() {
     let listener = std::net::UdpSocket::bind("127.0.0.1:0").expect("binds");
     listener.set_read_timeout(Some(LONG)).expect("sets");
     let seed = listener.local_addr().expect("bound");
-    let mut nonces = std::collections::BTreeSet::new();
+    let mut nonces = compact::BTreeSet::new();
     for _ in 0..8 {
         let mut cfg = flock.config(0, true);
         cfg.gossip.seeds = vec![seed];

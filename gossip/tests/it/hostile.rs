@@ -1,8 +1,7 @@
 //! Forged, replayed and misaddressed packets get no reply and change nothing.
 
-use std::collections::BTreeSet;
-
 use crate::world::{MS, S, World, addr, keys, name};
+use compact::BTreeSet;
 use gossip::fuzz::Target;
 use gossip::{Config, Gossip, Identity, Input, KeyRing, Output, Profile, SecretKey};
 use rand::rngs::Xoshiro256PlusPlus;

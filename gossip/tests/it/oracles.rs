@@ -1,12 +1,12 @@
 //! Differential tests: one scenario must give the same final membership as foca, and the same map
 //! as chitchat.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::peers::chitchat::{self, ChitchatWorld};
 use crate::peers::foca::FocaWorld;
 use crate::world::{self, S, World};
+use compact::{BTreeMap, BTreeSet};
 use gossip::Input;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};

@@ -1,9 +1,9 @@
 //! Logs this thread's disk operations and computes the disk's state after a power cut among them.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use compact::BTreeMap;
 use rustix::io::Errno;
 
 use crate::error::{Error, Result};

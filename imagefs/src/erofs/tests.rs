@@ -1,7 +1,6 @@
 //! Reads indexes back with a reader written from the format alone, and compares with the tree.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
@@ -101,7 +100,7 @@ impl<'a> Reader<'a> {
         let mut out = Listing::new();
         let root = u16_at(self.b, 1024 + 14);
         let mut work = vec![(root, root, Vec::new(), 2)];
-        let mut inodes = std::collections::BTreeSet::new();
+        let mut inodes = compact::BTreeSet::new();
         while let Some((nid, parent, path, kind)) = work.pop() {
             inodes.insert(nid);
             let at = self.inode(nid);
@@ -252,7 +251,7 @@ fn member() -> impl Strategy<Value = Member> {
                     Kind::Hardlink => b"a".to_vec(),
                     _ => Vec::new(),
                 };
-                let mut seen = std::collections::BTreeSet::new();
+                let mut seen = compact::BTreeSet::new();
                 let xattrs = xattrs
                     .into_iter()
                     .map(|(ns, name, len)| {

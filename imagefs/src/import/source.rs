@@ -1,11 +1,12 @@
 //! Reads the files of an image layout from a directory or a tar.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufReader, ErrorKind, Read, Result as IoResult};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use compact::BTreeMap;
 
 use crate::decompress::Decoder;
 use crate::disk::NewFile;

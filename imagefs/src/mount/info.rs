@@ -1,10 +1,11 @@
 //! /proc/thread-self/mountinfo, proc_pid_mountinfo(5): what is mounted in the caller's mount
 //! namespace.
 
-use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
+
+use compact::BTreeSet;
 
 use crate::error::{Error, Result};
 

@@ -2,10 +2,10 @@
 //! their own. They must come from the layers below, but overlayfs would show the defaults, so they
 //! are set in the upper layer.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::os::fd::AsFd;
 
+use compact::{BTreeMap, BTreeSet};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, ResolveFlags, Stat, fgetxattr, statat};
 use rustix::io::Errno;
 

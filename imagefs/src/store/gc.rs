@@ -1,10 +1,11 @@
 //! Garbage collection of blobs that no reference, pin or running container uses.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::SystemTime;
+
+use compact::{BTreeMap, BTreeSet};
 
 use super::{Store, lock};
 use crate::digest::Digest;

@@ -155,7 +155,7 @@ fn power_cuts_at_every_operation() {
     std::fs::create_dir(&root).unwrap();
     let ops = log::record(|| story(&root, &images).unwrap());
     assert!(ops.len() > 60, "{}", ops.len());
-    let mut seen = std::collections::BTreeSet::new();
+    let mut seen = compact::BTreeSet::new();
     for n in 0..=ops.len() {
         for unsynced in [CrashMode::Lost, CrashMode::NamesOnly, CrashMode::Garbage, CrashMode::Kept]
         {

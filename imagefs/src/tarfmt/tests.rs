@@ -317,7 +317,7 @@ fn accepted_tars_read_the_same_in_python() {
         state ^= state << 17;
         (state >> 11) % n.max(1)
     };
-    let mut ours = std::collections::BTreeMap::new();
+    let mut ours = compact::BTreeMap::new();
     for i in 0..1500 {
         let tar = random_tar(&mut rng);
         if let Ok(members) = parse(&tar, 4096) {
@@ -336,7 +336,7 @@ fn accepted_tars_read_the_same_in_python() {
         skip::because("accepted_tars_read_the_same_in_python", "no python3");
         return;
     };
-    let mut theirs = std::collections::BTreeMap::<String, Vec<String>>::new();
+    let mut theirs = compact::BTreeMap::<String, Vec<String>>::new();
     let mut current = String::new();
     for l in out.lines() {
         match l.strip_prefix("# ") {

@@ -108,7 +108,7 @@ impl Names {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
+    use compact::BTreeMap;
 
     use super::*;
 

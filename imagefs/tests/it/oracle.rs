@@ -1,13 +1,13 @@
 //! The same tars through GNU tar and a naive model: what they extract is what the mount shows.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
 
+use compact::{BTreeMap, BTreeSet};
 use imagefs::oci::media;
 use imagefs::{Error, Mounts, Store, Upper};
 use proptest::prelude::*;

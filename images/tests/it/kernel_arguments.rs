@@ -1,7 +1,6 @@
 //! Checks `docs/kernel-arguments.md` against PID 1's parser.
 
-use std::collections::BTreeSet;
-
+use compact::BTreeSet;
 use initd::machine::cmdline::Cmdline;
 
 const PAGE: &str = include_str!("../../../docs/kernel-arguments.md");

@@ -8,11 +8,12 @@
 //! file: mode u16 ┊ length of the path u16 ┊ length of the content u32 ┊ path ┊ content
 //! ```
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Component, Path};
+
+use compact::BTreeMap;
 
 use crate::{Device, Esp, field, invalid};
 

@@ -6,12 +6,12 @@
 //! at the highest ordinary priority. A ratio is the median of the per-round ratios, and CPU time is
 //! measured as well as wall time.
 
-use std::collections::BTreeMap;
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use compact::BTreeMap;
 use containers::cgroup::{Cgroups, NodeCgroup};
 use containers::pod::{Bind, ContainerSpec, PodSpec, Restart, Root, RootIdmap};
 use containers::shim::{Event, ExecSpec, PodFds, Shim, Zygote};

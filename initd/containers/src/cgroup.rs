@@ -12,10 +12,10 @@ pub mod devices;
 mod limits;
 mod usage;
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use compact::BTreeSet;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 

@@ -2,9 +2,10 @@
 //! filters. They are granted by name, so a spec asks for `gpu` and each node's owner defines what
 //! that means there.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use compact::BTreeMap;
 
 use crate::error::{Error, Result};
 use crate::pod::{ContainerSpec, Device, Edits, Seccomp};

@@ -5,12 +5,12 @@ use super::{
     missing,
     modules::{Index, Load, canonical},
 };
+use compact::{BTreeSet, Sort as _};
 use rustix::{
     fs::{Mode, OFlags},
     io::Errno,
 };
 use std::{
-    collections::BTreeSet,
     ffi::CString,
     path::{Path, PathBuf},
     time::Instant,
@@ -221,7 +221,7 @@ fn configured_modules() -> Vec<String> {
     let mut files: Vec<PathBuf> = std::fs::read_dir("/etc/modules-load.d")
         .map(|entries| entries.filter_map(|e| Some(e.ok()?.path())).collect())
         .unwrap_or_default();
-    files.sort();
+    files.stable_sort();
     let texts = files.iter().filter_map(|path| std::fs::read_to_string(path).ok());
     texts
         .flat_map(|text| text.lines().map(str::trim).map(str::to_owned).collect::<Vec<_>>())

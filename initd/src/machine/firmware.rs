@@ -1,7 +1,8 @@
 //! Frees the memory of the firmware archive once the drivers are loaded.
 
-use std::collections::BTreeSet;
 use std::path::Path;
+
+use compact::BTreeSet;
 
 /// `MODULE FILE` lines, which `quelea boot build` writes.
 const INDEX: &str = "lib/firmware/index";

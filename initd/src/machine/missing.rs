@@ -3,6 +3,8 @@
 use super::modules::Index;
 use std::{fmt, path::Path};
 
+use compact::Sort as _;
+
 /// Further devices are only counted.
 pub(super) const LINES_MAX: usize = 16;
 /// The most devices scanned on one bus.
@@ -46,7 +48,7 @@ pub(super) fn unbound() -> Vec<DriverlessDevice> {
             found.push(DriverlessDevice { class, address, alias: alias.to_owned() });
         }
     }
-    found.sort();
+    found.stable_sort();
     found
 }
 

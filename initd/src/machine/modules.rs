@@ -1,7 +1,7 @@
 //! Parses the index that depmod(8) writes, matches modaliases, and orders module files for loading.
 //! No IO.
 
-use std::collections::{BTreeMap, BTreeSet};
+use compact::{BTreeMap, BTreeSet};
 
 /// Most modules in an index; a line beyond it is ignored. Debian's whole tree has 4,230.
 pub(crate) const MODULES_MAX: usize = 8192;

@@ -30,6 +30,7 @@ use super::{
 };
 use abi::network::{Kind, Network};
 use clock::Clock;
+use compact::BTreeMap;
 use facts::Facts;
 use links::{Link, LinkWatcher};
 use lldp::Lldp;
@@ -42,7 +43,6 @@ use rustix::{
 };
 use settings::Settings;
 use std::{
-    collections::BTreeMap,
     io::Write as _,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::Path,

@@ -11,7 +11,7 @@
 //! shutdown always completes. A boot phase that fails is recorded as a fault and the boot
 //! continues, because a reachable node can be repaired and a halted one cannot.
 
-use std::collections::BTreeSet;
+use compact::BTreeSet;
 
 /// The default drain timeout.
 pub const DRAIN_US: u64 = 30_000_000;

@@ -8,6 +8,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use compact::Sort as _;
+
 /// See Documentation/admin-guide/pstore-blk.rst.
 const STORE: &str = "/sys/fs/pstore";
 /// The most records moved in one boot.
@@ -36,7 +38,7 @@ fn take(store: &Path, kept: &Path, now_s: u64) -> io::Result<usize> {
     if names.is_empty() {
         return Ok(0);
     }
-    names.sort();
+    names.stable_sort();
     names.truncate(RECORDS_MAX);
     let into = kept.join(now_s.to_string());
     fs::create_dir_all(&into)?;
@@ -61,7 +63,7 @@ fn prune(kept: &Path) -> io::Result<()> {
         .flatten()
         .filter_map(|e| Some((e.file_name().to_str()?.parse().ok()?, e.path(), bytes(&e.path()))))
         .collect();
-    boots.sort();
+    boots.stable_sort();
     let mut all: u64 = boots.iter().map(|b| b.2).sum();
     let mut count = boots.len();
     for (_, path, bytes) in boots {

@@ -7,6 +7,7 @@ use super::{
     coldplug::{Coldplug, Report},
     console::log,
 };
+use compact::BTreeSet;
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     fd::OwnedFd,
@@ -18,7 +19,7 @@ use rustix::{
         sockopt::set_socket_recv_buffer_size,
     },
 };
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 /// The name (argv\[0\]) this role runs under.
 pub(crate) const PLUGD: &str = "quelea-plugd";

@@ -200,7 +200,7 @@ fn decoded_once(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+    use compact::BTreeSet;
 
     use super::*;
 

@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddrV4};
 use std::sync::Arc;
 
+use compact::Sort as _;
 use pki::chain::covering;
 use serde::{Deserialize, Serialize};
 
@@ -137,7 +138,7 @@ impl Table {
         let order = |route: &Arc<Route>| {
             (std::cmp::Reverse(route.path.len()), route.path_match != PathMatch::Exact)
         };
-        hosts.values_mut().for_each(|all| all.sort_by_key(order));
+        hosts.values_mut().for_each(|all| all.stable_sort_by_key(order));
         Self { hosts }
     }
 

@@ -1,7 +1,8 @@
 //! All nodes' claims to IPv4 prefixes, and conflict resolution.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use compact::BTreeMap;
 
 use super::{PREFIX4_COUNT, hash};
 
@@ -111,7 +112,7 @@ impl Claims {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+    use compact::BTreeSet;
 
     use super::*;
 

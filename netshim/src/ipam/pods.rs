@@ -1,7 +1,9 @@
 //! Allocates pod addresses from the node's prefixes.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::net::{Ipv4Addr, Ipv6Addr};
+
+use compact::BTreeMap;
 
 use super::{PodAddr, Prefix4, Prefix6};
 use crate::Error;

@@ -1,6 +1,6 @@
-use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use compact::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
@@ -351,7 +351,7 @@ proptest! {
                 break;
             }
         }
-        let held: std::collections::BTreeSet<_> =
+        let held: compact::BTreeSet<_> =
             flock.nodes.iter().filter_map(Ipam::prefix4).collect();
         prop_assert_eq!(held.len(), count);
         for (at, node) in flock.nodes.iter().enumerate() {

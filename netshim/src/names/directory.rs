@@ -1,11 +1,11 @@
 //! A snapshot of apps and replicas, and name resolution against it. No IO. The agent derives
 //! each entry from the scheduler's view.
 
-use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use abi::dns::{A, AAAA, ANY, PTR, RecordData, SRV, TXT};
+use compact::BTreeMap;
 
 use crate::addr::Prefix4;
 use crate::service::Backend;

@@ -15,11 +15,12 @@
 //! A short name that the cluster does not have is looked up in the host's `search` domains, as on
 //! the host.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::net::SocketAddr;
 
 use abi::dns::{self, Query, Rcode, UDP_MAX_BYTES};
 use abi::resolv::SERVERS_MAX;
+use compact::BTreeMap;
 
 /// The limit on queries in flight; further ones fail at once.
 pub(super) const PENDING_MAX: usize = 256;

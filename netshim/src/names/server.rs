@@ -3,7 +3,6 @@
 //! One thread serves UDP. TCP is rare, needed only for truncated answers, so each connection gets a
 //! short-lived thread.
 
-use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
@@ -14,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use abi::dns::{self, Query, Rcode, RecordData};
 use abi::resolv::{ResolvConf, SERVERS_MAX};
+use compact::BTreeMap;
 use mio::net::{TcpListener, UdpSocket};
 use mio::{Events, Interest, Poll, Token, Waker};
 use ring::rand::{SecureRandom as _, SystemRandom};

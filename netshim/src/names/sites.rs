@@ -1,9 +1,9 @@
 //! Names of apps in other sites. They are tried after the flock's own. No IO.
 
-use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use abi::dns::{A, ANY, RecordData};
+use compact::BTreeMap;
 
 use super::Directory;
 use super::directory::{DOMAIN, Resolution};

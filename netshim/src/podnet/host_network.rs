@@ -10,12 +10,13 @@
 //! Reloading Debian's nftables deletes all tables (`flush ruleset`), `sysctl --system` may disable
 //! forwarding, and systemd-networkd removes addresses from every link that it manages.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
+
+use compact::BTreeMap;
 
 use super::forward_policy::ForwardPolicy;
 use super::notices::Notices;

@@ -67,7 +67,7 @@ fn bit(counter: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+    use compact::BTreeSet;
 
     use proptest::prelude::*;
 

@@ -1,7 +1,7 @@
 //! Attaches the network volumes of this node's pods, and gives them up again. See
 //! [`attachment`](crate::volume::attachment).
 
-use std::collections::{BTreeMap, BTreeSet};
+use compact::{BTreeMap, BTreeSet};
 
 use super::{Admit, LocalPod, Phase};
 use crate::place::{Placement, Tally};

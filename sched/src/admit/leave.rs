@@ -13,7 +13,7 @@
 //! lower slot goes first. A coordinator that stops all replicas at once, or repeats itself, gets no
 //! more than the signed budget.
 
-use std::collections::{BTreeMap, BTreeSet};
+use compact::{BTreeMap, BTreeSet, Sort as _};
 
 use super::{Admit, LocalPod, Phase};
 use crate::app::{App, Spread};
@@ -362,7 +362,7 @@ fn served(promises: &[(&[u32], usize)], replicas: u32) -> usize {
     }
     let mut left: Vec<usize> = promises.iter().map(|(_, cap)| *cap).collect();
     let mut slots: Vec<&BTreeSet<usize>> = by_slot.values().collect();
-    slots.sort_by_key(|nodes| nodes.len());
+    slots.stable_sort_by_key(|nodes| nodes.len());
     let mut count = 0;
     for nodes in slots {
         if let Some(at) =

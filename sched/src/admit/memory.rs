@@ -1,6 +1,6 @@
 //! Accounts for containers without a memory limit by their actual use.
 
-use std::collections::BTreeMap;
+use compact::BTreeMap;
 
 use super::Admit;
 use crate::spec::{MEMORY_AT_FIRST, Role, Spec};

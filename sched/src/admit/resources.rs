@@ -1,6 +1,6 @@
 //! Room on this node: its counted devices, and evictions for pods of a higher priority.
 
-use std::collections::{BTreeMap, BTreeSet};
+use compact::{BTreeMap, BTreeSet};
 
 use super::Admit;
 use crate::api::Event;

@@ -1,6 +1,6 @@
 //! Offers the empty slots of an app.
 
-use std::collections::BTreeMap;
+use compact::BTreeMap;
 
 use super::{OFFERS_MAX, Slot, offer_message};
 use crate::app::{App, CoordinatorState, PendingOffer, Revision};

@@ -1,6 +1,6 @@
 //! Replaces pods that have an old template or a draining node.
 
-use std::collections::BTreeMap;
+use compact::BTreeMap;
 
 use super::trial::first;
 use super::{OFFERS_MAX, RankedClaim, Slot};

@@ -1,6 +1,6 @@
 //! An app's claims, grouped by slot.
 
-use std::collections::BTreeMap;
+use compact::{BTreeMap, Sort as _};
 
 use crate::api::MemberState;
 use crate::app::{App, CoordinatorState};
@@ -132,7 +132,7 @@ pub(crate) fn gather(
         // Best first: right template, ready, not draining, not provisional, one whose node has
         // refused to end it, oldest; the hash only breaks ties.
         if slot.live.len() > 1 {
-            slot.live.sort_by_key(|h| {
+            slot.live.stable_sort_by_key(|h| {
                 let tie = hash::stable(&[h.id.as_bytes()]);
                 let leaves = !coordination.stayed.contains_key(&h.id);
                 (!h.current, !h.ready, h.draining, h.provisional, leaves, h.created_ms, tie)

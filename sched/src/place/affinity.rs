@@ -4,7 +4,7 @@
 //! related apps are different nodes, so they place in the order of submission ([`predecessors`]);
 //! a conflict that arises all the same is resolved by the younger pod ([`is_misplaced`]).
 
-use std::collections::BTreeSet;
+use compact::BTreeSet;
 
 use crate::record::{ClaimRecord, ClaimState};
 use crate::spec::{Affinity, Kind, Spec};

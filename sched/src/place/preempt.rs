@@ -5,7 +5,8 @@
 //! this code which node to ask; that node chooses the victims with it.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+
+use compact::{BTreeMap, Sort as _};
 
 use super::Placement;
 use crate::record::{ClaimRecord, ClaimState};
@@ -68,7 +69,7 @@ pub(crate) fn victims<'a>(
         return None;
     }
     // Reprieve all that can stay, the most important and oldest first.
-    victims.sort_by_key(|(priority, pod)| (*priority, Reverse(pod.created_ms), &pod.id));
+    victims.stable_sort_by_key(|(priority, pod)| (*priority, Reverse(pod.created_ms), &pod.id));
     for at in (0..victims.len()).rev() {
         let spared = victims.remove(at);
         if !suffice(&victims) {

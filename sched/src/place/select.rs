@@ -4,7 +4,7 @@
 //! Nodes are filtered and grouped by their domains once for a batch of slots. Each slot then costs
 //! a few passes over the groups, and one over the nodes of a group.
 
-use std::collections::{BTreeMap, BTreeSet};
+use compact::{BTreeMap, BTreeSet};
 
 use super::{Placement, Reject, affinity};
 use crate::hash;

@@ -1,6 +1,6 @@
 //! Where an app's pods are, kept up to date while offers are made.
 
-use std::collections::{BTreeMap, BTreeSet};
+use compact::{BTreeMap, BTreeSet};
 
 use super::affinity::{self, Rule};
 use crate::record::ClaimState;

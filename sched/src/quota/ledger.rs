@@ -4,7 +4,7 @@
 //! rest goes to apps in the order of submission. An app's first version starts whole or waits; a
 //! later one grows as far as the quota allows. Pods that surge during an update are not counted.
 
-use std::collections::{BTreeMap, BTreeSet};
+use compact::{BTreeMap, BTreeSet, Sort as _};
 
 use super::{Quota, Usage};
 use crate::app::App;
@@ -194,7 +194,7 @@ impl Ledger {
             return ledger;
         }
         ledger.contended = true;
-        accounts.sort_by_key(|account| (account.app.generation, account.key));
+        accounts.stable_sort_by_key(|account| (account.app.generation, account.key));
         accounts.iter_mut().for_each(|account| account.read_claims(view, revision));
         accounts.iter().for_each(|account| ledger.reserved.add(&account.in_use(), 1));
         let shed: Vec<_> = accounts.iter_mut().rev().map(|a| ledger.shed(a, quota)).collect();

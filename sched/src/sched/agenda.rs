@@ -1,6 +1,6 @@
 //! The coordinator's timers: when each app is reconciled next.
 
-use std::collections::{BTreeMap, BTreeSet};
+use compact::{BTreeMap, BTreeSet};
 
 use crate::view::AppKey;
 

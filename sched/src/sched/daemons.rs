@@ -1,7 +1,6 @@
 //! Daemons: every node decides by itself that it runs one, and when it is its turn to update it.
 
-use std::collections::BTreeSet;
-
+use compact::BTreeSet;
 use rand::Rng;
 
 use super::Sched;

@@ -3,7 +3,7 @@
 //! The [`Ledger`] holds pods back by the sizes of volumes and layers. Everything else that counts
 //! here only refuses growth. So an old copy never keeps a database from starting again.
 
-use std::collections::BTreeMap;
+use compact::BTreeMap;
 
 use super::Sched;
 use crate::quota::ledger::Ledger;

@@ -1,6 +1,6 @@
 //! Dependencies (`before`): jobs must have succeeded, other apps must be ready.
 
-use std::collections::BTreeSet;
+use compact::BTreeSet;
 
 use super::Sched;
 use crate::app::App;

@@ -1,7 +1,6 @@
 //! Keeps the ledger of each namespace that has a quota, and stops pods that exceed it.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use rand::Rng;
 use serde::{Deserialize, Serialize};
 
@@ -155,7 +154,7 @@ impl Sched {
     pub fn namespaces(&self) -> Vec<NamespaceStatus> {
         let quotas = &self.view.catalog.quotas;
         let of_apps = self.view.catalog.iter().map(|(key, _)| key.namespace());
-        let names: std::collections::BTreeSet<&str> =
+        let names: compact::BTreeSet<&str> =
             of_apps.chain(quotas.keys().map(String::as_str)).collect();
         let status = |namespace: &str| {
             let ledger = self.compute_ledger(namespace);

@@ -7,8 +7,7 @@
 //! or reconnected coordinator adopts what any other node reports. If the pods that recorded it have
 //! ended, a node that remembers the settlement tells a coordinator that rolls back.
 
-use std::collections::BTreeSet;
-
+use compact::BTreeSet;
 use rand::Rng;
 
 use super::Sched;

@@ -1,7 +1,6 @@
 //! The types and defaults of a container and of a pod's volumes.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 /// One container of a pod.

@@ -9,7 +9,7 @@
 //! that older nodes must not ignore**, add `formats >= N` to `Submission::require`, which every
 //! build honours.
 
-use std::collections::BTreeMap;
+use compact::BTreeMap;
 
 /// The highest level that this build knows.
 pub const LEVEL: u32 = 1;

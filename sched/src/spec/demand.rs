@@ -3,8 +3,9 @@
 //! A node lists its features in its record. The coordinator and admission both check them here, so
 //! they reject a node for the same reasons.
 
-use std::collections::BTreeMap;
 use std::fmt;
+
+use compact::{BTreeMap, Sort as _};
 
 use super::units::show_size;
 use super::{Check, Container, NetworkAccess, RouteOptions, Serve, Spec, VolumeKind, host_access};
@@ -317,7 +318,7 @@ impl Spec {
         for word in self.host_access.iter().cloned() {
             list.push(Demand::HostAccess { namespace: self.namespace.clone(), word });
         }
-        list.sort();
+        list.stable_sort();
         list.dedup();
         list
     }

@@ -1,10 +1,10 @@
 //! Expressions over a node's labels: `arch == amd64`, `gen >= 3`, `disk in [ssd, nvme]`, `gpu`,
 //! `!gpu`.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::net::Ipv6Addr;
 
+use compact::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::ValueError;

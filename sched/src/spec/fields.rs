@@ -1,9 +1,9 @@
 //! Typed access to TOML tables that collects every error with its position.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::ops::Range;
 
+use compact::{BTreeMap, Sort as _};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
@@ -86,7 +86,7 @@ impl<'t> Cx<'t> {
 
     /// The errors, in the order of the text.
     pub(super) fn finish(mut self) -> Vec<Diagnostic> {
-        self.errors.sort_by_key(|(at, _)| *at);
+        self.errors.stable_sort_by_key(|(at, _)| *at);
         self.errors.truncate(DIAGNOSTICS_MAX);
         self.errors.into_iter().map(|(_, d)| d).collect()
     }

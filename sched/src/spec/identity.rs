@@ -9,8 +9,7 @@
 
 #![deny(unused_variables)]
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use serde::Serialize;
 
 use super::{Check, Container, Mount, Probe, Restart, Spec, Stop, Volume};

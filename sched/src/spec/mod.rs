@@ -11,9 +11,9 @@
 //! memory and process limits are hard only with `limits = "required"`; otherwise a node that cannot
 //! enforce them runs the pod and reports a condition.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use compact::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub mod bounds;

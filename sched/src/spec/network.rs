@@ -1,9 +1,9 @@
 //! Published ports, service backends and network policy.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
+use compact::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::expr::Op;

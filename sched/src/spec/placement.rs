@@ -1,9 +1,9 @@
 //! `[place]`: on which nodes an app's pods may and should run.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Bound;
 
+use compact::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::expr::Op;

@@ -1,7 +1,6 @@
 //! `[scale]`: the range and the targets of autoscaling.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use compact::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 /// Autoscaling of a service without local volumes. It has a target, or `spill_over`.

@@ -1,10 +1,9 @@
 //! All claims, by id and by app. Those that this node runs or coordinates are read often and stay
 //! decoded; those that it knows only from the map are [packed](crate::packed).
 
-use std::collections::BTreeMap;
 use std::ops::{Bound, Deref};
 
-use compact::{Arena, Handle, Interner, Item, Symbol, insert_tight};
+use compact::{Arena, BTreeMap, Handle, Interner, Item, Symbol, insert_tight};
 use serde::{Deserialize, Serialize};
 
 use super::AppKey;

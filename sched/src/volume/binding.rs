@@ -4,8 +4,9 @@
 //! a record of its own, which the node writes once the volumes exist and deletes only on purpose.
 //! After a loss it comes back from the peers. A binding without its files means lost data.
 
-use std::collections::BTreeSet;
 use std::fmt;
+
+use compact::BTreeSet;
 
 use super::holders::AHEAD_MAX;
 use super::{Kind, Owner};

@@ -8,7 +8,7 @@
 //! That shared node may have lost its disk since. Nodes with a [new log](super::new_log) therefore
 //! complete a majority only if the others include half of the flock, or if all nodes agree.
 
-use std::collections::BTreeMap;
+use compact::BTreeMap;
 
 use super::new_log::{Log, covers_every_majority};
 use super::{Owner, VolumeError};

@@ -2,7 +2,8 @@
 //! those apps: such a group is placed and moved as a whole.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+
+use compact::{BTreeMap, BTreeSet};
 
 use super::{Owner, VolumeError};
 use crate::place::{Placement, Reject, Tally, fits};

@@ -4,7 +4,7 @@
 //! the one that all earlier owners name as their successor, and continues from its own epoch. A
 //! false claim ends with its node's key.
 
-use std::collections::BTreeSet;
+use compact::BTreeSet;
 
 use super::{Owner, VolumeError};
 use crate::record::Files;

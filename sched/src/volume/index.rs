@@ -1,6 +1,6 @@
 //! The records of named volumes, the apps that mount each, and the bindings of local ones.
 
-use std::collections::{BTreeMap, BTreeSet};
+use compact::{BTreeMap, BTreeSet};
 
 use super::{Binding, Owner, VolumeRecord};
 use crate::sched::Sched;

@@ -4,8 +4,8 @@
 //! copy that can serve them, and ranks the nodes for new copies.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 
+use compact::{BTreeMap, BTreeSet, Sort as _};
 use serde::{Deserialize, Serialize};
 
 use super::{NewVolume, Owner, VolumeError, VolumeRecord};
@@ -318,7 +318,7 @@ impl Sched {
         let names = |nodes: &[(&str, &NodeRecord)]| {
             nodes.iter().take(4).map(|(name, _)| (*name).to_owned()).collect()
         };
-        nodes.sort_by_cached_key(|(name, node)| {
+        nodes.stable_sort_by_cached_key(|(name, node)| {
             let distances = [primary, secondary].map(|copy| distance(node, record_of(copy)));
             Reverse((distances[0].min(distances[1]), !node.cordoned(), rank(name)))
         });
@@ -327,7 +327,7 @@ impl Sched {
             let needed = if *name == secondary { 0 } else { record.size_bytes };
             can_hold_copy(node, record.class.as_ref(), needed) && !node.cordoned()
         });
-        nodes.sort_by_cached_key(|(name, node)| {
+        nodes.stable_sort_by_cached_key(|(name, node)| {
             let is_apart = distance(node, record_of(primary));
             Reverse((suits(name, node), is_apart, *name != witness, rank(name)))
         });

@@ -1,6 +1,6 @@
 //! Explains a pod that waits for its volumes, and names the commands that end the wait.
 
-use std::collections::BTreeMap;
+use compact::{BTreeMap, Sort as _};
 
 use crate::app::App;
 use crate::record::Files;
@@ -172,7 +172,7 @@ impl Sched {
     /// words `quelea volume restore POD `.
     fn wait_for_files(&self, owner: &Owner, (signed, signed_node): (u64, &str)) -> String {
         let mut files: Vec<(&str, Files)> = self.view.files(owner, signed).collect();
-        files.sort_by_key(|(_, files)| std::cmp::Reverse(files.epoch));
+        files.stable_sort_by_key(|(_, files)| std::cmp::Reverse(files.epoch));
         let newest = files.first().map_or(0, |(_, files)| files.epoch);
         let volume = if owner.is_named() { owner.subject() } else { "the volume".to_owned() };
         if newest < signed && owner.is_named() {

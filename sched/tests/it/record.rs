@@ -1,7 +1,6 @@
 //! Record bodies between builds: unknown fields are skipped, missing ones default.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use proptest::prelude::*;
 use sched::record::BODY_MAX;
 use sched::volume::VolumeRecord;

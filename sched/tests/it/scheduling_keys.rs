@@ -1,7 +1,6 @@
 //! The spec keys for affinity, taints, priority, counted devices and autoscaling.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use sched::Spec;
 use sched::spec::{Demand, Features, Scale, ScaleMetric, built_in_features};
 

@@ -1,7 +1,6 @@
 //! Parsing, validation and template hashes of the app spec.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use sched::Spec;
 use sched::spec::defaults::LEVEL;
 use sched::spec::{

@@ -184,7 +184,7 @@ fn pods_restart_for_other_files_but_not_for_a_named_volumes_settings() {
         spec("", "kind = 'scratch'", "").template(),
         spec("", "kind = 'scratch'\nsize = '1Gi'", "").template(),
     ];
-    assert_eq!(std::collections::BTreeSet::from(all).len(), all.len());
+    assert_eq!(compact::BTreeSet::from(all).len(), all.len());
 }
 
 #[test]

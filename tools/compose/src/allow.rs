@@ -1,8 +1,9 @@
 //! Entries of `[allow]`, and arithmetic on their address ranges.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::net::Ipv4Addr;
+
+use compact::BTreeSet;
 
 use crate::Flock;
 use crate::note::{Notes, Weight};

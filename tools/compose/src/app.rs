@@ -1,9 +1,9 @@
 //! Translates a Compose project: groups services into pods, and adds aliases and project-wide
 //! notes.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use compact::{BTreeMap, BTreeSet};
 use sched::Spec;
 use sched::spec::is_cap_without_effect;
 

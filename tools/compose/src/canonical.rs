@@ -1,8 +1,9 @@
 //! Expands the short forms of a service's keys and makes paths absolute, so that services can be
 //! merged.
 
-use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
+
+use compact::BTreeMap;
 
 use crate::merge::{WRITTEN_SOURCE, deduplicate};
 use crate::words;

@@ -1,6 +1,6 @@
 //! Decides which services share a pod, which are jobs, and their start order.
 
-use std::collections::{BTreeMap, BTreeSet};
+use compact::{BTreeMap, BTreeSet};
 
 use crate::Error;
 use crate::load::Project;

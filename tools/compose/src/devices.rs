@@ -1,6 +1,6 @@
 //! Devices of a service: device files, CDI names, and the three ways to ask Docker for a GPU.
 
-use std::collections::BTreeMap;
+use compact::BTreeMap;
 
 use crate::Error;
 use crate::app::name;

@@ -1,6 +1,6 @@
 //! `.env` and `env_file`, in Docker Compose's grammar.
 
-use std::collections::BTreeMap;
+use compact::BTreeMap;
 
 use crate::vars::{EXPANSION_BYTES_MAX, Fault, Lookup, Vars};
 

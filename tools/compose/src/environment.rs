@@ -1,7 +1,8 @@
 //! A service's variables, and the escapes that keep its texts from being read as placeholders.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
+
+use compact::BTreeMap;
 
 use crate::app::Cx;
 use crate::load::{in_env_file, is_true, variable};

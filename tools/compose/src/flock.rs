@@ -1,8 +1,8 @@
 //! What a conversion knows of the flock, so that no edit of a file leads away from existing data.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use compact::{BTreeMap, BTreeSet};
 use sched::spec::VolumeKind;
 use sched::{Owner, Spec};
 

@@ -18,7 +18,7 @@ mod routes;
 mod security;
 mod service;
 
-use std::collections::{BTreeMap, BTreeSet};
+use compact::{BTreeMap, BTreeSet};
 
 use crate::app::{self, checked};
 use crate::load::is_true;

@@ -49,9 +49,10 @@ mod words;
 mod write;
 mod yaml;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
+
+use compact::{BTreeMap, BTreeSet};
 
 pub use app::name as project_name;
 pub use encoding::{EncodingError, decode, is_utf16};

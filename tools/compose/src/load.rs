@@ -3,8 +3,9 @@
 mod extends;
 mod settings;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+
+use compact::BTreeMap;
 
 pub use self::settings::is_project;
 pub(crate) use self::settings::paths;

@@ -1,7 +1,6 @@
 //! Merges override files, included files and `extends`.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use compact::{BTreeMap, btree_map::Entry};
 
 use crate::yaml::{Key, Merge, Node, Value};
 

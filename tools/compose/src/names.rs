@@ -1,6 +1,6 @@
 //! The names of Compose services besides their own: in DNS, and as the host name of their pods.
 
-use std::collections::{BTreeMap, BTreeSet};
+use compact::{BTreeMap, BTreeSet};
 
 use crate::app::{Cx, checked, invalid, name};
 use crate::note::Weight;

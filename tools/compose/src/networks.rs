@@ -3,7 +3,7 @@
 //! Only a pod that its file keeps apart from another one, or from the outside, gets rules. A
 //! project with one ordinary network stays open to the rest of the flock.
 
-use std::collections::{BTreeMap, BTreeSet};
+use compact::{BTreeMap, BTreeSet};
 
 use crate::Flock;
 use crate::allow::{self, Cidr, Peer, Rule};

@@ -1,8 +1,9 @@
 //! Notes on keys without an exact equivalent. Each is given once, for all services that have the
 //! key.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+
+use compact::{BTreeMap, BTreeSet};
 
 use crate::yaml::At;
 

@@ -8,7 +8,7 @@ mod error;
 mod route;
 pub(crate) mod traefik;
 
-use std::collections::BTreeMap;
+use compact::BTreeMap;
 
 pub(crate) use error::RouteError;
 pub(crate) use route::{

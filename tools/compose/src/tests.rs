@@ -14,10 +14,10 @@ mod scheduling;
 mod values;
 mod volumes;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use compact::BTreeMap;
 use sched::Spec;
 use sched::spec::{Container, Restart, Role, VolumeKind};
 
@@ -54,7 +54,7 @@ impl Files for Memory {
             let name = other.strip_prefix(path).ok()?.components().next()?;
             Some(name.as_os_str().to_string_lossy().into_owned())
         };
-        let names: std::collections::BTreeSet<String> = self.0.keys().filter_map(first).collect();
+        let names: compact::BTreeSet<String> = self.0.keys().filter_map(first).collect();
         Ok(names.into_iter().collect())
     }
 }

@@ -7,7 +7,7 @@
 pub(crate) mod compose;
 pub(crate) mod kubernetes;
 
-use std::collections::BTreeSet;
+use compact::BTreeSet;
 
 use crate::note::{Notes, Weight};
 use crate::yaml::{At, Node, Value};

@@ -1,8 +1,9 @@
 //! Interpolation: `$X`, `${X:-default}`, `${X:?message}` and the other forms, also nested.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+
+use compact::{BTreeMap, BTreeSet};
 
 /// The deepest nesting of defaults.
 const DEPTH_MAX: usize = 16;

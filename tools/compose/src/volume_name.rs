@@ -56,7 +56,7 @@ pub(crate) fn hashed(stem: &str, identity: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
+    use compact::BTreeMap;
 
     use super::*;
 

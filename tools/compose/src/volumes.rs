@@ -11,9 +11,9 @@ mod inherit;
 mod of_images;
 mod options;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use compact::{BTreeMap, BTreeSet};
 use sched::Owner;
 
 pub(crate) use self::directories::{Base, Directories};

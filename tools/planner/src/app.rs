@@ -1,7 +1,6 @@
 //! One version of an app, with what the rules ask about it.
 
-use std::collections::BTreeSet;
-
+use compact::BTreeSet;
 use records::Submission;
 use sched::Spec;
 use sched::spec::{Publish, VolumeKind};

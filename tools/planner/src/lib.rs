@@ -12,8 +12,7 @@ mod secrets;
 mod volumes;
 mod writers;
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use compact::{BTreeMap, BTreeSet};
 use records::Submission;
 
 pub use self::app::App;

@@ -1,6 +1,6 @@
 //! Finds the host names that a change takes offline.
 
-use std::collections::BTreeSet;
+use compact::BTreeSet;
 
 use crate::{App, Hazard, HazardKind, Transition};
 

@@ -1,6 +1,6 @@
 //! Keeps a change from losing the only copy of a secret, or one that guards data.
 
-use std::collections::BTreeSet;
+use compact::BTreeSet;
 
 use crate::{App, Hazard, HazardKind, Transition};
 

@@ -1,7 +1,7 @@
 //! Finds the stored versions that would leave an app without its data. Files say for themselves
 //! what they mount, and are checked against the flock's volumes when those are planned.
 
-use std::collections::BTreeSet;
+use compact::BTreeSet;
 
 use crate::{App, Cause, Hazard, HazardKind, Transition};
 

@@ -3,8 +3,7 @@
 //!
 //! Apps that are deployed together name each other as co-writers. Nodes check those lists too.
 
-use std::collections::BTreeSet;
-
+use compact::BTreeSet;
 use records::Submission;
 
 use crate::{App, Cause, Hazard, HazardKind, Removal, Transition, Update};

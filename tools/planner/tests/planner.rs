@@ -1,7 +1,6 @@
 //! The planner's rules, and random commands against a model of the steps.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use compact::{BTreeMap, BTreeSet};
 use planner::{App, Cause, DesiredState, Plan, Removal, Secret, SecretChange, SecretOrigin, Step};
 use records::Submission;
 

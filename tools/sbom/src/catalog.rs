@@ -1,8 +1,9 @@
 //! Finds package databases, manifests and binaries in layers, and applies whiteouts to them.
 
-use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::{Component, Path, PathBuf};
+
+use compact::BTreeMap;
 
 use crate::{Inventory, Package, binaries, manifests, rpm};
 

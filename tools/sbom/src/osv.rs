@@ -1,13 +1,13 @@
 //! Matches packages against advisories in the Open Source Vulnerability format.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::BufReader;
 use std::path::Path;
 use std::str::FromStr;
 
 use anyhow::{Context as _, Result, ensure};
+use compact::BTreeMap;
 use serde::Serialize;
 use serde_json::Value;
 

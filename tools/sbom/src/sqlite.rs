@@ -1,6 +1,6 @@
 //! The rows of one table in an SQLite file ("Database File Format", sections 1.6 and 2.1).
 
-use std::collections::BTreeSet;
+use compact::BTreeSet;
 
 const INTERIOR: u8 = 5;
 const LEAF: u8 = 13;

@@ -1,8 +1,8 @@
 //! The machine's dpkg, rpm and linker are the oracles.
 
-use std::collections::BTreeSet;
 use std::process::Command;
 
+use compact::BTreeSet;
 use serde_json::{Value, json};
 
 use super::*;

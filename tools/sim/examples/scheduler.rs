@@ -1,10 +1,11 @@
 //! The simulated figures of `cargo xtask bench sched`: one part by name, as a JSON object.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::num::ParseIntError;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use compact::BTreeMap;
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
 use sched::msg::{Free, Message};

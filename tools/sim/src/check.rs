@@ -1,8 +1,8 @@
 //! The invariant checks.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use compact::{BTreeMap, BTreeSet};
 use records::chunks;
 use records::{Key, Writer};
 use sched::spec::Kind;
@@ -249,7 +249,7 @@ fn differing(ours: &gossip::Gossip, theirs: &gossip::Gossip) -> String {
         gossip.records().map(|r| (r.key.to_string(), version(&r))).collect()
     };
     let (ours, theirs) = (versions(ours), versions(theirs));
-    let keys: std::collections::BTreeSet<&String> = ours.keys().chain(theirs.keys()).collect();
+    let keys: compact::BTreeSet<&String> = ours.keys().chain(theirs.keys()).collect();
     let differ = keys.into_iter().filter(|key| ours.get(*key) != theirs.get(*key));
     let said = differ.take(4).map(|key| format!("{key} {:?} {:?}", ours.get(key), theirs.get(key)));
     said.collect::<Vec<_>>().join("; ")

@@ -1,7 +1,6 @@
 //! A machine's disk: synced entries survive a power cut, others may be lost or torn.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use gossip::rig::LogImage;
 use gossip::{MemberInfo, Persist, PersistedState, Record};
 use rand::RngExt;

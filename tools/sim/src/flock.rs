@@ -13,10 +13,10 @@ mod maps;
 mod nodes;
 mod records;
 
-use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Instant;
 
+use compact::BTreeMap;
 use faults::Wide;
 use gossip::{Gossip, Input, Output};
 use rand::rngs::Xoshiro256PlusPlus;

@@ -1,8 +1,8 @@
 //! The simulated kernel: the pods that run on a machine.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use compact::BTreeMap;
 use netshim::ipam::PodAddr;
 use rand::Rng;
 use rand::rngs::Xoshiro256PlusPlus;

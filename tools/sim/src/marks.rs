@@ -1,6 +1,6 @@
 //! Coverage marks: events that a set of runs must reach at least once.
 
-use std::collections::BTreeMap;
+use compact::BTreeMap;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Marks(pub BTreeMap<&'static str, u64>);

@@ -1,7 +1,6 @@
 //! The simulated network: reachability, delay, loss, duplication and corruption.
 
-use std::collections::BTreeSet;
-
+use compact::BTreeSet;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, RngExt};
 

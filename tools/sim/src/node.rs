@@ -6,9 +6,10 @@ pub mod later;
 mod thief;
 mod version;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
+use compact::BTreeMap;
 use gossip::{Expect, Gossip, Identity, Persist, PersistedState};
 use netshim::ipam::{self, Ipam, PodAddr, PodAddresses, Prefix4, Range4};
 use rand::SeedableRng;

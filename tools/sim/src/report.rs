@@ -1,7 +1,6 @@
 //! The results of a run and of a set of runs.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use serde::Serialize;
 
 use crate::marks::{

@@ -5,10 +5,10 @@ mod agent;
 pub mod mover;
 pub mod tasks;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
+use compact::BTreeMap;
 use sched::volume::ReplicaReport;
 use sched::{ClaimRecord, NodeRecord, Owner, Sched};
 use storage::volumes::mark::model::Model;

@@ -25,9 +25,9 @@ pub use overload::{Load, Overload, overload};
 pub use replay::{Replay, replay};
 pub use split::{CableCut, Tiebreaker, cable_cut, pair_failover};
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use compact::BTreeMap;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, RngExt, SeedableRng};
 use sched::PodObservation;

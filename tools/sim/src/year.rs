@@ -9,9 +9,10 @@
 //!  n0, n1, n2: Keyring ─▶ Gossip (map) ─▶ Sched, which also places real pods on these three
 //! ```
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
+use compact::BTreeSet;
 use gossip::{Expect, Gossip, Identity, Input, KeyRing, Output, Profile, Record, SecretKey};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};

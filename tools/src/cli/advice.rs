@@ -102,7 +102,7 @@ fn every_suggested_command_and_page_exists() {
     let (quelea, mut all) = (parser(), Vec::new());
     texts(&root(), &mut all);
     let page = Regex::new(r"[ (`]docs/(adr/)?[a-z0-9-]+\.md").unwrap();
-    let (mut seen, mut mistakes) = (std::collections::BTreeSet::new(), Vec::new());
+    let (mut seen, mut mistakes) = (compact::BTreeSet::new(), Vec::new());
     for (path, text) in &all {
         let path = path.strip_prefix(root()).unwrap().display();
         let lines: Vec<&str> = text.lines().filter(|line| line.contains("docs/")).collect();

@@ -1,10 +1,10 @@
 //! `quelea ingress`.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal as _;
 
 use anyhow::Result;
 use client::types::IngressRoute;
+use compact::{BTreeMap, BTreeSet};
 use records::IngressSettings;
 use sched::spec::{IpRange, units};
 

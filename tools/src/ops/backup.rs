@@ -18,7 +18,6 @@ pub mod repository;
 pub mod schedule;
 pub mod test_restore;
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -28,6 +27,7 @@ use client::paths;
 use client::routes;
 use client::types::{App, Image, Nodes};
 use client::{Endpoint, empty};
+use compact::BTreeSet;
 use gossip::{Record, Trust as _};
 use http_body_util::BodyExt as _;
 use hyper::Method;

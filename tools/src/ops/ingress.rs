@@ -3,7 +3,6 @@
 pub mod floating;
 pub mod hosts;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -11,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use client::routes;
 use client::types::{HttpTraffic, IngressRoute, Nodes};
+use compact::{BTreeMap, BTreeSet};
 use records::{IngressSettings, Key};
 use sched::spec::{IpRange, ip_range, units};
 use tokio::task::JoinSet;

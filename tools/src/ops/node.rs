@@ -6,12 +6,12 @@ pub mod logs;
 pub mod rebalance;
 pub mod settings;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use client::types::{Availability, Node, Nodes, Pod, PowerOrder, Why};
 use client::{full, routes};
+use compact::{BTreeMap, BTreeSet};
 use hyper::Method;
 use records::{Key, NodeLabels, parse_label};
 use sched::record::DRAIN;

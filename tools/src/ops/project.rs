@@ -4,12 +4,12 @@ pub mod history;
 pub mod revisions;
 mod rollback;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Result;
 use client::types::App;
 use client::{only, routes};
+use compact::BTreeSet;
 use planner::{DesiredState, Removal};
 use records::Key;
 use sched::spec::Kind;

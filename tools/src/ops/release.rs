@@ -5,11 +5,11 @@ mod rollouts;
 mod state;
 pub mod undo;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use client::{Error, ErrorCode, full, routes};
+use compact::BTreeSet;
 use gossip::Record;
 use hyper::Method;
 use planner::{App, DesiredState, Hazard, Plan, Removal, Step, Update};

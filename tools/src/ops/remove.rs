@@ -1,12 +1,12 @@
 //! Removes a node from the flock and uninstalls it.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use client::routes;
 use client::types::{Nodes, Volume};
+use compact::BTreeSet;
 use identity::FlockInfo;
 use setup::service;
 use setup::service::facts::Facts;

@@ -4,7 +4,6 @@ mod apps;
 pub mod recover;
 mod volumes;
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -13,6 +12,7 @@ use anyhow::{Context as _, Result, bail};
 use bundle::Bundle;
 use client::routes;
 use client::types::App;
+use compact::BTreeMap;
 use gossip::Record;
 use imagefs::{BlobRef, ImageRecord};
 use records::backup::{self, BackupSettings, images};

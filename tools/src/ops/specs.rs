@@ -8,13 +8,13 @@ mod parts;
 pub mod sites;
 mod stack;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use abi::file::read_whole;
 use anyhow::{Context as _, Result, bail, ensure};
+use compact::{BTreeMap, BTreeSet};
 use sched::Spec;
 use sched::spec::Kind;
 

@@ -8,7 +8,6 @@ mod ready;
 pub mod renew;
 mod start;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -17,6 +16,7 @@ use anyhow::{Context as _, Result, bail};
 use bundle::Bundle;
 use client::routes;
 use client::types::Nodes;
+use compact::{BTreeMap, BTreeSet};
 use identity::range;
 use setup::service;
 use setup::service::check::{Level, findings};

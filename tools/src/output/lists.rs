@@ -1,9 +1,8 @@
 //! The tables of nodes, apps and replicas.
 
-use std::collections::BTreeMap;
-
 use anyhow::Result;
 use client::types::{App, Node, Nodes, Pod};
+use compact::BTreeMap;
 
 use crate::ops::list::AppList;
 use crate::output::{self, Column, Format, column, wide};

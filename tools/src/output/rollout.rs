@@ -2,13 +2,13 @@
 //! outcome as text, as JSON and as an exit code.
 
 use std::cell::OnceCell;
-use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use client::printable::printable;
+use compact::BTreeSet;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::{Format, fancy, json};

@@ -2,7 +2,7 @@
 //!
 //! `QUELEA_EDITS` sets the number of edits and `QUELEA_EDITS_SEED` the seed. A failure prints both.
 
-use std::collections::BTreeMap;
+use compact::BTreeMap;
 
 use crate::support::{Flock, eventually};
 

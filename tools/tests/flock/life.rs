@@ -1,10 +1,10 @@
 //! Apps are deployed, moved, updated and deleted while nodes and agents fail.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::net::TcpStream;
 use std::time::Duration;
 
+use compact::{BTreeMap, BTreeSet};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;

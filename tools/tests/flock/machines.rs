@@ -1,10 +1,10 @@
 //! Node operations: cordon, drain, power, graceful restarts, maintenance, adoption and paused
 //! machines.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use compact::BTreeMap;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;

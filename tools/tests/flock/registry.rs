@@ -2,11 +2,12 @@
 
 mod admission;
 
-use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
+
+use compact::BTreeMap;
 
 use crate::support::Flock;
 
@@ -223,7 +224,7 @@ fn a_flock_asks_a_registry_once_for_each_blob() {
     let spread = ["--replicas", "3", "--port", "8080", "--name", "web", "--env", "PORT=8080"];
     flock.ok(&[&["--node", "n1", "run", &image, "--pull", "missing"], &spread[..]].concat());
     let pods = flock.pods("n1", "web");
-    let nodes: std::collections::BTreeSet<_> = pods.iter().map(|p| p["node"].as_str()).collect();
+    let nodes: compact::BTreeSet<_> = pods.iter().map(|p| p["node"].as_str()).collect();
     assert_eq!(nodes.len(), 3, "one on each node: {pods:?}");
 
     let mut asked = registry.asked();

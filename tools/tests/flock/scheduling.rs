@@ -1,8 +1,8 @@
 //! Tiebreakers, counted devices, quotas, taints, rebalancing and autoscaling on real nodes.
 
-use std::collections::BTreeSet;
 use std::process::Command;
 
+use compact::BTreeSet;
 use nix::sys::signal::{SIGKILL, kill};
 use nix::unistd::Pid;
 use pebble::in_netns;

@@ -166,7 +166,7 @@ fn wrapped(pages: &[Record]) -> Vec<WrappedKeys> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
+    use compact::BTreeMap;
     use std::fs;
 
     use super::*;

@@ -8,10 +8,10 @@
 //!
 //! Nothing is authenticated or stored: compare a discovered fingerprint with the machine's console.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use compact::BTreeMap;
 use identity::pinned::Fingerprint;
 use serde::{Deserialize, Serialize};
 use tokio::net::UdpSocket;

@@ -1,13 +1,13 @@
 //! The client for hosts outside the flock: DNS, proxy, and TLS with the machine's and the
 //! operators' CAs.
 
-use std::collections::BTreeSet;
 use std::error::Error as _;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use compact::BTreeSet;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{HOST, HeaderName, USER_AGENT};

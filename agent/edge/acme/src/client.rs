@@ -6,10 +6,10 @@ mod session;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use compact::BTreeSet;
 use pki::chain::{self, Summary};
 use pki::ecdsa::KeyPair;
 use quelea_http::Proxy;

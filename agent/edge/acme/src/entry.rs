@@ -1,7 +1,6 @@
 //! Certificates and order attempts as records of the map: `e/<node>/<slot>`.
 
-use std::collections::BTreeSet;
-
+use compact::BTreeSet;
 use records::sealed::{Bind, Circle, Reader, SealError, SealedValue, SealingSecret, seal};
 
 sched::tagged! {

@@ -1,6 +1,5 @@
 //! The shell around `renewal`: decodes records, runs one task at a time, encodes changes.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::io::{self, Read as _, Write as _};
 use std::net::IpAddr;
@@ -11,6 +10,7 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
+use compact::{BTreeMap, BTreeSet};
 use gossip::Record;
 use quelea_http::Proxy;
 use records::sealed::{SealError, SealingSecret};

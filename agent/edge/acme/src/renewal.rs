@@ -5,9 +5,9 @@
 //! next node.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use compact::{BTreeMap, BTreeSet, Sort as _};
 use tasks::duty::{Candidate, Duty};
 
 use crate::entry::{Attempt, Certificate, Entry, hash};
@@ -202,7 +202,7 @@ impl Renewal {
         let newest = self.replicas.iter().map(|r| r.certificate.seq).max();
         self.replicas
             .retain(|r| r.certificate.not_after_s > cx.now_s || Some(r.certificate.seq) == newest);
-        self.replicas.sort_by_cached_key(|Replica { certificate: c, .. }| {
+        self.replicas.stable_sort_by_cached_key(|Replica { certificate: c, .. }| {
             Reverse((c.is_trusted(), !c.revoked, c.seq, c.id()))
         });
         self.replicas.truncate(CERTIFICATES_MAX);

@@ -1,10 +1,10 @@
 //! Certificate sources for each host: ACME, the flock's internal CA, or a secret.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use client::opener::{Opener, SecretError};
+use compact::BTreeMap;
 use gossip::Record;
 use pki::authority::{Authority, RENEW_S, VALID_S};
 use pki::chain::{self, ChainError};

@@ -2,12 +2,12 @@
 
 mod hook;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
+use compact::BTreeMap;
 use netshim::neighbours::{Host, Socket, Survey};
 use netshim::podnet::HostNetwork;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};

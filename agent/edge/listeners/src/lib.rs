@@ -14,7 +14,6 @@ mod role;
 mod traffic;
 mod users;
 
-use std::collections::BTreeMap;
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixStream;
@@ -25,6 +24,7 @@ use std::time::Duration;
 
 use client::opener::Opener;
 use client::types::HttpTraffic;
+use compact::BTreeMap;
 use ingress::routes::Route;
 use ingress::wire::{Certificate, DEFAULT_HOST, Setup};
 use pki::authority::Authority;

@@ -1,6 +1,5 @@
 //! Starting, adopting and stopping the ingress process.
 
-use std::collections::BTreeMap;
 use std::ffi::CString;
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -9,6 +8,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
+use compact::BTreeMap;
 use containers::sys::{self, Strings};
 use ingress::control::{self, Control};
 use ingress::wire::Setup;

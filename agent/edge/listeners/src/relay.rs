@@ -1,13 +1,14 @@
 //! A thread that relays connections and datagrams to IPv4 addresses, as Docker's proxy does. It
 //! serves the IPv6 clients of published ports, and the clients of a pod on the node's network.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4, SocketAddrV6};
 use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
+use compact::BTreeMap;
 use nix::sys::socket::{self as raw, ControlMessage, ControlMessageOwned, MsgFlags, SockaddrIn6};
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
 use rustix::thread::move_into_link_name_space;

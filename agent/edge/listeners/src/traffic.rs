@@ -1,6 +1,5 @@
 //! The agent's side of the ingress counters.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -8,6 +7,7 @@ use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 
 use client::types::HttpTraffic;
+use compact::{BTreeMap, BTreeSet};
 use ingress::counters::{Counters, FILE_BYTES, LATENCY_BOUNDS_MS};
 use ingress::routes::Route;
 use rustix::fs::{FallocateFlags, fallocate};

@@ -1,8 +1,8 @@
 //! The htpasswd files of routes with `basic_auth`.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use compact::BTreeMap;
 use ingress::routes::Route;
 
 use crate::certificates::Certificates;

@@ -1,9 +1,9 @@
 //! The nodes of another site that a gateway accepts. Anyone may pass on a contact, but only that
 //! site's CA can make or revoke one.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use compact::BTreeMap;
 use gossip::Record;
 use netshim::keys::PublicKey;
 use records::{Contact, KeyRecord, verify_contact};

@@ -9,11 +9,11 @@
 mod fragments;
 mod socket;
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig};
+use compact::BTreeMap;
 use identity::base64;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;

@@ -1,8 +1,8 @@
 //! What one site tells another of its apps, and the rules that decide it.
 
-use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
+use compact::{BTreeMap, Sort as _};
 use netshim::sites::Ports;
 use sched::spec::{Expr, PeerSelector, SITE_LABEL};
 
@@ -43,7 +43,7 @@ impl Export {
             return None;
         }
         let mut replicas = app.replicas.clone();
-        replicas.sort_by_key(|(_, ip, ready)| (!ready, *ip));
+        replicas.stable_sort_by_key(|(_, ip, ready)| (!ready, *ip));
         replicas.truncate(REPLICAS_MAX);
         Some(Self {
             namespace: app.namespace.clone(),

@@ -26,9 +26,9 @@ mod link;
 mod tests;
 mod view;
 
-use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
+use compact::{BTreeMap, Sort as _};
 use gossip::Record;
 use records::{Key, PeerSite};
 use sched::spec::Allow;
@@ -183,6 +183,6 @@ fn changes(
     }
     writes.extend(wanted.into_iter().map(|(key, body)| (key, Some(body))));
     // Pages go first, so that a link is not seen as up before its apps are known.
-    writes.sort_by(|a, b| b.0.cmp(&a.0));
+    writes.stable_sort_by(|a, b| b.0.cmp(&a.0));
     writes
 }

@@ -1,8 +1,7 @@
 //! A gateway's link to one other site: which nodes it calls, what it tells them, and the records
 //! in which it passes on what it hears.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use compact::{BTreeMap, BTreeSet, Sort as _};
 use gossip::Record;
 use records::{Contact, IMPORT_PAGES, Key, PeerSite};
 
@@ -82,7 +81,7 @@ impl<'a> SiteRecords<'a> {
         let live = |node: &str| flock.candidates.iter().find(|live| live.name == node);
         let up = links.iter().filter(|(_, link)| !link.peer.is_empty());
         let up = up.filter_map(|(node, link)| Some((live(node)?, link.rtt_ms))).collect();
-        links.sort_by_key(|(node, _)| (*node != flock.node, live(node).is_none()));
+        links.stable_sort_by_key(|(node, _)| (*node != flock.node, live(node).is_none()));
         Self { links, pages, up }
     }
 
@@ -208,7 +207,7 @@ impl Link {
             .filter(|(node, entry)| up.is_empty() || entry.supersedes || listed.contains(*node))
             .map(|(_, entry)| entry)
             .collect();
-        kept.sort_by_key(|entry| !entry.supersedes);
+        kept.stable_sort_by_key(|entry| !entry.supersedes);
         within_limits(kept.into_iter().map(Entry::contact))
     }
 }

@@ -1,9 +1,9 @@
 //! A node's names, routes and rules for the other sites, derived from its gateways' records.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use compact::{BTreeMap, BTreeSet, Sort as _};
 use netshim::names::{RemoteApp, SiteNames};
 use netshim::service::{Backend, REMOTE};
 use netshim::sites::{ANYCAST, Access, Ports, Table, alias};
@@ -73,7 +73,7 @@ impl View {
         let links = stored.links.iter().filter(|(node, _)| is_up(node));
         let links = links.map(|(node, link)| ((*node).to_owned(), link.peer.clone(), link.rtt_ms));
         let mut links: Vec<_> = links.collect();
-        links.sort();
+        links.stable_sort();
         if !stored.up.is_empty() {
             let gateways = stored.up.iter().map(|(gateway, _)| gateway.address);
             self.table.gateways.insert(peer.number, gateways.collect());
@@ -92,7 +92,7 @@ impl View {
     pub(crate) fn finish(&mut self, flock: &Snapshot<'_>) {
         self.names.local = flock.site.to_owned();
         let mut sites = std::mem::take(&mut self.sites);
-        sites.sort_by_key(|site| (site.rtt_ms().unwrap_or(u32::MAX), site.number));
+        sites.stable_sort_by_key(|site| (site.rtt_ms().unwrap_or(u32::MAX), site.number));
         let local: BTreeMap<(&str, &str), &App> =
             flock.apps.iter().map(|app| ((&*app.namespace, &*app.name), app)).collect();
         self.assign_anycast(&sites, &local);

@@ -1,9 +1,10 @@
 //! Turns samples of the hardware into node conditions.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::path::Path;
 
 use client::types::Port;
+use compact::BTreeMap;
 use events::{Condition, ConditionReason};
 
 use crate::sensors::{self, MemoryErrors, Temperature};

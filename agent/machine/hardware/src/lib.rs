@@ -12,6 +12,8 @@ mod sys;
 
 use std::path::{Path, PathBuf};
 
+use compact::Sort as _;
+
 pub use health::{Monitor, REASONS, Sample};
 
 /// An attribute; empty if it cannot be read.
@@ -28,7 +30,7 @@ fn entries(dir: &Path) -> Vec<(String, PathBuf)> {
     let all = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let mut all =
         Vec::from_iter(all.map(|it| (it.file_name().to_string_lossy().into_owned(), it.path())));
-    all.sort();
+    all.stable_sort();
     all
 }
 

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use bootdisk::{Device as _, Purpose};
 use client::types::Disk;
+use compact::Sort as _;
 use initd::machine::disk::{Candidate, Content, SuperblockProbe, installation, scan};
 
 use crate::{Error, Installation, Result, mirror, pool};
@@ -162,7 +163,7 @@ pub fn wipe(disks: &[String]) -> Result<()> {
         let mut parts: Vec<&Candidate> =
             all.iter().filter(|it| it.parent.as_ref().unwrap_or(&it.name) == disk).collect();
         // The table goes last, so that an interrupted wipe still finds the partitions.
-        parts.sort_by_key(|part| part.whole);
+        parts.stable_sort_by_key(|part| part.whole);
         for part in parts {
             let start = scan::attribute(&part.name, "start").and_then(|it| it.parse::<u64>().ok());
             let len = END_BYTES.min(part.bytes);

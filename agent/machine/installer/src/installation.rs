@@ -6,6 +6,7 @@ use std::io;
 use std::path::Path;
 
 use bootdisk::{BootFiles, Esp, NodeFiles, Purpose, Selection, Slot, Trial};
+use compact::Sort as _;
 use initd::machine::disk::installation::{ID_FILE, boot_partition};
 use initd::machine::disk::{encrypted, scan};
 use netboot::bootdir::Manifest;
@@ -42,7 +43,7 @@ impl Installation {
         };
         let disks = scan::all().into_iter().filter(|disk| disk.whole);
         let mut found: Vec<_> = disks.filter_map(|disk| own(disk.name)).collect();
-        found.sort_by_key(|(selection, _)| std::cmp::Reverse(selection.generation));
+        found.stable_sort_by_key(|(selection, _)| std::cmp::Reverse(selection.generation));
         let none = || Error::io("find a readable boot partition")(io::ErrorKind::NotFound.into());
         let selection = found.first().ok_or_else(none)?.0;
         Ok(Self { id, selection, esps: found.into_iter().map(|(_, esp)| esp).collect() })

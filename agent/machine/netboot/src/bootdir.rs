@@ -19,9 +19,10 @@
 use crate::{Error, Result, uki};
 use abi::{Arch, EfiNames};
 use bytes::Bytes;
+use compact::BTreeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::{Digest, Sha256};
-use std::{collections::BTreeMap, io, path::Path};
+use std::{io, path::Path};
 
 /// Largest file of a boot directory that is read. Larger ones are refused.
 pub const FILE_BYTES_MAX: u64 = 256 << 20;

@@ -5,7 +5,9 @@
 //! up.
 
 use crate::{Error, Result};
-use std::{collections::BTreeMap, io, io::Write, path::Path};
+use std::{io, io::Write, path::Path};
+
+use compact::BTreeMap;
 
 /// Longest path in an archive, as the kernel's `PATH_MAX` without its NUL. Longer ones are refused.
 pub const PATH_MAX: usize = 4095;

@@ -5,10 +5,10 @@
 //! `node.toml`, and to the state disk if there is one: the next boot restores the boot image's
 //! `node.toml`, and [`install`] replaces it with the adopted one.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use client::types::Adopt;
+use compact::BTreeMap;
 use identity::Error;
 use identity::{Credentials, write_public};
 

@@ -2,10 +2,10 @@
 //!
 //! [`NodeFile`] is `node.toml` as written; [`NodeConfig`] adds what was detected at boot.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use compact::{BTreeMap, Sort as _};
 use identity::Error;
 use identity::name_is_valid;
 use quelea_http::Proxy;
@@ -375,7 +375,7 @@ impl NodeFile {
         }
         let mut join = self.join.clone();
         join.extend(net.seeds.iter().filter(|seed| seed.ip() != address));
-        join.sort_unstable();
+        join.stable_sort();
         join.dedup();
         Some(NodeConfig {
             name: self.name.clone().unwrap_or_else(|| name.to_owned()),

@@ -13,9 +13,9 @@
 //! host_paths = ["/srv/shop"]
 //! ```
 
-use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
+use compact::BTreeMap;
 use sched::spec::host_access;
 use serde::{Deserialize, Serialize};
 

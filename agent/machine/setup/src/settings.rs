@@ -2,8 +2,7 @@
 //!
 //! A setting is a dotted key of `node.toml` with a TOML value, or `sysctl.NAME`.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use toml::{Table, Value};
 
 use crate::config::{ConfigError, NodeFile};

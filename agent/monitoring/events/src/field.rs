@@ -1,7 +1,8 @@
 //! Field values in the API and in messages.
 
-use std::collections::BTreeMap;
 use std::fmt::{self, Display};
+
+use compact::BTreeMap;
 
 /// Values by field name.
 pub type Fields = BTreeMap<String, String>;

@@ -1,6 +1,6 @@
 //! Generates `docs/events.md` from the declarations.
 
-use std::collections::BTreeSet;
+use compact::BTreeSet;
 
 use crate::declare::Declaration;
 use crate::{Condition, Event, Termination};

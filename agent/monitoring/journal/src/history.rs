@@ -4,9 +4,9 @@
 //! Each version is a file `NAMESPACE.APP/REVISION`. There are limits per app and in total. Apps
 //! with many versions are trimmed first, then the oldest versions overall, so deleted apps age out.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use compact::{BTreeMap, Sort as _};
 use gossip::Record;
 use identity::Error;
 use identity::name_is_valid;
@@ -59,7 +59,7 @@ fn revisions(dir: &Path) -> Result<Vec<(u64, u64)>, Error> {
         Some((rev, entry.metadata().ok()?.len()))
     };
     let mut found: Vec<(u64, u64)> = entries.flatten().filter_map(read).collect();
-    found.sort_unstable();
+    found.stable_sort();
     Ok(found)
 }
 

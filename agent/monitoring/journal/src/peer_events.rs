@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use compact::Sort as _;
 use identity::Error;
 
 use crate::NodeEvent;
@@ -35,7 +36,7 @@ pub fn add(dir: &Path, node: &str, events: &[NodeEvent]) -> Result<(), Error> {
     identity::make_private_dir(dir)?;
     let mut others = nodes(dir);
     others.retain(|(_, other)| other != node);
-    others.sort_unstable_by(|a, b| b.cmp(a));
+    others.stable_sort_by(|a, b| b.cmp(a));
     for (_, other) in others.iter().skip(NODES_MAX - 1) {
         lines::remove(&log(dir, other));
     }

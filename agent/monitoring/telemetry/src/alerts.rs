@@ -8,8 +8,9 @@
 //! problem that all can see: the second steps in if the first is silent, and repeats a lasting
 //! alert once. It also resolves the alerts of a sender that is in trouble.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
+use compact::{BTreeMap, BTreeSet};
 use tasks::duty::{Candidate, Duty};
 
 // Every node observes these.

@@ -3,10 +3,10 @@
 //! The files are the only queue, so a slow sink blocks no app. Lines lost to rotation are counted
 //! in an extra line.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use compact::BTreeMap;
 use containers::log::{self, Line, Tail};
 use quelea_http::Client;
 

@@ -3,13 +3,13 @@
 //! The file is a table of column names, then rows of one page: a time and a cell per column. Rows
 //! are written, not mapped: on a full or failing disk a mapping would kill the agent by SIGBUS.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use client::history::{INGRESS, Point, Range, Series};
+use compact::BTreeMap;
 
 /// The name changes with the file's layout.
 pub const FILE: &str = "usage.v1";

@@ -1,12 +1,12 @@
 //! What the pod needs to reach a repository: its credentials, and the mount of a directory.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use client::types::RepositoryAccess;
+use compact::BTreeMap;
 use containers::pod::Bind;
 use records::Key;
 use records::backup::{self, BackupSettings};

@@ -1,9 +1,9 @@
 //! Restic's commands for a repository as a whole: checks, repairs, deletions and passwords.
 
-use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt as _;
 
 use client::types::BackupSnapshot;
+use compact::BTreeMap;
 use records::backup;
 use serde::Deserialize;
 use serde_json::Value;

@@ -1,7 +1,8 @@
 //! Puts sysctls into effect, and reverts those of the network if they cut the node off.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
+
+use compact::BTreeMap;
 
 use crate::error::ApiError;
 use crate::machine::network;

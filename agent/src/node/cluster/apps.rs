@@ -1,10 +1,10 @@
 //! The decoded app records, with indexes of their service addresses and host names.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use compact::{BTreeMap, BTreeSet};
 use imagefs::Digest;
 use records::{Envelope, Submission};
 use wiring::addresses::{AppKey, ServiceAddresses};

@@ -1,9 +1,9 @@
 //! Invites (see [`identity::invite`]). Each works once, because this node stores the new node's key
 //! record before it answers.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use compact::BTreeMap;
 use identity::invite::Invite;
 use identity::{KEYRING_FILE, hex, read_text, rotation};
 use records::Key;

@@ -1,8 +1,8 @@
 //! Storage classes, and the network volumes that pods and requests may use.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use compact::{BTreeMap, BTreeSet};
 use pods::network_volumes::{Credential, NetworkVolume};
 use records::Key;
 use records::storage_class::{Protocol, SECRET_NAMESPACE, StorageClass, host_and_port};

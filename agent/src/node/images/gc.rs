@@ -7,9 +7,9 @@
 //! The choice is made on the core thread, which knows what is needed. From then on a chosen image
 //! counts as gone, and a fetch of it waits for the removal.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
+use compact::{BTreeMap, BTreeSet};
 use events::{Condition, ConditionReason, Event};
 use imagefs::ImageRecord;
 use pods::worker::{Job, Survey};

@@ -1,10 +1,10 @@
 //! The records of the images that have a name, that an app needs, or that are stored here.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use compact::BTreeMap;
 use imagefs::{Digest, ImageRecord};
 use records::Submission;
 

@@ -1,7 +1,6 @@
 //! Registry mirrors and logins from the map, and which namespaces may use a private image.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use compact::{BTreeMap, BTreeSet};
 use fetch::registry::covers;
 use fetch::registry::known::{RegistryAccess, SealedLogin, prefix_of};
 use imagefs::ImageRecord;

@@ -1,9 +1,9 @@
 //! Pod addresses. Policy, DNS, services and traces all use one table of owners, because an address
 //! identifies a packet's sender.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use compact::{BTreeMap, BTreeSet, Sort as _};
 use events::Event;
 use gossip::State;
 use netshim::ipam::PodAddr;
@@ -42,7 +42,9 @@ impl StaleClaims {
         let claims = cluster.sched.claims_on(node).filter(|record| record.holds());
         let mut claims: Vec<_> =
             claims.filter_map(|record| Some((record.ip.parse().ok()?, record))).collect();
-        claims.sort_by_key(|(ip, record): &(Ipv4Addr, _)| (*ip, record.created_ms, record.seat));
+        claims.stable_sort_by_key(|(ip, record): &(Ipv4Addr, _)| {
+            (*ip, record.created_ms, record.seat)
+        });
         let stale = claims.iter().zip(claims.iter().skip(1)).filter(|(one, next)| one.0 == next.0);
         stale
             .map(|((_, old), _)| (old.id.clone(), (old.namespace.clone(), old.app.clone())))

@@ -1,11 +1,11 @@
 //! The host's side of the pod network, which other programs on the machine may change.
 
-use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use compact::BTreeSet;
 use crossbeam_channel::{Receiver, bounded};
 use events::{Condition, ConditionReason, Event};
 use netshim::addr::Prefix4;

@@ -1,9 +1,9 @@
 //! What this machine offers to pods: cgroups, granted host resources and counted devices.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use compact::BTreeMap;
 use containers::cgroup::NodeCgroup;
 use containers::grants::Grants;
 use events::{Condition, ConditionReason};

@@ -1,8 +1,7 @@
 //! The file in each pod that lists the replicas of its app.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use client::types::Peer;
+use compact::{BTreeMap, BTreeSet};
 use pods::peers::{App, PeerFiles, Text, WRITE_EVERY_US};
 use pods::worker::{Job, PEERS_NAME};
 

@@ -1,9 +1,9 @@
 //! Requests to a running pod: exec, attach, port forwarding, logs and details.
 
-use std::collections::BTreeMap;
 use std::os::fd::{AsFd as _, OwnedFd};
 
 use client::types::{Container as ContainerView, PodDetail};
+use compact::BTreeMap;
 use containers::shim::{ConnectId, Event as ShimEvent, ExecId, ExecSpec, Exit};
 use tokio::sync::{mpsc, oneshot};
 

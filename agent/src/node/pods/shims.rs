@@ -1,8 +1,8 @@
 //! Connections to shims, and the events that shims send about their pods.
 
-use std::collections::BTreeMap;
 use std::os::fd::AsRawFd as _;
 
+use compact::BTreeMap;
 use containers::shim::{
     Condition, ContainerState, Event as ShimEvent, Exit, PodPhase, PodStatus, Remark, Shim,
 };

@@ -1,6 +1,8 @@
 //! What the next update of the services has to do.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
+
+use compact::BTreeSet;
 
 use crate::node::cluster::AppKey;
 

@@ -1,8 +1,7 @@
 //! Refuses submissions that claim another app's service address, port or host name. Conflicts that
 //! arise anyway, as in a partition, are resolved by [`wiring::addresses`] and [`wiring::ports`].
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use records::Submission;
 use sched::spec::{Expr, Publish};
 

@@ -1,8 +1,8 @@
 //! The entries of the DNS directory, app by app.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
 
+use compact::{BTreeMap, BTreeSet};
 use netshim::names::Directory;
 use netshim::names::directory::App;
 use netshim::service::{Backend, Condition};

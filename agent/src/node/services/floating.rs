@@ -1,8 +1,8 @@
 //! Floating addresses: gives their thread the other nodes' reports, and publishes its own.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use compact::BTreeMap;
 use events::{Condition, ConditionReason, Event};
 use listeners::floating::{self, Plan, Status};
 use records::IngressSettings;

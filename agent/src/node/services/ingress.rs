@@ -4,11 +4,11 @@ mod acme_view;
 pub(super) mod routes;
 mod status;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use client::opener::Opener;
 use client::types::HttpTraffic;
+use compact::BTreeMap;
 use events::Condition;
 use identity::tls;
 use ingress::routes::Route;

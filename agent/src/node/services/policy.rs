@@ -3,10 +3,11 @@
 
 mod index;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use compact::{BTreeMap, BTreeSet};
 use netshim::addr::Prefix4;
 use netshim::names::Directory;
 use netshim::policy::{AllowList, Rules, Sides};

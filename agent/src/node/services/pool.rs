@@ -3,9 +3,9 @@
 //! A port with `pool` hides the ingress and other apps at its address. So the address must be in
 //! the pool, when the app is submitted and for as long as it is served.
 
-use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
+use compact::BTreeMap;
 use sched::Spec;
 use wiring::ports::Allocation;
 

@@ -1,11 +1,11 @@
 //! Published ports: applies the allocation of [`wiring::ports`] to firewall and ingress, and
 //! reports the ports that apps did not get.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use client::types::PublishedPort;
+use compact::{BTreeMap, BTreeSet};
 use events::{Condition, ConditionReason};
 use netshim::listening::InUse;
 use netshim::nft;

@@ -1,8 +1,7 @@
 //! Holds new pods back until names, service addresses and network policy are in place for them. A
 //! program's first action is often a DNS lookup. They also wait for their dependencies (`before`).
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use events::Event;
 use netshim::policy::{AllowList, Rules};
 

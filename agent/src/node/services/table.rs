@@ -1,9 +1,9 @@
 //! The data thread's table of service backends and published ports.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use compact::{BTreeMap, BTreeSet};
 use netshim::names::Directory;
 use netshim::names::directory::App;
 use netshim::service::{Backend, Condition, Machines, PublishedPorts, Service};

@@ -3,9 +3,9 @@
 //! Network policy sees only the ingress or the outside client on such a path, not the spec that
 //! made it. So the target's rules are applied to that spec here.
 
-use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
+use compact::BTreeMap;
 use sched::Spec;
 use sched::spec::{ForwardAuth, PeerSelector, Publish, Web};
 

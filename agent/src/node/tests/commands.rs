@@ -1,10 +1,10 @@
 //! Random sequences of commands: nothing panics, no volume has two writers, and everything can be
 //! stopped in the end. Time is real, so two runs of one seed may differ.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::OwnedFd;
 
 use client::types::{Adopt, Change, CreateVolume, LocalVolume, Pool};
+use compact::{BTreeMap, BTreeSet};
 use containers::shim::{ExecId, PodPhase};
 use events::Event;
 use rand::rngs::StdRng;

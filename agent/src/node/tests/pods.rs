@@ -1,7 +1,6 @@
 //! The life of a pod, including across a crash of the agent.
 
-use std::collections::BTreeSet;
-
+use compact::BTreeSet;
 use containers::shim::Exit;
 use containers::shim::fake::Reply;
 use pods::Failure;

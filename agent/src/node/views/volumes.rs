@@ -1,8 +1,7 @@
 //! The flock's volumes as the API shows them.
 
-use std::collections::BTreeSet;
-
 use client::types::{FilesOf, NamedVolume, NetworkLocation};
+use compact::BTreeSet;
 use records::Grants;
 use records::storage_class::StorageClass;
 use sched::volume::{Kind, VolumeRecord};

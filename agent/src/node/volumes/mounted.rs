@@ -1,8 +1,7 @@
 //! The replicated and network volumes that this node reads, and the usage of all kinds.
 
-use std::collections::BTreeMap;
-
 use client::types::{self, VolumeCopy};
+use compact::BTreeMap;
 use events::Event;
 use sched::volume::Kind;
 use sched::{ClaimRecord, Sched};

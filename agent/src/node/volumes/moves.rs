@@ -1,9 +1,9 @@
 //! Moves of volumes, on the sending and the receiving node. A move takes a whole group of volumes,
 //! and is named by its first owner.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use compact::BTreeSet;
 use events::Event;
 use records::{Grants, Verb};
 use sched::PodObservation;

@@ -1,12 +1,12 @@
 //! Which disk each volume is on, and the room that is left on each. The disks themselves are
 //! watched by [`crate::pools`].
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use client::types::Pool;
+use compact::BTreeMap;
 use sched::NodeRecord;
 use sched::spec::Demand;
 use sched::volume::DEFAULT_POOL;

@@ -1,9 +1,9 @@
 //! This node's part in disk quotas: which data the sizes of volumes cover, and when
 //! [`crate::retained`] measures the rest.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use compact::{BTreeMap, BTreeSet};
 use storage::volumes::Owner;
 use storage::volumes::slots::{Action, LocalVolume, Order};
 

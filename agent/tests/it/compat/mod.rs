@@ -9,9 +9,8 @@ mod cases;
 mod here;
 mod peer;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use cases::Case;
+use compact::{BTreeMap, BTreeSet};
 
 /// A container's output: the value of each behaviour.
 type Observations = BTreeMap<String, String>;

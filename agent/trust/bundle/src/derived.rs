@@ -1,9 +1,9 @@
 //! Bundles derived from the flock's original one: for another operator, for a backup, and for a
 //! restored flock.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
+use compact::BTreeMap;
 use gossip::Record;
 use identity::{
     Error, FlockInfo, hex, info_json, make_private_dir, name_is_valid, random, read, write_keyring,

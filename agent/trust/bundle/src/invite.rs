@@ -1,7 +1,6 @@
 //! Invites: credentials that a new machine fetches by itself. See [`identity::invite`].
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use gossip::Record;
 use identity::invite::{Invite, node_key};
 use identity::{Error, name_is_valid, random};

@@ -9,10 +9,10 @@ mod invite;
 #[cfg(test)]
 mod trust_tests;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use addr::Range4;
+use compact::BTreeMap;
 use gossip::{Proof, Record};
 use identity::{
     Error, FlockInfo, NODE_SUFFIX, OPERATOR_SUFFIX, derive, hex, info_json, make_private_dir,

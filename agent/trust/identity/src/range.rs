@@ -1,9 +1,9 @@
 //! The IPv4 range of a flock's pods, chosen when the flock is created.
 
-use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use addr::{Prefix4, Range4};
+use compact::BTreeSet;
 
 use crate::Error;
 

@@ -15,10 +15,10 @@
 //! It is never in the map, even sealed, because a compromised node can read and write the map. A
 //! node that does not get the key is evicted when the old one is dropped.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::Path;
 
+use compact::{BTreeMap, BTreeSet};
 use ring::rand::SecureRandom as _;
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,8 @@
 //! A node's credentials in transit to its machine: a map from file name to text.
 
-use std::collections::BTreeMap;
 use std::path::Path;
+
+use compact::BTreeMap;
 
 use crate::{
     Error, KEYRING_FILE, make_private_dir, read_text, rotation, write_public, write_secret,

@@ -1,9 +1,9 @@
 //! An operator's submission of an app: the body of `s/<namespace>/<app>`.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::net::Ipv4Addr;
 
+use compact::BTreeMap;
 use imagefs::ImageRecord;
 use sched::Spec;
 use sched::spec::{Diagnostic, NetworkAccess, VolumeKind};

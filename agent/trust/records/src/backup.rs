@@ -4,8 +4,7 @@
 //! An *item* is what is backed up as one: [`FLOCK`], `NAMESPACE/NAME` for a named volume, or
 //! `NAMESPACE/APP.SLOT` for the local volumes of a replica. It is the `--host` of its snapshots.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use compact::{BTreeMap, BTreeSet};
 use gossip::Record;
 use imagefs::ImageRecord;
 use sched::Owner;

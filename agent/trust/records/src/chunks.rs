@@ -13,8 +13,8 @@
 //! signature therefore also covers the reassembled record; see `signed_form`.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 
+use compact::BTreeMap;
 use gossip::{Delivery, Record};
 
 use crate::key::Key;

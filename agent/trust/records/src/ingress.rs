@@ -1,8 +1,8 @@
 //! The flock's ingress settings: the body of `g/ingress`.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use compact::BTreeMap;
 use sched::spec::IpRange;
 
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";

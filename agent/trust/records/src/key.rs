@@ -37,7 +37,7 @@
 //! are ordered by the writer's clock, and their tombstones never expire, except those of image
 //! names ([`crate::limits`]). A node's records are ordered by its counter.
 
-use std::collections::BTreeMap;
+use compact::BTreeMap;
 
 use crate::key_record::{KeyRecord, Verb};
 use crate::label::LabelError;

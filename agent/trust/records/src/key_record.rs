@@ -2,8 +2,7 @@
 
 pub(crate) mod right;
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 /// A permission that an operator can be granted.

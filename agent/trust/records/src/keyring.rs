@@ -1,10 +1,10 @@
 //! The keys of nodes and operators, learned from key records, and the authorization of records by
 //! them.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
 
+use compact::BTreeMap;
 use gossip::{Delivery, Proof, Record, Trust};
 use ring::signature::{ED25519, UnparsedPublicKey};
 

@@ -1,8 +1,8 @@
 //! Parsing and validation of node labels. A label that no expression can name would never match.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use compact::BTreeMap;
 use sched::spec::Expr;
 
 use crate::key::{LABEL_BYTES_MAX, LABELS_MAX};

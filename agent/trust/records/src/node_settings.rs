@@ -1,6 +1,6 @@
 //! Settings that operators give to nodes by `quelea node set`.
 
-use std::collections::BTreeMap;
+use compact::BTreeMap;
 
 sched::tagged! {
     /// The body of `g/node_settings/<target>`. The target is `all`, or a label as `KEY=VALUE`.

@@ -32,9 +32,9 @@
 //! costs every node 56 kB of memory per value. For many values with such a circle, seal one X25519
 //! secret for it, and seal the values with that public key as their only [`Reader`].
 
-use std::collections::BTreeMap;
 use std::fmt;
 
+use compact::{BTreeMap, Sort as _};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use serde::{Deserialize, Serialize};
@@ -328,7 +328,7 @@ pub fn seal(
         return Err(SealError::TooLong { bytes: value.len() });
     }
     let mut readers = readers.to_vec();
-    readers.sort_unstable();
+    readers.stable_sort();
     readers.dedup();
     let key = DataKey(random()?);
     let (mut sealed, pages) = if value.len() > FIRST_FORMAT_BYTES_MAX {

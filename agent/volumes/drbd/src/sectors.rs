@@ -1,11 +1,11 @@
 //! Reads a copy's file below DRBD, which would detach the copy at the first bad sector.
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
+use compact::BTreeSet;
 use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
 use sha2::{Digest as _, Sha256};
 

@@ -1,11 +1,11 @@
 //! The login phase (RFC 7143, sections 6, 11.12 and 12.1.3).
 
-use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use base64::Engine as _;
+use compact::BTreeMap;
 use md5::{Digest as _, Md5};
 
 use crate::{Error, Result, field};

@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 
+use compact::Sort as _;
 use records::storage_class::Protocol;
 use serde::{Deserialize, Serialize};
 
@@ -63,7 +64,7 @@ pub(crate) fn list(mounts: &Mounts) -> Vec<(String, MountInfo)> {
 pub(crate) fn remove(mounts: &Mounts) -> Result<(), Cause> {
     let Ok(entries) = fs::read_dir(&mounts.0) else { return Ok(()) };
     let mut paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
-    paths.sort_by_key(|path| path.extension().is_some());
+    paths.stable_sort_by_key(|path| path.extension().is_some());
     let remove = |path: &PathBuf| match path.extension() {
         Some(_) => fs::remove_file(path),
         None => fs::remove_dir(path),

@@ -5,8 +5,7 @@
 //! Messages may be lost, repeated and reordered. The caller stores the [`Votes`] before it sends
 //! what a call has returned.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{Layout, Member};

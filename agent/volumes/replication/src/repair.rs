@@ -1,6 +1,6 @@
 //! The primary's choice of a new secondary or witness.
 
-use std::collections::BTreeMap;
+use compact::BTreeMap;
 
 use crate::replica::{Input, Peer};
 use crate::{DataCopy, Layout, Member};

@@ -1,8 +1,7 @@
 //! Checks the register exhaustively: two members propose different layouts, one of which replaces
 //! a voter, while messages are lost and reordered and members restart.
 
-use std::collections::BTreeSet;
-
+use compact::BTreeSet;
 use replication::register::{Body, Message, Register, Votes};
 use replication::{Action, DataCopy, Device, Durable, Input, Layout, Member, Output, Replica};
 use stateright::{Checker as _, Model, Property};

@@ -7,12 +7,12 @@
 //!
 //! Not counted: files that are deleted and still open.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use compact::BTreeMap;
 use fstree::{DEPTH_MAX, Limit, Usage};
 use imagefs::quota::{self, Quota};
 use rustix::fs::Mode;

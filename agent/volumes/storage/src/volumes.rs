@@ -4,10 +4,10 @@
 //! A slot runs only on the node that has its files, and only an operator deletes them. [`mark`]
 //! describes how they move between nodes.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use compact::{BTreeSet, Sort as _};
 use identity::name_is_valid;
 use sched::spec::{self, VolumeKind};
 
@@ -85,7 +85,7 @@ pub fn list(state: &Path) -> Vec<Data> {
         let found = below(&base.join(DIR)).into_iter();
         all.extend(found.filter(|(owner, _)| pools::base_of(state, owner) == base));
     }
-    all.sort();
+    all.stable_sort();
     all.into_iter().map(|(owner, dir)| data(owner, dir)).collect()
 }
 
@@ -141,7 +141,7 @@ fn below(root: &Path) -> Vec<(Owner, PathBuf)> {
             }
         }
     }
-    all.sort();
+    all.stable_sort();
     all
 }
 

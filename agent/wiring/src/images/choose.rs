@@ -3,7 +3,7 @@
 //! Invariants: needed images stay whatever the bounds; nothing within the bounds is collected; a
 //! shared layer counts once.
 
-use std::collections::BTreeMap;
+use compact::{BTreeMap, Sort as _};
 
 /// The limits on unneeded images.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,7 +86,7 @@ pub(super) fn choose(
     }
     let may_go = |h: &&LocalImage| matches!(h.hold, Hold::Unneeded | Hold::Superseded);
     let mut rest: Vec<&LocalImage> = images.iter().filter(may_go).collect();
-    rest.sort_by_key(|h| (h.hold == Hold::Superseded, h.used_ms, &h.digest));
+    rest.stable_sort_by_key(|h| (h.hold == Hold::Superseded, h.used_ms, &h.digest));
     let all = size_bytes(images.iter());
     for image in rest {
         let left = size_bytes(images.iter().filter(|h| !gone.contains_key(&h.digest)));

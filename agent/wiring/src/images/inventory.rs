@@ -4,9 +4,7 @@
 //! fit into neither are still served, and peers also query a node whose record is full. Images that
 //! apps need come first, because earlier builds fetch only what is announced.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
-
+use compact::{BTreeMap, BTreeSet, Sort as _, btree_map::Entry};
 use sched::NodeRecord;
 use sched::image_set::{IMAGE_SET_MAX, ImageSet};
 use sched::record::{IMAGES_MAX, image_hash};
@@ -105,7 +103,7 @@ impl Inventory {
         let (list_from, set_from) =
             if has_earlier_builds { (0, IMAGES_MAX) } else { (IMAGE_SET_MAX, 0) };
         record.images = self.ranked().skip(list_from).take(IMAGES_MAX).collect();
-        record.images.sort_unstable();
+        record.images.stable_sort();
         record.more_images = ImageSet::new(self.ranked().skip(set_from));
     }
 }

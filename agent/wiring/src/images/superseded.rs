@@ -1,7 +1,7 @@
 //! Finds named images that newer ones of their repository have superseded, as CI builds do by the
 //! hundred. Even their last copies may be collected for space.
 
-use std::collections::{BTreeMap, BTreeSet};
+use compact::{BTreeMap, BTreeSet, Sort as _};
 
 /// The newest names of each repository that are kept.
 const NEWEST: usize = 10;
@@ -23,7 +23,7 @@ pub fn superseded<'a>(
     }
     let (mut old, mut kept) = (BTreeMap::new(), BTreeSet::new());
     for mut names in repositories.into_values() {
-        names.sort_unstable_by(|a, b| b.cmp(a));
+        names.stable_sort_by(|a, b| b.cmp(a));
         for (place, (signed_ms, digest)) in names.into_iter().enumerate() {
             if place < NEWEST || now_ms.saturating_sub(signed_ms) < YOUNG_MS {
                 kept.insert(digest);
@@ -39,7 +39,7 @@ pub fn superseded<'a>(
         .filter(|(digest, _)| !kept.contains(digest))
         .map(|(digest, ms)| (ms, digest))
         .collect();
-    found.sort_unstable();
+    found.stable_sort();
     found.into_iter().map(|(_, digest)| digest.to_owned()).collect()
 }
 

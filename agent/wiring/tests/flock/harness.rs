@@ -2,9 +2,9 @@
 //! all nodes after 50 ms, a death is known to all after 2 s. Pods start in 100 ms. Each node is a
 //! shell around the wiring that ships.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use compact::{BTreeMap, BTreeSet};
 use gossip::{Gossip, State};
 use netshim::ipam;
 use rand::rngs::Xoshiro256PlusPlus;

@@ -21,8 +21,7 @@ mod thief;
 mod updates;
 mod work;
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use harness::{Flock, MS, S, app, labels};
 use sched::msg::Message;
 use sched::{ClaimState, Event, Input, MemberState, NodeRecord, PodObservation, SMALL_FLOCK};

@@ -1,8 +1,8 @@
 //! Volumes on network storage: shared ones fail over freely, the others have one node at a time.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use compact::BTreeSet;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt as _, SeedableRng as _};
 use sched::spec::{NetworkAccess, Spec};

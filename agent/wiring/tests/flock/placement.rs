@@ -1,7 +1,6 @@
 //! Affinity, taints, priorities, counted devices, quotas, autoscaling and rebalancing.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use compact::{BTreeMap, BTreeSet};
 use sched::autoscale::Load;
 use sched::quota::Quota;
 use sched::{Event, Input};

@@ -1,6 +1,6 @@
 //! The keys and records of claims.
 
-use std::collections::BTreeSet;
+use compact::BTreeSet;
 
 use super::*;
 

@@ -1,7 +1,6 @@
 //! Jobs and cron apps: each part is done, each run begins once.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use sched::NodeRecord;
 
 use crate::ends::{end, phase};

@@ -10,10 +10,10 @@
 //! Only the first node keeps state, and may lose it: a requester whose predecessor fails comes back
 //! and is served directly. No IO; the caller passes the time.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use client::types::Link;
+use compact::BTreeMap;
 use imagefs::Digest;
 
 /// Smaller layers are served directly, since a redirect would take longer.

@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 use client::paths;
 use client::types::{BlobProgress, Link};
 use client::{Endpoint, Error, ErrorCode, empty};
+use compact::Sort as _;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::{Method, Response, StatusCode};
@@ -268,7 +269,7 @@ impl Fetcher {
             results.into_iter().find_map(Result::err)
         });
         let mut through = done.into_inner().unwrap_or_else(PoisonError::into_inner);
-        through.sort();
+        through.stable_sort();
         match failed {
             Some(error) => Err(error),
             None => Ok(format!("{} via node {}", order.record.origin, through.join(", "))),

@@ -11,12 +11,13 @@
 //! refused request is not repeated before its backoff ends (`refusals`), unless the registry's
 //! settings change. Only blobs of images that an operator signed are pulled.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use client::opener::Opener;
+use compact::{BTreeMap, Sort as _};
 use imagefs::{BlobKind, BlobRef, Digest, ImageRecord, Remote, Store};
 use tokio::sync::watch;
 
@@ -67,7 +68,7 @@ impl fmt::Display for Failure {
 #[must_use]
 pub fn rank<T>(blob: &Digest, mut nodes: Vec<(String, T)>) -> Vec<(String, T)> {
     let weight = |name: &str| sched::hash::stable(&[b"pull", &blob.0, name.as_bytes()]);
-    nodes.sort_by(|(a, _), (b, _)| (weight(b), a).cmp(&(weight(a), b)));
+    nodes.stable_sort_by(|(a, _), (b, _)| (weight(b), a).cmp(&(weight(a), b)));
     nodes
 }
 

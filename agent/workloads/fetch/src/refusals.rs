@@ -3,10 +3,10 @@
 //! The status sets the scope: 404 covers one digest, 401 and 403 a repository, 429 the whole
 //! registry.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use compact::BTreeMap;
 use imagefs::Digest;
 
 /// The first backoff without a `Retry-After`; each further refusal doubles it.

@@ -12,13 +12,13 @@ mod spec;
 mod tests;
 mod yaml;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use compact::{BTreeMap, BTreeSet};
 use containers::pod::{Device as DeviceNode, Edits, HookStage};
 
 /// The standard spec directories. A device defined in both comes from the second.

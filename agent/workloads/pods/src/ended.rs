@@ -5,9 +5,10 @@
 //! per slot and in total bytes. Newer logs take precedence and older ones stay if they still fit,
 //! so a short log may outlast a long one.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
+
+use compact::{BTreeMap, Sort as _};
 
 use crate::plan::PodCheckpoint;
 use crate::worker::CHECKPOINT_NAME;
@@ -84,7 +85,7 @@ pub fn list(run: &Path, logs: &Path) -> Vec<TerminatedPod> {
     let own = directories(logs).filter(|own| !is_live(run, own));
     let mut all: Vec<TerminatedPod> =
         own.chain(directories(&in_run(run))).filter_map(|own| read(&own)).collect();
-    all.sort_by(|a, b| (b.ended_ms, &b.claim).cmp(&(a.ended_ms, &a.claim)));
+    all.stable_sort_by(|a, b| (b.ended_ms, &b.claim).cmp(&(a.ended_ms, &a.claim)));
     all
 }
 

@@ -1,9 +1,9 @@
 //! Checks `[grants]` of node.toml ([`GrantsFile`]) against the machine, and finds the features that
 //! the node advertises.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use compact::{BTreeMap, BTreeSet, Sort as _};
 use containers::cgroup::Cgroups;
 use containers::grants::{DeviceGrant, Grants};
 use containers::seccomp::own;
@@ -201,7 +201,7 @@ fn device_nodes(path: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(path).ok().filter(|_| path != Path::new("/dev"));
     let paths = entries.into_iter().flatten().flatten().map(|entry| entry.path());
     let mut nodes: Vec<PathBuf> = paths.filter(|p| !p.is_symlink() && is_device(p)).collect();
-    nodes.sort();
+    nodes.stable_sort();
     nodes
 }
 

@@ -27,9 +27,9 @@ mod space;
 pub mod values;
 pub mod worker;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
+use compact::{BTreeMap, BTreeSet};
 use sched::PodObservation;
 
 /// A pod that has not stopped this long after its grace period is torn down by force.

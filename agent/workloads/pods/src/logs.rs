@@ -18,6 +18,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use compact::Sort as _;
 use containers::log::CROWDED_NAME;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use storage::disk;
@@ -136,7 +137,9 @@ impl Janitor {
         let enough = allowed - allowed / 4;
         if total > allowed {
             // With equal times, the file with the higher number is older.
-            spare.sort_by(|a, b| (a.live, a.modified, &b.path).cmp(&(b.live, b.modified, &a.path)));
+            spare.stable_sort_by(|a, b| {
+                (a.live, a.modified, &b.path).cmp(&(b.live, b.modified, &a.path))
+            });
             for file in spare {
                 if total <= enough {
                     break;

@@ -5,8 +5,9 @@
 //! current state, no sooner than [`WRITE_EVERY_US`] later. So the backlog is one batch, however
 //! many changes there were.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use compact::BTreeMap;
 
 /// The minimum interval between batches. A change after a quiet period is written at once.
 pub const WRITE_EVERY_US: u64 = 150_000;

@@ -1,11 +1,11 @@
 //! Builds a shim's pod spec from a claim and its images: names, environment, limits and mounts. No
 //! IO.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use compact::BTreeMap;
 use containers::grants::Grants;
 use containers::pod::{Bind, ContainerSpec, Device, File, PodSpec, Volume};
 use containers::userns::IdMap;

@@ -12,7 +12,6 @@
 //! A new version replaces the file atomically. Decrypted values are wiped when dropped, and no type
 //! here prints them.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write as _;
 use std::net::SocketAddr;
@@ -20,6 +19,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
 use client::opener::Opener;
+use compact::BTreeMap;
 use containers::pod::Bind;
 use gossip::Record;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};

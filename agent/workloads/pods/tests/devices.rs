@@ -5,7 +5,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a failure is a failed test")]
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
@@ -13,6 +12,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use compact::BTreeMap;
 use containers::grants::Grants;
 use containers::shim::{Event, PodFds, Shim};
 use containers::userns::{self, IdMap};

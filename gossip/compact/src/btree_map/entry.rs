@@ -44,6 +44,18 @@ impl<'a, K, V> Entry<'a, K, V> {
         self.or_insert_with(V::default)
     }
 
+    pub fn insert_entry(self, value: V) -> OccupiedEntry<'a, K, V> {
+        match self {
+            Self::Occupied(mut entry) => {
+                *entry.get_mut() = value;
+                entry
+            }
+            Self::Vacant(VacantEntry { map, at, key }) => {
+                OccupiedEntry { at: map.insert_at(at, (key, value)), map }
+            }
+        }
+    }
+
     pub fn and_modify(mut self, modify: impl FnOnce(&mut V)) -> Self {
         if let Self::Occupied(entry) = &mut self {
             modify(entry.get_mut());

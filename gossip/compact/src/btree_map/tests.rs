@@ -52,6 +52,7 @@ proptest! {
                 9 => same!(maps, |it| from_both_ends(it.iter_mut(), n)),
                 10 => same!(maps, |it| from_both_ends(it.clone().into_iter(), n)),
                 11..16 => same!(maps, |it| it.entry(key).and_modify(|it| *it /= 2).or_insert(n)),
+                16 => same!(maps, |it| it.entry(key).insert_entry(n).into_mut()),
                 _ => same!(maps, |it| it.insert(key, n)),
             }
             same!(maps, |it| (it.get(&(n % 60)), it.first_key_value(), it.last_key_value()));

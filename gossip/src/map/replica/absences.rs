@@ -1,6 +1,6 @@
 //! Tracks since when members may have missed deletions, for [`crate::Limits::held_tombstones`].
 
-use std::collections::BTreeMap;
+use compact::BTreeMap;
 
 use super::{EXPIRE_INTERVAL_US, SETTLED_S};
 use crate::member::Nid;

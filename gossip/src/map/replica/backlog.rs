@@ -3,7 +3,9 @@
 //! The check is most of the cost of a datagram. Without it the socket is read quickly, so pings and
 //! acks do not wait behind records, and a version that is replaced meanwhile is never checked.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
+
+use compact::{BTreeMap, Sort as _};
 
 use crate::map::Record;
 use crate::message::Item;
@@ -75,7 +77,7 @@ impl Replica {
             let Some(key) = self.backlog.order.pop_front() else { break };
             let mut versions = self.backlog.versions.remove(&key).unwrap_or_default();
             // Once the newest is merged, the others are outdated and need no check.
-            versions.sort_by(|a, b| b.0.order(&a.0));
+            versions.stable_sort_by(|a, b| b.0.order(&a.0));
             for (record, dest, source) in versions {
                 self.backlog.bytes -= record.size_bytes() + OVERHEAD_BYTES;
                 self.receive(dest, key, record, source, ctx);

@@ -1,6 +1,6 @@
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use compact::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;

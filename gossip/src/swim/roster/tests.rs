@@ -1,5 +1,4 @@
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use proptest::prelude::*;
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;

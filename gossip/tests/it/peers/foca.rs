@@ -1,8 +1,8 @@
 //! A flock of foca 2 nodes on virtual time, on the network model of `world`.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::num::{NonZeroU32, NonZeroUsize};
 
+use compact::{BTreeMap, BTreeSet};
 use foca::{AccumulatingRuntime, Foca, Identity, OwnedNotification, PostcardCodec, Timer};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};

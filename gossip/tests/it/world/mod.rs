@@ -1,10 +1,10 @@
 //! A flock on virtual time: one thread, one seed, no sockets.
 #![allow(dead_code, unreachable_pub)] // The examples use parts of this module.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use compact::{BTreeMap, BTreeSet};
 use gossip::{
     Config, Event, Gossip, Identity, Input, KeyRing, Output, Profile, SecretKey, State, Trust,
 };

@@ -1,10 +1,10 @@
 //! A disk that loses power between any two flushes, and keeps some of the sectors written since.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
 
 use bootdisk::{Content, Device, ESP_BYTES_MIN, Esp, Selection, Slot, Trial, table};
+use compact::BTreeMap;
 
 use crate::{ID, image, install, node_files};
 

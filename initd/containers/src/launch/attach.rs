@@ -3,6 +3,7 @@
 use std::ffi::{CString, OsStr};
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 
+use compact::Sort as _;
 use rustix::io::Errno;
 
 use super::mounts::{self, AsPodRoot, NODEV, NOSUID, RDONLY};
@@ -129,13 +130,13 @@ pub(super) fn attachments(
         spec.binds.iter().map(|bind| (place(&bind.target), MountSource::Bind { bind, spec })),
     );
     // A mount from the spec replaces an image volume at the same path.
-    let mut seen = std::collections::BTreeSet::new();
+    let mut seen = compact::BTreeSet::new();
     sources.reverse();
     sources.retain(|(target, what)| {
         seen.insert(target.clone()) || !matches!(what, MountSource::Own { .. })
     });
     sources.reverse();
-    sources.sort_by_key(|(target, _)| target.split('/').count());
+    sources.stable_sort_by_key(|(target, _)| target.split('/').count());
     let first = list.len();
     for (target, what) in &sources {
         let (tree, directory) = what.make(context, owner, &spec.name, conditions)?;

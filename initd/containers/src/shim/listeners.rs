@@ -1,8 +1,9 @@
 //! Lists the pod's listening sockets, to explain a probe whose connection was refused.
 
-use std::collections::BTreeSet;
 use std::io::Read as _;
 use std::net::{IpAddr, SocketAddr};
+
+use compact::BTreeSet;
 
 /// How much of each table is read. The kernel lists listening sockets first.
 const LIST_BYTES_MAX: u64 = 64 << 10;

@@ -1,9 +1,9 @@
 //! Escape attempts from a container. Each must fail with the errno of the layer that blocks it.
 
-use std::collections::BTreeMap;
 use std::os::fd::AsFd as _;
 use std::os::linux::net::SocketAddrExt as _;
 
+use compact::BTreeMap;
 use containers::pod::{Caps, ContainerSpec, Root, RootIdmap, Seccomp};
 use containers::seccomp::table::Verdict;
 use containers::shim::{Event, ExecSpec, Exit};

@@ -1,9 +1,9 @@
 //! Runs the same escape attempts here and under crun and runc. Whatever they block must be blocked
 //! here too.
 
-use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 
+use compact::BTreeMap;
 use containers::pod::{Caps, ContainerSpec};
 use containers::seccomp::{names, table};
 

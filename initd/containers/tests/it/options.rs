@@ -152,7 +152,7 @@ fn a_device_is_there_when_granted_and_no_other() {
     }
     let bed = Bed::new("devices");
     let grants = Grants {
-        devices: std::collections::BTreeMap::from([(
+        devices: compact::BTreeMap::from([(
             "log".into(),
             vec![DeviceGrant { path: "/dev/kmsg".into(), read_only: false }],
         )]),
@@ -187,7 +187,7 @@ fn devices_that_each_container_has_or_that_two_grants_name_can_be_granted() {
     let bed = Bed::new("common");
     let grant = |path: &str| DeviceGrant { path: path.into(), read_only: false };
     let grants = Grants {
-        devices: std::collections::BTreeMap::from([
+        devices: compact::BTreeMap::from([
             ("one".into(), vec![grant("/dev/null"), grant("/dev/ptmx"), grant("/dev/kmsg")]),
             ("two".into(), vec![grant("/dev/tty"), grant("/dev/kmsg")]),
         ]),
@@ -278,7 +278,7 @@ fn a_program_of_the_host_runs_in_a_root_of_what_was_granted() {
     let paths = ["/usr/bin", "/usr/lib", "/lib", "/lib64"].map(PathBuf::from);
     let paths: Vec<PathBuf> = paths.into_iter().filter(|p| p.exists()).collect();
     let grants = Grants {
-        host_paths: std::collections::BTreeMap::from([("tools".into(), paths)]),
+        host_paths: compact::BTreeMap::from([("tools".into(), paths)]),
         ..Grants::default()
     };
     let script = "cat /proc/1/status; ls /; touch /usr/bin/x; touch /own; ls /etc || echo none";

@@ -53,8 +53,7 @@ fn run(program: &[Insn], arch: u32, nr: u32, args: [u64; 6]) -> u32 {
 /// The rules of a profile, for libseccomp. Calls that it does not know by name it gets by number.
 fn rules(compat: bool) -> String {
     let table = profile(compat);
-    let named: std::collections::BTreeMap<usize, &str> =
-        names::all().map(|(n, nr)| (nr, n)).collect();
+    let named: compact::BTreeMap<usize, &str> = names::all().map(|(n, nr)| (nr, n)).collect();
     let mut text = String::new();
     for (nr, verdict) in table.iter().enumerate() {
         // Names newer than Debian's libseccomp (2.5.4: Linux 5.17).

@@ -7,13 +7,11 @@
 //! - A reply counts only if it comes from the requested server and is for the requested address.
 //!   After T2, any server may reply (RFC 2131 §4.4.5).
 
+use compact::{BTreeMap, BTreeSet};
 use smoltcp::wire::{
     DhcpMessageType, DhcpPacket, DhcpRepr, EthernetFrame, IpAddress, Ipv4Packet, UdpPacket,
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::Ipv4Addr,
-};
+use std::net::Ipv4Addr;
 
 /// How long to wait for further offers.
 pub(super) const OFFERS_US: u64 = 100_000;

@@ -6,6 +6,8 @@ use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
+use compact::Sort as _;
+
 /// Further devices are ignored.
 const DEVICES_MAX: usize = 256;
 /// How much is read at each end of a device.
@@ -53,7 +55,7 @@ pub(super) fn names(more: Option<&str>) -> Vec<String> {
         .filter(|name| !blockdev::is_remote(name))
         .take(DEVICES_MAX)
         .collect();
-    names.sort();
+    names.stable_sort();
     names
 }
 
@@ -92,7 +94,7 @@ pub(super) fn searching(sys: &Path) -> Vec<String> {
             found.push(format!("usb {name}"));
         }
     }
-    found.sort();
+    found.stable_sort();
     found
 }
 

@@ -24,10 +24,11 @@ use super::super::{
     dhcp::Lease,
 };
 use std::{
-    collections::BTreeSet,
     fmt::Write as _,
     net::{IpAddr, Ipv6Addr, SocketAddr},
 };
+
+use compact::BTreeSet;
 
 /// The content of the file, from all sources.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

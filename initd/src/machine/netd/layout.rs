@@ -1,6 +1,7 @@
 //! Finds the ports that network settings name. No IO.
 
 use abi::network::{Interface, Kind, Network, Selector};
+use compact::Sort as _;
 
 use super::super::{cmdline, modules::matches};
 use super::links::Link;
@@ -32,7 +33,7 @@ pub(super) fn resolve(
 ) -> Result<Vec<Device>, NoPort> {
     // A bond takes the MAC address of its first port, and with it the machine's DHCP lease.
     let mut free = Vec::from_iter(ports);
-    free.sort_by_key(|port| Some(port.mac) != boot_port);
+    free.stable_sort_by_key(|port| Some(port.mac) != boot_port);
     let boot_port = free.first().map(|port| port.index);
     let no_port = |id: &str| {
         let all = ports.iter().map(|it| format!("{} ({}, {})", it.name, mac(it), it.driver));
@@ -55,7 +56,7 @@ pub(super) fn resolve(
             // In the order of the ports.
             let is_lower = |it: &&Device| interface.lower.contains(&it.interface.id);
             let mut lower = Vec::from_iter(devices.iter().filter(is_lower));
-            lower.sort_by_key(|it| {
+            lower.stable_sort_by_key(|it| {
                 !ports.iter().any(|p| p.name == it.name && Some(p.index) == boot_port)
             });
             let first =

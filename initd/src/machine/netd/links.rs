@@ -5,8 +5,9 @@ use super::super::{
     console::log,
     netlink::{Listener, request},
 };
+use compact::{BTreeMap, Sort as _};
 use rustix::fd::BorrowedFd;
-use std::{collections::BTreeMap, net::Ipv6Addr, path::Path};
+use std::{net::Ipv6Addr, path::Path};
 
 /// Further devices are left alone.
 pub(crate) const DEVICES_MAX: usize = 16;
@@ -54,7 +55,7 @@ fn links() -> Vec<Link> {
     let entries = std::fs::read_dir("/sys/class/net").into_iter().flatten().flatten();
     let ports = entries.filter(|entry| entry.path().join("device").exists());
     let mut links = Vec::from_iter(ports.filter_map(|it| by_name(it.file_name().to_str()?)));
-    links.sort_by(|a, b| a.name.cmp(&b.name));
+    links.stable_sort_by(|a, b| a.name.cmp(&b.name));
     links.truncate(DEVICES_MAX);
     links
 }

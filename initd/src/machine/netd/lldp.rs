@@ -1,9 +1,8 @@
 //! Learns the switch and its port behind each of the machine's ports (IEEE 802.1AB). It sends
 //! nothing.
 
-use std::collections::BTreeMap;
-
 use abi::network::LLDP_FILE;
+use compact::BTreeMap;
 use rustix::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use rustix::net::{RecvFlags, recv};
 

@@ -1,7 +1,8 @@
 //! The name servers of router advertisements (RFC 8106), which the kernel passes on by netlink.
 
-use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
+
+use compact::BTreeMap;
 
 const RTM_NEWNDUSEROPT: u16 = 68;
 const OPTION: u8 = 25;

@@ -3,7 +3,9 @@
 //! The pieces are sealed consecutively, so the session's packet counters group them and no packet
 //! id is needed.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
+
+use compact::BTreeMap;
 
 use crate::counters::DropReason;
 use crate::session::PeerId;

@@ -1,8 +1,8 @@
 //! Packets to and from other sites: their route within the flock, and their translation on a link.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use compact::BTreeMap;
 use rand::Rng;
 
 use super::{Engine, Ports};

@@ -1,5 +1,6 @@
 //! `devices`: names that nodes grant, and counts of CDI (Container Device Interface) kinds.
 
+use compact::Sort as _;
 use toml::Spanned;
 
 use super::name;
@@ -32,7 +33,7 @@ pub(super) fn devices(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Vec<String> {
             cx.error_help(at.span, message, help);
         }
     }
-    list.sort();
+    list.stable_sort();
     list.dedup();
     if list.len() > MOUNTS_MAX {
         cx.error(table.span.clone(), format!("`devices` has more than {MOUNTS_MAX} entries"));

@@ -1,6 +1,6 @@
 //! `host_access`, and what it means for the rest of a spec.
 
-use std::collections::BTreeSet;
+use compact::BTreeSet;
 
 use crate::spec::fields::{Cx, Table};
 use crate::spec::host_access::{CHOICES, GATEWAY, GATEWAY_PLACEHOLDER, NETWORK, ROOTFS, is_valid};

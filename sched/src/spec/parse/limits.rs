@@ -1,7 +1,6 @@
 //! Resource limits of a container: CPU, memory, disk, IO, cpuset, huge pages and rlimits.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use toml::Spanned;
 use toml::de::DeValue;
 

@@ -22,8 +22,7 @@ mod job;
 mod tests;
 mod volume;
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use toml::Spanned;
 use toml::de::DeTable;
 

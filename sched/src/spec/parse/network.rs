@@ -1,8 +1,8 @@
 //! `hosts`, `[[publish]]`, `[service]` and `[allow]`.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
+use compact::BTreeMap;
 use toml::Spanned;
 use toml::de::DeValue;
 

@@ -1,7 +1,6 @@
 //! `[place]`, `[update]` and `[partition]`.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use toml::de::{DeTable, DeValue};
 
 use super::{DAY_MS, duration, label, name, required, selector_lint};

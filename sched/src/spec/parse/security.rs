@@ -1,5 +1,6 @@
 //! A container's user, groups, capabilities, sysctls and seccomp filter.
 
+use compact::Sort as _;
 use toml::Spanned;
 use toml::de::DeValue;
 
@@ -110,7 +111,7 @@ pub(super) fn caps(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Vec<String>
             None => cx.error(at.span, message),
         }
     }
-    caps.sort();
+    caps.stable_sort();
     caps.dedup();
     Some(caps)
 }

@@ -1,7 +1,8 @@
 //! Finds selectors that parse but can never match, and suggests what was meant.
 
-use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+
+use compact::BTreeMap;
 
 use super::name;
 use crate::spec::expr::Op;

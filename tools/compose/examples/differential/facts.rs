@@ -1,9 +1,9 @@
 //! What each side says about a project, as a flat map such as `web env A` → `"1"`.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context as _, Result, anyhow};
+use compact::{BTreeMap, BTreeSet};
 use compose::Conversion;
 use sched::Spec;
 use sched::spec::{Check, Container, Restart, template, units};

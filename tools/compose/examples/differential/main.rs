@@ -15,12 +15,12 @@ mod service;
 mod text;
 mod yaml;
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::{env, fs, io};
 
 use anyhow::{Context as _, Result};
+use compact::BTreeSet;
 use compose::{Entry, Files, Request};
 use serde_json::{Value, json};
 

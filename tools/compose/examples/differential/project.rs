@@ -1,6 +1,6 @@
 //! A project: its files, the variables of the shell and the options of the command.
 
-use std::collections::BTreeMap;
+use compact::BTreeMap;
 
 use crate::random::Random;
 use crate::service;

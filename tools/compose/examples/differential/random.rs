@@ -35,7 +35,7 @@ impl Random {
 
     /// Between one and `most` different choices.
     pub(crate) fn subset<'a>(&mut self, most: usize, choices: &[&'a str]) -> Vec<&'a str> {
-        let mut known = std::collections::BTreeSet::new();
+        let mut known = compact::BTreeSet::new();
         let mut picked = self.several(most, |random| random.pick(choices));
         picked.retain(|choice| known.insert(*choice));
         picked

@@ -1,6 +1,6 @@
 //! Finds the workloads that need the Kubernetes API or the socket of a container runtime.
 
-use std::collections::BTreeSet;
+use compact::BTreeSet;
 
 use super::{Cx, Object};
 use crate::note::{DOCKER_SOCKET, Weight};

@@ -1,7 +1,6 @@
 //! PersistentVolumeClaims as named volumes, or as the host paths of their PersistentVolumes.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use compact::{BTreeMap, BTreeSet};
 use sched::Owner;
 use sched::spec::units;
 

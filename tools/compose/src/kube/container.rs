@@ -1,7 +1,6 @@
 //! One container of a pod template.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use sched::spec::{template, units};
 
 use super::environment::{Environment, expanded};

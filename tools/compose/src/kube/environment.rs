@@ -1,7 +1,6 @@
 //! A container's variables, and `$(NAME)` in their values and in its arguments.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use sched::spec::{template, units};
 
 use super::container::Pod;
@@ -187,7 +186,7 @@ impl Environment {
 
     /// Adds the variables from secrets and configs to a container, and returns the others.
     pub(super) fn write(&self, container: &mut Table) -> Table {
-        let (mut env, mut known) = (Table::default(), std::collections::BTreeSet::new());
+        let (mut env, mut known) = (Table::default(), compact::BTreeSet::new());
         for Variable { name, pieces, object } in &self.variables {
             let Some((list, value)) = object else {
                 let pieces =

@@ -1,7 +1,6 @@
 //! Node selectors, affinity, tolerations and priority of a pod template, as `[place]`.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use compact::{BTreeMap, BTreeSet};
 use sched::spec::PRIORITY_MAX;
 
 use super::{Cx, Object, texts};

@@ -1,6 +1,6 @@
 //! A pod template: its containers, volumes and pod-wide keys.
 
-use std::collections::BTreeMap;
+use compact::BTreeMap;
 
 use super::{Cx, Object, claims, inline, placement};
 use crate::app;

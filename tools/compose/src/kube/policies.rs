@@ -1,6 +1,6 @@
 //! NetworkPolicies and `loadBalancerSourceRanges`, as `[allow]` rules.
 
-use std::collections::{BTreeMap, BTreeSet};
+use compact::{BTreeMap, BTreeSet};
 
 use super::placement::matches;
 use super::{Cx, Object, service, texts};

@@ -1,7 +1,8 @@
 //! Gives LoadBalancer Services addresses from the flock's pool, one for each workload.
 
-use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+
+use compact::BTreeMap;
 
 use super::{Cx, Object};
 use crate::app;

@@ -34,7 +34,7 @@ pub(super) fn files(cx: &mut Cx<'_>, object: &Object<'_>, volume: &Node) -> Opti
         }
     }
     // A later source replaces the file of an earlier one.
-    let mut paths = std::collections::BTreeSet::new();
+    let mut paths = compact::BTreeSet::new();
     files.reverse();
     files.retain(|file| paths.insert(file.path.clone()));
     files.reverse();

@@ -62,7 +62,7 @@ fn add(
 ) -> Result<(), RouteError> {
     let near = apps.iter().position(|(app, _)| app.namespace == object.namespace);
     let fallback = routes.iter().find_map(|(app, _)| *app).or(near);
-    let mut by_app = std::collections::BTreeMap::<usize, Vec<Route>>::new();
+    let mut by_app = compact::BTreeMap::<usize, Vec<Route>>::new();
     for (app, route) in routes {
         routes::merge(
             by_app.entry(app.or(fallback).ok_or(RouteError::NoApp)?).or_default(),

@@ -1,7 +1,8 @@
 //! `extends`: a service that starts as a copy of another, in the same file or a different one.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+
+use compact::{BTreeMap, BTreeSet};
 
 use super::{Document, Loader, Scope};
 use crate::Error;

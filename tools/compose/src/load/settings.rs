@@ -1,7 +1,8 @@
 //! The files, variables and profiles that options and the `COMPOSE_*` variables select.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+
+use compact::{BTreeMap, BTreeSet};
 
 use super::{Loader, in_env_file, not_text};
 use crate::canonical::absolute;

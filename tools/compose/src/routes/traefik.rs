@@ -184,7 +184,7 @@ impl Project<'_> {
             (entry_points.is_empty() || entry_points.iter().any(|own| own == name))
                 .then(|| list(value))
         });
-        std::collections::BTreeSet::from_iter(ranges.flatten()).into_iter().collect()
+        compact::BTreeSet::from_iter(ranges.flatten()).into_iter().collect()
     }
 }
 

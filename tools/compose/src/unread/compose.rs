@@ -1,6 +1,6 @@
 //! The keys of Compose files that no reader consumes.
 
-use std::collections::BTreeSet;
+use compact::BTreeSet;
 
 use super::{Audit, Effect, Rules};
 use crate::load::Project;

@@ -4,8 +4,7 @@
 //! is `data`. Here the first is `PROJECT/data`. The second is `PROJECT/shared---data` in the
 //! project that is deployed first, where the others find it.
 
-use std::collections::BTreeSet;
-
+use compact::BTreeSet;
 use sched::Owner;
 
 use super::{Identity, note_missing};

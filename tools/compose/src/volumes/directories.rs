@@ -4,9 +4,9 @@
 //! directory gets a volume only if there is none such, so no edit moves files: a new child becomes
 //! a subpath, and a new parent has the volumes of its children mounted inside it.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use compact::{BTreeMap, BTreeSet};
 use sched::Owner;
 
 use super::entry_names::EntryNames;

@@ -5,9 +5,9 @@
 //! goes to the volume that is mounted most like it, and never to two.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use compact::{BTreeMap, BTreeSet};
 use sched::Owner;
 
 use super::{Directories, Mounts, Source, anonymous, declared, uses};

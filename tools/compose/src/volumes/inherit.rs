@@ -1,6 +1,6 @@
 //! `volumes_from`: a service gets the mounts of others.
 
-use std::collections::BTreeSet;
+use compact::BTreeSet;
 
 use super::Mounts;
 use crate::Error;

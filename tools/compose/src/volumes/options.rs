@@ -1,6 +1,6 @@
 //! `x-quelea` on a volume or a mount: keys of `[[volume]]` that Compose has no word for.
 
-use std::collections::BTreeSet;
+use compact::BTreeSet;
 
 use crate::Error;
 use crate::note::{Notes, Weight};

@@ -1,9 +1,9 @@
 //! One simulated site. Its nodes run the shipped [`Site`] and exchange; its own gossip and
 //! scheduler are a model, in which a record reaches the other nodes after a delay.
 
-use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
+use compact::BTreeMap;
 use gossip::{Proof, Record};
 use records::{AUTHORITY, Key, KeyRecord, PeerSite};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};

@@ -1,10 +1,10 @@
 //! Sites on a wide-area network, its faults, and the comparison of each node's view with the truth.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use compact::{BTreeMap, BTreeSet};
 use netshim::sites::alias;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng as _, RngExt as _, SeedableRng as _};

@@ -5,8 +5,7 @@
 //! takes the cache of a secondary whose file is not synchronous, and a frozen write is reported as
 //! done when the device goes down.
 
-use std::collections::BTreeSet;
-
+use compact::BTreeSet;
 use replication::{Disk, Link, Resource};
 
 /// A copy's files.

@@ -1,7 +1,6 @@
 //! The copies of one replica set, the pods that write to them, and the checks of those writes.
 
-use std::collections::BTreeSet;
-
+use compact::BTreeSet;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use replication::Disk;

@@ -1,8 +1,8 @@
 //! A simulated node's images, managed by the shipped code.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use compact::BTreeMap;
 use imagefs::ImageRecord;
 use records::Key;
 use sched::NodeRecord;

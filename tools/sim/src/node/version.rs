@@ -1,7 +1,6 @@
 //! A version of an app, and the submission that carries it.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use imagefs::{Digest, ImageHints, ImageRecord};
 use records::Submission;
 use sched::Spec;

@@ -58,7 +58,7 @@ fn after_update(
     world.blackout();
     // Of the pods that start now half fail at first.
     world.drawn.fail = 500;
-    let (back, mut ran) = (world.now + 25 * S, std::collections::BTreeSet::new());
+    let (back, mut ran) = (world.now + 25 * S, compact::BTreeSet::new());
     while world.now < back + WATCHED_US {
         world.advance(world.now + S / 20);
         if world.now > back {

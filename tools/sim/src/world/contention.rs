@@ -1,8 +1,7 @@
 //! More demand than a flock has room for, under faults: priorities, a quota, counted devices and
 //! anti-affinity all at once.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use compact::{BTreeMap, BTreeSet};
 use rand::RngExt;
 use records::Key;
 use sched::quota::Quota;

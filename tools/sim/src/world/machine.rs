@@ -1,8 +1,9 @@
 //! One machine: its agent, its disk, its pods, and how it loses power.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use compact::{BTreeMap, BTreeSet};
 use gossip::Persist;
 use identity::rotation::Ring;
 use netshim::ipam::Prefix4;

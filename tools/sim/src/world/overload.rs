@@ -1,7 +1,6 @@
 //! The phases of `cargo xtask bench flock` on simulated processors.
 
-use std::collections::BTreeSet;
-
+use compact::BTreeSet;
 use serde::Serialize;
 
 use super::{Ev, S, World};

@@ -1,8 +1,7 @@
 //! A node is away for forty days and all old records are replayed: deleted apps stay deleted,
 //! recreated ones stay, and all nodes agree.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use gossip::Record;
 use rand::RngExt;
 use serde::Serialize;

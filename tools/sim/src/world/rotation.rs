@@ -1,7 +1,6 @@
 //! An operator gives the flock a new gossip key while it runs, as `quelea flock key rotate` does.
 
-use std::collections::BTreeSet;
-
+use compact::BTreeSet;
 use identity::rotation::{Ring, Rotation, Step};
 use rand::RngExt;
 

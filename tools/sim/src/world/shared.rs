@@ -25,10 +25,10 @@ mod repair;
 mod replicas;
 mod replicated;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use compact::{BTreeMap, BTreeSet};
 use rand::RngExt;
 use sched::spec::Demand;
 use sched::{Owner, PodObservation};

@@ -1,7 +1,6 @@
 //! Flocks of two machines: a power cut and a cut cable, with either kind of tiebreaker.
 
-use std::collections::BTreeSet;
-
+use compact::BTreeSet;
 use serde::Serialize;
 
 use super::{S, World};

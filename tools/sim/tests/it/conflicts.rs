@@ -10,9 +10,9 @@
 //! a naive model: the older app has the address, the port or the host name, the kernel has exactly
 //! those rules, and every app that lost has a reason.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use compact::{BTreeMap, BTreeSet};
 use netshim::listening::InUse;
 use netshim::nft::PortMapping;
 use rand::rngs::StdRng;

@@ -1,7 +1,6 @@
 //! Tests each network fault alone, to show that it has an effect.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
 use sim::net::Net;

@@ -1,8 +1,7 @@
 //! `quelea namespace ls`.
 
-use std::collections::BTreeSet;
-
 use anyhow::Result;
+use compact::BTreeSet;
 
 use crate::ops::app::stack::{self, Stack};
 use crate::ops::context::Context;

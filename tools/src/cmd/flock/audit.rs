@@ -1,10 +1,10 @@
 //! `quelea flock audit`.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
 use client::types::Change;
+use compact::BTreeMap;
 
 use crate::ops::context::Context;
 use crate::ops::flock::audit;

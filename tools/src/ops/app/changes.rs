@@ -1,7 +1,6 @@
 //! The difference between two specs, key by key.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use serde::Serialize;
 use toml::{Table, Value};
 

@@ -1,10 +1,9 @@
 //! An app as it is deployed now: its newest submission, and the version that really runs.
 
-use std::collections::BTreeMap;
-
 use anyhow::Result;
 use client::types::App;
 use client::{PersistentClient, only, routes};
+use compact::BTreeMap;
 use records::{Key, Submission};
 
 use crate::ops::context::Context;

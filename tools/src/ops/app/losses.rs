@@ -3,9 +3,8 @@
 //! The node's records go with it, and the app's decisions with the app. Without this config,
 //! deleting a waiting app and running it again would start it empty.
 
-use std::collections::BTreeMap;
-
 use anyhow::{Context as _, Result};
+use compact::BTreeMap;
 use gossip::Record;
 use records::Key;
 use sched::Owner;

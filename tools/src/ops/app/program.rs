@@ -1,10 +1,10 @@
 //! Tracks an image whose program exits by itself, such as `hello-world` or a migration. The user
 //! wants its output and exit code, not a service that restarts it forever; that needs a spec.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use client::types::{Container, Pod};
+use compact::{BTreeMap, BTreeSet};
 
 /// How long a program may keep failing, in case its dependencies are still starting.
 const FAILING_MAX: Duration = Duration::from_secs(10);

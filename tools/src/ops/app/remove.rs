@@ -1,9 +1,9 @@
 //! Deletes apps: one, those of a Compose file, or a whole namespace.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use compact::BTreeSet;
 use gossip::Record;
 use planner::{DesiredState, Plan, Removal, Secret, SecretChange};
 use records::{Key, Right, Verb};

@@ -2,12 +2,12 @@
 //! rules. The pod belongs to a job whose container stands by; the command is then an exec, so its
 //! streams and its exit code are exact. The pod's node ends it when its [`Lease`] is closed.
 
-use std::collections::btree_map::{BTreeMap, Entry};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use client::types::{App, Pod, Why};
 use client::{exec, routes};
+use compact::{BTreeMap, btree_map::Entry};
 use hyper_util::rt::TokioIo;
 use records::Submission;
 use sched::Spec;
@@ -137,7 +137,13 @@ fn document(text: &str, spec: &Spec, name: &str, request: &Request) -> Result<St
     let own =
         [("app", &*format!("{}/{name}", spec.namespace)), ("kind", "job"), ("deadline", DEADLINE)];
     job.extend(own.map(|(key, value)| (key.to_owned(), value.into())));
-    job.extend([("retries".into(), 0.into()), ("labels".into(), labels.into())]);
+    job.extend([
+        ("retries".into(), 0.into()),
+        (
+            "labels".into(),
+            Table::from_iter(labels.into_iter().map(|(key, value)| (key, value.into()))).into(),
+        ),
+    ]);
     if let Some(place) = job.get_mut("place").and_then(Value::as_table_mut) {
         place.retain(|key, _| ["require", "tolerate"].contains(&key));
     }

@@ -1,10 +1,9 @@
 //! Reads the spec of a deployed app.
 
-use std::collections::BTreeMap;
-
 use anyhow::Result;
 use client::routes;
 use client::types::AppDetail;
+use compact::BTreeMap;
 use records::{Key, Submission};
 use serde::Serialize;
 

@@ -1,11 +1,11 @@
 //! Stacks: the apps of one namespace or one file.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::Result;
 use client::routes;
 use client::types::App;
+use compact::{BTreeMap, BTreeSet};
 use gossip::Record;
 use records::{Key, Submission};
 use sched::Spec;

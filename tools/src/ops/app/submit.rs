@@ -1,11 +1,11 @@
 //! Signs and submits an app's record. `wait` follows the rollout.
 
-use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use anyhow::{Context as _, Result};
 use client::types::App;
 use client::{Error, ErrorCode, routes};
+use compact::BTreeSet;
 use gossip::Record;
 use imagefs::ImageRecord;
 use records::{Key, Submission};

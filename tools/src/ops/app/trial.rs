@@ -1,10 +1,10 @@
 //! Watches the first version of an app. It has no rollback target, so no node watches it; the
 //! client does, for as long as the flock would watch an update.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use client::types::Pod;
+use compact::BTreeMap;
 use gossip::Record;
 use records::Submission;
 use sched::Spec;

@@ -1,11 +1,11 @@
 //! Waits for a rollout and reports its progress.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use client::routes;
 use client::types::{App, Container, Pod, PodDetail, Why};
+use compact::BTreeMap;
 use gossip::Record;
 use records::Submission;
 use sched::Spec;

@@ -1,12 +1,12 @@
 //! A local view of apps and their replicas, kept current by a node's watch stream.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use client::routes;
 use client::types::{App, News, Pod};
 use client::{Endpoint, Error, ErrorCode, Watch, escape};
+use compact::BTreeMap;
 
 /// The polling interval for nodes without the watch API, and the delay before reconnecting.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);

@@ -1,11 +1,11 @@
 //! A restic repository: its address and credentials, and the app through which nodes reach it.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use client::types::{Node, Nodes, RepositoryAccess, RepositoryContent};
 use client::{ErrorCode, routes};
+use compact::BTreeMap;
 use records::backup::{self, APP, BackupSettings, NAMESPACE, TASK_LABEL};
 use records::{Key, Submission};
 use sched::record::CORDON;

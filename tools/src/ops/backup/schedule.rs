@@ -1,11 +1,11 @@
 //! The settings of scheduled backups, and their state.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use client::routes;
 use client::types::{BackupItem, BackupObstacle, Backups, Nodes, RepositoryContent};
+use compact::BTreeMap;
 use records::Key;
 use records::backup::{self, BackupSettings, KEEP_UNITS, NAMESPACE, item_of};
 use records::sealed::SealedValue;

@@ -1,9 +1,8 @@
 //! Restores a backup to scratch volumes, for a check by its app's own program.
 
-use std::collections::BTreeMap;
-
 use anyhow::{Context as _, Result};
 use client::types::{BackupSnapshot, PlaceVolumes, PlannedApp, WantedVolume};
+use compact::BTreeMap;
 use records::backup::{BackupSettings, SCRATCH_PREFIX};
 use sched::Owner;
 

@@ -1,12 +1,12 @@
 //! `quelea boot serve --on NODE`: runs the server here and relays its sockets through a node.
 
-use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context as _, Result, bail};
 use client::netboot::{Frame, PATH, PING_EVERY, PORTS, PROTOCOL, Peer, SESSION_FIRST, Uplink};
 use client::{Endpoint, empty};
+use compact::BTreeMap;
 use hyper_util::rt::TokioIo;
 use netboot::serve::Interface;
 use netboot::serve::TFTP_SESSIONS_MAX;

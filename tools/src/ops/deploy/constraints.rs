@@ -1,11 +1,10 @@
 //! Warns about selectors and constraints that match no app or node. A common cause is a name
 //! written where a label is expected.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use anyhow::Result;
 use client::routes;
 use client::types::{Node, Nodes};
+use compact::{BTreeMap, BTreeSet};
 use sched::Spec;
 use sched::spec::expr::Op;
 use sched::spec::{Expr, Kind, PeerSelector};

@@ -3,12 +3,12 @@
 //! This is decided once, at a deployment, and stored in the spec. So a new grant raises the rights
 //! of no running app, and a failover never starts a pod with less access or on other files.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::Result;
 use client::types::{Offers, Pod};
 use client::{Error, ErrorCode, routes};
+use compact::{BTreeMap, BTreeSet};
 use sched::Spec;
 use sched::spec::expr::Op;
 use sched::spec::host_access::{GATEWAY, GATEWAY_NAME, LACKS_LABEL, NETWORK, ROOTFS};

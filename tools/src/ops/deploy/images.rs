@@ -1,8 +1,7 @@
 //! Looks up what a conversion needs to know of images: their volumes, and their users.
 
-use std::collections::BTreeMap;
-
 use anyhow::{Context as _, Result};
+use compact::BTreeMap;
 use fetch::registry::Client;
 use imagefs::oci::{CONFIG_BYTES_MAX, Config};
 use imagefs::{BlobKind, BlobRef, ImageRecord, Remote};

@@ -1,9 +1,9 @@
 //! Turns a spec into a submission: resolves its images, secrets, defaults and time zone.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::Result;
+use compact::{BTreeMap, BTreeSet};
 use imagefs::oci::Platform;
 use imagefs::{ImageHints, ImageRecord};
 use records::Submission;

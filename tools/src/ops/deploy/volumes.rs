@@ -15,12 +15,12 @@ mod replicas;
 mod stack;
 mod takeover;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use anyhow::{Result, bail, ensure};
 use client::types::{Nodes, PlaceVolumes, PlannedApp, Volume, VolumeLocation, WantedVolume};
 use client::{ErrorCode, routes};
+use compact::{BTreeMap, BTreeSet};
 use planner::Removal;
 use records::{Submission, Verb};
 use sched::spec::NetworkAccess;

@@ -1,8 +1,7 @@
 //! Turns the operator's files into a planned release, for `quelea run` and `quelea plan` alike.
 
-use std::collections::BTreeSet;
-
 use anyhow::Result;
+use compact::BTreeSet;
 use planner::{App, Cause, DesiredState, Removal, SecretChange};
 use records::{Key, Submission, Verb};
 use sched::spec::{Container, Kind};

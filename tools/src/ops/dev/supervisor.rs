@@ -1,7 +1,6 @@
 //! The supervisor of a dev flock: creates it, waits until it is up, serves its control socket and
 //! removes it.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{Read as _, Seek as _};
@@ -19,6 +18,7 @@ use bundle::Bundle;
 use client::Endpoint;
 use client::routes;
 use client::types::{Nodes, Status};
+use compact::{BTreeMap, BTreeSet};
 use identity::FlockInfo;
 use nix::fcntl::{Flock, FlockArg};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};

@@ -3,13 +3,13 @@
 //! Pods' logs, config files and the values of variables and arguments are left out. What remains
 //! may quote a program, so every secret that the operator can read is searched for and replaced.
 
-use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use client::{Endpoint, routes};
+use compact::BTreeMap;
 use serde::Serialize;
 use serde_json::{Value, json};
 

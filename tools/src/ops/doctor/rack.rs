@@ -1,9 +1,9 @@
 //! Checks the cabling of a flock's machines against their labels, and lists their hardware faults.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use client::types::Node;
+use compact::{BTreeMap, BTreeSet};
 use netboot::serve::Rack;
 use setup::service::check::{Finding, Level};
 

@@ -1,10 +1,9 @@
 //! The operators' changes, merged from the logs of all nodes by time.
 
-use std::collections::BTreeMap;
-
 use anyhow::Result;
 use client::routes;
 use client::types::{Change, Nodes};
+use compact::BTreeMap;
 
 use crate::ops::context::Context;
 

@@ -1,11 +1,11 @@
 //! Lists and rotates the gossip keys.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
 use client::routes;
 use client::types::Nodes;
+use compact::BTreeSet;
 use identity::rotation::{FILE, KeyStatus, NEXT_FILE, Ring, Rotation};
 
 use crate::ops::context::Context;

@@ -1,13 +1,13 @@
 //! The recovery file: the part of a bundle that no node has. The rest is fetched from the flock,
 //! so the file does not get out of date.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use bundle::Bundle;
 use client::types::GossipKeys;
 use client::{full, routes};
+use compact::BTreeMap;
 use hyper::Method;
 use identity::{FlockInfo, rotation, write_secret};
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,5 @@
 //! Exports an image from a node, copies it to another site, and verifies its stored data.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::fs::File;
 use std::io::{Seek as _, Write};
 use std::path::Path;
@@ -11,6 +9,7 @@ use client::paths;
 use client::routes;
 use client::types::{Image, VerifyResponse};
 use client::{Endpoint, empty, escape};
+use compact::{BTreeMap, btree_map::Entry};
 use http_body_util::BodyExt as _;
 use hyper::{Method, header};
 use imagefs::oci::media;

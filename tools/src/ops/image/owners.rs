@@ -3,11 +3,11 @@
 //! An ordinary user cannot create files of root, so in a tree of theirs they stand for root. A tree
 //! with files of root was made with privileges, and all its owners are meant.
 
-use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
+use compact::BTreeSet;
 use imagefs::PackOptions;
 
 use crate::ops::report::Reporter;

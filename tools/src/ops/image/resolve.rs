@@ -1,11 +1,10 @@
 //! Resolves an image name: to the image that an operator signed under it, or else at its registry.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use anyhow::{Context as _, Result, bail};
 use client::escape;
 use client::routes;
 use client::types::{Image, Nodes};
+use compact::{BTreeMap, BTreeSet};
 use compose::PullPolicy;
 use fetch::registry::Client;
 use imagefs::ImageRecord;

@@ -1,9 +1,8 @@
 //! The owners of host names, and sharing a name with other namespaces.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use anyhow::{Result, bail, ensure};
 use client::{Error, ErrorCode, escape, routes};
+use compact::{BTreeMap, BTreeSet};
 use records::{HostShares, Key, Submission};
 use serde::Serialize;
 

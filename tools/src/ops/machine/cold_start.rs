@@ -42,7 +42,7 @@ pub fn judge(nodes: &[Node]) -> Option<ColdStart> {
         "has no UEFI; another node boots it if rack.toml lists it",
     );
     let servers = machines.iter().map(|node| node.dhcp_server.as_str()).filter(|it| !it.is_empty());
-    for server in std::collections::BTreeSet::from_iter(servers) {
+    for server in compact::BTreeSet::from_iter(servers) {
         add(&|it| it.dhcp_server == server, &format!("waits for the DHCP server {server}"));
     }
     (!machines.is_empty()).then_some(ColdStart { starts, reasons })

@@ -1,10 +1,9 @@
 //! The events of all nodes, merged by time.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use anyhow::Result;
 use client::types::{Event, FlockEvent, Timeline};
 use client::{Endpoint, ErrorCode, routes};
+use compact::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use crate::ops::context::{Context, split_namespace};

@@ -1,13 +1,13 @@
 //! Current resource usage, computed from two samples of each node's counters.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
 use client::Endpoint;
 use client::routes;
 use client::types::{NodeUsage, Nodes, PodUsage, Stall, Traffic, Usage};
+use compact::BTreeMap;
 use sched::NamespaceStatus;
 use serde::Serialize;
 use tokio::task::JoinSet;

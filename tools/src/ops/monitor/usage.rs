@@ -162,7 +162,7 @@ pub async fn state_at(context: &Context, app: &str, at: &str) -> Result<PastStat
     });
     events.sort_by_key(|event| event.at_ms);
     // Every node reports the same membership event.
-    let mut seen = std::collections::BTreeSet::new();
+    let mut seen = compact::BTreeSet::new();
     events.retain(|event| {
         seen.insert((event.at_ms / 60_000, event.about.clone(), event.message.clone()))
     });

@@ -1,6 +1,5 @@
 //! Finds unconfigured machines, and gives them or nodes in maintenance mode their credentials.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -11,6 +10,7 @@ use client::paths::STRANGERS;
 use client::strangers::{self, ADOPT_PATH, CARD_PATH, Card};
 use client::types::{Adopt, AdoptAnswer, Node, Nodes};
 use client::{Endpoint, routes};
+use compact::BTreeMap;
 use hyper::Method;
 use identity::pinned::{self, Fingerprint};
 use identity::transfer::files_of;

@@ -1,11 +1,11 @@
 //! Changes node settings: the nodes check them first, and a change that one cannot apply is undone.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use client::types::{Nodes, SettingsSource, SettingsStatus};
 use client::{Endpoint, ErrorCode, routes};
+use compact::BTreeMap;
 use gossip::Record;
 use records::{Key, NodeSettings};
 use serde::Serialize;

@@ -3,7 +3,7 @@
 //! With several logs, each line is prefixed with its source. Without `--follow`, lines are merged
 //! by time. With it, they are passed on as they arrive, and new replicas are followed too.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result, bail};
 use client::routes;
 use client::types::{Nodes, Pod, PodDetail, TerminatedPod};
 use client::{Endpoint, empty, escape};
+use compact::BTreeSet;
 use http_body_util::BodyExt as _;
 use hyper::Method;
 use hyper::body::Incoming;

@@ -1,9 +1,8 @@
 //! The history of a project. The apps that a revision changed carry its number, so their histories
 //! tell what became of it. The stored [revisions](super::revisions) add what no app records.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use anyhow::Result;
+use compact::{BTreeMap, BTreeSet};
 use gossip::Record;
 use serde::Serialize;
 

@@ -3,9 +3,8 @@
 //! A revision names the version of each app and secret. An app's version names its images, config
 //! files and routes, and is kept in the nodes' histories.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use anyhow::Result;
+use compact::{BTreeMap, BTreeSet};
 use gossip::Record;
 use planner::Removal;
 use records::Key;

@@ -1,8 +1,7 @@
 //! Turns an earlier revision of a project into the wanted state.
 
-use std::collections::BTreeSet;
-
 use anyhow::{Context as _, Result, bail, ensure};
+use compact::BTreeSet;
 use gossip::{Record, Trust as _};
 use planner::{App, Cause, DesiredState, Removal};
 use records::{Key, Submission};

@@ -1,12 +1,12 @@
 //! Reads the registry logins of docker, podman and their credential helpers on this machine.
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine as _};
+use compact::BTreeMap;
 use fetch::registry::IDENTITY;
 use serde::Deserialize;
 use zeroize::Zeroizing;

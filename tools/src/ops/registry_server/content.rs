@@ -4,13 +4,14 @@
 //! Blobs are stored in an OCI layout, from which images are imported. The rest is small and kept in
 //! memory.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use compact::{BTreeMap, BTreeSet};
 use imagefs::Digest;
 use imagefs::oci::{Document, media};
 use serde::Deserialize;

@@ -1,10 +1,10 @@
 //! Waits for the rollouts of several apps.
 
-use std::collections::BTreeSet;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::task::Poll;
 
+use compact::BTreeSet;
 use gossip::Record;
 use records::Submission;
 

@@ -1,9 +1,8 @@
 //! The deployed apps, as the planner needs them.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use anyhow::Result;
 use client::{routes, types};
+use compact::{BTreeMap, BTreeSet};
 use planner::App;
 use records::{Key, Submission};
 

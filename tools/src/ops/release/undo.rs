@@ -1,8 +1,7 @@
 //! Undoes a failed release as a whole, or says what stays. Nodes roll back only the app that fails.
 
-use std::collections::BTreeSet;
-
 use anyhow::{Result, bail, ensure};
+use compact::BTreeSet;
 use gossip::Record;
 use planner::{App, Cause, DesiredState, Removal};
 use records::Submission;

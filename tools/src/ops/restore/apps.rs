@@ -1,8 +1,7 @@
 //! Adapts the apps of a backup to new machines.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use anyhow::Result;
+use compact::{BTreeMap, BTreeSet};
 use gossip::Record;
 use records::{Key, Submission};
 

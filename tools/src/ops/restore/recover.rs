@@ -7,7 +7,6 @@
 mod drill;
 mod volumes;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{Seek as _, Write};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
@@ -17,6 +16,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use client::types::{BackupSnapshot, RepositoryContent};
 use client::{escape, full, routes};
+use compact::{BTreeMap, BTreeSet};
 use gossip::Record;
 use http_body_util::BodyExt as _;
 use hyper::Method;

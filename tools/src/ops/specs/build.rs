@@ -49,7 +49,7 @@ pub(super) async fn all(context: &Context, builds: &[Build], apps: &[Source]) ->
 async fn one(context: &Context, program: &str, build: &Build, apps: &[Source]) -> Result<()> {
     let Build { image, context: dir, args } = build;
     let mut upload = Upload::begin(context).await?;
-    let mut wanted = std::collections::BTreeSet::new();
+    let mut wanted = compact::BTreeSet::new();
     for app in apps.iter().filter(|app| app.spec.containers.iter().any(|it| it.image == *image)) {
         wanted.extend(architectures(context, &app.spec.place.require).await);
     }

@@ -1,9 +1,9 @@
 //! The secrets and configs that come with a Compose or Kubernetes file.
 
-use std::collections::BTreeSet;
 use std::fmt;
 
 use anyhow::Result;
+use compact::BTreeSet;
 use compose::{Conversion, ValueObject};
 use gossip::Record;
 use planner::{Secret, SecretChange};

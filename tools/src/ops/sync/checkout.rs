@@ -3,11 +3,11 @@
 //! The right to push is not the right to read the follower's key, token or environment, but a
 //! Compose file can name any path and any variable.
 
-use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
+use compact::BTreeMap;
 use compose::{Conversion, Entry, Files, PullPolicy, Request};
 
 /// The work tree of a commit. Nothing writes to it while it is read.

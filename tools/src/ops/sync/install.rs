@@ -1,6 +1,5 @@
 //! Installs a follower as an app with a key of its own, and removes it.
 
-use std::collections::BTreeMap;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -8,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use abi::Arch;
 use anyhow::{Context as _, Result, bail, ensure};
+use compact::BTreeMap;
 use gossip::Record;
 use records::{Key, KeyRecord, Right, Verb};
 use zeroize::Zeroizing;

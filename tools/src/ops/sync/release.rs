@@ -1,10 +1,10 @@
 //! Turns the files of a commit into the input of `quelea plan` and `quelea run`.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use compact::BTreeMap;
 use compose::Files as _;
 use ring::hmac;
 

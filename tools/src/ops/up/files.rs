@@ -1,10 +1,9 @@
 //! The files that `quelea up` installs: `quelead`, its units and their settings.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use abi::Arch;
 use anyhow::{Result, anyhow};
 use bundle::Bundle;
+use compact::{BTreeMap, BTreeSet};
 use setup::service::facts::Facts;
 use setup::service::libc::{GlibcVersion, required_glibc};
 use setup::service::plan::{self, InstallRequest, Plan};

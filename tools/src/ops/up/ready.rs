@@ -1,6 +1,5 @@
 //! Waits until nodes know each other.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -9,6 +8,7 @@ use anyhow::{Result, bail};
 use client::Endpoint;
 use client::routes;
 use client::types::{Node, Nodes};
+use compact::BTreeSet;
 use tokio::runtime::Runtime;
 
 use super::Machine;

@@ -1,7 +1,6 @@
 //! Rolling upgrade of running nodes. A node whose new build does not become ready rolls back on its
 //! own timer, even if the operator's connection is gone.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -9,6 +8,7 @@ use anyhow::{Context as _, Result, bail};
 use bundle::Bundle;
 use client::routes;
 use client::types::Nodes;
+use compact::BTreeSet;
 use setup::service;
 use tokio::runtime::Runtime;
 

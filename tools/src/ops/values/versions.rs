@@ -3,9 +3,8 @@
 //! Each content is stored a second time, under a name with its hash, and specs mount that one. A
 //! version of an app thus names its files, and every rollback brings them back.
 
-use std::collections::BTreeSet;
-
 use anyhow::{Context as _, Result};
+use compact::BTreeSet;
 use gossip::Record;
 use records::{ConfigObject, Key, Submission};
 use toml::de::DeTable;
@@ -198,7 +197,7 @@ fn surplus<'a>(
     has_apps: bool,
 ) -> Vec<&'a Record> {
     let configs = stored.iter().filter(|(name, _)| !is_version(name));
-    let mut room: std::collections::BTreeMap<String, (usize, usize)> =
+    let mut room: compact::BTreeMap<String, (usize, usize)> =
         configs.map(|(name, _)| (stem(name), (UNUSED_MAX, UNUSED_BYTES_MAX))).collect();
     let mut deleted = has_apps.then_some((UNUSED_MAX, UNUSED_BYTES_MAX));
     let mut fits = |stem: &str, bytes: usize| {

@@ -1,10 +1,9 @@
 //! Storage classes: the servers that hold network volumes (ADR 025).
 
-use std::collections::BTreeMap;
-
 use anyhow::{Context as _, Result, bail, ensure};
 use client::types::TestClass;
 use client::{ErrorCode, routes};
+use compact::BTreeMap;
 use records::storage_class::{Protocol, SECRET_NAMESPACE, StorageClass};
 use records::{Key, Verb};
 use zeroize::Zeroizing;

@@ -1,9 +1,9 @@
 //! Restores volumes from their [`sources`], while their apps are stopped.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use compact::{BTreeMap, BTreeSet};
 use records::Submission;
 use records::backup::item_of;
 use sched::Owner;

@@ -1,11 +1,11 @@
 //! Lists volumes with their copies and apps.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
 use client::types::{BackupItem, NamedVolume, ReplicaMember, Volume, VolumeUser};
 use client::{escape, routes};
+use compact::BTreeMap;
 use sched::Owner;
 use sched::volume::Kind;
 use serde::Serialize;

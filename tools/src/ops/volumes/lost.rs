@@ -1,10 +1,9 @@
 //! Volumes whose node is lost: names their copies, and gives them up.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use anyhow::{Result, ensure};
 use client::types::{FilesOf, Volume, Why};
 use client::{ErrorCode, escape, routes};
+use compact::{BTreeMap, BTreeSet};
 use records::Submission;
 use records::backup::owner_of;
 use sched::Owner;

@@ -1,11 +1,10 @@
 //! Chooses the nodes for restored local volumes. Their pods do not run yet, so the scheduler's plan
 //! for one app does not know what the others will need.
 
-use std::collections::BTreeMap;
-
 use anyhow::Result;
 use client::types::{Nodes, Volume};
 use client::{full, routes};
+use compact::BTreeMap;
 use hyper::Method;
 use records::Submission;
 use sched::Spec;

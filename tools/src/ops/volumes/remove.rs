@@ -1,10 +1,9 @@
 //! Deletes volumes.
 
-use std::collections::BTreeSet;
-
 use anyhow::{Result, bail, ensure};
 use client::routes;
 use client::types::{NamedVolume, Volume};
+use compact::BTreeSet;
 use hyper::Method;
 use sched::Owner;
 use sched::volume::Kind;

@@ -1,9 +1,8 @@
 //! Everything that volumes can be restored from: backups, copies, and data that nodes retain.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use anyhow::{Result, bail};
 use client::types::{BackupSnapshot, Volume};
+use compact::{BTreeMap, BTreeSet};
 use records::backup::{item_of, owner_of};
 use sched::Owner;
 use serde::Serialize;

@@ -1,11 +1,11 @@
 //! Moves and copies volumes to other nodes.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use client::types::{App, CopyFiles, MoveFiles, Pod, Volume};
 use client::{Endpoint, escape, routes};
+use compact::BTreeSet;
 use http_body_util::BodyExt as _;
 use hyper::Method;
 use sched::Owner;

@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use compact::Sort as _;
+
 use super::{Access, Audit, Route};
 use crate::ErrorCode;
 
@@ -149,7 +151,7 @@ A line of a watch stream is one of:
 
 fn page() -> String {
     let mut types: Vec<Type> = SOURCES.into_iter().flat_map(structs).collect();
-    types.sort_by_key(|known| known.name);
+    types.stable_sort_by_key(|known| known.name);
     let (mut page, mut last_section) = (INTRODUCTION.to_owned(), "");
     for &route in Route::ALL {
         let [section, summary, request, response] = route.documentation();

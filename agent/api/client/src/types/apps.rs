@@ -1,7 +1,6 @@
 //! Apps, signed records and the audit log.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Pod;
@@ -144,7 +143,7 @@ pub struct Change {
 #[serde(default)]
 pub struct Offers {
     /// By node, its features and its grants for the namespace.
-    pub nodes: std::collections::BTreeMap<String, sched::spec::Features>,
+    pub nodes: compact::BTreeMap<String, sched::spec::Features>,
     /// The addresses of the pool that no other namespace has.
     pub pool: Vec<std::net::Ipv4Addr>,
 }

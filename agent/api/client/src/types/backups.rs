@@ -1,7 +1,6 @@
 //! Scheduled backups and their repository.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 /// The state of the flock's backups.

@@ -1,7 +1,6 @@
 //! A node's machine: its hardware and boot slots, and the results of orders for them.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 /// What only a node itself knows of its machine.

@@ -1,7 +1,6 @@
 //! Named volumes: their records, placement and creation.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use sched::volume::Kind;
 use serde::{Deserialize, Serialize};
 

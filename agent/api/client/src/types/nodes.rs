@@ -1,8 +1,8 @@
 //! Nodes and machines.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use compact::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::PublishedPort;

@@ -1,7 +1,6 @@
 //! Volumes, their moves and copies.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 /// The local volumes of one replica, or one named volume, on one node.

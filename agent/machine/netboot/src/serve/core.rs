@@ -17,8 +17,8 @@ use super::{
     rack::{Machine, Rack},
 };
 use abi::Arch;
+use compact::{BTreeMap, Sort as _};
 use std::{
-    collections::BTreeMap,
     net::{IpAddr, Ipv4Addr, SocketAddrV4},
     time::Duration,
 };
@@ -413,7 +413,7 @@ impl Core {
                 options.push((12, name.as_bytes().to_vec()));
                 options.extend(self.config.options.times(self.lease_length(request)));
             }
-            options.sort();
+            options.stable_sort();
         }
         // Of equal priorities iPXE takes the last offer, which would be an installed node's.
         if self.config.delivery != Delivery::Adoption && request.client == Client::Ipxe {

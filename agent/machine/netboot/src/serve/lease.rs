@@ -4,7 +4,9 @@
 //! "automatic allocation"). These are stored, and survive a restart of the server.
 
 use super::dhcp::Mac;
-use std::{collections::BTreeMap, net::Ipv4Addr, time::Duration};
+use std::{net::Ipv4Addr, time::Duration};
+
+use compact::BTreeMap;
 
 /// Addresses one range may have. Larger ranges are refused.
 pub const POOL_MAX: usize = 4096;
@@ -270,7 +272,7 @@ mod tests {
         #[test]
         fn no_address_is_leased_twice(steps in proptest::collection::vec((0u8..6, 0u8..8, 0u64..100), 1..200)) {
             let mut pool = Pool::parse("10.0.0.10-10.0.0.13").unwrap();
-            let mut held = std::collections::BTreeMap::<Ipv4Addr, (Mac, Duration)>::new();
+            let mut held = compact::BTreeMap::<Ipv4Addr, (Mac, Duration)>::new();
             let mut now = Duration::ZERO;
             for (what, who, later) in steps {
                 now += s(later);

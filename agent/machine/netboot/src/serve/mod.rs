@@ -45,11 +45,11 @@ use self::core::{Answer, Core, Token};
 use crate::{BootDir, Error, Result, Uki, bootdir::UKI};
 use abi::Arch;
 use bytes::Bytes;
+use compact::{BTreeMap, BTreeSet, btree_map::Entry};
 use dhcp_port::answer_dhcp;
 use ports::{Connection, Neighbours, Opener, Port, Web};
 use std::{
     cell::RefCell,
-    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     net::{Ipv4Addr, SocketAddr, SocketAddrV4},
     rc::Rc,
     sync::Arc,

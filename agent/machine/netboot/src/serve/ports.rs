@@ -6,8 +6,8 @@ use super::{
     net::{self, Interface},
 };
 use crate::Result;
+use compact::BTreeMap;
 use std::{
-    collections::BTreeMap,
     io,
     net::{Ipv4Addr, SocketAddr, SocketAddrV4},
     sync::{Arc, Mutex, PoisonError},

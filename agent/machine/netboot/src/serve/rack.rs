@@ -30,14 +30,12 @@
 
 use super::dhcp::Mac;
 use abi::{boot::Wish, network::Network};
+use compact::{BTreeMap, BTreeSet};
 use records::{check_named, check_not_misplaced_setting, trimmed};
 use sched::spec::explained;
 use serde::Deserialize;
 use setup::settings::{self, Values};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, SocketAddr},
-};
+use std::net::{IpAddr, SocketAddr};
 
 mod error;
 mod install;

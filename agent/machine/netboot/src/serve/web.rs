@@ -101,7 +101,7 @@ pub(super) fn answer<B>(
 fn keys_as_json(shared: &ServerState, mac: Mac, name: &str) -> std::io::Result<Vec<u8>> {
     let files = shared.keys(mac, name)?;
     let texts = files.iter().map(|(name, bytes)| (name, String::from_utf8_lossy(bytes)));
-    Ok(serde_json::to_vec(&std::collections::BTreeMap::from_iter(texts))?)
+    Ok(serde_json::to_vec(&compact::BTreeMap::from_iter(texts))?)
 }
 
 /// A machine's own archive, or the image with it inside.

@@ -322,8 +322,7 @@ free_kib=9000000 /var/lib
     #[test]
     fn a_healthy_machine_has_one_finding_per_check() {
         let all = findings(&Facts::parse(FINE), 1000);
-        let checks: std::collections::BTreeSet<&str> =
-            all.iter().map(|found| found.check).collect();
+        let checks: compact::BTreeSet<&str> = all.iter().map(|found| found.check).collect();
         assert_eq!((all.len(), checks.len()), (10, 10));
         assert!(all.iter().all(|found| found.level == Level::Ok && found.mend.is_empty()));
         assert_eq!(wrong("apparmor=0\n"), []);

@@ -1,7 +1,6 @@
 //! Parses the output of `facts.sh`.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use identity::FlockInfo;
 
 use super::libc::{self, GlibcVersion};

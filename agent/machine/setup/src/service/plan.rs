@@ -1,8 +1,8 @@
 //! Decides from a machine's facts whether it can be a node, and what to install. No IO.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
+use compact::{BTreeMap, BTreeSet};
 use identity::{FlockInfo, name_is_valid};
 use serde::Serialize;
 

@@ -7,6 +7,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use compact::Sort as _;
 use identity::Error;
 
 /// More files are an error.
@@ -52,7 +53,7 @@ impl Archive {
         self.entry(dir, DIRECTORY | 0o700, &[]);
         let entries = fs::read_dir(dir).map_err(failed)?.collect::<Result<Vec<_>, _>>();
         let mut paths: Vec<_> = entries.map_err(failed)?.into_iter().map(|e| e.path()).collect();
-        paths.sort();
+        paths.stable_sort();
         for path in paths {
             let meta = fs::symlink_metadata(&path).map_err(|e| Error::io("read", &path, e))?;
             if meta.is_dir() && depth < DEPTH_MAX {

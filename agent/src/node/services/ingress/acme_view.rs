@@ -1,9 +1,9 @@
 //! The flock as the ACME manager needs it: above all, which nodes may hold a host's key.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use acme::{Host, Peer, View};
+use compact::BTreeMap;
 use records::{IngressSettings, Key};
 use sched::spec::Expr;
 

@@ -1,8 +1,7 @@
 //! The ingress as operators see it: `ingress ls`, `why`, conditions.
 
-use std::collections::BTreeMap;
-
 use client::types::IngressRoute;
+use compact::BTreeMap;
 use ingress::routes::{PathMatch, Route};
 use records::Grants;
 use sched::spec::Tls;

@@ -1,8 +1,9 @@
 //! An index of apps by label, so that resolving all selectors costs the number of matches rather
 //! than the square of the number of apps.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
+use compact::BTreeMap;
 use sched::spec::PeerSelector;
 use sched::spec::expr::Op;
 

@@ -2,9 +2,8 @@
 
 mod rows;
 
-use std::collections::BTreeSet;
-
 use client::routes::{Access, Route};
+use compact::BTreeSet;
 use records::backup::BackupSettings;
 use records::sealed::Rule;
 use records::storage_class::StorageClass;

@@ -1,10 +1,10 @@
 //! Creates the named volumes that are missing, and brings the records of the others up to date.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use client::ErrorCode;
 use client::types::{CreateVolume, PlaceVolumes, PlannedApp, WantedVolume};
+use compact::{BTreeMap, BTreeSet};
 use sched::Owner;
 use sched::spec::units::show_size;
 use sched::volume::VolumeRecord;

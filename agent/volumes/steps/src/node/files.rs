@@ -1,9 +1,9 @@
 //! Changes which directory of a node is a volume's live one.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
+use compact::BTreeSet;
 use events::Event;
 use sched::Owner;
 use sched::volume::VolumeRecord;

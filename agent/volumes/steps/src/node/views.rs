@@ -1,8 +1,7 @@
 //! What a node knows of the flock's volumes, for commands and for its own memberships.
 
-use std::collections::BTreeSet;
-
 use client::types::{FilesOf, NamedVolume, ReplicaMember, Replication, VolumeUser};
+use compact::BTreeSet;
 use replication::{Layout, Peer};
 use sched::volume::VolumeRecord;
 use sched::volume::replicated::ReplicaNodes;

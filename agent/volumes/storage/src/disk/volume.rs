@@ -1,9 +1,9 @@
 //! Volumes as the usage scan sees them, and its warnings about them.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use compact::BTreeMap;
 use sched::Owner;
 use sched::spec::units::show_size;
 use serde::{Deserialize, Serialize};

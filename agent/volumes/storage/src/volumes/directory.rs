@@ -9,6 +9,7 @@ use std::io::{self, BufReader, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use compact::Sort as _;
 use containers::beneath;
 use imagefs::quota;
 use rustix::fs::OFlags;
@@ -76,7 +77,7 @@ pub fn copy_to(
         }
     }
     // Copies from a clock that was ahead would displace each new one.
-    copies.sort_by_key(|(_, mark)| mark.since_ms <= now_ms);
+    copies.stable_sort_by_key(|(_, mark)| mark.since_ms <= now_ms);
     for (old, _) in mark::outdated_copies(&copies, keep as usize) {
         fstree::remove(old)?;
     }

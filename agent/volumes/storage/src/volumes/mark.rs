@@ -16,6 +16,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use compact::Sort as _;
 use sched::volume::{NAMED, Owner};
 use serde::{Deserialize, Serialize};
 
@@ -134,7 +135,7 @@ impl Disk for Real {
         let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
         let mut names: Vec<String> =
             entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
-        names.sort();
+        names.stable_sort();
         names
     }
 
@@ -233,7 +234,7 @@ impl Places {
             .into_iter()
             .filter_map(|path| Some((path.clone(), read_mark(disk, &path).ok()??)))
             .collect();
-        kept.sort_by_key(|(_, mark)| (mark.since_ms, mark.epoch));
+        kept.stable_sort_by_key(|(_, mark)| (mark.since_ms, mark.epoch));
         kept
     }
 

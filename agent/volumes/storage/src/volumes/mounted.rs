@@ -1,10 +1,10 @@
 //! How replicated and network volumes differ from directories: in the ids that their files have,
 //! and in what a node remembers of them.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
+use compact::BTreeMap;
 use containers::userns::IdMap;
 
 use super::DIR;

@@ -1,10 +1,11 @@
 //! Ends the retention of deleted volumes. It counts the time for which agents have run, so that no
 //! wall clock can shorten it.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 use std::{fs, io};
+
+use compact::BTreeSet;
 
 use super::mark::{self, Real, State};
 use super::{DIR, RETAIN_MS, list_retained, sweep};

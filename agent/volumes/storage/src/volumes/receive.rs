@@ -1,11 +1,11 @@
 //! Applies a stream from [`super::send`] to a directory. The sender is not trusted: no path can
 //! lead out of the directory.
 
-use std::collections::BTreeSet;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
+use compact::BTreeSet;
 use fstree::with_path;
 
 use super::destination::{Destination, OpenFile};

@@ -4,8 +4,7 @@
 //! created volume, or a copy much smaller than the previous one is taken as a sign of an accident
 //! and starts a new history. A move does not: the time of the last copy travels with the files.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use compact::{BTreeMap, BTreeSet, Sort as _};
 use serde::{Deserialize, Serialize};
 
 /// Earlier histories whose newest copy is kept.
@@ -166,7 +165,7 @@ pub fn outdated(copies: &[RetainedCopy], keep: usize) -> Vec<usize> {
         gone.extend(&history[..history.len().saturating_sub(most)]);
         later += history.len().min(most);
     }
-    gone.sort_unstable();
+    gone.stable_sort();
     gone
 }
 

@@ -4,7 +4,6 @@
 //! others cost one `stat`. A file's blocks are compared by SHA-256 with those already sent. Writes
 //! through mmap update ctime only if the page was clean, so each pass starts with a sync.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd as _, BorrowedFd};
@@ -12,6 +11,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use compact::BTreeMap;
 use containers::userns::IdMap;
 use fstree::{Cursor, HardLinks, Step, Walk};
 use rustix::fs::{FileType, Stat};

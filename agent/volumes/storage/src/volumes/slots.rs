@@ -2,9 +2,9 @@
 //! they move or are copied, and when old copies are deleted. No IO: the agent's threads, or the
 //! simulator, carry out its orders.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
 
+use compact::BTreeMap;
 use sched::Sched;
 use sched::record::ClaimRecord;
 use sched::volume::Kind;

@@ -16,11 +16,12 @@ pub mod known;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use compact::BTreeMap;
 use hosts::{Target, targets};
 use hyper::body::{Bytes, Incoming};
 use hyper::{Method, Response, StatusCode, header};

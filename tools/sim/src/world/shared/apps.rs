@@ -1,8 +1,8 @@
 //! The apps that operators deploy, and the volumes that they mount.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use compact::BTreeMap;
 use rand::RngExt;
 use rand::rngs::Xoshiro256PlusPlus;
 use sched::{Owner, Sched};

@@ -4,10 +4,10 @@
 //! which moves and conversions keep; it is identified by its start time. An operator's restore,
 //! override, abandonment or deletion gives up all histories that began before it.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 
+use compact::BTreeMap;
 use sched::spec::Spec;
 use sched::{Owner, PodObservation};
 use storage::volumes::mark::model::Model;

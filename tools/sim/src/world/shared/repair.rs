@@ -4,10 +4,10 @@
 //! replaces a volume after a destroyed disk or after conflicting or interrupted commands, and moves
 //! volumes together that deployments have put on different nodes. All else must heal by itself.
 
-use std::collections::BTreeSet;
 use std::fmt;
 
 use client::types::Replication;
+use compact::BTreeSet;
 use sched::spec::Spec;
 use sched::{Owner, Sched};
 use storage::volumes::mark::State;

@@ -1,9 +1,9 @@
 //! Nodes with schedulers, volumes and disks, and the network between them.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use compact::BTreeMap;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use sched::spec::{EpochOverride, Spec};

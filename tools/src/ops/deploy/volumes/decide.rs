@@ -1,8 +1,7 @@
 //! Decides what happens to each named volume of a change.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use client::types::{CreateVolume, LocalVolume, NamedVolume};
+use compact::{BTreeMap, BTreeSet};
 use sched::Owner;
 use sched::spec::{NetworkAccess, Volume, VolumeKind};
 

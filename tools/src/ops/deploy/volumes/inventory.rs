@@ -1,10 +1,9 @@
 //! Reads the apps and volumes that a change of apps can affect.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use anyhow::{Result, bail};
 use client::types::{FilesOf, NamedVolume, Nodes, Volume};
 use client::{Error, ErrorCode, PersistentClient, escape, routes};
+use compact::{BTreeMap, BTreeSet};
 use gossip::Record;
 use records::{Key, Submission};
 use sched::spec::NetworkAccess;

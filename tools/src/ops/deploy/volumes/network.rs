@@ -1,9 +1,8 @@
 //! Finds out which named volumes of a change are on network storage, and adds the storage classes
 //! for the shares that a Compose or Kubernetes file names.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use anyhow::Result;
+use compact::{BTreeMap, BTreeSet};
 use compose::Share;
 use records::storage_class::StorageClass;
 use sched::spec::{NetworkAccess, VolumeKind};

@@ -1,8 +1,7 @@
 //! Decides which volumes of a change are replicated, and plans their conversions.
 
-use std::collections::BTreeMap;
-
 use client::types::NamedVolume;
+use compact::BTreeMap;
 use sched::spec::{NetworkAccess, Volume, VolumeKind};
 use sched::{Owner, Spec};
 

@@ -1,8 +1,7 @@
 //! Plans for flocks that are described by hand.
 
-use std::collections::BTreeMap;
-
 use client::types::{NamedVolume, VolumeUser};
+use compact::BTreeMap;
 
 use super::inventory::{DeployedApp, ReplicaData, local_names};
 use super::*;

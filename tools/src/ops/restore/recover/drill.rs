@@ -1,8 +1,7 @@
 //! Takes out of a backup what would reach the original flock during a drill. No IO.
 
-use std::collections::BTreeSet;
-
 use anyhow::Result;
+use compact::BTreeSet;
 use gossip::Record;
 use records::storage_class::StorageClass;
 use records::{IngressSettings, Key, Submission, backup};

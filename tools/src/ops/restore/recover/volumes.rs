@@ -1,9 +1,8 @@
 //! Places the volumes of a lost flock on the new machines, and fills them from the repository.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use anyhow::{Context as _, Result};
 use client::types::{BackupSnapshot, CreateVolume, Volume};
+use compact::{BTreeMap, BTreeSet};
 use gossip::Record;
 use records::Submission;
 use records::backup::{self, FlockState, item_of};

@@ -5,10 +5,10 @@ mod check;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use abi::network::{Interface, Kind, Network, Prefix, Route, Selector};
+use compact::BTreeMap;
 use serde::Deserialize;
 use toml::Spanned;
 

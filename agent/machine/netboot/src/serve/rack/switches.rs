@@ -1,7 +1,6 @@
 //! The table `[switches]` of `rack.toml`: the label `rack` by the name that LLDP reports.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use serde::{Deserialize, Deserializer, de::Error as _};
 
 use super::WORD_BYTES_MAX;

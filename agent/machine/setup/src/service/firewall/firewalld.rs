@@ -1,5 +1,7 @@
 //! Reads the zones of firewalld, as `facts.sh` lists them.
 
+use compact::Sort as _;
+
 use super::{Access, Port, Problem, Rule, access, arguments, blocked, describe, is_external};
 
 /// The zone of the default route, then the other active ones.
@@ -20,7 +22,7 @@ impl Zone {
     fn rules(&self) -> Vec<Rule> {
         let ports = (self.target != "ACCEPT").then(|| self.ports.clone());
         let mut rules = self.rich_rules.clone();
-        rules.sort_by_key(|rule| rule.allows);
+        rules.stable_sort_by_key(|rule| rule.allows);
         rules.push(Rule { ports, source: None, allows: true });
         rules
     }

@@ -2,9 +2,10 @@
 //! unsynced changes.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+
+use compact::BTreeMap;
 
 use super::{Disk, MARK_NAME};
 

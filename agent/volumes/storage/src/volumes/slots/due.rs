@@ -1,8 +1,7 @@
 //! The work that a node takes up by itself: moves for a drain, unfinished moves, resizes, scheduled
 //! copies, and the deletion of old copies.
 
-use std::collections::BTreeSet;
-
+use compact::BTreeSet;
 use sched::record::ClaimRecord;
 
 use super::{Action, Due, LocalVolume, Moves, Order, Slots, View};

@@ -1,7 +1,7 @@
 //! What this node knows of replicated and network volumes. It has no directory of them, so they
 //! are not among its [`Files`](super::Files).
 
-use std::collections::BTreeMap;
+use compact::BTreeMap;
 
 use super::{LocalVolume, Moves, Slots, View};
 use crate::disk::VolumeUsage;

@@ -3,8 +3,7 @@
 //! Only a signature stops the pods on the old data, but the next pod would start on the new data.
 //! All that was written in between would be left behind without notice.
 
-use std::collections::BTreeMap;
-
+use compact::BTreeMap;
 use sched::volume::CHOICE_STEP;
 
 use super::{Action, LocalVolume, Order, Slots, View};

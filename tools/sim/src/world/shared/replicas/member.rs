@@ -134,7 +134,8 @@ impl Machine for Shell<'_> {
         let old = &mut self.world.set(self.set).drbd;
         let files = old.machines[node].files.take().ok_or(io::ErrorKind::NotFound)?;
         // The operator has given up only what this copy lacks.
-        let kept = &old.acknowledged & &files.writes;
+        let kept =
+            compact::BTreeSet::from_iter(old.acknowledged.intersection(&files.writes).copied());
         let new = self.world.set(set);
         new.drbd.acknowledged.extend(kept.into_iter().chain([0]));
         (new.members[node].file, new.drbd.machines[node].files) = (file, Some(files));

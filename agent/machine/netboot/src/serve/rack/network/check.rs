@@ -1,8 +1,7 @@
 //! Checks that the interfaces of a machine fit together.
 
-use std::collections::BTreeSet;
-
 use abi::network::{Interface, Kind, Network};
+use compact::BTreeSet;
 
 use super::{Entry, Mistake, Table, Text, mistake};
 
