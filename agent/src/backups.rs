@@ -195,5 +195,5 @@ async fn back_up(
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, BackupError> {
-    Ok(crate::volume::blocking(work).await?)
+    Ok(crate::boxed::blocking(work).await?)
 }

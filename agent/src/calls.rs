@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use client::ErrorCode;
 use crossbeam_channel::Sender;
+use quelea_http::BoxFuture;
 use tokio::sync::{Semaphore, oneshot};
 
+use crate::boxed::{AnyValue, Reply};
 use crate::error::ApiError;
 use crate::event_loop::{Call, thread_cpu};
 use crate::node::command::Command;
@@ -18,6 +20,8 @@ pub(crate) const CALLS_MAX: usize = 256;
 
 /// A command that uses more CPU time is logged.
 const SLOW: Duration = Duration::from_millis(50);
+
+type Work = Box<dyn FnOnce(&mut Node) -> AnyValue + Send>;
 
 /// A handle to the core thread.
 #[derive(Clone)]
@@ -43,22 +47,16 @@ impl Core {
     }
 
     /// Runs a read-only query on the parts of the node that its parameters name.
-    pub(crate) async fn read<Parts, T: Send + 'static>(
+    pub(crate) fn read<Parts, T: Send + 'static>(
         &self,
         query: impl Query<Parts, T> + Send + 'static,
-    ) -> Result<T, ApiError> {
-        self.call(|node| query.run(node)).await
+    ) -> Reply<'_, T> {
+        Reply::new(self.call(None, Box::new(|node| Box::new(query.run(node)))))
     }
 
     /// Runs a command and returns its answer.
-    pub(crate) async fn command<C: Command>(&self, command: C) -> Result<C::Answer, ApiError> {
-        self.call(|node| {
-            let began = thread_cpu();
-            let answer = command.run(node);
-            log_if_slow(C::NAME, began);
-            answer
-        })
-        .await
+    pub(crate) fn command<C: Command>(&self, command: C) -> Reply<'_, C::Answer> {
+        Reply::new(self.call(Some(C::NAME), Box::new(|node| Box::new(command.run(node)))))
     }
 
     /// Builds a long list page by page; other calls are served in between.
@@ -89,15 +87,25 @@ impl Core {
         }
     }
 
-    async fn call<T: Send + 'static>(
+    #[inline(never)]
+    fn call(
         &self,
-        run: impl FnOnce(&mut Node) -> T + Send + 'static,
-    ) -> Result<T, ApiError> {
+        command: Option<&'static str>,
+        work: Work,
+    ) -> BoxFuture<'_, Result<AnyValue, ApiError>> {
         let (sender, receiver) = oneshot::channel();
-        // The caller may have gone away.
-        let run = move |node: &mut Node| drop(sender.send(run(node)));
-        self.queue(Box::new(run)).await?;
-        receiver.await.map_err(|_| ApiError::stopping())
+        let run = move |node: &mut Node| {
+            let timer = command.map(|command| (command, thread_cpu()));
+            // The caller may have gone away.
+            drop(sender.send(work(node)));
+            if let Some((command, began)) = timer {
+                log_if_slow(command, began);
+            }
+        };
+        Box::pin(async move {
+            self.queue(Box::new(run)).await?;
+            receiver.await.map_err(|_| ApiError::stopping())
+        })
     }
 
     async fn queue(&self, run: Call<Node>) -> Result<(), ApiError> {

@@ -20,6 +20,7 @@
 mod api;
 mod audit;
 mod backups;
+mod boxed;
 mod calls;
 pub mod clean;
 pub mod copier;

@@ -28,6 +28,7 @@ use setup::boot_facts::{self, Boot};
 use tasks::Trigger;
 use tokio::sync::OwnedMutexGuard;
 
+use crate::boxed;
 use crate::error::ApiError;
 use crate::node::BootReport;
 
@@ -169,7 +170,7 @@ fn booted_slot(boot: &Boot) -> Option<Slot> {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> installer::Result<T> + Send + 'static,
 ) -> Result<T, ApiError> {
-    tokio::task::spawn_blocking(work).await.map_err(ApiError::interrupted)?.map_err(|error| {
+    boxed::spawn_blocking(work).await.map_err(ApiError::interrupted)?.map_err(|error| {
         use installer::Error::{Disk, Io, NoSuchDisk, State, Unrepaired};
         let code = match error {
             Disk { .. } | Io { .. } | State(_) | Unrepaired { .. } => ErrorCode::Internal,

@@ -30,6 +30,7 @@ use tokio::sync::mpsc;
 use volume_steps::node::moves::{move_group, notify};
 
 pub(crate) use self::copy::tempfile;
+use crate::boxed;
 use crate::calls::Core;
 use crate::node::command::{EndMove, EndResize, MoveRejected, OldCopiesFound};
 use crate::node::{Cluster, TransferError};
@@ -144,7 +145,7 @@ impl Mover {
     ) -> Result<T, TransferError> {
         let (give, pieces) = mpsc::channel::<io::Result<Bytes>>(PIECES_MAX);
         let unreadable = |error| TransferError::Read { owner: owner.clone(), error };
-        let read = tokio::task::spawn_blocking(move || {
+        let read = boxed::spawn_blocking(move || {
             // The receiver must not mistake an aborted stream for a complete one.
             let abort = |error: &io::Error| drop(give.blocking_send(Err(error.kind().into())));
             read(&mut sink_of(&give)).inspect_err(abort)

@@ -111,7 +111,8 @@ impl Memberships {
         let (host, _turn) = (self.host()?, self.joining.lock());
         let taken = Vec::from_iter(file::list(&host.state).iter().filter_map(|(_, it)| it.port()));
         let is_free = |port: &u16| {
-            !taken.contains(port) && std::net::TcpListener::bind(("0.0.0.0", *port)).is_ok()
+            !taken.contains(port)
+                && std::net::TcpListener::bind((std::net::Ipv4Addr::UNSPECIFIED, *port)).is_ok()
         };
         let port = PORTS.clone().find(is_free).ok_or(io::ErrorKind::AddrInUse)?;
         let me = Member { node: host.node.clone(), token: rand::random(), port };

@@ -9,6 +9,7 @@ use storage::volumes::mark::{Places, Real, State};
 use storage::volumes::{self, Data, Owner};
 use tokio::sync::Mutex;
 
+use crate::boxed;
 use crate::calls::Core;
 use crate::error::ApiError;
 use crate::node::command::ReportRetained;
@@ -53,7 +54,7 @@ pub(crate) async fn measure(core: &Core) {
     };
     let limited = core.read(read).await.ok().filter(|(_, it)| !it.namespaces.is_empty());
     let Some((state, reserved)) = limited else { return };
-    let measured = tokio::task::spawn_blocking(move || {
+    let measured = boxed::spawn_blocking(move || {
         let (known, mut bytes) = (std::mem::take(&mut *sizes), BTreeMap::<String, u64>::new());
         for (namespace, version) in directories(&state, &reserved) {
             // A directory that is being deleted or restored fails, and is tried again next time.
@@ -89,7 +90,7 @@ pub(crate) async fn check_copy(
     keep: u32,
 ) -> Result<(), ApiError> {
     let Err(refusal) = check(core, owner).await else { return Ok(()) };
-    let mut copies = crate::volume::blocking(move || places.all_retained(&Real)).await?;
+    let mut copies = crate::boxed::blocking(move || places.all_retained(&Real)).await?;
     copies.retain(|(_, mark)| matches!(mark.state, State::Copy { .. }));
     if copies.len() < keep as usize { Err(refusal) } else { Ok(()) }
 }

@@ -116,21 +116,3 @@ impl Volume {
         }
     }
 }
-
-/// Runs disk work on a thread that may block. The box keeps tokio's code from being repeated for
-/// each caller.
-pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, ApiError> {
-    let result = Arc::new(std::sync::Mutex::new(None));
-    let own = result.clone();
-    let work: Box<dyn FnOnce() + Send> = Box::new(move || {
-        let value = work();
-        if let Ok(mut own) = own.lock() {
-            *own = Some(value);
-        }
-    });
-    tokio::task::spawn_blocking(work).await.map_err(ApiError::interrupted)?;
-    let value = result.lock().ok().and_then(|mut result| result.take());
-    value.ok_or_else(|| ApiError::interrupted(()))
-}

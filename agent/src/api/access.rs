@@ -19,6 +19,7 @@ use setup::host;
 use super::body::small_body;
 use super::files::parse_slot;
 use crate::audit::AuditAction;
+use crate::boxed;
 use crate::error::ApiError;
 use crate::node::command::ReportChange;
 use crate::state::ServerState;
@@ -61,7 +62,7 @@ pub(super) async fn guard(
         shared.journal.change(change.clone());
         // Sessions in pods change nothing, and a script's would displace all other events.
         if status.is_success() {
-            tokio::spawn(async move { shared.core.command(ReportChange { change }).await });
+            boxed::spawn(async move { shared.core.command(ReportChange { change }).await });
         }
     }
     response

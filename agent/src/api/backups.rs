@@ -19,9 +19,10 @@ use tokio::sync::{mpsc, oneshot};
 use super::access::check_grant;
 use super::body::{PIECES_MAX, json_body, streamed};
 use super::files::{Slot, owner};
-use super::volumes::lock::{blocking, detached};
+use super::volumes::lock::detached;
 use crate::backups::restic::{Repository, Restic};
 use crate::backups::{BackupError, restore, volume};
+use crate::boxed::{self, blocking};
 use crate::error::{Answer, ApiError};
 use crate::node::backups;
 use crate::state::ServerState;
@@ -87,7 +88,7 @@ pub(super) async fn download(
     };
     let (mut reader, writer) = io::pipe().map_err(|e| ApiError::new(ErrorCode::Internal, e))?;
     let (give, pieces) = mpsc::channel(PIECES_MAX);
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         let sender = give.clone();
         // If the client goes away, the pipe closes and restic ends.
         let forward = blocking(move || {

@@ -10,6 +10,7 @@ use hyper::body::Bytes;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
+use crate::boxed;
 use crate::error::ApiError;
 
 /// The largest request body, except for uploads.
@@ -77,7 +78,7 @@ pub(super) async fn consume<T: Send + 'static>(
     reader: impl FnOnce(Pieces) -> T + Send + 'static,
 ) -> Result<T, ApiError> {
     let (give, from) = mpsc::channel(PIECES_MAX);
-    let read = tokio::task::spawn_blocking(move || reader(Pieces { from, piece: Bytes::new() }));
+    let read = boxed::spawn_blocking(move || reader(Pieces { from, piece: Bytes::new() }));
     loop {
         let next = tokio::select! {
             next = next_chunk(body, idle) => next.map_err(|error| io::Error::other(error.1)),
@@ -97,7 +98,7 @@ pub(super) async fn consume<T: Send + 'static>(
 /// client that is still sending could lose the response.
 pub(super) fn linger(mut body: Body) {
     let drain = async move { while let Some(Ok(_)) = body.frame().await {} };
-    tokio::spawn(tokio::time::timeout(LINGER, drain));
+    boxed::spawn(tokio::time::timeout(LINGER, drain));
 }
 
 /// Reads the chunks of a channel as one stream.

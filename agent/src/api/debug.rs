@@ -24,6 +24,7 @@ use super::body::json_body;
 use super::pods::PodPath;
 use super::programs::{Streams, pump_exec, resize};
 use super::relay::upgraded;
+use crate::boxed;
 use crate::calls::Core;
 use crate::debugger::{LINK_EXTENSION, Tool};
 use crate::error::ApiError;
@@ -102,7 +103,7 @@ async fn start(
     session.find_target().await?;
     let fetch = shared.core.command(FetchTool { image, namespace }).await??;
     let (ours, theirs) = (!session.process.terminal).then(Streams::pipes).transpose()?.unzip();
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         let Ok(upgraded) = upgrade.await else { return };
         let (sender, events) = mpsc::channel(2);
         let run = async {
@@ -201,7 +202,7 @@ impl Session {
         self.cgroup.clone_from(&cgroup);
         let mut child = Tool { root, container, ids, cgroup, argv, env, workdir }.spawn(stdio)?;
         self.pidfd = pidfd_open(Pid::from_child(&child), PidfdFlags::empty()).ok();
-        let status = tokio::task::spawn_blocking(move || child.wait()).await??;
+        let status = boxed::spawn_blocking(move || child.wait()).await??;
         // What it has left in the background would keep the output open.
         let _ = self.cgroup.as_deref().map(containers::cgroup::kill);
         Ok(status.code().unwrap_or(137))

@@ -11,6 +11,7 @@ use setup::order::{self, Order, RackOrder};
 
 use super::body::json_within;
 use crate::audit::AuditAction;
+use crate::boxed;
 use crate::error::{Answer, ApiError};
 use crate::machine::orders::{self, BodyReader, StagingDir};
 use crate::node::{Machine, views};
@@ -46,7 +47,7 @@ pub(super) async fn order(
     let audit =
         AuditAction { signer: Some(signer), ..AuditAction::on(&shared.name, &action.describe()) };
     if let order::Action::Pool(action) = action {
-        let done = tokio::spawn(crate::pools::orders::run(shared, turn, action));
+        let done = boxed::spawn(crate::pools::orders::run(shared, turn, action));
         return Ok((Extension(audit), Json(done.await.map_err(ApiError::interrupted)??)));
     }
     shared.core.read(Machine::order_signers).await??;
@@ -56,7 +57,7 @@ pub(super) async fn order(
     };
     // A task of its own goes on if the operator disconnects.
     let shared = ServerState { core: shared.core.patient(), ..shared };
-    let done = tokio::spawn(async move { orders::run(&shared, turn, action, staging).await });
+    let done = boxed::spawn(async move { orders::run(&shared, turn, action, staging).await });
     Ok((Extension(audit), Json(done.await.map_err(ApiError::interrupted)??)))
 }
 

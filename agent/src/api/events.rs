@@ -15,6 +15,7 @@ use records::Grants;
 use serde::Deserialize;
 
 use super::body::{json_body, small_body};
+use crate::boxed;
 use crate::error::{Answer, ApiError};
 use crate::monitor::courier::{self, Rejection};
 use crate::node::{Outbox, metrics};
@@ -83,7 +84,7 @@ pub(super) async fn timeline(
     };
     let (own, oldest_ms) = shared.core.read(read).await?;
     let dir = shared.journal.peer_events();
-    let copies = tokio::task::spawn_blocking(move || {
+    let copies = boxed::spawn_blocking(move || {
         let is_shown = |it: &NodeEvent| is_wanted(it) && grants.reads(it.namespace.as_deref());
         Vec::from_iter(peer_events::read(&dir).filter(|(_, it)| is_shown(it)))
     });
@@ -104,7 +105,7 @@ pub(super) async fn store_copies(
     let events: Vec<NodeEvent> = serde_json::from_slice(&small_body(body).await?)
         .map_err(|error| ApiError::new(ErrorCode::InvalidRequest, error))?;
     let dir = shared.journal.peer_events();
-    let added = tokio::task::spawn_blocking(move || peer_events::add(&dir, &peer.name, &events));
+    let added = boxed::spawn_blocking(move || peer_events::add(&dir, &peer.name, &events));
     let added = added.await.map_err(ApiError::interrupted)?;
     added.map(Json).map_err(|error| ApiError::new(ErrorCode::Internal, error))
 }

@@ -17,6 +17,7 @@ use storage::volumes::retention::{CopySource, History};
 use storage::volumes::{self, Owner, receive};
 
 use super::body::{consume, linger, small_body};
+use crate::boxed;
 use crate::error::{Answer, ApiError};
 use crate::moves::quota_mode;
 use crate::node::command::ExpectFiles;
@@ -111,7 +112,7 @@ pub(super) async fn expect(
         let keep = scheduled.reduce(u32::saturating_add).unwrap_or(mark::COPIES);
         retained::check_copy(&shared.core, &owner, places.clone(), keep).await?;
     }
-    let made = tokio::task::spawn_blocking(move || {
+    let made = boxed::spawn_blocking(move || {
         std::fs::create_dir_all(&state)?;
         reserve::check(places.base(), transfer.bytes.unwrap_or(0)).map_err(io::Error::other)?;
         let bounding = quota_mode(&store, &state, &own);
@@ -219,7 +220,7 @@ pub(super) async fn keep(
     let (from, owner) = (node(caller)?, owner(slot)?);
     let state = shared.state.clone();
     let places = Places::of(&state, &owner);
-    let kept = tokio::task::spawn_blocking(move || {
+    let kept = boxed::spawn_blocking(move || {
         let keep = transfer.keep.unwrap_or(mark::COPIES).clamp(1, KEEP_MAX) as usize;
         let Transfer { volume, by_hand, bytes, .. } = transfer;
         let taken = CopySource { volume, by_hand, bytes };

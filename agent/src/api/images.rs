@@ -21,6 +21,7 @@ use storage::reserve;
 use tokio::sync::{mpsc, oneshot};
 
 use super::body::{next_chunk, streamed};
+use crate::boxed;
 use crate::error::{Answer, ApiError};
 use crate::node::command::{AddImage, MakeRoom};
 use crate::node::{Cluster, Images};
@@ -98,7 +99,7 @@ pub(super) async fn verify(
     // Shares the limit of blob uploads: each takes a core and the disk.
     let slot = shared.uploads.slots.clone().acquire_owned().await;
     let store = shared.store.clone();
-    let read = tokio::task::spawn_blocking(move || {
+    let read = boxed::spawn_blocking(move || {
         let _slot = slot;
         store.damaged(&record)
     });

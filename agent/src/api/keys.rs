@@ -9,6 +9,7 @@ use identity::tls::Caller;
 use ring::signature::{ED25519, UnparsedPublicKey};
 
 use super::body::small_body;
+use crate::boxed;
 use crate::error::{Answer, ApiError};
 use crate::node::Cluster;
 use crate::node::command::InstallKeys;
@@ -37,7 +38,7 @@ pub(super) async fn step(State(shared): State<ServerState>, body: Body) -> Answe
     let planned = shared.core.read(move |cluster: &Cluster| cluster.plan_key_step(&step)).await?;
     let (ring, path) = planned?;
     let written = ring.clone();
-    tokio::task::spawn_blocking(move || written.write(&path))
+    boxed::spawn_blocking(move || written.write(&path))
         .await
         .map_err(ApiError::interrupted)?
         .map_err(|error| {

@@ -28,6 +28,7 @@ use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::relay::upgraded;
+use crate::boxed;
 use crate::error::ApiError;
 use crate::node::Cluster;
 use crate::node::command::Report;
@@ -84,7 +85,7 @@ pub(super) async fn open(
     let interface = link.interface.clone();
     let event = Event::NetbootStarted { operator: operator.clone(), interface: interface.clone() };
     shared.core.command(Report { about: "machine", event }).await?;
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         if let Ok(upgraded) = upgrade.await {
             let state = shared.machine.netboot.clone();
             // An error only means that the operator has disconnected.
@@ -110,7 +111,7 @@ pub(super) async fn take(
     let mut guest = shared.machine.netboot.pending().remove(&number).ok_or_else(gone)?;
     let answer = upgraded(&request, PROTOCOL);
     let upgrade = hyper::upgrade::on(&mut request);
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         if let Ok(upgraded) = upgrade.await {
             let mut caller = TokioIo::new(upgraded);
             let (there, back) = (BUFFER_BYTES, BUFFER_BYTES);

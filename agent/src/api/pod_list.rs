@@ -11,6 +11,7 @@ use records::Grants;
 use tokio::sync::mpsc;
 
 use super::body::streamed;
+use crate::boxed;
 use crate::error::ApiError;
 use crate::node::{Cluster, Page, views};
 use crate::state::ServerState;
@@ -48,7 +49,7 @@ async fn respond<F: Future<Output = Result<Page<Pod>, ApiError>> + Send>(
         return Ok((json, body).into_response());
     }
     let (sender, receiver) = mpsc::channel(2);
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         loop {
             let chunk = encode(page.items, page.next.is_none()).map(Into::into);
             if sender.send(chunk).await.is_err() || page.next.is_none() {

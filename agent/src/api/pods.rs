@@ -14,6 +14,7 @@ use serde::Deserialize;
 use tokio::sync::mpsc;
 
 use super::body::streamed;
+use crate::boxed;
 use crate::error::{Answer, ApiError};
 use crate::node::command::RefreshPod;
 use crate::node::{Cluster, LocalPods};
@@ -122,7 +123,7 @@ pub(super) async fn logs(
         ApiError(ErrorCode::Internal, format!("cannot open the log of pod {pod}: {e}"))
     })?;
     let (sender, receiver) = mpsc::channel(2);
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         let mut since = query.since;
         loop {
             let mut bytes = Vec::new();

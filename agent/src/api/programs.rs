@@ -21,6 +21,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::body::json_body;
 use super::pods::PodPath;
 use super::relay::upgraded;
+use crate::boxed;
 use crate::error::ApiError;
 use crate::node::command::{Attach, CloseStdin, Connect, Exec, ExecKill, LeasePod};
 use crate::node::{AttachSession, ExecEvent, ExecRequest, ExecSession, LocalPods, container_pid};
@@ -88,7 +89,7 @@ pub(super) async fn exec_in(
         lease = Some(shared.core.command(command).await??);
     }
     if query.lease {
-        tokio::spawn(async move {
+        boxed::spawn(async move {
             if let Ok(upgraded) = upgrade.await {
                 hold_lease(TokioIo::new(upgraded)).await;
             }
@@ -118,7 +119,7 @@ pub(super) async fn exec_in(
     let started = shared.core.command(Exec { request }).await?;
     let ExecSession { claim, exec: id, events } =
         started.map_err(|error| ApiError::new(ErrorCode::NotFound, error))?;
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         let result = match upgrade.await {
             Ok(upgraded) => pump_exec(TokioIo::new(upgraded), ours, events).await,
             Err(error) => Err(std::io::Error::other(error)),
@@ -155,11 +156,11 @@ pub(super) async fn copy(
     let mut child = crate::copier::spawn(pid, &path, into, stdio).map_err(failed)?;
     let pidfd = pidfd_open(Pid::from_child(&child), PidfdFlags::empty());
     let (ended, events) = mpsc::channel(1);
-    tokio::task::spawn_blocking(move || {
+    boxed::spawn_blocking(move || {
         let code = child.wait().ok().and_then(|status| status.code()).or(Some(1));
         ended.blocking_send(ExecEvent::Exited(Exit { code, signal: None, oom: false })).is_ok()
     });
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         if let Ok(upgraded) = upgrade.await {
             let _ = pump_exec(TokioIo::new(upgraded), Some(ours), events).await;
         }
@@ -235,12 +236,12 @@ pub(super) async fn attach(
     let size = if terminal { input.as_ref().map(OwnedFd::try_clone) } else { None };
     let streams = Streams { input, output, errors, terminal: size.transpose().map_err(failed)? };
     let (ended, over) = oneshot::channel();
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         if over.await.is_ok() {
             let _ = shared.core.patient().command(CloseStdin { claim, container }).await;
         }
     });
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         if let Ok(upgraded) = upgrade.await {
             let (from, to) = tokio::io::split(TokioIo::new(upgraded));
             // The program keeps running when an attached caller disconnects.
@@ -271,7 +272,7 @@ pub(super) async fn forward(
     let socket = std::net::TcpStream::from(socket);
     socket.set_nonblocking(true).map_err(failed)?;
     let mut socket = tokio::net::TcpStream::from_std(socket).map_err(failed)?;
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         if let Ok(upgraded) = upgrade.await {
             let mut caller = TokioIo::new(upgraded);
             let _ = tokio::io::copy_bidirectional(&mut caller, &mut socket).await;
@@ -369,7 +370,7 @@ async fn pump(
     let mut output = reader(output)?;
     let mut errors = errors.map(reader).transpose()?;
     // Input has its own task, because reading a frame must not be cancelled half-way.
-    let mut input = tokio::spawn(pump_input(from, input, terminal, stdin_ended));
+    let mut input = boxed::spawn(pump_input(from, input, terminal, stdin_ended));
     let (mut out, mut err) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
     let mut open = true;
     let mut ended = None;

@@ -16,6 +16,7 @@ use serde::Deserialize;
 
 use super::access::{check_grant, check_signer};
 use super::body::small_body;
+use crate::boxed;
 use crate::error::{Answer, ApiError};
 use crate::events;
 use crate::node::Cluster;
@@ -201,7 +202,7 @@ pub(super) async fn audit(
 async fn from_disk<T: Send + 'static, E: std::fmt::Display + Send + 'static>(
     read: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Result<T, ApiError> {
-    let read = tokio::task::spawn_blocking(read).await;
+    let read = boxed::spawn_blocking(read).await;
     let read = read.map_err(ApiError::interrupted)?;
     read.map_err(|error| ApiError::new(ErrorCode::Internal, error))
 }

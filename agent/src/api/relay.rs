@@ -16,6 +16,7 @@ use client::{API_PORT, ErrorCode, exec, paths};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 
+use crate::boxed;
 use crate::error::{Answer, ApiError};
 use crate::node::Cluster;
 use crate::state::{RELAYS_MAX, ServerState};
@@ -102,7 +103,7 @@ async fn tunnel(
     // A failure only costs latency.
     let _ = stream.set_nodelay(true);
     super::server::keep_alive(&stream);
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         if let Ok(upgraded) = upgrade.await {
             let mut caller = TokioIo::new(upgraded);
             // When one side closes, the tunnel ends.

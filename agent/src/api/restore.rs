@@ -17,6 +17,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::body::{next_chunk, small_body};
 use super::images::{blob_ref, room};
 use crate::audit::AuditAction;
+use crate::boxed;
 use crate::error::{Answer, ApiError};
 use crate::node::command::AddImage;
 use crate::state::ServerState;
@@ -45,7 +46,7 @@ pub(super) async fn image(
         return Ok(Json(RestoreResponse { missing }).into_response());
     }
     let (store, name) = (shared.store.clone(), record.reference.clone());
-    let linked = tokio::task::spawn_blocking(move || store.link(&record)).await;
+    let linked = boxed::spawn_blocking(move || store.link(&record)).await;
     let linked = linked.map_err(ApiError::interrupted)?;
     let image = linked.map_err(|error| {
         ApiError(ErrorCode::InvalidImage, format!("cannot restore image {name}: {error}"))

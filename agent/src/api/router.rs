@@ -1,11 +1,16 @@
 //! Binds each route of [`client::routes`] to its handler and its access check.
 
-use axum::extract::Request;
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::handler::Handler;
 use axum::http::StatusCode;
+use axum::response::Response;
 use axum::routing::{MethodFilter, MethodRouter, on};
 use axum::{Router, middleware};
 use client::ErrorCode;
 use client::routes::{Access, Route};
+use quelea_http::BoxFuture;
 
 use super::{
     access, apps, disks, events, files, images, invited, keys, lookup, machine, metrics, net,
@@ -15,129 +20,144 @@ use super::{
 use crate::error::ApiError;
 use crate::state::ServerState;
 
+/// One type for all handlers, so that axum's services are compiled once.
+type BoxHandler = Arc<dyn Fn(Request, ServerState) -> BoxFuture<'static, Response> + Send + Sync>;
+
+fn boxed<T>(
+    handler: impl Handler<T, ServerState, Future = BoxFuture<'static, Response>>,
+) -> BoxHandler {
+    Arc::new(move |request, state| handler.clone().call(request, state))
+}
+
+fn service(route: Route) -> Option<MethodRouter<ServerState>> {
+    let (method, handler) = (MethodFilter::try_from(route.method()).ok()?, handler(route)?);
+    Some(on(method, move |State(state): State<ServerState>, request: Request| {
+        handler(request, state)
+    }))
+}
+
 /// `None` for the routes that a node does not serve.
-fn handler(route: Route) -> Option<MethodRouter<ServerState>> {
-    let method = MethodFilter::try_from(route.method()).ok()?;
+fn handler(route: Route) -> Option<BoxHandler> {
     Some(match route {
-        Route::Apps => on(method, apps::list),
-        Route::App => on(method, apps::app),
-        Route::Why => on(method, apps::why),
-        Route::AppHistory => on(method, records::history),
-        Route::Watch => on(method, watch::watch),
-        Route::Addresses => on(method, apps::addresses),
-        Route::Records => on(method, records::list),
-        Route::Submit => on(method, records::submit),
-        Route::Plan => on(method, records::plan),
-        Route::Offers => on(method, apps::offers),
-        Route::CheckSpecs => on(method, apps::check),
-        Route::Pods => on(method, pod_list::list),
-        Route::Pod => on(method, pods::detail),
-        Route::Logs => on(method, pods::logs),
-        Route::Lookup => on(method, lookup::lookup),
-        Route::EndedPods => on(method, pods::ended),
-        Route::Exec => on(method, programs::exec_in),
-        Route::Copy => on(method, programs::copy),
-        Route::Attach => on(method, programs::attach),
-        Route::Forward => on(method, programs::forward),
-        Route::Images => on(method, images::list),
-        Route::ImportImage => on(method, images::import),
-        Route::ResolveImage => on(method, images::resolve),
-        Route::VerifyImage => on(method, images::verify),
-        Route::RestoreImage => on(method, restore::image),
-        Route::RestoreBlob => on(method, restore::blob),
-        Route::Blob => on(method, images::blob),
-        Route::Pull => on(method, pulls::pull),
-        Route::Volumes => on(method, volumes::list),
-        Route::Volume => on(method, volumes::files_of),
-        Route::DeleteVolume => on(method, volumes::remove),
-        Route::PruneVolume => on(method, volumes::prune),
-        Route::MoveVolume => on(method, volumes::move_on),
-        Route::CopyVolume => on(method, volumes::copy),
-        Route::ExportVolume => on(method, site_copies::export),
-        Route::ImportVolume => on(method, site_copies::import),
-        Route::RestoreVolume => on(method, volumes::restore),
-        Route::NodeVolumes => on(method, volumes::only_on),
-        Route::NamedVolumes => on(method, volumes::named::list),
-        Route::PlaceVolumes => on(method, volumes::named::place),
-        Route::TestClass => on(method, volumes::network::test),
-        Route::CreateNetworkFiles => on(method, volumes::network::create),
-        Route::DeleteNetworkFiles => on(method, volumes::network::delete),
-        Route::CreateVolume => on(method, volumes::named::create),
-        Route::ConvertVolume => on(method, volumes::replicated::convert),
-        Route::RepairVolume => on(method, volumes::replicated::repair),
-        Route::ReplicaDigests => on(method, volumes::replicated::digests),
-        Route::ReplicaBlocks => on(method, volumes::replicated::used_blocks),
-        Route::ReplicaMessage => on(method, volumes::replicated::message),
-        Route::VolumeUsage => on(method, volumes::network::usage),
-        Route::ExportTar | Route::ExportVolumeTar => on(method, volumes::tar::export),
-        Route::ImportTar | Route::ImportVolumeTar => on(method, volumes::tar::import),
-        Route::Backups => on(method, super::backups::list),
-        Route::BackupObstacles => on(method, super::backups::obstacles),
-        Route::AllSnapshots => on(method, super::backups::all_snapshots),
-        Route::RepositoryKeys => on(method, super::backups::change_keys),
-        Route::FlockSnapshots => on(method, super::backups::flock_snapshots),
-        Route::VolumeSnapshots => on(method, super::backups::snapshots),
-        Route::RestoreBackup => on(method, super::backups::restore),
-        Route::InspectRepository => on(method, super::backups::inspect),
-        Route::DownloadBackup => on(method, super::backups::download),
-        Route::Nodes => on(method, machine::nodes),
-        Route::Node => on(method, machine::node),
-        Route::Status => on(method, machine::status),
-        Route::Availability => on(method, machine::wish),
-        Route::Power => on(method, machine::power),
-        Route::Retry => on(method, machine::retry),
-        Route::Console => on(method, machine::console),
-        Route::AgentLog => on(method, machine::agent_log),
-        Route::DebugNode => on(method, super::debug::node),
-        Route::DebugPod => on(method, super::debug::pod),
-        Route::Settings => on(method, super::settings::status),
-        Route::CheckSettings => on(method, super::settings::check),
-        Route::PeerStatus => on(method, machine::peer_status),
-        Route::RecoverKeys => on(method, keys::recover),
-        Route::Adopt => on(method, machine::adopt),
-        Route::Upgrade => on(method, machine::upgrade),
-        Route::MachineDetail => on(method, disks::detail),
-        Route::MachineOrder => on(method, disks::order),
-        Route::Rack => on(method, disks::rack),
-        Route::SetRack => on(method, disks::set_rack),
-        Route::Keys => on(method, keys::stand),
-        Route::RotateKeys => on(method, keys::step),
-        Route::Relay => on(method, relay::relay),
-        Route::NetPeers => on(method, net::peers),
-        Route::NetFlows => on(method, net::flows),
-        Route::NetTrace => on(method, net::trace),
-        Route::Sites => on(method, net::sites),
-        Route::Ingress => on(method, net::ingress),
-        Route::HostOwner => on(method, net::host_owner),
-        Route::IngressAuthority => on(method, net::authority),
-        Route::Events => on(method, events::list),
-        Route::NamespaceEvents => on(method, metrics::events),
-        Route::Timeline => on(method, events::timeline),
-        Route::EventCopies => on(method, events::store_copies),
-        Route::Alerts => on(method, events::alerts),
-        Route::Notify => on(method, events::notify),
-        Route::AuditLog => on(method, records::audit),
-        Route::Namespaces => on(method, super::scheduling::namespaces),
-        Route::Failover => on(method, super::scheduling::failover),
-        Route::Rebalance => on(method, super::scheduling::rebalance),
-        Route::MovePod => on(method, super::scheduling::move_pod),
-        Route::Usage => on(method, usage::usage),
-        Route::History => on(method, metrics::history),
-        Route::Metrics => on(method, metrics::scrape),
-        Route::MetricsTargets => on(method, metrics::targets),
-        Route::Strangers => on(method, relay::strangers),
-        Route::RelayToStranger => on(method, relay::stranger),
-        Route::Netboot => on(method, netboot::open),
-        Route::NetbootConnection => on(method, netboot::take),
-        Route::JoinScript => on(method, invited::script),
-        Route::JoinBinary => on(method, invited::quelead),
-        Route::Join => on(method, invited::admit),
-        Route::SecretKey => on(method, shares::share),
-        Route::ExpectFiles => on(method, files::expect),
-        Route::SendFiles => on(method, files::pass),
-        Route::SendLastFiles => on(method, files::last),
-        Route::TakeFiles => on(method, files::take),
-        Route::KeepFiles => on(method, files::keep),
+        Route::Apps => boxed(apps::list),
+        Route::App => boxed(apps::app),
+        Route::Why => boxed(apps::why),
+        Route::AppHistory => boxed(records::history),
+        Route::Watch => boxed(watch::watch),
+        Route::Addresses => boxed(apps::addresses),
+        Route::Records => boxed(records::list),
+        Route::Submit => boxed(records::submit),
+        Route::Plan => boxed(records::plan),
+        Route::Offers => boxed(apps::offers),
+        Route::CheckSpecs => boxed(apps::check),
+        Route::Pods => boxed(pod_list::list),
+        Route::Pod => boxed(pods::detail),
+        Route::Logs => boxed(pods::logs),
+        Route::Lookup => boxed(lookup::lookup),
+        Route::EndedPods => boxed(pods::ended),
+        Route::Exec => boxed(programs::exec_in),
+        Route::Copy => boxed(programs::copy),
+        Route::Attach => boxed(programs::attach),
+        Route::Forward => boxed(programs::forward),
+        Route::Images => boxed(images::list),
+        Route::ImportImage => boxed(images::import),
+        Route::ResolveImage => boxed(images::resolve),
+        Route::VerifyImage => boxed(images::verify),
+        Route::RestoreImage => boxed(restore::image),
+        Route::RestoreBlob => boxed(restore::blob),
+        Route::Blob => boxed(images::blob),
+        Route::Pull => boxed(pulls::pull),
+        Route::Volumes => boxed(volumes::list),
+        Route::Volume => boxed(volumes::files_of),
+        Route::DeleteVolume => boxed(volumes::remove),
+        Route::PruneVolume => boxed(volumes::prune),
+        Route::MoveVolume => boxed(volumes::move_on),
+        Route::CopyVolume => boxed(volumes::copy),
+        Route::ExportVolume => boxed(site_copies::export),
+        Route::ImportVolume => boxed(site_copies::import),
+        Route::RestoreVolume => boxed(volumes::restore),
+        Route::NodeVolumes => boxed(volumes::only_on),
+        Route::NamedVolumes => boxed(volumes::named::list),
+        Route::PlaceVolumes => boxed(volumes::named::place),
+        Route::TestClass => boxed(volumes::network::test),
+        Route::CreateNetworkFiles => boxed(volumes::network::create),
+        Route::DeleteNetworkFiles => boxed(volumes::network::delete),
+        Route::CreateVolume => boxed(volumes::named::create),
+        Route::ConvertVolume => boxed(volumes::replicated::convert),
+        Route::RepairVolume => boxed(volumes::replicated::repair),
+        Route::ReplicaDigests => boxed(volumes::replicated::digests),
+        Route::ReplicaBlocks => boxed(volumes::replicated::used_blocks),
+        Route::ReplicaMessage => boxed(volumes::replicated::message),
+        Route::VolumeUsage => boxed(volumes::network::usage),
+        Route::ExportTar | Route::ExportVolumeTar => boxed(volumes::tar::export),
+        Route::ImportTar | Route::ImportVolumeTar => boxed(volumes::tar::import),
+        Route::Backups => boxed(super::backups::list),
+        Route::BackupObstacles => boxed(super::backups::obstacles),
+        Route::AllSnapshots => boxed(super::backups::all_snapshots),
+        Route::RepositoryKeys => boxed(super::backups::change_keys),
+        Route::FlockSnapshots => boxed(super::backups::flock_snapshots),
+        Route::VolumeSnapshots => boxed(super::backups::snapshots),
+        Route::RestoreBackup => boxed(super::backups::restore),
+        Route::InspectRepository => boxed(super::backups::inspect),
+        Route::DownloadBackup => boxed(super::backups::download),
+        Route::Nodes => boxed(machine::nodes),
+        Route::Node => boxed(machine::node),
+        Route::Status => boxed(machine::status),
+        Route::Availability => boxed(machine::wish),
+        Route::Power => boxed(machine::power),
+        Route::Retry => boxed(machine::retry),
+        Route::Console => boxed(machine::console),
+        Route::AgentLog => boxed(machine::agent_log),
+        Route::DebugNode => boxed(super::debug::node),
+        Route::DebugPod => boxed(super::debug::pod),
+        Route::Settings => boxed(super::settings::status),
+        Route::CheckSettings => boxed(super::settings::check),
+        Route::PeerStatus => boxed(machine::peer_status),
+        Route::RecoverKeys => boxed(keys::recover),
+        Route::Adopt => boxed(machine::adopt),
+        Route::Upgrade => boxed(machine::upgrade),
+        Route::MachineDetail => boxed(disks::detail),
+        Route::MachineOrder => boxed(disks::order),
+        Route::Rack => boxed(disks::rack),
+        Route::SetRack => boxed(disks::set_rack),
+        Route::Keys => boxed(keys::stand),
+        Route::RotateKeys => boxed(keys::step),
+        Route::Relay => boxed(relay::relay),
+        Route::NetPeers => boxed(net::peers),
+        Route::NetFlows => boxed(net::flows),
+        Route::NetTrace => boxed(net::trace),
+        Route::Sites => boxed(net::sites),
+        Route::Ingress => boxed(net::ingress),
+        Route::HostOwner => boxed(net::host_owner),
+        Route::IngressAuthority => boxed(net::authority),
+        Route::Events => boxed(events::list),
+        Route::NamespaceEvents => boxed(metrics::events),
+        Route::Timeline => boxed(events::timeline),
+        Route::EventCopies => boxed(events::store_copies),
+        Route::Alerts => boxed(events::alerts),
+        Route::Notify => boxed(events::notify),
+        Route::AuditLog => boxed(records::audit),
+        Route::Namespaces => boxed(super::scheduling::namespaces),
+        Route::Failover => boxed(super::scheduling::failover),
+        Route::Rebalance => boxed(super::scheduling::rebalance),
+        Route::MovePod => boxed(super::scheduling::move_pod),
+        Route::Usage => boxed(usage::usage),
+        Route::History => boxed(metrics::history),
+        Route::Metrics => boxed(metrics::scrape),
+        Route::MetricsTargets => boxed(metrics::targets),
+        Route::Strangers => boxed(relay::strangers),
+        Route::RelayToStranger => boxed(relay::stranger),
+        Route::Netboot => boxed(netboot::open),
+        Route::NetbootConnection => boxed(netboot::take),
+        Route::JoinScript => boxed(invited::script),
+        Route::JoinBinary => boxed(invited::quelead),
+        Route::Join => boxed(invited::admit),
+        Route::SecretKey => boxed(shares::share),
+        Route::ExpectFiles => boxed(files::expect),
+        Route::SendFiles => boxed(files::pass),
+        Route::SendLastFiles => boxed(files::last),
+        Route::TakeFiles => boxed(files::take),
+        Route::KeepFiles => boxed(files::keep),
         Route::StrangerCard | Route::AdoptStranger | Route::UnlockDisk => return None,
     })
 }
@@ -155,7 +175,7 @@ pub(super) fn voters(state: ServerState) -> Router {
 fn guarded(state: ServerState, routes: &[Route]) -> Router {
     let mut router = Router::new();
     for &route in routes.iter().filter(|route| route.access() != Access::Invite) {
-        let Some(handler) = handler(route) else { continue };
+        let Some(handler) = service(route) else { continue };
         let guard = middleware::from_fn_with_state((state.clone(), route), access::guard);
         router = router.route(route.pattern(), handler.route_layer(guard));
     }
@@ -177,7 +197,7 @@ fn no_such_route(request: &Request) -> ApiError {
 pub(super) fn invitees(state: ServerState) -> Router {
     let mut router = Router::new();
     for &route in Route::ALL.iter().filter(|route| route.access() == Access::Invite) {
-        let Some(handler) = handler(route) else { continue };
+        let Some(handler) = service(route) else { continue };
         router = router.route(route.pattern(), handler);
     }
     let unknown = || async {

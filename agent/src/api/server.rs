@@ -32,6 +32,7 @@ use tokio_rustls::server::TlsStream;
 use super::limiter::{Bounds, BusyGuard, Limiter, Permit};
 use super::revocable::Revocable;
 use super::router;
+use crate::boxed;
 use crate::error::ApiError;
 use crate::state::ServerState;
 
@@ -117,7 +118,7 @@ async fn serve_local(listener: UnixListener, app: Router) {
             continue;
         }
         let permit = limiter.wait(IpAddr::from(Ipv4Addr::UNSPECIFIED)).await;
-        tokio::spawn(serve_caller(stream, app.clone(), Some(Caller::Root), permit));
+        boxed::spawn(serve_caller(stream, app.clone(), Some(Caller::Root), permit));
     }
 }
 
@@ -159,7 +160,7 @@ async fn serve_network(
         };
         // A handshake can always be evicted, so this does not fail.
         let Some(permit) = unproven.enter(from.ip().to_canonical()) else { continue };
-        tokio::spawn(hand_over(stream, from, permit, [api.clone(), votes.clone()]));
+        boxed::spawn(hand_over(stream, from, permit, [api.clone(), votes.clone()]));
     }
 }
 
@@ -319,7 +320,7 @@ impl Drop for RequestBody {
     fn drop(&mut self) {
         let rest = self.0.take().filter(|body| !hyper::body::Body::is_end_stream(body));
         if let Some(mut rest) = rest {
-            tokio::spawn(tokio::time::timeout(LINGER, async move {
+            boxed::spawn(tokio::time::timeout(LINGER, async move {
                 while let Some(Ok(_)) = rest.frame().await {}
             }));
         }

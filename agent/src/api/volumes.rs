@@ -29,6 +29,7 @@ use volume_steps::node::files;
 use self::lock::{blocking, detached, replace};
 use super::body::json_body;
 use super::files::{Slot, owner};
+use crate::boxed;
 use crate::error::{Answer, ApiError};
 use crate::node::command::{CopyFiles, MoveFiles, ReleaseFiles, UnlockFiles};
 use crate::node::tenancy::host_paths::HostDirectory;
@@ -97,7 +98,7 @@ pub(super) async fn list(
     let lost = if lost { shared.core.read(lost_volumes).await? } else { Vec::new() };
     let (moving, failed) = shared.core.read(Volumes::move_status).await?;
     let (node, state) = (shared.name.to_string(), shared.state.clone());
-    let found = tokio::task::spawn_blocking(move || {
+    let found = boxed::spawn_blocking(move || {
         let volume = |data: Data, kept: bool| {
             let usage = volumes::disk_usage(&data.dir);
             let hash = data.owner.hash();

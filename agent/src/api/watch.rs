@@ -13,6 +13,7 @@ use serde::Deserialize;
 use tokio::sync::mpsc;
 
 use super::body::streamed;
+use crate::boxed;
 use crate::error::ApiError;
 use crate::node::command::Watch;
 use crate::node::{Cluster, views};
@@ -41,7 +42,7 @@ pub(super) async fn watch(
     // A cursor of another node or of an earlier agent is ignored.
     let own = since.as_deref().and_then(|cursor| cursor.strip_prefix(agent.as_str()));
     let mut cursor = own.and_then(|cursor| cursor.strip_prefix('.')?.parse().ok());
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         loop {
             let sent = send_changes(&shared, (&only, &grants), cursor, &sender).await;
             let Ok(now) = sent else { return };

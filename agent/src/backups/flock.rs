@@ -24,9 +24,10 @@ use storage::disk::QuotaMode;
 use storage::reserve;
 use storage::volumes::StagingDir;
 
+use super::BackupError;
 use super::pod::bind;
 use super::restic::{Label, Repository, Restic, Summary, new_file};
-use super::{BackupError, blocking};
+use crate::boxed::blocking;
 use crate::node::{Cluster, Images, Volumes, backups, views};
 use crate::state::ServerState;
 

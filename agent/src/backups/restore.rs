@@ -11,9 +11,10 @@ use storage::reserve;
 use storage::volumes::source::{Directory, Source as _, Stream};
 use storage::volumes::{self, StagingDir};
 
+use super::BackupError;
 use super::pod::bind;
 use super::restic::{Repository, Restic};
-use super::{BackupError, blocking};
+use crate::boxed::blocking;
 use crate::node::{Cluster, backups};
 use crate::state::ServerState;
 

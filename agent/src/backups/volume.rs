@@ -9,9 +9,10 @@ use sched::Owner;
 use storage::volumes::retention::History;
 use storage::volumes::slots::SlotError;
 
+use super::BackupError;
 use super::pod::bind;
 use super::restic::{Label, Repository, Restic, Summary};
-use super::{BackupError, blocking};
+use crate::boxed::blocking;
 use crate::moves::Mover;
 use crate::node::{self, Cluster, LocalPods, Volumes, Writers, backups};
 use crate::state::ServerState;

@@ -63,7 +63,7 @@ impl Task for DiskUpkeep {
             for (id, root) in storage::pools::responsive(&self.state) {
                 let disks = installer::pool::PoolDisks::new(&id);
                 let work = move || tend(&format!("pool {id}"), &root, disks.array());
-                crate::volume::blocking(work).await??;
+                crate::boxed::blocking(work).await??;
             }
             Ok(Next::Period)
         })

@@ -82,7 +82,7 @@ pub(crate) async fn run(
     if reboots {
         shared.core.command(RequestPower { power: "reboot".into() }).await??;
         // No other order may begin now.
-        tokio::spawn(async move {
+        crate::boxed::spawn(async move {
             let _turn = turn;
             std::future::pending::<()>().await;
         });

@@ -4,6 +4,7 @@
 //! sends. It has no keys to give, and it maps the boot files from the disk, so that they take no
 //! memory while nobody boots.
 
+use crate::boxed;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -145,8 +146,7 @@ fn serve() -> anyhow::Result<()> {
             nix::unistd::setgroups(&[])?;
             nix::unistd::setgid(NOBODY.into())?;
             nix::unistd::setuid(NOBODY.into())?;
-            let closed =
-                tokio::task::spawn_blocking(|| io::copy(&mut io::stdin(), &mut io::sink()));
+            let closed = boxed::spawn_blocking(|| io::copy(&mut io::stdin(), &mut io::sink()));
             Ok(netboot::serve::run(server, ports, async { drop(closed.await) }).await?)
         })
         .inspect_err(|_| runtime.shutdown_background())

@@ -16,6 +16,7 @@ use setup::config::NodeFile;
 use tokio::sync::Notify;
 
 use crate::api::body::json_body;
+use crate::boxed;
 use crate::error::{Answer, ApiError};
 use crate::stranger::{self, server};
 
@@ -55,7 +56,7 @@ async fn unlock(body: Body) -> Answer<()> {
         Ok(std::fs::rename(OFFERED_KEY_FILE, luks::KEY_FILE)?)
     };
     accept().map_err(|error| ApiError(ErrorCode::Forbidden, format!("{error:#}")))?;
-    tokio::spawn(async {
+    boxed::spawn(async {
         tokio::time::sleep(server::LINGER).await;
         UNLOCKED.notify_one();
     });

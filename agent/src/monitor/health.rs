@@ -10,6 +10,7 @@ use tasks::{Board, Observer, State, Status};
 use telemetry::exposition::Exposition;
 
 use super::{alerts, heartbeat, history, logs};
+use crate::boxed;
 use crate::node::command::{Report, SetConditions};
 use crate::problems::TASK_CONDITIONS;
 use crate::state::ServerState;
@@ -33,7 +34,7 @@ pub(super) fn observer(shared: &ServerState) -> Observer {
         let conditions = (old.state.is_unhealthy() || new.state.is_unhealthy())
             .then(|| Vec::from_iter(board.statuses().into_iter().filter_map(condition)));
         // Commands fail only while the agent exits.
-        tokio::spawn(async move {
+        boxed::spawn(async move {
             if let Some(conditions) = conditions {
                 let _ = core.command(SetConditions { reasons: TASK_CONDITIONS, conditions }).await;
             }

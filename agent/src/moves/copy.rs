@@ -16,12 +16,13 @@ use storage::volumes::source::{Source, Stream};
 use storage::volumes::{self, Owner, mounted};
 
 use super::{Mover, at, path, read_mark, stopping};
+use crate::boxed::blocking;
 use crate::calls::Core;
 use crate::node::command::{BeginCopy, EndCopy, RunBeforeCopy};
 use crate::node::tenancy::host_paths::HostDirectory;
 use crate::node::{Cluster, CopyTarget, ExecEvent, ExecSession, LocalPods, TransferError, Volumes};
 use crate::retained;
-use crate::volume::{self, Volume, blocking};
+use crate::volume::{self, Volume};
 
 /// How much of a failed hook's output is reported.
 const LINE_BYTES: usize = 512;

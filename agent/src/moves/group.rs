@@ -13,6 +13,7 @@ use volume_steps::Clock;
 use volume_steps::node::moves::{Member, Source};
 
 use super::{Mover, at, path, read_mark, stopping};
+use crate::boxed;
 use crate::node::command::{BeginMove, HandOver, MoveProgress, StopForMove};
 use crate::node::{Cluster, MoveTarget, TransferError};
 
@@ -56,7 +57,7 @@ impl Source for Mover {
 
     async fn used_bytes(&self, owner: &Owner) -> Result<u64, TransferError> {
         let home = Places::of(&self.state, owner).home();
-        Ok(tokio::task::spawn_blocking(move || volumes::disk_usage(&home)).await?.bytes)
+        Ok(boxed::spawn_blocking(move || volumes::disk_usage(&home)).await?.bytes)
     }
 
     async fn announce(

@@ -16,12 +16,12 @@ use setup::order::{PoolAction, PoolPlace};
 use storage::pools::{self, Marker, Record};
 
 use super::{STALL_TIME, Turn};
+use crate::boxed::blocking;
 use crate::error::ApiError;
 use crate::machine;
 use crate::node::Cluster;
 use crate::node::command::{ForgetPool, Report};
 use crate::state::ServerState;
-use crate::volume::blocking;
 
 /// Each is in the node's record, and has a thread while it is checked.
 const POOLS_MAX: usize = 32;

@@ -22,6 +22,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use crate::api::body::json_body;
 use crate::api::server::connection;
+use crate::boxed;
 use crate::error::{Answer, ApiError};
 
 /// Concurrent connections; more wait.
@@ -120,7 +121,7 @@ async fn accept(listener: &TcpListener, tls: &tokio_rustls::TlsAcceptor, app: &R
             continue;
         };
         let serving = serve_connection(stream, tls.clone(), app.clone());
-        tokio::spawn(async move {
+        boxed::spawn(async move {
             // A slow client is disconnected and can retry.
             let _ = tokio::time::timeout(CONNECTION_TIMEOUT, serving).await;
             drop(place);
@@ -171,7 +172,7 @@ async fn adopt(State(state): State<Arc<Adoption>>, body: Body) -> Answer<AdoptAn
     let kept = adopted.words(!disk);
     tracing::info!("this machine was adopted as node {}; {kept}", given.name);
     let ended = Arc::clone(&state);
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         // Leaves time for the response to be sent.
         tokio::time::sleep(LINGER).await;
         ended.adopted.notify_one();

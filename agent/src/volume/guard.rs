@@ -13,6 +13,7 @@ use tokio::runtime::Handle;
 
 use super::error::Conflict;
 use super::{Error, Mount};
+use crate::boxed;
 use crate::calls::Core;
 use crate::node::Cluster;
 
@@ -90,7 +91,7 @@ impl Guard {
             tokio::time::sleep(INTERVAL).await;
         }
         let weak = Arc::downgrade(&guard);
-        tokio::spawn(async move {
+        boxed::spawn(async move {
             loop {
                 tokio::time::sleep(INTERVAL).await;
                 let Some(guard) = weak.upgrade() else { return };

@@ -11,7 +11,8 @@ use storage::volumes::{Draft, SnapshotError};
 use super::error::Conflict;
 use super::guard::{Guard, Reader, Tolerance};
 use super::view::{Files, View};
-use super::{Error, NoSnapshot, Storage, Volume, blocking};
+use super::{Error, NoSnapshot, Storage, Volume};
+use crate::boxed::blocking;
 use crate::node::command::{BeginExport, UnlockFiles};
 use crate::node::{self, Cluster, LocalPods, Writers};
 

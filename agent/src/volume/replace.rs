@@ -21,7 +21,8 @@ use storage::volumes::{self, StagingDir};
 use volume_steps::node::files;
 
 use super::guard::{Guard, Reader, Tolerance};
-use super::{Error, Mount, Storage, Volume, blocking};
+use super::{Error, Mount, Storage, Volume};
+use crate::boxed::blocking;
 use crate::error::ApiError;
 use crate::moves::quota_mode;
 use crate::node::Cluster;

@@ -11,7 +11,8 @@ use storage::volumes;
 use tasks::{Next, Run, Schedule, Task, WakeUp};
 
 use super::guard::{Guard, Tolerance};
-use super::{Error, Storage, Volume, blocking};
+use super::{Error, Storage, Volume};
+use crate::boxed::blocking;
 use crate::calls::Core;
 use crate::error::ApiError;
 use crate::node::command::ReportVolume;

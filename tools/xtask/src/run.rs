@@ -113,7 +113,8 @@ pub(crate) fn build_for(platform: Platform, profile: &str) -> Result<Binaries> {
         build.args(["--profile", profile, "--locked"]);
         build.args(platform.packages().iter().flat_map(|package| ["-p", package]));
         if profile == "release" {
-            build.args(["--config", &small()]);
+            // chitchat turns on zstd's formats from before 1.0, which nothing sends.
+            build.args(["--config", &small(), "--config", "env.CFLAGS='-UZSTD_LEGACY_SUPPORT'"]);
         }
         Ok(build)
     };

@@ -18,7 +18,6 @@ pub mod version;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,7 +29,7 @@ use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
 use identity::NODE_SUFFIX;
 use identity::pinned::SERVER_NAME;
-use quelea_http::{BodyError, Stream};
+use quelea_http::{BodyError, BoxFuture, Stream};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use serde::Serialize;
@@ -148,15 +147,19 @@ impl Endpoint {
         self.send_with(Method::POST, path, body, Some(protocol)).await
     }
 
-    async fn send_with(
-        &self,
+    /// Boxed: an `async fn` is compiled again in each crate that calls it.
+    #[inline(never)]
+    fn send_with<'a>(
+        &'a self,
         method: Method,
-        path: &str,
+        path: &'a str,
         body: Body,
         protocol: Option<&'static str>,
-    ) -> Result<Response<Incoming>, Error> {
-        let mut sender = self.open().await?;
-        self.request(&mut sender, method, path, body, protocol).await
+    ) -> BoxFuture<'a, Result<Response<Incoming>, Error>> {
+        Box::pin(async move {
+            let mut sender = self.open().await?;
+            self.request(&mut sender, method, path, body, protocol).await
+        })
     }
 
     /// Opens a connection for sequential requests.
@@ -257,7 +260,7 @@ impl Endpoint {
         hyper::upgrade::on(response).await.map(TokioIo::new).map_err(std::io::Error::other)
     }
 
-    fn connect(&self) -> ConnectFuture<'_> {
+    fn connect(&self) -> BoxFuture<'_, std::io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
             match self {
                 Self::Unix(path) => {
@@ -378,9 +381,6 @@ impl PersistentClient {
         Ok(answer)
     }
 }
-
-type ConnectFuture<'a> =
-    Pin<Box<dyn Future<Output = std::io::Result<Box<dyn Stream>>> + Send + 'a>>;
 
 async fn tls_handshake(
     stream: impl Stream,

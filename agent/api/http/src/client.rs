@@ -139,25 +139,29 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::send`].
-    pub async fn send_advising(
-        &self,
-        trust_command: Option<&str>,
+    #[inline(never)]
+    pub fn send_advising<'a>(
+        &'a self,
+        trust_command: Option<&'a str>,
         method: Method,
-        url: &Url,
-        headers: &[(HeaderName, String)],
-        body: &Bytes,
-    ) -> Result<Response<Incoming>, Error> {
-        let plain = || self.plain.lock().unwrap_or_else(PoisonError::into_inner);
-        let without_tls = url.without_tls();
-        let first = if plain().contains(url.host()) { &without_tls } else { url };
-        let mut response = self.send_once(trust_command, &method, first, headers, body).await;
-        if matches!(response, Err(Error::Handshake { .. })) && url.is_loopback() {
-            response = self.send_once(trust_command, &method, &without_tls, headers, body).await;
-            if response.is_ok() {
-                plain().insert(url.host().to_owned());
+        url: &'a Url,
+        headers: &'a [(HeaderName, String)],
+        body: &'a Bytes,
+    ) -> crate::BoxFuture<'a, Result<Response<Incoming>, Error>> {
+        Box::pin(async move {
+            let plain = || self.plain.lock().unwrap_or_else(PoisonError::into_inner);
+            let without_tls = url.without_tls();
+            let first = if plain().contains(url.host()) { &without_tls } else { url };
+            let mut response = self.send_once(trust_command, &method, first, headers, body).await;
+            if matches!(response, Err(Error::Handshake { .. })) && url.is_loopback() {
+                response =
+                    self.send_once(trust_command, &method, &without_tls, headers, body).await;
+                if response.is_ok() {
+                    plain().insert(url.host().to_owned());
+                }
             }
-        }
-        response
+            response
+        })
     }
 
     async fn send_once(

@@ -23,6 +23,9 @@ pub use crate::dns::{addresses, connect, texts};
 pub use crate::proxy::{Proxy, ProxyError};
 pub use crate::url::{Url, UrlError};
 
+/// A future whose code is compiled once, whoever awaits it.
+pub type BoxFuture<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
 /// The value of an `Authorization` header for `user:password` (RFC 7617).
 #[must_use]
 pub fn basic_auth(login: &str) -> String {

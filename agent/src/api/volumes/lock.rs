@@ -11,18 +11,19 @@ use tokio::sync::{mpsc, oneshot};
 pub(in crate::api) use volume_steps::node::files::replace;
 
 use crate::api::body::{PIECES_MAX, streamed};
+use crate::boxed;
+pub(in crate::api) use crate::boxed::blocking;
 use crate::error::ApiError;
 use crate::moves::sink_of;
 use crate::node::command::FailExport;
 use crate::state::ServerState;
 use crate::volume::Volume;
-pub(in crate::api) use crate::volume::blocking;
 
 /// Runs `work` to its end, whether the caller waits for it or not.
 pub(in crate::api) async fn detached<T: Send + 'static>(
     work: impl Future<Output = Result<T, ApiError>> + Send + 'static,
 ) -> Result<T, ApiError> {
-    tokio::spawn(work).await.map_err(ApiError::interrupted)?
+    boxed::spawn(work).await.map_err(ApiError::interrupted)?
 }
 
 /// Streams a consistent copy of one or all volumes; if they are `whole` anyway, as they are. A body
@@ -35,7 +36,7 @@ pub(in crate::api) async fn stream_copy(
 ) -> Result<Body, ApiError> {
     let volume = Volume::open(&shared.core, &shared.opener, &owner).await?;
     let (respond, response) = oneshot::channel();
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         let begin = async {
             let has_writers = volume.lock_for_read(&to).await??;
             let view = match whole {

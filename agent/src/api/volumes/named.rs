@@ -19,10 +19,11 @@ use sched::{Owner, Spec};
 use storage::volumes;
 use storage::volumes::mark::{self, AdoptError, Mark, Places, Real};
 
-use super::lock::{blocking, detached};
+use super::lock::detached;
 use crate::api::access::check_grant;
 use crate::api::body::{json_body, json_within};
 use crate::api::files::named;
+use crate::boxed::blocking;
 use crate::error::{Answer, ApiError};
 use crate::moves::quota_mode;
 use crate::node::command::{BeginCreation, EndCreation};

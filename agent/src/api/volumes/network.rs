@@ -9,9 +9,10 @@ use mounter::{Contents, Mounts, Share};
 use records::storage_class::{ISCSI_FEATURE, Protocol, StorageClass};
 use tokio::sync::Semaphore;
 
-use super::lock::{blocking, detached};
+use super::lock::detached;
 use crate::api::body::json_body;
 use crate::api::files::named;
+use crate::boxed::blocking;
 use crate::error::{Answer, ApiError};
 use crate::node::{Cluster, Error, StorageError};
 use crate::state::ServerState;

@@ -10,7 +10,7 @@ use volume_steps::Clock;
 use volume_steps::node::Refusal;
 use volume_steps::node::files::{Files, Replacements};
 
-use super::lock::blocking;
+use crate::boxed::blocking;
 use crate::error::ApiError;
 use crate::node::command::{LockFiles, TakeFiles, UnlockFiles};
 use crate::state::ServerState;

@@ -18,9 +18,10 @@ use storage::volumes::source::{Directory, Source as _, Stream};
 use storage::volumes::{self, Owner, StagingDir};
 use tokio::sync::mpsc;
 
-use super::lock::{blocking, detached, stream_copy};
+use super::lock::{detached, stream_copy};
 use crate::api::body::{PIECES_MAX, UPLOAD_IDLE, consume, linger, streamed};
 use crate::api::files::owner;
+use crate::boxed::{self, blocking};
 use crate::error::{Answer, ApiError};
 use crate::moves::sink_of;
 use crate::node::Cluster;
@@ -107,7 +108,7 @@ async fn export_copy(
         )
     })?;
     let (give, pieces) = mpsc::channel(PIECES_MAX);
-    tokio::task::spawn_blocking(move || {
+    boxed::spawn_blocking(move || {
         // A copy that is pruned meanwhile would look like a smaller one.
         let version = || dir.metadata().ok().map(|it| (it.ino(), it.ctime(), it.ctime_nsec()));
         let before = version();

@@ -33,7 +33,7 @@ const KEEPALIVE_ENTRIES: u64 = 4096;
 /// Size of a revision 3 `security.capability`, which includes a root uid.
 const CAPABILITY_3_BYTES: usize = 24;
 
-static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
+static ZEROS: [u8; 1024] = [0; 1024];
 
 type Hash = [u8; 16];
 /// The offsets and hashes of a file's blocks, in order. All others hold zeros.
@@ -399,7 +399,7 @@ impl Pass<'_> {
                     Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
                     read => read?,
                 }
-                if self.block[..len] != ZEROS[..len] {
+                if self.block[..len].chunks(ZEROS.len()).any(|part| !ZEROS.starts_with(part)) {
                     let block = (offset, hash(&self.block[..len]));
                     if old.binary_search(&block).is_err() {
                         self.send_block(offset, len)?;
@@ -411,7 +411,7 @@ impl Pass<'_> {
         }
         for (offset, _) in old.iter().filter(|(offset, _)| *offset < bytes) {
             if new.binary_search_by_key(offset, |(offset, _)| *offset).is_err() {
-                self.block.copy_from_slice(&ZEROS);
+                self.block.fill(0);
                 self.send_block(*offset, len_at(*offset))?;
             }
         }
