@@ -29,6 +29,7 @@ pub mod decompressor;
 mod error;
 mod event_loop;
 pub mod events;
+pub mod features;
 pub mod gateway;
 pub mod join;
 pub mod logging;

@@ -18,6 +18,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use agent::features::{BootServer, Gateway, Ingress, Storage, has};
 use client::printable::printable;
 
 const USAGE: &str = "\
@@ -57,7 +58,7 @@ fn main() -> ExitCode {
     if all.get(1).is_some_and(|role| role == "shim") {
         return code(containers::shim::main());
     }
-    if all.get(1).is_some_and(|role| role == "ingress") {
+    if has(Ingress) && all.get(1).is_some_and(|role| role == "ingress") {
         return code(listeners::main());
     }
     if all.get(1).is_some_and(|role| role == agent::decompressor::ROLE) {
@@ -69,13 +70,13 @@ fn main() -> ExitCode {
     if all.get(1).is_some_and(|role| role == agent::debugger::ROLE) {
         return code(agent::debugger::main());
     }
-    if all.get(1).is_some_and(|role| role == mounter::ROLE) {
+    if has(Storage) && all.get(1).is_some_and(|role| role == mounter::ROLE) {
         return code(mounter::main());
     }
-    if all.get(1).is_some_and(|role| role == agent::gateway::process::ROLE) {
+    if has(Gateway) && all.get(1).is_some_and(|role| role == agent::gateway::process::ROLE) {
         return code(agent::gateway::process::main());
     }
-    if all.get(1).is_some_and(|role| role == agent::machine::peer_server::ROLE) {
+    if has(BootServer) && all.get(1).is_some_and(|role| role == agent::machine::peer_server::ROLE) {
         return code(agent::machine::peer_server::main());
     }
     if all.first().is_some_and(|name| name == initd::machine::SHUTDOWN_HOOK) {

@@ -22,6 +22,7 @@ use tasks::Driver;
 use tokio::runtime::Handle;
 
 use self::courier::Courier;
+use crate::features::{Storage, has};
 use crate::node::backups::Backups;
 use crate::node::{Cluster, Machine, Node, Outbox, Part as _, Volumes};
 use crate::state::ServerState;
@@ -47,16 +48,19 @@ pub(crate) fn start(runtime: Handle, node: &Node, shared: &ServerState, tls: &Ar
         return;
     }
     let events = Outbox::of(node).events().subscribe();
-    driver.add(Box::new(backups::Scheduler::new(shared, Backups::of(node).changed.subscribe())));
     driver.add(Box::new(devices::DeviceScanner::new(shared)));
     driver.add(Box::new(event_copies::EventCopier::new(shared, tls.clone(), events)));
     driver.add(Box::new(history::Recorder::new(shared)));
     driver.add(Box::new(housekeeping::LogRetention::new(config)));
     driver.add(Box::new(load::LoadMeter::new(shared, cluster.watch().1)));
     driver.add(Box::new(logs::LogForwarder::new(shared, http.clone(), settings())));
-    driver.add(Box::new(crate::pools::PoolCheck(shared.clone())));
-    let mounts = Volumes::of(node).mounts_changed.subscribe();
-    driver.add(Box::new(crate::volume::usage::UsageMeter::new(shared.core.clone(), mounts)));
+    if has(Storage) {
+        driver
+            .add(Box::new(backups::Scheduler::new(shared, Backups::of(node).changed.subscribe())));
+        driver.add(Box::new(crate::pools::PoolCheck(shared.clone())));
+        let mounts = Volumes::of(node).mounts_changed.subscribe();
+        driver.add(Box::new(crate::volume::usage::UsageMeter::new(shared.core.clone(), mounts)));
+    }
     // The first pull may come before the first run of the next task.
     shared.puller.set_proxy(config.registry.proxy());
     let changes = cluster.triggers.node_settings.subscribe();

@@ -52,6 +52,10 @@ pub(crate) struct Host {
     pub(crate) cgroups: Option<NodeCgroup>,
 }
 
+pub(crate) fn has_memberships(state: &std::path::Path) -> bool {
+    !file::list(state).is_empty()
+}
+
 /// The threads, by replica set.
 #[derive(Default)]
 pub(crate) struct Memberships {

@@ -36,6 +36,7 @@ use tokio::sync::oneshot;
 use crate::api::server;
 use crate::calls::{CALLS_MAX, Core};
 use crate::event_loop::{self, Handler as _, INIT, Inbox, SIGNALS, WAKER, signalled};
+use crate::features::{self, Storage, has};
 use crate::machine::MachineState;
 use crate::machine::start::{self, Next};
 use crate::moves::{MOVERS, Mover};
@@ -219,7 +220,9 @@ fn start(
     let (adopted, remains) = if idle {
         Default::default()
     } else {
-        find_pods(&config.run.join("pods"), cgroup.as_ref())
+        let found = find_pods(&config.run.join("pods"), cgroup.as_ref());
+        features::check_inheritance(config, &found.0)?;
+        found
     };
 
     let mut poll = Poll::new().context("cannot create an epoll instance")?;
@@ -303,8 +306,8 @@ fn start(
             state: config.state.clone(),
             store: store.clone(),
         };
-        for _ in 0..MOVERS {
-            start_mover(mover.clone(), moves.clone())?;
+        if has(Storage) {
+            (0..MOVERS).try_for_each(|_| start_mover(mover.clone(), moves.clone()))?;
         }
         spawn("worker", waker.clone(), jobs, done_sender, move |job| worker.run(job))?;
         spawn("fetch", waker.clone(), orders, fetched_sender, move |order| {
@@ -364,7 +367,7 @@ fn start(
     };
     let (tls, listener) = (tls::client(&config.credentials, "node")?, start_runtime("listener")?);
     crate::monitor::start(start_runtime("tasks")?, &node, &shared, &tls);
-    if !idle {
+    if has(Storage) && !idle {
         replicas.start(Host {
             core: shared.core.patient(),
             runtime: listener.clone(),

@@ -38,7 +38,7 @@ fn source(arch: Arch, name: &str) -> (String, String) {
 const CAN_INSTALL: &str = "quelead install DIR";
 const MEDIUM: &str = "usb.img";
 
-/// What a boot directory has only on request.
+/// How a boot directory differs from the default.
 #[derive(Debug, Clone, Default)]
 pub struct BuildOptions {
     /// Microcode, and the firmware of the set's drivers.
@@ -48,6 +48,8 @@ pub struct BuildOptions {
     /// A disk image for a USB stick.
     pub medium: bool,
     pub parts: Vec<Part>,
+    /// Leaves out the modules of network and replicated volumes.
+    pub no_network_storage: bool,
     pub signing: Option<SigningKey>,
 }
 
@@ -138,7 +140,7 @@ impl Build {
             return Err(Error::OtherArchitecture { kernel: kernel.arch, quelead: apt.arch });
         }
         let mut image = Initramfs::with_modules_of(
-            &self.options.parts,
+            &self.options,
             self.set,
             &kernel,
             &self.quelead,

@@ -1,14 +1,15 @@
 //! The initramfs, and its kernel and iPXE script.
 
 use crate::{
-    Error, Part, Result,
+    Error, Result,
     bootdir::sha256,
+    build::BuildOptions,
     cpio::Archive,
     kernel::Kernel,
     modinfo,
     modules::{Closure, Tree},
     roots,
-    set::{ALWAYS, Set},
+    set::{ALWAYS, NETWORK_STORAGE, Set},
     vmlinux,
 };
 use netboot::ipxe;
@@ -75,19 +76,22 @@ impl Initramfs {
     /// [`Error::NoModule`], [`Error::Incomplete`], [`Error::BadModule`], [`Error::Archive`],
     /// [`Error::Io`].
     pub fn build(set: Set, kernel: &Kernel, quelead: &Path, extra: &[Extra]) -> Result<Self> {
-        Self::with_modules_of(&[], set, kernel, quelead, extra)
+        Self::with_modules_of(&BuildOptions::default(), set, kernel, quelead, extra)
     }
 
-    /// As [`Self::build`], with the modules of optional parts.
+    /// As [`Self::build`], with the modules that the options ask for.
     pub fn with_modules_of(
-        parts: &[Part],
+        options: &BuildOptions,
         set: Set,
         kernel: &Kernel,
         quelead: &Path,
         extra: &[Extra],
     ) -> Result<Self> {
         let (tree, mut wants) = (Tree::open(&kernel.modules)?, set.wants(kernel.arch));
-        parts.iter().for_each(|part| wants.extend_from_slice(part.modules()));
+        if !options.no_network_storage {
+            wants.extend_from_slice(NETWORK_STORAGE);
+        }
+        options.parts.iter().for_each(|part| wants.extend_from_slice(part.modules()));
         let mut closure = tree.closure(&wants)?;
         let at_boot = tree.closure(&set.wants_at_boot(kernel.arch))?;
         let mut archive = Archive::new();

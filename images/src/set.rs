@@ -67,14 +67,21 @@ const BASE: &[Want] = &[
     Module("ramoops"),
 ];
 
-/// The drivers of `[lan]`, bonds, VLANs, mirrors, snapshots, network and replicated volumes, and
-/// what they ask for by name. They are loaded at the first use.
+/// The drivers of `[lan]`, bonds, VLANs, mirrors, snapshots and encrypted devices.
+/// They are loaded at the first use.
 const ON_DEMAND: &[Want] = &[
     Module("bonding"),
     Module("8021q"),
     Module("raid1"),
     Module("macvlan"),
     Module("ipvlan"),
+    Module("dm_crypt"),
+    Module("dm_snapshot"),
+    Module("xts"),
+];
+
+/// The drivers of network and replicated volumes, and what they ask for by name.
+pub(crate) const NETWORK_STORAGE: &[Want] = &[
     Module("nfsv3"),
     Module("nfsv4"),
     Module("cifs"),
@@ -86,9 +93,6 @@ const ON_DEMAND: &[Want] = &[
     Module("ghash_generic"),
     Module("rbd"),
     Module("drbd"),
-    Module("dm_crypt"),
-    Module("dm_snapshot"),
-    Module("xts"),
 ];
 
 const RACK: &[Want] = &[

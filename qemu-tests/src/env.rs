@@ -24,6 +24,8 @@ pub struct Options {
     pub hello: Option<PathBuf>,
     /// The directory with the programs for arm64 machines.
     pub arm64: Option<PathBuf>,
+    /// A `quelead` without cargo features.
+    pub minimal: Option<PathBuf>,
     /// A directory with all programs, so that none is built.
     pub built: Option<PathBuf>,
     /// Cargo profile of the programs.
@@ -118,7 +120,10 @@ impl Env {
                     extra.push(Extra { path: HELLO.into(), mode: 0o755, source: hello });
                 }
                 let mut image = Initramfs::with_modules_of(
-                    &[images::Part::Iscsi],
+                    &images::build::BuildOptions {
+                        parts: vec![images::Part::Iscsi],
+                        ..Default::default()
+                    },
                     Set::Qemu,
                     &kernel,
                     quelead,

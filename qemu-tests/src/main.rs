@@ -27,6 +27,7 @@ usage: qemu-tests [NAME...] [--smoke] [--list] [options]
   --hello FILE    the example workload (default: cargo build --release -p hello)
   --built DIR     take all three and quelea-guest from there, and build nothing
   --arm64 DIR     the programs for arm64_*, which `cargo xtask qemu` builds
+  --minimal FILE  the quelead for minimal_node, likewise
   --oldest        on the oldest kernel that nodes run on, Debian 12's own
   --stand-in      the test helper is PID 1 and keeps quelead's agent running
   --profile NAME  cargo profile of what is built (default release)
@@ -84,6 +85,7 @@ fn parse() -> Result<Option<Args>> {
             Long("quelea") => args.options.quelea = Some(parser.value()?.into()),
             Long("hello") => args.options.hello = Some(parser.value()?.into()),
             Long("arm64") => args.options.arm64 = Some(parser.value()?.into()),
+            Long("minimal") => args.options.minimal = Some(parser.value()?.into()),
             Long("oldest") => args.options.oldest = true,
             Long("stand-in") => args.options.stand_in = true,
             Long("profile") => args.options.profile = Some(parser.value()?.string()?),

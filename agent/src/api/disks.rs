@@ -13,6 +13,7 @@ use super::body::json_within;
 use crate::audit::AuditAction;
 use crate::boxed;
 use crate::error::{Answer, ApiError};
+use crate::features::{self, Storage};
 use crate::machine::orders::{self, BodyReader, StagingDir};
 use crate::node::{Machine, views};
 use crate::state::ServerState;
@@ -47,6 +48,9 @@ pub(super) async fn order(
     let audit =
         AuditAction { signer: Some(signer), ..AuditAction::on(&shared.name, &action.describe()) };
     if let order::Action::Pool(action) = action {
+        if !features::has(Storage) {
+            return Err(features::refusal(&shared.name, Storage));
+        }
         let done = boxed::spawn(crate::pools::orders::run(shared, turn, action));
         return Ok((Extension(audit), Json(done.await.map_err(ApiError::interrupted)??)));
     }

@@ -11,6 +11,7 @@ use axum::{Router, middleware};
 use client::ErrorCode;
 use client::routes::{Access, Route};
 use quelea_http::BoxFuture;
+use sched::spec::BuildFeature;
 
 use super::{
     access, apps, disks, events, files, images, invited, keys, lookup, machine, metrics, net,
@@ -18,6 +19,7 @@ use super::{
     volumes, watch,
 };
 use crate::error::ApiError;
+use crate::features::{self, BootServer, Ingress, Storage};
 use crate::state::ServerState;
 
 /// One type for all handlers, so that axum's services are compiled once.
@@ -27,6 +29,21 @@ fn boxed<T>(
     handler: impl Handler<T, ServerState, Future = BoxFuture<'static, Response>>,
 ) -> BoxHandler {
     Arc::new(move |request, state| handler.clone().call(request, state))
+}
+
+/// Inlined, so that a build without the feature drops the handler.
+#[inline(always)]
+fn needs<T>(
+    feature: BuildFeature,
+    handler: impl Handler<T, ServerState, Future = BoxFuture<'static, Response>>,
+) -> BoxHandler {
+    if features::has(feature) { boxed(handler) } else { refuse(feature) }
+}
+
+fn refuse(feature: BuildFeature) -> BoxHandler {
+    boxed(
+        move |State(state): State<ServerState>| async move { features::refusal(&state.name, feature) },
+    )
 }
 
 fn service(route: Route) -> Option<MethodRouter<ServerState>> {
@@ -71,35 +88,35 @@ fn handler(route: Route) -> Option<BoxHandler> {
         Route::Volume => boxed(volumes::files_of),
         Route::DeleteVolume => boxed(volumes::remove),
         Route::PruneVolume => boxed(volumes::prune),
-        Route::MoveVolume => boxed(volumes::move_on),
-        Route::CopyVolume => boxed(volumes::copy),
-        Route::ExportVolume => boxed(site_copies::export),
-        Route::ImportVolume => boxed(site_copies::import),
-        Route::RestoreVolume => boxed(volumes::restore),
+        Route::MoveVolume => needs(Storage, volumes::move_on),
+        Route::CopyVolume => needs(Storage, volumes::copy),
+        Route::ExportVolume => needs(Storage, site_copies::export),
+        Route::ImportVolume => needs(Storage, site_copies::import),
+        Route::RestoreVolume => needs(Storage, volumes::restore),
         Route::NodeVolumes => boxed(volumes::only_on),
         Route::NamedVolumes => boxed(volumes::named::list),
         Route::PlaceVolumes => boxed(volumes::named::place),
-        Route::TestClass => boxed(volumes::network::test),
-        Route::CreateNetworkFiles => boxed(volumes::network::create),
-        Route::DeleteNetworkFiles => boxed(volumes::network::delete),
-        Route::CreateVolume => boxed(volumes::named::create),
-        Route::ConvertVolume => boxed(volumes::replicated::convert),
-        Route::RepairVolume => boxed(volumes::replicated::repair),
-        Route::ReplicaDigests => boxed(volumes::replicated::digests),
-        Route::ReplicaBlocks => boxed(volumes::replicated::used_blocks),
-        Route::ReplicaMessage => boxed(volumes::replicated::message),
-        Route::VolumeUsage => boxed(volumes::network::usage),
-        Route::ExportTar | Route::ExportVolumeTar => boxed(volumes::tar::export),
-        Route::ImportTar | Route::ImportVolumeTar => boxed(volumes::tar::import),
+        Route::TestClass => needs(Storage, volumes::network::test),
+        Route::CreateNetworkFiles => needs(Storage, volumes::network::create),
+        Route::DeleteNetworkFiles => needs(Storage, volumes::network::delete),
+        Route::CreateVolume => needs(Storage, volumes::named::create),
+        Route::ConvertVolume => needs(Storage, volumes::replicated::convert),
+        Route::RepairVolume => needs(Storage, volumes::replicated::repair),
+        Route::ReplicaDigests => needs(Storage, volumes::replicated::digests),
+        Route::ReplicaBlocks => needs(Storage, volumes::replicated::used_blocks),
+        Route::ReplicaMessage => needs(Storage, volumes::replicated::message),
+        Route::VolumeUsage => needs(Storage, volumes::network::usage),
+        Route::ExportTar | Route::ExportVolumeTar => needs(Storage, volumes::tar::export),
+        Route::ImportTar | Route::ImportVolumeTar => needs(Storage, volumes::tar::import),
         Route::Backups => boxed(super::backups::list),
-        Route::BackupObstacles => boxed(super::backups::obstacles),
-        Route::AllSnapshots => boxed(super::backups::all_snapshots),
-        Route::RepositoryKeys => boxed(super::backups::change_keys),
-        Route::FlockSnapshots => boxed(super::backups::flock_snapshots),
-        Route::VolumeSnapshots => boxed(super::backups::snapshots),
-        Route::RestoreBackup => boxed(super::backups::restore),
-        Route::InspectRepository => boxed(super::backups::inspect),
-        Route::DownloadBackup => boxed(super::backups::download),
+        Route::BackupObstacles => needs(Storage, super::backups::obstacles),
+        Route::AllSnapshots => needs(Storage, super::backups::all_snapshots),
+        Route::RepositoryKeys => needs(Storage, super::backups::change_keys),
+        Route::FlockSnapshots => needs(Storage, super::backups::flock_snapshots),
+        Route::VolumeSnapshots => needs(Storage, super::backups::snapshots),
+        Route::RestoreBackup => needs(Storage, super::backups::restore),
+        Route::InspectRepository => needs(Storage, super::backups::inspect),
+        Route::DownloadBackup => needs(Storage, super::backups::download),
         Route::Nodes => boxed(machine::nodes),
         Route::Node => boxed(machine::node),
         Route::Status => boxed(machine::status),
@@ -129,7 +146,7 @@ fn handler(route: Route) -> Option<BoxHandler> {
         Route::Sites => boxed(net::sites),
         Route::Ingress => boxed(net::ingress),
         Route::HostOwner => boxed(net::host_owner),
-        Route::IngressAuthority => boxed(net::authority),
+        Route::IngressAuthority => needs(Ingress, net::authority),
         Route::Events => boxed(events::list),
         Route::NamespaceEvents => boxed(metrics::events),
         Route::Timeline => boxed(events::timeline),
@@ -147,17 +164,17 @@ fn handler(route: Route) -> Option<BoxHandler> {
         Route::MetricsTargets => boxed(metrics::targets),
         Route::Strangers => boxed(relay::strangers),
         Route::RelayToStranger => boxed(relay::stranger),
-        Route::Netboot => boxed(netboot::open),
-        Route::NetbootConnection => boxed(netboot::take),
+        Route::Netboot => needs(BootServer, netboot::open),
+        Route::NetbootConnection => needs(BootServer, netboot::take),
         Route::JoinScript => boxed(invited::script),
         Route::JoinBinary => boxed(invited::quelead),
         Route::Join => boxed(invited::admit),
         Route::SecretKey => boxed(shares::share),
-        Route::ExpectFiles => boxed(files::expect),
-        Route::SendFiles => boxed(files::pass),
-        Route::SendLastFiles => boxed(files::last),
-        Route::TakeFiles => boxed(files::take),
-        Route::KeepFiles => boxed(files::keep),
+        Route::ExpectFiles => needs(Storage, files::expect),
+        Route::SendFiles => needs(Storage, files::pass),
+        Route::SendLastFiles => needs(Storage, files::last),
+        Route::TakeFiles => needs(Storage, files::take),
+        Route::KeepFiles => needs(Storage, files::keep),
         Route::StrangerCard | Route::AdoptStranger | Route::UnlockDisk => return None,
     })
 }

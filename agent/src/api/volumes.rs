@@ -26,10 +26,10 @@ use storage::volumes::mark::{self, Mark, Places};
 use storage::volumes::{self, Data, Owner, retention};
 use volume_steps::node::files;
 
-use self::lock::{blocking, detached, replace};
+use self::lock::{detached, replace};
 use super::body::json_body;
 use super::files::{Slot, owner};
-use crate::boxed;
+use crate::boxed::{self, blocking};
 use crate::error::{Answer, ApiError};
 use crate::node::command::{CopyFiles, MoveFiles, ReleaseFiles, UnlockFiles};
 use crate::node::tenancy::host_paths::HostDirectory;

@@ -16,6 +16,7 @@ use tasks::{Error, Next, Run, Schedule, Task};
 use self::disks::Disks;
 use super::{booted_slot, cabling, network, orders, own_settings};
 use crate::error::ApiError;
+use crate::features::{self, Storage};
 use crate::node::command::{ReportBoot, SetConditions};
 use crate::node::{BootReport, Cluster};
 use crate::state::ServerState;
@@ -129,7 +130,11 @@ impl Watcher {
             self.install(shared).await?;
         }
         // An installation comes first, since it decides whether pools are encrypted.
-        if self.boot.state == "disk" {
+        if !features::has(Storage) {
+            let ApiError(_, error) = features::refusal(&shared.name, Storage);
+            let class = self.rack.pools.first().map(|pool| pool.class.clone());
+            conditions.extend(class.map(|class| Condition::PoolPending { class, error }));
+        } else if self.boot.state == "disk" {
             self.add_pools(shared).await;
         }
         let (booted, default) = (booted_slot(&self.boot), self.disks.as_ref().map(|it| it.default));

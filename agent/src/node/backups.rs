@@ -12,6 +12,7 @@ use tasks::duty::{Candidate, Duty};
 
 use super::{Cluster, LocalPods, Outbox, duty};
 use crate::backups::{handover, schedule};
+use crate::features::Storage;
 
 #[derive(Default)]
 pub(crate) struct Backups {
@@ -137,7 +138,9 @@ fn ranking(cluster: &Cluster) -> Duty<'_> {
             |node| {
                 let is_draining =
                     ![sched::record::CORDON, ""].contains(&node.availability.as_str());
-                !node.tiebreaker && !is_draining && node.features.contains_key(backup::FEATURE)
+                let is_able =
+                    node.features.contains_key(backup::FEATURE) && Storage.is_in(&node.features);
+                !node.tiebreaker && !is_draining && is_able
             },
         )
     };

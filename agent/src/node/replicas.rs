@@ -14,6 +14,7 @@ use sched::{NodeRecord, Owner};
 pub(crate) use volume_steps::node::views::replication;
 
 use super::{Cluster, Outbox};
+use crate::features::{Storage, has};
 
 /// The TCP ports of copies, which are also their DRBD minors. Former memberships keep theirs.
 pub(crate) const PORTS: Range<u16> = 7500..7756;
@@ -34,6 +35,9 @@ impl Replicas {
     /// Needs the record's `state` and `features`. An obstacle is a condition only in a flock that
     /// has replicated volumes.
     pub(super) fn describe(&self, cluster: &Cluster, record: &mut NodeRecord, out: &mut Outbox) {
+        if !has(Storage) {
+            return;
+        }
         record.replicas.clone_from(&self.reports);
         let obstacle = self.obstacle.or((record.state == "memory").then_some(CopyObstacle::NoDisk));
         let Some(obstacle) = obstacle else {

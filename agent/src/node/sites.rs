@@ -16,6 +16,7 @@ use sites::{App, Candidate, LinkPlan, Reports, Site, SiteSummary, Snapshot, View
 use super::outbox::Effect;
 use super::services::{effective, labels_of};
 use super::{Cluster, LocalPods, Network, Outbox, Services};
+use crate::features;
 use crate::gateway::Gateway;
 
 /// How often a gateway looks for reports of its thread.
@@ -58,7 +59,8 @@ impl Sites {
     }
 
     pub(super) fn describe(&self, record: &mut NodeRecord) {
-        record.site_port = if self.name.is_empty() { 0 } else { records::SITE_PORT };
+        let is_candidate = features::has(features::Gateway) && !self.name.is_empty();
+        record.site_port = if is_candidate { records::SITE_PORT } else { 0 };
     }
 
     pub(super) fn next_deadline(&self, now_us: u64) -> Option<u64> {
@@ -122,7 +124,7 @@ impl Sites {
         network: &Network,
         out: &mut Outbox,
     ) {
-        if plans.is_empty() {
+        if !features::has(features::Gateway) || plans.is_empty() {
             (self.gateway, self.reports) = (None, Reports::new());
             return out.clear_condition(ConditionReason::GatewayFailed);
         }

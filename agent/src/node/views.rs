@@ -90,6 +90,11 @@ pub(crate) fn node(cluster: &Cluster, name: &str, grants: &Grants) -> Option<Nod
         devices: record.devices.clone(),
         devices_used: cluster.sched.devices_used(name),
         tiebreaker: record.tiebreaker,
+        built_without: sched::spec::BuildFeature::ALL
+            .iter()
+            .filter(|it| !it.is_in(&record.features))
+            .map(ToString::to_string)
+            .collect(),
         floating: record
             .floating
             .iter()

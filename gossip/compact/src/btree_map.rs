@@ -111,7 +111,9 @@ impl<K, V> BTreeMap<K, V> {
         &mut self.leaves[at.leaf][at.index]
     }
 
-    /// Returns where the entry is afterwards.
+    /// Returns where the entry is afterwards. Not inlined, so that the linker merges the copies for
+    /// entries of one size.
+    #[inline(never)]
     fn insert_at(&mut self, mut at: Position, entry: (K, V)) -> Position {
         let new_leaf = match self.leaves.get_mut(at.leaf) {
             // Many maps have one entry.
@@ -135,6 +137,7 @@ impl<K, V> BTreeMap<K, V> {
         at
     }
 
+    #[inline(never)]
     fn remove_at(&mut self, at: Position) -> (K, V) {
         let leaf = &mut self.leaves[at.leaf];
         let entry = leaf.remove(at.index);

@@ -7,6 +7,8 @@
 
 #[cfg(debug_assertions)]
 static FILE: std::sync::OnceLock<std::path::PathBuf> = std::sync::OnceLock::new();
+#[cfg(debug_assertions)]
+static AT_START: std::sync::OnceLock<String> = std::sync::OnceLock::new();
 
 /// The file's name in the node's `run` directory.
 pub const FILE_NAME: &str = "fall";
@@ -14,9 +16,21 @@ pub const FILE_NAME: &str = "fall";
 /// Sets the directory that holds the file.
 pub fn watch(run: &std::path::Path) {
     #[cfg(debug_assertions)]
-    let _ = FILE.set(run.join(FILE_NAME));
+    if let Ok(text) = std::fs::read_to_string(FILE.get_or_init(|| run.join(FILE_NAME))) {
+        let _ = AT_START.set(text);
+    }
     #[cfg(not(debug_assertions))]
     let _ = run;
+}
+
+/// Whether the file said `minimal` at the start. The agent then acts as a build without features.
+#[inline(always)]
+#[must_use]
+pub fn is_minimal() -> bool {
+    #[cfg(debug_assertions)]
+    return AT_START.get().is_some_and(|text| text == "minimal");
+    #[cfg(not(debug_assertions))]
+    false
 }
 
 /// Crashes the agent if the file names this failpoint.

@@ -215,6 +215,12 @@ pub const ALL: &[Scenario] = &[
         run: small::guest_runs_three_pods,
     },
     Scenario {
+        name: "minimal_node",
+        about: "a build without features boots by PXE in 112 MiB (or --only MIB), joins an ordinary node and runs three pods",
+        smoke: false,
+        run: small::minimal_node,
+    },
+    Scenario {
         name: "older_kernel_runs_apps",
         about: "Debian 12's own kernel, a 6.1: images are unpacked, the demo's apps run, replicas find each other, also after a power cut",
         smoke: false,

@@ -8,7 +8,10 @@ use std::fmt;
 use compact::{BTreeMap, Sort as _};
 
 use super::units::show_size;
-use super::{Check, Container, NetworkAccess, RouteOptions, Serve, Spec, VolumeKind, host_access};
+use super::{
+    BuildFeature, Check, Container, NetworkAccess, RouteOptions, Serve, Spec, VolumeKind,
+    host_access,
+};
 
 /// A node's features: name → amount.
 pub type Features = BTreeMap<String, u64>;
@@ -80,10 +83,12 @@ pub enum Demand {
     Pods(u64),
     /// A kind of [`host_access`] that the node grants to the app's namespace.
     HostAccess { namespace: String, word: String },
+    /// A build that has this cargo feature.
+    Build(BuildFeature),
 }
 
 impl Demand {
-    /// The name of the feature that satisfies it.
+    /// The name of the feature that satisfies it, or that rules out a [`Self::Build`].
     #[must_use]
     pub fn feature(&self) -> String {
         match self {
@@ -102,6 +107,7 @@ impl Demand {
             Self::Interface(name) => format!("interface.{name}"),
             Self::Pods(_) => "pods".to_owned(),
             Self::HostAccess { word, .. } => format!("access.{word}"),
+            Self::Build(feature) => feature.marker().to_owned(),
         }
     }
 
@@ -109,7 +115,10 @@ impl Demand {
     /// a parent directory listed with a trailing slash.
     #[must_use]
     pub fn met(&self, features: &Features) -> bool {
-        self.met_by(&|name| features.get(name).copied().unwrap_or(0))
+        match self {
+            Self::Build(feature) => feature.is_in(features),
+            _ => self.met_by(&|name| features.get(name).copied().unwrap_or(0)),
+        }
     }
 
     /// As [`met`](Self::met), with what the node grants only to this namespace.
@@ -160,6 +169,7 @@ impl Demand {
             Self::HostAccess { namespace, word } => {
                 format!("grant it with {}", host_access::grant_command(namespace, &[word]))
             }
+            Self::Build(_) => "use a node with the default build of quelead".to_owned(),
             Self::Drbd => "install the kernel modules `drbd` and `dm-crypt`".to_owned(),
             Self::Cpus(_) => "set `cpuset` to CPUs that the nodes have".to_owned(),
             Self::Hugepages { page, .. } => {
@@ -243,6 +253,7 @@ impl fmt::Display for Demand {
             Self::Rlimit(name) => write!(f, "permission to raise the rlimit {name} this high"),
             Self::HostPath(path) => write!(f, "the permission to mount {path} of the host"),
             Self::DiskClass(class) => write!(f, "a disk for volumes of the class {class}"),
+            Self::Build(feature) => write!(f, "a build with the feature `{feature}`"),
             Self::Drbd => f.write_str("support for a copy of a replicated volume"),
             Self::Volumes(REPLICATION_LEVEL..) => {
                 f.write_str("a Quelea version that supports replicated volumes")
@@ -281,6 +292,9 @@ impl Spec {
         for volume in &self.volumes {
             if matches!(volume.kind, VolumeKind::Named | VolumeKind::Scratch) {
                 list.push(Demand::Volumes(1));
+            }
+            if matches!(volume.kind, VolumeKind::Named | VolumeKind::Local) {
+                list.push(Demand::Build(BuildFeature::Storage));
             }
             if volume.replicas.is_some() || volume.network == Some(NetworkAccess::Replicated) {
                 list.push(Demand::Volumes(REPLICATION_LEVEL));

@@ -17,6 +17,7 @@ use compact::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub mod bounds;
+mod build_feature;
 pub mod container;
 mod containers;
 pub mod defaults;
@@ -38,6 +39,7 @@ pub mod template;
 pub mod units;
 mod value_error;
 
+pub use build_feature::BuildFeature;
 pub use container::{
     Backoff, Check, Container, Copies, DEFAULT_CAPS, Io, Log, MEMORY_AT_FIRST, Mount,
     NetworkAccess, Probe, Profile, READY_AFTER_MS, Restart, Rlimit, Role, Stdin, Stop, Tmpfs,

@@ -8,7 +8,7 @@ use compact::{BTreeMap, BTreeSet};
 use super::{Owner, VolumeError};
 use crate::place::{Placement, Reject, Tally, fits};
 use crate::sched::Sched;
-use crate::spec::{Demand, Kind, Spec, VOLUMES_LEVEL};
+use crate::spec::{BuildFeature, Demand, Kind, Spec, VOLUMES_LEVEL};
 use crate::status::reject_text;
 use crate::view::{Amounts, AppKey, Node};
 
@@ -78,7 +78,8 @@ impl<'a> Needs<'a> {
             }
             spec
         });
-        let demands = BTreeSet::from([Demand::Volumes(VOLUMES_LEVEL)]);
+        let demands =
+            BTreeSet::from([Demand::Volumes(VOLUMES_LEVEL), Demand::Build(BuildFeature::Storage)]);
         Self { specs: relaxed.collect(), sizes: Vec::new(), demands }
     }
 

@@ -13,7 +13,7 @@ use crate::place::fits;
 use crate::record::NodeRecord;
 use crate::sched::Sched;
 use crate::spec::bounds::REPLICATED_BYTES;
-use crate::spec::{Demand, REPLICATION_LEVEL, Spec};
+use crate::spec::{BuildFeature, Demand, REPLICATION_LEVEL, Spec};
 use crate::view::View;
 
 /// The volumes of which one node can be a member. Its record lists them and must stay small.
@@ -269,6 +269,9 @@ impl Sched {
                     hosts += 1;
                     continue;
                 }
+                _ if !BuildFeature::Storage.is_in(&node.features) => {
+                    "its build lacks the feature `storage`".to_owned()
+                }
                 _ if node.tiebreaker => "it runs no pods".to_owned(),
                 Some(obstacle) => obstacle.to_string(),
                 None => "it lacks the disk space or the disk class".to_owned(),
@@ -393,8 +396,9 @@ impl Sched {
 /// Whether a node can be a member of this replica set. Its votes must survive a reboot.
 fn can_vote(node: &NodeRecord, set: u64) -> bool {
     let has_room = node.replicas.len() < MEMBERSHIPS_MAX.into() || node.replicas.contains_key(&set);
-    let is_new = Demand::Volumes(REPLICATION_LEVEL).met(&node.features);
-    has_room && is_new && node.state != "memory" && !node.in_maintenance()
+    let is_able = Demand::Volumes(REPLICATION_LEVEL).met(&node.features)
+        && BuildFeature::Storage.is_in(&node.features);
+    has_room && is_able && node.state != "memory" && !node.in_maintenance()
 }
 
 /// Whether a node has the kernel modules and the disk for a copy.

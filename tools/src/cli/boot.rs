@@ -126,6 +126,9 @@ pub struct Build {
     /// A directory like /lib/firmware whose files are taken before Debian's
     #[arg(long, value_name = "DIR", conflicts_with = "no_firmware")]
     pub firmware_dir: Option<PathBuf>,
+    /// Leave out the kernel modules of NFS, SMB, Ceph and replicated volumes
+    #[arg(long)]
+    pub no_network_storage: bool,
     /// Also write usb.img, a disk image for a USB stick or a BMC's virtual media
     #[arg(long)]
     pub usb: bool,

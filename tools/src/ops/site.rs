@@ -101,7 +101,9 @@ pub async fn own_token(context: &Context) -> Result<Token> {
     check_named(&settings)?;
     known::remember(context, context.bundle_dir()?, &settings);
     let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
-    let alive = nodes.nodes.iter().filter(|node| node.state == "alive").count();
+    let gateway = sched::spec::BuildFeature::Gateway.to_string();
+    let able = nodes.nodes.iter().filter(|node| !node.built_without.contains(&gateway));
+    let alive = able.filter(|node| node.state == "alive").count();
     let began = Instant::now();
     let gateways = loop {
         let Sites { gateways, .. } = context.endpoint.get(&routes::sites()).await?;

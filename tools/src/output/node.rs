@@ -19,6 +19,9 @@ pub fn states(node: &Node) -> String {
     if node.behind {
         text.push_str(", behind");
     }
+    if !node.built_without.is_empty() {
+        text.push_str(", minimal");
+    }
     if node.tiebreaker {
         text.push_str(", tiebreaker");
     }

@@ -33,6 +33,7 @@ mod life;
 mod lost_data;
 mod machines;
 mod migration;
+mod minimal;
 mod monitoring;
 mod named_volumes;
 mod namespaces;

@@ -43,6 +43,9 @@ enum Task {
         /// Cargo profile: `fast` builds in a tenth of the time
         #[arg(long, default_value = "release")]
         profile: String,
+        /// Build only quelead-minimal, which has no cargo features but these
+        #[arg(long, value_name = "FEATURES", num_args = 0.., value_delimiter = ',')]
+        minimal: Option<Vec<String>>,
     },
     /// Start three nodes on this machine and demonstrate the main features
     Demo {
@@ -112,7 +115,12 @@ enum Task {
 
 fn main() -> Result<()> {
     match Cli::parse().task {
-        Task::Build { platform, profile } => run::build_for(platform, &profile).map(drop),
+        Task::Build { platform, profile, minimal: Some(features) } => {
+            run::build_minimal(platform, &profile, &features).map(drop)
+        }
+        Task::Build { platform, profile, minimal: None } => {
+            run::build_for(platform, &profile).map(drop)
+        }
         Task::Demo { keep, json } => demo::demo(keep, json),
         Task::Check(options) => check::check(&options),
         Task::Test(options) => test::test(&options),

@@ -230,6 +230,10 @@ fn harness(options: &Options) -> Result<Command> {
     let cache = options.cache.clone().unwrap_or_else(|| run::root().join("target/kernels"));
     command.arg("--cache").arg(cache);
     if options.profile == "release" {
+        if options.selects("minimal") {
+            let host = crate::cross::Platform::HOST;
+            command.arg("--minimal").arg(run::build_minimal(host, "release", &[])?);
+        }
         let built = run::build_release()?;
         for name in ["quelead", "quelea", "hello"] {
             command.arg(format!("--{name}")).arg(built.dir.join(name));

@@ -78,10 +78,11 @@ struct Diagnostic {
     level: String,
 }
 
-/// Flags added to those of `.cargo/config.toml` for release builds, which save 2.7 MB. Unwind
+/// Flags added to those of `.cargo/config.toml` for release builds, to save space. Unwind
 /// tables are dropped, because these builds abort on panic (tests do unwind). Relocations are
 /// packed, which needs glibc 2.36. Symbols are stripped by a flag, because cargo keeps those of a
-/// package with its own optimisation level.
+/// package with its own optimisation level. Large stack frames are not inlined, because far
+/// offsets take longer instructions.
 fn small() -> String {
     let script = root().join("tools/xtask/src/no-unwind.ld");
     // Panic messages contain source paths; removing the builder's directories saves 40 kB.
@@ -95,7 +96,7 @@ fn small() -> String {
         sources.map(|dir| format!("'--remap-path-prefix={}=',", dir.path().display())),
     );
     format!(
-        r#"target.'cfg(target_os="linux")'.rustflags=[{remap}"-Cstrip=symbols","-Clink-arg=-Wl,-T,{},--no-eh-frame-hdr,--icf=all,-z,pack-relative-relocs"]"#,
+        r#"target.'cfg(target_os="linux")'.rustflags=[{remap}"-Cstrip=symbols","-Cllvm-args=-inline-max-stacksize=256","-Clink-arg=-Wl,-T,{},--no-eh-frame-hdr,--icf=all,-z,pack-relative-relocs"]"#,
         script.display()
     )
 }
@@ -105,19 +106,39 @@ pub(crate) fn build() -> Result<Binaries> {
     build_for(Platform::HOST, "release")
 }
 
+fn build_command(platform: Platform, profile: &str) -> Result<Command> {
+    let mut build = platform.cargo("build")?;
+    build.args(["--profile", profile, "--locked"]);
+    build.args(platform.packages().iter().flat_map(|package| ["-p", package]));
+    if profile == "release" {
+        // chitchat turns on zstd's formats from before 1.0, which nothing sends.
+        build.args(["--config", &small(), "--config", "env.CFLAGS='-UZSTD_LEGACY_SUPPORT'"]);
+    }
+    Ok(build)
+}
+
+/// Builds `quelead` with only these cargo features, prints its size and returns its path.
+pub(crate) fn build_minimal(
+    platform: Platform,
+    profile: &str,
+    features: &[String],
+) -> Result<PathBuf> {
+    let mut build = build_command(platform, profile)?;
+    build.args(["--bin", "quelead", "--no-default-features"]);
+    build.args(features.iter().map(|feature| format!("--features=quelead/{feature}")));
+    let program = executables(&mut build)?.pop().context("cargo built no quelead")?;
+    // Under its usual name, `quelea` would take it for the default build.
+    let path = program.with_file_name("quelead-minimal");
+    let bytes = std::fs::copy(&program, &path)?;
+    std::fs::remove_file(program)?;
+    println!("  {:6.2} MB {}", bytes as f64 / 1e6, path.display());
+    Ok(path)
+}
+
 /// Builds the programs of a platform, prints their sizes and returns their directory.
 pub(crate) fn build_for(platform: Platform, profile: &str) -> Result<Binaries> {
     let start = Instant::now();
-    let build = || -> Result<Command> {
-        let mut build = platform.cargo("build")?;
-        build.args(["--profile", profile, "--locked"]);
-        build.args(platform.packages().iter().flat_map(|package| ["-p", package]));
-        if profile == "release" {
-            // chitchat turns on zstd's formats from before 1.0, which nothing sends.
-            build.args(["--config", &small(), "--config", "env.CFLAGS='-UZSTD_LEGACY_SUPPORT'"]);
-        }
-        Ok(build)
-    };
+    let build = || build_command(platform, profile);
     check(&mut build()?)?;
     // The second call only reports the paths of what the first built.
     let built = built(build()?.arg("--quiet"))?;

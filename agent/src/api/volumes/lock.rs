@@ -12,7 +12,7 @@ pub(in crate::api) use volume_steps::node::files::replace;
 
 use crate::api::body::{PIECES_MAX, streamed};
 use crate::boxed;
-pub(in crate::api) use crate::boxed::blocking;
+use crate::boxed::blocking;
 use crate::error::ApiError;
 use crate::moves::sink_of;
 use crate::node::command::FailExport;

@@ -9,6 +9,7 @@ use setup::boot_facts::Net;
 
 use super::{RETRY_INTERVAL, Watcher};
 use crate::error::ApiError;
+use crate::features::{BootServer, has};
 use crate::machine::health;
 use crate::machine::peer_server::{Plan, Process};
 use crate::node::Cluster;
@@ -24,6 +25,9 @@ impl Watcher {
         shared: &ServerState,
         net: &Net,
     ) -> Result<bool, ApiError> {
+        if !has(BootServer) {
+            return Ok(false);
+        }
         let interface = hardware::ports::untagged(health::SYS.as_ref(), &net.device);
         let is_able = self.disks.is_some()
             && !self.rack.text.is_empty()

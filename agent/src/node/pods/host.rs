@@ -36,6 +36,7 @@ fn add_own_features(config: &NodeConfig, features: &mut Features) {
     let class = config.capacity.disk_class.clone().map(Demand::DiskClass);
     features.extend(class.map(|class| (class.feature(), 1)));
     features.extend(sched::spec::built_in_features());
+    features.extend(crate::features::missing().map(|it| (it.marker().to_owned(), 1)));
     for name in [
         records::backup::FEATURE,
         tasks::duty::FEATURE,

@@ -20,6 +20,7 @@ use wiring::ports::HostRoute;
 use self::routes::{add_missing_guards, route};
 use super::WARM_UP_US;
 use super::policy::Policy;
+use crate::features;
 use crate::node::cluster::AppKey;
 use crate::node::outbox::Effect;
 use crate::node::{Cluster, Error, LocalPods, Outbox};
@@ -50,7 +51,9 @@ impl Ingress {
 
     /// Whether the process is not running, or lacks a port.
     pub(super) fn is_failing(&self) -> bool {
-        self.state.failed.is_some() || !self.state.closed.is_empty()
+        !features::has(features::Ingress)
+            || self.state.failed.is_some()
+            || !self.state.closed.is_empty()
     }
 
     pub(super) fn invalidate(&mut self) {
@@ -112,6 +115,9 @@ impl Ingress {
         pods: &LocalPods,
         out: &mut Outbox,
     ) {
+        if !features::has(features::Ingress) {
+            return;
+        }
         let (plan, acme_hosts) = self.plan(claims, policy, cluster);
         let leftovers =
             || cluster.config.run.join("ingress").exists() || !plan.acme.records.is_empty();

@@ -225,6 +225,10 @@ fn why_unpublished(port: &Publish, cluster: &Cluster) -> Option<String> {
     if chosen.peek().is_none() {
         return Some("no node matches its `nodes` selector".into());
     }
+    let has_ingress = |record: &NodeRecord| crate::features::Ingress.is_in(&record.features);
+    if port.web.is_some() && !chosen.clone().any(has_ingress) {
+        return Some("the builds of its nodes lack the feature `ingress`".into());
+    }
     let ip = port.address.filter(|ip| !ip.is_loopback())?;
     (!chosen.any(|record| has_address(record, ip))).then(|| match port.nodes.is_empty() {
         true => format!("no node has the address {ip}"),

@@ -24,6 +24,7 @@ pub(super) fn run(format: Format, args: &Build) -> Result<()> {
             firmware: args.set == SetName::Rack && !args.no_firmware,
             firmware_dir: args.firmware_dir.clone(),
             medium: args.usb,
+            no_network_storage: args.no_network_storage,
             parts: Part::ALL
                 .into_iter()
                 .filter(|it| args.with.contains(&it.name().into()))

@@ -163,7 +163,8 @@ pub async fn runners(context: &Context) -> Result<Vec<(String, Context)>> {
     let runs_pods = |node: &Node| {
         node.state == "alive" && !node.tiebreaker && ["", CORDON].contains(&node.wish.as_str())
     };
-    nodes.retain(runs_pods);
+    let storage = sched::spec::BuildFeature::Storage.to_string();
+    nodes.retain(|node| runs_pods(node) && !node.built_without.contains(&storage));
     nodes.sort_by_key(|node| node.name != answered_by);
     let connect =
         |node: Node| Ok((node.name.clone(), context.at(context.way_to(&answered_by, &node.name)?)));
@@ -173,7 +174,9 @@ pub async fn runners(context: &Context) -> Result<Vec<(String, Context)>> {
 /// The first of [`runners`].
 pub async fn runner(context: &Context) -> Result<Context> {
     let first = runners(context).await?.into_iter().next();
-    Ok(first.context("no node can run restic: all are down or drained; see `quelea node ls`")?.1)
+    Ok(first
+        .context("no node can run restic: all are down, drained or minimal; see `quelea node ls`")?
+        .1)
 }
 
 /// Explains the refusal of a node that predates backups.

@@ -92,6 +92,8 @@ pub struct Node {
     pub devices_used: BTreeMap<String, u32>,
     /// It runs no pods: `[capacity] pods = 0`.
     pub tiebreaker: bool,
+    /// The cargo features that its build lacks, such as `storage`.
+    pub built_without: Vec<String>,
     /// Its part in each floating address: `holder`, `standby`, `off-link` or `in-use`.
     pub floating: BTreeMap<String, String>,
     /// The names under which it grants network interfaces to pods.

@@ -7,6 +7,7 @@ use compact::BTreeMap;
 use records::{IngressSettings, Key};
 use sched::spec::Expr;
 
+use crate::features::Ingress;
 use crate::node::Cluster;
 
 /// The purpose for which the account key is derived from the gossip key in use.
@@ -55,7 +56,7 @@ pub(super) fn build(
 fn key_holders(selector: &[Expr], cluster: &Cluster) -> Arc<[Peer]> {
     let live = cluster.live_nodes();
     let peers = cluster.nodes.iter().filter_map(|(name, record)| {
-        let key = cluster.trust.node(name)?;
+        let key = cluster.trust.node(name).filter(|_| Ingress.is_in(&record.features))?;
         let mut signed = key.labels;
         signed.extend(cluster.operator_labels(name));
         signed.insert("node".into(), name.clone());

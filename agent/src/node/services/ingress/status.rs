@@ -98,7 +98,9 @@ impl Services {
             for publish in &spec.publish {
                 let Some(web) = &publish.web else { continue };
                 let nodes = cluster.nodes.iter().filter(|(name, node)| {
-                    live.contains(*name) && publish.nodes.iter().all(|e| e.holds(&node.labels))
+                    live.contains(*name)
+                        && crate::features::Ingress.is_in(&node.features)
+                        && publish.nodes.iter().all(|e| e.holds(&node.labels))
                 });
                 let nodes: Vec<String> = nodes.map(|(name, _)| name.clone()).collect();
                 let shown =
