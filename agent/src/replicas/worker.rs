@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use client::{Endpoint, ErrorCode, routes};
 use compact::BTreeMap;
 use drbd::{Error, Stack, UsedBlocks};
-use hyper::Method;
 use mounter::Mounts;
 use netshim::nft::replica as firewall;
 use replication::register::Message;
@@ -20,6 +19,7 @@ use volume_steps::node::member::{Envelope, Machine, Membership, Next};
 use volume_steps::node::views::{self, FlockView};
 
 use super::file::{self, MemberFile, OnDisk as _};
+use super::sender::Sender;
 use super::verify::{Peer, Verifier};
 use super::{Host, place};
 use crate::node::Cluster;
@@ -28,7 +28,6 @@ use crate::node::command::ReportReplica;
 use crate::node::replicas::PORTS;
 
 const FIREWALL_CHECK: Duration = Duration::from_secs(5);
-const SEND_TIMEOUT: Duration = Duration::from_secs(4);
 const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a turn waits for a busy core thread if it has a view already.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(20);
@@ -49,6 +48,7 @@ struct Worker<'a> {
     owner: Owner,
     stack: Stack,
     verifier: Verifier,
+    sender: Sender,
     start: Instant,
     addresses: Addresses,
     /// A view that the core thread has yet to deliver.
@@ -72,6 +72,7 @@ pub(super) fn run(
         owner: file.owner(),
         verifier: Verifier::start(host, set, stack.clone()),
         stack,
+        sender: Sender::default(),
         start: Instant::now(),
         addresses: Addresses::new(),
         refresh: None,
@@ -313,14 +314,8 @@ impl Machine for Worker<'_> {
 
     fn send(&mut self, to: String, envelope: Envelope) {
         let Some(endpoint) = self.endpoint(to) else { return };
-        let body = client::full(envelope.encode());
         let path = routes::replica_message(self.set);
-        // A message that is lost is repeated.
-        self.host.runtime.spawn(async move {
-            drop(
-                tokio::time::timeout(SEND_TIMEOUT, endpoint.send(Method::POST, &path, body)).await,
-            );
-        });
+        self.host.runtime.spawn(self.sender.clone().send(endpoint, path, envelope.encode()));
     }
 
     fn report(&mut self, report: Option<ReplicaReport>) {

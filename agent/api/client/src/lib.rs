@@ -183,11 +183,7 @@ impl Endpoint {
         protocol: Option<&'static str>,
     ) -> Result<Response<Incoming>, Error> {
         let what = format!("{method} {path}");
-        let fail = |reason: String| Error::Request {
-            endpoint: self.to_string(),
-            what: what.clone(),
-            reason,
-        };
+        let fail = |reason: String| self.failure(&what, reason);
         let mut request =
             Request::builder().method(method).uri(path).header(hyper::header::HOST, "quelea");
         if let Some(protocol) = protocol {
@@ -214,21 +210,22 @@ impl Endpoint {
         body: Body,
     ) -> Result<T, Error> {
         let what = format!("{method} {path}");
-        self.parse(self.send(method, path, body).await?, what).await
+        let bytes = self.read(self.send(method, path, body).await?, &what).await?;
+        self.parse(&bytes, &what)
     }
 
-    async fn parse<T: DeserializeOwned>(
-        &self,
-        response: Response<Incoming>,
-        what: String,
-    ) -> Result<T, Error> {
-        let fail = |reason: String| Error::Request { endpoint: self.to_string(), what, reason };
-        let bytes = match read_all(response).await {
-            Ok(bytes) => bytes,
-            Err(error) => return Err(fail(error.to_string())),
-        };
-        serde_json::from_slice(&bytes)
-            .map_err(|error| fail(format!("unexpected response from the node: {error}")))
+    fn failure(&self, what: &str, reason: String) -> Error {
+        Error::Request { endpoint: self.to_string(), what: what.to_owned(), reason }
+    }
+
+    async fn read(&self, response: Response<Incoming>, what: &str) -> Result<Bytes, Error> {
+        read_all(response).await.map_err(|error| self.failure(what, error.to_string()))
+    }
+
+    fn parse<T: DeserializeOwned>(&self, bytes: &[u8], what: &str) -> Result<T, Error> {
+        serde_json::from_slice(bytes).map_err(|error| {
+            self.failure(what, format!("unexpected response from the node: {error}"))
+        })
     }
 
     /// A client that reuses one connection, opened at the first request.
@@ -354,6 +351,16 @@ impl PersistentClient {
         path: &str,
         body: Bytes,
     ) -> Result<T, Error> {
+        let what = format!("{method} {path}");
+        let bytes = self.send(method, path, body).await?;
+        self.endpoint.parse(&bytes, &what)
+    }
+
+    /// Sends an idempotent request and reads the response.
+    ///
+    /// # Errors
+    /// As [`Endpoint::send`].
+    pub async fn send(&mut self, method: Method, path: &str, body: Bytes) -> Result<Bytes, Error> {
         if let Some(mut sender) = self.sender.take()
             && sender.ready().await.is_ok()
         {
@@ -367,16 +374,16 @@ impl PersistentClient {
         self.send_on(sender, method, path, body).await
     }
 
-    async fn send_on<T: DeserializeOwned>(
+    async fn send_on(
         &mut self,
         mut sender: SendRequest<Body>,
         method: Method,
         path: &str,
         body: Bytes,
-    ) -> Result<T, Error> {
+    ) -> Result<Bytes, Error> {
         let what = format!("{method} {path}");
         let response = self.endpoint.request(&mut sender, method, path, full(body), None);
-        let answer = self.endpoint.parse(response.await?, what).await?;
+        let answer = self.endpoint.read(response.await?, &what).await?;
         self.sender = Some(sender);
         Ok(answer)
     }
