@@ -13,6 +13,7 @@
 pub(crate) mod convert;
 mod file;
 pub(crate) mod place;
+mod retired;
 mod sender;
 mod verify;
 mod watchdog;

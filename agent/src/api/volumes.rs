@@ -83,12 +83,15 @@ pub(super) struct Listing {
     /// Also the local volumes that this node has lost.
     #[serde(default)]
     lost: bool,
+    /// Also the copies of deleted and replaced replicated volumes.
+    #[serde(default)]
+    retired: bool,
 }
 
 pub(super) async fn list(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
-    Query(Listing { mounted, lost }): Query<Listing>,
+    Query(Listing { mounted, lost, retired }): Query<Listing>,
 ) -> Answer<Vec<Volume>> {
     if mounted {
         let mut all = shared.core.read(Volumes::list_mounted).await?;
@@ -133,7 +136,9 @@ pub(super) async fn list(
         };
         let own = volumes::list(&state).into_iter().map(|data| volume(data, false));
         let kept = volumes::list_retained(&state).into_iter().map(|data| volume(data, true));
-        own.chain(kept).chain(lost).filter(|volume| grants.reads(Some(&volume.namespace))).collect()
+        let retired = if retired { shared.replicas.retired() } else { Vec::new() };
+        let all = own.chain(kept).chain(lost).chain(retired);
+        all.filter(|volume| grants.reads(Some(&volume.namespace))).collect()
     });
     let found = found.await.map_err(ApiError::interrupted)?;
     Ok(Json(found))

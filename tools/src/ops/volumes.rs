@@ -25,6 +25,7 @@ pub mod placement;
 pub mod remove;
 pub mod resize;
 pub mod restore;
+pub mod retired;
 pub mod sources;
 pub mod target;
 pub mod transfer;
@@ -77,6 +78,12 @@ pub async fn all(context: &Context) -> Result<(Vec<Volume>, Vec<String>)> {
 async fn all_and_lost(context: &Context) -> Result<(Vec<Volume>, Vec<String>)> {
     let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
     Ok(volumes_on(context, &nodes, "?lost=true").await)
+}
+
+/// Like [`all_and_lost`], with the retired copies of replicated volumes.
+async fn everything(context: &Context) -> Result<(Vec<Volume>, Vec<String>)> {
+    let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
+    Ok(volumes_on(context, &nodes, "?lost=true&retired=true").await)
 }
 
 /// A suspected node is mostly just slow, and its data is not lost.

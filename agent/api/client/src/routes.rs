@@ -191,7 +191,7 @@ routes! {
     }
     "Volumes" {
         /// Lists this node's volumes, also `lost` ones, or `mounted` replicated and network ones.
-        Volumes, volumes(): GET "/v1/volumes", Operator, Never, "?mounted ?lost" => "[Volume]";
+        Volumes, volumes(): GET "/v1/volumes", Operator, Never, "?mounted ?lost ?retired" => "[Volume]";
         /// Lists the nodes that have a replica's volumes, or with the slot `named` a named volume.
         Volume, volume(namespace, app, slot): GET "/v1/volumes/{namespace}/{app}/{slot}",
             Read, Never, "" => "FilesOf";

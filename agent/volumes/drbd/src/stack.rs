@@ -127,6 +127,11 @@ impl Stack {
         blockdev::open_rw(self.file("data", self.files()))
     }
 
+    /// The attributes of the file with the data.
+    pub fn data_file(&self) -> io::Result<fs::Metadata> {
+        fs::metadata(self.file("data", self.files()))
+    }
+
     /// The requests of an attached copy to its disk: for the data, and for the meta data.
     #[must_use]
     pub fn activity(&self) -> Vec<Activity> {

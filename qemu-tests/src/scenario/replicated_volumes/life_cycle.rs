@@ -17,13 +17,14 @@ const IDLE: &str = "[\"/busybox\", \"sleep\", \"9999\"]";
 type Step = fn(&mut Rack) -> Result<()>;
 
 /// Each begins and ends with the counter on its replicated volume, but for the last.
-const STEPS: [(&str, Step); 8] = [
+const STEPS: [(&str, Step); 9] = [
     ("privacy", privacy),
     ("resize", resize),
     ("full_disk", full_disk),
     ("override", override_rules),
     ("conversion", conversion),
     ("deletion", deletion),
+    ("reuse", reuse),
     ("local", local),
     ("replacement", replacement),
 ];
@@ -180,6 +181,29 @@ fn deletion(rack: &mut Rack) -> Result<()> {
         Ok(())
     })?;
     eprintln!("{}", rack.quelea(&["volume", "restore", "data"])?);
+    rack.deploy(&counter("")).map(drop)
+}
+
+/// The data of a deleted volume comes back although another volume has taken its name.
+fn reuse(rack: &mut Rack) -> Result<()> {
+    let (_, secondary) = rack.healthy("data")?;
+    let node = name(secondary);
+    rack.quelea(&["rm", "counter"])?;
+    rack.quelea(&["volume", "rm", "data"])?;
+    rack.quelea(&["volume", "create", "data", "--size", "128Mi", "--replicas", "2"])?;
+    rack.healthy("data")?;
+    let detail = query(&mut rack.ctls[0], &["volume", "inspect", "data"])?;
+    let copies = detail["copies"].as_array().into_iter().flatten();
+    let retired = copies.filter(|it| it["state"] == "retired" && it["node"] == node);
+    let last = retired.max_by_key(|it| it["since_ms"].as_u64()).and_then(|it| it["kept"].as_str());
+    let kept = last.with_context(|| format!("no retired copy: {detail}"))?;
+
+    rack.quelea(&["volume", "rm", "data"])?;
+    let said = rack.quelea(&["volume", "ls"])? + &rack.quelea(&["volume", "restore", "data"])?;
+    eprintln!("{said}");
+    ensure!(said.contains("retired") && said.contains(&format!("--from {node} --kept {kept}")));
+    rack.quelea(&["volume", "restore", "data", "--from", &node, "--kept", kept])?;
+    rack.healthy("data")?;
     rack.deploy(&counter("")).map(drop)
 }
 

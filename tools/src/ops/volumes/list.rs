@@ -11,8 +11,7 @@ use sched::volume::Kind;
 use serde::Serialize;
 
 use super::{
-    all_and_lost, files_of, is_adopted, mounted, named, no_files, on_live_nodes, order, owner,
-    target,
+    everything, files_of, is_adopted, mounted, named, no_files, on_live_nodes, order, owner, target,
 };
 use crate::ops::backup::schedule;
 use crate::ops::context::Context;
@@ -52,7 +51,7 @@ pub struct Detail {
 /// Returns all copies of all volumes, and the nodes that did not answer.
 pub async fn rows(context: &Context) -> Result<(Vec<Row>, Vec<String>)> {
     let volumes = named::list(context).await?;
-    let (found, unreachable) = all_and_lost(context).await?;
+    let (found, unreachable) = everything(context).await?;
     let mut rows = join(&volumes, found);
     add_usage(context, &volumes, &mut rows, &unreachable).await?;
     // An older node has no backups.
@@ -102,6 +101,9 @@ pub async fn inspect(context: &Context, wanted: &Owner) -> Result<Detail> {
     let current = found.iter().find(|copy| copy.live && Some(&copy.node) == volume.node.as_ref());
     let (path, mut bytes) = current.map(|copy| (copy.path.clone(), copy.bytes)).unzip();
     let named = if wanted.is_named() { std::slice::from_ref(&volume) } else { &[] };
+    if wanted.is_named() {
+        found.extend(super::retired::list(context, wanted).await?);
+    }
     let mut rows = join(named, found);
     if kind.is_mounted() {
         let route = routes::volume_usage(escape(&wanted.namespace), escape(&wanted.app));

@@ -32,8 +32,8 @@ pub struct Volume {
     /// Whether the slot starts from them.
     #[serde(default)]
     pub live: bool,
-    /// `live`, `arriving`, `moved`, `superseded`, `copy`, `deleted`, `missing`, or `unknown` for a
-    /// state of a later build. Earlier builds leave it empty.
+    /// `live`, `arriving`, `moved`, `superseded`, `copy`, `deleted`, `missing`, `retired`, or
+    /// `unknown` for a state of a later build. Earlier builds leave it empty.
     #[serde(default)]
     pub state: String,
     /// The current activity, or why they are not live.
@@ -65,6 +65,11 @@ pub struct Volume {
     /// By volume, the last copy made from here; the empty name stands for all volumes.
     #[serde(default)]
     pub copied: BTreeMap<String, VolumeCopy>,
+}
+
+impl Volume {
+    /// The state of a copy of a former replica set. Its `kept` is that set, in hex.
+    pub const RETIRED: &str = "retired";
 }
 
 impl Volume {

@@ -70,6 +70,11 @@ pub enum Error {
          restores an older one from `quelea volume ls`"
     )]
     Healthy(Owner),
+    #[error(
+        "a retired copy cannot replace volume {0} now; stop its apps, and if it is not replicated, \
+         delete it with `quelea volume rm {0}`, which keeps its data"
+    )]
+    Occupied(Owner),
     #[error("{loss}, then repeat the command with --force")]
     NeedsForce { loss: String },
     /// Its deletion is signed again.

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use client::types::{
-    Conversion, ConvertVolume, CreateVolume, NamedVolume, ReplicaMember, Replication,
+    Conversion, ConvertVolume, CreateVolume, NamedVolume, ReplicaMember, Replication, Volume,
 };
 use sched::volume::replicated::DAMAGED;
 use sched::volume::{VolumeRecord, volume_key};
@@ -198,6 +198,7 @@ pub async fn resize<A: Api>(
     size_bytes: u64,
 ) -> Result<NamedVolume, A::Error> {
     sign_size(api, owner, "", size_bytes).await?;
+    api.note(format!("volume {owner} is degraded until both copies have grown"));
     let has_grown = |state: &Replication| {
         let mut copies = state.members.iter().filter(|member| member.role != "witness");
         copies.all(|copy| copy.size_bytes >= size_bytes && copy.state == "current")
@@ -291,19 +292,54 @@ pub async fn take_copy<A: Api>(
     let epoch = api.files_of(owner).await?.next_epoch;
     let before = record(api, owner).await?.filter(VolumeRecord::is_replicated);
     let before = before.ok_or_else(|| Error::Superseded(owner.clone()))?;
-    let forked_from = before.replica_set;
-    let replica_set = sched::hash::stable(&[&forked_from.to_le_bytes(), node.as_bytes()]).max(1);
-    let forked = VolumeRecord {
-        epoch,
-        node: node.into(),
-        replica_set,
-        forked_from,
-        switch_to: None,
-        ..before
-    };
-    sign(api, owner, &forked).await?;
-    require(api, owner, "is not available", is_served).await?;
+    fork(api, owner, (before.replica_set, node), VolumeRecord { epoch, ..before }).await?;
     Ok(loss)
+}
+
+/// The replica set of a retired copy.
+#[must_use]
+pub fn set_of(copy: &Volume) -> Option<u64> {
+    u64::from_str_radix(copy.kept.as_deref()?, 16).ok()
+}
+
+/// Continues a volume with a retired copy. The copies that it has now are retired in turn.
+pub async fn take_retired<A: Api>(api: &A, owner: &Owner, copy: &Volume) -> Result<(), A::Error> {
+    let unusable = || Error::NoUsableCopy { owner: owner.clone(), node: copy.node.clone() };
+    let (set, epoch) = (set_of(copy).ok_or_else(unusable)?, api.files_of(owner).await?.next_epoch);
+    let last = record(api, owner).await?.ok_or_else(|| Error::NotFound(owner.clone()))?;
+    let size_bytes = match last.deleted {
+        true => copy.size_bytes,
+        false if last.is_replicated() && check_stopped(owner, &get(api, owner).await?).is_ok() => {
+            copy.size_bytes.max(last.size_bytes)
+        }
+        false => return Err(Error::Occupied(owner.clone()).into()),
+    };
+    let class = last.class.clone().filter(|_| last.kind() != sched::volume::Kind::Network);
+    let record = VolumeRecord {
+        epoch,
+        size_bytes,
+        class,
+        deleted: false,
+        on_network: true,
+        single_node: false,
+        replaced_ms: api.wall_ms(),
+        ..last
+    };
+    fork(api, owner, (set, &copy.node), record).await
+}
+
+/// Begins a new replica set with a node's copy of another one. `record` has the new epoch.
+async fn fork<A: Api>(
+    api: &A,
+    owner: &Owner,
+    (forked_from, node): (u64, &str),
+    record: VolumeRecord,
+) -> Result<(), A::Error> {
+    let replica_set = sched::hash::stable(&[&forked_from.to_le_bytes(), node.as_bytes()]).max(1);
+    let forked =
+        VolumeRecord { node: node.into(), replica_set, forked_from, switch_to: None, ..record };
+    sign(api, owner, &forked).await?;
+    require(api, owner, "is not available", is_served).await
 }
 
 /// Deletes a volume. Its nodes keep the copies until `retain` ends, or with `now` not at all.
@@ -332,6 +368,11 @@ pub async fn undelete<A: Api>(api: &A, owner: &Owner) -> Result<bool, A::Error> 
     if !wait(api, owner, UNDELETE_TIMEOUT, |state| !state.members.is_empty()).await? {
         sign_deletion(api, owner, "").await?;
         return Err(Error::Purged(owner.clone()).into());
+    }
+    if !wait(api, owner, TIMEOUT, is_served).await? {
+        api.note(format!(
+            "volume {owner} is not available yet; see `quelea volume inspect {owner}`"
+        ));
     }
     Ok(true)
 }

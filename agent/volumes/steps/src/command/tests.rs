@@ -7,7 +7,7 @@ use std::time::Instant;
 use client::types::{ReplicaMember, Replication, VolumeUser};
 use sched::volume::{VolumeRecord, volume_key};
 
-use super::replicated::{convert, remove, take_copy, undelete};
+use super::replicated::{convert, remove, repairing_node, take_copy, take_retired, undelete};
 use super::*;
 use crate::finish;
 
@@ -248,6 +248,30 @@ fn an_override_leaves_a_volume_alone_that_has_become_a_directory() {
     let api = connect(0, Flock::default());
     let result = finish(take_copy(&api, &data(), &state("degraded"), (Some("n2"), true)));
     assert!(matches!(result, Err(Error::Superseded(_))));
+}
+
+#[test]
+fn a_retired_copy_replaces_a_directory_only_after_its_deletion() {
+    let api = connect(0, Flock::default());
+    let (node, kept) = ("n2".into(), Some("00000000000000ab".into()));
+    let copy = client::types::Volume { node, kept, size_bytes: 1 << 30, ..Default::default() };
+    assert!(matches!(finish(take_retired(&api, &data(), &copy)), Err(Error::Occupied(_))));
+    finish(remove(&api, &data(), false)).unwrap();
+    finish(take_retired(&api, &data(), &copy)).unwrap();
+    let record = api.stored();
+    assert_eq!((&*record.node, record.forked_from, record.size_bytes), ("n2", 0xab, 1 << 30));
+    assert!(record.is_replicated());
+}
+
+#[test]
+fn copies_that_differ_are_not_repaired() {
+    let (api, mut state) = (connect(SET, Flock::default()), state("degraded"));
+    finish(repairing_node(&api, &data(), &state)).unwrap();
+    state.members[0].error = sched::volume::replicated::CHOOSE_A_COPY.into();
+    assert!(matches!(
+        finish(repairing_node(&api, &data(), &state)),
+        Err(Error::CopiesDiffer { .. })
+    ));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use sched::spec::units::{self, show_size};
 use crate::cli::VolumeAction;
 use crate::ops::context::Context;
 use crate::ops::volumes::transfer::Move;
-use crate::ops::volumes::{lost, named, replicated, target};
+use crate::ops::volumes::{lost, named, replicated, retired, target};
 use crate::output::{Format, print_result};
 
 /// Whether a node has one of the two synchronous copies, and so is ambiguous as a source.
@@ -29,7 +29,17 @@ pub(super) async fn run(context: &Context, format: Format, action: &VolumeAction
     };
     let Ok(owner) = target::parse(name) else { return Ok(false) };
     let message = match (action, replicated::find(context, &owner).await?) {
-        (Restore { from: None, .. }, None) if replicated::undelete(context, &owner).await? => {
+        (Restore { from, kept, path: None, max_age, .. }, state)
+            if (state.is_none() || kept.is_some())
+                && retired::restore(
+                    context,
+                    &owner,
+                    from.as_deref(),
+                    kept.as_deref(),
+                    max_age.as_deref().map(units::duration_ms).transpose()?,
+                )
+                .await? =>
+        {
             format!("volume {owner} is restored")
         }
         (Resize { size, .. }, Some(_)) => {
