@@ -53,19 +53,23 @@ pub(in crate::scenario) fn random(env: &Env, test: &str) -> Result<Outcome> {
     run(env, test, &FAULTS)
 }
 
-/// `--only` names the faults, in their order.
+/// `--only` names the faults, in their order. `--only equal_sectors` is for release `05b8720`, in
+/// which the direct writer fails on a 4Kn disk before any fault.
 fn run(env: &Env, test: &str, kinds: &[Fault]) -> Result<Outcome> {
     let named = |name: &String| {
         let names = Vec::from_iter(kinds.iter().map(|it| it.0));
         kinds.iter().find(|it| it.0 == name).with_context(|| format!("the faults are {names:?}"))
     };
-    let mut faults: Vec<&Fault> = env.options.only.iter().map(named).collect::<Result<_>>()?;
+    let (equal, only): (Vec<_>, Vec<_>) =
+        env.options.only.iter().partition(|it| *it == "equal_sectors");
+    let sector_bytes = if equal.is_empty() { 4096 } else { 512 };
+    let mut faults: Vec<&Fault> = only.into_iter().map(named).collect::<Result<_>>()?;
     if faults.is_empty() {
         faults.extend(kinds.iter().cycle().take(FAULT_COUNT));
         faults.shuffle(&mut SmallRng::seed_from_u64(env.seed));
     }
     let disk = || Disk::virtio(2048);
-    let disks = [disk(), disk().cached(4096, 0), disk().cached(512, 10)];
+    let disks = [disk(), disk().cached(sector_bytes, 0), disk().cached(512, 10)];
     let mut rack = Rack::on_disks(flock!(env, test, 3).memory_mib(512), Archive::new(), &disks)?;
     let result = endure(&mut rack, test, &faults);
     rack.finish(env, result)
