@@ -8,7 +8,7 @@ const CORES: [&str; 5] = ["gossip", "sched", "netshim", "imagefs", "initd"];
 
 /// Small crates that every folder may import.
 const SHARED: [&str; 7] = [
-    "gossip/compact",
+    "initd/compact",
     "initd/abi",
     "initd/failpoint",
     "initd/fstree",
