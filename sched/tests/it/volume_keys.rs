@@ -198,5 +198,5 @@ fn nodes_without_these_keys_are_ruled_out() {
         assert_eq!(spec.lacking(&Features::new()), Some((0, Demand::Volumes(1))));
         assert_eq!(spec.lacking(&built_in_features()), None);
     }
-    assert_eq!(spec("", "kind = 'local'", "").demands(), []);
+    assert_eq!(spec("", "kind = 'local'", "").lacking(&Features::new()), None);
 }
