@@ -131,7 +131,10 @@ impl Watcher {
         }
         // An installation comes first, since it decides whether pools are encrypted.
         if !features::has(Storage) {
-            let ApiError(_, error) = features::refusal(&shared.name, Storage);
+            let error =
+                "this build lacks the feature `storage`; boot the default build, or remove \
+                         the pool from rack.toml"
+                    .to_owned();
             let class = self.rack.pools.first().map(|pool| pool.class.clone());
             conditions.extend(class.map(|class| Condition::PoolPending { class, error }));
         } else if self.boot.state == "disk" {
