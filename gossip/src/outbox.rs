@@ -25,6 +25,15 @@ pub(crate) struct Dest {
     pub(crate) to: Binding,
 }
 
+impl Dest {
+    pub(crate) fn nid(self) -> Option<Nid> {
+        match self.to {
+            Binding::Unbound => None,
+            Binding::To { nid, .. } => Some(nid),
+        }
+    }
+}
+
 /// This node's identity, which starts every frame's plaintext.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Sender {

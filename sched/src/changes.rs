@@ -1,12 +1,16 @@
 //! A change log of apps for watchers: [`Sched::changed`].
 
-use compact::BTreeMap;
+use std::collections::VecDeque;
+
+use compact::{BTreeMap, BTreeSet};
 
 use crate::sched::Sched;
 use crate::view::AppKey;
 
 /// Apps whose last change is remembered. A watcher that falls further behind must list all.
 const APPS_MAX: usize = 4_096;
+/// Changes of pods whose nodes are remembered.
+const PODS_MAX: usize = 256;
 
 /// Apps in the order of their last change.
 #[derive(Debug, Default)]
@@ -18,6 +22,10 @@ pub(crate) struct Changes {
     first: u64,
     order: BTreeMap<u64, AppKey>,
     by_app: BTreeMap<AppKey, u64>,
+    /// The last changes of pods, each with its number, app and node.
+    pods: VecDeque<(u64, AppKey, Box<str>)>,
+    /// Those before it are forgotten.
+    first_pod: u64,
 }
 
 impl Changes {
@@ -36,6 +44,25 @@ impl Changes {
             self.by_app.remove(&key);
             self.first = at + 1;
         }
+    }
+
+    pub(crate) fn touch_pod(&mut self, key: &AppKey, node: &str) {
+        if !self.on {
+            return;
+        }
+        if self.pods.len() == PODS_MAX
+            && let Some((at, ..)) = self.pods.pop_front()
+        {
+            self.first_pod = at + 1;
+        }
+        self.pods.push_back((self.next, key.clone(), node.into()));
+        self.touch(key);
+    }
+
+    fn nodes_since(&self, key: &AppKey, cursor: u64) -> Option<BTreeSet<&str>> {
+        let recent = self.pods.iter().rev().take_while(|(at, ..)| *at >= cursor);
+        let nodes = recent.filter(|(_, app, _)| app == key).map(|(.., node)| &**node);
+        (self.on && cursor >= self.first_pod).then(|| nodes.collect())
     }
 
     fn since(&self, cursor: u64) -> Option<Vec<(String, String)>> {
@@ -63,11 +90,30 @@ impl Sched {
     pub fn changed(&self, since: u64) -> Option<Vec<(String, String)>> {
         self.view.changes.since(since)
     }
+
+    /// The nodes on which an app's pods changed since then; `None` if that is too long ago.
+    #[must_use]
+    pub fn changed_nodes(&self, namespace: &str, app: &str, since: u64) -> Option<BTreeSet<&str>> {
+        self.view.changes.nodes_since(&AppKey::new(namespace, app), since)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_nodes_of_changed_pods_are_all_known_or_not_at_all() {
+        let mut changes = Changes { on: true, ..Changes::default() };
+        let (web, db) = (AppKey::new("d", "web"), AppKey::new("d", "db"));
+        changes.touch_pod(&web, "n1");
+        changes.touch_pod(&web, "n2");
+        (2..PODS_MAX).for_each(|_| changes.touch_pod(&db, "n3"));
+        assert_eq!(changes.nodes_since(&web, 0), Some(["n1", "n2"].into()));
+        changes.touch_pod(&db, "n3");
+        assert_eq!(changes.nodes_since(&web, 0), None);
+        assert_eq!(changes.nodes_since(&web, 1), Some(["n2"].into()));
+    }
 
     #[test]
     fn a_watch_that_fell_behind_is_resynced() {

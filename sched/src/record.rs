@@ -579,7 +579,7 @@ pub fn owns_id(node: &str, id: &str) -> bool {
     id.len() == 12 && digits && prefix == Some(id_prefix(node))
 }
 
-fn id_prefix(node: &str) -> u64 {
+pub(crate) fn id_prefix(node: &str) -> u64 {
     hash::stable(&[b"claim", node.as_bytes()]) & 0xffff
 }
 

@@ -405,6 +405,16 @@ impl Sched {
         claims.map(|claim| claim.record)
     }
 
+    /// The claims of one app on one node. Their ids begin alike, so no others are unpacked.
+    pub fn claims_at<'a>(
+        &'a self,
+        namespace: &str,
+        app: &str,
+        node: &'a str,
+    ) -> impl Iterator<Item = ClaimRef<'a>> + use<'a> {
+        self.view.claims_at(&AppKey::new(namespace, app), node)
+    }
+
     /// The claims that the map has of one node.
     pub fn claims_on(&self, node: &str) -> impl Iterator<Item = ClaimRef<'_>> {
         self.view.claims_on(node)

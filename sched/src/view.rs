@@ -277,7 +277,7 @@ impl View {
         if live != was_live {
             // Its pods are shown as lost, or are there again.
             let claims = node.seats.iter().filter_map(|(_, id)| self.claims.get(*id));
-            claims.for_each(|claim| self.changes.touch(&AppKey::of(&claim.record)));
+            claims.for_each(|claim| self.changes.touch_pod(&AppKey::of(&claim.record), name));
         }
         self.live = self.live + usize::from(live) - usize::from(was_live);
         self.roster = self.roster + usize::from(known) - usize::from(was_known);
@@ -314,7 +314,7 @@ impl View {
             if node.in_maintenance() != was {
                 // Its pods are not ready any more, or again.
                 let claims = node.seats.iter().filter_map(|(_, id)| self.claims.get(*id));
-                claims.for_each(|claim| self.changes.touch(&AppKey::of(&claim.record)));
+                claims.for_each(|claim| self.changes.touch_pod(&AppKey::of(&claim.record), name));
             }
         }
     }
@@ -363,6 +363,14 @@ impl View {
         after: &str,
     ) -> impl Iterator<Item = ClaimView<'a>> + use<'a> {
         self.claims.of(key, after)
+    }
+
+    pub(crate) fn claims_at<'a>(
+        &'a self,
+        key: &AppKey,
+        node: &'a str,
+    ) -> impl Iterator<Item = ClaimRef<'a>> + use<'a> {
+        self.claims.at(key, node)
     }
 
     /// The apps that have claims, from the first one after this one on.
@@ -482,7 +490,7 @@ impl View {
                 }
                 let status = |r: &ClaimRecord| (r.state, r.ready, r.moving);
                 let changed = status(&have.record) != status(&record);
-                self.changes.touch(&key);
+                self.changes.touch_pod(&key, &record.node);
                 if let Some(node) = self.nodes.get_mut(&record.node) {
                     node.refund(&have.record);
                     node.charge(&record);
@@ -501,7 +509,7 @@ impl View {
             return false;
         }
         self.nodes.entry(record.node.clone()).or_default().charge(&record);
-        self.changes.touch(&key);
+        self.changes.touch_pod(&key, &record.node);
         if !in_map {
             self.unconfirmed.insert(id);
         }
@@ -524,7 +532,7 @@ impl View {
         }
         let record = self.claims.remove(id)?;
         self.unconfirmed.remove(&id);
-        self.changes.touch(&AppKey::of(&record));
+        self.changes.touch_pod(&AppKey::of(&record), &record.node);
         if let Some(node) = self.nodes.get_mut(&record.node) {
             node.refund(&record);
         }

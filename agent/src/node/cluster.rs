@@ -84,6 +84,8 @@ pub(crate) struct Cluster {
     pub(crate) trust: Arc<Keyring>,
     pub(crate) sched: Sched,
     pub(crate) nodes: BTreeMap<String, Arc<NodeRecord>>,
+    /// Those whose builds predate spec levels.
+    outdated: BTreeSet<String>,
     pub(crate) apps: Apps,
     pub(crate) triggers: Triggers,
     driver: Driver,
@@ -132,6 +134,7 @@ impl Cluster {
             trust,
             sched,
             nodes: BTreeMap::new(),
+            outdated: BTreeSet::new(),
             apps: Apps::default(),
             triggers: Triggers::default(),
             driver,
@@ -299,8 +302,13 @@ impl Cluster {
             }
             None => {
                 self.nodes.remove(name);
+                self.outdated.remove(name);
                 return None;
             }
+        };
+        match defaults::level_of(&record.labels) {
+            0 => self.outdated.insert(name.to_owned()),
+            _ => self.outdated.remove(name),
         };
         let old = self.nodes.get(name);
         let maintenance = old.is_some_and(|old| old.in_maintenance() != record.in_maintenance());
@@ -514,8 +522,7 @@ impl Cluster {
 
     /// Nodes whose builds predate spec levels, as a list for a message; `None` if there are none.
     pub(super) fn outdated_nodes(&self) -> Option<String> {
-        let old = self.nodes.iter().filter(|(_, record)| defaults::level_of(&record.labels) == 0);
-        let old: Vec<&str> = old.map(|(name, _)| name.as_str()).collect();
+        let old = Vec::from_iter(self.outdated.iter().map(String::as_str));
         (!old.is_empty()).then(|| old.join(", "))
     }
 

@@ -7,6 +7,7 @@ mod directory;
 mod floating;
 mod ingress;
 mod ipv6;
+mod patches;
 mod policy;
 pub(crate) mod pool;
 mod ports;
@@ -35,6 +36,7 @@ use self::ingress::Ingress;
 pub(crate) use self::ingress::ingress_authority;
 pub(super) use self::ingress::routes::named_app;
 use self::ipv6::Ipv6;
+use self::patches::Patch;
 use self::policy::Policy;
 pub(super) use self::policy::{effective, labels_in, labels_of};
 pub(super) use self::ports::unpublished;
@@ -87,6 +89,20 @@ struct Failover {
     /// The apps that have a fenced pod on a live node.
     fenced: BTreeSet<AppKey>,
     until_us: Option<u64>,
+}
+
+impl Failover {
+    fn update(&mut self, key: &AppKey, patch: Option<&Patch<'_>>, cluster: &Cluster) {
+        let is_fenced = |pod: &sched::ClaimRef<'_>| pod.fenced && cluster.is_live(&pod.node);
+        let has_fenced = match patch.filter(|_| !self.fenced.contains(key)) {
+            Some(patch) => patch.claims.iter().any(is_fenced),
+            None => cluster.sched.claims_of(&key.0, &key.1, None).any(|pod| is_fenced(&pod)),
+        };
+        match has_fenced {
+            true => self.fenced.insert(key.clone()),
+            false => self.fenced.remove(key),
+        };
+    }
 }
 
 /// The optional ways in and out of the flock.
@@ -279,7 +295,9 @@ impl Services {
         let mut apps = self.backlog.next_part(|key| pod_count(key, &old, cluster));
         let is_last = self.backlog.rest.is_empty();
         directory::add_dependents(&mut apps, &old, policy, cluster);
-        let entries = directory::changed_entries(&apps, &old, policy, cluster, network);
+        let patches = self.backlog.patchable.patches(&apps, cluster);
+        apps.iter().for_each(|key| self.failover.update(key, patches.get(key), cluster));
+        let entries = directory::changed_entries(&apps, patches, &old, policy, cluster, network);
         let mut old_addresses =
             BTreeSet::from_iter(apps.iter().filter_map(|key| old.apps.get(key)?.address));
         if is_last && self.backlog.covers_all {
@@ -302,6 +320,7 @@ impl Services {
                 };
             }
         });
+        self.backlog.patchable.note(&apps, &self.shelf.get(), cluster);
         // Rules must not be built from a new policy and old entries.
         let rules = is_last.then(|| Rules {
             host_clients: super::pods::host_network::host_clients(pods),
@@ -322,6 +341,7 @@ impl Services {
     /// Returns the apps to update, and whether those are all. Drops the policy if it is outdated.
     fn take_backlog(&mut self, cluster: &Cluster) -> (BTreeSet<AppKey>, bool) {
         let mut apps = std::mem::take(&mut self.backlog.apps);
+        self.backlog.patchable.forget(&apps);
         let cursor = std::mem::replace(&mut self.backlog.cursor, cluster.sched.changes());
         match cluster.sched.changed(cursor) {
             Some(changed) => apps.extend(changed),
@@ -334,24 +354,22 @@ impl Services {
         if all_apps {
             self.backlog.cancel_sweep();
             apps.extend(known.cloned());
+            self.backlog.patchable.forget(&apps);
         } else {
             let pods = |app: &AppKey| directory.apps.get(app).map_or(0, |entry| entry.pods.len());
-            apps.extend(self.backlog.continue_sweep(known, pods));
+            let swept = BTreeSet::from_iter(self.backlog.continue_sweep(known, pods));
+            self.backlog.patchable.forget(&swept);
+            apps.extend(swept);
         }
         (apps, all_apps)
     }
 
-    /// Updates `publishing` and `fenced` for one app.
+    /// Updates `publishing` for one app.
     fn index(&mut self, key: &AppKey, cluster: &Cluster) {
         let spec = cluster.sched.spec_of(&key.0, &key.1).filter(|spec| !spec.publish.is_empty());
         match spec.and_then(|_| cluster.apps.address_of(key)) {
             Some(address) => self.publishing.insert(key.clone(), address),
             None => self.publishing.remove(key),
-        };
-        let mut claims = cluster.sched.claims_of(&key.0, &key.1, None);
-        match claims.any(|pod| pod.fenced && cluster.is_live(&pod.node)) {
-            true => self.failover.fenced.insert(key.clone()),
-            false => self.failover.fenced.remove(key),
         };
     }
 

@@ -5,6 +5,7 @@ mod anti_entropy;
 mod backlog;
 mod broadcast;
 mod pull;
+mod tree;
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -20,6 +21,7 @@ use crate::error::Error;
 use crate::map::packed::Codec;
 use crate::map::record::{self, Record};
 use crate::map::store::{MergeOutcome, Store, key_hash};
+use crate::member::Nid;
 use crate::message::Item;
 use crate::outbox::{Dest, Outbox};
 use crate::swim::table::Table;
@@ -30,6 +32,7 @@ use absences::Absences;
 use backlog::Backlog;
 use broadcast::Broadcast;
 use pull::{Pull, PullRequest};
+use tree::Tree;
 
 const EXPIRE_INTERVAL_US: u64 = 60_000_000;
 /// A peer with this uptime is assumed to have the current map.
@@ -80,6 +83,9 @@ pub(crate) enum Source {
     Repair,
 }
 
+/// That, and the peer that sent it.
+type Arrival = (Source, Option<Nid>);
+
 /// The outcome of [`Replica::accept`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AcceptOutcome {
@@ -114,6 +120,7 @@ pub(crate) struct Replica {
     broadcasts: BTreeMap<u64, Broadcast>,
     /// Key hashes of the records still to be pushed, oldest first.
     fresh: VecDeque<u64>,
+    tree: Tree,
     flush_at: Option<u64>,
     flushed_us: u64,
     backlog: Backlog,
@@ -124,6 +131,8 @@ pub(crate) struct Replica {
     compare_wait_us: u64,
     compared_root: u64,
     skipped: u32,
+    /// Records that anti-entropy has brought since its last round.
+    repaired: usize,
     /// A peer has reported the same root hash since this node started.
     pub(crate) has_matched_peer: bool,
     serve_slot: u64,
@@ -165,6 +174,7 @@ impl Replica {
             timers,
             broadcasts: BTreeMap::new(),
             fresh: VecDeque::new(),
+            tree: Tree::default(),
             flush_at: None,
             flushed_us: 0,
             backlog: Backlog::default(),
@@ -175,6 +185,7 @@ impl Replica {
             compare_wait_us: timing.sync_us,
             compared_root: 0,
             skipped: 0,
+            repaired: 0,
             has_matched_peer: false,
             serve_slot: 0,
             served_bytes: 0,
@@ -340,7 +351,7 @@ impl Replica {
         let rev = now.max(rev + 1);
         let record = Record::new(key, rev, ctx.wall_ms, self.me.clone(), prev, body);
         let proof = self.trust.sign(&record.statement());
-        match self.accept(key_hash(key), record.signed(proof), Source::Local, ctx) {
+        match self.accept(key_hash(key), record.signed(proof), (Source::Local, None), ctx) {
             AcceptOutcome::New => Ok(()),
             // A higher revision is always newer, so only a quota can refuse it.
             _ => Err(Error::Quota { key: key.to_owned(), writer: self.me.to_string() }),
@@ -356,7 +367,7 @@ impl Replica {
         }
         let (key, writer) = (record.key.clone(), record.writer.clone());
         let names = || (key.to_string(), writer.to_string());
-        match self.accept(hash, record, Source::Submitted, ctx) {
+        match self.accept(hash, record, (Source::Submitted, None), ctx) {
             AcceptOutcome::New => {
                 if self.submitted.len() >= SUBMITTED_MAX {
                     self.submitted.pop_first();
@@ -386,7 +397,7 @@ impl Replica {
         &mut self,
         key: u64,
         record: Record,
-        source: Source,
+        (source, from): Arrival,
         ctx: &mut MapCtx<'_>,
     ) -> AcceptOutcome {
         if record.rev > REV_MAX {
@@ -423,7 +434,7 @@ impl Replica {
             }
             MergeOutcome::New(old) => {
                 let name = record.key.clone();
-                self.on_merged(key, old, record, source, ctx);
+                self.on_merged(key, old, record, (source, from), ctx);
                 self.drop_outdated(&format!("{name}/"), ctx);
                 self.accept_deferred(ctx);
                 AcceptOutcome::New
@@ -442,7 +453,7 @@ impl Replica {
         if let Some((key, (record, source))) = due.and_then(|key| self.deferred.remove_entry(&key))
         {
             // This recurses for the remaining ones.
-            self.accept(key, record, source, ctx);
+            self.accept(key, record, (source, None), ctx);
         }
     }
 
@@ -462,7 +473,7 @@ impl Replica {
         key: u64,
         old: Option<Record>,
         record: Record,
-        source: Source,
+        (source, from): Arrival,
         ctx: &mut MapCtx<'_>,
     ) {
         if let Some(old) = old
@@ -472,7 +483,7 @@ impl Replica {
         }
         let local = matches!(source, Source::Local | Source::Submitted);
         let changed = self.trust.learn(&record);
-        self.broadcast(key, &record, source, ctx);
+        self.broadcast(key, &record, (source, from), ctx);
         ctx.out.push(Output::Persist(Persist::Record { record: record.clone(), local }));
         ctx.out.push(Output::Event(Event::Changed(record)));
         if let Some(writer) = changed {

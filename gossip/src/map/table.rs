@@ -16,6 +16,9 @@ pub(crate) struct Table {
     /// A whole record comes with its key hash.
     entries: Arena<(u64, Record)>,
     by_hash: Vec<Handle>,
+    /// The first bits of each key hash in `by_hash`. A search then reads about one entry, instead
+    /// of missing the cache at every step.
+    prefixes: Vec<u16>,
     by_key: Vec<Handle>,
     packer: Packer,
 }
@@ -23,7 +26,13 @@ pub(crate) struct Table {
 impl Table {
     pub(super) fn new(codec: Option<&'static dyn Codec>) -> Self {
         let packer = Packer::new(codec);
-        Self { entries: Arena::default(), by_hash: Vec::new(), by_key: Vec::new(), packer }
+        Self {
+            entries: Arena::default(),
+            by_hash: Vec::new(),
+            prefixes: Vec::new(),
+            by_key: Vec::new(),
+            packer,
+        }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -113,6 +122,7 @@ impl Table {
             Err(by_hash) => {
                 let at = self.entries.insert(entry);
                 self.by_hash.insert(by_hash, at);
+                self.prefixes.insert(by_hash, prefix(key_hash));
                 self.by_key.insert(by_key, at);
             }
         }
@@ -123,6 +133,7 @@ impl Table {
         let record = self.record(at).into_owned();
         let (by_hash, by_key) = self.places(at)?;
         self.by_hash.remove(by_hash);
+        self.prefixes.remove(by_hash);
         self.by_key.remove(by_key);
         self.release(at);
         self.free(at);
@@ -187,12 +198,20 @@ impl Table {
     }
 
     fn search_hash(&self, key_hash: u64) -> Result<usize, usize> {
-        self.by_hash.binary_search_by_key(&key_hash, |at| self.key_hash(*at))
+        let start = self.prefixes.partition_point(|it| *it < prefix(key_hash));
+        let end = self.prefixes.partition_point(|it| *it <= prefix(key_hash));
+        let found =
+            self.by_hash[start..end].binary_search_by_key(&key_hash, |at| self.key_hash(*at));
+        found.map(|at| start + at).map_err(|at| start + at)
     }
 
     fn search_key(&self, key: SplitKey<'_>) -> Result<usize, usize> {
         self.by_key.binary_search_by(|at| compare(self.key(*at), key))
     }
+}
+
+fn prefix(key_hash: u64) -> u16 {
+    (key_hash >> 48) as u16
 }
 
 /// A key as two parts to be concatenated.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::AppKey;
 use crate::packed::{self, ClaimId};
-use crate::record::ClaimRecord;
+use crate::record::{ClaimRecord, id_prefix};
 
 const ENCODES: &str = "internal error: cannot encode a pod record";
 
@@ -100,6 +100,21 @@ impl Claims {
         let is_earlier = |at: &Handle| id_at(&self.entries, *at).digits()[..] <= *after.as_bytes();
         let start = if after.is_empty() { 0 } else { index.partition_point(is_earlier) };
         index[start..].iter().filter_map(|at| self.view(*at))
+    }
+
+    /// An app's claims on one node.
+    pub(super) fn at<'a>(
+        &'a self,
+        app: &AppKey,
+        node: &'a str,
+    ) -> impl Iterator<Item = ClaimRef<'a>> + use<'a> {
+        let index = self.by_app.get(app).map_or(&[][..], Vec::as_slice);
+        let [.., high, low] = id_prefix(node).to_be_bytes();
+        let (Ok(start) | Err(start)) =
+            search(&self.entries, index, ClaimId([high, low, 0, 0, 0, 0]));
+        let has_prefix = move |at: &&Handle| id_at(&self.entries, **at).0.starts_with(&[high, low]);
+        let claims = index[start..].iter().take_while(has_prefix).filter_map(|at| self.view(*at));
+        claims.map(|claim| claim.record).filter(move |record| record.node == node)
     }
 
     /// The apps that have claims, from the first one after this one on.

@@ -95,6 +95,15 @@ impl Network {
         (namespace, app): &AppKey,
         cluster: &'a Cluster,
     ) -> BTreeMap<Ipv4Addr, AddressOwner<'a>> {
+        self.owners_among(&mut cluster.sched.claims_of(namespace, app, None), cluster)
+    }
+
+    /// The same for some of an app's pods.
+    pub(crate) fn owners_among<'a>(
+        &self,
+        claims: &mut dyn Iterator<Item = ClaimRef<'a>>,
+        cluster: &'a Cluster,
+    ) -> BTreeMap<Ipv4Addr, AddressOwner<'a>> {
         let gossip = cluster.gossip();
         let owner = |record: ClaimRef<'a>| {
             // This node carries its pods' packets until it exits, also after it has left.
@@ -107,7 +116,6 @@ impl Network {
             (owns && !self.stale_claims.contains(&record))
                 .then_some((ip, AddressOwner { record, suspect, is_unreachable }))
         };
-        let claims = cluster.sched.claims_of(namespace, app, None);
         claims.filter_map(owner).collect()
     }
 

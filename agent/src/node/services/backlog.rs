@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use compact::BTreeSet;
 
+use super::patches::Patchable;
 use crate::node::cluster::AppKey;
 
 /// The pods that one update takes from a sweep, and that it handles in one turn. All 100,000 of a
@@ -27,6 +28,7 @@ pub(super) struct Backlog {
     pub(super) taken_us: u64,
     /// The running update covers all apps.
     pub(super) covers_all: bool,
+    pub(super) patchable: Patchable,
 }
 
 impl Backlog {

@@ -1,5 +1,6 @@
 //! The entries of the DNS directory, app by app.
 
+use std::net::Ipv4Addr;
 use std::num::NonZeroU16;
 
 use compact::{BTreeMap, BTreeSet};
@@ -7,6 +8,7 @@ use netshim::names::Directory;
 use netshim::names::directory::App;
 use netshim::service::{Backend, Condition};
 
+use super::patches::{Patch, Patches};
 use super::policy::Policy;
 use crate::node::cluster::AppKey;
 use crate::node::network::AddressOwner;
@@ -36,17 +38,24 @@ pub(super) fn add_dependents(
 /// The entries of `apps` that differ from the directory's.
 pub(super) fn changed_entries(
     apps: &BTreeSet<AppKey>,
+    mut patches: Patches<'_>,
     directory: &Directory,
     policy: &Policy,
     cluster: &Cluster,
     network: &Network,
 ) -> Entries {
-    let entry = |key: &AppKey| {
+    let mut entry = |key: &AppKey| {
         cluster.apps.get(key)?;
         let spec = cluster.sched.spec_of(&key.0, &key.1);
         let backends = match policy.selected.get(key).zip(spec) {
             Some((served, spec)) => selected_backends(served, spec, cluster, network),
-            None => replicas(key, spec.map(|spec| &spec.serve), cluster, network),
+            None => {
+                let options = BackendOptions::own(key, cluster);
+                match directory.apps.get(key).zip(patches.remove(key)) {
+                    Some((old, patch)) => patched(old, patch, options, cluster, network),
+                    None => replicas(key, options, cluster, network),
+                }
+            }
         };
         // A service for other apps has their named ports.
         let served = policy.selected.get(key).into_iter().flatten();
@@ -65,22 +74,34 @@ pub(super) fn changed_entries(
     changed.map(|(key, entry)| (key.clone(), entry)).collect()
 }
 
-/// An entry with nothing but the replicas of an app that own an address. Their distance
-/// is 0 unless the service prefers `near` ones.
-fn replicas(
-    key: &AppKey,
-    serve: Option<&sched::spec::Serve>,
-    cluster: &Cluster,
-    network: &Network,
-) -> App {
-    let (near, unready) = serve.map(|serve| (serve.near, serve.unready)).unwrap_or_default();
-    let rack = |node: &str| cluster.nodes.get(node).and_then(|record| record.labels.get("rack"));
-    let own_rack = rack(cluster.name());
-    let drains = cluster.drained_spec(&key.0, &key.1).is_some();
-    let pod = |ip, &AddressOwner { ref record, suspect, is_unreachable }: &AddressOwner<'_>| {
+/// What a backend depends on in the specs of its app and of its service.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct BackendOptions {
+    near: bool,
+    unready: bool,
+    drains: bool,
+}
+
+impl BackendOptions {
+    fn new(key: &AppKey, service: Option<&sched::Spec>, cluster: &Cluster) -> Self {
+        let (near, unready) =
+            service.map(|it| (it.serve.near, it.serve.unready)).unwrap_or_default();
+        Self { near, unready, drains: cluster.drained_spec(&key.0, &key.1).is_some() }
+    }
+
+    /// For an app's own service.
+    pub(super) fn own(key: &AppKey, cluster: &Cluster) -> Self {
+        Self::new(key, cluster.sched.spec_of(&key.0, &key.1), cluster)
+    }
+
+    /// Its distance is 0 unless the service prefers `near` ones.
+    fn backend(self, ip: Ipv4Addr, owner: &AddressOwner<'_>, cluster: &Cluster) -> Backend {
+        let Self { near, unready, drains } = self;
+        let AddressOwner { ref record, suspect, is_unreachable } = *owner;
+        let rack = |node: &str| cluster.nodes.get(node)?.labels.get("rack");
         let distance = match record.node.as_str() {
             node if !near || node == cluster.name() => 0,
-            node if own_rack.is_some() && rack(node) == own_rack => 1,
+            node if rack(node).is_some_and(|it| Some(it) == rack(cluster.name())) => 1,
             _ => 2,
         };
         let is_ready = !is_unreachable
@@ -91,7 +112,34 @@ fn replicas(
             .with(Condition::Running, cluster.sched.is_running(record))
             .with(Condition::Primary, record.primary)
             .with(Condition::Suspect, suspect)
-    };
+    }
+}
+
+/// The result of [`replicas`], from an earlier one and what has changed since.
+fn patched(
+    old: &App,
+    Patch { nodes, claims }: Patch<'_>,
+    options: BackendOptions,
+    cluster: &Cluster,
+    network: &Network,
+) -> App {
+    let mut pods = old.pods.to_vec();
+    for prefix in nodes.iter().filter_map(|node| network.ipam().prefix4_of(node)) {
+        // They are in the order of their addresses.
+        let start =
+            pods.partition_point(|pod| pod.ip < prefix.gateway() && !prefix.contains(pod.ip));
+        let count = pods[start..].partition_point(|pod| prefix.contains(pod.ip));
+        pods.drain(start..start + count);
+    }
+    for (ip, owner) in network.owners_among(&mut claims.into_iter(), cluster) {
+        pods.insert(pods.partition_point(|pod| pod.ip < ip), options.backend(ip, &owner, cluster));
+    }
+    App { pods: pods.into(), ..App::default() }
+}
+
+/// An entry with nothing but the replicas of an app that own an address.
+fn replicas(key: &AppKey, options: BackendOptions, cluster: &Cluster, network: &Network) -> App {
+    let pod = |ip, owner: &AddressOwner<'_>| options.backend(ip, owner, cluster);
     let owners = network.address_owners(key, cluster);
     // An app has both kinds of pods while it changes from one to the other.
     if owners.values().any(|owner| owner.record.daemon) {
@@ -113,7 +161,7 @@ fn selected_backends(
 ) -> App {
     let mut pods = Vec::new();
     for key in served {
-        let other = replicas(key, Some(&spec.serve), cluster, network);
+        let other = replicas(key, BackendOptions::new(key, Some(spec), cluster), cluster, network);
         // A single DNS label that is unique within the service.
         let label = |pod| format!("{}-{}", key.1, other.label_of(pod));
         pods.extend(other.pods.iter().map(|pod| (label(pod), *pod)));

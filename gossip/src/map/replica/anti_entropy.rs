@@ -13,6 +13,10 @@ const LIST_ITEMS: usize = (ROOM_BYTES - 24) / ITEM_MAX_BYTES;
 const LIST_ITEMS_MAX: usize = 4096;
 /// Times that anti-entropy is postponed while broadcasts keep changing the map.
 const SKIPS_MAX: u32 = 4;
+/// The same during a burst, when most buckets differ only by records that are on their way.
+const BURST_SKIPS_MAX: u32 = 16;
+/// A round that brings more records than this shows that the node is really behind.
+const BEHIND_RECORDS: usize = 256;
 /// Fruitless rounds back off exponentially, up to this multiple of the minimum interval.
 const STRETCH_MAX: u64 = 32;
 
@@ -46,11 +50,19 @@ impl Replica {
         let Some(compare) = self.compare.filter(|c| c.at_us == at_us) else { return };
         self.compare = None;
         let root = self.store.root();
-        if root != compare.root && self.skipped < SKIPS_MAX {
+        let skips = if self.tree.is_in_use(ctx.now_us, ctx.table) && self.repaired < BEHIND_RECORDS
+        {
+            BURST_SKIPS_MAX
+        } else if root != compare.root {
+            SKIPS_MAX
+        } else {
+            0
+        };
+        if self.skipped < skips {
             self.skipped += 1;
             return;
         }
-        self.skipped = 0;
+        (self.skipped, self.repaired) = (0, 0);
         let longest = self.timing.sync_us * STRETCH_MAX;
         let still = root == self.compared_root;
         let wait_us = if still { self.compare_wait_us * 2 } else { self.timing.sync_us };

@@ -1,12 +1,14 @@
-//! Broadcasting new records: one push, then a few rounds of adverts.
+//! Broadcasting new records: one push, to random peers or along the [tree](super::tree), then a
+//! few rounds of adverts.
 
 use crate::map::Record;
 use crate::map::store::key_hash;
+use crate::member::Nid;
 use crate::message::{ITEM_MAX_BYTES, Item, RecordView, put_record, tag};
 use crate::outbox::{Dest, ROOM_BYTES};
 use crate::swim::table::below;
 
-use super::{MapCtx, Replica, Source, Timer};
+use super::{Arrival, MapCtx, Replica, Source, Timer};
 
 /// Peers per gossip round.
 const FANOUT: usize = 3;
@@ -22,11 +24,17 @@ const ROUND_BYTES_MAX: usize = 8 * ROOM_BYTES;
 pub(super) const ROUND_ITEMS_MAX: usize = 4 * (ROOM_BYTES / ITEM_MAX_BYTES);
 /// Shortest time between two rounds.
 const ROUND_GAP_MIN_US: u64 = 20_000;
+/// In the tree, records are collected this many times as long before they are pushed.
+const TREE_PATIENCE: u64 = 4;
 
 /// The remaining broadcast work for one record.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Broadcast {
     push: bool,
+    /// It goes along the tree, and each advert goes to one peer.
+    in_tree: bool,
+    /// The peer that sent it.
+    from: Option<Nid>,
     adverts: u8,
     /// Duplicates received from peers.
     duplicates: u8,
@@ -47,25 +55,43 @@ impl Replica {
         &mut self,
         key: u64,
         record: &Record,
-        source: Source,
+        (source, from): Arrival,
         ctx: &mut MapCtx<'_>,
     ) {
         let repaired = source == Source::Repair;
+        match repaired {
+            true => self.repaired += 1,
+            false => self.tree.count_record(ctx.now_us),
+        }
         // Records pulled while catching up are new only to this node.
         let catching_up = repaired && !self.waiting.is_empty();
         if catching_up || self.broadcasts.len() >= BROADCASTS_MAX {
             return;
         }
-        let push = !repaired && record.size_bytes() < 900;
-        self.broadcasts.insert(key, Broadcast { push, adverts: ADVERT_ROUNDS, duplicates: 0 });
+        let is_small = record.size_bytes() < 900;
+        let in_tree = is_small && self.tree.is_in_use(ctx.now_us, ctx.table);
+        let push = match in_tree {
+            // A repaired record too: when its push arrives, that is a duplicate and ends here.
+            true => self.tree.neighbours(ctx.table).iter().any(|nid| Some(*nid) != from),
+            false => is_small && !repaired,
+        };
+        let broadcast = Broadcast { push, in_tree, from, adverts: ADVERT_ROUNDS, duplicates: 0 };
+        self.broadcasts.insert(key, broadcast);
         if push {
             self.fresh.push_back(key);
+        } else if in_tree {
+            return self.flush_by(ctx.now_us + self.advert_interval_us(ctx));
         }
         // In a slow flock rounds are fewer and fuller, and leave out the versions in between.
-        let eager_us = self.timing.eager_us + ctx.excess_us.min(self.timing.gossip_us);
+        let eager_us = self.timing.eager_us * if in_tree { TREE_PATIENCE } else { 1 };
+        let eager_us = eager_us + ctx.excess_us.min(self.timing.gossip_us);
         let spread = eager_us / 2 + below(ctx.rng, eager_us.max(1) as usize) as u64;
         let soon = (ctx.now_us + spread).max(self.flushed_us + ROUND_GAP_MIN_US);
         self.flush_by(soon);
+    }
+
+    fn advert_interval_us(&self, ctx: &MapCtx<'_>) -> u64 {
+        self.timing.gossip_us + 2 * ctx.excess_us
     }
 
     fn flush_by(&mut self, at_us: u64) {
@@ -76,7 +102,7 @@ impl Replica {
     }
 
     pub(super) fn flush(&mut self, ctx: &mut MapCtx<'_>) {
-        let interval_us = self.timing.gossip_us + 2 * ctx.excess_us;
+        let interval_us = self.advert_interval_us(ctx);
         let pace = ctx.now_us.saturating_sub(self.flushed_us) >= interval_us;
         self.flush_at = None;
         let peers: Vec<Dest> = ctx
@@ -109,8 +135,9 @@ impl Replica {
         let mut budget = ROUND_BYTES_MAX;
         let mut encoded = Vec::new();
         while let Some(key) = self.fresh.front().copied() {
-            let wanted = self.broadcasts.get(&key).is_some_and(|r| r.push);
-            let Some(record) = self.store.by_hash(key).filter(|_| wanted) else {
+            let broadcast = self.broadcasts.get_mut(&key).filter(|it| it.push);
+            let record = broadcast.as_ref().and_then(|_| self.store.by_hash(key));
+            let Some((broadcast, record)) = broadcast.zip(record) else {
                 self.fresh.pop_front();
                 continue;
             };
@@ -120,18 +147,23 @@ impl Replica {
                 break;
             }
             budget -= encoded.len();
-            for dest in peers {
-                ctx.net.push(*dest, tag::MAP_RECORD, |out| out.extend_from_slice(&encoded));
+            let (neighbours, random) = match broadcast.in_tree {
+                // A record enters the tree in two places, in case a neighbour has just died.
+                true => (self.tree.neighbours(ctx.table), usize::from(broadcast.from.is_none())),
+                false => (&[][..], FANOUT),
+            };
+            let onward = neighbours.iter().filter(|nid| Some(**nid) != broadcast.from);
+            let onward = onward.filter_map(|nid| Some(ctx.table.get(*nid)?.dest(*nid)));
+            for dest in onward.chain(peers.iter().take(random).copied()) {
+                ctx.net.push(dest, tag::MAP_RECORD, |out| out.extend_from_slice(&encoded));
             }
-            if let Some(broadcast) = self.broadcasts.get_mut(&key) {
-                broadcast.push = false;
-            }
+            broadcast.push = false;
             self.fresh.pop_front();
         }
     }
 
     fn advertise(&mut self, peers: &[Dest], ctx: &mut MapCtx<'_>) {
-        let mut items = Vec::new();
+        let (mut items, mut for_all) = (Vec::new(), Vec::new());
         let mut done = Vec::new();
         for (key, broadcast) in self.broadcasts.iter_mut().filter(|(_, r)| !r.push) {
             if items.len() >= ROUND_ITEMS_MAX {
@@ -146,14 +178,16 @@ impl Replica {
                 done.push(*key);
             }
             if let Some(version) = self.store.version(*key) {
-                items.push(Item { key: *key, number: version.rev, hash: version.hash });
+                let item = Item { key: *key, number: version.rev, hash: version.hash };
+                items.push(item);
+                for_all.extend((!broadcast.in_tree).then_some(item));
             }
         }
         for key in done {
             self.broadcasts.remove(&key);
         }
-        for dest in peers {
-            push_adverts(*dest, &items, ctx);
+        for (at, dest) in peers.iter().enumerate() {
+            push_adverts(*dest, if at == 0 { &items } else { &for_all }, ctx);
         }
     }
 
@@ -161,8 +195,9 @@ impl Replica {
         for item in items {
             if self.store.version(item.key).is_some_and(|r| r.hash == item.hash) {
                 self.count_duplicate(item.key);
+            } else {
+                self.want(dest, item, Source::Broadcast, ctx);
             }
-            self.want(dest, item, Source::Broadcast, ctx);
         }
     }
 

@@ -80,7 +80,7 @@ impl Replica {
         source: Source,
         ctx: &mut MapCtx<'_>,
     ) {
-        if self.accept(key, record.clone(), source, ctx) == AcceptOutcome::Untrusted
+        if self.accept(key, record.clone(), (source, dest.nid()), ctx) == AcceptOutcome::Untrusted
             && let Some(key) = self.trust.signer_key(&record).map(|key| key_hash(&key))
             && self.store.version(key).is_none()
             && !self.pulls.contains_key(&key)

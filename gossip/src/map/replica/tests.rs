@@ -164,7 +164,7 @@ fn a_writer_beyond_its_quota_is_reported_once() {
         let record =
             Record::new(&format!("s/{n}"), 1, 1, "other".into(), 0, Some([1].as_slice().into()));
         one.act(|map, ctx| {
-            map.accept(key_hash(&record.key), record.clone(), Source::Broadcast, ctx)
+            map.accept(key_hash(&record.key), record.clone(), (Source::Broadcast, None), ctx)
         });
     }
     let said = one.out.iter().filter(|o| matches!(o, Output::Event(Event::Quota { .. }))).count();
@@ -205,7 +205,7 @@ fn a_revision_beyond_the_last_is_ignored() {
     let written = |rev| Record::new("s/a", rev, 1, "other".into(), 0, None);
     let take = |one: &mut Fixture, rev| {
         let record = written(rev);
-        one.act(|map, ctx| map.accept(key_hash("s/a"), record, Source::Broadcast, ctx))
+        one.act(|map, ctx| map.accept(key_hash("s/a"), record, (Source::Broadcast, None), ctx))
     };
     assert_eq!(take(&mut one, u64::MAX), AcceptOutcome::Untrusted);
     assert_eq!(take(&mut one, REV_MAX + 1), AcceptOutcome::Untrusted);
@@ -330,7 +330,7 @@ fn records_of_an_evicted_writer_are_dropped_and_its_key_name_can_be_used_again()
     );
     let take = |one: &mut Fixture, record: Record| {
         one.act(|map, ctx| {
-            map.accept(key_hash(&record.key), record.clone(), Source::Broadcast, ctx)
+            map.accept(key_hash(&record.key), record.clone(), (Source::Broadcast, None), ctx)
         })
     };
     let unknown = signed("n/n4", 1, "n4", 7, b"hi");
@@ -363,15 +363,16 @@ fn signature_checks_are_rate_limited() {
     let record = |n: u32| Record::new(&format!("s/{n}"), 1, 1, "other".into(), 0, None);
     let taken = (0..2 * CHECKS_MAX).filter(|n| {
         let record = record(*n);
-        let take =
-            one.act(|map, ctx| map.accept(key_hash(&record.key), record, Source::Broadcast, ctx));
+        let take = one.act(|map, ctx| {
+            map.accept(key_hash(&record.key), record, (Source::Broadcast, None), ctx)
+        });
         take != AcceptOutcome::RateLimited
     });
     assert_eq!(taken.count(), CHECKS_MAX as usize);
     one.now_us += CHECK_SLOT_US;
     let record = record(2 * CHECKS_MAX);
-    let take =
-        one.act(|map, ctx| map.accept(key_hash(&record.key), record, Source::Broadcast, ctx));
+    let take = one
+        .act(|map, ctx| map.accept(key_hash(&record.key), record, (Source::Broadcast, None), ctx));
     assert_eq!(take, AcceptOutcome::New);
 }
 
@@ -385,7 +386,7 @@ fn lost_edit_is_reported_where_it_was_submitted() {
     let stale = one.act(|map, ctx| map.submit(edit("carol", 900, 5), ctx));
     assert!(matches!(stale, Err(Error::Stale { .. })));
     let bob = edit("bob", 2_000, 5);
-    one.act(|map, ctx| map.accept(key_hash("s/a"), bob, Source::Broadcast, ctx));
+    one.act(|map, ctx| map.accept(key_hash("s/a"), bob, (Source::Broadcast, None), ctx));
     let told = |o: &Output| matches!(o, Output::Event(Event::Superseded { sure: true, .. }));
     assert!(one.out.iter().any(told));
 }
