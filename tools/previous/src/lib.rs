@@ -63,8 +63,7 @@ pub fn quelead(profile: Profile) -> Result<PathBuf> {
 /// # Errors
 /// The clone lacks the commit, or it does not build.
 pub fn program(commit: &str, program: &str, profile: Profile) -> Result<PathBuf> {
-    let root = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../..")).canonicalize()?;
-    let target = std::env::var_os("CARGO_TARGET_DIR").map_or(root.join("target"), |d| root.join(d));
+    let (root, target) = directories()?;
     let dir = target.join("previous").join(commit);
     let (name, selection) = profile.build();
     let built = dir.join(format!("{program}-{name}"));
@@ -93,6 +92,35 @@ pub fn program(commit: &str, program: &str, profile: Profile) -> Result<PathBuf>
     let output = dir.join("out").join(triple).join(name).join(program);
     fs::rename(&output, &built).with_context(|| format!("cargo left no {}", output.display()))?;
     Ok(built)
+}
+
+/// Returns the latest release's `quelead` as its own `cargo xtask build` makes it, for benchmarks.
+///
+/// # Errors
+/// As [`program`].
+pub fn shipped_quelead() -> Result<PathBuf> {
+    let (root, target) = directories()?;
+    let dir = target.join("previous").join(COMMIT);
+    let built = dir.join("quelead-release");
+    if !built.exists() {
+        let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+        cargo.current_dir(check_out(&root, COMMIT, &dir)?).args(["xtask", "build"]);
+        cargo.env("QUELEA_COMMIT", COMMIT).env("CARGO_TARGET_DIR", dir.join("shipped"));
+        forget_package(&mut cargo);
+        run(&mut cargo)?;
+        let output =
+            format!("shipped/{}-unknown-linux-gnu/release/quelead", std::env::consts::ARCH);
+        fs::rename(dir.join(output), &built)?;
+        fs::remove_dir_all(dir.join("shipped"))?;
+    }
+    Ok(built)
+}
+
+/// This clone and its target directory.
+fn directories() -> Result<(PathBuf, PathBuf)> {
+    let root = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../..")).canonicalize()?;
+    let target = std::env::var_os("CARGO_TARGET_DIR").map_or(root.join("target"), |d| root.join(d));
+    Ok((root, target))
 }
 
 /// Removes the variables that `cargo run` sets for its program. They would make a nested cargo

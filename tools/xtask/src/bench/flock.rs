@@ -19,7 +19,7 @@ use crate::run;
 
 /// The prefixes of the metric names.
 pub(crate) const NAMES: &[&str] = &["agents_", "dev_", "events_"];
-const NODES: u8 = 128;
+pub(super) const NODES: u8 = 128;
 const DEV_NODES: u8 = 64;
 const RACKS: u8 = 10;
 const BUSY_LOOPS: usize = 16;
@@ -49,7 +49,7 @@ const METRICS: &[(&str, &str, Option<f64>)] = &[
 ];
 
 /// The figures of one run. Those after a phase that did not end are missing.
-type Samples = BTreeMap<&'static str, f64>;
+pub(super) type Samples = BTreeMap<&'static str, f64>;
 
 pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
     let built = run::build_release()?.dir;
@@ -108,7 +108,7 @@ fn wait(what: &str, start: Instant, mut holds: impl FnMut() -> bool) -> Result<f
 
 /// A dev flock in the foreground. In a session of its own, the kernel would give it half of the
 /// processors, whatever the number of busy loops.
-struct Agents {
+pub(super) struct Agents {
     flock: Flock,
     supervisor: Process,
     nodes: u8,
@@ -195,7 +195,8 @@ impl Agents {
     }
 }
 
-fn measure_agents(built: &Path, nodes: u8, samples: &mut Samples) -> Result<()> {
+/// Forms a flock, and deploys two pods a node.
+pub(super) fn deploy(built: &Path, nodes: u8, samples: &mut Samples) -> Result<Agents> {
     let (agents, join_s) = Agents::start(built, nodes)?;
     samples.extend([("agents_join", join_s), ("agents_join_cpu", agents.cpu_s()?)]);
     sleep(REST);
@@ -212,14 +213,21 @@ fn measure_agents(built: &Path, nodes: u8, samples: &mut Samples) -> Result<()> 
     // This includes the node's own two pods, and the fetch of their image.
     samples.insert("agents_deploy_cpu", (agents.cpu_s()? - before_s) * 1e3 / replicas as f64);
     sleep(REST);
-    let (pods, deaths) = (agents.ready(), agents.deaths());
-    samples.insert("agents_false_deaths", deaths);
+    // No work escapes this figure by being put off.
+    samples.insert("agents_settled_cpu", (agents.cpu_s()? - before_s) * 1e3 / replicas as f64);
+    samples.insert("agents_false_deaths", agents.deaths());
+    Ok(agents)
+}
+
+fn measure_agents(built: &Path, nodes: u8, samples: &mut Samples) -> Result<()> {
+    let agents = deploy(built, nodes, samples)?;
+    let (pods, deaths, replicas) = (agents.ready(), agents.deaths(), 2 * usize::from(nodes));
 
     // Nothing has failed, so nothing may move.
     let loops = busy_loops()?;
     sleep(BUSY_TIME);
     drop(loops);
-    let is_whole = || agents.have_one_view() && is_deployed();
+    let is_whole = || agents.have_one_view() && agents.ready().len() >= replicas;
     samples.insert("agents_busy_recovery", wait("the recovery", Instant::now(), is_whole)?);
     sleep(REST);
     samples.insert("agents_busy_false_deaths", agents.deaths() - deaths);

@@ -16,8 +16,7 @@ use super::{Better, Figure, Options, Report};
 use crate::run;
 
 /// The prefixes of the metric names.
-pub(crate) const NAMES: [&str; 8] =
-    ["binary", "first", "lost", "floating", "cpu", "p99", "memory", "orders"];
+pub(crate) const NAMES: [&str; 7] = ["first", "lost", "floating", "cpu", "p99", "memory", "orders"];
 const HOST: &str = "shop.example.com";
 
 pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
@@ -33,8 +32,6 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
         ("curl", "curl"),
     ])?;
     let built = run::build_release()?.dir;
-    let bytes = std::fs::metadata(built.join("quelead"))?.len();
-    report.add(lower("binary", bytes as f64 / 1e6, "MB").goal(9.0))?;
     if wanted("first") || wanted("lost") {
         changes::run(&built, wanted("lost"), report)?;
     }

@@ -18,6 +18,7 @@ mod ingress;
 mod map;
 mod net;
 mod peers;
+mod release;
 mod sched;
 mod sites;
 mod soak;
@@ -41,7 +42,7 @@ pub(crate) struct Options {
     /// Run only metrics whose name starts with this
     #[arg(long, value_name = "NAME", long_help = only_help())]
     only: Option<String>,
-    /// Number of agents of `bench flock` [default: 128]
+    /// Number of agents of `bench flock` and `bench release` [default: 128]
     #[arg(long, value_parser = clap::value_parser!(u8).range(3..=250))]
     nodes: Option<u8>,
 }
@@ -65,6 +66,7 @@ const BENCHES: &[Bench] = &[
     Bench { name: "map", parts: map::names, run: map::run },
     Bench { name: "net", parts: || net::NAMES.to_vec(), run: net::run },
     Bench { name: "peers", parts: Vec::new, run: peers::run },
+    Bench { name: "release", parts: || release::NAMES.to_vec(), run: release::run },
     Bench { name: "sched", parts: || sched::NAMES.to_vec(), run: sched::run },
     Bench { name: "sites", parts: || sites::NAMES.to_vec(), run: sites::run },
     Bench { name: "soak", parts: Vec::new, run: soak::run },
