@@ -94,6 +94,10 @@ pub struct Membership {
     counted: Option<Duration>,
 }
 
+fn retention_ms(record: &VolumeRecord) -> u64 {
+    record.retain_ms.unwrap_or(storage::volumes::RETAIN_MS)
+}
+
 fn now_us(machine: &impl Machine) -> u64 {
     machine.elapsed().as_micros() as u64
 }
@@ -207,7 +211,13 @@ impl Membership {
         self.replica.step(&input, &mut out);
         let durable = Some(self.replica.durable());
         self.counted = None;
-        let file = MemberFile { durable, retired_ms: 0, kept_ms: 0, ..self.file.clone() };
+        let file = MemberFile {
+            durable,
+            retain_ms: Some(retention_ms(record)),
+            retired_ms: 0,
+            kept_ms: 0,
+            ..self.file.clone()
+        };
         if let Err(error) = self.store(machine, file) {
             self.fail(machine, &error);
             self.file.durable.iter().for_each(|stored| self.replica = Replica::new(stored.clone()));
@@ -246,7 +256,10 @@ impl Membership {
         self.take_down(machine)?;
         let now_ms = machine.wall_ms();
         let retired_ms = Some(self.file.retired_ms).filter(|at_ms| *at_ms > 0).unwrap_or(now_ms);
-        let retain_ms = record.retain_ms.unwrap_or(storage::volumes::RETAIN_MS);
+        // `volume rm --now` is meant for all copies under the name.
+        let is_purged = record.deleted && record.retain_ms == Some(0);
+        let is_own = is_purged || record.replica_set == self.set;
+        let retain_ms = self.file.retain_ms.filter(|_| !is_own).unwrap_or(retention_ms(record));
         let now = machine.elapsed();
         let passed = now.saturating_sub(*self.counted.get_or_insert(now));
         let before_ms = if self.file.retired_ms > 0 { self.file.kept_ms } else { 0 };
@@ -254,7 +267,15 @@ impl Membership {
         if kept_ms < retain_ms {
             if self.file.retired_ms == 0 || passed >= RETENTION_STEP {
                 machine.release_space();
-                self.store(machine, MemberFile { retired_ms, kept_ms, ..self.file.clone() })?;
+                self.store(
+                    machine,
+                    MemberFile {
+                        retired_ms,
+                        kept_ms,
+                        retain_ms: Some(retain_ms),
+                        ..self.file.clone()
+                    },
+                )?;
                 self.counted = Some(now);
             }
             return Ok(Next::Pause(IDLE_TICK));

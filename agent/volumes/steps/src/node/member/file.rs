@@ -19,6 +19,8 @@ sched::tagged! {
         7 => is_draft: bool,
         /// For how long agents have run since `retired_ms`. Unlike a wall clock, this cannot jump.
         8 => kept_ms: u64,
+        /// The `retain` of its own volume, in case another one takes the name.
+        9 => retain_ms: Option<u64>,
         _ => unknown,
     }
 }

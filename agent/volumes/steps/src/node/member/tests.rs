@@ -129,6 +129,20 @@ fn a_conversion_waits_for_its_signature_and_gives_way_to_another() {
 }
 
 #[test]
+fn a_copy_keeps_its_retention_when_another_volume_takes_its_name() {
+    let mut node = Node::new();
+    node.record.retain_ms = Some(60_000);
+    node.start(SET, Vec::new());
+    (node.record.replica_set, node.record.retain_ms) = (8, Some(1));
+    let mut membership = Membership::new(SET, node.file.clone()).unwrap();
+    for (now_ms, is_deleted) in [(1, false), (60_000, false), (60_001, true)] {
+        node.now_ms = now_ms;
+        membership.turn(&mut node, Vec::new());
+        assert_eq!(node.operations.join(" ").contains("delete"), is_deleted, "at {now_ms}");
+    }
+}
+
+#[test]
 fn a_deleted_copy_stays_for_the_retention_which_an_undeletion_resets() {
     let mut node = Node::new();
     const HOUR_MS: u64 = 3_600_000;
