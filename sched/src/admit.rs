@@ -23,6 +23,7 @@ mod offers;
 mod pods;
 mod relocate;
 mod resources;
+pub(crate) mod withheld;
 
 /// A Stop is repeated to the agent this long after the grace period.
 const STOP_AGAIN_MS: u64 = 10_000;
@@ -69,6 +70,8 @@ pub(crate) struct LocalPod {
     move_until_us: u64,
     /// When it stops being provisional; set when it first becomes ready.
     confirm_at: Option<u64>,
+    /// Set while the map has no record of it.
+    withheld: Option<withheld::Withheld>,
 }
 
 impl LocalPod {
@@ -86,6 +89,7 @@ impl LocalPod {
             rewrite_at: None,
             move_until_us: 0,
             confirm_at: None,
+            withheld: None,
         }
     }
 
@@ -118,6 +122,7 @@ struct ParkedOffer {
 #[derive(Debug, Default)]
 pub(crate) struct Admit {
     pub(crate) recovered: bool,
+    recovered_us: u64,
     drain: bool,
     record: Option<NodeRecord>,
     pub(crate) local_pods: BTreeMap<String, LocalPod>,
@@ -332,7 +337,7 @@ impl Admit {
 
     /// Ends recovery: claims that were not adopted are removed.
     pub(crate) fn recover(&mut self, turn: &mut Turn<'_>) {
-        self.recovered = true;
+        (self.recovered, self.recovered_us) = (true, turn.now_us);
         let me = turn.me().to_owned();
         let over =
             turn.view.seats_of(&me).filter_map(|(seat, id)| Some((seat, turn.view.claim(&id)?)));
@@ -462,11 +467,16 @@ impl Admit {
         // A completed claim that was read back from the map may have any number.
         local_pod.record.seq = local_pod.record.seq.saturating_add(1);
         local_pod.rewrite_at = None;
-        let body = local_pod.record.encode();
+        if local_pod.must_appear(turn) {
+            local_pod.withheld = None;
+        }
         let (me, seat) = (turn.me().to_owned(), local_pod.record.seat);
         turn.view.set_seat(turn.now_us, &me, seat, Some(id), true);
         turn.view.put_claim(local_pod.shown(), Some(turn.now_us));
-        turn.out.push(Output::Put { key: claim_key(&me, seat), body });
+        if local_pod.withheld.is_none() {
+            turn.out
+                .push(Output::Put { key: claim_key(&me, seat), body: local_pod.record.encode() });
+        }
         self.changed.push(id.to_owned());
     }
 
@@ -476,7 +486,8 @@ impl Admit {
         self.review_placement(turn);
         self.confirm_replacements(turn);
         let now_us = turn.now_us;
-        let lost = |m: &LocalPod| m.rewrite_at.is_some_and(|at| at <= now_us);
+        let lost =
+            |m: &LocalPod| m.rewrite_at.is_some_and(|at| at <= now_us) || m.must_appear(turn);
         let lost = self.local_pods.iter().filter(|(_, m)| lost(m)).map(|(id, _)| id.clone());
         for id in lost.collect::<Vec<_>>() {
             self.publish(turn, &id);
@@ -515,7 +526,8 @@ impl Admit {
         let rewrites = self.local_pods.values().filter_map(|m| m.rewrite_at);
         let leaves = self.local_pods.values().filter_map(|m| Some(m.leave.as_ref()?.ask_at));
         let confirmations = self.local_pods.values().filter_map(|m| m.confirm_at);
-        let rewrites = rewrites.chain(leaves).chain(confirmations);
+        let withheld = self.local_pods.values().filter_map(|m| Some(m.withheld?.until_us));
+        let rewrites = rewrites.chain(withheld).chain(leaves).chain(confirmations);
         phases.chain(parked).chain(daemons).chain(rewrites).chain(self.fence_at).min()
     }
 

@@ -220,6 +220,8 @@ pub enum PodObservation {
     Noted { note: String },
     /// Memory use in bytes by container, for those without a limit.
     Memory { used: BTreeMap<String, u64> },
+    /// Other nodes have to know its address before it is ready, for their network policy.
+    AddressNeeded,
     /// The result of its `primary` probe.
     Primary(bool),
     /// Nothing of it is left: the answer to [`Output::Stop`], or its shim is gone.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use compact::{BTreeMap, BTreeSet, Sort as _};
 
+use crate::admit::withheld::FIRST_SLOTS;
 use crate::api::Event;
 use crate::app::{App, CoordinatorState, PendingOffer, SlotHistory};
 use crate::msg::{self, Message};
@@ -45,6 +46,8 @@ const REFUSED_MS: u64 = 1_000;
 const ACK_FRESH_US: u64 = 10_000_000;
 /// A claim that is missing from the map is queried after this long without a report.
 const UNWRITTEN_ASK_US: u64 = 2_000_000;
+/// The same for a claim that its node may be withholding.
+const WITHHELD_ASK_US: u64 = 5_000_000;
 /// Unanswered Stops that the coordinator's record repeats.
 const UNANSWERED_STOPS_MAX: usize = 64;
 /// An unanswered Stop or Ask is sent again after this, milliseconds.
@@ -141,13 +144,14 @@ impl Turn<'_> {
 
     /// Claims that the map does not show count only while their nodes confirm them.
     fn ask_unwritten(&mut self, key: &AppKey, coordination: &mut CoordinatorState) {
-        let since = self.now_us.saturating_sub(UNWRITTEN_ASK_US);
         let due: Vec<(String, String)> = self
             .view
             .claims_of(key)
             .filter(|c| {
+                let may_be_withheld = c.record.slot >= FIRST_SLOTS && !c.record.ready;
+                let wait_us = if may_be_withheld { WITHHELD_ASK_US } else { UNWRITTEN_ASK_US };
                 !c.in_map
-                    && c.acked_us.is_none_or(|at| at < since)
+                    && c.acked_us.is_none_or(|at| at + wait_us < self.now_us)
                     && !coordination.asks.contains_key(&c.record.id)
             })
             .map(|c| (c.record.id.clone(), c.record.node.clone()))

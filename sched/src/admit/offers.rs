@@ -253,10 +253,9 @@ impl Admit {
             attachments: spec.attachments(slot).map(|(owner, _)| owner.hash()).collect(),
             ..ClaimRecord::default()
         };
-        self.local_pods.insert(
-            id.clone(),
-            LocalPod::new(turn.now_us, record, Some(spec.clone()), Phase::Active),
-        );
+        let withheld = self.withhold(turn, spec, &record);
+        let pod = LocalPod::new(turn.now_us, record, Some(spec.clone()), Phase::Active);
+        self.local_pods.insert(id.clone(), LocalPod { withheld, ..pod });
         self.publish(turn, &id);
         self.start(turn, &id);
         if offer != 0 {

@@ -29,6 +29,12 @@ impl Admit {
                 }
                 return;
             }
+            PodObservation::AddressNeeded => {
+                if local_pod.withheld.take().is_some() {
+                    self.publish(turn, id);
+                }
+                return;
+            }
             PodObservation::Memory { used } => return self.uses(turn, id, &used),
             PodObservation::Noted { mut note } => {
                 shorten(&mut note, REASON_MAX);
@@ -89,6 +95,7 @@ impl Admit {
             }
             // Handled above.
             PodObservation::Noted { .. }
+            | PodObservation::AddressNeeded
             | PodObservation::Primary(_)
             | PodObservation::Memory { .. } => {}
         }

@@ -56,6 +56,11 @@ impl StartGate {
         let now_us = cluster.clock.now_us();
         let released = self.waiting.extract_if(.., |claim, waiter| {
             let pod = pods.get(claim).filter(|pod| !pod.is_stopping);
+            // The rules of other sites are not known here.
+            if pod.is_some() && !(rules.apps.is_empty() && cluster.site_settings().name.is_empty())
+            {
+                out.observe(claim, sched::PodObservation::AddressNeeded);
+            }
             let dependency = pod.and_then(|pod| {
                 let record = pod.record();
                 Some((record, cluster.sched.starting_dependency(&record.namespace, &record.app)?))

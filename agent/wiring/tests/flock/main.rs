@@ -19,6 +19,7 @@ mod rollback;
 mod seats;
 mod thief;
 mod updates;
+mod withheld;
 mod work;
 
 use compact::BTreeMap;

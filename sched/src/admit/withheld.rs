@@ -1,0 +1,63 @@
+//! Withholding the record of a pod that is only starting (ADR 042).
+//!
+//! Each version of a record costs every node a signature check and more. So in a large flock, most
+//! replicas of a large, stateless app enter the map when they are ready. Until then only their
+//! coordinator knows them, by messages, as it does when gossip is slow.
+
+use super::{Admit, LocalPod};
+use crate::api::SMALL_FLOCK;
+use crate::record::{ClaimRecord, ClaimState};
+use crate::spec::Spec;
+use crate::turn::Turn;
+
+/// A pod that takes longer to become ready is published as it is.
+const WITHHELD_US: u64 = 8_000_000;
+/// These slots are always published, so that dependents and operators see the app start.
+pub(crate) const FIRST_SLOTS: u32 = 16;
+/// A restarted agent withholds nothing for this long. If a pod crashes it again, the next agent
+/// finds the record and reports the failure.
+const AFTER_RESTART_US: u64 = 60_000_000;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Withheld {
+    pub(super) until_us: u64,
+    /// The number of live nodes. With another, the app may have a new coordinator.
+    live: usize,
+}
+
+impl Admit {
+    /// Decides about a new pod. No rule that other nodes enforce may depend on it.
+    pub(super) fn withhold(
+        &self,
+        turn: &Turn<'_>,
+        spec: &Spec,
+        pod: &ClaimRecord,
+    ) -> Option<Withheld> {
+        let is_one_of_many = turn.view.roster() > SMALL_FLOCK && pod.slot >= FIRST_SLOTS;
+        let is_plain = spec.tolerates_duplicates() && spec.is_movable() && !spec.is_exclusive();
+        let is_needed = spec.serve.unready
+            || spec.serve.headless
+            || pod.provisional
+            || pod.quota_revision != 0
+            || !pod.device_counts.is_empty()
+            || turn.view.catalog.with_affinity().next().is_some();
+        let has_restarted = self.record.as_ref().is_some_and(|node| node.boot > 1)
+            && turn.now_us < self.recovered_us + AFTER_RESTART_US;
+        (is_one_of_many && is_plain && !is_needed && !has_restarted)
+            .then(|| Withheld { until_us: turn.now_us + WITHHELD_US, live: turn.view.live() })
+    }
+}
+
+impl LocalPod {
+    /// Whether its record is withheld, and must not be any longer.
+    pub(super) fn must_appear(&self, turn: &Turn<'_>) -> bool {
+        use ClaimState::{Admitted, Pulling, Running, Starting};
+
+        self.withheld.is_some_and(|Withheld { until_us, live }| {
+            let is_starting = matches!(self.record.state, Admitted | Pulling | Starting | Running)
+                && !self.ready
+                && self.tries == 0;
+            !is_starting || turn.now_us >= until_us || turn.view.live() != live
+        })
+    }
+}
