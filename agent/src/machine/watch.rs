@@ -138,7 +138,9 @@ impl Watcher {
             let class = self.rack.pools.first().map(|pool| pool.class.clone());
             conditions.extend(class.map(|class| Condition::PoolPending { class, error }));
         } else if self.boot.state == "disk" {
-            self.add_pools(shared).await;
+            // Boxed, or a build without the feature would keep the code.
+            let adding: quelea_http::BoxFuture<'_, ()> = Box::pin(self.add_pools(shared));
+            adding.await;
         }
         let (booted, default) = (booted_slot(&self.boot), self.disks.as_ref().map(|it| it.default));
         let is_other = booted.is_some() && default.is_some() && booted != default;

@@ -281,6 +281,9 @@ impl Volumes {
         out: &mut Outbox,
     ) {
         self.update_bindings(cluster, pods, out);
+        if !crate::features::has(crate::features::Storage) {
+            return;
+        }
         self.find_mounted(cluster, pods);
         self.measure_if_due(now_us, cluster, pods);
         let due = self.slots().tick(draining, &NodeView { now_us, ..NodeView::new(cluster, pods) });

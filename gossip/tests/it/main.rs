@@ -1,6 +1,7 @@
 //! gossip through its public API: flocks on virtual time ([`world`]), on real sockets and links,
 //! and beside other implementations ([`peers`]).
 
+mod bursts;
 mod compromised;
 mod corpus;
 mod discover;

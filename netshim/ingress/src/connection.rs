@@ -137,7 +137,8 @@ async fn handshake(
         let http2 = timeout(client_timeout, has_http2_preface(&stream)).await.ok()??;
         return Some((Io::new(Stream::to_client(stream, is_uploading)), Arc::new(client), http2));
     }
-    let hello = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream);
+    let hello =
+        LazyConfigAcceptor::new(rustls::server::Acceptor::default(), Stream::below_tls(stream));
     let hello = timeout_at(deadline, hello).await.ok()?.ok()?;
     let (config, verifier) = snapshot.tls.choose(&hello.client_hello())?;
     let stream = timeout_at(deadline, hello.into_stream(config)).await.ok()?.ok()?;

@@ -26,6 +26,8 @@ pub(crate) struct Stream {
 }
 
 enum Peer {
+    /// The socket below a TLS session, which is in a stream of its own.
+    BelowTls,
     /// A replica may answer and close while it is still written to. Such a write counts as done,
     /// so that the answer is read.
     Replica,
@@ -35,6 +37,10 @@ enum Peer {
 }
 
 impl Stream {
+    pub(crate) fn below_tls(inner: impl Duplex + 'static) -> Self {
+        Self { inner: Box::pin(inner), peer: Peer::BelowTls }
+    }
+
     pub(crate) fn to_replica(inner: impl Duplex + 'static) -> Self {
         Self { inner: Box::pin(inner), peer: Peer::Replica }
     }
@@ -78,6 +84,10 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        // The kernel has a shorter path for send(2) than for writev(2).
+        if let [only] = parts {
+            return self.poll_write(cx, only);
+        }
         let result = ready!(self.inner.as_mut().poll_write_vectored(cx, parts));
         self.tolerate(result, parts.iter().map(|part| part.len()).sum())
     }

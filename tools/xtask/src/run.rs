@@ -83,7 +83,9 @@ struct Diagnostic {
 /// packed, which needs glibc 2.36. Symbols are stripped by a flag, because cargo keeps those of a
 /// package with its own optimisation level. Large stack frames are not inlined, because far
 /// offsets take longer instructions.
-fn small() -> String {
+fn small(profile: &str) -> String {
+    // Neither hoisting from loops nor unrolled copies: 3 % less code, and a little slower.
+    let more = if profile == "minimal" { " -disable-machine-licm -max-store-memcpy=2" } else { "" };
     let script = root().join("tools/xtask/src/no-unwind.ld");
     // Panic messages contain source paths; removing the builder's directories saves 40 kB.
     let sources = std::fs::read_dir(
@@ -96,7 +98,7 @@ fn small() -> String {
         sources.map(|dir| format!("'--remap-path-prefix={}=',", dir.path().display())),
     );
     format!(
-        r#"target.'cfg(target_os="linux")'.rustflags=[{remap}"-Cstrip=symbols","-Cllvm-args=-inline-max-stacksize=256","-Clink-arg=-Wl,-T,{},--no-eh-frame-hdr,--icf=all,-z,pack-relative-relocs"]"#,
+        r#"target.'cfg(target_os="linux")'.rustflags=[{remap}"-Cstrip=symbols","-Cllvm-args=-inline-max-stacksize=256{more}","-Clink-arg=-Wl,-T,{},--no-eh-frame-hdr,--icf=all,-z,pack-relative-relocs"]"#,
         script.display()
     )
 }
@@ -110,9 +112,9 @@ fn build_command(platform: Platform, profile: &str) -> Result<Command> {
     let mut build = platform.cargo("build")?;
     build.args(["--profile", profile, "--locked"]);
     build.args(platform.packages().iter().flat_map(|package| ["-p", package]));
-    if profile == "release" {
+    if matches!(profile, "release" | "minimal") {
         // chitchat turns on zstd's formats from before 1.0, which nothing sends.
-        build.args(["--config", &small(), "--config", "env.CFLAGS='-UZSTD_LEGACY_SUPPORT'"]);
+        build.args(["--config", &small(profile), "--config", "env.CFLAGS='-UZSTD_LEGACY_SUPPORT'"]);
     }
     Ok(build)
 }
@@ -123,7 +125,8 @@ pub(crate) fn build_minimal(
     profile: &str,
     features: &[String],
 ) -> Result<PathBuf> {
-    let mut build = build_command(platform, profile)?;
+    let mut build =
+        build_command(platform, if profile == "release" { "minimal" } else { profile })?;
     build.args(["--bin", "quelead", "--no-default-features"]);
     build.args(features.iter().map(|feature| format!("--features=quelead/{feature}")));
     let program = executables(&mut build)?.pop().context("cargo built no quelead")?;

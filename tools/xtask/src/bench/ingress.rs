@@ -39,7 +39,7 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
         floating::run(&built, report)?;
     }
     if wanted("cpu") || wanted("p99") {
-        cost::compare(&built, if options.quick { 1 } else { 3 }, report)?;
+        cost::compare(&built, if options.quick { 1 } else { 9 }, report)?;
     }
     if wanted("memory") {
         cost::memory(&built, report)?;

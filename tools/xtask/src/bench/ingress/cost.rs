@@ -19,8 +19,6 @@ const REQUESTS: u32 = 30_000;
 /// Concurrent handshakes, and repetitions. The pools of four proxies share the backend's 1,000
 /// connections.
 const HANDSHAKES: (u32, u32) = (100, 20);
-/// `USER_HZ`.
-const TICKS_PER_S: f64 = 100.0;
 
 fn h2load(flock: &Flock, address: &str, port: u16, options: &str) -> Command {
     let mut command = in_netns(&node(flock), "h2load");
@@ -41,9 +39,7 @@ fn load(flock: &Flock, proxy: &Proxy, requests: u32, options: &str) -> Result<()
 }
 
 fn cpu_s(proxy: &Proxy) -> Result<f64> {
-    let stat = read_to_string(format!("/proc/{}/stat", proxy.pid))?;
-    let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ');
-    Ok(fields.skip(11).take(2).map(str::parse::<f64>).sum::<Result<f64, _>>()? / TICKS_PER_S)
+    Ok(super::super::idle::cpu_ns(proxy.pid.parse()?) as f64 / 1e9)
 }
 
 pub(super) fn compare(built: &Path, rounds: usize, report: &mut Report) -> Result<()> {
