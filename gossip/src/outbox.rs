@@ -123,7 +123,7 @@ impl Outbox {
         let first = items.first().map(|(dest, _)| *dest);
         let lone = items.iter().all(|(dest, _)| Some(*dest) == first);
         let mut start = 0;
-        for (dest, end) in items.drain(..) {
+        for &(dest, end) in &items {
             let message = bytes.get(start..end).unwrap_or(&[]);
             // Most steps reply to one peer, so reserve room for all remaining messages.
             let room = if lone { bytes.len() - start } else { message.len() };
@@ -137,7 +137,9 @@ impl Outbox {
             };
             let Some((_, packet)) = open.get_mut(slot) else { continue };
             let len = plain(packet) + message.len();
-            if len > PACKET_SAFE_BYTES - OVERHEAD_BYTES && len > self.bulk_limit(dest, now_us) {
+            if len > PACKET_SAFE_BYTES - OVERHEAD_BYTES
+                && len > self.bulk_limit(dest, &items, now_us)
+            {
                 let full = std::mem::replace(packet, head(me, room.min(len)));
                 self.seal(keys, dest, full, now_us, out);
                 self.probe(keys, dest, (me, now_us), out);
@@ -152,20 +154,29 @@ impl Outbox {
             self.seal(keys, dest, packet, now_us, out);
         }
         // Keep the allocations for the next step.
+        items.clear();
         bytes.clear();
         bytes.shrink_to(KEPT_BYTES);
         (self.items, self.bytes, self.open) = (items, bytes, open);
     }
 
     /// The plaintext limit for a recipient whose messages exceed a safe-sized frame. It leaves room
-    /// for a path probe's header.
-    fn bulk_limit(&mut self, dest: Dest, now_us: u64) -> usize {
+    /// for a path probe's header. A long frame may be padded to the limit, so the recipient's `items`
+    /// have to fill one.
+    fn bulk_limit(&mut self, dest: Dest, items: &[(Dest, usize)], now_us: u64) -> usize {
         let found = match dest.to {
             Binding::Unbound => PACKET_SAFE_BYTES,
             Binding::To { nid, .. } => self.paths.bulk_limit(nid, dest.addr, now_us),
         };
         let safe = PACKET_SAFE_BYTES - OVERHEAD_BYTES;
-        safe.max(found.saturating_sub(OVERHEAD_BYTES + PROBE_HEAD_BYTES))
+        let long = found.saturating_sub(OVERHEAD_BYTES + PROBE_HEAD_BYTES);
+        let (mut start, mut total) = (0, 0);
+        let fills = |&(to, end): &(Dest, usize)| {
+            total += if to == dest { end - start } else { 0 };
+            start = end;
+            total >= long
+        };
+        if long > safe && items.iter().any(fills) { long } else { safe }
     }
 
     /// Sends a path MTU probe if one is due.

@@ -130,6 +130,7 @@ pub(crate) struct Replica {
     compare_after_us: u64,
     compare_wait_us: u64,
     compared_root: u64,
+    compared_view: u32,
     skipped: u32,
     /// Records that anti-entropy has brought since its last round.
     repaired: usize,
@@ -184,6 +185,7 @@ impl Replica {
             compare_after_us: 0,
             compare_wait_us: timing.sync_us,
             compared_root: 0,
+            compared_view: 0,
             skipped: 0,
             repaired: 0,
             has_matched_peer: false,

@@ -50,8 +50,10 @@ impl Replica {
         let Some(compare) = self.compare.filter(|c| c.at_us == at_us) else { return };
         self.compare = None;
         let root = self.store.root();
-        let skips = if self.tree.is_in_use(ctx.now_us, ctx.table) && self.repaired < BEHIND_RECORDS
-        {
+        // A change of members breaks the tree for a moment.
+        let is_intact = ctx.table.suspects() == 0 && ctx.table.view() == self.compared_view;
+        let is_current = is_intact && self.repaired < BEHIND_RECORDS;
+        let skips = if is_current && self.tree.is_in_use(ctx.now_us, ctx.table) {
             BURST_SKIPS_MAX
         } else if root != compare.root {
             SKIPS_MAX
@@ -67,7 +69,7 @@ impl Replica {
         let still = root == self.compared_root;
         let wait_us = if still { self.compare_wait_us * 2 } else { self.timing.sync_us };
         self.compare_wait_us = wait_us.min(longest);
-        self.compared_root = root;
+        (self.compared_root, self.compared_view) = (root, ctx.table.view());
         self.compare_after_us = ctx.now_us + self.compare_wait_us + 4 * ctx.excess_us;
         self.send_digest(compare.dest, ctx);
     }

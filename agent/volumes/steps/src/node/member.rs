@@ -211,18 +211,16 @@ impl Membership {
         self.replica.step(&input, &mut out);
         let durable = Some(self.replica.durable());
         self.counted = None;
-        let file = MemberFile {
-            durable,
-            retain_ms: Some(retention_ms(record)),
-            retired_ms: 0,
-            kept_ms: 0,
-            ..self.file.clone()
-        };
+        let file = MemberFile { durable, retired_ms: 0, kept_ms: 0, ..self.file.clone() };
         if let Err(error) = self.store(machine, file) {
             self.fail(machine, &error);
             self.file.durable.iter().for_each(|stored| self.replica = Replica::new(stored.clone()));
             out =
                 Output { action: out.action.filter(|it| *it == Action::Down), ..Output::default() };
+        } else {
+            // A full disk must not stop the volume for this. The next turn tries again.
+            let retain_ms = Some(retention_ms(record));
+            let _ = self.store(machine, MemberFile { retain_ms, ..self.file.clone() });
         }
         for (to, message) in out.messages {
             let MemberFile { namespace, name, key, .. } = self.file.clone();

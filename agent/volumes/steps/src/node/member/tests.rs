@@ -24,6 +24,7 @@ impl Node {
         let record = VolumeRecord { epoch: EPOCH, replica_set: SET, ..VolumeRecord::default() };
         let owner = Owner::named("default", "data");
         let file = MemberFile::new((&owner, EPOCH), Vec::new(), member(2), layout());
+        let file = MemberFile { retain_ms: Some(retention_ms(&record)), ..file };
         Self { record, file, now_ms: 1, ..Self::default() }
     }
 
@@ -123,6 +124,7 @@ fn a_vote_does_not_wait_for_a_fresh_view() {
 fn a_conversion_waits_for_its_signature_and_gives_way_to_another() {
     let record = VolumeRecord { epoch: 1, retain_ms: Some(0), ..VolumeRecord::default() };
     let mut node = Node { record, ..Node::new() };
+    node.file.retain_ms = None;
     assert_eq!(node.start(SET, Vec::new()), "");
     (node.record.epoch, node.record.replica_set) = (EPOCH, 8);
     assert_eq!(node.start(SET, Vec::new()), "down delete forget");
