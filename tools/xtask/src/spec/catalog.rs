@@ -6,7 +6,7 @@ use clap::Parser as _;
 use crate::{Cli, Task, bench, run};
 
 /// Read as text, because building the harness for its `--list` takes a minute.
-const SCENARIO_TABLE: &str = "qemu-tests/src/scenario/mod.rs";
+const SCENARIO_TABLE: &str = "qemu-tests/src/scenario/list.rs";
 
 struct Test {
     package: String,
@@ -38,8 +38,9 @@ impl Catalog {
             .map(|it| Test { package: it.package, target: it.target, name: it.name })
             .collect();
         let table = std::fs::read_to_string(run::root().join(SCENARIO_TABLE))?;
-        let names = table.lines().filter_map(|line| line.trim().strip_prefix("name: \""));
-        let scenarios = names.map(|name| name.trim_end_matches("\",").to_owned()).collect();
+        // A name is the first argument of a call.
+        let names = table.split('(').filter_map(|rest| rest.trim_start().strip_prefix('"'));
+        let scenarios = names.filter_map(|it| Some(it.split_once('"')?.0.to_owned())).collect();
         Ok(Self { tests, scenarios })
     }
 
