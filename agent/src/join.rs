@@ -14,7 +14,6 @@ use std::time::{Duration, Instant};
 use abi::file::{Durability, replace_with};
 use anyhow::{Context as _, Result, bail};
 use client::invited::Admission;
-use client::types::Nodes;
 use client::{Endpoint, Error};
 use compact::BTreeMap;
 use identity::{base64, hex, invite, pinned};
@@ -202,12 +201,25 @@ fn sh(script: &str) -> Result<String> {
 
 /// Waits until this node knows another one.
 async fn ready() -> Result<String> {
+    // Only these fields: a decoder for all would take 20 kB.
+    #[derive(serde::Deserialize)]
+    struct Nodes {
+        nodes: Vec<Node>,
+    }
+    #[derive(serde::Deserialize)]
+    struct Node {
+        name: String,
+        state: String,
+        #[serde(default)]
+        prefix: String,
+    }
+
     let file = NodeFile::open(Path::new(NODE_FILE))?;
     let name = file.name.unwrap_or_default();
     let node = Endpoint::Unix(file.run.join("api.sock"));
     let started = Instant::now();
     while started.elapsed() < READY_TIMEOUT {
-        if let Ok(Nodes { nodes, .. }) = node.get(&client::routes::nodes()).await {
+        if let Ok(Nodes { nodes }) = node.get(&client::routes::nodes()).await {
             let others = nodes.iter().filter(|node| node.state == "alive" && node.name != name);
             let others: Vec<&str> = others.map(|node| node.name.as_str()).collect();
             let own = nodes.iter().find(|node| node.name == name);

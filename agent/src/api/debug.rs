@@ -173,7 +173,7 @@ impl Session {
         let mount = move |worker: &mut Worker| {
             drop(sender.send(worker.mount_tool(&digest, &dir, userns.as_ref().map(File::as_fd))));
         };
-        self.core.command(CallWorker { call: Box::new(mount) }).await??;
+        self.core.command(CallWorker { call: Box::new(mount) }).await?.map_err(ApiError::from)?;
         let (image, root) = mounted.await?.map_err(|failure| io::Error::other(failure.reason))?;
         if self.find_target().await?.0 != container {
             return Err(io::Error::other("the container has restarted; try again").into());
