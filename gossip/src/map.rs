@@ -6,6 +6,8 @@
 //! anti-entropy  a ping's root hash differs ──▶ 256 bucket hashes ──▶ version lists ──▶ pulls
 //! ```
 //!
+//! During a burst, a large flock pushes along a spanning tree instead (ADR 042).
+//!
 //! Except for the first push, the receiver pulls every transfer, so each node bounds its own
 //! inbound traffic.
 
