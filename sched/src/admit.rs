@@ -485,6 +485,7 @@ impl Admit {
         self.unpark(turn, None);
         self.review_placement(turn);
         self.confirm_replacements(turn);
+        self.extend_withholding(turn);
         let now_us = turn.now_us;
         let lost =
             |m: &LocalPod| m.rewrite_at.is_some_and(|at| at <= now_us) || m.must_appear(turn);

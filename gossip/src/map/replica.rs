@@ -123,6 +123,7 @@ pub(crate) struct Replica {
     tree: Tree,
     flush_at: Option<u64>,
     flushed_us: u64,
+    pushed_us: u64,
     backlog: Backlog,
     pulls: BTreeMap<u64, Pull>,
     waiting: BTreeMap<u64, PullRequest>,
@@ -178,6 +179,7 @@ impl Replica {
             tree: Tree::default(),
             flush_at: None,
             flushed_us: 0,
+            pushed_us: 0,
             backlog: Backlog::default(),
             pulls: BTreeMap::new(),
             waiting: BTreeMap::new(),
@@ -233,8 +235,7 @@ impl Replica {
     pub(crate) fn timer(&mut self, ctx: &mut MapCtx<'_>) {
         while let Some((at_us, timer)) = self.timers.pop(ctx.now_us) {
             match timer {
-                Timer::Flush if self.flush_at == Some(at_us) => self.flush(ctx),
-                Timer::Flush => {}
+                Timer::Flush => self.flush(ctx),
                 Timer::AntiEntropy => self.anti_entropy_due(at_us, ctx),
                 Timer::Pull(key) => self.pull_due(key, at_us, ctx),
                 Timer::Backlog => self.work_off_backlog(ctx),

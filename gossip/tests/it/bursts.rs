@@ -37,7 +37,7 @@ fn a_record_reaches_each_node_about_once() {
         |world: &World| world.nodes.iter().map(|node| node.sent_bytes as usize).sum::<usize>();
     let before = sent(&world);
     write(&mut world, 50..250);
-    assert!(world.until(400 * MS, World::roots_equal).is_some());
+    assert!(world.until(600 * MS, World::roots_equal).is_some());
     let copies = (sent(&world) - before) as f64 / (200 * NODES * BODY_BYTES) as f64;
     assert!(copies < 1.7, "{copies} copies, with headers and adverts; random pushes take over 3");
 }

@@ -12,6 +12,9 @@ use crate::turn::Turn;
 
 /// A pod that takes longer to become ready is published as it is.
 const WITHHELD_US: u64 = 8_000_000;
+/// An overloaded flock starts pods slowly, and more records would slow it further. So the time is
+/// extended, this often.
+const EXTENSIONS_MAX: u8 = 3;
 /// These slots are always published, so that dependents and operators see the app start.
 pub(crate) const FIRST_SLOTS: u32 = 16;
 /// A restarted agent withholds nothing for this long. If a pod crashes it again, the next agent
@@ -23,6 +26,7 @@ pub(super) struct Withheld {
     pub(super) until_us: u64,
     /// The number of live nodes. With another, the app may have a new coordinator.
     live: usize,
+    extensions: u8,
 }
 
 impl Admit {
@@ -43,8 +47,22 @@ impl Admit {
             || turn.view.catalog.with_affinity().next().is_some();
         let has_restarted = self.record.as_ref().is_some_and(|node| node.boot > 1)
             && turn.now_us < self.recovered_us + AFTER_RESTART_US;
-        (is_one_of_many && is_plain && !is_needed && !has_restarted)
-            .then(|| Withheld { until_us: turn.now_us + WITHHELD_US, live: turn.view.live() })
+        (is_one_of_many && is_plain && !is_needed && !has_restarted).then(|| Withheld {
+            until_us: turn.now_us + WITHHELD_US,
+            live: turn.view.live(),
+            extensions: 0,
+        })
+    }
+
+    pub(super) fn extend_withholding(&mut self, turn: &Turn<'_>) {
+        for it in self.local_pods.values_mut().filter_map(|pod| pod.withheld.as_mut()) {
+            if turn.view.delay_us > 0
+                && turn.now_us >= it.until_us
+                && it.extensions < EXTENSIONS_MAX
+            {
+                (it.until_us, it.extensions) = (it.until_us + WITHHELD_US, it.extensions + 1);
+            }
+        }
     }
 }
 
@@ -53,7 +71,7 @@ impl LocalPod {
     pub(super) fn must_appear(&self, turn: &Turn<'_>) -> bool {
         use ClaimState::{Admitted, Pulling, Running, Starting};
 
-        self.withheld.is_some_and(|Withheld { until_us, live }| {
+        self.withheld.is_some_and(|Withheld { until_us, live, .. }| {
             let is_starting = matches!(self.record.state, Admitted | Pulling | Starting | Running)
                 && !self.ready
                 && self.tries == 0;

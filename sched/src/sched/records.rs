@@ -198,7 +198,9 @@ impl Sched {
         if self.unconfirmed_at.is_none_or(|at| at > now_us) {
             return;
         }
-        for id in self.view.stale_unconfirmed(now_us.saturating_sub(UNCONFIRMED_US)) {
+        // Overloaded nodes drop questions and answers.
+        let patience_us = UNCONFIRMED_US + 10 * self.view.delay_us;
+        for id in self.view.stale_unconfirmed(now_us.saturating_sub(patience_us)) {
             self.claim_gone(now_us, wall_ms, &id, false, now_us, rng, out);
         }
         self.unconfirmed_at = self.view.has_unconfirmed().then_some(now_us + UNCONFIRMED_CHECK_US);

@@ -14,7 +14,7 @@ const LIST_ITEMS_MAX: usize = 4096;
 /// Times that anti-entropy is postponed while broadcasts keep changing the map.
 const SKIPS_MAX: u32 = 4;
 /// The same during a burst, when most buckets differ only by records that are on their way.
-const BURST_SKIPS_MAX: u32 = 16;
+const BURST_SKIPS_MAX: u32 = 24;
 /// A round that brings more records than this shows that the node is really behind.
 const BEHIND_RECORDS: usize = 256;
 /// Fruitless rounds back off exponentially, up to this multiple of the minimum interval.
@@ -27,6 +27,14 @@ impl Replica {
         self.has_matched_peer |= root == ours;
         let idle = self.compare.is_none() && self.pulls.is_empty() && self.backlog.is_empty();
         if root == ours || !idle || ctx.now_us < self.compare_after_us {
+            return;
+        }
+        // A change of members breaks the tree for a moment.
+        let is_intact = ctx.table.suspects() == 0 && ctx.table.view() == self.compared_view;
+        let may_skip =
+            is_intact && self.repaired < BEHIND_RECORDS && self.skipped < BURST_SKIPS_MAX;
+        if may_skip && self.tree.is_in_use(ctx.now_us, ctx.table) {
+            self.skipped += 1;
             return;
         }
         let spread = below(ctx.rng, self.timing.gossip_us.max(1) as usize) as u64;
@@ -50,17 +58,7 @@ impl Replica {
         let Some(compare) = self.compare.filter(|c| c.at_us == at_us) else { return };
         self.compare = None;
         let root = self.store.root();
-        // A change of members breaks the tree for a moment.
-        let is_intact = ctx.table.suspects() == 0 && ctx.table.view() == self.compared_view;
-        let is_current = is_intact && self.repaired < BEHIND_RECORDS;
-        let skips = if is_current && self.tree.is_in_use(ctx.now_us, ctx.table) {
-            BURST_SKIPS_MAX
-        } else if root != compare.root {
-            SKIPS_MAX
-        } else {
-            0
-        };
-        if self.skipped < skips {
+        if root != compare.root && self.skipped < SKIPS_MAX {
             self.skipped += 1;
             return;
         }

@@ -1,6 +1,7 @@
 //! Broadcasting new records: one push, to random peers or along the [tree](super::tree), then a
 //! few rounds of adverts.
 
+use crate::config::Timing;
 use crate::map::Record;
 use crate::map::store::key_hash;
 use crate::member::Nid;
@@ -24,8 +25,6 @@ const ROUND_BYTES_MAX: usize = 8 * ROOM_BYTES;
 pub(super) const ROUND_ITEMS_MAX: usize = 4 * (ROOM_BYTES / ITEM_MAX_BYTES);
 /// Shortest time between two rounds.
 const ROUND_GAP_MIN_US: u64 = 20_000;
-/// In the tree, records are collected this many times as long before they are pushed.
-const TREE_PATIENCE: u64 = 4;
 
 /// The remaining broadcast work for one record.
 #[derive(Debug, Clone, Copy)]
@@ -79,30 +78,53 @@ impl Replica {
         self.broadcasts.insert(key, broadcast);
         if push {
             self.fresh.push_back(key);
-        } else if in_tree {
-            return self.flush_by(ctx.now_us + self.advert_interval_us(ctx));
+        }
+        if in_tree {
+            return self.flush_by(self.next_round_in_tree(push, ctx));
         }
         // In a slow flock rounds are fewer and fuller, and leave out the versions in between.
-        let eager_us = self.timing.eager_us * if in_tree { TREE_PATIENCE } else { 1 };
-        let eager_us = eager_us + ctx.excess_us.min(self.timing.gossip_us);
+        let eager_us = self.timing.eager_us + ctx.excess_us.min(self.timing.gossip_us);
         let spread = eager_us / 2 + below(ctx.rng, eager_us.max(1) as usize) as u64;
         let soon = (ctx.now_us + spread).max(self.flushed_us + ROUND_GAP_MIN_US);
         self.flush_by(soon);
     }
 
-    fn advert_interval_us(&self, ctx: &MapCtx<'_>) -> u64 {
-        self.timing.gossip_us + 2 * ctx.excess_us
+    /// Waking a node costs more than a record does, and most nodes are leaves. So the rounds that
+    /// reach them are few and full.
+    fn next_round_in_tree(&self, push: bool, ctx: &MapCtx<'_>) -> u64 {
+        let Timing { gossip_us, eager_us, .. } = self.timing;
+        if push {
+            let gap_us = gossip_us + ctx.excess_us.min(2 * gossip_us);
+            let gap_us = if self.tree.feeds_leaves { gap_us } else { gap_us / 4 };
+            return (self.pushed_us + gap_us).max(ctx.now_us + eager_us);
+        }
+        // A round that is nearly due goes out while this node is awake.
+        let interval_us = self.advert_interval_us(true, ctx);
+        match self.flush_at {
+            Some(at_us) if self.fresh.is_empty() && at_us < ctx.now_us + interval_us / 3 => {
+                ctx.now_us
+            }
+            _ => ctx.now_us + interval_us,
+        }
+    }
+
+    /// Adverts that overtook the tree would cause needless pulls.
+    fn advert_interval_us(&self, in_tree: bool, ctx: &MapCtx<'_>) -> u64 {
+        (self.timing.gossip_us + 2 * ctx.excess_us) * if in_tree { 2 } else { 1 }
     }
 
     fn flush_by(&mut self, at_us: u64) {
         if self.flush_at.is_none_or(|at| at > at_us) {
-            self.flush_at = Some(at_us);
+            if let Some(later_us) = self.flush_at.replace(at_us) {
+                self.timers.cancel(later_us, Timer::Flush);
+            }
             self.timers.set(at_us, Timer::Flush);
         }
     }
 
     pub(super) fn flush(&mut self, ctx: &mut MapCtx<'_>) {
-        let interval_us = self.advert_interval_us(ctx);
+        let in_tree = self.broadcasts.values().all(|it| it.in_tree);
+        let interval_us = self.advert_interval_us(in_tree, ctx);
         let pace = ctx.now_us.saturating_sub(self.flushed_us) >= interval_us;
         self.flush_at = None;
         let peers: Vec<Dest> = ctx
@@ -157,7 +179,7 @@ impl Replica {
             for dest in onward.chain(peers.iter().take(random).copied()) {
                 ctx.net.push(dest, tag::MAP_RECORD, |out| out.extend_from_slice(&encoded));
             }
-            broadcast.push = false;
+            (broadcast.push, self.pushed_us) = (false, ctx.now_us);
             self.fresh.pop_front();
         }
     }

@@ -12,7 +12,7 @@ const CHILDREN: usize = 6;
 /// Up to this size, the duplicates cost too little to matter.
 const SMALL_FLOCK: usize = 16;
 /// Records that arrive at longer intervals never make a burst.
-const RECORD_US: u64 = 100_000;
+const RECORD_US: u64 = 200_000;
 /// A burst begins when this many records more than that have arrived.
 const BURST_RECORDS: u64 = 8;
 /// It ends at most this long after the last record.
@@ -25,6 +25,8 @@ pub(super) struct Tree {
     /// The hash of the member list from which `neighbours` was derived.
     view: Option<u32>,
     neighbours: Vec<Nid>,
+    /// It has children, and they have none.
+    pub(super) feeds_leaves: bool,
 }
 
 impl Tree {
@@ -44,7 +46,9 @@ impl Tree {
             let live = Vec::from_iter(live.map(|(nid, _)| nid));
             let own = live.partition_point(|nid| *nid < table.my_nid());
             let parent = own.checked_sub(1).and_then(|before| live.get(before / CHILDREN));
-            let children = live.iter().skip(own * CHILDREN + 1).take(CHILDREN);
+            let first_child = |of: usize| of * CHILDREN + 1;
+            let children = live.iter().skip(first_child(own)).take(CHILDREN);
+            self.feeds_leaves = children.len() > 0 && first_child(first_child(own)) >= live.len();
             self.neighbours = parent.into_iter().chain(children).copied().collect();
         }
         &self.neighbours
