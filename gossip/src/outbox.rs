@@ -161,8 +161,8 @@ impl Outbox {
     }
 
     /// The plaintext limit for a recipient whose messages exceed a safe-sized frame. It leaves room
-    /// for a path probe's header. A long frame may be padded to the limit, so the recipient's `items`
-    /// have to fill one.
+    /// for a path probe's header. A long frame may be padded to the limit, so the recipient's
+    /// `items` have to fill one.
     fn bulk_limit(&mut self, dest: Dest, items: &[(Dest, usize)], now_us: u64) -> usize {
         let found = match dest.to {
             Binding::Unbound => PACKET_SAFE_BYTES,

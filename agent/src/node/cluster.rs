@@ -94,8 +94,13 @@ pub(crate) struct Cluster {
     join: Join,
     /// This node's record as last published.
     published: Option<NodeRecord>,
+    waiters: Waiters,
+}
+
+#[derive(Default)]
+struct Waiters {
     /// By key, the callers that wait for its newest version to reach the disk.
-    sync_waiters: BTreeMap<String, Vec<oneshot::Sender<()>>>,
+    syncs: BTreeMap<String, Vec<oneshot::Sender<()>>>,
     /// [`Sched::changes`], for watch requests.
     changes: watch::Sender<u64>,
 }
@@ -142,8 +147,7 @@ impl Cluster {
             rng,
             join: Join::default(),
             published: None,
-            sync_waiters: BTreeMap::new(),
-            changes: watch::Sender::default(),
+            waiters: Waiters::default(),
         })
     }
 
@@ -230,11 +234,11 @@ impl Cluster {
             super::reply(sender, ());
             return Ok(receiver);
         }
-        let waiters = self.sync_waiters.entry(key.clone()).or_default();
+        let waiters = self.waiters.syncs.entry(key.clone()).or_default();
         // Callers give up on a disk that hangs.
         waiters.retain(|waiter| !waiter.is_closed());
         waiters.push(sender);
-        self.merge(record, out).inspect_err(|_| drop(self.sync_waiters.remove(&key)))?;
+        self.merge(record, out).inspect_err(|_| drop(self.waiters.syncs.remove(&key)))?;
         Ok(receiver)
     }
 
@@ -278,7 +282,7 @@ impl Cluster {
                 self.join = Join { joined: true, deadline_us };
             }
             gossip::Event::Durable { key, .. } => {
-                for waiter in self.sync_waiters.remove(key).unwrap_or_default() {
+                for waiter in self.waiters.syncs.remove(key).unwrap_or_default() {
                     super::reply(waiter, ());
                 }
             }
@@ -428,12 +432,12 @@ impl Cluster {
     /// The prefix of this agent's cursors, and a change signal.
     pub(crate) fn watch(&self) -> (String, watch::Receiver<u64>) {
         let agent = format!("{}.{}", self.config.name, self.gossip().me().generation);
-        (agent, self.changes.subscribe())
+        (agent, self.waiters.changes.subscribe())
     }
 
     pub(super) fn notify_watchers(&mut self) {
         let changes = self.sched.changes();
-        self.changes.send_if_modified(|last| std::mem::replace(last, changes) != changes);
+        self.waiters.changes.send_if_modified(|last| std::mem::replace(last, changes) != changes);
     }
 }
 

@@ -13,6 +13,9 @@ use super::pods::{values, writers};
 use super::tenancy::host_paths;
 use super::{Error, Node, cluster};
 
+/// A large flock collects changes before it passes them on, and before it applies them.
+const LARGE_FLOCK_LAG_US: u64 = 1_300_000;
+
 impl Node {
     /// Applies pending effects, then dispatches one output. Returns false if none was queued.
     pub(super) fn dispatch_next(&mut self) -> bool {
@@ -283,7 +286,10 @@ impl Shell for Node {
             true => 0,
             false => self.pods.drain_ms(&claim, &self.cluster),
         };
-        self.pods.stop(claim, grace_ms, drain_ms, &mut self.out);
+        let is_large = self.cluster.nodes.len() > sched::SMALL_FLOCK;
+        let lag_us =
+            if is_large { LARGE_FLOCK_LAG_US + self.cluster.overload_pause_us() } else { 0 };
+        self.pods.stop(claim, grace_ms, (drain_ms, lag_us), &mut self.out);
     }
 
     fn decided(&mut self, event: sched::Event) {

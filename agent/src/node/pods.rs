@@ -285,7 +285,7 @@ impl LocalPods {
         {
             if !dependents.iter().any(|other| self.get(other).is_some_and(LocalPod::has_shim)) {
                 let left_ms = end_us.saturating_sub(self.clock.now_us()) / 1000;
-                self.stop(claim, left_ms, 0, out);
+                self.stop(claim, left_ms, (0, 0), out);
             }
             return;
         }
@@ -341,8 +341,16 @@ impl LocalPods {
         self.pods.values().map(|pod| pod.grace_ms(cluster)).max().unwrap_or(0)
     }
 
-    /// Stops a pod, after it has drained its connections for up to `drain_ms`.
-    pub(super) fn stop(&mut self, claim: String, grace_ms: u64, drain_ms: u64, out: &mut Outbox) {
+    /// Stops a pod, after it has drained its connections for up to `drain_ms`. Other nodes learn
+    /// of that `lag_us` later than in a small flock.
+    pub(super) fn stop(
+        &mut self,
+        claim: String,
+        grace_ms: u64,
+        (drain_ms, lag_us): (u64, u64),
+        out: &mut Outbox,
+    ) {
+        self.reconciler.lag_us = lag_us;
         self.pods.get_mut(&claim).into_iter().for_each(|pod| pod.is_stopping = true);
         self.step(Input::Stop { claim, grace_ms, drain_ms }, out);
     }
@@ -366,7 +374,7 @@ impl LocalPods {
             if let Some(pod) = self.pods.get_mut(&claim).filter(|_| wait_ms > 0) {
                 pod.stops_after = Some((dependents, end_us));
             }
-            self.stop(claim, grace_ms.min(grace_ms_max - wait_ms), wait_ms, out);
+            self.stop(claim, grace_ms.min(grace_ms_max - wait_ms), (wait_ms, 0), out);
         }
     }
 

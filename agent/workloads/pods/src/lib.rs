@@ -34,8 +34,7 @@ use sched::PodObservation;
 
 /// A pod that has not stopped this long after its grace period is torn down by force.
 pub const STOP_LATE_US: u64 = 5_000_000;
-/// How long it takes until every node knows that a pod accepts no new connections. Measured: 0.45 s
-/// with 1,000 nodes.
+/// How long it takes until every node knows that a pod accepts no new connections.
 pub const DRAIN_PROPAGATION_US: u64 = 700_000;
 /// The interval for checking a draining pod's connections.
 pub const DRAIN_POLL_US: u64 = 100_000;
@@ -229,6 +228,8 @@ pub struct Pods {
     fetching: BTreeSet<String>,
     /// Images that are present locally.
     here: BTreeSet<String>,
+    /// How much longer than [`DRAIN_PROPAGATION_US`] it takes in this flock.
+    pub lag_us: u64,
 }
 
 impl Pods {
@@ -460,7 +461,7 @@ impl Pods {
             Phase::Preparing => pod.stop = Some(grace_ms),
             Phase::Up if drain_ms > 0 => {
                 pod.stop = Some(grace_ms);
-                let look_us = now_us.saturating_add(DRAIN_PROPAGATION_US);
+                let look_us = now_us.saturating_add(DRAIN_PROPAGATION_US + self.lag_us);
                 let until_us = look_us.saturating_add(drain_ms.saturating_mul(1000));
                 pod.phase = Phase::Draining { look_us, until_us };
             }

@@ -119,14 +119,14 @@ fn a_shim_that_does_not_stop_is_torn_down_late() {
 #[test]
 fn a_serving_pod_stops_once_drained_or_at_its_deadline() {
     let leaving = || {
-        let mut pods = Pods::new();
+        let mut pods = Pods { lag_us: 500, ..Pods::new() };
         step(&mut pods, start(&[]));
         step(&mut pods, prepared());
         let stop = Input::Stop { claim: CLAIM.into(), grace_ms: 100, drain_ms: 3_000 };
         assert_eq!(step(&mut pods, stop.clone()), []);
         assert_eq!(
             pods.next_deadline(),
-            Some(1 + DRAIN_PROPAGATION_US),
+            Some(501 + DRAIN_PROPAGATION_US),
             "first the flock has to hear it"
         );
         assert_eq!(step(&mut pods, stop), [], "told once more");
@@ -143,7 +143,7 @@ fn a_serving_pod_stops_once_drained_or_at_its_deadline() {
         assert_eq!(out, [Action::CheckIdle { claim: CLAIM.into() }]);
         looks += 1;
     };
-    assert_eq!((ended_us, looks), (1 + DRAIN_PROPAGATION_US + 3_000_000, 30));
+    assert_eq!((ended_us, looks), (501 + DRAIN_PROPAGATION_US + 3_000_000, 30));
     assert_eq!(step(&mut leaving(), Input::Idle { claim: CLAIM.into() }), stopped);
     assert_eq!(step(&mut leaving(), stop()), stopped, "nobody would take over any more");
 }
