@@ -69,7 +69,7 @@ fn a_signing_request_names_its_host_and_key() {
     openssl.write("request", key.signing_request("*.a.test").unwrap());
     openssl.write("key.pem", key.pem());
     let text = openssl.run("req -inform der -in request -verify -noout -text -pubkey");
-    assert!(text.contains("DNS:*.a.test") && !text.contains("CN"), "{text}");
+    assert!(text.contains("DNS:*.a.test") && !text.contains("CN "), "{text}");
     assert!(text.contains(&openssl.run("pkey -in key.pem -pubout")), "{text}");
 
     // The same key signs the certificate's revocation.
