@@ -27,12 +27,16 @@ fn h2load(flock: &Flock, address: &str, port: u16, options: &str) -> Command {
     command
 }
 
-fn load(flock: &Flock, proxy: &Proxy, requests: u32, options: &str) -> Result<()> {
-    // Peers call the pod's address and ours the app's, which must not share a source port.
-    let ports = if proxy.name == "quelea" { "32768 60999" } else { "10000 29999" };
+/// Peers call the pod's address and ours the app's, which must not share a source port.
+fn set_source_ports(flock: &Flock, is_ours: bool) -> Result<()> {
+    let ports = if is_ours { "32768 60999" } else { "10000 29999" };
     let set_range = format!("echo {ports} > /proc/sys/net/ipv4/ip_local_port_range");
-    run::check(in_netns(&node(flock), "sh").args(["-c", &set_range]))?;
-    let options = format!("-n {requests} {options}");
+    run::check(in_netns(&node(flock), "sh").args(["-c", &set_range]))
+}
+
+fn load(flock: &Flock, proxy: &Proxy, requests: u32, options: &str) -> Result<()> {
+    set_source_ports(flock, proxy.name == "quelea")?;
+    let options = format!("-n {requests} --connection-inactivity-timeout 30 {options}");
     let text = run::output(&mut h2load(flock, "127.0.0.1", proxy.port, &options))?;
     ensure!(text.contains(&format!("status codes: {requests} 2xx")), "{}: {text}", proxy.name);
     Ok(())
@@ -44,6 +48,7 @@ fn cpu_s(proxy: &Proxy) -> Result<f64> {
 
 pub(super) fn compare(built: &Path, rounds: usize, report: &mut Report) -> Result<()> {
     let (flock, ours) = proxies::ours(built)?;
+    set_source_ports(&flock, false)?;
     let all: Vec<Proxy> = [ours].into_iter().chain(proxies::peers(&flock)?).collect();
     let medians = |measure: &dyn Fn(&Proxy) -> Result<f64>| -> Result<[f64; 4]> {
         let mut samples: [Vec<f64>; 4] = Default::default();
