@@ -41,6 +41,7 @@ impl Admit {
         let is_plain = spec.tolerates_duplicates() && spec.is_movable() && !spec.is_exclusive();
         let is_needed = spec.serve.unready
             || spec.serve.headless
+            || spec.named_volumes().next().is_some()
             || pod.provisional
             || pod.quota_revision != 0
             || !pod.device_counts.is_empty()
@@ -75,7 +76,10 @@ impl LocalPod {
             let is_starting = matches!(self.record.state, Admitted | Pulling | Starting | Running)
                 && !self.ready
                 && self.tries == 0;
-            !is_starting || turn.now_us >= until_us || turn.view.live() != live
+            let node = turn.view.nodes.get(turn.me()).and_then(|node| node.record.as_ref());
+            // An operator is about to ask whether this node is empty.
+            let is_cordoned = node.is_some_and(|node| node.cordoned());
+            !is_starting || is_cordoned || turn.now_us >= until_us || turn.view.live() != live
         })
     }
 }

@@ -221,10 +221,11 @@ impl Context {
         let mut matching = self.find_pods(pod).await?;
         // A pod that has ended cannot serve requests.
         matching.retain(|pod| !pod.over);
-        let pod = matching
-            .into_iter()
-            .next()
-            .ok_or_else(|| missing(format!("no replica {namespace}/{name}; see `quelea ps`")))?;
+        let pod = matching.into_iter().next().ok_or_else(|| {
+            missing(format!(
+                "no replica {namespace}/{name}, or it is still starting; see `quelea ps`"
+            ))
+        })?;
         let endpoint = self.reach(&pod.node).await?;
         Ok((endpoint, pod))
     }

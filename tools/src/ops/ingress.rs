@@ -162,7 +162,7 @@ fn merge(route: &mut IngressRoute, answers: &BTreeMap<String, Vec<IngressRoute>>
     route.errors = errors.collect();
     if route.nodes.is_empty() {
         route.errors.push(format!(
-            "{}: no live node matches `nodes` of this `[[publish]]` entry",
+            "{}: no live node has the ingress and matches `nodes` of this `[[publish]]` entry",
             route.host
         ));
     }

@@ -101,7 +101,13 @@ pub async fn drain(context: &Context, target: &str, timeout_s: u64) -> Result<Av
     let start = Instant::now();
     let mut reported_why = false;
     loop {
-        let left = left_on(context, target).await?;
+        let mut left = left_on(context, target).await?;
+        // Only the node itself knows its newest pods for sure. It may have died meanwhile.
+        if left.is_empty()
+            && let Ok(node) = context.reach(target).await
+        {
+            left = left_on(&context.at(node), target).await.unwrap_or_default();
+        }
         let late = start.elapsed() > Duration::from_secs(timeout_s);
         if left.is_empty() && have_volumes_left(context, target, late).await? {
             return Ok(answer);

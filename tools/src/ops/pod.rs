@@ -30,7 +30,7 @@ pub async fn inspect(context: &Context, target: &str) -> Result<Replica> {
     pods.sort_by_cached_key(staying_first);
     let Some(pod) = pods.into_iter().next() else {
         return Err(missing(format!(
-            "no replica {namespace}/{name} in this flock; `quelea ps` lists them all"
+            "no replica {namespace}/{name} in this flock, or it is still starting; see `quelea ps`"
         )));
     };
     if !pod.node_alive {

@@ -47,6 +47,16 @@ fn a_pod_appears_at_once_when_it_is_ready_in_trouble_or_under_a_policy() {
 }
 
 #[test]
+fn a_node_that_drains_shows_all_its_pods() {
+    let mut f = starting(SMALL_FLOCK + 1, "");
+    let pods = |f: &Flock, node: &str| f.starts.iter().filter(|start| start.1 == node).count();
+    let shown = |f: &Flock, node: &str| f.keys(&format!("a/{node}/")).len();
+    let node = f.up().into_iter().find(|node| shown(&f, node) < pods(&f, node)).unwrap();
+    f.drain(&node, true);
+    assert_eq!(shown(&f, &node), pods(&f, &node));
+}
+
+#[test]
 fn a_new_coordinator_starts_no_withheld_pod_again() {
     let mut f = starting(SMALL_FLOCK + 1, "");
     let coordinator = f.ranked("web").remove(0);

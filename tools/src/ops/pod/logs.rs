@@ -96,7 +96,9 @@ pub async fn logs(context: &Context, args: &Query, sink: &mut Sink<'_>) -> Resul
     }
     if pods.is_empty() {
         let (namespace, name) = split_namespace(&args.pod);
-        return Err(missing(format!("no replica {namespace}/{name}; see `quelea ps`")));
+        return Err(missing(format!(
+            "no replica {namespace}/{name}, or it is still starting; see `quelea ps`"
+        )));
     }
     let mut sources = Vec::new();
     for pod in &pods {
