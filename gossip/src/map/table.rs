@@ -1,5 +1,5 @@
 //! Records in an arena, with indexes by key hash and by key. The indexes are sorted arrays of
-//! handles, four bytes a record; moving them for a new key costs less than its signature check.
+//! handles, ten bytes a record; moving them for a new key costs less than its signature check.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;

@@ -13,7 +13,7 @@ use crate::turn::Turn;
 /// A pod that takes longer to become ready is published as it is.
 const WITHHELD_US: u64 = 8_000_000;
 /// An overloaded flock starts pods slowly, and more records would slow it further. So the time is
-/// extended, this often.
+/// extended, at most this many times.
 const EXTENSIONS_MAX: u8 = 3;
 /// These slots are always published, so that dependents and operators see the app start.
 pub(crate) const FIRST_SLOTS: u32 = 16;

@@ -1,5 +1,5 @@
 //! The size limits of a release for x86-64. They are just above the measured sizes, so that growth
-//! takes a change of this file. SPECIFICATION.md has the goals, which are lower.
+//! takes a change of this file. SPECIFICATION.md has the goals.
 
 use anyhow::{Result, ensure};
 
