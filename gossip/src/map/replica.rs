@@ -446,7 +446,18 @@ impl Replica {
     }
 
     fn delivery(&self, record: &Record) -> Delivery {
-        self.trust.delivery(record, &|key| self.store.get(key).map(Cow::into_owned))
+        let stored = |key: &str| self.store.get(key).map(Cow::into_owned);
+        let delivery = self.trust.delivery(record, &stored);
+        if delivery != Delivery::Never || self.deferred.is_empty() {
+            return delivery;
+        }
+        // A deferred version may depend on a record that the stored one has made obsolete, if it
+        // repeats an earlier one. Refusing that record would keep this node behind for good.
+        let deferred = |key: &str| {
+            let (hash, (record, _)) = self.deferred.get_key_value(&key_hash(key))?;
+            self.store.is_newer(*hash, record).then(|| record.clone())
+        };
+        self.trust.delivery(record, &|key| deferred(key).or_else(|| stored(key)))
     }
 
     /// Merges deferred records whose dependencies have arrived.

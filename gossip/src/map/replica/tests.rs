@@ -10,7 +10,7 @@ use crate::config::Profile;
 use crate::frame::Binding;
 use crate::member::{Member, Nid, State};
 use crate::message::{Message, RecordView};
-use crate::trust::TrustAll;
+use crate::trust::{Proof, TrustAll};
 use crate::wire::Reader;
 
 /// A replica with one peer and a virtual clock.
@@ -417,4 +417,55 @@ fn records_wait_behind_unread_datagrams_and_only_their_newest_version_is_merged(
     assert!((850..950).contains(&one.map.store().len()), "the rest was dropped");
     assert_eq!(one.map.store().version(queued.key).map(|own| own.rev), Some(3));
     assert_eq!(one.map.store().merged(), one.map.store().len() as u64);
+}
+
+/// The body of `app` names the part below it that it needs. Older parts are obsolete.
+#[derive(Debug)]
+struct Parts;
+
+impl Trust for Parts {
+    fn sign(&self, _: &[u8]) -> Option<Proof> {
+        None
+    }
+
+    fn admits(&self, _: &Record) -> bool {
+        true
+    }
+
+    fn vouches(&self, _: &str, _: &[u8], _: Option<&Proof>) -> bool {
+        true
+    }
+
+    fn knows(&self, _: &str) -> Option<bool> {
+        None
+    }
+
+    fn learn(&self, _: &Record) -> Option<Arc<str>> {
+        None
+    }
+
+    fn delivery(&self, record: &Record, held: &dyn Fn(&str) -> Option<Record>) -> Delivery {
+        let part = |app: &Record| String::from_utf8(app.body.as_deref().unwrap().into()).unwrap();
+        match held("app") {
+            _ if &*record.key == "app" && held(&part(record)).is_none() => Delivery::Later,
+            Some(app) if app.rev > record.rev && part(&app) != *record.key => Delivery::Never,
+            _ => Delivery::Now,
+        }
+    }
+}
+
+#[test]
+fn a_version_that_repeats_an_earlier_one_gets_the_parts_of_that() {
+    let mut one = Fixture::new();
+    one.map.trust = Arc::new(Parts);
+    let mut accept = |key: &str, rev, body: &str| {
+        let record = Record::new(key, rev, 0, "peer".into(), 0, Some(body.as_bytes().into()));
+        one.act(|map, ctx| map.accept(key_hash(key), record, (Source::Repair, None), ctx))
+    };
+    assert_eq!([accept("app/b", 2, ""), accept("app", 2, "app/b")], [AcceptOutcome::New; 2]);
+    assert_eq!(accept("app/a", 1, ""), AcceptOutcome::Known);
+    assert_eq!(accept("app", 3, "app/a"), AcceptOutcome::Deferred);
+    assert_eq!(accept("app/a", 1, ""), AcceptOutcome::New);
+    assert_eq!(one.map.store.get("app").unwrap().rev, 3);
+    assert!(one.map.store.get("app/b").is_none());
 }
