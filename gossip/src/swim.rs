@@ -168,6 +168,8 @@ pub(crate) struct Swim {
     sender: Option<Nid>,
     /// Our generation and incarnation in the last report of our death.
     last_death: Option<(u64, u64)>,
+    /// When a dead member last came back.
+    revived_us: Option<u64>,
     started: bool,
     started_us: u64,
     /// When unconfirmed members are next expired.
@@ -216,6 +218,7 @@ impl Swim {
             name_conflict: None,
             sender: None,
             last_death: None,
+            revived_us: None,
             started: false,
             started_us: 0,
             unconfirmed_due_us: None,

@@ -32,6 +32,9 @@ impl Swim {
                 while let Some(update) =
                     Update::read_with(&mut reader, |name| self.table.nid_of(name))
                 {
+                    if update.nid == nid {
+                        self.report_missed_death(dest, &update, ctx);
+                    }
                     self.apply(&update, ctx);
                 }
                 self.sender = None;

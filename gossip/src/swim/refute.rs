@@ -4,12 +4,16 @@
 use std::net::SocketAddr;
 
 use crate::api::{Event, Output, Persist};
+use crate::member::State;
 use crate::message::{GENERATION_MAX, Status, Update};
+use crate::outbox::Dest;
 use crate::swim::queue::Queue;
 use crate::swim::{Ctx, Swim};
 
 /// Generation bumps per boot. Further conflicts over our name are only reported.
 const GENERATION_BUMPS_MAX: u32 = 3;
+/// Members that come back within this time of each other were probably behind one partition.
+const HEALING_US: u64 = 10_000_000;
 
 impl Swim {
     /// Handles an update about this node.
@@ -80,6 +84,20 @@ impl Swim {
         let sender = self.sender.and_then(|nid| self.table.get(nid));
         if sender.is_some_and(|e| e.member.state.is_live()) {
             ctx.event(Event::DeclaredDead);
+        }
+    }
+
+    /// Tells the sender of a refutation that it was dead. A machine that was paused with its clock
+    /// may have received only the suspicion, and would not know that its pods were replaced.
+    pub(super) fn report_missed_death(&self, dest: Dest, u: &Update<'_>, ctx: &mut Ctx<'_>) {
+        let Some(entry) = self.table.get(u.nid).filter(|entry| !entry.unconfirmed) else { return };
+        let known = &entry.member;
+        let refutes = u.generation == known.generation && u.incarnation > known.incarnation;
+        // What a minority has seen during a partition must not fence the other side.
+        let has_majority = (self.table.live().len() + 1) * 2 > self.table.len();
+        let is_healing = self.revived_us.is_some_and(|at_us| ctx.now_us < at_us + HEALING_US);
+        if known.state == State::Dead && refutes && has_majority && !is_healing {
+            self.push_update(dest, u.nid, false, ctx);
         }
     }
 

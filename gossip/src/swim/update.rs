@@ -160,6 +160,9 @@ impl Swim {
     /// Stores an update with the given state.
     pub(super) fn store(&mut self, u: &Update<'_>, state: State, ctx: &mut Ctx<'_>) {
         let (now_us, keyed) = (ctx.now_us, self.keyed);
+        if state.is_live() && self.table.get(u.nid).is_some_and(|e| e.member.state == State::Dead) {
+            self.revived_us = Some(now_us);
+        }
         let changes = self.table.update(u.nid, |entry| {
             let m = &mut entry.member;
             // The caller verified only self-reported changes. The signature on any other update is

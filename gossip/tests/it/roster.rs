@@ -117,6 +117,26 @@ fn later_generation_in_a_peers_roster_is_reported_at_once() {
     assert!(world.nodes[0].gossip.me().generation > 9);
 }
 
+#[test]
+fn a_paused_node_that_has_heard_only_the_suspicion_learns_of_its_death() {
+    for seed in 0..8 {
+        let mut world = joined(seed, 3);
+        world.pause(0);
+        world.until(20 * S, |w| w.state(1, 0) == Some(State::Suspect)).expect("it is suspected");
+        world.run(200 * MS);
+        // Its queue is full.
+        world.cut = Box::new(|_, to| to == 0);
+        world.run(25 * S);
+        world.cut = Box::new(|_, _| false);
+        world.resume(0);
+        world.run(S);
+        let deaths = |node: usize| {
+            world.nodes[node].events.iter().filter(|e| matches!(e.1, Event::DeclaredDead)).count()
+        };
+        assert_eq!([0, 1, 2].map(deaths), [1, 0, 0], "seed {seed}");
+    }
+}
+
 /// The log has a peer's old incarnation, and the hello ack has no signature for the new one.
 #[test]
 fn a_restart_does_not_fence_a_peer_that_has_refuted_since() {
