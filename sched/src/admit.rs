@@ -148,6 +148,8 @@ pub(crate) struct Admit {
     pub(crate) attached: BTreeMap<u64, Intent>,
     /// Those that it polls the flock for.
     attaching: BTreeSet<Owner>,
+    /// No such poll begins before this time.
+    poll_at_us: u64,
     has_complete_log: bool,
 }
 

@@ -85,12 +85,14 @@ impl Admit {
                 self.stop_users(turn, volume);
             }
             Some((Creation::Pending, _)) => {}
-            // The next attempt follows when a pod checks again.
+            // The next attempt follows when a pod checks again. Each one writes the node's record,
+            // whose echo would otherwise begin another without end.
             Some((Creation::Refused(error), _)) => {
+                self.poll_at_us = turn.now_us + CHECK_US;
                 self.explain_wait(turn, owner, error);
                 polls.end(owner);
             }
-            None if turn.view.is_written_by_lost_node(owner) => {}
+            None if turn.now_us < self.poll_at_us || turn.view.is_written_by_lost_node(owner) => {}
             None => {
                 let epoch = turn.view.attachment_epoch(owner, access);
                 polls.begin(turn, owner, epoch, access != NetworkAccess::SingleNode);
