@@ -242,6 +242,17 @@ fn claims(flock: &[NodeSnapshot<'_>]) -> Result<(), String> {
     }
 }
 
+/// Whether the maps differ, but only in tombstones that some of them lack.
+#[must_use]
+pub fn differ_in_tombstones_only(flock: &[NodeSnapshot<'_>]) -> bool {
+    let values = |seen: &NodeSnapshot<'_>| {
+        let live = seen.node.gossip.records().filter(|record| !record.is_tombstone());
+        BTreeMap::from_iter(live.map(|record| (record.key, record.hash)))
+    };
+    flock.windows(2).any(|pair| pair[0].node.gossip.root() != pair[1].node.gossip.root())
+        && flock.windows(2).all(|pair| values(&pair[0]) == values(&pair[1]))
+}
+
 /// The first keys of which two maps hold different versions.
 fn differing(ours: &gossip::Gossip, theirs: &gossip::Gossip) -> String {
     let versions = |gossip: &gossip::Gossip| -> BTreeMap<String, (u64, u64, bool)> {

@@ -53,6 +53,8 @@ pub enum Effect {
     },
     Stop {
         claim: String,
+        /// The pod is killed after this time.
+        grace_ms: u64,
     },
     /// The scheduler wrote or deleted this key.
     Wrote {
@@ -647,9 +649,9 @@ impl Shell for Turn<'_> {
         (self.node.leased.len(), movable)
     }
 
-    fn stop_all(&mut self, _: u64) {
+    fn stop_all(&mut self, grace_ms: u64) {
         let claims = self.node.leased.keys().cloned();
-        self.effects.extend(claims.map(|claim| Effect::Stop { claim }));
+        self.effects.extend(claims.map(|claim| Effect::Stop { claim, grace_ms }));
     }
 
     fn publish(&mut self) {
@@ -680,8 +682,8 @@ impl Shell for Turn<'_> {
         }
     }
 
-    fn stop(&mut self, claim: String, _: u64) {
-        self.effects.push(Effect::Stop { claim });
+    fn stop(&mut self, claim: String, grace_ms: u64) {
+        self.effects.push(Effect::Stop { claim, grace_ms });
     }
 
     fn decided(&mut self, event: sched::Event) {

@@ -241,10 +241,14 @@ impl World {
             if self.starts != starts {
                 self.violate(format!("{} pods started at rest", self.starts - starts));
             }
-            // A lost probe may have made someone suspect for a moment.
+            // A lost probe may have made someone suspect for a moment. And each node looks for
+            // expired tombstones once a minute; a clock that is years behind writes such ones.
             let mut wrong = self.whole();
-            for _ in 0..20 {
-                if wrong.is_err() {
+            let expires = |world: &Self| {
+                world.snapshots().is_ok_and(|flock| check::differ_in_tombstones_only(&flock))
+            };
+            for attempt in 0..140 {
+                if wrong.is_err() && (attempt < 20 || expires(&self)) {
                     self.advance(self.now + S / 2);
                     wrong = self.whole();
                 }

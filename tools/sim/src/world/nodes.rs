@@ -263,7 +263,7 @@ impl World {
             Effect::Over(purpose) => self.over(node, purpose),
             Effect::Fetch(digest) => self.fetch(node, digest),
             Effect::LetGo { digest, named } => self.let_go(node, &digest, named),
-            Effect::Stop { claim } => {
+            Effect::Stop { claim, grace_ms } => {
                 let boot = self.machines[node].boots;
                 let Some(pod) = self.machines[node].kernel.pods.get_mut(&claim) else {
                     // The agent answers for a pod that it does not have.
@@ -273,7 +273,7 @@ impl World {
                 pod.stopping = true;
                 let mut at = self.now + stop_us(&mut self.rng);
                 if self.options.volumes {
-                    at += self.linger(node, &claim);
+                    at += self.linger(node, &claim).min(grace_ms.saturating_mul(1000));
                 }
                 self.queue.push(at, Ev::PodDown { node, boot, claim, start });
             }
