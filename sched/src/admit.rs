@@ -104,6 +104,12 @@ impl LocalPod {
         record
     }
 
+    /// Whether it may have this replicated or network volume mounted.
+    pub(crate) fn mounts(&self, owner: &crate::Owner) -> bool {
+        let mounts = |spec: &Spec| spec.network_volumes(self.record.slot).any(|it| it.0 == *owner);
+        self.record.holds() && self.spec.as_deref().is_some_and(mounts)
+    }
+
     fn grace_ms(&self) -> u64 {
         self.spec.as_ref().map_or(GRACE_MS, |s| s.grace_ms())
     }

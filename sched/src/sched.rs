@@ -482,6 +482,13 @@ impl Sched {
         self.view.live() * 2 <= self.view.voters()
     }
 
+    /// Whether a pod of this node may use a replicated or network volume. Those of a deleted app
+    /// count until they have stopped.
+    #[must_use]
+    pub fn is_mounted_here(&self, owner: &crate::Owner) -> bool {
+        self.admit.local_pods.values().any(|pod| pod.mounts(owner))
+    }
+
     #[must_use]
     pub fn node(&self) -> &str {
         &self.config.node

@@ -32,6 +32,8 @@ pub(crate) enum Location<'a> {
     Missing,
     /// It belongs to a namespace that does not share it with the app's.
     NotShared,
+    /// It is replicated or on network storage, but the app's spec is for a directory.
+    Mounted,
     /// No node announces a current copy, or several do.
     Unknown,
 }
@@ -93,6 +95,10 @@ impl View {
         let Some(record) = self.volumes.live(owner) else { return Location::Missing };
         if !record.admits(owner, namespace) {
             return Location::NotShared;
+        }
+        // An unsigned conversion may have left a directory with a higher epoch.
+        if record.kind().is_mounted() {
+            return Location::Mounted;
         }
         let Some(node) = self.newest_holder(owner, record.epoch).flatten() else {
             return Location::Unknown;

@@ -26,6 +26,8 @@ pub const VERIFY_EVERY_LABEL: &str = "replicas/verify-every";
 pub const DAMAGED: &str = "damaged: ";
 /// In the report of damage that only one of the copies has.
 pub const CHOOSE_A_COPY: &str = "keep one copy with";
+/// The [`ReplicaReport::error`] of a copy that an operator has chosen, but that is not usable.
+pub const INCOMPLETE: &str = "its copy is incomplete, and cannot replace the others";
 /// The labels of failure domains, widest first.
 const DOMAINS: [&str; 3] = ["row", "rack", "power"];
 
@@ -339,12 +341,27 @@ impl Sched {
         ReplicaNodes { copies: names(&nodes), witnesses, is_misplaced }
     }
 
+    /// The node that an operator's override has chosen, if it has found its copy [`INCOMPLETE`].
+    #[must_use]
+    pub fn refused_override(&self, owner: &Owner) -> Option<&str> {
+        let record = self.view.volumes.live(owner)?;
+        let report = self.record_of(&record.node)?.replicas.get(&record.forked_from)?;
+        (report.error == INCOMPLETE).then_some(record.node.as_str())
+    }
+
     /// Says why a replicated volume serves no pods, and what an operator can do.
     #[must_use]
     pub fn replica_wait(&self, owner: &Owner) -> String {
         let Some(record) = self.view.volumes.live(owner) else {
             return format!("volume {owner} does not exist; run the app's file again");
         };
+        if let Some(node) = self.refused_override(owner) {
+            return format!(
+                "volume {owner} was restored from the copy on {node}, which is incomplete; stop its \
+                 apps, and give `quelea volume restore {owner} --from NODE --kept ID` a retired \
+                 copy from `quelea volume ls`"
+            );
+        }
         let Some(newest) = self.newest_report(owner) else {
             return format!(
                 "no node reports a copy of volume {owner}; if both are lost, `quelea volume \

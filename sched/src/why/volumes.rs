@@ -80,6 +80,10 @@ impl Sched {
                      both namespaces must run the app's file",
                     spec.namespace
                 ),
+                Location::Mounted => format!(
+                    "volume {owner} has become replicated or a network volume since this version \
+                     of the app was deployed; `quelea run` the app's file again"
+                ),
                 Location::Node(_) | Location::Frozen(_) | Location::Unknown => {
                     let record = self.volume_record(&owner)?;
                     let fix = self.wait_for_files(&owner, (record.epoch, &record.node));

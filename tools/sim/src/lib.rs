@@ -61,31 +61,34 @@ pub struct Regression {
     pub seed: u64,
     /// See [`Options::kinds`].
     pub kinds: usize,
-    /// See [`Options::volumes`].
-    pub volumes: bool,
+    /// [`Options::new`], [`Options::volumes`] or [`Options::replicated`].
+    pub scenario: fn(u64) -> Options,
 }
 
 impl Regression {
     #[must_use]
     pub fn options(self) -> Options {
-        let scenario = if self.volumes { Options::volumes } else { Options::new };
-        Options { kinds: self.kinds, ..scenario(self.seed) }
+        Options { kinds: self.kinds, ..(self.scenario)(self.seed) }
     }
 }
 
 const fn drawn(seed: u64, kinds: usize) -> Regression {
-    Regression { seed, kinds, volumes: false }
+    Regression { seed, kinds, scenario: Options::new }
 }
 
 const fn with_volumes(seed: u64) -> Regression {
-    Regression { seed, kinds: 24, volumes: true }
+    Regression { seed, kinds: 24, scenario: Options::volumes }
+}
+
+const fn replicated(seed: u64) -> Regression {
+    Regression { seed, kinds: 25, scenario: Options::replicated }
 }
 
 /// These always run, with `--nodes 3..24 --seconds 90`. A seed's n-th fault depends only on the
 /// seed and n ([`world`]), so neither a new fault kind nor another datagram changes it. Seeds with
 /// 14 kinds predate that rule: their flocks, kinds and rates are the original ones, their schedules
 /// are not.
-pub const REGRESSIONS: [Regression; 39] = [
+pub const REGRESSIONS: [Regression; 48] = [
     drawn(8, 14),
     drawn(22, 14),
     drawn(50, 14),
@@ -146,6 +149,23 @@ pub const REGRESSIONS: [Regression; 39] = [
     with_volumes(300267),
     // An app was deleted while its volume had yet to follow an interrupted move.
     with_volumes(301586),
+    // A deletion at a cut-off node won over a restore with a higher epoch, whose copies stayed up.
+    replicated(5016),
+    // A restore chose a copy that a resynchronisation had just begun to overwrite.
+    replicated(5250),
+    // A pod started on the directory of a conversion that nobody had signed.
+    replicated(5970),
+    // Such a directory and the signed one had the same epoch.
+    replicated(6090),
+    // A cut-off node deleted and undeleted copies that the others had replaced.
+    replicated(6000),
+    replicated(6214),
+    // A conversion copied a volume while the pod of a deleted app was still stopping.
+    replicated(6473),
+    // A node refused the chunk of a spec that repeated an earlier one, and kept the old version.
+    replicated(5890),
+    // A refused attachment was tried again at the echo of its own record, without end.
+    replicated(6495),
 ];
 
 #[must_use]

@@ -12,6 +12,7 @@ use replication::register::Body as MessageBody;
 use replication::{Layout, Member};
 use sched::Owner;
 use storage::volumes::mark::{Mark, Places};
+use storage::volumes::retention;
 use storage::volumes::source::Stream;
 use volume_steps::node::admission::check_invitation;
 use volume_steps::node::convert::{self as steps, Converter, Obstacle};
@@ -165,21 +166,26 @@ impl Converter for ServerState {
     }
 
     async fn unreplicate(&self, owner: &Owner, epoch: u64) -> Result<Mark, ApiError> {
-        to_directory(self, owner, epoch).await.map_err(|error| refusal(owner, &self.name, &error))
+        let own = owner.clone();
+        let from_epoch = self.core.read(move |it: &Cluster| it.sched.signed_epoch(&own)).await?;
+        let conversion = retention::Conversion { from_epoch, epoch, node: self.name.to_string() };
+        to_directory(self, owner, conversion)
+            .await
+            .map_err(|error| refusal(owner, &self.name, &error))
     }
 }
 
 async fn to_directory(
     shared: &ServerState,
     owner: &Owner,
-    epoch: u64,
+    conversion: retention::Conversion,
 ) -> Result<Mark, volume::Error> {
     let volume = Volume::open(&shared.core, &shared.opener, owner).await?;
     let view = volume.read(None, false).await?;
     let staging = volume::staging(shared, owner, volume.names()).await?;
     let copied = blocking(move || {
         view.source(None).copy_into(Stream::LastPass, staging.dir())?;
-        staging.install(&volume.owner, epoch)
+        staging.install_converted(&volume.owner, conversion)
     });
     Ok(copied.await??)
 }

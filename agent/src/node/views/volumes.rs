@@ -110,4 +110,8 @@ impl View for Cluster {
     fn has_pods(&self, owner: &Owner) -> bool {
         self.network_usage(owner).is_some_and(|usage| !usage.users.is_empty())
     }
+
+    fn revision(&self, key: &str) -> Option<u64> {
+        self.signed_record(key).map(|record| record.rev)
+    }
 }

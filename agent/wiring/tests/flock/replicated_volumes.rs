@@ -131,6 +131,19 @@ fn no_pod_starts_on_a_copy_that_the_newest_layout_has_dropped() {
 }
 
 #[test]
+fn no_pod_starts_on_the_directory_of_an_unsigned_conversion() {
+    let mut f = Flock::replicated();
+    f.edit("n1", |record| (record.data, record.epochs) = (vec![owner().hash()], vec![1001]));
+    let mut plain = database("");
+    Arc::make_mut(&mut plain).volumes[0].network = None;
+    f.submit(&plain, false);
+    f.run(15 * S);
+    assert_eq!(f.ready("db"), 0);
+    let why = f.why("db").to_string();
+    assert!(why.contains("has become replicated"), "{why}");
+}
+
+#[test]
 fn a_pod_stays_while_only_its_agent_is_down() {
     let mut f = Flock::replicated();
     f.submit(&database(""), false);

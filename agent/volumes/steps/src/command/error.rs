@@ -65,6 +65,12 @@ pub enum Error {
         "node {node} has no usable copy of volume {owner}; see `quelea volume inspect {owner}`"
     )]
     NoUsableCopy { owner: Owner, node: String },
+    /// The override was signed and is undone.
+    #[error(
+        "volume {owner} keeps its copies: the one on {node} has become incomplete, probably because \
+         it is being synchronised from the other; see `quelea volume inspect {owner}`"
+    )]
+    Incomplete { owner: Owner, node: String },
     #[error(
         "volume {0} is healthy; `quelea volume move {0}` switches to its other copy, and --kept NUMBER \
          restores an older one from `quelea volume ls`"

@@ -6,7 +6,7 @@ use std::time::Duration;
 use client::types::{
     Conversion, ConvertVolume, CreateVolume, NamedVolume, ReplicaMember, Replication, Volume,
 };
-use sched::volume::replicated::DAMAGED;
+use sched::volume::replicated::{DAMAGED, INCOMPLETE};
 use sched::volume::{VolumeRecord, volume_key};
 use sched::{Owner, VolumeError};
 
@@ -271,7 +271,7 @@ fn loss(copy: &ReplicaMember, state: &Replication) -> String {
 /// An operator's override: the volume continues with the copy on `node`, under new voters.
 ///
 /// # Errors
-/// Without `force`, what may be lost.
+/// Without `force`, what may be lost. If the node finds its copy incomplete, the override is undone.
 pub async fn take_copy<A: Api>(
     api: &A,
     owner: &Owner,
@@ -292,8 +292,20 @@ pub async fn take_copy<A: Api>(
     let epoch = api.files_of(owner).await?.next_epoch;
     let before = record(api, owner).await?.filter(VolumeRecord::is_replicated);
     let before = before.ok_or_else(|| Error::Superseded(owner.clone()))?;
-    fork(api, owner, (before.replica_set, node), VolumeRecord { epoch, ..before }).await?;
-    Ok(loss)
+    let source = (before.replica_set, node);
+    if fork(api, owner, source, VolumeRecord { epoch, ..before.clone() }).await? {
+        return Ok(loss);
+    }
+    // The old set has all its members and votes still, and resumes as after a deletion.
+    let next_epoch = api.files_of(owner).await?.next_epoch;
+    let undone = |last: Option<VolumeRecord>| match last {
+        Some(last) if last.epoch == epoch => {
+            Ok(VolumeRecord { epoch: next_epoch, ..before.clone() })
+        }
+        _ => Err(A::Error::from(Error::Superseded(owner.clone()))),
+    };
+    update(api, owner, "", undone).await?;
+    Err(Error::Incomplete { owner: owner.clone(), node: node.into() }.into())
 }
 
 /// The replica set of a retired copy.
@@ -325,21 +337,27 @@ pub async fn take_retired<A: Api>(api: &A, owner: &Owner, copy: &Volume) -> Resu
         replaced_ms: api.wall_ms(),
         ..last
     };
-    fork(api, owner, (set, &copy.node), record).await
+    match fork(api, owner, (set, &copy.node), record).await? {
+        true => Ok(()),
+        false => Err(unusable().into()),
+    }
 }
 
 /// Begins a new replica set with a node's copy of another one. `record` has the new epoch.
+/// Returns false if the node refuses, because that copy is incomplete.
 async fn fork<A: Api>(
     api: &A,
     owner: &Owner,
     (forked_from, node): (u64, &str),
     record: VolumeRecord,
-) -> Result<(), A::Error> {
+) -> Result<bool, A::Error> {
     let replica_set = sched::hash::stable(&[&forked_from.to_le_bytes(), node.as_bytes()]).max(1);
     let forked =
         VolumeRecord { node: node.into(), replica_set, forked_from, switch_to: None, ..record };
     sign(api, owner, &forked).await?;
-    require(api, owner, "is not available", is_served).await
+    let is_refused = |state: &Replication| state.members.iter().any(|it| it.error == INCOMPLETE);
+    require(api, owner, "is not available", |state| is_served(state) || is_refused(state)).await?;
+    Ok(!find(api, owner).await?.as_ref().is_some_and(is_refused))
 }
 
 /// Deletes a volume. Its nodes keep the copies until `retain` ends, or with `now` not at all.

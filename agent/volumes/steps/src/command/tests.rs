@@ -20,6 +20,8 @@ struct Flock {
     app_runs: bool,
     has_retained: bool,
     has_lost_copies: bool,
+    /// The chosen node refuses an override.
+    is_incomplete: bool,
     is_holder_down: bool,
     /// What happens right after the next change.
     meanwhile: Option<fn(&mut Flock)>,
@@ -117,7 +119,12 @@ impl Api for Connection {
 
     async fn volume(&self, _: &Owner) -> Result<Option<NamedVolume>, Error> {
         let flock = self.flock.borrow();
-        let copies = if flock.has_lost_copies { Replication::default() } else { state("degraded") };
+        let mut copies =
+            if flock.has_lost_copies { Replication::default() } else { state("degraded") };
+        if flock.is_incomplete && flock.record.forked_from == SET {
+            let error = sched::volume::replicated::INCOMPLETE.into();
+            copies.members = vec![ReplicaMember { error, ..ReplicaMember::default() }];
+        }
         Ok((!flock.record.deleted).then(|| NamedVolume {
             size_bytes: 1 << 30,
             node: Some("n2".into()),
@@ -241,6 +248,15 @@ fn an_override_needs_a_usable_copy_a_fault_and_force() {
     let VolumeRecord { epoch, node, forked_from, replica_set, .. } = api.stored();
     assert_eq!((epoch, node.as_str(), forked_from), (1001, "n2", SET));
     assert!(![0, SET].contains(&replica_set));
+}
+
+#[test]
+fn an_override_that_its_node_refuses_is_undone() {
+    let api = connect(SET, Flock { is_incomplete: true, ..Flock::default() });
+    let before = api.stored();
+    let result = finish(take_copy(&api, &data(), &state("degraded"), (Some("n2"), true)));
+    assert!(matches!(result, Err(Error::Incomplete { .. })));
+    assert_eq!(api.stored(), VolumeRecord { epoch: 2001, ..before });
 }
 
 #[test]

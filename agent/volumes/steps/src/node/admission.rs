@@ -36,7 +36,14 @@ pub fn check_record(
         return Err(Conflict::StaleRevision);
     }
     // An edit of an outdated record could undo a restore on the other side of a partition.
-    if record.epoch == sched.signed_epoch(owner) && sched.lacks_majority() {
+    let is_edit = record.epoch == sched.signed_epoch(owner);
+    // That side may also have given a replicated volume other copies, and written to them. An
+    // undeletion of the former ones would hide those writes.
+    let deletes_or_undeletes = sched.volume_record(owner).is_some_and(|before| {
+        let is_same_set = record.replica_set != 0 && before.replica_set == record.replica_set;
+        is_same_set && before.deleted != record.deleted
+    });
+    if (is_edit || deletes_or_undeletes) && sched.lacks_majority() {
         return Err(Conflict::NoMajority);
     }
     if record.deleted {

@@ -47,7 +47,8 @@ pub trait Converter: Files {
     ) -> Result<Option<Obstacle>, Self::Error>;
     /// Copies the directory into a new replica set, and returns its id.
     async fn replicate(&self, owner: &Owner, epoch: u64, bytes: u64) -> Result<u64, Self::Error>;
-    /// Mounts the replicated volume, and copies it into a live directory.
+    /// Mounts the replicated volume, and copies it into a live directory. Its mark has the
+    /// [`storage::volumes::retention::Conversion`].
     async fn unreplicate(&self, owner: &Owner, epoch: u64) -> Result<Mark, Self::Error>;
 }
 
@@ -59,7 +60,7 @@ pub fn obstacle(view: &impl View, owner: &Owner, replicates: bool) -> Option<Obs
     };
     let may_start = sched.volume_users(owner).any(|it| mounts_old_form(it) && !view.is_stopped(it));
     // Pods on a directory make its lock fail.
-    if may_start || (!replicates && view.has_pods(owner)) {
+    if may_start || (!replicates && (view.has_pods(owner) || sched.is_mounted_here(owner))) {
         return Some(Obstacle::InUse);
     }
     if sched.lacks_majority() {

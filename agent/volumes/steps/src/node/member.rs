@@ -12,7 +12,7 @@ pub use drbd::Error;
 use replication::register::{Body, Message};
 use replication::{Action, Device, Input, Layout, Output, Replica, ReplicaReport};
 use sched::volume::VolumeRecord;
-use sched::volume::replicated::DAMAGED;
+use sched::volume::replicated::{DAMAGED, INCOMPLETE};
 
 pub use self::file::{Envelope, MemberFile};
 use super::views::FlockView;
@@ -122,6 +122,11 @@ impl Membership {
     /// Handles the messages that have arrived, each with its authenticated sender, and does what is
     /// due.
     pub fn turn(&mut self, machine: &mut impl Machine, mail: Vec<(String, Message)>) -> Next {
+        // The votes of an interrupted override must not count in the old set, whatever the record is.
+        if let Some((_, set)) = self.file.fork.filter(|(from, _)| *from == self.set) {
+            let next = self.join_fork(machine, set);
+            return self.or_retry(machine, next);
+        }
         let mut out = Output::default();
         for (from, message) in mail {
             self.replica.receive(now_us(machine), &from, message, &mut out);
@@ -135,6 +140,10 @@ impl Membership {
             false if is_chosen => self.fork(machine, &record),
             _ => self.retire(machine, &record),
         };
+        self.or_retry(machine, next)
+    }
+
+    fn or_retry(&mut self, machine: &impl Machine, next: Result<Next, Error>) -> Next {
         next.unwrap_or_else(|error| {
             self.fail(machine, &error);
             Next::Pause(IDLE_TICK)
@@ -160,7 +169,9 @@ impl Membership {
                 None => return None,
             }
         }
-        self.view.record.clone().filter(|record| record.epoch >= self.file.epoch)
+        // Of two records from both sides of a partition, the later one may have the lower epoch.
+        let is_later = (1..=self.view.revision).contains(&self.file.revision);
+        self.view.record.clone().filter(|record| is_later || record.epoch >= self.file.epoch)
     }
 
     fn fail(&mut self, machine: &impl Machine, error: &Error) {
@@ -220,7 +231,8 @@ impl Membership {
         } else {
             // A full disk must not stop the volume for this. The next turn tries again.
             let retain_ms = Some(retention_ms(record));
-            let _ = self.store(machine, MemberFile { retain_ms, ..self.file.clone() });
+            let revision = self.file.revision.max(self.view.revision);
+            let _ = self.store(machine, MemberFile { retain_ms, revision, ..self.file.clone() });
         }
         for (to, message) in out.messages {
             let MemberFile { namespace, name, key, .. } = self.file.clone();
@@ -284,19 +296,32 @@ impl Membership {
 
     /// Makes this copy the only member of a new set, so that the old voters have no say in it.
     fn fork(&mut self, machine: &mut impl Machine, record: &VolumeRecord) -> Result<Next, Error> {
-        let failed = Error::of("continue with this copy");
         self.take_down(machine)?;
-        let (Device { files, file_bytes, .. }, me) =
-            (machine.observe()?, self.replica.me().clone());
-        if files == 0 {
-            return Err(failed(io::Error::from(io::ErrorKind::NotFound)));
+        let (device, me) = (machine.observe()?, self.replica.me().clone());
+        // A resynchronisation may have begun to overwrite it since the operator looked.
+        if device.files == 0 || !device.is_consistent {
+            let report = self.replica.report(now_us(machine), &device).unwrap_or_default();
+            self.report(machine, Some(ReplicaReport { error: INCOMPLETE.into(), ..report }));
+            return Ok(Next::Pause(IDLE_TICK));
         }
-        let durable = Some(file::first_votes(me.clone(), Layout::first(me, files, file_bytes)));
-        // After a power cut the node may have only the record from before the override. That one
-        // must neither activate these votes in the old set nor retire the new one.
-        self.store(machine, MemberFile { durable, epoch: record.epoch, ..self.file.clone() })?;
+        let layout = Layout::first(me.clone(), device.files, device.file_bytes);
+        let file = MemberFile {
+            durable: Some(file::first_votes(me, layout)),
+            // After a power cut the node may have only the record from before the override, which
+            // must not retire the new set.
+            epoch: record.epoch,
+            revision: self.view.revision,
+            fork: Some((self.set, record.replica_set)),
+            ..self.file.clone()
+        };
+        self.store(machine, file)?;
+        self.join_fork(machine, record.replica_set)
+    }
+
+    /// Gives the copy to the set whose votes are stored.
+    fn join_fork(&mut self, machine: &mut impl Machine, set: u64) -> Result<Next, Error> {
         self.report(machine, None);
-        machine.rename(record.replica_set).map_err(failed)?;
-        Ok(Next::Fork(record.replica_set, Box::new(self.file.clone())))
+        machine.rename(set).map_err(Error::of("continue with this copy"))?;
+        Ok(Next::Fork(set, Box::new(self.file.clone())))
     }
 }

@@ -3,8 +3,8 @@
 use client::types::{FilesOf, NamedVolume, ReplicaMember, Replication, VolumeUser};
 use compact::BTreeSet;
 use replication::{Layout, Peer};
-use sched::volume::VolumeRecord;
-use sched::volume::replicated::ReplicaNodes;
+use sched::volume::replicated::{INCOMPLETE, ReplicaNodes};
+use sched::volume::{VolumeRecord, volume_key};
 use sched::{Owner, Sched, Spec};
 
 /// A node's knowledge of the flock.
@@ -16,12 +16,16 @@ pub trait View {
     fn is_stopped(&self, app: &Spec) -> bool;
     /// Whether a pod on any node mounts a replicated volume.
     fn has_pods(&self, owner: &Owner) -> bool;
+    /// The revision of a record in the map.
+    fn revision(&self, key: &str) -> Option<u64>;
 }
 
 /// What a membership needs from the flock.
 #[derive(Debug, Default)]
 pub struct FlockView {
     pub record: Option<VolumeRecord>,
+    /// The revision of that record.
+    pub revision: u64,
     pub peers: Vec<Peer>,
     /// Empty unless this node is the primary.
     pub nodes: ReplicaNodes,
@@ -47,7 +51,8 @@ pub fn flock(view: &impl View, owner: &Owner, set: u64, layout: &Layout) -> Floc
         report: sched.record_of(name).and_then(|record| record.replicas.get(&set).cloned()),
     };
     let peers = names.into_iter().filter(|name| *name != me).map(peer).collect();
-    FlockView { record: sched.volume_record(owner).cloned(), peers, nodes }
+    let revision = view.revision(&volume_key(owner)).unwrap_or(0);
+    FlockView { record: sched.volume_record(owner).cloned(), revision, peers, nodes }
 }
 
 /// The nodes that have a copy of volumes, including dead ones.
@@ -132,6 +137,13 @@ pub fn replication(view: &impl View, owner: &Owner) -> Option<Replication> {
         .chain(replaced.map(|(node, _)| ("replaced", node)))
         .filter(|(_, node)| !node.is_empty())
         .map(member)
+        .chain(sched.refused_override(owner).map(|node| ReplicaMember {
+            node: node.into(),
+            role: "primary".into(),
+            state: "failed".into(),
+            error: INCOMPLETE.into(),
+            ..ReplicaMember::default()
+        }))
         .collect();
     let working = members.iter().filter(|own| ["current", "voting"].contains(&&*own.state)).count();
     let damage = members.iter().find(|it| it.error.starts_with(sched::volume::replicated::DAMAGED));

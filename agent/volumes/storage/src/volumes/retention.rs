@@ -53,9 +53,33 @@ pub struct History {
     /// The volumes whose last dump command has begun, but has not succeeded.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unfinished_dumps: BTreeSet<String>,
+    /// Set if the files were copied from a replicated volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conversion: Option<Conversion>,
     /// Fields of a later build.
     #[serde(flatten)]
     pub unknown: BTreeMap<String, UnknownFields>,
+}
+
+/// The record that makes the copy of a replicated volume that volume. Without it the copy lacks
+/// all later writes, although its epoch is the highest.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Conversion {
+    /// The epoch of the replicated volume's record.
+    pub from_epoch: u64,
+    pub epoch: u64,
+    pub node: String,
+}
+
+impl Conversion {
+    /// Whether an operator has signed this record in place of the conversion's.
+    #[must_use]
+    pub fn has_lost_to(&self, record: &sched::volume::VolumeRecord) -> bool {
+        let is_directory = !record.deleted && !record.kind().is_mounted();
+        let is_own = is_directory && record.epoch == self.epoch && record.node == self.node;
+        !is_own && record.epoch > self.from_epoch && record.epoch <= self.epoch
+    }
 }
 
 /// The last copy of a volume.
@@ -81,7 +105,7 @@ impl History {
     /// mistake.
     #[must_use]
     pub fn restore(self, now_ms: u64) -> Self {
-        Self { began_ms: now_ms, rests_ms: now_ms, ..self }
+        Self { began_ms: now_ms, rests_ms: now_ms, conversion: None, ..self }
     }
 
     /// Whether the files began as a new volume, and not by a restore or an import.
@@ -238,6 +262,29 @@ mod tests {
                 assert!(copies.len() < 2 * keep + HISTORIES_MAX, "{keep}: {}", copies.len());
             }
         }
+    }
+
+    #[test]
+    fn a_conversion_loses_to_any_other_record_that_does_not_outdate_its_files() {
+        use sched::volume::VolumeRecord;
+
+        let conversion = Conversion { from_epoch: 1001, epoch: 2001, node: "n1".into() };
+        let own = VolumeRecord { epoch: 2001, node: "n1".into(), ..VolumeRecord::default() };
+        let replicated = VolumeRecord { on_network: true, replica_set: 7, ..own.clone() };
+        for (record, has_lost) in [
+            (VolumeRecord { epoch: 1001, ..replicated.clone() }, false),
+            (VolumeRecord { epoch: 1, ..own.clone() }, false),
+            (own.clone(), false),
+            (VolumeRecord { epoch: 3001, deleted: true, ..own.clone() }, false),
+            (replicated, true),
+            (VolumeRecord { deleted: true, ..own.clone() }, true),
+            (VolumeRecord { node: "n2".into(), ..own.clone() }, true),
+            (VolumeRecord { epoch: 2000, ..own }, true),
+        ] {
+            assert_eq!(conversion.has_lost_to(&record), has_lost, "{record:?}");
+        }
+        let history = History { conversion: Some(conversion), ..History::default() };
+        assert_eq!(history.restore(5).conversion, None);
     }
 
     #[test]

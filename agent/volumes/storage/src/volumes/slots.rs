@@ -294,7 +294,10 @@ impl Slots<'_> {
     pub fn files_for(&mut self, claim: &sched::Claim, view: &impl View) -> Result<u64, SlotError> {
         for (owner, _) in claim.spec.disk_volumes() {
             self.check_not_frozen(&owner)?;
-            if self.current(&owner)?.epoch < view.sched().signed_epoch(&owner) {
+            let (local, sched) = (self.current(&owner)?, view.sched());
+            // Beside a replicated volume, a directory is the result of an unsigned conversion.
+            let is_unsigned = sched.kind_of(&owner).is_mounted() || local.is_lost_conversion(view);
+            if is_unsigned || local.epoch < sched.signed_epoch(&owner) {
                 return Err(SlotError::NoVolumes { node: self.name.into(), owner });
             }
         }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use sched::spec::Volume;
 
 use super::mark::{self, Mark, Places, Real, State};
+use super::retention::Conversion;
 use super::{DIR, Owner, named, promised};
 use crate::disk::QuotaMode;
 
@@ -63,9 +64,24 @@ impl StagingDir {
     /// # Errors
     /// The disk fails. Either the previous files or the new ones are live.
     pub fn install(self, owner: &Owner, epoch: u64) -> io::Result<Mark> {
+        self.install_as(owner, epoch, None)
+    }
+
+    /// The same for the copy of a replicated volume.
+    pub fn install_converted(self, owner: &Owner, conversion: Conversion) -> io::Result<Mark> {
+        self.install_as(owner, conversion.epoch, Some(conversion))
+    }
+
+    fn install_as(
+        self,
+        owner: &Owner,
+        epoch: u64,
+        conversion: Option<Conversion>,
+    ) -> io::Result<Mark> {
         let (places, since_ms) = (Places::of(&self.state, owner), identity::wall_ms());
         let mark = Mark { epoch, since_ms, ..promised(&self.volumes) };
-        let mark = mark::restored(&Real, &places, &self.dir, mark)?;
+        let mut mark = mark::restored(&Real, &places, &self.dir, mark)?;
+        mark.history.conversion = conversion;
         failpoint::hit("import-staged");
         mark::install(&Real, &places, &self.dir, &mark)?;
         if owner.is_named() {

@@ -248,6 +248,10 @@ impl View for Node {
         let users = self.sched.volume_users(owner);
         users.flat_map(|it| self.sched.claims_of(&it.namespace, &it.app, None)).any(|it| it.holds())
     }
+
+    fn revision(&self, key: &str) -> Option<u64> {
+        self.gossip.get(key).map(|record| record.rev)
+    }
 }
 
 impl World {

@@ -7,7 +7,7 @@ use rand::RngExt;
 use sched::volume::{Creation, VolumeError};
 use sched::{Input, Owner};
 use storage::volumes::mark::{self, Mark};
-use storage::volumes::retention::History;
+use storage::volumes::retention::{Conversion, History};
 use volume_steps::Clock as _;
 use volume_steps::node::convert::{self, Converter, Obstacle};
 use volume_steps::node::files::{self, Files as _};
@@ -103,6 +103,8 @@ impl Converter for Agent<World> {
 
     async fn unreplicate(&self, owner: &Owner, epoch: u64) -> Result<Mark> {
         let set = self.act(|world, node| world.current_set(node))?;
+        let from_epoch =
+            self.act(|world, node| Ok(world.running(node)?.sched.signed_epoch(owner)))?;
         let _mount = self.act(|world, node| Ok(world.request_mount(node, set)))?;
         let deadline_ms = self.wall_ms() + replicas::PROMOTION_US / 1000;
         let read = || self.act(|world, node| world.read_copy(node, set));
@@ -117,8 +119,9 @@ impl Converter for Agent<World> {
             let (disk, since_ms) = (&world.store(node).disk, world.now_ms());
             let staged = std::path::PathBuf::from(format!("/state/staging/{since_ms}"));
             volumes::write(disk, &staged.join(counter_file(owner, value)), &value.to_string())?;
-            let mark =
-                Mark { epoch, since_ms, history: History::begin(history), ..Mark::default() };
+            let conversion = Some(Conversion { from_epoch, epoch, node: name(node) });
+            let history = History { conversion, ..History::begin(history) };
+            let mark = Mark { epoch, since_ms, history, ..Mark::default() };
             mark::install(disk, &places(owner), &staged, &mark)?;
             Ok(mark)
         })

@@ -21,6 +21,10 @@ sched::tagged! {
         8 => kept_ms: u64,
         /// The `retain` of its own volume, in case another one takes the name.
         9 => retain_ms: Option<u64>,
+        /// The highest revision of the volume's record that has named this set; 0 if none has.
+        10 => revision: u64,
+        /// The sets before and after the last override that chose this copy.
+        11 => fork: Option<(u64, u64)>,
         _ => unknown,
     }
 }

@@ -11,7 +11,10 @@ const EPOCH: u64 = 1001;
 #[derive(Default)]
 struct Node {
     record: VolumeRecord,
+    revision: u64,
     file: MemberFile,
+    is_incomplete: bool,
+    report: Option<ReplicaReport>,
     now_ms: u64,
     /// The operation that fails.
     failing: &'static str,
@@ -50,8 +53,8 @@ impl Machine for Node {
     }
 
     fn view(&mut self, _: &Layout, _: bool) -> Option<FlockView> {
-        let record = Some(self.record.clone());
-        (self.failing != "view").then(|| FlockView { record, ..FlockView::default() })
+        let (record, revision) = (Some(self.record.clone()), self.revision);
+        (self.failing != "view").then(|| FlockView { record, revision, ..FlockView::default() })
     }
 
     fn is_wanted(&self) -> bool {
@@ -59,7 +62,12 @@ impl Machine for Node {
     }
 
     fn observe(&mut self) -> Result<Device, Error> {
-        Ok(Device { files: 1, file_bytes: 1, ..Device::default() })
+        Ok(Device {
+            files: 1,
+            file_bytes: 1,
+            is_consistent: !self.is_incomplete,
+            ..Device::default()
+        })
     }
 
     fn act(&mut self, action: Action, _: &Replica, _: &Device) -> Result<(), Error> {
@@ -83,7 +91,9 @@ impl Machine for Node {
         self.operations.push("send".into());
     }
 
-    fn report(&mut self, _: Option<ReplicaReport>) {}
+    fn report(&mut self, report: Option<ReplicaReport>) {
+        self.report = report;
+    }
 }
 
 fn member(token: u64) -> Member {
@@ -180,9 +190,41 @@ fn an_override_makes_the_chosen_copy_its_own_voter_and_retires_the_other() {
 
 #[test]
 fn a_chosen_copy_ignores_the_record_from_before_the_override() {
-    let mut node = Node { record: overridden("n2"), ..Node::new() };
+    let mut node = Node { record: overridden("n2"), revision: 50, ..Node::new() };
     node.start(SET, Vec::new());
-    node.record = VolumeRecord { retain_ms: Some(0), ..Node::new().record };
+    (node.record, node.revision) = (VolumeRecord { retain_ms: Some(0), ..Node::new().record }, 49);
     // The power has failed before the rename, or after it.
-    assert_eq!([SET, 8].map(|set| node.start(set, Vec::new())), ["", ""]);
+    assert_eq!([SET, 8].map(|set| node.start(set, Vec::new())), ["rename", ""]);
+}
+
+#[test]
+fn the_votes_of_an_interrupted_override_never_count_in_the_old_set() {
+    let mut node = Node { record: overridden("n2"), failing: "rename", ..Node::new() };
+    node.start(SET, Vec::new());
+    node.record = VolumeRecord { epoch: EPOCH + 2000, ..Node::new().record };
+    assert_eq!(node.start(SET, prepare()), "rename");
+}
+
+#[test]
+fn an_incomplete_copy_refuses_an_override_and_keeps_its_votes() {
+    let mut node = Node { record: overridden("n2"), is_incomplete: true, ..Node::new() };
+    assert_eq!(node.start(SET, Vec::new()), "down");
+    assert_eq!(node.report.take().unwrap().error, INCOMPLETE);
+    node.record = VolumeRecord { epoch: EPOCH + 2000, ..Node::new().record };
+    assert_eq!(node.start(SET, Vec::new()), "attach");
+    assert_eq!(node.report.unwrap().error, "");
+}
+
+#[test]
+fn a_later_record_retires_a_copy_even_if_its_epoch_is_lower() {
+    let deleted = VolumeRecord { deleted: true, ..Node::new().record };
+    for record in [deleted, overridden("n1")] {
+        let mut node = Node { revision: 50, ..Node::new() };
+        node.start(SET, Vec::new());
+        node.record = VolumeRecord { epoch: EPOCH - 1, ..record };
+        for (revision, operations) in [(49, ""), (51, "down store")] {
+            node.revision = revision;
+            assert_eq!(node.start(SET, Vec::new()), operations);
+        }
+    }
 }

@@ -177,7 +177,9 @@ impl Slots<'_> {
 fn is_wanted(local: &LocalVolume, view: &impl View) -> bool {
     let (sched, owner) = (view.sched(), &local.owner);
     let is_wanted = match sched.volume_record(owner) {
-        Some(record) => !record.deleted && local.epoch >= record.epoch,
+        Some(record) => {
+            !record.deleted && !record.kind().is_mounted() && local.epoch >= record.epoch
+        }
         None => sched
             .spec_of(&owner.namespace, &owner.app)
             .is_some_and(|spec| spec.has_data() && owner.slot < spec.replicas),

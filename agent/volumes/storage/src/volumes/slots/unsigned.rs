@@ -1,4 +1,4 @@
-//! Undoes a restore or an abandonment whose command has ended before it could sign the result.
+//! Undoes a restore, an abandonment or a conversion whose command has ended before it could sign the result.
 //!
 //! Only a signature stops the pods on the old data, but the next pod would start on the new data.
 //! All that was written in between would be left behind without notice.
@@ -11,6 +11,14 @@ use super::{Action, LocalVolume, Order, Slots, View};
 const SIGNATURE_TIMEOUT_US: u64 = 30_000_000;
 /// A replica's epoch does not tell a restore from a move, so only a restore of this age counts.
 const RESTORE_AGE_MS_MAX: u64 = 24 * 3_600_000;
+
+impl LocalVolume {
+    /// Whether these files are from a conversion that can never be signed any more.
+    pub(super) fn is_lost_conversion(&self, view: &impl View) -> bool {
+        let record = view.sched().volume_record(&self.owner);
+        self.history.conversion.as_ref().zip(record).is_some_and(|(own, it)| own.has_lost_to(it))
+    }
+}
 
 /// Whether these files replace ones that are still valid, and in use.
 fn is_ignored(
@@ -49,22 +57,24 @@ fn is_ignored(
 impl Slots<'_> {
     pub(super) fn withdraw_unsigned(&mut self, view: &impl View) -> Vec<Order> {
         let (now_us, before) = (view.now_us(), &self.moves.unsigned);
-        let ignored = self
-            .files
-            .iter()
-            .filter(|(hash, it)| !self.moves.leaving.contains_key(hash) && is_ignored(it, view));
+        let free = self.files.iter().filter(|(hash, _)| !self.moves.leaving.contains_key(hash));
+        let ignored = free.clone().filter(|(_, it)| is_ignored(it, view));
+        let lost = free.filter(|(_, it)| {
+            it.moved.is_none() && it.is_lost_conversion(view) && view.pod(&it.owner).is_none()
+        });
+        let mut late = Vec::from_iter(lost.map(|(hash, _)| *hash));
         let since = BTreeMap::from_iter(
             ignored.map(|(hash, _)| (*hash, *before.get(hash).unwrap_or(&now_us))),
         );
         // An order that waited behind a transfer could hit the files of a repeated command.
         let is_idle = self.moves.leaving.is_empty();
-        let late = since
-            .iter()
-            .filter(|(_, since_us)| is_idle && now_us >= *since_us + SIGNATURE_TIMEOUT_US);
+        let expired =
+            since.iter().filter(|(_, since_us)| now_us >= *since_us + SIGNATURE_TIMEOUT_US);
+        late.extend(expired.map(|(hash, _)| *hash));
         let what = Action::Supersede {
             reason: "its command was interrupted, and the pods have kept their data",
         };
-        let late = late.filter_map(|(hash, _)| self.files.remove(hash));
+        let late = late.iter().filter(|_| is_idle).filter_map(|hash| self.files.remove(hash));
         let orders = late.map(|it| Order { owner: it.owner, what: what.clone() }).collect();
         self.moves.unsigned = since;
         orders

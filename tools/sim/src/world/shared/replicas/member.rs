@@ -131,6 +131,8 @@ impl Machine for Shell<'_> {
     fn rename(&mut self, set: u64) -> io::Result<()> {
         self.risk(4)?;
         let (node, file) = (self.node, self.member().file.take());
+        // The old set returns without this member if the override's record is lost with a disk.
+        self.world.set(self.set).has_lost_member = true;
         let old = &mut self.world.set(self.set).drbd;
         let files = old.machines[node].files.take().ok_or(io::ErrorKind::NotFound)?;
         // The operator has given up only what this copy lacks.
