@@ -54,6 +54,8 @@ const WAIT_S: u32 = 15;
 const AUTO_WAIT_S: u32 = 5;
 /// The scan is complete once no disk has appeared for this long.
 const SETTLED_MS: u64 = 3_000;
+/// The time that the kernel gets to register the disks of a controller that has found them.
+const PROBE_MS: u128 = 1_000;
 const LOOK_EVERY_MS: u64 = 100;
 /// The file system is not resized for a smaller gain.
 const GROW_BYTES_MIN: u64 = 8 << 20;
@@ -200,8 +202,13 @@ pub(super) fn main<'a>(mut args: impl Iterator<Item = &'a OsStr>) -> i32 {
 fn find_device(wish: &Wish, wait: Duration, id: &mut Option<u32>) -> Result<Option<String>, Error> {
     let (start, booted) = (Instant::now(), *id);
     let (mut names, mut changed) = (Vec::new(), start);
-    let mut logged = false;
+    let (mut logged, mut searched) = (false, None);
     loop {
+        // Before the list, which would otherwise lack a disk that appears in between.
+        let searching = scan::searching(Path::new("/sys"));
+        if !searching.is_empty() {
+            searched = Some(Instant::now());
+        }
         let now = scan::names(None);
         if now != names {
             (names, changed) = (now, Instant::now());
@@ -227,7 +234,12 @@ fn find_device(wish: &Wish, wait: Duration, id: &mut Option<u32>) -> Result<Opti
         // the scan has settled.
         let settled = match wish {
             Wish::Disk => start.elapsed() >= wait,
-            Wish::Auto => scan_is_complete(wait.saturating_sub(start.elapsed()), &mut logged),
+            Wish::Auto => {
+                // A controller is done before its disks can be read, and before their partitions.
+                let is_quiet = searched.is_none_or(|at| at.elapsed().as_millis() >= PROBE_MS);
+                let left = wait.saturating_sub(start.elapsed());
+                scan_is_complete(&searching, left, &mut logged) && (is_quiet || left.is_zero())
+            }
             _ => settled,
         };
         match choose(wish, &devices, settled) {
@@ -245,8 +257,7 @@ fn find_device(wish: &Wish, wait: Duration, id: &mut Option<u32>) -> Result<Opti
 
 /// Whether no more disks are expected or no time is `left`. Logs once what it waits for, and again
 /// if it gives up.
-fn scan_is_complete(left: Duration, logged: &mut bool) -> bool {
-    let searching = scan::searching(Path::new("/sys"));
+fn scan_is_complete(searching: &[String], left: Duration, logged: &mut bool) -> bool {
     if searching.is_empty() {
         return true;
     }
