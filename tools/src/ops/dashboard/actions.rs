@@ -28,8 +28,8 @@ const COMMANDS: [&str; 18] = [
     "alert silence",
     "alert unsilence",
 ];
-const OPTIONS: [&str; 7] =
-    ["--detach", "--generation", "--revision", "--snapshot", "--as", "--to", "--for"];
+const OPTIONS: [&str; 8] =
+    ["--detach", "--generation", "--revision", "--snapshot", "--from", "--as", "--to", "--for"];
 
 fn is_allowed(words: &[String]) -> bool {
     let is_meant = |command: &&str| {
@@ -67,6 +67,18 @@ pub(super) async fn run(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_options_of_all_buttons_are_allowed() {
+        let views = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/dashboard/views"));
+        let text = String::from_iter(
+            views.unwrap().map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap()),
+        );
+        let words = text.lines().filter(|it| it.contains("action(")).flat_map(|it| it.split('\''));
+        let options = Vec::from_iter(words.filter(|word| word.starts_with("--")));
+        assert!(options.contains(&"--from"));
+        assert!(options.iter().all(|option| OPTIONS.contains(option)), "{options:?}");
+    }
 
     #[test]
     fn only_listed_commands_and_options_run() {
