@@ -74,13 +74,8 @@ pub(super) fn image_boots(env: &Env, test: &str) -> Result<Outcome> {
     }
     vm::remove_dir(&out);
     let figures = vec![
-        Figure::lower(
-            "image",
-            "initramfs_rack_bytes",
-            bytes as f64,
-            "B",
-            Some(built.initramfs_bytes_max as f64),
-        ),
+        // The stage `budgets` has its limit.
+        Figure::lower("image", "initramfs_rack_bytes", bytes as f64, "B", None),
         Figure::lower("qemu_rack", "joined_5_s", joined, "s", None),
     ];
     Ok(passed(env, cluster, figures))
