@@ -21,11 +21,14 @@ fn mesh(env: &Env, test: &str, nodes: usize, goal_s: f64) -> Result<Outcome> {
     }
     figures.push(Figure::lower("qemu_mesh", &format!("joined_{nodes}_cpu_s"), cpu, "s", None));
     let status = query(&mut ctls[0], &["status"])?;
-    if let Some(rss) = status["rss_bytes"].as_f64() {
-        let mib = rss / f64::from(1 << 20);
-        figures.push(Figure::lower("qemu_mesh", "agent_rss_mib", mib, "MiB", Some(12.0)));
+    // Nearly the whole program counts as resident, but the initramfs holds those pages anyway.
+    for (key, metric, budget) in
+        [("rss_bytes", "agent_rss_mib", 15.0), ("own_bytes", "agent_anon_mib", 3.0)]
+    {
+        let mib = status[key].as_f64().context("memory of the agent")? / f64::from(1 << 20);
+        figures.push(Figure::lower("qemu_mesh", metric, mib, "MiB", Some(budget)));
     }
-    // Measured twice: after one idle second the agent drops its program's pages, which the
+    // Measured twice: after one idle second PID 1 drops its program's pages, which the
     // initramfs holds anyway.
     for (state, wait, goal) in [("busy_", Duration::ZERO, None), ("", seconds(3), Some(2048.0))] {
         std::thread::sleep(wait);
