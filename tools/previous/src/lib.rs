@@ -30,7 +30,7 @@ impl Profile {
     /// dependencies as this clone's build does. Any test target enables those of dev-dependencies.
     fn build(self) -> (&'static str, &'static [&'static str]) {
         match self {
-            Self::Test => ("debug", &["--workspace", "--test", "cli"]),
+            Self::Test => ("debug", &["--workspace", "--test", "devices"]),
             Self::Fast => (
                 "fast",
                 &[
