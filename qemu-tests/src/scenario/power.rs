@@ -77,7 +77,7 @@ pub(super) fn power_button_orderly_shutdown(env: &Env, test: &str) -> Result<Out
 pub(super) fn watchdog_resets_hung_agent(env: &Env, test: &str) -> Result<Outcome> {
     let mut cluster = flock!(env, test, 1).watchdog().reboots().start()?;
     let mut ctls = up(&mut cluster)?;
-    cluster.vms[0].line("watchdog: i6300ESB timer", seconds(5))?;
+    cluster.vms[0].line("watchdog: using i6300ESB timer", seconds(5))?;
 
     // The agent hangs: PID 1 ends it and starts another.
     let hung = agent(&mut ctls[0])?;

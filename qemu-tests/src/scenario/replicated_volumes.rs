@@ -27,12 +27,13 @@ const QUELEA: &str = "/usr/bin/quelea";
 const COMMAND_TIMEOUT_MS: u64 = 400_000;
 const IMAGE_DIR: &str = "usr/lib/box";
 
-/// Appends a number to /data/log, and prints it once it is synced.
+/// Appends a number to /data/log, and prints it once it is synced. Without `timeout`, `nc` would
+/// wait for ever for an end of the connection that was lost in an outage.
 const COUNTER: &str = r#"#!/busybox sh
 n=$(tail -1 /data/log 2>/dev/null)
 while n=$((n + 1)); do
   echo $n >> /data/log && sync /data/log /data || exit 1
-  echo $n | nc -w 2 sink 9000
+  echo $n | timeout 10 nc -w 2 sink 9000
   sleep 0.3
 done
 "#;

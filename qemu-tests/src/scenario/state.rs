@@ -30,13 +30,14 @@ fn state_of(ctl: &mut Ctl) -> Result<String> {
     Ok(line.to_owned())
 }
 
-/// Size of the file system that state is on, in MiB.
+/// Size of the mapped device that state is on, in MiB. It has to lie on `device`.
 fn state_mib(ctl: &mut Ctl, device: &str) -> Result<u64> {
     let mounts = ctl.read("/proc/1/mounts")?;
     let line =
         mounts.lines().find(|l| l.contains(&format!(" {STATE_DIR} "))).context("no mount")?;
-    ensure!(line.starts_with(&format!("/dev/{device} {STATE_DIR} ext4 rw")), "{line:?}");
-    let sectors = ctl.read(&format!("/sys/class/block/{device}/size"))?;
+    ensure!(line.starts_with(&format!("/dev/dm-0 {STATE_DIR} ext4 rw")), "{line:?}");
+    let sectors = ctl.read("/sys/class/block/dm-0/size")?;
+    ensure!(sectors == ctl.read(&format!("/sys/class/block/dm-0/slaves/{device}/size"))?);
     Ok(sectors.trim().parse::<u64>()? >> 11)
 }
 

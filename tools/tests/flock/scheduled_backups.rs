@@ -285,6 +285,8 @@ fn the_next_node_backs_up_the_flock_when_the_first_cannot_reach_the_repository()
     let _server = s3(&flock, &flock.dir.join("s3"));
     backup_ok(&flock, &format!("enable {S3} --image restic"));
     await_backup(&flock);
+    // A check that loses the repository holds up its node for as long as restic retries.
+    within(RESTIC_TIMEOUT, "the check ends", || item(&flock, "retention")["state"] == "ok");
     let first = item(&flock, "flock");
     let cut = "ip rule add ipproto tcp dport 8333 prohibit";
     flock.sh_in(first["node"].as_str().unwrap(), cut).unwrap();
