@@ -271,7 +271,7 @@ fn loss(copy: &ReplicaMember, state: &Replication) -> String {
 /// An operator's override: the volume continues with the copy on `node`, under new voters.
 ///
 /// # Errors
-/// Without `force`, what may be lost. If the node finds its copy incomplete, the override is undone.
+/// Without `force`, what may be lost. If the copy is incomplete, the override is undone.
 pub async fn take_copy<A: Api>(
     api: &A,
     owner: &Owner,

@@ -122,7 +122,7 @@ impl Membership {
     /// Handles the messages that have arrived, each with its authenticated sender, and does what is
     /// due.
     pub fn turn(&mut self, machine: &mut impl Machine, mail: Vec<(String, Message)>) -> Next {
-        // The votes of an interrupted override must not count in the old set, whatever the record is.
+        // Whatever the record is, an interrupted override's votes must not count in the old set.
         if let Some((_, set)) = self.file.fork.filter(|(from, _)| *from == self.set) {
             let next = self.join_fork(machine, set);
             return self.or_retry(machine, next);

@@ -1,4 +1,4 @@
-//! Undoes a restore, an abandonment or a conversion whose command has ended before it could sign the result.
+//! Undoes a restore, an abandonment or a conversion whose command has ended without signing it.
 //!
 //! Only a signature stops the pods on the old data, but the next pod would start on the new data.
 //! All that was written in between would be left behind without notice.
