@@ -133,7 +133,8 @@ pub struct Build {
     #[arg(long)]
     pub usb: bool,
     /// Optional parts of the image, separated by commas
-    #[arg(long, value_name = "PARTS", value_delimiter = ',', value_parser = images::Part::ALL.map(images::Part::name))]
+    #[arg(long, value_name = "PARTS", value_delimiter = ',')]
+    #[cfg_attr(target_os = "linux", arg(value_parser = images::Part::ALL.map(images::Part::name)))]
     pub with: Vec<String>,
     /// Sign the unified kernel image for Secure Boot with this private key (PEM); needs sbsign
     #[arg(long, value_name = "FILE", requires = "sign_cert")]
