@@ -215,11 +215,13 @@ impl Swim {
         let (Some(unicast), Some(entry)) = (Unicast::read(unicast), self.table.get(from)) else {
             return false;
         };
-        let generation = direct.map_or(entry.member.generation, |(generation, _)| generation);
-        let known = self.unicasts.peers.get(&from).copied().unwrap_or_default();
-        if from == self.table.my_nid() || generation < known.generation {
+        // So is one with a later generation. Only the table can tell a node that has lost its disk
+        // which generations it has used; counters for any other would silence it for good.
+        let generation = entry.member.generation;
+        if from == self.table.my_nid() || direct.is_some_and(|(sent, _)| sent != generation) {
             return false;
         }
+        let known = self.unicasts.peers.get(&from).copied().unwrap_or_default();
         let mut read =
             if generation == known.generation { known.read } else { ReplayWindow::default() };
         // Check for duplicates first, which is cheaper than verifying.

@@ -235,6 +235,21 @@ fn unicasts_are_authenticated_and_delivered_once() {
     assert_eq!(unicasts(&world, 2)[2..], [(name(1), b"round".to_vec())]);
 }
 
+#[test]
+fn a_unicast_of_an_unannounced_generation_does_not_silence_its_sender() {
+    let mut world = flock(4, 3);
+    let mut sender = compromised();
+    forge_to_all(&mut world, &mut sender, COMPROMISED, Forgery::Alive(1, 0));
+    let to = me(&world, 2);
+    // It restarts, is heard once, and then loses its disk with the boot counter.
+    for generation in [3, 1] {
+        sender.generation = generation;
+        let unicast = sender.unicast(&to, 1, &[generation as u8]);
+        deliver(&mut world, 2, &unicast);
+    }
+    assert_eq!(unicasts(&world, 2), [(COMPROMISED.to_owned(), vec![1])]);
+}
+
 /// Probes a member by [`Input::Probe`] and returns whether it was reachable.
 fn probed(world: &mut World, from: usize, to: usize) -> Option<bool> {
     world.clear_events();
