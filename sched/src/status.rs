@@ -33,6 +33,8 @@ pub(crate) struct Counts {
 pub(crate) fn counts(view: &View, key: &AppKey, app: &App) -> Counts {
     // For each slot that is ready, whether it is so on the newest template.
     let mut slots: BTreeMap<(u32, String), bool> = BTreeMap::new();
+    // For each slot that is over, whether one of its pods has completed.
+    let mut over: BTreeMap<(u32, String), bool> = BTreeMap::new();
     let mut counts = Counts { desired: app.slots().len() as u32, ..Counts::default() };
     let daemon = app.is_daemon();
     let job = app.spec.as_ref().is_some_and(|spec| spec.kind == Kind::Job);
@@ -43,9 +45,9 @@ pub(crate) fn counts(view: &View, key: &AppKey, app: &App) -> Counts {
         let r = &claim.record;
         let slot = || (r.slot, if daemon { r.node.clone() } else { String::new() });
         if is_done(view, app, r) && (daemon || app.has_slot(r.slot)) {
-            let broken = r.state == ClaimState::Broken;
-            counts.over = (counts.over.0 + 1, counts.over.1 + u32::from(broken));
-            if !broken {
+            let is_completed = r.state != ClaimState::Broken;
+            *over.entry(slot()).or_default() |= is_completed;
+            if is_completed {
                 slots.insert(slot(), true);
             }
         }
@@ -59,6 +61,8 @@ pub(crate) fn counts(view: &View, key: &AppKey, app: &App) -> Counts {
             *slots.entry(slot()).or_default() |= app.is_current(r);
         }
     }
+    counts.over =
+        (over.len() as u32, over.values().filter(|completed| !**completed).count() as u32);
     counts.available = slots.len() as u32;
     counts.ready = slots.values().filter(|ready| **ready).count() as u32;
     counts

@@ -2,6 +2,7 @@
 
 mod app_key;
 mod claims;
+mod disputed;
 
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -177,6 +178,7 @@ pub(crate) struct View {
     gone: BTreeMap<ClaimId, bool>,
     /// The same, oldest first, each with the time at which it went.
     gone_order: VecDeque<(ClaimId, u64)>,
+    disputed: disputed::Disputed,
     pub(crate) changes: Changes,
     pub(crate) catalog: Catalog,
     pub(crate) volumes: Index,
@@ -200,6 +202,7 @@ impl View {
             unconfirmed: BTreeSet::new(),
             gone: BTreeMap::new(),
             gone_order: VecDeque::new(),
+            disputed: disputed::Disputed::default(),
             changes: Changes::default(),
             catalog: Catalog::default(),
             volumes: Index::default(),
@@ -229,6 +232,11 @@ impl View {
     /// a majority.
     pub(crate) fn voters(&self) -> usize {
         self.roster + if self.live < self.roster { self.recently_departed() } else { 0 }
+    }
+
+    /// The [voters](View::voters), and all nodes that have left but were not forgotten.
+    pub(crate) fn members(&self) -> usize {
+        self.roster + self.departed.len()
     }
 
     pub(crate) fn recently_departed(&self) -> usize {
@@ -443,6 +451,7 @@ impl View {
             return None;
         }
         let claim = self.drop_claim(&left.to_string(), for_good);
+        self.disputed.remove(left);
         if let Some(in_map) = self.gone.get_mut(&left) {
             *in_map = true;
         }
@@ -456,8 +465,21 @@ impl View {
         claims.filter(stale).map(|c| c.record.id.clone()).collect()
     }
 
+    /// Whether messages and the map disagree on a claim.
     pub(crate) fn has_unconfirmed(&self) -> bool {
-        !self.unconfirmed.is_empty()
+        !self.unconfirmed.is_empty() || !self.disputed.is_empty()
+    }
+
+    /// A [disputed] record that counts again, once it is passed to [`View::put_claim`].
+    pub(crate) fn pop_undeleted(&mut self) -> Option<ClaimRecord> {
+        let (id, record) = self.disputed.pop_overdue(self.now_us)?;
+        self.forget_gone(id);
+        Some(record)
+    }
+
+    fn forget_gone(&mut self, id: ClaimId) {
+        self.gone.remove(&id);
+        self.gone_order.retain(|(gone, _)| *gone != id);
     }
 
     /// Takes a claim's record, from the map or (with `acked_us`) from its node itself. Older ones
@@ -466,9 +488,10 @@ impl View {
         let Some(id) = ClaimId::parse(&record.id) else { return false };
         match self.gone.get(&id) {
             // Its node rewrote it after losing to a tombstone from before its clock was set back.
-            Some(true) if acked_us.is_none() => {
-                self.gone.remove(&id);
-                self.gone_order.retain(|(gone, _)| *gone != id);
+            Some(true) if acked_us.is_none() => self.forget_gone(id),
+            Some(false) if acked_us.is_none() => {
+                self.disputed.note(self.now_us, id, &record);
+                return false;
             }
             Some(_) => return false,
             None => {}
@@ -485,7 +508,9 @@ impl View {
                     have.in_map = true;
                     self.unconfirmed.remove(&id);
                 }
-                if have.record.seq > record.seq {
+                // The map has already chosen between the versions of one key.
+                let is_maps_choice = have.acked_us.is_none() && have.record.seat == record.seat;
+                if have.record.seq > record.seq && !is_maps_choice {
                     return false;
                 }
                 let status = |r: &ClaimRecord| (r.state, r.ready, r.moving);
@@ -531,7 +556,10 @@ impl View {
             self.gone_order.push_back((id, self.now_us));
         }
         let record = self.claims.remove(id)?;
-        self.unconfirmed.remove(&id);
+        let was_in_map = !self.unconfirmed.remove(&id);
+        if for_good && was_in_map && record.node != self.me {
+            self.disputed.note(self.now_us, id, &record);
+        }
         self.changes.touch_pod(&AppKey::of(&record), &record.node);
         if let Some(node) = self.nodes.get_mut(&record.node) {
             node.refund(&record);

@@ -172,9 +172,7 @@ impl Sched {
             self.trim_at.get_or_insert(now_us + TRIM_US);
         }
         let news = self.view.put_claim(record, acked_us);
-        if self.unconfirmed_at.is_none() && self.view.has_unconfirmed() {
-            self.unconfirmed_at = Some(now_us + UNCONFIRMED_CHECK_US);
-        }
+        self.watch_unconfirmed(now_us);
         if news || acked_us.is_some() {
             self.review_affinity(now_us);
             self.settle_later(now_us, &key);
@@ -186,8 +184,14 @@ impl Sched {
         }
     }
 
-    /// Drops claims known only from messages that their nodes have not confirmed for long: the
-    /// record was deleted before it arrived, and the `Gone` message was lost.
+    fn watch_unconfirmed(&mut self, now_us: u64) {
+        if self.unconfirmed_at.is_none() && self.view.has_unconfirmed() {
+            self.unconfirmed_at = Some(now_us + UNCONFIRMED_CHECK_US);
+        }
+    }
+
+    /// Lets the map win over old messages. A claim that its node has not confirmed for long is
+    /// dropped: the record was deleted before it arrived, and the `Gone` message was lost.
     pub(super) fn expire_unconfirmed(
         &mut self,
         now_us: u64,
@@ -202,6 +206,9 @@ impl Sched {
         let patience_us = UNCONFIRMED_US + 10 * self.view.delay_us;
         for id in self.view.stale_unconfirmed(now_us.saturating_sub(patience_us)) {
             self.claim_gone(now_us, wall_ms, &id, false, now_us, rng, out);
+        }
+        while let Some(record) = self.view.pop_undeleted() {
+            self.claim_changed(now_us, record, None, now_us);
         }
         self.unconfirmed_at = self.view.has_unconfirmed().then_some(now_us + UNCONFIRMED_CHECK_US);
     }
@@ -218,6 +225,7 @@ impl Sched {
         out: &mut Vec<Output>,
     ) {
         let Some(record) = self.view.drop_claim(id, for_good) else { return };
+        self.watch_unconfirmed(now_us);
         self.claim_left(now_us, wall_ms, &record, at, rng, out);
     }
 

@@ -14,7 +14,7 @@ fn claim(node: &str, seq: u64, state: ClaimState) -> ClaimRecord {
 #[test]
 fn usage_follows_claims_in_any_order() {
     let mut v = View::new("me");
-    assert!(v.put_claim(claim("n", 2, ClaimState::Running), None));
+    assert!(v.put_claim(claim("n", 2, ClaimState::Running), Some(1)));
     assert!(!v.put_claim(claim("n", 1, ClaimState::Admitted), None), "older");
     assert_eq!(v.nodes["n"].used.cpu_milli, 10);
     assert!(v.put_claim(claim("n", 3, ClaimState::Failed), None));
@@ -76,6 +76,33 @@ fn a_claim_that_the_map_has_again_counts_again() {
     v.set_seat(0, "n", 0, Some(C), true);
     assert!(v.put_claim(running(3), None));
     assert!(v.claim(C).is_some());
+}
+
+#[test]
+fn a_claim_known_only_from_the_map_follows_it() {
+    let mut v = View::new("me");
+    v.put_claim(claim("n", u64::MAX, ClaimState::Running), None);
+    assert!(v.put_claim(claim("n", 0, ClaimState::Completed), None));
+}
+
+#[test]
+fn a_finished_claim_that_the_map_never_deletes_counts_again() {
+    for (is_report_first, is_deleted) in [(true, false), (false, false), (false, true)] {
+        let mut v = View::new("me");
+        v.set_seat(0, "n", 0, Some(C), true);
+        if is_report_first {
+            v.drop_claim(C, true);
+        }
+        v.put_claim(claim("n", 3, ClaimState::Completed), None);
+        v.drop_claim(C, true);
+        if is_deleted {
+            v.set_seat(0, "n", 0, None, true);
+        }
+        assert!(v.pop_undeleted().is_none(), "the deletion may be on its way");
+        v.now_us = 30_000_000;
+        let counts = v.pop_undeleted().is_some_and(|record| v.put_claim(record, None));
+        assert_eq!((counts, v.has_unconfirmed()), (!is_deleted, false));
+    }
 }
 
 #[test]

@@ -12,12 +12,12 @@ use compact::BTreeMap;
 
 use super::new_log::{Log, covers_every_majority};
 use super::{Owner, VolumeError};
-use crate::api::Output;
+use crate::api::{MemberState, Output};
 use crate::msg::Message;
 use crate::record::Intent;
 use crate::sched::Sched;
 use crate::turn::Turn;
-use crate::view::View;
+use crate::view::{Node, View};
 
 /// The interval at which nodes that have not agreed are asked. It doubles up to the maximum.
 const RESEND_US: u64 = 50_000;
@@ -190,7 +190,8 @@ impl Poll {
         let (agreed, voters) = (new_logs.len(), view.voters());
         let complete = new_logs.iter().filter(|is_new| !**is_new).count();
         let has_majority = is_informed && agreed * 2 > voters;
-        let is_certain = self.abandons || covers_every_majority(agreed, complete, voters);
+        let is_certain =
+            self.abandons || complete == agreed || covers_every_majority(agreed, complete, view);
         match view.objection(turn.me(), owner, epoch) {
             // Of two rivals the one with the lower name stays, and the other withdraws.
             Some(VolumeError::Contended { node, .. }) if turn.me() < &*node && !is_late => {
@@ -212,7 +213,8 @@ impl Poll {
     /// A member that has not agreed, preferably one that is down.
     fn silent_node<'a>(&self, turn: &'a Turn<'_>) -> Option<&'a str> {
         let is_silent = |name: &str| name != turn.me() && !self.agreed.contains_key(name);
-        let members = turn.view.nodes.iter().filter(|(_, node)| node.state.is_some());
+        let is_member = |node: &Node| node.on_roster() || node.state == Some(MemberState::Left);
+        let members = turn.view.nodes.iter().filter(|(_, node)| is_member(node));
         let silent = members.filter(|(name, _)| is_silent(name));
         silent.min_by_key(|(_, node)| (!node.on_roster(), node.live())).map(|(name, _)| &**name)
     }

@@ -62,11 +62,12 @@ fn has_heard_enough(view: &View, me: &str, now_us: u64) -> bool {
         let is_new = node.record.as_ref().is_none_or(|record| record.new_log);
         (heard + 1, complete + usize::from(!is_new))
     });
-    covers_every_majority(heard + 1, complete, view.voters())
+    covers_every_majority(heard + 1, complete, view)
 }
 
 /// Whether a volume that some majority agreed to must be known to one of these nodes: they are the
-/// whole flock, or those with a complete log share a node with every majority.
-pub(crate) fn covers_every_majority(nodes: usize, complete: usize, voters: usize) -> bool {
-    nodes >= voters || complete * 2 >= voters
+/// whole flock, or those with a complete log share a node with every majority. Members that have
+/// left count, because they may have gone before they passed on what they know.
+pub(crate) fn covers_every_majority(nodes: usize, complete: usize, view: &View) -> bool {
+    nodes >= view.members() || complete * 2 >= view.roster() + view.recently_departed()
 }

@@ -154,9 +154,16 @@ fn a_node_votes_only_when_the_intent_is_on_its_disk() {
 
 /// A flock in which n2 is down, and n0 has started since. `stored` is its own record on its disk.
 fn restart_beside_a_dead_node(stored: impl FnOnce(NodeRecord) -> Option<NodeRecord>) -> Flock {
+    restart_after(Flock::kill, stored)
+}
+
+fn restart_after(
+    stop: fn(&mut Flock, &str),
+    stored: impl FnOnce(NodeRecord) -> Option<NodeRecord>,
+) -> Flock {
     let mut f = Flock::new(3, 3);
     f.run(COMPLETE_LOG_US);
-    f.kill("n2");
+    stop(&mut f, "n2");
     let published = NodeRecord::decode(&f.map["n/n0"].0).unwrap();
     f.boot("n0", f.nodes["n0"].record.clone(), &[]);
     if let Some(body) = stored(published).map(|record| record.encode()) {
@@ -181,6 +188,19 @@ fn a_node_that_lost_its_disk_does_not_vouch_for_a_name() {
         f.run(S);
         assert!(matches!(f.creation(creator), Some(Creation::Granted { .. })));
     }
+}
+
+#[test]
+fn a_node_that_has_just_left_may_have_the_name_that_a_blank_one_voted_for() {
+    let mut f = restart_after(Flock::leave, |_| None);
+    f.begin_creation("n1");
+    f.run(15 * S);
+    let refusal = VolumeError::MayExist { owner: volume("data"), node: "n2".into() };
+    assert_eq!(f.creation("n1"), Some(Creation::Refused(refusal)));
+    f.forget("n2");
+    f.begin_creation("n1");
+    f.run(S);
+    assert_eq!(f.creation("n1"), GRANTED);
 }
 
 #[test]
