@@ -88,7 +88,7 @@ const fn replicated(seed: u64) -> Regression {
 /// seed and n ([`world`]), so neither a new fault kind nor another datagram changes it. Seeds with
 /// 14 kinds predate that rule: their flocks, kinds and rates are the original ones, their schedules
 /// are not.
-pub const REGRESSIONS: [Regression; 48] = [
+pub const REGRESSIONS: [Regression; 52] = [
     drawn(8, 14),
     drawn(22, 14),
     drawn(50, 14),
@@ -166,6 +166,13 @@ pub const REGRESSIONS: [Regression; 48] = [
     replicated(5890),
     // A refused attachment was tried again at the echo of its own record, without end.
     replicated(6495),
+    // Counters of a generation that was never announced silenced a node that had lost its disk.
+    with_volumes(41000301),
+    // The holder of a new volume left, and its only voter had lost its disk.
+    replicated(41000711),
+    // A coordinator did not count a finished pod that the map listed.
+    replicated(6990),
+    replicated(41000282),
 ];
 
 #[must_use]

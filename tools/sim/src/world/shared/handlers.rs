@@ -35,6 +35,9 @@ pub(super) async fn create(
     if !request.abandon && record.is_some_and(|record| !record.deleted) {
         return Err(Failure(Some(ErrorCode::Conflict), format!("{owner} exists")));
     }
+    if agent.executor.with(|world| world.has_founded_own_flock(agent.node, owner)) {
+        return Err(Failure(Some(ErrorCode::Unavailable), "the operator misses a node".into()));
+    }
     agent.lock(owner, "being created").await?;
     agent.executor.with(|world| world.begin_poll(agent.node, owner, request.abandon));
     let created = loop {
@@ -143,6 +146,18 @@ impl Agent<World> {
 }
 
 impl World {
+    /// Whether neither this node nor any member that it knows has heard of a node with the volume.
+    /// No vote can find that volume (ADR 024), so the operator waits for `node ls` to be complete.
+    fn has_founded_own_flock(&self, node: usize, owner: &Owner) -> bool {
+        let knows = |node: usize, other: usize| {
+            let agent = self.machines[node].node.as_ref();
+            node == other || agent.is_none_or(|agent| agent.gossip.member(&name(other)).is_some())
+        };
+        let flock = (0..self.machines.len()).filter(|other| knows(node, *other));
+        let is_unknown = |holder: usize| !flock.clone().any(|member| knows(member, holder));
+        self.live_copies(owner).iter().any(|(holder, _)| is_unknown(*holder))
+    }
+
     fn begin_poll(&mut self, node: usize, owner: &Owner, abandon: bool) {
         for (rival, machine) in self.machines.iter().enumerate() {
             let creation = machine.node.as_ref().and_then(|agent| agent.sched.creation(owner));
