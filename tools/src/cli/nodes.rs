@@ -74,7 +74,7 @@ pub enum NodeAction {
     /// Cordon a node and move its pods to other nodes
     ///
     /// Each app's disruption budget is respected. Daemons keep running. Volumes move along, and
-    /// apps that share a named volume move together.
+    /// apps that share a named volume move together. Moved pods get up to a minute to be ready.
     Drain(Drain),
     /// Drain a node and reboot it
     Reboot(Power),

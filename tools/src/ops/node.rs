@@ -1,6 +1,7 @@
 //! Operations on one node: its availability, power, labels and membership.
 
 pub mod adopt;
+mod drain;
 pub(crate) mod health;
 pub mod logs;
 pub mod rebalance;
@@ -9,21 +10,19 @@ pub mod settings;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use client::types::{Availability, Node, Nodes, Pod, PowerOrder, Why};
+use client::types::{Availability, Node, Nodes, PowerOrder};
 use client::{full, routes};
-use compact::{BTreeMap, BTreeSet};
+use compact::BTreeMap;
 use hyper::Method;
 use records::{Key, NodeLabels, parse_label};
-use sched::record::DRAIN;
 use sched::spec::{TAINT_PREFIX, defaults};
 use sched::volume::replicated::{REPLACE_AFTER_LABEL, VERIFY_EVERY_LABEL};
 use serde::Serialize;
 
+pub use self::drain::drain;
 use super::context::Context;
 use super::{values, volumes};
 
-/// After this time a drain explains why pods have not moved.
-const WHY_AFTER: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Labels by key.
@@ -90,74 +89,6 @@ async fn call<A: serde::de::DeserializeOwned>(
 pub async fn set_wish(context: &Context, name: &str, wish: &str) -> Result<Availability> {
     let wish = Availability { wish: wish.into() };
     call(context, name, Method::PUT, &routes::availability(), &wish).await
-}
-
-/// Drains a node and waits until only daemons are left, and its named volumes have moved.
-///
-/// # Errors
-/// Pods remain after the timeout.
-pub async fn drain(context: &Context, target: &str, timeout_s: u64) -> Result<Availability> {
-    let answer = set_wish(context, target, DRAIN).await?;
-    let start = Instant::now();
-    let mut reported_why = false;
-    loop {
-        let mut left = left_on(context, target).await?;
-        // Only the node itself knows its newest pods for sure. It may have died meanwhile.
-        if left.is_empty()
-            && let Ok(node) = context.reach(target).await
-        {
-            left = left_on(&context.at(node), target).await.unwrap_or_default();
-        }
-        let late = start.elapsed() > Duration::from_secs(timeout_s);
-        if left.is_empty() && have_volumes_left(context, target, late).await? {
-            return Ok(answer);
-        }
-        if !reported_why && !left.is_empty() && (late || start.elapsed() > WHY_AFTER) {
-            reported_why = true;
-            let apps: BTreeSet<_> = left.iter().map(|p| (&p.namespace, &p.app)).collect();
-            for (namespace, app) in apps {
-                let path = routes::why(namespace, app);
-                let why: Why = context.endpoint.get(&path).await?;
-                context.note(why.text.trim_end());
-            }
-        }
-        if late {
-            let pod = |p: &Pod| format!("{}/{} ({})", p.namespace, p.name, p.state);
-            let pods: Vec<String> = left.iter().map(pod).collect();
-            bail!(
-                "node {target} still runs {} after {timeout_s} s; the drain continues. `quelea why APP` shows what a replica waits for, and `quelea node uncordon {target}` cancels the drain",
-                pods.join(", ")
-            );
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Whether the named volumes of a drained node are elsewhere, or cannot move. Those without a pod
-/// hold nothing else up.
-async fn have_volumes_left(context: &Context, node: &str, late: bool) -> Result<bool> {
-    let left = volumes::transfer::left_on(context, node).await?;
-    if let Some((volume, _)) = left.iter().find(|(_, fault)| fault.is_none()) {
-        if late {
-            bail!(
-                "node {node} still has volume {volume}; the drain continues. `quelea volume ls` \
-                 shows the progress, and `quelea node uncordon {node}` cancels the drain"
-            );
-        }
-        return Ok(false);
-    }
-    for (volume, fault) in left {
-        context.note(format!("volume {volume} stays on {node}: {}", fault.unwrap_or_default()));
-    }
-    Ok(true)
-}
-
-/// Returns the pods on a node that a drain must move: all except daemons.
-async fn left_on(context: &Context, name: &str) -> Result<Vec<Pod>> {
-    let pods: Vec<Pod> = context.endpoint.get(&routes::pods()).await?;
-    let daemon = |p: &Pod| p.name == format!("{}.{}", p.app, p.node);
-    let stays = |p: &Pod| daemon(p) || p.over || p.state == "failed";
-    Ok(pods.into_iter().filter(|p| p.node == name && !stays(p)).collect())
 }
 
 /// How a node ends after its drain.

@@ -56,7 +56,7 @@ fn files_move_with_their_pod() {
 
     // A drain moves the volumes too, and reports when it is done.
     flock.ok(&["drain", other, "--timeout", "60"]);
-    eventually("it runs elsewhere", || home(&flock, "n1").is_some_and(|node| node != other));
+    assert!(home(&flock, "n1").is_some_and(|node| node != other), "it is not ready elsewhere");
     let last = counted(&flock, "n1");
     eventually("it goes on", || counted(&flock, "n1") > last + 20);
     flock.ok(&["uncordon", other]);
