@@ -9,6 +9,7 @@ use compact::{BTreeMap, BTreeSet, Sort as _};
 use serde::{Deserialize, Serialize};
 
 use crate::app::App;
+use crate::coordinator::is_done;
 use crate::place::{Misfit, Placement, Reject, Rejections, Tally, fits};
 use crate::record::{ClaimRecord, ClaimState};
 use crate::sched::Sched;
@@ -264,8 +265,13 @@ impl Sched {
             let r = &c.record;
             (r.holds(), r.template == app.template, r.ready, r.created_ms)
         };
+        let mut completed = BTreeSet::new();
         for claim in self.view.claims_of(key) {
-            if !self.view.is_live(&claim.record) {
+            let r = &claim.record;
+            if r.state == ClaimState::Completed && is_done(&self.view, app, r) {
+                completed.insert(r.slot);
+            }
+            if !self.view.is_live(r) {
                 continue;
             }
             if best.get(&claim.record.slot).is_none_or(|kept| order(&claim) > order(kept)) {
@@ -276,7 +282,7 @@ impl Sched {
         let mut pending: Option<SlotWhy> = None;
         let last_failure = app.rollout().map(|r| r.last_failure).unwrap_or_default();
         let mut list = Vec::new();
-        for slot in app.slots() {
+        for slot in app.slots().filter(|slot| !completed.contains(slot)) {
             match best.get(&slot).map(|c| &c.record) {
                 Some(r) if self.is_drained(&r.node) && r.holds() && spec.is_pinned() => {
                     let node = r.node.clone();

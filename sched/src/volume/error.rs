@@ -46,9 +46,9 @@ pub enum VolumeError {
     NoMajority { owner: Owner, agreed: usize, voters: usize },
     /// A majority agreed, but too many of its nodes have new logs to rule the volume out.
     #[error(
-        "cannot create volume {owner}: node {node} does not answer and may have it, and the nodes \
-         that answer were installed too recently to know; start {node}, or if it is gone for good \
-         run `quelea node forget {node}`, then retry"
+        "cannot create volume {owner}: node {node} does not answer and may have it, and too many \
+         of the other nodes are too new to know; start {node}, then retry. Only if that machine \
+         and its volumes are gone for good, run `quelea node forget {node}` instead"
     )]
     MayExist { owner: Owner, node: String },
     /// The node is creating as many volumes as it may.

@@ -42,6 +42,9 @@ fn a_lost_node_does_not_take_a_part_of_a_job_along() {
     end(&mut f, "sums", true);
     f.run(20 * S);
     assert_eq!(phase(&f, "n0", "sums"), (3, "completed".into()));
+    f.kill("n2");
+    f.run(20 * S);
+    assert_eq!(f.why("sums").slots, [], "a completed part needs no attention");
 }
 
 /// The coordinator is lost at any moment: no part is done twice but what it did itself.
