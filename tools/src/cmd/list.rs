@@ -69,8 +69,9 @@ pub(super) async fn why(context: &Context, format: Format, app: &str) -> Result<
         return output::json(&why);
     }
     println!("{}", why.text.trim_end());
-    for copy in volumes::lost::copies_for(context, &why).await {
-        println!("{copy}");
+    let restore = volumes::from_source::stop_advice(context, app).await;
+    for advice in restore.into_iter().chain(volumes::lost::copies_for(context, &why).await) {
+        println!("{advice}");
     }
     Ok(())
 }

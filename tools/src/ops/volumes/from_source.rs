@@ -15,7 +15,7 @@ use crate::ops::app::submit::submit;
 use crate::ops::app::wait::{WaitOptions, wait};
 use crate::ops::app::{lifecycle, stack, stop};
 use crate::ops::backup::schedule;
-use crate::ops::context::Context;
+use crate::ops::context::{Context, split_namespace};
 use crate::ops::failure::missing;
 use crate::text;
 
@@ -112,6 +112,18 @@ pub async fn restore(
     }
     start(context, &apps, None).await.with_context(|| format!("{error:#}"))?;
     Err(error.context("nothing was restored, and the apps start again"))
+}
+
+/// What to do about an app that an unfinished restore has stopped.
+pub async fn stop_advice(context: &Context, app: &str) -> Option<String> {
+    let (namespace, name) = split_namespace(app);
+    let now = Deployment::get(context, namespace, name).await.ok()?;
+    now.newest.stopped_for_restore.then(|| {
+        format!(
+            "  a restore has stopped it. If that was interrupted, repeat it, or go on with the \
+             present files: `quelea start {namespace}/{name}`"
+        )
+    })
 }
 
 /// Finds a source for each volume, or refuses.

@@ -97,7 +97,7 @@ pub async fn keep_waiting(context: &Context, node: &str) -> Result<()> {
             losses::set(context, &owner, Some((files.newest, node.to_owned()))).await?;
             context.note(format!(
                 "{owner} has its volumes on {node}, and will not start until you add that machine \
-                 again, or run one of these: \
+                 again (`quelea up`), or run one of these: \
                  `quelea backup restore {owner} --list` shows its backups and copies, \
                  `quelea volume restore {owner} --from NODE` uses an older copy, \
                  `quelea volume abandon {owner}` starts it with new ones"
@@ -159,7 +159,7 @@ pub async fn copies_for(context: &Context, why: &Why) -> Vec<String> {
             tokio::time::timeout_at(deadline, super::sources::find(context, &owner.to_string()))
                 .await;
         backups.push(found.ok().and_then(|it| it.ok()?.open_choice()).unwrap_or_else(|| {
-            format!("{owner}: has a backup from {age} ago: restore the newest data with `quelea backup restore {owner} --from latest`")
+            format!("{owner}: has a backup from {age} ago. If the present data will not return, go on without its later writes: `quelea backup restore {owner} --from latest`")
         }));
     }
     [backups, copies].concat()

@@ -12,6 +12,8 @@ use crate::ops::app::stack;
 use crate::ops::context::Context;
 use crate::ops::failure::missing;
 
+const REPLACED: &str = "replaced by an operator";
+
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Source {
     pub volume: String,
@@ -108,8 +110,9 @@ pub async fn find(context: &Context, text: &str) -> Result<Sources> {
         let backups = Vec::from_iter(backups.iter().filter(|it| it.item == item).cloned());
         let newest = super::files_of(context, &wanted).await?.newest;
         let is_current = |it: &Volume| it.state == "arriving" || (it.live && it.epoch >= newest);
-        let copies =
-            on_nodes.iter().filter(|it| owner(it) == wanted && !is_current(it) && !is_adopted(it));
+        let data =
+            Vec::from_iter(on_nodes.iter().filter(|it| owner(it) == wanted && !is_adopted(it)));
+        let copies = data.iter().filter(|it| !is_current(it)).map(|it| (*it, flaw_of(it, &data)));
         let spec = target::spec_of(context, &wanted).await?;
         let sources = describe(&wanted, spec.as_ref(), &backups, copies);
         volumes.insert(wanted, sources);
@@ -117,11 +120,27 @@ pub async fn find(context: &Context, text: &str) -> Result<Sources> {
     Ok(Sources { volumes, project, repository_error })
 }
 
+/// What speaks against a copy. `data` is all that live nodes have of its volume.
+fn flaw_of(copy: &Volume, data: &[&Volume]) -> Option<&'static str> {
+    let continues_it = |it: &&Volume| {
+        let is_whole = !matches!(it.state.as_str(), "arriving" | "copy" | "moved");
+        is_whole && it.history_ms == copy.history_ms && it.epoch > copy.epoch
+    };
+    match copy.state.as_str() {
+        _ if copy.written_ms == 0 => Some("empty"),
+        // Nothing is lost, so the restore is to undo a mistake, which may be older than the move.
+        "moved" if data.iter().any(continues_it) => Some("left by a move of data that is not lost"),
+        "copy" | "moved" | "deleted" => None,
+        // Otherwise a repeated restore would undo itself.
+        _ => Some(REPLACED),
+    }
+}
+
 fn describe<'a>(
     owner: &Owner,
     spec: Option<&sched::Spec>,
     backups: &[BackupSnapshot],
-    copies: impl Iterator<Item = &'a Volume>,
+    copies: impl Iterator<Item = (&'a Volume, Option<&'a str>)>,
 ) -> Vec<Source> {
     let source = |volumes: &[String], flaw: Option<&str>| {
         let lacking =
@@ -142,18 +161,12 @@ fn describe<'a>(
         backup: Some(it.clone()),
         ..source(&it.volumes, it.partial.then_some("partial"))
     }));
-    all.extend(copies.map(|it| {
-        let flaw = match it.state.as_str() {
-            _ if it.written_ms == 0 => Some("empty"),
-            "copy" | "moved" | "deleted" => None,
-            // Otherwise a repeated restore would undo itself.
-            _ => Some("replaced by an operator"),
-        };
+    all.extend(copies.map(|(it, flaw)| {
         Source {
             id: it.kept.as_ref().map_or(it.node.clone(), |number| format!("{}:{number}", it.node)),
             kind: it.state.clone(),
             // A node that was down learns late that its data is outdated.
-            time_ms: if flaw.is_none() || it.written_ms == 0 { it.since_ms } else { it.written_ms },
+            time_ms: if flaw == Some(REPLACED) { it.written_ms } else { it.since_ms },
             bytes: it.bytes,
             copy: Some(it.clone()),
             ..source(&it.volumes, flaw)

@@ -110,6 +110,31 @@ fn the_advice_after_a_loss_brings_the_data_back() {
 }
 
 #[test]
+fn the_leftover_of_a_move_can_be_the_latest_source_only_if_the_data_is_lost() {
+    let store = Store::new("moved");
+    let flock = store.flock("moved", 3);
+    let others = |verb| ["n2", "n3"].map(|node| flock.ok(&[verb, node]));
+    others("cordon");
+    run_database(&flock, "db", "", "");
+    others("uncordon");
+    exec(&flock, "shop/db.0", "echo orders >/data/table");
+    store.enable(&flock, 3);
+    flock.ok(&["volume", "move", "shop/db.0", "--to", "n2"]);
+    let is_candidate = || {
+        let sources = flock.json(&["backup", "restore", "shop/db.0", "--list"]);
+        let moved = sources.as_array().unwrap().iter().find(|it| it["kind"] == "moved");
+        moved.unwrap_or_else(|| panic!("{sources}"))["is_candidate"] == true
+    };
+    assert!(!is_candidate());
+    backup_ok(&flock, "now");
+    backup_ok(&flock, "restore shop/db.0 --from latest");
+    assert!(!is_candidate(), "a repeated restore would choose another source");
+    flock.ok(&["dev", "kill", "n2"]);
+    within(RESTIC_TIMEOUT, "n2 is dead", || flock.ok(&["nodes"]).contains("dead"));
+    assert!(is_candidate());
+}
+
+#[test]
 fn damage_is_found_and_repaired_and_backups_are_tested() {
     let store = Store::new("damage");
     let (flock, repository) = (store.flock("damage", 1), store.path());
@@ -239,6 +264,7 @@ fn a_repeated_restore_passes_over_the_backups_of_what_it_replaces() {
     let mut notes = std::io::BufReader::new(first.0.stderr.take().unwrap()).lines();
     assert!(notes.any(|line| line.unwrap().contains("accepted by")));
     drop(first);
+    assert!(flock.ok(&["why", "shop/web"]).contains("a restore has stopped it"));
     backup_ok(&flock, "now");
     assert!(backup_ok(&flock, "restore shop/ --from latest").err.contains("is unfinished"));
     assert_eq!(exec(&flock, "shop/web.0", "cat /files/table"), "good\n");
