@@ -178,7 +178,7 @@ pub(crate) struct View {
     gone: BTreeMap<ClaimId, bool>,
     /// The same, oldest first, each with the time at which it went.
     gone_order: VecDeque<(ClaimId, u64)>,
-    disputed: disputed::Disputed,
+    disputed: disputed::DisputedClaims,
     pub(crate) changes: Changes,
     pub(crate) catalog: Catalog,
     pub(crate) volumes: Index,
@@ -202,7 +202,7 @@ impl View {
             unconfirmed: BTreeSet::new(),
             gone: BTreeMap::new(),
             gone_order: VecDeque::new(),
-            disputed: disputed::Disputed::default(),
+            disputed: disputed::DisputedClaims::default(),
             changes: Changes::default(),
             catalog: Catalog::default(),
             volumes: Index::default(),

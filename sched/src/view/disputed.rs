@@ -14,9 +14,9 @@ const OVERRULE_US: u64 = 30_000_000;
 const DISPUTED_MAX: usize = 256;
 
 #[derive(Debug, Default)]
-pub(super) struct Disputed(BTreeMap<ClaimId, (u64, Box<ClaimRecord>)>);
+pub(super) struct DisputedClaims(BTreeMap<ClaimId, (u64, Box<ClaimRecord>)>);
 
-impl Disputed {
+impl DisputedClaims {
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
