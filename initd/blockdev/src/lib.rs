@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 pub use mapper::{MappedDevice, Target};
 pub use stall::Activity;
-pub use sys::{Extent, attach_loop, extents, grow_loop, open_rw, reread_partitions};
+pub use sys::{Extent, attach_loop, empty_journal, extents, grow_loop, open_rw, reread_partitions};
 
 /// The mapped device that has the state file system of a machine that boots Quelea. No name of LVM
 /// lacks a hyphen.

@@ -1,4 +1,4 @@
-//! The ioctls of disks, of loop devices (loop(4)) and of the device mapper (linux/dm-ioctl.h).
+//! The ioctls of disks, ext4, loop devices (loop(4)) and the device mapper (linux/dm-ioctl.h).
 
 #![allow(unsafe_code)]
 
@@ -11,6 +11,7 @@ const BLKRRPART: u32 = 0x125F;
 const SG_IO: u32 = 0x2285;
 const SCSI_TIMEOUT_MS: u32 = 120_000;
 const FS_IOC_FIEMAP: u32 = 0xC020_660B;
+const EXT4_IOC_CHECKPOINT: u32 = 0x4004_662B;
 const LOOP_SET_CAPACITY: u32 = 0x4C07;
 const LOOP_CONFIGURE: u32 = 0x4C0A;
 const LOOP_CTL_GET_FREE: u32 = 0x4C82;
@@ -87,6 +88,15 @@ pub fn open_rw(path: impl AsRef<Path>) -> io::Result<File> {
 /// Has the kernel read a disk's partition table again.
 pub fn reread_partitions(disk: &File) -> io::Result<()> {
     ioctl(disk, BLKRRPART, &mut Buffer::new()).map(drop)
+}
+
+/// Writes all that is in the journal of a file's ext4 to its place, so that no mount replays it.
+pub fn empty_journal(file: &File) -> io::Result<()> {
+    match ioctl(file, EXT4_IOC_CHECKPOINT, &mut Buffer::new()) {
+        // It has no journal.
+        Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(()),
+        result => result.map(drop),
+    }
 }
 
 /// Attaches a file to a free loop device, which ends with its last user. It bypasses the page

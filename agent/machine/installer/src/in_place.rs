@@ -6,14 +6,16 @@
 use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
-use blockdev::Extent;
+use blockdev::{Extent, MappedDevice, open_rw};
 use bootdisk::table::{self, ALIGN_BYTES};
 use bootdisk::{ESP_BYTES, ESP_BYTES_MIN, Esp, Purpose};
 use initd::machine::disk::scan;
-use rustix::fs::{FallocateFlags, IFlags, fallocate, ioctl_getflags, ioctl_setflags};
+use rustix::fs::{Advice, FallocateFlags, IFlags};
+use rustix::fs::{fadvise, fallocate, ioctl_getflags, ioctl_setflags};
 
 use crate::{Error, Payload, Result, fresh};
 
@@ -76,17 +78,26 @@ pub(crate) fn install(disk: &str, state: &Path, id: u32, payload: &Payload) -> R
     let slot_bytes: u64 = payload.boot.files.iter().map(|(_, file)| file.size_bytes()).sum();
     // Later images will be larger.
     let bytes_min = (slot_bytes * 5 / 2 + OVERHEAD_BYTES).max(ESP_BYTES_MIN);
-    let device = File::options().read(true).write(true).open(Path::new("/dev").join(disk));
-    let device = Arc::new(device.map_err(Error::disk("open", disk))?);
+    let path = Path::new("/dev").join(disk);
+    let device = Arc::new(open_rw(&path).map_err(Error::disk("open", disk))?);
     let range =
         reserve(&state.join(NAME), bytes_min).map_err(Error::disk("reserve space on", disk))?;
     let range = range.ok_or(Error::NoRoomInPlace { disk: disk.into(), mib: bytes_min >> 20 })?;
     let sector_bytes = scan::sector_bytes(disk);
-    let write = || {
+    let write = || -> io::Result<()> {
         let esp =
             Esp::format(device.clone(), range.clone(), sector_bytes, (id, Purpose::Installation))?;
         fresh::fill(&esp, payload)?;
-        table::commit_mbr(&*device, range.clone(), sector_bytes, id)
+        device.sync_data()?;
+        // The MBR shares a block with the superblock. ext4 writes all of that block, from the cache
+        // of the device that it has mounted, and from its journal after a power cut.
+        let root = File::open(state)?;
+        let mapped = MappedDevice::numbered(root.metadata()?.dev());
+        let mounted = open_rw(mapped.map_or(Ok(path), |it| it.path())?)?;
+        table::commit_mbr(&mounted, range.clone(), sector_bytes, id)?;
+        blockdev::empty_journal(&root)?;
+        // The disk's own cache may still have the former sector.
+        Ok(fadvise(&device, 0, None, Advice::DontNeed)?)
     };
     write().map_err(Error::disk("write", disk))
 }
