@@ -124,6 +124,8 @@ fn a_spec_gains_no_rights_when_an_administrator_signs_it_again() {
     }
     flock.ok(&["run", "-d", &site(&flock, "shop/site", "/", "allow.from = ['10.77.0.0/24']")]);
     eventually("the site leaves the services", || !["a", "b", "c"].into_iter().any(is_open));
+    // Another thread of the ingress may still have a connection to the site, and reuse it.
+    std::thread::sleep(std::time::Duration::from_secs(2));
 
     flock.ok(&["stop", "ci/a"]);
     flock.ok(&["start", "-d", "ci/a"]);
