@@ -1,5 +1,6 @@
 //! Devices of the device mapper, and their tables.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -56,6 +57,11 @@ impl MappedDevice {
     pub fn numbered(number: u64) -> Option<Self> {
         let (major, minor) = (rustix::fs::major(number), rustix::fs::minor(number));
         Self::in_sysfs(format!("/sys/dev/block/{major}:{minor}").into())
+    }
+
+    /// The mapped device whose file system has this path.
+    pub fn under(path: &Path) -> io::Result<Option<Self>> {
+        Ok(Self::numbered(fs::metadata(path)?.dev()))
     }
 
     fn in_sysfs(dir: PathBuf) -> Option<Self> {

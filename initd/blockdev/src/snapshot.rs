@@ -8,9 +8,8 @@
 //!
 //! All state is the kernel's, so any process can discard what another one has left.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -119,8 +118,7 @@ impl Origin {
             true => self.real.path()?,
             false => self.real.set_table(&[target])?,
         };
-        let is_inside =
-            MappedDevice::numbered(fs::metadata(dir)?.dev()).as_ref() == Some(&self.device);
+        let is_inside = MappedDevice::under(dir)?.as_ref() == Some(&self.device);
         store::create(&id.store(), dir, bytes, is_inside.then_some(&real))
     }
 

@@ -6,7 +6,6 @@
 use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -91,15 +90,14 @@ pub(crate) fn install(disk: &str, state: &Path, id: u32, payload: &Payload) -> R
         device.sync_data()?;
         // The MBR shares a block with the superblock. ext4 writes all of that block, from the cache
         // of the device that it has mounted, and from its journal after a power cut.
-        let root = File::open(state)?;
-        let mapped = MappedDevice::numbered(root.metadata()?.dev());
-        let mounted = open_rw(mapped.map_or(Ok(path), |it| it.path())?)?;
+        let mounted = open_rw(MappedDevice::under(state)?.map_or(Ok(path), |it| it.path())?)?;
         table::commit_mbr(&mounted, range.clone(), sector_bytes, id)?;
-        blockdev::empty_journal(&root)?;
         // The disk's own cache may still have the former sector.
         Ok(fadvise(&device, 0, None, Advice::DontNeed)?)
     };
-    write().map_err(Error::disk("write", disk))
+    write().map_err(Error::disk("write", disk))?;
+    let emptied = File::open(state).and_then(|root| blockdev::empty_journal(&root));
+    emptied.map_err(Error::disk("empty the journal of", disk))
 }
 
 #[cfg(test)]

@@ -6,7 +6,6 @@
 
 use std::fs::{self, File};
 use std::io::{self, Seek as _};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use blockdev::{MappedDevice, POOL_DEVICE_PREFIX, Target};
@@ -173,9 +172,7 @@ impl PoolDisks {
 
     /// Mounts it, unless it is mounted there.
     pub fn mount(&self, point: &Path, only_current: Option<u32>) -> Result<()> {
-        if fs::metadata(point).ok().and_then(|it| MappedDevice::numbered(it.dev())).as_ref()
-            == Some(&self.top)
-        {
+        if MappedDevice::under(point).is_ok_and(|it| it.as_ref() == Some(&self.top)) {
             return Ok(());
         }
         let device = self.open(only_current)?;

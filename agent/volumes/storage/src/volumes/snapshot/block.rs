@@ -60,7 +60,7 @@ pub fn store_bytes(state: &Path) -> Option<u64> {
 }
 
 fn device_of(path: &Path) -> Option<MappedDevice> {
-    MappedDevice::numbered(fs::metadata(path).ok()?.dev())
+    MappedDevice::under(path).ok()?
 }
 
 /// A snapshot of the file system at `live`, on its way to the mount point `dir`. Whatever step it
