@@ -136,11 +136,6 @@ impl Bench {
             .any(wanted)
         {
             let built = run::build_release()?.dir;
-            if wanted("quelead") {
-                let bytes = std::fs::metadata(built.join("quelead"))?.len();
-                let mb = Some(bytes as f64 / 1e6);
-                report.add(figure("quelead_size", mb, "MB").goal(9.0))?;
-            }
             if wanted("registry") || wanted("quelead") {
                 self.registry(&built, report)?;
             }

@@ -7,6 +7,8 @@ cd "$2" || exit
 ip link set lo up
 export HOME=$PWD DOCKER_CONFIG=$PWD/docker-config DOCKER_HOST=unix://$PWD/docker.sock
 unset DOCKER_CONTEXT CONTAINER_HOST
+# Podman 4 fails if the directory that DOCKER_CONFIG names lacks this file.
+mkdir -p "$DOCKER_CONFIG" && echo '{}' >"$DOCKER_CONFIG/config.json"
 trap 'kill $(jobs -p); wait' EXIT
 "$quelea" registry serve --port 5000 >serve.log 2>&1 &
 retry() { for _ in $(seq 150); do "$@" >/dev/null 2>&1 && return; sleep 0.2; done; false; }
