@@ -23,7 +23,7 @@ struct Line {
 
 pub(super) fn run(options: &Options, report: &mut Report) -> Result<()> {
     let args = ["--profile", "fast", "--quiet", "--locked", "-p", "quelead", "-p", "quelea"];
-    let binaries = [&args[..], &["--bins", "--example", "api_load"]].concat();
+    let binaries = [&args[..], &["-p", "hello", "--bins", "--example", "api_load"]].concat();
     run::check(run::cargo(&["build"]).args(&binaries))?;
     let built = run::built(run::cargo(&["build"]).args(&binaries))?;
     let flock = Flock::start(&built.dir, 3)?;
