@@ -276,17 +276,19 @@ fn http(mut answer: &[u8]) -> Option<Result<(), Fault>> {
                 continue;
             }
             Some(200..=399) => Ok(()),
-            Some(code) => Err(Fault::HttpStatus { code, phrase: phrase(answer) }),
+            Some(code) => Err(Fault::HttpStatus { code, phrase: phrase(answer)? }),
             None => Err(Fault::NotHttp),
         });
     }
 }
 
-/// The reason phrase of a status line, as far as it has arrived.
-fn phrase(answer: &[u8]) -> String {
-    let line = answer.split(|b| matches!(b, b'\r' | b'\n')).next().unwrap_or_default();
-    let rest = line.get(12..).unwrap_or_default();
-    String::from_utf8_lossy(rest.get(..PHRASE_BYTES_MAX).unwrap_or(rest)).trim_end().to_owned()
+/// The reason phrase of a status line. `None`: the line has not ended yet. A part of it would
+/// differ from check to check, and each changed reason is gossiped.
+fn phrase(answer: &[u8]) -> Option<String> {
+    let end = answer.iter().position(|b| matches!(b, b'\r' | b'\n'))?;
+    let rest = answer.get(12..end).unwrap_or_default();
+    let shown = rest.get(..PHRASE_BYTES_MAX).unwrap_or(rest);
+    Some(String::from_utf8_lossy(shown).trim_end().to_owned())
 }
 
 /// `None`: not enough bytes yet. `Some(None)`: no HTTP. Else the status code.
@@ -332,6 +334,23 @@ mod tests {
             http(b"HTTP/1.1 101 Switching Protocols\r\n\r\n").map(|r| r.is_ok()),
             Some(false)
         );
+    }
+
+    #[test]
+    fn the_result_does_not_depend_on_how_a_response_is_split() {
+        for whole in [
+            "HTTP/1.1 200 OK\r\n\r\n",
+            "HTTP/1.1 404 Not Found\r\n\r\n",
+            "HTTP/1.0 503\n\n",
+            "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 500 Internal Server Error\r\n\r\n",
+            "SSH-2.0-OpenSSH\r\n",
+        ] {
+            let expected = http(whole.as_bytes()).expect("a result");
+            for arrived in (0..whole.len()).map(|len| &whole[..len]) {
+                let early = http(arrived.as_bytes());
+                assert!(early.as_ref().is_none_or(|it| *it == expected), "{arrived:?}: {early:?}");
+            }
+        }
     }
 
     #[test]

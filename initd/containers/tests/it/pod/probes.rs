@@ -50,9 +50,15 @@ fn a_container_that_is_not_ready_says_what_its_probe_got() {
         ),
         ("late", exec(&["/bin/probe", "sleep", "9000"]), "the command did not finish within 0.1 s"),
     ];
-    let container = |(name, check, _): &(&str, Check, &str)| ContainerSpec {
+    // On a busy machine, a short timeout would become the reason of the others too.
+    let timeout_ms = |name| if name == "late" { 100 } else { 10_000 };
+    let container = |(name, check, _): &(&'static str, Check, &str)| ContainerSpec {
         name: (*name).into(),
-        ready: Some(Probe { every_ms: 200, timeout_ms: 100, ..Probe::new(check.clone()) }),
+        ready: Some(Probe {
+            every_ms: 200,
+            timeout_ms: timeout_ms(*name),
+            ..Probe::new(check.clone())
+        }),
         ..bed.container(if *name == "status" {
             &["http", "8080", "/tmp/status"]
         } else {
