@@ -160,3 +160,39 @@ pub fn extents(file: &File) -> io::Result<Vec<Extent>> {
     };
     Ok((0..u32::from_ne_bytes(map.get(20)) as usize).map(start_of).map(extent).collect())
 }
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    fn run(dir: &Path, script: &str) -> String {
+        let output = Command::new("sh").args(["-ec", script]).current_dir(dir).output().unwrap();
+        assert!(output.status.success(), "{script}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    #[test]
+    fn an_emptied_journal_leaves_nothing_to_replay() {
+        if !skip::root("an_emptied_journal_leaves_nothing_to_replay") {
+            return;
+        }
+        for (features, has_journal) in [("has_journal", true), ("^has_journal", false)] {
+            let dir = scratch::temp_dir("journal");
+            // Without lazy initialisation, the kernel adds no transactions of its own.
+            let mkfs = format!("mkfs.ext4 -q -O {features} -E lazy_itable_init=0 image 32M");
+            run(&dir, &format!("{mkfs}; mkdir disk; mount -o loop image disk"));
+            let file = File::create(dir.join("disk/file")).unwrap();
+            run(&dir, "umount -l disk");
+            file.sync_all().unwrap();
+            // The image is what a power cut would leave.
+            let replays = || run(&dir, "debugfs -R logdump image").contains("commit block");
+            assert_eq!(replays(), has_journal);
+            empty_journal(&file).unwrap();
+            assert!(!replays());
+            drop(file);
+            std::fs::remove_dir_all(dir).unwrap();
+        }
+    }
+}
