@@ -285,6 +285,31 @@ fn a_replica_that_closes_its_connections_loses_no_request() {
     ingress.end();
 }
 
+/// A stopping replica gets no new connections, so requests must leave its old ones before it stops.
+#[test]
+fn a_busy_connection_to_a_replica_is_replaced_after_two_seconds() {
+    let (to, seen) = replica("X-App: web\r\n");
+    let routes = vec![route("a.test", to, false)];
+    let ingress = ingress("reuse", Setup { routes, ..Setup::default() });
+    // One client stays on one thread, and so on one pool.
+    let mut client = BufReader::new(TcpStream::connect(ingress.http).unwrap());
+    client.get_ref().set_read_timeout(Some(WAIT)).unwrap();
+    let mut get = || {
+        client.get_mut().write_all(b"GET / HTTP/1.1\r\nHost: a.test\r\n\r\n").unwrap();
+        assert!(head(&mut client).unwrap().starts_with("HTTP/1.1 200 OK"));
+        assert!(head(&mut client).unwrap().starts_with("GET / "), "the echo");
+    };
+    const REQUESTS: usize = 50;
+    for _ in 0..REQUESTS {
+        get();
+        thread::sleep(Duration::from_millis(50));
+    }
+    let connections = seen.try_iter().count();
+    assert!((2..REQUESTS / 2).contains(&connections), "{connections} connections");
+    drop(client);
+    ingress.end();
+}
+
 fn get_once(to: SocketAddr) -> String {
     let mut stream = TcpStream::connect(to).unwrap();
     stream.set_read_timeout(Some(WAIT)).unwrap();
