@@ -365,7 +365,7 @@ impl<'a> Restic<'a> {
                 break cause.to_owned();
             }
             if began.elapsed() > timeout {
-                let late = || format!("no result within {} s", timeout.as_secs());
+                let late = || format!("{} {} s", retries::NO_RESULT, timeout.as_secs());
                 break Some(messages.summary())
                     .filter(|said| !said.is_empty())
                     .unwrap_or_else(late);

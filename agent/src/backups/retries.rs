@@ -11,6 +11,8 @@ const FAILURES_MAX: u32 = 3;
 const FAILING_MAX: Duration = Duration::from_secs(10);
 /// The time to end after a write has failed for good. Restic 0.18 can deadlock instead.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Begins the cause when restic has passed its deadline without a message.
+pub(super) const NO_RESULT: &str = "no result within";
 /// Failing requests that are tracked; restic has only a few connections.
 const REQUESTS_MAX: usize = 64;
 /// The last lines that an error quotes, and the length of each.
@@ -128,7 +130,9 @@ fn has(cause: &str, words: &[&str]) -> bool {
 
 /// The next step after a failure of the storage.
 pub(super) fn advice(cause: &str) -> &'static str {
-    if has(cause, FULL) {
+    if cause.starts_with(NO_RESULT) {
+        "check that the storage answers and that the node's CPU is not overloaded, then try again"
+    } else if has(cause, FULL) {
         "it is full: make room there, or keep fewer backups"
     } else if has(cause, WRONG_KEY) {
         "check the S3 key (AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY), its rights and the bucket's \
@@ -164,6 +168,12 @@ mod tests {
         assert_eq!(lasting(&messages, 10).as_deref(), Some("Access Denied"));
         messages.push("Save(<data/1>) operation successful after 3 retries", FAILING_MAX);
         assert_eq!(lasting(&messages, 600), None);
+    }
+
+    #[test]
+    fn silence_is_not_blamed_on_the_storage_alone() {
+        assert!(advice("no result within 20 s").contains("CPU"));
+        assert!(!advice("503 Service Unavailable").contains("CPU"));
     }
 
     #[test]
