@@ -69,12 +69,7 @@ const APP_COLUMNS: &[Column<App>] = &[
 const POD_COLUMNS: &[Column<Pod>] = &[
     column("REPLICA", |p| format!("{}/{}", p.namespace, p.name)),
     column("NODE", |p| p.node.clone()),
-    column("STATE", |p| match (p.node_alive, p.ready) {
-        (false, _) => "lost".into(),
-        (true, true) if p.primary => "ready, primary".into(),
-        (true, true) => "ready".into(),
-        (true, false) => p.state.clone(),
-    }),
+    column("STATE", |p| pod_state(p).into()),
     column("GENERATION", |p| output::generation(p.generation)),
     column("IP", |p| p.ip.clone()),
     column("RESTARTS", |p| p.restarts.to_string()),
@@ -84,6 +79,17 @@ const POD_COLUMNS: &[Column<Pod>] = &[
     wide("HOST ACCESS", |p| or_dash(&p.host_access.join(","))),
     column("REASON", |p| p.reason.clone()),
 ];
+
+fn pod_state(pod: &Pod) -> &str {
+    match (pod.node_alive, pod.ready) {
+        // It still counts as done, and does not run again.
+        (false, _) if pod.state == "completed" => &pod.state,
+        (false, _) => "lost",
+        (true, true) if pod.primary => "ready, primary",
+        (true, true) => "ready",
+        (true, false) => &pod.state,
+    }
+}
 
 /// Prints the nodes of a flock.
 ///
@@ -152,4 +158,16 @@ pub fn print_apps_by_site(format: Format, sites: &BTreeMap<String, AppList>) -> 
     println!("{}", output::grouped_table(Some("SITE"), apps, APP_COLUMNS, all));
     println!("\n{}", output::grouped_table(Some("SITE"), pods, POD_COLUMNS, all));
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_completed_pod_is_not_lost_with_its_node() {
+        let on_dead_node = |state: &str| Pod { state: state.into(), ..Pod::default() };
+        assert_eq!(pod_state(&on_dead_node("completed")), "completed");
+        assert_eq!(pod_state(&on_dead_node("running")), "lost");
+    }
 }
