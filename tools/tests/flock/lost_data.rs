@@ -149,6 +149,21 @@ fn a_missing_directory_is_lost_and_a_deleted_volume_is_not() {
 }
 
 #[test]
+fn creating_a_lost_volume_again_says_that_its_data_is_gone() {
+    let flock = Flock::up("recreate", 1);
+    let warns = || {
+        let said = flock.say(&["volume", "create", "data"]);
+        assert_eq!(said.code, 0, "{said:?}");
+        said.err.contains("quelea volume inspect data")
+    };
+    assert!(!warns(), "it is new");
+    assert!(!warns(), "it has its data");
+    reboot(&flock, "n1", &["n1/volumes/default/data"]);
+    eventually("the command names the loss", warns);
+    assert!(!flock.state_dir().join("n1/volumes/default/data").exists());
+}
+
+#[test]
 fn a_change_that_only_one_of_several_nodes_has_is_a_warning() {
     let flock = Flock::up("one-copy", 1);
     let warns = |label: &str| {

@@ -7,7 +7,8 @@ use std::path::Path;
 use anyhow::{Context as _, Result, ensure};
 use client::types::CreateVolume;
 use sched::spec::units::{self, duration_ms, show_size};
-use sched::volume::Operation;
+use sched::volume::{Kind, Operation};
+use volume_steps::command;
 
 use crate::cli::VolumeCreate;
 use crate::ops::context::Context;
@@ -57,6 +58,9 @@ pub(super) async fn create(context: &Context, format: Format, args: &VolumeCreat
             show_size(volume.size_bytes),
             show_size(size_bytes)
         ));
+    }
+    if !outcome.is_new && volume.kind() == Kind::Named && volume.node.is_none() {
+        context.note(command::Error::NoHolder(owner.clone()).to_string());
     }
     let place = match &volume.network {
         Some(_) if volume.replication.is_some() => "with replicas = 2".to_owned(),
