@@ -134,7 +134,9 @@ pub fn before_loss(all: &[BackupSnapshot]) -> Option<&BackupSnapshot> {
         if later.replaces(own) {
             let is_recent = newest.bytes == 0
                 || newest.time_ms < later.history_ms.saturating_add(SUCCESSOR_DOUBT_MS);
-            if !(later.began_empty && is_recent && later.history_ms >= own.time_ms) {
+            // The old node may make a backup before it hears of the successor.
+            let is_successor = later.history_ms >= own.time_ms || later.bytes == 0;
+            if !(later.began_empty && is_recent && is_successor) {
                 break;
             }
             found = Some(own).filter(|it| it.bytes > 0).or(found);
@@ -419,6 +421,8 @@ mod tests {
             select(&all, &Request::of(&Owner::named("shop", "db"))).ok().map(|it| it.id.clone())
         };
         assert_eq!(chosen(&[(5, 4, true, 0), (99, 6, true, 0)]).unwrap(), "3");
+        let overlapping = [(5, 1, true, 9), (6, 4, true, 0)];
+        assert_eq!(chosen(&overlapping).unwrap(), "5", "the old node has made one more backup");
         assert_eq!(chosen(&[(5, 4, true, 1)]), None, "a database initialises itself");
         assert_eq!(chosen(&[(5, 4, true, 1), (11, 4, true, 1)]).unwrap(), "11");
         assert_eq!(chosen(&[(5, 4, true, 1), (7, 6, false, 9)]).unwrap(), "7", "it was restored");
