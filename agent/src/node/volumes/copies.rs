@@ -64,13 +64,19 @@ impl Volumes {
         } else if to != cluster.config.name {
             cluster.api_of(to)?;
         }
-        self.begin_read(owner, to, cluster)?;
+        self.begin_read(owner, to, cluster, pods)?;
         self.order(owner, Action::Copy(copy))
     }
 
-    fn begin_read(&mut self, owner: &Owner, to: &str, cluster: &Cluster) -> Result<(), Error> {
+    fn begin_read(
+        &mut self,
+        owner: &Owner,
+        to: &str,
+        cluster: &Cluster,
+        pods: &LocalPods,
+    ) -> Result<(), Error> {
         if !cluster.sched.kind_of(owner).is_mounted() {
-            return Ok(self.slots().order_copy(owner, to)?);
+            return Ok(self.slots().order_copy(owner, to, &NodeView::new(cluster, pods))?);
         }
         self.moves.mounted_mut(owner);
         Ok(self.slots().begin_read(owner, to)?)
@@ -99,7 +105,7 @@ impl Volumes {
         pods: &LocalPods,
         out: &mut Outbox,
     ) -> Result<CopyTarget, Error> {
-        self.begin_read(owner, to, cluster)?;
+        self.begin_read(owner, to, cluster, pods)?;
         self.copy_target(owner, None, cluster, pods, out)
     }
 

@@ -118,7 +118,9 @@ pub fn order_move(
 /// # Errors
 /// The node refuses it.
 pub fn order_copy(flock: &mut impl Flock, node: usize, owner: Owner, copy: Copy) -> io::Result<()> {
-    flock.decide(node, |slots, _| slots.order_copy(&owner, &copy.to))?.map_err(io::Error::other)?;
+    flock
+        .decide(node, |slots, view| slots.order_copy(&owner, &copy.to, view))?
+        .map_err(io::Error::other)?;
     order(flock, node, Order { owner, what: Action::Copy(copy) });
     Ok(())
 }

@@ -402,7 +402,12 @@ impl Slots<'_> {
     ///
     /// # Errors
     /// Why there can be no copy, and what to do.
-    pub fn order_copy(&mut self, owner: &Owner, to: &str) -> Result<(), SlotError> {
+    pub fn order_copy(
+        &mut self,
+        owner: &Owner,
+        to: &str,
+        view: &impl View,
+    ) -> Result<(), SlotError> {
         let name = self.name;
         let hash = owner.hash();
         if self.files.get(&hash).is_none_or(|local| local.moved.is_some()) {
@@ -411,6 +416,7 @@ impl Slots<'_> {
         if to == name {
             return Err(SlotError::SameNode { node: name.to_owned(), owner: owner.clone() });
         }
+        self.check_signed(owner, view)?;
         self.begin_read(owner, to)
     }
 

@@ -68,6 +68,7 @@ impl Slots<'_> {
         view: &impl View,
     ) -> Result<String, SlotError> {
         self.current(owner)?;
+        self.check_signed(owner, view)?;
         let group = self.group(owner, view);
         group.iter().try_for_each(|member| self.moves.check_idle(member))?;
         if self.moves.leaving.len() >= MOVES_MAX {

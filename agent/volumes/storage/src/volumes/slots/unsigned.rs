@@ -6,7 +6,7 @@
 use compact::BTreeMap;
 use sched::volume::CHOICE_STEP;
 
-use super::{Action, LocalVolume, Order, Slots, View};
+use super::{Action, LocalVolume, Order, Owner, SlotError, Slots, View};
 
 const SIGNATURE_TIMEOUT_US: u64 = 30_000_000;
 /// A replica's epoch does not tell a restore from a move, so only a restore of this age counts.
@@ -55,6 +55,16 @@ fn is_ignored(
 }
 
 impl Slots<'_> {
+    /// Keeps such files out of backups, exports, copies and moves: their node has the highest
+    /// epoch, so they would pass for the volume's data.
+    pub(super) fn check_signed(&self, owner: &Owner, view: &impl View) -> Result<(), SlotError> {
+        if self.files.get(&owner.hash()).is_some_and(|local| is_ignored(local, view)) {
+            let status = "a restore or an abandonment is unfinished".into();
+            return Err(SlotError::Busy { owner: owner.clone(), status });
+        }
+        Ok(())
+    }
+
     pub(super) fn withdraw_unsigned(&mut self, view: &impl View) -> Vec<Order> {
         let (now_us, before) = (view.now_us(), &self.moves.unsigned);
         let free = self.files.iter().filter(|(hash, _)| !self.moves.leaving.contains_key(hash));
