@@ -199,7 +199,7 @@ fn a_restore_that_is_never_signed_does_not_take_over_at_the_next_start() {
         curl.arg(flock.run_dir().join("nodes/n2/run/api.sock"));
         testkit::output(curl.arg(format!("http://node/v1/volumes/default/{route}/restore")))
             .unwrap();
-        // Nothing passes that data on as the volume's. A backup takes the same lock as an export.
+        // Nothing passes that data on as the volume's.
         let export = format!("export {volume} {}", flock.path("out.tar"));
         for command in [export, format!("copy {volume} --to n1"), format!("move {volume} --to n1")]
         {

@@ -110,6 +110,31 @@ fn the_advice_after_a_loss_brings_the_data_back() {
 }
 
 #[test]
+fn the_empty_volume_of_an_interrupted_abandonment_is_not_backed_up() {
+    let store = Store::new("abandoning");
+    let flock = store.flock("abandoning", 2);
+    flock.ok(&["cordon", "n2"]);
+    run_files(&flock, "shop", "");
+    flock.ok(&["uncordon", "n2"]);
+    exec(&flock, "shop/web.0", "echo photos >/files/table");
+    store.enable(&flock, 9);
+    // The first half of `volume abandon`.
+    let mut curl = std::process::Command::new("curl");
+    curl.args(["-s", "--fail-with-body", "--json", r#"{"abandon":true}"#, "--unix-socket"]);
+    curl.arg(flock.run_dir().join("nodes/n2/run/api.sock"));
+    testkit::output(curl.arg("http://node/v1/named-volumes/shop/files")).unwrap();
+    backup_ok(&flock, "now");
+    within(RESTIC_TIMEOUT, "it is undone, and the volume's backup is good", || {
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        flock.ok(&["volume", "ls"]).contains("was interrupted")
+            && item(&flock, "shop/files")["state"] == "ok"
+    });
+    let mut backups = backups_seen_from(&flock, "shop");
+    backups.retain(|it| it["item"] == "shop/files");
+    assert!(backups.len() == 2 && backups.iter().all(|it| it["bytes"] != 0), "{backups:#?}");
+}
+
+#[test]
 fn the_leftover_of_a_move_can_be_the_latest_source_only_if_the_data_is_lost() {
     let store = Store::new("moved");
     let flock = store.flock("moved", 3);
