@@ -41,7 +41,14 @@ pub fn has_left(app: &App, deployed: &[App]) -> bool {
 fn joins(transition: &Transition<'_>, new: &App, other: &App, volume: &str) -> bool {
     let writer = |app: &App| transition.deployed(&app.name).filter(|it| it.writes(volume));
     match (writer(new), writer(other)) {
-        (Some(one), Some(two)) => are_rivals(one, two, volume),
+        (Some(one), Some(two)) => {
+            // They have shared it as different programs, which says nothing about two of a kind.
+            let becomes_twin = transition.wanted.cause == Cause::Files
+                && !new.submission.is_same_project(&other.submission)
+                && is_same_service(new, other, volume)
+                && !is_same_service(one, two, volume);
+            becomes_twin || are_rivals(one, two, volume)
+        }
         // Both come from a backup.
         (None, None) => new.submission.excludes(&other.submission, volume),
         _ => !new.submission.shares_with(&other.submission, volume),
@@ -96,6 +103,14 @@ fn are_twins(one: &App, two: &App, volume: &str, at_one_path: bool) -> bool {
     programs(one).iter().any(|program| theirs.contains(program))
 }
 
+/// Whether they are twins from the files of one namespace, as after a service was renamed.
+fn is_same_service(one: &App, two: &App, volume: &str) -> bool {
+    one.submission.has_project()
+        && two.submission.has_project()
+        && one.submission.namespace == two.submission.namespace
+        && are_twins(one, two, volume, false)
+}
+
 /// The hazard of `new` joining a running app on a volume.
 fn second_writer(transition: &Transition<'_>, new: &App, other: &App, volume: &str) -> Hazard {
     // One has replaced the other before, whatever their files and specs are now.
@@ -103,10 +118,7 @@ fn second_writer(transition: &Transition<'_>, new: &App, other: &App, volume: &s
         transition.deployed(&new.name).is_some_and(|it| it.submission.retired && it.writes(volume));
     let is_asked = transition.wanted.cause == Cause::Files
         && !has_given_way
-        && !(new.submission.has_project()
-            && other.submission.has_project()
-            && new.submission.namespace == other.submission.namespace
-            && are_twins(new, other, volume, false));
+        && !is_same_service(new, other, volume);
     let (name, other) = (&new.name, &other.name);
     let (effect, remedy) = match is_asked {
         true => (

@@ -246,6 +246,23 @@ fn a_renamed_service_from_a_renamed_file_does_not_join_its_old_name() {
 }
 
 #[test]
+fn an_edit_does_not_make_a_co_writer_the_same_service_as_that_of_another_file() {
+    let from_second_file = |keys: &str| {
+        let it = app("postgres", "data", "");
+        let document = format!("{}\n{keys}", it.document);
+        [Submission { project: "production.yaml".into(), document, ..it }]
+    };
+    let mut flock = Flock::default();
+    flock.run(&[app("db", "data", "")]);
+    flock.run(&from_second_file("args = ['typo']"));
+    flock.run(&from_second_file("args = ['dump']"));
+    let forced = flock.plan(&wanted(Cause::Files, &from_second_file("")));
+    assert_eq!(refusals(&forced), ["writers"]);
+    forced.steps.iter().for_each(|step| flock.take(step));
+    flock.run(&from_second_file("env = { LATER = 'edit' }"));
+}
+
+#[test]
 fn dependencies_and_further_names_stop_last() {
     let order = |apps: &[Submission]| {
         let groups = planner::stop_order(wanted(Cause::Command, apps).apps.iter().collect());
