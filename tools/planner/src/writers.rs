@@ -42,7 +42,7 @@ fn joins(transition: &Transition<'_>, new: &App, other: &App, volume: &str) -> b
     let writer = |app: &App| transition.deployed(&app.name).filter(|it| it.writes(volume));
     match (writer(new), writer(other)) {
         (Some(one), Some(two)) => {
-            // They have shared it as different programs, which says nothing about two of a kind.
+            // Different programs may share a volume. An edit that makes them equal is a new join.
             let becomes_twin = transition.wanted.cause == Cause::Files
                 && !new.submission.is_same_project(&other.submission)
                 && is_same_service(new, other, volume)

@@ -55,8 +55,8 @@ fn is_ignored(
 }
 
 impl Slots<'_> {
-    /// Keeps such files out of backups, exports, copies and moves: their node has the highest
-    /// epoch, so they would pass for the volume's data.
+    /// Keeps unsigned data out of backups, exports, copies and moves while pods use the old data.
+    /// It has the highest epoch, so it would pass for the volume's data.
     pub(super) fn check_signed(&self, owner: &Owner, view: &impl View) -> Result<(), SlotError> {
         if self.files.get(&owner.hash()).is_some_and(|local| is_ignored(local, view)) {
             let status = "a restore or an abandonment is unfinished".into();
