@@ -5,6 +5,7 @@
 //! input        from mesh0: accept replies and pings, reject the rest
 //! forward      clamp the MSS of TCP from and to mesh0
 //!              to mesh0: accept replies and published ports, drop the rest
+//!              between other links: drop, unless the host has turned forwarding on
 //! prerouting   DNAT of published ports to their service address, through two maps
 //! output       the same for the host's own programs, including 127.0.0.1
 //! postrouting  from mesh0 to anywhere else: masquerade
@@ -17,6 +18,7 @@
 //! [`Edge`] adds the rules for floating addresses and for IPv6.
 
 mod edge;
+mod forwarding;
 mod message;
 pub mod replica;
 mod rule;
@@ -30,7 +32,8 @@ use abi::netlink::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, attribute, attributes}
 use crate::Error;
 use crate::listening::InUse;
 pub use edge::Edge;
-pub(crate) use edge::forward_ipv6;
+pub use forwarding::Forwarding;
+pub(crate) use forwarding::forward_from_pods;
 pub(crate) use message::generation;
 use message::{
     Batch, DELETE_TABLE, GET_CHAIN, GET_ELEMENTS, GET_RULE, NEW_CHAIN, NEW_ELEMENTS, NEW_RULE,
@@ -110,11 +113,12 @@ fn write(published: &[PortMapping], edge: &Edge) -> Result<(), Error> {
     table(published, edge).commit().map_err(|errno| failed("write nftables table", errno))
 }
 
-/// Removes the table, which need not be there.
+/// Removes the table, which need not be there, and the forwarding that it guards.
 ///
 /// # Errors
-/// [`Error::Netlink`].
+/// [`Error::Netlink`], [`Error::File`].
 pub fn remove() -> Result<(), Error> {
+    Forwarding::disable()?;
     remove_table(TABLE).map_err(|errno| failed("delete nftables table", errno))
 }
 
@@ -129,30 +133,6 @@ fn remove_table(name: &str) -> io::Result<()> {
 
 fn failed(op: &'static str, errno: io::Error) -> Error {
     Error::Netlink { op, object: format!("`inet {TABLE}`"), errno }
-}
-
-/// Enables IP forwarding, which pods need for egress. Returns `true` if it was disabled.
-///
-/// # Errors
-/// [`Error::File`].
-pub fn forward() -> Result<bool, Error> {
-    let mut changed = false;
-    // The first sysctl overrides the setting of every interface.
-    for name in ["ip_forward", "conf/mesh0/forwarding"] {
-        let path = format!("/proc/sys/net/ipv4/{name}");
-        let failed = |op, errno| Error::File { op, path: path.clone(), errno };
-        match std::fs::read_to_string(&path) {
-            Ok(text) if text.trim() != "0" => {}
-            Ok(_) => {
-                std::fs::write(&path, "1").map_err(|errno| failed("write", errno))?;
-                changed = true;
-            }
-            // An interface that is created later inherits the global setting.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(errno) => return Err(failed("read", errno)),
-        }
-    }
-    Ok(changed)
 }
 
 /// The published ports in the kernel's table, which an earlier agent may have written. It omits

@@ -249,6 +249,7 @@ pub fn update_host(config: &HostConfig) -> Result<(), Error> {
     // RFC 4862 link-local addresses mean nothing here; without the sysctl they merely exist.
     let _ = std::fs::write("/proc/sys/net/ipv6/conf/mesh0/addr_gen_mode", "1");
     accept_loopback(HOST_INTERFACE)?;
+    crate::nft::forward_from_pods()?;
     link_up(&mut netlink, mesh0, HOST_INTERFACE, HOST_MTU, config.mtu)?;
     // Only the sender may fragment IPv6. Without this sysctl it learns the size from an ICMP error.
     let _ = std::fs::write("/proc/sys/net/ipv6/conf/mesh0/mtu", config.mtu.to_string());
@@ -288,6 +289,9 @@ fn repair_host(config: &HostConfig) -> Result<Option<Vec<String>>, Error> {
     }
     if accept_loopback(HOST_INTERFACE)? {
         missing.push(format!("the sysctl route_localnet of {HOST_INTERFACE} was turned off"));
+    }
+    if crate::nft::forward_from_pods()? {
+        missing.push("IP forwarding was off (net.ipv4.ip_forward was set to 0)".into());
     }
     let (wanted, present) = (config.addresses(), addresses(&mut netlink, mesh0)?);
     let lacks = wanted.iter().filter(|(addr, _, _)| !present.iter().any(|(had, _)| had == addr));

@@ -11,11 +11,11 @@ use anyhow::Context as _;
 use compact::BTreeMap;
 use events::{Condition, ConditionReason, Event};
 use identity::Credentials;
+use netshim::Overlay;
 use netshim::ipam::{self, Ipam, PodAddresses, Prefix4};
 use netshim::keys::{Psk, PublicKey, SecretKey};
 use netshim::overlay::{Config, Gso, LINK_MTU_MIN, Peer};
-use netshim::podnet::{self, HostConfig};
-use netshim::{Overlay, nft};
+use netshim::podnet::HostConfig;
 use pods::worker::POD_MTU;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -30,6 +30,8 @@ use super::{Cluster, Outbox};
 
 /// The pause between two lists of peers, for each step of [`Cluster::batch_factor`].
 const PEERS_PAUSE_US: u64 = 100_000;
+/// The pause after a failed set-up of the pod network.
+const RETRY_US: u64 = 2_000_000;
 /// Nodes that a condition lists by name.
 const NAMED_MAX: usize = 5;
 
@@ -47,8 +49,8 @@ pub(crate) struct Network {
     overlay: Arc<Overlay>,
     /// `None` while this node has no prefix.
     pub(super) addresses: Option<PodAddresses>,
-    /// Whether the data thread has `mesh0`.
-    host_attached: bool,
+    /// A prefix whose set-up has failed, and when it is tried again.
+    retry: Option<(Prefix4, u64)>,
     peers_stale: bool,
     /// The overlay gets no new peers before this time.
     peers_paused_until_us: u64,
@@ -73,7 +75,7 @@ impl Network {
             ipam,
             overlay: Arc::new(overlay),
             addresses: None,
-            host_attached: false,
+            retry: None,
             peers_stale: false,
             peers_paused_until_us: 0,
             stale_claims: addresses::StaleClaims::default(),
@@ -119,13 +121,17 @@ impl Network {
             .peers_stale
             .then_some(self.peers_paused_until_us)
             .into_iter()
-            .chain(self.ipam.next_deadline());
+            .chain(self.ipam.next_deadline())
+            .chain(self.retry.map(|(_, at_us)| at_us));
         deadlines.chain(self.restarting.values().copied()).min()
     }
 
     pub(super) fn tick(&mut self, now_us: u64, cluster: &Cluster, out: &mut Outbox) {
         if self.ipam.next_deadline().is_some_and(|at| at <= now_us) {
             self.step_ipam(ipam::Input::Timer, cluster, out);
+        }
+        if let Some((prefix, _)) = self.retry.take_if(|(_, at_us)| *at_us <= now_us) {
+            self.set_up(prefix, cluster, out);
         }
         if self.restarting.extract_if(.., |_, until_us| *until_us <= now_us).count() > 0 {
             out.push(Effect::ServicesChanged);
@@ -194,7 +200,6 @@ impl Network {
     }
 
     fn prefix_usable(&mut self, prefix: Prefix4, cluster: &Cluster, out: &mut Outbox) {
-        let prefix6 = self.ipam.prefix6();
         let path = cluster.config.state.join("network.json");
         let before = fs::read(&path).ok().and_then(|json| serde_json::from_slice(&json).ok());
         let saved = NetworkFile { prefix4: prefix.to_string(), ..before.unwrap_or_default() };
@@ -204,32 +209,21 @@ impl Network {
             let (path, error) = (path.display().to_string(), error.to_string());
             out.add_condition(Condition::PodSubnetNotSaved { path, error });
         }
-        let config = self.host_config(prefix);
-        // Ports that the previous agent published stay open.
-        let ports = nft::published().unwrap_or_default();
-        // Without the firewall, pods could reach every listener on this machine. If it cannot
-        // be installed, they get no route to the host at all.
-        let guarded = nft::forward().and_then(|_| nft::apply(&ports));
-        if let Err(error) = &guarded {
-            out.add_condition(Condition::EgressUnavailable { error: error.to_string() });
-        }
-        // The data thread keeps `mesh0` for good; a later prefix only changes its addresses.
-        let host = if self.host_attached {
-            podnet::update_host(&config)
-        } else {
-            podnet::host(&config).and_then(|tun| match guarded {
-                Ok(()) => self.overlay.set_host(tun),
-                Err(_) => Ok(()),
-            })
-        };
-        let result = host
-            .and_then(|()| self.overlay.set_prefixes(Some(prefix), prefix6))
-            .and_then(|()| self.overlay.set_egress(guarded.is_ok()));
-        self.host_attached |= result.is_ok() && guarded.is_ok();
-        if let Err(error) = result {
-            out.add_condition(Condition::PodNetworkFailed { error: error.to_string() });
+        self.set_up(prefix, cluster, out);
+    }
+
+    /// Gives the data thread and the host their addresses. Pods start only after that.
+    fn set_up(&mut self, prefix: Prefix4, cluster: &Cluster, out: &mut Outbox) {
+        let prefix6 = self.ipam.prefix6();
+        let result = self.overlay.set_prefixes(Some(prefix), prefix6);
+        if let Err(error) = result.and_then(|()| self.set_up_host(prefix, out)) {
+            let condition = Condition::PodNetworkFailed { error: error.to_string() };
+            out.replace_conditions(&[ConditionReason::PodNetworkFailed], vec![condition]);
+            self.retry = Some((prefix, cluster.clock.now_us() + RETRY_US));
             return;
         }
+        self.retry = None;
+        out.clear_condition(ConditionReason::PodNetworkFailed);
         for route in identity::range::conflicting_routes(self.ipam.range()) {
             let (route, range) = (route.to_string(), self.ipam.range().to_string());
             out.add_condition(Condition::PodRangeRouteConflict { route, range });
@@ -244,7 +238,7 @@ impl Network {
 
     fn prefix_lost(&mut self, prefix: Prefix4, to: &str, out: &mut Outbox) {
         out.event("network", Event::PodSubnetLost { subnet: prefix.to_string(), node: to.into() });
-        self.addresses = None;
+        (self.addresses, self.retry) = (None, None);
         out.push(Effect::ServicesChanged);
         out.republish();
         out.push(Effect::FailPods(format!("the pod's subnet {prefix} now belongs to node {to}")));

@@ -1,7 +1,6 @@
 //! The firewall's rules for floating addresses, the pods' IPv6, and pods that may reach the host.
 
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::Path;
 
 use super::message::Batch;
 use super::rule::Step::{
@@ -9,14 +8,12 @@ use super::rule::Step::{
     Port, Ports, Protocol, Refuse, Reply, Reset, SetSource, Source, State, Syn,
 };
 use super::rule::{ESTABLISHED, NFPROTO_IPV4, NFPROTO_IPV6, RELATED, TCP, UDP};
-use super::{Chain, INPUT, POSTROUTING, PortMapping, TABLE, add_chain, add_rule};
-use crate::Error;
+use super::{Chain, Forwarding, INPUT, POSTROUTING, PortMapping, TABLE, add_chain, add_rule};
 
 /// It comes before connection tracking, and exists only while it has rules.
 pub(super) const HANDOVER: Chain =
     Chain { name: "handover", kind: "filter", hook: 0, priority: -300 };
 const INGRESS_PORTS: [u16; 2] = [80, 443];
-const SYSCTLS: &str = "/proc/sys/net/ipv6/conf";
 
 /// The default adds no rule.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -28,6 +25,7 @@ pub struct Edge {
     pub ipv6: bool,
     /// The pods that reach the machine's servers at their gateway.
     pub host_clients: Vec<Ipv4Addr>,
+    pub forwarding: Forwarding,
 }
 
 impl Edge {
@@ -36,6 +34,7 @@ impl Edge {
         if self.floating.iter().any(|(_, is_closed)| *is_closed) {
             add_chain(batch, TABLE, &HANDOVER);
         }
+        self.forwarding.add_rules(batch);
         let mut add = |chain: &Chain, rule: &[_]| add_rule(batch, TABLE, chain, rule);
         // A pod's packet to a published port returns to the overlay, which takes no pod's address
         // as a source from the host.
@@ -75,25 +74,4 @@ impl Edge {
             add(&POSTROUTING, &[v6, InterfaceIn(true), InterfaceOut(false), Masquerade]);
         }
     }
-}
-
-/// Enables IPv6 forwarding, if the kernel has IPv6. A machine that forwards ignores router
-/// advertisements and would lose its default route, so its interfaces are first told to go on
-/// accepting them (ip-sysctl.rst, `accept_ra`).
-pub(crate) fn forward_ipv6() -> Result<(), Error> {
-    let is =
-        |path: &Path, value| std::fs::read_to_string(path).is_ok_and(|now| now.trim() == value);
-    let write = |path: &Path, value: &str| {
-        let failed = |errno| Error::File { op: "write", path: path.display().to_string(), errno };
-        std::fs::write(path, value).map_err(failed)
-    };
-    let forwarding = Path::new(SYSCTLS).join("all/forwarding");
-    if !is(&forwarding, "0") {
-        return Ok(());
-    }
-    let interfaces = std::fs::read_dir(SYSCTLS).into_iter().flatten().flatten();
-    for path in interfaces.map(|entry| entry.path().join("accept_ra")).filter(|it| is(it, "1")) {
-        write(&path, "2")?;
-    }
-    write(&forwarding, "1")
 }

@@ -20,6 +20,11 @@ pub(super) const UDP: u8 = 17;
 pub(super) enum Step {
     InterfaceIn(bool),
     InterfaceOut(bool),
+    /// The packet arrived on, or leaves by, the link of this [`link_name`].
+    LinkIn([u8; 16]),
+    LinkOut([u8; 16]),
+    /// It arrived on a bridge.
+    FromBridge,
     /// Any of these bits of the connection's state.
     State(u32),
     /// The packet travels in the reply direction.
@@ -59,6 +64,11 @@ pub(super) enum Step {
     /// destination address.
     Translate(&'static str),
     TranslateByAddress(&'static str),
+}
+
+/// The name of a link or of its kind, padded as the kernel has it.
+pub(super) fn link_name(name: &str) -> [u8; 16] {
+    std::array::from_fn(|at| name.as_bytes().get(at).copied().unwrap_or(0))
 }
 
 /// A map key: the address if there is one, then the protocol and the port, each padded to a word.
@@ -156,8 +166,7 @@ impl Step {
         // RTN_LOCAL of linux/rtnetlink.h.
         let local = || compare(EQUAL, &2u32.to_ne_bytes());
         let interface = |key, same| {
-            let mut name = HOST_INTERFACE.as_bytes().to_vec();
-            name.resize(16, 0);
+            let name = link_name(HOST_INTERFACE);
             vec![meta(REGISTER, key), compare(if same { EQUAL } else { UNEQUAL }, &name)]
         };
         let flags = |key, mask: u32, set: bool| {
@@ -195,6 +204,10 @@ impl Step {
             }
             Step::InterfaceIn(same) => interface(6, same),
             Step::InterfaceOut(same) => interface(7, same),
+            Step::LinkIn(name) => vec![meta(REGISTER, 6), compare(EQUAL, &name)],
+            Step::LinkOut(name) => vec![meta(REGISTER, 7), compare(EQUAL, &name)],
+            // NFT_META_IIFKIND.
+            Step::FromBridge => vec![meta(REGISTER, 26), compare(EQUAL, &link_name("bridge"))],
             Step::State(mask) => flags(0, mask, true),
             // IP_CT_DIR_REPLY of linux/netfilter/nf_conntrack_tuple_common.h.
             Step::Reply => vec![connection(1), compare(EQUAL, &[1])],

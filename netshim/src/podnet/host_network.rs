@@ -22,7 +22,7 @@ use super::forward_policy::ForwardPolicy;
 use super::notices::Notices;
 use super::{HostConfig, close_host, host, repair_host, update_host};
 use crate::listening::{self, InUse};
-use crate::nft::{self, PortMapping};
+use crate::nft::{self, Forwarding, PortMapping};
 use crate::{Error, Overlay, conntrack};
 
 /// The check interval in the absence of notifications.
@@ -92,27 +92,29 @@ pub struct CheckResult {
 }
 
 impl HostNetwork {
-    /// Creates or updates `mesh0` and its firewall, and attaches it to the data thread unless
-    /// `attached` is set. Ports published by an earlier agent are kept. If the kernel rejects the
-    /// firewall, `mesh0` stays down and the result says why.
+    /// Creates or updates `mesh0` and its firewall, and attaches it to the data thread. Ports
+    /// published by an earlier agent are kept. If the kernel rejects the firewall, `mesh0` stays
+    /// down and the result says why.
+    ///
+    /// Nothing else may configure `mesh0`: a check in between would restore the old addresses.
     ///
     /// # Errors
-    /// [`Error::Tun`], [`Error::Netlink`]: there is no `mesh0`.
+    /// [`Error::Tun`], [`Error::Netlink`]: `mesh0` is missing or incomplete. Call it again.
     pub fn set_up(
         &self,
         config: HostConfig,
         overlay: &Arc<Overlay>,
-        attached: bool,
     ) -> Result<Option<String>, Error> {
         let mut state = self.state();
-        state.attached |= attached;
         if state.wanted.is_none() {
             // Ports that cannot be read back are published again later.
             state.ports = nft::published().unwrap_or_default();
         }
         state.wanted = Some((config.clone(), Arc::downgrade(overlay)));
-        let guarded = nft::forward().and_then(|_| state.write_table());
-        state.open(&config, overlay, guarded)?;
+        state.is_stale = true;
+        let guarded = state.repair_firewall(None, &mut Vec::new());
+        let opened = state.open(&config, overlay, guarded);
+        opened.inspect_err(|error| state.closed = Some(error.to_string()))?;
         Ok(state.closed.clone())
     }
 
@@ -212,12 +214,15 @@ impl HostNetwork {
     /// Runs a check on every change notification until the network is released. Noteworthy results
     /// go to `report`, which can return `false` to stop.
     pub fn watch(&self, mut report: impl FnMut(CheckResult) -> bool) {
-        let (mut notices, mut told, mut pause) = (Notices::open(), None, RETRY_FIRST);
+        let (mut notices, mut pause) = (Notices::open(), RETRY_FIRST);
+        // The caller of `set_up` knows of its failure, and waits to hear of the repair.
+        let mut told = self.state().closed.clone();
         let mut policy = ForwardPolicy::default();
         loop {
             let wait = if told.is_some() { pause } else { CHECK_INTERVAL };
             let waiting = Instant::now();
             let by = notices.wait(wait);
+            told = told.or_else(|| self.state().closed.clone());
             let (was_notified, began) = (waiting.elapsed() < wait, Instant::now());
             let mut result = self.check_and_repair(by.as_deref());
             if self.state().wanted.is_some() && policy.repair() {
@@ -264,6 +269,10 @@ impl State {
         by: Option<&str>,
         repaired: &mut Vec<String>,
     ) -> Result<(), Error> {
+        let forwarding = Forwarding::read(self.edge.ipv6);
+        if forwarding != self.edge.forwarding {
+            (self.edge.forwarding, self.is_stale) = (forwarding, true);
+        }
         // If the check fails, assume that the table is gone.
         if !self.table.is_intact().unwrap_or(false) {
             self.write_table()?;
@@ -274,13 +283,7 @@ impl State {
         } else if self.is_stale || listening::on_loopback(&self.ports) != self.own {
             self.write_table()?;
         }
-        if self.edge.ipv6 {
-            nft::forward_ipv6()?;
-        }
-        if nft::forward()? {
-            repaired.push("IP forwarding was off (net.ipv4.ip_forward was 0)".into());
-        }
-        Ok(())
+        self.edge.forwarding.enable()
     }
 
     /// Passes traffic between the host and its pods only while the firewall is in place. Without
@@ -294,6 +297,7 @@ impl State {
         self.closed = guarded.err().map(|error| error.to_string());
         if self.closed.is_some() {
             close_host()?;
+            Forwarding::disable()?;
             return overlay.set_egress(false);
         }
         // The data thread keeps `mesh0` for good; a later prefix only changes its addresses.

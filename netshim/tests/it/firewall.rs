@@ -17,7 +17,7 @@ use netshim::overlay::{Config, Gso};
 use netshim::podnet::{self, CheckResult, HostConfig, HostNetwork, PodConfig};
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, send, socket};
 
-use crate::support::{self, MTU, Net, Node, inside, skip};
+use crate::support::{self, MTU, Net, Node, Space, inside, skip};
 
 /// A message of a transaction of nf_tables: type, address family, and the table's and chain's names
 /// if it is about these alone.
@@ -66,6 +66,10 @@ fn delete_rules() {
     commit(&[message(DELETE_RULE, INET, &["quelea", "input"])]);
 }
 
+fn set_forwarding(family: &str, value: &str) {
+    fs::write(format!("/proc/sys/net/{family}/conf/all/forwarding"), value).unwrap();
+}
+
 /// A node whose host network is being watched, and the reports from that.
 struct WatchedNode {
     net: Net,
@@ -74,6 +78,7 @@ struct WatchedNode {
     reports: Receiver<CheckResult>,
     pod: OwnedFd,
     pod_ip: Ipv4Addr,
+    config: HostConfig,
 }
 
 impl WatchedNode {
@@ -99,11 +104,13 @@ impl WatchedNode {
         let made =
             HostConfig { range4: OVERLAY4, prefix4, prefix6, overlay6, mtu: MTU, offload: true };
         let addr = node.addresses.allocate(0).unwrap();
-        let (tell, reports) = channel();
+        let ((tell, reports), kept) = (channel(), made.clone());
         let (host, overlay, pod) = node.space.run(move || {
+            // A new namespace inherits the setting of the machine.
+            set_forwarding("ipv4", "0");
             let (host, overlay) =
                 (Arc::new(HostNetwork::default()), Arc::new(Overlay::spawn(config).unwrap()));
-            assert_eq!(host.set_up(made, &overlay, false).unwrap(), None);
+            assert_eq!(host.set_up(made, &overlay).unwrap(), None);
             let watched = host.clone();
             std::thread::spawn(move || watched.watch(|result| tell.send(result).is_ok()));
             let pod = podnet::create(&PodConfig {
@@ -119,7 +126,7 @@ impl WatchedNode {
             overlay.add_pod(addr.ip4, addr.ip6, pod.tun).unwrap();
             (host, overlay, pod.netns)
         });
-        Self { net, host, overlay, reports, pod, pod_ip: addr.ip4 }
+        Self { net, host, overlay, reports, pod, pod_ip: addr.ip4, config: kept }
     }
 
     fn node(&self) -> &Node {
@@ -169,8 +176,10 @@ fn changes_by_other_programs_are_repaired_and_reported() {
     let table = "nftables table `inet quelea` was changed";
     watched.assert_repaired(table, flush_ruleset);
     watched.assert_repaired(table, delete_rules);
-    watched
-        .assert_repaired("ip_forward", || fs::write("/proc/sys/net/ipv4/ip_forward", "0").unwrap());
+    watched.assert_repaired("ip_forward", || {
+        set_forwarding("ipv4", "1");
+        set_forwarding("ipv4", "0");
+    });
     watched.assert_repaired("mesh0 was down", || support::ip("link set mesh0 down"));
     // `addr flush` works in rounds, and would delete the address again in the middle of the repair.
     let delete = format!("addr del {} dev mesh0", watched.node().prefix4.gateway());
@@ -181,6 +190,111 @@ fn changes_by_other_programs_are_repaired_and_reported() {
     watched.node().space.run(|| commit(&[message(NEW_TABLE, INET, &["theirs"])]));
     assert!(watched.reports.recv_timeout(Duration::from_secs(3)).is_err());
     drop(watched.overlay);
+}
+
+impl WatchedNode {
+    /// A machine behind a second link of the node, with the addresses 10.98.N.2 and fd98:N::2.
+    fn private_server(&self, n: u8) -> Space {
+        let (server, node) = (Space::new(), &self.node().space);
+        node.ip(&format!("link add priv{n} type veth peer name eth0 netns {}", server.tid));
+        for (space, link, host) in [(node, &*format!("priv{n}"), 1), (&server, "eth0", 2)] {
+            space.ip(&format!("addr add 10.98.{n}.{host}/24 dev {link}"));
+            space.ip(&format!("addr add fd98:{n}::{host}/64 dev {link} nodad"));
+            space.ip(&format!("link set {link} up"));
+        }
+        server.ip(&format!("route add default via 10.98.{n}.1"));
+        server.ip(&format!("route add default via fd98:{n}::1"));
+        server
+    }
+
+    fn check(&self) {
+        let host = self.host.clone();
+        assert_eq!(self.node().space.run(move || host.check()).closed, None);
+    }
+
+    /// What a new agent does, which knows only what the kernel has.
+    fn restart(&self) {
+        let (host, overlay, config) =
+            (self.host.clone(), self.overlay.clone(), self.config.clone());
+        self.node().space.run(move || {
+            host.release();
+            // The data thread stays in this test, and would keep the old interface busy.
+            support::ip("link del mesh0");
+            assert_eq!(host.set_up(config, &overlay).unwrap(), None);
+        });
+    }
+}
+
+fn connects(client: &Space, server: &Space, ip: &'static str) -> bool {
+    let listener = server.run(move || TcpListener::bind((ip, 0)).unwrap());
+    let to = listener.local_addr().unwrap();
+    client.run(move || TcpStream::connect_timeout(&to, Duration::from_millis(300)).is_ok())
+}
+
+#[test]
+fn a_node_routes_between_its_links_only_if_its_owner_has_turned_forwarding_on() {
+    if skip("a_node_routes_between_its_links_only_if_its_owner_has_turned_forwarding_on") {
+        return;
+    }
+    let watched = WatchedNode::new();
+    let node = &watched.node().space;
+    watched.net.switch.ip("addr add 10.99.0.200/24 dev br0");
+    let (client, server) = (watched.private_server(1), watched.private_server(2));
+    node.run(|| set_forwarding("ipv6", "0"));
+    watched.host.set_ipv6(true);
+    for (family, ip) in [("ipv4", "10.98.2.2"), ("ipv6", "fd98:2::2")] {
+        watched.check();
+        node.run(move || set_forwarding(family, "1"));
+        watched.check();
+        support::eventually("the owner's router works", || connects(&client, &server, ip));
+        watched.restart();
+        support::eventually("it works after a restart", || connects(&client, &server, ip));
+
+        node.run(move || set_forwarding(family, "0"));
+        watched.check();
+        assert!(!connects(&client, &server, ip), "{family}");
+        watched.restart();
+        assert!(!connects(&client, &server, ip), "{family} after a restart");
+    }
+    // Docker installs its own restriction only if it finds this off.
+    let read = |path| node.run(move || fs::read_to_string(path).unwrap());
+    assert_eq!(read("/proc/sys/net/ipv4/ip_forward"), "0\n");
+    watched.works();
+    let listener = server.run(|| TcpListener::bind("10.98.2.2:0").unwrap());
+    let to = listener.local_addr().unwrap();
+    inside(&watched.pod, move || TcpStream::connect_timeout(&to, Duration::from_secs(20))).unwrap();
+
+    let host = watched.host.clone();
+    node.run(move || {
+        host.release();
+        nft::remove().unwrap();
+    });
+    for ip in ["10.98.2.2", "fd98:2::2"] {
+        assert!(!connects(&client, &server, ip), "{ip} after the node was removed");
+    }
+}
+
+#[test]
+fn bridges_and_programs_that_start_while_the_agent_is_stopped_keep_forwarding() {
+    if skip("bridges_and_programs_that_start_while_the_agent_is_stopped_keep_forwarding") {
+        return;
+    }
+    let watched = WatchedNode::new();
+    let node = &watched.node().space;
+    let (first, second) = (watched.private_server(1), watched.private_server(2));
+    node.ip("link add guests type bridge");
+    for link in ["priv1 master guests", "priv2 master guests", "guests up"] {
+        node.ip(&format!("link set {link}"));
+    }
+    first.ip("addr add 10.98.2.3/24 dev eth0");
+    let outside = watched.private_server(3);
+    watched.check();
+    support::eventually("the bridge switches", || connects(&first, &second, "10.98.2.2"));
+
+    watched.host.release();
+    let container = watched.private_server(4);
+    node.run(|| set_forwarding("ipv4", "1"));
+    support::eventually("Docker forwards", || connects(&container, &outside, "10.98.3.2"));
 }
 
 /// A table of this name that belongs to another program cannot be written.

@@ -182,7 +182,7 @@ fn external_connections_respect_the_nodes_egress_mtu() {
     let published =
         PortMapping { tcp: true, port: 8_080, end_port: 8_080, address: None, to: (service, 80) };
     node.space.run(move || {
-        netshim::nft::forward().unwrap();
+        std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap();
         netshim::nft::apply(&[published]).unwrap();
     });
     node.overlay().set_egress(true).unwrap();

@@ -267,10 +267,11 @@ Condition, ConditionReason, Impact;
     EgressUnavailable: Failure { error: String }
         = "pods cannot reach addresses outside the flock, and this host cannot reach pods: \
            {error}; check that the kernel has nf_tables with ct, fib, masq, nat and reject";
-    /// The host's side of the pod network cannot be set up. No pod runs on the node.
+    /// The host's side of the pod network cannot be set up. No pod runs on the node. Clears when a
+    /// retry succeeds.
     PodNetworkFailed: Failure { error: String }
-        = "cannot set up the pod network: {error}; no pod runs on this node; fix the cause, then \
-           restart the agent";
+        = "cannot set up the pod network: {error}; no pod runs on this node; the agent keeps \
+           trying";
     /// The kernel lacks IPv6 or a sysctl. Pods run without it.
     PodNetworkFeatureMissing: Limitation { error: String }
         = "a pod network feature is unavailable: {error}; pods run without it";

@@ -26,8 +26,20 @@ const ADDRESSES_MAX: usize = 32;
 /// A thread that watches and repairs the firewall, forwarding and `mesh0`.
 pub(super) struct Watch {
     host: HostNetwork,
-    prefix: Prefix4,
     reports: Receiver<CheckResult>,
+}
+
+impl Watch {
+    fn start(host: HostNetwork, out: &mut Outbox) -> Self {
+        let (sender, reports) = bounded(REPORTS_MAX);
+        let watched = HostNetwork::default();
+        let run = move || watched.watch(|result| sender.send(result).is_ok());
+        let thread = thread::Builder::new().name("firewall".into()).stack_size(STACK_BYTES);
+        if let Err(error) = thread.spawn(run) {
+            out.add_condition(Condition::FirewallWatchFailed { error: error.to_string() });
+        }
+        Self { host, reports }
+    }
 }
 
 impl Drop for Watch {
@@ -93,18 +105,11 @@ impl Network {
         &self.host_addresses.all.1
     }
 
-    /// Starts the watch once there is a prefix, and reports its findings.
+    /// Reports the findings of the threads that watch the host.
     pub(crate) fn watch_host(&mut self, out: &mut Outbox) {
         if self.host_addresses.refresh() {
             out.push(Effect::ServicesChanged);
             out.republish();
-        }
-        let prefix = self.ipam.prefix4().filter(|_| self.addresses.is_some());
-        let watched = self.host_watch.as_ref().map(|watch| watch.prefix);
-        if let Some(prefix) = prefix
-            && watched != Some(prefix)
-        {
-            self.start_watch(prefix, out);
         }
         let Some(watch) = &self.host_watch else { return };
         for result in watch.reports.try_iter().collect::<Vec<_>>() {
@@ -112,26 +117,22 @@ impl Network {
         }
     }
 
-    fn start_watch(&mut self, prefix: Prefix4, out: &mut Outbox) {
-        let config = self.host_config(prefix);
+    /// Configures `mesh0` and the firewall, in turn with the thread that repairs them.
+    pub(super) fn set_up_host(
+        &mut self,
+        prefix: Prefix4,
+        out: &mut Outbox,
+    ) -> Result<(), netshim::Error> {
         let host = HostNetwork::default();
-        let closed = match host.set_up(config, &self.overlay, self.host_attached) {
-            Ok(closed) => closed,
-            Err(error) => Some(error.to_string()),
-        };
-        self.host_checked(CheckResult { repaired: Vec::new(), closed }, out);
-        if let Some(watch) = &mut self.host_watch {
-            watch.prefix = prefix;
-            return;
+        let result = host.set_up(self.host_config(prefix), &self.overlay);
+        self.host_watch.get_or_insert_with(|| Watch::start(host, out));
+        // Without the firewall, pods could reach every listener on this machine. So they run, but
+        // get no route to the host.
+        match result? {
+            Some(error) => out.add_condition(Condition::EgressUnavailable { error }),
+            None => self.host_checked(CheckResult::default(), out),
         }
-        let (sender, reports) = bounded(REPORTS_MAX);
-        let watched = HostNetwork::default();
-        let run = move || watched.watch(|result| sender.send(result).is_ok());
-        let thread = thread::Builder::new().name("firewall".into()).stack_size(STACK_BYTES);
-        if let Err(error) = thread.spawn(run) {
-            out.add_condition(Condition::FirewallWatchFailed { error: error.to_string() });
-        }
-        self.host_watch = Some(Watch { host, prefix, reports });
+        Ok(())
     }
 
     /// Reports what was repaired, and whether the kernel refuses the configuration.
@@ -141,7 +142,7 @@ impl Network {
         }
         match result.closed {
             None => {
-                self.host_attached = true;
+                out.clear_condition(ConditionReason::EgressUnavailable);
                 out.clear_condition(ConditionReason::HostNetworkFailed);
             }
             Some(error) => {

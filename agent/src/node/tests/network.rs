@@ -2,9 +2,37 @@
 
 use std::net::Ipv4Addr;
 
-use netshim::ipam::Output;
+use netshim::ipam::{Output, Prefix4};
+use netshim::podnet::HostNetwork;
 
 use crate::rig::{Rig, spec};
+
+fn other_prefix(rig: &Rig) -> Prefix4 {
+    let ipam = rig.node.network.ipam();
+    (0..9).filter_map(|at| ipam.range().node(at)).find(|it| Some(*it) != ipam.prefix4()).unwrap()
+}
+
+#[test]
+fn a_failed_set_up_of_the_pod_network_is_retried() {
+    let mut rig = Rig::new();
+    rig.up(&spec("web", ""), 1);
+    let (old, other) = (rig.node.network.ipam().prefix4().unwrap(), other_prefix(&rig));
+    wiring::ipam_output(&mut rig.node, Output::Lost { prefix: old, to: "n2".into() });
+    // The kernel refuses the interface's IPv6 address while this is set.
+    let switch = "/proc/sys/net/ipv6/conf/mesh0/disable_ipv6";
+    std::fs::write(switch, "1").unwrap();
+    wiring::ipam_output(&mut rig.node, Output::Usable(other));
+    rig.settle();
+    let is_failed =
+        |rig: &Rig| rig.node.out.has_condition(events::ConditionReason::PodNetworkFailed);
+    assert!(is_failed(&rig) && rig.node.network.addresses.is_none(), "{}", rig.events());
+    std::fs::write(switch, "0").unwrap();
+    rig.until("the pod runs in the new subnet", |rig| {
+        let there = |ip: &str| ip.parse::<Ipv4Addr>().is_ok_and(|ip| other.contains(ip));
+        rig.pods().iter().any(|pod| pod.ready && there(&pod.ip))
+    });
+    assert!(!is_failed(&rig));
+}
 
 #[test]
 fn pods_get_new_addresses_when_another_node_has_theirs() {
@@ -16,11 +44,14 @@ fn pods_get_new_addresses_when_another_node_has_theirs() {
     assert!(rig.node.network.addresses.is_none());
     assert!(rig.events().contains(&format!("subnet {old} now belongs to node n2")));
     assert_eq!(rig.node_view("n1").unwrap().prefix, old.to_string(), "until it has another");
-    let other = (0..9)
-        .filter_map(|at| rig.node.network.ipam().range().node(at))
-        .find(|p| *p != old)
-        .unwrap();
+    let other = other_prefix(&rig);
     wiring::ipam_output(&mut rig.node, Output::Usable(other));
+    // The repair may run at any moment, and must not bring the old address back.
+    assert_eq!(HostNetwork::default().check(), Default::default());
+    let shown = std::process::Command::new("ip").args(["-4", "addr", "show", "mesh0"]).output();
+    let shown = String::from_utf8(shown.unwrap().stdout).unwrap();
+    let has = |prefix: Prefix4| shown.contains(&format!(" {}/", prefix.gateway()));
+    assert!(has(other) && !has(old), "{shown}");
     rig.until("both run there", |rig| {
         let pods = rig.pods();
         let there = |ip: &str| ip.parse::<Ipv4Addr>().is_ok_and(|ip| other.contains(ip));
