@@ -100,8 +100,8 @@ fn preflight(resuming: bool) -> Result<Plan> {
         .map(|(path, bytes)| (path.to_owned(), sha256(bytes)))
         .collect();
     let nodes = named.into_iter().collect();
-    let (flock, clock_s) = (facts.flock.as_ref(), facts.clock_s);
-    let wanted = InstallRequest { flock, nodes: &nodes, sha256: &sha256, upgrade: false, clock_s };
+    let flock = facts.flock.as_ref();
+    let wanted = InstallRequest { flock, nodes: &nodes, sha256: &sha256, upgrade: false };
     plan(&facts, &wanted).map_err(|reasons| {
         let reasons = reasons.join("\n  ");
         anyhow::anyhow!("cannot join this machine; nothing was changed, and the invite is still valid:\n  {reasons}")

@@ -39,6 +39,7 @@ pub mod moves;
 pub mod namespace;
 pub mod node;
 mod pools;
+pub mod prober;
 mod problems;
 mod replicas;
 mod retained;

@@ -10,6 +10,7 @@
 //! quelead shim ID                   one pod; started by the agent only
 //! quelead ingress                   the HTTPS proxy for apps; started by the agent only
 //! quelead exchange                  the gossip with one other site; started by the agent only
+//! quelead probe                     sends test packets; started by `quelea` only
 //! ```
 //!
 //! As `/init` of a machine it is `quelead init`, whatever its arguments.
@@ -69,6 +70,9 @@ fn main() -> ExitCode {
     }
     if all.get(1).is_some_and(|role| role == agent::debugger::ROLE) {
         return code(agent::debugger::main());
+    }
+    if all.get(1).is_some_and(|role| role == agent::prober::ROLE) {
+        return code(agent::prober::main());
     }
     if has(Storage) && all.get(1).is_some_and(|role| role == mounter::ROLE) {
         return code(mounter::main());

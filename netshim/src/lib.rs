@@ -74,6 +74,7 @@ pub mod overlay;
 mod pmtu;
 pub mod podnet;
 pub mod policy;
+pub mod probe;
 pub mod service;
 mod session;
 pub mod sites;

@@ -22,6 +22,7 @@ mod forwarding;
 mod message;
 pub mod replica;
 mod rule;
+mod trial;
 
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::io;
@@ -32,7 +33,7 @@ use abi::netlink::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, attribute, attributes}
 use crate::Error;
 use crate::listening::InUse;
 pub use edge::Edge;
-pub use forwarding::Forwarding;
+pub use forwarding::GuardedLinks;
 pub(crate) use forwarding::forward_from_pods;
 pub(crate) use message::generation;
 use message::{
@@ -40,6 +41,7 @@ use message::{
     NEW_SET, NEW_TABLE, nested, number, text, value,
 };
 use rule::{ESTABLISHED, NFPROTO_IPV4, RELATED, Step, TCP, UDP};
+pub(crate) use trial::TrialPort;
 
 pub const TABLE: &str = "quelea";
 
@@ -118,7 +120,7 @@ fn write(published: &[PortMapping], edge: &Edge) -> Result<(), Error> {
 /// # Errors
 /// [`Error::Netlink`], [`Error::File`].
 pub fn remove() -> Result<(), Error> {
-    Forwarding::disable()?;
+    GuardedLinks::disable()?;
     remove_table(TABLE).map_err(|errno| failed("delete nftables table", errno))
 }
 

@@ -5,6 +5,7 @@ mod forward_policy;
 mod host_network;
 mod lan;
 mod notices;
+mod trial;
 
 use std::fs::OpenOptions;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
@@ -24,6 +25,7 @@ use crate::sys;
 pub use addr::HOST_INTERFACE;
 pub use host_network::{CheckResult, HostNetwork};
 pub use lan::{LanConfig, add_lan};
+pub use trial::Neighbour;
 
 /// The name of the interface inside every pod.
 pub const POD_INTERFACE: &str = "eth0";

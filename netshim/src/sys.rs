@@ -68,6 +68,25 @@ fn raw_socket(family: libc::c_int, protocol: libc::c_int) -> io::Result<OwnedFd>
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
+/// A non-blocking packet socket or raw IP socket that gets copies of the packets which `filter`
+/// passes, without their link headers.
+pub(crate) fn capture_socket(
+    family: libc::c_int,
+    protocol: libc::c_int,
+    filter: &[libc::sock_filter],
+) -> io::Result<OwnedFd> {
+    let kind = if family == libc::AF_PACKET { libc::SOCK_DGRAM } else { libc::SOCK_RAW };
+    let kind = kind | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
+    // SAFETY: no pointers.
+    let fd = check(unsafe { libc::socket(family, kind, protocol) })?;
+    // SAFETY: the fd is new and ours.
+    let socket = unsafe { OwnedFd::from_raw_fd(fd) };
+    // The kernel copies the program during the call, and does not write to it.
+    let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_ptr().cast_mut() };
+    setsockopt(&socket, libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, &program)?;
+    Ok(socket)
+}
+
 /// A non-blocking packet socket for the ARP frames of one interface.
 pub(crate) fn arp_socket(index: u32) -> io::Result<OwnedFd> {
     // Without a protocol it receives nothing until it is bound.

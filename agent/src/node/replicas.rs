@@ -11,13 +11,14 @@ use sched::spec::Demand;
 use sched::volume::ReplicaReport;
 use sched::volume::replicated::CopyObstacle;
 use sched::{NodeRecord, Owner};
+use setup::service::probe::REPLICA_PORTS;
 pub(crate) use volume_steps::node::views::replication;
 
 use super::{Cluster, Outbox};
 use crate::features::{Storage, has};
 
 /// The TCP ports of copies, which are also their DRBD minors. Former memberships keep theirs.
-pub(crate) const PORTS: Range<u16> = 7500..7756;
+pub(crate) const PORTS: Range<u16> = *REPLICA_PORTS.start()..*REPLICA_PORTS.end() + 1;
 
 pub(crate) struct Replicas {
     obstacle: Option<CopyObstacle>,

@@ -8,7 +8,7 @@ use super::rule::Step::{
     Port, Ports, Protocol, Refuse, Reply, Reset, SetSource, Source, State, Syn,
 };
 use super::rule::{ESTABLISHED, NFPROTO_IPV4, NFPROTO_IPV6, RELATED, TCP, UDP};
-use super::{Chain, Forwarding, INPUT, POSTROUTING, PortMapping, TABLE, add_chain, add_rule};
+use super::{Chain, GuardedLinks, INPUT, POSTROUTING, PortMapping, TABLE, add_chain, add_rule};
 
 /// It comes before connection tracking, and exists only while it has rules.
 pub(super) const HANDOVER: Chain =
@@ -25,7 +25,7 @@ pub struct Edge {
     pub ipv6: bool,
     /// The pods that reach the machine's servers at their gateway.
     pub host_clients: Vec<Ipv4Addr>,
-    pub forwarding: Forwarding,
+    pub forwarding: GuardedLinks,
 }
 
 impl Edge {

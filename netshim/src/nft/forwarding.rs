@@ -30,12 +30,12 @@ const FOR_PODS: u8 = b'2';
 
 /// The links that forward only for the pods' sake.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Forwarding {
+pub struct GuardedLinks {
     ipv4: BTreeSet<String>,
     ipv6: BTreeSet<String>,
 }
 
-impl Forwarding {
+impl GuardedLinks {
     /// The links that the host does not want to forward. `ipv6` says whether the pods need that.
     pub(crate) fn read(ipv6: bool) -> Self {
         let mut found = Self::default();
@@ -67,7 +67,7 @@ impl Forwarding {
         Ok(())
     }
 
-    /// Turns off what [`Forwarding::enable`] has turned on, also in an earlier agent.
+    /// Turns off what [`GuardedLinks::enable`] has turned on, also in an earlier agent.
     pub(crate) fn disable() -> Result<(), Error> {
         for link in Self::read(false).ipv4 {
             replace(&switch(IPV4, &link), FOR_PODS, OFF)?;

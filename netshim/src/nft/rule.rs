@@ -46,6 +46,7 @@ pub(super) enum Step {
     /// The destination before it was translated.
     OriginalDestination(Ipv4Addr),
     SetSource(Ipv4Addr),
+    SetDestination(Ipv4Addr),
     /// The destination port of TCP or UDP.
     Port(u16),
     /// The same from the first to the last of these.
@@ -192,8 +193,9 @@ impl Step {
                 let load = [number(1, REGISTER), number(2, 20), attribute(3, &[0])];
                 vec![expression("ct", &load), compare(EQUAL, &ip.octets())]
             }
-            Step::SetSource(ip) => {
-                let nat = [number(1, 0), number(2, NFPROTO_IPV4.into()), number(3, REGISTER)];
+            Step::SetSource(ip) | Step::SetDestination(ip) => {
+                let kind = matches!(self, Step::SetDestination(_)).into();
+                let nat = [number(1, kind), number(2, NFPROTO_IPV4.into()), number(3, REGISTER)];
                 let load = [number(1, REGISTER), value(2, &ip.octets())];
                 vec![expression("immediate", &load), expression("nat", &nat)]
             }

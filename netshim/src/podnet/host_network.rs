@@ -22,7 +22,7 @@ use super::forward_policy::ForwardPolicy;
 use super::notices::Notices;
 use super::{HostConfig, close_host, host, repair_host, update_host};
 use crate::listening::{self, InUse};
-use crate::nft::{self, Forwarding, PortMapping};
+use crate::nft::{self, GuardedLinks, PortMapping};
 use crate::{Error, Overlay, conntrack};
 
 /// The check interval in the absence of notifications.
@@ -269,7 +269,7 @@ impl State {
         by: Option<&str>,
         repaired: &mut Vec<String>,
     ) -> Result<(), Error> {
-        let forwarding = Forwarding::read(self.edge.ipv6);
+        let forwarding = GuardedLinks::read(self.edge.ipv6);
         if forwarding != self.edge.forwarding {
             (self.edge.forwarding, self.is_stale) = (forwarding, true);
         }
@@ -297,7 +297,7 @@ impl State {
         self.closed = guarded.err().map(|error| error.to_string());
         if self.closed.is_some() {
             close_host()?;
-            Forwarding::disable()?;
+            GuardedLinks::disable()?;
             return overlay.set_egress(false);
         }
         // The data thread keeps `mesh0` for good; a later prefix only changes its addresses.

@@ -1,6 +1,7 @@
 //! Checks whether machines can be nodes, and names a fix for each problem.
 
 pub mod bug_report;
+pub(super) mod firewall;
 mod rack;
 
 use std::io::Write as _;
@@ -13,7 +14,7 @@ use setup::service::check::{Finding, findings, installation};
 use setup::service::facts::Facts;
 
 use super::report::Reporter;
-use super::ssh::{Sockets, Ssh, now_s};
+use super::ssh::{Sockets, Ssh};
 
 /// A finding with its machine.
 #[derive(Serialize)]
@@ -39,25 +40,25 @@ pub fn check(
     target: &super::context::Target,
     reporter: &dyn Reporter,
 ) -> Result<Report> {
-    let script = service::facts_script();
-    let mut rows = Vec::new();
-    let mut add = |host: &str, facts: &Facts, clock_s: i64| {
-        let all = findings(facts, clock_s).into_iter().chain([installation(facts)]);
-        rows.extend(all.map(|finding| Row { host: host.into(), finding }));
-    };
+    let sockets = Sockets::new()?;
+    let (mut machines, mut unreachable) = (Vec::new(), Vec::new());
     if hosts.is_empty() && !cfg!(target_os = "linux") {
         reporter.note("this machine is not checked, because nodes need Linux; `quelea flock doctor HOST` checks one");
     } else if hosts.is_empty() {
-        let facts = Facts::parse(&run_locally(&script, reporter)?);
-        add("", &facts, facts.clock_s);
+        machines.push((None, Facts::parse(&run_locally(&service::facts_script(), reporter)?)));
     }
-    let sockets = Sockets::new()?;
-    let mut unreachable = Vec::new();
     for (number, host) in hosts.iter().enumerate() {
-        match Ssh::open(&sockets, number, host).and_then(|ssh| ssh.script(&script)) {
-            Ok(output) => add(host, &Facts::parse(&output), now_s()),
+        match Ssh::open(&sockets, number, host).and_then(|ssh| Ok((ssh.facts()?, ssh))) {
+            Ok((facts, ssh)) => machines.push((Some(ssh), facts)),
             Err(error) => unreachable.push(error.context(host.clone())),
         }
+    }
+    let all = machines.iter().map(|(ssh, facts)| firewall::Machine { ssh: ssh.as_ref(), facts });
+    let mut rows = Vec::new();
+    for ((ssh, facts), firewall) in machines.iter().zip(firewall::check(&Vec::from_iter(all))) {
+        let host = ssh.as_ref().map_or("", |ssh| &ssh.host);
+        let all = findings(facts).into_iter().chain(firewall).chain([installation(facts)]);
+        rows.extend(all.map(|finding| Row { host: host.into(), finding }));
     }
     if hosts.is_empty() {
         rows.extend(rack::check(target));

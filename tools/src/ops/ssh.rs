@@ -9,6 +9,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::SystemTime;
 
 use anyhow::{Context as _, Result, anyhow, bail};
+use setup::service::facts::Facts;
 
 /// The exit code with which `ssh` reports its own failure, as opposed to the remote command's.
 const SSH_FAILED: i32 = 255;
@@ -84,6 +85,16 @@ impl Ssh {
         after.with_context(|| format!("unexpected output from the remote shell: {:?}", text.trim()))
     }
 
+    /// Collects the machine's facts.
+    ///
+    /// # Errors
+    /// As [`Ssh::script`].
+    pub(crate) fn facts(&self) -> Result<Facts> {
+        let began_s = now_s();
+        let output = self.script(&setup::service::facts_script())?;
+        Ok(Facts::parse(&output).read_during(began_s..=now_s()))
+    }
+
     /// Writes files. Once all have arrived, each is renamed into place, in this order.
     ///
     /// # Errors
@@ -111,9 +122,9 @@ impl Ssh {
         Ok(())
     }
 
-    fn run(&self, command: &str, input: &[u8]) -> Result<String> {
-        let command = format!("{}{command}", self.sudo);
-        let output = self.spawn(&command, input);
+    /// Runs a command as root and returns its output.
+    pub(crate) fn run(&self, command: &str, input: &[u8]) -> Result<String> {
+        let output = self.spawn(command, input);
         let output =
             output.context("cannot run `ssh`; install it with `apt-get install openssh-client`")?;
         let text = String::from_utf8_lossy(&output.stderr);
@@ -124,13 +135,20 @@ impl Ssh {
         }
     }
 
-    fn spawn(&self, command: &str, input: &[u8]) -> std::io::Result<Output> {
-        let mut child = Command::new("ssh")
-            .args(["-T", "-o", "RemoteCommand=none"])
+    /// The local process that runs a command there as root.
+    pub(crate) fn command(&self, command: &str) -> Command {
+        let mut ssh = Command::new("ssh");
+        ssh.args(["-T", "-o", "RemoteCommand=none"])
             .args(["-o", "ControlMaster=auto", "-o", "ControlPersist=60"])
             .args(["-o", "ConnectTimeout=15", "-o", "ServerAliveInterval=10", "-o"])
             .arg(self.control_path())
-            .args(["--", &self.host, command])
+            .args(["--", &self.host, &format!("{}{command}", self.sudo)]);
+        ssh
+    }
+
+    fn spawn(&self, command: &str, input: &[u8]) -> std::io::Result<Output> {
+        let mut child = self
+            .command(command)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -221,7 +239,7 @@ fn last_lines(text: &str) -> String {
 }
 
 /// The time on this machine, for comparison with a remote clock.
-pub(crate) fn now_s() -> i64 {
+fn now_s() -> i64 {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
 }

@@ -18,17 +18,17 @@ use client::routes;
 use client::types::Nodes;
 use compact::{BTreeMap, BTreeSet};
 use identity::range;
-use setup::service;
 use setup::service::check::{Level, findings};
 use setup::service::facts::Facts;
 use setup::service::plan::{self, Plan};
 
 use self::files::Files;
 use super::context::{Context, Target};
+use super::doctor::firewall;
 use super::flock::recovery;
 use super::flocks::{self, Host, Hosts};
 use super::report::Reporter;
-use super::ssh::{self, Sockets, Ssh, now_s};
+use super::ssh::{self, Sockets, Ssh};
 
 /// The largest file of credentials.
 const FILE_BYTES_MAX: usize = 64 << 20;
@@ -120,12 +120,29 @@ pub fn install(args: &Options, target: &Target) -> Result<Nodes> {
     for machine in &machines {
         reporter.note(&outcome(machine, !labels.is_empty()));
     }
+    check_firewalls(&machines, reporter);
     start::all(&runtime, &dir, &machines, &hosts, &files)?;
     let context = Context::find(&flocks::choose(options)?)?;
     runtime.block_on(async {
         ready::seen_by(&context.endpoint, &machines).await;
         super::list::nodes(&context).await
     })
+}
+
+/// Warns of blocked ports, if a machine is new and any has a firewall. The test packets need
+/// `quelead` there, so this follows the installation.
+fn check_firewalls(machines: &[Machine], reporter: &dyn Reporter) {
+    if !machines.iter().any(|it| it.plan.credentials)
+        || machines.iter().all(|it| it.facts.firewalls.is_empty())
+    {
+        return;
+    }
+    let all = machines.iter().map(|it| firewall::Machine { ssh: Some(&it.ssh), facts: &it.facts });
+    for (machine, findings) in machines.iter().zip(firewall::check(&Vec::from_iter(all))) {
+        for finding in findings.iter().filter(|finding| finding.level > Level::Ok) {
+            reporter.note(&format!("{}: {}", machine.ssh.host, finding.words()));
+        }
+    }
 }
 
 /// Describes what was done on a machine.
@@ -206,13 +223,12 @@ fn inspect_hosts(
     reporter: &dyn Reporter,
     plan: impl Fn(&Facts) -> Result<Plan, Vec<String>>,
 ) -> Result<Vec<Machine>> {
-    let script = service::facts_script();
     let mut machines: Vec<Machine> = Vec::new();
     let mut reasons = Vec::new();
     // Sequential, because `ssh` may ask for a passphrase.
     for (number, name) in hosts.iter().enumerate() {
         let result = Ssh::open(sockets, number, name).and_then(|ssh| {
-            let facts = Facts::parse(&ssh.script(&script)?);
+            let facts = ssh.facts()?;
             Ok((ssh, facts))
         });
         let (ssh, facts) = match result {
@@ -237,7 +253,7 @@ fn inspect_hosts(
         match plan(&facts) {
             Ok(plan) => {
                 if !plan.is_done() {
-                    findings(&facts, now_s())
+                    findings(&facts)
                         .iter()
                         .filter(|finding| finding.level == Level::Warning)
                         .for_each(|finding| reporter.note(&format!("{name}: {}", finding.words())));

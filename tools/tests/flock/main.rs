@@ -21,6 +21,7 @@ mod crashes;
 mod day_two;
 mod diagnosis;
 mod disk_space;
+mod doctor;
 mod edge;
 mod failures;
 mod grants;

@@ -11,7 +11,7 @@ use setup::service::{FILES, QUELEAD};
 
 use super::{Machine, NodeFile};
 use crate::ops::node_binary;
-use crate::ops::ssh::{File, now_s, sha256};
+use crate::ops::ssh::{File, sha256};
 
 /// What is copied to the machines of each architecture, or why its `quelead` cannot be read.
 pub(super) struct Files(BTreeMap<Arch, Result<FileSet>>);
@@ -56,7 +56,7 @@ impl Files {
     ) -> Result<Plan, Vec<String>> {
         let FileSet { sha256, glibc, .. } = self.of(facts).map_err(|it| vec![it.to_string()])?;
         let flock = flock.map(|flock| &flock.info);
-        let request = InstallRequest { flock, nodes, sha256, upgrade, clock_s: now_s() };
+        let request = InstallRequest { flock, nodes, sha256, upgrade };
         let plan = plan::plan(facts, &request)?;
         plan::missing_glibc(facts, &plan, *glibc).map_or(Ok(plan), |reason| Err(vec![reason]))
     }

@@ -35,7 +35,7 @@ enum NotReady {
     Isolated,
 }
 
-const FIREWALL: &str = "check that UDP 7400 and 7401 and TCP 7402 are open between the machines";
+const FIREWALL: &str = "check that UDP 7400 and 7401 and TCP 7402 are open between the machines; `quelea flock doctor HOST...` tries them";
 
 /// Waits until each of these nodes knows the others.
 pub(super) fn wait(

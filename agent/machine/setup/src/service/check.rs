@@ -4,7 +4,6 @@ use abi::Arch;
 use serde::Serialize;
 
 use super::facts::Facts;
-use super::firewall;
 use crate::host;
 
 /// Free space that a new node needs, by directory. Images need more.
@@ -71,10 +70,9 @@ impl Check {
     }
 }
 
-/// Runs all checks; each yields at least one finding. `clock_s` is the operator's clock at the time
-/// when the facts were collected.
+/// Runs all checks but [that of the firewall](super::probe); each yields at least one finding.
 #[must_use]
-pub fn findings(facts: &Facts, clock_s: i64) -> Vec<Finding> {
+pub fn findings(facts: &Facts) -> Vec<Finding> {
     type CheckFn = fn(&Facts, &mut Check);
     let checks: [(&'static str, String, CheckFn); 9] = [
         ("system", format!("{}, {}", facts.system(), facts.arch), system),
@@ -82,24 +80,20 @@ pub fn findings(facts: &Facts, clock_s: i64) -> Vec<Finding> {
         ("cgroup", format!("v2 with {}", facts.controllers), cgroup),
         ("disk", room(facts), disk),
         ("ports", format!("{PORTS} are free or used by the node"), ports),
-        ("firewall", firewall::summary(facts), firewall),
         ("mtu", facts.mtu.map_or("unknown".into(), |mtu| mtu.to_string()), mtu),
         ("namespaces", "user namespaces are available".into(), namespaces),
         ("resolver", format!("{} in /etc/resolv.conf", facts.resolvers.join(", ")), resolver),
+        ("clock", "synchronised".into(), clock),
     ];
     let mut findings = Vec::new();
-    let mut run = |name, ok_text: String, check_fn: &dyn Fn(&mut Check)| {
+    for (name, ok_text, check_fn) in checks {
         let mut check = Check { name, findings: Vec::new() };
-        check_fn(&mut check);
+        check_fn(facts, &mut check);
         if check.findings.is_empty() {
             check.add(Level::Ok, ok_text, "");
         }
         findings.append(&mut check.findings);
-    };
-    for (name, ok_text, check_fn) in checks {
-        run(name, ok_text, &|check| check_fn(facts, check));
     }
-    run("clock", "synchronised".into(), &|check| clock(facts, clock_s, check));
     findings
 }
 
@@ -181,8 +175,8 @@ fn disk(facts: &Facts, check: &mut Check) {
     }
 }
 
-fn clock(facts: &Facts, clock_s: i64, check: &mut Check) {
-    let ahead = facts.clock_s - clock_s;
+fn clock(facts: &Facts, check: &mut Check) {
+    let ahead = facts.clock_ahead_s;
     if ahead.abs() > CLOCK_SKEW_MAX_S {
         let way = if ahead > 0 { "ahead of" } else { "behind" };
         check.fault(
@@ -208,18 +202,6 @@ fn ports(facts: &Facts, check: &mut Check) {
         check.fault(
             format!("{port} is taken by {holder}, and a node needs {PORTS}"),
             "stop that program, or move it to another port",
-        );
-    }
-}
-
-fn firewall(facts: &Facts, check: &mut Check) {
-    for (found, mend) in firewall::problems(facts) {
-        check.warn(found, mend);
-    }
-    if facts.drops_forwarded {
-        check.warn(
-            "the host's firewall drops forwarded packets (Docker sets this up); the agent will add rules that allow pods and their published ports",
-            "to manage these rules yourself, add your own with `iptables -I FORWARD -i mesh0 …`",
         );
     }
 }
@@ -315,15 +297,15 @@ free_kib=9000000 /var/lib
 
     fn wrong(more: &str) -> Vec<Finding> {
         let facts = Facts::parse(&format!("{FINE}{more}"));
-        let all = findings(&facts, 1000);
+        let all = findings(&facts.read_during(1000..=1000));
         all.into_iter().filter(|finding| finding.level > Level::Ok).collect()
     }
 
     #[test]
     fn a_healthy_machine_has_one_finding_per_check() {
-        let all = findings(&Facts::parse(FINE), 1000);
+        let all = findings(&Facts::parse(FINE));
         let checks: compact::BTreeSet<&str> = all.iter().map(|found| found.check).collect();
-        assert_eq!((all.len(), checks.len()), (10, 10));
+        assert_eq!((all.len(), checks.len()), (9, 9));
         assert!(all.iter().all(|found| found.level == Level::Ok && found.mend.is_empty()));
         assert_eq!(wrong("apparmor=0\n"), []);
     }
@@ -347,10 +329,6 @@ free_kib=9000000 /var/lib
             ("clock_s=4600\n", Fault, "timedatectl"),
             ("keeps_time=no\n", Warning, "systemd-timesyncd"),
             ("taken=UDP 7400 nginx\n", Fault, "UDP 7400 is taken by nginx"),
-            ("ufw=Status: active\n", Warning, "`ufw allow 7400:7401/udp`"),
-            ("firewalld=zone: \n", Warning, "--add-port=7400-7401/udp"),
-            ("input=drop\n", Warning, "TCP 80 and TCP 443"),
-            ("forward=drop\n", Warning, "iptables -I FORWARD -i mesh0"),
             ("mtu=1200\n", Fault, "mtu 1280"),
             ("user_namespaces=0\n", Fault, "user.max_user_namespaces=65536"),
             ("apparmor=1\n", Warning, "apparmor_restrict_unprivileged_userns=0"),
@@ -361,8 +339,18 @@ free_kib=9000000 /var/lib
             assert!(found[0].words().contains(words) && !found[0].mend.is_empty(), "{found:?}");
         }
         let no_server = FINE.replace("resolver=10.0.0.1\n", "");
-        let found = findings(&Facts::parse(&no_server), 1000);
+        let found = findings(&Facts::parse(&no_server));
         assert!(found.iter().any(|found| found.found.contains("has no nameserver")));
+    }
+
+    #[test]
+    fn a_slow_machine_is_not_refused_for_its_clock() {
+        let clock = |local_s| findings(&Facts::parse(FINE).read_during(local_s)).pop().unwrap();
+        for local_s in [1000..=1078, 922..=1000, 900..=1100] {
+            assert_eq!(clock(local_s).level, Level::Ok);
+        }
+        assert!(clock(1061..=1139).found.contains("61 s behind"));
+        assert!(clock(861..=939).found.contains("61 s ahead"));
     }
 
     #[test]

@@ -1,9 +1,12 @@
 //! Parses the output of `facts.sh`.
 
+use std::ops::RangeInclusive;
+
 use compact::BTreeMap;
 use identity::FlockInfo;
 
 use super::libc::{self, GlibcVersion};
+use super::probe::Firewall;
 use crate::config::{ConfigError, NodeFile};
 
 /// The properties of a machine that matter to an installation.
@@ -31,26 +34,21 @@ pub struct Facts {
     pub user_namespaces: Option<u64>,
     /// Whether AppArmor restricts unprivileged user namespaces.
     pub apparmor_limits: bool,
-    /// The interface with the default route.
-    pub link: String,
     /// The addresses of all interfaces; empty without `ip`.
     pub addresses: Vec<std::net::IpAddr>,
-    /// The MTU of `link`.
+    /// The MTU of the interface with the default route.
     pub mtu: Option<u32>,
     /// Servers that /etc/resolv.conf names.
     pub resolvers: Vec<String>,
-    /// The output of `ufw status verbose`, if it is active.
-    pub ufw: Option<String>,
-    /// The zones of firewalld as `key: value` lines, if it is running.
-    pub firewalld: Option<String>,
-    /// Whether rules of neither of the two drop incoming packets by default.
-    pub drops_incoming: bool,
-    /// Whether iptables drops forwarded pod traffic.
-    pub drops_forwarded: bool,
+    pub firewalls: Vec<Firewall>,
+    /// Whether `mesh0` exists.
+    pub has_pod_network: bool,
     /// Whether an NTP service is active.
     pub keeps_time: bool,
     /// The machine's clock, in seconds since 1970.
-    pub clock_s: i64,
+    clock_s: i64,
+    /// By how much it is at least ahead of the operator's; see [`Facts::read_during`].
+    pub clock_ahead_s: i64,
     /// Free KiB by directory.
     pub free_kib: BTreeMap<String, u64>,
     /// Node ports that are in use, such as `UDP 7400 nginx`.
@@ -93,14 +91,11 @@ impl Facts {
                 "tun" => facts.has_tun = value == "yes",
                 "user_namespaces" => facts.user_namespaces = value.parse().ok(),
                 "apparmor" => facts.apparmor_limits = value == "1",
-                "link" => facts.link = value.into(),
                 "address" => facts.addresses.extend(value.parse::<std::net::IpAddr>()),
                 "mtu" => facts.mtu = value.parse().ok(),
                 "resolver" => facts.resolvers.push(value.into()),
-                "ufw" => line(facts.ufw.get_or_insert_default()),
-                "firewalld" => line(facts.firewalld.get_or_insert_default()),
-                "input" => facts.drops_incoming = value == "drop",
-                "forward" => facts.drops_forwarded = value == "drop",
+                "firewall" => facts.firewalls.extend(Firewall::parse(value)),
+                "pod_network" => facts.has_pod_network = value == "yes",
                 "keeps_time" => facts.keeps_time = value == "yes",
                 "clock_s" => facts.clock_s = value.parse().unwrap_or_default(),
                 "os_release" => line(&mut facts.os_release),
@@ -128,6 +123,14 @@ impl Facts {
         facts.flock = FlockInfo::parse(&flock);
         facts.node = node.map(|text| NodeFile::parse(&text));
         facts
+    }
+
+    /// Compares the machine's clock with the operator's, which showed these times before and after
+    /// the script. The script may have read it at any moment in between, however slow it was.
+    #[must_use]
+    pub fn read_during(mut self, local_s: RangeInclusive<i64>) -> Self {
+        self.clock_ahead_s = self.clock_s - self.clock_s.max(*local_s.start()).min(*local_s.end());
+        self
     }
 
     /// The name of the operating system, such as `Debian GNU/Linux 13 (trixie)`.

@@ -21,44 +21,38 @@ fact controllers "$(cat /sys/fs/cgroup/cgroup.controllers 2>/dev/null)"
 fact user_namespaces "$(cat /proc/sys/user/max_user_namespaces 2>/dev/null)"
 fact apparmor "$(cat /proc/sys/kernel/apparmor_restrict_unprivileged_userns 2>/dev/null)"
 for link in $(awk '$2 == "00000000" { print $1; exit }' /proc/net/route); do
-    fact link "$link"
     fact mtu "$(cat "/sys/class/net/$link/mtu")"
 done
 sed -n 's/^[[:space:]]*nameserver[[:space:]]\{1,\}\([^[:space:]#;]*\).*/resolver=\1/p' /etc/resolv.conf 2>/dev/null
 systemctl is-active chrony chronyd ntp ntpd ntpsec openntpd systemd-timesyncd 2>/dev/null | grep -qx active &&
     fact keeps_time yes
 
-# Firewalls: allowed ports, and whether pod traffic is forwarded.
-if output=$(LC_ALL=C ufw status verbose 2>/dev/null) && [ "${output%%active*}" = 'Status: ' ]; then
-    printf '%s\n' "$output" | sed 's/^/ufw=/'
-elif [ "$(firewall-cmd --state 2>/dev/null)" != running ]; then
-    { iptables -S INPUT; nft list chains; } 2>/dev/null |
-        grep -Eq '^-P INPUT DROP|hook input .*policy drop' && fact input drop
+# The firewalls that have rules, for the advice. What they block is found by test packets.
+[ -e /proc/sys/net/ipv4/conf/mesh0 ] && fact pod_network yes
+harmless='^-P .* ACCEPT'
+if LC_ALL=C ufw status 2>/dev/null | grep -qx 'Status: active'; then
+    fact firewall ufw
+    # Its policies and chains are changed through ufw.
+    harmless='^-P | -j ufw6?-'
 fi
-# Describes a zone of firewalld. Services are listed as their ports.
-zone() {
-    fact firewalld "ports: $(firewall-cmd --list-ports "$@")"
-    for service in $(firewall-cmd --list-services "$@"); do
-        case $service in
-        http) fact firewalld 'ports: 80/tcp' ;;
-        https) fact firewalld 'ports: 443/tcp' ;;
-        *) firewall-cmd --info-service="$service" | sed -n 's/^ *ports:/firewalld=ports:/p' ;;
-        esac
-    done
-    firewall-cmd --list-all "$@" | sed -nE 's/^[[:space:]]*((target|interfaces|sources):|rule )/firewalld=\1/p'
-}
-if [ "$(firewall-cmd --state 2>/dev/null)" = running ]; then
-    # The zone of the link with the default route comes first.
-    main=$(firewall-cmd --get-zone-of-interface="${link:-lo}") || main=$(firewall-cmd --get-default-zone)
-    fact firewalld "zone: $main"
-    zone ${main:+"--zone=$main"}
-    for name in $(firewall-cmd --get-active-zones | awk '/^[^ \t]/ { print $1 }'); do
-        [ "$name" = "$main" ] || { fact firewalld "zone: $name" && zone "--zone=$name"; }
-    done
+if [ "$(firewall-cmd --state)" = running ]; then
+    zone=$(firewall-cmd --get-zone-of-interface="${link:-lo}") || zone=$(firewall-cmd --get-default-zone)
+    pods=$(firewall-cmd --get-zone-of-interface=mesh0) || pods=
+    fact firewall "firewalld $zone $pods"
 fi 2>/dev/null
-if output=$(iptables -S FORWARD 2>/dev/null); then
-    case $output in *mesh0*) ;; *'-P FORWARD DROP'*) fact forward drop ;; esac
-fi
+for program in iptables ip6tables; do
+    for chain in INPUT FORWARD OUTPUT; do
+        "$program" -S "$chain" 2>/dev/null | grep -Eqv "$harmless" && fact firewall "$program $chain"
+    done
+done
+# Without the tables of the agent and of firewalld, and the chains of iptables.
+nft list chains 2>/dev/null | awk '
+    $1 == "table" { family = $2; table = $3 }
+    $1 == "chain" { chain = $2 }
+    $1 == "type" && $2 == "filter" && $4 ~ /^(input|forward|output)$/ && family ~ /^(inet|ip|ip6)$/ &&
+        table !~ /^(quelea|firewalld)/ && (family == "inet" || chain != toupper($4)) {
+        print "firewall=nft", $4, family, table, chain
+    }'
 
 # Free space. /var/lib stands for /var/lib/quelea, which may not exist yet.
 for dir in /usr/bin /var/lib; do

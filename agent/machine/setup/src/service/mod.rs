@@ -1,12 +1,12 @@
 //! A node as a systemd service: its files ([`FILES`]), facts about a machine ([`facts`]), preflight
-//! checks ([`check`]) and the installation plan ([`plan`]).
+//! checks ([`check`], [`probe`]) and the installation plan ([`plan`]).
 
 pub mod check;
 pub mod facts;
 mod files;
-mod firewall;
 pub mod libc;
 pub mod plan;
+pub mod probe;
 
 pub use files::{FILES, QUELEAD};
 

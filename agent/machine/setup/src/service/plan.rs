@@ -28,8 +28,6 @@ pub struct InstallRequest<'a> {
     pub sha256: &'a BTreeMap<String, String>,
     /// Also replace a different build of `quelead`.
     pub upgrade: bool,
-    /// This machine's clock, in seconds since 1970.
-    pub clock_s: i64,
 }
 
 /// The changes that a machine needs.
@@ -73,7 +71,7 @@ pub fn plan(facts: &Facts, request: &InstallRequest<'_>) -> Result<Plan, Vec<Str
         Some(Ok(file)) => file.name.as_ref().is_none_or(|name| request.nodes.contains(name)),
         _ => false,
     };
-    let faults = findings(facts, request.clock_s).into_iter().filter(|f| f.level == Level::Fault);
+    let faults = findings(facts).into_iter().filter(|f| f.level == Level::Fault);
     let mut reasons: Vec<String> = faults.map(|fault| fault.words()).collect();
     reasons.extend(leftovers(facts, is_member));
     if !reasons.is_empty() {
@@ -226,8 +224,8 @@ enabled=not-found
         let (flock, sha256, nodes) = (info("11"), hashes(), ["db1".to_owned()].into());
         let flock = Some(&flock);
         let (nodes, sha256) = (&nodes, &sha256);
-        let request = InstallRequest { flock, nodes, sha256, upgrade, clock_s: 1000 };
-        plan(&Facts::parse(&format!("{FRESH}{more}")), &request)
+        let request = InstallRequest { flock, nodes, sha256, upgrade };
+        plan(&Facts::parse(&format!("{FRESH}{more}")).read_during(1000..=1000), &request)
     }
 
     /// The additional facts of a completely installed node.
