@@ -35,5 +35,5 @@ pub use error::{Error, Result};
 pub use image::{Extra, Initramfs, Product};
 pub use kernel::{Flavour, Kernel};
 pub use netboot::{BootDir, Uki, bootdir, cpio, node_archive, node_archive_of_dir};
-pub use part::Part;
+pub use part::{Part, add_programs};
 pub use set::Set;

@@ -38,11 +38,24 @@ impl Part {
 
 /// Puts `cryptsetup`, `tpm2` and all that they load into one directory.
 pub(crate) fn add_encryption_programs(archive: &mut Archive, apt: &Apt) -> Result<()> {
-    let dirs = directories(apt, &["cryptsetup-bin", "tpm2-tools"])?;
-    let dir = ENCRYPTION_DIR.trim_start_matches('/');
     // The last is loaded by dlopen(3).
-    let mut wanted =
-        Vec::from(["cryptsetup", "tpm2", "libtss2-tcti-device.so.0"].map(String::from));
+    let programs = ["cryptsetup", "tpm2", "libtss2-tcti-device.so.0"];
+    add_programs(archive, apt, &["cryptsetup-bin", "tpm2-tools"], &programs, ENCRYPTION_DIR)
+}
+
+/// Puts programs of Debian's packages into `dir`, with their libraries and the loader `ld.so`.
+///
+/// # Errors
+/// A package cannot be had, or lacks a file.
+pub fn add_programs(
+    archive: &mut Archive,
+    apt: &Apt,
+    packages: &[&str],
+    programs: &[&str],
+    dir: &str,
+) -> Result<()> {
+    let (dirs, dir) = (directories(apt, packages)?, dir.trim_start_matches('/'));
+    let mut wanted = Vec::from_iter(programs.iter().map(|name| (*name).to_owned()));
     while let Some(name) = wanted.pop() {
         let path = format!("{dir}/{}", if name.starts_with("ld-linux") { "ld.so" } else { &name });
         if archive.get(&path).is_none() {

@@ -54,7 +54,7 @@ pub struct Env {
     pub vmlinux: PathBuf,
     /// The kernel as racks get it.
     pub vmlinuz: PathBuf,
-    kernel: Kernel,
+    pub(crate) kernel: Kernel,
     pub release: String,
     /// An initramfs with the helper as `/init`: boots the machine, but runs no agent.
     pub bare: Vec<u8>,

@@ -118,6 +118,13 @@ impl MappedDevice {
         Ok(entries.filter_map(|entry| Self::in_sysfs(entry.path())).collect())
     }
 
+    /// Whether multipathd has created it.
+    #[must_use]
+    pub fn is_multipath(&self) -> bool {
+        let uuid = self.sysfs().and_then(|dir| fs::read_to_string(dir.join("dm/uuid")));
+        uuid.is_ok_and(|it| it.starts_with("mpath-"))
+    }
+
     /// The only line of its table.
     pub(crate) fn target(&self) -> io::Result<Target> {
         self.line(WITH_OPTIONS | SECURE_DATA)

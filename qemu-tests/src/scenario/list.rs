@@ -207,8 +207,18 @@ pub const ALL: &[Scenario] = &[
     ),
     full(
         "iscsi_volume_is_fenced",
-        network_volumes::iscsi::run,
-        "the same on iSCSI, also when the target restarts; a wrong secret, a used LUN and a target without reservations are refused",
+        network_volumes::iscsi::on_tgt,
+        "the same on iSCSI, also when the connection is reset or the target restarts; a wrong secret, a used LUN and a target without reservations are refused",
+    ),
+    full(
+        "iscsi_volume_on_lio",
+        network_volumes::iscsi::on_lio,
+        "the same on Linux's own target, with iscsid on the nodes",
+    ),
+    full(
+        "iscsi_node_reconnects",
+        network_volumes::iscsi::one_node::run,
+        "a pod writes on through resets, a busy target and restarts of iscsid; a lone node gets its LUN back after a power cut, and from release 0.4",
     ),
     full(
         "gluster_volume_is_shared",

@@ -7,17 +7,22 @@ use std::time::Duration;
 use base64::Engine as _;
 use compact::BTreeMap;
 use md5::{Digest as _, Md5};
+use serde::{Deserialize, Serialize};
 
-use crate::{Error, Result, field};
+use crate::{Connection, Error, Result, field};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-const HEADER_BYTES: usize = 48;
+/// A preemption waits for the commands that it aborts.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const HEADER_BYTES: usize = 48;
 const TEXT_BYTES_MAX: usize = 8192;
-const REDIRECTS_MAX: usize = 3;
+/// A redirection and a busy target each cost one.
+const ATTEMPTS_MAX: usize = 6;
 /// Requests for the next stage that a target may put off.
 const TRANSITS_MAX: usize = 4;
 const DEFAULT_PORT: u16 = 3260;
-pub(crate) const FIRST_COMMAND: u32 = 1;
+/// A reconnection counts back from there.
+const FIRST_COMMAND: u32 = crate::connection::OWN_COMMANDS_MAX;
 pub(crate) const SEGMENT_BYTES: u32 = 256 << 10;
 
 const SECURITY: u8 = 0;
@@ -31,40 +36,68 @@ const OFFER: &str = "HeaderDigest=None,CRC32C\0DataDigest=None,CRC32C\0DefaultTi
     DataPDUInOrder=Yes\0DataSequenceInOrder=Yes\0";
 
 /// Who logs in where. It has no `Debug`, because of its secret.
-pub struct Login<'a> {
-    pub initiator: &'a str,
-    pub target: &'a str,
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Login {
+    pub portal: SocketAddr,
+    pub initiator: String,
+    pub target: String,
+    pub lun: u16,
     /// Empty without CHAP.
-    pub user: &'a str,
-    pub secret: &'a str,
-    /// Tells the session from all others of this initiator.
+    pub user: String,
+    pub secret: String,
+    /// Tells the session from all others of this initiator. The target ends an earlier session
+    /// with the same (RFC 7143, 6.3.5).
     pub session: [u8; 5],
 }
 
 /// What the target has said so far.
 #[derive(Default)]
-pub(crate) struct Answers {
-    pub(crate) keys: BTreeMap<String, String>,
-    pub(crate) next_status: u32,
+struct Answers {
+    keys: BTreeMap<String, String>,
+    next_command: u32,
+    next_status: u32,
     stage: u8,
 }
 
-impl Login<'_> {
-    /// Returns a connection in the full feature phase.
-    pub(crate) fn connect(&self, mut portal: SocketAddr) -> Result<(TcpStream, Answers)> {
-        for _ in 0..REDIRECTS_MAX {
+impl Login {
+    /// Logs in. `pause` waits for a second.
+    pub fn connect(&self, pause: &dyn Fn()) -> Result<Connection> {
+        self.connect_at(FIRST_COMMAND, pause)
+    }
+
+    /// `first` is the number of the first command.
+    pub(crate) fn connect_at(&self, first: u32, pause: &dyn Fn()) -> Result<Connection> {
+        let (mut portal, mut error) = (self.portal, Error::Protocol("too many redirections"));
+        for _ in 0..ATTEMPTS_MAX {
             let mut stream = TcpStream::connect_timeout(&portal, TIMEOUT)?;
             stream.set_nodelay(true)?;
             stream.set_read_timeout(Some(TIMEOUT))?;
-            let mut answers = Answers::default();
+            let mut answers = Answers { next_command: first, ..Answers::default() };
             match self.negotiate(&mut stream, &mut answers) {
+                Ok(()) => {
+                    stream.set_read_timeout(Some(COMMAND_TIMEOUT))?;
+                    return Ok(Connection {
+                        stream,
+                        keys: answers.keys,
+                        lun: self.lun,
+                        next_status: answers.next_status.into(),
+                        next_command: first.into(),
+                        commands_sent: 0.into(),
+                    });
+                }
                 Err(Error::Refused(0x100..0x200)) => {
                     portal = answers.redirection().ok_or(Error::Protocol("its new address"))?;
                 }
-                result => return result.map(|()| (stream, answers)),
+                // Too many connections, service unavailable, and out of resources. LIO sends the
+                // second also for a target that it does not have.
+                Err(Error::Refused(status @ (0x206 | 0x301 | 0x302))) => {
+                    error = Error::NoSession(status);
+                    pause();
+                }
+                Err(error) => return Err(error),
             }
         }
-        Err(Error::Protocol("too many redirections"))
+        Err(error)
     }
 
     fn negotiate(&self, stream: &mut (impl Read + Write), answers: &mut Answers) -> Result<()> {
@@ -80,7 +113,7 @@ impl Login<'_> {
                 self.proof(answers).ok_or(Error::Protocol("its CHAP challenge"))?
             }
             Some("None") | None => String::new(),
-            Some(_) => return Err(Error::Denied { initiator: self.initiator.into() }),
+            Some(_) => return Err(Error::Denied { initiator: self.initiator.clone() }),
         };
         let offer = format!("{OFFER}MaxRecvDataSegmentLength={SEGMENT_BYTES}\0");
         for (from, to, mut text) in
@@ -119,7 +152,9 @@ impl Login<'_> {
         // An ISID in the random format.
         request.extend([0x80].into_iter().chain(self.session));
         request.resize(24, 0);
-        request.extend([FIRST_COMMAND, answers.next_status].map(u32::to_be_bytes).as_flattened());
+        request.extend(
+            [answers.next_command, answers.next_status].map(u32::to_be_bytes).as_flattened(),
+        );
         request.resize(HEADER_BYTES, 0);
         request.extend(text.as_bytes());
         request.resize(request.len().next_multiple_of(4), 0);
@@ -142,8 +177,8 @@ impl Login<'_> {
         }
         match u16::from_be_bytes(field(&header, 36)) {
             0 => Ok(()),
-            0x201 | 0x202 => Err(Error::Denied { initiator: self.initiator.into() }),
-            0x203 | 0x204 => Err(Error::NoTarget { initiator: self.initiator.into() }),
+            0x201 | 0x202 => Err(Error::Denied { initiator: self.initiator.clone() }),
+            0x203 | 0x204 => Err(Error::NoTarget { initiator: self.initiator.clone() }),
             status => Err(Error::Refused(status)),
         }
     }
@@ -162,26 +197,41 @@ mod tests {
 
     use super::*;
 
-    const LOGIN: Login<'_> =
-        Login { initiator: "iqn.a", target: "iqn.b", user: "u", secret: "b", session: [1; 5] };
+    fn login(portal: SocketAddr) -> Login {
+        let [initiator, target, user, secret] = ["iqn.a", "iqn.b", "u", "b"].map(String::from);
+        Login { portal, initiator, target, lun: 0, user, secret, session: [1; 5] }
+    }
 
-    /// A target that sends these responses, each as its flags, status and text.
+    /// A target that sends these responses, each as its flags, status and text. A status ends a
+    /// connection, and the next one gets the rest.
     fn target(responses: &[(u8, u16, &str)]) -> SocketAddr {
-        let mut bytes = Vec::new();
+        let mut connections = vec![Vec::new()];
         for (flags, status, text) in responses {
-            let len = (text.len() as u32).to_be_bytes();
+            let (len, bytes) = ((text.len() as u32).to_be_bytes(), connections.last_mut().unwrap());
             let parts =
                 [&[0x23, *flags, 0, 0][..], &len, &[0; 28], &status.to_be_bytes(), &[0; 10]];
             bytes.extend(parts.concat().into_iter().chain(text.bytes()));
             bytes.resize(bytes.len().next_multiple_of(4), 0);
+            connections.extend((*status != 0).then(Vec::new));
         }
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         std::thread::spawn(move || {
-            let mut stream = listener.accept()?.0;
-            stream.write_all(&bytes).and_then(|()| stream.read_to_end(&mut bytes))
+            connections.iter_mut().filter(|it| !it.is_empty()).try_for_each(|bytes| {
+                let mut stream = listener.accept()?.0;
+                stream.write_all(bytes).and_then(|()| stream.read_to_end(bytes)).map(drop)
+            })
         });
         address
+    }
+
+    #[test]
+    fn a_target_without_room_for_a_session_is_asked_again() {
+        let full = (0, 0x301, "");
+        let later = target(&[full, (0, 0x206, ""), (0x81, 0, "AuthMethod=None"), (0x87, 0, "")]);
+        assert!(login(later).connect(&|| {}).is_ok());
+        let error = login(target(&[full; ATTEMPTS_MAX])).connect(&|| {}).err().unwrap();
+        assert!(error.to_string().contains("allow multiple sessions"), "{error}");
     }
 
     #[test]
@@ -189,7 +239,8 @@ mod tests {
         // The digest of "abc" is in RFC 1321.
         for (id, challenge) in [("97", "0x63"), ("0x61", "0bYw==")] {
             let keys = [("CHAP_I".into(), id.into()), ("CHAP_C".into(), challenge.into())].into();
-            let proof = LOGIN.proof(&Answers { keys, ..Answers::default() }).unwrap();
+            let answers = Answers { keys, ..Answers::default() };
+            let proof = login(([0; 4], 0).into()).proof(&answers).unwrap();
             assert_eq!(proof, "CHAP_N=u\0CHAP_R=0x900150983cd24fb0d6963f7d28e17f72\0");
         }
     }
@@ -198,13 +249,13 @@ mod tests {
     fn a_redirection_is_followed() {
         let real = target(&[(0x81, 0, "AuthMethod=None"), (0x87, 0, "MaxBurstLength=4096")]);
         let group = target(&[(0, 0x101, &format!("TargetAddress={real},1"))]);
-        assert_eq!(LOGIN.connect(group).unwrap().1.keys["MaxBurstLength"], "4096");
+        assert_eq!(login(group).connect(&|| {}).unwrap().keys["MaxBurstLength"], "4096");
     }
 
     #[test]
     fn a_target_cannot_keep_the_login_going() {
         for responses in [&[(0, 0, ""); 20][..], &[(0, 0, &"x".repeat(9000))]] {
-            assert!(matches!(LOGIN.connect(target(responses)), Err(Error::Protocol(_))));
+            assert!(matches!(login(target(responses)).connect(&|| {}), Err(Error::Protocol(_))));
         }
     }
 }

@@ -4,19 +4,12 @@
 //! that key; one that does not is preempted. The wait only spares a live holder: it is the target
 //! that rejects the writes of all others.
 
-use std::fs::File;
-use std::io;
-
-use blockdev::scsi::{self, Status, Transfer};
-
-use crate::{Error, Result, field};
+use crate::{Error, Result};
 
 /// The pauses for which a challenger waits.
 const CHALLENGE_PAUSES: usize = 30;
 /// "QU", in the highest bits of each key.
 const PREFIX: u64 = 0x5155;
-const KEYS_MAX: usize = 255;
-const WRITE_EXCLUSIVE: u8 = 1;
 
 /// The service actions of PERSISTENT RESERVE IN.
 #[derive(Clone, Copy)]
@@ -33,6 +26,8 @@ pub enum Action {
     Release = 2,
     Preempt = 4,
     PreemptAndAbort = 5,
+    /// Sets the session's key, whether it has one or not.
+    RegisterAndIgnore = 6,
 }
 
 /// A LUN as one session reaches it. A conflict is [`Error::Reserved`], and a command that the
@@ -40,70 +35,96 @@ pub enum Action {
 pub trait Lun {
     fn read(&self, query: Query) -> Result<Vec<u64>>;
     fn write(&self, action: Action, own: u64, other: u64) -> Result<()>;
+    /// Waits for a second.
+    fn pause(&self);
 }
 
-fn check(status: io::Result<Status>) -> Result<()> {
-    match status? {
-        Status::Good => Ok(()),
-        Status::Conflict => Err(Error::Reserved),
-        Status::IllegalRequest => Err(Error::NoReservations),
-    }
-}
-
-impl Lun for File {
-    fn read(&self, query: Query) -> Result<Vec<u64>> {
-        let mut data = [0; 8 + 8 * KEYS_MAX];
-        let [high, low] = (data.len() as u16).to_be_bytes();
-        let command = [0x5e, query as u8, 0, 0, 0, 0, 0, high, low, 0];
-        check(scsi::run(self, &command, Transfer::In, &mut data))?;
-        let count = u32::from_be_bytes(field(&data, 4)) as usize / 8;
-        let count = count.min(if matches!(query, Query::Keys) { KEYS_MAX } else { 1 });
-        Ok((1..=count).map(|at| u64::from_be_bytes(field(&data, 8 * at))).collect())
-    }
-
-    fn write(&self, action: Action, own: u64, other: u64) -> Result<()> {
-        let kind = if action == Action::Register { 0 } else { WRITE_EXCLUSIVE };
-        let mut data = [own, other, 0].map(u64::to_be_bytes).concat();
-        let command = [0x5f, action as u8, kind, 0, 0, 0, 0, 0, data.len() as u8, 0];
-        check(scsi::run(self, &command, Transfer::Out, &mut data))
-    }
-}
-
-/// The key of one session of a node.
+/// The key of one attachment of a node.
 #[must_use]
-pub fn key(node: u32, session: u32) -> u64 {
-    PREFIX << 48 | u64::from(node >> 8) << 24 | u64::from(session >> 8)
+pub fn key(node: u32, attachment: u32) -> u64 {
+    PREFIX << 48 | u64::from(node >> 8) << 24 | u64::from(attachment >> 8)
 }
 
 /// Fails if the LUN cannot be reserved, or belongs to another system.
-pub fn check_usable(lun: &dyn Lun) -> Result<()> {
-    let foreign = lun.read(Query::Keys)?.into_iter().find(|key| key >> 48 != PREFIX);
-    foreign.map_or(Ok(()), |key| Err(Error::ForeignKey(key)))
+fn register(lun: &dyn Lun, own: u64) -> Result<()> {
+    if let Some(foreign) = lun.read(Query::Keys)?.into_iter().find(|key| key >> 48 != PREFIX) {
+        return Err(Error::ForeignKey(foreign));
+    }
+    // LIO keeps a key even if it reports that it cannot store it.
+    lun.write(Action::RegisterAndIgnore, 0, own).inspect_err(|_| unregister(lun, own))
 }
 
-/// Reserves the LUN for a new session. `pause` waits for a second.
-pub fn acquire(lun: &dyn Lun, own: u64, pause: &dyn Fn()) -> Result<()> {
-    check_usable(lun)?;
-    lun.write(Action::Register, 0, own)?;
-    challenge(lun, own, pause).and_then(|()| defend(lun, own)).inspect_err(|_| release(lun, own))
+/// A key that stays is removed by the next holder.
+fn unregister(lun: &dyn Lun, own: u64) {
+    let _ = lun.write(Action::Register, own, 0);
 }
 
-fn challenge(lun: &dyn Lun, own: u64, pause: &dyn Fn()) -> Result<()> {
-    let Some(holder) = lun.read(Query::Holder)?.pop() else {
-        return lun.write(Action::Reserve, own, 0);
+/// Fails where [`acquire`] would on a free LUN, and leaves its holder alone.
+pub fn test(lun: &dyn Lun, own: u64) -> Result<()> {
+    register(lun, own).map(|()| unregister(lun, own))
+}
+
+/// Reserves the LUN for a new attachment.
+pub fn acquire(lun: &dyn Lun, own: u64) -> Result<()> {
+    register(lun, own)?;
+    challenge(lun, own).and_then(|()| defend(lun, own)).inspect_err(|_| release(lun, own))
+}
+
+fn challenge(lun: &dyn Lun, own: u64) -> Result<()> {
+    let holder = match lun.read(Query::Holder)?.pop() {
+        None => return lun.write(Action::Reserve, own, 0),
+        // The target has kept the reservation for this session's id.
+        Some(holder) if holder == own => return Ok(()),
+        Some(holder) => holder,
+    };
+    let is_open = || -> Result<bool> {
+        Ok(lun.read(Query::Holder)? == [holder] && lun.read(Query::Keys)?.contains(&own))
     };
     // This node has ended its earlier session, or has rebooted since.
     for _ in (0..CHALLENGE_PAUSES).filter(|_| holder >> 24 != own >> 24) {
-        pause();
-        if lun.read(Query::Holder)? != [holder] || !lun.read(Query::Keys)?.contains(&own) {
+        lun.pause();
+        if !is_open()? {
             // That succeeds only if the holder has left.
             return lun.write(Action::Reserve, own, 0);
         }
     }
+    match preempt(lun, own, holder) {
+        Err(Error::Reserved) if is_open()? => Err(Error::NotPreempted),
+        result => result,
+    }
+}
+
+/// Takes the reservation if `holder` has it. It never reserves a free LUN.
+fn preempt(lun: &dyn Lun, own: u64, holder: u64) -> Result<()> {
     match lun.write(Action::PreemptAndAbort, own, holder) {
         Err(Error::NoReservations) => lun.write(Action::Preempt, own, holder),
         result => result,
     }
+}
+
+/// Moves an attachment's reservation to its new connection. Fails with [`Error::Fenced`] if the
+/// attachment has been without it for any moment, in which another node may have written.
+///
+/// Only [`acquire`] reserves, and each time with a new key. So a reservation with this key, or with
+/// the spare that differs in the last bit, has never been given up.
+pub fn resume(lun: &dyn Lun, own: u64) -> Result<()> {
+    let old = lun.read(Query::Holder)?.pop().filter(|key| key | 1 == own | 1);
+    let old = old.ok_or(Error::Fenced)?;
+    // Only another key shows whether the target has kept the reservation for this session's id.
+    let new = old ^ 1;
+    lun.write(Action::RegisterAndIgnore, 0, new)?;
+    if lun.read(Query::Holder)? == [old] {
+        match preempt(lun, new, old) {
+            Ok(()) | Err(Error::Reserved) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    if lun.read(Query::Holder)? != [new] {
+        unregister(lun, new);
+        return Err(Error::Fenced);
+    }
+    lun.write(Action::RegisterAndIgnore, 0, own)?;
+    defend(lun, own)
 }
 
 /// Turns challengers away. Fails with [`Error::Fenced`] unless this session holds the LUN.
@@ -121,7 +142,7 @@ pub fn defend(lun: &dyn Lun, own: u64) -> Result<()> {
 /// If this fails, the next node has to wait before it takes the LUN.
 pub fn release(lun: &dyn Lun, own: u64) {
     let _ = lun.write(Action::Release, own, 0);
-    let _ = lun.write(Action::Register, own, 0);
+    unregister(lun, own);
 }
 
 #[cfg(test)]
@@ -130,59 +151,178 @@ mod tests {
 
     use super::*;
 
+    /// An initiator's name, and the id by which the target knows its session.
+    type Port = (u8, u8);
+
     #[derive(Default)]
     struct Target {
-        keys: RefCell<Vec<u64>>,
-        holder: Cell<Option<u64>>,
+        keys: RefCell<Vec<(Port, u64)>>,
+        holder: Cell<Option<Port>>,
     }
 
-    impl Lun for Target {
+    struct Session<'a> {
+        target: &'a Target,
+        port: Port,
+        on_pause: &'a dyn Fn(),
+        /// Runs before each command, and may fail it.
+        on_command: &'a dyn Fn() -> Result<()>,
+    }
+
+    const A: u64 = PREFIX << 48 | 1 << 24;
+    const B: u64 = PREFIX << 48 | 2 << 24;
+    const C: u64 = PREFIX << 48 | 3 << 24;
+
+    impl Target {
+        fn session(&self, name: u8, id: u8) -> Session<'_> {
+            Session { target: self, port: (name, id), on_pause: &|| {}, on_command: &|| Ok(()) }
+        }
+
+        fn key_of(&self, port: Port) -> Option<u64> {
+            self.keys.borrow().iter().find(|it| it.0 == port).map(|it| it.1)
+        }
+    }
+
+    impl Lun for Session<'_> {
         fn read(&self, query: Query) -> Result<Vec<u64>> {
+            (self.on_command)()?;
+            let target = self.target;
             Ok(match query {
-                Query::Keys => self.keys.borrow().clone(),
-                Query::Holder => Vec::from_iter(self.holder.get()),
+                Query::Keys => target.keys.borrow().iter().map(|it| it.1).collect(),
+                Query::Holder => {
+                    Vec::from_iter(target.holder.get().and_then(|it| target.key_of(it)))
+                }
             })
         }
 
         fn write(&self, action: Action, own: u64, other: u64) -> Result<()> {
-            let (mut keys, holder) = (self.keys.borrow_mut(), self.holder.get());
+            (self.on_command)()?;
+            let Self { target, port, .. } = *self;
+            let (holder, is_registered) = (target.holder.get(), target.key_of(port) == Some(own));
+            let is_preempted = holder.and_then(|it| target.key_of(it)) == Some(other);
+            // LIO takes no preemption from another session of the holder's name.
+            let is_namesake = holder.is_some_and(|it| it != port && it.0 == port.0 && it.0 == LIO);
+            let mut keys = target.keys.borrow_mut();
             match action {
-                Action::Register if own == 0 => keys.push(other),
-                _ if !keys.contains(&own) => return Err(Error::Reserved),
-                Action::Register => keys.retain(|key| *key != own),
-                Action::Reserve if holder.is_some() => return Err(Error::Reserved),
-                Action::Reserve => self.holder.set(Some(own)),
-                Action::Release => self.holder.set(holder.filter(|key| *key != own)),
+                Action::RegisterAndIgnore => {
+                    keys.retain(|it| it.0 != port);
+                    keys.push((port, other));
+                }
+                _ if !is_registered => return Err(Error::Reserved),
+                Action::Register => {
+                    keys.retain(|it| it.0 != port);
+                    target.holder.set(holder.filter(|it| *it != port));
+                }
+                Action::Reserve if holder.is_some_and(|it| it != port) => {
+                    return Err(Error::Reserved);
+                }
+                Action::Reserve => target.holder.set(Some(port)),
+                Action::Release => target.holder.set(holder.filter(|it| *it != port)),
+                _ if is_namesake || keys.iter().all(|it| it.1 != other) => {
+                    return Err(Error::Reserved);
+                }
                 Action::Preempt | Action::PreemptAndAbort => {
-                    keys.retain(|key| *key != other);
-                    self.holder.set(holder.map(|key| if key == other { own } else { key }));
+                    keys.retain(|it| it.1 != other || it.0 == port);
+                    target.holder.set(if is_preempted { Some(port) } else { holder });
                 }
             }
             Ok(())
         }
+
+        fn pause(&self) {
+            (self.on_pause)();
+        }
     }
+
+    /// The name of an initiator that the target treats as LIO does.
+    const LIO: u8 = 9;
 
     #[test]
     fn only_a_silent_holder_loses_its_lun() {
-        let (lun, [a, b, c]) = (Target::default(), [1, 2, 3].map(|node| key(node << 8, 0)));
+        let lun = Target::default();
+        let [a, b, c] = [1, 2, 3].map(|name| lun.session(name, 0));
         let never = || panic!("there is nobody to wait for");
-        acquire(&lun, a, &never).unwrap();
-        assert!(matches!(acquire(&lun, b, &|| defend(&lun, a).unwrap()), Err(Error::Reserved)));
+        acquire(&Session { on_pause: &never, ..a }, A).unwrap();
+        let defended = Session { on_pause: &|| defend(&a, A).unwrap(), ..b };
+        assert!(matches!(acquire(&defended, B), Err(Error::Reserved)));
         // Of two challengers, the faster one wins.
-        let faster = || acquire(&lun, c, &|| {}).unwrap();
-        assert!(matches!(acquire(&lun, b, &faster), Err(Error::Reserved)));
-        assert!(matches!(defend(&lun, a), Err(Error::Fenced)));
-        release(&lun, a);
-        assert_eq!((lun.holder.get(), lun.keys.borrow().clone()), (Some(c), vec![c]));
-        acquire(&lun, b, &|| release(&lun, c)).unwrap();
-        acquire(&lun, key(2 << 8, 1 << 8), &never).unwrap();
-        assert!(defend(&lun, b).is_err());
+        let slower = Session { on_pause: &|| acquire(&c, C).unwrap(), ..b };
+        assert!(matches!(acquire(&slower, B), Err(Error::Reserved)));
+        assert!(matches!(defend(&a, A), Err(Error::Fenced)));
+        release(&a, A);
+        test(&a, A).unwrap();
+        assert_eq!(
+            (lun.holder.get(), lun.keys.borrow().clone()),
+            (Some(c.port), vec![(c.port, C)])
+        );
+        acquire(&Session { on_pause: &|| release(&c, C), ..b }, B).unwrap();
+        acquire(&Session { on_pause: &never, ..lun.session(2, 1) }, B + 2).unwrap();
+        assert!(defend(&b, B).is_err());
+    }
+
+    #[test]
+    fn on_lio_a_node_gets_its_lun_back_by_the_same_session_id() {
+        let lun = Target::default();
+        acquire(&lun.session(LIO, 0), A).unwrap();
+        assert!(matches!(acquire(&lun.session(LIO, 1), A + 2), Err(Error::NotPreempted)));
+        acquire(&lun.session(LIO, 0), A + 4).unwrap();
+        assert_eq!(lun.keys.take(), [((LIO, 0), A + 4)]);
+    }
+
+    /// Resumes with `event` before its command number `at`. Returns `None` if it has fewer.
+    fn resume_with(session: &Session, at: usize, event: &dyn Fn() -> Result<()>) -> Option<bool> {
+        let sent = Cell::new(0);
+        let on_command = &|| if sent.replace(sent.get() + 1) == at { event() } else { Ok(()) };
+        let result = resume(&Session { on_command, ..*session }, A);
+        (sent.get() > at).then_some(result.is_ok())
+    }
+
+    #[test]
+    fn a_reservation_moves_to_the_next_connection_even_after_one_that_broke() {
+        // LIO knows a session again by its id, and tgt does not.
+        for (name, ids) in [(LIO, [0, 0, 0]), (1, [0, 1, 2])] {
+            for at in 0..10 {
+                let lun = Target::default();
+                let [first, broken, last] = ids.map(|id| lun.session(name, id));
+                acquire(&first, A).unwrap();
+                resume_with(&broken, at, &|| Err(Error::Busy));
+                resume(&last, A).unwrap();
+                assert_eq!((lun.holder.get(), lun.key_of(last.port)), (Some(last.port), Some(A)));
+            }
+        }
+    }
+
+    #[test]
+    fn nothing_resumes_once_the_reservation_was_lost() {
+        let events: [fn(&Target); 3] = [
+            |lun| acquire(&lun.session(2, 0), B).unwrap(),
+            // The other node has written and left.
+            |lun| acquire(&lun.session(2, 0), B).map(|()| release(&lun.session(2, 0), B)).unwrap(),
+            // The target has restarted.
+            |lun| drop((lun.keys.take(), lun.holder.take())),
+        ];
+        for ((name, id), event) in
+            [(LIO, 0), (1, 1)].into_iter().flat_map(|it| events.map(|e| (it, e)))
+        {
+            for at in 0.. {
+                let lun = Target::default();
+                acquire(&lun.session(name, 0), A).unwrap();
+                let (session, event) = (lun.session(name, id), &|| {
+                    event(&lun);
+                    Ok(())
+                });
+                let Some(is_resumed) = resume_with(&session, at, event) else { break };
+                // After the last check, it is the target that rejects the session's writes.
+                assert!(at > 3 || !is_resumed, "{name} {at}");
+                assert_ne!(lun.holder.get(), Some(session.port), "{name} {at}");
+                assert!(matches!(resume(&session, A), Err(Error::Fenced)));
+            }
+        }
     }
 
     #[test]
     fn a_lun_of_another_system_is_left_alone() {
-        let lun = Target { keys: vec![7].into(), ..Target::default() };
-        assert!(matches!(acquire(&lun, key(0, 0), &|| {}), Err(Error::ForeignKey(7))));
-        assert_eq!(lun.keys.take(), [7]);
+        let lun = Target { keys: vec![((5, 0), 7)].into(), ..Target::default() };
+        assert!(matches!(acquire(&lun.session(1, 0), A), Err(Error::ForeignKey(7))));
+        assert_eq!(lun.keys.take(), [((5, 0), 7)]);
     }
 }

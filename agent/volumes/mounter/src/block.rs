@@ -22,17 +22,23 @@ pub(crate) fn mount(
     format: bool,
 ) -> Result<(), Cause> {
     if format {
-        disk::format_volume(device).map_err(Cause::io("format the device"))?;
+        disk::format_volume(device).map_err(|error| match error.kind() {
+            io::ErrorKind::ResourceBusy => Cause::Claimed,
+            _ => Cause::io("format the device")(error),
+        })?;
         helper::report_progress();
     }
     let flags = options::flags(share);
     let mount = |kind, data| rustix::mount::mount(device, target, kind, flags, data);
     let mounted = match mount("ext4", c"errors=remount-ro") {
-        Err(Errno::INVAL) => mount("xfs", c"").map_err(|_| Errno::INVAL),
+        Err(Errno::INVAL) => {
+            mount("xfs", c"").map_err(|it| if it == Errno::BUSY { it } else { Errno::INVAL })
+        }
         mounted => mounted,
     };
     mounted.map_err(|errno| match errno {
         Errno::INVAL => Cause::NoFileSystem,
+        Errno::BUSY => Cause::Claimed,
         errno => Cause::io("mount the device")(io::Error::from(errno)),
     })?;
     helper::report_progress();
@@ -45,9 +51,9 @@ pub(crate) fn mount(
     disk::grow_volume(device, target).map_err(Cause::io("grow the file system to its device"))
 }
 
-/// Whether any pod or request of this node has it mounted.
+/// Whether another pod or request of this node has it mounted.
 pub(crate) fn is_mounted(own: &Mounts, protocol: Protocol, path: &str) -> bool {
-    Mounts::list(own.run()).iter().any(|(_, mounts)| {
+    Mounts::list(own.run()).iter().filter(|(_, mounts)| mounts.0 != own.0).any(|(_, mounts)| {
         mounts::list(mounts).iter().any(|(name, info)| {
             info.protocol == protocol
                 && info.path == path

@@ -55,6 +55,11 @@ pub enum Cause {
     Damaged,
     #[error("a pod, a backup or another command is using it; repeat this when that has ended")]
     InUse,
+    #[error(
+        "the node's host uses its device, such as through multipathd or LVM; see `lsblk` there, \
+         and exclude the device"
+    )]
+    Claimed,
     #[error("{error}")]
     Iscsi { error: String },
     #[error(

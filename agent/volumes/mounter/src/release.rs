@@ -69,6 +69,9 @@ pub(crate) fn all(
         storage::volumes::block::discard(&id, &dir, origin)
             .map_err(Cause::io("remove a snapshot"))?;
     }
+    for (_, info) in images.iter().filter(|(_, info)| info.protocol == Protocol::Iscsi) {
+        lun::prepare_unmount(&info.path, mounts);
+    }
     let views = shares.iter().map(|(name, _)| mounts::root_view(name));
     let views = views.filter(|view| mounts::device_of(mounts, view).is_some());
     for name in views.chain(shares.iter().chain(&images).map(|(name, _)| name.clone())) {

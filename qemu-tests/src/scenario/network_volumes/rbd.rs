@@ -6,6 +6,7 @@ use std::thread::sleep;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
+use images::cpio::Archive;
 
 use super::Rack;
 use crate::cluster::name;
@@ -53,19 +54,21 @@ command = ["/bin/writer"]
 pub(super) type Fault = fn(&mut Rack, usize) -> Result<()>;
 
 pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
-    with_database(env, test, |rack, test| {
+    with_database(env, test, Archive::new(), |rack, test| {
         add_class(rack)?;
         let figures = endure(rack, test, [resume, return_late])?;
         check_image(rack).map(|()| figures)
     })
 }
 
+/// Every machine gets `files`.
 pub(super) fn with_database(
     env: &Env,
     test: &str,
-    steps: fn(&mut Rack, &str) -> Result<Vec<Figure>>,
+    files: Archive,
+    steps: impl FnOnce(&mut Rack, &str) -> Result<Vec<Figure>>,
 ) -> Result<Outcome> {
-    let builder = flock!(env, test, 3).args("quelea.state=format:auto");
+    let builder = flock!(env, test, 3).args("quelea.state=format:auto").extra(files);
     let builder = builder.each(|_, machine| {
         machine.disks.push(Disk::virtio(2048));
         machine.memory_mib = Some(1024);
