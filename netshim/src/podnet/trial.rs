@@ -2,10 +2,12 @@
 //! that is no node yet, a stand-in for a pod. The kernel removes their links if the process dies.
 
 use std::fs::File;
+use std::io::{self, Write as _};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::time::Duration;
 
+use abi::netlink::{self, NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL, attribute};
 use abi::rtnetlink::LinkSettings;
 
 use super::forward_policy::{self, ForwardPolicy};
@@ -43,7 +45,7 @@ impl Neighbour {
             move |errno| Error::Netlink { op: "set up the test link", object: name.into(), errno };
         let netns = new_netns()?;
         let mut netlink = open_netlink()?;
-        netlink.veth_add(name, (POD_INTERFACE, netns.as_fd())).map_err(failed)?;
+        add_veth(name, gateway, &netns).map_err(failed)?;
         let address = Ipv4Addr::from_bits(gateway.to_bits() + 1);
         let neighbour = Self { netns, address, link: index_of(name)? };
         netlink.link_up(neighbour.link, LinkSettings::default()).map_err(failed)?;
@@ -130,6 +132,25 @@ impl Drop for Neighbour {
         // The kernel would do it later, but an agent may want the name at once.
         let _ = open_netlink().map(|mut netlink| netlink.link_delete(self.link));
     }
+}
+
+/// Creates a veth pair whose other end is in `netns`. The host's end gets a MAC address at once:
+/// udev would replace a random one during the test, and the neighbour would go on using the old.
+fn add_veth(name: &str, gateway: Ipv4Addr, netns: &OwnedFd) -> io::Result<()> {
+    const VETH_INFO_PEER: u16 = 1;
+    // An empty `ifinfomsg`, and the link's name.
+    let link = |name: &str| {
+        [vec![0; 16], attribute(libc::IFLA_IFNAME, format!("{name}\0").as_bytes())].concat()
+    };
+    let place = attribute(libc::IFLA_NET_NS_FD, &netns.as_raw_fd().to_ne_bytes());
+    let peer = attribute(VETH_INFO_PEER, &[link(POD_INTERFACE), place].concat());
+    let info = [attribute(libc::IFLA_INFO_KIND, b"veth"), attribute(libc::IFLA_INFO_DATA, &peer)];
+    let mac = attribute(libc::IFLA_ADDRESS, &[&[2, 0][..], &gateway.octets()].concat());
+    let body = [link(name), mac, attribute(libc::IFLA_LINKINFO, &info.concat())].concat();
+    let mut socket = File::from(sys::netlink_socket(libc::NETLINK_ROUTE)?);
+    let flags = NLM_F_CREATE | NLM_F_EXCL | NLM_F_ACK;
+    socket.write_all(&netlink::request(libc::RTM_NEWLINK, flags, 0, &body))?;
+    netlink::read_replies(&mut socket, 0, |_, _| {})
 }
 
 fn new_netns() -> Result<OwnedFd, Error> {

@@ -1,4 +1,4 @@
-//! Links into other namespaces, and routes that depend on the source address.
+//! Links that share a parent's network, and routes that depend on the source address.
 
 use std::os::fd::AsRawFd as _;
 
@@ -29,21 +29,6 @@ impl Rtnetlink {
         };
         mac.iter().for_each(|mac| request.attribute(IFLA_ADDRESS, mac));
         let info = [netlink::attribute(1, kind.as_bytes()), netlink::attribute(2, &mode)];
-        request.attribute(IFLA_LINKINFO, &info.concat());
-        self.execute(request)
-    }
-
-    /// Creates a veth pair whose other end is in another namespace.
-    pub fn veth_add(
-        &mut self,
-        name: &str,
-        (peer, netns): (&str, BorrowedFd<'_>),
-    ) -> io::Result<()> {
-        const VETH_INFO_PEER: u16 = 1;
-        let (mut request, mut peer) = (new_link(name), new_link(peer));
-        peer.attribute(IFLA_NET_NS_FD, &netns.as_raw_fd().to_ne_bytes());
-        let data = netlink::attribute(VETH_INFO_PEER, &peer.body);
-        let info = [netlink::attribute(1, b"veth"), netlink::attribute(2, &data)];
         request.attribute(IFLA_LINKINFO, &info.concat());
         self.execute(request)
     }
