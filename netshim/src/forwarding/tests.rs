@@ -150,7 +150,7 @@ fn martian_destinations_are_dropped() {
 #[test]
 fn pods_with_egress_reach_no_link_local_address() {
     let decide = |to| path(true).decide(POD, &inner("100.64.1.2", to), 100, false);
-    assert_eq!(decide("192.0.2.1"), Verdict::Forward(End::Host));
+    assert_eq!(decide("198.51.100.7"), Verdict::Forward(End::Host));
     for to in ["169.254.0.1", "169.254.169.254", "169.254.170.2", "169.254.255.254"] {
         assert_eq!(decide(to), Verdict::Drop(DropReason::Martian), "{to}");
     }
