@@ -78,6 +78,13 @@ impl Disk {
         Self::new(Bus::Ahci, size_mib)
     }
 
+    /// Adds 512 bytes, so that its size is no multiple of 4 KiB.
+    #[must_use]
+    pub fn with_odd_sector(mut self) -> Self {
+        self.size_bytes += 512;
+        self
+    }
+
     /// Makes the disk read-only. QEMU does not support that for AHCI.
     #[must_use]
     pub fn read_only(mut self) -> Self {

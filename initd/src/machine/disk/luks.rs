@@ -51,11 +51,12 @@ pub fn write_key(path: &str, key: &[u8]) -> io::Result<()> {
     abi::file::replace_with(path.as_ref(), 0o600, abi::file::Durability::PowerCut, write)
 }
 
-/// Sectors of 4 KiB suit every disk that may later join a mirror.
+/// Sectors of 4 KiB suit every disk that may later join a mirror, but must divide the device.
 pub fn format(device: &Path, label: &str) -> io::Result<()> {
+    let sector_bytes = if super::device_bytes(device)?.is_multiple_of(4096) { 4096 } else { 512 };
     let options = format!(
-        "--type luks2 --cipher aes-xts-plain64 --key-size 512 --sector-size 4096 {NO_STRETCHING} \
-         --offset {} --label {label}",
+        "--type luks2 --cipher aes-xts-plain64 --key-size 512 --sector-size {sector_bytes} \
+         {NO_STRETCHING} --offset {} --label {label}",
         HEADER_BYTES / 512
     );
     cryptsetup("luksFormat", device, KEY_FILE, &options)

@@ -40,7 +40,8 @@ fn unlock(site: &mut Site) -> Result<()> {
 
 /// One machine with a mirror and a pool.
 pub(in crate::scenario) fn life_cycle(env: &Env, test: &str) -> Result<Outcome> {
-    let disks = vec![Disk::virtio(DISK_MIB); 3];
+    let mut disks = vec![Disk::virtio(DISK_MIB); 2];
+    disks.push(Disk::virtio(DISK_MIB).with_odd_sector());
     let mut site = Site::start(env, test, &[machine(Firmware::DiskOrHttp, disks)])?;
     site.build("boot", WITH, "")?;
     site.serve("boot", &(rack_toml(1, "") + "pools = [{ class = 'default', disks = ['test2'] }]"))?;
