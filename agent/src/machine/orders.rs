@@ -7,7 +7,7 @@ use client::ErrorCode;
 use client::types::{MachineDetail, OrderResponse};
 use compact::Sort as _;
 use events::Event;
-use initd::machine::disk::encrypted;
+use initd::machine::disk::{encrypted, tpm};
 use installer::{Error, Fsck, Image, Installation, Payload, Plan, carry, disks, mirror};
 use netboot::bootdir::{FSCK, MANIFEST, Manifest};
 use setup::boot_facts::{self, Boot};
@@ -72,7 +72,10 @@ pub(crate) async fn run(
         staging => staging,
     };
     let job = Job { staging, ..job };
-    let reboots = !matches!(job.action, Action::Wipe { .. } | Action::Replace { .. });
+    let reboots = !matches!(
+        job.action,
+        Action::Wipe { .. } | Action::Replace { .. } | Action::PrepareFirmwareUpdate
+    );
     let message = blocking(move || job.run()).await;
     shared.machine.changed.fire();
     let message = message?;
@@ -198,7 +201,24 @@ impl Job {
             Action::Repair => {
                 installer::repair(self.image()?.files.get(FSCK).ok_or(Error::NoImage)?)
             }
+            Action::PrepareFirmwareUpdate => self.prepare_firmware_update(),
         }
+    }
+
+    fn prepare_firmware_update(&self) -> installer::Result<String> {
+        let files =
+            NodeFiles::read(&self.config_dir).map_err(Error::io("read the node's files"))?;
+        if !encrypted::is_open() || !tpm::is_bound(&files) {
+            return Ok(
+                "no disk key is bound to its firmware, so there is nothing to prepare".into()
+            );
+        }
+        tpm::OWN.add_spare().map_err(Error::io("store a spare disk key in the TPM"))?;
+        Ok(format!(
+            "the next boot unlocks the disks with any firmware and Secure Boot keys; update them \
+             and reboot within {} hours",
+            tpm::SPARE_HOURS
+        ))
     }
 
     fn install(
@@ -210,8 +230,10 @@ impl Job {
         let served = std::fs::read(self.config_dir.join(MANIFEST)).unwrap_or_default();
         let shared = Manifest::parse(&served).unwrap_or_default().cmdline;
         let cmdline = boot_facts::read("/proc/cmdline".as_ref());
+        let image = self.image()?;
+        let is_running = image.manifest.build == boot_facts::build(&self.config_dir);
         let mut payload = Payload {
-            boot: self.image()?.for_machine(&cmdline, &shared),
+            boot: image.for_machine(&cmdline, &shared),
             node: NodeFiles::read(&self.config_dir).map_err(Error::io("read the node's files"))?,
         };
         let plan = self.plan(wanted, wipe)?;
@@ -221,6 +243,15 @@ impl Job {
         if key.is_some() {
             let sealed = encrypted::public_part(&payload.node).write(&self.config_dir);
             sealed.map_err(Error::io("keep the sealed key"))?;
+        }
+        // A network card's ROM may be in PCR 7 only after a network boot. Another image might be
+        // of a release that never removes the spare.
+        if is_running
+            && key.is_some()
+            && tpm::is_bound(&payload.node)
+            && let Err(error) = tpm::OWN.add_spare()
+        {
+            tracing::warn!(%error, "cannot store a spare disk key in the TPM for the first boot");
         }
         carry::prepare(&plan, key.is_some()).map(|()| message)
     }

@@ -7,6 +7,7 @@ pub(super) mod encrypted;
 pub(super) mod faults;
 pub(super) mod previous;
 pub(super) mod rack;
+pub(super) mod sealing;
 pub(super) mod secure_boot;
 
 use anyhow::{Context as _, Result, ensure};

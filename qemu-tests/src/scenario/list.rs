@@ -449,7 +449,12 @@ pub const ALL: &[Scenario] = &[
     full(
         "encrypted_with_own_key",
         installed::encrypted::own_key,
-        "the TPM releases the key only to a verified boot, and only before the agent starts",
+        "the TPM releases the key only to a verified boot, and only before the agent starts; a prepared update of dbx needs no operator",
+    ),
+    full(
+        "encrypted_key_is_sealed",
+        installed::sealing::run,
+        "no key is sealed to an empty or missing PCR; the spare key for a firmware update lasts for one boot or one day",
     ),
     full(
         "install_repairs_state",

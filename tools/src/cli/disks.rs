@@ -76,6 +76,16 @@ pub enum DiskAction {
         #[arg(long, value_name = "DIR")]
         boot: Option<PathBuf>,
     },
+    /// Let an encrypted node start unattended after an update of its firmware, cards or Secure
+    /// Boot keys
+    ///
+    /// The next boot unlocks the disks whatever has changed, and binds their key to the new state.
+    /// Until then, for at most 24 hours, any system that boots on the machine can get the key.
+    PrepareFirmwareUpdate {
+        /// Node name
+        #[arg(value_name = "NODE")]
+        target: String,
+    },
 }
 
 /// `quelea node unlock`.

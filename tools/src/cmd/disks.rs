@@ -105,6 +105,7 @@ pub(super) async fn run(context: &Context, format: Format, action: DiskAction) -
                 &node,
             );
         }
+        DiskAction::PrepareFirmwareUpdate { target } => (target, Action::PrepareFirmwareUpdate),
         DiskAction::Wipe { target, disks } => (target, Action::Wipe { disks }),
         DiskAction::Replace { target, disk, wipe } => (target, Action::Replace { disk, wipe }),
     };

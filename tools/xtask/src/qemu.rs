@@ -43,6 +43,7 @@ const MORE_PACKAGES: &[Requirement] = &[
     ("glusterd", "glusterfs-server"),
     ("/usr/lib/x86_64-linux-gnu/ganesha/libfsalgluster.so", "nfs-ganesha-gluster"),
     ("swtpm", "swtpm"),
+    ("tpm2", "tpm2-tools"),
     ("cryptsetup", "cryptsetup-bin"),
     // For the scenarios with a database.
     ("/usr/lib/postgresql", "postgresql"),

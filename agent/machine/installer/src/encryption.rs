@@ -31,7 +31,7 @@ impl Payload {
             return Err(Error::OtherChain);
         }
         luks::write_key(KEY_FILE, key.as_bytes())
-            .and_then(|()| tpm::seal(&mut self.node, self.boot.is_signed()))
+            .and_then(|()| tpm::OWN.seal(&mut self.node, self.boot.is_signed()))
             .map_err(Error::io("seal the disk key to the TPM"))
     }
 }

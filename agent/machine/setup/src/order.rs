@@ -44,6 +44,8 @@ pub enum Action {
         key: DiskKey,
     },
     Pool(PoolAction),
+    /// Lets the next boot unlock the disks whatever the firmware measures.
+    PrepareFirmwareUpdate,
 }
 
 /// The recovery key of a node's disks.
@@ -149,6 +151,7 @@ impl Action {
                 Self::Install { disks: disks.clone(), wipe: *wipe }.describe() + ", encrypted"
             }
             Self::Pool(action) => action.describe(),
+            Self::PrepareFirmwareUpdate => "prepare a firmware update".into(),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use bootdisk::{NodeFiles, Slot};
 use events::{Condition, Event};
+use initd::machine::disk::tpm;
 use installer::mirror::{self, Health};
 use installer::{Error, Installation};
 
@@ -38,18 +39,15 @@ impl Watcher {
         let tended = blocking(move || {
             let _turn = turn;
             let files = NodeFiles::read(&config_dir).map_err(Error::io("read the node's files"))?;
-            tend(old, files, confirmed)
+            let tended = tend(old, files, confirmed)?;
+            let expired = tpm::OWN.expire_spare();
+            expired.map(|()| tended).map_err(Error::io("remove the spare disk key from the TPM"))
         });
         let tended = tended.await;
         conditions.extend(mirror_condition(mirror::check(mirror::STATE)));
         let (disks, results) = tended?;
-        if disks
-            .files
-            .0
-            .get(initd::machine::disk::tpm::SEALED_FILE)
-            .is_some_and(|it| it.1.is_empty())
-        {
-            let error = "the TPM has not taken the disk key, so the next boot waits for `quelea node unlock`; check the TPM and Secure Boot";
+        if disks.files.0.get(tpm::SEALED_FILE).is_some_and(|it| it.1.is_empty()) {
+            let error = "the TPM has not taken the disk key, so the next boot waits for `quelea node unlock`; see `quelea node console`, and check the TPM and Secure Boot";
             conditions.push(Condition::BootDiskFailed { error: error.into() });
         }
         self.disks = Some(disks);

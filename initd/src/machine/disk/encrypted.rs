@@ -91,14 +91,17 @@ pub(super) fn unlock(name: &str, public: &NodeFiles) -> io::Result<String> {
     if luks::is_available() {
         fs::write(LOCKED_FILE, name)?;
     }
-    let is_from_operator = Path::new(KEY_FILE).exists();
-    if !is_from_operator {
-        luks::write_key(KEY_FILE, &tpm::unseal(public)?)?;
+    // An operator has sent the key, because the TPM has refused.
+    let mut needs_sealing = Path::new(KEY_FILE).exists();
+    if !needs_sealing {
+        let key;
+        (key, needs_sealing) = tpm::OWN.unseal(public)?;
+        luks::write_key(KEY_FILE, &key)?;
     }
     let opened = open(name).inspect_err(|_| drop(fs::remove_file(KEY_FILE)))?;
     let stored = area(&File::open(whole().path()?)?)?.read()?;
     let (_, mut files) = stored.ok_or_else(|| io::Error::other("it lacks the node's keys"))?;
-    if is_from_operator && let Err(error) = seal_again(&mut files) {
+    if needs_sealing && let Err(error) = seal_again(&mut files) {
         log!("state: cannot seal the disk key to the TPM: {error}");
         files.0.insert(tpm::SEALED_FILE.into(), (0o600, Vec::new()));
     }
@@ -108,10 +111,11 @@ pub(super) fn unlock(name: &str, public: &NodeFiles) -> io::Result<String> {
 
 /// A key that was bound to Secure Boot is never sealed to less.
 fn seal_again(files: &mut NodeFiles) -> io::Result<()> {
-    let was_bound = files.0.get(tpm::POLICY_FILE).is_some_and(|(_, policy)| !policy.is_empty());
     match tpm::is_boot_verified() {
-        false if was_bound => Err(io::Error::other("Secure Boot has not verified this image")),
-        is_verified => tpm::seal(files, is_verified),
+        false if tpm::is_bound(files) => {
+            Err(io::Error::other("Secure Boot has not verified this image"))
+        }
+        is_verified => tpm::OWN.seal(files, is_verified),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Encrypted disks, with `swtpm`.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 
 use super::basic::{adopt_first, fingerprint};
 use super::faults::{Point, interrupt, slot_kib};
@@ -8,7 +8,9 @@ use super::{DISK_MIB, check_count, count, start_counter};
 use crate::cluster::{address, name};
 use crate::disk::Bus;
 use crate::firmware::Firmware;
+use crate::pace::eventually;
 use crate::scenario::Outcome;
+use crate::scenario::operator::seconds;
 use crate::scenario::site::{Site, machine, rack_toml};
 use crate::{Disk, Env, hotplug};
 
@@ -143,6 +145,31 @@ pub(in crate::scenario) fn rack(env: &Env, test: &str) -> Result<Outcome> {
     Ok(site.passed(Vec::new()))
 }
 
+fn tpm2(site: &mut Site, arguments: &str) -> Result<String> {
+    let program = "d=/usr/lib/quelea/encryption; chroot /host $d/ld.so --library-path $d $d/tpm2";
+    on_node(site, &format!("{program} {arguments} -T device:/dev/tpmrm0 || true"))
+}
+
+fn await_no_spare(site: &mut Site) -> Result<()> {
+    eventually(seconds(120), "the spare key is removed", || {
+        let handles = tpm2(site, "getcap handles-persistent")?;
+        ensure!(!handles.contains("0x81") && !handles.contains("ERROR"), "{handles}");
+        Ok(())
+    })
+}
+
+/// Restarts the machine with another digest in its `dbx`, which begins with that of no bytes.
+fn update_dbx(site: &mut Site) -> Result<()> {
+    site.cluster.vms[0].kill()?;
+    let path = site.cluster.dir.join("vars0");
+    let mut variables = std::fs::read(&path)?;
+    let at =
+        variables.windows(4).position(|it| it == [0xe3, 0xb0, 0xc4, 0x42]).context("no dbx")?;
+    variables[at + 4] = variables[at + 4].wrapping_add(1);
+    std::fs::write(path, variables)?;
+    site.restart(0)
+}
+
 /// The key is bound to Secure Boot, and to the time before the agent starts.
 pub(in crate::scenario) fn own_key(env: &Env, test: &str) -> Result<Outcome> {
     let mut site = Site::start(env, test, &[machine(Firmware::OwnKey, vec![Disk::virtio(2048)])])?;
@@ -159,10 +186,19 @@ pub(in crate::scenario) fn own_key(env: &Env, test: &str) -> Result<Outcome> {
     site.kill("serve")?;
     site.build("new", &flags, "console=ttyS0 new")?;
     site.sh("quelea upgrade n1 --boot new")?;
-    let script = "d=/usr/lib/quelea/encryption; chroot /host $d/ld.so --library-path $d $d/tpm2 unseal \
-                  -T device:/dev/tpmrm0 -c /run/quelea/tpm/sealed -p pcr:sha256:7,15 || true";
-    let said = on_node(&mut site, script)?;
+    let said = tpm2(&mut site, "unseal -c /run/quelea/tpm/sealed -p pcr:sha256:7,15")?;
     ensure!(said.contains("a policy check failed"), "{said}");
+    await_no_spare(&mut site)?;
+    site.sh("quelea node disk prepare-firmware-update n1")?;
+    let said = tpm2(&mut site, "unseal -c 0x81005155 -p pcr:sha256:15")?;
+    ensure!(said.contains("a policy check failed"), "{said}");
+    update_dbx(&mut site)?;
+    site.await_installed(0).context("after a prepared update")?;
+    await_no_spare(&mut site)?;
+    site.restart(0)?;
+    site.await_installed(0).context("at the boot after that")?;
+    update_dbx(&mut site)?;
+    unlock(&mut site).context("after an update that was not prepared")?;
     // Secure Boot is switched off.
     site.cluster.vms[0].kill()?;
     site.sh("rm ../vars0")?;
