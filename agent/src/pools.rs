@@ -245,6 +245,8 @@ impl Turn {
         Ok(Pool {
             bytes: room.bytes,
             free_bytes: room.free_bytes,
+            inodes: room.inodes.total,
+            free_inodes: room.inodes.free,
             encrypted,
             ..status(id, record, state, String::new())
         })

@@ -78,8 +78,9 @@ pub(crate) async fn observe(
     let mut problems: BTreeMap<_, _> = apps.into_iter().filter_map(|it| app_problem(&it)).collect();
     let disk_hours_left = *shared.monitor.disk_trend.lock().unwrap_or_else(PoisonError::into_inner);
     let (node, mut details) = (&*shared.name, Details::new());
-    if let Some(hours) = disk_hours_left {
-        let summary = format!("the disk of {node} will be full within {} h", hours + 1);
+    let ends = disk_hours_left.into_iter().zip(["be full", "run out of inodes"]);
+    if let Some((hours, end)) = ends.filter_map(|(hours, end)| Some((hours?, end))).min() {
+        let summary = format!("the disk of {node} will {end} within {} h", hours + 1);
         problems.insert(id(DISK, node), summary);
     }
     let failures = shared.core.read(metrics::failures).await?;
@@ -94,18 +95,14 @@ pub(crate) async fn observe(
         details.insert(id(COPY, &subject), reasons);
     }
     let in_use = shared.core.read(Volumes::in_use).await?;
-    for UsedVolume { owner, kind, name, usage } in
-        in_use.iter().filter(|it| it.usage.is_almost_full())
-    {
-        let percent = 100 - usage.free_bytes / usage.limit_bytes.div_ceil(100);
+    for UsedVolume { owner, kind, name, usage } in &in_use {
+        let Some(state) = usage.almost_full() else { continue };
         let remedy = match kind.check(sched::volume::Operation::Grow, owner) {
             Ok(()) => format!("run `quelea volume resize {owner} SIZE`"),
             Err(refusal) => refusal.advice.to_owned(),
         };
-        let summary = format!(
-            "volume {}/{name} is {percent} % full\ndelete files, or {remedy}",
-            owner.namespace
-        );
+        let summary =
+            format!("volume {}/{name} {state}\ndelete files, or {remedy}", owner.namespace);
         problems.insert(id(VOLUME, &copy_subject(owner)), summary);
     }
     for backup in shared.core.read(crate::node::backups::overview).await?.items {

@@ -222,6 +222,7 @@ fn start(
     } else {
         let found = find_pods(&config.run.join("pods"), cgroup.as_ref());
         features::check_inheritance(config, &found.0)?;
+        make_room(&store, &found.0);
         found
     };
 
@@ -420,6 +421,15 @@ fn open_journal(
         }
     }
     Ok(Journal::start(&config.run.join("journal"))?)
+}
+
+/// On a full disk, starts to delete the layers of terminated pods before anything needs to write.
+/// The trash thread deletes the rest; it and [`sweep`] report what fails.
+fn make_room(store: &Store, running: &[SurvivingPod]) {
+    let Err(shortage) = reserve::check(store.root(), 0) else { return };
+    tracing::warn!("{shortage}");
+    let _ = fstree::remove_small(&store.upper_trash());
+    let _ = store.sweep_uppers(&Vec::from_iter(running.iter().map(|it| store.upper_dir(&it.claim))));
 }
 
 /// Removes mounts and layers of an earlier agent or boot that no pod uses.

@@ -58,14 +58,20 @@ impl ServerState {
             (disk.f_bavail * disk.f_frsize).saturating_sub(self.store.limits().reserve_bytes);
         Some((disk.f_blocks * disk.f_frsize, free))
     }
+
+    /// The same for its inodes, if it has a fixed number.
+    pub(crate) fn disk_inodes(&self) -> Option<(u64, u64)> {
+        let inodes = storage::disk::file_system(&self.state).ok()?.inodes;
+        (inodes.total > 0).then(|| (inodes.total, inodes.free.saturating_sub(inodes.reserve())))
+    }
 }
 
 /// What the background tasks publish.
 #[derive(Default)]
 pub(crate) struct MonitorState {
     pub(crate) tasks: tasks::Board,
-    /// The hours until the state disk is full, if that is within a day.
-    pub(crate) disk_trend: Mutex<Option<u64>>,
+    /// The hours until the state disk is full, and until it has no inodes, if that is within a day.
+    pub(crate) disk_trend: Mutex<[Option<u64>; 2]>,
     pub(crate) settings: Mutex<client::types::SettingsStatus>,
     /// By name, the nodes that this one has refused. Each has a certificate of the flock's CA.
     pub(crate) rejections: Mutex<BTreeMap<String, Rejection>>,

@@ -20,7 +20,7 @@ groups:
         expr: quelea_node_missed_copies > 0
         for: 5m
       - alert: VolumeFilling
-        expr: quelea_volume_free_bytes < quelea_volume_limit_bytes / 10
+        expr: quelea_volume_free_bytes < quelea_volume_limit_bytes / 10 or quelea_volume_free_inodes < quelea_volume_limit_inodes / 10
         for: 5m
       - alert: VolumeDegraded
         expr: max by (namespace, volume) (quelea_volume_degraded) == 1
@@ -38,5 +38,5 @@ groups:
       - alert: CertificateExpiring
         expr: min by (host) (quelea_certificate_expiry_timestamp_seconds) - time() < 7 * 86400
       - alert: DiskFilling
-        expr: predict_linear(quelea_disk_free_bytes[6h], 86400) < 0
+        expr: predict_linear(quelea_disk_free_bytes[6h], 86400) < 0 or predict_linear(quelea_disk_free_inodes[6h], 86400) < 0
         for: 1h

@@ -74,6 +74,8 @@ pub enum Error {
         /// Bytes that must stay free.
         reserve: u64,
     },
+    /// The write would use the disk's reserve of inodes.
+    NoInodes { path: PathBuf, reserve: u64 },
     /// JSON of an image does not parse.
     Json { what: String, detail: String },
     /// A media type that this crate does not know.
@@ -213,6 +215,11 @@ impl fmt::Display for Error {
             Error::NoSpace { path, free, reserve } => write!(
                 f,
                 "image store {} is full: {free} bytes free, {reserve} must stay free; remove images or free disk space",
+                path.display()
+            ),
+            Error::NoInodes { path, reserve } => write!(
+                f,
+                "image store {} has too few inodes for the image's files: {reserve} must stay free; remove images or delete files on that disk",
                 path.display()
             ),
             Error::Json { what, detail } => write!(f, "invalid {what}: {detail}"),

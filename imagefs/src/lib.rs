@@ -60,6 +60,7 @@ mod error;
 #[doc(hidden)]
 pub mod fuzz;
 mod import;
+mod inodes;
 #[cfg(target_os = "linux")]
 mod mount;
 mod name;
@@ -78,6 +79,7 @@ mod tree;
 pub use digest::Digest;
 pub use error::{Error, Result};
 pub use import::Progress;
+pub use inodes::Inodes;
 #[cfg(target_os = "linux")]
 pub use mount::{LayerBackend, Mounts, Rootfs, SweepReport, Upper, namespace_is_private};
 pub use name::{DOCKER, Remote, reference};

@@ -45,6 +45,7 @@ pub use partial::PartialLayer;
 use crate::digest::Digest;
 use crate::disk;
 use crate::error::{Error, Result};
+use crate::inodes::Inodes;
 use crate::name::reference;
 use crate::oci::{CONFIG_BYTES_MAX, Config, Document, MANIFEST_BYTES_MAX, Manifest, Platform};
 use crate::record::{BlobKind, BlobRef, Image, ImageHints, ImageRecord, LayerRecord};
@@ -123,6 +124,8 @@ struct Inner {
     arriving: Mutex<BTreeMap<Digest, PartialLayer>>,
     /// Layers are unpacked as they come in.
     unpacks: AtomicBool,
+    /// See [`Store::take_refused_bytes`].
+    refused_bytes: AtomicU64,
 }
 
 /// Ignores poisoning: the data behind these locks is consistent at every step.
@@ -178,6 +181,7 @@ impl Store {
             suspect: Mutex::default(),
             arriving: Mutex::default(),
             unpacks: AtomicBool::new(false),
+            refused_bytes: AtomicU64::new(0),
         };
         let store = Store { shared: Arc::new(shared), sandbox: None };
         store.note_boot()?;
@@ -194,8 +198,9 @@ impl Store {
     fn note_boot(&self) -> Result<()> {
         let path = self.shared.root.join("state");
         let boot = std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-        match disk::read_file(&path, "size of the image store's `state` file in bytes", 1024)? {
-            Some(old) if old == boot => return Ok(()),
+        let old = disk::read_file(&path, "size of the image store's `state` file in bytes", 1024)?;
+        match &old {
+            Some(old) if *old == boot => return Ok(()),
             Some(_) => {
                 let layers = disk::names(&self.shared.root.join("layers"))?;
                 *lock(&self.shared.suspect) =
@@ -203,9 +208,15 @@ impl Store {
             }
             None => {}
         }
-        let new = self.ingest_dir()?;
-        disk::write_file(new.path.join("state"), &boot)?;
-        disk::rename(&new.path.join("state"), &path)
+        let written = self.ingest_dir().and_then(|new| {
+            disk::write_file(new.path.join("state"), &boot)?;
+            disk::rename(&new.path.join("state"), &path)
+        });
+        match written {
+            // Only an open store can free space. With the old id, layers are merely hashed again.
+            Err(Error::Io { errno: Errno::NOSPC | Errno::DQUOT, .. }) if old.is_some() => Ok(()),
+            other => other,
+        }
     }
 
     /// The store's absolute path.
@@ -458,7 +469,7 @@ impl Store {
         Ingest::start(self, blob)
     }
 
-    /// Fails unless `bytes` more leave the reserve free.
+    /// Fails unless `bytes` more leave the reserves of space and inodes free.
     pub(crate) fn check_space(&self, bytes: u64) -> Result<()> {
         let s = rustix::fs::statvfs(&self.shared.root)
             .map_err(|e| Error::io("statvfs", &self.shared.root, e))?;
@@ -466,6 +477,11 @@ impl Store {
         let reserve = self.shared.limits.reserve_bytes;
         if free < bytes.saturating_add(reserve) {
             return Err(Error::NoSpace { path: self.shared.root.clone(), free, reserve });
+        }
+        let inodes = Inodes::new(s.f_files, s.f_ffree);
+        if inodes.lacking() > 0 {
+            let (path, reserve) = (self.shared.root.clone(), inodes.reserve());
+            return Err(Error::NoInodes { path, reserve });
         }
         Ok(())
     }

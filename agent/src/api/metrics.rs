@@ -83,6 +83,10 @@ fn machine(out: &mut Exposition, shared: &ServerState) {
         add("disk_size_bytes", size, "Size of the state disk.");
         add("disk_free_bytes", free, "Free space on the state disk, less its reserve.");
     }
+    if let Some((inodes, free)) = shared.disk_inodes() {
+        add("disk_inodes", inodes, "Inodes of the state disk.");
+        add("disk_free_inodes", free, "Free inodes of the state disk, less its reserve.");
+    }
 }
 
 /// Only an app's coordinator exports it, so that the series do not multiply by the nodes.
@@ -133,6 +137,8 @@ fn volume_usage(out: &mut Exposition, volumes: &[UsedVolume]) {
     add("volume_used_bytes", |it| it.used_bytes, "Space used by a volume that a pod mounts.");
     add("volume_free_bytes", |it| it.free_bytes, "What can still be written to the volume.");
     add("volume_limit_bytes", |it| it.limit_bytes, "Size of the volume or its share; 0 for none.");
+    add("volume_limit_inodes", |it| it.limit_inodes, "Inodes of its own; 0 for no fixed number.");
+    add("volume_free_inodes", |it| it.free_inodes, "Those of them that are free.");
 }
 
 fn pools(out: &mut Exposition, pools: &[client::types::Pool]) {
@@ -145,6 +151,8 @@ fn pools(out: &mut Exposition, pools: &[client::types::Pool]) {
     add("pool_online", |it| it.is_usable().into(), "1 if pods can start on the pool.");
     add("pool_size_bytes", |it| it.bytes, "Size of the pool's file system.");
     add("pool_free_bytes", |it| it.free_bytes, "What can still be written to the pool.");
+    add("pool_inodes", |it| it.inodes, "Inodes of the pool; 0 for no fixed number.");
+    add("pool_free_inodes", |it| it.free_inodes, "Those of them that are free.");
 }
 
 fn replicated_volumes(out: &mut Exposition, volumes: &[(Owner, bool, ReplicaMember)]) {

@@ -22,7 +22,8 @@ pub(super) struct Recorder {
     shared: ServerState,
     ring: Option<Ring>,
     last: Option<(Instant, Totals)>,
-    trend: DiskTrend,
+    /// Of bytes and of inodes.
+    trend: [DiskTrend; 2],
     start: Instant,
 }
 
@@ -45,7 +46,9 @@ impl Recorder {
     async fn record(&mut self) -> Result<Next, Error> {
         let Self { shared, ring, last, trend, start } = self;
         let now_s = start.elapsed().as_secs();
-        let hours_left = shared.disk_space().and_then(|(_, free)| trend.hours_left(now_s, free));
+        let [bytes, inodes] = trend;
+        let hours_left = [(bytes, shared.disk_space()), (inodes, shared.disk_inodes())]
+            .map(|(trend, room)| trend.hours_left(now_s, room?.1));
         *shared.monitor.disk_trend.lock().unwrap_or_else(PoisonError::into_inner) = hours_left;
         let (now, totals) = (Instant::now(), totals(shared).await?);
         let samples = last.take().map(|(then, before)| samples(&before, &totals, now - then));

@@ -134,8 +134,12 @@ impl Volumes {
     /// A full disk is a node condition, and frees some of the ballast.
     pub(super) fn check_disk(&self, cluster: &Cluster, out: &mut Outbox) {
         let Ok(room) = disk::file_system(&cluster.config.state) else { return };
-        if !self.files.is_empty() {
-            reserve::ballast::adjust(&cluster.config.state, room);
+        reserve::ballast::adjust(&cluster.config.state, room, !self.files.is_empty());
+        if reserve::lacks_inodes(room.inodes, out.has_condition(ConditionReason::DiskOutOfInodes)) {
+            let (inodes, reserve_inodes) = (room.inodes.total, room.inodes.reserve());
+            out.set_condition(&Condition::DiskOutOfInodes { inodes, reserve_inodes });
+        } else {
+            out.clear_condition(ConditionReason::DiskOutOfInodes);
         }
         match reserve::condition(&room, out.has_condition(ConditionReason::DiskFull)) {
             Some(DiskFull { disk_bytes: size_bytes, reserve_bytes }) => {

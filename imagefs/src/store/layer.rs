@@ -91,7 +91,7 @@ impl LayerFiles {
 pub(super) struct TarFile {
     pub(super) file: File,
     path: PathBuf,
-    size_bytes: u64,
+    pub(super) size_bytes: u64,
     sandbox: Option<SandboxCommand>,
 }
 

@@ -42,6 +42,13 @@ impl Store {
         if self.unpacks() { layer_bytes.saturating_mul(2) } else { layer_bytes }
     }
 
+    /// The size of the largest layer that had too many files for the disk since the last call. Its
+    /// files are gone again, so the disk shows no shortage, but removing images may make it fit.
+    #[must_use]
+    pub fn take_refused_bytes(&self) -> u64 {
+        self.shared.refused_bytes.swap(0, Ordering::Relaxed)
+    }
+
     pub(super) fn unpacked_dir(&self, diff_id: &Digest) -> PathBuf {
         self.shared.root.join("unpacked").join(diff_id.hex())
     }

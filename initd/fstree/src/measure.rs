@@ -10,6 +10,8 @@ use crate::{Cursor, Entry, Limit, Walk};
 
 /// A fingerprint covers this much of each directory's path, so that deep trees stay cheap.
 const PATH_BYTES_MAX: usize = 1024;
+/// The parts into which an inode is divided among its names.
+const SHARES: u64 = 1 << 16;
 
 /// What is below a directory, without other file systems.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -19,6 +21,8 @@ pub struct Usage {
     /// The same for the lengths of files, which include holes.
     pub apparent_bytes: u64,
     pub entries: u64,
+    /// The same, with each name of a file counted by its share.
+    pub inodes: u64,
     /// The latest modification, in milliseconds since 1970.
     pub written_ms: u64,
     /// Changes with any file or link; 0 without any. Directories and empty files of 1970 do not
@@ -31,7 +35,7 @@ pub struct Usage {
 /// Measures up to `entries_max` entries of a tree that may change meanwhile.
 pub fn measure(dir: &Path, entries_max: u64) -> io::Result<Usage> {
     let mut walk = Walk::new(Cursor::open(dir)?).at_most(entries_max);
-    let mut usage = Usage::default();
+    let (mut usage, mut shares) = (Usage::default(), 0);
     loop {
         let Entry { name, kind, stat } = match walk.entry() {
             Ok(Some(entry)) => entry,
@@ -44,6 +48,8 @@ pub fn measure(dir: &Path, entries_max: u64) -> io::Result<Usage> {
         let bytes = (stat.st_blocks as u64).saturating_mul(512);
         usage.bytes = usage.bytes.saturating_add(bytes.div_ceil(names));
         usage.entries += 1;
+        shares += SHARES.div_ceil(names);
+        usage.inodes = shares / SHARES;
         let ms = u64::try_from(stat.st_mtime).unwrap_or(0).saturating_mul(1000);
         let ms = ms.saturating_add(stat.st_mtime_nsec as u64 / 1_000_000);
         usage.written_ms = usage.written_ms.max(ms);

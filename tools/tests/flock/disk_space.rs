@@ -21,19 +21,24 @@ fn sh(program: &str, args: &[&str]) {
 impl SmallDisk {
     /// Restarts the node's agent on the new, empty disk.
     pub(crate) fn new(flock: &Flock, node: &str, mib: u64) -> Self {
+        Self::formatted(flock, node, mib, &[])
+    }
+
+    /// `options` are for mkfs.ext4.
+    fn formatted(flock: &Flock, node: &str, mib: u64, options: &[&str]) -> Self {
         let image = flock.dir.join(format!("{node}.img"));
         let run = flock.run_dir().join("nodes").join(node);
         let state = Path::new("/var/lib/quelea-dev").join(&flock.name).join(node);
         std::fs::File::create(&image).unwrap().set_len(mib << 20).unwrap();
         let (file, dir) = (image.display().to_string(), state.display().to_string());
-        sh("mkfs.ext4", &["-q", "-F", "-m", "0", "-J", "size=4", &file]);
+        sh("mkfs.ext4", &[options, &["-q", "-F", "-m", "0", "-J", "size=4", &file]].concat());
         let pid = std::fs::read_to_string(run.join("pid")).unwrap();
         sh("nsenter", &["-t", pid.trim(), "-m", "mount", "-o", "loop", &file, &dir]);
         for agent in pids_with(&format!("agent --config {}", run.join("node.toml").display())) {
             sh("kill", &["-KILL", &agent.to_string()]);
         }
         let at = Path::new("/proc").join(pid.trim()).join("root").join(dir.trim_start_matches('/'));
-        eventually("it has begun anew", || at.join("images").exists());
+        eventually("it has begun anew", || at.join("ballast.inodes").exists());
         Self { at }
     }
 
@@ -55,6 +60,17 @@ impl SmallDisk {
         rustix::fs::fsync(&filler).unwrap();
         let size = self.free_bytes().checked_sub(bytes).expect("more than is free");
         rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, size).unwrap();
+    }
+
+    fn free_inodes(&self) -> u64 {
+        rustix::fs::statvfs(&self.at).unwrap().f_ffree
+    }
+
+    /// Takes all free inodes, as another program on the machine might.
+    fn take_inodes(&self, name: &str) {
+        let dir = self.at.join("foreign");
+        std::fs::create_dir_all(&dir).unwrap();
+        (0..).find(|number| std::fs::write(dir.join(format!("{name}{number}")), "").is_err());
     }
 
     fn empty(&self) {
@@ -199,4 +215,72 @@ fn a_volume_that_fills_the_disk_can_be_cleaned_up() {
     flock.ok(&["run", "--detach", &spec("clean", "job", script)]);
     eventually("the job says so", || flock.say(&["logs", "clean.0"]).out.contains("deleted"));
     assert_eq!(shell("cat /data/*").out, "precious\n");
+}
+
+/// One node whose disk has 2,048 inodes, with the image `tools`.
+fn few_inodes(test: &str) -> (Flock, SmallDisk) {
+    let flock = Flock::named(test);
+    flock.ok(&["dev", "--nodes", "1", "--detach"]);
+    let disk = SmallDisk::formatted(&flock, "n1", 256, &["-N", "2048"]);
+    eventually("it answers", || flock.say(&["status"]).code == 0);
+    flock.import_tools();
+    (flock, disk)
+}
+
+/// Runs an app that sleeps. With a `kind`, it has such a volume at `/data`.
+fn run_sleeper(flock: &Flock, app: &str, kind: Option<&str>) {
+    let volume = kind.map(|kind| {
+        format!("mounts = [{{ volume = 'v', path = '/data' }}]\n[[volume]]\nname = 'v'\nkind = '{kind}'\n")
+    });
+    let spec = format!(
+        "app = '{app}'\nupdate = {{ watch = '200ms' }}\n[[container]]\nname = 'c'\nimage = 'tools'\n\
+         command = ['/bin/sleep', '999']\nstop = {{ grace = '0s' }}\n{}",
+        volume.unwrap_or_default()
+    );
+    flock.ok(&["run", "--detach", &flock.file(&format!("{app}.toml"), &spec)]);
+}
+
+/// Creates files in a pod's directory until that fails.
+fn create_files(flock: &Flock, pod: &str, dir: &str) {
+    let script = format!("i=0; while true >{dir}/f$i; do i=$((i + 1)); done");
+    flock.say(&["exec", pod, "--", "/bin/sh", "-c", &script]);
+}
+
+fn restart_agent(flock: &Flock) {
+    let old = flock.agent_of("n1").unwrap();
+    sh("kill", &["-KILL", &old]);
+    eventually("the next agent answers", || {
+        flock.agent_of("n1").is_ok_and(|new| new != old) && flock.say(&["status"]).code == 0
+    });
+}
+
+#[test]
+fn a_pod_that_uses_up_the_inodes_is_stopped() {
+    let (flock, disk) = few_inodes("inodes");
+    run_sleeper(&flock, "sessions", None);
+    ready(&flock, "sessions");
+    create_files(&flock, "sessions.0", "");
+    eventually("the node says why", || {
+        flock.line("events").contains("disk is running out of its 2048 inodes")
+    });
+    eventually("its files are deleted", || disk.free_inodes() > 1024);
+}
+
+#[test]
+fn a_node_without_inodes_starts_and_says_so() {
+    let (flock, disk) = few_inodes("noinodes");
+    run_sleeper(&flock, "files", Some("named"));
+    ready(&flock, "files");
+    disk.take_inodes("a");
+    eventually("the agent frees some", || disk.free_inodes() > 16);
+    disk.take_inodes("b");
+    restart_agent(&flock);
+
+    run_sleeper(&flock, "late", None);
+    assert_reported(&flock, "late", &["not enough inodes", "keeps 256 in reserve"]);
+    assert_reported(&flock, "files", &["running out of inodes"]);
+    assert!(flock.line("node inspect n1").contains("fewer than 256 of its 2048 inodes"));
+    eventually("it is an alert", || flock.line("alert ls").contains("run out of inodes"));
+    std::fs::remove_dir_all(disk.at.join("foreign")).unwrap();
+    eventually("the condition ends", || !flock.line("node inspect n1").contains("fewer than"));
 }

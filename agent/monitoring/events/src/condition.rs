@@ -91,7 +91,7 @@ Condition, ConditionReason, Impact;
     /// One disk of a pool's mirror has failed or is missing. Clears when another is rebuilt.
     PoolDegraded: Failure { pools: String }
         = "only one disk of the mirror of {pools} is current; see `quelea node pool ls`";
-    /// Less than a tenth of a pool is free. Clears when an eighth is.
+    /// Less than a tenth of a pool's space or inodes is free. Clears when an eighth is.
     PoolFilling: Failure { pools: String } = "{pools} is almost full; delete or move volumes";
     /// A pool of `rack.toml` cannot be made. Clears when its disks are there and blank.
     PoolPending: Limitation { class: String, error: String } = "cannot make the pool {class} of rack.toml: {error}";
@@ -137,6 +137,11 @@ Condition, ConditionReason, Impact;
     DiskFull: Limitation { size_bytes: u64, reserve_bytes: u64 }
         = "the node's disk is full: less than {reserve} of {total} is free; see `quelea volume \
            ls` and `quelea image ls`", reserve = size(*reserve_bytes), total = size(*size_bytes);
+    /// Almost no inodes are left on the state disk, so few files can be created. Clears when files
+    /// are deleted.
+    DiskOutOfInodes: Limitation { inodes: u64, reserve_inodes: u64 }
+        = "the node's disk is full: fewer than {reserve_inodes} of its {inodes} inodes are free; \
+           delete files in volumes or elsewhere on that disk";
     /// The flock has replicated volumes, and this node can at most be their witness. Clears when
     /// a restarted agent finds the cause gone.
     ReplicationUnavailable: Limitation { error: String }

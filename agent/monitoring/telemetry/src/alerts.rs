@@ -332,7 +332,7 @@ impl Alerts {
     }
 }
 
-/// Free bytes over the last six hours.
+/// Free bytes or inodes over the last six hours.
 #[derive(Default)]
 pub struct DiskTrend(VecDeque<(u64, u64)>);
 

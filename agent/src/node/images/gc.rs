@@ -56,6 +56,11 @@ impl Collector {
 
 impl Images {
     pub(super) fn survey_if_due(&mut self, now_us: u64, out: &mut Outbox) {
+        let refused_bytes = self.store.take_refused_bytes();
+        if refused_bytes > 0 {
+            self.collector.lacks_bytes = self.collector.lacks_bytes.max(refused_bytes);
+            self.collector.due_us = Some(now_us);
+        }
         let due_us = *self.collector.due_us.get_or_insert(now_us + FIRST_SURVEY_US);
         if now_us < due_us || self.collector.busy {
             return;

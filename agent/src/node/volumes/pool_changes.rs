@@ -122,8 +122,11 @@ fn pool_conditions(volumes: &Volumes, out: &Outbox) -> Vec<Condition> {
         volumes.pools.values().filter(is_meant).map(name).reduce(|all, next| all + ", " + &next)
     };
     let part = if out.has_condition(ConditionReason::PoolFilling) { 8 } else { 10 };
-    let filling =
-        names(&|it| it.free_bytes < it.bytes / part).map(|pools| Condition::PoolFilling { pools });
+    let of_inodes = names(&|it| it.free_inodes < it.inodes / part);
+    let filling = names(&|it| it.free_bytes < it.bytes / part)
+        .into_iter()
+        .chain(of_inodes.map(|pools| format!("the table of inodes of {pools}")))
+        .map(|pools| Condition::PoolFilling { pools });
     let degraded = names(&|it| it.is_usable() && it.state != Pool::ONLINE)
         .map(|pools| Condition::PoolDegraded { pools });
     let failed = volumes.pools.values().filter(|pool| !pool.error.is_empty());

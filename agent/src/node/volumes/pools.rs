@@ -103,7 +103,9 @@ impl Disks<'_> {
         }
         // Without quotas, volumes may have taken more than their sizes.
         for pool in self.volumes.pools.values() {
-            room.entry(Some(pool.id.clone())).and_modify(|room| *room = pool.free_bytes.min(*room));
+            let has_inodes = imagefs::Inodes::new(pool.inodes, pool.free_inodes).lacking() == 0;
+            let free_bytes = if has_inodes { pool.free_bytes } else { 0 };
+            room.entry(Some(pool.id.clone())).and_modify(|room| *room = free_bytes.min(*room));
         }
         room
     }

@@ -3,7 +3,8 @@
 //! A layer in memory is a tmpfs of the allowed size, and writes fail with ENOSPC. On a disk with
 //! project quotas they fail with EDQUOT. On other disks the layer is measured periodically, and a
 //! pod over its limit is stopped and torn down, which frees the space. A full layer whose pod keeps
-//! running is reported in `ps` and `why`.
+//! running is reported in `ps` and `why`. While a disk is short of inodes, a layer that has more
+//! than a quarter of them is over its limit too.
 //!
 //! Not counted: files that are deleted and still open.
 
@@ -14,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use compact::BTreeMap;
 use fstree::{DEPTH_MAX, Limit, Usage};
+use imagefs::Inodes;
 use imagefs::quota::{self, Quota};
 use rustix::fs::Mode;
 use rustix::io::{Errno, Result};
@@ -28,8 +30,7 @@ pub use volume::{Scratch, Volume, VolumeUsage};
 pub const DEFAULT_BYTES: u64 = 10 << 30;
 /// The default limit is at most the disk's size divided by this.
 const DEFAULT_PART: u64 = 4;
-/// Files and directories of one layer: a bound for the walk, and for inodes, which bytes do not
-/// count.
+/// Files and directories of one layer: a bound for the walk, and for its inodes.
 pub const ENTRIES_MAX: u64 = 1 << 20;
 /// Capacity of the scan queue: the next scan is scheduled only after the last has finished.
 pub const SCANS_MAX: usize = 1;
@@ -57,6 +58,7 @@ pub struct Room {
     /// 0 if unknown. Within a directory that has a project quota, the quota.
     pub bytes: u64,
     pub free_bytes: u64,
+    pub inodes: Inodes,
     pub in_memory: bool,
 }
 
@@ -72,6 +74,7 @@ pub fn file_system(path: &Path) -> Result<Room> {
     Ok(Room {
         bytes: seen.f_blocks.saturating_mul(block),
         free_bytes: seen.f_bavail.saturating_mul(block),
+        inodes: Inodes::new(seen.f_files, seen.f_ffree),
         in_memory: matches!(magic, TMPFS_MAGIC | RAMFS_MAGIC),
     })
 }
@@ -208,6 +211,8 @@ pub enum Over {
     },
     /// It has more than [`ENTRIES_MAX`] files.
     Entries,
+    /// It holds more than its share of a disk that is short of inodes.
+    Inodes { held: u64, total: u64 },
     /// Its directories are nested deeper than [`DEPTH_MAX`].
     Depth,
     /// Its deep directories are renamed so often that no walk gets through.
@@ -227,6 +232,12 @@ impl Over {
         })
     }
 
+    /// Files do no harm while inodes are plenty, so their share counts only in a shortage.
+    fn of_inodes(usage: Usage, disk: Inodes) -> Option<Self> {
+        (disk.lacking() > 0 && usage.inodes > disk.total / DEFAULT_PART)
+            .then_some(Self::Inodes { held: usage.inodes, total: disk.total })
+    }
+
     /// The excess of a scratch volume, for an operator.
     #[must_use]
     pub fn of_scratch(self, volume: &str) -> String {
@@ -241,6 +252,10 @@ impl Over {
                 format!("{subject} uses {held} of {allowed} allowed (`{key}`)")
             }
             Self::Entries => format!("{subject} has more than {ENTRIES_MAX} files"),
+            Self::Inodes { held, total } => format!(
+                "{subject} has {held} files, and the node's disk is running out of its {total} \
+                 inodes; delete old files, or keep them in a volume"
+            ),
             Self::Depth => format!("{subject} has directories nested deeper than {DEPTH_MAX}"),
             Self::Changes => format!("{subject} changes too fast to be measured"),
         }
@@ -332,6 +347,7 @@ impl UsageMonitor {
         let Some(last) = &self.0 else { return true };
         last.layers != layers.len()
             || last.at.elapsed() >= WALK_INTERVAL_MAX
+            || disk_of(layers).is_some_and(|disk| disk.inodes.lacking() > 0)
             || used(layers).is_none_or(|used| used > last.used.saturating_add(last.left))
     }
 
@@ -341,11 +357,12 @@ impl UsageMonitor {
         let mut excess = |dir: &Path, asked: Option<u64>| {
             let measured = file_system(dir.parent().unwrap_or(dir))
                 .map_err(io::Error::from)
-                .and_then(|disk| Ok((measure(dir)?, allowed_bytes(asked, disk.bytes))));
+                .and_then(|disk| Ok((measure(dir)?, disk)));
             match measured {
-                Ok((held, allowed)) => {
+                Ok((held, disk)) => {
+                    let allowed = allowed_bytes(asked, disk.bytes);
                     left = left.min(allowed.saturating_sub(held.bytes));
-                    Over::of(held, allowed)
+                    Over::of(held, allowed).or(Over::of_inodes(held, disk.inodes))
                 }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => None,
                 Err(error) => {
@@ -377,20 +394,29 @@ impl UsageMonitor {
 
 /// Bytes used on the layers' file system, if it reports a size.
 fn used(layers: &[Layer]) -> Option<u64> {
-    let disk = file_system(layers.first()?.dir.parent()?.parent()?).ok()?;
+    let disk = disk_of(layers)?;
     (disk.bytes > 0).then(|| disk.bytes.saturating_sub(disk.free_bytes))
+}
+
+fn disk_of(layers: &[Layer]) -> Option<Room> {
+    file_system(layers.first()?.dir.parent()?.parent()?).ok()
+}
+
+/// What a directory has used up of a limit of its own. Without one it shows its `disk`, and the
+/// node reports when that is full.
+fn reached_limit(own: Room, disk: Room) -> Option<String> {
+    if own.free_bytes < FULL_BYTES && own.bytes != disk.bytes {
+        return Some(show_size(own.bytes));
+    }
+    (own.inodes.are_below(1) && own.inodes.total != disk.inodes.total)
+        .then(|| format!("{} inodes", own.inodes.total))
 }
 
 /// A warning if a layer has reached its enforced limit: the container runs, but its writes fail.
 fn full(layer: &Layer) -> Option<String> {
     let own = file_system(&layer.root).ok()?;
-    if own.free_bytes >= FULL_BYTES {
-        return None;
-    }
-    if own.bytes == file_system(layer.dir.parent()?.parent()?).ok()?.bytes {
-        return None;
-    }
-    let (name, size) = (&layer.container, show_size(own.bytes));
+    let disk = file_system(layer.dir.parent()?.parent()?).ok()?;
+    let (name, size) = (&layer.container, reached_limit(own, disk)?);
     Some(format!(
         "container {name}: the writable layer is full ({size}) and writes fail; delete files or raise `disk`"
     ))
@@ -483,6 +509,23 @@ mod tests {
     }
 
     #[test]
+    fn many_files_are_too_many_only_in_a_shortage_of_inodes() {
+        let over = |inodes, total, free| {
+            Over::of_inodes(Usage { inodes, ..Usage::default() }, Inodes::new(total, free))
+        };
+        assert_eq!(over(2001, 8000, 999), Some(Over::Inodes { held: 2001, total: 8000 }));
+        assert_eq!([over(2000, 8000, 0), over(6000, 8000, 1000), over(6000, 0, 0)], [None; 3]);
+    }
+
+    #[test]
+    fn a_limit_of_inodes_is_reported_only_if_it_is_not_that_of_the_disk() {
+        let room = |total, free| Room { inodes: Inodes::new(total, free), ..Room::default() };
+        assert_eq!(reached_limit(room(1024, 0), room(8000, 5000)).unwrap(), "1024 inodes");
+        assert_eq!(reached_limit(room(1024, 1), room(8000, 5000)), None);
+        assert_eq!(reached_limit(room(8000, 0), room(8000, 0)), None);
+    }
+
+    #[test]
     fn slow_scans_run_less_often() {
         let rest = |took_us| UsageScan { took_us, ..UsageScan::default() }.rest_us();
         assert_eq!((rest(0), rest(1_000_000)), (SCAN_INTERVAL_US, 20_000_000));
@@ -505,7 +548,7 @@ mod tests {
         let sparse = std::fs::File::create(layer.join("u/sparse")).unwrap();
         sparse.set_len(1 << 30).unwrap();
         let held = measure(&layer).unwrap();
-        assert_eq!(held.entries, empty.entries + 7);
+        assert_eq!((held.entries, held.inodes), (empty.entries + 7, empty.inodes + 4));
         let more = held.bytes - empty.bytes;
         assert!((1 << 20..(1 << 20) + 64 * 1024).contains(&more), "{more} bytes");
         assert_eq!(measure(&layer.join("u/big")).unwrap_err().kind(), io::ErrorKind::NotADirectory);

@@ -1,10 +1,10 @@
-//! The disk reserve ([`Limits::reserve_of`]): images and new layers leave it free, so that the node
-//! can still write its state.
+//! The disk reserve of bytes ([`Limits::reserve_of`]) and of inodes ([`Inodes::reserve`]): images
+//! and new layers leave it free, so that the node can still write its state.
 
 use std::fmt;
 use std::path::Path;
 
-use imagefs::Limits;
+use imagefs::{Inodes, Limits};
 use sched::spec::units::show_size;
 
 use crate::disk::{self, Room};
@@ -27,8 +27,14 @@ pub struct Shortage {
 }
 
 impl Shortage {
-    /// Bytes to free before the write fits.
+    /// Bytes to free before the write fits. A missing inode counts as its part of the disk's size.
     pub fn bytes(&self) -> u64 {
+        let Room { bytes, inodes, .. } = self.room;
+        let inode_bytes = bytes.checked_div(inodes.total).unwrap_or(0).max(1);
+        self.space_bytes().max(inodes.lacking().saturating_mul(inode_bytes))
+    }
+
+    fn space_bytes(&self) -> u64 {
         let needed = Limits::reserve_of(self.room.bytes).saturating_add(self.wanted_bytes);
         needed.saturating_sub(self.room.free_bytes)
     }
@@ -36,7 +42,18 @@ impl Shortage {
 
 impl fmt::Display for Shortage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Room { bytes, free_bytes, .. } = self.room;
+        let Room { bytes, free_bytes, inodes, .. } = self.room;
+        if self.space_bytes() == 0 && inodes.lacking() > 0 {
+            return write!(
+                f,
+                "not enough inodes: the node's disk has {} of {} inodes free and keeps {} in \
+                 reserve; delete files in volumes or elsewhere on that disk (`du --inodes` finds \
+                 them), or enlarge it",
+                inodes.free,
+                inodes.total,
+                inodes.reserve(),
+            );
+        }
         write!(
             f,
             "not enough disk space: the node's disk of {} has {} free and keeps {} in reserve",
@@ -81,6 +98,13 @@ pub fn condition(room: &Room, reported: bool) -> Option<DiskFull> {
     (room.free_bytes < needed).then_some(full)
 }
 
+/// Whether the node has the same condition for its inodes.
+#[must_use]
+pub fn lacks_inodes(inodes: Inodes, reported: bool) -> bool {
+    let reserve = inodes.reserve();
+    inodes.are_below(if reported { reserve + reserve / 4 } else { reserve })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -90,7 +114,7 @@ mod tests {
     #[test]
     fn a_shortage_is_reported_with_sizes() {
         let shortage = |bytes, free_bytes, wanted_bytes| Shortage {
-            room: Room { bytes, free_bytes, in_memory: false },
+            room: Room { bytes, free_bytes, ..Room::default() },
             wanted_bytes,
         };
         assert_eq!(shortage(128 * MIB, 20 * MIB, 4 * MIB).bytes(), 0);
@@ -105,12 +129,28 @@ mod tests {
 
     #[test]
     fn the_full_disk_condition_has_hysteresis() {
-        let room = |free_bytes| Room { bytes: 128 * MIB, free_bytes, in_memory: false };
+        let room = |free_bytes| Room { bytes: 128 * MIB, free_bytes, ..Room::default() };
         let full = DiskFull { disk_bytes: 128 * MIB, reserve_bytes: 16 * MIB };
         assert_eq!(condition(&room(15 * MIB), false), Some(full));
         assert_eq!(condition(&room(17 * MIB), false), None);
         assert!(condition(&room(17 * MIB), true).is_some(), "it does not come and go");
         assert_eq!(condition(&room(20 * MIB), true), None);
+    }
+
+    #[test]
+    fn inodes_have_a_reserve_too() {
+        let shortage = |free| {
+            let inodes = Inodes::new(8192, free);
+            let room = Room { bytes: 128 * MIB, free_bytes: 100 * MIB, inodes, in_memory: false };
+            Shortage { room, wanted_bytes: 0 }
+        };
+        assert_eq!([1024, 960].map(|free| shortage(free).bytes()), [0, MIB]);
+        let reported = shortage(3).to_string();
+        assert!(reported.contains("3 of 8192 inodes free and keeps 1024 in reserve"), "{reported}");
+        let lacks = |free, reported| lacks_inodes(Inodes::new(8192, free), reported);
+        assert!(
+            lacks(1023, false) && !lacks(1024, false) && lacks(1024, true) && !lacks(1280, true)
+        );
     }
 
     #[test]

@@ -16,6 +16,8 @@ use crate::plan::Plan;
 
 /// With less free space than this, a program would fail on its first temporary files.
 const START_BYTES: u64 = 8 << 20;
+/// The same for inodes. It exceeds what the ballast frees, which is for the agent.
+const START_INODES: u64 = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Medium {
@@ -65,7 +67,7 @@ fn medium(room: Room, volumes_exist: impl FnOnce() -> bool) -> Medium {
         Medium::Disk
     } else if !volumes_exist() {
         Medium::Refused(shortage)
-    } else if room.free_bytes < START_BYTES {
+    } else if room.free_bytes < START_BYTES || room.inodes.are_below(START_INODES) {
         Medium::MemoryForNow
     } else {
         Medium::Disk
@@ -79,12 +81,17 @@ mod tests {
     #[test]
     fn only_pods_with_existing_volumes_start_within_the_reserve() {
         let room =
-            |free_mib: u64| Room { bytes: 1 << 30, free_bytes: free_mib << 20, in_memory: false };
+            |free_mib: u64| Room { bytes: 1 << 30, free_bytes: free_mib << 20, ..Room::default() };
         assert_eq!(medium(room(500), || false), Medium::Disk);
         assert!(matches!(medium(room(30), || false), Medium::Refused(_)));
         assert!(matches!(medium(room(0), || false), Medium::Refused(_)));
         assert_eq!(medium(room(30), || true), Medium::Disk);
         assert_eq!(medium(room(0), || true), Medium::MemoryForNow);
         assert_eq!(medium(Room { in_memory: true, ..room(0) }, || false), Medium::Memory);
+        let inodes = |free| Room { inodes: imagefs::Inodes::new(8000, free), ..room(500) };
+        assert_eq!(medium(inodes(1000), || false), Medium::Disk);
+        assert!(matches!(medium(inodes(999), || false), Medium::Refused(_)));
+        assert_eq!(medium(inodes(999), || true), Medium::Disk);
+        assert_eq!(medium(inodes(0), || true), Medium::MemoryForNow);
     }
 }

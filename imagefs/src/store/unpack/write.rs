@@ -6,6 +6,7 @@ use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 
 use rustix::fs::{
     AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags, chmodat, chownat,
@@ -24,6 +25,8 @@ use crate::tree::{Body, Node, NodeId};
 
 /// Bytes written between two checks of the free space.
 const SPACE_CHECK_BYTES: u64 = 64 << 20;
+/// The same for entries, each of which takes an inode.
+const SPACE_CHECK_ENTRIES: u64 = 16;
 
 impl Store {
     /// The directory of a layer, made if it is not there.
@@ -54,7 +57,18 @@ impl Store {
         let piece = vec![0; PIECE_BYTES];
         let mut writer = Writer { store: self, tar: &tar.file, links, piece, written: 0 };
         let mut open = Vec::new();
-        tar.scanner().entries(&mut |entry| writer.add(&files, &mut open, entry))?;
+        let mut count = 0_u64;
+        tar.scanner().entries(&mut |entry| {
+            if count.is_multiple_of(SPACE_CHECK_ENTRIES) {
+                self.check_space(0).inspect_err(|error| {
+                    if matches!(error, Error::NoInodes { .. }) {
+                        self.shared.refused_bytes.fetch_max(tar.size_bytes, Ordering::Relaxed);
+                    }
+                })?;
+            }
+            count += 1;
+            writer.add(&files, &mut open, entry)
+        })?;
         close_dirs(&mut open, 0)?;
         let path = new.path.join("files");
         let fail = |e| Error::io("unpack a layer into", &path, e);

@@ -10,6 +10,7 @@ use crate::pod::LogPolicy;
 /// reserve.
 const FREE_PART: u64 = 6;
 const FREE_BYTES_MAX: u64 = 2 << 30;
+const FREE_INODES_MAX: u64 = 1 << 17;
 /// Free space is checked after this many bytes.
 const CHECK_EVERY_BYTES: u64 = 64 << 10;
 /// The size and number of a log's files while space is scarce.
@@ -59,7 +60,7 @@ fn is_scarce(dir: impl AsFd) -> bool {
         let block = u64::try_from(seen.f_bsize).unwrap_or(0);
         let (size, free) =
             (seen.f_blocks.saturating_mul(block), seen.f_bavail.saturating_mul(block));
-        free < left_free(size)
+        free < left_free(size) || seen.f_ffree < (seen.f_files / FREE_PART).min(FREE_INODES_MAX)
     });
     full || rustix::fs::accessat(&dir, CROWDED_PATH, Access::EXISTS, AtFlags::empty()).is_ok()
 }

@@ -44,6 +44,9 @@ pub struct Pool {
     pub encrypted: bool,
     pub bytes: u64,
     pub free_bytes: u64,
+    /// 0 if its file system has no fixed number.
+    pub inodes: u64,
+    pub free_inodes: u64,
     /// What is not set aside for its volumes.
     pub available_bytes: u64,
     /// The current volumes on it, and the replicated ones that have a copy there.

@@ -51,7 +51,7 @@ mod tests {
     #[test]
     fn volumes_without_a_size_share_what_is_free_beside_the_reserve() {
         const GIB: u64 = 1 << 30;
-        let room = |bytes, free_bytes| Room { bytes, free_bytes, in_memory: false };
+        let room = |bytes, free_bytes| Room { bytes, free_bytes, ..Room::default() };
         let reserve = Limits::reserve_of(100 * GIB);
         let disk = room(100 * GIB, 40 * GIB);
         assert_eq!(part(disk, disk, 1), 40 * GIB - reserve, "a new one");

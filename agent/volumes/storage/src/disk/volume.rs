@@ -4,11 +4,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use compact::BTreeMap;
+use imagefs::Inodes;
 use sched::Owner;
 use sched::spec::units::show_size;
 use serde::{Deserialize, Serialize};
 
-use super::{FULL_BYTES, Layer, file_system, measure_volume};
+use super::{FULL_BYTES, Layer, file_system, measure_volume, reached_limit};
 
 /// A local or named volume that a pod mounts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +32,11 @@ pub struct VolumeUsage {
     pub limit_bytes: u64,
     /// Its files and directories, if they were counted.
     pub entries: u64,
+    /// The inodes of a mounted volume's file system; 0 if it has no fixed number.
+    #[serde(default)]
+    pub limit_inodes: u64,
+    #[serde(default)]
+    pub free_inodes: u64,
 }
 
 impl VolumeUsage {
@@ -45,13 +51,20 @@ impl VolumeUsage {
         let limit_bytes = used_bytes.saturating_add(free_bytes);
         let own = (!is_whole).then(|| measure_volume(dir)).transpose()?;
         let (used_bytes, entries) = own.map_or((used_bytes, 0), |own| (own.bytes, own.entries));
-        Ok(Self { used_bytes, free_bytes, limit_bytes, entries })
+        let Inodes { total: limit_inodes, free: free_inodes } =
+            Inodes::new(seen.f_files, seen.f_ffree);
+        Ok(Self { used_bytes, free_bytes, limit_bytes, entries, limit_inodes, free_inodes })
     }
 
-    /// Whether less than a tenth of its limit is free.
+    /// How full it is, if less than a tenth of its size or of its inodes is free.
     #[must_use]
-    pub fn is_almost_full(&self) -> bool {
-        self.free_bytes < self.limit_bytes / 10
+    pub fn almost_full(&self) -> Option<String> {
+        let percent =
+            |free: u64, limit: u64| (free < limit / 10).then(|| 100 - free / limit.div_ceil(100));
+        let of_inodes = || percent(self.free_inodes, self.limit_inodes);
+        percent(self.free_bytes, self.limit_bytes)
+            .map(|percent| format!("is {percent} % full"))
+            .or_else(|| Some(format!("has used {} % of its inodes", of_inodes()?)))
     }
 }
 
@@ -59,10 +72,11 @@ impl Volume {
     pub(super) fn usage(&self, used_bytes: u64) -> VolumeUsage {
         let on_disk = || file_system(&self.dir).map_or(0, |room| room.free_bytes);
         let free_bytes = self.bytes.map_or_else(on_disk, |bytes| bytes.saturating_sub(used_bytes));
-        VolumeUsage { used_bytes, free_bytes, limit_bytes: self.bytes.unwrap_or(0), entries: 0 }
+        let limit_bytes = self.bytes.unwrap_or(0);
+        VolumeUsage { used_bytes, free_bytes, limit_bytes, ..VolumeUsage::default() }
     }
 
-    /// Warnings if writes fail for lack of space, and if it uses more than its size, which only a
+    /// Warnings if writes fail for lack of space or inodes, and if it uses more than its size, which only a
     /// disk without quotas permits. `held` is its last measured use in bytes.
     pub(super) fn warnings(&self, held: Option<u64>) -> impl Iterator<Item = String> {
         let name = &self.name;
@@ -70,7 +84,14 @@ impl Volume {
             true => format!("run `quelea volume resize {name} SIZE`"),
             false => "raise `size`".to_owned(),
         };
-        let own = file_system(&self.dir).ok().filter(|own| own.free_bytes < FULL_BYTES);
+        let own = file_system(&self.dir).ok();
+        let inodes = own.filter(|own| own.inodes.lacking() > 0).map(|_| {
+            format!(
+                "the disk of volume {name} is running out of inodes, and new files may fail; \
+                 delete files on it"
+            )
+        });
+        let own = own.filter(|own| own.free_bytes < FULL_BYTES);
         let full = own.map(|own| match (self.bytes, show_size(own.bytes)) {
             (None, size) => format!(
                 "volume {name} cannot grow beyond {size}: the node's disk is full and writes \
@@ -85,7 +106,7 @@ impl Volume {
                 let (held, size) = (show_size(held), show_size(bytes));
                 format!("volume {name} uses {held}, over its size of {size}; {raise}")
             });
-        full.into_iter().chain(over)
+        full.or(inodes).into_iter().chain(over)
     }
 }
 
@@ -101,12 +122,11 @@ pub struct Scratch {
 impl Scratch {
     /// A warning if it has reached its enforced limit.
     pub(super) fn warning(&self) -> Option<String> {
-        let own = file_system(&self.dir).ok().filter(|own| own.free_bytes < FULL_BYTES)?;
-        let (name, size) = (&self.name, show_size(own.bytes));
-        // Without a quota it shows the whole disk, and the node reports when that is full.
-        (own.bytes != file_system(self.dir.parent()?).ok()?.bytes).then(|| {
-            format!("volume {name} is full ({size}) and writes fail; delete files or raise `size`")
-        })
+        let (own, disk) = (file_system(&self.dir).ok()?, file_system(self.dir.parent()?).ok()?);
+        let (name, size) = (&self.name, reached_limit(own, disk)?);
+        Some(format!(
+            "volume {name} is full ({size}) and writes fail; delete files or raise `size`"
+        ))
     }
 }
 
@@ -156,6 +176,17 @@ mod tests {
         }
         assert!(scan.over.is_empty() && scan.scratch_over.is_empty(), "no pod is stopped for it");
         std::fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn a_volume_is_almost_full_of_bytes_or_of_inodes() {
+        let state = |free_bytes, limit_inodes, free_inodes| {
+            let usage = VolumeUsage { limit_bytes: 1000, free_bytes, ..VolumeUsage::default() };
+            VolumeUsage { limit_inodes, free_inodes, ..usage }.almost_full()
+        };
+        assert_eq!(state(50, 1000, 0).unwrap(), "is 95 % full");
+        assert_eq!(state(500, 1000, 20).unwrap(), "has used 98 % of its inodes");
+        assert_eq!([state(500, 1000, 100), state(500, 0, 0)], [None, None]);
     }
 
     #[test]
