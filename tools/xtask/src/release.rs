@@ -51,7 +51,9 @@ pub(crate) fn release(options: &Options) -> Result<()> {
             _ => out.join(format!("{plain}{system}-{}", platform.arch())),
         };
         for program in PROGRAMS {
-            fs::copy(dir.join(program), name(program, "-linux"))?;
+            let (from, to) = (dir.join(program), name(program, "-linux"));
+            fs::copy(run::symbol_file(&from), run::symbol_file(&to))?;
+            fs::copy(from, to)?;
         }
         let mut boot = Command::new(builds[0].1.join("quelea"));
         boot.args(["boot", "build", "--set", "rack", "--quelead"]).arg(dir.join("quelead"));

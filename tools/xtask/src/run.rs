@@ -80,8 +80,8 @@ struct Diagnostic {
 
 /// Flags added to those of `.cargo/config.toml` for release builds, to save space. Unwind
 /// tables are dropped, because these builds abort on panic (tests do unwind). Relocations are
-/// packed, which needs glibc 2.36. Symbols are stripped by a flag, because cargo keeps those of a
-/// package with its own optimisation level. Large stack frames are not inlined, because far
+/// packed, which needs glibc 2.36. The linker keeps the symbols, for [`split_symbols`].
+/// Large stack frames are not inlined, because far
 /// offsets take longer instructions.
 fn small(profile: &str) -> String {
     // Neither hoisting from loops nor unrolled copies: 3 % less code, and a little slower.
@@ -98,7 +98,7 @@ fn small(profile: &str) -> String {
         sources.map(|dir| format!("'--remap-path-prefix={}=',", dir.path().display())),
     );
     format!(
-        r#"target.'cfg(target_os="linux")'.rustflags=[{remap}"-Cstrip=symbols","-Cllvm-args=-inline-max-stacksize=256{more}","-Clink-arg=-Wl,-T,{},--no-eh-frame-hdr,--icf=all,-z,pack-relative-relocs"]"#,
+        r#"target.'cfg(target_os="linux")'.rustflags=[{remap}"-Cstrip=debuginfo","-Cllvm-args=-inline-max-stacksize=256{more}","-Clink-arg=-Wl,-T,{},--no-eh-frame-hdr,--icf=all,-z,pack-relative-relocs"]"#,
         script.display()
     )
 }
@@ -108,11 +108,35 @@ pub(crate) fn build() -> Result<Binaries> {
     build_for(Platform::HOST, "release")
 }
 
+fn is_small(profile: &str) -> bool {
+    matches!(profile, "release" | "minimal")
+}
+
+/// The symbol file of a program.
+pub(crate) fn symbol_file(program: &Path) -> PathBuf {
+    program.with_added_extension("debug")
+}
+
+/// Moves the symbols of a Linux program into its symbol file. Every call of cargo puts the
+/// unstripped program back, so this comes after the last one.
+fn split_symbols(platform: Platform, program: &Path) -> Result<()> {
+    let objcopy = match platform == Platform::HOST {
+        true => "objcopy".to_owned(),
+        false => format!("{}-objcopy", platform.triple().replace("unknown-", "")),
+    };
+    let copy = |option, to: &Path| check(Command::new(&objcopy).arg(option).arg(program).arg(to));
+    copy("--only-keep-debug", &symbol_file(program))?;
+    // The program is a hard link into cargo's cache, which has to keep the symbols.
+    let stripped = program.with_added_extension("stripped");
+    copy("--strip-all", &stripped)?;
+    Ok(std::fs::rename(stripped, program)?)
+}
+
 fn build_command(platform: Platform, profile: &str) -> Result<Command> {
     let mut build = platform.cargo("build")?;
     build.args(["--profile", profile, "--locked"]);
     build.args(platform.packages().iter().flat_map(|package| ["-p", package]));
-    if matches!(profile, "release" | "minimal") {
+    if is_small(profile) {
         // chitchat turns on zstd's formats from before 1.0, which nothing sends.
         build.args(["--config", &small(profile), "--config", "env.CFLAGS='-UZSTD_LEGACY_SUPPORT'"]);
     }
@@ -132,8 +156,12 @@ pub(crate) fn build_minimal(
     let program = executables(&mut build)?.pop().context("cargo built no quelead")?;
     // Under its usual name, `quelea` would take it for the default build.
     let path = program.with_file_name("quelead-minimal");
-    let bytes = std::fs::copy(&program, &path)?;
+    std::fs::copy(&program, &path)?;
     std::fs::remove_file(program)?;
+    if is_small(profile) {
+        split_symbols(platform, &path)?;
+    }
+    let bytes = std::fs::metadata(&path)?.len();
     println!("  {:6.2} MB {}", bytes as f64 / 1e6, path.display());
     Ok(path)
 }
@@ -146,6 +174,9 @@ pub(crate) fn build_for(platform: Platform, profile: &str) -> Result<Binaries> {
     // The second call only reports the paths of what the first built.
     let built = built(build()?.arg("--quiet"))?;
     for name in platform.packages() {
+        if is_small(profile) && Platform::LINUX.contains(&platform) {
+            split_symbols(platform, &built.dir.join(name))?;
+        }
         let bytes = std::fs::metadata(built.dir.join(name))?.len();
         println!("  {name:8} {:6.2} MB", bytes as f64 / 1e6);
     }
