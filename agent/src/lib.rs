@@ -24,6 +24,7 @@ mod boxed;
 mod calls;
 pub mod clean;
 pub mod copier;
+mod crashes;
 pub mod debugger;
 pub mod decompressor;
 mod error;

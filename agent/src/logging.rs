@@ -5,14 +5,23 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use client::printable::printable_line;
+use setup::config::LogLevel;
+use tracing::{Level, Metadata};
+use tracing_subscriber::filter::filter_fn;
+use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 /// The file is rotated at this size, and one older file is kept.
 const FILE_BYTES_MAX: u64 = 64 << 10;
+const DEBUG_FILE_BYTES_MAX: u64 = 256 << 10;
+/// The crates whose debug lines are logged. Those of libraries can quote what clients send.
+const DEBUG_CRATES: [&str; 4] = ["agent", "listeners", "pods", "storage"];
 
+static LEVEL: AtomicU8 = AtomicU8::new(LogLevel::Info as u8);
 static FILE: Mutex<Option<PathBuf>> = Mutex::new(None);
 
 pub fn start() {
@@ -24,6 +33,29 @@ pub fn start() {
     }));
 }
 
+pub(crate) fn set_level(level: LogLevel) {
+    if LEVEL.swap(level as u8, Ordering::Relaxed) != level as u8 {
+        // Each line of code remembers whether it logs.
+        tracing::callsite::rebuild_interest_cache();
+    }
+}
+
+fn includes(level: LogLevel) -> bool {
+    LEVEL.load(Ordering::Relaxed) >= level as u8
+}
+
+fn is_logged(line: &Metadata<'_>) -> bool {
+    match *line.level() {
+        Level::ERROR => true,
+        Level::WARN => includes(LogLevel::Warn),
+        Level::INFO => includes(LogLevel::Info),
+        _ => {
+            let name = line.target().split(':').next().unwrap_or_default();
+            includes(LogLevel::Debug) && DEBUG_CRATES.contains(&name)
+        }
+    }
+}
+
 /// Keeps the following lines in this run directory.
 pub(crate) fn keep_in(run: &Path) {
     *FILE.lock().unwrap_or_else(PoisonError::into_inner) = Some(run.join("log"));
@@ -32,8 +64,9 @@ pub(crate) fn keep_in(run: &Path) {
 /// Adds a line to the kept log only.
 pub fn keep(line: &str) {
     let line = printable_line(line).into_owned() + "\n";
+    let bytes_max = if includes(LogLevel::Debug) { DEBUG_FILE_BYTES_MAX } else { FILE_BYTES_MAX };
     let append = |path: &PathBuf| {
-        if fs::metadata(path).is_ok_and(|file| file.len() >= FILE_BYTES_MAX) {
+        if fs::metadata(path).is_ok_and(|file| file.len() >= bytes_max) {
             fs::rename(path, path.with_extension("1"))?;
         }
         File::options().create(true).append(true).mode(0o600).open(path)?.write_all(line.as_bytes())
@@ -46,13 +79,15 @@ pub(crate) fn read() -> client::types::Console {
     let file = FILE.lock().unwrap_or_else(PoisonError::into_inner);
     let [older, newer] = ["1", ""].map(|end| fs::read(file.as_ref()?.with_extension(end)).ok());
     let (cut, bytes) = (older.is_some(), [older, newer].map(Option::unwrap_or_default).concat());
-    client::types::Console { text: String::from_utf8_lossy(&bytes).into_owned(), cut }
+    let text = String::from_utf8_lossy(&bytes).into_owned();
+    client::types::Console { text, cut, crashes: Vec::new() }
 }
 
 fn subscriber<W: Write + 'static>(
     to: impl Fn() -> Lines<W> + Send + Sync + 'static,
 ) -> impl tracing::Subscriber + Send + Sync {
-    tracing_subscriber::fmt().with_writer(to).with_ansi(false).with_target(false).finish()
+    let format = tracing_subscriber::fmt().with_writer(to).with_ansi(false).with_target(false);
+    format.with_max_level(Level::DEBUG).finish().with(filter_fn(is_logged))
 }
 
 /// Takes one event per write and escapes it, so that text from an image or another node can neither

@@ -56,6 +56,9 @@ fn main() -> ExitCode {
     client::version::set_commit(commit::short!());
     // These roles come first: anything that runs before them costs memory in every pod.
     let all: Vec<OsString> = std::env::args_os().collect();
+    if let Some(role) = all.get(1).and_then(|role| role.to_str()) {
+        containers::crash::record_helper(role, client::version::text());
+    }
     if all.get(1).is_some_and(|role| role == "shim") {
         return code(containers::shim::main());
     }

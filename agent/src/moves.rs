@@ -66,11 +66,26 @@ pub(crate) struct Mover {
     pub(crate) purger: Arc<std::sync::Mutex<volumes::Purger>>,
 }
 
+/// A copy's command is left out, because it may hold a password.
+fn log(Order { owner, what }: &Order) {
+    let (verb, object) = match what {
+        Action::Move { to } => ("moving to ", to.as_str()),
+        Action::RepeatHandover { to, .. } => ("repeating the handover to ", to.as_str()),
+        Action::Copy(copy) => ("copying to ", copy.to.as_str()),
+        Action::Supersede { reason } => ("setting the files aside: ", *reason),
+        Action::Discard => ("deleting what a move has left", ""),
+        Action::Resize { .. } => ("applying its size", ""),
+        Action::Sweep | Action::Measure => return,
+    };
+    tracing::debug!("volumes: {owner}: {verb}{object}");
+}
+
 impl Mover {
     pub(crate) fn run(&self, order: Order) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let failed = |error: &io::Error| tracing::error!(%error, "cannot start a volume transfer");
         let Ok(runtime) = runtime.inspect_err(failed) else { return };
+        log(&order);
         let Order { owner, what } = order;
         match what {
             Action::Move { to } => {

@@ -73,6 +73,10 @@ pub fn run(config_path: &Path, maintenance: Option<&str>) -> anyhow::Result<Exit
         file => file?,
     };
     crate::logging::keep_in(&file.run);
+    crate::logging::set_level(file.log_level.unwrap_or_default());
+    if let Err(error) = containers::crash::record_agent(&file.run, client::version::text()) {
+        tracing::warn!(%error, "cannot record crashes in {}", file.run.display());
+    }
     if maintenance.is_some() && !file.credentials.join("node.pem").exists() {
         tracing::info!("no node credentials in {}", file.credentials.display());
         return stranger::run(config_path, &file).map(|()| Exit::Quit);
@@ -128,6 +132,7 @@ pub fn run(config_path: &Path, maintenance: Option<&str>) -> anyhow::Result<Exit
     for dir in [&config.state, &config.run, &config.run.join("pods")] {
         std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     }
+    crate::crashes::collect(&config.state, &config.run);
     failpoint::watch(&config.run);
     start(&config, machine, credentials, &signals)
 }
@@ -429,7 +434,8 @@ fn make_room(store: &Store, running: &[SurvivingPod]) {
     let Err(shortage) = reserve::check(store.root(), 0) else { return };
     tracing::warn!("{shortage}");
     let _ = fstree::remove_small(&store.upper_trash());
-    let _ = store.sweep_uppers(&Vec::from_iter(running.iter().map(|it| store.upper_dir(&it.claim))));
+    let _ =
+        store.sweep_uppers(&Vec::from_iter(running.iter().map(|it| store.upper_dir(&it.claim))));
 }
 
 /// Removes mounts and layers of an earlier agent or boot that no pod uses.

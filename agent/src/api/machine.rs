@@ -130,8 +130,9 @@ pub(super) async fn console() -> Answer<types::Console> {
         .map_err(|error| ApiError(ErrorCode::Internal, format!("cannot read /dev/kmsg: {error}")))
 }
 
-pub(super) async fn agent_log() -> Answer<types::Console> {
-    Ok(Json(crate::logging::read()))
+pub(super) async fn agent_log(State(shared): State<ServerState>) -> Answer<types::Console> {
+    let crashes = crate::crashes::collect(&shared.state, &shared.machine.run);
+    Ok(Json(types::Console { crashes, ..crate::logging::read() }))
 }
 
 #[derive(serde::Deserialize)]
@@ -202,7 +203,11 @@ impl Ring {
     }
 
     fn finish(self) -> types::Console {
-        types::Console { text: self.lines.into_iter().collect(), cut: self.cut }
+        types::Console {
+            text: self.lines.into_iter().collect(),
+            cut: self.cut,
+            crashes: Vec::new(),
+        }
     }
 }
 

@@ -1,5 +1,6 @@
-//! Gives memory and disk space back.
+//! Gives memory and disk space back, and stores the crashes of helpers.
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use pods::logs::Janitor;
@@ -29,11 +30,16 @@ impl Task for HeapTrimmer {
     }
 }
 
-pub(super) struct LogRetention(Janitor);
+pub(super) struct LogRetention {
+    janitor: Janitor,
+    state: PathBuf,
+    run: PathBuf,
+}
 
 impl LogRetention {
     pub(super) fn new(config: &NodeConfig) -> Self {
-        Self(Janitor::new(&config.state, &config.run))
+        let (state, run) = (config.state.clone(), config.run.clone());
+        Self { janitor: Janitor::new(&state, &run), state, run }
     }
 }
 
@@ -44,8 +50,9 @@ impl Task for LogRetention {
 
     fn run(&mut self) -> Run<'_> {
         Box::pin(async {
+            crate::crashes::collect(&self.state, &self.run);
             let began = Instant::now();
-            self.0.scan()?;
+            self.janitor.scan()?;
             Ok(Next::After(SCAN_INTERVAL.max(began.elapsed() * PAUSE_FACTOR)))
         })
     }

@@ -107,6 +107,7 @@ commands! { n:
     /// Applies node settings, with the granted resources that exist. Running pods keep theirs.
     Configure { file: setup::config::NodeFile, granted: ::pods::grants::HostGrants } -> () = {
         n.cluster.config.update(file);
+        crate::logging::set_level(n.cluster.config.log_level);
         n.services.ingress_changed();
         n.pods.host.set_grants(&n.cluster.config, granted, &mut n.out);
         n.pump();

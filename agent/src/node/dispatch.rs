@@ -11,7 +11,7 @@ use wiring::{AWAY_US, App, AppError, Shell};
 use super::outbox::{Effect, Output};
 use super::pods::{values, writers};
 use super::tenancy::host_paths;
-use super::{Error, Node, cluster};
+use super::{Error, Node, cluster, decisions};
 
 /// A large flock collects changes before it passes them on, and before it applies them.
 const LARGE_FLOCK_LAG_US: u64 = 1_300_000;
@@ -20,7 +20,7 @@ impl Node {
     /// Applies pending effects, then dispatches one output. Returns false if none was queued.
     pub(super) fn dispatch_next(&mut self) -> bool {
         self.apply_effects();
-        match self.out.next_output() {
+        match self.out.next_output().inspect(|output| decisions::log(output, &self.cluster)) {
             Some(Output::Gossip(event)) => wiring::gossip_event(self, event),
             Some(Output::Sched(output)) => wiring::sched_output(self, *output),
             Some(Output::Pods(action)) => self.pod_action(*action),
@@ -83,6 +83,13 @@ impl Node {
         };
         let addr = network.allocate_address(cluster)?;
         let epoch = volumes.claim(&claim, cluster, pods, out);
+        if claim.spec.has_data() || !claim.record.volumes.is_empty() {
+            let pod = format!("{}/{}", claim.record.namespace, claim.record.pod_name());
+            match &epoch {
+                Ok(epoch) => tracing::debug!("volumes: {pod} may use those here epoch={epoch}"),
+                Err(error) => tracing::debug!("volumes: {pod} may not start here: {error}"),
+            }
+        }
         let epoch = epoch.inspect_err(|_| network.release_address(addr, cluster))?;
         pods.start(images.for_this_platform(claim), addr, epoch, sources, cluster, out);
         Ok(())
@@ -99,7 +106,12 @@ impl Node {
             Ok(_) if pods.get(&claim).is_some_and(|pod| pod.is_stopping) => {
                 Some(Error::PodNotRunning { pod: claim.clone() })
             }
-            Ok(_) => return pods.deferred.push(claim),
+            Ok(_) => {
+                let awaited =
+                    if is_free { "the flock's records of them" } else { "another writer to stop" };
+                tracing::debug!("volumes: claim={claim} waits for {awaited}");
+                return pods.deferred.push(claim);
+            }
         };
         let denial = pods.get(&claim).and_then(|pod| {
             let mut digests = pod.checkpoint.images.iter();

@@ -26,6 +26,7 @@ pub(crate) mod backups;
 pub(crate) mod cluster;
 pub(crate) mod command;
 mod conditions;
+mod decisions;
 mod dispatch;
 pub(crate) mod duty;
 mod error;

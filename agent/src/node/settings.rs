@@ -98,5 +98,6 @@ pub(super) fn restore(cluster: &mut Cluster, machine: &Machine) -> bool {
     sysctls.retain(|name, _| !sysctl::is_for_network(name) || sysctl::is_changed(&file.run, name));
     let _ = sysctl::apply(&cluster.config.run, &sysctls);
     cluster.config.update(file);
+    crate::logging::set_level(cluster.config.log_level);
     true
 }

@@ -26,6 +26,7 @@
 
 pub mod beneath;
 pub mod cgroup;
+pub mod crash;
 pub mod debug;
 mod error;
 pub mod files;

@@ -4,6 +4,7 @@
 //! Functions marked *child* are for a process between `clone3` and `execve`: they do not allocate.
 #![allow(unsafe_code)]
 
+pub(crate) mod crash;
 mod device_filter;
 mod fd;
 mod priority;

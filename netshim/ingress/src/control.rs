@@ -68,6 +68,15 @@ impl Control {
         self.request(&Command::default(), &[]).map(drop)
     }
 
+    /// Takes the lines that the process has logged.
+    ///
+    /// # Errors
+    /// The process has exited.
+    pub fn take_log(&mut self) -> io::Result<Vec<String>> {
+        self.request(&Command { log: true, ..Command::default() }, &[])?;
+        Ok(std::mem::take(&mut self.last.log))
+    }
+
     /// Replaces all routes and certificates.
     ///
     /// # Errors

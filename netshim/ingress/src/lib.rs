@@ -21,6 +21,7 @@ mod compress;
 mod connection;
 pub mod control;
 pub mod counters;
+mod debug_log;
 mod guards;
 mod headers;
 pub mod options;

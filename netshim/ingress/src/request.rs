@@ -24,7 +24,7 @@ use crate::pages::{self, Page};
 use crate::routes::Route;
 use crate::server::Snapshot;
 use crate::upstream::Target;
-use crate::{headers, rewrite, sticky};
+use crate::{debug_log, headers, rewrite, sticky};
 
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 
@@ -59,10 +59,19 @@ pub(crate) async fn serve(
         is_body_withheld: has_body && version == Version::HTTP_11 && headers::expects(&request),
     };
     let reply = exchange.answer(request).await;
+    let page = reply.as_ref().err().copied();
     let mut reply = reply.unwrap_or_else(|page| page.response().map(Either::Left));
     headers::prepend_cookies(reply.headers_mut(), exchange.auth_cookies);
     if let Some(route) = exchange.route {
         headers::apply(reply.headers_mut(), &route.options.response_headers);
+        if reply.status().is_server_error() {
+            let cause: &dyn std::fmt::Display = match &page {
+                Some(page) => page,
+                None => &"The app has sent this status.",
+            };
+            let (app, to, status) = (&route.app, route.to, reply.status().as_u16());
+            debug_log::add(format_args!("status {status} for {app} at {to}: {cause}"));
+        }
     }
     if version == Version::HTTP_2 {
         headers::detach_values(reply.headers_mut());

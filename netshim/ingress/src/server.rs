@@ -16,6 +16,7 @@ use tokio::sync::watch;
 
 use crate::connection::{self, Server};
 use crate::counters::Counters;
+use crate::debug_log;
 use crate::guards::basic_auth::Passwords;
 use crate::guards::rate_limit::Rates;
 use crate::options::{Range, client_network};
@@ -162,6 +163,7 @@ fn handle_commands(
 ) -> bool {
     while let Ok(Some((command, mut fds))) = wire::receive::<Command>(socket) {
         if let Some(setup) = command.serve {
+            debug_log::enable(setup.debug);
             let snapshot = Arc::new(Snapshot::new(setup, &shared.snapshot()));
             *shared.snapshot.write().unwrap_or_else(PoisonError::into_inner) = snapshot;
         }
@@ -182,6 +184,7 @@ fn handle_commands(
             build: build.to_owned(),
             listening: all.iter().map(|(at, _)| *at).collect(),
             connections: shared.connections.load(Ordering::Relaxed),
+            log: if command.log { debug_log::take() } else { Vec::new() },
         };
         let given: Vec<_> =
             all.iter().filter(|_| command.retire).map(|(_, fd)| fd.as_fd()).collect();

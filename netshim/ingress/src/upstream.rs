@@ -20,6 +20,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use self::connect::connect;
 use crate::body::Upload;
 use crate::counters::Meter;
+use crate::debug_log;
 use crate::pages::Page;
 
 /// Shorter than a spec's `drain`, which defaults to 5 s.
@@ -55,6 +56,15 @@ pub(crate) struct Target {
 impl Target {
     pub(crate) fn plain(address: SocketAddrV4) -> Self {
         Self { address, affinity: None, server_name: None }
+    }
+
+    /// Logs a failure with its causes, which an error page does not show.
+    fn log(&self, step: &str, error: &dyn Error) {
+        let causes = std::fmt::from_fn(|f| {
+            std::iter::successors(Some(error), |it| (*it).source())
+                .try_for_each(|it| write!(f, ": {it}"))
+        });
+        debug_log::add(format_args!("{step} {} failed{causes}", self.address));
     }
 }
 
@@ -173,6 +183,7 @@ impl Pool {
                 }
                 Err(error) => error,
             };
+            to.log("a request to", error.error());
             match error.take_message().or(again) {
                 Some(unsent) if retries < RETRIES_MAX => request = unsent,
                 _ => return Err(error_page(error.error())),
@@ -189,7 +200,9 @@ impl Pool {
         request: Request<Upload>,
     ) -> Result<(Response<Incoming>, Arc<()>), Page> {
         let SharedConnection { mut sender, streams, .. } = self.shared_connection(&to).await?;
-        Ok((sender.send_request(request).await.map_err(|error| error_page(&error))?, streams))
+        let response = sender.send_request(request).await;
+        let response = response.inspect_err(|error| to.log("a request to", error));
+        Ok((response.map_err(|error| error_page(&error))?, streams))
     }
 
     async fn shared_connection(&self, to: &Target) -> Result<SharedConnection, Page> {
@@ -207,7 +220,9 @@ impl Pool {
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(2 * STREAMS_MAX as u32 * STREAM_WINDOW_BYTES)
             .handshake(io);
-        let (sender, connection) = handshake.await.map_err(|_| Page::BadGateway)?;
+        let shaken =
+            handshake.await.inspect_err(|error| to.log("the HTTP/2 handshake with", error));
+        let (sender, connection) = shaken.map_err(|_| Page::BadGateway)?;
         tokio::spawn(connection);
         let new = SharedConnection { since: Instant::now(), sender, streams: Arc::default() };
         all().insert(to.clone(), new.clone());

@@ -39,6 +39,8 @@ pub struct Command {
     pub retire: bool,
     /// The attached descriptor is the file of [`crate::counters`].
     pub counters: bool,
+    /// Return the lines that were logged since the last such command.
+    pub log: bool,
 }
 
 /// A certificate as sent to the ingress process. No `Debug`: it holds a key.
@@ -66,6 +68,8 @@ pub struct Setup {
     pub trusted_proxies: Vec<Range>,
     /// How long a client may idle, take for a request head, or pause in a body.
     pub client_timeout_ms: Option<u64>,
+    /// Log upstream errors.
+    pub debug: bool,
 }
 
 /// The process's reply to every message.
@@ -78,6 +82,8 @@ pub struct Reply {
     pub listening: Vec<(u16, bool)>,
     /// Open connections of clients.
     pub connections: u64,
+    /// See [`Command::log`].
+    pub log: Vec<String>,
 }
 
 /// Sends one message.

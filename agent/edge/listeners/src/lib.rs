@@ -20,7 +20,7 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use client::opener::Opener;
 use client::types::HttpTraffic;
@@ -43,6 +43,8 @@ const RECONCILE_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// Limits the restart rate of a crashing process.
 const START_PAUSE: Duration = Duration::from_millis(500);
+/// How often the process's log is collected at debug level.
+const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Configuration of a [`Supervisor`].
 pub struct Config {
@@ -69,6 +71,8 @@ pub struct Plan {
     pub acme: Arc<acme::View>,
     /// The key of the ACME external account.
     pub eab: Option<Result<Secret, MissingSecret>>,
+    /// Log upstream errors.
+    pub debug: bool,
 }
 
 /// The observed state of the ingress.
@@ -179,28 +183,23 @@ impl Worker {
     fn run(mut self, mut wakeup: UnixStream) {
         loop {
             let plan = self.mailbox.lock().unwrap_or_else(PoisonError::into_inner).plan.clone();
+            let is_logging = plan.debug;
             let state = self.reconcile(plan);
             let healthy = state.failed.is_none()
                 && state.closed.is_empty()
                 && state.errors.is_empty()
                 && state.user_errors.is_empty();
             self.mailbox.lock().unwrap_or_else(PoisonError::into_inner).state = Some(state);
-            let socket = self.process.socket();
-            let mut fds = vec![
-                PollFd::from_borrowed_fd(wakeup.as_fd(), PollFlags::IN),
-                PollFd::new(&self.acme, PollFlags::IN),
-            ];
-            // The control socket becomes readable by itself only when the process exits.
-            fds.extend(socket.map(|socket| PollFd::from_borrowed_fd(socket, PollFlags::IN)));
             let pause = if healthy { RECONCILE_INTERVAL } else { RETRY_INTERVAL };
             let due_s = self.acme.next_deadline().unwrap_or(u64::MAX).saturating_sub(now_s());
-            let pause = pause.min(Duration::from_secs(due_s));
-            let pause = Timespec::try_from(pause).unwrap_or_default();
-            // EINTR merely causes an early reconcile.
-            let _ = poll(&mut fds, Some(&pause));
-            if fds.get(2).is_some_and(|fd| !fd.revents().is_empty()) {
-                thread::sleep(START_PAUSE);
-            }
+            let until = Instant::now() + pause.min(Duration::from_secs(due_s));
+            let left = || until.saturating_duration_since(Instant::now());
+            let step =
+                if is_logging && self.process.socket().is_some() { LOG_INTERVAL } else { pause };
+            while self.sleep(&wakeup, left().min(step))
+                && !left().is_zero()
+                && self.process.copy_log()
+            {}
             match wakeup.read(&mut [0; 64]) {
                 // The agent is exiting; the process keeps running.
                 Ok(0) => return,
@@ -211,6 +210,21 @@ impl Worker {
         }
     }
 
+    /// Returns false if something has happened before the end of the pause.
+    fn sleep(&self, wakeup: &UnixStream, pause: Duration) -> bool {
+        let mut fds =
+            vec![PollFd::new(wakeup, PollFlags::IN), PollFd::new(&self.acme, PollFlags::IN)];
+        // The control socket becomes readable by itself only when the process exits.
+        let socket = self.process.socket();
+        fds.extend(socket.map(|socket| PollFd::from_borrowed_fd(socket, PollFlags::IN)));
+        // EINTR merely causes an early reconcile.
+        let ready = poll(&mut fds, Some(&Timespec::try_from(pause).unwrap_or_default()));
+        if fds.get(2).is_some_and(|fd| !fd.revents().is_empty()) {
+            thread::sleep(START_PAUSE);
+        }
+        ready == Ok(0)
+    }
+
     fn reconcile(&mut self, plan: Plan) -> State {
         let mut state = State::default();
         let mut setup = self.certify(&plan, &mut state);
@@ -218,7 +232,7 @@ impl Worker {
             self.process.end();
             return state;
         }
-        setup.routes = plan.routes;
+        (setup.routes, setup.debug) = (plan.routes, plan.debug);
         state.user_errors = self.users.fill(&mut setup.routes, &plan.users, &self.certificates);
         setup.proxies = plan.acme.settings.all_proxies();
         setup.trusted_proxies.clone_from(&plan.acme.settings.trusted_proxies);

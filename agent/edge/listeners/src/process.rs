@@ -38,6 +38,17 @@ impl Process {
         self.control.as_ref().map(Control::socket)
     }
 
+    /// Copies the process's lines to the agent's log. Returns false if it does not answer.
+    pub(crate) fn copy_log(&mut self) -> bool {
+        let Some(Ok(lines)) = self.control.as_mut().map(Control::take_log) else {
+            // A late reply would be taken for that of the next request.
+            self.control = None;
+            return false;
+        };
+        lines.iter().for_each(|line| tracing::debug!("upstream: {line}"));
+        true
+    }
+
     /// Drains and stops the process, including one left by an earlier agent.
     pub(crate) fn end(&mut self) {
         let control = self.control.take().or_else(|| Control::connect(&self.path).ok());

@@ -65,6 +65,9 @@ pub struct NodeFile {
     /// False forbids `quelea node debug` on this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remote_debug: Option<bool>,
+    /// How much the agent and the ingress log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log_level: Option<LogLevel>,
     /// What one half of an evenly split flock pings; the default gateway where absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tiebreakers: Option<Vec<Tiebreaker>>,
@@ -97,6 +100,7 @@ impl Default for NodeFile {
             tiebreakers: None,
             remote_settings: None,
             remote_debug: None,
+            log_level: None,
             credentials: default_credentials(),
             state: default_state(),
             run: default_run(),
@@ -127,6 +131,7 @@ pub struct NodeConfig {
     pub join: Vec<SocketAddr>,
     pub discover: Discover,
     pub tiebreakers: Vec<Tiebreaker>,
+    pub log_level: LogLevel,
     /// The directory with this node's credentials.
     pub credentials: PathBuf,
     /// Persistent state.
@@ -141,6 +146,17 @@ pub struct NodeConfig {
     pub registry: Registry,
     /// Host resources that pods may use.
     pub grants: GrantsFile,
+}
+
+/// The least important lines that a node logs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LogLevel {
+    Error,
+    Warn,
+    #[default]
+    Info,
+    Debug,
 }
 
 /// Whether a node sends and answers multicast beacons, which only its flock can decrypt.
@@ -384,6 +400,7 @@ impl NodeFile {
             join,
             discover: self.discover.or(boot.discover).unwrap_or_default(),
             tiebreakers: self.tiebreakers.clone().unwrap_or_else(|| vec![Tiebreaker::Gateway]),
+            log_level: self.log_level.unwrap_or_default(),
             credentials: self.credentials.clone(),
             state: self.state.clone(),
             run: self.run.clone(),
@@ -403,6 +420,7 @@ impl NodeConfig {
     /// Takes over the keys that can change while the node runs.
     pub fn update(&mut self, file: NodeFile) {
         self.tiebreakers = file.tiebreakers.unwrap_or_else(|| vec![Tiebreaker::Gateway]);
+        self.log_level = file.log_level.unwrap_or_default();
         (self.capacity, self.images) = (file.capacity, file.images);
         (self.registry, self.grants) = (file.registry, file.grants);
     }

@@ -22,7 +22,7 @@ pub enum Shape {
 }
 
 /// The keys, without those of grants and sysctls.
-const KEYS: [(&str, Shape); 10] = [
+const KEYS: [(&str, Shape); 11] = [
     ("capacity.cpu", Shape::Scalar),
     ("capacity.memory_mib", Shape::Scalar),
     ("capacity.pods", Shape::Scalar),
@@ -30,6 +30,7 @@ const KEYS: [(&str, Shape); 10] = [
     ("images.unused_hours", Shape::Scalar),
     ("images.max_mib", Shape::Scalar),
     ("images.second_copies", Shape::Scalar),
+    ("log_level", Shape::Text),
     ("registry.proxy", Shape::Text),
     ("registry.no_proxy", Shape::List),
     ("tiebreakers", Shape::List),
@@ -254,6 +255,7 @@ mod tests {
             ("state = '/tmp'", "no node setting state"),
             ("remote_settings = true", "no node setting"),
             ("sysctl = { 'vm.//.x' = 1 }", "no node setting"),
+            ("log_level = 'loud'", "expected one of `error`, `warn`, `info`, `debug`"),
             ("capacity.cpu = 'many'", "invalid value of capacity.cpu"),
             ("registry.proxy = 'socks5://a:1'", "invalid value of registry.proxy"),
             ("grants.devices.kvm = ['/etc/shadow']", "not a path below /dev"),

@@ -93,6 +93,7 @@ impl Ingress {
             }
         }
         add_missing_guards(&mut plan.routes, cluster);
+        plan.debug = cluster.config.log_level == setup::config::LogLevel::Debug;
         if !acme_hosts.is_empty()
             && let Some((namespace, name)) = settings.eab_secret.split_once('/')
         {

@@ -32,6 +32,7 @@ const LIMITS: [(libc::c_uint, u64, u64); 16] = [
 /// Resets this process, and with it the shims and containers that descend from it.
 pub(super) fn reset() {
     sys::reset_signals();
+    sys::crash::catch_signals();
     sys::reset_priority();
     for (resource, soft, hard) in LIMITS {
         set(resource, soft, hard);

@@ -42,6 +42,10 @@ pub fn clone(
     // of this stack, and it never leaves this function.
     let pid = check(unsafe { libc::syscall(libc::SYS_clone3, &raw mut args, size_of_val(&args)) })?;
     if pid == 0 {
+        // Only a shim is forked as a sibling. Other children may come within a pod's reach.
+        if flags & libc::CLONE_PARENT as u64 == 0 {
+            super::crash::detach();
+        }
         // This never returns.
         child();
     }

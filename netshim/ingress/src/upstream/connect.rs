@@ -30,7 +30,8 @@ static CONNECTORS: LazyLock<[Option<TlsConnector>; 2]> =
 
 pub(super) async fn connect(target: &Target, http2: bool) -> Result<Stream, Page> {
     let connected = async {
-        let stream = tcp(target).await.map_err(|_| Page::NoReplica)?;
+        let stream = tcp(target).await.inspect_err(|error| target.log("connecting to", error));
+        let stream = stream.map_err(|_| Page::NoReplica)?;
         // Only an optimization, so errors are ignored.
         let _ = stream.set_nodelay(true);
         let Some(name) = &target.server_name else { return Ok(Stream::to_replica(stream)) };
@@ -38,9 +39,11 @@ pub(super) async fn connect(target: &Target, http2: bool) -> Result<Stream, Page
         let name = name.unwrap_or_else(|_| ServerName::from(*target.address.ip()));
         let connector = CONNECTORS[usize::from(http2)].as_ref().ok_or(Page::BackendTls)?;
         let stream = Box::pin(connector.connect(name, stream)).await;
+        let stream = stream.inspect_err(|error| target.log("the TLS handshake with", error));
         stream.map(Stream::to_replica).map_err(|_| Page::BackendTls)
     };
-    tokio::time::timeout(TIMEOUT, connected).await.unwrap_or(Err(Page::NoReplica))
+    let in_time = tokio::time::timeout(TIMEOUT, connected).await;
+    in_time.inspect_err(|error| target.log("connecting to", error)).unwrap_or(Err(Page::NoReplica))
 }
 
 async fn tcp(target: &Target) -> io::Result<TcpStream> {

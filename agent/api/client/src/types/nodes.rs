@@ -130,6 +130,9 @@ pub struct Console {
     pub text: String,
     /// Older lines were left out.
     pub cut: bool,
+    /// With the agent's log: where it or a helper has crashed, also before a reboot.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub crashes: Vec<String>,
 }
 
 /// The identity that a machine is given.
