@@ -76,8 +76,8 @@ impl Volume {
         VolumeUsage { used_bytes, free_bytes, limit_bytes, ..VolumeUsage::default() }
     }
 
-    /// Warnings if writes fail for lack of space or inodes, and if it uses more than its size, which only a
-    /// disk without quotas permits. `held` is its last measured use in bytes.
+    /// Warnings if writes fail for lack of space or inodes, and if it uses more than its size,
+    /// which only a disk without quotas permits. `held` is its last measured use in bytes.
     pub(super) fn warnings(&self, held: Option<u64>) -> impl Iterator<Item = String> {
         let name = &self.name;
         let raise = match self.owner.is_named() {
