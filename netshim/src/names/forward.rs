@@ -12,6 +12,9 @@
 //! (resolv.conf(5)), and a retry may take as long again. So a timed-out query stays open, and later
 //! clients with the same question join it.
 //!
+//! Resolvers that have worked and are now all unreachable may only be restarting, as
+//! systemd-resolved does at an update. For a minute, clients then wait as they do for a silent one.
+//!
 //! A short name that the cluster does not have is looked up in the host's `search` domains, as on
 //! the host.
 
@@ -41,6 +44,8 @@ const RETRANSMIT_US: u64 = 2_500_000;
 pub(super) const CLIENT_TIMEOUT_US: u64 = 4_800_000;
 /// How long a late answer is still accepted after the last client got a failure.
 const LATE_US: u64 = 5_000_000;
+/// How long resolvers that have become unreachable are expected back.
+const RESTART_US: u64 = 60_000_000;
 
 /// A socket of a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,6 +105,27 @@ pub(super) enum Action {
     Close(u64),
 }
 
+/// What the latest queries have shown about the upstreams as a whole.
+#[derive(Debug, Default, Clone, Copy)]
+enum Upstreams {
+    #[default]
+    NeverAnswered,
+    Reachable,
+    Unreachable {
+        since_us: u64,
+    },
+}
+
+impl Upstreams {
+    /// Records that none was reachable, and returns whether they may be restarting.
+    fn on_unreachable(&mut self, now_us: u64) -> bool {
+        if let Self::Reachable = self {
+            *self = Self::Unreachable { since_us: now_us };
+        }
+        matches!(*self, Self::Unreachable { since_us } if now_us < since_us + RESTART_US)
+    }
+}
+
 /// The queries in flight and the cache.
 #[derive(Debug, Default)]
 pub(super) struct Forwarder {
@@ -107,6 +133,7 @@ pub(super) struct Forwarder {
     /// Keyed by the client's query.
     cache: HashMap<Vec<u8>, CacheEntry>,
     tokens: u64,
+    upstreams: Upstreams,
 }
 
 impl Forwarder {
@@ -202,6 +229,7 @@ impl Forwarder {
         if !dns::is_reply_to(reply, &pending.query) {
             return false;
         }
+        self.upstreams = Upstreams::Reachable;
         if dns::is_refusal(reply) {
             pending.refusal = Some(reply.to_vec());
             self.failed(now_us, (token, resolver), resolvers, out);
@@ -248,6 +276,10 @@ impl Forwarder {
         }
         // Fail only if all have failed, as a slow one may still answer.
         if pending.failed & all == all {
+            if pending.refusal.is_none() && self.upstreams.on_unreachable(now_us) {
+                (pending.sent, pending.failed, pending.next_us) = (0, 0, now_us + NEXT_US);
+                return;
+            }
             if let Some(pending) = self.pending.remove(&token) {
                 pending.reply_to_all(&pending.failure(), out);
             }
@@ -552,6 +584,31 @@ mod tests {
         rig.0.failed(S, (token, 1), 2, &mut out);
         assert_eq!(out, [], "the first may still answer");
         assert!(rig.on_reply(3 * S, (token, 0), &reply(&query, 60)).is_some());
+    }
+
+    #[test]
+    fn clients_wait_for_a_resolver_that_restarts_but_not_for_one_that_is_gone() {
+        let mut rig = Rig(Forwarder::default(), 1);
+        // Returns the query's token, and whether its client has got a failure.
+        let unreachable = |rig: &mut Rig, now_us, name| {
+            let (token, ..) = sent(&rig.forward(now_us, 2, &build_query(5, name, A, None)));
+            let mut out = Vec::new();
+            rig.0.failed(now_us, (token, 0), 1, &mut out);
+            (token, matches!(out.first(), Some(Action::Reply(..))))
+        };
+        assert!(unreachable(&mut rig, 0, "a.example").1, "it has never worked");
+        let (token, _, query) = sent(&rig.forward(0, 2, &build_query(5, "b.example", A, None)));
+        rig.on_reply(0, (token, 0), &reply(&query, 60)).unwrap();
+
+        let (token, has_failed) = unreachable(&mut rig, S, "c.example");
+        assert!(!has_failed);
+        let (now_us, again) = rig.timer();
+        let answered = rig.on_reply(now_us, (token, 0), &reply(&sent(&again).2, 60)).unwrap();
+        let answer = reply(&build_query(5, "c.example", A, None), 60);
+        assert_eq!(answered[0], Action::Reply(client(2), answer));
+
+        assert!(!unreachable(&mut rig, 100 * S, "d.example").1, "each outage counts anew");
+        assert!(unreachable(&mut rig, 100 * S + RESTART_US, "e.example").1);
     }
 
     #[test]
