@@ -1,5 +1,5 @@
-//! `quelead clean`: removes a stopped node's processes, cgroups, mounts, `mesh0` and firewall
-//! rules. Files stay.
+//! `quelead clean`: removes a stopped node's processes, cgroups, mounts, `mesh0`, firewall rules
+//! and AppArmor namespace. Files stay.
 
 use std::path::{Path, PathBuf};
 
@@ -42,6 +42,7 @@ pub fn run(config: &Path) -> Result<()> {
         umount2(point, MntFlags::MNT_DETACH)
             .with_context(|| format!("cannot unmount {}", point.display()))?;
     }
+    containers::apparmor::remove_namespace();
     netshim::podnet::remove_host()?;
     netshim::nft::remove()?;
     Ok(())

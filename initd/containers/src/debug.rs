@@ -15,7 +15,7 @@ use caps::{CapSet, Capability};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 use rustix::mount::{self, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags};
 
-use crate::{seccomp, sys};
+use crate::{apparmor, seccomp, sys};
 
 /// The tool gets these of its target. `/proc` comes last, so that no link of the image can lead
 /// through it while this process has privileges.
@@ -52,6 +52,8 @@ pub fn run(target: &Target, command: &mut Command) -> io::Result<i32> {
     let agent = std::os::unix::process::parent_id();
     let mut mounts = Vec::new();
     if let Some(pid) = target.container {
+        // If this fails, it has failed for the pod too, whose shim has logged it.
+        let _ = apparmor::enter_namespace();
         join(pid)?;
         mounts.push(("/target", clone_tree("/".as_ref())?));
     }

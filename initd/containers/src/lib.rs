@@ -13,6 +13,7 @@
 //! - [`shim`]: the shim role, its client, and the pure state machine that supervises a pod.
 //! - [`launch`]: the start of one container, with its OCI hooks.
 //! - [`seccomp`], [`userns`], [`cgroup`]: the parts of its isolation.
+//! - [`apparmor`]: keeps the host's profiles away from its programs.
 //! - [`grants`]: host resources for pods; [`beneath`]: safe paths through granted directories.
 //! - [`log`], [`probe`]: its output and its health; [`files`]: access for `quelea pod cp`.
 //!
@@ -24,6 +25,7 @@
 //! Not here: images and overlay mounts, addresses and packets, placement. The caller brings a
 //! mounted root, a network namespace and a complete spec.
 
+pub mod apparmor;
 pub mod beneath;
 pub mod cgroup;
 pub mod crash;

@@ -16,7 +16,7 @@ use crate::cgroup::devices;
 use crate::error::{Error, Result};
 use crate::launch::{EmptyNamespace, Step, Volumes};
 use crate::pod::{ContainerSpec, PodSpec, SPEC_BYTES_MAX};
-use crate::{cgroup, sys};
+use crate::{apparmor, cgroup, sys};
 
 /// Connections that wait to be accepted; more are refused by the kernel.
 const BACKLOG: i32 = 8;
@@ -147,6 +147,11 @@ type PodSetup = (PodSpec, PodResources, OwnedFd, Vec<Condition>);
 /// Sets up cgroups and namespaces, then the socket, so that a client that can connect finds a
 /// working shim.
 fn enter(mut spec: PodSpec, mut resources: PodResources) -> Result<PodSetup> {
+    // Containers, `exec`, probes and hooks all descend from this process. Most programs have no
+    // profile on the host, so the pod starts even after a failure.
+    if let Err(e) = apparmor::enter_namespace() {
+        super::print_error(&Error::io("leave the host's AppArmor policy for pod", &spec.id, &e));
+    }
     let mut conditions = Vec::new();
     cgroups(&mut spec, &mut conditions);
     resources.device_filter = spec.cgroup.is_some() && device_filters(&spec, &mut conditions);
