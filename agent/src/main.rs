@@ -8,6 +8,7 @@
 //! quelead install DIR               installs a node on this machine's disks
 //! quelead netboot                   boots other machines; started by the agent only
 //! quelead shim ID                   one pod; started by the agent only
+//! quelead hold                      keeps the pods' cgroup; started by quelea-pods.service only
 //! quelead ingress                   the HTTPS proxy for apps; started by the agent only
 //! quelead exchange                  the gossip with one other site; started by the agent only
 //! quelead probe                     sends test packets; started by `quelea` only
@@ -61,6 +62,9 @@ fn main() -> ExitCode {
     }
     if all.get(1).is_some_and(|role| role == "shim") {
         return code(containers::shim::main());
+    }
+    if all.get(1).is_some_and(|role| role == containers::cgroup::holder::ROLE) {
+        return code(containers::cgroup::holder::main());
     }
     if has(Ingress) && all.get(1).is_some_and(|role| role == "ingress") {
         return code(listeners::main());

@@ -9,6 +9,7 @@
 //! that a runtime which sizes itself by `/sys/fs/cgroup/memory.max` sees its limit.
 
 pub mod devices;
+pub mod holder;
 mod limits;
 mod usage;
 

@@ -11,6 +11,7 @@ use crate::up::{Machines, address, root};
 /// Prints everything that a node has left on its machine.
 const REMAINS: &str = "\
 ls -d /etc/quelea /run/quelea /var/lib/quelea/* /usr/bin/quelead* /usr/local/bin/quelead* /usr/lib/*/*quelea* /usr/lib/systemd/*/*quelea* 2>/dev/null
+[ -e /etc/needrestart/needrestart.conf ] || ls -d /etc/needrestart 2>/dev/null
 ip -o link show mesh0 2>/dev/null
 grep -E ' /(run|var/lib)/quelea/' /proc/self/mountinfo
 find /sys/fs/cgroup -name '*quelea*'

@@ -67,6 +67,10 @@ fn a_restart_leaves_pods_alone_and_a_reboot_moves_them_away_first() {
     // The pods are in the delegated cgroup, and systemd shows the agent's status.
     let list = "find /sys/fs/cgroup/machine.slice/quelea-pods.service/*/pods -mindepth 1 -maxdepth 1 -type d";
     assert_eq!(machines.on(2, list).lines().count(), 2);
+    // An update of the host's libraries gives nobody a reason to restart the unit.
+    let holder = "$(cat /sys/fs/cgroup/machine.slice/quelea-pods.service/holder/cgroup.procs)";
+    let mapped = machines.on(2, &format!("grep -o ' /.*' /proc/{holder}/maps | uniq"));
+    assert_eq!(mapped, " /usr/bin/quelead\n");
     let status = || machines.on(2, "systemctl show -P StatusText quelea");
     eventually("the next heartbeat counts them", || status() == "2 pods\n");
 
@@ -204,6 +208,7 @@ fn package_upgrades_lose_no_request_and_a_broken_one_falls_back() {
     }
 
     machines.on(2, "dpkg --purge quelea");
-    let paths = "/etc/quelea /usr/lib/quelea /usr/lib/systemd/system/quelea* /var/lib/quelea/*";
+    let paths = "/etc/quelea /usr/lib/quelea /usr/lib/systemd/system/quelea* /var/lib/quelea/* \
+        /etc/needrestart/conf.d/quelea*";
     assert_eq!(machines.on(2, &format!("ls -d {paths}; pgrep -a 'quelea|hello'")), "");
 }

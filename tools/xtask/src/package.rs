@@ -85,13 +85,13 @@ pub(crate) fn package(options: &Options) -> Result<()> {
     })
 }
 
-/// Packs the directory `top` of `tree`.
-fn tarball(tree: &Path, top: &str, release: &Release, quick: bool) -> Result<()> {
+/// Packs these directories of `tree`.
+fn tarball(tree: &Path, tops: &[&str], release: &Release, quick: bool) -> Result<()> {
     let tarball = format!("{}.tar.gz", tree.display());
-    let pack = "tar --sort=name --owner=0 --group=0 --numeric-owner --mtime=\"@$1\" -C \"$2\" -c \"$3\" | gzip -n \"$5\" >\"$4\"";
+    let pack = "tar --sort=name --owner=0 --group=0 --numeric-owner --mtime=\"@$1\" -C \"$2\" -c $3 | gzip -n \"$5\" >\"$4\"";
     let mut sh = Command::new("sh");
     sh.args(["-ec", pack, "sh", &release.epoch_s]).arg(tree);
-    run::check(sh.args([top, &tarball, if quick { "-1" } else { "-9" }]))?;
+    run::check(sh.args([tops.join(" ").as_str(), &tarball, if quick { "-1" } else { "-9" }]))?;
     println!("{tarball}");
     Ok(())
 }
@@ -108,7 +108,7 @@ pub(crate) fn write_for_macos(builds: &Builds, out: &Path) -> Result<()> {
     }
     write(&top.join("LICENSE"), &fs::read(run::root().join("LICENSE"))?, 0o644)?;
     write(&top.join("notices"), deps::notices()?.as_bytes(), 0o644)?;
-    tarball(&tree, "quelea", &release, false)?;
+    tarball(&tree, &["quelea"], &release, false)?;
     Ok(fs::remove_dir_all(&tree)?)
 }
 
@@ -126,7 +126,7 @@ pub(crate) fn write_packages(
         fs::remove_dir_all(&tree)?;
     }
     fill(&tree, platform, builds)?;
-    tarball(&tree, "usr", &release, quick)?;
+    tarball(&tree, &["etc", "usr"], &release, quick)?;
 
     if !run::is_there("dpkg-deb") {
         println!("dpkg-deb is not installed: skipping the Debian package");

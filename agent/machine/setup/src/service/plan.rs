@@ -240,7 +240,7 @@ enabled=not-found
     #[test]
     fn a_fresh_machine_gets_everything() {
         let plan = decide("", false).unwrap();
-        assert_eq!((plan.files.len(), plan.credentials, plan.service), (7, true, Service::Start));
+        assert_eq!((plan.files.len(), plan.credentials, plan.service), (8, true, Service::Start));
     }
 
     #[test]
@@ -272,7 +272,7 @@ enabled=not-found
     fn an_interrupted_installation_resumes() {
         let half = format!("sha256=aa  {QUELEAD}\n");
         let plan = decide(&half, false).unwrap();
-        assert_eq!((plan.files.len(), plan.credentials, plan.service), (6, true, Service::Start));
+        assert_eq!((plan.files.len(), plan.credentials, plan.service), (7, true, Service::Start));
         let stopped = complete().replace("taken=UDP 7400 quelead\n", "");
         let plan = decide(&stopped, false).unwrap();
         assert_eq!((plan.files.len(), plan.credentials, plan.service), (0, false, Service::Start));

@@ -15,6 +15,8 @@ for file in $files "$quelead"; do
     ! dpkg -S "$file" >/dev/null 2>&1 || continue
     rm -f "$file" "$file.old" "$file.new" || exit 1
 done
+# Where needrestart is not installed, its directories were created for our file.
+[ -e /etc/needrestart/needrestart.conf ] || rmdir /etc/needrestart/conf.d /etc/needrestart 2>/dev/null
 rm -rf /run/quelea /etc/quelea || exit 1
 if [ -n "$purge" ] && [ -e /var/lib/quelea ]; then
     # The directory may be a mount point.
