@@ -19,23 +19,32 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    /// Plugs into this port of the switch in `test_dir`.
-    pub(crate) fn start(test_dir: &Path, port: usize) -> Result<Self> {
-        let dir = test_dir.join(format!("host{port}"));
+    fn spawn(dir: PathBuf, namespaces: &[&str]) -> Result<Self> {
         std::fs::create_dir(&dir)?;
         let mut command = Command::new("unshare");
-        command.args(["--net", "--pid", "--fork", "--kill-child", "--mount-proc", "sh"]);
+        command.args(namespaces).args(["--pid", "--fork", "--kill-child", "--mount-proc", "sh"]);
         let command = command.current_dir(&dir).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut shell = command.spawn().context("start unshare")?;
         let output = BufReader::new(shell.stdout.take().context("no output")?);
         let mut server = Self { dir, shell, output };
+        server.run("mount -t tmpfs tmpfs /run")?;
+        Ok(server)
+    }
+
+    /// Stays in the calling thread's network namespace, for machines that are not on the switch.
+    pub(crate) fn beside(test_dir: &Path) -> Result<Self> {
+        Self::spawn(test_dir.join("host"), &[])
+    }
+
+    /// Plugs into this port of the switch in `test_dir`.
+    pub(crate) fn start(test_dir: &Path, port: usize) -> Result<Self> {
+        let mut server = Self::spawn(test_dir.join(format!("host{port}")), &["--net"])?;
         let (ours, theirs) =
             (fabric::machine_path(test_dir, port), fabric::switch_path(test_dir, port));
         let (ours, theirs) = (ours.display(), theirs.display());
         // QEMU without a machine is a hub between the two.
         server.run(&format!(
-            "mount -t tmpfs tmpfs /run
-             ip link set lo up
+            "ip link set lo up
              ip tuntap add lan mode tap
              ip address add 10.77.0.200/24 dev lan
              ip link set lan up

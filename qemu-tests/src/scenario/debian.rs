@@ -1,6 +1,7 @@
 //! Three Debian 13 servers with systemd, from `quelea up` to `apt purge`.
 
 mod chaos;
+mod lived_in;
 mod load;
 mod servers;
 mod wireguard;
@@ -16,7 +17,8 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use serde_json::Value;
 
 pub(super) use self::chaos::run as chaos;
-use self::servers::{ALL, OPERATOR, Servers, login, output};
+pub(super) use self::lived_in::run as lived_in;
+use self::servers::{ALL, Image, OPERATOR, Servers, login, output};
 pub(super) use self::wireguard::compare as wireguard;
 use super::Outcome;
 use crate::cluster::name;
@@ -33,7 +35,7 @@ image = "hello"
 command = ["/busybox", "sh", "-c", "trap '/hello get http://hello:8080/; exit' TERM; truncate -s 10000000 /big; httpd -f -h / & wait"]
 "#;
 const LEFTOVERS: &str = "{ ps -eo comm; cat /proc/mounts; ip -o link; nft list ruleset; \
-    find / /run /sys/fs/cgroup -xdev -name '*quelea*'; } | grep -E 'quelea|mesh0|hello|busybox' || true";
+    find / /run /sys/fs/cgroup /sys/kernel/security/apparmor/policy/ -xdev -name '*quelea*'; } | grep -E 'quelea|mesh0|hello|busybox' || true";
 
 type Change<'a> = &'a dyn Fn() -> Result<String>;
 type Step = fn(&Servers) -> Result<Vec<Figure>>;
@@ -146,17 +148,26 @@ fn operator_home(env: &Env, test: &str) -> Result<PathBuf> {
     Ok(dir)
 }
 
-/// Boots a server of each architecture, and runs `test` on its own thread, which gets a new network
-/// namespace.
+/// As [`with_images`], with a bare server of each architecture.
 fn with_servers(
     env: &Env,
     dir: &Path,
     architectures: &[Arch],
     test: impl FnOnce(&Servers) -> Result<Vec<Figure>> + Send,
 ) -> Result<Outcome> {
-    let images = architectures.iter().map(|arch| servers::image(&env.cache, *arch));
-    let images = images.collect::<Result<Vec<_>>>()?;
-    let run = || test(&Servers::boot(&images, dir)?);
+    let images = architectures.iter().map(|arch| Image::bare(&env.cache, *arch));
+    with_images(env, dir, &images.collect::<Result<Vec<_>>>()?, test)
+}
+
+/// Boots a server from each image, and runs `test` on its own thread, which gets a new network
+/// namespace.
+fn with_images(
+    env: &Env,
+    dir: &Path,
+    images: &[Image],
+    test: impl FnOnce(&Servers) -> Result<Vec<Figure>> + Send,
+) -> Result<Outcome> {
+    let run = || test(&Servers::boot(images, dir)?);
     let figures = std::thread::scope(|scope| scope.spawn(run).join())
         .map_err(|_| anyhow!("a step panicked"))??;
     if !env.keep {

@@ -532,6 +532,11 @@ pub const ALL: &[Scenario] = &[
         "three Debian 13 servers: up, upgrades, reboots, faults, small MTUs, Docker, purge",
     ),
     full(
+        "debian_lived_in",
+        debian::lived_in,
+        "a server with needrestart, AppArmor, ufw, iscsid, multipathd, resolved and Docker: their upgrades and restarts disturb no pod",
+    ),
+    full(
         "debian_cargo_install",
         debian::cargo_install,
         "`cargo install --git` of the last commit, then `quelea up` on a Debian 13 server, runs an app",

@@ -25,7 +25,7 @@ use crate::pace::{self, eventually};
 const NFS_SERVER: &str = include_str!("network_volumes/nfs.sh");
 const SMB_SERVER: &str = include_str!("network_volumes/smb.sh");
 const CEPH_SERVER: &str = include_str!("network_volumes/ceph.sh");
-const ISCSI_SERVER: &str = include_str!("network_volumes/iscsi.sh");
+pub(super) const ISCSI_SERVER: &str = include_str!("network_volumes/iscsi.sh");
 const QUELEA: &str = "/usr/bin/quelea";
 const COMMAND_TIMEOUT_MS: u64 = 400_000;
 /// Bad input must be refused within this time.

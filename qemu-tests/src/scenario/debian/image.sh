@@ -1,6 +1,6 @@
 #!/bin/sh
 # Builds a Debian 13 server in the current directory: disk, vmlinuz, initrd, and root's SSH key.
-# $1 is its architecture.
+# $1 is its architecture, and $2 lists further packages. The package of libc is kept in /root.
 set -eu
 rm -rf root disk key key.pub
 more=,docker.io,wireguard-tools
@@ -13,7 +13,9 @@ fi
 mmdebstrap --architectures="$1" --skip=check/qemu --quiet --variant=minbase --format=directory \
     --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
     --include=systemd-sysv,udev,dbus,openssh-server,linux-image-cloud-"$1",zstd \
-    --include=nftables,iproute2,procps$more trixie root
+    --extract-hook='cp root/var/cache/apt/archives/libc6_*.deb libc6.deb' \
+    --include="nftables,iproute2,procps$more,$2" trixie root
+mv libc6.deb root/root
 ssh-keygen -q -t ed25519 -N '' -f key
 install -D -m 600 key.pub root/root/.ssh/authorized_keys
 for n in 0 1 2; do

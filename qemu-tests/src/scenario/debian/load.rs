@@ -11,14 +11,20 @@ use anyhow::{Result, anyhow, ensure};
 use crate::cluster::address;
 
 /// Packets wait while an agent restarts, which takes seconds under emulation.
-const TIMEOUT: Duration = Duration::from_secs(40);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(40);
 
-pub(super) fn request(n: usize, timeout: Duration) -> Result<()> {
-    let mut stream = TcpStream::connect_timeout(&(address(n), 80).into(), timeout)?;
+/// Returns the whole response, with its headers.
+pub(super) fn get(n: usize, port: u16, path: &str, timeout: Duration) -> Result<String> {
+    let mut stream = TcpStream::connect_timeout(&(address(n), port).into(), timeout)?;
     stream.set_read_timeout(Some(timeout))?;
-    stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
+    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;
+    Ok(response)
+}
+
+pub(super) fn request(n: usize, timeout: Duration) -> Result<()> {
+    let response = get(n, 80, "/", timeout)?;
     ensure!(response.contains("hello from"), "{response:?}");
     Ok(())
 }

@@ -29,43 +29,68 @@ pub(super) fn output(command: &mut Command) -> Result<String> {
     Ok(out)
 }
 
-/// The directory of the disk image, built once per recipe.
-pub(super) fn image(cache: &Path, arch: Arch) -> Result<(Arch, PathBuf)> {
-    let dir = std::path::absolute(cache.join(format!("debian-13-{arch}")))?;
-    if fs::read_to_string(dir.join("recipe")).ok().as_deref() != Some(RECIPE) {
-        fs::create_dir_all(&dir)?;
-        let mut unshare = Command::new("unshare");
-        if arch != Arch::HOST {
-            unshare.args(["--user", "sh", "-c", OWN_IDS, "sh", "unshare"]);
-        }
-        unshare.args(["--mount", "sh", "-c", RECIPE, "sh", arch.name()]).current_dir(&dir);
-        let mut script = unshare.stdin(Stdio::piped()).spawn()?;
-        for map in ["uid_map", "gid_map"].iter().filter(|_| arch != Arch::HOST) {
-            let path = format!("/proc/{}/{map}", script.id());
-            pace::eventually(Duration::from_secs(5), map, || Ok(fs::write(&path, "0 0 65536")?))?;
-        }
-        // It closes the standard input first.
-        ensure!(script.wait()?.success(), "image.sh has failed");
-        fs::write(dir.join("recipe"), RECIPE)?;
+/// A server's disk and kernel.
+#[derive(Clone)]
+pub(super) struct Image {
+    arch: Arch,
+    dir: PathBuf,
+    /// They override those of every test machine.
+    kernel_args: &'static str,
+}
+
+impl Image {
+    pub(super) fn bare(cache: &Path, arch: Arch) -> Result<Self> {
+        Self::build(&cache.join(format!("debian-13-{arch}")), arch, "")
     }
-    Ok((arch, dir))
+
+    /// An x86-64 server with more packages, which are separated by commas.
+    pub(super) fn with_packages(cache: &Path, name: &str, packages: &str) -> Result<Self> {
+        Self::build(&cache.join(format!("debian-13-{name}")), Arch::Amd64, packages)
+    }
+
+    pub(super) fn with_apparmor(self) -> Self {
+        Self { kernel_args: "lsm=capability,apparmor", ..self }
+    }
+
+    /// Builds the image once per recipe.
+    fn build(dir: &Path, arch: Arch, packages: &str) -> Result<Self> {
+        let (dir, recipe) = (std::path::absolute(dir)?, format!("{RECIPE}{packages}"));
+        if fs::read_to_string(dir.join("recipe")).ok().as_ref() != Some(&recipe) {
+            fs::create_dir_all(&dir)?;
+            let mut unshare = Command::new("unshare");
+            if arch != Arch::HOST {
+                unshare.args(["--user", "sh", "-c", OWN_IDS, "sh", "unshare"]);
+            }
+            unshare.args(["--mount", "sh", "-c", RECIPE, "sh", arch.name(), packages]);
+            let mut script = unshare.current_dir(&dir).stdin(Stdio::piped()).spawn()?;
+            for map in ["uid_map", "gid_map"].iter().filter(|_| arch != Arch::HOST) {
+                let path = format!("/proc/{}/{map}", script.id());
+                let write = || Ok(fs::write(&path, "0 0 65536")?);
+                pace::eventually(Duration::from_secs(5), map, write)?;
+            }
+            // It closes the standard input first.
+            ensure!(script.wait()?.success(), "image.sh has failed");
+            fs::write(dir.join("recipe"), recipe)?;
+        }
+        Ok(Self { arch, dir, kernel_args: "" })
+    }
 }
 
 pub(super) struct Servers {
     dir: PathBuf,
     /// The image of each machine.
-    images: Vec<(Arch, PathBuf)>,
+    images: Vec<Image>,
     machines: Vec<RefCell<Child>>,
 }
 
 impl Servers {
     /// Boots a server from each image. `dir` is the operator's home, with `quelea` in `bin`.
-    pub(super) fn boot(images: &[(Arch, PathBuf)], dir: &Path) -> Result<Self> {
+    pub(super) fn boot(images: &[Image], dir: &Path) -> Result<Self> {
         unshare(CloneFlags::CLONE_NEWNET)?;
         let mut servers =
             Self { dir: dir.to_owned(), images: images.to_owned(), machines: Vec::new() };
         // ssh ignores $HOME.
-        let keys = images.iter().map(|(_, image)| format!("-i '{}/key' ", image.display()));
+        let keys = images.iter().map(|image| format!("-i '{}/key' ", image.dir.display()));
         let ssh = format!(
             "#!/bin/sh\nexec /usr/bin/ssh -F none {}-o UserKnownHostsFile=\"$HOME/known\" \
              -o StrictHostKeyChecking=accept-new -o KexAlgorithms=curve25519-sha256 -o ServerAliveInterval=10 \"$@\"\n",
@@ -74,7 +99,7 @@ impl Servers {
         fs::write(dir.join("bin/ssh"), ssh)?;
         fs::set_permissions(dir.join("bin/ssh"), fs::Permissions::from_mode(0o755))?;
         servers.local(&format!("ip link set lo up; ip link add lan up address 52:54:00:71:01:00 type bridge; ip addr add {OPERATOR}/24 dev lan"))?;
-        for (n, (_, image)) in images.iter().enumerate() {
+        for (n, Image { dir: image, .. }) in images.iter().enumerate() {
             servers.local(&format!(
                 "ip tuntap add tap{n} mode tap; ip link set tap{n} master lan up"
             ))?;
@@ -88,7 +113,7 @@ impl Servers {
     }
 
     fn power_on(&self, n: usize) -> Result<Child> {
-        let (arch, image) = &self.images[n];
+        let Image { arch, dir: image, kernel_args } = &self.images[n];
         let hardware = format!(
             "-m 1024 -nodefaults -display none -serial stdio \
                  -no-reboot -drive file=disk{n},format=raw,if=virtio,cache=unsafe -device virtio-rng-pci \
@@ -96,7 +121,7 @@ impl Servers {
                  -device virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:71:00:0{n}"
         );
         let args = format!(
-            "{} root=/dev/vda rw systemd.hostname={} systemd.journald.forward_to_console",
+            "{} {kernel_args} root=/dev/vda rw systemd.hostname={} systemd.journald.forward_to_console",
             vm::kernel_args(*arch),
             name(n)
         );
