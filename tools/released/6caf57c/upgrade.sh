@@ -1,9 +1,9 @@
 #!/bin/bash
 # shellcheck disable=SC2016,SC2317
-# Runs the stored flock on the agent of 05b8720, upgrades it node by node, and takes it back, while clients make requests.
+# Runs the stored flock on the agent of 6caf57c, upgrades it node by node, and takes it back, while clients make requests.
 # No pod may restart, and no request may fail.
 #
-#   ./upgrade.sh BIN_DIR RELEASED  BIN_DIR holds quelea and quelead; RELEASED is the quelead of 05b8720
+#   ./upgrade.sh BIN_DIR RELEASED  BIN_DIR holds quelea and quelead; RELEASED is the quelead of 6caf57c
 #
 # Prints a line for each loss and ends with 0 if there is none, 1 if there is one, 2 if it could not look.
 here=$(cd "$(dirname "$0")" && pwd)
@@ -17,17 +17,15 @@ alone "$BIN" "$released"
 zstd -dc --long=27 "$here/data/stored.tar.zst" | tar --numeric-owner --xattrs --warning=no-timestamp -xf - || exit 2
 surroundings
 flock_id berlin
-# As in open.sh: whatever the date, the deleted volume is still retained.
-mapfile -t found < <(find nodes -name .files.json)
-speak age $(($(date +%s) - $(cat made))) "${found[@]}"
+plug_in
 cp "$released" old && cp "$BIN/quelead" new || exit 2
 
 # installs BUILD NODE: by rename, as a package manager does it, so that running programs keep their file.
 installs() { mkdir -p "bin/$2" && ln "$1" "bin/$2/next" && mv "bin/$2/next" "bin/$2/quelead"; }
 agent_of() { pgrep -of "quelead agent --config .*/$1.toml"; }
 runs() { [ "/proc/$(agent_of "$2")/exe" -ef "$1" ]; } # runs BUILD NODE
-# Every app but the two that fit on no node has its replicas.
-is_steady() { q ps | is_true '.apps[] | select(.app != "rare" and .app != "none" and .kind == "service") | .phase == "stopped" or (.phase == "steady" and .ready == .desired)'; }
+# Every app has its replicas, except one that is never ready and one whose commit fails.
+is_steady() { q ps | is_true '.apps[] | select(.app != "member" and .namespace != "bad" and .kind == "service") | .phase == "stopped" or (.phase == "steady" and .ready == .desired)'; }
 # A restart shows in a pod's claim or count, and in the process id of its program.
 pods() {
     q ps | jq -r '.pods[] | select(.ready and .namespace != "quelea-system") | "\(.namespace)/\(.name) is still \(.claim) on \(.node), after \(.restarts) restarts"'
@@ -61,15 +59,16 @@ start_nodes() {
 }
 is_intact() { # is_intact WHEN
     soon does "the apps are steady$1" is_steady
-    beside marks "$1"
-    beside of_volumes
-    beside soon tells decided decided
+    beside on_pools "$1"
+    beside of_settings
+    for facts in decided lived; do beside soon tells $facts $facts; done
     together
 }
 
 for name in n1 n2 n3; do installs old $name; done
 start_nodes || { lost "the release does not start on what it stored"; verdict; exit; }
 for name in n1 n2 n3; do does "$name runs the release" runs old "$name"; done
+soon does "the CA of the ingress" eval 'quelea ingress ca >ingress-ca.pem'
 # No stored app has a certificate, or a port on the nodes' own addresses.
 does "an app for the clients" quelea run --detach - <<'END'
 app = "front"
@@ -81,7 +80,7 @@ soon does "the apps run" is_steady
 soon prints 'front /x' "the release serves a host name" https
 soon matches '^front.0 /' "the release serves a published port" port
 pods >before
-for line in 'shop/db.0 is still' 'team-wiki/app.0 is still' 'still running: .* serve'; do
+for line in 'shop/web.0 is still' 'site/worker.0 is still' 'still running: .* serve'; do
     matches "$line" "what runs is known" cat before
 done
 [ ! -s losses ] || { verdict; exit; }
@@ -107,8 +106,8 @@ does "it is deleted" quelea rm mixed
 
 for name in n1 n3; do switch new $name; done
 is_intact ", after the upgrade"
-in_effect
-soon tells lived lived
+# With a receipt that this build misread, the directories would be copied again and their apps restarted.
+does "the project with bind mounts, unchanged" quelea run $files/site --detach
 
 # The release has to read what this build writes.
 mixed n1 3
@@ -129,4 +128,6 @@ power_off
 start_nodes || lost "the release does not start on what this build stored"
 is_intact ", after going back and a power cut"
 has_later ", after going back and a power cut"
+# This changes apps, so it comes last.
+in_effect true
 verdict
