@@ -80,6 +80,38 @@ fn a_pass_deploys_a_commit_once_and_consents_to_no_hazard() {
 }
 
 #[test]
+fn each_clone_of_a_commit_is_the_same_whatever_its_times_and_the_umask() {
+    let flock = Flock::up("sync-clones", 1);
+    flock.import_tools();
+    let _server = repository(&flock);
+    sh(&flock, "cd work/deploy; mkdir site; echo page >site/index; truncate -s 9M site/video");
+    let compose = "name: site
+services:
+  web:
+    image: tools
+    user: '33'
+    command: [sleep, '999']
+    volumes: ['./site:/site:ro']
+    deploy: { update_config: { monitor: 200ms } }";
+    push(&flock, "Add a site", compose);
+    let pass = |umask: &str| {
+        sh(&flock, &format!("umask {umask}; {QUELEA} sync {URL} deploy --token-file token --once"));
+        flock.pods("n1", "site/web")[0]["claim"].clone()
+    };
+    let first = pass("027");
+    assert_eq!(flock.line("exec site/web.0 -- cat /site/index"), "page\n");
+    // The time of a large file counts in seconds.
+    std::thread::sleep(Duration::from_secs(1));
+    assert_eq!(pass("022"), first);
+    push(&flock, "Change nothing", compose);
+    assert_eq!(pass("022"), first);
+    sh(&flock, "printf x | dd of=work/deploy/site/video conv=notrunc status=none");
+    push(&flock, "Edit the video", compose);
+    pass("022");
+    assert!(flock.line("exec site/web.0 -- cat /site/video").starts_with('x'));
+}
+
+#[test]
 fn drift_and_the_failures_of_git_are_named() {
     let flock = Flock::up("sync-drift", 1);
     let server = repository(&flock);

@@ -75,11 +75,7 @@ impl Files for Checkout {
     fn stat(&self, path: &Path) -> Option<Entry> {
         match self.resolve(path).and_then(std::fs::metadata) {
             Ok(found) if found.is_dir() => Some(Entry::Directory),
-            // Git has only these two modes. The umask must not turn a config into a secret.
-            Ok(found) => {
-                let mode = if found.mode() & 0o100 == 0 { 0o644 } else { 0o755 };
-                Some(Entry::File { bytes: found.len(), mode })
-            }
+            Ok(found) => Some(Entry::File { bytes: found.len(), mode: found.mode() & 0o777 }),
             // A link that leads outside fails when it is read. As a missing path, it could become
             // an empty volume without a word.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {

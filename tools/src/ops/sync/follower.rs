@@ -104,10 +104,11 @@ impl Follower {
     }
 
     async fn fetch(&mut self) -> Result<Release, Verdict> {
-        let commit = git::newest(&self.settings, self.commit.take()).await.map_err(|error| {
+        let newer = git::newer(&self.settings, self.commit.as_ref()).await.map_err(|error| {
             (State::Unreachable, format!("cannot fetch {}: {error:#}", self.settings.origin.url))
         })?;
-        let commit = self.commit.insert(commit);
+        self.commit = newer.or(self.commit.take());
+        let commit = self.commit.as_ref().expect("without a known commit, each is newer");
         let release = Release::read(&self.settings, &commit.root).and_then(|mut release| {
             let namespace = &release.namespace;
             let project = self.project.get_or_insert_with(|| namespace.clone());

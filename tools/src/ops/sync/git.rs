@@ -1,6 +1,8 @@
 //! Checks out the newest commit of a branch with the system's `git`.
 
-use std::fs::File;
+use std::fs::{File, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -73,30 +75,22 @@ fn directory_name(url: &str) -> &str {
     name.filter(|name| !["", ".", ".."].contains(name)).unwrap_or("repository")
 }
 
-/// Returns the newest commit of the branch: `known`, if it still is.
+/// Returns the newest commit of the branch, unless that is `known`.
 ///
 /// Each commit is a new shallow clone. So a force push is no special case, nothing grows with the
 /// history, and a killed `git` leaves no lock behind.
-pub(super) async fn newest(settings: &Settings, known: Option<Commit>) -> Result<Commit> {
+pub(super) async fn newer(settings: &Settings, known: Option<&Commit>) -> Result<Option<Commit>> {
     let (workspace, origin) = (Workspace::create()?, &settings.origin);
     let token = settings.files.token.as_deref().map(read_token).transpose()?;
     let git = Git { settings, dir: workspace.path(), token };
-    let patterns = match &origin.branch {
-        Some(name) => vec![
-            format!("refs/heads/{name}"),
-            format!("refs/tags/{name}"),
-            format!("refs/tags/{name}^{{}}"),
-        ],
-        None => vec!["HEAD".into()],
-    };
-    let refs = git.run(git.remote().args(["ls-remote", "--", &origin.url]).args(patterns)).await?;
+    let refs = git.run(&mut git.list_branch()).await?;
     match &origin.branch {
         _ if !refs.is_empty() => {}
         Some(name) => bail!("the repository has no branch or tag {name}"),
         None => bail!("the repository has no default branch; push a commit, or pass --branch"),
     }
-    if let Some(known) = known.filter(|known| known.refs == refs && refs.contains(&known.id)) {
-        return Ok(known);
+    if known.is_some_and(|known| known.refs == refs && refs.contains(&known.id)) {
+        return Ok(None);
     }
     let mut clone = git.remote();
     clone.args(["clone", "--quiet", "--bare", "--no-local", "--depth=1", "--template="]);
@@ -105,10 +99,27 @@ pub(super) async fn newest(settings: &Settings, known: Option<Commit>) -> Result
     let root = git.dir.join("tree").join(directory_name(&origin.url));
     std::fs::create_dir_all(&root).with_context(|| format!("cannot create {}", root.display()))?;
     git.run(git.local(&root).args(["read-tree", "--reset", "-u", "HEAD"])).await?;
+    set_modes(&root).with_context(|| format!("cannot set the modes in {}", root.display()))?;
     let head = git.run(git.local(&root).args(["log", "-1", "--format=%H %s"])).await?;
     let (id, subject) = head.split_once(' ').unwrap_or((&head, ""));
     let subject = subject.chars().filter(|c| !c.is_control()).take(SUBJECT_CHARS_MAX).collect();
-    Ok(Commit { id: id.to_owned(), subject, root, refs, _workspace: workspace })
+    Ok(Some(Commit { id: id.to_owned(), subject, root, refs, _workspace: workspace }))
+}
+
+/// Gives a work tree the modes that Git stores. A checkout has those of this process's umask.
+fn set_modes(root: &Path) -> io::Result<()> {
+    let mut next = vec![root.to_owned()];
+    while let Some(path) = next.pop() {
+        let found = path.symlink_metadata()?;
+        if !found.is_symlink() {
+            let mode = if found.permissions().mode() & 0o100 == 0 { 0o644 } else { 0o755 };
+            std::fs::set_permissions(&path, Permissions::from_mode(mode))?;
+        }
+        if found.is_dir() {
+            path.read_dir()?.try_for_each(|entry| entry.map(|entry| next.push(entry.path())))?;
+        }
+    }
+    Ok(())
 }
 
 fn read_token(path: &Path) -> Result<String> {
@@ -153,6 +164,21 @@ impl Git<'_> {
             let ssh = format!("ssh -o BatchMode=yes -o StrictHostKeyChecking=yes{options}");
             git.env("GIT_SSH_COMMAND", ssh);
         }
+        git
+    }
+
+    /// Lists the branch or tag with its commit. Git applies the patterns in the client. Only the
+    /// flags keep the server from sending all other refs too, such as those of pull requests.
+    fn list_branch(&self) -> Command {
+        let (mut git, origin) = (self.remote(), &self.settings.origin);
+        match &origin.branch {
+            Some(name) => git.args(["ls-remote", "--heads", "--tags", "--", &origin.url]).args([
+                format!("refs/heads/{name}"),
+                format!("refs/tags/{name}"),
+                format!("refs/tags/{name}^{{}}"),
+            ]),
+            None => git.args(["ls-remote", "--", &origin.url, "HEAD"]),
+        };
         git
     }
 
@@ -209,6 +235,25 @@ impl Drop for ProcessGroup {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_server_sends_no_pull_requests_for_a_named_branch() {
+        let (workspace, mut settings) = (Workspace::create().unwrap(), Settings::default());
+        let (dir, trace) = (workspace.path(), workspace.path().join("trace"));
+        let script = "git init -q -b main repository; cd repository
+            git -c user.name=a -c user.email=a@example.com commit -q --allow-empty -m first
+            git update-ref refs/pull/1/head HEAD";
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", script]).current_dir(dir).env("GIT_CONFIG_GLOBAL", "/dev/null");
+        assert!(shell.status().unwrap().success());
+        settings.origin.url = format!("file://{}/repository", dir.display());
+        settings.origin.branch = Some("main".into());
+        let mut list = Git { settings: &settings, dir, token: None }.list_branch();
+        let listed = list.env("GIT_TRACE_PACKET", &trace).output().unwrap().stdout;
+        assert!(listed.ends_with(b"refs/heads/main\n"));
+        let packets = std::fs::read_to_string(trace).unwrap();
+        assert!(packets.contains("refs/heads/main") && !packets.contains("refs/pull"), "{packets}");
+    }
 
     #[test]
     fn urls_name_a_directory_and_have_no_credentials() {

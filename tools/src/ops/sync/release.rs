@@ -77,8 +77,8 @@ impl Release {
         // The deployment reports files that cannot be read.
         let copies = self.draft.stack.iter().flat_map(|stack| stack.copies.values());
         copies
-            .flat_map(|path| LocalFiles::scan(path))
-            .for_each(|it| digest.update(it.digest.as_bytes()));
+            .flat_map(|path| LocalFiles::scan(path)?.content_digest())
+            .for_each(|it| digest.update(it.as_bytes()));
         digest.update(&[u8::from(self.input.remove_orphans)]);
         identity::hex::encode(digest.sign().as_ref())
     }

@@ -3,6 +3,7 @@
 //! A volume is filled before its first app exists. Later edits follow only while nothing has
 //! written to it: a receipt in the flock describes both sides as they were after the last copy.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
@@ -20,11 +21,22 @@ use crate::ops::volumes::{current, named};
 /// Begins the names of the configs that hold receipts.
 pub const PREFIX: &str = "quelea-copy-";
 
-#[derive(Deserialize, Serialize)]
+#[derive(Default, Deserialize, Serialize)]
 struct Receipt {
     /// Of the local files; empty while a copy is under way.
     digest: String,
+    /// Their [`LocalFiles::content_digest`]; empty in a receipt of release 0.4.
+    #[serde(default)]
+    content: String,
     volume: Option<u64>,
+}
+
+impl Receipt {
+    /// Large files are read only if the quick comparison fails.
+    fn describes(&self, files: &LocalFiles) -> io::Result<bool> {
+        Ok(self.digest == files.digest
+            || !self.content.is_empty() && self.content == files.content_digest()?)
+    }
 }
 
 /// `None` if a write might not show.
@@ -78,7 +90,7 @@ pub(super) async fn due(
             let now = fingerprint(context, &owner).await.ok().flatten();
             // It has held only mount points so far.
             if receipt.is_none() && !is_unfilled && now == Some(0) {
-                receipt = Some(Receipt { digest: String::new(), volume: now });
+                receipt = Some(Receipt { volume: now, ..Receipt::default() });
             }
             receipt.take_if(|it| now.is_none() || it.volume != now);
             if receipt.is_none() && !is_unfilled {
@@ -86,10 +98,11 @@ pub(super) async fn due(
                 continue;
             }
         }
-        let files = LocalFiles::scan(&path).with_context(|| {
-            format!("nothing was submitted: cannot read the files for volume {owner}")
-        })?;
-        if receipt.as_ref().is_none_or(|it| it.digest != files.digest) {
+        let unreadable =
+            || format!("nothing was submitted: cannot read the files for volume {owner}");
+        let files = LocalFiles::scan(&path).with_context(unreadable)?;
+        let is_current = receipt.as_ref().map_or(Ok(false), |it| it.describes(&files));
+        if !is_current.with_context(unreadable)? {
             due.push(LocalCopy { owner, path, files, replaces: receipt.and_then(|it| it.volume) });
         }
     }
@@ -100,7 +113,7 @@ impl LocalCopy {
     /// Voids the receipt of an earlier volume of this name, before a new one is created.
     pub(super) async fn announce(&self, context: &Context) -> Result<()> {
         match self.replaces {
-            None => self.store(context, Receipt { digest: String::new(), volume: None }).await,
+            None => self.store(context, Receipt::default()).await,
             Some(_) => Ok(()),
         }
     }
@@ -113,12 +126,15 @@ impl LocalCopy {
             context.note(not_copied(&path, &owner));
             return Ok(());
         }
+        let failure = || format!("cannot copy {} into volume {owner}", path.display());
+        let content = files.content_digest().with_context(failure)?;
         let (digest, progress) = (files.digest.clone(), context.reporter().upload(files.bytes));
         let input = Input::of_files(path.display().to_string(), files, progress);
         let volume = OneVolume { owner: owner.clone(), local: None };
         let imported = archive::import(context, &volume, input, replaces.is_some()).await;
-        imported.with_context(|| format!("cannot copy {} into volume {owner}", path.display()))?;
-        self.store(context, Receipt { digest, volume: fingerprint(context, &owner).await? }).await
+        imported.with_context(failure)?;
+        let volume = fingerprint(context, &owner).await?;
+        self.store(context, Receipt { digest, content, volume }).await
     }
 
     async fn store(&self, context: &Context, receipt: Receipt) -> Result<()> {

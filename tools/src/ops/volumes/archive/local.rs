@@ -2,23 +2,29 @@
 
 use std::collections::HashMap;
 use std::fs::{self, File, Metadata};
-use std::io::{self, Read as _, Write};
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use nix::errno::Errno;
+use nix::unistd::{Whence, lseek};
 use ring::digest::{Context, SHA256};
 
-/// A larger file is compared by its size and time. A checkout changes the times of all.
+/// A scan does not read a larger file.
 const HASHED_BYTES_MAX: u64 = 8 << 20;
+const CHUNK_BYTES: u64 = 1 << 20;
 
 /// A directory, which becomes the root of a volume, or a file, which becomes its only entry.
 #[derive(Clone, Debug)]
 pub struct LocalFiles {
     path: PathBuf,
     pub bytes: u64,
-    /// Changes with any name, mode or content.
+    /// Changes with any name, mode or content, and with the time of a large file.
     pub digest: String,
+    /// Covers all but the contents of `large_files`, and no time.
+    undated_digest: String,
+    large_files: Vec<PathBuf>,
     /// The latest modification.
     modified: SystemTime,
 }
@@ -29,6 +35,8 @@ impl LocalFiles {
     pub fn scan(path: &Path) -> io::Result<Self> {
         let (mut hash, mut bytes, mut modified) =
             (Context::new(&SHA256), 0, SystemTime::UNIX_EPOCH);
+        // The two hashes are the same up to the first large file.
+        let (mut undated, mut large_files) = (None::<Context>, Vec::new());
         walk(path, &mut |path, name, seen| {
             if seen.uid().max(seen.gid()) > u16::MAX.into() {
                 return Err(io::Error::other(
@@ -36,28 +44,46 @@ impl LocalFiles {
                 ));
             }
             modified = modified.max(seen.modified()?);
-            hash.update(format!("{name:?} {}", seen.mode()).as_bytes());
+            let mut entry = format!("{name:?} {}", seen.mode()).into_bytes();
+            let mut time = None;
             if seen.is_symlink() {
-                hash.update(fs::read_link(path)?.as_os_str().as_encoded_bytes());
+                entry.extend(fs::read_link(path)?.as_os_str().as_encoded_bytes());
             } else if seen.is_file() {
                 bytes += seen.len().min(seen.blocks() * 512);
-                hash.update(&seen.len().to_le_bytes());
+                entry.extend(seen.len().to_le_bytes());
+                let file = File::open(path)?;
                 match seen.len() {
                     ..=HASHED_BYTES_MAX => {
-                        let mut content = Vec::new();
-                        File::open(path)?.take(HASHED_BYTES_MAX).read_to_end(&mut content)?;
-                        hash.update(&content);
+                        _ = file.take(HASHED_BYTES_MAX).read_to_end(&mut entry)?
                     }
-                    _ => hash.update(&File::open(path)?.metadata()?.mtime().to_le_bytes()),
+                    _ => time = Some(file.metadata()?.mtime()),
                 }
+            }
+            hash.update(&entry);
+            undated.iter_mut().for_each(|undated| undated.update(&entry));
+            if let Some(time) = time {
+                undated.get_or_insert_with(|| hash.clone());
+                hash.update(&time.to_le_bytes());
+                large_files.push(path.to_owned());
             }
             Ok(())
         })?;
-        Ok(Self {
-            path: path.into(),
-            bytes,
-            digest: identity::hex::encode(hash.finish().as_ref()),
-            modified,
+        let undated_digest = hex(undated.unwrap_or_else(|| hash.clone()));
+        let (path, digest) = (path.into(), hex(hash));
+        Ok(Self { path, bytes, digest, undated_digest, large_files, modified })
+    }
+
+    /// Changes with any name, mode or content, but with no time, so each checkout of a commit has
+    /// the same. It reads the large files. Without any, it equals `digest`.
+    ///
+    /// # Errors
+    /// A file cannot be read; the error names it.
+    pub fn content_digest(&self) -> io::Result<String> {
+        self.large_files.iter().try_fold(self.undated_digest.clone(), |digest, path| {
+            let mut hash = Context::new(&SHA256);
+            hash.update(digest.as_bytes());
+            hash_content(path, &mut hash).map_err(|error| with_path(path, &error))?;
+            Ok(hex(hash))
         })
     }
 
@@ -88,6 +114,37 @@ impl LocalFiles {
     }
 }
 
+fn hex(hash: Context) -> String {
+    identity::hex::encode(hash.finish().as_ref())
+}
+
+fn with_path(path: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+/// Leaves out chunks of zeros, so that holes need not be read and make no difference.
+fn hash_content(path: &Path, hash: &mut Context) -> io::Result<()> {
+    let (mut file, mut offset, mut chunk) = (File::open(path)?, 0_u64, Vec::new());
+    loop {
+        match lseek(&file, offset.cast_signed(), Whence::SeekData) {
+            Ok(data) => offset = data.cast_unsigned() / CHUNK_BYTES * CHUNK_BYTES,
+            Err(Errno::ENXIO) => return Ok(()),
+            // This file system does not report holes.
+            Err(_) => {}
+        }
+        file.seek(SeekFrom::Start(offset))?;
+        chunk.clear();
+        if (&file).take(CHUNK_BYTES).read_to_end(&mut chunk)? == 0 {
+            return Ok(());
+        }
+        if chunk.iter().any(|byte| *byte != 0) {
+            hash.update(&offset.to_le_bytes());
+            hash.update(&chunk);
+        }
+        offset += CHUNK_BYTES;
+    }
+}
+
 /// Gets an entry's path, its name in the volume, and its metadata.
 type Visitor<'a> = dyn FnMut(&Path, &Path, &Metadata) -> io::Result<()> + 'a;
 
@@ -110,15 +167,16 @@ fn walk(root: &Path, visit: &mut Visitor<'_>) -> io::Result<()> {
                 Ok(())
             }
         };
-        step().map_err(|error| {
-            io::Error::new(error.kind(), format!("{}: {error}", path.display()))
-        })?;
+        step().map_err(|error| with_path(&path, &error))?;
     }
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::FileExt as _;
+    use std::time::Duration;
+
     use super::*;
 
     #[test]
@@ -128,13 +186,33 @@ mod tests {
         fs::write(&file, "1").unwrap();
         let first = LocalFiles::scan(&root).unwrap();
         first.pack(io::sink()).unwrap();
-        File::open(&file)
-            .unwrap()
-            .set_modified(first.modified + std::time::Duration::from_secs(1))
-            .unwrap();
+        File::open(&file).unwrap().set_modified(first.modified + Duration::from_secs(1)).unwrap();
         assert!(first.pack(io::sink()).unwrap_err().to_string().contains("/a: it has changed"));
         assert_eq!(LocalFiles::scan(&root).unwrap().digest, first.digest);
         fs::write(&file, "2").unwrap();
         assert_ne!(LocalFiles::scan(&root).unwrap().digest, first.digest);
+        assert_eq!(first.content_digest().unwrap(), first.digest);
+    }
+
+    #[test]
+    fn the_content_digest_of_a_large_file_depends_on_neither_its_time_nor_its_holes() {
+        let dir = scratch::temp_dir("local-large-files");
+        let scan = |seconds, write: &dyn Fn(&File) -> io::Result<()>| {
+            let file = File::create(dir.join("a")).unwrap();
+            file.set_len(HASHED_BYTES_MAX + 1).and_then(|()| write(&file)).unwrap();
+            file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds)).unwrap();
+            let files = LocalFiles::scan(&dir.join(".")).unwrap();
+            (files.content_digest().unwrap(), files.digest)
+        };
+        let mark = |offset| move |file: &File| file.write_all_at(b"x", offset);
+        let (sparse, dated) = scan(1, &mark(HASHED_BYTES_MAX));
+        let dense = scan(2, &|file| {
+            file.write_all_at(&vec![0; HASHED_BYTES_MAX as usize], 0)?;
+            mark(HASHED_BYTES_MAX)(file)
+        });
+        assert!(dense.0 == sparse && dense.1 != dated);
+        assert_ne!(scan(1, &mark(0)).0, scan(1, &mark(CHUNK_BYTES)).0);
+        fs::write(dir.join("b"), "after the large file").unwrap();
+        assert_ne!(scan(1, &mark(HASHED_BYTES_MAX)).0, sparse);
     }
 }
