@@ -1,12 +1,12 @@
 //! Chooses between KVM and emulation.
 
 use std::io::Write as _;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::LazyLock;
 
 use abi::Arch;
 
-use crate::sys;
+use crate::{qemu, sys};
 
 /// Without the paravirtual clock, a paused guest's time behaves as it does under emulation.
 pub(crate) const KVM_CPU: &str = "max,kvmclock=off";
@@ -27,7 +27,7 @@ fn is_wanted() -> bool {
 
 /// Creates a machine, because a nested host may have `/dev/kvm` and still refuse its CPU.
 fn probe() -> std::io::Result<bool> {
-    let mut qemu = Command::new("qemu-system-x86_64");
+    let mut qemu = qemu::command("qemu-system-x86_64");
     qemu.args(["-M", "q35", "-accel", "kvm", "-cpu", KVM_CPU]);
     qemu.args(["-nodefaults", "-display", "none", "-monitor", "stdio"]);
     let mut qemu =

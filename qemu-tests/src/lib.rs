@@ -25,6 +25,7 @@ pub mod firmware;
 mod host;
 mod hotplug;
 pub mod pace;
+pub mod qemu;
 pub mod qmp;
 pub mod scenario;
 mod sys;

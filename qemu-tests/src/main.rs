@@ -171,6 +171,7 @@ fn run() -> Result<bool> {
                     "     seed {seed}, pace {pace:.1}; serial logs and capture in {}",
                     dir.display()
                 ));
+                qemu_tests::qemu::errors(&dir).iter().for_each(|it| print(&format!("     {it}")));
                 failed += 1;
                 "FAILED"
             }

@@ -53,7 +53,7 @@ pub(crate) fn emulator(arch: Arch, tcg: &str) -> Command {
         // An Ampere Altra's core. `max` has pointer authentication, which is slow to emulate.
         Arch::Arm64 => ("qemu-system-aarch64", "virt,gic-version=3", "neoverse-n1"),
     };
-    let mut command = Command::new(program);
+    let mut command = crate::qemu::command(program);
     let (accelerator, cpu) = if accel::uses_kvm(arch) {
         ("kvm".into(), accel::KVM_CPU)
     } else {
@@ -161,7 +161,7 @@ impl Vm {
             .args(&plan.qemu)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
-            .stderr(File::create(path("qemu.err"))?);
+            .stderr(File::create(path(crate::qemu::ERROR_FILE))?);
         if let Some(firmware) = plan.firmware {
             command.args(firmware.arguments(plan.arch, &path("vars"))?);
         } else {
