@@ -1,10 +1,11 @@
 //! Measures the disk space of a tree.
 
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::hash::Hasher as _;
 use std::io;
 use std::path::Path;
 
 use rustix::fs::FileType;
+use siphasher::sip::SipHasher13;
 
 use crate::{Cursor, Entry, Limit, Walk};
 
@@ -55,12 +56,7 @@ pub fn measure(dir: &Path, entries_max: u64) -> io::Result<Usage> {
         usage.written_ms = usage.written_ms.max(ms);
         if kind != FileType::Directory {
             if stat.st_size > 0 || ms > 0 {
-                let dir = walk.path().rchunks(PATH_BYTES_MAX).next();
-                let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((
-                    dir,
-                    stat.st_ctime,
-                    stat.st_ctime_nsec,
-                ));
+                let hash = file_hash(walk.path(), stat.st_ctime as i64, stat.st_ctime_nsec as u64);
                 usage.fingerprint = usage.fingerprint.wrapping_add(hash);
             }
             usage.apparent_bytes = usage.apparent_bytes.saturating_add(stat.st_size as u64 / names);
@@ -72,5 +68,31 @@ pub fn measure(dir: &Path, entries_max: u64) -> io::Result<Usage> {
             Some(limit) => usage.limit = Some(limit),
             None => _ = walk.unless_gone(&name, entered)?,
         }
+    }
+}
+
+/// A file's part of a fingerprint, from its directory and its change time. Fingerprints are stored
+/// (docs/formats.md), so these bytes must not change.
+fn file_hash(dir: &[u8], seconds: i64, nanoseconds: u64) -> u64 {
+    let mut hasher = SipHasher13::new();
+    hasher.write(&u64::from(!dir.is_empty()).to_le_bytes());
+    if let Some(end) = dir.rchunks(PATH_BYTES_MAX).next() {
+        hasher.write(&(end.len() as u64).to_le_bytes());
+        hasher.write(end);
+    }
+    hasher.write(&seconds.to_le_bytes());
+    hasher.write(&nanoseconds.to_le_bytes());
+    hasher.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_have_the_hashes_that_release_0_4_stored() {
+        assert_eq!(file_hash(b"", 0, 0), 0xf900_3207_cf9e_4d4c);
+        assert_eq!(file_hash(b"conf/site", 1_798_761_600, 123_456_789), 0x863a_6087_06f4_73c4);
+        assert_eq!(file_hash(&[b'a'; 2000], -1, 999_999_999), 0xcdbf_5646_32f3_6cd3);
     }
 }
