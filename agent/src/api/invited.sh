@@ -4,7 +4,7 @@ main() {
         echo "quelea: $*" >&2
         exit 1
     }
-    [ "$(id -u)" = 0 ] || fail 'joining a flock needs root: put `sudo -E` before `sh`'
+    [ "$(id -u)" = 0 ] || fail 'joining a flock needs root: open a root shell with `sudo -i`, and run the join command there'
     [ -n "${QUELEA_INVITE-}" ] || fail '$QUELEA_INVITE is empty: copy the whole join command again'
     quelead=$(command -v quelead) && "$quelead" --help | grep -q 'quelead join' || {
         [ -z "$refused" ] || fail "$refused"

@@ -10,7 +10,8 @@ use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use serde_json::{Map, json};
 
-use crate::{deps, nextest, run, style};
+use crate::test::unit;
+use crate::{deps, run, style};
 
 /// With more changed crates, the tests are built for the whole workspace. Each other selection of
 /// crates enables other features, and compiles its own copy of their dependencies.
@@ -59,9 +60,11 @@ fn clippy() -> Result<()> {
 }
 
 fn tests(options: &Options) -> Result<()> {
-    let mut nextest = nextest::command(&["run", "--status-level", "slow"])?;
     if !options.tests.is_empty() {
-        return run::check(nextest.arg("--workspace").args(&options.tests));
+        let mut tests = unit::list()?;
+        tests.retain(|test| options.tests.iter().any(|part| test.name.contains(part)));
+        ensure!(!tests.is_empty(), "no test has {} in its name", options.tests.join(" or "));
+        return unit::check(tests);
     }
     let base = options.since.clone().map_or_else(default_base, Ok)?;
     let packages = Vec::from_iter(affected(&changed_files(&base)?, &deps::members()?, readers)?);
@@ -70,13 +73,10 @@ fn tests(options: &Options) -> Result<()> {
         return Ok(());
     }
     println!("testing what has changed since {base}: {}", packages.join(", "));
-    if packages.len() <= SELECTED_MAX {
-        nextest.args(packages.iter().flat_map(|package| ["-p", package]));
-    } else {
-        let filters = Vec::from_iter(packages.iter().map(|package| format!("package(={package})")));
-        nextest.args(["--workspace", "-E", &filters.join(" | ")]);
-    }
-    run::check(nextest.args(["--profile", "check", "--no-tests", "pass"]))
+    let selection = if packages.len() <= SELECTED_MAX { &packages[..] } else { &[] };
+    let mut tests = unit::list_in(&run::build_tests_of(selection)?.suites)?;
+    tests.retain(|test| packages.contains(&test.package) && !test.is_slow());
+    unit::check(tests)
 }
 
 fn git(args: &[&str]) -> Command {

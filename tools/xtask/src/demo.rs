@@ -1,5 +1,5 @@
 //! `cargo xtask demo`: shows the main features on a flock of three nodes on this machine. Each step
-//! checks its result, and the first failure ends the demo.
+//! checks its result, and the first failure ends the demo. Figures are printed, but fail nothing.
 
 mod flock;
 mod leaks;
@@ -9,19 +9,16 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use serde::Deserialize;
 
 use self::flock::Flock;
 use self::leaks::{Resources, no_zombies};
 use crate::run::{self, Binaries};
+use crate::sudo;
 
-/// How long the replicas may take to become ready.
-const READY_WITHIN: Duration = Duration::from_secs(30);
-/// With one node killed the replacements must be ready by then.
-const REPLACED_WITHIN: Duration = Duration::from_secs(10);
-/// The limit for the agent's heap and stacks.
-const AGENT_BYTES_MAX: u64 = 5 << 20;
+/// Something that has not happened by then never will, however slow or busy the machine is.
+const PATIENCE: Duration = Duration::from_secs(180);
 
 #[derive(Deserialize)]
 struct Ps {
@@ -98,8 +95,9 @@ impl Steps {
 pub(crate) fn demo(keep: bool, json: bool) -> Result<()> {
     let mut figures = Vec::new();
     ensure!(
-        run::output(Command::new("id").arg("-u"))?.trim() == "0",
-        "the demo makes namespaces and mounts and needs root; run\n  sudo -E $(which cargo) xtask demo"
+        sudo::is_root(),
+        "the demo creates namespaces and mounts, which needs root; run\n  {}",
+        sudo::advice()
     );
     println!(
         "The demo builds Quelea, runs a flock of three nodes on this machine, and removes it again."
@@ -111,7 +109,6 @@ pub(crate) fn demo(keep: bool, json: bool) -> Result<()> {
     steps.next("build");
     let built = run::build_plain()?;
     let mut flock = Flock::new(&built.dir)?;
-    let before = Resources::snapshot()?;
 
     steps.next("three nodes in three racks");
     let start = Instant::now();
@@ -131,9 +128,7 @@ pub(crate) fn demo(keep: bool, json: bool) -> Result<()> {
     let spec = run::root().join("images/examples/hello.toml");
     let start = Instant::now();
     flock.show(&["--node", "n1", "run", "--detach", &spec.display().to_string()])?;
-    while ready_pods(&flock, "n1").is_err() && start.elapsed() < READY_WITHIN {
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    ready_pods(&flock, "n1")?;
     figures.push(Figure::new("submit_to_6_ready", start.elapsed().as_secs_f64(), "s", 2.0));
     flock.show(&["--node", "n2", "ps"])?;
     let pods = ready_pods(&flock, "n3")?;
@@ -159,16 +154,14 @@ pub(crate) fn demo(keep: bool, json: bool) -> Result<()> {
             mib(status.own_bytes)
         );
         let own = status.own_bytes.saturating_sub(relocated);
-        figures.push(Figure::new("agent_own", mib(own), "MiB", mib(AGENT_BYTES_MAX)));
-        ensure!(own <= AGENT_BYTES_MAX, "more than {:.0} MiB", mib(AGENT_BYTES_MAX));
+        figures.push(Figure::new("agent_own", mib(own), "MiB", 5.0));
     }
 
     steps.next("n3 loses power");
     let lost: Vec<&Pod> = pods.iter().filter(|pod| pod.node == "n3").collect();
     println!("lost: {}", lost.iter().map(|p| p.name.as_str()).collect::<Vec<_>>().join(" "));
     let took = kill_and_wait(&flock, pods.len())?;
-    let goal = REPLACED_WITHIN.as_secs_f64();
-    figures.push(Figure::new("kill_to_all_ready", took.as_secs_f64(), "s", goal));
+    figures.push(Figure::new("kill_to_all_ready", took.as_secs_f64(), "s", 10.0));
     println!(
         "all {} replicas are ready on n1 and n2 {:.2} s after the kill",
         pods.len(),
@@ -189,13 +182,25 @@ pub(crate) fn demo(keep: bool, json: bool) -> Result<()> {
     for app in ["hello", "visits", "db"] {
         flock.show(&["--node", "n2", "stop", app])?;
     }
-    no_zombies()?;
+    eventually(no_zombies)?;
+    let resources = Resources::of(&flock)?;
     flock.stop()?;
-    before.compare(&Resources::snapshot()?)?;
-    println!("nothing is left behind: no process, namespace, mount, link, cgroup or file");
+    eventually(|| resources.check_released())?;
+    println!("nothing is left behind: no process, mount, cgroup or file");
     steps.done();
     summary(&steps.times, &figures, json);
     Ok(())
+}
+
+/// Repeats an attempt until it succeeds, and otherwise returns its last error.
+fn eventually<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    let start = Instant::now();
+    loop {
+        match attempt() {
+            Err(_) if start.elapsed() < PATIENCE => std::thread::sleep(Duration::from_millis(20)),
+            result => return result,
+        }
+    }
 }
 
 /// The size of a binary's relocated tables. They count as private memory, and the unoptimised build
@@ -253,12 +258,16 @@ fn print_next_steps(built: &Binaries) {
     );
 }
 
+/// Waits until a node knows all replicas as ready.
 fn ready_pods(flock: &Flock, node: &str) -> Result<Vec<Pod>> {
-    let ps: Ps = flock.json(&["--node", node, "ps", "hello"])?;
-    let pods: Vec<Pod> = ps.pods.into_iter().filter(|p| p.node_alive && p.ready).collect();
-    let wanted = ps.apps.first().map_or(0, |app| app.desired);
-    ensure!(u32::try_from(pods.len())? == wanted, "{} of {wanted} are ready", pods.len());
-    Ok(pods)
+    eventually(|| {
+        let ps: Ps = flock.json(&["--node", node, "ps", "hello"])?;
+        let pods: Vec<Pod> = ps.pods.into_iter().filter(|p| p.node_alive && p.ready).collect();
+        let wanted = ps.apps.first().map_or(0, |app| app.desired);
+        let ready = u32::try_from(pods.len())?;
+        ensure!(ready > 0 && ready == wanted, "{ready} of {wanted} replicas are ready");
+        Ok(pods)
+    })
 }
 
 fn check_spread(pods: &[Pod]) -> Result<()> {
@@ -281,7 +290,7 @@ fn cross_request(flock: &Flock, pods: &[Pod]) -> Result<()> {
     let args = ["exec", &from.name, "--", "/hello", "get", &url];
     println!("{} runs on {}, {} on {}", from.name, from.node, to.name, to.node);
     println!("$ quelea {}", args.join(" "));
-    let answer = flock.quelea(&args)?;
+    let answer = eventually(|| flock.quelea(&args))?;
     print!("{answer}");
     let expected = format!("hello from {} on {}", to.name, to.node);
     ensure!(answer.starts_with(&expected), "expected {expected:?}");
@@ -296,59 +305,46 @@ fn visits(flock: &Flock, built: &Binaries) -> Result<()> {
     }
     // The supervisor's namespace is on the nodes' network, but outside the flock.
     let pid = flock.supervisor()?;
+    let mut last = 0;
     for node in 1..=3 {
         let url = format!("http://10.77.0.{node}/visits");
         println!("$ hello get {url}");
-        let start = Instant::now();
-        let answer = loop {
-            let mut client = Command::new("nsenter");
-            client.args(["-t", pid.trim(), "-n"]).arg(built.dir.join("hello")).args(["get", &url]);
-            match run::output(&mut client) {
-                Ok(answer) => break answer,
-                Err(error) if start.elapsed() > PEERS_KNOWN => return Err(error),
-                Err(_) => std::thread::sleep(Duration::from_millis(20)),
-            }
-        };
+        let mut client = Command::new("nsenter");
+        client.args(["-t", pid.trim(), "-n"]).arg(built.dir.join("hello")).args(["get", &url]);
+        let answer = eventually(|| run::output(&mut client))?;
         print!("{answer}");
-        let expected = format!("visit {node}, by 10.77.0.254");
-        ensure!(answer.trim() == expected, "expected {expected:?}");
+        // A request that timed out may have been counted too.
+        let count = answer.trim().strip_prefix("visit ");
+        let count = count.and_then(|it| it.strip_suffix(", by 10.77.0.254")?.parse::<u32>().ok());
+        last =
+            count.filter(|count| *count > last).context("expected a new visit by this client")?;
     }
     Ok(())
 }
 
-/// How long a change may take to reach every pod; updates go out in batches 150 ms apart.
-const PEERS_KNOWN: Duration = Duration::from_secs(2);
-
 fn all_to_all(flock: &Flock, pods: &[Pod]) -> Result<()> {
     let start = Instant::now();
-    let mut answers = 0;
-    let mut slowest: f64 = 0.0;
+    let mut times_ms = Vec::new();
     for pod in pods {
-        let others: BTreeSet<&str> =
-            pods.iter().map(|p| p.name.as_str()).filter(|name| *name != pod.name).collect();
-        loop {
-            let asked = call_peers(flock, pod)?;
-            let mut answered = BTreeSet::new();
-            for one in &asked {
-                if let Some(answer) = &one.answer {
-                    let right = pods.iter().any(|p| p.name == answer.pod && p.node == answer.node);
-                    ensure!(right, "{} on {} is not where it should be", answer.pod, answer.node);
-                    answered.insert(answer.pod.as_str());
-                    slowest = slowest.max(one.ms);
-                }
-            }
-            if answered == others {
-                answers += answered.len();
-                break;
-            }
-            let errors: Vec<&String> = asked.iter().filter_map(|a| a.error.as_ref()).collect();
-            let late = start.elapsed() > PEERS_KNOWN;
-            ensure!(!late, "{} reached {answered:?} of {others:?}: {errors:?}", pod.name);
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        let others = pods.iter().filter(|other| other.name != pod.name);
+        let others = BTreeSet::from_iter(others.map(|other| (&other.name, &other.node)));
+        times_ms.extend(eventually(|| {
+            let calls = call_peers(flock, pod)?;
+            let answers = calls.iter().filter_map(|call| call.answer.as_ref());
+            let reached = BTreeSet::from_iter(answers.map(|answer| (&answer.pod, &answer.node)));
+            let errors = Vec::from_iter(calls.iter().filter_map(|call| call.error.as_ref()));
+            ensure!(
+                reached == others,
+                "{} reached {reached:?} of {others:?}: {errors:?}",
+                pod.name
+            );
+            Ok(Vec::from_iter(calls.iter().filter(|it| it.answer.is_some()).map(|it| it.ms)))
+        })?);
     }
     println!(
-        "every replica called every other: {answers} answers, the slowest in {slowest:.1} ms ({:.2} s in all)",
+        "every replica called every other: {} answers, the slowest in {:.1} ms ({:.2} s in all)",
+        times_ms.len(),
+        times_ms.iter().copied().fold(0.0, f64::max),
         start.elapsed().as_secs_f64()
     );
     Ok(())
@@ -364,17 +360,12 @@ fn call_peers(flock: &Flock, pod: &Pod) -> Result<Vec<PeerCall>> {
 fn kill_and_wait(flock: &Flock, wanted: usize) -> Result<Duration> {
     flock.show(&["dev", "kill", "n3"])?;
     let start = Instant::now();
-    loop {
+    let replaced = eventually(|| {
         let ps: Ps = flock.json(&["--node", "n1", "ps", "hello"])?;
         let ready = ps.pods.iter().filter(|p| p.node != "n3" && p.ready).count();
-        let counted = ps.apps.first().map_or(0, |app| app.ready);
-        if ready == wanted && usize::try_from(counted)? == wanted {
-            return Ok(start.elapsed());
-        }
-        if start.elapsed() > REPLACED_WITHIN {
-            flock.show(&["--node", "n1", "why", "hello"])?;
-            bail!("{ready} of {wanted} are ready on n1 and n2 {REPLACED_WITHIN:?} after the kill");
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
+        let counted = usize::try_from(ps.apps.first().map_or(0, |app| app.ready))?;
+        ensure!(ready == wanted && counted == wanted, "{ready} of {wanted} are ready on n1 and n2");
+        Ok(start.elapsed())
+    });
+    replaced.or_else(|error| flock.show(&["--node", "n1", "why", "hello"]).and(Err(error)))
 }

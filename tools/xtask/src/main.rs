@@ -1,5 +1,9 @@
 //! `cargo xtask`: the tasks of a developer's clone. It runs only commands that a user could type.
 
+#[cfg(test)]
+#[macro_use]
+extern crate skip;
+
 mod bench;
 mod budgets;
 mod check;
@@ -9,7 +13,7 @@ mod deps;
 mod drill;
 mod escape;
 mod layers;
-mod nextest;
+mod lint;
 mod package;
 mod packages;
 mod qemu;
@@ -20,6 +24,7 @@ mod sim;
 mod spec;
 mod stacks;
 mod style;
+mod sudo;
 mod test;
 
 use anyhow::Result;
@@ -114,7 +119,13 @@ enum Task {
 }
 
 fn main() -> Result<()> {
-    match Cli::parse().task {
+    let result = perform(Cli::parse().task);
+    sudo::return_build_files();
+    result
+}
+
+fn perform(task: Task) -> Result<()> {
+    match task {
         Task::Build { platform, profile, minimal: Some(features) } => {
             run::build_minimal(platform, &profile, &features).map(drop)
         }

@@ -15,7 +15,7 @@ use std::{env, fs};
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::run;
+use crate::{run, sudo};
 
 /// A program or an absolute path, and the package that has it.
 pub(crate) type Requirement<'a> = (&'a str, &'a str);
@@ -116,6 +116,7 @@ fn update() -> Result<()> {
     static DONE: OnceLock<String> = OnceLock::new();
     ensure!(run::is_there("apt-get"), "apt-get is missing; the tests need Debian or Ubuntu");
     if DONE.get().is_none() {
+        ensure!(sudo::is_root(), "fetching packages needs root; run\n  {}", sudo::advice());
         let _ = DONE.set(run::output(Command::new("apt-get").args(["-qq", "update"]))?);
     }
     Ok(())

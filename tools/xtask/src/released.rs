@@ -90,6 +90,7 @@ mod tests {
     /// Whether a check passes when `quelea` succeeds and prints `output`. `library` is the file
     /// that defines the check.
     fn passes(library: &str, check: &str, output: &str) -> bool {
+        skip::unless_installed(&["jq"]);
         let library = run::root().join("tools/released").join(library);
         let script = format!(
             r#"here=$(dirname "$1") WORK=$(mktemp -d) && cd "$WORK" && mkdir tmp || exit 9

@@ -246,15 +246,23 @@ pub(crate) fn build_tests() -> Result<&'static TestBuild> {
     if let Some(build) = TESTS.get() {
         return Ok(build);
     }
-    let mut build = cargo(&["test", "--workspace", "--locked", "--no-run", "--quiet"]);
+    let build = build_tests_of(&[])?;
+    Ok(TESTS.get_or_init(|| build))
+}
+
+/// Builds the tests of these packages, or of all. Only a build of all has a `dir`.
+pub(crate) fn build_tests_of(packages: &[String]) -> Result<TestBuild> {
+    let mut build = cargo(&["test", "--locked", "--no-run", "--quiet"]);
+    build.args(packages.is_empty().then_some("--workspace"));
+    build.args(packages.iter().flat_map(|package| ["-p", package]));
     check(build.env("RUSTC_WORKSPACE_WRAPPER", test_wrapper()))?;
     // The second call only repeats the messages of the first.
     let messages = messages(&mut build)?;
-    let dir = binaries(&messages)?.dir;
+    let dir = if packages.is_empty() { binaries(&messages)?.dir } else { PathBuf::new() };
     let diagnostics = messages.iter().filter_map(|message| message.message.as_ref());
     let warnings = diagnostics.filter(|diagnostic| diagnostic.level == "warning").count();
     let suites = messages.into_iter().filter_map(Message::into_suite).collect();
-    Ok(TESTS.get_or_init(|| TestBuild { dir, suites, warnings }))
+    Ok(TestBuild { dir, suites, warnings })
 }
 
 fn build_as(profile: &str) -> Result<Binaries> {

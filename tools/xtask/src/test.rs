@@ -17,7 +17,7 @@ use clap::Args;
 use self::journal::Journal;
 use crate::bench::dashboard;
 use crate::{
-    budgets, check, cross, demo, deps, drill, qemu, released, run, sim, spec, stacks, style,
+    budgets, check, cross, demo, deps, drill, lint, qemu, released, run, sim, spec, stacks, style,
 };
 
 /// A run builds everything once, and what makes the next build quicker slows this one.
@@ -33,7 +33,7 @@ pub(crate) struct Options {
     full: bool,
     /// Run only the tests, scripts, scenarios or seed sets with this in their name
     #[arg(long, value_name = "NAME", requires = "stages")]
-    only: Vec<String>,
+    pub(crate) only: Vec<String>,
     /// Print what has passed at this commit, and run nothing
     #[arg(long, requires = "full")]
     status: bool,
@@ -73,6 +73,7 @@ const fn full(name: &'static str, what: &'static str, run: fn(&mut Run) -> Resul
 const STAGES: &[Stage] = &[
     always("fmt", "the code is formatted", |_| fmt()),
     always("style", "the naming and size rules hold", |_| style::check_quietly()),
+    always("lint", "shell scripts and JavaScript pass their linters", lint::stage),
     always("deps", "the folders form layers; licences of shipped crates", |_| deps::check()),
     always("clippy", "the code and its tests build without warnings", |_| clippy()),
     always("unit", "the crates' tests, including those with real nodes", unit::stage),

@@ -47,12 +47,7 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
 fn scripts(built: &Path, screenshots: &str) -> Result<String> {
     run::install(PROGRAMS)?;
     let packages = run::root().join("target/browser");
-    run::output(
-        Command::new("npm")
-            .args(["install", "--ignore-scripts", "--no-audit", "--prefix"])
-            .arg(&packages)
-            .args(PACKAGES),
-    )?;
+    crate::lint::npm_install(&packages, &PACKAGES)?;
     crate::packages::backups::install_with_s3_server()?;
     let flock = Flock::named(built, &format!("dashboard-{}", std::process::id()))?;
     let (repository, grants) = (flock.path("repository"), flock.path("grants.toml"));

@@ -7,9 +7,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 
+use super::PATIENCE;
 use crate::run;
-
-const START_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A flock that ends with this process, unless it is kept.
 pub(super) struct Flock {
@@ -51,7 +50,7 @@ impl Flock {
             if let Some(status) = child.try_wait()? {
                 bail!("`quelea dev` ended: {status}");
             }
-            ensure!(start.elapsed() < START_TIMEOUT, "`quelea dev` is not up in {START_TIMEOUT:?}");
+            ensure!(start.elapsed() < PATIENCE, "`quelea dev` is not up in {PATIENCE:?}");
             std::thread::sleep(Duration::from_millis(10));
         }
         Ok(())

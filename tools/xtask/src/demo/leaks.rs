@@ -1,124 +1,107 @@
-//! Finds what the demo's flock has left behind.
+//! Finds what the demo's flock has left behind. Other programs create processes, namespaces and
+//! mounts meanwhile, so only what belongs to that flock is looked at.
 
-use std::collections::BTreeSet;
-use std::path::Path;
-use std::process::Command;
-use std::time::{Duration, Instant};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 
-use crate::run;
-
-/// A snapshot of the resources that a flock could leak.
+/// The resources of a running flock.
 pub(super) struct Resources {
-    processes: BTreeSet<String>,
-    namespaces: BTreeSet<String>,
-    mounts: BTreeSet<String>,
-    links: BTreeSet<String>,
-    cgroups: BTreeSet<String>,
-    files: BTreeSet<String>,
+    /// The network namespaces of its processes, by inode. While one is open, the kernel gives its
+    /// number to no other.
+    namespaces: BTreeMap<u64, File>,
+    /// How the names of its nodes' cgroups begin.
+    cgroup_prefixes: BTreeSet<String>,
+    dirs: [PathBuf; 2],
+}
+
+struct Process {
+    pid: String,
+    parent: String,
+    is_zombie: bool,
 }
 
 impl Resources {
-    pub(super) fn snapshot() -> Result<Self> {
-        let links = run::output(
-            Command::new("ip").args(["-o", "link"]).env("PATH", "/usr/sbin:/sbin:/usr/bin:/bin"),
-        )?;
-        let link_name = |line: &str| line.split(": ").nth(1).map(str::to_owned);
-        Ok(Self {
-            processes: processes()?,
-            namespaces: namespaces()?,
-            mounts: std::fs::read_to_string("/proc/self/mounts")?
-                .lines()
-                .map(str::to_owned)
-                .collect(),
-            links: links.lines().filter_map(link_name).collect(),
-            cgroups: find_cgroups(Path::new("/sys/fs/cgroup"), 0),
-            files: ["/run/quelea-dev/demo", "/var/lib/quelea-dev/demo"]
-                .into_iter()
-                .filter(|path| Path::new(path).exists())
-                .map(str::to_owned)
-                .collect(),
-        })
+    pub(super) fn of(flock: &testkit::Flock) -> Result<Self> {
+        let all = processes()?;
+        let mut pids = vec![flock.supervisor()?.trim().to_owned()];
+        let (mut namespaces, mut cgroup_prefixes) = (BTreeMap::new(), BTreeSet::new());
+        while let Some(pid) = pids.pop() {
+            pids.extend(all.iter().filter(|it| it.parent == pid).map(|it| it.pid.clone()));
+            if let Ok(namespace) = File::open(format!("/proc/{pid}/ns/net")) {
+                namespaces.insert(namespace.metadata()?.ino(), namespace);
+            }
+            cgroup_prefixes.extend(cgroup_prefix(&pid));
+        }
+        namespaces.remove(&namespace("self").context("cannot read /proc/self/ns/net")?);
+        ensure!(!namespaces.is_empty() && !cgroup_prefixes.is_empty(), "the flock is not running");
+        Ok(Self { namespaces, cgroup_prefixes, dirs: [flock.run_dir(), flock.state_dir()] })
     }
 
-    pub(super) fn compare(&self, after: &Self) -> Result<()> {
-        let pairs = [
-            ("processes", &self.processes, &after.processes),
-            ("network namespaces", &self.namespaces, &after.namespaces),
-            ("mounts", &self.mounts, &after.mounts),
-            ("links", &self.links, &after.links),
-            ("cgroups", &self.cgroups, &after.cgroups),
-            ("files", &self.files, &after.files),
-        ];
-        for (what, before, after) in pairs {
-            let left: Vec<&String> = after.difference(before).collect();
-            ensure!(left.is_empty(), "{what} left behind: {left:?}");
-        }
+    /// Fails with those that still exist.
+    pub(super) fn check_released(&self) -> Result<()> {
+        let is_inside =
+            |pid: &String| namespace(pid).is_some_and(|it| self.namespaces.contains_key(&it));
+        let pids = processes()?.into_iter().map(|process| process.pid).filter(is_inside);
+        let mut left = Vec::from_iter(pids.map(|pid| format!("process {pid}")));
+        let mounts = fs::read_to_string("/proc/self/mounts")?;
+        let points = mounts.lines().filter_map(|line| line.split(' ').nth(1)).map(Path::new);
+        let points = points.filter(|point| self.dirs.iter().any(|dir| point.starts_with(dir)));
+        left.extend(points.map(|point| format!("mount {}", point.display())));
+        let paths = self.dirs.iter().filter(|dir| dir.exists()).cloned();
+        let paths = paths.chain(self.cgroups(Path::new("/sys/fs/cgroup"), 0));
+        left.extend(paths.map(|path| path.display().to_string()));
+        ensure!(left.is_empty(), "the flock has left behind: {}", left.join(", "));
         Ok(())
     }
+
+    fn cgroups(&self, dir: &Path, depth: u32) -> Vec<PathBuf> {
+        let mut found = Vec::new();
+        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if self.cgroup_prefixes.iter().any(|prefix| name.starts_with(prefix)) {
+                found.push(entry.path());
+            } else if depth < 3 && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                found.extend(self.cgroups(&entry.path(), depth + 1));
+            }
+        }
+        found
+    }
 }
 
-/// Checks that the agents reap their dead children within one turn's time.
+/// Checks that the flock's agents have reaped their dead children.
 pub(super) fn no_zombies() -> Result<()> {
-    let start = Instant::now();
-    loop {
-        let left = zombies()?;
-        if left.is_empty() {
-            return Ok(());
-        }
-        ensure!(start.elapsed() < Duration::from_secs(5), "agents left zombies: {left:?}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    let is_agent = |pid: &str| {
+        let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        String::from_utf8_lossy(&words).contains("/run/quelea-dev/demo/")
+    };
+    let zombies = processes()?.into_iter().filter(|it| it.is_zombie && is_agent(&it.parent));
+    let left = Vec::from_iter(zombies.map(|zombie| zombie.pid));
+    ensure!(left.is_empty(), "agents left zombies: {left:?}");
+    Ok(())
 }
 
-/// Returns the PIDs of zombie children of this flock's agents.
-fn zombies() -> Result<Vec<String>> {
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir("/proc")?.flatten() {
-        let stat = std::fs::read_to_string(entry.path().join("stat")).unwrap_or_default();
+fn processes() -> Result<Vec<Process>> {
+    let process = |entry: fs::DirEntry| {
+        let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
         // `PID (COMM) STATE PPID ...`, and COMM may hold anything.
-        let mut fields = stat.rsplit(") ").next().unwrap_or_default().split(' ');
-        let (Some("Z"), Some(parent)) = (fields.next(), fields.next()) else { continue };
-        let words = std::fs::read(format!("/proc/{parent}/cmdline")).unwrap_or_default();
-        if String::from_utf8_lossy(&words).contains("/run/quelea-dev/demo/") {
-            found.push(entry.file_name().to_string_lossy().into_owned());
-        }
-    }
-    Ok(found)
+        let (pid, mut fields) = (stat.split(' ').next()?, stat.rsplit(") ").next()?.split(' '));
+        let is_zombie = fields.next()? == "Z";
+        Some(Process { pid: pid.into(), parent: fields.next()?.into(), is_zombie })
+    };
+    Ok(fs::read_dir("/proc")?.flatten().filter_map(process).collect())
 }
 
-/// PIDs and names of our processes.
-fn processes() -> Result<BTreeSet<String>> {
-    let mut found = BTreeSet::new();
-    for entry in std::fs::read_dir("/proc")?.flatten() {
-        let name = std::fs::read_to_string(entry.path().join("comm")).unwrap_or_default();
-        if ["quelead", "quelea-shim", "hello"].contains(&name.trim()) {
-            found.insert(format!("{} {}", entry.file_name().to_string_lossy(), name.trim()));
-        }
-    }
-    Ok(found)
+fn namespace(pid: &str) -> Option<u64> {
+    Some(fs::metadata(format!("/proc/{pid}/ns/net")).ok()?.ino())
 }
 
-/// Network namespaces that a process is in.
-fn namespaces() -> Result<BTreeSet<String>> {
-    let entries = std::fs::read_dir("/proc")?.flatten();
-    let links = entries.filter_map(|e| std::fs::read_link(e.path().join("ns/net")).ok());
-    Ok(links.map(|link| link.display().to_string()).collect())
-}
-
-fn find_cgroups(dir: &Path, depth: u32) -> BTreeSet<String> {
-    let mut found = BTreeSet::new();
-    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
-        if !entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            continue;
-        }
-        let path = entry.path();
-        if entry.file_name().to_string_lossy().starts_with("quelea-") {
-            found.insert(path.display().to_string());
-        } else if depth < 3 {
-            found.extend(find_cgroups(&path, depth + 1));
-        }
-    }
-    found
+/// A node's cgroup is `quelea-FLOCK-NODE`.
+fn cgroup_prefix(pid: &str) -> Option<String> {
+    let cgroups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+    let (flock, _) = cgroups.split_once("/quelea-")?.1.split_once('-')?;
+    Some(format!("quelea-{flock}-"))
 }

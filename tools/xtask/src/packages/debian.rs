@@ -13,6 +13,7 @@ use crate::run;
 const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 /// Its script names Debian's default mirror.
 const DEBOOTSTRAP: &str = "/usr/sbin/debootstrap";
+const MIRROR: &str = "QUELEA_DEBIAN_MIRROR";
 /// Guests take their kernels, boot loaders and firmware from Debian 12.
 const GUESTS: &str = "bookworm";
 
@@ -48,12 +49,12 @@ pub(super) fn config_for_guests() -> Option<PathBuf> {
 /// Downloads the lists of a release, and returns the configuration that selects them.
 fn lists(suite: &str) -> Result<PathBuf> {
     super::install(needs())?;
-    let (dir, mirror) = (super::dir().join(suite), mirror()?);
+    let (dir, Mirrors { main, security }) = (super::dir().join(suite), mirrors()?);
     fs::create_dir_all(dir.join("lists/partial"))?;
     fs::create_dir_all(dir.join("empty"))?;
-    let mut sources = format!("deb {mirror} {suite} main\n");
-    if suite == GUESTS {
-        sources += &format!("deb {mirror}-security {suite}-security main\n");
+    let mut sources = format!("deb {main} {suite} main\n");
+    if let Some(security) = security.filter(|_| suite == GUESTS) {
+        sources += &format!("deb {security} {suite}-security main\n");
     }
     fs::write(dir.join("sources.list"), sources)?;
     let places = [
@@ -71,7 +72,9 @@ fn lists(suite: &str) -> Result<PathBuf> {
     let config = dir.join("apt.conf");
     // The user `_apt` cannot read the keys of a clone in a private directory.
     fs::write(&config, settings.concat() + "APT::Sandbox::User \"root\";\n")?;
-    run::output(apt_get(&config).args(["-qq", "update"]))?;
+    run::output(apt_get(&config).args(["-qq", "update"])).with_context(|| {
+        format!("cannot get the package lists of Debian {suite}; set {MIRROR} to a mirror's URL")
+    })?;
     Ok(config)
 }
 
@@ -87,17 +90,51 @@ pub(super) fn unpack(suite: &str, package: &str) -> Result<PathBuf> {
     super::unpack(apt_get(&lists(suite)?), package, &root).map(|()| root)
 }
 
-/// The user's choice, or else the host's mirror, or else Debian's default.
-fn mirror() -> Result<String> {
+/// The URIs of Debian's two archives, as apt takes them.
+#[derive(Debug, PartialEq, Eq)]
+struct Mirrors {
+    main: String,
+    security: Option<String>,
+}
+
+fn mirrors() -> Result<Mirrors> {
     super::update()?;
     let format = ["indextargets", "--format", "$(LABEL)|$(REPO_URI)"];
     let targets = run::output(Command::new("apt-get").args(format))?;
-    let own = targets.lines().find_map(|line| line.strip_prefix("Debian|"));
     let script = fs::read_to_string(DEBOOTSTRAP).unwrap_or_default();
     let default = script.lines().find_map(|line| line.strip_prefix("DEF_MIRROR="));
-    let chosen = env::var("QUELEA_DEBIAN_MIRROR").ok();
-    let mirror = chosen.as_deref().or(own).or(default);
-    let mirror =
-        mirror.context("no Debian mirror is known; set QUELEA_DEBIAN_MIRROR to its URL")?;
-    Ok(mirror.trim_matches('"').trim_end_matches('/').to_owned())
+    choose(env::var(MIRROR).ok().as_deref(), &targets, default)
+        .with_context(|| format!("no Debian mirror is known; set {MIRROR} to its URL"))
+}
+
+/// For each archive: the user's choice, or else the host's source, or else Debian's default. A
+/// host's mirror need not have security updates beside it, and on a cloud image it is no URL.
+fn choose(user: Option<&str>, host_targets: &str, default: Option<&str>) -> Option<Mirrors> {
+    let trim = |uri: &str| uri.trim_matches('"').trim_end_matches('/').to_owned();
+    let pick = |label: &str, suffix: &str| {
+        let own = host_targets.lines().find_map(|it| it.strip_prefix(label)?.strip_prefix('|'));
+        let beside = |main: &str| trim(main) + suffix;
+        user.map(beside).or(own.map(trim)).or(default.map(beside))
+    };
+    Some(Mirrors { main: pick("Debian", "")?, security: pick("Debian-Security", "-security") })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn security_updates_come_from_the_hosts_own_source() {
+        let cloud = "Debian Backports|mirror+file:/b.list/\nDebian|mirror+file:/d.list/\n\
+                     Debian-Security|mirror+file:/s.list/\n";
+        for (user, host, main, security) in [
+            (None, cloud, "mirror+file:/d.list", "mirror+file:/s.list"),
+            (None, "Debian|http://lan/d/\n", "http://lan/d", "http://default/d-security"),
+            (None, "Ubuntu|http://lan/u/\n", "http://default/d", "http://default/d-security"),
+            (Some("http://own/d/"), cloud, "http://own/d", "http://own/d-security"),
+        ] {
+            let expected = Mirrors { main: main.into(), security: Some(security.into()) };
+            assert_eq!(choose(user, host, Some("\"http://default/d\"")), Some(expected));
+        }
+    }
 }

@@ -47,15 +47,18 @@ impl Catalog {
     pub(super) fn check(&self, command: &str) -> Result<()> {
         match &split(command).1[..] {
             args @ ["xtask", ..] => self.check_task(args),
-            ["nextest", "run", args @ ..] | ["test", args @ ..] => self.check_tests(args),
+            ["test", args @ ..] => self.check_tests(args),
             ["run", "-p", package, ..] => self.check_tests(&["-p", package]),
-            _ => bail!("it is no command of xtask, nextest, cargo test or cargo run"),
+            _ => bail!("it is no command of xtask, cargo test or cargo run"),
         }
     }
 
     fn check_task(&self, args: &[&str]) -> Result<()> {
         match Cli::try_parse_from(args)?.task {
             Task::Bench { name, options } => bench::check(&name, &options),
+            Task::Test(options) if options.stages == ["unit"] => {
+                self.check_tests(&Vec::from_iter(options.only.iter().map(String::as_str)))
+            }
             Task::Test(options) => crate::test::check_names(&options.stages),
             Task::Qemu(options) => options.names.iter().try_for_each(|name| {
                 let exists = self.scenarios.iter().any(|scenario| scenario.starts_with(name));
@@ -74,10 +77,6 @@ impl Catalog {
                 "-p" => packages.extend(args.next()),
                 "--test" => target = args.next(),
                 "--lib" => target = Some("lib"),
-                "-E" => {
-                    let calls = args.next().unwrap_or_default().split("test(").skip(1);
-                    filters.extend(calls.filter_map(|call| call.split(')').next()));
-                }
                 _ if arg.starts_with('-') => bail!("{arg} is not understood"),
                 filter => filters.push(filter),
             }
@@ -105,11 +104,12 @@ mod tests {
         let test = Test { package: "a".into(), target: "flock".into(), name: "net::drain".into() };
         let catalog = Catalog { tests: vec![test], scenarios: vec!["older_kernel".into()] };
         for (command, exists) in [
-            ("X=1 cargo nextest run -p a --test flock drain", true),
+            ("X=1 cargo test -p a --test flock drain", true),
             ("cargo test -p a -- --ignored", true),
-            ("cargo nextest run -p a --lib drain", false),
-            ("cargo nextest run -p b", false),
-            ("cargo nextest run -p a -E 'test(net::) | test(gone)'", false),
+            ("cargo test -p a --lib drain", false),
+            ("cargo test -p b", false),
+            ("cargo xtask test unit --only net::", true),
+            ("cargo xtask test unit --only gone", false),
             ("cargo xtask qemu older", true),
             ("cargo xtask qemu newer", false),
             ("cargo xtask bench sched --only failover_", true),

@@ -9,7 +9,7 @@ use super::Tier;
 use crate::bench::dashboard;
 use crate::packages::{Plan, Requirement, backups, debian};
 use crate::qemu::{self, BUSYBOX};
-use crate::run;
+use crate::{lint, run, sudo};
 
 const UNIT: &[Requirement] = &[
     ("ip", "iproute2"),
@@ -76,7 +76,7 @@ const SCRIPTS: &[Requirement] = &[
 ];
 
 /// The stages that start no node, and so run as any user.
-const UNPRIVILEGED: [&str; 6] = ["fmt", "style", "deps", "clippy", "spec", "sim"];
+const UNPRIVILEGED: [&str; 7] = ["fmt", "style", "lint", "deps", "clippy", "spec", "sim"];
 
 fn packages(stage: &str, tier: Tier) -> Vec<Requirement<'static>> {
     match stage {
@@ -84,6 +84,7 @@ fn packages(stage: &str, tier: Tier) -> Vec<Requirement<'static>> {
         "unit" => [UNIT, debian::needs()].concat(),
         "demo" | "drill" => vec![("ip", "iproute2")],
         "released" | "upgrade" => [SCRIPTS, debian::needs()].concat(),
+        "lint" => lint::PROGRAMS.to_vec(),
         "qemu" => qemu::packages(tier),
         "stacks" => vec![("mmdebstrap", "mmdebstrap")],
         "dashboard" => dashboard::PROGRAMS.to_vec(),
@@ -99,6 +100,12 @@ pub(super) fn provide(stages: &[&str], tier: Tier) -> Result<()> {
         (any(&["dashboard"]) || is_full && any(&["unit", "qemu"])) && !backups::has_s3_server();
     let mut problems = Vec::new();
     if stages.iter().any(|stage| !UNPRIVILEGED.contains(stage)) {
+        ensure!(
+            sudo::is_root(),
+            "these tests create namespaces and mounts, which needs root; run\n  {}\n\
+             or run those that need no root with `cargo test`",
+            sudo::advice()
+        );
         problems.extend(host_problems());
     }
     if lacks_s3 && !run::is_there("micromamba") {
@@ -119,6 +126,7 @@ pub(super) fn provide(stages: &[&str], tier: Tier) -> Result<()> {
         (lacks_restic && !lacks_s3, "Debian 13's restic"),
         (lacks_s3, "restic and SeaweedFS from conda-forge"),
         (has_guests, "Debian 12's kernels and boot loaders"),
+        (any(&["lint"]), "ESLint and TypeScript from npm"),
         (any(&["dashboard"]), "Playwright and axe from npm"),
         (any(&["cross"]), "Zig from PyPI and Rust's library; apt-get installs gcc for arm64"),
     ];
@@ -139,9 +147,6 @@ fn succeeds(argv: &[&str]) -> bool {
 }
 
 fn host_problems() -> Vec<&'static str> {
-    if !run::output(Command::new("id").arg("-u")).is_ok_and(|id| id.trim() == "0") {
-        return vec!["the tests create namespaces and mounts; run them as root"];
-    }
     let read = |path| std::fs::read_to_string(path).unwrap_or_default();
     let release = read("/proc/sys/kernel/osrelease");
     let kernel = Vec::from_iter(release.split('.').map_while(|part| part.parse::<u32>().ok()));

@@ -1,6 +1,4 @@
 //! Runs the workspace's tests, each in a process of its own, and never twice.
-//!
-//! nextest runs them in the same way, but a new machine would spend minutes on compiling it.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -13,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 
 use super::{Run, Tier};
+use crate::run::Suite;
 use crate::{deps, packages, run};
 
 /// Most tests wait: for a node to be missed, a pod to end, a disk to be measured.
@@ -22,6 +21,14 @@ const TIMEOUT: &str = "360s";
 const SLOW: Duration = Duration::from_secs(5);
 /// It measures a node under all the load that it can take, so other tests would disturb it.
 const ALONE: &str = "callers_and_silent_connections";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    /// A skipped test fails, except for the reasons that `initd/skip` lists.
+    Tier(Tier),
+    /// A test that cannot run on this machine is named, and does not fail.
+    Check,
+}
 
 pub(crate) struct Test {
     pub(crate) package: String,
@@ -38,8 +45,15 @@ impl Test {
         format!("{}/{}/{}", self.package, self.target, self.name)
     }
 
+    /// Whether it starts real nodes or machines, compares with other container runtimes, or is a
+    /// long measurement.
+    pub(crate) fn is_slow(&self) -> bool {
+        let starts = ["quelea/flock/", "quelead/it/compat::", "images/it/"];
+        self.is_ignored || starts.iter().any(|start| self.id().starts_with(start))
+    }
+
     /// Its output goes to a file, because a process that it leaves would keep a pipe open.
-    fn run(&self, tier: Tier, log: &Path) -> Result<()> {
+    fn run(&self, mode: Mode, log: &Path) -> Result<()> {
         let file = File::create(log)?;
         let mut command = Command::new("setpriv");
         // `timeout` ends the test's whole process group, also when this process is interrupted.
@@ -50,22 +64,29 @@ impl Test {
             "--include-ignored",
             "--nocapture",
         ]);
-        // A skipped test fails, except for the reasons that `initd/skip` lists.
-        packages::expose(&mut command).env("QUELEA_NO_SKIP", "1");
-        command.envs((tier == Tier::Default).then_some(("PROPTEST_RNG_SEED", "1")));
+        packages::expose(&mut command)
+            .envs((mode != Mode::Check).then_some(("QUELEA_NO_SKIP", "1")));
+        command.envs((mode == Mode::Tier(Tier::Default)).then_some(("PROPTEST_RNG_SEED", "1")));
         command.current_dir(&self.dir).env("CARGO_MANIFEST_DIR", &self.dir);
         let status =
             command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).status()?;
         let output = fs::read(log)?;
         fs::remove_file(log)?;
-        ensure!(status.success(), "{}{status}", String::from_utf8_lossy(&output));
+        let output = String::from_utf8_lossy(&output);
+        ensure!(status.success(), "{output}{status}");
+        let notices = output.lines().filter_map(|line| Some(&line[line.find("SKIP ")?..]));
+        notices.for_each(|notice| println!("{notice}"));
         Ok(())
     }
 }
 
 /// Builds the tests, unless that has been done, and lists them.
 pub(crate) fn list() -> Result<Vec<Test>> {
-    let (suites, mut tests) = (&run::build_tests()?.suites, Vec::new());
+    list_in(&run::build_tests()?.suites)
+}
+
+pub(crate) fn list_in(suites: &[Suite]) -> Result<Vec<Test>> {
+    let mut tests = Vec::new();
     for (dir, package) in deps::members()? {
         let dir = run::root().join(dir);
         for suite in suites.iter().filter(|suite| suite.manifest.parent() == Some(&dir)) {
@@ -101,23 +122,50 @@ pub(super) fn stage(run: &mut Run) -> Result<()> {
         println!("{} of {count} tests are left to --full", count - tests.len());
     }
     tests.retain(|test| run.wants(&test.id()));
+    run_all(tests, Mode::Tier(run.tier), |id, result| run.record(id, result))
+}
+
+/// Runs tests for `cargo xtask check`.
+pub(crate) fn check(tests: Vec<Test>) -> Result<()> {
+    let (count, mut failed) = (tests.len(), Vec::new());
+    run_all(tests, Mode::Check, |id, result| {
+        if let Err(error) = result {
+            println!("FAIL {id}\n{error:#}\n");
+            failed.push(id.to_owned());
+        }
+        Ok(())
+    })?;
+    println!("{} passed, {} failed", count - failed.len(), failed.len());
+    ensure!(failed.is_empty(), "these tests failed:\n  {}", failed.join("\n  "));
+    Ok(())
+}
+
+fn run_all(
+    tests: Vec<Test>,
+    mode: Mode,
+    mut record: impl FnMut(&str, Result<()>) -> Result<()>,
+) -> Result<()> {
     // Ignored tests are long measurements.
     let (alone, together): (Vec<_>, Vec<_>) =
         tests.into_iter().partition(|test| test.is_ignored || test.name.contains(ALONE));
-    run_all(run, &together, THREADS)?;
-    run_all(run, &alone, 1)
+    run_on_threads(&together, THREADS, mode, &mut record)?;
+    run_on_threads(&alone, 1, mode, &mut record)
 }
 
-fn run_all(run: &mut Run, tests: &[Test], threads: usize) -> Result<()> {
+fn run_on_threads(
+    tests: &[Test],
+    threads: usize,
+    mode: Mode,
+    record: &mut impl FnMut(&str, Result<()>) -> Result<()>,
+) -> Result<()> {
     let (next, (sender, results)) = (&AtomicUsize::new(0), mpsc::channel());
-    let tier = run.tier;
     thread::scope(|scope| {
         for (n, sender) in vec![sender; threads].into_iter().enumerate() {
             let log = std::env::temp_dir().join(format!("xtask-{}-{n}.log", std::process::id()));
             scope.spawn(move || {
                 while let Some(test) = tests.get(next.fetch_add(1, Ordering::Relaxed)) {
                     let start = Instant::now();
-                    if sender.send((test.id(), test.run(tier, &log), start.elapsed())).is_err() {
+                    if sender.send((test.id(), test.run(mode, &log), start.elapsed())).is_err() {
                         break;
                     }
                 }
@@ -127,7 +175,7 @@ fn run_all(run: &mut Run, tests: &[Test], threads: usize) -> Result<()> {
             if result.is_ok() && took >= SLOW {
                 println!("ok   {id} ({:.0} s)", took.as_secs_f64());
             }
-            run.record(&id, result)
+            record(&id, result)
         })
     })
 }
