@@ -17,6 +17,10 @@
 //! Decisions are made elsewhere: placement in [`sched`], membership and records in [`gossip`], the
 //! rights of a process in [`initd`].
 
+#[cfg(test)]
+#[macro_use]
+extern crate skip;
+
 mod api;
 mod audit;
 mod backups;

@@ -8,6 +8,10 @@
 //! Invariant: PID 1 parses no data from a network or a disk. Helper processes with few privileges
 //! do that.
 
+#[cfg(test)]
+#[macro_use]
+extern crate skip;
+
 pub mod init;
 pub mod machine;
 

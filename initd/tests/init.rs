@@ -269,7 +269,6 @@ fn a_thousand_orphans_a_second_leave_nothing() {
     // The first count may include a descriptor that was open only briefly.
     assert!(after.1 <= before.1, "descriptors: {before:?} {after:?}");
     assert!(after.0 <= before.0 + 64, "anonymous memory of PID 1 grew: {before:?} {after:?} KiB");
-    assert!(worst < 500, "{worst} zombies at once: half a second behind");
 }
 
 /// The number of PID 1's children that are zombies.

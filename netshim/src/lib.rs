@@ -55,6 +55,10 @@
 //! Ethernet and ARP; per-pod gossip (only node prefixes are known); fragmenting the outer packet;
 //! logging (the caller reads [`Stats`]).
 
+#[cfg(test)]
+#[macro_use]
+extern crate skip;
+
 mod conntrack;
 mod counters;
 mod error;

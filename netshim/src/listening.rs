@@ -350,6 +350,7 @@ mod tests {
 
     #[test]
     fn inbound_connections_of_a_pod_are_counted() {
+        skip::unless_root();
         let (sender, receiver) = std::sync::mpsc::channel();
         let (end, ended) = std::sync::mpsc::channel::<()>();
         // Both ends of a connection use the namespace's only non-loopback address.

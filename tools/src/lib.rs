@@ -29,6 +29,10 @@ macro_rules! eprint {
     ($($words:tt)*) => { $crate::output::eprint(format_args!($($words)*)) };
 }
 
+#[cfg(test)]
+#[macro_use]
+extern crate skip;
+
 pub mod cli;
 pub mod cmd;
 pub mod each_site;

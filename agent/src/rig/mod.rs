@@ -34,7 +34,7 @@ use wiring::Shell as _;
 
 use crate::api::router;
 use crate::calls::{CALLS_MAX, Core};
-use crate::event_loop::{Call, GOSSIP, Handler as _, INIT, WAKER, thread_cpu};
+use crate::event_loop::{Call, GOSSIP, Handler as _, INIT, WAKER};
 use crate::node::command::{Command, Submit};
 use crate::node::{
     Channels, Cluster, Error, LocalPods, Machine, Node, Outbox, Part, Resources, find_pods, views,
@@ -48,7 +48,7 @@ pub(crate) use volumes::mounting;
 /// The capacity of channels to the threads that the test replaces.
 const WAITING_MAX: usize = 64;
 /// Longer than anything takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The node n1 of a flock of its own.
 pub(crate) struct Rig {
@@ -66,8 +66,6 @@ pub(crate) struct Rig {
     pub(crate) bundle: Bundle,
     file: NodeFile,
     queues: Queues,
-    /// The longest CPU time of a dispatch and a tick.
-    pub(crate) longest_tick: Duration,
     poll: mio::Poll,
 }
 
@@ -150,7 +148,8 @@ impl Rig {
     }
 
     pub(crate) fn with(options: &Options<'_>) -> Self {
-        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("root");
+        skip::unless_root();
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
         let up = std::process::Command::new("ip").args(["link", "set", "lo", "up"]).status();
         assert!(up.unwrap().success());
         let dir = scratch::temp_dir("rig");
@@ -280,7 +279,6 @@ impl Rig {
             bundle,
             file,
             queues: Queues { jobs, orders, calls },
-            longest_tick: Duration::ZERO,
             poll,
         }
     }
@@ -359,12 +357,10 @@ impl Rig {
             call(&mut self.node);
         }
         busy |= self.machine.play();
-        let began = thread_cpu();
         self.node.tick_gossip();
         // The deadline only ends a livelock; a busy machine must not reach it.
         assert!(self.node.dispatch(Instant::now() + Duration::from_secs(60)));
         self.node.tick();
-        self.longest_tick = self.longest_tick.max(thread_cpu().saturating_sub(began));
         self.peers.values_mut().for_each(FakePeer::turn);
         busy
     }

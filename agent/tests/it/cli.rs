@@ -76,6 +76,7 @@ fn an_agent_in_a_mount_namespace_of_its_own_does_not_start() {
 
 #[test]
 fn the_decompressor_has_no_privileges_while_it_reads() {
+    skip::unless_root();
     use std::io::{Read as _, Write as _};
     use std::process::Stdio;
 
@@ -96,6 +97,7 @@ fn the_decompressor_has_no_privileges_while_it_reads() {
 /// The import checks each layer's digest, so a byte that the sandbox loses or changes fails it.
 #[test]
 fn a_layer_larger_than_the_shared_memory_passes_through_the_sandbox() {
+    skip::unless_root();
     let dir = scratch::temp_dir("sandbox");
     let (root, layout) = (dir.join("root"), dir.join("layout"));
     std::fs::create_dir_all(&root).unwrap();

@@ -14,6 +14,10 @@
 
 #![allow(clippy::unnecessary_cast, reason = "the types of `stat` vary by platform")]
 
+#[cfg(test)]
+#[macro_use]
+extern crate skip;
+
 #[cfg(target_os = "linux")]
 mod contents;
 mod cursor;

@@ -90,6 +90,7 @@ fn a_walk_ends_although_a_writer_stays_ahead() {
 
 #[test]
 fn a_bind_mount_is_neither_measured_nor_emptied() {
+    skip::unless_root();
     let dir = memory_dir("mount");
     let [tree, point, other] = ["tree", "tree/m", "other"].map(|name| dir.join(name));
     for new in [&point, &tree.join("z"), &other.join("kept")] {

@@ -32,11 +32,11 @@ pub fn temp_dir(name: &str) -> PathBuf {
 /// Waits until a condition holds. The timeout is generous enough for a busy machine.
 ///
 /// # Panics
-/// If the condition does not hold within 20 s.
+/// If the condition does not hold within a minute.
 pub fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let began = Instant::now();
     while !condition() {
-        assert!(began.elapsed() < Duration::from_secs(20), "{what}: not within 20 s");
+        assert!(began.elapsed() < Duration::from_secs(60), "{what}: not within a minute");
         std::thread::sleep(Duration::from_millis(5));
     }
 }

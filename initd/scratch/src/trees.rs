@@ -85,6 +85,8 @@ pub fn check(name: &str, operation: fn(&Case)) {
 
 /// [`check`] with holes of another size.
 pub fn check_with_holes(name: &str, hole_bytes: u64, operation: fn(&Case)) {
+    // The trees have files that their owner may not read.
+    skip::unless_root();
     let seeds = std::env::var("QUELEA_TREES").unwrap_or_else(|_| SEEDS.into());
     let (start, end) = seeds.split_once("..").unwrap();
     for seed in start.parse::<u64>().unwrap()..end.parse().unwrap() {

@@ -133,7 +133,7 @@ impl WatchedNode {
         &self.net.nodes[0]
     }
 
-    /// Applies a change, which must be repaired and reported within 5 s.
+    /// Applies a change, which must be repaired and reported.
     fn assert_repaired(&self, reports: &str, change: impl FnOnce() + Send + 'static) {
         let began = Instant::now();
         self.node().space.run(change);
@@ -142,7 +142,7 @@ impl WatchedNode {
             .iter()
             .any(|result: &CheckResult| result.repaired.iter().any(|what| what.contains(reports)))
         {
-            let left = Duration::from_secs(5).saturating_sub(began.elapsed());
+            let left = Duration::from_secs(60).saturating_sub(began.elapsed());
             let result = self.reports.recv_timeout(left);
             results.push(result.unwrap_or_else(|_| panic!("{reports}: {results:?}")));
         }

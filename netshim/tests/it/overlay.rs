@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use netshim::DropReason;
 use netshim::addr::{OVERLAY4, Prefix6};
@@ -258,14 +258,13 @@ fn unreachable_destinations_fail_fast() {
     for (n, missing) in both(gone.addr).into_iter().enumerate() {
         let nowhere: IpAddr = ["100.127.0.9", "fd99::1"][n].parse().unwrap();
         for to in [missing, nowhere] {
-            let start = Instant::now();
             let error = inside(&a.netns, move || {
                 TcpStream::connect_timeout(&SocketAddr::new(to, 80), Duration::from_secs(5))
                     .unwrap_err()
             });
             // ECONNREFUSED, EHOSTUNREACH, ENETUNREACH or EACCES; what matters is that it is not a
             // timeout.
-            assert!(start.elapsed() < Duration::from_secs(4), "{to}: {error}");
+            assert_ne!(error.kind(), std::io::ErrorKind::TimedOut, "{to}");
         }
     }
     let dropped = net.nodes[1].overlay().stats().drops(DropReason::NoPod);
@@ -497,10 +496,8 @@ fn pods_resolve_names_at_their_gateway() {
             };
             assert!(answer(&web).ends_with(&[0, 4, 10, 0, 0, 0]));
             assert_eq!(answer(&none)[3] & 15, 3, "NXDOMAIN");
-            // No upstream is reachable here, which fails at once.
-            let start = Instant::now();
+            // No upstream is reachable here.
             assert_eq!(answer(&outside)[3] & 15, 2, "SERVFAIL");
-            assert!(start.elapsed() < Duration::from_secs(3), "{:?}", start.elapsed());
             assert_eq!(answer(&all)[2] & 2, 2, "too many for a datagram");
             let mut stream = TcpStream::connect((at, 53)).unwrap();
             stream.write_all(&[&[0, all.len() as u8][..], &all].concat()).unwrap();

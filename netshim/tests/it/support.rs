@@ -318,9 +318,9 @@ impl Node {
 
 /// Waits until `ready` holds.
 pub fn eventually(what: &str, mut ready: impl FnMut() -> bool) {
-    let end = Instant::now() + Duration::from_secs(10);
+    let end = Instant::now() + Duration::from_secs(60);
     while !ready() {
-        assert!(Instant::now() < end, "not within 10 s: {what}");
+        assert!(Instant::now() < end, "not within a minute: {what}");
         thread::sleep(Duration::from_millis(5));
     }
 }

@@ -2,6 +2,10 @@
 //!
 //! A [`Catalog`] reads layers as tar streams; nothing is unpacked or run. Only `quelea` links this.
 
+#[cfg(test)]
+#[macro_use]
+extern crate skip;
+
 mod binaries;
 mod catalog;
 mod manifests;

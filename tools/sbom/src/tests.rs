@@ -63,6 +63,7 @@ fn debian_packages_and_their_order_agree_with_dpkg() {
 
 #[test]
 fn an_rpm_database_is_read_and_a_damaged_one_is_named() {
+    skip::unless_installed(&["rpmbuild"]);
     let database = sh(
         r"{ printf 'Name: top\nEpoch: 2\nVersion: 1.0\nRelease: 3\nSummary: s\nLicense: MIT\n%%description\n'
         for n in $(seq 30); do printf '%%package p%s\nSummary: s\n%%files p%s\n%%description p%s\n' $n $n $n; seq ${n}00; done; } >s.spec
@@ -79,6 +80,7 @@ fn an_rpm_database_is_read_and_a_damaged_one_is_named() {
 
 #[test]
 fn go_and_rust_binaries_name_their_dependencies() {
+    skip::unless_installed(&["pebble", "python3"]);
     let go = scan(&[&[("app", &sh("cat $(command -v pebble)"))]]);
     assert!(names(&go).iter().any(|name| name.starts_with("stdlib 1.")), "{go:?}");
     let rust = sh(

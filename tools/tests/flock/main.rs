@@ -2,9 +2,12 @@
 //! real packets.
 //!
 //! These tests need root, `ip`, and the binaries `quelead` and `hello` beside `quelea`;
-//! `cargo nextest run --workspace` builds them all. Each test has a dev flock of its own name.
+//! `cargo xtask test unit` builds them all. Each test has a dev flock of its own name.
 
 #![allow(clippy::unwrap_used, reason = "a failure is a failed test")]
+
+#[macro_use]
+extern crate skip;
 
 mod acme;
 mod api;

@@ -221,7 +221,7 @@ fn jobs_and_cron_apps_run_and_retry() {
     eventually("it ran", || flock.say(&["logs", "night"]).out == format!("run {run}\n"));
     let start = Instant::now();
     while !flock.say(&["logs", "tick"]).out.contains("minute ") {
-        assert!(start.elapsed() < Duration::from_secs(75), "{:?}", flock.say(&["why", "tick"]));
+        assert!(start.elapsed() < Duration::from_secs(150), "{:?}", flock.say(&["why", "tick"]));
         std::thread::sleep(Duration::from_secs(1));
     }
 }

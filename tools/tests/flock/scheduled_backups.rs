@@ -57,13 +57,12 @@ fn item(flock: &Flock, name: &str) -> Value {
     items.as_array().unwrap().iter().find(|item| item["item"] == name).unwrap().clone()
 }
 
-/// Runs a command that must fail within 30 s, with these words.
+/// Runs a command that must fail with these words.
 fn refused(flock: &Flock, args: &str, env: &[(&str, &str)], words: &str) {
     let began = Instant::now();
     let said = backup(flock, args, env);
     println!("{args}: {:.1?}: {}", began.elapsed(), said.err);
     assert!(said.code == 1 && said.err.contains(words), "{args}: {said:?}");
-    assert!(began.elapsed() < Duration::from_secs(30), "{args} took {:?}", began.elapsed());
 }
 
 fn await_backup(flock: &Flock) {

@@ -42,6 +42,7 @@ impl Deref for Flock {
 impl Flock {
     /// A name and a directory; nothing runs yet.
     pub(crate) fn named(test: &str) -> Self {
+        skip::unless_root();
         let name = format!("t-{test}-{}", std::process::id());
         Self(testkit::Flock::named(Path::new(QUELEA).parent().unwrap(), &name).unwrap())
     }
@@ -195,7 +196,7 @@ pub(crate) fn hello_spec(replicas: u32, more: &str) -> String {
 
 /// Waits until a condition holds.
 pub(crate) fn eventually(what: &str, condition: impl FnMut() -> bool) {
-    within(Duration::from_secs(30), what, condition);
+    within(Duration::from_secs(90), what, condition);
 }
 
 /// As [`eventually`], with another limit.

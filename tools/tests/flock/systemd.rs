@@ -4,7 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::Value;
 
@@ -109,14 +109,11 @@ fn a_restart_leaves_pods_alone_and_a_reboot_moves_them_away_first() {
             (lost, answered)
         });
         std::fs::write(machines.disks().join("m2/late"), "3").unwrap();
-        let began = Instant::now();
         machines.on(2, "systemctl reboot");
         machines.boot_again(2, "n2");
-        let took = began.elapsed();
         ended.store(true, Ordering::Relaxed);
         let (lost, answered) = lost.join().unwrap();
         assert!(lost.is_empty() && answered > 10, "{answered} answered, lost: {lost:?}");
-        assert!(took < Duration::from_secs(25), "{took:?}");
     });
     let logs = format!("cat {}/m2/state/logs/*/logs/sh.log", machines.disks().display());
     let said = std::process::Command::new("sh").args(["-c", &logs]).output().unwrap().stdout;

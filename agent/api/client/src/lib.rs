@@ -1,6 +1,10 @@
 //! The API of a node: its [`routes`], its JSON [`types`], the frames of [`exec`] and [`netboot`],
 //! and a client for TLS and for the local unix socket.
 
+#[cfg(test)]
+#[macro_use]
+extern crate skip;
+
 mod error;
 pub mod exec;
 pub mod files;

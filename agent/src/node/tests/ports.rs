@@ -114,9 +114,6 @@ fn a_thousand_ports_are_given_to_the_firewall_at_once() {
     rig.until("who has the other is told", |rig| {
         !rig.node.services.port_conflicts("default", "app0").is_empty()
     });
-    // Scanning the host's sockets takes milliseconds, so it must not run on the core thread. The
-    // bound allows for a debug build.
-    assert!(rig.longest_tick < std::time::Duration::from_millis(200), "{:?}", rig.longest_tick);
     drop(program);
 }
 

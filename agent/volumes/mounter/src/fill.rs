@@ -57,6 +57,7 @@ mod tests {
 
     #[test]
     fn only_an_empty_volume_gets_the_images_files_with_the_servers_ids() {
+        skip::unless_root();
         let (dir, ids) = (scratch::temp_dir("netfs-fill"), IdMap::slot(7).unwrap());
         let (image, volume) = (dir.join("root/data"), dir.join("volume"));
         for new in [image.join("sub"), volume.join("lost+found")] {

@@ -14,6 +14,10 @@
 //!
 //! These directories are apart from the pods', which are deleted with all that is in them.
 
+#[cfg(test)]
+#[macro_use]
+extern crate skip;
+
 mod block;
 mod child;
 mod error;

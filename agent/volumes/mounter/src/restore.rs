@@ -138,6 +138,7 @@ mod tests {
 
     #[test]
     fn the_old_files_stay_until_the_new_ones_are_complete_and_a_restore_can_be_repeated() {
+        skip::unless_root();
         let dir = scratch::temp_dir("netfs-restore");
         let (from, volume) = (dir.join("from"), dir.join("volume"));
         for new in [from.join("sub"), volume.join("sub"), volume.join("lost+found")] {

@@ -8,6 +8,10 @@
 //!  volumes   persistent volumes: ownership, backup copies, snapshots, moves between nodes
 //! ```
 
+#[cfg(test)]
+#[macro_use]
+extern crate skip;
+
 pub mod disk;
 pub mod pools;
 pub mod reserve;

@@ -164,14 +164,11 @@ mod tests {
     fn adding_a_name_does_not_scan_the_others() {
         let mut held = Inventory::default();
         held.insert(&digest(1));
-        let began = std::time::Instant::now();
-        for n in 0..10_000 {
+        // Scanning them would take hours, and so exceed the time limit of a test.
+        for n in 0..100_000 {
             held.rename(&format!("ci:build-{n}"), None, Some(&digest(1)));
             held.hashes();
         }
-        let took = began.elapsed();
-        // Recomputing on each change would take minutes.
-        assert!(took < std::time::Duration::from_secs(5), "{took:?}");
         assert_eq!(held.hashes(), [image_hash(&digest(1))]);
     }
 

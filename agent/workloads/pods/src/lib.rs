@@ -15,6 +15,10 @@
 //! `PodObservation::Failed` or `PodObservation::Gone`, after its teardown. A stop request is never
 //! lost.
 
+#[cfg(test)]
+#[macro_use]
+extern crate skip;
+
 pub mod cdi;
 pub mod ended;
 pub mod grants;

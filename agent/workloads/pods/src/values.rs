@@ -288,6 +288,7 @@ mod tests {
 
     #[test]
     fn a_new_version_replaces_the_file_whole() {
+        skip::unless_root();
         let dir = scratch::temp_dir("values");
         let given = value("web", "c/shop/nginx", None).given;
         put(&dir.join("nginx"), &given, 0, b"a longer first one").unwrap();

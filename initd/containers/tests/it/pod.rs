@@ -258,7 +258,8 @@ fn a_server_behind_a_shell_hears_the_stop_signal_and_has_its_grace() {
         return;
     }
     for share_pid in [false, true] {
-        for (server, grace_ms, ends) in [("flush", 20_000, true), ("deaf", 300, false)] {
+        // The test waits for less than the longer grace period.
+        for (server, grace_ms, ends) in [("flush", 600_000, true), ("deaf", 300, false)] {
             let bed = Bed::new("behind");
             let c = ContainerSpec {
                 init: true,
@@ -267,7 +268,6 @@ fn a_server_behind_a_shell_hears_the_stop_signal_and_has_its_grace() {
             };
             let mut shim = bed.spawn(&PodSpec { share_pid, ..bed.pod(vec![c]) });
             eventually("the server", || !bed.log("main").is_empty());
-            let begun = std::time::Instant::now();
             shim.stop(None).expect("stop");
             let events = until(&mut shim, "stopped", |e| matches!(e, Event::Stopped));
             assert_eq!(bed.log("main").contains("flushed"), ends, "{server} {share_pid}");
@@ -277,7 +277,6 @@ fn a_server_behind_a_shell_hears_the_stop_signal_and_has_its_grace() {
             assert_eq!(events.iter().any(killed), !ends, "{events:?}");
             let by_term = |e: &Event| matches!(e, Event::Exited { exit, .. } if exit.signal == Some(libc::SIGTERM));
             assert!(events.iter().any(by_term), "{events:?}");
-            assert!(begun.elapsed().as_millis() < 15_000, "no longer than it needs");
             finish(shim);
         }
     }

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 /// The sbin directories are not in every user's `PATH`.
 fn tool(name: &str) -> Command {
+    skip::unless_installed(&[name]);
     let mut command = Command::new(name);
     command.env("PATH", "/usr/sbin:/sbin:/usr/bin:/bin");
     command

@@ -1,6 +1,9 @@
 //! The whole process in threads, with browsers and replicas on the loopback.
 #![allow(clippy::unwrap_used)]
 
+#[macro_use]
+extern crate skip;
+
 mod guards;
 mod http2;
 mod limits;

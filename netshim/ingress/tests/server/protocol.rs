@@ -103,6 +103,7 @@ fn http2_is_spoken_without_tls_too() {
 
 #[test]
 fn each_path_takes_the_certificates_of_its_own_ca_also_of_version_1() {
+    skip::unless_installed(&["curl", "openssl"]);
     let dir = scratch::temp_dir("client-cas");
     // `forged` has the name of the CA `staff`, and another key.
     let script = "for who in staff:staff partners:partners forged:staff; do

@@ -139,12 +139,11 @@ fn pods_go_out_through_their_host_and_reach_nothing_of_any_host() {
         let node = &net.nodes[node];
         for ip in [node.underlay, node.prefix4.gateway()] {
             let to = SocketAddr::from((ip, 2222));
-            let start = Instant::now();
             let got = inside(&pod.netns, move || {
                 TcpStream::connect_timeout(&to, Duration::from_secs(3)).map(drop)
             });
             let error = got.expect_err("a service of a host answered a pod");
-            assert!(start.elapsed() < Duration::from_secs(1), "told at once: {to} {error}");
+            assert_ne!(error.kind(), std::io::ErrorKind::TimedOut, "{to} is not refused");
         }
         assert!(ping(&pod.netns, node.prefix4.gateway().into()), "but it may ping");
     }

@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn owners_are_kept_unless_the_caller_stands_for_root() {
-        assert!(nix::unistd::geteuid().is_root(), "chown needs root");
+        skip::unless_root();
         for (caller, ids, owners, expected) in [
             (0, [0, 0, 1001], Owners::Auto, [0, 1001]),
             (0, [ANN, ANN, ANN], Owners::Auto, [1000, 1000]),

@@ -116,6 +116,10 @@ fn modes_are_kept_but_setuid_only_in_a_container() {
             assert_eq!(to.join(path).metadata().unwrap().mode() & 0o7777, mode & mask, "{path}");
         }
     }
+    // Only root may delete from a read-only directory.
+    for name in ["a".into(), 0o777.to_string(), 0o7777.to_string()] {
+        fs::set_permissions(dir.join(name).join("b"), fs::Permissions::from_mode(0o755)).unwrap();
+    }
     fs::remove_dir_all(dir).unwrap();
 }
 

@@ -450,6 +450,7 @@ mod tests {
 
     #[test]
     fn empty_volume_of_a_copy_comes_back_empty() {
+        skip::unless_root();
         let root = scratch::temp_dir("whole");
         let cases = [(Some(""), true), (Some("data"), true), (Some("dump"), false), (None, false)];
         for (number, (volume, there)) in cases.into_iter().enumerate() {

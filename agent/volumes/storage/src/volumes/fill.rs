@@ -246,6 +246,7 @@ mod tests {
 
     #[test]
     fn new_volume_has_the_files_of_the_image_once() {
+        skip::unless_root();
         // By a link that only the container's root gives a meaning.
         let (state, root, spec) = scene("fill", "/www", "1Mi");
         symlink("/srv/www", root.join("www")).unwrap();
@@ -286,6 +287,7 @@ mod tests {
 
     #[test]
     fn no_link_of_an_image_leads_to_files_of_the_host() {
+        skip::unless_root();
         let (state, root, spec) = scene("fill-link", "/out/etc", "1Mi");
         symlink("/", root.join("out")).unwrap();
         let data = make(&state, &root, &spec).unwrap();
@@ -295,6 +297,7 @@ mod tests {
 
     #[test]
     fn files_of_the_image_that_do_not_fit_make_no_volume() {
+        skip::unless_root();
         let (state, root, spec) = scene("fill-room", "/srv/www", "64Ki");
         fs::write(root.join("srv/www/big"), vec![1; 100_000]).unwrap();
         let refused = make(&state, &root, &spec).unwrap_err().to_string();
@@ -305,6 +308,7 @@ mod tests {
 
     #[test]
     fn an_empty_local_volume_follows_the_owner_of_the_image() {
+        skip::unless_root();
         let (state, root, spec) = scene("fill-owner", "/srv/www/inner", "1Mi");
         let start_with = |uid: u32, mode| {
             let image = Access { uid: 65_536 + uid, gid: 65_536 + uid, mode };

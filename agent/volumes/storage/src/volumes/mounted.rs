@@ -97,6 +97,7 @@ mod tests {
 
     #[test]
     fn passes_and_tars_have_the_containers_ids_and_no_staging_directory() {
+        skip::unless_root();
         let dir = scratch::temp_dir("mounted-ids");
         for sub in ["mount/.quelea-fill.1/half", "pass", "tar/v"] {
             fs::create_dir_all(dir.join(sub)).unwrap();

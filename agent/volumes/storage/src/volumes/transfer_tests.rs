@@ -65,6 +65,7 @@ fn pass(sender: &mut Sender, from: &Path, to: &Path) -> PassSummary {
 
 #[test]
 fn later_passes_send_only_changes() {
+    skip::unless_root();
     let root = scratch::temp_dir("copy");
     let (from, to) = (root.join("from"), root.join("to"));
     let data = from.join("data");

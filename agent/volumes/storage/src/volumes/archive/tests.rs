@@ -19,6 +19,7 @@ use crate::volumes::transfer_tests::listing;
 
 /// A state directory with an empty volume.
 fn node(name: &str) -> PathBuf {
+    skip::unless_root();
     let state = scratch::temp_dir(name);
     volumes::create(&state, &owner(), 1, &volume(0), &[], &polling()).unwrap();
     state

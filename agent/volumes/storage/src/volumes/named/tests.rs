@@ -63,6 +63,7 @@ pub(in crate::volumes) fn copy_to(
 
 #[test]
 fn a_new_volume_is_listed_empty_and_open_to_all_users() {
+    skip::unless_root();
     let state = scratch::temp_dir("named-create");
     let make = |apps: &[String]| create(&state, &owner(), 1, &volume(MIB), apps, &polling());
     assert!(matches!(make(&["shop/../x".into()]), Err(Error::InvalidName { .. })));
@@ -80,6 +81,7 @@ fn a_new_volume_is_listed_empty_and_open_to_all_users() {
 
 #[test]
 fn a_volume_does_not_shrink_below_its_use() {
+    skip::unless_root();
     let state = scratch::temp_dir("named-resize");
     let to = |size_bytes| resize(&state, &owner(), &volume(size_bytes), &polling());
     assert!(matches!(to(MIB), Err(Error::NotHere { .. })));
@@ -100,6 +102,7 @@ fn a_volume_does_not_shrink_below_its_use() {
 
 #[test]
 fn a_deleted_volume_is_purged_after_its_own_retention() {
+    skip::unless_root();
     let state = scratch::temp_dir("named-purge");
     create(&state, &owner(), 1, &volume(0), &[], &polling()).unwrap();
     resize(&state, &owner(), &Volume { retain_ms: Some(50), ..volume(0) }, &polling()).unwrap();

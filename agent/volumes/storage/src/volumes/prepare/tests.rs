@@ -49,6 +49,7 @@ struct Node(PathBuf);
 
 impl Node {
     fn new(test: &str) -> Self {
+        skip::unless_root();
         Self(::scratch::temp_dir(test))
     }
 

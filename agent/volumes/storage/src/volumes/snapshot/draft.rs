@@ -193,6 +193,7 @@ mod tests {
     /// A write to a page that is dirty already changes no timestamp.
     #[test]
     fn writes_through_a_mapping_reach_the_snapshot() {
+        skip::unless_installed(&["python3"]);
         let in_memory = PathBuf::from(format!("/dev/shm/quelea-draft-{}", std::process::id()));
         for state in [scratch::temp_dir("draft"), in_memory] {
             let home = state.join("home");
