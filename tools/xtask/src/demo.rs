@@ -179,11 +179,11 @@ pub(crate) fn demo(keep: bool, json: bool) -> Result<()> {
         return Ok(());
     }
     steps.next("stop the app, stop the flock, check for leftovers");
+    let resources = Resources::of(&flock)?;
     for app in ["hello", "visits", "db"] {
         flock.show(&["--node", "n2", "stop", app])?;
     }
     eventually(no_zombies)?;
-    let resources = Resources::of(&flock)?;
     flock.stop()?;
     eventually(|| resources.check_released())?;
     println!("nothing is left behind: no process, mount, cgroup or file");

@@ -18,7 +18,8 @@ pub(crate) const BUSYBOX: Requirement = ("/usr/share/doc/busybox-static", "busyb
 /// What the short set needs.
 const PACKAGES: &[Requirement] = &[
     ("qemu-system-x86_64", "qemu-system-x86"),
-    ("/usr/lib/ipxe/qemu/efi-virtio.rom", "ipxe-qemu"),
+    // Debian 12 and 13 have its ROMs in different places.
+    ("/usr/share/doc/ipxe-qemu", "ipxe-qemu"),
     ("mkfs.ext4", "e2fsprogs"),
     BUSYBOX,
     ("ip", "iproute2"),

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 
-/// The resources of a running flock.
+/// The resources of a flock that runs pods.
 pub(super) struct Resources {
     /// The network namespaces of its processes, by inode. While one is open, the kernel gives its
     /// number to no other.
@@ -37,7 +37,7 @@ impl Resources {
             cgroup_prefixes.extend(cgroup_prefix(&pid));
         }
         namespaces.remove(&namespace("self").context("cannot read /proc/self/ns/net")?);
-        ensure!(!namespaces.is_empty() && !cgroup_prefixes.is_empty(), "the flock is not running");
+        ensure!(!namespaces.is_empty() && !cgroup_prefixes.is_empty(), "the flock runs no pod");
         Ok(Self { namespaces, cgroup_prefixes, dirs: [flock.run_dir(), flock.state_dir()] })
     }
 
