@@ -27,11 +27,11 @@ pub(crate) fn collect(state: &Path, run: &Path) -> Vec<String> {
     all
 }
 
-/// Lines begin with their time.
+/// Lines begin with their time, which is shorter while a machine's clock is not set.
 fn merge(stored: &str, recorded: &[String]) -> Vec<String> {
     let recorded = recorded.iter().map(|line| printable_line(line).into_owned());
     let mut all = Vec::from_iter(stored.lines().map(str::to_owned).chain(recorded));
-    all.stable_sort();
+    all.stable_sort_by(|a, b| (a.find(' '), a).cmp(&(b.find(' '), b)));
     all.dedup();
     all.split_off(all.len().saturating_sub(LINES_MAX))
 }
