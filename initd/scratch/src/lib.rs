@@ -5,7 +5,7 @@
 #[cfg(target_os = "linux")]
 pub mod trees;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
@@ -15,11 +15,21 @@ use std::time::{Duration, Instant};
 /// If it cannot be created.
 #[must_use]
 pub fn temp_dir(name: &str) -> PathBuf {
+    unique_dir(&std::env::temp_dir(), name)
+}
+
+/// Like [`temp_dir`], but on a disk even if `/tmp` is in memory.
+#[must_use]
+pub fn disk_dir(name: &str) -> PathBuf {
+    unique_dir(Path::new("/var/tmp"), name)
+}
+
+fn unique_dir(parent: &Path, name: &str) -> PathBuf {
     static COUNT: AtomicU32 = AtomicU32::new(0);
     loop {
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
         let name = format!("quelea-{name}-{}-{count}", std::process::id());
-        let dir = std::env::temp_dir().join(name);
+        let dir = parent.join(name);
         match std::fs::create_dir(&dir) {
             Ok(()) => return dir,
             // A failed test with the same PID left it behind.

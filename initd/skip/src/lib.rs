@@ -1,9 +1,9 @@
 //! Skips tests that cannot run on this machine: they print a notice and pass. With `QUELEA_NO_SKIP`
 //! set, as in CI, they fail instead, unless the missing feature is a [`KnownGap`].
 //!
-//! A test skips itself by [`because`] or [`root`], and then returns. A fixture that many tests share
-//! calls [`unless_root`] or [`unless_installed`], which end the test. For that, the root of the crate
-//! replaces the built-in `#[test]`:
+//! [`unless_root`] and [`unless_installed`] end a test, also from a fixture. After [`because`] or
+//! [`root`], a test returns by itself. For the first two, the root of the crate replaces the
+//! built-in `#[test]`:
 //!
 //! ```
 //! #[cfg(test)]
@@ -89,7 +89,7 @@ pub fn unless_root() {
     }
 }
 
-/// Ends the running test as skipped if one of these programs is neither in `PATH` nor in `/usr/sbin`.
+/// Ends the running test as skipped if one of these programs is in neither `PATH` nor sbin.
 pub fn unless_installed(programs: &[&str]) {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let is_there = |name: &str| {

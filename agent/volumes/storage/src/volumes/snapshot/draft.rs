@@ -173,7 +173,8 @@ mod tests {
         let change = "mv one t; mv two one; mv t two; chmod 600 mode; rm gone twin; mv z a
             cp -p text old; echo D >text; touch -r old text; echo g >twin";
         let listing = "find . -printf '%p %m %n %l %T@\\n' | sort; grep -r . | sort";
-        let (xfs, plain) = (scratch::Xfs::new("draft"), scratch::temp_dir("draft-changes"));
+        // On a tmpfs the pause copies everything, because times there do not show all writes.
+        let (xfs, plain) = (scratch::Xfs::new("draft"), scratch::disk_dir("draft-changes"));
         for state in [&xfs.dir, &plain] {
             sh(state, fill);
         }
