@@ -35,6 +35,11 @@ pub enum Error {
          the target's name, and allow multiple sessions for it"
     )]
     NoSession(u16),
+    #[error(
+        "the target has closed the connection during the login; check whether it requires a CHAP \
+         user and secret, and see its log"
+    )]
+    Hangup,
     #[error("the target stays busy; check its load")]
     Busy,
     #[error(
@@ -82,7 +87,12 @@ impl Error {
     pub fn is_transient(&self) -> bool {
         matches!(
             self,
-            Self::Io(_) | Self::NoSession(_) | Self::Busy | Self::NotReady(_) | Self::Failed { .. }
+            Self::Io(_)
+                | Self::Hangup
+                | Self::NoSession(_)
+                | Self::Busy
+                | Self::NotReady(_)
+                | Self::Failed { .. }
         )
     }
 }

@@ -94,6 +94,10 @@ impl Login {
                     error = Error::NoSession(status);
                     pause();
                 }
+                // LIO sends no status if it requires CHAP and none is offered.
+                Err(Error::Io(error)) if error.kind() == std::io::ErrorKind::UnexpectedEof => {
+                    return Err(Error::Hangup);
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -232,6 +236,18 @@ mod tests {
         assert!(login(later).connect(&|| {}).is_ok());
         let error = login(target(&[full; ATTEMPTS_MAX])).connect(&|| {}).err().unwrap();
         assert!(error.to_string().contains("allow multiple sessions"), "{error}");
+    }
+
+    #[test]
+    fn a_target_that_hangs_up_may_require_chap() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let login = login(listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            let mut stream = listener.accept()?.0;
+            stream.shutdown(std::net::Shutdown::Write)?;
+            stream.read_to_end(&mut Vec::new())
+        });
+        assert!(matches!(login.connect(&|| {}), Err(Error::Hangup)));
     }
 
     #[test]

@@ -81,7 +81,7 @@ fn add_class(rack: &mut Rack) -> Result<()> {
     let add = ADD_CLASS;
     for (right, wrong, words) in [
         ("right", "wrong", "denies access"),
-        (" --user flock --password-file /tmp/right", "", "denies access"),
+        (" --user flock --password-file /tmp/right", "", "CHAP user and secret"),
         (":san", ":nas", "no such target"),
         ("/1", "/9", "no disk with this LUN"),
         ("200/", "200:3261/", "no SCSI-3 persistent reservations"),
