@@ -37,6 +37,7 @@ fn wrong_usage_is_code_2() {
 
 #[test]
 fn a_configuration_that_is_wrong_is_named() {
+    skip::unless_root();
     let output = quelead(&["agent", "--config", "/nonexistent/node.toml"]);
     assert_eq!(output.status.code(), Some(1));
     assert!(stderr(&output).contains("/nonexistent/node.toml"), "{}", stderr(&output));

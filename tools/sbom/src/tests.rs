@@ -38,6 +38,7 @@ fn names(inventory: &Inventory) -> Vec<String> {
 
 #[test]
 fn debian_packages_and_their_order_agree_with_dpkg() {
+    skip::unless_installed(&["dpkg"]);
     let inventory = scan(&[&[("var/lib/dpkg/status", &sh("cat /var/lib/dpkg/status"))]]);
     let listed = sh(
         r"dpkg-query -Wf '${db:Status-Status} ${Package} ${Version} ${source:Package} ${source:Version}\n' | sed -n 's/^installed //p'",

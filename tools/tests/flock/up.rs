@@ -32,6 +32,7 @@ pub(crate) fn root(number: usize) -> String {
 
 impl Machines {
     pub(crate) fn new(test: &str) -> Self {
+        skip::unless_root();
         unshare(CloneFlags::CLONE_NEWNET).unwrap();
         run("ip", "link set lo up");
         // By default its MAC address changes with its ports, and the machines' ARP caches go stale.
