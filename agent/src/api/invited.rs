@@ -121,3 +121,15 @@ pub(super) async fn admit(
         )),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    /// sudo-rs ignores `-E`, so the invite would not reach the script.
+    #[test]
+    fn a_user_who_is_not_root_is_sent_to_a_root_shell() {
+        let script = format!("id() {{ echo 1000; }}\n{}", super::SCRIPT);
+        let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+        let advice = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && advice.contains("`sudo -i`"), "{advice}");
+    }
+}

@@ -105,3 +105,21 @@ fn cgroup_prefix(pid: &str) -> Option<String> {
     let (flock, _) = cgroups.split_once("/quelea-")?.1.split_once('-')?;
     Some(format!("quelea-{flock}-"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_flocks_own_namespaces_count_as_leaks() {
+        let dirs = ["/nonexistent"; 2].map(PathBuf::from);
+        let mut flock =
+            Resources { namespaces: BTreeMap::new(), cgroup_prefixes: BTreeSet::new(), dirs };
+        flock.check_released().unwrap();
+        flock
+            .namespaces
+            .insert(namespace("self").unwrap(), File::open("/proc/self/ns/net").unwrap());
+        let error = flock.check_released().unwrap_err().to_string();
+        assert!(error.contains(&format!("process {}", std::process::id())), "{error}");
+    }
+}
