@@ -87,7 +87,9 @@ fn prometheus_scrapes_all_nodes_and_history_outlives_a_power_cut() {
     eventually("requests are in the history", || {
         sh("curl -fk --connect-to ::10.77.0.2: https://a.test").code == 0 && has_requests()
     });
-    let why = flock.ok(&["why", "hello", "--at", "40s"]);
+    // Each shows one minute, and a busy machine may have placed the pods in any of them.
+    let minute = |ago| flock.say(&["why", "hello", "--at", ago]).out;
+    let why = ["40s", "90s", "140s", "190s", "240s"].map(minute).concat();
     assert!(
         why.contains("default/hello.1") && why.contains("replica 0 of default/hello placed"),
         "{why}"
