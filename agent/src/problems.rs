@@ -9,16 +9,19 @@ use gossip::State;
 use records::Grants;
 use storage::volumes::Owner;
 use telemetry::alerts::{
-    APP, BACKUP, CERTIFICATE, CONDITION, COPY, DISK, Id, LOSS, NODE, PUBLISH, REPLICATION, TASK,
-    UPDATE, VOLUME, View,
+    APP, BACKUP, CERTIFICATE, CONDITION, COPY, DISK, Id, LOSS, NODE, PATH, PUBLISH, REPLICATION,
+    TASK, UPDATE, VOLUME, View,
 };
 
 use crate::error::ApiError;
+use crate::node::cluster::reports::flapping_event;
 use crate::node::replicas::replication;
-use crate::node::{Cluster, Services, UsedVolume, Volumes, duty, metrics, views};
+use crate::node::{Cluster, Services, UsedVolume, Volumes, duty, metrics, path_condition, views};
 use crate::state::ServerState;
 
 const CERTIFICATE_DAYS: u64 = 7;
+/// The broken paths that one alert lists.
+const PATHS_MAX: usize = 4;
 /// The conditions that raise [`TASK`].
 pub(crate) const TASK_CONDITIONS: &[ConditionReason] =
     &[ConditionReason::TaskFailing, ConditionReason::TaskStuck];
@@ -142,11 +145,7 @@ fn view(
     mut problems: BTreeMap<Id, String>,
     mut ids: BTreeSet<Id>,
 ) -> View {
-    for (name, state) in metrics::members(cluster).filter(|(_, state)| !state.is_live()) {
-        let summary =
-            format!("{name} {}", if state == State::Dead { "is dead" } else { "has left" });
-        problems.insert(id(NODE, name), summary);
-    }
+    add_unreachable(cluster, &mut problems);
     let failing = add_reported(cluster, &mut problems);
     for (app, reason) in Services::publish_failures(cluster) {
         let summary = format!("a port or host name of {app} is not served\n{reason}");
@@ -203,6 +202,25 @@ fn view(
         legacy.extend(node.is_legacy.then(|| node.name.to_owned()));
     }
     View { members, impaired, failing, legacy, published, problems, observers, silenced }
+}
+
+/// Adds the nodes that are down, and one problem for each node at which paths are broken.
+fn add_unreachable(cluster: &Cluster, problems: &mut BTreeMap<Id, String>) {
+    for member in cluster.gossip().members().filter(|member| !member.state.is_live()) {
+        let name = &*member.name;
+        let summary = match member.state {
+            State::Dead if cluster.gossip().is_flapping(name) => flapping_event(member).to_string(),
+            State::Dead => format!("{name} is dead"),
+            _ => format!("{name} has left"),
+        };
+        problems.insert(id(NODE, name), summary);
+    }
+    for path in cluster.sched.broken_paths() {
+        let summary = problems.entry(id(PATH, path.faulty_node())).or_default();
+        if summary.lines().count() < PATHS_MAX {
+            summary.extend([&path_condition(path, cluster).to_string(), "\n"]);
+        }
+    }
 }
 
 /// With a wrong clock, the certificate of the webhook looks invalid.

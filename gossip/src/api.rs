@@ -129,6 +129,13 @@ pub enum Event {
     },
     /// A member is new or changed its state, address or generation. Never this node itself.
     Member(Member),
+    /// A member has refuted its death once more. It stays listed as dead until it has been up for
+    /// [`crate::Timing::damping_us`].
+    Flapping {
+        member: Member,
+        /// It was not being kept out already.
+        is_new: bool,
+    },
     /// A member was forgotten and is no longer listed.
     Forgotten { name: String },
     /// A record changed, locally or remotely. A tombstone has no body.
@@ -147,6 +154,10 @@ pub enum Event {
     Reachable { name: String },
     /// A member did not ack our [`Input::Probe`]. Other members may still reach it.
     Unreachable { name: String },
+    /// A member's [`Input::Probe`] has reached this node.
+    Probed { name: String },
+    /// A member acked a probe only through another one, so the direct path may be broken.
+    IndirectAck { name: String },
     /// A record written at this node lost to a concurrent write.
     Superseded {
         /// The version written here.

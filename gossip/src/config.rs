@@ -64,6 +64,8 @@ pub struct Timing {
     /// Timeouts and intervals grow with the observed delay of timers and acks, up to this delay.
     /// With 0 they are fixed, and no work is put off.
     pub delay_max_us: u64,
+    /// How long a flapping member must stay up to be listed as alive; 0 turns damping off.
+    pub damping_us: u64,
 }
 
 impl Timing {
@@ -82,6 +84,7 @@ impl Timing {
                 reconnect_us: 50_000,
                 stall_us: 400_000,
                 pull_us: 250_000,
+                damping_us: 10_000_000,
                 delay_max_us: 2_000_000,
             },
             Profile::Wan => Timing {
@@ -97,6 +100,7 @@ impl Timing {
                 reconnect_us: 100_000,
                 stall_us: 1_000_000,
                 pull_us: 1_000_000,
+                damping_us: 30_000_000,
                 delay_max_us: 2_000_000,
             },
         }

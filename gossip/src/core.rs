@@ -208,7 +208,7 @@ impl Gossip {
     /// All members but this node, dead and departed ones too, forgotten ones excluded, in a stable
     /// order.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
-        self.swim.table.others().map(|(_, entry)| &entry.member)
+        self.swim.table.others().map(|(nid, entry)| self.swim.listed(nid, &entry.member))
     }
 
     /// All other members with their signatures, for a snapshot.
@@ -218,8 +218,14 @@ impl Gossip {
 
     /// One member by name, this node included.
     pub fn member(&self, name: &str) -> Option<&Member> {
-        let entry = self.swim.table.get(self.swim.table.nid_of(name))?;
-        (*entry.member.name == *name).then_some(&entry.member)
+        let nid = self.swim.table.nid_of(name);
+        let entry = self.swim.table.get(nid)?;
+        (*entry.member.name == *name).then(|| self.swim.listed(nid, &entry.member))
+    }
+
+    /// Whether a member is listed as dead because of [`Event::Flapping`].
+    pub fn is_flapping(&self, name: &str) -> bool {
+        self.swim.damped(self.swim.table.nid_of(name)).is_some()
     }
 
     /// This node as a member.

@@ -14,6 +14,7 @@
 //! | `probe`, `indirect_probe` | failure detector: ping, ping-req, ack, nack, buddy system |
 //! | `suspicion`, `refute` | suspicion timeouts with confirmations; refutation by incarnation |
 //! | `awareness`, `delay` | Lifeguard's local health multiplier; the delay of a slow flock |
+//! | `damping` | a member that flaps is listed as dead |
 //! | `update`, `table` | precedence of alive, suspect and dead; the member list |
 //! | `broadcast`, `queue` | dissemination: gossip rounds and piggybacking |
 //! | `push_pull` | anti-entropy for the member list |
@@ -44,6 +45,7 @@
 
 mod awareness;
 mod broadcast;
+mod damping;
 mod delay;
 mod discover;
 mod dispatch;
@@ -118,6 +120,7 @@ enum Timer {
     LeaveRound,
     NameConflict,
     SignedProbe(Nid),
+    Damping(Nid),
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -170,6 +173,7 @@ pub(crate) struct Swim {
     last_death: Option<(u64, u64)>,
     /// When a dead member last came back.
     revived_us: Option<u64>,
+    flaps: BTreeMap<Nid, damping::Flaps>,
     started: bool,
     started_us: u64,
     /// When unconfirmed members are next expired.
@@ -219,6 +223,7 @@ impl Swim {
             sender: None,
             last_death: None,
             revived_us: None,
+            flaps: BTreeMap::new(),
             started: false,
             started_us: 0,
             unconfirmed_due_us: None,
@@ -298,6 +303,7 @@ impl Swim {
                 Timer::Flush => {}
                 Timer::Join => self.join_tick(ctx),
                 Timer::Unconfirmed => self.expire_unconfirmed(ctx),
+                Timer::Damping(nid) => self.damping_due(nid, ctx),
                 Timer::LeaveRound => self.leave_round(ctx),
                 Timer::NameConflict => self.name_conflict_due(ctx),
                 Timer::SignedProbe(nid) => self.signed_probe_due(nid, at_us, ctx),

@@ -80,6 +80,8 @@ counters! {
         SendFailed = "send_failed",
         /// A TUN refused the packet (interface down, bad packet).
         TunFailed = "tun_failed",
+        /// A pod has exceeded its rate of DNS queries.
+        DnsLimit = "dns_limit",
     }
 }
 

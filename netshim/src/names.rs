@@ -24,6 +24,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+mod backlog;
 pub mod directory;
 mod forward;
 pub(crate) mod fuzz;

@@ -15,7 +15,7 @@
 //! [`Table`] detects that. An owned table would be spared, but then a saved ruleset that names it
 //! could no longer be loaded.
 //!
-//! [`Edge`] adds the rules for floating addresses and for IPv6.
+//! [`Edge`] adds the rules for further addresses and uplinks, the ingress and IPv6.
 
 mod edge;
 mod forwarding;
@@ -220,7 +220,7 @@ impl Table {
 fn hash() -> io::Result<u64> {
     let mut hasher = DefaultHasher::new();
     let own = || attribute(1, &text(TABLE));
-    for chain in CHAINS.into_iter().chain([&edge::HANDOVER]) {
+    for chain in CHAINS.into_iter().chain([&edge::HANDOVER, &edge::REPLIES, &edge::HAIRPIN]) {
         let name = attribute(3, &text(chain.name));
         let got = message::get(GET_CHAIN, &[own(), name], |body| body.hash(&mut hasher));
         found(got)?;
@@ -326,7 +326,7 @@ fn table(published: &[PortMapping], edge: &Edge) -> Batch {
         (&INPUT, &[from_pods, Protocol(58), IcmpType(128), Accept]),
         (&INPUT, &[from_pods, Protocol(TCP), Reset]),
         (&INPUT, &[from_pods, Refuse]),
-        // Many networks drop ICMP "too big", and nothing receives it at a service address.
+        // Many networks drop ICMP "too big".
         (&FORWARD, &[from_pods, Protocol(TCP), Syn, ClampSegments]),
         (&FORWARD, &[to_pods, Protocol(TCP), Syn, ClampSegments]),
         (&FORWARD, &[to_pods, replies, Reply, Accept]),

@@ -21,6 +21,7 @@ use crate::pmtu::PathState;
 use crate::policy::Rules;
 use crate::service::{Table, TableUpdate};
 use crate::session::PEERS_MAX;
+pub use crate::session::PathSignal;
 use crate::session::{Identity, Sessions};
 use crate::{Error, podnet, sys};
 
@@ -115,6 +116,7 @@ enum Command {
     ServicesUpdate(Box<TableUpdate>),
     Rules(Box<Rules>),
     Flows(File),
+    Ping(PublicKey),
     Sites(Box<crate::sites::Table>),
     // The node's end of the socket pair to its links.
     Gateway(OwnedFd),
@@ -133,6 +135,8 @@ struct SharedStatus {
     up: Mutex<Vec<SocketAddr>>,
     /// The paths with a smaller MTU than the pods'.
     narrow: Mutex<BTreeMap<SocketAddr, PathState>>,
+    /// At most one of each kind for a peer.
+    signals: Mutex<BTreeSet<(PublicKey, PathSignal)>>,
 }
 
 /// The inputs of the routing table, kept because peers and own prefixes change separately.
@@ -163,6 +167,7 @@ impl Overlay {
             sessions: AtomicU64::new(0),
             up: Mutex::default(),
             narrow: Mutex::default(),
+            signals: Mutex::default(),
         });
 
         let public_key = config.static_key.public_key();
@@ -312,6 +317,24 @@ impl Overlay {
         let up = self.shared.up.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
         let peers = self.list().peers.clone();
         peers.into_iter().map(|peer| (peer.clone(), up.contains(&peer.endpoint))).collect()
+    }
+
+    /// Probes a peer's port. The answer is in [`Overlay::signals`].
+    pub fn ping(&self, name: &str) {
+        let key = self.list().peers.iter().find(|peer| peer.name == name).map(|it| it.public_key);
+        // A probe that cannot be sent counts as lost.
+        let _ = key.map(|key| self.send(Command::Ping(key)));
+    }
+
+    /// Takes the news about the paths to peers.
+    pub fn signals(&self) -> Vec<(String, PathSignal)> {
+        let signals = self.shared.signals.lock();
+        let signals = signals.map(|mut all| std::mem::take(&mut *all)).unwrap_or_default();
+        let named = |(key, signal)| {
+            let list = self.list();
+            Some((list.peers.iter().find(|peer| peer.public_key == key)?.name.clone(), signal))
+        };
+        signals.into_iter().filter_map(named).collect()
     }
 
     /// The peers whose path MTU is below the pods' MTU, with that MTU; `None` if it is even below

@@ -5,6 +5,7 @@ mod forward_policy;
 mod host_network;
 mod lan;
 mod notices;
+mod source_routing;
 mod trial;
 
 use std::fs::OpenOptions;
@@ -177,6 +178,9 @@ pub(crate) fn listen(
             let addr = SocketAddr::from((ip, port));
             let socket = UdpSocket::bind(addr).and_then(|socket| {
                 socket.set_nonblocking(true)?;
+                // A smaller buffer only drops a burst sooner.
+                let _ =
+                    sys::set_option(&socket, libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, BURST_BYTES);
                 Ok(socket)
             });
             socket.map_err(|errno| Error::Bind { addr, errno })
@@ -365,6 +369,8 @@ pub fn remove_host() -> Result<bool, Error> {
 pub(crate) const TUN_PATH: &str = "/dev/net/tun";
 /// Packets that wait for the data thread per interface; more are dropped by the kernel.
 const QUEUE_LEN_MAX: u32 = 1_000;
+/// The name server's receive buffer: about 5,000 queries. It takes memory only while they wait.
+const BURST_BYTES: libc::c_int = 2 << 20;
 /// The size of `struct virtio_net_hdr`, which precedes each packet.
 const VNET_HDR_BYTES: i32 = crate::wire::VNET_HDR_LEN as i32;
 
@@ -376,8 +382,7 @@ const PORT_START_DEFAULT: &str = "1024";
 const SYSCTLS: &[(&str, &str)] = &[
     // Containers need no CAP_NET_RAW for ping.
     ("/proc/sys/net/ipv4/ping_group_range", "0 2147483647"),
-    // With MTU probing, TCP copes when ICMP "too big" is dropped on the way or is addressed to a
-    // service address.
+    // With MTU probing, TCP copes when ICMP "too big" is dropped on the way.
     ("/proc/sys/net/ipv4/tcp_mtu_probing", "1"),
     // There is no router and no neighbour on a TUN: no solicitations, no link-local address.
     ("/proc/sys/net/ipv6/conf/all/disable_ipv6", "0"),

@@ -75,6 +75,8 @@ pub struct Rules {
     pub ipv6_egress: Option<BTreeSet<Ipv6Addr>>,
     /// The local pods that may connect to their node's servers.
     pub host_clients: Vec<Ipv4Addr>,
+    /// Where an ingress listens, of the addresses of machines that pods otherwise may not reach.
+    pub ingress: Arc<BTreeSet<(IpAddr, u16)>>,
 }
 
 /// Why a packet is dropped.
@@ -164,6 +166,11 @@ impl Policy {
 
     pub(crate) fn is_host_client(&self, pod: IpAddr) -> bool {
         self.rules.host_clients.iter().any(|client| *client == pod)
+    }
+
+    pub(crate) fn is_for_ingress(&self, inner: &Inner) -> bool {
+        let is_open = |(_, port)| self.rules.ingress.contains(&(inner.destination, port));
+        inner.protocol == PROTOCOL_TCP && inner.ports.is_some_and(is_open)
     }
 
     /// Whether no app has rules.

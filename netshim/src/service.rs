@@ -10,8 +10,8 @@
 //! terminating ones that still accept, else to running ones. If a replica has not answered, the
 //! client's retransmission goes to another one, on another node if possible. A machine that has
 //! just lost power thus costs one second (the SYN retransmission timeout, RFC 6298) and no failed
-//! request. A node that leaves SYNs unanswered is skipped long before it is declared dead. Once it
-//! is, its established connections are reset.
+//! request. A node that leaves SYNs unanswered is skipped long before it is declared dead.
+//! Established connections are reset only when their replica has ended or been replaced.
 //!
 //! An external client enters through a published port. The entry node then tracks the connection,
 //! and the replica's node remembers where to return replies (`external_request`), so
@@ -51,6 +51,8 @@ const RETRANSMIT_US: u64 = 200_000;
 const SILENT_US: u64 = 300_000;
 /// A skipped node is tried again after this time, unless gossip has declared it dead.
 const SILENT_RETRY_US: u64 = 5_000_000;
+/// A younger connection is taken for a single request, which its client can repeat elsewhere.
+const REQUEST_US: u64 = 6_000_000;
 
 const FIN: u8 = 0x01;
 const SYN: u8 = 0x02;
@@ -88,6 +90,9 @@ pub struct Table {
     /// By the service's address.
     pub services: BTreeMap<Ipv4Addr, Service>,
     pub published: PublishedPorts,
+    /// The replicas of dead nodes that keep their TCP connections, each with whether a replacement
+    /// has been started.
+    pub lost: BTreeMap<Ipv4Addr, bool>,
     /// Whether a missing replica is really gone. A freshly started agent does not know them all
     /// yet.
     pub complete: bool,
@@ -158,6 +163,7 @@ pub(crate) struct Inward {
 #[derive(Debug, Clone, Copy)]
 struct Segment {
     flags: u8,
+    has_data: bool,
     /// The sequence number after its last byte.
     end: u32,
 }
@@ -170,7 +176,7 @@ impl Segment {
         let counted = u32::from(flags & SYN != 0) + u32::from(flags & FIN != 0);
         // A packet is below 64 KiB.
         let end = u32::from_be_bytes([s0, s1, s2, s3]).wrapping_add(payload as u32 + counted);
-        Some(Self { flags, end })
+        Some(Self { flags, has_data: payload > 0, end })
     }
 
     /// The sides of the connection that this segment closes, if `side` sent it.
@@ -194,6 +200,8 @@ pub(crate) struct Services {
     turn: usize,
     /// Peers that have not replied since a SYN was sent to them.
     silent: BTreeMap<PeerId, u64>,
+    /// The time of the change of the table that is being applied.
+    pub(crate) now_us: u64,
 }
 
 impl Services {
@@ -248,7 +256,12 @@ impl Services {
             let Kind::Client { end, front } = flow.kind else { continue };
             // An unanswered connection moves to another replica at its next retransmission.
             if self.table.complete && !there.contains(&flow.backend.0) && flow.answered {
-                if flow.protocol == PROTOCOL_TCP && flow.ended == 0 {
+                if flow.protocol == PROTOCOL_TCP && flow.ended != ENDED {
+                    let is_request = flow.awaits_data && self.now_us < flow.tried_us + REQUEST_US;
+                    let lost = self.table.lost.get(&flow.backend.0);
+                    if lost.is_some_and(|has_replacement| !(*has_replacement && is_request)) {
+                        continue;
+                    }
                     let (to, sequence) = (flow.client, flow.sequence);
                     resets.push(Reset { client: end, from: front, to, sequence });
                 }
@@ -316,6 +329,7 @@ impl Services {
             let anew = segment.is_some() && flow.ended != 0;
             if !(opens && (waits || anew)) {
                 flow.last_us = now_us;
+                flow.awaits_data |= segment.is_some_and(|segment| segment.has_data);
                 let way = flow.way();
                 self.flows.end(at, segment.map_or(0, |segment| segment.ends(CLIENT)));
                 return way;
@@ -365,6 +379,7 @@ impl Services {
             seen: kind.seen(client, backend, client.1),
             backend,
             answered: false,
+            awaits_data: false,
             ended: 0,
             tried_us: now_us,
             last_us: now_us,
@@ -442,12 +457,24 @@ impl Services {
             if flow.sequence == 0 || segment.end.wrapping_sub(flow.sequence) < 1 << 31 {
                 flow.sequence = segment.end;
             }
+            flow.awaits_data &= !segment.has_data;
             self.flows.end(at, segment.ends(REPLICA));
         }
         if first {
             self.flows.note(at);
         }
         Some(answer)
+    }
+
+    /// For a reply to a client at `end`: its source and destination as the replica sent it.
+    pub(crate) fn original_reply(
+        &self,
+        end: End,
+        protocol: u8,
+        (front, client): (Place, Place),
+    ) -> Option<(Place, Place)> {
+        let flow = self.flows.get(self.flows.of_client(Key::new(protocol, client, front))?)?;
+        (flow.kind == Kind::Client { end, front }).then_some((flow.backend, flow.seen))
     }
 
     /// Handles a packet to a pod's own address. A SYN from the port of a closed service connection
@@ -511,6 +538,7 @@ impl Services {
             seen: client,
             backend,
             answered: true,
+            awaits_data: false,
             ended: 0,
             tried_us: now_us,
             last_us: now_us,

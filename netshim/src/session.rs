@@ -27,11 +27,13 @@ use crate::wire::{DATA_OVERHEAD, Kind, Meta};
 mod connect;
 mod data;
 mod handshake;
+mod ping;
 mod replay;
 mod tables;
 mod transport;
 
 use handshake::{CookieJar, CookieValue, Mac, MacKeys, PendingHandshake, Stamp};
+pub use ping::PathSignal;
 pub(crate) use tables::Bucket;
 use tables::Indexes;
 use transport::Session;
@@ -85,6 +87,7 @@ pub(crate) enum Output {
     Up(PeerId),
     /// Packets that were held for a session are lost.
     Dropped(DropReason, u64),
+    Path(PublicKey, PathSignal),
 }
 
 /// The content of a received datagram.
@@ -157,6 +160,7 @@ pub(crate) struct Identity {
 /// All sessions of a node.
 pub(crate) struct Sessions {
     me: Identity,
+    my_key: PublicKey,
     my_macs: MacKeys,
     peers: Vec<Option<Peer>>,
     by_key: BTreeMap<PublicKey, PeerId>,
@@ -172,9 +176,11 @@ pub(crate) struct Sessions {
 
 impl Sessions {
     pub(crate) fn new<R: Rng + ?Sized>(me: Identity, now_us: u64, rng: &mut R) -> Self {
-        let my_macs = MacKeys::new(&me.psk, &me.key.public_key());
+        let my_key = me.key.public_key();
+        let my_macs = MacKeys::new(&me.psk, &my_key);
         Self {
             me,
+            my_key,
             my_macs,
             peers: Vec::new(),
             by_key: BTreeMap::new(),
@@ -198,7 +204,7 @@ impl Sessions {
             self.remove_peer(id);
         }
         self.by_endpoint.clear();
-        let mine = self.me.key.public_key();
+        let mine = self.my_key;
         let mut listed = BTreeSet::new();
         list.iter()
             .map(|(key, endpoint)| {
@@ -302,6 +308,7 @@ impl Sessions {
             Kind::Data => self.on_data(now_us, from, datagram, out),
             Kind::Initiation => self.on_initiation(now_us, from, datagram, rng, out),
             Kind::Response => self.on_response(now_us, datagram, out),
+            kind @ (Kind::Ping | Kind::Pong) => self.on_ping(now_us, kind, datagram, out),
             Kind::Cookie => self.on_cookie(now_us, datagram),
         }
     }
@@ -345,6 +352,7 @@ impl Sessions {
         match &peer.attempt {
             Some(attempt) if now_us >= attempt.began_us + GIVE_UP_US => self.give_up(id, out),
             Some(attempt) if now_us >= attempt.retry_at_us => {
+                out.push(Output::Path(peer.key, PathSignal::Stalled));
                 self.initiate(now_us, id, rng, out);
             }
             Some(_) => {}

@@ -38,6 +38,9 @@ pub(crate) enum Kind {
     Cookie,
     /// An inner packet, or nothing (keepalive).
     Data,
+    /// A probe of the port, outside any session.
+    Ping,
+    Pong,
 }
 
 impl Kind {
@@ -48,6 +51,8 @@ impl Kind {
             Kind::Response => 2,
             Kind::Cookie => 3,
             Kind::Data => 4,
+            Kind::Ping => 5,
+            Kind::Pong => 6,
         }
     }
 
@@ -59,6 +64,8 @@ impl Kind {
             [2, VERSION, 0, 0, ..] => Some(Kind::Response),
             [3, VERSION, 0, 0, ..] => Some(Kind::Cookie),
             [4, VERSION, 0, 0, ..] => Some(Kind::Data),
+            [5, VERSION, 0, 0, ..] => Some(Kind::Ping),
+            [6, VERSION, 0, 0, ..] => Some(Kind::Pong),
             _ => None,
         }
     }

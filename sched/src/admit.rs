@@ -8,6 +8,7 @@ use compact::{BTreeMap, BTreeSet};
 use crate::api::{Output, PodObservation};
 use crate::app::App;
 use crate::msg::{Free, Offer, Refusal};
+use crate::paths::FailedProbe;
 use crate::place::{Misfit, fits};
 use crate::record::{ClaimRecord, ClaimState, Intent, NodeRecord, claim_key, data_hash, node_key};
 use crate::spec::{Kind, Spec, schedule};
@@ -72,6 +73,8 @@ pub(crate) struct LocalPod {
     confirm_at: Option<u64>,
     /// Set while the map has no record of it.
     withheld: Option<withheld::Withheld>,
+    /// It was adopted, and this agent has not seen it run.
+    is_leftover: bool,
 }
 
 impl LocalPod {
@@ -90,6 +93,7 @@ impl LocalPod {
             move_until_us: 0,
             confirm_at: None,
             withheld: None,
+            is_leftover: false,
         }
     }
 
@@ -148,6 +152,7 @@ pub(crate) struct Admit {
     /// When pods are next checked against affinity rules.
     pub(crate) review_at: Option<u64>,
     reaches_tiebreaker: bool,
+    failed_probes: Vec<FailedProbe>,
     /// The named volumes that this node is creating.
     intents: BTreeMap<u64, Intent>,
     /// The network volumes that only this node may mount now.
@@ -188,6 +193,13 @@ impl Admit {
         }
     }
 
+    pub(crate) fn set_failed_probes(&mut self, turn: &mut Turn<'_>, failed: Vec<FailedProbe>) {
+        if self.failed_probes != failed {
+            self.failed_probes = failed;
+            self.write_node(turn);
+        }
+    }
+
     pub(crate) fn set_intents(&mut self, turn: &mut Turn<'_>, intents: BTreeMap<u64, Intent>) {
         if self.intents != intents {
             self.intents = intents;
@@ -208,6 +220,7 @@ impl Admit {
         record.attached.clone_from(&self.attached);
         record.new_log = !self.has_complete_log;
         record.reaches_tiebreaker = self.reaches_tiebreaker;
+        record.probes.iter_mut().for_each(|failed| failed.clone_from(&self.failed_probes));
         record.devices =
             self.devices.iter().map(|(kind, names)| (kind.clone(), names.len() as u32)).collect();
         let me = turn.me().to_owned();
@@ -324,6 +337,7 @@ impl Admit {
         let mut local_pod = LocalPod::new(turn.now_us, record, None, phase);
         // Its earlier tries are unknown, so it is replaced if it fails.
         local_pod.tries = crate::api::LOCAL_TRIES_MAX;
+        local_pod.is_leftover = true;
         // It may have promised to stay before this agent started.
         local_pod.promises.insert(String::new(), turn.now_us + leave::PROMISE_US);
         self.local_pods.insert(id.to_owned(), local_pod);

@@ -8,6 +8,7 @@ use crate::autoscale::Load;
 use crate::error::Error;
 use crate::guard::Hold;
 use crate::msg::Refusal;
+use crate::paths::{Port, Signal};
 use crate::quota::Quota;
 use crate::reason::{MoveReason, ScaleReason, UpdateFault};
 use crate::record::{ClaimRecord, NodeRecord};
@@ -34,6 +35,8 @@ pub struct Config {
     pub mass_hold_ms: u64,
     /// How long rejoining nodes hold starts, milliseconds of quiet.
     pub rejoin_quiet_ms: u64,
+    /// The loss or return of one node holds starts only once in this time, milliseconds.
+    pub hold_again_ms: u64,
     /// An unanswered offer is sent again after this, milliseconds, with up to half of it as jitter.
     pub offer_retry_ms: u64,
     /// First backoff of a slot that failed, milliseconds; doubles up to `backoff_max_ms`.
@@ -62,6 +65,7 @@ impl Config {
             mass_window_ms: 15_000,
             mass_hold_ms: 20_000,
             rejoin_quiet_ms: 3_000,
+            hold_again_ms: 60_000,
             offer_retry_ms: 300,
             backoff_ms: 1_000,
             backoff_max_ms: 60_000,
@@ -94,6 +98,10 @@ pub enum Input<'a> {
     /// The answer to [`Output::Probe`]: this node's own probes do not reach the member. It holds
     /// until the member is alive again.
     Unreachable { name: &'a str },
+    /// A member that counts as dead because it flaps has been heard again: its pods still run.
+    Flapping { name: &'a str },
+    /// News about the path to a member's port.
+    Path { name: &'a str, port: Port, signal: Signal },
     /// A record under `n/`, `a/` or `r/` changed or was read back from disk. Other keys are
     /// ignored. The node's own writes may be fed back; they change nothing.
     Record {
@@ -272,6 +280,11 @@ pub enum Output {
     /// call it dead; the result decides which coordinator this node obeys.
     Probe {
         name: String,
+    },
+    /// Send a probe to this port of a member; report by [`Input::Path`].
+    ProbePath {
+        name: String,
+        port: Port,
     },
     /// Ping the tiebreaker addresses; report a reply by [`Input::TiebreakerReplied`].
     ProbeTiebreaker,

@@ -62,6 +62,11 @@ impl QuorumCheck {
         self.fresh_until = 0;
     }
 
+    /// The same, but a round that is under way goes on.
+    pub(crate) fn expire(&mut self) {
+        self.fresh_until = 0;
+    }
+
     /// Begins a round, unless one is under way.
     pub(crate) fn want(&mut self, turn: &mut Turn<'_>) {
         self.failing_since.get_or_insert(turn.now_us);

@@ -63,6 +63,8 @@ const RESYNC_BATCH_US: u64 = 5_000_000;
 const STEADY_US: u64 = 30_000_000;
 /// A node that keeps failing an app is avoided this many times longer at most.
 const FLAP_FACTOR_MAX: u32 = 3;
+/// A slot may lose this many pods in a row with their agents before that counts as a failure.
+const INTERRUPTIONS_MAX: u32 = 3;
 
 impl Turn<'_> {
     /// Reconciles an app that this node coordinates. `held`: starts are held; `trouble`: the quorum
@@ -304,16 +306,13 @@ impl Turn<'_> {
                     continue;
                 }
                 coordination.last_failure = format!("{node}: {reason}");
-                coordination.failures += 1;
-                coordination.failed_ms = self.wall_ms;
-                let ms = backoff_ms(
-                    self.config.backoff_ms,
-                    self.config.backoff_max_ms,
-                    coordination.failures,
-                );
-                coordination.renew_at = self.now_us + self.jitter_us(ms);
-                self.back_off(coordination, *number);
-                self.flap(coordination, node);
+                let is_interrupted = self.view.claim(id).is_some_and(|c| c.record.interrupted);
+                let history = coordination.slots.entry(*number).or_default();
+                history.lost += u32::from(is_interrupted);
+                // A power cut is not held against the node, unless the pod seems to cause it.
+                if !is_interrupted || history.lost > INTERRUPTIONS_MAX {
+                    self.count_failure(coordination, *number, node);
+                }
                 let (node, reason) = (node.clone(), MoveReason::Failed(reason.clone()));
                 self.event(Event::Moving { app: key.to_string(), slot: *number, node, reason });
             }
@@ -335,6 +334,16 @@ impl Turn<'_> {
             }
         }
         coordination.slots.retain(|number, _| slots.contains_key(number));
+    }
+
+    fn count_failure(&mut self, coordination: &mut CoordinatorState, slot: u32, node: &str) {
+        coordination.failures += 1;
+        coordination.failed_ms = self.wall_ms;
+        let ms =
+            backoff_ms(self.config.backoff_ms, self.config.backoff_max_ms, coordination.failures);
+        coordination.renew_at = self.now_us + self.jitter_us(ms);
+        self.back_off(coordination, slot);
+        self.flap(coordination, node);
     }
 
     fn back_off(&mut self, coordination: &mut CoordinatorState, slot: u32) {
@@ -443,6 +452,8 @@ impl Turn<'_> {
             if self.stops_new_pod_instead(coordination, best, loser) {
                 self.stop(key, coordination, &best.id, &best.node);
                 coordination.stayed.insert(loser.id.clone(), self.now_us);
+                // A node does not cap its own promises, so a pod beside the old one releases that.
+                coordination.slots.entry(number).or_default().preferred = Some(loser.node.clone());
                 return;
             }
             // The original is back, but not ready while its node is fenced.
@@ -454,7 +465,10 @@ impl Turn<'_> {
                     .view
                     .claim(&loser.id)
                     .is_some_and(|c| c.record.state == ClaimState::Running);
-            if coordination.kept.contains_key(&loser.id)
+            // Its node takes no other node's word that the work is done, and lets it finish.
+            let finishes = best.over && !loser.over && loser.ready && loser.current;
+            if finishes
+                || coordination.kept.contains_key(&loser.id)
                 || (returns && best.ready)
                 || (keep_old && best.current && !loser.current && loser.ready)
             {

@@ -181,7 +181,7 @@ impl Flock {
                 }
             }
             Output::Stop { .. } | Output::SyncLog { .. } => {}
-            Output::Event(_) | Output::ProbeTiebreaker => {}
+            Output::Event(_) | Output::ProbeTiebreaker | Output::ProbePath { .. } => {}
         }
     }
 

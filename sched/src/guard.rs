@@ -79,10 +79,12 @@ impl std::fmt::Display for Hold {
 /// Watches losses and rejoins.
 #[derive(Debug, Default)]
 pub(crate) struct Guard {
-    /// When, and the name's hash: one node lost over and over is no mass loss.
+    /// When, and the name's hash. They lack those that came within [`Config::hold_again_ms`].
     losses: VecDeque<(u64, u64)>,
     rejoins: VecDeque<(u64, u64)>,
     mass: Option<(u64, usize)>,
+    /// When a change last left this node without a majority.
+    minority_us: u64,
     /// Every live node has answered since the last loss, so no further one is about to show.
     pub(crate) survivors_answered: bool,
     /// The flock is split evenly and this half reaches the tiebreaker.
@@ -91,18 +93,27 @@ pub(crate) struct Guard {
 
 impl Guard {
     /// Notes a member's change of state. `roster` counts this node and all members not left or
-    /// forgotten.
+    /// forgotten; `live` are those of them that are alive or suspect now.
     pub(crate) fn member(
         &mut self,
         config: &Config,
         now_us: u64,
         name: &str,
         (old, new): (Option<MemberState>, MemberState),
-        roster: usize,
+        (live, roster): (usize, usize),
     ) {
         let node = hash::stable(&[name.as_bytes()]);
         let was_live = matches!(old, Some(MemberState::Alive | MemberState::Suspect));
-        if was_live && new == MemberState::Dead {
+        if live * 2 <= roster {
+            self.minority_us = now_us;
+        }
+        // A node must not renew a hold for ever. After a partition, each counts anew.
+        let from_us = now_us.saturating_sub(config.hold_again_ms * 1000).max(self.minority_us);
+        let is_first = |events: &VecDeque<(u64, u64)>| {
+            let mut recent = events.iter().rev().take_while(|(at, _)| *at > from_us);
+            !recent.any(|(_, other)| *other == node)
+        };
+        if was_live && new == MemberState::Dead && is_first(&self.losses) {
             push(&mut self.losses, now_us, node);
             self.survivors_answered = false;
             let lost = within(&self.losses, now_us, config.mass_window_ms);
@@ -110,7 +121,7 @@ impl Guard {
                 self.mass = Some((now_us + config.mass_hold_ms * 1000, lost));
             }
         }
-        if old == Some(MemberState::Dead) && new == MemberState::Alive {
+        if old == Some(MemberState::Dead) && new == MemberState::Alive && is_first(&self.rejoins) {
             push(&mut self.rejoins, now_us, node);
         }
     }
@@ -175,7 +186,13 @@ mod tests {
     fn lose(guard: &mut Guard, now: u64, n: usize, roster: usize) {
         for i in 0..n {
             let change = (Some(MemberState::Alive), MemberState::Dead);
-            guard.member(&Config::new("a"), now, &format!("n{i}"), change, roster);
+            guard.member(
+                &Config::new("a"),
+                now,
+                &format!("n{i}"),
+                change,
+                (roster - i - 1, roster),
+            );
         }
     }
 
@@ -225,11 +242,29 @@ mod tests {
         let c = Config::new("a");
         let mut g = Guard::default();
         let back = (Some(MemberState::Dead), MemberState::Alive);
-        g.member(&c, 100 * S, "b", back, 3);
-        g.member(&c, 102 * S, "b", back, 3);
+        g.member(&c, 100 * S, "b", back, (2, 3));
+        g.member(&c, 102 * S, "c", back, (3, 3));
         assert_eq!(hold(&g, 104 * S, 3, 3), Some(Hold::Rejoin));
         assert_eq!(hold(&g, 105 * S, 3, 3), None);
-        g.member(&c, 200 * S, "d", (None, MemberState::Alive), 3);
+        g.member(&c, 200 * S, "d", (None, MemberState::Alive), (3, 3));
         assert_eq!(hold(&g, 200 * S, 3, 3), None, "a first join holds nobody");
+    }
+
+    #[test]
+    fn nodes_that_come_and_go_hold_starts_once_a_minute() {
+        for (flapping, held_s) in [(1, 4), (4, 20)] {
+            let (mut guard, mut held) = (Guard::default(), 0);
+            for second in 100..160 {
+                if second % 2 == 0 {
+                    lose(&mut guard, second * S, flapping, 20);
+                }
+                for n in (0..flapping).filter(|_| second % 2 == 1) {
+                    let back = (Some(MemberState::Dead), MemberState::Alive);
+                    guard.member(&Config::new("a"), second * S, &format!("n{n}"), back, (19, 20));
+                }
+                held += u32::from(hold(&guard, second * S, 15, 20).is_some());
+            }
+            assert_eq!(held, held_s);
+        }
     }
 }

@@ -59,8 +59,10 @@ pub mod fuzz;
 mod guard;
 pub mod hash;
 pub mod image_set;
+mod lost;
 pub mod msg;
 pub mod packed;
+pub mod paths;
 mod place;
 mod plan;
 pub mod quota;
@@ -84,6 +86,7 @@ pub use api::{
 pub use error::Error;
 pub use forecast::Failover;
 pub use guard::Hold;
+pub use lost::LostPod;
 pub use plan::Plan;
 pub use reason::{FaultCause, MoveReason, ScaleReason, UpdateFault};
 pub use record::{ClaimRecord, ClaimState, NodeRecord, RolloutRecord};

@@ -158,6 +158,10 @@ tagged! {
         83 => pool_bytes: BTreeMap<String, u64>,
         /// The volumes that wait for a pool that is offline, by [`data_hash`].
         84 => offline_volumes: Vec<u64>,
+        /// The ports of other nodes that do not answer it. `None` if it takes no part in probing.
+        85 => probes: Option<Vec<crate::paths::FailedProbe>>,
+        /// The ports on which its ingress listens.
+        86 => ingress_ports: Vec<u16>,
     }
 }
 
@@ -273,6 +277,10 @@ tagged! {
         /// The [`data_hash`] of its network volumes that only one node may mount at a time.
         /// Messages leave them out.
         37 => attachments: Vec<u64>,
+        /// It failed because its machine or agent had stopped, which says nothing about its app.
+        38 => interrupted: bool,
+        /// It was provisional and has outlasted that, so the pod that it replaces gives way.
+        39 => replacement: bool,
     }
 }
 

@@ -13,6 +13,7 @@ use crate::contact::{QuorumCheck, RollCall};
 use crate::guard::{Guard, Hold};
 use crate::hash;
 use crate::msg::Message;
+use crate::paths::Prober;
 use crate::record::RolloutRecord;
 use crate::spec::Spec;
 use crate::tiebreaker::Tiebreaker;
@@ -43,6 +44,7 @@ pub struct Sched {
     agenda: agenda::Agenda,
     quotas: quotas::Quotas,
     tiebreaker: Tiebreaker,
+    prober: Prober,
     roll_call: Option<RollCall>,
     pub(crate) polls: Polls,
     daemons_dirty: bool,
@@ -170,6 +172,7 @@ impl Sched {
             agenda: agenda::Agenda::default(),
             quotas: quotas::Quotas::default(),
             tiebreaker: Tiebreaker::default(),
+            prober: Prober::default(),
             roll_call: None,
             polls: Polls::default(),
             daemons_dirty: false,
@@ -225,6 +228,8 @@ impl Sched {
         match input {
             Input::Member { name, state } => self.member(now_us, wall_ms, name, state, rng, out),
             Input::Unreachable { name } => self.unreachable(now_us, wall_ms, name, rng, out),
+            Input::Flapping { name } => self.view.heard(name),
+            Input::Path { name, port, signal } => self.prober.signal(now_us, name, port, signal),
             Input::Record { key, body, writer } => {
                 self.record(now_us, wall_ms, key, body, writer, rng, out);
             }
@@ -370,6 +375,8 @@ impl Sched {
         self.hold(now_us, out);
         let mut turn = turn!(self, now_us, wall_ms, rng, out);
         self.admit.set_reaches_tiebreaker(&mut turn, self.tiebreaker.is_reachable());
+        let failed = self.prober.poll(turn.view, turn.out);
+        self.admit.set_failed_probes(&mut turn, failed);
         self.fence(now_us, wall_ms, rng, out);
         self.review_quotas(now_us, wall_ms, rng, out);
         self.advance_polls((now_us, wall_ms), rng, out);
@@ -419,7 +426,11 @@ impl Sched {
 
     fn deadline(&self) -> Option<u64> {
         let timers = [self.admit.next_deadline(), self.held_until, self.polls.next_deadline()];
-        let probes = [self.contact.next_deadline(), self.tiebreaker.next_deadline()];
+        let probes = [
+            self.contact.next_deadline(),
+            self.tiebreaker.next_deadline(),
+            self.prober.next_deadline(),
+        ];
         let rewrites = self.unwritten.values().map(|u| u.at);
         timers
             .into_iter()

@@ -18,6 +18,7 @@ use crate::api::MemberState;
 use crate::catalog::Catalog;
 use crate::changes::Changes;
 use crate::packed::ClaimId;
+use crate::paths::BrokenPath;
 use crate::record::{ClaimRecord, NodeRecord, STAYS_MS};
 use crate::spec::{Spec, TAINT_PREFIX};
 use crate::volume::index::Index;
@@ -78,6 +79,8 @@ pub(crate) struct Node {
     pub(crate) probed_us: u64,
     /// When it died, as seen here.
     pub(crate) died_us: u64,
+    /// When it was last known to run. That is later than `died_us` if it flaps.
+    pub(crate) heard_us: u64,
     /// When it last stopped being alive: it was suspected, or declared dead at once.
     pub(crate) silent_us: u64,
     /// Since when it is live, or (no member) since when there are records of it, as seen here.
@@ -185,6 +188,8 @@ pub(crate) struct View {
     /// Counts the announcements of new volumes.
     pub(crate) intents_seen: u64,
     pub(crate) lost_sites: BTreeSet<String>,
+    /// The broken paths between live nodes.
+    pub(crate) broken_paths: Vec<BrokenPath>,
     live: usize,
     roster: usize,
     /// When each recently departed node left.
@@ -208,6 +213,7 @@ impl View {
             volumes: Index::default(),
             intents_seen: 0,
             lost_sites: BTreeSet::new(),
+            broken_paths: Vec::new(),
             live: 1,
             roster: 1,
             departed: BTreeMap::new(),
@@ -272,6 +278,8 @@ impl View {
         if was_live && !node.live() {
             node.died_us = now_us;
         }
+        // Also when the death is only read from disk or heard late: it may be just as recent.
+        node.heard_us = now_us;
         // Also when the leave is only read from disk or heard late: it may be just as recent.
         if state == MemberState::Left {
             self.departed.insert(name.to_owned(), now_us);
@@ -290,6 +298,12 @@ impl View {
         self.live = self.live + usize::from(live) - usize::from(was_live);
         self.roster = self.roster + usize::from(known) - usize::from(was_known);
         Ok(old)
+    }
+
+    pub(crate) fn heard(&mut self, name: &str) {
+        if let Some(node) = self.nodes.get_mut(name) {
+            node.heard_us = self.now_us;
+        }
     }
 
     pub(crate) fn node_record(&mut self, now_us: u64, name: &str, mut record: Option<NodeRecord>) {
@@ -318,11 +332,16 @@ impl View {
                 self.intents_seen += 1;
                 node.intent_number = self.intents_seen;
             }
+            let paths = record.as_ref().map(NodeRecord::failed_probes).unwrap_or_default();
+            let has_same_paths = node.failed_probes() == paths;
             node.record = record.map(Arc::new);
             if node.in_maintenance() != was {
                 // Its pods are not ready any more, or again.
                 let claims = node.seats.iter().filter_map(|(_, id)| self.claims.get(*id));
                 claims.for_each(|claim| self.changes.touch_pod(&AppKey::of(&claim.record), name));
+            }
+            if !has_same_paths {
+                self.review_paths();
             }
         }
     }

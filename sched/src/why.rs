@@ -338,7 +338,17 @@ impl Sched {
                         pending.get_or_insert_with(|| self.pending(key, spec, slot, &tally));
                     let reason = failed
                         .map_or(last_failure.clone(), |r| format!("{}: {}", r.node, r.reason));
-                    list.push(SlotWhy { slot, reason, ..answer.clone() });
+                    let mut why = SlotWhy { slot, reason, ..answer.clone() };
+                    let wait_s = spec.partition.replace_after_ms / 1000;
+                    let mut lost =
+                        self.dead_nodes().flat_map(|node| self.view.claims_at(key, node));
+                    if wait_s > 0 && why.feasible > 0 && lost.any(|pod| pod.slot == slot) {
+                        why.fix = format!(
+                            "its pod may still run on a dead node; wait until that has been away \
+                             for {wait_s} s, or lower `replace_after` in [partition]"
+                        );
+                    }
+                    list.push(why);
                 }
             }
         }

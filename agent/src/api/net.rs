@@ -11,24 +11,32 @@ use compact::BTreeMap;
 use netshim::names::Directory;
 use netshim::service::{self, ConnectionEntry, Place};
 use records::Grants;
+use sched::paths::Port;
 use serde::Deserialize;
 
 use crate::error::{Answer, ApiError};
-use crate::node::{Cluster, Network, Services, Sites, ingress_authority, tenancy};
+use crate::node::{Cluster, Network, Services, Sites, ingress_authority, port_name, tenancy};
 use crate::state::ServerState;
 
 pub(super) async fn peers(State(shared): State<ServerState>) -> Answer<Vec<NetPeer>> {
-    let read = |network: &Network| (network.overlay().peers(), network.overlay().narrow_paths());
-    let (peers, narrow) = shared.core.read(read).await?;
-    let narrow: BTreeMap<String, Option<u16>> = narrow.into_iter().collect();
-    let view = |(peer, session): (netshim::overlay::Peer, bool)| NetPeer {
-        mtu: narrow.get(&peer.name).map(|mtu| mtu.unwrap_or_default()),
-        node: peer.name,
-        address: peer.endpoint.to_string(),
-        pods: peer.prefix4.map(|prefix| prefix.to_string()).unwrap_or_default(),
-        session,
+    let list = |network: &Network, cluster: &Cluster| {
+        let narrow = BTreeMap::from_iter(network.overlay().narrow_paths());
+        let view = |(peer, session): (netshim::overlay::Peer, bool)| {
+            let is_broken =
+                |port: &Port| cluster.sched.is_path_broken(cluster.name(), &peer.name, *port);
+            let broken = [Port::Gossip, Port::Overlay, Port::Api].into_iter().filter(is_broken);
+            NetPeer {
+                mtu: narrow.get(&peer.name).map(|mtu| mtu.unwrap_or_default()),
+                address: peer.endpoint.to_string(),
+                pods: peer.prefix4.map(|prefix| prefix.to_string()).unwrap_or_default(),
+                session: session && !is_broken(&Port::Overlay),
+                unreachable: broken.map(|port| port_name(&peer.name, port, cluster)).collect(),
+                node: peer.name,
+            }
+        };
+        network.overlay().peers().into_iter().map(view).collect()
     };
-    Ok(Json(peers.into_iter().map(view).collect()))
+    shared.core.read(list).await.map(Json)
 }
 
 pub(super) async fn sites(

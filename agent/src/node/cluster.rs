@@ -5,7 +5,7 @@ mod apps;
 mod invites;
 mod keys;
 mod open;
-pub(super) mod reports;
+pub(crate) mod reports;
 pub(crate) mod storage;
 
 use std::net::SocketAddr;
@@ -52,7 +52,8 @@ pub(super) struct AppChange {
 
 /// Which aspects of a node's record have changed.
 pub(super) struct NodeChange {
-    /// Labels, addresses or maintenance; or the ports of this node's replicated volumes.
+    /// Labels, addresses, maintenance or the ingress; or the ports of this node's replicated
+    /// volumes.
     pub(super) placement: bool,
     pub(super) maintenance: bool,
     /// The address of its overlay socket.
@@ -320,6 +321,8 @@ impl Cluster {
             old.labels == record.labels
                 && old.addresses == record.addresses
                 && old.addresses6 == record.addresses6
+                && old.ingress_ports == record.ingress_ports
+                && old.overlay == record.overlay
                 && (name != self.config.name || old.replicas.keys().eq(record.replicas.keys()))
         };
         let placement = maintenance || !old.is_some_and(same);
@@ -495,14 +498,14 @@ impl Cluster {
         names.filter(|name| self.nodes.get(name).is_some_and(|n| !n.in_maintenance())).collect()
     }
 
-    /// Other live nodes and their API addresses, by round-trip time.
+    /// Other live nodes and their API addresses, nearest first.
     pub(crate) fn nearest_peers(&self) -> Vec<(String, SocketAddr)> {
         let members = self.gossip().members();
         let others = members.filter(|m| m.state.is_live() && *m.name != *self.config.name);
         let mut near: Vec<(u32, String, SocketAddr)> = others
             .filter_map(|m| {
                 let api = self.nodes.get(&*m.name)?.api.parse().ok()?;
-                Some((m.rtt_us, m.name.to_string(), api))
+                Some((super::network::paths::api_distance(m, self), m.name.to_string(), api))
             })
             .collect();
         near.stable_sort();

@@ -344,6 +344,10 @@ impl Shell for Node {
         self.cluster.triggers.tiebreaker_probe.fire();
     }
 
+    fn probe_path(&mut self, name: &str, port: sched::paths::Port) {
+        self.network.probe_path(name, port, &self.cluster);
+    }
+
     fn serves(&self) -> bool {
         !self.machine.in_maintenance()
     }

@@ -109,7 +109,7 @@ pub(crate) enum Error {
         "no running replica matches {name:?}; expected [NAMESPACE/]APP[.SLOT], or an IPv4 address"
     )]
     EndpointNotFound { name: String },
-    #[error("invalid port in {endpoint:?}: expected a number after the colon")]
+    #[error("invalid port in {endpoint:?}: expected PORT or PORT/udp, up to 65535")]
     InvalidPort { endpoint: String },
     #[error("neither {from} nor {to} is in a namespace that you may read")]
     TraceForbidden { from: String, to: String },

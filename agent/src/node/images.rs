@@ -333,7 +333,10 @@ fn holders(digest: &str, cluster: &Cluster) -> Vec<(String, SocketAddr)> {
             let may = !unsure || record.may_have_more_images();
             let api = record.api.parse().ok().filter(|_| may)?;
             // In a large flock most have not been measured, and not all nodes should ask the same.
-            let distance = (member.rtt_us, sched::hash::rank(cluster.name(), "", &member.name));
+            let distance = (
+                super::network::paths::api_distance(member, cluster),
+                sched::hash::rank(cluster.name(), "", &member.name),
+            );
             Some((unsure, distance, member.name.to_string(), api))
         })
         .collect();

@@ -75,6 +75,7 @@ pub(crate) use self::images::Images;
 pub(crate) use self::machine::BootReport;
 pub use self::machine::Machine;
 pub(crate) use self::network::Network;
+pub(crate) use self::network::paths::{path_condition, port_name};
 pub(crate) use self::outbox::Outbox;
 pub(crate) use self::pages::Page;
 pub(crate) use self::pods::LocalPods;
@@ -298,6 +299,7 @@ impl Node {
         self.apply_effects();
         let Self { cluster, network, pods, usage, images, volumes, machine, out, .. } = self;
         network.check_paths(out);
+        network.review_paths(cluster, out);
         if !machine.in_maintenance() && cluster.has_joined() {
             images.tick(now_us, cluster, out);
         }
@@ -338,6 +340,7 @@ impl Node {
         let mut record = self.cluster.own_record();
         self.machine.describe(&self.cluster.config, &mut record);
         self.network.describe(&self.cluster.config, &mut record);
+        record.probes = (!self.machine.in_maintenance()).then(Vec::new);
         self.pods.host.describe(&mut record);
         self.images.describe(&self.cluster, &mut record);
         self.sites.describe(&mut record);
@@ -468,6 +471,7 @@ impl Handler for Node {
         self.apply_effects();
         let now_us = self.cluster.clock.now_us();
         let Self { cluster, network, pods, machine, out, .. } = self;
+        network.collect_probes(cluster, out);
         cluster.tick(now_us, out);
         pods.tick(now_us, out);
         network.tick(now_us, cluster, out);

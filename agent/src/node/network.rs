@@ -2,6 +2,7 @@
 
 mod addresses;
 mod host;
+pub(super) mod paths;
 
 use std::fs;
 use std::net::SocketAddr;
@@ -59,6 +60,7 @@ pub(crate) struct Network {
     restarting: BTreeMap<String, u64>,
     host_watch: Option<host::Watch>,
     host_addresses: host::Addresses,
+    paths: paths::Paths,
 }
 
 impl Network {
@@ -81,6 +83,7 @@ impl Network {
             stale_claims: addresses::StaleClaims::default(),
             restarting: BTreeMap::new(),
             host_watch: None,
+            paths: paths::Paths::default(),
             host_addresses: host::Addresses::watch()
                 .context("cannot start the thread that reads the host addresses")?,
         })

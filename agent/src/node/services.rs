@@ -7,6 +7,7 @@ mod directory;
 mod floating;
 mod ingress;
 mod ipv6;
+mod lost;
 mod patches;
 mod policy;
 pub(crate) mod pool;
@@ -83,12 +84,13 @@ pub(crate) struct Services {
     start_gate: StartGate,
 }
 
-/// Why clients of an app without replicas wait instead of being refused.
+/// Why clients wait instead of being refused or reset.
 #[derive(Default)]
 struct Failover {
     /// The apps that have a fenced pod on a live node.
     fenced: BTreeSet<AppKey>,
     until_us: Option<u64>,
+    lost: lost::LostPods,
 }
 
 impl Failover {
@@ -110,8 +112,8 @@ impl Failover {
 struct Edge {
     floating: FloatingAddresses,
     ipv6: Ipv6,
-    /// As last given to the firewall.
-    host_clients: Vec<Ipv4Addr>,
+    /// As last given to the firewall: the pods that reach the host, and the ingress's ports.
+    admitted: (Vec<Ipv4Addr>, Vec<u16>),
 }
 
 impl Services {
@@ -216,6 +218,7 @@ impl Services {
         let Table { services, complete, recovering, .. } = &self.table;
         let warming_up = !complete && (*recovering || !services.is_empty());
         let due = warming_up.then_some(WARM_UP_US).into_iter().chain(self.firewall.next_deadline());
+        let due = due.chain(self.failover.lost.next_deadline());
         due.chain(self.failover.until_us).min().map(|at| at.max(self.paused_until_us))
     }
 
@@ -255,6 +258,7 @@ impl Services {
         }
         let began = Instant::now();
         self.failover.until_us.take_if(|until_us| *until_us <= cluster.clock.now_us());
+        self.apps_changed(self.failover.lost.expired(cluster.clock.now_us()));
         self.update_apps(cluster, network, pods, out);
         if !self.backlog.rest.is_empty() {
             (self.backlog.is_due, self.paused_until_us) = (true, 0);
@@ -267,11 +271,13 @@ impl Services {
         self.update_ports(cluster, pods, out);
         super::pods::host_network::update_relays(pods, cluster);
         // The worker does this before it prepares a pod that reuses one of the addresses.
-        let clients = &self.rules.host_clients;
-        if *clients != self.edge.host_clients
-            && out.submit_job(Job::AdmitToHost(clients.clone())).is_ok()
+        let admitted = (self.rules.host_clients.clone(), self.ingress.ports());
+        let (pods_with_access, ingress_ports) = admitted.clone();
+        if admitted != self.edge.admitted
+            && out.submit_job(Job::AdmitToHost { pods: pods_with_access, ingress_ports }).is_ok()
         {
-            self.edge.host_clients.clone_from(clients);
+            self.edge.admitted = admitted;
+            out.republish();
         }
         self.paused_until_us = cluster.clock.now_us().saturating_add(pause_us);
         self.backlog.is_due = self.backlog.has_work();
@@ -297,6 +303,7 @@ impl Services {
         directory::add_dependents(&mut apps, &old, policy, cluster);
         let patches = self.backlog.patchable.patches(&apps, cluster);
         apps.iter().for_each(|key| self.failover.update(key, patches.get(key), cluster));
+        self.failover.lost.update(&apps, cluster);
         let entries = directory::changed_entries(&apps, patches, &old, policy, cluster, network);
         let mut old_addresses =
             BTreeSet::from_iter(apps.iter().filter_map(|key| old.apps.get(key)?.address));
@@ -324,6 +331,7 @@ impl Services {
         // Rules must not be built from a new policy and old entries.
         let rules = is_last.then(|| Rules {
             host_clients: super::pods::host_network::host_clients(pods),
+            ingress: self.ingress.endpoints(cluster),
             ..policy.rules(&self.shelf.get(), cluster, network)
         });
         if let Some(rules) = rules.filter(|rules| *rules != self.rules) {
@@ -379,6 +387,7 @@ impl Services {
         Table {
             services: BTreeMap::new(),
             published: table::published_ports(&self.publishing, cluster, network),
+            lost: self.failover.lost.for_table(),
             complete,
             recovering: has_restarted
                 || !self.failover.fenced.is_empty()
@@ -402,9 +411,9 @@ impl Services {
                 changed.services.insert(address, service);
             }
         }
-        let Table { published, complete, recovering, .. } = &self.table;
-        let is_same = (published, complete, recovering)
-            == (&changed.published, &changed.complete, &changed.recovering);
+        let Table { published, lost, complete, recovering, .. } = &self.table;
+        let is_same = (published, lost, complete, recovering)
+            == (&changed.published, &changed.lost, &changed.complete, &changed.recovering);
         if is_same && changed.services.is_empty() && old_addresses.is_empty() {
             return;
         }

@@ -108,7 +108,7 @@ impl FakeMachine {
                 self.told.extend(texts);
                 Some(JobResult::PeerFilesWritten { failed: Vec::new() })
             }
-            Job::AdmitToHost(_) => None,
+            Job::AdmitToHost { .. } => None,
             Job::Publish(ports) => {
                 self.publishes += 1;
                 if let Some(errno) = self.refuses_ports {

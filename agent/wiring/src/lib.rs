@@ -24,6 +24,7 @@ use std::sync::Arc;
 use gossip::{Event, Expect, Gossip, Record, State};
 use netshim::ipam;
 use records::{Key, chunks};
+use sched::paths::{Port, Signal};
 use sched::quota::Quota;
 use sched::volume::VolumeRecord;
 use sched::{MemberState, Owner};
@@ -74,6 +75,8 @@ pub trait Shell {
     fn over(&mut self, purpose: shutdown::Purpose);
     /// Pings the tiebreaker addresses; a reply is [`sched::Input::TiebreakerReplied`].
     fn probe_tiebreaker(&mut self) {}
+    /// Probes the overlay's or the API's port of a node; an answer is [`sched::Input::Path`].
+    fn probe_path(&mut self, _name: &str, _port: Port) {}
     /// Whether this node runs pods; `false` in maintenance.
     fn serves(&self) -> bool {
         true
@@ -101,6 +104,12 @@ pub fn gossip_event(shell: &mut impl Shell, event: Event) {
             shell.feed_sched(sched::Input::Message { from: &from, bytes: &payload });
         }
         Event::Unreachable { name } => shell.feed_sched(sched::Input::Unreachable { name: &name }),
+        Event::Reachable { name } => gossip_path(shell, &name, Signal::Answered),
+        Event::Probed { name } => gossip_path(shell, &name, Signal::Probed),
+        Event::IndirectAck { name } => gossip_path(shell, &name, Signal::Stalled),
+        Event::Flapping { member, .. } => {
+            shell.feed_sched(sched::Input::Flapping { name: &member.name });
+        }
         Event::Synced { ticket } => shell.feed_sched(sched::Input::LogSynced { ticket }),
         Event::DeclaredDead => away(shell),
         Event::Left => shutdown_step(shell, shutdown::Input::Left),
@@ -113,6 +122,10 @@ pub fn gossip_event(shell: &mut impl Shell, event: Event) {
         }
         _ => {}
     }
+}
+
+fn gossip_path(shell: &mut impl Shell, name: &str, signal: Signal) {
+    shell.feed_sched(sched::Input::Path { name, port: Port::Gossip, signal });
 }
 
 fn away(shell: &mut impl Shell) {
@@ -147,7 +160,10 @@ pub fn sched_output(shell: &mut impl Shell, output: sched::Output) {
             let input = gossip::Input::Unicast { to: &to, payload: bytes, relayed: false };
             shell.feed_gossip(input);
         }
-        Output::Probe { name } => shell.feed_gossip(gossip::Input::Probe { name: &name }),
+        Output::Probe { name } | Output::ProbePath { name, port: Port::Gossip } => {
+            shell.feed_gossip(gossip::Input::Probe { name: &name });
+        }
+        Output::ProbePath { name, port } => shell.probe_path(&name, port),
         Output::SyncLog { ticket } => shell.feed_gossip(gossip::Input::Sync { ticket }),
         Output::ProbeTiebreaker => shell.probe_tiebreaker(),
         // A pod started this late in a shutdown would never be stopped.

@@ -1,7 +1,7 @@
 //! Routing of received membership messages to their handlers.
 
 use crate::member::Nid;
-use crate::message::{Message, Update, tag};
+use crate::message::{Message, Status, Update, tag};
 use crate::outbox::Dest;
 use crate::swim::{Ctx, Swim};
 
@@ -29,13 +29,19 @@ impl Swim {
             Message::PingReq { seq, target } => self.on_ping_req(dest, seq, target, ctx),
             Message::Updates(mut reader) => {
                 self.sender = Some(nid);
+                let was_cut_off = self.was_cut_off(nid, ctx.now_us);
                 while let Some(update) =
                     Update::read_with(&mut reader, |name| self.table.nid_of(name))
                 {
                     if update.nid == nid {
                         self.report_missed_death(dest, &update, ctx);
                     }
-                    self.apply(&update, ctx);
+                    // It still needs this node's refutation.
+                    let accuses_others = matches!(update.status, Status::Suspect | Status::Dead)
+                        && update.nid != self.table.my_nid();
+                    if !(was_cut_off && accuses_others) {
+                        self.apply(&update, ctx);
+                    }
                 }
                 self.sender = None;
                 self.request_proofs(dest, ctx);

@@ -7,6 +7,7 @@
 //!
 //! A direct ack is not signed: it echoes a random sequence number that only the target received.
 
+use crate::api::Event;
 use crate::frame::Binding;
 use crate::member::Nid;
 use crate::message::tag;
@@ -92,7 +93,9 @@ impl Swim {
         if self.answers.take(ctx.now_us)
             && self.trust.vouches(&member.name, &said, Some(&Proof::new(*proof)))
         {
+            ctx.event(Event::IndirectAck { name: member.name.to_string() });
             self.on_ack(target, seq, ctx);
+            self.set_needs_relay(target, true);
         }
     }
 }

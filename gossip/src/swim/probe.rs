@@ -263,6 +263,7 @@ impl Swim {
             self.timers.cancel(probe.due_us, Timer::ProbeStage(seq));
             self.probes.remove(&seq);
             self.health.improve();
+            self.set_needs_relay(target, from != target);
             if let (Some(rtt_us), Some(entry)) = (rtt_us, self.table.touch(target)) {
                 measure(entry, rtt_us);
             }

@@ -81,7 +81,8 @@ impl Swim {
         }
         self.last_death = Some(death);
         // A sender that we consider dead was across a partition. A live one saw us stall.
-        let sender = self.sender.and_then(|nid| self.table.get(nid));
+        let sender = self.sender.filter(|nid| !self.was_cut_off(*nid, ctx.now_us));
+        let sender = sender.and_then(|nid| self.table.get(nid));
         if sender.is_some_and(|e| e.member.state.is_live()) {
             ctx.event(Event::DeclaredDead);
         }

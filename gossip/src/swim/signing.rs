@@ -196,6 +196,7 @@ impl Swim {
         let Some(entry) = self.table.remove(nid) else { return false };
         self.queue.unlist(&entry);
         self.unicasts.forget(nid);
+        self.flaps.remove(&nid);
         self.unknown_senders.retain(|(other, ..), _| *other != nid);
         if self.unknown_senders.len() < UNKNOWN_SENDERS_MAX {
             // Keep its replay window.

@@ -159,10 +159,11 @@ impl Unicasts {
 }
 
 impl Swim {
-    /// Sends a payload; if `relayed`, also through a third member.
+    /// Sends a payload. If `relayed`, or if the direct path has failed, a copy goes through a third
+    /// member.
     pub(crate) fn unicast(&mut self, to: Nid, payload: &[u8], relayed: bool, ctx: &mut Ctx<'_>) {
         let unicast = self.send_unicast(to, Kind::Payload, payload, ctx);
-        if !relayed {
+        if !relayed && !self.table.get(to).is_some_and(|entry| entry.needs_relay) {
             return;
         }
         for via in self.table.pick(1, &[to], ctx.rng) {
@@ -171,6 +172,12 @@ impl Swim {
                 out.extend_from_slice(&to.0.to_le_bytes());
                 out.extend_from_slice(&unicast);
             });
+        }
+    }
+
+    pub(super) fn set_needs_relay(&mut self, nid: Nid, needs_relay: bool) {
+        if let Some(entry) = self.table.touch(nid) {
+            entry.needs_relay = needs_relay;
         }
     }
 
@@ -241,7 +248,12 @@ impl Swim {
         }
         self.unicasts.peers.insert(from, PeerCounters { generation, read, ..known });
         match unicast.kind {
+            // It gets no answer to its quorum check, and so starts nothing.
+            Kind::Payload if self.damped(from).is_some() => {}
             Kind::Payload => {
+                if direct.is_none() {
+                    self.set_needs_relay(from, true);
+                }
                 let (from, payload) = (name.to_string(), unicast.payload.to_vec());
                 ctx.event(Event::Unicast { from, payload });
             }
@@ -252,6 +264,7 @@ impl Swim {
                     put_varint(&mut payload, number);
                 }
                 self.send_unicast(from, Kind::Ack, &payload, ctx);
+                ctx.event(Event::Probed { name: name.to_string() });
             }
             Kind::Ack => self.on_signed_ack(from, unicast.payload, direct.map(|d| d.1), ctx),
         }
@@ -288,6 +301,7 @@ impl Swim {
         };
         if probes.left == 0 {
             self.unicasts.probes.remove(&nid);
+            self.verify_flap(nid, true, ctx.now_us);
             if let Some(entry) = self.table.get(nid) {
                 let name = entry.member.name.to_string();
                 ctx.event(Event::Unreachable { name });
@@ -340,6 +354,8 @@ impl Swim {
             && let Some(probes) = self.unicasts.probes.remove(&from)
         {
             self.timers.cancel(probes.due_us, Timer::SignedProbe(from));
+            self.verify_flap(from, false, ctx.now_us);
+            self.set_needs_relay(from, false);
             ctx.event(Event::Reachable { name });
         }
     }

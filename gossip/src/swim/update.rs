@@ -163,6 +163,7 @@ impl Swim {
         if state.is_live() && self.table.get(u.nid).is_some_and(|e| e.member.state == State::Dead) {
             self.revived_us = Some(now_us);
         }
+        let old = self.table.get(u.nid).map_or(State::Dead, |e| e.member.state);
         let changes = self.table.update(u.nid, |entry| {
             let m = &mut entry.member;
             // The caller verified only self-reported changes. The signature on any other update is
@@ -204,7 +205,7 @@ impl Swim {
             ctx.out.push(Output::Persist(Persist::Member(entry.info())));
         }
         if visible {
-            ctx.event(Event::Member(entry.member.clone()));
+            self.report_change(u.nid, old, ctx);
         }
     }
 
@@ -222,6 +223,7 @@ impl Swim {
     fn drop_member(&mut self, nid: Nid, version: (u64, u64), ctx: &mut Ctx<'_>) {
         let Some(entry) = self.table.remove(nid) else { return };
         self.queue.unlist(&entry);
+        self.flaps.remove(&nid);
         let (generation, last_seen_us) = (entry.member.generation, ctx.now_us);
         let kept = entry.boot == 0 && self.unknown_senders.contains_key(&(nid, generation, 0));
         if !kept && self.unknown_senders.len() < UNKNOWN_SENDERS_MAX {

@@ -50,6 +50,37 @@ fn a_one_way_cut_kills_nobody() {
 }
 
 #[test]
+fn a_message_passes_a_one_way_cut_through_a_third_member() {
+    let mut world = joined(4, 4);
+    world.cut = Box::new(|from, to| from == 1 && to == 2);
+    world.run(10 * S);
+    world.input(1, Input::Unicast { to: &name(2), payload: vec![7], relayed: false });
+    world.run(S);
+    let message = Event::Unicast { from: name(1), payload: vec![7] };
+    assert!(world.nodes[2].events.iter().any(|(_, event)| *event == message));
+}
+
+#[test]
+fn a_flapping_member_stays_out_until_it_has_been_up_for_a_while() {
+    let mut world = joined(6, 5);
+    let states = |world: &World| Vec::from_iter((0..4).map(|at| world.state(at, 4).unwrap()));
+    for outage in 1..=6 {
+        world.cut = Box::new(|from, to| from == 4 || to == 4);
+        world.run(5 * S);
+        world.cut = Box::new(|_, _| false);
+        world.run(4 * S);
+        let expected = if outage < 3 { State::Alive } else { State::Dead };
+        assert_eq!(states(&world), [expected; 4], "after outage {outage}");
+        assert_eq!(world.live(4), 5, "it does not hold its own fault against the others");
+    }
+    assert!(world.nodes[0].gossip.is_flapping(&name(4)));
+    world.clear_events();
+    world.run(10 * S);
+    assert_eq!(states(&world), [State::Alive; 4]);
+    assert!(world.nodes[0].events.iter().any(|(_, event)| matches!(event, Event::Member(_))));
+}
+
+#[test]
 fn healed_partition_converges_without_false_deaths() {
     let mut world = joined(5, 40);
     world.cut = Box::new(|from, to| (from < 20) != (to < 20));

@@ -201,6 +201,20 @@ impl Rtnetlink {
         }
     }
 
+    /// The same in the local table, which the kernel consults before any rule.
+    pub fn route_add_before_rules(
+        &mut self,
+        index: u32,
+        to: IpAddr,
+        len: u8,
+        source: IpAddr,
+    ) -> io::Result<()> {
+        match self.route(NLM_F_EXCL, RT_TABLE_LOCAL, index, (to, len), Some(source)) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+            result => result,
+        }
+    }
+
     fn route(
         &mut self,
         flags: u16,

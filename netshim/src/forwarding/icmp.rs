@@ -1,7 +1,8 @@
 //! Builds ICMP errors (RFC 792, RFC 4443) and decides when one may be sent.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
+use crate::service::Place;
 use crate::wire::{
     self, Inner, PROTOCOL_ICMP, PROTOCOL_ICMPV6, fill_ipv4_checksum, fold, pseudo_sum, sum_words,
 };
@@ -104,6 +105,43 @@ pub(crate) fn error<'a>(
         _ => return None,
     }
     Some(out)
+}
+
+/// The protocol, source and destination of the packet that a "destination unreachable" of IPv4
+/// quotes. `None` for other packets, and for a quote with IP options.
+pub(crate) fn quoted_flow(inner: &Inner, packet: &[u8]) -> Option<(u8, (Place, Place))> {
+    let message = packet.get(inner.header_len..).filter(|_| inner.protocol == PROTOCOL_ICMP)?;
+    let ([3, ..], quote) = message.split_first_chunk::<8>()? else { return None };
+    let place = |ip_at: usize, port_at: usize| {
+        let ip = Ipv4Addr::from(*quote.get(ip_at..)?.first_chunk::<4>()?);
+        Some((ip, u16::from_be_bytes(*quote.get(port_at..)?.first_chunk()?)))
+    };
+    let flow = (*quote.get(9)?, (place(12, 20)?, place(16, 22)?));
+    (inner.is_ipv4() && quote.first() == Some(&0x45)).then_some(flow)
+}
+
+/// Makes such an error quote a packet between other places, and sends it from `source` to that
+/// packet's sender (RFC 5508, 4.2).
+pub(crate) fn requote(
+    inner: &mut Inner,
+    packet: &mut [u8],
+    source: Ipv4Addr,
+    (from, to): (Place, Place),
+) -> Option<()> {
+    let (header, message) = packet.split_at_mut_checked(inner.header_len)?;
+    let quote = message.get_mut(8..)?;
+    quote.get_mut(12..20)?.copy_from_slice([from.0.octets(), to.0.octets()].as_flattened());
+    quote
+        .get_mut(20..24)?
+        .copy_from_slice([from.1.to_be_bytes(), to.1.to_be_bytes()].as_flattened());
+    fill_ipv4_checksum(quote, 20);
+    message.get_mut(2..4)?.fill(0);
+    let sum = !fold(sum_words(0, message));
+    message.get_mut(2..4)?.copy_from_slice(&sum.to_be_bytes());
+    header.get_mut(12..20)?.copy_from_slice([source.octets(), from.0.octets()].as_flattened());
+    fill_ipv4_checksum(header, inner.header_len);
+    (inner.source, inner.destination) = (source.into(), from.0.into());
+    Some(())
 }
 
 fn is_icmp_error(inner: &Inner, packet: &[u8]) -> bool {

@@ -19,17 +19,18 @@
 //! the host.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
 
 use abi::dns::{self, Query, Rcode, UDP_MAX_BYTES};
 use abi::resolv::SERVERS_MAX;
 use compact::BTreeMap;
 
-/// The limit on queries in flight; further ones fail at once.
+use super::backlog::{Backlog, Client, Request, has_share};
+
+/// The limit on queries in flight; further ones are queued. One pod gets half of them, which is
+/// below the 150 at which dnsmasq refuses queries.
 pub(super) const PENDING_MAX: usize = 256;
-/// The limit on waiting clients per pod, so that one flooding pod leaves room for the others.
-const WAITERS_PER_POD_MAX: usize = 64;
-const WAITING_MAX: usize = PENDING_MAX;
+/// The limit on clients that wait for those queries; further ones are queued too.
+const WAITING_MAX: usize = 2_048;
 /// The cache size. The entry that expires first is evicted.
 pub(super) const CACHE_MAX: usize = 512;
 /// The cap on a cached answer's TTL.
@@ -46,14 +47,6 @@ pub(super) const CLIENT_TIMEOUT_US: u64 = 4_800_000;
 const LATE_US: u64 = 5_000_000;
 /// How long resolvers that have become unreachable are expected back.
 const RESTART_US: u64 = 60_000_000;
-
-/// A socket of a pod.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Client {
-    pub(super) addr: SocketAddr,
-    /// The server socket that it used. The client accepts the answer only from that address.
-    pub(super) socket: usize,
-}
 
 /// A client that waits for an answer.
 #[derive(Debug)]
@@ -132,8 +125,11 @@ pub(super) struct Forwarder {
     pending: BTreeMap<u64, PendingQuery>,
     /// Keyed by the client's query.
     cache: HashMap<Vec<u8>, CacheEntry>,
+    backlog: Backlog,
     tokens: u64,
     upstreams: Upstreams,
+    /// The upstream that last won a race. Queued queries have no time for a silent one before it.
+    quickest: usize,
 }
 
 impl Forwarder {
@@ -151,69 +147,105 @@ impl Forwarder {
         if let Some(answer) = self.cached(now_us, bytes) {
             return out.push(Action::Reply(client, answer));
         }
-        let Some((own_id, question)) = bytes.split_first_chunk::<2>() else { return };
-        let waiting = Waiter { client, id: *own_id, until_us: now_us + CLIENT_TIMEOUT_US };
-        let until_us = waiting.until_us + LATE_US;
-        let same = self.pending.iter().find(|(_, p)| p.client_query.get(2..) == Some(question));
-        let same = same.map(|(token, _)| *token);
-        if let Some(pending) = same.and_then(|token| self.pending.get_mut(&token))
-            && let Some(before) =
-                pending.waiting.iter_mut().find(|w| (w.client, w.id) == (client, *own_id))
+        let (query, search) = (bytes.to_vec(), search.map(<[String]>::to_vec));
+        let request = Request { client, query, id, search, until_us: now_us + CLIENT_TIMEOUT_US };
+        let is_next = !self.backlog.has(client.addr.ip());
+        if !(is_next && self.admit(now_us, &request, resolvers, out) || self.backlog.push(request))
         {
-            // A retransmission from the same socket needs only one answer.
-            before.until_us = waiting.until_us;
-            pending.until_us = until_us;
-            return;
+            out.push(Action::Reply(client, failed(bytes)));
         }
-        if !self.has_room(client, same.is_some(), out) || resolvers == 0 {
-            return out.push(Action::Reply(client, failed(bytes)));
+    }
+
+    /// Starts the queued queries for which there is room now. Call it after other inputs.
+    pub(super) fn admit_queued(&mut self, now_us: u64, resolvers: usize, out: &mut Vec<Action>) {
+        let mut backlog = std::mem::take(&mut self.backlog);
+        backlog.drain(|request| match self.cached(now_us, &request.query) {
+            Some(answer) => {
+                out.push(Action::Reply(request.client, answer));
+                true
+            }
+            None => self.admit(now_us, request, resolvers, out),
+        });
+        self.backlog = backlog;
+    }
+
+    /// Starts a query, joins an equal one, or fails it. Returns `false` if it has to wait.
+    fn admit(
+        &mut self,
+        now_us: u64,
+        request: &Request,
+        resolvers: usize,
+        out: &mut Vec<Action>,
+    ) -> bool {
+        let Request { client, query: ref bytes, id, ref search, until_us } = *request;
+        let Some((own_id, question)) = bytes.split_first_chunk::<2>() else { return true };
+        if resolvers == 0 || until_us <= now_us {
+            out.push(Action::Reply(client, failed(bytes)));
+            return true;
+        }
+        let (waiting, until_us) = (Waiter { client, id: *own_id, until_us }, until_us + LATE_US);
+        let same = self.pending.iter().find(|(_, p)| p.client_query.get(2..) == Some(question));
+        let is_active = same.is_some_and(|(_, pending)| !pending.waiting.is_empty());
+        let same = same.map(|(token, _)| *token);
+        if !self.has_room(client, is_active) {
+            return false;
         }
         if let Some((token, pending)) = same.and_then(|t| Some((t, self.pending.get_mut(&t)?))) {
-            pending.waiting.push(waiting);
-            pending.until_us = until_us;
             // The query had timed out, and the upstreams may be back by now.
-            if pending.waiting.len() == 1 && pending.next_us <= now_us {
+            if pending.waiting.is_empty() && pending.next_us <= now_us {
                 pending.send(now_us, token, resolvers, out);
             }
-            return;
+            // A retransmission from the same socket needs only one answer.
+            pending.waiting.retain(|other| (other.client, other.id) != (client, *own_id));
+            pending.waiting.push(waiting);
+            pending.until_us = pending.until_us.max(until_us);
+            return true;
         }
         let mut pending = PendingQuery {
-            client_query: bytes.to_vec(),
+            client_query: bytes.clone(),
             query: Vec::new(),
-            search: search.map(|domains| domains.iter().rev().cloned().collect()),
+            search: search.as_ref().map(|domains| domains.iter().rev().cloned().collect()),
             waiting: vec![waiting],
             sent: 0,
             failed: 0,
-            turn: 0,
+            turn: if request.until_us < now_us + CLIENT_TIMEOUT_US { self.quickest } else { 0 },
             next_us: now_us,
             until_us,
             refusal: None,
         };
-        if !pending.begin(id) {
-            return out.push(Action::Reply(client, pending.failure()));
+        if pending.begin(id) {
+            self.evict_if_full(out);
+            self.tokens += 1;
+            pending.send(now_us, self.tokens, resolvers, out);
+            self.pending.insert(self.tokens, pending);
+        } else {
+            out.push(Action::Reply(client, pending.failure()));
         }
-        self.tokens += 1;
-        pending.send(now_us, self.tokens, resolvers, out);
-        self.pending.insert(self.tokens, pending);
+        true
     }
 
-    /// Whether another client can wait. A query without waiting clients is evicted to make room.
-    fn has_room(&mut self, client: Client, known: bool, out: &mut Vec<Action>) -> bool {
-        let waiting = || self.pending.values().flat_map(|p| &p.waiting);
-        let of_one = waiting().filter(|w| w.client.addr.ip() == client.addr.ip()).count();
-        if of_one >= WAITERS_PER_POD_MAX || waiting().count() >= WAITING_MAX {
-            return false;
-        }
-        if known || self.pending.len() < PENDING_MAX {
-            return true;
-        }
-        let idle = self.pending.iter().filter(|(_, p)| p.waiting.is_empty());
-        let Some(token) = idle.min_by_key(|(_, p)| p.until_us).map(|(token, _)| *token) else {
-            return false;
+    /// Whether the client's pod may wait for one more query, which `is_active` if others wait too.
+    fn has_room(&self, client: Client, is_active: bool) -> bool {
+        let shares = |waiters: &mut dyn Iterator<Item = &Waiter>, max| {
+            let own = waiters.map(|it| usize::from(it.client.addr.ip() == client.addr.ip()));
+            let (own, total) = own.fold((0, 0), |(sum, total), own| (sum + own, total + 1));
+            has_share(own, total, max)
         };
-        self.pending.remove(&token);
-        out.push(Action::Close(token));
-        true
+        if is_active {
+            return shares(&mut self.pending.values().flat_map(|p| &p.waiting), WAITING_MAX);
+        }
+        shares(&mut self.pending.values().filter_map(|p| p.waiting.first()), PENDING_MAX)
+    }
+
+    /// Drops a query without waiting clients.
+    fn evict_if_full(&mut self, out: &mut Vec<Action>) {
+        if self.pending.len() >= PENDING_MAX {
+            let idle = self.pending.iter().filter(|(_, p)| p.waiting.is_empty());
+            if let Some((&token, _)) = idle.min_by_key(|(_, p)| p.until_us) {
+                self.pending.remove(&token);
+                out.push(Action::Close(token));
+            }
+        }
     }
 
     /// Handles a packet from an upstream. Returns `false` if it does not answer this query.
@@ -235,11 +267,13 @@ impl Forwarder {
             self.failed(now_us, (token, resolver), resolvers, out);
             return true;
         }
+        self.quickest = if pending.failed == 0 { resolver } else { 0 };
         let answer = match &pending.search {
             None => reply.to_vec(),
             Some(_) if dns::rcode(reply) == Some(Rcode::NxDomain as u8) => {
                 let id = pending.query.first_chunk().copied().unwrap_or_default();
                 if pending.begin(id) {
+                    pending.turn = 0;
                     pending.send(now_us, token, resolvers, out);
                     return true;
                 }
@@ -314,7 +348,7 @@ impl Forwarder {
             let next = (!pending.waiting.is_empty()).then_some(pending.next_us);
             waiting.chain(next).min().unwrap_or(pending.until_us)
         };
-        self.pending.values().map(of).min()
+        self.pending.values().map(of).chain(self.backlog.next_deadline()).min()
     }
 
     fn cached(&mut self, now_us: u64, query: &[u8]) -> Option<Vec<u8>> {
@@ -380,7 +414,7 @@ impl PendingQuery {
         };
         let Some(mut query) = query else { return false };
         query.iter_mut().zip(id).for_each(|(to, from)| *to = from);
-        (self.query, self.sent, self.failed, self.turn, self.refusal) = (query, 0, 0, 0, None);
+        (self.query, self.sent, self.failed, self.refusal) = (query, 0, 0, None);
         true
     }
 
@@ -444,7 +478,7 @@ mod tests {
     const S: u64 = 1_000_000;
 
     fn client(last: u8) -> Client {
-        Client { addr: SocketAddr::from(([10, 1, 0, last], 999)), socket: 0 }
+        Client { addr: ([10, 1, 0, last], 999).into(), socket: 0 }
     }
 
     /// An upstream's reply.
@@ -654,11 +688,12 @@ mod tests {
             next.iter().filter(|next| matches!(next, Action::Send { .. })).count()
         };
         let waiting: usize = (0..2_000).map(|n| ask(&mut rig, 0, n)).sum();
-        assert_eq!(waiting, 3 * WAITERS_PER_POD_MAX);
+        assert_eq!(waiting, 3 * PENDING_MAX / 4);
         // All have timed out, and waiting for late answers blocks no new query.
         for round in 1..9 {
             let now_us = round * CLIENT_TIMEOUT_US;
             rig.0.timer(now_us, 1, &mut Vec::new());
+            rig.0.admit_queued(now_us, 1, &mut Vec::new());
             let client_query = (0..9).map(|n| ask(&mut rig, now_us, 3_000 + 9 * round as u16 + n));
             assert_eq!(client_query.sum::<usize>(), 9);
             assert!(rig.0.pending.len() <= PENDING_MAX);
@@ -670,5 +705,50 @@ mod tests {
             rig.0.cache_answer(0, &bytes, &reply(&bytes, 60 + u32::from(n)), false);
         }
         assert_eq!(rig.0.cache.len(), CACHE_MAX);
+    }
+
+    #[test]
+    fn a_burst_is_queued_and_equal_questions_are_joined() {
+        // Only the last resolver answers.
+        for (names, upstream_max, resolvers) in [(2_000, 2_000, 1), (2, 4, 1), (2_000, 2_000, 2)] {
+            let (mut rig, mut out) = (Rig(Forwarder::default(), resolvers), Vec::new());
+            for n in 0..2_000 {
+                let name = format!("n{}.example.org", n % names);
+                out.extend(rig.forward(0, 2, &build_query(n, &name, A, None)));
+            }
+            let (mut now_us, mut upstream, mut answered) = (0, 0, 0);
+            while now_us < CLIENT_TIMEOUT_US {
+                now_us += 200_000;
+                for action in std::mem::take(&mut out) {
+                    match action {
+                        Action::Send { token, query, resolver } if resolver + 1 == resolvers => {
+                            upstream += 1;
+                            out.extend(
+                                rig.on_reply(now_us, (token, resolver), &reply(&query, 0)).unwrap(),
+                            );
+                        }
+                        Action::Reply(_, answer) => {
+                            answered += u32::from(dns::rcode(&answer) == Some(0))
+                        }
+                        Action::Send { .. } | Action::Close(_) => {}
+                    }
+                }
+                rig.0.timer(now_us, resolvers, &mut out);
+                rig.0.admit_queued(now_us, resolvers, &mut out);
+            }
+            assert_eq!((answered, upstream), (2_000, upstream_max));
+        }
+    }
+
+    #[test]
+    fn pods_that_flood_leave_room_for_another() {
+        let mut rig = Rig(Forwarder::default(), 1);
+        for pod in 2..7 {
+            let query = |n| build_query(n, &format!("n{n}.p{pod}.example.org"), A, None);
+            (0..5_000).for_each(|n| drop(rig.forward(0, pod, &query(n))));
+            let refusal = Action::Reply(client(pod), failed(&query(5_000)));
+            assert_eq!(rig.forward(0, pod, &query(5_000)), [refusal]);
+        }
+        sent(&rig.forward(0, 9, &build_query(1, "example.org", A, None)));
     }
 }

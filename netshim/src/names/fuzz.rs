@@ -5,8 +5,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use abi::dns::{Query, UDP_MAX_BYTES};
 
 use super::Directory;
+use super::backlog::Client;
 use super::directory::App;
-use super::forward::{Action, Client, Forwarder};
+use super::forward::{Action, Forwarder};
 use super::server::{Answer, answer};
 use crate::service::{Backend, Condition};
 

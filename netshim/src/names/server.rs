@@ -6,8 +6,8 @@
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -18,8 +18,9 @@ use mio::net::{TcpListener, UdpSocket};
 use mio::{Events, Interest, Poll, Token, Waker};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
+use super::backlog::{Client, has_share};
 use super::directory::Resolution;
-use super::forward::{Action, CLIENT_TIMEOUT_US, Client, Forwarder, PENDING_MAX, failed, refused};
+use super::forward::{Action, CLIENT_TIMEOUT_US, Forwarder, PENDING_MAX, failed, refused};
 use super::resolvers::HostResolvers;
 use super::{Directory, SharedDirectory};
 use crate::forwarding::{NAMES_PORT, RESOLVER};
@@ -36,8 +37,8 @@ const UPSTREAM: usize = 16;
 const EVENTS_MAX: usize = 128;
 /// The most queries read from one socket per turn.
 const BUDGET: usize = 64;
-/// Further TCP connections are closed.
-const CONNECTIONS_MAX: usize = 32;
+/// Further TCP connections are closed. One pod gets half of them.
+const CONNECTIONS_MAX: usize = 64;
 /// The idle timeout of a TCP connection.
 const IDLE: Duration = Duration::from_secs(5);
 const STACK_BYTES: usize = 256 << 10;
@@ -116,7 +117,7 @@ impl Server {
             forwarder: Forwarder::default(),
             sockets: BTreeMap::new(),
             host: HostResolvers::default(),
-            connections: Arc::new(AtomicUsize::new(0)),
+            connections: Vec::new(),
             random: SystemRandom::new(),
         };
         let thread = std::thread::Builder::new()
@@ -156,7 +157,8 @@ struct Loop {
     /// One socket per forwarded query and upstream, so that a spoofer must guess the port.
     sockets: BTreeMap<(u64, usize), UdpSocket>,
     host: HostResolvers,
-    connections: Arc<AtomicUsize>,
+    /// The client of each TCP connection, which the connection's thread holds.
+    connections: Vec<Weak<IpAddr>>,
     random: SystemRandom,
 }
 
@@ -196,10 +198,18 @@ impl Loop {
                 *more = *more && !self.questions(at);
             }
             let now_us = self.now_us();
-            if self.forwarder.next_deadline().is_some_and(|at| at <= now_us) {
-                let (mut next, resolvers) = (Vec::new(), self.host.get().servers.len());
+            let Some(due_us) = self.forwarder.next_deadline() else { continue };
+            let (mut next, resolvers) = (Vec::new(), self.host.get().servers.len());
+            if due_us <= now_us {
                 self.forwarder.timer(now_us, resolvers, &mut next);
-                self.act(next);
+            }
+            // A send that fails at once makes room again.
+            loop {
+                self.forwarder.admit_queued(now_us, resolvers, &mut next);
+                if next.is_empty() {
+                    break;
+                }
+                self.act(std::mem::take(&mut next));
             }
         }
     }
@@ -336,24 +346,18 @@ impl Loop {
 
     fn accept(&mut self) {
         while let Ok((stream, from)) = self.tcp.accept() {
-            if self.connections.fetch_add(1, Relaxed) >= CONNECTIONS_MAX {
-                self.connections.fetch_sub(1, Relaxed);
+            let client = Arc::new(from.ip());
+            self.connections.retain(|other| other.strong_count() > 0);
+            let own = self.connections.iter().filter_map(Weak::upgrade).filter(|it| *it == client);
+            if !has_share(own.count(), self.connections.len(), CONNECTIONS_MAX) {
                 continue;
             }
-            let (shelf, open) = (self.shelf.clone(), self.connections.clone());
-            let resolvers = self.host.get().clone();
-            let stream = std::net::TcpStream::from(stream);
-            let spawned = std::thread::Builder::new()
-                .name("names-tcp".into())
-                .stack_size(STACK_BYTES)
-                .spawn(move || {
-                    // On an error the client sees the connection close.
-                    let _ = serve_tcp(stream, from.ip(), &shelf, &resolvers);
-                    open.fetch_sub(1, Relaxed);
-                });
-            if spawned.is_err() {
-                self.connections.fetch_sub(1, Relaxed);
-            }
+            self.connections.push(Arc::downgrade(&client));
+            let (shelf, resolvers) = (self.shelf.clone(), self.host.get().clone());
+            let thread = std::thread::Builder::new().name("names-tcp".into());
+            let serve = move || drop(serve_tcp(stream.into(), *client, &shelf, &resolvers));
+            // On an error the client sees the connection close.
+            let _ = thread.stack_size(STACK_BYTES).spawn(serve);
         }
     }
 }

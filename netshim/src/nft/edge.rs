@@ -1,11 +1,13 @@
-//! The firewall's rules for floating addresses, the pods' IPv6, and pods that may reach the host.
+//! The firewall's rules for the machine's further addresses and uplinks, the pods' IPv6, and what
+//! pods may reach on the host.
 
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::message::Batch;
 use super::rule::Step::{
-    Accept, Destination, Drop, Family, InterfaceIn, InterfaceOut, Masquerade, OriginalDestination,
-    Port, Ports, Protocol, Refuse, Reply, Reset, SetSource, Source, State, Syn,
+    Accept, Destination, Drop, Family, Hairpin, InterfaceIn, InterfaceOut, Masquerade,
+    OriginalDestination, Port, Ports, Protocol, Refuse, Reply, Reset, RestoreSource, Source, State,
+    Syn, ToOtherMachine, Translated,
 };
 use super::rule::{ESTABLISHED, NFPROTO_IPV4, NFPROTO_IPV6, RELATED, TCP, UDP};
 use super::{Chain, GuardedLinks, INPUT, POSTROUTING, PortMapping, TABLE, add_chain, add_rule};
@@ -13,6 +15,11 @@ use super::{Chain, GuardedLinks, INPUT, POSTROUTING, PortMapping, TABLE, add_cha
 /// It comes before connection tracking, and exists only while it has rules.
 pub(super) const HANDOVER: Chain =
     Chain { name: "handover", kind: "filter", hook: 0, priority: -300 };
+/// It comes between connection tracking and NAT, and exists only with [`Edge::routes_by_source`].
+pub(super) const REPLIES: Chain =
+    Chain { name: "replies", kind: "filter", hook: 0, priority: -150 };
+/// It exists only with [`Edge::ingress_ports`].
+pub(super) const HAIRPIN: Chain = Chain { name: "hairpin", kind: "nat", hook: 1, priority: 100 };
 const INGRESS_PORTS: [u16; 2] = [80, 443];
 
 /// The default adds no rule.
@@ -25,6 +32,12 @@ pub struct Edge {
     pub ipv6: bool,
     /// The pods that reach the machine's servers at their gateway.
     pub host_clients: Vec<Ipv4Addr>,
+    /// The ports on which the ingress listens, for all pods.
+    pub ingress_ports: Vec<u16>,
+    /// The pods' gateway.
+    pub gateway: Option<Ipv4Addr>,
+    /// The host chooses an uplink by a packet's source address.
+    pub routes_by_source: bool,
     pub forwarding: GuardedLinks,
 }
 
@@ -33,6 +46,12 @@ impl Edge {
     pub(super) fn add_rules(&self, batch: &mut Batch, published: &[PortMapping]) {
         if self.floating.iter().any(|(_, is_closed)| *is_closed) {
             add_chain(batch, TABLE, &HANDOVER);
+        }
+        if self.routes_by_source {
+            add_chain(batch, TABLE, &REPLIES);
+        }
+        if !self.ingress_ports.is_empty() {
+            add_chain(batch, TABLE, &HAIRPIN);
         }
         self.forwarding.add_rules(batch);
         let mut add = |chain: &Chain, rule: &[_]| add_rule(batch, TABLE, chain, rule);
@@ -46,14 +65,22 @@ impl Edge {
             add(&INPUT, &[from_pods, from, Destination(gateway.into()), Accept]);
             add(&POSTROUTING, &[from, to_pods, OriginalDestination(gateway), Masquerade]);
         }
-        for (ip, is_closed) in &self.floating {
+        if let Some(gateway) = self.gateway {
+            // As a source, the gateway would pass every policy.
+            add(&POSTROUTING, &[v4, from_pods, to_pods, OriginalDestination(gateway), Accept]);
             // Policies see an outside client, as they do for the pods of other nodes.
-            if let IpAddr::V4(ip) = *ip {
-                add(
-                    &POSTROUTING,
-                    &[v4, from_pods, to_pods, OriginalDestination(ip), SetSource(ip)],
-                );
-            }
+            add(&POSTROUTING, &[v4, from_pods, to_pods, Translated(true), Hairpin]);
+        }
+        for port in &self.ingress_ports {
+            add(&INPUT, &[from_pods, Protocol(TCP), Port(*port), Accept]);
+            // The ingress sees the node's address, as that of another node does.
+            add(&HAIRPIN, &[v4, from_pods, Protocol(TCP), Port(*port), Hairpin]);
+        }
+        if self.routes_by_source {
+            let replies = [v4, from_pods, State(ESTABLISHED), Reply, Translated(true)];
+            add(&REPLIES, &[&replies[..], &[ToOtherMachine, RestoreSource]].concat());
+        }
+        for (ip, is_closed) in &self.floating {
             let (to, tcp) = (Destination(*ip), Protocol(TCP));
             if *is_closed {
                 add(&HANDOVER, &[to, tcp, Syn, Drop]);

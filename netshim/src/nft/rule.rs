@@ -37,6 +37,7 @@ pub(super) enum Step {
     IcmpType(u8),
     /// The destination is an address of this machine.
     ToThisMachine,
+    ToOtherMachine,
     /// Not 127.0.0.0/8.
     ToNoLoopback,
     /// The source is an address of this machine.
@@ -45,7 +46,10 @@ pub(super) enum Step {
     Destination(IpAddr),
     /// The destination before it was translated.
     OriginalDestination(Ipv4Addr),
-    SetSource(Ipv4Addr),
+    /// SNAT to the destination before it was translated.
+    Hairpin,
+    /// Gives a reply its final source at once, which NAT would do only after routing.
+    RestoreSource,
     SetDestination(Ipv4Addr),
     /// The destination port of TCP or UDP.
     Port(u16),
@@ -144,6 +148,23 @@ fn connection(key: u32) -> Vec<u8> {
     expression("ct", &[number(1, REGISTER), number(2, key)])
 }
 
+/// NFT_CT_DST_IP in the direction IP_CT_DIR_ORIGINAL.
+fn original_destination() -> Vec<u8> {
+    expression("ct", &[number(1, REGISTER), number(2, 20), attribute(3, &[0])])
+}
+
+/// Translates one side of the connection to the loaded IPv4 address.
+fn nat(is_destination: bool) -> Vec<u8> {
+    let kind = number(1, is_destination.into());
+    expression("nat", &[kind, number(2, NFPROTO_IPV4.into()), number(3, REGISTER)])
+}
+
+/// Overwrites the IPv4 source, and updates the checksums of the header and of TCP or UDP.
+fn write_source() -> Vec<u8> {
+    let fields = [(5, REGISTER), (2, NETWORK), (3, 12), (4, 4), (6, 1), (7, 10), (8, 1)];
+    expression("payload", &fields.map(|(kind, value)| number(kind, value)))
+}
+
 /// The routing type of the packet's source (1) or destination (2) address.
 fn address_type(which: u32) -> Vec<u8> {
     expression("fib", &[number(1, REGISTER), number(2, 3), number(3, which)])
@@ -189,15 +210,13 @@ impl Step {
             Step::Source(ip) => is_address(ip, (12, 8)),
             Step::Destination(ip) => is_address(ip, (16, 24)),
             Step::OriginalDestination(ip) => {
-                // NFT_CT_DST_IP in the direction IP_CT_DIR_ORIGINAL.
-                let load = [number(1, REGISTER), number(2, 20), attribute(3, &[0])];
-                vec![expression("ct", &load), compare(EQUAL, &ip.octets())]
+                vec![original_destination(), compare(EQUAL, &ip.octets())]
             }
-            Step::SetSource(ip) | Step::SetDestination(ip) => {
-                let kind = matches!(self, Step::SetDestination(_)).into();
-                let nat = [number(1, kind), number(2, NFPROTO_IPV4.into()), number(3, REGISTER)];
+            Step::Hairpin => vec![original_destination(), nat(false)],
+            Step::RestoreSource => vec![original_destination(), write_source()],
+            Step::SetDestination(ip) => {
                 let load = [number(1, REGISTER), value(2, &ip.octets())];
-                vec![expression("immediate", &load), expression("nat", &nat)]
+                vec![expression("immediate", &load), nat(true)]
             }
             Step::Port(number) => vec![port(REGISTER), compare(EQUAL, &number.to_be_bytes())],
             Step::Ports(first, last) => {
@@ -221,6 +240,7 @@ impl Step {
                 vec![payload(REGISTER, TRANSPORT, 0, 1), compare(EQUAL, &[kind])]
             }
             Step::ToThisMachine => vec![address_type(2), local()],
+            Step::ToOtherMachine => vec![address_type(2), compare(UNEQUAL, &2u32.to_ne_bytes())],
             Step::FromThisMachine => vec![address_type(1), local()],
             Step::ToNoLoopback => {
                 vec![address(REGISTER), bits(&[255, 0, 0, 0]), compare(UNEQUAL, &[127, 0, 0, 0])]

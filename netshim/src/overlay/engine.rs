@@ -5,17 +5,19 @@ use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
 use std::sync::Arc;
 
+use compact::BTreeMap;
 use rand::Rng;
 
 use crate::counters::{Count, Counters, DropReason};
 use crate::forwarding::{End, Path, RESOLVER, Verdict, icmp};
 use crate::fragments::{self, Reassembly};
 use crate::gso::{Coalescer, LargePacket, OriginalHeaders, PushResult, open_checksum};
+use crate::keys::PublicKey;
 use crate::mss;
 use crate::pmtu::Paths;
 use crate::policy::{Policy, PolicyDenial};
 use crate::service::Services;
-use crate::session::{Bucket, DatagramContent, Output, PeerId, SealError, Sessions};
+use crate::session::{Bucket, DatagramContent, Output, PathSignal, PeerId, SealError, Sessions};
 use crate::sites::Filter;
 use crate::wire::{
     self, DATA_HEADER_LEN, DATA_OVERHEAD, GSO_NONE, Inner, META_LEN, Meta, PROTOCOL_TCP, Part,
@@ -39,6 +41,10 @@ use translate::Route;
 // Flags of TCP.
 const SYN: u8 = 0x02;
 const ACK: u8 = 0x10;
+/// The packets that a pod may send to the name server. A flood would otherwise fill that server's
+/// socket, which then drops the queries of other pods.
+const QUERIES_PER_S_MAX: u32 = 20_000;
+const QUERIES_BURST: u32 = 4_096;
 
 /// The result of a send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -96,6 +102,9 @@ pub(super) struct Engine<R> {
     now_us: u64,
     /// Sessions were opened or closed since this flag was cleared.
     pub(super) sessions_changed: bool,
+    /// News about paths, until the data thread takes it.
+    pub(super) signals: Vec<(PublicKey, PathSignal)>,
+    query_buckets: BTreeMap<End, Bucket>,
     icmp_bucket: Bucket,
     icmp: Vec<u8>,
     flat: Vec<u8>,
@@ -134,6 +143,8 @@ impl<R: Rng> Engine<R> {
             sessions_changed: false,
             icmp_bucket: Bucket::new(icmp::ERRORS_PER_S_MAX, icmp::ERRORS_BURST, now_us),
             icmp: Vec::new(),
+            signals: Vec::new(),
+            query_buckets: BTreeMap::new(),
             flat: Vec::new(),
             outputs: Vec::new(),
             frame: 0,
@@ -213,7 +224,7 @@ impl<R: Rng> Engine<R> {
                 Some(Verdict::Forward(to)) => self.path.pass(from, to, &inner, len, is_large),
                 Some(denial) => denial,
                 None => {
-                    let verdict = self.path.decide(from, &inner, len, is_large);
+                    let verdict = self.decide(now_us, from, &inner, len, is_large);
                     self.apply_policy(now_us, verdict, &inner, packet)
                 }
             },
@@ -257,6 +268,29 @@ impl<R: Rng> Engine<R> {
         }
     }
 
+    /// Routes a packet from a TUN. A pod may reach the ingress of any node, and has a share of the
+    /// name server.
+    fn decide(
+        &mut self,
+        now_us: u64,
+        from: End,
+        inner: &Inner,
+        len: usize,
+        is_large: bool,
+    ) -> Verdict {
+        match self.path.decide(from, inner, len, is_large) {
+            Verdict::Refuse(DropReason::Machine, _) if self.policy.is_for_ingress(inner) => {
+                self.path.pass(from, End::Host, inner, len, is_large)
+            }
+            verdict @ Verdict::Forward(End::Names) => {
+                let new = || Bucket::new(QUERIES_PER_S_MAX, QUERIES_BURST, now_us);
+                let has_share = self.query_buckets.entry(from).or_insert_with(new).take(now_us);
+                if has_share { verdict } else { Verdict::Drop(DropReason::DnsLimit) }
+            }
+            verdict => verdict,
+        }
+    }
+
     /// Applies network policy to a routed packet. A pod and its own node can always reach each
     /// other.
     fn apply_policy(
@@ -274,6 +308,7 @@ impl<R: Rng> Engine<R> {
         if to == End::Host
             && !gateway(inner.destination)
             && !self.policy.allows_egress(inner.destination)
+            && !self.policy.is_for_ingress(inner)
         {
             return Verdict::Refuse(DropReason::NoEgress, icmp::Reason::Prohibited);
         }
@@ -617,6 +652,11 @@ impl<R: Rng> Engine<R> {
         self.reassembly.expire(now_us, &self.counters);
     }
 
+    pub(super) fn ping(&mut self, now_us: u64, peer: &PublicKey, ports: &mut impl Ports) {
+        self.sessions.ping(now_us, peer, &mut self.outputs);
+        self.act(ports);
+    }
+
     /// Drops the state of peers that were removed or have moved.
     pub(super) fn peers_changed(&mut self) {
         let sessions = &self.sessions;
@@ -645,6 +685,10 @@ impl<R: Rng> Engine<R> {
                     }
                     self.sessions_changed = true;
                     self.counters.add(Count::Handshakes, 1);
+                }
+                // The links between sites have a failure detector of their own.
+                Output::Path(key, signal) => {
+                    self.signals.extend(self.border.is_none().then_some((key, signal)))
                 }
                 Output::Dropped(why, packets) => self.counters.dropped_many(why, packets),
             }

@@ -186,6 +186,12 @@ impl DataThread {
             // Packets queued for a session are sent separately, so the batch is empty.
         }
         self.fds.watch_writable(self.engine.blocked);
+        if !self.engine.signals.is_empty() {
+            let shared = self.fds.shared.signals.lock();
+            shared
+                .unwrap_or_else(std::sync::PoisonError::into_inner)
+                .extend(self.engine.signals.drain(..));
+        }
         if self.engine.paths.take_changed() {
             let narrow = self.engine.paths.states().collect();
             let shared = &self.fds.shared.narrow;
@@ -288,6 +294,7 @@ impl DataThread {
 
     /// Carries out commands. `false` to stop.
     fn run_commands(&mut self) -> bool {
+        self.engine.services.now_us = self.now_us();
         loop {
             match self.commands.try_recv().map(|command| *command) {
                 Ok(Command::Peers { peers, own }) => self.set_peers(&peers, own),
@@ -321,6 +328,7 @@ impl DataThread {
                     self.engine.update_services(*update, &mut self.fds);
                 }
                 Ok(Command::Rules(rules)) => self.engine.policy.set(*rules),
+                Ok(Command::Ping(peer)) => self.engine.ping(self.now_us(), &peer, &mut self.fds),
                 Ok(Command::Flows(file)) => self.take_flows(file),
                 Ok(Command::Sites(table)) => self.engine.set_sites(*table, &mut self.fds),
                 Ok(Command::Gateway(socket)) => {

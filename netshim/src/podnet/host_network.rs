@@ -20,7 +20,7 @@ use compact::BTreeMap;
 
 use super::forward_policy::ForwardPolicy;
 use super::notices::Notices;
-use super::{HostConfig, close_host, host, repair_host, update_host};
+use super::{HostConfig, close_host, host, repair_host, source_routing, update_host};
 use crate::listening::{self, InUse};
 use crate::nft::{self, GuardedLinks, PortMapping};
 use crate::{Error, Overlay, conntrack};
@@ -111,6 +111,7 @@ impl HostNetwork {
             state.ports = nft::published().unwrap_or_default();
         }
         state.wanted = Some((config.clone(), Arc::downgrade(overlay)));
+        state.edge.gateway = config.prefix4.map(|prefix| prefix.gateway());
         state.is_stale = true;
         let guarded = state.repair_firewall(None, &mut Vec::new());
         let opened = state.open(&config, overlay, guarded);
@@ -148,9 +149,9 @@ impl HostNetwork {
         self.change_edge(|edge| edge.floating = floating);
     }
 
-    /// The same for the pods that may reach the host's servers.
-    pub fn admit(&self, pods: Vec<Ipv4Addr>) {
-        self.change_edge(|edge| edge.host_clients = pods);
+    /// The same for the pods that may reach the host's servers, and the ports that all may reach.
+    pub fn admit(&self, pods: Vec<Ipv4Addr>, ingress_ports: Vec<u16>) {
+        self.change_edge(|edge| (edge.host_clients, edge.ingress_ports) = (pods, ingress_ports));
     }
 
     fn change_edge(&self, change: impl FnOnce(&mut nft::Edge)) {
@@ -273,6 +274,8 @@ impl State {
         if forwarding != self.edge.forwarding {
             (self.edge.forwarding, self.is_stale) = (forwarding, true);
         }
+        let by_source = self.wanted.as_ref().is_some_and(|(it, _)| source_routing::prepare(it));
+        self.is_stale |= std::mem::replace(&mut self.edge.routes_by_source, by_source) != by_source;
         // If the check fails, assume that the table is gone.
         if !self.table.is_intact().unwrap_or(false) {
             self.write_table()?;

@@ -13,9 +13,9 @@ use crate::sys;
 
 /// NFNLGRP_NFTABLES of linux/netfilter/nfnetlink.h.
 const NFTABLES: libc::c_int = 7;
-/// RTNLGRP_LINK, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR and RTNLGRP_IPV4_NETCONF of
-/// linux/rtnetlink.h. Not routes: a router changes thousands a second.
-const LINKS: [libc::c_int; 4] = [1, 5, 9, 24];
+/// RTNLGRP_LINK, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV4_RULE, RTNLGRP_IPV6_IFADDR and
+/// RTNLGRP_IPV4_NETCONF of linux/rtnetlink.h. Not routes: a router changes thousands a second.
+const LINKS: [libc::c_int; 5] = [1, 5, 8, 9, 24];
 /// A notice that a transaction of nf_tables is done: NFNL_SUBSYS_NFTABLES and NFT_MSG_NEWGEN.
 const COMMITTED: u16 = 10 << 8 | 15;
 const NOTICE_MAX_BYTES: usize = 64 * 1024;

@@ -36,7 +36,7 @@ pub enum Condition {
     Running,
     /// Its `primary` probe succeeds.
     Primary,
-    /// Gossip suspects its node.
+    /// Gossip suspects its node, or the path to that is broken.
     Suspect,
 }
 

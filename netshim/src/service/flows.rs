@@ -82,6 +82,8 @@ pub(super) struct Flow {
     pub(super) seen: Place,
     pub(super) backend: Place,
     pub(super) answered: bool,
+    /// The latest data came from the client.
+    pub(super) awaits_data: bool,
     /// Bit 0: the client has ended; bit 1: the replica has.
     pub(super) ended: u8,
     /// The time of an unanswered connection's last SYN.

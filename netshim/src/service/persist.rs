@@ -124,6 +124,7 @@ impl Flow {
             tried_us: now_us,
             last_us: now_us,
             sequence,
+            awaits_data: false,
         })
     }
 }

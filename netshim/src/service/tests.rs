@@ -426,3 +426,26 @@ fn a_closed_flow_does_not_claim_the_replies_of_a_direct_connection() {
     let (reply, bytes) = packet(PROTOCOL_TCP, (pod, 80), client(7), SYN | ACK, 1);
     assert!(rig.0.inward(0, &reply, &bytes).is_none());
 }
+
+#[test]
+fn connections_to_a_lost_replica_are_reset_when_it_has_been_replaced() {
+    let (mut rig, [old, idle, request, half_closed]) = (Rig::new([2]), [1, 2, 3, 4]);
+    for (port, now_us) in [(old, 0), (idle, 9 * S), (request, 9 * S), (half_closed, 9 * S)] {
+        rig.opens(now_us, port);
+        rig.answers(now_us, port, replica(2), SYN | ACK);
+    }
+    rig.send(9 * S, half_closed, FIN | ACK);
+    for port in [old, request] {
+        let (inner, mut bytes) = packet(PROTOCOL_TCP, client(port), FRONT, ACK, 2);
+        bytes.push(0);
+        rig.0.outward(9 * S, POD, (&inner, &bytes), FRONT, end_of);
+    }
+    rig.0.now_us = 11 * S;
+    let mut resets = |has_replacement: Option<bool>| {
+        let lost = has_replacement.map(|has| (replica(2), has)).into_iter().collect();
+        Vec::from_iter(rig.0.set(Table { lost, ..table([4]) }).iter().map(|reset| reset.to.1))
+    };
+    assert!(resets(Some(false)).is_empty());
+    assert_eq!(resets(Some(true)), [request]);
+    assert_eq!(resets(None), [old, idle, half_closed]);
+}

@@ -61,7 +61,7 @@ impl Admit {
         let mut confirmed = Vec::new();
         for (id, local_pod) in &mut self.local_pods {
             if local_pod.confirm_at.take_if(|at| *at <= turn.now_us).is_some() {
-                local_pod.record.provisional = false;
+                (local_pod.record.provisional, local_pod.record.replacement) = (false, true);
                 confirmed.push(id.clone());
             }
         }

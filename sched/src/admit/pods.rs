@@ -56,6 +56,7 @@ impl Admit {
             return;
         }
         let before = local_pod.record.clone();
+        local_pod.is_leftover &= !matches!(observed, PodObservation::Running { .. });
         local_pod.ready = matches!(observed, PodObservation::Running { ready: true, .. });
         if local_pod.ready && local_pod.record.provisional {
             local_pod.confirm_at.get_or_insert(turn.now_us + PROVISIONAL_MS * 1000);
@@ -127,6 +128,7 @@ impl Admit {
         } else {
             local_pod.phase = Phase::Failed;
             local_pod.record.state = ClaimState::Failed;
+            local_pod.record.interrupted = local_pod.is_leftover;
             let pod = local_pod.record.pod_name();
             turn.event(Event::Failed { claim: id.to_owned(), pod, reason });
         }

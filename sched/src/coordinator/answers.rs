@@ -11,6 +11,9 @@ use crate::view::AppKey;
 /// A slot is offered again this long after a node began to evict pods for it, milliseconds.
 const EVICTION_MS: u64 = 300;
 
+/// A pod that vanishes says little about its app, and one node can make that happen at will.
+const LOST_BACKOFF_MAX_MS: u64 = 2_000;
+
 impl Turn<'_> {
     /// A node took a slot.
     pub(crate) fn accepted(
@@ -92,9 +95,11 @@ impl Turn<'_> {
             let history = coordination.slots.entry(record.slot).or_default();
             // The first is free: a node that rebooted quickly is no reason to wait.
             if history.lost > 0 {
-                self.back_off(&mut coordination, record.slot);
+                let ms =
+                    super::backoff_ms(self.config.backoff_ms, LOST_BACKOFF_MAX_MS, history.lost);
+                history.not_before = history.not_before.max(self.now_us + self.jitter_us(ms));
             }
-            coordination.slots.entry(record.slot).or_default().lost += 1;
+            history.lost += 1;
         }
         app.coordination = Some(coordination);
     }

@@ -52,6 +52,10 @@ impl Turn<'_> {
             runs.decided = now;
         }
         let Some(schedule) = &spec.schedule else { return };
+        // A new run would remove the last one's pod, before the majority has seen it end.
+        if self.view.live() * 2 <= self.view.roster() {
+            return;
+        }
         // A manual run may share its minute with a scheduled one.
         let asked =
             schedule.extra > runs.last && schedule.extra.abs_diff(now) <= MANUAL_RUN_MINUTES;

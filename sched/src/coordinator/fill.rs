@@ -1,9 +1,10 @@
 //! Offers the empty slots of an app.
 
-use compact::BTreeMap;
+use compact::{BTreeMap, BTreeSet};
 
 use super::{OFFERS_MAX, Slot, offer_message};
 use crate::app::{App, CoordinatorState, PendingOffer, Revision};
+use crate::paths::{BrokenPath, Port};
 use crate::place::{Placement, Tally, affinity};
 use crate::spec::Spec;
 use crate::turn::Turn;
@@ -145,10 +146,15 @@ impl Turn<'_> {
         };
         let preferred = coordination.preferred(slot);
         let other = |node: &str| flapped(node) || preferred != Some(node);
-        // A node that failed it is better than none.
+        let paths = self.view.broken_paths.iter().filter(|path| path.port == Port::Overlay);
+        let faulty = BTreeSet::from_iter(paths.map(BrokenPath::faulty_node));
+        let cut_off = |node: &str| flapped(node) || faulty.contains(node);
+        // A node with a broken path, or one that failed it, is better than none.
         let other: &dyn Fn(&str) -> bool = &other;
         let tiers = [
             (preferred.is_some(), other),
+            // Crowding a few nodes would be the greater risk.
+            (!faulty.is_empty() && faulty.len() * 2 <= self.view.live(), &cut_off),
             (true, &flapped),
             (!coordination.flaps.is_empty(), &refused),
         ];

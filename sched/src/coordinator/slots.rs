@@ -6,6 +6,7 @@ use crate::api::MemberState;
 use crate::app::{App, CoordinatorState};
 use crate::hash;
 use crate::record::{ClaimRecord, ClaimState};
+use crate::spec::Kind;
 use crate::turn::Turn;
 use crate::view::{Amounts, AppKey, View};
 
@@ -22,6 +23,7 @@ pub(crate) struct RankedClaim {
     pub(crate) over: bool,
     /// It is a recent replacement, which gives way to the original.
     pub(super) provisional: bool,
+    replacement: bool,
     pub(crate) acked_us: Option<u64>,
     pub(super) created_ms: u64,
 }
@@ -74,6 +76,7 @@ pub(crate) fn gather(
 ) -> BTreeMap<u32, Slot> {
     let mut slots: BTreeMap<u32, Slot> = app.slots().map(|n| (n, Slot::default())).collect();
     let replace_us = app.spec.as_ref().map_or(0, |s| s.partition.replace_after_ms) * 1000;
+    let is_job = app.spec.as_ref().is_some_and(|s| matches!(s.kind, Kind::Job | Kind::Cron));
     for claim in turn.view.claims_of(key) {
         let (r, id) = (&*claim.record, claim.record.id.as_str());
         let slot = slots.entry(r.slot).or_default();
@@ -91,13 +94,16 @@ pub(crate) fn gather(
                     draining: false,
                     over: true,
                     provisional: false,
+                    replacement: false,
                     acked_us: Some(turn.now_us),
                     created_ms: r.created_ms,
                 });
             }
         } else if !turn.view.is_live(r) {
             if let Some(n) = node.filter(|n| n.state == Some(MemberState::Dead)) {
-                slot.wait_until = slot.wait_until.max(n.died_us + replace_us);
+                // A job can finish on a node that flaps, while a service is of no use there.
+                let since_us = if is_job { n.heard_us } else { n.died_us };
+                slot.wait_until = slot.wait_until.max(since_us + replace_us);
             }
             if let Some(until_us) = node.and_then(|n| n.stays_until_us()) {
                 // Its agent starts anew and its pods run on.
@@ -117,6 +123,7 @@ pub(crate) fn gather(
                 draining: turn.view.must_leave(r),
                 over: false,
                 provisional: r.provisional,
+                replacement: r.replacement,
                 acked_us: if r.node == turn.view.me {
                     Some(turn.now_us)
                 } else {
@@ -129,13 +136,23 @@ pub(crate) fn gather(
     }
     for (number, slot) in &mut slots {
         slot.offered = coordination.offers.contains_key(number);
-        // Best first: right template, ready, not draining, not provisional, one whose node has
-        // refused to end it, oldest; the hash only breaks ties.
+        // Best first: right template, ready, finished, not draining, not provisional, one whose
+        // node has refused to end it, the latest replacement, oldest; the hash only breaks ties.
         if slot.live.len() > 1 {
             slot.live.stable_sort_by_key(|h| {
                 let tie = hash::stable(&[h.id.as_bytes()]);
                 let leaves = !coordination.stayed.contains_key(&h.id);
-                (!h.current, !h.ready, h.draining, h.provisional, leaves, h.created_ms, tie)
+                let age = if h.replacement { (0, !h.created_ms) } else { (1, h.created_ms) };
+                (
+                    !h.current,
+                    !h.ready,
+                    !(h.over && h.current),
+                    h.draining,
+                    h.provisional,
+                    leaves,
+                    age,
+                    tie,
+                )
             });
         }
     }

@@ -36,17 +36,30 @@ impl Sched {
         let Ok(old) = self.view.member(now_us, name, state) else { return };
         self.live = self.view.live();
         self.met |= state == MemberState::Alive;
-        self.guard.member(&self.config, now_us, name, (old, state), self.view.roster());
+        self.guard.member(
+            &self.config,
+            now_us,
+            name,
+            (old, state),
+            (self.live, self.view.roster()),
+        );
         let live = self.view.nodes.get(name).is_some_and(|n| n.live());
         if live && was_alone {
             self.settle_again(now_us);
         }
         if live != was_live {
             self.rerank(now_us, name, live);
+            self.view.review_paths();
             self.recount_daemons(now_us);
             self.review_affinity(now_us);
         }
         if state == MemberState::Dead {
+            if was_live
+                && self.guard.hold(&self.config, now_us, self.live, self.view.voters()).is_none()
+            {
+                // A repeated loss holds nothing, but earlier answers may predate a partition.
+                self.contact.expire();
+            }
             self.verify_death(now_us, name, out);
             let small = self.view.roster() <= SMALL_FLOCK;
             let mut turn = turn!(self, now_us, wall_ms, rng, out);

@@ -280,6 +280,9 @@ pub enum OnFailure {
 pub struct Partition {
     /// The least delay from a node's known death to the replacement of its pods.
     pub replace_after_ms: u64,
+    /// How long connections to a pod of a dead node are kept, unless it is replaced.
+    #[serde(default)]
+    pub reset_after_ms: u64,
     /// In an even split, replicas without local volumes may start on both sides.
     #[serde(default = "container::yes")]
     pub duplicates: bool,

@@ -25,6 +25,8 @@ pub(crate) const HELP: &str = "sim: whole flocks on virtual time
   --volumes       flocks of --nodes (default 2..7) whose apps share named volumes: racing deployments, moves, restores and
                   deletions under all faults; --json counts the violations of each check
   --replicated    the same for --nodes (default 3..5), with a replicated volume: conversions, failovers, overrides, deletions
+  --lasting       flocks of --nodes (default 5..12) in which NAT, a flapping or one-way link or a closed port outlasts the heal:
+                  the others must agree, start an app, report the port and fail over
   --cores N       the phases of `cargo xtask bench flock` for --nodes (default 128) that share N processors and are charged for
                   their work; one JSON line a seed, 1 seed by default
   --busy N        with --cores: busy loops (default 16)
@@ -131,6 +133,7 @@ pub(crate) fn parse(mut parser: lexopt::Parser) -> Result<Option<Args>, lexopt::
             "--cores" => args.cores = Some(number(&mut parser, &name, 1..=*NODES.end())?),
             "--busy" => args.busy_loops = number(&mut parser, &name, 0..=100_000)?,
             "--fixed" => options.has_fixed_timeouts = true,
+            "--lasting" => options.has_lasting_fault = true,
             "--churn" => args.churn = true,
             "--replay" => args.replay = true,
             "--volumes" => options.volumes = true,
@@ -145,13 +148,23 @@ pub(crate) fn parse(mut parser: lexopt::Parser) -> Result<Option<Args>, lexopt::
         }
         if matches!(
             name.as_str(),
-            "--kinds" | "--threads" | "--regressions" | "--seconds" | "--volumes" | "--replicated"
+            "--kinds"
+                | "--threads"
+                | "--regressions"
+                | "--seconds"
+                | "--volumes"
+                | "--replicated"
+                | "--lasting"
         ) {
             scheduling.push(name);
         }
     }
-    if args.options.volumes && args.nodes.is_none() {
-        let scenario = if args.options.replicated { Options::replicated } else { Options::volumes };
+    if (args.options.volumes || args.options.has_lasting_fault) && args.nodes.is_none() {
+        let scenario = match args.options {
+            Options { replicated: true, .. } => Options::replicated,
+            Options { volumes: true, .. } => Options::volumes,
+            _ => Options::lasting,
+        };
         let Options { nodes_min, nodes_max, .. } = scenario(0);
         args.options = Options { nodes_min, nodes_max, ..args.options };
     }

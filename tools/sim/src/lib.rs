@@ -61,7 +61,7 @@ pub struct Regression {
     pub seed: u64,
     /// See [`Options::kinds`].
     pub kinds: usize,
-    /// [`Options::new`], [`Options::volumes`] or [`Options::replicated`].
+    /// Such as [`Options::new`] or [`Options::volumes`].
     pub scenario: fn(u64) -> Options,
 }
 
@@ -80,6 +80,10 @@ const fn with_volumes(seed: u64) -> Regression {
     Regression { seed, kinds: 24, scenario: Options::volumes }
 }
 
+const fn lasting(seed: u64) -> Regression {
+    Regression { seed, kinds: 25, scenario: Options::lasting }
+}
+
 const fn replicated(seed: u64) -> Regression {
     Regression { seed, kinds: 25, scenario: Options::replicated }
 }
@@ -88,7 +92,7 @@ const fn replicated(seed: u64) -> Regression {
 /// seed and n ([`world`]), so neither a new fault kind nor another datagram changes it. Seeds with
 /// 14 kinds predate that rule: their flocks, kinds and rates are the original ones, their schedules
 /// are not.
-pub const REGRESSIONS: [Regression; 52] = [
+pub const REGRESSIONS: [Regression; 54] = [
     drawn(8, 14),
     drawn(22, 14),
     drawn(50, 14),
@@ -173,6 +177,10 @@ pub const REGRESSIONS: [Regression; 52] = [
     // A coordinator did not count a finished pod that the map listed.
     replicated(6990),
     replicated(41000282),
+    // A node behind NAT refuted most suspicions in time, and stayed an app's coordinator.
+    lasting(1231),
+    // An update kept placing a new pod on a node whose promises could not release the old one.
+    lasting(1276),
 ];
 
 #[must_use]

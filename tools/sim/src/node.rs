@@ -63,6 +63,8 @@ pub enum Effect {
     },
     /// Ping the gateway.
     ProbeTiebreaker,
+    /// Probe a port of this node.
+    ProbePath(String, sched::paths::Port),
     /// For marks and the trace.
     Sched(Box<sched::Event>),
     Member(gossip::Member),
@@ -97,6 +99,8 @@ pub enum InjectedBug {
     EarlyGone,
     /// A conversion leaves out the last write.
     Conversion,
+    /// A flapping node is let in at once, and each of its deaths holds all starts.
+    Damping,
 }
 
 /// The pod address range; small enough that nodes collide on prefixes.
@@ -183,7 +187,7 @@ impl Node {
     /// Starts an agent and restores its cores from the persisted state.
     pub fn boot(boot: Boot, now_us: u64, wall_ms: u64, effects: &mut Vec<Effect>) -> Node {
         let name = boot.identity.name.clone();
-        let config = gossip::Config {
+        let mut config = gossip::Config {
             trust: keys::trust(&name),
             codec: Some(&records::ClaimCodec),
             limits: gossip::Limits {
@@ -194,15 +198,16 @@ impl Node {
             },
             ..boot.gossip
         };
+        let mut sched = sched::Config { bootstrap: false, ..sched::Config::new(&name) };
+        if boot.broken == Some(InjectedBug::Damping) {
+            (config.timing.damping_us, sched.hold_again_ms) = (0, 0);
+        }
         let mut gossip = Gossip::new(config, boot.identity).expect("the world gives valid names");
         if let Some(restored) = boot.restored {
             gossip.restore(now_us, wall_ms, restored);
         }
         let mut node = Node {
-            sched: Sched::new(
-                sched::Config { bootstrap: false, ..sched::Config::new(&name) },
-                now_us,
-            ),
+            sched: Sched::new(sched, now_us),
             gossip,
             ipam: Ipam::new(&name, b"simulated", range(boot.flock_size)),
             addresses: None,
@@ -580,8 +585,11 @@ impl Shell for Turn<'_> {
             Event::Changed(_)
             | Event::Unicast { .. }
             | Event::Dropped { .. }
+            | Event::Probed { .. }
+            | Event::IndirectAck { .. }
             | Event::Unreachable { .. } => return,
             Event::Forgotten { .. } => Effect::Gossip("forgotten"),
+            Event::Flapping { is_new: true, .. } => Effect::Gossip("flapping"),
             Event::DeclaredDead => Effect::Gossip("held dead"),
             Event::Refused(gossip::Error::Quota { .. }) => Effect::Gossip("refused"),
             Event::Joined { .. } => Effect::Gossip("joined"),
@@ -652,6 +660,10 @@ impl Shell for Turn<'_> {
     fn stop_all(&mut self, grace_ms: u64) {
         let claims = self.node.leased.keys().cloned();
         self.effects.extend(claims.map(|claim| Effect::Stop { claim, grace_ms }));
+    }
+
+    fn probe_path(&mut self, name: &str, port: sched::paths::Port) {
+        self.effects.push(Effect::ProbePath(name.to_owned(), port));
     }
 
     fn publish(&mut self) {

@@ -27,6 +27,8 @@ pub struct Options {
     pub volumes: bool,
     /// That scenario also has a replicated volume.
     pub replicated: bool,
+    /// One fault of the network outlasts the heal, and nodes probe their paths.
+    pub has_lasting_fault: bool,
     /// How long tombstones live; by default as in a real flock.
     #[serde(skip)]
     pub tombstone_ms: Option<u64>,
@@ -55,6 +57,7 @@ impl Options {
             rest_s: 8,
             volumes: false,
             replicated: false,
+            has_lasting_fault: false,
             tombstone_ms: None,
             has_fixed_timeouts: false,
             verbose: false,
@@ -74,12 +77,19 @@ impl Options {
         Self { replicated: true, nodes_min: 3, nodes_max: 5, ..Self::volumes(seed) }
     }
 
+    /// The defaults for a seed with a lasting fault, beside which a majority must remain.
+    #[must_use]
+    pub fn lasting(seed: u64) -> Self {
+        Self { has_lasting_fault: true, nodes_min: 5, nodes_max: 12, ..Self::new(seed) }
+    }
+
     /// The command that replays this run.
     #[must_use]
     pub fn replay(&self) -> String {
         let scenario = match (self.volumes, self.replicated) {
             (_, true) => " --replicated",
             (true, _) => " --volumes",
+            _ if self.has_lasting_fault => " --lasting",
             _ => "",
         };
         format!(

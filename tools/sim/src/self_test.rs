@@ -30,6 +30,7 @@ fn injected_bugs_are_found() {
         "which has a name and",
     );
     found(Options { nodes_max: 6, ..broken(InjectedBug::Rotation) }, "does not accept the key");
+    found(Options { broken: Some(InjectedBug::Damping), ..Options::lasting(0) }, "not within");
 }
 
 fn injected_volume_bugs_are_found() {

@@ -7,6 +7,7 @@ mod failover;
 mod healing;
 mod host;
 mod images;
+mod lasting;
 mod machine;
 mod nodes;
 mod operations;
@@ -32,6 +33,7 @@ use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, RngExt, SeedableRng};
 use sched::PodObservation;
 use sched::hash::stable;
+use sched::paths::{Port, Signal};
 
 use crate::check::{self, NodeSnapshot};
 use crate::clock::Clock;
@@ -54,6 +56,7 @@ const WALL_MS: u64 = 1_800_000_000_000;
 const FAULTS: u64 = 1;
 const OPERATIONS: u64 = 2;
 const CLOCKS: u8 = 3;
+const LASTING: u64 = 9;
 /// The largest permanent rate error of a machine's clock.
 const RATED_PPM: i64 = 500;
 /// Datagrams queued for a paused node; further ones are dropped, as by a socket buffer.
@@ -66,6 +69,7 @@ pub(crate) enum Ev {
     Datagram { to: usize, from: SocketAddr, bytes: Vec<u8> },
     Wake { node: usize },
     GatewayReply { node: usize },
+    Path { node: usize, peer: usize, port: Port, signal: Signal },
     Sync { node: usize },
     PodUp { node: usize, boot: u64, claim: String, start: u64, fail: Option<bool> },
     PodDown { node: usize, boot: u64, claim: String, start: u64 },
@@ -137,6 +141,7 @@ pub struct World {
     pub(crate) host: Option<host::Host>,
     /// How often a node has seen another one as dead.
     deaths: u64,
+    lasting: Option<lasting::LastingFault>,
     /// A reused buffer.
     spare: Vec<Effect>,
 }
@@ -191,6 +196,7 @@ impl World {
             shared: shared::Scenario::default(),
             host: None,
             deaths: 0,
+            lasting: None,
             spare: Vec::new(),
         }
     }
@@ -210,6 +216,9 @@ impl World {
         let end = self.now + WARM_US + self.options.safety_s * S;
         self.advance(end);
         self.heal_all();
+        if self.options.has_lasting_fault {
+            self.run_lasting_fault();
+        }
         let healed = self.now;
         let mut healed_ms = self.options.liveness_s * 1000;
         let mut wrong = Err(String::new());
@@ -309,6 +318,7 @@ impl World {
             Ev::Datagram { to, from, bytes } => self.datagram(to, from, bytes),
             Ev::Wake { node } => self.wake(node),
             Ev::GatewayReply { node } => self.gateway_reply(node),
+            Ev::Path { node, peer, port, signal } => self.path_signal(node, peer, port, signal),
             Ev::Sync { node } => {
                 let wall = self.wall_ms(node);
                 self.machines[node].disk.sync(wall);

@@ -446,6 +446,7 @@ impl Year {
                 sched::Output::Stop { claim, .. } => self.todo.push_back(Todo::Gone(node, claim)),
                 sched::Output::Probe { .. }
                 | sched::Output::ProbeTiebreaker
+                | sched::Output::ProbePath { .. }
                 | sched::Output::SyncLog { .. }
                 | sched::Output::Event(_) => {}
             }

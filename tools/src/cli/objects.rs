@@ -178,9 +178,9 @@ pub enum Net {
     },
     /// Check whether traffic is allowed, or which node and rule would drop it
     Trace {
-        /// Source, as [NAMESPACE/]APP[.SLOT] or an IPv4 address
+        /// Source, as [NAMESPACE/]APP[.SLOT] or an IP address
         from: String,
-        /// Destination, in the same form
+        /// Destination, in the same form, and optionally with :PORT or :PORT/udp
         to: String,
     },
 }

@@ -19,6 +19,9 @@ const PEERS: &[Column<NetPeer>] = &[
         Some(0) => "below 1280".into(),
         Some(mtu) => mtu.to_string(),
     }),
+    column("UNREACHABLE", |p| {
+        if p.unreachable.is_empty() { "-".into() } else { p.unreachable.join(", ") }
+    }),
 ];
 const FLOWS: &[Column<Flow>] = &[
     column("PROTOCOL", |f| f.protocol.clone()),

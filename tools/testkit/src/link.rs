@@ -54,7 +54,10 @@ pub fn in_netns<T: Send>(pid: &str, work: impl FnOnce() -> T + Send) -> Result<T
 
 impl Flock {
     /// The PID of a process in a node's network namespace, or for `link` in that of the bridge.
-    fn netns_pid(&self, place: &str) -> Result<String> {
+    ///
+    /// # Errors
+    /// The node is not running.
+    pub fn netns_pid(&self, place: &str) -> Result<String> {
         let file = self.run_dir().join("nodes").join(place).join("pid");
         let pid = if place == "link" { self.supervisor()? } else { std::fs::read_to_string(file)? };
         Ok(pid.trim().to_owned())

@@ -36,7 +36,7 @@ fn pod_pid(flock: &Flock) -> String {
         .unwrap_or_default()
 }
 
-fn add_ipv6(flock: &Flock, nodes: u8) {
+pub(crate) fn add_ipv6(flock: &Flock, nodes: u8) {
     let own = flock.sh_in("link", "ip -o -4 address show to 10.77.0.254").unwrap();
     let bridge = own.split_whitespace().nth(1).unwrap();
     flock.sh_in("link", &format!("ip address add fd77::254/64 dev {bridge} nodad")).unwrap();

@@ -174,6 +174,26 @@ impl Flock {
         path.display().to_string()
     }
 
+    /// Runs one `hello` under this name on a node, and returns its PID.
+    pub(crate) fn run_on(&self, app: &str, node: u8, more: &str) -> String {
+        let spec = hello_spec(1, &format!("{more}\n[place]\nrequire = ['rack == r{node}']\n"));
+        self.ok(&["run", &self.file("app.toml", &spec.replacen("hello", app, 1))]);
+        let pods = self.pods(&format!("n{node}"), app);
+        let address = format!("{}\n", pods[0]["ip"].as_str().unwrap());
+        let has = |pid: &i32, file: &str, text: &str| {
+            std::fs::read_to_string(format!("/proc/{pid}/{file}")).is_ok_and(|it| it.contains(text))
+        };
+        let is_own =
+            |pid: &i32| has(pid, "mountinfo", &self.name) && has(pid, "net/fib_trie", &address);
+        pids_with("/hello").into_iter().find(is_own).unwrap().to_string()
+    }
+
+    /// An app's service address.
+    pub(crate) fn address_of(&self, app: &str) -> std::net::IpAddr {
+        let answer = self.json(&["net", "lookup", &format!("{app}.0"), app]);
+        answer["addresses"][0].as_str().unwrap().parse().unwrap()
+    }
+
     /// Replicas of an app, as `node` sees them.
     pub(crate) fn pods(&self, node: &str, app: &str) -> Vec<Value> {
         let ps = self.json(&["--node", node, "ps", app]);

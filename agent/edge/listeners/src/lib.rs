@@ -88,6 +88,8 @@ pub struct State {
     pub errors: BTreeMap<String, String>,
     /// By app, its slot in the counters.
     slots: BTreeMap<String, usize>,
+    /// The ports on which the process listens.
+    pub open: Vec<u16>,
     /// Ports that could not be bound, with the reason.
     pub closed: BTreeMap<u16, String>,
     /// Why the process is not running.
@@ -243,7 +245,11 @@ impl Worker {
         let ports: &[u16] = if plan.issuers.is_empty() { &[80] } else { &[80, 443] };
         let counters = self.traffic.as_ref().map(|traffic| traffic.file.as_fd());
         match self.process.serve(setup, ports, counters) {
-            Ok(closed) => state.closed = closed,
+            Ok(closed) => {
+                state.open =
+                    ports.iter().copied().filter(|port| !closed.contains_key(port)).collect();
+                state.closed = closed;
+            }
             Err(error) => {
                 state.failed = Some(format!("the ingress process is not running: {error}"))
             }

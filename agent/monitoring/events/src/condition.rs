@@ -172,6 +172,10 @@ Condition, ConditionReason, Impact;
     PathMtuTooSmall: Failure { mtu: u64, nodes: String }
         = "packets of {mtu} bytes do not reach {nodes}, but smaller ones do, so large packets \
            between pods are lost; raise the MTU of the network path";
+    /// Two live nodes cannot use a port between them, and the fault is probably at this one. The
+    /// alert of the same name fires. Clears when the port answers.
+    PortUnreachable: Limitation { from: String, to: String, port: String, effect: String, cause: String }
+        = "packets from {from} do not reach {port} of {to}, so {effect}; {cause}";
     /// The kernel refuses the rules for published ports. They are retried after 5 s to 5 min;
     /// clears when a retry succeeds.
     PortRulesFailed: Failure { ports: u64, error: String, retry_s: u64 }

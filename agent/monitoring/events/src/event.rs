@@ -35,6 +35,10 @@ Event, EventReason, Type;
     NodeSuspect: Warning { node: String } = "suspect";
     /// A node is down or unreachable. Its pods are replaced, except those with volumes on it.
     NodeDead: Warning { node: String } = "dead";
+    /// A node has failed three times in a row although its agent kept running.
+    NodeFlapping: Warning { node: String, address: String }
+        = "node {node} keeps failing and returning, and counts as dead until it has answered for \
+           10 s; check its link, and that no firewall or NAT is in front of UDP {address}";
     /// A node's agent stopped in an orderly way.
     NodeLeft: Normal { node: String } = "left";
     /// A dead node is no longer listed.

@@ -18,6 +18,7 @@ pub const APP: &str = "AppDegraded";
 pub const BACKUP: &str = "BackupFailing";
 pub const LOSS: &str = "VolumeLost";
 pub const NODE: &str = "NodeDown";
+pub const PATH: &str = "PortUnreachable";
 pub const PUBLISH: &str = "PublishFailing";
 pub const REPLICATION: &str = "VolumeDegraded";
 pub const TASK: &str = "TaskFailing";
@@ -28,13 +29,14 @@ pub const CONDITION: &str = "NodeUnhealthy";
 pub const COPY: &str = "VolumeCopyFailing";
 pub const DISK: &str = "DiskFilling";
 pub const VOLUME: &str = "VolumeFilling";
-pub const NAMES: [&str; 13] = [
+pub const NAMES: [&str; 14] = [
     APP,
     BACKUP,
     CERTIFICATE,
     DISK,
     NODE,
     CONDITION,
+    PATH,
     PUBLISH,
     TASK,
     UPDATE,

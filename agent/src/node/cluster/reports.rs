@@ -15,6 +15,9 @@ pub(in crate::node) fn report_gossip(event: &gossip::Event, cluster: &Cluster, o
     let (about, event) = match event {
         Gossip::Joined { members } => ("flock".into(), Event::FlockJoined { members: *members }),
         Gossip::Member(member) => (of_node(&member.name), member_event(member)),
+        Gossip::Flapping { member, is_new: true } => {
+            (of_node(&member.name), flapping_event(member))
+        }
         Gossip::Forgotten { name } => {
             (of_node(name), Event::NodeForgotten { node: name.to_string() })
         }
@@ -44,6 +47,10 @@ pub(in crate::node) fn report_gossip(event: &gossip::Event, cluster: &Cluster, o
         _ => return,
     };
     out.event(about, event);
+}
+
+pub(crate) fn flapping_event(member: &gossip::Member) -> Event {
+    Event::NodeFlapping { node: member.name.to_string(), address: member.addr.to_string() }
 }
 
 fn member_event(member: &gossip::Member) -> Event {

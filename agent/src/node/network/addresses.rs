@@ -22,7 +22,7 @@ const FREE_NAME: &str = "addresses";
 /// A pod that has an address.
 pub(crate) struct AddressOwner<'a> {
     pub(crate) record: ClaimRef<'a>,
-    /// Its node is suspected, but not declared dead.
+    /// Its node is suspected, or the overlay does not reach it.
     pub(crate) suspect: bool,
     /// Its node's agent restarts, and carries no packets meanwhile. Its connections are kept.
     pub(crate) is_unreachable: bool,
@@ -112,7 +112,7 @@ impl Network {
             let (ip, prefix) = (record.ip.parse().ok()?, self.ipam.prefix4_of(&record.node)?);
             let is_unreachable = !is_own && self.restarting.contains_key(&record.node);
             let owns = record.holds() && (state.is_live() || is_unreachable) && prefix.contains(ip);
-            let suspect = state != State::Alive;
+            let suspect = state != State::Alive || self.paths.unreachable.contains(&record.node);
             (owns && !self.stale_claims.contains(&record))
                 .then_some((ip, AddressOwner { record, suspect, is_unreachable }))
         };

@@ -4,11 +4,12 @@ mod acme_view;
 pub(super) mod routes;
 mod status;
 
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use client::opener::Opener;
 use client::types::HttpTraffic;
-use compact::BTreeMap;
+use compact::{BTreeMap, BTreeSet};
 use events::Condition;
 use identity::tls;
 use ingress::routes::Route;
@@ -39,6 +40,8 @@ pub(super) struct Ingress {
     state: State,
     /// The hosts that the plan's ACME view was built for; `None` after a change of the flock.
     acme_hosts: Option<acme_view::Hosts>,
+    /// `None` after a change of the flock.
+    endpoints: Option<Arc<BTreeSet<(IpAddr, u16)>>>,
     poll_until_us: u64,
     /// [`WARM_UP_US`] has passed.
     complete: bool,
@@ -57,7 +60,33 @@ impl Ingress {
     }
 
     pub(super) fn invalidate(&mut self) {
-        self.acme_hosts = None;
+        (self.acme_hosts, self.endpoints) = (None, None);
+    }
+
+    /// The ports on which it listens. Another program of the host may have the others.
+    pub(super) fn ports(&self) -> Vec<u16> {
+        self.state.open.clone()
+    }
+
+    /// Where the ingress of each node listens, of the addresses that are otherwise closed to pods.
+    pub(super) fn endpoints(&mut self, cluster: &Cluster) -> Arc<BTreeSet<(IpAddr, u16)>> {
+        let list = || {
+            let (mut open, mut closed) = (BTreeSet::new(), BTreeSet::new());
+            for node in cluster.nodes.values() {
+                let own = node.overlay.parse().map(|it: SocketAddr| it.ip());
+                for ip in node.addresses6.iter().map(|ip| IpAddr::V6(*ip)).chain(own) {
+                    for port in [80, 443] {
+                        let listens = node.ingress_ports.contains(&port);
+                        if listens { &mut open } else { &mut closed }.insert((ip, port));
+                    }
+                }
+            }
+            // A node cannot open another's port by claiming its address.
+            let has_ipv6 = settings(cluster).0.ipv6;
+            open.retain(|it| !closed.contains(it) && (has_ipv6 || it.0.is_ipv4()));
+            Arc::new(open)
+        };
+        self.endpoints.get_or_insert_with(list).clone()
     }
 
     /// If several apps share a host, the first chooses its certificate.

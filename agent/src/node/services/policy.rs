@@ -118,13 +118,7 @@ impl Policy {
                 pods.extend(entry.pods.iter().map(|pod| (pod.ip, *number)));
             }
         }
-        Rules {
-            pods,
-            apps: self.sides.clone(),
-            closed_ports,
-            ipv6_egress,
-            host_clients: Vec::new(),
-        }
+        Rules { pods, apps: self.sides.clone(), closed_ports, ipv6_egress, ..Rules::default() }
     }
 }
 

@@ -96,6 +96,7 @@ impl Services {
     /// Tells other nodes why apps lack ports here, and the state of floating addresses.
     pub(crate) fn describe(&self, record: &mut NodeRecord) {
         self.edge.floating.describe(record);
+        record.ingress_ports = self.ingress.ports();
         let floating = self.edge.floating.addresses();
         let is_needed =
             |ip: &Ipv6Addr| self.edge.ipv6.is_enabled && !floating.contains(&(*ip).into());
@@ -237,7 +238,7 @@ fn why_unpublished(port: &Publish, cluster: &Cluster) -> Option<String> {
 }
 
 /// Earlier builds publish only their overlay address.
-fn has_address(record: &NodeRecord, ip: Ipv4Addr) -> bool {
+pub(super) fn has_address(record: &NodeRecord, ip: Ipv4Addr) -> bool {
     let overlay = record.overlay.parse().ok().map(|at: SocketAddr| at.ip());
     record.addresses.contains(&ip)
         || record.floating.contains_key(&ip.into())

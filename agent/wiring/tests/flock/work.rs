@@ -37,6 +37,9 @@ fn a_lost_node_does_not_take_a_part_of_a_job_along() {
     f.run(5 * S);
     assert_eq!(phase(&f, "n0", "sums"), (0, "running".into()));
     f.kill("n1");
+    f.run(55 * S);
+    assert_eq!(f.starts.len(), 3, "the node may return");
+    assert!(f.why("sums").to_string().contains("`replace_after`"));
     f.run(20 * S);
     assert_eq!((f.starts.len(), under_way(&f, "sums")), (4, 3));
     end(&mut f, "sums", true);
@@ -58,7 +61,7 @@ fn a_job_goes_on_whoever_coordinates() {
         let own: Vec<String> =
             f.nodes[&coordinator].pods.values().map(sched::Claim::pod_name).collect();
         f.kill(&coordinator);
-        for _ in 0..8 {
+        for _ in 0..20 {
             f.run(5 * S);
             end(&mut f, "sums", true);
         }
@@ -137,8 +140,36 @@ fn a_run_of_a_lost_node_is_begun_again() {
     f.run(31 * MINUTE);
     let (_, node, pod) = f.starts[0].clone();
     f.kill(&node);
-    f.run(20 * S);
+    f.run(MINUTE + 20 * S);
     assert_eq!(runs(&f), BTreeMap::from([(pod, 2)]));
+}
+
+#[test]
+fn a_run_that_ends_on_a_cut_off_node_keeps_its_record() {
+    let mut f = Flock::new(3, 3);
+    f.submit(&app("tick", EACH_MINUTE, ""), false);
+    f.run(MINUTE + 10 * S);
+    let (node, records) = (f.starts[0].1.clone(), f.keys("a/"));
+    f.up().iter().filter(|other| **other != node).for_each(|other| f.pause(other));
+    f.run(5 * S);
+    end(&mut f, "tick", true);
+    f.run(2 * MINUTE);
+    assert_eq!(f.keys("a/"), records);
+}
+
+#[test]
+fn a_finished_part_is_not_given_up_for_its_running_duplicate() {
+    let mut f = Flock::new(3, 3);
+    f.submit(&app("sums", "kind = \"job\"", ""), false);
+    f.run(5 * S);
+    let node = f.starts[0].1.clone();
+    f.pause(&node);
+    f.run(70 * S);
+    end(&mut f, "sums", true);
+    f.resume(&node);
+    f.run(30 * S);
+    assert_eq!(phase(&f, "n0", "sums").0, 1);
+    assert!(f.keys("a/").iter().any(|key| f.record(key).is_some_and(|it| it.state.is_over())));
 }
 
 #[test]

@@ -90,8 +90,8 @@ pub enum Job {
     /// Publish exactly these ports in the host's firewall, except those that host programs use;
     /// answer with [`JobResult::Published`].
     Publish(Vec<nft::PortMapping>),
-    /// Let exactly these pods reach the host's servers.
-    AdmitToHost(Vec<std::net::Ipv4Addr>),
+    /// Let exactly these pods reach the host's servers, and all pods these ports.
+    AdmitToHost { pods: Vec<std::net::Ipv4Addr>, ingress_ports: Vec<u16> },
 }
 
 /// See [`Job::Call`].
@@ -318,8 +318,8 @@ impl Worker {
             Job::WritePeerFiles { files } => {
                 Some(JobResult::PeerFilesWritten { failed: write_peer_files(&files) })
             }
-            Job::AdmitToHost(pods) => {
-                self.host.admit(pods);
+            Job::AdmitToHost { pods, ingress_ports } => {
+                self.host.admit(pods, ingress_ports);
                 None
             }
             Job::Publish(ports) => Some(JobResult::Published(self.host.publish(&ports))),

@@ -45,6 +45,8 @@ pub(crate) struct Entry {
     pub(crate) unconfirmed: bool,
     /// Duplicates received since it was queued for broadcast.
     pub(crate) duplicates: u8,
+    /// Its last ack or message came only through another member.
+    pub(crate) needs_relay: bool,
     /// The name's length. Longer names are not stored inline.
     name_bytes: u8,
     inline: [u8; INLINE_BYTES],
@@ -71,6 +73,7 @@ impl Entry {
             live_at: NOT_LIVE,
             unconfirmed,
             duplicates: 0,
+            needs_relay: false,
             // Names are bounded to 63 bytes.
             name_bytes: member.name.len() as u8,
             inline,

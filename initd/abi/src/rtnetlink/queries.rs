@@ -3,6 +3,7 @@
 use super::*;
 
 const RTM_GETROUTE: u16 = 26;
+const RTM_GETRULE: u16 = 34;
 const IFA_F_DEPRECATED: u8 = 0x20;
 const IFF_LOWER_UP: u32 = 1 << 16;
 
@@ -27,6 +28,15 @@ impl Rtnetlink {
             let address = parse_address(body).filter(|_| kind == RTM_NEWADDR);
             found.extend(address.map(|(index, ip, len)| Address { index, ip, len, is_deprecated }));
         })?;
+        Ok(found)
+    }
+
+    /// Whether a routing rule of any family selects by source address.
+    pub fn has_source_rule(&mut self) -> io::Result<bool> {
+        let (mut request, mut found) = (Request::new(RTM_GETRULE, NLM_F_DUMP), false);
+        request.bytes(&[0; 12]);
+        // The third byte of `struct fib_rule_hdr` is the length of the source prefix.
+        self.exchange(request, |_, body| found |= body.get(2).is_some_and(|len| *len > 0))?;
         Ok(found)
     }
 

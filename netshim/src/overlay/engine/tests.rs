@@ -157,6 +157,7 @@ impl World {
         let table = Table {
             services: [(FRONT, service)].into(),
             published: [((true, 8_080), vec![(None, (FRONT, 80))])].into(),
+            lost: [].into(),
             complete: true,
             recovering: false,
         };

@@ -100,7 +100,8 @@ impl<R: Rng> Engine<R> {
             return Some(Route::default());
         }
         let (IpAddr::V4(ip), Some((_, port))) = (inner.destination, inner.ports) else {
-            return self.without_ports(now_us, from, inner, packet, ports);
+            let error = self.error_to_replica(from, inner, packet);
+            return error.or_else(|| self.without_ports(now_us, from, inner, packet, ports));
         };
         let service = self.services.lookup(inner.protocol, (ip, port), to_machine);
         // An existing connection continues, even if the service is no longer known.
@@ -196,6 +197,17 @@ impl<R: Rng> Engine<R> {
             return None;
         }
         self.answer(now_us, inner, packet, open)
+    }
+
+    /// Passes an ICMP error about a reply on to the replica that sent it. That is how a replica
+    /// learns of a narrow hop towards its client.
+    fn error_to_replica(&self, from: End, inner: &mut Inner, packet: &mut [u8]) -> Option<Route> {
+        let (protocol, quoted) = icmp::quoted_flow(inner, packet)?;
+        let sent = self.services.original_reply(from, protocol, quoted)?;
+        let to = self.path.end_of(sent.0.0).filter(|to| *to != End::Host)?;
+        // A peer accepts no router's address as a source.
+        let IpAddr::V4(gateway) = self.path.routes.gateway(inner.source)? else { return None };
+        icmp::requote(inner, packet, gateway, sent).map(|()| Route::to(to))
     }
 
     /// An existing service answers pings. Other packets without ports have no backend to go to.

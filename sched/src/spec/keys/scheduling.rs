@@ -260,8 +260,15 @@ pub const PARTITION: Section = Section {
         key(
             "replace_after",
             "How long after a node is declared dead its pods are replaced, up to a day. Default: \
-             0s, as soon as the scheduler can rule out a partition.",
+             1m for jobs and cron runs; otherwise 0s, as soon as the scheduler can rule out a \
+             partition.",
             "replace_after = \"1m\"",
+        ),
+        key(
+            "reset_after",
+            "How long after a node is declared dead the connections to its pods are reset, up to \
+             a day. Those to a pod that has been replaced are reset sooner. Default: 1m.",
+            "reset_after = \"10s\"",
         ),
         key(
             "duplicates",

@@ -246,15 +246,21 @@ fn amount(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &str) -> Option<Amount> {
     table.read(cx, key, units::amount)
 }
 
-pub(super) fn partition(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Partition {
+pub(super) fn partition(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> Partition {
+    /// What cannot be taken back waits this long. Spanning tree takes up to 50 s to repair a link.
+    const GRACE_MS: u64 = 60_000;
+
+    let replace_after_ms = if matches!(kind, Kind::Job | Kind::Cron) { GRACE_MS } else { 0 };
     let Some(table) = top.table(cx, "partition", &keys::PARTITION) else {
-        return Partition { replace_after_ms: 0, duplicates: true };
+        return Partition { replace_after_ms, reset_after_ms: GRACE_MS, duplicates: true };
     };
-    let replace_after_ms = duration(cx, &table, "replace_after", 0, DAY_MS).unwrap_or(0);
+    let replace_after_ms =
+        duration(cx, &table, "replace_after", 0, DAY_MS).unwrap_or(replace_after_ms);
+    let reset_after_ms = duration(cx, &table, "reset_after", 0, DAY_MS).unwrap_or(GRACE_MS);
     let duplicates = table.boolean(cx, "duplicates").unwrap_or(true);
     table.word(cx, "minority", &[("keep", ())], &["stop"]);
     table.word(cx, "reconcile", &[("oldest", ())], &["newest"]);
-    Partition { replace_after_ms, duplicates }
+    Partition { replace_after_ms, reset_after_ms, duplicates }
 }
 
 #[cfg(test)]

@@ -70,7 +70,11 @@ impl World {
             gossip,
             restored: Some(m.disk.restored()),
             survivors,
-            record: NodeRecord { boot: m.disk.generation, ..m.record.clone() },
+            record: NodeRecord {
+                boot: m.disk.generation,
+                probes: self.options.has_lasting_fault.then(Vec::new),
+                ..m.record.clone()
+            },
             devices: m.devices.clone(),
             drain: m.drain,
             images: has_images.then(|| m.images.iter().cloned().collect()),
@@ -218,7 +222,10 @@ impl World {
         match effect {
             Effect::Send { to, bytes } => {
                 let to = index(to);
-                if to >= self.machines.len() {
+                let port = Some(sched::paths::Port::Gossip);
+                if to >= self.machines.len()
+                    || self.lasting.as_mut().is_some_and(|it| it.drops(self.now, node, to, port))
+                {
                     return;
                 }
                 let from = self.machines[node].addr;
@@ -260,6 +267,7 @@ impl World {
                     self.queue.push(self.now + self.net.latency_us, Ev::GatewayReply { node });
                 }
             }
+            Effect::ProbePath(name, port) => self.probe_path(node, &name, port),
             Effect::Over(purpose) => self.over(node, purpose),
             Effect::Fetch(digest) => self.fetch(node, digest),
             Effect::LetGo { digest, named } => self.let_go(node, &digest, named),

@@ -1,6 +1,8 @@
 //! This build's `quelead` beside the latest release's. They take turns under the same `quelea`, and
 //! a figure is the median of the rounds' ratios.
 
+mod links;
+
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -20,7 +22,8 @@ use super::{Better, Figure, Options, Report};
 use crate::run;
 
 /// The prefixes of the metric names.
-pub(crate) const NAMES: &[&str] = &["agents_", "mixed_", "start_", "overlay_"];
+pub(crate) const NAMES: &[&str] =
+    &["agents_", "mixed_", "start_", "overlay_", "failover_", "links_"];
 /// Each metric with its unit, and the goal for its ratio.
 const METRICS: &[(&str, &str, Option<f64>)] = &[
     ("agents_join", "s", None),
@@ -30,6 +33,8 @@ const METRICS: &[(&str, &str, Option<f64>)] = &[
     ("start_wall", "s", Some(1.05)),
     ("start_cpu", "CPU-ms per pod", Some(1.05)),
     ("overlay_cpu", "CPU-s per GB", Some(1.05)),
+    ("failover_wall", "s", Some(1.1)),
+    ("failover_idle_traffic", "bytes/s per node", Some(1.5)),
 ];
 const PODS: u32 = 100;
 const MEGABYTES: usize = 1_000;
@@ -43,14 +48,26 @@ type Measure<'a> = &'a dyn Fn(&Path, &mut Samples) -> Result<()>;
 
 pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
     let built = run::build_release()?.dir;
+    let is_wanted = |prefix| options.only.as_ref().is_none_or(|only| super::meant(only, prefix));
+    if is_wanted("links_") {
+        links::faults(&built, report)?;
+        // These figures need no second build.
+        if options.only.is_some() {
+            return Ok(());
+        }
+    }
     let dirs = [
         install("this", &built, &fs::read(built.join("quelead"))?)?,
         install("release", &built, &fs::read(previous::shipped_quelead()?)?)?,
     ];
-    let is_wanted = |prefix| options.only.as_ref().is_none_or(|only| super::meant(only, prefix));
     let nodes = options.nodes.unwrap_or(flock::NODES);
     let deploy: Measure<'_> = &|built, samples| flock::deploy(built, nodes, samples).map(drop);
-    let parts = [("agents_", 3, deploy), ("start_", 9, &start), ("overlay_", 9, &overlay)];
+    let parts = [
+        ("agents_", 3, deploy),
+        ("start_", 9, &start),
+        ("overlay_", 9, &overlay),
+        ("failover_", 7, &links::failover),
+    ];
     for (_, count, measure) in parts.into_iter().filter(|(prefix, ..)| is_wanted(prefix)) {
         let mut rounds = vec![<[Samples; 2]>::default(); if options.quick { 1 } else { count }];
         for (number, round) in rounds.iter_mut().enumerate() {

@@ -61,6 +61,9 @@ pub struct NetPeer {
     /// The path MTU, if it is too small for pods' packets; 0 if not even 1,280 bytes pass.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mtu: Option<u16>,
+    /// Its ports that do not answer although it is alive, such as `UDP 7401`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unreachable: Vec<String>,
 }
 
 /// A published host name as one node sees it.

@@ -221,7 +221,9 @@ impl Flock {
                     self.tell_pod(50 * MS, node, claim, PodObservation::Gone);
                 }
                 // No named volume is created here.
-                sched::Output::ProbeTiebreaker | sched::Output::SyncLog { .. } => {}
+                sched::Output::ProbeTiebreaker
+                | sched::Output::ProbePath { .. }
+                | sched::Output::SyncLog { .. } => {}
                 sched::Output::Event(event) => self.trace(|| format!("{own}: {event:?}")),
             }
         }

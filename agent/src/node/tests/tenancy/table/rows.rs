@@ -313,7 +313,7 @@ pub(super) const LOCAL_KEYS: &[(&str, &str)] = &[
     ("metric", "http name target"),
     ("update", "max_unavailable max_surge watch ready_within on_failure canary"),
     ("canary", "replicas bake"),
-    ("partition", "replace_after duplicates minority reconcile"),
+    ("partition", "replace_after reset_after duplicates minority reconcile"),
 ];
 
 fn foreign_records(flock: &mut Tenants) {
