@@ -7,12 +7,26 @@ use sim::{Options, year};
 
 /// Runs them all, and panics if one fails.
 pub(crate) fn run() {
+    a_failover_that_a_flapping_node_blocks_is_found();
     injected_bugs_are_found();
     injected_volume_bugs_are_found();
     priorities_and_quotas_hold_under_faults();
     ignored_quotas_and_devices_given_twice_are_found();
     days_of_ended_pods_leave_nothing_in_the_map();
     println!("the self-test passed");
+}
+
+fn a_failover_that_a_flapping_node_blocks_is_found() {
+    let run = |seed, broken| {
+        sim::run(&Options { broken, safety_s: 1, nodes_max: 7, ..Options::lasting(seed) })
+            .violations
+    };
+    let blocked =
+        (0..200).find_map(|seed| Some((seed, run(seed, Some(InjectedBug::Damping)).pop()?)));
+    let (seed, violation) = blocked.unwrap_or_default();
+    assert!(violation.contains("without power"), "seed {seed}: {violation:?}");
+    assert!(run(seed, None).is_empty(), "seed {seed} also fails with damping");
+    println!("without damping, seed {seed}: {violation}");
 }
 
 fn injected_bugs_are_found() {
@@ -30,7 +44,6 @@ fn injected_bugs_are_found() {
         "which has a name and",
     );
     found(Options { nodes_max: 6, ..broken(InjectedBug::Rotation) }, "does not accept the key");
-    found(Options { broken: Some(InjectedBug::Damping), ..Options::lasting(0) }, "not within");
 }
 
 fn injected_volume_bugs_are_found() {

@@ -133,7 +133,7 @@ fn outages(built: &Path) -> Result<(usize, usize)> {
     };
     let mut pairs: Vec<_> = (0..CONNECTIONS).map(connect).collect::<Result<_>>()?;
     let job =
-        "app = 'job'\nkind = 'job'\nreplicas = 3\ncontainer = [{ name = 'c', image = 'hello' }]";
+        "app = 'job'\nkind = 'job'\ncompletions = 3\ncontainer = [{ name = 'c', image = 'hello' }]";
     std::fs::write(flock.path("job.toml"), job)?;
     flock.quelea(&["run", "--detach", &flock.path("job.toml")])?;
     seconds_until("the jobs run", || Ok(pods(&flock, "job")?.len() == 3))?;
