@@ -1,7 +1,7 @@
 //! Nodes that are away and return, and the survivor of two machines.
 
-use sched::record::PROVISIONAL_MS;
 use sched::Input;
+use sched::record::PROVISIONAL_MS;
 
 use crate::harness::{Flock, MS, S, app};
 
