@@ -2,6 +2,7 @@
 
 use compact::{BTreeMap, Sort as _};
 
+use super::REFUSED_US;
 use crate::api::MemberState;
 use crate::app::{App, CoordinatorState};
 use crate::hash;
@@ -139,9 +140,12 @@ pub(crate) fn gather(
         // Best first: right template, ready, finished, not draining, not provisional, one whose
         // node has refused to end it, the latest replacement, oldest; the hash only breaks ties.
         if slot.live.len() > 1 {
+            // A node that has just returned refuses until it has the replacement's record.
+            let grace_us = if slot.live.iter().any(|h| h.replacement) { REFUSED_US } else { 0 };
             slot.live.stable_sort_by_key(|h| {
                 let tie = hash::stable(&[h.id.as_bytes()]);
-                let leaves = !coordination.stayed.contains_key(&h.id);
+                let refused_us = coordination.stayed.get(&h.id);
+                let leaves = refused_us.is_none_or(|since_us| turn.now_us < since_us + grace_us);
                 let age = if h.replacement { (0, !h.created_ms) } else { (1, h.created_ms) };
                 (
                     !h.current,

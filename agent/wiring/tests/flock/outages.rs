@@ -1,7 +1,7 @@
 //! Nodes that are away and return, and the survivor of two machines.
 
-use sched::Input;
 use sched::record::PROVISIONAL_MS;
+use sched::{Input, MemberState};
 
 use crate::harness::{Flock, MS, S, app};
 
@@ -114,5 +114,28 @@ fn the_survivor_of_two_replaces_services_whatever_their_restart_policy() {
             f.run(200 * MS);
         }
         assert_eq!(f.ready("web"), u32::from(is_replaced), "{top} {more}");
+    }
+}
+
+/// A node whose link was cut has seen the others die, and is not told that it was away.
+#[test]
+fn a_replacement_that_has_served_is_kept_after_a_long_outage() {
+    for name in ["a", "b", "c", "d"] {
+        let mut f = Flock::new(3, 3);
+        f.submit(&app(name, "", ""), false);
+        f.run(5 * S);
+        for _ in 0..2 {
+            let node = f.on(name).into_keys().next().unwrap();
+            f.pause(&node);
+            f.run(70 * S);
+            let replacement = f.on(name);
+            let others = f.up();
+            f.resume(&node);
+            for state in [MemberState::Dead, MemberState::Alive] {
+                others.iter().for_each(|name| f.step(&node, Input::Member { name, state }));
+            }
+            f.run(10 * S);
+            assert_eq!(f.on(name), replacement);
+        }
     }
 }
