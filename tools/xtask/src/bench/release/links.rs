@@ -119,7 +119,19 @@ fn flapping(built: &Path) -> Result<f64> {
     })
 }
 
-/// Cuts off the node of a database and of jobs for 0.5 to 10 s, while clients write every 50 ms.
+/// Outages of 0.5 to 10 s, with 4 s between them.
+fn interrupt_link(flock: &Flock, node: &str) -> Result<()> {
+    for outage in 0..OUTAGES {
+        let down_s = 0.5 + 9.5 * f64::from(outage * 7 % OUTAGES) / f64::from(OUTAGES - 1);
+        for (is_up, seconds) in [(false, down_s), (true, 4.0)] {
+            set_link(flock, node, is_up)?;
+            sleep(Duration::from_secs_f64(seconds));
+        }
+    }
+    Ok(())
+}
+
+/// Keeps cutting off the node of a database and of jobs, while clients write every 50 ms.
 /// Returns the connections that broke, and the further pods of the jobs.
 fn outages(built: &Path) -> Result<(usize, usize)> {
     let flock = start(built, 3)?;
@@ -139,19 +151,24 @@ fn outages(built: &Path) -> Result<(usize, usize)> {
     seconds_until("the jobs run", || Ok(pods(&flock, "job")?.len() == 3))?;
     let (mut jobs, mut sent) = (BTreeSet::from_iter(pods(&flock, "job")?), 0);
     ensure!(jobs.iter().any(|(node, _)| node == "n2"), "no job runs on n2");
-    for outage in 0..OUTAGES {
-        let down_s = 0.5 + 9.5 * f64::from(outage * 7 % OUTAGES) / f64::from(OUTAGES - 1);
-        for (is_up, seconds) in [(false, down_s), (true, 4.0)] {
-            set_link(&flock, "n2", is_up)?;
-            let began = Instant::now();
-            while began.elapsed().as_secs_f64() < seconds {
+    thread::scope(|scope| {
+        // A write blocks while TCP backs off, which must not prolong an outage.
+        let link = scope.spawn(|| interrupt_link(&flock, "n2"));
+        let writer = scope.spawn(|| {
+            while !link.is_finished() {
                 pairs.retain_mut(|(client, _)| client.write_all(&[0]).is_ok());
                 sent += 1;
                 sleep(Duration::from_millis(50));
             }
+            link.join().ok()
+        });
+        while !writer.is_finished() {
             jobs.extend(pods(&flock, "job")?);
+            sleep(Duration::from_secs(2));
         }
-    }
+        writer.join().ok().flatten().context("a thread panicked")?
+    })?;
+    seconds_until("n2 is let in again", || Ok(!flock.quelea(&["alerts"])?.contains("NodeDown")))?;
     // TCP waits up to two minutes before it retransmits.
     pairs.retain_mut(|(_, server)| {
         let timeout = server.set_read_timeout(Some(Duration::from_secs(150)));
