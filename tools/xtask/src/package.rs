@@ -170,16 +170,14 @@ impl Release {
             "Package: quelea\n\
              Version: {version}\n\
              Architecture: {arch}\n\
-             Maintainer: The Quelea authors <quelea@example.org>\n\
+             Maintainer: The Quelea authors\n\
              Installed-Size: {kib}\n\
              Section: admin\n\
              Priority: optional\n\
              Recommends: systemd\n\
-             Homepage: {}\n\
              Description: masterless container runtime and cluster for your own machines\n\
              \x20Every machine runs the same agent, and any of them accepts commands. This\n\
-             \x20package contains the agent, quelead, and the command-line client, quelea.\n",
-            env!("CARGO_PKG_REPOSITORY")
+             \x20package contains the agent, quelead, and the command-line client, quelea.\n"
         ))
     }
 }

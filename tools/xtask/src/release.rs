@@ -1,5 +1,5 @@
-//! `cargo xtask release`: the files of a release, with their checksums. docs/releases.md lists
-//! them.
+//! `cargo xtask release`: the files of a release, with their checksums. docs/internals/releases.md
+//! lists them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,10 +11,13 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use crate::cross::Platform;
+use crate::packages::Requirement;
 use crate::{package, run};
 
 const PROGRAMS: [&str; 2] = ["quelea", "quelead"];
 const CHECKSUMS: &str = "SHA256SUMS";
+pub(crate) const SIGNING_PROGRAMS: &[Requirement] =
+    &[("gpg", "gpg"), ("gpg-agent", "gpg-agent"), ("apt-ftparchive", "apt-utils")];
 
 #[derive(Args)]
 pub(crate) struct Options {
@@ -24,6 +27,23 @@ pub(crate) struct Options {
     /// Where Debian's kernel packages are kept [default: target/kernels]
     #[arg(long, value_name = "DIR")]
     cache: Option<PathBuf>,
+    /// Sign with this GnuPG key, and add an apt repository and an install script
+    #[arg(long, requires = "url")]
+    key: Option<String>,
+    /// Where you will publish target/dist
+    #[arg(long, requires = "key", value_parser = plain_url)]
+    url: Option<String>,
+}
+
+/// The URL is written into a shell script and into a line of apt's sources.
+fn plain_url(text: &str) -> Result<String> {
+    let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._~:/%".contains(c);
+    ensure!(
+        rest.is_some_and(|rest| !rest.is_empty() && rest.chars().all(is_plain)),
+        "expected https://HOST/PATH or http://HOST/PATH, without credentials or a query"
+    );
+    Ok(text.to_owned())
 }
 
 fn out_dir(root: &Path) -> PathBuf {
@@ -33,6 +53,11 @@ fn out_dir(root: &Path) -> PathBuf {
 pub(crate) fn release(options: &Options) -> Result<()> {
     let changes = git(&["status", "--porcelain"])?;
     ensure!(changes.is_empty(), "a release is made of a commit; commit or stash these:\n{changes}");
+    if let Some(key) = &options.key {
+        run::install(SIGNING_PROGRAMS)?;
+        run::output(Command::new("gpg").args(["--list-secret-keys", "--", key]))
+            .with_context(|| format!("GnuPG has no secret key {key}; see `gpg -K`"))?;
+    }
     let cache = options.cache.clone().unwrap_or_else(|| run::root().join("target/kernels"));
     let (cache, out) = (std::path::absolute(cache)?, out_dir(&run::root()));
     if out.exists() {
@@ -67,6 +92,10 @@ pub(crate) fn release(options: &Options) -> Result<()> {
         let differing: Vec<&str> = sums.lines().filter(|line| !again.contains(line)).collect();
         ensure!(sums == again, "the second build differs in:\n{}", differing.join("\n"));
         println!("a second build is identical");
+    }
+    if let (Some(key), Some(url)) = (&options.key, &options.url) {
+        let script = run::root().join("tools/xtask/src/release/sign.sh");
+        run::check(Command::new("sh").args([script, out]).args([key, url]))?;
     }
     Ok(())
 }
@@ -123,6 +152,14 @@ fn component(line: &str) -> Option<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_url_that_would_need_quoting_is_refused() {
+        assert!(plain_url("https://example.com:8443/quelea/0.5/").is_ok());
+        for url in ["example.com", "https://", "http://a/it's", "http://a/?b&c", "http://a/b c"] {
+            assert!(plain_url(url).is_err(), "{url}");
+        }
+    }
 
     #[test]
     fn only_third_party_crates_are_components() {
