@@ -1,4 +1,4 @@
-//! The cargo features of this build (docs/minimal-node.md).
+//! The cargo features of this build (docs/reference/minimal-node.md).
 //!
 //! Code asks [`has`] at a feature's entry points, and link-time optimisation drops what is behind
 //! them. So every build compiles all code, and no combination of features can fail to.

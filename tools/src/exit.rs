@@ -1,4 +1,5 @@
-//! The exit codes of `quelea`. All commands share one table, documented in docs/scripts.md.
+//! The exit codes of `quelea`. All commands share one table, documented in
+//! docs/reference/scripts.md.
 
 use std::process::ExitCode;
 

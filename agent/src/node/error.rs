@@ -159,7 +159,7 @@ pub(crate) enum Error {
     NoApiAddress { node: String },
     #[error("node {node} cannot evict itself: send the request to another node with --node")]
     SelfEviction { node: String },
-    #[error("this node was removed from the flock, so it runs no pods; see docs/repairs.md")]
+    #[error("this node was removed from the flock, so it runs no pods; see docs/guides/repairs.md")]
     NodeRemoved,
     #[error("node {node} cannot rotate its gossip key: {error}")]
     KeyStep { node: String, error: identity::rotation::StepError },

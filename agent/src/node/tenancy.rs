@@ -1,4 +1,5 @@
-//! What a spec may name outside its namespace (ADR 031). `docs/namespaces.md` has the table.
+//! What a spec may name outside its namespace (ADR 031). `docs/reference/namespaces.md` has the
+//! table.
 //!
 //! Admission refuses a spec by the rights of its operator. The rules for routes and the backup
 //! repository are also applied where they take effect, because the other side can change later.

@@ -1,9 +1,9 @@
-//! Checks `docs/kernel-arguments.md` against PID 1's parser.
+//! Checks `docs/reference/kernel-arguments.md` against PID 1's parser.
 
 use compact::BTreeSet;
 use initd::machine::cmdline::Cmdline;
 
-const PAGE: &str = include_str!("../../../docs/kernel-arguments.md");
+const PAGE: &str = include_str!("../../../docs/reference/kernel-arguments.md");
 const PARSER: &str = include_str!("../../../initd/src/machine/cmdline.rs");
 
 /// The cells of each argument's row: name, default, meaning, example.

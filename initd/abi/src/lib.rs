@@ -2,7 +2,8 @@
 //!
 //! Every layer may import this crate, so it has no dependencies and no `unsafe` code, and opens no
 //! sockets. Something belongs here only if a kernel header, an RFC, a man page,
-//! `docs/kernel-arguments.md` or `docs/formats.md` defines it and at least two crates use it.
+//! `docs/reference/kernel-arguments.md` or `docs/formats.md` defines it and at least two crates use
+//! it.
 
 mod arch;
 pub mod boot;

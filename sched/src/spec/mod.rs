@@ -4,7 +4,8 @@
 //! key. Reserved keys that this version does not implement are refused by name, so nothing is
 //! silently ignored.
 //!
-//! [`keys`] lists every key with its meaning and an example; `docs/spec.md` is printed from it.
+//! [`keys`] lists every key with its meaning and an example; `docs/reference/spec.md` is printed
+//! from it.
 //!
 //! `io`, `cpuset`, `hugepages`, `devices`, `exec` and custom `seccomp` filters are hard
 //! requirements ([`Demand`]): a node that lacks one refuses the pod, and `quelea why` says so. CPU,

@@ -1,5 +1,5 @@
 //! The kinds of persistent volume, and the table of what each can do. Refusals, notes on keys
-//! without effect, and the table in docs/volumes.md all come from it.
+//! without effect, and the table in docs/reference/volumes.md all come from it.
 
 use std::fmt;
 
@@ -179,7 +179,7 @@ mod tests {
             });
             format!("| {} | {} |\n", operation.label(), cells.join(" | "))
         });
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/volumes.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/volumes.md");
         let page = std::fs::read_to_string(path).unwrap();
         let (before, table) = page.split_once(&head).unwrap();
         let after = table.split_once("\n\n").unwrap().1;
@@ -189,7 +189,7 @@ mod tests {
         }
         assert!(
             page == current,
-            "docs/volumes.md is stale: UPDATE_DOCS=1 cargo xtask check manual"
+            "docs/reference/volumes.md is stale: UPDATE_DOCS=1 cargo xtask check manual"
         );
     }
 }

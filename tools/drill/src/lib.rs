@@ -1,5 +1,5 @@
 //! Plays an operator on a dev flock, from a seed, and checks that no sequence of commands loses
-//! data. `docs/testing.md` has the rules.
+//! data. `docs/internals/testing.md` has the rules.
 //!
 //! [`generator`] makes [`step`]s, [`model`] judges their effects, and [`shrink`] shortens failures.
 //! These have no IO. [`operator`] plays the steps with the real binaries.

@@ -1,4 +1,4 @@
-//! Judges what commands and faults did, by the five rules of `docs/testing.md`.
+//! Judges what commands and faults did, by the five rules of `docs/internals/testing.md`.
 
 mod backups;
 mod data;

@@ -6,7 +6,7 @@ use drill::generator;
 use drill::step::Step;
 
 /// A test of `quelea` keeps this page equal to its parser.
-const REFERENCE: &str = include_str!("../../../docs/commands.md");
+const REFERENCE: &str = include_str!("../../../docs/reference/commands.md");
 const EXCEPTIONS: &str = include_str!("../commands.txt");
 
 /// The commands that can be run, without the groups that only hold others.

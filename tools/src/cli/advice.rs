@@ -1,5 +1,5 @@
 //! Checks the advice in messages, help texts and documents: each `quelea` command exists with its
-//! options, and so do the spec keys and pages that they refer to.
+//! options, and so do the spec keys that they refer to.
 
 use std::path::{Path, PathBuf};
 
@@ -98,19 +98,12 @@ fn parser() -> clap::Command {
 }
 
 #[test]
-fn every_suggested_command_and_page_exists() {
+fn every_suggested_command_exists() {
     let (quelea, mut all) = (parser(), Vec::new());
     texts(&root(), &mut all);
-    let page = Regex::new(r"[ (`]docs/(adr/)?[a-z0-9-]+\.md").unwrap();
     let (mut seen, mut mistakes) = (compact::BTreeSet::new(), Vec::new());
     for (path, text) in &all {
         let path = path.strip_prefix(root()).unwrap().display();
-        let lines: Vec<&str> = text.lines().filter(|line| line.contains("docs/")).collect();
-        for name in page.find_iter(&lines.join("\n")).map(|found| &found.as_str()[1..]) {
-            if !root().join(name).exists() {
-                mistakes.push(format!("{path}: no page {name}"));
-            }
-        }
         let commands = if text.contains("quelea ") { commands(text) } else { Vec::new() };
         for words in commands.into_iter().filter(|words| seen.insert(words.clone())) {
             let why = mistake(&quelea, &words);

@@ -1,4 +1,4 @@
-//! Generates docs/commands.md from the help texts.
+//! Generates docs/reference/commands.md from the help texts.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -171,14 +171,14 @@ fn other_spellings() -> String {
 
 #[test]
 fn the_command_reference_is_current() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/commands.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/commands.md");
     let page = page();
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(&path, &page).unwrap();
     }
     assert!(
         std::fs::read_to_string(path).is_ok_and(|stored| stored == page),
-        "docs/commands.md is stale: run `UPDATE_DOCS=1 cargo test -p quelea --lib reference`"
+        "docs/reference/commands.md is stale: UPDATE_DOCS=1 cargo xtask check reference"
     );
 }
 

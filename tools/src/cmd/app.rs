@@ -128,7 +128,8 @@ fn confirm(namespace: &str, selection: &Selection) -> Result<()> {
     Ok(())
 }
 
-/// `quelea app spec --help`: prints its options and the spec keys; with `-o wide`, `docs/spec.md`.
+/// `quelea app spec --help`: prints its options and the spec keys; with `-o wide`,
+/// `docs/reference/spec.md`.
 pub(super) fn explain(format: Format, key: Option<&str>) -> Result<()> {
     if format == Format::Wide {
         print!("{}", sched::spec::keys::page());

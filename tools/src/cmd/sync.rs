@@ -147,7 +147,7 @@ fn ways_to_nodes() -> String {
          {install} --lan INTERFACE=ADDRESS/24\n\
          through a TCP proxy outside the flock, which forwards to port 7402 of a node:\n  \
          {install} --api NODE@ADDRESS:PORT\n\
-         or without an app, on any machine (docs/sync.md has a systemd unit):\n  {}",
+         or without an app, on any machine (docs/reference/sync.md has a systemd unit):\n  {}",
         words.join(" ")
     )
 }

@@ -1,4 +1,4 @@
-//! The classes of errors. Each has an exit code, documented in docs/scripts.md.
+//! The classes of errors. Each has an exit code, documented in docs/reference/scripts.md.
 
 use client::{Error, ErrorCode};
 use volume_steps::command::Error as VolumeError;

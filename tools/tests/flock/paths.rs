@@ -1,5 +1,5 @@
-//! The table of paths in docs/network.md: each client, address and way in, with real packets and
-//! with `net trace`.
+//! The table of paths in docs/reference/network.md: each client, address and way in, with real
+//! packets and with `net trace`.
 
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};

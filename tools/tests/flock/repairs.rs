@@ -1,9 +1,9 @@
-//! Runs the commands of docs/repairs.md as they are printed.
+//! Runs the commands of docs/guides/repairs.md as they are printed.
 
 use crate::support::{CommandOutput, Flock, eventually, hello_spec};
 use crate::up::{Machines, root};
 
-const PAGE: &str = include_str!("../../../docs/repairs.md");
+const PAGE: &str = include_str!("../../../docs/guides/repairs.md");
 
 fn commands() -> impl Iterator<Item = &'static str> {
     PAGE.split("```sh\n").skip(1).flat_map(|rest| rest.split("```").next().unwrap().lines())

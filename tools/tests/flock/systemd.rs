@@ -127,7 +127,7 @@ fn a_restart_leaves_pods_alone_and_a_reboot_moves_them_away_first() {
 }
 
 /// Packs `quelead` with the real units and maintainer scripts, as `cargo xtask package` does.
-fn build_deb(tree: &Path, version: usize, quelead: &[u8], deb: &Path) {
+pub(crate) fn build_deb(tree: &Path, version: usize, quelead: &[u8], deb: &Path) {
     let write = |path: &str, bytes: &[u8]| {
         let path = tree.join(path.trim_start_matches('/'));
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();

@@ -11,7 +11,7 @@ use clap::Args;
 use serde_json::{Map, json};
 
 use crate::test::unit;
-use crate::{deps, run, style};
+use crate::{deps, docs, run, style};
 
 /// With more changed crates, the tests are built for the whole workspace. Each other selection of
 /// crates enables other features, and compiles its own copy of their dependencies.
@@ -39,6 +39,7 @@ pub(crate) fn check(options: &Options) -> Result<()> {
     };
     step("fmt", &fmt)?;
     step("style", &style::check_quietly)?;
+    step("links", &docs::links::check)?;
     step("deps", &deps::check)?;
     step("clippy", &clippy)?;
     step("tests", &|| tests(options))?;
@@ -148,8 +149,8 @@ mod tests {
         for (files, expected) in [
             (&["agent/pods/src/lib.rs"][..], &["pods"][..]),
             (&["agent/podsy.rs", "sched/Cargo.toml"], &["quelead", "sched"]),
-            (&["docs/spec.md"], &["sched"]),
-            (&["docs/apps.md", "Cargo.lock"], &[]),
+            (&["docs/reference/spec.md"], &["sched"]),
+            (&["docs/reference/apps.md", "Cargo.lock"], &[]),
         ] {
             let files = Vec::from_iter(files.iter().map(PathBuf::from));
             let found = Vec::from_iter(affected(&files, &members, readers).unwrap());

@@ -1,5 +1,5 @@
-//! `cargo xtask escape`: attempts every container escape of docs/escapes.md, in namespaces here and
-//! on a machine with real cgroups.
+//! `cargo xtask escape`: attempts every container escape of docs/reference/escapes.md, in
+//! namespaces here and on a machine with real cgroups.
 
 use anyhow::Result;
 use clap::Args;

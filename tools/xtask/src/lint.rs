@@ -1,5 +1,6 @@
 //! Checks shell scripts with shellcheck, and JavaScript with ESLint and by its types.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -23,11 +24,7 @@ export default [js.configs.recommended, { rules: { 'no-undef': 'off', 'no-contro
 const TYPED: &str = "// @ts-check";
 
 pub(crate) fn stage(run: &mut Run) -> Result<()> {
-    let listing = ["ls-files", "-z", "--cached", "--others", "--exclude-standard"];
-    let names = run::output(Command::new("git").args(listing).current_dir(run::root()))?;
-    let is_ours = |name: &&str| !name.contains("/vendor/");
-    let read = |name| Some((name, std::fs::read_to_string(run::root().join(name)).ok()?));
-    let files = Vec::from_iter(names.split_terminator('\0').filter(is_ours).filter_map(read));
+    let files = run::text_files()?;
     run.check("shell", || shell(&files))?;
     run.check("javascript", || javascript(&files))
 }
@@ -46,7 +43,7 @@ fn names_its_shell(name: &str, text: &str) -> Option<bool> {
     (has_shebang || name.ends_with(".sh")).then(|| has_shebang || has_directive())
 }
 
-fn shell(files: &[(&str, String)]) -> Result<()> {
+fn shell(files: &BTreeMap<String, String>) -> Result<()> {
     // A script that a program passes to `sh` names no shell.
     for (is_named, flag) in [(true, None), (false, Some("--shell=sh"))] {
         let scripts = files.iter().filter(|(name, text)| {
@@ -59,7 +56,7 @@ fn shell(files: &[(&str, String)]) -> Result<()> {
     Ok(())
 }
 
-fn javascript(files: &[(&str, String)]) -> Result<()> {
+fn javascript(files: &BTreeMap<String, String>) -> Result<()> {
     let is_javascript = |name: &str| name.ends_with(".js") || name.ends_with(".mjs");
     let files = Vec::from_iter(files.iter().filter(|(name, _)| is_javascript(name)));
     for (name, text) in &files {

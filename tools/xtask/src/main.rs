@@ -10,6 +10,7 @@ mod check;
 mod cross;
 mod demo;
 mod deps;
+mod docs;
 mod drill;
 mod escape;
 mod layers;
@@ -67,6 +68,8 @@ enum Task {
     Test(test::Options),
     /// Check naming and size rules, and count production lines; prints JSON
     Style,
+    /// Build the manual as a site with search, in target/docs/site; prints JSON
+    Docs,
     /// Run the commands of SPECIFICATION.md, and print what misses its goal; prints JSON
     Spec(spec::Options),
     /// Run the seeded simulator; arguments are passed on
@@ -136,6 +139,7 @@ fn perform(task: Task) -> Result<()> {
         Task::Check(options) => check::check(&options),
         Task::Test(options) => test::test(&options),
         Task::Style => style::check(),
+        Task::Docs => docs::build(),
         Task::Spec(options) => spec::spec(&options),
         Task::Sim { args } => run::sim(&args.iter().map(String::as_str).collect::<Vec<_>>()),
         Task::Drill { args } => drill::drill(&args),

@@ -1,5 +1,6 @@
 //! Runs programs: cargo and our own binaries.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
@@ -38,6 +39,15 @@ pub(crate) fn check(command: &mut Command) -> Result<()> {
         bail!("{command:?} failed: {status}");
     }
     Ok(())
+}
+
+/// The clone's own text files by their paths, without ignored and vendored ones.
+pub(crate) fn text_files() -> Result<BTreeMap<String, String>> {
+    let listing = ["ls-files", "-z", "--cached", "--others", "--exclude-standard"];
+    let names = output(Command::new("git").args(listing).current_dir(root()))?;
+    let ours = names.split_terminator('\0').filter(|name| !name.contains("/vendor/"));
+    let read = |name: &str| Some((name.into(), std::fs::read_to_string(root().join(name)).ok()?));
+    Ok(ours.filter_map(read).collect())
 }
 
 /// The directory of the built binaries.
@@ -300,7 +310,7 @@ fn binaries(messages: &[Message]) -> Result<Binaries> {
 pub(crate) fn image(set: &str) -> Result<PathBuf> {
     #[derive(Deserialize)]
     struct Report {
-        files: std::collections::BTreeMap<String, u64>,
+        files: BTreeMap<String, u64>,
         initramfs_bytes_max: u64,
     }
     let built = build_release()?;

@@ -17,7 +17,8 @@ use clap::Args;
 use self::journal::Journal;
 use crate::bench::dashboard;
 use crate::{
-    budgets, check, cross, demo, deps, drill, lint, qemu, released, run, sim, spec, stacks, style,
+    budgets, check, cross, demo, deps, docs, drill, lint, qemu, released, run, sim, spec, stacks,
+    style,
 };
 
 /// A run builds everything once, and what makes the next build quicker slows this one.
@@ -74,6 +75,7 @@ const STAGES: &[Stage] = &[
     always("fmt", "the code is formatted", |_| fmt()),
     always("style", "the naming and size rules hold", |_| style::check_quietly()),
     always("lint", "shell scripts and JavaScript pass their linters", lint::stage),
+    always("links", "the links of pages and messages lead somewhere", |_| docs::links::check()),
     always("deps", "the folders form layers; licences of shipped crates", |_| deps::check()),
     always("clippy", "the code and its tests build without warnings", |_| clippy()),
     always("unit", "the crates' tests, including those with real nodes", unit::stage),
@@ -88,6 +90,7 @@ const STAGES: &[Stage] = &[
     full("upgrade", "from the latest release and back, under load", |_| released::upgrade()),
     full("stacks", "an etcd cluster from its manifest", |_| stacks::stage()),
     full("dashboard", "the page in a browser", |_| dashboard::stage()),
+    full("site", "the manual builds as a site", |_| docs::build()),
     full("cross", "the programs compile for arm64 and macOS", |_| cross::check()),
     full("budgets", "release binaries and boot images have not grown", |_| budgets::stage()),
 ];

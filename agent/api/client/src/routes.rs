@@ -1,5 +1,5 @@
 //! The table of API routes. The router, the clients, the access checks, the audit log and
-//! `docs/api.md` all derive from it.
+//! `docs/reference/api.md` all derive from it.
 //!
 //! Each row yields a [`Route`] and a function that builds its path, such as `app("shop", "web")`.
 //! Arguments are inserted as they are; see [`crate::escape`]. A new row does not compile until the
@@ -83,7 +83,7 @@ macro_rules! routes {
                 match self { $($(Self::$route => $audit,)*)* }
             }
 
-            /// Section, summary, request and response for `docs/api.md`.
+            /// Section, summary, request and response for `docs/reference/api.md`.
             #[cfg(test)]
             fn documentation(self) -> [&'static str; 4] {
                 match self { $($(Self::$route => [$section, $doc, $request, $response],)*)* }

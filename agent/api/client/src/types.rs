@@ -1,5 +1,5 @@
 //! The JSON types of the API, shared by server and clients. Both ignore unknown fields, so that
-//! versions can mix. The doc comments are printed into `docs/api.md`.
+//! versions can mix. The doc comments are printed into `docs/reference/api.md`.
 
 mod apps;
 mod backups;

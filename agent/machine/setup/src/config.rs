@@ -1,4 +1,4 @@
-//! A node's configuration. `docs/node.md` describes every key.
+//! A node's configuration. `docs/reference/node.md` describes every key.
 //!
 //! [`NodeFile`] is `node.toml` as written; [`NodeConfig`] adds what was detected at boot.
 
@@ -497,7 +497,7 @@ mod tests {
 
     #[test]
     fn the_reference_page_has_every_key_and_its_default() {
-        let page = include_str!("../../../../docs/node.md");
+        let page = include_str!("../../../../docs/reference/node.md");
         let (reference, ports) = page.split_once("\n## Ports").unwrap();
         let rows: BTreeMap<&str, &str> = reference
             .lines()

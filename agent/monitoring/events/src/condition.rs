@@ -45,14 +45,16 @@ Condition, ConditionReason, Impact;
     Maintenance: Failure { cause: String } = "maintenance: {cause}";
     /// The machine's clock differs from its peers' by more than 30 s. Clears when they agree.
     ClockSkew: Failure { difference: String, effect: String }
-        = "the clock is {difference}; {effect}; give the nodes a time server (docs/repairs.md)";
+        = "the clock is {difference}; {effect}; give the nodes a time server \
+           (docs/guides/repairs.md)";
     /// The other nodes refuse this one. Clears when it has valid credentials.
     NodeRejected: Failure { peer: String, cause: String }
-        = "node {peer} rejects this node: {cause}; give it new credentials (docs/repairs.md)";
+        = "node {peer} rejects this node: {cause}; give it new credentials \
+           (docs/guides/repairs.md)";
     /// This node refuses another machine. Clears three minutes after its last attempt.
     PeerRejected: Limitation { node: String, address: String, cause: String }
         = "rejected node {node} at {address}: {cause}; switch it off, or give it new credentials \
-           (docs/repairs.md)";
+           (docs/guides/repairs.md)";
     /// Node settings are invalid here, or were reverted. Clears when they are corrected.
     NodeSettingsFailed: Failure { error: String }
         = "node settings are not in effect: {error}; see `quelea node settings`";

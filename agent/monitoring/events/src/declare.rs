@@ -1,6 +1,6 @@
 //! The macro that declares events and conditions.
 
-/// A variant as `docs/events.md` shows it.
+/// A variant as `docs/reference/events.md` shows it.
 #[cfg(test)]
 pub(crate) struct Declaration {
     pub(crate) section: &'static str,

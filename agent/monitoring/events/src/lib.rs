@@ -1,8 +1,8 @@
 //! The events and conditions of a node.
 //!
 //! An [`Event`] is something that happened; a [`Condition`] is a current problem. Each variant is
-//! declared once, with its fields, its message and its documentation, from which `docs/events.md`
-//! is generated.
+//! declared once, with its fields, its message and its documentation, from which
+//! `docs/reference/events.md` is generated.
 //!
 //! A variant's name is its reason code in the API. Reason codes and field names never change after
 //! a release; messages may.

@@ -1,4 +1,4 @@
-//! Generates `docs/events.md` from the declarations.
+//! Generates `docs/reference/events.md` from the declarations.
 
 use compact::BTreeSet;
 
@@ -71,12 +71,12 @@ fn page() -> String {
 
 #[test]
 fn the_page_is_current() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/events.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/events.md");
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(path, page()).unwrap();
     }
     let current = std::fs::read_to_string(path).unwrap() == page();
-    assert!(current, "docs/events.md is stale: UPDATE_DOCS=1 cargo test -p events page");
+    assert!(current, "docs/reference/events.md is stale: UPDATE_DOCS=1 cargo test -p events page");
 }
 
 /// Conditions appear in the event log too.

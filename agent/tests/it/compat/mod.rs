@@ -3,7 +3,8 @@
 //! (`tools/examples/record_podman.rs`).
 //!
 //! `cargo xtask compat` runs it and prints all comparisons. A behaviour that differs from both must
-//! be listed in `docs/defaults.md`, with the key that enables it or the risk that forbids it.
+//! be listed in `docs/reference/defaults.md`, with the key that enables it or the risk that forbids
+//! it.
 
 mod cases;
 mod here;
@@ -42,7 +43,7 @@ fn source(path: &str) -> String {
 
 /// The behaviours in the table of differences; `*` matches anything.
 fn documented() -> Vec<String> {
-    let text = source("../docs/defaults.md");
+    let text = source("../docs/reference/defaults.md");
     let section = text.lines().skip_while(|line| *line != "## Differences from podman");
     let rows = section.filter_map(|line| line.strip_prefix("| `"));
     rows.filter_map(|row| Some(row.split_once("` |")?.0.to_owned())).collect()
@@ -146,7 +147,10 @@ fn containers_behave_as_podmans_do() {
             .filter(|(n, _)| !used.contains(n))
             .map(|(_, row)| row)
             .collect();
-        assert!(idle.is_empty(), "docs/defaults.md names what is no difference: {idle:?}");
+        assert!(
+            idle.is_empty(),
+            "docs/reference/defaults.md names what is no difference: {idle:?}"
+        );
         assert!(rows.len() <= DIFFERENT_MAX, "{} differences", rows.len());
     }
 }

@@ -1,7 +1,7 @@
-//! Checks that every item in `docs/escapes.md` has attempts with the documented results, or tests
-//! of its own.
+//! Checks that every item in `docs/reference/escapes.md` has attempts with the documented results,
+//! or tests of its own.
 
-const LIST: &str = include_str!("../../../../docs/escapes.md");
+const LIST: &str = include_str!("../../../../docs/reference/escapes.md");
 const TABLE: &str = include_str!("escape.rs");
 const TESTS: [&str; 7] = [
     TABLE,

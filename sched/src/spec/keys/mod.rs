@@ -1,5 +1,5 @@
 //! The table of all spec keys, each with its meaning and an example. The parser accepts exactly
-//! these, and `quelea app spec --help` and `docs/spec.md` are generated from them.
+//! these, and `quelea app spec --help` and `docs/reference/spec.md` are generated from them.
 //!
 //! Tests parse each example and compare the page with this table.
 

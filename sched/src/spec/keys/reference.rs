@@ -1,4 +1,4 @@
-//! The key table as text: `quelea app spec --help` and `docs/spec.md`.
+//! The key table as text: `quelea app spec --help` and `docs/reference/spec.md`.
 
 use std::fmt::Write as _;
 
@@ -72,13 +72,14 @@ pub fn help(word: Option<&str>) -> Result<String, UnknownKey> {
     Err(UnknownKey { key: word.to_owned(), nearest: nearest(last, &all) })
 }
 
-/// `docs/spec.md`.
+/// `docs/reference/spec.md`.
 #[must_use]
 pub fn page() -> String {
     let mut out = String::from(
         "# The spec of an app\n\n\
         A spec is a TOML file that `quelea run` takes. This page is generated from the parser's key table: \
-        `quelea app spec --help -o wide > docs/spec.md`. `quelea app spec --help KEY` shows one \
+        `quelea app spec --help -o wide > docs/reference/spec.md`. \
+        `quelea app spec --help KEY` shows one \
         key.\n\n\
         Sizes are written `64Mi`, `1.5Gi`, `1g` or `500M`, times `200ms`, `30s`, `1m30s` or `7d`: as in Docker, Compose and Kubernetes, wherever those agree.\n",
     );
@@ -126,7 +127,7 @@ mod tests {
 
     #[test]
     fn the_page_matches_the_key_table() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/spec.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/spec.md");
         if std::env::var_os("UPDATE_DOCS").is_some() {
             std::fs::write(path, page()).unwrap();
         }

@@ -1,5 +1,5 @@
 //! Decides what becomes of the files and directories that a service mounts from this machine.
-//! docs/compose.md has the same rules as a table.
+//! docs/reference/compose.md has the same rules as a table.
 
 use std::path::Path;
 

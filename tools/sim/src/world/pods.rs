@@ -31,8 +31,8 @@ impl World {
         if let Err(wrong) = check::machine(&m.name, &m.record, &m.kernel) {
             self.violate(wrong);
         }
-        // A stolen coordinator may offer a slot once (docs/security.md). Its messages may still be
-        // in flight, or queued for a paused machine.
+        // A stolen coordinator may offer a slot once (docs/internals/security.md). Its messages may
+        // still be in flight, or queued for a paused machine.
         let offered = self.stolen_us > 0 && self.now <= self.stolen_us + KNOWN_US;
         if needs_majority && !offered && self.in_minority(node) {
             self.violate(format!(

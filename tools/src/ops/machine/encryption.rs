@@ -40,7 +40,7 @@ pub async fn key_for(context: &Context, name: &str) -> Result<DiskKey> {
         let is_encrypted = super::detail(context, name).await?.is_some_and(|it| it.encrypted);
         ensure!(
             !is_encrypted,
-            "{name} is encrypted already, and {} is missing; see docs/encryption.md",
+            "{name} is encrypted already, and {} is missing; see docs/reference/encryption.md",
             file.display()
         );
         identity::random(&mut key)?;

@@ -9,7 +9,7 @@ use super::Tier;
 use crate::bench::dashboard;
 use crate::packages::{Plan, Requirement, backups, debian};
 use crate::qemu::{self, BUSYBOX};
-use crate::{lint, run, sudo};
+use crate::{lint, release, run, sudo};
 
 const UNIT: &[Requirement] = &[
     ("ip", "iproute2"),
@@ -60,9 +60,12 @@ const UNIT: &[Requirement] = &[
     ("/usr/include/seccomp.h", "libseccomp-dev"),
 ];
 
-/// Real users of host access.
-const FULL_UNIT: &[Requirement] =
-    &[("avahi-daemon", "avahi-daemon"), ("prometheus-node-exporter", "prometheus-node-exporter")];
+/// Real users of host access, and what the install script verifies a tarball with.
+const FULL_UNIT: &[Requirement] = &[
+    ("avahi-daemon", "avahi-daemon"),
+    ("prometheus-node-exporter", "prometheus-node-exporter"),
+    ("gpgv", "gpgv"),
+];
 
 const SCRIPTS: &[Requirement] = &[
     ("ip", "iproute2"),
@@ -76,11 +79,14 @@ const SCRIPTS: &[Requirement] = &[
 ];
 
 /// The stages that start no node, and so run as any user.
-const UNPRIVILEGED: [&str; 7] = ["fmt", "style", "lint", "deps", "clippy", "spec", "sim"];
+const UNPRIVILEGED: [&str; 9] =
+    ["fmt", "style", "lint", "links", "site", "deps", "clippy", "spec", "sim"];
 
 fn packages(stage: &str, tier: Tier) -> Vec<Requirement<'static>> {
     match stage {
-        "unit" if tier == Tier::Full => [UNIT, FULL_UNIT, debian::needs()].concat(),
+        "unit" if tier == Tier::Full => {
+            [UNIT, FULL_UNIT, release::SIGNING_PROGRAMS, debian::needs()].concat()
+        }
         "unit" => [UNIT, debian::needs()].concat(),
         "demo" | "drill" => vec![("ip", "iproute2")],
         "released" | "upgrade" => [SCRIPTS, debian::needs()].concat(),
@@ -127,6 +133,7 @@ pub(super) fn provide(stages: &[&str], tier: Tier) -> Result<()> {
         (lacks_s3, "restic and SeaweedFS from conda-forge"),
         (has_guests, "Debian 12's kernels and boot loaders"),
         (any(&["lint"]), "ESLint and TypeScript from npm"),
+        (any(&["site"]), "mdBook from conda-forge"),
         (any(&["dashboard"]), "Playwright and axe from npm"),
         (any(&["cross"]), "Zig from PyPI and Rust's library; apt-get installs gcc for arm64"),
     ];

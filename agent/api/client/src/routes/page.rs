@@ -1,4 +1,4 @@
-//! Prints `docs/api.md` from the table of routes and from the source of the JSON types.
+//! Prints `docs/reference/api.md` from the table of routes and from the source of the JSON types.
 
 use std::fmt::Write as _;
 
@@ -192,10 +192,10 @@ fn page() -> String {
 
 #[test]
 fn the_page_is_current() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/api.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/api.md");
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(path, page()).unwrap();
     }
     let current = std::fs::read_to_string(path).unwrap() == page();
-    assert!(current, "docs/api.md is stale: UPDATE_DOCS=1 cargo test -p client page");
+    assert!(current, "docs/reference/api.md is stale: UPDATE_DOCS=1 cargo test -p client page");
 }

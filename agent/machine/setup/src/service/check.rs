@@ -110,7 +110,7 @@ fn system(facts: &Facts, check: &mut Check) {
     if facts.first_process != "systemd" {
         check.fault(
             format!("the host's PID 1 is {:?}, not systemd", facts.first_process),
-            "boot the host with `quelead init` instead; see docs/racks.md",
+            "boot the host with `quelead init` instead; see docs/reference/racks.md",
         );
     }
 }

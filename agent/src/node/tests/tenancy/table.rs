@@ -1,4 +1,5 @@
-//! Runs the table of [`rows`], checks that it is complete, and prints it into `docs/namespaces.md`.
+//! Runs the table of [`rows`], checks that it is complete, and prints it into
+//! `docs/reference/namespaces.md`.
 
 mod rows;
 
@@ -202,7 +203,7 @@ fn the_manual_has_the_table() {
         let names = BTreeSet::from_iter(row.names.split(' ').map(name));
         format!("| `{}` | {} |\n", Vec::from_iter(names).join("`, `"), row.rule)
     };
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/namespaces.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/namespaces.md");
     let page = std::fs::read_to_string(path).unwrap();
     let current = format!(
         "{}{HEAD}{}",
@@ -212,5 +213,8 @@ fn the_manual_has_the_table() {
     if std::env::var_os("UPDATE_DOCS").is_some() {
         return std::fs::write(path, current).unwrap();
     }
-    assert!(page == current, "docs/namespaces.md is stale: UPDATE_DOCS=1 cargo xtask check manual");
+    assert!(
+        page == current,
+        "docs/reference/namespaces.md is stale: UPDATE_DOCS=1 cargo xtask check manual"
+    );
 }

@@ -1,5 +1,5 @@
 //! Registry authentication: Basic, or a Bearer token from the server that the challenge names
-//! (distribution's `docs/spec/auth/token.md`).
+//! (distribution's `spec/auth/token.md`).
 
 use std::time::{Duration, SystemTime};
 
@@ -144,7 +144,7 @@ pub(super) async fn answer(
     let parameters = parameters.into_iter().filter_map(|(name, value)| Some((name, value?)));
     let identity = target.login.filter(|login| login.user == IDENTITY);
     let sent = match identity {
-        // An identity token is exchanged by POST (distribution's `docs/spec/auth/oauth.md`).
+        // An identity token is exchanged by POST (distribution's `spec/auth/oauth.md`).
         Some(login) => {
             let fixed = [
                 ("grant_type", "refresh_token"),

@@ -1,0 +1,147 @@
+# shellcheck shell=bash
+# The surroundings of the manual's pages. $HOME is the test's directory, and $ROOT the clone.
+set -eE -o pipefail
+exec 2>&1
+export no_proxy='*'
+images=()
+servers=()
+trap 'echo "failed: $BASH_COMMAND" >&2' ERR
+trap '[ ${#servers[@]} = 0 ] || kill "${servers[@]}"' EXIT
+
+# Runs a command until the test ends.
+serve() {
+    "$@" >>"$HOME/servers.log" 2>&1 &
+    servers+=($!)
+}
+
+eventually() {
+    local end=$((SECONDS + 120))
+    until "$@"; do
+        [ "$SECONDS" -lt "$end" ] || return 1
+        sleep 1
+    done
+}
+
+# No registry is reachable. `hello` stands in for web servers, and Debian's PostgreSQL for the official image.
+pack() {
+    local tag=$1 root=$HOME/${1%%[:/]*} options
+    case $tag in
+    restic/*) options=(--env PATH=/bin) ;;
+    postgres:*)
+        sh "$ROOT/images/examples/postgres-root.sh" "$root"
+        install -d -m 1777 "$root/dump" "$root/var/run/postgresql"
+        install -d -m 700 -o 999 -g 999 "$root/var/lib/postgresql/data"
+        cat >"$root/entrypoint" <<'EOF'
+#!/bin/sh
+set -e
+[ -s "$PGDATA/PG_VERSION" ] || initdb --no-sync --locale=C ${POSTGRES_PASSWORD_FILE:+--pwfile="$POSTGRES_PASSWORD_FILE"}
+exec postgres -c listen_addresses='*'
+EOF
+        chmod +x "$root/entrypoint"
+        options=(--entrypoint /entrypoint --user postgres --env PATH=/pg:/bin --env PGDATA=/var/lib/postgresql/data)
+        ;;
+    *)
+        install -D "$(type -P hello)" "$root/hello"
+        options=(--entrypoint /hello --env "TAG=$tag")
+        [[ $tag != nginx* ]] || options+=(--env PORT=80)
+        ;;
+    esac
+    images+=("$HOME/${tag//[:\/]/-}.oci")
+    command quelea image pack "$root" --out "${images[-1]}" --tag "$tag" "${options[@]}"
+}
+
+# Gives each new flock the packed images.
+quelea() {
+    local flock=() image
+    command quelea "$@" || return
+    case "$*" in
+    'up --name '*) flock=(--flock "$3") ;;
+    'up '* | 'dev --detach') ;;
+    *) return 0 ;;
+    esac
+    for image in "${images[@]}"; do command quelea "${flock[@]}" image import "$image" >/dev/null; done
+}
+
+three_nodes() {
+    quelea up root@10.0.0.11 root@10.0.0.12 root@10.0.0.13
+}
+
+# Deploys the file of the guide for Compose as this project, with a row in its database.
+shop() {
+    mkdir "$HOME/shop"
+    sed -n '/^# compose.yaml/,/^```/{/^```/!p}' "$ROOT/docs/guides/from-compose.md" >"$HOME/shop/compose.yaml"
+    DB_PASSWORD=secret quelea run "$HOME/shop/compose.yaml" --project "$1"
+    quelea exec "$1/db.0" -- psql -U postgres -c "CREATE TABLE orders AS SELECT 'teapot' AS item"
+}
+
+pods() {
+    quelea ps -o json | jq -ce '[.pods[] | [.node, .ip, .id, .restarts]] | sort | select(length > 0)'
+}
+
+agent_ends_with() {
+    [ "$(ssh "$1" 'tail -c 3 /proc/$(systemctl show -P MainPID quelea)/exe')" = "$2" ]
+}
+
+scrapes_three_nodes() {
+    curl -sS 'http://127.0.0.1:9090/api/v1/query?query=sum(up)' | jq -e '.data.result[0].value[1] == "3"'
+}
+
+before() {
+    case $1 in
+    start/tutorial)
+        for tag in nginx adminer postgres:17 restic/restic:0.18.1; do pack "$tag"; done
+        ;;
+    guides/from-compose)
+        for tag in adminer postgres:17; do pack "$tag"; done
+        three_nodes
+        # What Docker leaves on a host after `docker compose stop`.
+        shop old
+        quelea stop old/
+        quelea volume export old/data "$HOME/data.tar"
+        quelea rm old/
+        ssh root@10.0.0.11 'd=/var/lib/docker/volumes/shop_data/_data; mkdir -p $d; tar -C $d --numeric-owner -x' <"$HOME/data.tar"
+        ;;
+    guides/from-kubernetes)
+        for tag in nginx:1.27 nginx:1.28; do pack "$tag"; done
+        three_nodes
+        ;;
+    guides/recovery)
+        for tag in adminer postgres:17 restic/restic:0.18.1; do pack "$tag"; done
+        three_nodes
+        shop shop
+        ;;
+    guides/git-and-ci)
+        for tag in nginx:1.27 nginx:1.28; do pack "$tag"; done
+        three_nodes
+        git config --global user.name test
+        git config --global user.email test@example.com
+        ;;
+    guides/alerts-and-metrics)
+        three_nodes
+        serve python3 -u "$ROOT/tools/tests/flock/manual/webhook.py"
+        ;;
+    guides/upgrade)
+        pack nginx
+        three_nodes
+        quelea run nginx --name web --replicas 3 --port 80
+        pods_before=$(pods)
+        install -Dt "$HOME/new" "$(type -P quelea)" "$(type -P quelead)"
+        printf two >>"$HOME/new/quelead"
+        PATH=$HOME/new:$PATH
+        ;;
+    esac
+}
+
+after() {
+    case $1 in
+    guides/alerts-and-metrics)
+        for received in '"firing"' '"resolved"' 'GET /ping'; do eventually grep "$received" "$HOME/servers.log"; done
+        serve prometheus --config.file prometheus.yml --storage.tsdb.path data --web.listen-address 127.0.0.1:9090
+        eventually scrapes_three_nodes
+        ;;
+    guides/upgrade)
+        for number in 1 2 3; do agent_ends_with "root@10.0.0.1$number" two; done
+        [ "$(pods)" = "$pods_before" ]
+        ;;
+    esac
+}
