@@ -48,12 +48,9 @@ impl Apt {
     /// enable.
     #[must_use]
     pub fn non_free_firmware(&self) -> Self {
-        let format = "$(ORIGIN) $(REPO_URI) $(RELEASE)";
+        let format = "$(ORIGIN)|$(REPO_URI) $(RELEASE)";
         let targets = run(self.get().args(["indextargets", "--format", format]));
-        let targets = targets.unwrap_or_default();
-        let mirrors = targets.lines().filter_map(|line| line.strip_prefix("Debian "));
-        let mirrors = compact::BTreeSet::from_iter(mirrors).into_iter();
-        let sources: String = mirrors.map(|it| format!("deb {it} non-free-firmware\n")).collect();
+        let sources = firmware_sources(&targets.unwrap_or_default());
         let _ = std::fs::create_dir_all(self.cache.join("apt"));
         let _ = crate::image::put(&self.cache.join("apt/sources.list"), sources.as_bytes());
         let places = [("Etc::SourceList", "sources.list"), ("Etc::SourceParts", "none")];
@@ -165,6 +162,13 @@ pub fn unpacked(name: &str, cache: &Path) -> Result<PathBuf> {
     Apt::new(Arch::HOST, cache).unpacked(name)
 }
 
+/// The lines of a `sources.list`, from apt's `ORIGIN|URI SUITE`.
+fn firmware_sources(targets: &str) -> String {
+    let mirrors = targets.lines().filter_map(|line| line.strip_prefix("Debian|"));
+    let mirrors = compact::BTreeSet::from_iter(mirrors).into_iter();
+    mirrors.map(|it| format!("deb {it} non-free-firmware\n")).collect()
+}
+
 /// Unpacks the only package of a directory there.
 fn extract(staging: &Path) -> Result<PathBuf> {
     let deb = std::fs::read_dir(staging)
@@ -215,5 +219,15 @@ pub(crate) fn run(command: &mut Command) -> Result<String> {
         Ok(String::from_utf8_lossy(&out.stdout).into_owned())
     } else {
         Err(fail(out.status.to_string(), &out.stderr))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn firmware_comes_from_debian_itself_and_not_from_its_backports() {
+        let targets = "Debian|file:/m trixie\nDebian Backports|file:/m trixie-backports\n";
+        let sources = super::firmware_sources(&targets.repeat(2));
+        assert_eq!(sources, "deb file:/m trixie non-free-firmware\n");
     }
 }
