@@ -306,6 +306,7 @@ mod tests {
 
     #[test]
     fn a_disk_is_sparse_grows_and_reports_its_file_system() {
+        skip::unless_installed(&["mkfs.ext4"]);
         let dir = crate::vm::test_dir("disk").expect("directory");
         let disk = Disk::virtio(16).make(&dir, 0, 0).expect("disk");
         assert!(disk.ext4().is_err(), "a blank disk has no file system");

@@ -13,6 +13,10 @@
 //!
 //! Tests that need no kernel of their own belong beside the code.
 
+#[cfg(test)]
+#[macro_use]
+extern crate skip;
+
 pub mod accel;
 pub mod cluster;
 pub mod ctl;
