@@ -11,7 +11,7 @@ use crate::support::{CommandOutput, QUELEA, eventually};
 use crate::systemd::build_deb;
 use crate::up::Machines;
 
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+const CLONE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// Printed before the output of each step.
 const SEPARATOR: &str = "--- next step ---";
 
@@ -54,9 +54,9 @@ fn boot(test: &str, count: usize) -> Machines {
 fn in_lab(machines: &Machines, script: &str) -> String {
     let empty = machines.flock.dir.join("empty");
     std::fs::create_dir(&empty).unwrap();
-    let script = format!(". \"$ROOT/tools/tests/flock/manual/lab.sh\"\n{script}");
+    let script = format!(". \"$CLONE/tools/tests/flock/manual/lab.sh\"\n{script}");
     let mut shell = machines.command("bash");
-    shell.args(["-c", &script]).current_dir(empty).env("ROOT", ROOT).envs(CREDENTIALS);
+    shell.args(["-c", &script]).current_dir(empty).env("CLONE", CLONE).envs(CREDENTIALS);
     let CommandOutput { code, out, err } = shell.output().unwrap().into();
     println!("{out}{err}");
     assert_eq!(code, 0, "a command has failed");
@@ -64,7 +64,7 @@ fn in_lab(machines: &Machines, script: &str) -> String {
 }
 
 fn follow(machines: &Machines, page: &str) {
-    let text = std::fs::read_to_string(format!("{ROOT}/docs/{page}.md")).unwrap();
+    let text = std::fs::read_to_string(format!("{CLONE}/docs/{page}.md")).unwrap();
     let steps = steps(&text);
     assert!(steps.iter().any(|step| !step.excerpt.is_empty()), "{page} shows no output");
     let mut parts = vec![format!("before {page}")];
@@ -133,5 +133,5 @@ fn a_signed_repository_installs_and_upgrades_and_altered_files_are_refused() {
         let deb = dir.join(format!("quelea_{version}_all.deb"));
         build_deb(&tree, version, &[&quelead, mark.as_bytes()].concat(), &deb);
     }
-    in_lab(&machines, ". \"$ROOT/tools/tests/flock/manual/repository.sh\"");
+    in_lab(&machines, ". \"$CLONE/tools/tests/flock/manual/repository.sh\"");
 }

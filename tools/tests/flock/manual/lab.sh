@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The surroundings of the manual's pages. $HOME is the test's directory, and $ROOT the clone.
+# The surroundings of the manual's pages. $HOME is the test's directory, and $CLONE the clone.
 set -eE -o pipefail
 exec 2>&1
 export no_proxy='*'
@@ -28,7 +28,7 @@ pack() {
     case $tag in
     restic/*) options=(--env PATH=/bin) ;;
     postgres:*)
-        sh "$ROOT/images/examples/postgres-root.sh" "$root"
+        sh "$CLONE/images/examples/postgres-root.sh" "$root"
         install -d -m 1777 "$root/dump" "$root/var/run/postgresql"
         install -d -m 700 -o 999 -g 999 "$root/var/lib/postgresql/data"
         cat >"$root/entrypoint" <<'EOF'
@@ -69,7 +69,7 @@ three_nodes() {
 # Deploys the file of the guide for Compose as this project, with a row in its database.
 shop() {
     mkdir "$HOME/shop"
-    sed -n '/^# compose.yaml/,/^```/{/^```/!p}' "$ROOT/docs/guides/from-compose.md" >"$HOME/shop/compose.yaml"
+    sed -n '/^# compose.yaml/,/^  data:/p' "$CLONE/docs/guides/from-compose.md" >"$HOME/shop/compose.yaml"
     DB_PASSWORD=secret quelea run "$HOME/shop/compose.yaml" --project "$1"
     quelea exec "$1/db.0" -- psql -U postgres -c "CREATE TABLE orders AS SELECT 'teapot' AS item"
 }
@@ -118,7 +118,7 @@ before() {
         ;;
     guides/alerts-and-metrics)
         three_nodes
-        serve python3 -u "$ROOT/tools/tests/flock/manual/webhook.py"
+        serve python3 -u "$CLONE/tools/tests/flock/manual/webhook.py"
         ;;
     guides/upgrade)
         pack nginx

@@ -12,7 +12,7 @@ publish() {
     cp "$HOME/quelea_$3_all.deb" "$1"
     dpkg-deb --fsys-tarfile "$1"/*.deb | gzip -1 >"$1/quelea_$3_$(dpkg --print-architecture).tar.gz"
     (cd "$1" && sha256sum quelea_* >SHA256SUMS)
-    sh "$ROOT/tools/xtask/src/release/sign.sh" "$1" "$2" "$url"
+    sh "$CLONE/tools/xtask/src/release/sign.sh" "$1" "$2" "$url"
 }
 publish first publisher 1
 publish second publisher 2
