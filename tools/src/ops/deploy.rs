@@ -54,7 +54,8 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
     let app = App::wanted(submission);
     let state = State::around(context, &app).await?;
     let (cause, removals) = (Cause::Files, volumes.removals());
-    let wanted = DesiredState { cause, apps: vec![app], removals, ..DesiredState::default() };
+    let mut wanted = DesiredState { cause, apps: vec![app], removals, ..DesiredState::default() };
+    grants::stop_withdrawn(context, &state, &mut wanted).await?;
     let release = Release { volumes, ..Release::new(state, wanted) };
     // If the submission is the only write, its own refusal is early enough.
     if !release.volumes.changes.is_empty() || !release.plan.removals.is_empty() {

@@ -7,8 +7,9 @@ use std::path::Path;
 
 use anyhow::Result;
 use client::types::{Offers, Pod};
-use client::{Error, ErrorCode, routes};
+use client::{Error, ErrorCode, only, routes};
 use compact::{BTreeMap, BTreeSet};
+use planner::{DesiredState, Removal};
 use sched::Spec;
 use sched::spec::expr::Op;
 use sched::spec::host_access::{GATEWAY, GATEWAY_NAME, LACKS_LABEL, NETWORK, ROOTFS};
@@ -17,6 +18,7 @@ use toml::{Table, Value};
 
 use super::volumes::inventory::Inventory;
 use crate::ops::context::Context;
+use crate::ops::release::State;
 use crate::ops::specs::{self, Change, Source};
 
 /// Every node has its own of these, and apps keep no data there.
@@ -35,16 +37,50 @@ pub(super) async fn read(context: &Context, change: &Change) -> Result<BTreeMap<
     };
     let mut all = BTreeMap::new();
     for namespace in BTreeSet::from_iter(change.specs().filter(depends).map(|it| &it.namespace)) {
-        let offers = match context.endpoint.get(&routes::offers(namespace)).await {
-            // An older node does not list its grants. Admission explains a missing right.
-            Err(Error::Refused { code: ErrorCode::NoSuchRoute | ErrorCode::Forbidden, .. }) => {
-                continue;
-            }
-            offers => offers?,
-        };
-        all.insert(namespace.clone(), offers);
+        all.extend(offers_for(context, namespace).await?.map(|it| (namespace.clone(), it)));
     }
     Ok(all)
+}
+
+async fn offers_for(context: &Context, namespace: &str) -> Result<Option<Offers>> {
+    match context.endpoint.get(&routes::offers(namespace)).await {
+        // An older node does not list its grants. Admission explains a missing right.
+        Err(Error::Refused { code: ErrorCode::NoSuchRoute | ErrorCode::Forbidden, .. }) => Ok(None),
+        offers => Ok(Some(offers?)),
+    }
+}
+
+/// Stops each wanted app first that has a pod with host access which its node no longer grants.
+/// That pod would stay if its spec is unchanged, or if its successor fails without the access.
+pub(super) async fn stop_withdrawn(
+    context: &Context,
+    state: &State,
+    wanted: &mut DesiredState,
+) -> Result<()> {
+    for app in wanted.apps.iter().filter_map(|app| state.apps.get(&app.name)) {
+        let (name, newest) = (&app.version.name, &app.member.submission);
+        let versions = [newest.clone()].into_iter().chain(newest.fallback()?);
+        let mut specs =
+            BTreeMap::from_iter(versions.filter_map(|it| Some((it.generation, it.spec().ok()?))));
+        specs.retain(|_, spec| !spec.host_access.is_empty());
+        if specs.is_empty() {
+            continue;
+        }
+        let Some(offers) = offers_for(context, &newest.namespace).await? else { continue };
+        let pods = only(&routes::pods(), &newest.namespace, &newest.app);
+        let pods: Vec<Pod> = context.endpoint.get(&pods).await?;
+        let withdrawn = pods.iter().filter(|pod| !pod.over && pod.node_alive).find_map(|pod| {
+            let (spec, node) = (specs.get(&pod.generation)?, offers.nodes.get(&pod.node)?);
+            Some((&pod.node, missing_access(spec, [node].into_iter()).pop()?))
+        });
+        if let Some((node, word)) = withdrawn {
+            context.note(format!(
+                "{node} no longer grants `{word}` to {name}, so the app stops before it is updated"
+            ));
+            wanted.removals.entry(name.clone()).or_insert(Removal::Stop);
+        }
+    }
+    Ok(())
 }
 
 /// Leaves out the host access that no node grants, and ties apps to the host paths they write.

@@ -6,9 +6,9 @@ use planner::{App, Cause, DesiredState, Removal, SecretChange};
 use records::{Key, Submission, Verb};
 use sched::spec::{Container, Kind};
 
-use super::rerun_if_failed;
 use super::resolve::resolve;
 use super::volumes::VolumePlan;
+use super::{grants, rerun_if_failed};
 use crate::ops::app::remove::Selection;
 use crate::ops::app::stack::{self, Member};
 use crate::ops::context::Context;
@@ -76,6 +76,7 @@ pub(super) async fn propose(
         wanted.inactive = stack.inactive.iter().map(in_full).collect();
         wanted.unpublished = stack.unpublished.iter().map(in_full).collect();
     }
+    grants::stop_withdrawn(context, &state, &mut wanted).await?;
     let members = state.members();
     let (orphans, mut unused) = (stack::orphans(&members, change), Selection::default());
     if args.remove_orphans && !orphans.is_empty() {

@@ -31,6 +31,11 @@ impl AppState {
         })
     }
 
+    #[must_use]
+    pub fn has_completed(&self) -> bool {
+        self.status.as_ref().is_some_and(|status| status.phase == "completed")
+    }
+
     /// Whether it does what its version in effect asks for.
     #[must_use]
     pub fn is_healthy(&self) -> bool {

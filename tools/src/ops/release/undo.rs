@@ -145,6 +145,14 @@ impl Aftermath<'_> {
         if let Some(lost) = outcomes.iter().find(|it| it.code.is_some() && it.generation > 0) {
             bail!("the result of {} is not known", lost.name());
         }
+        for app in &self.release.wanted.apps {
+            let old =
+                self.release.state.apps.get(&app.name).and_then(|it| it.version.spec.as_ref());
+            let mut lacking = app.spec.iter().flat_map(sched::Spec::lacking_host_access);
+            if let Some(word) = lacking.find(|it| old.is_some_and(|old| old.has_host_access(it))) {
+                bail!("the old version of {} needs the withdrawn grant `{word}`", app.name);
+            }
+        }
         // Otherwise the operator could not repair a project one app at a time.
         if !self.failures(outcomes).iter().any(|app| self.is_rolled_back(app)) {
             let mut before = self
@@ -186,7 +194,7 @@ impl Aftermath<'_> {
         let others = others.filter(|name| release.wanted.apps.iter().all(|it| it.name != **name));
         for name in release.wanted.apps.iter().map(|app| &app.name).chain(others) {
             let now = self.now.apps.get(name);
-            let has_run = self.status(name).is_some_and(|status| status.phase == "completed");
+            let has_run = now.is_some_and(AppState::has_completed);
             let Some(before) = release.state.apps.get(name).filter(|_| !left.contains(name)) else {
                 wanted.removals.insert(name.clone(), Removal::Retire);
                 continue;
