@@ -56,6 +56,12 @@ impl App {
         !self.mounts.is_empty()
     }
 
+    /// The apps that it waits for (`before`), as `NAMESPACE/APP`.
+    pub fn dependencies(&self) -> impl Iterator<Item = String> {
+        let names = self.spec.iter().flat_map(|spec| &spec.before);
+        names.map(|name| format!("{}/{name}", self.submission.namespace))
+    }
+
     pub(crate) fn runs(&self) -> bool {
         !self.submission.stopped
     }

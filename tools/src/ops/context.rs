@@ -18,6 +18,7 @@ use super::dev_flocks;
 use super::failure::{Code, failure, missing};
 use super::report::Reporter;
 
+mod failover;
 mod rights;
 mod second_copy;
 mod signed;
@@ -54,6 +55,7 @@ pub struct Context {
     pub is_restoring: bool,
     bundle: Option<PathBuf>,
     last_peer: second_copy::LastPeer,
+    failover: failover::Failover,
 }
 
 impl Context {
@@ -76,6 +78,7 @@ impl Context {
             is_restoring: false,
             bundle: bundle.clone(),
             last_peer: second_copy::LastPeer::default(),
+            failover: failover::Failover::default(),
         };
         if let Some(node) = &target.node {
             if let Some(path) = node.strip_prefix("unix:") {
@@ -128,6 +131,7 @@ impl Context {
             is_restoring: false,
             bundle,
             last_peer: second_copy::LastPeer::default(),
+            failover: failover::Failover::default(),
         }
     }
 

@@ -21,7 +21,7 @@ use crate::ops::app::stack::{self, Member};
 use crate::ops::app::wait::WaitOptions;
 use crate::ops::context::Context;
 use crate::ops::failure::missing;
-use crate::ops::release::{Release, State, wait_in_order};
+use crate::ops::release::{Release, State, wait_for_all};
 use crate::ops::specs::foreign::ComposeOptions;
 
 /// The deployed apps of a project.
@@ -178,5 +178,5 @@ async fn wait(
     for Outcome { namespace, app, .. } in submitted {
         records.extend(context.record(&Key::App(namespace, app).to_string()).await?);
     }
-    Ok(wait_in_order(context, options, records).await)
+    Ok(wait_for_all(context, options, records).await)
 }

@@ -15,7 +15,7 @@ use hyper::Method;
 use planner::{App, DesiredState, Hazard, Plan, Removal, Step, Update};
 use records::{Key, Submission};
 
-pub use self::rollouts::{Receipt, wait_in_order};
+pub use self::rollouts::{Receipt, wait_for_all};
 pub use self::state::{AppState, State};
 use crate::ops::app::deployment::Deployment;
 use crate::ops::app::stop;

@@ -123,6 +123,16 @@ fn upgraded_flock(test: &str, nodes: u8, projects: &[(&str, Vec<Service>)]) -> F
 
 /// Signs an app again as the release did, without the record of its file.
 fn forget_project(flock: &Flock, namespace: &str, app: &str) {
+    resubmit(flock, namespace, app, |last| Submission { project: String::new(), ..last });
+}
+
+/// Submits an app again with a change that no command makes by itself.
+pub(crate) fn resubmit(
+    flock: &Flock,
+    namespace: &str,
+    app: &str,
+    edit: fn(Submission) -> Submission,
+) {
     let dev = std::fs::read(flock.run_dir().join("flock.json")).unwrap();
     let dev: serde_json::Value = serde_json::from_slice(&dev).unwrap();
     let target = Target {
@@ -135,7 +145,7 @@ fn forget_project(flock: &Flock, namespace: &str, app: &str) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let last = newest(&context, namespace, app).await.unwrap().unwrap();
-        submit(&context, Submission { project: String::new(), ..last }).await.unwrap();
+        submit(&context, edit(last)).await.unwrap();
     });
 }
 

@@ -1,6 +1,6 @@
 //! A project's revisions: renames, rollbacks, failed releases, and the hazards that need consent.
 
-use crate::support::Flock;
+use crate::support::{Flock, eventually};
 
 /// A flock with the project `shop`.
 struct Shop(Flock);
@@ -134,7 +134,7 @@ fn no_way_back_loses_a_secret_or_a_service() {
     let file = shop.file(&[("front", &format!("{PASSWORD}{doomed}")), ("gate", &gate)]);
     std::thread::scope(|scope| {
         scope.spawn(|| shop.ends(3, &["run", &file], "as another command has set it"));
-        crate::support::eventually("the release is under way", || shop.runs("gate"));
+        eventually("the release is under way", || shop.runs("gate"));
         shop.0.ok(&["secret", "set", "shop/pw", "--from-command", "echo rotated"]);
         shop.0.say(&["exec", "shop/gate.0", "--", "/bin/sh", "-c", ": >/data/open"]);
     });
@@ -151,9 +151,7 @@ fn a_failed_release_is_undone_as_a_whole_or_says_what_stays() {
     let file = shop.file(&[("postgres", DATA), ("web", CRASH), ("worker", &worker)]);
     shop.ends(3, &["run", &file, "--remove-orphans"], "undoing it");
     assert!(shop.runs("db") && !shop.runs("postgres"));
-    crate::support::eventually("the old worker is the only one", || {
-        shop.0.pods("n1", "shop/worker").len() == 1
-    });
+    eventually("the old worker is the only one", || shop.0.pods("n1", "shop/worker").len() == 1);
     assert_eq!(shop.sh("worker", "cat /pw; echo $V"), "first\n");
 
     let upgraded = format!("{DATA}image: hello, ");
@@ -203,4 +201,78 @@ fn a_refused_release_changes_nothing_and_a_rotated_secret_stays() {
     assert_eq!(password(), "rotated");
     shop.0.ok(&["run", &file, "--force", "secrets", "--detach"]);
     assert_eq!(password(), "third");
+}
+
+#[test]
+fn a_migration_gets_its_retries_and_does_not_run_again_in_a_rollback() {
+    let shop = Shop::new("migration");
+    let release = |version: u32, script: &str| {
+        let job = format!("{DATA}restart: 'on-failure:5', entrypoint: [/bin/sh, -c, '{script}'], ");
+        let web = format!(
+            "environment: [V={version}], \
+             depends_on: {{ migrate: {{ condition: service_completed_successfully }} }}, "
+        );
+        shop.0.ok(&["run", &shop.file(&[("migrate", &job), ("web", &web)])]);
+    };
+    let fails_twice = "for n in a b; do test -e /data/$$n || { : >/data/$$n; exit 1; }; done";
+    release(1, &format!("sleep 2; {fails_twice}; test ! -e /data/newer"));
+    release(2, ": >/data/newer");
+    shop.ends(0, &["rollback", "shop"], "shop/migrate has completed, and keeps its version");
+    assert_eq!(shop.sh("web", "echo $V"), "1\n");
+}
+
+#[test]
+fn a_rollback_during_a_restart_does_not_pass_over_the_version_that_serves() {
+    let shop = Shop::new("restart");
+    let web = |version: u32| {
+        let keys = format!(
+            "{PASSWORD}environment: [V={version}], \
+             healthcheck: {{ test: 'test $$(cat /pw) = first', interval: 1s }}, "
+        );
+        shop.0.ok(&["run", &shop.file(&[("web", &keys)])]);
+    };
+    web(1);
+    web(2);
+    shop.0.ok(&["secret", "set", "shop/pw", "--from-command", "echo wrong"]);
+    shop.0.line("restart shop/web --detach");
+    shop.0.refuses("rollback shop/web --detach", "the restart of shop/web is unfinished");
+    shop.0.line("rollback shop/web --generation 1 --detach");
+}
+
+#[test]
+fn no_pod_keeps_a_withdrawn_grant_although_its_successor_fails() {
+    let shop = Shop::new("withdrawn");
+    let is_root = "case $(cat /proc/self/uid_map) in *4294967295) ;; *) exit 1; esac";
+    let script = format!("{}; exec /bin/hello", is_root.replace('$', "$$"));
+    let keys = format!("privileged: true, entrypoint: [/bin/sh, -c, '{script}'], ");
+    let file = shop.file(&[("vpn", &keys)]);
+    shop.0.line("node set n1 grants.namespace.shop.host_access+=privileged");
+    let plan_says = |part| shop.0.say(&["plan", &file]).err.contains(part);
+    eventually("the node grants it", || plan_says("has host access"));
+    shop.0.ok(&["run", &file]);
+    shop.sh("vpn", is_root);
+    shop.0.line("node set n1 grants.namespace.shop.host_access-=privileged");
+    eventually("it is withdrawn", || plan_says("n1 no longer grants `privileged`"));
+    shop.ends(1, &["run", &file, "--timeout", "15"], "shop/vpn is stopped");
+    assert_ne!(shop.0.say(&["exec", "shop/vpn.0", "--", "/bin/sh", "-c", is_root]).code, 0);
+}
+
+#[test]
+fn a_release_is_watched_side_by_side_and_through_another_node_when_its_own_dies() {
+    let shop = Shop(Flock::up("watcher", 3));
+    shop.0.import_tools();
+    shop.0.file("pw", "first");
+    shop.0.line("node cordon n3");
+    let gate = "healthcheck: { test: 'test -e /open', interval: 1s }, ";
+    let file = shop.file(&[("db", ""), ("gate", gate), ("web", "depends_on: [db], ")]);
+    let log = shop.0.path("log");
+    let mut run = shop.0.command(&["--node", "n3", "run", &file]);
+    let mut run = run.stderr(std::fs::File::create(&log).unwrap()).spawn().unwrap();
+    let said = || std::fs::read_to_string(&log).unwrap();
+    eventually("web is done before gate", || said().contains("shop/web: 1 of 1 ready"));
+    eventually("gate runs", || shop.runs("gate"));
+    shop.0.line("dev kill n3");
+    shop.sh("gate", ": >/open");
+    assert!(run.wait().unwrap().success() && said().contains("watching through"), "{}", said());
+    assert_eq!(shop.results(), ["served"]);
 }

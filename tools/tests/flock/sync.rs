@@ -4,11 +4,13 @@ mod fixtures;
 
 use std::time::Duration;
 
+use records::Submission;
 use serde_json::Value;
 
 use self::fixtures::{
     TOKEN, URL, import_git, push, repository, serve, sh, shop, sync, while_serving,
 };
+use crate::migration::resubmit;
 use crate::support::{CommandOutput, Flock, QUELEA, eventually, hello_spec, pids_with, within};
 
 const APP: &str = "quelea-system/sync-shop";
@@ -77,6 +79,13 @@ fn a_pass_deploys_a_commit_once_and_consents_to_no_hazard() {
     let rewritten = push(&flock, "Rewrite the history", &version(3));
     expect(&once(), 0, &[&rewritten]);
     assert!(runs(&flock, 3));
+
+    flock.line(&format!("flock operator add ci --verb deploy --out {}", flock.path("ci")));
+    flock.file("variables", "DB_PASSWORD=rotated\n");
+    push(&flock, "Rotate the password", &version(4));
+    let limited = sync(&flock, &format!("{URL} {OPTIONS} --once --flock ./ci --api n1@10.77.0.1"));
+    expect(&limited, 1, &["is refused", "without the grant `secret`"]);
+    assert!(runs(&flock, 3));
 }
 
 #[test]
@@ -126,6 +135,12 @@ fn drift_and_the_failures_of_git_are_named() {
     assert!(flock.ok(&["sync", "ls"]).contains("drifted"));
     flock.ok(&["sync", "retry", "default"]);
     expect(&once(""), 0, &["deploying"]);
+    resubmit(&flock, "default", "hello", |it| Submission {
+        stopped: true,
+        stopped_for_restore: true,
+        ..it
+    });
+    expect(&once(" --self-heal"), 1, &["a restore has stopped hello"]);
     flock.ok(&["stop", "hello"]);
     expect(&once(""), 1, &["hello is stopped"]);
     expect(&once(" --self-heal"), 0, &["deploying"]);

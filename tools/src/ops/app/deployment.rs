@@ -52,6 +52,17 @@ impl Deployment {
         }
     }
 
+    /// Whether the newest submission only replaces the pods of a healthy version, and has not
+    /// settled.
+    pub fn has_unfinished_restart(&self) -> Result<bool> {
+        let is_unsettled =
+            self.status.as_ref().is_some_and(|it| it.on_trial || !it.fault.is_empty());
+        let restarts = |old: Submission| {
+            is_same_version(&old, &self.newest) && old.restarted_ms < self.newest.restarted_ms
+        };
+        Ok(is_unsettled && self.newest.fallback()?.is_some_and(restarts))
+    }
+
     /// A value of `restarted_ms` that replaces all pods, even if another operator's clock is ahead.
     pub fn restart_ms(&self) -> u64 {
         setup::host::wall_ms().max(self.newest.restarted_ms + 1)

@@ -7,7 +7,7 @@ use gossip::Record;
 use records::Submission;
 use sched::spec::Kind;
 
-use super::deployment::{Deployment, is_same_version, newest, no_app, original, restored};
+use super::deployment::{Deployment, is_same_version, original, restored};
 use super::history::load_generation;
 use super::outcome::{End, Outcome};
 use super::submit::submit;
@@ -133,7 +133,15 @@ pub async fn rollback(
     options: &WaitOptions,
 ) -> Result<Outcome> {
     let (namespace, app) = split_namespace(app);
-    let now = newest(context, namespace, app).await?.ok_or_else(|| no_app(namespace, app))?;
+    let deployment = Deployment::get(context, namespace, app).await?;
+    if generation.is_none() && deployment.has_unfinished_restart()? {
+        bail!(
+            "the restart of {namespace}/{app} is unfinished or has failed, and the last healthy \
+             version is the one that runs; see `quelea why {namespace}/{app}`. For an earlier \
+             version, pass --generation"
+        );
+    }
+    let now = deployment.newest;
     let before = match generation {
         Some(generation) => load_generation(context, namespace, app, generation, false).await?.1,
         None => previous(context, &now).await?.with_context(|| {

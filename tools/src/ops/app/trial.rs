@@ -32,7 +32,8 @@ pub(super) struct Trial {
 }
 
 impl Trial {
-    /// Starts a trial. It passes at once if the flock watches the update or no pod is replaced.
+    /// Starts a trial. It passes at once for a job, if the flock watches the update, or if no pod
+    /// is replaced.
     pub(super) fn of(record: &Record) -> Self {
         let watch = record.body.as_ref().and_then(|body| {
             let submission = Submission::from_body(body).ok()?;
@@ -44,7 +45,9 @@ impl Trial {
                 Some(old) => spec.kind != Kind::Daemon || same(&old),
                 None => false,
             };
-            (!watched).then_some(Duration::from_millis(spec.update.watch_ms))
+            // A job fails only when it has used up its retries.
+            (!watched && spec.kind != Kind::Job)
+                .then_some(Duration::from_millis(spec.update.watch_ms))
         });
         Self { watch: watch.unwrap_or_default(), ..Self::default() }
     }

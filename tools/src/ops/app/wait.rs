@@ -1,10 +1,11 @@
 //! Waits for a rollout and reports its progress.
 
+use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use client::routes;
 use client::types::{App, Container, Pod, PodDetail, Why};
+use client::{Error, routes};
 use compact::BTreeMap;
 use gossip::Record;
 use records::Submission;
@@ -18,6 +19,7 @@ use super::stop::{POLL_INTERVAL, gone, stop_program};
 use super::trial::{CRASHES_MAX, Trial, Verdict};
 use super::watch::AppWatcher;
 use crate::ops::context::{Context, split_namespace};
+use crate::ops::failure::Code;
 use crate::ops::pod::logs;
 use crate::ops::specs::from_image;
 
@@ -54,8 +56,18 @@ pub struct WaitOptions {
 /// Waits for a submission to roll out, unless `options` say not to or the app has no pods.
 ///
 /// # Errors
-/// Another submission superseded it, or the connection to the node is lost.
+/// Another submission superseded it, or no node answers.
 pub async fn wait(context: &Context, ours: &Record, options: &WaitOptions) -> Result<Outcome> {
+    wait_from(context, ours, options, &Cell::new(Some(Instant::now()))).await
+}
+
+/// As [`wait`], for an app that has to wait for others. Its timeout counts from `turn`.
+pub async fn wait_from(
+    context: &Context,
+    ours: &Record,
+    options: &WaitOptions,
+    turn: &Cell<Option<Instant>>,
+) -> Result<Outcome> {
     if options.detach || has_no_pods(ours) {
         return Ok(Outcome::of(ours, End::Submitted));
     }
@@ -70,8 +82,8 @@ pub async fn wait(context: &Context, ours: &Record, options: &WaitOptions) -> Re
         return Ok(submitted);
     }
     let mut wait = Wait {
-        context,
         ours,
+        turn,
         name: submitted.name(),
         start: Instant::now(),
         timeout,
@@ -83,23 +95,23 @@ pub async fn wait(context: &Context, ours: &Record, options: &WaitOptions) -> Re
         program: from_image::may_end(&document).then(Program::default),
         output: Vec::new(),
     };
-    let mut apps = AppWatcher::new(&context.endpoint, Some(&namespace), Some(&app)).await?;
+    context.prepare_failover().await;
     loop {
-        let now = apps.apps.values().next();
-        let status = now.and_then(|of| of.app.clone());
-        let pods = now.map(|of| of.pods.clone()).unwrap_or_default();
-        if let Some(outcome) = wait.observe(status.as_ref(), &pods).await? {
-            (options.progress)(Progress::End(outcome.outcome));
-            return Ok(outcome);
+        match wait.follow(&context.after_failover()).await {
+            Ok(Some(outcome)) => {
+                (options.progress)(Progress::End(outcome.outcome));
+                return Ok(outcome);
+            }
+            Err(error) if Code::of(&error) != Code::Unreachable => return Err(error),
+            _ => context.fail_over(turn.get().unwrap_or(wait.start) + timeout).await?,
         }
-        apps.next(POLL_INTERVAL).await?;
     }
 }
 
 /// The state of one wait.
 struct Wait<'a> {
-    context: &'a Context,
     ours: &'a Record,
+    turn: &'a Cell<Option<Instant>>,
     /// `NAMESPACE/APP`.
     name: String,
     start: Instant,
@@ -116,28 +128,58 @@ struct Wait<'a> {
 }
 
 impl Wait<'_> {
+    /// Follows the rollout through one node. Returns `None` when that node is lost.
+    async fn follow(&mut self, context: &Context) -> Result<Option<Outcome>> {
+        let (namespace, app) = split_namespace(&self.name);
+        let mut apps = AppWatcher::new(&context.endpoint, Some(namespace), Some(app)).await?;
+        while !apps.is_lost() {
+            let now = apps.apps.values().next();
+            let status = now.and_then(|of| of.app.as_ref());
+            let pods = now.map_or(&[][..], |of| &of.pods);
+            if let Some(outcome) = self.observe(context, status, pods).await? {
+                return Ok(Some(outcome));
+            }
+            apps.next(POLL_INTERVAL).await?;
+        }
+        Ok(None)
+    }
+
+    /// Whether this much time has passed since the app's turn began.
+    fn has_waited(&self, time: Duration) -> bool {
+        self.turn.get().is_some_and(|since| since.elapsed() >= time)
+    }
+
     /// Processes the app's current state. Returns the outcome once it is final.
-    async fn observe(&mut self, status: Option<&App>, pods: &[Pod]) -> Result<Option<Outcome>> {
+    async fn observe(
+        &mut self,
+        context: &Context,
+        status: Option<&App>,
+        pods: &[Pod],
+    ) -> Result<Option<Outcome>> {
         pods.iter().for_each(|pod| self.report(pod));
         if let Some(status) = status {
             if status.rev > self.ours.rev {
-                conflict::check(self.context, self.ours, self.start).await?;
+                conflict::check(context, self.ours, self.start).await?;
             }
             (self.progress)(Progress::Counts { ready: status.ready, desired: status.desired });
             if status.rev == self.ours.rev
-                && let Some(outcome) = self.decide(status, pods).await?
+                && let Some(outcome) = self.decide(context, status, pods).await?
             {
                 return Ok(Some(outcome.with_status(status)));
             }
         }
-        let late = self.start.elapsed() >= self.timeout;
-        let is_stuck = pods.is_empty() && self.start.elapsed() >= WHY_AFTER && !self.reported_why;
+        let late = self.has_waited(self.timeout);
+        let is_stuck = pods.is_empty() && self.has_waited(WHY_AFTER) && !self.reported_why;
         if !late && !is_stuck {
             return Ok(None);
         }
         let (namespace, app) = split_namespace(&self.name);
         let path = routes::why(namespace, app);
-        let why: Why = self.context.endpoint.get(&path).await.unwrap_or_default();
+        let why: Why = match context.endpoint.get(&path).await {
+            // Then the status is outdated too.
+            Err(error @ Error::Unreachable { .. }) => return Err(error.into()),
+            why => why.unwrap_or_default(),
+        };
         let why = why.text.trim_end();
         if late {
             let seconds = self.timeout.as_secs();
@@ -177,8 +219,13 @@ impl Wait<'_> {
     }
 
     /// Decides the outcome once the connected node has our submission.
-    async fn decide(&mut self, status: &App, pods: &[Pod]) -> Result<Option<Outcome>> {
-        let (context, name) = (self.context, self.name.clone());
+    async fn decide(
+        &mut self,
+        context: &Context,
+        status: &App,
+        pods: &[Pod],
+    ) -> Result<Option<Outcome>> {
+        let name = self.name.clone();
         let ended = |outcome, reason| Some(Outcome { reason, ..Outcome::of(self.ours, outcome) });
         if let Some(pod) = pods.iter().find(|pod| is_lost(pod, status)) {
             let logs = log_excerpt(context, pod).await;
@@ -199,7 +246,7 @@ impl Wait<'_> {
             return Ok(Some(Outcome { next_run, ..Outcome::of(self.ours, End::Scheduled) }));
         }
         if !status.on_trial
-            && let Some(outcome) = self.program(status, pods).await?
+            && let Some(outcome) = self.program(context, status, pods).await?
         {
             return Ok(Some(outcome));
         }
@@ -218,7 +265,8 @@ impl Wait<'_> {
             return Ok(Some(Outcome { reason, exit_code, ..outcome }));
         }
         // The watch period ends at the timeout at the latest.
-        let served = matches!(verdict, Verdict::Passed) || all_ready && now >= self.timeout;
+        let served =
+            matches!(verdict, Verdict::Passed) || all_ready && self.has_waited(self.timeout);
         if !served || status.on_trial {
             if all_ready && !self.reported_watch {
                 self.reported_watch = true;
@@ -242,16 +290,21 @@ impl Wait<'_> {
     }
 
     /// Returns the outcome of a program that exits by itself, once it is known.
-    async fn program(&mut self, status: &App, pods: &[Pod]) -> Result<Option<Outcome>> {
+    async fn program(
+        &mut self,
+        context: &Context,
+        status: &App,
+        pods: &[Pod],
+    ) -> Result<Option<Outcome>> {
         let Some(program) = &mut self.program else { return Ok(None) };
-        let ended = ended(self.context, pods).await;
+        let ended = ended(context, pods).await;
         // Read the output now: the program restarts soon and would write it again.
         for pod in program.observe(self.start.elapsed(), pods, &ended) {
-            self.output.extend(logs::output(self.context, pod, None).await?);
+            self.output.extend(logs::output(context, pod, None).await?);
         }
         if program.is_done(status.desired) {
-            conflict::check(self.context, self.ours, self.start).await?;
-            stop_program(self.context, split_namespace(&self.name), self.timeout).await?;
+            conflict::check(context, self.ours, self.start).await?;
+            stop_program(context, split_namespace(&self.name), self.timeout).await?;
             let output = Some(std::mem::take(&mut self.output));
             let outcome = Outcome::of(self.ours, End::Completed);
             return Ok(Some(Outcome { output, exit_code: Some(0), ..outcome }));
@@ -260,7 +313,7 @@ impl Wait<'_> {
             return Ok(None);
         };
         let Some(pod) = pods.first() else { return Ok(None) };
-        let logs = log_excerpt(self.context, pod).await;
+        let logs = log_excerpt(context, pod).await;
         let reason = format!(
             "{}/{} keeps crashing with exit code {code}; `quelea stop {}` stops the restarts{logs}",
             pod.namespace, pod.name, self.name

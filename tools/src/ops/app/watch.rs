@@ -10,6 +10,8 @@ use compact::BTreeMap;
 
 /// The polling interval for nodes without the watch API, and the delay before reconnecting.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// A node sends a line at least every 15 s.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// A watch on apps.
 pub struct AppWatcher {
@@ -18,6 +20,8 @@ pub struct AppWatcher {
     /// `None` if the node is too old for the watch API.
     watch: Option<Watch>,
     cursor: String,
+    /// When the node last sent a line; `None` while the stream is broken.
+    heard: Option<Instant>,
     /// The current state, by namespace and name.
     pub apps: BTreeMap<(String, String), AppState>,
 }
@@ -49,7 +53,8 @@ impl AppWatcher {
             watch => Some(watch?),
         };
         let (endpoint, cursor) = (endpoint.clone(), String::new());
-        let mut watched = Self { endpoint, query, watch, cursor, apps: BTreeMap::new() };
+        let mut watched =
+            Self { endpoint, query, watch, cursor, heard: None, apps: BTreeMap::new() };
         watched.news().await?;
         Ok(watched)
     }
@@ -62,11 +67,19 @@ impl AppWatcher {
             .map_or(Ok(false), |news| news.map(|()| true))
     }
 
+    /// Whether the node has ended the stream or fallen silent, so that `apps` may be outdated.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        self.watch.is_some() && self.heard.is_none_or(|at| at.elapsed() > SILENCE_MAX)
+    }
+
     async fn news(&mut self) -> Result<()> {
         let mut silent = Instant::now();
         loop {
             let Some(watch) = &mut self.watch else { return self.poll().await };
-            match watch.next().await {
+            let news = watch.next().await;
+            self.heard = matches!(news, Ok(Some(_))).then(Instant::now);
+            match news {
                 Ok(Some(News::Resync)) => self.apps.clear(),
                 Ok(Some(News::App { namespace, app, summary, pods })) => {
                     let of = AppState { app: summary.map(|app| *app), pods };

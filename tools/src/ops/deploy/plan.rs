@@ -49,6 +49,8 @@ pub struct Preview {
     pub volumes: VolumePlan,
     /// What else would happen, one line each: builds, secrets, configs, orphans and hazards.
     pub notes: Vec<String>,
+    /// The secrets of the files that this operator can neither compare nor replace.
+    pub unreadable_secrets: Vec<String>,
     /// The apps that would be deleted.
     deletions: Vec<String>,
     /// The ports and host names that two of the apps publish.
@@ -107,7 +109,9 @@ pub async fn plan(context: &Context, args: &Input) -> Result<Preview> {
     let notes = builds.chain(values.iter().map(ToString::to_string)).chain(orphans).chain(hazards);
     let deleted = plan.removals.into_iter().filter(|(_, removal)| *removal == Removal::Delete);
     let deletions = deleted.map(|(app, _)| app).collect();
-    Ok(Preview { apps, volumes, notes: notes.collect(), deletions, clashes })
+    let unreadable = values.iter().filter(|it| it.state == ValueState::Unreadable);
+    let unreadable_secrets = unreadable.map(|it| it.value.name.clone()).collect();
+    Ok(Preview { apps, volumes, notes: notes.collect(), unreadable_secrets, deletions, clashes })
 }
 
 /// Fails if a planned app cannot be placed, exceeds a quota or conflicts with another app.

@@ -16,6 +16,7 @@ const UNPRIVILEGED_PORT_MIN: u16 = 1024;
 
 /// Reports the addresses of a running app; nothing if the node does not answer.
 pub async fn report(context: &Context, spec: &Spec) {
+    let context = &context.after_failover();
     let name = format!("{}/{}", spec.namespace, spec.app);
     let nodes = context.endpoint.get::<Nodes>(&routes::nodes()).await;
     let why = context.endpoint.get::<Why>(&routes::why(&spec.namespace, &spec.app)).await;

@@ -35,6 +35,7 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
     }
     let records = submitted.records.clone();
     let mut outcomes = wait(context, &release, submitted, options).await;
+    let context = &context.after_failover();
     let concluded = async {
         let now = State::read(context, change.namespaces()).await?;
         fail_overtaken(&release, &now, &mut outcomes);

@@ -80,6 +80,7 @@ impl Project {
         };
         outcomes.extend(submitted.wait(context, options).await);
         if let Some(entry) = entry {
+            let context = &context.after_failover();
             stored.store(context, &Entry { progress: Progress::Submitted, ..entry }).await?;
         }
         Ok(outcomes)
@@ -188,9 +189,29 @@ impl Past<'_> {
                 wanted.removals.insert(name, Removal::Retire);
             }
         }
+        self.keep_completed_jobs(&mut wanted);
         let order = planner::stop_order(wanted.apps.iter().collect());
         wanted.apps.sort_by_key(|app| order.iter().rev().position(|it| it.contains(&app.name)));
         Ok(wanted)
+    }
+
+    /// Leaves the completed jobs alone that the rollback would wait for. The old version of a
+    /// migration would run on newer data, and hold up its apps for good if it fails there.
+    fn keep_completed_jobs(&self, wanted: &mut DesiredState) {
+        let changed = wanted.apps.iter().filter(|app| !wanted.unchanged.contains(&app.name));
+        let awaited = BTreeSet::from_iter(changed.flat_map(App::dependencies));
+        for app in wanted.apps.iter_mut().filter(|app| awaited.contains(&app.name)) {
+            let name = &app.name;
+            if let Some(now) = self.state.apps.get(name).filter(|now| now.has_completed())
+                && wanted.unchanged.insert(name.clone())
+            {
+                self.context.note(format!(
+                    "{name} has completed, and keeps its version; `quelea rollback {name}` runs \
+                     the previous one"
+                ));
+                *app = App::wanted(now.version.submission.clone());
+            }
+        }
     }
 
     /// The retired and deleted apps that the revision may have had.

@@ -1,17 +1,20 @@
 //! Waits for the rollouts of several apps.
 
-use std::future::{Future, poll_fn};
-use std::pin::Pin;
-use std::task::Poll;
+use std::cell::Cell;
+use std::time::Instant;
 
 use compact::BTreeSet;
+use futures_util::future::join_all;
 use gossip::Record;
+use planner::App;
 use records::Submission;
+use tokio::sync::watch;
 
 use crate::ops::app::outcome::{End, Outcome};
 use crate::ops::app::stack::Member;
-use crate::ops::app::wait::{WaitOptions, wait};
+use crate::ops::app::wait::{WaitOptions, wait_from};
 use crate::ops::context::Context;
+use crate::ops::failure::Code;
 
 /// What the steps of a release have done.
 #[derive(Default)]
@@ -28,7 +31,7 @@ impl Receipt {
         let is_stopped =
             |it: &Record| Member::of(it.clone()).is_some_and(|it| it.submission.stopped);
         let (stopped, running): (Vec<_>, _) = self.records.into_iter().partition(is_stopped);
-        let mut outcomes = wait_in_order(context, options, running).await;
+        let mut outcomes = wait_for_all(context, options, running).await;
         outcomes.extend(stopped.iter().map(|record| Outcome::of(record, End::Stopped)));
         outcomes.extend(self.refused.into_iter().map(|(version, error)| {
             Outcome::failed(&version.namespace, &version.app, &error.context("not submitted"))
@@ -38,75 +41,67 @@ impl Receipt {
     }
 }
 
-/// Waits for the rollouts of submitted records.
-pub async fn wait_in_order(
+/// Waits for the rollouts of submitted records, side by side.
+pub async fn wait_for_all(
     context: &Context,
     options: &WaitOptions,
-    taken: Vec<Record>,
+    records: Vec<Record>,
 ) -> Vec<Outcome> {
-    let names: BTreeSet<String> = taken.iter().map(app_of).collect();
-    // An app that waits for a job proceeds only after it, and not at all if the job fails.
-    let (later, first): (Vec<Record>, Vec<Record>) =
-        taken.into_iter().partition(|record| awaited(record).any(|job| names.contains(&job)));
-    let mut outcomes = wait_for(context, options, first).await;
-    let failed = |job: &String| {
-        outcomes.iter().any(|other| other.name() == *job && other.outcome == End::Failed)
-    };
-    let (mut going, mut stuck) = (Vec::new(), Vec::new());
-    for record in later {
-        match awaited(&record).find(failed) {
-            Some(job) => {
-                let reason =
-                    format!("{} waits for the job {job}, which has failed", app_of(&record));
-                stuck.push(Outcome { reason, ..Outcome::of(&record, End::Failed) });
-            }
-            None => going.push(record),
+    let names = BTreeSet::from_iter(records.iter().map(app_of));
+    let (dependent, independent): (Vec<_>, Vec<_>) =
+        records.iter().partition(|record| awaited(record).iter().any(|it| names.contains(it)));
+    let (failed, _) = watch::channel(BTreeSet::new());
+    let follow = async |record: &Record, turn: &Cell<Option<Instant>>| {
+        let result = tokio::select! {
+            biased;
+            result = wait_from(context, record, options, turn) => result,
+            Some(outcome) = blocked(context, record, failed.subscribe()) => Ok(outcome),
+        };
+        let outcome = result.unwrap_or_else(|error| {
+            let Outcome { namespace, app, generation, .. } = Outcome::of(record, End::Failed);
+            Outcome { generation, ..Outcome::failed(&namespace, &app, &error) }
+        });
+        if outcome.outcome == End::Failed && outcome.code != Some(Code::Unreachable) {
+            failed.send_modify(|names| names.extend([outcome.name()]));
         }
-    }
-    outcomes.extend(stuck);
-    outcomes.extend(wait_for(context, options, going).await);
+        outcome
+    };
+    // A long migration does not use up the timeout of the apps that wait for it.
+    let (first_turn, second_turn) = (Cell::new(Some(Instant::now())), Cell::new(None));
+    let first = async {
+        let outcomes = join_all(independent.iter().map(|it| follow(it, &first_turn))).await;
+        second_turn.set(Some(Instant::now()));
+        outcomes
+    };
+    let second = join_all(dependent.iter().map(|it| follow(it, &second_turn)));
+    let (mut outcomes, more) = tokio::join!(first, second);
+    outcomes.extend(more);
     outcomes.sort_by_key(Outcome::name);
     outcomes
+}
+
+/// Returns an app's outcome once one of its dependencies has failed, unless it has started anyway.
+async fn blocked(
+    context: &Context,
+    record: &Record,
+    mut failed: watch::Receiver<BTreeSet<String>>,
+) -> Option<Outcome> {
+    let awaited = awaited(record);
+    let find = |failed: &BTreeSet<String>| awaited.iter().find(|name| failed.contains(*name));
+    let name = find(&*failed.wait_for(|failed| find(failed).is_some()).await.ok()?)?;
+    let outcome = Outcome::of(record, End::Failed);
+    let pods = context.after_failover().find_pods(&outcome.name()).await.ok()?;
+    let has_started = pods.iter().any(|pod| pod.generation == outcome.generation);
+    let reason = format!("{} waits for {name}, which has failed", outcome.name());
+    (!has_started).then_some(Outcome { reason, ..outcome })
 }
 
 fn app_of(record: &Record) -> String {
     Outcome::of(record, End::Submitted).name()
 }
 
-/// Returns the jobs that must finish before the app's new version starts.
-fn awaited(record: &Record) -> impl Iterator<Item = String> + use<> {
+/// The apps that must be ready or complete before this version starts.
+fn awaited(record: &Record) -> Vec<String> {
     let submission = record.body.as_deref().and_then(|body| Submission::from_body(body).ok());
-    let spec = submission.and_then(|submission| submission.spec().ok());
-    spec.into_iter().flat_map(|spec| {
-        let job = move |job| format!("{}/{job}", spec.namespace);
-        spec.before.into_iter().map(job)
-    })
-}
-
-/// Waits for all records concurrently.
-async fn wait_for(context: &Context, options: &WaitOptions, records: Vec<Record>) -> Vec<Outcome> {
-    let task = |record: Record| -> Pin<Box<dyn Future<Output = Outcome> + '_>> {
-        Box::pin(async move {
-            wait(context, &record, options).await.unwrap_or_else(|error| {
-                let Outcome { namespace, app, generation, .. } = Outcome::of(&record, End::Failed);
-                Outcome { generation, ..Outcome::failed(&namespace, &app, &error) }
-            })
-        })
-    };
-    all(records.into_iter().map(task).collect()).await
-}
-
-/// Runs the tasks concurrently and collects their results.
-async fn all<T>(mut tasks: Vec<Pin<Box<dyn Future<Output = T> + '_>>>) -> Vec<T> {
-    let mut done: Vec<Option<T>> = tasks.iter().map(|_| None).collect();
-    poll_fn(|cx| {
-        for (task, done) in tasks.iter_mut().zip(&mut done).filter(|(_, done)| done.is_none()) {
-            if let Poll::Ready(value) = task.as_mut().poll(cx) {
-                *done = Some(value);
-            }
-        }
-        if done.iter().all(Option::is_some) { Poll::Ready(()) } else { Poll::Pending }
-    })
-    .await;
-    done.into_iter().flatten().collect()
+    submission.map(App::wanted).iter().flat_map(App::dependencies).collect()
 }

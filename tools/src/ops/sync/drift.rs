@@ -13,10 +13,13 @@ pub(super) struct Drift {
     pub(super) differences: Vec<String>,
     /// Whether all rollouts have ended well.
     pub(super) is_settled: bool,
+    /// The apps that a restore has stopped, and will start again.
+    pub(super) restoring: Vec<String>,
 }
 
 pub(super) async fn find(context: &Context, preview: &Preview) -> Result<Drift> {
     let (mut differences, mut is_settled) = (Vec::new(), true);
+    let mut restoring = Vec::new();
     for view in &preview.apps {
         let mut add = |text: &str| differences.push(format!("{} {text}", view.app));
         let Some(app) = Deployment::find(context, &view.namespace, &view.app).await? else {
@@ -25,6 +28,7 @@ pub(super) async fn find(context: &Context, preview: &Preview) -> Result<Drift> 
         };
         if app.newest.stopped {
             add("is stopped");
+            restoring.extend(app.newest.stopped_for_restore.then(|| view.app.clone()));
         } else if app.is_rolled_back() {
             add("is rolled back");
         } else if !view.changes.is_empty() {
@@ -37,7 +41,7 @@ pub(super) async fn find(context: &Context, preview: &Preview) -> Result<Drift> 
             (is_done || it.desired == 0) && it.fault.is_empty() && !it.on_trial && !it.is_degraded()
         });
     }
-    Ok(Drift { differences, is_settled })
+    Ok(Drift { differences, is_settled, restoring })
 }
 
 /// The revisions of a project's apps, configs and secrets. While they stay, nothing has drifted.

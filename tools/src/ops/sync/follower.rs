@@ -97,7 +97,7 @@ impl Follower {
         };
         (status.state, status.problem) = (state, self.presentable(&problem));
         if takes_over && stored.as_ref() != Some(&status) {
-            status.save(context).await?;
+            status.save(&context.after_failover()).await?;
         }
         self.has_taken_over = takes_over;
         Ok(status)
@@ -142,6 +142,7 @@ impl Follower {
         };
         let drift = drift::find(context, &preview).await?;
         match status.step(&digest) {
+            _ if !drift.restoring.is_empty() => Ok(restoring(status, &drift.restoring)),
             // A slow rollout has ended after all, or an operator has deployed the commit.
             Step::Hold(_) if drift.differences.is_empty() && drift.is_settled => {
                 status.succeed(&digest, setup::host::wall_ms());
@@ -150,6 +151,9 @@ impl Follower {
             Step::Hold(error) => Ok(failed(status, &error)),
             Step::Compare if drift.differences.is_empty() => Ok(SYNCED),
             Step::Compare if !self.settings.self_heal => Ok(drifted(status, &drift.differences)),
+            Step::Deploy if !preview.unreadable_secrets.is_empty() => {
+                Ok(lacks_right(status, &preview.unreadable_secrets))
+            }
             Step::Compare | Step::Deploy => match plan::check(&preview) {
                 Ok(()) => self.deploy(context, (release, &digest), status, wait).await,
                 Err(error) => Ok(refused(&status.commit, &error)),
@@ -213,6 +217,25 @@ fn failure_of(outcomes: &[Outcome]) -> Option<(String, bool)> {
 fn refused(commit: &str, error: &anyhow::Error) -> Verdict {
     let advice = "push a fix; sync forces nothing, so deploy an intended hazard with `quelea run`";
     (State::Refused, format!("commit {} is refused: {error:#}\n{advice}", git::short(commit)))
+}
+
+fn lacks_right(Status { commit, .. }: &Status, secrets: &[String]) -> Verdict {
+    let (commit, secrets) = (git::short(commit), secrets.join(", "));
+    let problem = format!(
+        "commit {commit} is refused: without the grant `secret`, this key can neither compare nor \
+         replace its secrets ({secrets})\nadd that verb with `quelea flock operator grant`, or keep \
+         their values out of the files, as with `external: true`"
+    );
+    (State::Refused, problem)
+}
+
+fn restoring(Status { project, .. }: &Status, apps: &[String]) -> Verdict {
+    let problem = format!(
+        "a restore has stopped {} in {project}, so nothing is deployed until it ends\nif it was \
+         interrupted, repeat it, or go on with the present files: `quelea start {project}/`",
+        apps.join(", ")
+    );
+    (State::Drifted, problem)
 }
 
 fn failed(Status { project, commit, .. }: &Status, error: &str) -> Verdict {
