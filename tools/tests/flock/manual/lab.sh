@@ -50,13 +50,17 @@ EOF
     command quelea image pack "$root" --out "${images[-1]}" --tag "$tag" "${options[@]}"
 }
 
-# Gives each new flock the packed images.
+# Gives each new flock the packed images, and notes the pods after an upgrade.
 quelea() {
     local flock=() image
     command quelea "$@" || return
     case "$*" in
     'up --name '*) flock=(--flock "$3") ;;
     'up '* | 'dev --detach') ;;
+    'node upgrade --all')
+        pods_after=$(pods)
+        return
+        ;;
     *) return 0 ;;
     esac
     for image in "${images[@]}"; do command quelea "${flock[@]}" image import "$image" >/dev/null; done
@@ -75,7 +79,7 @@ shop() {
 }
 
 pods() {
-    quelea ps -o json | jq -ce '[.pods[] | [.node, .ip, .id, .restarts]] | sort | select(length > 0)'
+    quelea ps -o json | jq -ce '[.pods[] | [.node, .ip, .claim, .restarts]] | sort | select(length > 0)'
 }
 
 agent_ends_with() {
@@ -98,7 +102,7 @@ before() {
         shop old
         quelea stop old/
         quelea volume export old/data "$HOME/data.tar"
-        quelea rm old/
+        quelea rm --namespace old --yes
         ssh root@10.0.0.11 'd=/var/lib/docker/volumes/shop_data/_data; mkdir -p $d; tar -C $d --numeric-owner -x' <"$HOME/data.tar"
         ;;
     guides/from-kubernetes)
@@ -141,7 +145,7 @@ after() {
         ;;
     guides/upgrade)
         for number in 1 2 3; do agent_ends_with "root@10.0.0.1$number" two; done
-        [ "$(pods)" = "$pods_before" ]
+        [ "$pods_after" = "$pods_before" ]
         ;;
     esac
 }
