@@ -33,6 +33,12 @@ pub async fn list(context: &Context) -> Result<Classes> {
 /// Takes the server and the path from `HOST:/EXPORT`, `//HOST/SHARE` or `MONITORS:POOL`. Each host
 /// may have a port.
 pub fn parse_address(protocol: Protocol, text: &str) -> Result<StorageClass> {
+    // The errors below repeat the address.
+    let server = text.split_once("//").map_or(text, |(_, rest)| rest).split('/').next();
+    ensure!(
+        !server.is_some_and(|server| server.contains('@')),
+        "the address has a user or a password in it; give those with --user and --password-file"
+    );
     let (parts, form) = match protocol {
         Protocol::Nfs => {
             (text.find(":/").map(|at| (&text[..at], &text[at + 1..])), "SERVER:/EXPORT")
@@ -200,5 +206,8 @@ mod tests {
         {
             assert!(parse_address(protocol, text).unwrap_err().to_string().contains("expected"));
         }
+        let error =
+            parse_address(Protocol::Iscsi, "iscsi://ann%sesame@san").unwrap_err().to_string();
+        assert!(error.contains("--password-file") && !error.contains("sesame"), "{error}");
     }
 }
