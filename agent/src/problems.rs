@@ -81,9 +81,12 @@ pub(crate) async fn observe(
     let mut problems: BTreeMap<_, _> = apps.into_iter().filter_map(|it| app_problem(&it)).collect();
     let disk_hours_left = *shared.monitor.disk_trend.lock().unwrap_or_else(PoisonError::into_inner);
     let (node, mut details) = (&*shared.name, Details::new());
-    let ends = disk_hours_left.into_iter().zip(["be full", "run out of inodes"]);
+    let ends = disk_hours_left.into_iter().zip(["space", "inodes"]);
     if let Some((hours, end)) = ends.filter_map(|(hours, end)| Some((hours?, end))).min() {
-        let summary = format!("the disk of {node} will {end} within {} h", hours + 1);
+        let summary = match hours {
+            0 => format!("the disk of {node} has run out of {end}, or will within 1 h"),
+            _ => format!("the disk of {node} will run out of {end} within {} h", hours + 1),
+        };
         problems.insert(id(DISK, node), summary);
     }
     let failures = shared.core.read(metrics::failures).await?;

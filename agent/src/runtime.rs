@@ -354,6 +354,7 @@ fn start(
         layering,
     };
     let mut node = Node::open(config.clone(), resources)?;
+    reserve::ballast::keep_for_next_start(&config.state);
     let shared = ServerState {
         core,
         store,

@@ -35,6 +35,7 @@ use crate::store::{LayerFiles, Pin, Store};
 use compact::{BTreeMap, BTreeSet};
 use holder::Holder;
 pub use info::namespace_is_private;
+use rustix::io::Errno;
 
 /// Where a container's writes go. Fresh at every [`Mounts::assemble`], gone at [`Mounts::release`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -168,11 +169,20 @@ impl Mounts {
         Ok(backing.unwrap_or(LayerBackend::Unpacked))
     }
 
-    /// Tries to mount an empty layer. `None`: no backend works.
+    /// Tries to mount an empty layer, or a stored one on a full disk. `None`: no backend works.
     fn try_layer(&self, store: &Store) -> Result<Option<LayerBackend>> {
-        let (dir, at) = (store.ingest_dir()?, self.run_dir.join("trial"));
+        let empty = store.ingest_dir().and_then(|dir| Ok((store.empty_layer(&dir)?, dir)));
+        let (files, _dir) = match empty {
+            Ok((files, dir)) => (Some(files), Some(dir)),
+            Err(Error::Io { errno: Errno::NOSPC | Errno::DQUOT, .. }) => {
+                (store.smallest_layer(), None)
+            }
+            Err(error) => return Err(error),
+        };
+        let Some(files) = files else { return Ok(None) };
+        let at = self.run_dir.join("trial");
         disk::make_dir(&at)?;
-        let tried = layer::mount(&store.empty_layer(&dir)?, &at, self.loops);
+        let tried = layer::mount(&files, &at, self.loops);
         fs::detach(&at)?;
         std::fs::remove_dir(&at).map_err(|e| Error::io("rmdir", &at, e))?;
         Ok(tried.ok())

@@ -1,6 +1,7 @@
 //! The receiving side of volume moves and copies.
 
 use std::io;
+use std::sync::RwLock;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -12,7 +13,7 @@ use sched::volume::NAMED;
 use serde::Deserialize;
 use setup::host;
 use storage::reserve;
-use storage::volumes::mark::{self, Places, Real};
+use storage::volumes::mark::{self, Mark, Places, Real};
 use storage::volumes::retention::{CopySource, History};
 use storage::volumes::{self, Owner, receive};
 
@@ -27,6 +28,11 @@ use crate::state::ServerState;
 
 /// The most copies of one slot that another node may keep here.
 const KEEP_MAX: u32 = 100;
+/// A transfer is abandoned if this node receives nothing at two checks in a row.
+const ABANDONED_CHECK: Duration = Duration::from_secs(600);
+
+/// Each pass holds it for reading. The volumes of a group wait for each other's passes.
+static PASSES: RwLock<()> = RwLock::new(());
 
 #[derive(Deserialize)]
 pub(super) struct Transfer {
@@ -117,7 +123,11 @@ pub(super) async fn expect(
         reserve::check(places.base(), transfer.bytes.unwrap_or(0)).map_err(io::Error::other)?;
         let bounding = quota_mode(&store, &state, &own);
         volumes::expect(&state, &places, (transfer.epoch, &from, history), &wanted, &bounding)
-            .map_err(io::Error::other)
+            .map_err(io::Error::other)?;
+        if let Some(mark) = mark::incomplete(&Real, &places) {
+            boxed::spawn(cancel_when_abandoned(places, mark));
+        }
+        io::Result::Ok(())
     });
     let made = made.await.map_err(ApiError::interrupted)?;
     made.map(Json).map_err(|reason| {
@@ -126,6 +136,16 @@ pub(super) async fn expect(
             format!("node {} cannot accept {}: {reason}", shared.name, owner.subject()),
         )
     })
+}
+
+/// A sender that dies, or fails with another volume of the group, does not say so.
+async fn cancel_when_abandoned(places: Places, mark: Mark) {
+    let mut idle_checks = 0;
+    while idle_checks < 2 {
+        tokio::time::sleep(ABANDONED_CHECK).await;
+        idle_checks = if PASSES.try_write().is_ok() { idle_checks + 1 } else { 0 };
+    }
+    let _ = boxed::spawn_blocking(move || volumes::cancel_transfer(&places, &mark)).await;
 }
 
 pub(super) async fn pass(
@@ -179,14 +199,18 @@ async fn receive_pass(
     })?;
     // The sender may look for changes for a long time.
     let written = consume(&mut body, Duration::MAX, move |pieces| {
-        let dir = places.arriving();
-        if last {
-            receive::receive_last(&dir, pieces)?;
-            return mark::arrived(&Real, &places, transfer.epoch, &from, host::wall_ms());
-        }
-        receive::receive(&dir, pieces)?;
-        // Syncing now leaves little to write back while the pod is stopped.
-        mark::Disk::sync_all(&Real, &dir)
+        let _pass = PASSES.read();
+        let (dir, begun) = (places.arriving(), mark::incomplete(&Real, &places));
+        let received = match last {
+            true => receive::receive_last(&dir, pieces).and_then(|_| {
+                mark::arrived(&Real, &places, transfer.epoch, &from, host::wall_ms())
+            }),
+            // Syncing now leaves little to write back while the pod is stopped.
+            false => {
+                receive::receive_early(&dir, pieces).and_then(|_| mark::Disk::sync_all(&Real, &dir))
+            }
+        };
+        received.inspect_err(|_| begun.iter().for_each(|it| volumes::cancel_transfer(&places, it)))
     });
     let written = written.await;
     // A sender that is cut off would not read the cause.

@@ -286,6 +286,14 @@ impl Store {
         Ok(LayerFiles { tar, index, meta })
     }
 
+    /// The stored layer that is quickest to verify, for the same probe on a full disk.
+    pub(crate) fn smallest_layer(&self) -> Option<LayerFiles> {
+        let names = disk::names(&self.shared.root.join("layers")).ok()?;
+        let bytes = |it: &Digest| self.layer_dir(it).join("tar").metadata().map(|tar| tar.len());
+        let all = names.iter().filter_map(|name| Digest::from_hex(name));
+        self.layer_files(&all.min_by_key(|it| bytes(it).unwrap_or(u64::MAX))?).ok()
+    }
+
     /// Hashes a layer's tar again. `None`: it does not match its digest.
     pub(super) fn verified_tar(&self, diff_id: &Digest) -> Result<Option<TarFile>> {
         let mut tar = TarFile::open(&self.layer_dir(diff_id).join("tar"), self.sandbox)?;

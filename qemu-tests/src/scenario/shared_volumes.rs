@@ -158,7 +158,7 @@ impl Stack {
         let target = SERVERS.into_iter().find(|n| *n != source).context("no second server")?;
         let incoming = format!("{VOLUMES_DIR}/.arriving/shop/pgdata/named");
         let incoming_state = format!("{incoming}/.files.json");
-        // An interrupted move leaves its files on the target.
+        // An interrupted move may leave its files on the target.
         let leftover = self.ctls[target].read(&incoming_state).ok();
         ensure!(self.live_volumes(source) == VOLUMES.len(), "a volume is not on {}", name(source));
         let argv = [QUELEA, "volume", "move", "shop/pgdata", "--to", &name(target)];

@@ -39,7 +39,7 @@ pub enum NodeAction {
         #[arg(required = true, value_name = "KEY[=VALUE]|KEY-")]
         taints: Vec<String>,
     },
-    /// Change grants, capacity, the registry proxy or sysctls of nodes
+    /// Change grants, capacity, log level, registry proxy or sysctls of nodes
     ///
     /// The keys are those of node.toml with dots, and sysctl.NAME. They apply at once, and also to
     /// nodes that match later. Running pods keep what they were granted.

@@ -200,8 +200,8 @@ pub struct Source {
 /// An operator's permissions.
 #[derive(Args, Debug)]
 pub struct GrantArgs {
-    /// Comma-separated permissions: deploy, image, secret, exec, node; or metrics, for a key that
-    /// can read only metrics [default: all]
+    /// Comma-separated permissions: deploy, image, secret, exec, debug, node; or metrics, for a key
+    /// that can read only metrics [default: all]
     #[arg(long = "verb", value_delimiter = ',', value_name = "VERB", value_parser = verb)]
     pub verbs: Vec<records::Verb>,
     /// Comma-separated namespaces to restrict the operator to [default: all]

@@ -199,11 +199,13 @@ fn a_volume_that_fills_the_disk_can_be_cleaned_up() {
     flock.ok(&["run", "--detach", &spec("files", "service", "exec sleep 999")]);
     ready(&flock, "files");
     let shell = |script| flock.say(&["exec", "files.0", "--", "/bin/sh", "-c", script]);
-    eventually("the agent has set space aside", || disk.at.join("ballast").exists());
+    let ballast = || disk.at.join("ballast").metadata().map_or(0, |file| file.len());
+    // It has 2 MiB until the agent has noticed the volume.
+    eventually("the agent has set space aside", || ballast() > 2 << 20);
     // The second round takes the space that the agent has freed for itself.
     let filled = shell("echo precious >/data/keep; cat /dev/zero >/data/big");
     assert!(filled.err.contains("No space left"), "{filled:?}");
-    eventually("the agent frees some", || disk.free_bytes() > 1 << 20);
+    eventually("the agent frees some", || ballast() <= 2 << 20);
     shell("cat /dev/zero >>/data/big");
 
     let config = flock.run_dir().join("nodes/n1/node.toml");
@@ -273,8 +275,15 @@ fn a_node_without_inodes_starts_and_says_so() {
     ready(&flock, "files");
     disk.take_inodes("a");
     eventually("the agent frees some", || disk.free_inodes() > 16);
-    disk.take_inodes("b");
-    restart_agent(&flock);
+    // Each start gives up half of the ballast, but takes the last files back. One is enough.
+    let ballast = |number: u32| disk.at.join(format!("ballast.inodes/{number}"));
+    for left in [16, 1] {
+        (left..128).for_each(|number| drop(std::fs::remove_file(ballast(number))));
+        disk.take_inodes(&format!("b{left}-"));
+        restart_agent(&flock);
+        assert!(ballast(left / 2).exists(), "{left}");
+    }
+    flock.line("restart files --timeout 60");
 
     run_sleeper(&flock, "late", None);
     assert_reported(&flock, "late", &["not enough inodes", "keeps 256 in reserve"]);
@@ -283,4 +292,27 @@ fn a_node_without_inodes_starts_and_says_so() {
     eventually("it is an alert", || flock.line("alert ls").contains("run out of inodes"));
     std::fs::remove_dir_all(disk.at.join("foreign")).unwrap();
     eventually("the condition ends", || !flock.line("node inspect n1").contains("fewer than"));
+}
+
+#[test]
+fn volumes_neither_use_up_the_inodes_of_another_node_nor_go_where_there_are_none() {
+    let flock = Flock::up("transfer", 3);
+    let disk = SmallDisk::formatted(&flock, "n2", 256, &["-N", "2048"]);
+    flock.import_tools();
+    flock.line("volume create v --on n1");
+    run_sleeper(&flock, "files", Some("named"));
+    ready(&flock, "files");
+    let script = "i=0; while [ $i -lt 2500 ]; do : >/data/f$i; i=$((i + 1)); done";
+    flock.ok(&["exec", "files.0", "--", "/bin/sh", "-c", script]);
+    flock.refuses("volume move v --to n2", "not enough inodes");
+    eventually("the partial copy is deleted", || disk.free_inodes() > 1024);
+
+    disk.take_inodes("a");
+    let has_none =
+        |node| flock.line(&format!("--node {node} node inspect n2")).contains("fewer than");
+    eventually("the others know", || ["n1", "n3"].into_iter().all(has_none));
+    let local =
+        "mounts = [{ volume = 'own', path = '/d' }]\n[[volume]]\nname = 'own'\nkind = 'local'";
+    flock.ok(&["run", &flock.file("hello.toml", &hello_spec(3, local))]);
+    flock.line("node drain n1");
 }

@@ -12,6 +12,7 @@ use sched::spec::Demand;
 use sched::volume::DEFAULT_POOL;
 use storage::disk;
 use storage::pools;
+use storage::reserve;
 use storage::volumes::Owner;
 use storage::volumes::mark::Places;
 
@@ -106,6 +107,10 @@ impl Disks<'_> {
             let has_inodes = imagefs::Inodes::new(pool.inodes, pool.free_inodes).lacking() == 0;
             let free_bytes = if has_inodes { pool.free_bytes } else { 0 };
             room.entry(Some(pool.id.clone())).and_modify(|room| *room = free_bytes.min(*room));
+        }
+        // A pod with a new volume would be refused here, and yet be bound to this node.
+        if reserve::check(state, 0).is_err_and(|shortage| !shortage.room.in_memory) {
+            room.insert(None, 0);
         }
         room
     }

@@ -146,7 +146,7 @@ fn below(root: &Path) -> Vec<(Owner, PathBuf)> {
 }
 
 /// Runs at the agent's start: finishes moves and adoptions that a power cut interrupted, and
-/// removes stale snapshots and imports. Returns the errors.
+/// removes stale snapshots, imports and incomplete transfers. Returns the errors.
 pub fn recover(state: &Path) -> Vec<RecoveryError> {
     let mut errors = Vec::new();
     snapshot::forget_all(state);
@@ -154,12 +154,21 @@ pub fn recover(state: &Path) -> Vec<RecoveryError> {
     let staged = [mark::ARRIVING, mark::ADOPTING].map(|dir| below(&state.join(DIR).join(dir)));
     for (owner, _) in staged.into_iter().flatten() {
         let (places, now_ms) = (Places::of(state, &owner), identity::wall_ms());
+        mark::incomplete(&Real, &places).iter().for_each(|mark| cancel_transfer(&places, mark));
         let settled = mark::settle(&Real, &places, now_ms);
         if let Err(source) = settled.and_then(|()| mark::finish_adoption(&Real, &places, now_ms)) {
             errors.push(RecoveryError { owner, source });
         }
     }
     errors
+}
+
+/// Has the files of an [incomplete](mark::incomplete) transfer deleted in the background.
+pub fn cancel_transfer(places: &Places, mark: &Mark) {
+    match mark::discard_incomplete(&Real, places, mark) {
+        Ok(()) => trash::wake(),
+        Err(error) => tracing::warn!(%error, "cannot delete an incomplete volume transfer"),
+    }
 }
 
 /// Default retention of deleted volumes.

@@ -51,6 +51,17 @@ pub fn release_for_start(state: &Path) {
     }
 }
 
+/// Takes back enough for the next start, before a pod can use it up. Otherwise a few reboots would
+/// halve the ballast to nothing.
+pub fn keep_for_next_start(state: &Path) {
+    if state.join(NAME).exists() {
+        resize(state, |bytes| bytes.max(FULL_BYTES));
+    }
+    if state.join(INODES_NAME).exists() {
+        recount(state, |files| files.max(FULL_INODES));
+    }
+}
+
 /// The size for a ballast that has `bytes` now.
 fn wanted_bytes(room: Room, bytes: u64, bytes_max: u64) -> u64 {
     let reserve = Limits::reserve_of(room.bytes);

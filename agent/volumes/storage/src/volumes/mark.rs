@@ -334,6 +334,21 @@ pub fn expect(
     write(disk, &dir, &Mark { state: State::Arriving { from: from.to_owned() }, since_ms, ..new })
 }
 
+/// The mark of a transfer that has not completed. Its sender still has all the files.
+#[must_use]
+pub fn incomplete(disk: &dyn Disk, places: &Places) -> Option<Mark> {
+    let mark = read_mark(disk, &places.arriving()).ok()??;
+    matches!(mark.state, State::Arriving { .. }).then_some(mark)
+}
+
+/// Discards that transfer, unless it has completed or another one has taken its place.
+pub fn discard_incomplete(disk: &dyn Disk, places: &Places, mark: &Mark) -> io::Result<()> {
+    match incomplete(disk, places).as_ref() == Some(mark) {
+        true => discard(disk, &places.root, &places.arriving()),
+        false => Ok(()),
+    }
+}
+
 /// Syncs a completed transfer. The files become live only with [`take`].
 pub fn arrived(
     disk: &dyn Disk,

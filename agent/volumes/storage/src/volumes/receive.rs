@@ -11,13 +11,36 @@ use fstree::with_path;
 use super::destination::{Destination, OpenFile};
 use super::mark;
 use super::wire::{Control, Entry, Frame, Frames, Kind, malformed};
+use crate::reserve;
+
+const ENTRIES_PER_CHECK: u64 = 32;
 
 /// Receives one pass and returns the bytes of file data.
 ///
 /// # Errors
 /// The other node broke off or sent nonsense, or the disk fails or is full.
 pub fn receive(dir: &Path, from: impl Read) -> io::Result<u64> {
-    apply_stream(dir, from, &mut |_| {})
+    apply_stream(dir, from, &mut |_| Ok(()))
+}
+
+/// Receives a pass from another node, which must leave this one's reserve free.
+///
+/// # Errors
+/// As [`receive`].
+pub fn receive_early(dir: &Path, from: impl Read) -> io::Result<u64> {
+    apply_stream(dir, from, &mut reserve_guard(dir))
+}
+
+/// The sender announces its bytes, but not how many inodes it needs.
+fn reserve_guard(dir: &Path) -> impl FnMut(&Entry) -> io::Result<()> {
+    let mut entries = 0_u64;
+    move |_| {
+        entries += 1;
+        match entries.is_multiple_of(ENTRIES_PER_CHECK) {
+            true => reserve::check(dir, 0).map_err(io::Error::other),
+            false => Ok(()),
+        }
+    }
 }
 
 /// Receives the final pass and removes volumes that it does not mention; the pod creates those as
@@ -28,8 +51,10 @@ pub fn receive(dir: &Path, from: impl Read) -> io::Result<u64> {
 pub fn receive_last(dir: &Path, from: impl Read) -> io::Result<u64> {
     let mut unused = BTreeSet::from_iter(mark::Disk::names(&mark::Real, dir));
     unused.retain(|name| !name.starts_with('.'));
+    let mut guard = reserve_guard(dir);
     let mut note = |entry: &Entry| {
         unused.retain(|name| entry.kind != Kind::Dir || entry.path != name.as_bytes());
+        guard(entry)
     };
     let bytes = apply_stream(dir, from, &mut note)?;
     for path in unused.iter().map(|name| dir.join(name)).filter(|path| path.exists()) {
@@ -39,7 +64,11 @@ pub fn receive_last(dir: &Path, from: impl Read) -> io::Result<u64> {
 }
 
 /// Shows each entry to `note`, and returns the bytes of file data.
-fn apply_stream(dir: &Path, mut from: impl Read, note: &mut dyn FnMut(&Entry)) -> io::Result<u64> {
+fn apply_stream(
+    dir: &Path,
+    mut from: impl Read,
+    note: &mut dyn FnMut(&Entry) -> io::Result<()>,
+) -> io::Result<u64> {
     let corrupt = |what| malformed(&format!("volume transfer failed on corrupt data: {what}"));
     let mut destination = Destination::open(dir)?;
     let mut frames = Frames::new(&mut from as &mut dyn Read);
@@ -70,7 +99,7 @@ fn apply_stream(dir: &Path, mut from: impl Read, note: &mut dyn FnMut(&Entry)) -
             }
             Control::End => return destination.settle().map(|()| received),
         };
-        note(&entry);
+        note(&entry)?;
         last_path.clone_from(&entry.path);
         open = destination.make(entry).map_err(|error| with_path(&last_path, error))?;
     }
