@@ -1,7 +1,7 @@
 //! Flap damping: a member that keeps dying and refuting is listed as dead until it has stayed up.
 //!
 //! Only the layers above see that. SWIM goes on probing the member, and those probes decide when it
-//! is back. Nothing about it is sent, so nodes of all builds still agree on the member list.
+//! is back. It has no message of its own, so nodes of all builds still agree on the member list.
 
 use crate::api::Event;
 use crate::member::{Member, Nid, State};
@@ -112,13 +112,21 @@ impl Swim {
     }
 
     /// Takes the result of a signed probe.
-    pub(super) fn verify_flap(&mut self, nid: Nid, has_failed: bool, now_us: u64) {
+    pub(super) fn verify_flap(&mut self, nid: Nid, has_failed: bool, ctx: &mut Ctx<'_>) {
         if let Some(flaps) = self.flaps.get_mut(&nid)
             && let Some(incarnation) = flaps.verifying.take()
             && has_failed
         {
             flaps.failures = flaps.failures.saturating_add(1);
-            (flaps.incarnation, flaps.last_us) = (incarnation, now_us);
+            (flaps.incarnation, flaps.last_us) = (incarnation, ctx.now_us);
+            // Nodes that missed its death keep it in, as long as it refutes each suspicion in time.
+            let is_unrefuted =
+                |it: &Member| (it.state, it.incarnation) == (State::Suspect, incarnation);
+            if flaps.damped.is_some()
+                && self.table.get(nid).is_some_and(|it| is_unrefuted(&it.member))
+            {
+                self.declare_dead(nid, ctx);
+            }
         }
     }
 

@@ -165,17 +165,7 @@ impl Swim {
             return self.postpone_suspicion(nid, again_us);
         }
         if suspicion.verified {
-            let member = &entry.member;
-            let update = Update {
-                nid,
-                full: None,
-                generation: member.generation,
-                incarnation: member.incarnation,
-                status: Status::Dead,
-                accusers: Accusers::default(),
-                proof: None,
-            };
-            return self.store_and_broadcast(&update, State::Dead, ctx);
+            return self.declare_dead(nid, ctx);
         }
         if !self.is_probing(nid) {
             self.probe(nid, ctx);
@@ -183,6 +173,21 @@ impl Swim {
         // The probe's failure sets `verified`; look again when it is over.
         let probe_us = self.health.scale(self.timing.probe_us);
         self.postpone_suspicion(nid, ctx.now_us + probe_us + 1);
+    }
+
+    pub(super) fn declare_dead(&mut self, nid: Nid, ctx: &mut Ctx<'_>) {
+        let Some(entry) = self.table.get(nid) else { return };
+        let member = &entry.member;
+        let update = Update {
+            nid,
+            full: None,
+            generation: member.generation,
+            incarnation: member.incarnation,
+            status: Status::Dead,
+            accusers: Accusers::default(),
+            proof: None,
+        };
+        self.store_and_broadcast(&update, State::Dead, ctx);
     }
 
     fn postpone_suspicion(&mut self, nid: Nid, again_us: u64) {

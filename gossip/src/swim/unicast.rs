@@ -301,7 +301,7 @@ impl Swim {
         };
         if probes.left == 0 {
             self.unicasts.probes.remove(&nid);
-            self.verify_flap(nid, true, ctx.now_us);
+            self.verify_flap(nid, true, ctx);
             if let Some(entry) = self.table.get(nid) {
                 let name = entry.member.name.to_string();
                 ctx.event(Event::Unreachable { name });
@@ -354,7 +354,7 @@ impl Swim {
             && let Some(probes) = self.unicasts.probes.remove(&from)
         {
             self.timers.cancel(probes.due_us, Timer::SignedProbe(from));
-            self.verify_flap(from, false, ctx.now_us);
+            self.verify_flap(from, false, ctx);
             self.set_needs_relay(from, false);
             ctx.event(Event::Reachable { name });
         }

@@ -92,7 +92,7 @@ const fn replicated(seed: u64) -> Regression {
 /// seed and n ([`world`]), so neither a new fault kind nor another datagram changes it. Seeds with
 /// 14 kinds predate that rule: their flocks, kinds and rates are the original ones, their schedules
 /// are not.
-pub const REGRESSIONS: [Regression; 54] = [
+pub const REGRESSIONS: [Regression; 55] = [
     drawn(8, 14),
     drawn(22, 14),
     drawn(50, 14),
@@ -181,6 +181,8 @@ pub const REGRESSIONS: [Regression; 54] = [
     lasting(1231),
     // An update kept placing a new pod on a node whose promises could not release the old one.
     lasting(1276),
+    // Two nodes had missed the death of one behind NAT, and kept it as their coordinator.
+    lasting(90142),
 ];
 
 #[must_use]
