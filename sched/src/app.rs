@@ -13,6 +13,9 @@ use crate::rollouts::Rollouts;
 use crate::spec::{Kind, Spec};
 use crate::view::Amounts;
 
+/// A release repeats a record within this many revisions.
+const REPEAT_REVS: u64 = 8;
+
 /// A version of an app: its spec and template hash.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Revision {
@@ -62,6 +65,8 @@ pub(crate) struct App {
     pub(crate) rollouts: Rollouts,
     /// The live node that ranks highest, with its rank.
     pub(crate) winner: Option<(u64, String)>,
+    /// The slots of a job that are known to have completed in its present template.
+    pub(crate) completed: BTreeSet<u32>,
     /// Of a cron app.
     pub(crate) runs: Runs,
     /// Set while this node is the coordinator.
@@ -85,6 +90,7 @@ impl App {
         fallback: Option<Arc<Spec>>,
         stopped: bool,
     ) {
+        let before = (self.generation, self.active());
         self.generation = generation;
         self.stopped = stopped || spec.is_none();
         self.scaled = self.scaled.filter(|_| spec.as_ref().is_some_and(|s| s.scale.is_some()));
@@ -101,6 +107,15 @@ impl App {
         self.whole_since = None;
         self.fault.clear();
         self.choose();
+        // If this node has missed a version, that may have asked for another run.
+        let goes_on = before.1.zip(self.active()).is_some_and(|(old, new)| {
+            let is_repeated =
+                new.spec.version == old.spec.version && generation < before.0 + REPEAT_REVS;
+            old.template == new.template
+                && (is_repeated || new.spec.version == old.spec.version + 1)
+        });
+        let slots = self.slots();
+        self.completed.retain(|slot| goes_on && slots.contains(slot));
     }
 
     /// Whether the newest revision could still be rolled back.

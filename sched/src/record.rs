@@ -447,6 +447,8 @@ tagged! {
         16 => done: u32,
         /// The autoscaler's replica count.
         17 => scaled: Option<u32>,
+        /// The slots of a job that have completed. Their claims go with their nodes.
+        18 => completed: Vec<u32>,
     }
 }
 

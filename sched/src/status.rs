@@ -17,6 +17,8 @@ use crate::view::{AppKey, ClaimRef, View};
 
 /// Changes of the counts alone are written at most this often, microseconds.
 const COUNTS_US: u64 = 1_000_000;
+/// The completed slots that fit into a rollout record. Further ones are known by their claims.
+const COMPLETED_MAX: usize = 4096;
 
 /// Slots wanted, ready on the newest template, and claims that hold resources on live nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,6 +62,10 @@ pub(crate) fn counts(view: &View, key: &AppKey, app: &App) -> Counts {
         if serves && (daemon || app.has_slot(r.slot)) {
             *slots.entry(slot()).or_default() |= app.is_current(r);
         }
+    }
+    for slot in &app.completed {
+        over.insert((*slot, String::new()), true);
+        slots.insert((*slot, String::new()), true);
     }
     counts.over =
         (over.len() as u32, over.values().filter(|completed| !**completed).count() as u32);
@@ -150,7 +156,8 @@ impl Turn<'_> {
         let counts_only = coordination.written.as_ref().is_some_and(|w| {
             let (ready, pending, rejected) =
                 (record.ready, record.pending, record.rejected.clone());
-            RolloutRecord { ready, pending, rejected, ..w.clone() } == record
+            let completed = record.completed.clone();
+            RolloutRecord { ready, pending, rejected, completed, ..w.clone() } == record
         });
         if counts_only && self.now_us < coordination.written_us + COUNTS_US {
             coordination.wake = coordination.wake.min(coordination.written_us + COUNTS_US);
@@ -239,6 +246,7 @@ impl Turn<'_> {
             decided: app.runs.decided,
             done: app.runs.done,
             scaled: app.wanted().filter(|s| s.scale.is_some()).map(|spec| spec.replicas),
+            completed: app.completed.iter().copied().take(COMPLETED_MAX).collect(),
             stop: coordination.unanswered_stops.iter().cloned().collect(),
             ..RolloutRecord::default()
         };

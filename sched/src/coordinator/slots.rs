@@ -12,7 +12,7 @@ use crate::turn::Turn;
 use crate::view::{Amounts, AppKey, View};
 
 /// A claim that is not being stopped, with what the coordinator ranks it by.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct RankedClaim {
     pub(crate) id: String,
     pub(crate) node: String,
@@ -137,6 +137,14 @@ pub(crate) fn gather(
     }
     for (number, slot) in &mut slots {
         slot.offered = coordination.offers.contains_key(number);
+        if slot.live.is_empty() && app.completed.contains(number) {
+            slot.live.push(RankedClaim {
+                current: true,
+                ready: true,
+                over: true,
+                ..RankedClaim::default()
+            });
+        }
         // Best first: right template, ready, finished, not draining, not provisional, one whose
         // node has refused to end it, the latest replacement, oldest; the hash only breaks ties.
         if slot.live.len() > 1 {

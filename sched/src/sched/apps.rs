@@ -46,6 +46,7 @@ impl Sched {
         if spec.is_none() {
             self.retire_later(now_us);
         }
+        self.learn_completions(&key);
         let Some(app) = self.app(&key) else { return };
         // Two operators may have written one generation at once: the map has decided between them.
         let known = generation == app.generation
@@ -58,6 +59,7 @@ impl Sched {
             app.generation == 0 && app.rollouts.is_empty() && app.terms.is_empty() && !claims;
         app.apply_submission(generation, spec, fallback, stopped);
         app.received_us = now_us;
+        self.learn_completions(&key);
         self.catalog(now_us, &key);
         self.update_coordination(now_us, &key, if fresh { 0 } else { now_us });
         self.learn_outcome(now_us, wall_ms, &key, rng, out);
@@ -129,6 +131,7 @@ impl Sched {
         if !self.is_coordinator(key) {
             return;
         }
+        self.learn_completions(key);
         let trouble = self.contact.trouble(now_us);
         let held = self.held.clone();
         let dependency = self.waits_for(key);

@@ -1,15 +1,43 @@
-//! Dependencies (`before`): jobs must have succeeded, other apps must be ready.
-
-use compact::BTreeSet;
+//! Completed jobs, and dependencies (`before`): jobs must have succeeded, other apps must be ready.
 
 use super::Sched;
 use crate::app::App;
+use crate::coordinator::is_done;
 use crate::record::ClaimState;
-use crate::spec::Kind;
+use crate::spec::{Kind, Spec};
 use crate::status::counts;
 use crate::view::{AppKey, ClaimView};
 
 impl Sched {
+    /// Remembers the completed slots of a job, from its claims and its coordinators' records. The
+    /// coordinator writes them into its own, so they outlive the nodes that ran them.
+    pub(super) fn learn_completions(&mut self, key: &AppKey) {
+        let Some(app) = self.apps.get_mut(key) else { return };
+        let is_once = |spec: &Spec| {
+            spec.kind == Kind::Job || (spec.kind == Kind::Service && spec.runs_once())
+        };
+        if !app.wanted().is_some_and(|spec| is_once(spec)) {
+            return;
+        }
+        let claims = self.view.claims_of(key).map(|claim| claim.record);
+        let done =
+            claims.filter(|r| r.state == ClaimState::Completed && is_done(&self.view, app, r));
+        let told = app.rollouts.iter().filter(|(_, it)| it.generation == app.generation);
+        let slots = done.map(|r| r.slot).chain(told.flat_map(|(_, it)| it.completed));
+        let slots = Vec::from_iter(slots.filter(|slot| app.has_slot(*slot)));
+        app.completed.extend(slots);
+    }
+
+    /// A pod of this app has become ready or has completed.
+    pub(super) fn wake_dependents(&mut self, key: &AppKey, at: u64) {
+        for other in self.active.iter().filter(|other| other.namespace() == key.namespace()) {
+            let coordination = self.apps.get(other).and_then(|app| app.coordination.as_ref());
+            if coordination.is_some_and(|it| !it.waits.is_empty()) {
+                self.agenda.schedule(other, at);
+            }
+        }
+    }
+
     /// What the newest revision of an app waits for before it may begin (`before`).
     pub(super) fn waits_for(&self, key: &AppKey) -> Option<String> {
         let app = self
@@ -68,7 +96,7 @@ impl Sched {
         let claims = self.view.claims_of(key).filter(|claim| {
             claim.record.template == app.template && claim.record.slot < spec.replicas
         });
-        let (mut done, mut failed) = (BTreeSet::new(), String::new());
+        let (mut done, mut failed) = (app.completed.clone(), String::new());
         let mut ready = false;
         for claim in claims {
             match claim.record.state {

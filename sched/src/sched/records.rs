@@ -171,12 +171,16 @@ impl Sched {
         if !daemon && self.admit.has_slot(&key, record.slot, &record.id) {
             self.trim_at.get_or_insert(now_us + TRIM_US);
         }
+        let is_awaited = record.ready || record.state.is_over();
         let news = self.view.put_claim(record, acked_us);
         self.watch_unconfirmed(now_us);
         if news || acked_us.is_some() {
             self.review_affinity(now_us);
             self.settle_later(now_us, &key);
             self.daemons_dirty |= daemon;
+            if news && is_awaited {
+                self.wake_dependents(&key, at);
+            }
             if self.is_coordinator(&key) {
                 // An overloaded coordinator must not look at all replicas for each report.
                 self.mark(&key, at.max(now_us + self.view.delay_us / 2));
@@ -317,6 +321,7 @@ impl Sched {
         if local_pod {
             self.stepped_down.insert(key.clone());
         }
+        self.learn_completions(key);
         self.view.changes.touch(key);
         self.catalog(now_us, key);
         Ok(())
