@@ -9,8 +9,8 @@ use gossip::State;
 use records::Grants;
 use storage::volumes::Owner;
 use telemetry::alerts::{
-    APP, BACKUP, CERTIFICATE, CONDITION, COPY, DISK, Id, LOSS, NODE, PATH, PUBLISH, REPLICATION,
-    TASK, UPDATE, VOLUME, View,
+    APP, BACKUP, CERTIFICATE, CHANGE, CONDITION, COPY, DISK, Id, LOSS, NODE, PATH, PUBLISH,
+    REPLICATION, TASK, UPDATE, VOLUME, View,
 };
 
 use crate::error::ApiError;
@@ -153,6 +153,10 @@ fn view(
     for (app, reason) in Services::publish_failures(cluster) {
         let summary = format!("a port or host name of {app} is not served\n{reason}");
         problems.insert(id(PUBLISH, &app), summary);
+    }
+    for change in crate::node::releases::unfinished(cluster) {
+        let summary = problems.entry(id(CHANGE, &format!("{}/", change.namespace))).or_default();
+        summary.extend([&change.text, "\n"]);
     }
     // An offline pool has an alert of its own.
     for loss in

@@ -79,6 +79,19 @@ pub(super) async fn why(
     view.map(Json).ok_or_else(|| no_such_app(&namespace, &app))
 }
 
+pub(super) async fn releases(
+    State(shared): State<ServerState>,
+    Path(namespace): Path<String>,
+) -> Answer<client::types::Releases> {
+    let read = move |cluster: &Cluster| {
+        let own = cluster.releases.reports().filter(|report| report.namespace() == namespace);
+        let supported =
+            cluster.nodes.values().all(|it| it.features.contains_key(releases::FEATURE));
+        client::types::Releases { supported, releases: own.cloned().collect() }
+    };
+    shared.core.read(read).await.map(Json)
+}
+
 pub(super) async fn offers(
     State(shared): State<ServerState>,
     Path(namespace): Path<String>,

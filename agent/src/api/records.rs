@@ -122,7 +122,10 @@ pub(super) async fn list(
     }
     let read = move |cluster: &Cluster| {
         let shown = |record: &gossip::Record| shows(&grants, &record.key);
-        let found = cluster.gossip().versions(&prefix);
+        // With a release's script, a key that may only read could publish its records.
+        let is_script =
+            |key: &str| releases::commit::parse(key).is_some() && chunks::parse(key).is_some();
+        let found = cluster.gossip().versions(&prefix).filter(|record| !is_script(&record.key));
         let (mut found, hidden): (Vec<_>, Vec<_>) =
             found.filter(|record| *record.key > *after).partition(shown);
         let (all, mut bytes) = (found.len(), 0);
@@ -174,10 +177,12 @@ pub(super) async fn history(
         move |cluster: &Cluster| cluster.signed_record(&key).and_then(|r| cluster.assemble(&r));
     let newest = shared.core.read(newest).await?;
     let dir = shared.journal.history();
-    let read = from_disk(move || history::versions(&dir, &namespace, &app)).await?;
+    let mut read = from_disk(move || history::versions(&dir, &namespace, &app)).await?;
     // The newest may not be on the disk yet.
     let newer = newest.filter(|newest| read.last().is_none_or(|last| last.rev < newest.rev));
-    let records = read.iter().chain(&newer).map(|r| identity::hex::encode(&r.encode())).collect();
+    read.extend(newer);
+    releases::drop_repetitions(&mut read);
+    let records = read.iter().map(|r| identity::hex::encode(&r.encode())).collect();
     Ok(Json(Records { records, ..Records::default() }))
 }
 

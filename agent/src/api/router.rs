@@ -60,6 +60,7 @@ fn handler(route: Route) -> Option<BoxHandler> {
         Route::App => boxed(apps::app),
         Route::Why => boxed(apps::why),
         Route::AppHistory => boxed(records::history),
+        Route::Releases => boxed(apps::releases),
         Route::Watch => boxed(watch::watch),
         Route::Addresses => boxed(apps::addresses),
         Route::Records => boxed(records::list),

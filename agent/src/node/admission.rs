@@ -74,6 +74,14 @@ fn check(
         {
             Err(Error::StaleRevision { key: key.into() })
         }
+        // Of two clients that have chosen one key, the second would erase the first one's work.
+        (Some(Key::Config(..)), _)
+            if !is_restored
+                && is_exclusive(key)
+                && cluster.signed_record(key).is_some_and(is_unseen) =>
+        {
+            Err(Error::StaleRevision { key: key.into() })
+        }
         (Some(Key::App(namespace, app)), Some(body)) => {
             let wiring::App { submission, spec, images: named, .. } =
                 wiring::read(namespace, app, body)?;
@@ -151,6 +159,12 @@ fn check(
     }
 }
 
+/// Whether it is the key of a lease or of a release's commit.
+fn is_exclusive(key: &str) -> bool {
+    releases::lease::parse(key).is_some()
+        || releases::commit::parse(key).is_some_and(|(_, commit)| commit == key)
+}
+
 /// An older node would skip the keys that it does not know, and might still coordinate the app.
 fn check_pod_features(spec: &Spec, cluster: &Cluster) -> Result<(), Error> {
     let Some(demand) = spec.demands().into_iter().rfind(|it| matches!(it, Demand::Pods(_))) else {
@@ -209,6 +223,11 @@ pub(super) fn admit(
 pub(super) fn audit_action(record: &gossip::Record, cluster: &Cluster) -> Option<AuditAction> {
     let old = cluster.signed_record(&record.key);
     if old.as_ref() == Some(record) || chunks::parse(&record.key).is_some() {
+        return None;
+    }
+    // Only a commit says something, namely where a release came from.
+    let is_cleanup = releases::commit::parse(&record.key).is_some() && record.is_tombstone();
+    if is_cleanup || releases::lease::parse(&record.key).is_some() {
         return None;
     }
     let signed_anew = match &old {

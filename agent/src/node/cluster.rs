@@ -88,6 +88,7 @@ pub(crate) struct Cluster {
     /// Those whose builds predate spec levels.
     outdated: BTreeSet<String>,
     pub(crate) apps: Apps,
+    pub(crate) releases: releases::Coordinator,
     pub(crate) triggers: Triggers,
     driver: Driver,
     pub(crate) keys: identity::rotation::Ring,
@@ -142,6 +143,7 @@ impl Cluster {
             nodes: BTreeMap::new(),
             outdated: BTreeSet::new(),
             apps: Apps::default(),
+            releases: releases::Coordinator::default(),
             triggers: Triggers::default(),
             driver,
             keys,
@@ -266,6 +268,10 @@ impl Cluster {
         answer
     }
 
+    pub(super) fn releases(&mut self) -> (&mut releases::Coordinator, releases::Cores<'_>) {
+        (&mut self.releases, releases::Cores { gossip: self.driver.gossip(), sched: &self.sched })
+    }
+
     /// Writes the gossip log to disk.
     pub(super) fn flush(&mut self) {
         if let Err(error) = self.driver.flush() {
@@ -348,7 +354,9 @@ impl Cluster {
         let wiring::App { submission, spec, images, fallback } = match app {
             Ok(Some(app)) => app,
             Ok(None) => {
-                out.event(about, Event::AppDeleted { app: qualified, operator });
+                if self.apps.contains_key(&key) {
+                    out.event(about, Event::AppDeleted { app: qualified, operator });
+                }
                 let old_needs = needs_of(self.apps.remove(&key));
                 return Some(AppChange { old_needs, needs: BTreeSet::new(), body });
             }

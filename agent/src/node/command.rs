@@ -140,11 +140,7 @@ commands! { n:
     /// Adds an event.
     Report { about: &'static str, event: Event } -> () = n.out.event(about, event);
     /// Adds an event for an entry of the audit log.
-    ReportChange { change: Change } -> () = {
-        let Change { who: operator, verb: action, what: object, after, .. } = change;
-        let generation = (after > 0).then_some(after);
-        n.out.event(object.clone(), Event::OperatorAction { operator, action, object, generation })
-    };
+    ReportChange { change: Change } -> () = super::releases::report_change(change, &mut n.out);
 
     /// Registers an image that was imported into the store.
     AddImage { image: ImageRecord } -> Result<Image, Error> = {

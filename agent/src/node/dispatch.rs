@@ -316,6 +316,24 @@ impl Shell for Node {
         self.cluster.clock.now_us()
     }
 
+    fn releases(&mut self) -> Option<(&mut releases::Coordinator, releases::Cores<'_>)> {
+        Some(self.cluster.releases())
+    }
+
+    fn admit(&mut self, record: gossip::Record, is_confirmation: bool) -> Option<String> {
+        let Self { cluster, images, network, out, .. } = self;
+        let name = record.key.split_once('/').map_or("", |(_, name)| name).to_owned();
+        let result =
+            super::releases::publish(record, is_confirmation, cluster, images, network, out);
+        // The next record may need a port that this one frees.
+        self.pump();
+        result.err().map(|error| format!("{name} was refused: {error}"))
+    }
+
+    fn release_changed(&mut self, report: &releases::Report) {
+        super::releases::report_phase(report, &mut self.out);
+    }
+
     fn shutdown(&mut self) -> &mut Shutdown {
         &mut self.machine.shutdown
     }

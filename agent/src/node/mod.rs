@@ -37,6 +37,7 @@ mod network;
 mod outbox;
 mod pages;
 mod pods;
+pub(crate) mod releases;
 pub(crate) mod replicas;
 mod services;
 pub(crate) mod settings;
@@ -364,6 +365,7 @@ impl Handler for Node {
     fn next_deadline(&self) -> Option<u64> {
         let deadlines = [
             self.cluster.next_deadline(),
+            self.cluster.releases.next_deadline_ms().map(|at_ms| at_ms * 1000),
             self.network.next_deadline(),
             self.pods.next_deadline(),
             self.services.next_deadline(self.cluster.clock.now_us()),
@@ -479,6 +481,7 @@ impl Handler for Node {
             network.step_ipam(netshim::ipam::Input::Synced, cluster, out);
         }
         wiring::watch_shutdown(self);
+        wiring::advance_releases(self);
         if self.machine.is_heartbeat_due(now_us) {
             self.every_second(now_us);
         }

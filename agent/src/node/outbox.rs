@@ -161,6 +161,10 @@ impl Outbox {
         self.journal.version(record);
     }
 
+    pub(super) fn audit(&self, change: client::types::Change) {
+        self.journal.change(change);
+    }
+
     pub(super) fn event(&mut self, about: impl Into<About>, entry: impl Entry) {
         self.events.add(self.clock.wall_ms(), about, &entry);
     }

@@ -24,6 +24,7 @@ use std::sync::Arc;
 use gossip::{Event, Expect, Gossip, Record, State};
 use netshim::ipam;
 use records::{Key, chunks};
+use releases::Stage;
 use sched::paths::{Port, Signal};
 use sched::quota::Quota;
 use sched::volume::VolumeRecord;
@@ -63,6 +64,17 @@ pub trait Shell {
     /// This node's pod addresses were assigned or have changed.
     fn addresses(&mut self, output: ipam::Output);
     fn now_us(&self) -> u64;
+    /// The coordinator of releases, with the cores that it reads; `None` if the shell has none.
+    fn releases(&mut self) -> Option<(&mut releases::Coordinator, releases::Cores<'_>)> {
+        None
+    }
+    /// Admits and merges a record of a release. Returns the reason for a refusal.
+    fn admit(&mut self, record: Record, _is_confirmation: bool) -> Option<String> {
+        self.feed_gossip(gossip::Input::PutSigned(record));
+        None
+    }
+    /// A release that this node leads has entered another phase.
+    fn release_changed(&mut self, _report: &releases::Report) {}
     /// The shutdown state machine.
     fn shutdown(&mut self) -> &mut Shutdown;
     /// How many pods are here, in whatever state, and how many of them another node may take over.
@@ -208,6 +220,30 @@ pub fn watch_shutdown(shell: &mut impl Shell) {
     shutdown_step(shell, shutdown::Input::Seen { pods, movable, others });
 }
 
+/// Takes the steps of releases that are due. Call it on every turn.
+pub fn advance_releases(shell: &mut impl Shell) {
+    let now_ms = shell.now_us() / 1000;
+    let Some((coordinator, cores)) = shell.releases() else { return };
+    for output in coordinator.poll(now_ms, cores) {
+        match output {
+            releases::Output::Changed(report) => shell.release_changed(&report),
+            releases::Output::Publish { commit, hash, records, is_confirmation } => {
+                let refusal = records.into_iter().find_map(|it| shell.admit(it, is_confirmation));
+                if let Some((reason, (coordinator, _))) = refusal.zip(shell.releases()) {
+                    coordinator.refused(now_ms, &commit, hash, reason);
+                }
+            }
+        }
+    }
+}
+
+fn notify_releases(shell: &mut impl Shell, key: &str) {
+    let now_ms = shell.now_us() / 1000;
+    if let Some((coordinator, cores)) = shell.releases() {
+        coordinator.record_changed(now_ms, key, cores.gossip);
+    }
+}
+
 /// Routes an output of address management.
 pub fn ipam_output(shell: &mut impl Shell, output: ipam::Output) {
     match output {
@@ -267,6 +303,7 @@ pub fn whole(gossip: &Gossip, record: &Record) -> Option<Record> {
 }
 
 fn record_changed(shell: &mut impl Shell, record: &Record) {
+    notify_releases(shell, &record.key);
     if chunks::parse(&record.key).is_some() {
         // The record that it belongs to follows.
         return;
@@ -306,6 +343,7 @@ fn record_changed(shell: &mut impl Shell, record: &Record) {
 }
 
 fn record_dropped(shell: &mut impl Shell, key: &str) {
+    notify_releases(shell, key);
     if chunks::parse(key).is_some() {
         return;
     }
@@ -344,12 +382,14 @@ fn spec(
     generation: u64,
     submitted: Option<&App>,
 ) {
+    // A release confirms all of its apps at once, which ends their own trials.
+    let is_open = |app: &&App| Stage::of(&app.submission, generation) != Some(Stage::Confirm);
     shell.feed_sched(sched::Input::Spec {
         namespace,
         app,
         generation,
         spec: submitted.map(|app| app.spec.clone()),
-        fallback: submitted.and_then(|app| Some(app.fallback.as_ref()?.0.clone())),
+        fallback: submitted.filter(is_open).and_then(|app| Some(app.fallback.as_ref()?.0.clone())),
         stopped: submitted.is_none_or(|app| app.submission.stopped),
     });
 }

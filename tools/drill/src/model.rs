@@ -102,6 +102,7 @@ impl Model {
         }
         verdicts.extend([
             releases::check_race(turns, now),
+            releases::check_whole(turns, before, now),
             effects::check_bystanders(turns, before, now),
             outages::check(now),
         ]);

@@ -82,7 +82,7 @@ pub(crate) fn apps(flock: &Flock, pods: Vec<Pod>) -> Result<View> {
             }
             _ => false,
         };
-        let record = number(&app["rev"]);
+        let record = number(&app["generation"]);
         let app = App { record, is_job, is_stopped, desired, is_at_rest, ..App::default() };
         view.apps.insert(name, app);
     }
@@ -93,12 +93,11 @@ pub(crate) fn apps(flock: &Flock, pods: Vec<Pod>) -> Result<View> {
 pub(crate) fn rest(flock: &Flock, mut view: View, listing: Option<&str>) -> Result<View> {
     let node = &flock.on[0];
     view.nodes = nodes(flock, node)?;
-    if view.apps.values().any(|app| !app.is_at_rest) {
-        let alerts = json(flock, node, "alerts")?;
-        for (name, app) in view.apps.iter_mut().filter(|(_, app)| !app.is_at_rest) {
-            app.why = text(flock, node, &format!("why shop/{name}"))?;
-            app.has_alert = items(&alerts).any(|it| it["subject"] == format!("shop/{name}"));
-        }
+    let alerts = json(flock, node, "alerts")?;
+    view.has_alert = items(&alerts).any(|it| it["subject"] == "shop/");
+    for (name, app) in view.apps.iter_mut().filter(|(_, app)| !app.is_at_rest) {
+        app.why = text(flock, node, &format!("why shop/{name}"))?;
+        app.has_alert = items(&alerts).any(|it| it["subject"] == format!("shop/{name}"));
     }
     for row in in_project(&json(flock, node, "volume ls")?) {
         let (mut name, node) = (string(&row["app"]), string(&row["node"]));

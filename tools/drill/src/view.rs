@@ -35,6 +35,8 @@ pub struct View {
     pub off: BTreeSet<String>,
     pub secret: Option<u32>,
     pub has_route: bool,
+    /// An alert says that a change of the project needs an operator.
+    pub has_alert: bool,
     /// The listing of the setting that the step has changed.
     pub listing: String,
 }

@@ -2,13 +2,15 @@
 //!
 //! `quelea run`, `plan`, `rollback`, `start`, `stop`, `rm` and recovery differ only in the
 //! [`DesiredState`] that they pass to [`plan`]. Nothing here does IO, so every refusal is known
-//! before the first write. Planning again after any of the steps finishes the change.
+//! before the first write. [`script`] turns a plan into what the flock carries out.
 
 mod app;
 mod hazard;
 mod order;
 mod routes;
+pub mod script;
 mod secrets;
+mod version;
 mod volumes;
 mod writers;
 
@@ -19,6 +21,7 @@ pub use self::app::App;
 pub use self::hazard::{Hazard, HazardKind};
 pub use self::order::stop_order;
 pub use self::secrets::{Secret, SecretChange, SecretOrigin};
+pub use self::version::{Fate, is_same_version, original, restored, successor};
 pub use self::writers::{has_left, repository};
 
 /// Where the wanted apps come from. It decides which effects the operator has asked for.

@@ -27,6 +27,8 @@ pub(crate) const HELP: &str = "sim: whole flocks on virtual time
   --replicated    the same for --nodes (default 3..5), with a replicated volume: conversions, failovers, overrides, deletions
   --lasting       flocks of --nodes (default 5..12) in which NAT, a flapping or one-way link or a closed port outlasts the heal:
                   the others must agree, start an app, report the port and fail over
+  --releases      flocks of --nodes (default 3..6) whose projects get releases from dying and racing clients, beside a stolen
+                  node: each must end all new, all old, or paused with an alert
   --cores N       the phases of `cargo xtask bench flock` for --nodes (default 128) that share N processors and are charged for
                   their work; one JSON line a seed, 1 seed by default
   --busy N        with --cores: busy loops (default 16)
@@ -134,6 +136,7 @@ pub(crate) fn parse(mut parser: lexopt::Parser) -> Result<Option<Args>, lexopt::
             "--busy" => args.busy_loops = number(&mut parser, &name, 0..=100_000)?,
             "--fixed" => options.has_fixed_timeouts = true,
             "--lasting" => options.has_lasting_fault = true,
+            "--releases" => options.releases = true,
             "--churn" => args.churn = true,
             "--replay" => args.replay = true,
             "--volumes" => options.volumes = true,
@@ -155,15 +158,18 @@ pub(crate) fn parse(mut parser: lexopt::Parser) -> Result<Option<Args>, lexopt::
                 | "--volumes"
                 | "--replicated"
                 | "--lasting"
+                | "--releases"
         ) {
             scheduling.push(name);
         }
     }
-    if (args.options.volumes || args.options.has_lasting_fault) && args.nodes.is_none() {
+    if args.nodes.is_none() {
         let scenario = match args.options {
             Options { replicated: true, .. } => Options::replicated,
             Options { volumes: true, .. } => Options::volumes,
-            _ => Options::lasting,
+            Options { releases: true, .. } => Options::releases,
+            Options { has_lasting_fault: true, .. } => Options::lasting,
+            _ => Options::new,
         };
         let Options { nodes_min, nodes_max, .. } = scenario(0);
         args.options = Options { nodes_min, nodes_max, ..args.options };

@@ -157,7 +157,11 @@ fn addresses(flock: &[NodeSnapshot<'_>]) -> Result<(), String> {
 }
 
 /// Every slot of an app has exactly one ready pod of its template, and nothing else of it runs.
-fn pods(flock: &[NodeSnapshot<'_>], app: &str, spec: Option<&Spec>) -> Result<(), String> {
+pub(crate) fn pods(
+    flock: &[NodeSnapshot<'_>],
+    app: &str,
+    spec: Option<&Spec>,
+) -> Result<(), String> {
     let mut want: BTreeSet<String> = BTreeSet::new();
     let mut template = 0;
     if let Some(spec) = spec {

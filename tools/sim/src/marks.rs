@@ -35,6 +35,12 @@ impl Marks {
         REQUIRED_REPLICATED.into_iter().filter(|name| !self.0.contains_key(name)).collect()
     }
 
+    /// As [`missing`](Self::missing), for runs with releases.
+    #[must_use]
+    pub fn missing_releases(&self) -> Vec<&'static str> {
+        REQUIRED_RELEASES.into_iter().filter(|name| !self.0.contains_key(name)).collect()
+    }
+
     /// The missing marks of gossip-only runs, given the number of small faults and whether every
     /// flock-wide kind has been injected.
     #[must_use]
@@ -148,6 +154,20 @@ pub const REQUIRED_REPLICATED: [&str; 11] = [
     "replicated write acknowledged",
     "retired copy deleted",
     "switchover",
+];
+
+/// Required of runs with releases.
+pub const REQUIRED_RELEASES: [&str; 10] = [
+    "client died before the commit",
+    "fault partition",
+    "leader died while applying",
+    "leader died while undoing",
+    "leader died while watching",
+    "one of two releases won",
+    "project all new",
+    "project all old",
+    "project paused",
+    "thief published a record",
 ];
 
 /// A violation: two usable copies of one volume exist.

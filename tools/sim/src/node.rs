@@ -101,6 +101,8 @@ pub enum InjectedBug {
     Conversion,
     /// A flapping node is let in at once, and each of its deaths holds all starts.
     Damping,
+    /// A failed release is rolled back only in the app that fails.
+    WayBack,
 }
 
 /// The pod address range; small enough that nodes collide on prefixes.
@@ -157,6 +159,7 @@ pub struct Boot {
 pub struct Node {
     pub gossip: Gossip,
     pub sched: Sched,
+    pub releases: releases::Coordinator,
     /// It has heard from the flock since it started.
     pub(crate) has_joined: bool,
     ipam: Ipam,
@@ -209,6 +212,7 @@ impl Node {
         let mut node = Node {
             sched: Sched::new(sched, now_us),
             gossip,
+            releases: releases::Coordinator::default(),
             ipam: Ipam::new(&name, b"simulated", range(boot.flock_size)),
             addresses: None,
             leased: BTreeMap::new(),
@@ -293,6 +297,7 @@ impl Node {
             turn.feed_ipam(ipam::Input::Synced);
         }
         turn.second_copies();
+        wiring::advance_releases(&mut turn);
         wiring::watch_shutdown(&mut turn);
         self.pump(now_us, wall_ms, effects);
     }
@@ -303,7 +308,8 @@ impl Node {
         let cores = [self.gossip.next_deadline(), self.sched.next_deadline()];
         let others = [self.ipam.next_deadline(), self.alone_us, self.shutdown.next_deadline()];
         let images = self.library.as_ref().and_then(|library| library.own.next_deadline());
-        cores.into_iter().chain(others).chain([images]).flatten().min()
+        let releases = self.releases.next_deadline_ms().map(|at_ms| at_ms * 1000);
+        cores.into_iter().chain(others).chain([images, releases]).flatten().min()
     }
 
     /// Reports a pod observation.
@@ -643,6 +649,11 @@ impl Shell for Turn<'_> {
 
     fn now_us(&self) -> u64 {
         self.now_us
+    }
+
+    fn releases(&mut self) -> Option<(&mut releases::Coordinator, releases::Cores<'_>)> {
+        let Node { releases, gossip, sched, .. } = &mut *self.node;
+        Some((releases, releases::Cores { gossip, sched }))
     }
 
     fn shutdown(&mut self) -> &mut Shutdown {

@@ -27,6 +27,8 @@ pub struct Options {
     pub volumes: bool,
     /// That scenario also has a replicated volume.
     pub replicated: bool,
+    /// Operators make releases of projects instead of changing single apps.
+    pub releases: bool,
     /// One fault of the network outlasts the heal, and nodes probe their paths.
     pub has_lasting_fault: bool,
     /// How long tombstones live; by default as in a real flock.
@@ -57,6 +59,7 @@ impl Options {
             rest_s: 8,
             volumes: false,
             replicated: false,
+            releases: false,
             has_lasting_fault: false,
             tombstone_ms: None,
             has_fixed_timeouts: false,
@@ -83,12 +86,19 @@ impl Options {
         Self { has_lasting_fault: true, nodes_min: 5, nodes_max: 12, ..Self::new(seed) }
     }
 
+    /// The defaults for a seed with releases.
+    #[must_use]
+    pub fn releases(seed: u64) -> Self {
+        Self { releases: true, nodes_max: 6, ..Self::new(seed) }
+    }
+
     /// The command that replays this run.
     #[must_use]
     pub fn replay(&self) -> String {
         let scenario = match (self.volumes, self.replicated) {
             (_, true) => " --replicated",
             (true, _) => " --volumes",
+            _ if self.releases => " --releases",
             _ if self.has_lasting_fault => " --lasting",
             _ => "",
         };

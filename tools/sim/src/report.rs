@@ -134,6 +134,7 @@ impl Summary {
             summary.missing_marks = match has_volumes {
                 true if reports.iter().all(|r| r.options.replicated) => marks.missing_replicated(),
                 true => marks.missing_volumes(),
+                false if reports.iter().all(|r| r.options.releases) => marks.missing_releases(),
                 false => marks.missing(),
             };
             let is_long = summary.node_hours >= RARE_NODE_HOURS_MIN;

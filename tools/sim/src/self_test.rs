@@ -8,12 +8,19 @@ use sim::{Options, year};
 /// Runs them all, and panics if one fails.
 pub(crate) fn run() {
     a_failover_that_a_flapping_node_blocks_is_found();
+    a_half_undone_release_is_found();
     injected_bugs_are_found();
     injected_volume_bugs_are_found();
     priorities_and_quotas_hold_under_faults();
     ignored_quotas_and_devices_given_twice_are_found();
     days_of_ended_pods_leave_nothing_in_the_map();
     println!("the self-test passed");
+}
+
+fn a_half_undone_release_is_found() {
+    let run =
+        |seed| sim::run(&Options { broken: Some(InjectedBug::WayBack), ..Options::releases(seed) });
+    assert!((0..20).flat_map(|seed| run(seed).violations).any(|it| it.contains("is a mixture")));
 }
 
 fn a_failover_that_a_flapping_node_blocks_is_found() {

@@ -13,6 +13,7 @@ mod nodes;
 mod operations;
 mod overload;
 mod pods;
+mod releases;
 mod replay;
 mod rotation;
 mod shared;
@@ -90,6 +91,7 @@ pub(crate) enum Ev {
     Fetched { node: usize, boot: u64, digest: String },
     Rekey,
     Volumes(Box<shared::Event>),
+    Releases(Box<releases::Event>),
     Slice { host: u64, task: host::Task },
     Runnable { host: u64, task: host::Task, has_core: bool },
 }
@@ -137,6 +139,7 @@ pub struct World {
     /// Every record that any node received, in runs that replay them.
     heard: Option<Vec<gossip::Record>>,
     shared: shared::Scenario,
+    releases: releases::Scenario,
     /// Without one, computing takes no time.
     pub(crate) host: Option<host::Host>,
     /// How often a node has seen another one as dead.
@@ -194,6 +197,7 @@ impl World {
             stolen_us: 0,
             heard: None,
             shared: shared::Scenario::default(),
+            releases: releases::Scenario::default(),
             host: None,
             deaths: 0,
             lasting: None,
@@ -205,6 +209,9 @@ impl World {
     pub fn run(mut self) -> Report {
         if self.options.volumes {
             return self.run_volumes();
+        }
+        if self.options.releases {
+            self.prepare_projects();
         }
         for node in 0..self.machines.len() {
             let at = self.now + self.rng.next_u64() % S;
@@ -270,6 +277,9 @@ impl World {
     }
 
     fn into_report(mut self, healed_ms: u64) -> Report {
+        if self.options.releases {
+            self.projects_are_whole().into_iter().flatten().for_each(|end| self.marks.hit(end));
+        }
         self.marks.merge(&self.net.marks());
         Report {
             options: self.options,
@@ -297,6 +307,9 @@ impl World {
     }
 
     fn whole(&self) -> Result<(), String> {
+        if self.options.releases {
+            return self.projects_are_whole().map(drop);
+        }
         let flock = self.snapshots()?;
         self.keys_are_whole()?;
         self.images_are_whole()?;
@@ -362,7 +375,11 @@ impl World {
                         let every_us = 2_000 * world.drawn.operator_every_ms;
                         let after = world.rng.next_u64() % every_us + 1;
                         world.queue.push(world.now + after, Ev::Operator);
-                        world.operate();
+                        if world.options.releases {
+                            world.release_project()
+                        } else {
+                            world.operate()
+                        }
                     });
                 }
             }
@@ -378,6 +395,7 @@ impl World {
             Ev::Fetched { node, boot, digest } => self.fetched(node, boot, &digest),
             Ev::Rekey => self.rekey_step(),
             Ev::Volumes(event) => self.volume_event(*event),
+            Ev::Releases(event) => self.release_event(*event),
             Ev::Slice { host, task } => self.run_slice(host, task),
             Ev::Runnable { host, task, has_core } => self.requeue(host, task, has_core),
             Ev::Second => {

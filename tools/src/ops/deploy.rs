@@ -28,7 +28,7 @@ use crate::ops::app::deployment::{Deployment, newest};
 use crate::ops::app::outcome::{End, Outcome};
 use crate::ops::app::wait::{WaitOptions, wait};
 use crate::ops::context::Context;
-use crate::ops::release::{Release, State};
+use crate::ops::release::{Preparation, Receipt, Release, State};
 use crate::ops::report::Silent;
 use crate::ops::specs::foreign::{self, ComposeOptions};
 use crate::ops::specs::{self, Change, Input, Source, from_image, sites};
@@ -63,12 +63,20 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
     }
     release.check(context, &args.compose.force)?;
     release.volumes.report(context);
-    let ours = release.apply_one(context, options.timeout).await?;
+    let ours = apply(context, &release, options).await?.into_one()?;
     let outcome = wait(context, &ours, options).await?;
     if outcome.outcome == End::Served {
         reach::report(context, &source.spec).await;
     }
     Ok(outcome)
+}
+
+/// Prepares the volumes of a release, and applies it.
+async fn apply(context: &Context, release: &Release, options: &WaitOptions) -> Result<Receipt> {
+    let apps = Vec::from_iter(release.wanted.apps.iter().map(|app| app.submission.clone()));
+    let work = release.volumes.apply(context, &apps);
+    let preparation = Preparation { work, needs_stops: release.volumes.changes_files() };
+    release.apply_after(context, preparation, Some(options.timeout)).await
 }
 
 /// A spec as a node needs it before its images are resolved.

@@ -24,6 +24,7 @@ pub mod image;
 pub mod ingress;
 pub(crate) mod input;
 pub mod invite;
+pub mod lease;
 pub mod list;
 pub mod machine;
 pub mod monitor;

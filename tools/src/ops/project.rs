@@ -1,7 +1,6 @@
 //! A project as one unit: the apps of a file, or of a namespace.
 
 pub mod history;
-pub mod revisions;
 mod rollback;
 
 use std::time::Duration;
@@ -11,7 +10,6 @@ use client::types::App;
 use client::{only, routes};
 use compact::BTreeSet;
 use planner::{DesiredState, Removal};
-use records::Key;
 use sched::spec::Kind;
 
 use crate::ops::app::deployment::Deployment;
@@ -21,7 +19,7 @@ use crate::ops::app::stack::{self, Member};
 use crate::ops::app::wait::WaitOptions;
 use crate::ops::context::Context;
 use crate::ops::failure::missing;
-use crate::ops::release::{Release, State, wait_for_all};
+use crate::ops::release::{Release, State, await_turn};
 use crate::ops::specs::foreign::ComposeOptions;
 
 /// The deployed apps of a project.
@@ -121,9 +119,9 @@ impl Project {
         force: &[String],
         options: &WaitOptions,
     ) -> Result<Vec<Outcome>> {
-        let state = State::read(context, self.namespaces()).await?;
+        let (project, state) = self.between_releases(context, options).await?;
         let (left, mut wanted) = (state.left(), DesiredState::default());
-        for member in self.start_order().filter(|member| member.submission.stopped) {
+        for member in project.start_order().filter(|member| member.submission.stopped) {
             let name = member.name();
             if left.contains(&name) {
                 context.note(format!(
@@ -141,42 +139,51 @@ impl Project {
         let mut release = Release::new(state, wanted);
         release.check(context, force)?;
         release.refresh_configs(context).await?;
-        Ok(release.apply(context, Some(options.timeout)).await?.wait(context, options).await)
+        let receipt = release.apply(context, Some(options.timeout)).await?;
+        Ok(release.watch(context, receipt, options).await)
     }
 
     /// Replaces the pods of the services and daemons that are not stopped.
     pub async fn restart(&self, context: &Context, options: &WaitOptions) -> Result<Vec<Outcome>> {
-        let mut submitted = Vec::new();
-        for member in self.start_order().filter(|it| it.has_pods() && !it.submission.stopped) {
+        let (project, state) = self.between_releases(context, options).await?;
+        let mut wanted = DesiredState::default();
+        for member in project.start_order().filter(|it| it.has_pods() && !it.submission.stopped) {
             if member
                 .spec
                 .as_ref()
                 .is_some_and(|it| matches!(it.kind, Kind::Service | Kind::Daemon))
             {
-                submitted.push(lifecycle::restart(context, &member.name(), &detached()).await?);
+                wanted.apps.push(planner::App::wanted(
+                    lifecycle::restarted(context, &member.name()).await?,
+                ));
             }
         }
-        if submitted.is_empty() {
+        if wanted.apps.is_empty() {
             let name = &self.name;
             context.note(format!("no service of {name} is running; see `quelea start {name}`"));
         }
-        wait(context, options, &submitted).await
+        let release = Release::new(state, wanted);
+        let receipt = release.apply(context, Some(options.timeout)).await?;
+        Ok(release.watch(context, receipt, options).await)
     }
-}
 
-fn detached() -> WaitOptions {
-    WaitOptions { detach: true, timeout: Duration::ZERO, progress: Box::new(|_| {}) }
-}
-
-/// Waits for the rollouts of the apps that have just been submitted.
-async fn wait(
-    context: &Context,
-    options: &WaitOptions,
-    submitted: &[Outcome],
-) -> Result<Vec<Outcome>> {
-    let mut records = Vec::new();
-    for Outcome { namespace, app, .. } in submitted {
-        records.extend(context.record(&Key::App(namespace, app).to_string()).await?);
+    /// Waits until a release that is under way has taken its steps, and reads the project again.
+    async fn between_releases(
+        &self,
+        context: &Context,
+        options: &WaitOptions,
+    ) -> Result<(Self, State)> {
+        let is_own = |key: &str| self.members.iter().any(|member| *member.record.key == *key);
+        let matters = |release: &releases::Report| release.keys.iter().any(|key| is_own(key));
+        await_turn(context, &self.namespaces(), matters, options.timeout).await?;
+        let state = State::read(context, self.namespaces()).await?;
+        let last = self.members.iter().map(|member| member.submission.release).max().unwrap_or(0);
+        let newest_rev = self.members.iter().map(|member| member.record.rev).max().unwrap_or(0);
+        let mut members = state.members();
+        members.retain(|Member { record, submission, .. }| {
+            let is_added = submission.release >= last.max(1) && record.rev > newest_rev;
+            is_own(&record.key) || (is_added && self.includes(&submission.project))
+        });
+        Ok((Self { name: self.name.clone(), members, is_namespace: self.is_namespace }, state))
     }
-    Ok(wait_for_all(context, options, records).await)
 }

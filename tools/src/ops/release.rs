@@ -1,28 +1,33 @@
-//! Carries out a [`planner`] plan. Commands that deploy, roll back, start, stop or delete apps
-//! read a [`State`], say what they want, [check](Release::check) and [apply](Release::apply).
+//! A change to apps, from its plan to its end. Commands read a [`State`], say what they want,
+//! [check](Release::check), [apply](Release::apply) and [watch](Release::watch). Applying stages
+//! and commits the release; the flock then carries it out (ADR 044).
 
+mod apply;
+mod commit;
+mod local;
+pub mod revisions;
 mod rollouts;
+mod stage;
 mod state;
-pub mod undo;
+mod watch;
 
-use std::time::Duration;
-
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use client::{Error, ErrorCode, full, routes};
 use compact::BTreeSet;
-use gossip::Record;
 use hyper::Method;
-use planner::{App, DesiredState, Hazard, Plan, Removal, Step, Update};
-use records::{Key, Submission};
+use planner::script::{Draft, OnFailure};
+use planner::{App, DesiredState, Hazard, Plan, Removal, Step};
+use records::Submission;
+use releases::Report;
 
-pub use self::rollouts::{Receipt, wait_for_all};
+pub use self::apply::{Outdated, Preparation};
+pub use self::commit::await_turn;
+use self::revisions::Entry;
 pub use self::state::{AppState, State};
-use crate::ops::app::deployment::Deployment;
-use crate::ops::app::stop;
-use crate::ops::app::submit::{submit, submit_with};
+pub use self::watch::Receipt;
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::deploy::volumes::VolumePlan;
-use crate::ops::specs::{self, ValueChange};
+use crate::ops::specs::ValueChange;
 use crate::ops::values::versions;
 
 /// A planned change.
@@ -32,8 +37,9 @@ pub struct Release {
     pub plan: Plan,
     pub volumes: VolumePlan,
     pub values: Vec<ValueChange>,
-    /// The project's revision that it makes; 0 for none.
-    pub revision: u64,
+    /// The project's revision that it makes.
+    pub entry: Option<Entry>,
+    pub on_failure: OnFailure,
     /// For a project's rollback, the revision that it restores.
     pub restores: Option<u64>,
 }
@@ -43,8 +49,8 @@ impl Release {
     #[must_use]
     pub fn new(state: State, wanted: DesiredState) -> Self {
         let plan = planner::plan(&state.versions(), &wanted);
-        let (volumes, values) = Default::default();
-        Self { state, wanted, plan, volumes, values, revision: 0, restores: None }
+        let (volumes, values, on_failure) = Default::default();
+        Self { state, wanted, plan, volumes, values, entry: None, on_failure, restores: None }
     }
 
     /// Plans the submission of one stored version.
@@ -150,139 +156,28 @@ impl Release {
         Ok(())
     }
 
-    /// Takes the steps. `timeout` limits each wait for pods to terminate. Without one nothing is
-    /// awaited, which is safe only if no app starts.
-    ///
-    /// # Errors
-    /// A step failed. No data is lost, and the same command continues.
-    pub async fn apply(&self, context: &Context, timeout: Option<Duration>) -> Result<Receipt> {
-        let (mut submitted, mut waited) = (Receipt::default(), Ok(()));
-        for step in &self.plan.steps {
-            let taken = self.take(context, step, &mut submitted).await;
-            taken.map_err(|error| self.unfinished(error))?;
-            // A pod that does not terminate holds up further stops and deletions only once.
-            if let (Step::Stop(apps) | Step::Delete(apps), Some(timeout), Ok(())) =
-                (step, timeout, &waited)
-            {
-                waited = all_gone(context, apps, timeout).await;
-                if matches!(step, Step::Stop(_)) && waited.is_ok() {
-                    let ran =
-                        apps.iter().filter(|it| !self.state.apps[*it].version.submission.stopped);
-                    ran.for_each(|app| context.note(format!("{app} is stopped")));
-                }
-            }
-            if waited.is_err() && !self.wanted.apps.is_empty() {
-                break;
-            }
-        }
-        waited.map(|()| submitted).map_err(|error| self.unfinished(error))
+    /// Says why a failure might not be undone.
+    #[must_use]
+    pub fn obstacles(&self) -> Vec<String> {
+        let deployed = self.state.apps.iter().map(|(name, app)| (name.clone(), app.deployed()));
+        let draft = Draft::new(&self.request(&deployed.collect(), &self.plan));
+        let note = |reason| {
+            format!("if this release fails, it may pause instead of being undone: {reason}")
+        };
+        draft.obstacles().into_iter().map(note).collect()
     }
 
-    fn unfinished(&self, error: anyhow::Error) -> anyhow::Error {
-        let apps = Vec::from_iter(self.removed().map(|(name, _)| name.as_str())).join(", ");
-        match (self.wanted.apps.is_empty(), apps.is_empty()) {
-            (true, _) => error,
-            (false, true) => error.context("no app was submitted"),
-            (false, false) => error.context(format!(
-                "the change is not complete, and {apps} may be stopped; repeat the command to continue"
-            )),
-        }
+    /// The apps that it changes, or relies on as they are.
+    fn apps(&self) -> impl Iterator<Item = &String> {
+        self.wanted.apps.iter().map(|app| &app.name).chain(self.plan.removals.keys())
     }
 
-    async fn take(&self, context: &Context, step: &Step, submitted: &mut Receipt) -> Result<()> {
-        match step {
-            Step::Stop(apps) => {
-                for app in apps {
-                    submitted.stopped.push(stop::stop(context, app, None).await?);
-                }
-            }
-            Step::PrepareVolumes => {
-                let apps = Vec::from_iter(self.wanted.apps.iter().map(|it| it.submission.clone()));
-                self.volumes.apply(context, &apps).await?;
-            }
-            Step::Delete(apps) => {
-                for app in apps {
-                    delete(context, app).await?;
-                    if !self.wanted.apps.is_empty() {
-                        context.note(format!("{app} is deleted; its volumes are kept"));
-                    }
-                }
-            }
-            Step::StoreValues => specs::store_values(context, &self.values).await?,
-            Step::Submit(updates) => self.submit_all(context, updates, submitted).await,
-            Step::Retire(apps) if submitted.refused.is_empty() => {
-                for app in apps {
-                    self.retire(context, app).await?;
-                }
-            }
-            Step::Retire(_) => {}
-        }
-        Ok(())
+    fn namespaces(&self) -> BTreeSet<&str> {
+        let values = self.values.iter().map(|change| change.value.namespace.as_str());
+        self.apps().map(|app| split_namespace(app).0).chain(values).collect()
     }
 
-    fn stamped(&self, submission: Submission) -> Submission {
-        let Self { revision, restores, .. } = *self;
-        match revision {
-            0 => submission,
-            _ => {
-                Submission { revision, revision_ms: setup::host::wall_ms(), restores, ..submission }
-            }
-        }
+    fn overlaps(&self, other: &Report) -> bool {
+        self.apps().any(|app| other.keys.contains(&format!("s/{app}")))
     }
-
-    /// Submits in order. Refused versions are retried after the others, which may free a port.
-    async fn submit_all(&self, context: &Context, updates: &[Update], submitted: &mut Receipt) {
-        let mut left = Vec::from_iter(updates);
-        loop {
-            let mut refused = Vec::new();
-            for update in &left {
-                let submission = self.stamped(update.submission.clone());
-                match submit_with(context, submission, update.may_fall_back).await {
-                    Ok(record) => submitted.records.push(record),
-                    Err(error) => refused.push((*update, error)),
-                }
-            }
-            if refused.len() == left.len() {
-                let refused = refused.into_iter().map(|(it, error)| (it.submission.clone(), error));
-                return submitted.refused.extend(refused);
-            }
-            left = refused.into_iter().map(|(update, _)| update).collect();
-        }
-    }
-
-    async fn retire(&self, context: &Context, name: &str) -> Result<()> {
-        let (namespace, app) = split_namespace(name);
-        let Some(now) = Deployment::find(context, namespace, app).await? else { return Ok(()) };
-        let retired = Submission { stopped: true, retired: true, ..now.in_effect()? };
-        submit(context, self.stamped(retired)).await?;
-        context.note(format!(
-            "{name} stays stopped, also when its project is started; `quelea rm {name}` deletes it \
-             and keeps the data"
-        ));
-        Ok(())
-    }
-
-    /// Applies the change of one app, and returns its record.
-    pub async fn apply_one(&self, context: &Context, timeout: Duration) -> Result<Record> {
-        let mut submitted = self.apply(context, Some(timeout)).await?;
-        match submitted.refused.pop() {
-            Some((_, error)) => Err(error),
-            None => submitted.records.pop().context("internal error: no app was submitted"),
-        }
-    }
-}
-
-async fn delete(context: &Context, name: &str) -> Result<()> {
-    let (namespace, app) = split_namespace(name);
-    let last = context.record(&Key::App(namespace, app).to_string()).await?;
-    let Some(last) = last.filter(|last| !last.is_tombstone()) else { return Ok(()) };
-    let deleted = context.submit(&context.operator()?.record(&last.key, Some(&last), None)).await;
-    deleted.map(drop).with_context(|| format!("{name} was not deleted; repeat the command"))
-}
-
-async fn all_gone(context: &Context, apps: &[String], timeout: Duration) -> Result<()> {
-    for (namespace, app) in apps.iter().map(|name| split_namespace(name)) {
-        stop::gone(context, namespace, Some(app), timeout.as_secs()).await?;
-    }
-    Ok(())
 }

@@ -21,7 +21,9 @@ use sched::spec::Kind;
 use self::foreign::ComposeOptions;
 use self::from_image::ImageOptions;
 pub use self::from_image::is_spec;
-pub use self::stack::{ValueChange, ValueState, check_rights, reads, store_values};
+pub use self::stack::{
+    ValueChange, ValueState, check_rights, reads, report_values, store_versions,
+};
 use crate::ops::context::Context;
 use crate::ops::image::resolve::{Pull, Resolver};
 use crate::ops::image::scan::Gate;

@@ -2,6 +2,7 @@
 
 mod provenance;
 pub mod source;
+pub mod staged;
 pub mod versions;
 
 use std::fmt;
@@ -9,7 +10,7 @@ use std::fmt;
 use anyhow::{Context as _, Result, bail, ensure};
 use gossip::Record;
 use records::registry::{LOGIN, login_prefix};
-use records::sealed::{Bind, Circle, Rule, SealedValue, SealingSecret, WrappedKeys, seal};
+use records::sealed::{Bind, Circle, Rule, SealedValue, SealingSecret, WrappedKeys};
 use records::{ConfigObject, Key, Keyring};
 use sched::Spec;
 use sched::spec::bounds::is_value_name;
@@ -22,7 +23,7 @@ use self::source::is_ended_line;
 use crate::ops::app::losses;
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::cosign;
-use crate::ops::project::revisions;
+use crate::ops::release::revisions;
 
 /// A secret or config as listed, without its value.
 #[derive(Clone, Debug, Serialize)]
@@ -272,13 +273,6 @@ pub async fn seal_for(
     seal_as(context, key, value, circle, Provenance::default()).await
 }
 
-/// Stores the secret of a file. It keeps its readers; all nodes can read a new one.
-pub async fn replace(context: &Context, key: &str, value: &[u8], from: Provenance) -> Result<()> {
-    let last = context.record(key).await?.and_then(|last| SealedValue::decode(&last.body?).ok());
-    let circle = last.map_or_else(|| circle(&[]), |last| last.circle());
-    seal_as(context, key, value, circle, from).await.map(drop)
-}
-
 async fn seal_as(
     context: &Context,
     key: &str,
@@ -306,23 +300,17 @@ async fn sealed(
     last: Option<&Record>,
     value: &[u8],
     circle: Circle,
-    Provenance { set_ms, is_manual }: Provenance,
+    from: Provenance,
 ) -> Result<Record> {
-    let Some(Key::Sealed(namespace, name)) = Key::parse(key) else {
-        bail!("{key} is not a secret")
-    };
     let operator = context.operator()?;
-    let readers = circle.readers(namespace, ring)?;
     let generation = operator.next_rev(last);
-    let bind = Bind { namespace, name, generation };
-    let (body, pages) = seal(value, circle, &readers, &bind)?;
-    let body = SealedValue { set_ms, is_manual, ..body };
-    for (number, page) in pages.iter().enumerate() {
-        let key = format!("{key}/{}", number + 1);
+    let mut pages = staged::sealed(ring, (key, generation), value, circle, from)?;
+    let body = pages.pop().map(|(_, body)| body);
+    for (key, page) in pages {
         let last = context.record(&key).await?;
-        context.submit(&operator.record(&key, last.as_ref(), Some(page.encode()))).await?;
+        context.submit(&operator.record(&key, last.as_ref(), Some(page))).await?;
     }
-    Ok(operator.record_at(generation, key, last, Some(body.encode())))
+    Ok(operator.record_at(generation, key, last, body))
 }
 
 /// Decrypts a secret with the operator's key. `pages` are its overflow pages of wrapped keys.

@@ -11,7 +11,8 @@ use crate::run;
 use crate::test::{Run, Tier};
 
 /// The default tier: fixed seeds, few enough for the unoptimised simulator of the tests' build.
-const SHORT: [(&str, &str); 4] = [
+const SHORT: [(&str, &str); 5] = [
+    ("releases", "--releases --start 5000 --seeds 6 --nodes 3 --seconds 30"),
     ("lasting", "--lasting --start 5000 --seeds 4 --nodes 5 --seconds 10"),
     ("dense", "--start 5000 --seeds 3 --nodes 3..7"),
     ("volumes", "--volumes --start 5001 --seeds 3"),
@@ -36,7 +37,8 @@ const FIXED: [(&str, &str); 7] = [
 const LONG: &str = "--seeds 204 --seconds 3600 --pace 5";
 
 /// The sets whose seeds differ from day to day.
-const NEW: [(&str, &str); 4] = [
+const NEW: [(&str, &str); 5] = [
+    ("new-releases", "--releases --seeds 2000"),
     ("new-lasting", "--lasting --seeds 1000"),
     ("new-dense", "--seeds 1000"),
     ("new-volumes", "--volumes --seeds 500"),

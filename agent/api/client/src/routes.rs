@@ -112,6 +112,8 @@ routes! {
         /// Lists the versions of an app that this node has, oldest first.
         AppHistory, app_history(namespace, app): GET "/v1/apps/{namespace}/{app}/history",
             Read, Never, "" => "Records";
+        /// Lists the releases of a namespace that are under way, and some that have ended.
+        Releases, releases(namespace): GET "/v1/releases/{namespace}", Read, Never, "" => "Releases";
         /// Streams changes of apps, one JSON value per line, from the cursor `since`.
         Watch, watch(): GET "/v1/watch", Operator, Never, "?namespace ?app ?since" => "News";
         /// Lists the service addresses that are in use: all, or those in the /24 of `near`.

@@ -128,6 +128,10 @@ Event, EventReason, Type;
     /// Pods of a new version failed, and the previous version runs again.
     UpdateRolledBack: Warning { app: String, cause: &'static str, detail: String }
         = "update failed, rolling {app} back to the previous version: {detail}";
+    /// A release has failed, and the project is back in its previous state.
+    ReleaseUndone: Warning { release: String, detail: String } = "{release} is undone: {detail}";
+    /// A release has failed, and an operator has to decide.
+    ReleasePaused: Warning { release: String, detail: String } = "{release} is paused: {detail}";
     /// The rollout entered this `phase`, as the API reports it for an app.
     RolloutPhaseChanged: Normal { app: String, phase: String } = "rollout of {app}: {phase}";
     /// This node accepted a change. `quelea flock audit` has more of them, and sessions in pods.

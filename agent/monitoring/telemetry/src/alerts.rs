@@ -16,6 +16,7 @@ use tasks::duty::{Candidate, Duty};
 // Every node observes these.
 pub const APP: &str = "AppDegraded";
 pub const BACKUP: &str = "BackupFailing";
+pub const CHANGE: &str = "ChangeUnfinished";
 pub const LOSS: &str = "VolumeLost";
 pub const NODE: &str = "NodeDown";
 pub const PATH: &str = "PortUnreachable";
@@ -29,10 +30,11 @@ pub const CONDITION: &str = "NodeUnhealthy";
 pub const COPY: &str = "VolumeCopyFailing";
 pub const DISK: &str = "DiskFilling";
 pub const VOLUME: &str = "VolumeFilling";
-pub const NAMES: [&str; 14] = [
+pub const NAMES: [&str; 15] = [
     APP,
     BACKUP,
     CERTIFICATE,
+    CHANGE,
     DISK,
     NODE,
     CONDITION,

@@ -39,6 +39,7 @@ fn add_own_features(config: &NodeConfig, features: &mut Features) {
     features.extend(crate::features::missing().map(|it| (it.marker().to_owned(), 1)));
     for name in [
         records::backup::FEATURE,
+        releases::FEATURE,
         tasks::duty::FEATURE,
         records::NodeSettings::FEATURE,
         records::storage_class::ISCSI_FEATURE,

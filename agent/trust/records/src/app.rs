@@ -90,6 +90,8 @@ sched::tagged! {
         52 => stopped_for_restore: bool,
         /// When that restore began. Later backups and copies hold what it is to replace.
         53 => restore_sources_ms: u64,
+        /// The id of the last release that has written this app; 0 for none.
+        60 => release: u64,
         _ => unknown,
     }
 }

@@ -162,3 +162,20 @@ pub(super) fn check_race(turns: &[Turn], now: &View) -> Verdict {
         || turns.iter().any(|turn| effects::has_happened(turn, now, now));
     require(holds, 4, "mixed-releases", "two `run` exited with 0, and neither's files run")
 }
+
+/// However its client ends, a release leaves the project all new, all old, or with an alert.
+pub(super) fn check_whole(turns: &[Turn], before: &View, now: &View) -> Verdict {
+    let is_release = |turn: &Turn| matches!(turn.action, Action::Run { .. });
+    if turns.is_empty() || !turns.iter().all(is_release) || !before.is_calm() || !now.off.is_empty()
+    {
+        return Ok(());
+    }
+    let is_new = turns.iter().any(|turn| effects::has_happened(turn, now, now));
+    // Apps that were stopped stay started, in their old versions.
+    let is_old = before.pods.iter().all(|pod| now.runs(&pod.app, &pod.stamp))
+        && now.pods.iter().all(|pod| before.apps.contains_key(&pod.app))
+        && (before.secret.is_none() || before.secret == now.secret);
+    let has_alert = now.has_alert || now.apps.values().any(|app| app.has_alert);
+    let detail = "the project is neither all new nor all old, and no alert fires";
+    require(is_new || is_old || has_alert, 3, "half-released", detail)
+}

@@ -38,7 +38,7 @@ impl AppVersion {
         parse(&self.text)
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let submission = |text: &str| {
             let spec = parse(text);
             let images = spec.containers.iter().map(|c| (c.image.clone(), image(c.image.clone())));

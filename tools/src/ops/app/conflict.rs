@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use gossip::Record;
 use records::Submission;
+use releases::Stage;
 
 use crate::ops::context::Context;
 
@@ -20,7 +21,7 @@ pub async fn check(context: &Context, ours: &Record, since: Instant) -> Result<(
         tokio::time::sleep(PROPAGATION_TIME.saturating_sub(since.elapsed())).await;
     }
     let Some(newest) = context.record(&ours.key).await? else { return Ok(()) };
-    if newest.hash == ours.hash {
+    if newest.hash == ours.hash || later_stage(ours, newest.rev).is_some() {
         return Ok(());
     }
     let name = ours.key.trim_start_matches("s/");
@@ -34,6 +35,12 @@ pub async fn check(context: &Context, ours: &Record, since: Instant) -> Result<(
         ),
         _ => bail!("{name}: the operator {by} deleted the app during this rollout"),
     }
+}
+
+/// The stage of a later record of the app, if that belongs to the same release as `ours`.
+pub(super) fn later_stage(ours: &Record, rev: u64) -> Option<Stage> {
+    let version = Submission::from_body(ours.body.as_deref().filter(|_| rev > ours.rev)?).ok()?;
+    Stage::of(&version, ours.rev).and(Stage::of(&version, rev))
 }
 
 /// Returns the first lines that differ between two texts, in `diff` style.

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use client::types::App;
 use client::{PersistentClient, only, routes};
-use compact::BTreeMap;
+pub use planner::{is_same_version, original, restored};
 use records::{Key, Submission};
 
 use crate::ops::context::Context;
@@ -72,39 +72,6 @@ impl Deployment {
 /// Returns the rollback target of a failed submission, to be submitted in its place.
 pub fn rolled_back(failed: &Submission) -> Result<Submission> {
     Ok(failed.fallback()?.map_or_else(|| failed.clone(), |before| restored(before, failed)))
-}
-
-/// Returns an earlier version with the state that belongs to the app, not to a version.
-pub fn restored(before: Submission, now: &Submission) -> Submission {
-    let Submission { generation, stopped, retired, run, revision, revision_ms, restores, .. } =
-        *now;
-    // The newest decisions about volumes are inherited when it is signed.
-    let (origin, files) = (original(&before), BTreeMap::new());
-    // Its file may have been renamed since.
-    let project = if now.has_project() { &now.project } else { &before.project }.clone();
-    let before = Submission {
-        revision,
-        revision_ms,
-        restores,
-        project,
-        stopped_for_restore: now.stopped_for_restore,
-        restore_sources_ms: now.restore_sources_ms,
-        ..before
-    };
-    Submission { generation, stopped, retired, run, paused: false, origin, files, ..before }
-}
-
-/// Whether both have the same spec and images.
-pub fn is_same_version(one: &Submission, two: &Submission) -> bool {
-    one.document == two.document && one.digests() == two.digests()
-}
-
-/// Returns the generation in which this version first appeared; a rollback restores an older one.
-pub(super) fn original(submission: &Submission) -> u64 {
-    match submission.origin {
-        0 => submission.generation,
-        origin => origin,
-    }
 }
 
 /// Returns an app's status as the node reports it.

@@ -70,6 +70,7 @@ pub async fn versions_of_all(context: &Context, namespace: &str, app: &str) -> R
     all.retain(|record| *record.key == *key);
     all.sort_by_key(|record| record.rev);
     all.dedup_by_key(|record| record.rev);
+    releases::drop_repetitions(&mut all);
     Ok(all)
 }
 
@@ -121,8 +122,8 @@ pub async fn describe(
     let mut lines = lines(versions, trust.as_ref().map(|trust| trust as &dyn Trust));
     let state = current(&mut context.endpoint.kept(), namespace, app).await?;
     if let (Some(newest), Some(record), Some(state)) = (lines.last_mut(), versions.last(), state)
-        && state.rev == record.rev
         && let Some(submission) = read(record)
+        && state.generation == submission.generation
     {
         newest.ended = ended(&submission, &state);
         newest.fault = state.fault;

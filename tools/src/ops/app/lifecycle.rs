@@ -75,7 +75,7 @@ async fn apply_and_wait(
     options: &WaitOptions,
     release: &Release,
 ) -> Result<Outcome> {
-    let ours = release.apply_one(context, options.timeout).await?;
+    let ours = release.apply(context, Some(options.timeout)).await?.into_one()?;
     wait_unless_stopped(context, options, ours, release.updates().all(|it| it.stopped)).await
 }
 
@@ -97,6 +97,11 @@ async fn wait_unless_stopped(
 
 /// Replaces all pods of an app.
 pub async fn restart(context: &Context, app: &str, options: &WaitOptions) -> Result<Outcome> {
+    submit_and_wait(context, options, restarted(context, app).await?).await
+}
+
+/// The version that replaces all pods of an app.
+pub async fn restarted(context: &Context, app: &str) -> Result<Submission> {
     let (namespace, app) = split_namespace(app);
     let deployment = Deployment::get(context, namespace, app).await?;
     let now = deployment.in_effect()?;
@@ -121,7 +126,7 @@ pub async fn restart(context: &Context, app: &str, options: &WaitOptions) -> Res
     }
     let mut submission = Submission { restarted_ms: deployment.restart_ms(), paused: false, ..now };
     versions::refresh(context, &mut submission).await?;
-    submit_and_wait(context, options, submission).await
+    Ok(submission)
 }
 
 /// Rolls an app back to `generation`, or else to its last healthy version.

@@ -15,7 +15,7 @@ use super::stack::{self, Member};
 use super::stop::gone;
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::failure::{Code, missing};
-use crate::ops::project::revisions;
+use crate::ops::release::revisions;
 use crate::ops::release::{Release, State};
 use crate::ops::specs::foreign::ComposeOptions;
 use crate::ops::values::{self, versions};

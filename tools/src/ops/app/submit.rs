@@ -8,6 +8,7 @@ use client::{Error, ErrorCode, routes};
 use compact::BTreeSet;
 use gossip::Record;
 use imagefs::ImageRecord;
+use planner::Fate;
 use records::{Key, Submission};
 
 use super::author;
@@ -15,6 +16,7 @@ use super::deployment::{current, serves};
 use super::history::replaced;
 use crate::ops::context::Context;
 use crate::ops::ingress::hosts;
+use crate::ops::lease;
 
 /// Whether an image changed only on secondary platforms. A pod's identity uses the first platform,
 /// so the pods would not be replaced by themselves.
@@ -59,78 +61,25 @@ pub async fn submit_with(
     let (namespace, app) = (submission.namespace.clone(), submission.app.clone());
     let key = Key::App(&namespace, &app).to_string();
     let last = context.record(&key).await?;
-    // Only a spec from a file has no generation yet.
-    let submission = match last.as_ref().filter(|_| submission.generation > 0) {
-        Some(last) => author::keep_limits(context, submission, last).await?,
-        None => submission,
-    };
-    let body = last.as_ref().and_then(|last| last.body.as_deref());
-    let before = body.and_then(|body| Submission::from_body(body).ok());
-    let generation = before.as_ref().map_or(0, |before| before.generation) + 1;
-    let (address, since_ms) = match &before {
-        Some(before) if !before.address.is_empty() => (before.address.clone(), before.since_ms),
-        _ => (address(context, &namespace, &app).await?, setup::host::wall_ms()),
-    };
-    // An operator's decisions about volumes carry over until they are replaced.
-    let mut files = match &before {
-        Some(before) => before.files.clone(),
-        None if submission.spec().is_ok_and(|it| it.has_data()) => {
-            super::losses::of_app(context, &namespace, &app).await?
+    if !submission.stopped {
+        lease::respect(context, &[format!("{namespace}/{app}")].into()).await?;
+    }
+    let submission = complete(context, submission, last.as_ref(), &mut BTreeSet::new()).await?;
+    let before = last.as_ref().and_then(read);
+    let fate = match &before {
+        Some(before) => {
+            fate(before, current(&mut context.endpoint.kept(), &namespace, &app).await?.as_ref())
         }
-        None => Default::default(),
+        None => Fate::default(),
     };
-    files.extend(submission.files.clone());
-    // Otherwise the next spec change would replace all pods once more.
-    let restarted_ms = before.as_ref().map_or(0, |before| before.restarted_ms);
-    let restarted_ms = match &before {
-        Some(before) if others_changed(before, &submission) => setup::host::wall_ms(),
-        _ => restarted_ms.max(submission.restarted_ms),
-    };
-    let (revision, revision_ms, restores) = match &before {
-        Some(it) if it.revision >= submission.revision => {
-            (it.revision, it.revision_ms, it.restores)
-        }
-        _ => (submission.revision, submission.revision_ms, submission.restores),
-    };
-    let state = match &before {
-        Some(_) => current(&mut context.endpoint.kept(), &namespace, &app).await?,
-        None => None,
-    };
-    let (ended, fault) = match (&before, &state) {
-        (Some(before), Some(state)) if state.generation == before.generation => {
-            (replaced(before, state), shortened(state.fault.clone()))
-        }
-        _ => Default::default(),
-    };
-    let fallback = match before.filter(|_| may_fall_back) {
-        Some(before) if state.is_some_and(|state| serves(&state, &before)) => Some(before),
-        Some(before) => before.fallback()?,
-        None => None,
-    };
-    let submission = Submission {
-        host_owners: hosts::owners_for(context, &submission).await?,
-        retired: submission.retired && submission.stopped,
-        restore_sources_ms: if submission.stopped { submission.restore_sources_ms } else { 0 },
-        stopped_for_restore: submission.stopped_for_restore && submission.stopped,
-        generation,
-        address,
-        since_ms,
-        files,
-        restarted_ms,
-        ended,
-        fault,
-        revision,
-        revision_ms,
-        restores,
-        ..submission
-    };
-    let operator = context.operator()?;
-    let body = submission.clone().or_else(fallback).to_body()?;
-    let record = operator.record(&key, last.as_ref(), Some(body));
+    let submission = planner::successor(submission, before.as_ref(), fate, may_fall_back);
+    let (operator, generation) = (context.operator()?, submission.generation);
+    let record = operator.record(&key, last.as_ref(), Some(submission.to_body()?));
     let (accepted, record) = match context.submit_and_return(&record).await {
         Err(error) if is_for_later_builds(&error) => {
             // The submission may be accepted without its fallback.
-            let record = operator.record(&key, last.as_ref(), Some(submission.to_body()?));
+            let record =
+                operator.record(&key, last.as_ref(), Some(submission.or_else(None).to_body()?));
             let submitted = context.submit_and_return(&record).await?;
             context.note(format!(
                 "if this update fails, it will pause instead of rolling back: {error:#}"
@@ -144,10 +93,65 @@ pub async fn submit_with(
     Ok(record)
 }
 
+fn read(record: &Record) -> Option<Submission> {
+    Submission::from_body(record.body.as_deref()?).ok()
+}
+
+/// What has become of an app's newest version.
+pub fn fate(newest: &Submission, status: Option<&App>) -> Fate {
+    status.filter(|status| status.generation == newest.generation).map_or_else(
+        Fate::default,
+        |it| Fate {
+            serves: serves(it, newest),
+            ended: replaced(newest, it),
+            fault: shortened(it.fault.clone()),
+        },
+    )
+}
+
+/// Adds what only the flock can tell to a version that replaces `last`. `chosen` has the service
+/// addresses of the new apps that are submitted with it.
+pub async fn complete(
+    context: &Context,
+    mut version: Submission,
+    last: Option<&Record>,
+    chosen: &mut BTreeSet<Ipv4Addr>,
+) -> Result<Submission> {
+    // Only a spec from a file has no generation yet.
+    if let Some(last) = last.filter(|_| version.generation > 0) {
+        version = author::keep_limits(context, version, last).await?;
+    }
+    let (before, namespace, app) = (last.and_then(read), &version.namespace, &version.app);
+    if before.as_ref().is_none_or(|before| before.address.is_empty()) {
+        let address = address(context, namespace, app, chosen).await?;
+        chosen.insert(address);
+        (version.address, version.since_ms) = (address.to_string(), setup::host::wall_ms());
+    }
+    match before {
+        Some(before) if others_changed(&before, &version) => {
+            version.restarted_ms = setup::host::wall_ms()
+        }
+        None if version.spec().is_ok_and(|it| it.has_data()) => {
+            let earlier = super::losses::of_app(context, namespace, app).await?;
+            version.files = earlier.into_iter().chain(version.files).collect();
+        }
+        _ => {}
+    }
+    Ok(Submission { host_owners: hosts::owners_for(context, &version).await?, ..version })
+}
+
 /// Picks a service address that no other app has, as far as the connected node knows.
-async fn address(context: &Context, namespace: &str, app: &str) -> Result<String> {
+async fn address(
+    context: &Context,
+    namespace: &str,
+    app: &str,
+    chosen: &BTreeSet<Ipv4Addr>,
+) -> Result<Ipv4Addr> {
     let range = context.bundle()?.info.pods()?;
-    let pick = |taken| identity::range::service_address(range, (namespace, app), &taken);
+    let pick = |mut taken: BTreeSet<Ipv4Addr>| {
+        taken.extend(chosen.iter().copied());
+        identity::range::service_address(range, (namespace, app), &taken)
+    };
     let mut address = pick(BTreeSet::new());
     if let Some(first) = address {
         address = pick(taken_addresses(context, &format!("?near={first}")).await?);
@@ -161,7 +165,7 @@ async fn address(context: &Context, namespace: &str, app: &str) -> Result<String
             "all service addresses in {range} are in use: delete apps that are no longer needed"
         )
     };
-    Ok(address.with_context(none)?.to_string())
+    address.with_context(none)
 }
 
 async fn taken_addresses(context: &Context, query: &str) -> Result<BTreeSet<Ipv4Addr>> {

@@ -9,6 +9,7 @@ use client::{Error, routes};
 use compact::BTreeMap;
 use gossip::Record;
 use records::Submission;
+use releases::Stage;
 use sched::Spec;
 use sched::spec::Kind;
 
@@ -28,6 +29,9 @@ const LAST_LINES: usize = 10;
 
 /// If no pod is placed by then, the scheduler's reason is reported.
 const WHY_AFTER: Duration = Duration::from_secs(3);
+
+/// The reason of an app that is undone because of another one.
+pub const RELEASE_FAILED: &str = "its release has failed";
 
 /// A step of a rollout.
 #[derive(Clone, Copy, Debug)]
@@ -91,6 +95,7 @@ pub async fn wait_from(
         seen: BTreeMap::new(),
         reported_watch: false,
         reported_why: false,
+        fault: String::new(),
         first: Trial::of(ours),
         program: from_image::may_end(&document).then(Program::default),
         output: Vec::new(),
@@ -121,6 +126,8 @@ struct Wait<'a> {
     seen: BTreeMap<String, String>,
     reported_watch: bool,
     reported_why: bool,
+    /// How the update has failed, as last seen.
+    fault: String,
     first: Trial,
     /// Set if the program may exit by itself; `output` then collects its output.
     program: Option<Program>,
@@ -158,14 +165,27 @@ impl Wait<'_> {
     ) -> Result<Option<Outcome>> {
         pods.iter().for_each(|pod| self.report(pod));
         if let Some(status) = status {
-            if status.rev > self.ours.rev {
-                conflict::check(context, self.ours, self.start).await?;
+            let stage = conflict::later_stage(self.ours, status.rev);
+            match stage {
+                Some(Stage::Confirm) => self.first.watch = Duration::ZERO,
+                Some(_) => return Ok(Some(self.undone().with_status(status))),
+                None if status.rev > self.ours.rev => {
+                    conflict::check(context, self.ours, self.start).await?
+                }
+                None => self.fault.clone_from(&status.fault),
             }
             (self.progress)(Progress::Counts { ready: status.ready, desired: status.desired });
-            if status.rev == self.ours.rev
+            if (status.rev == self.ours.rev || stage.is_some())
                 && let Some(outcome) = self.decide(context, status, pods).await?
             {
                 return Ok(Some(outcome.with_status(status)));
+            }
+        }
+        if status.is_none() {
+            // The way back deletes a new app that holds the port of an old one.
+            let now = context.record(&self.ours.key).await?.filter(Record::is_tombstone);
+            if now.is_some_and(|now| conflict::later_stage(self.ours, now.rev).is_some()) {
+                return Ok(Some(self.undone()));
             }
         }
         let late = self.has_waited(self.timeout);
@@ -202,6 +222,11 @@ impl Wait<'_> {
         self.reported_why = true;
         (self.progress)(Progress::NoReplica { why });
         Ok(None)
+    }
+
+    fn undone(&self) -> Outcome {
+        let reason = if self.fault.is_empty() { RELEASE_FAILED } else { &self.fault }.to_owned();
+        Outcome { reason, ..Outcome::of(self.ours, End::Undone) }
     }
 
     /// Reports a replica's state if it has changed.
@@ -281,7 +306,9 @@ impl Wait<'_> {
             return Ok(None);
         }
         conflict::check(context, self.ours, self.start).await?;
-        let completed = pods.iter().any(|pod| pod.over && pod.state == "completed");
+        // A completed pod goes with its node.
+        let completed = pods.iter().any(|pod| pod.over && pod.state == "completed")
+            || (pods.is_empty() && status.phase == "completed");
         let since = self.first.ready_since.unwrap_or_else(|| self.start.elapsed()).as_secs_f64();
         let (ready, desired) = (status.ready, status.desired);
         let word = if completed { "completed" } else { "ready" };

@@ -33,6 +33,8 @@ impl Context {
         }
         let entry = Key::parse(&record.key).and_then(|key| key.audit_entry(false));
         let what = entry.map_or(record.key.to_string(), |(_, what)| what);
+        let release = releases::commit::parse(&record.key);
+        let what = release.map_or(what, |(namespace, _)| format!("the apps of {namespace}"));
         self.note(format!(
             "warning: no other node has confirmed the change to {what}; it may be only on {first}, \
              and is lost if that node fails now. See `quelea node ls`"

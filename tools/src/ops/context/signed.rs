@@ -139,18 +139,30 @@ impl Context {
             true => self.operator()?.split_into_chunks(record.clone()),
             false => vec![record.clone()],
         };
-        let accepted = send(&self.endpoint, &records, self.is_restoring).await;
+        let accepted = self.submit_all(&records).await?;
+        let own = records.pop().unwrap_or_else(|| record.clone());
+        Ok((accepted, Record { body: record.body.clone(), ..own }))
+    }
+
+    /// Submits a small record whose loss would do no harm.
+    pub async fn submit_unconfirmed(&self, record: &Record) -> Result<()> {
+        send(&self.endpoint, std::slice::from_ref(record), false).await.map(drop)
+    }
+
+    /// Like [`Context::submit`], for signed chunks that are followed by their record.
+    pub async fn submit_all(&self, records: &[Record]) -> Result<SubmitResponse> {
+        let accepted = send(&self.endpoint, records, self.is_restoring).await;
         // An older node reports a missing right as an invalid signature.
         if accepted.as_ref().is_err_and(|error| Code::of(error) == Code::Forbidden)
+            && let Some(record) = records.last()
             && let Some(right) = Right::to_write(&record.key)
         {
             let name = record.key.split_once('/').map_or(&*record.key, |(_, name)| name);
             self.require(right).await.with_context(|| format!("cannot change {name}"))?;
         }
         let accepted = accepted?;
-        Box::pin(self.confirm_second_copy(&accepted.node, &records)).await;
-        let own = records.pop().unwrap_or_else(|| record.clone());
-        Ok((accepted, Record { body: record.body.clone(), ..own }))
+        Box::pin(self.confirm_second_copy(&accepted.node, records)).await;
+        Ok(accepted)
     }
 }
 

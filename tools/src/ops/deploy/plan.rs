@@ -76,7 +76,9 @@ pub async fn plan(context: &Context, args: &Input) -> Result<Preview> {
     let Proposal { release, unbuilt, orphans, .. } =
         propose(context, args, &mut change, volumes).await?;
     let hazards = release.accepted_hazards(&args.compose.force)?;
-    let hazards = Vec::from_iter(hazards.iter().map(|hazard| hazard.effect.clone()));
+    let hazards = Vec::from_iter(
+        hazards.iter().map(|hazard| hazard.effect.clone()).chain(release.obstacles()),
+    );
     let clashes = release.clashes();
     let Release { wanted, plan, mut volumes, mut values, .. } = release;
     values.retain(|it| !versions::is_version(&it.value.name) && it.state != ValueState::Adopted);

@@ -1,19 +1,22 @@
 //! Deploys several apps as one revision: everything is checked before the first write.
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
+use planner::script::OnFailure;
 use sched::Spec;
 
 use super::wanted::{Proposal, propose};
-use super::{check_admission, constraints, draft, load};
+use super::{apply, check_admission, constraints, draft, load};
 use crate::ops::app::deployment::is_same_version;
 use crate::ops::app::outcome::{End, Outcome};
 use crate::ops::app::wait::WaitOptions;
 use crate::ops::context::Context;
-use crate::ops::project::revisions::{Entry, Progress, Revisions};
-use crate::ops::release::undo::Aftermath;
-use crate::ops::release::{Receipt, Release, State};
-use crate::ops::specs::{self, Change, Input};
+use crate::ops::release::revisions::{Entry, Progress, Revisions};
+use crate::ops::release::{Outdated, Receipt, Release, State};
+use crate::ops::specs::{self, Change, Input, ValueState};
 use crate::ops::values::versions;
+
+/// Attempts to plan, while other releases keep changing the same apps.
+const PLANS_MAX: usize = 3;
 
 /// The result of a change of several apps.
 #[derive(Debug)]
@@ -26,43 +29,35 @@ pub struct Rollouts {
 
 /// Deploys several specs, a directory of them or a Compose file.
 pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Result<Rollouts> {
-    let (change, Proposal { mut release, unused, .. }) = checked(context, args).await?;
-    let revisions = Revisions::read(context, change.namespaces()).await?;
-    let mut entry = begin(context, &revisions, &mut release, &args.message).await?;
-    let submitted = release.apply(context, Some(options.timeout)).await?;
-    if let Some(entry) = entry.as_mut().filter(|_| submitted.refused.is_empty()) {
-        *entry = revisions.record(context, entry, Progress::Submitted).await?;
-    }
-    let records = submitted.records.clone();
+    let mut attempts = 1..PLANS_MAX;
+    let (change, Proposal { release, unused, .. }, revisions, submitted) = loop {
+        let (change, mut proposal) = checked(context, args).await?;
+        let revisions = Revisions::read(context, change.namespaces()).await?;
+        begin(context, &revisions, &mut proposal.release, &args.message).await?;
+        match apply(context, &proposal.release, options).await {
+            Err(error) if error.is::<Outdated>() && attempts.next().is_some() => {
+                context.note("another release has changed these apps meanwhile; planning again");
+            }
+            submitted => break (change, proposal, revisions, submitted?),
+        }
+    };
     let mut outcomes = wait(context, &release, submitted, options).await;
     let context = &context.after_failover();
     let concluded = async {
-        let now = State::read(context, change.namespaces()).await?;
-        fail_overtaken(&release, &now, &mut outcomes);
-        let aftermath = Aftermath { release: &release, records: &records, now };
+        fail_overtaken(&release, &State::read(context, change.namespaces()).await?, &mut outcomes);
         let has_failed = outcomes.iter().any(|it| matches!(it.outcome, End::Undone | End::Failed));
-        let earlier = earlier_remains(&revisions, &release).filter(|_| has_failed);
-        earlier.iter().for_each(|note| context.note(note));
-        let Some(entry) = entry.filter(|_| !aftermath.failures(&outcomes).is_empty()) else {
-            return unused.delete_values(context, &release.plan).await.map(drop);
-        };
-        let is_update = release.touched().iter().any(|app| release.state.apps.contains_key(app));
-        let mut progress = Progress::Failed;
-        // Spec files that are run together may have nothing to do with each other.
-        if is_update && change.stack.is_some() {
-            let undone = aftermath.undo(context, &mut outcomes, options).await;
-            progress = undone.context("undoing the failed revision")?;
-        } else {
-            aftermath.report_remains(context);
+        if let Some(note) = earlier_remains(&revisions, &release).filter(|_| has_failed) {
+            context.note(note);
         }
-        match progress {
-            Progress::Failed if entry.progress == Progress::Begun => Ok(()),
-            Progress::Failed => revisions.store(context, &Entry { progress, ..entry }).await,
-            _ if earlier.is_some() => {
-                revisions.record(context, &entry, Progress::Partial).await.map(drop)
-            }
-            _ => revisions.record(context, &entry, progress).await.map(drop),
+        // The way back needs the values of the removed apps.
+        let is_final = |it: &Outcome| it.is_success() && !options.detach;
+        if release.updates().next().is_none()
+            || release.on_failure != OnFailure::Undo && !has_failed
+            || outcomes.iter().all(is_final)
+        {
+            unused.delete_values(context, &release.plan).await?;
         }
+        anyhow::Ok(())
     };
     if let Err(error) = concluded.await {
         context.note(format!(
@@ -124,25 +119,24 @@ async fn checked(context: &Context, args: &Input) -> Result<(Change, Proposal)> 
     Ok((change, proposal))
 }
 
-/// Returns the revision that the release makes or completes; `None` if it changes nothing.
+/// Gives the release a revision. If it changes nothing, it completes an interrupted one.
 async fn begin(
     context: &Context,
     revisions: &Revisions,
     release: &mut Release,
     message: &str,
-) -> Result<Option<Entry>> {
-    if release.touched().is_empty() && release.values.iter().all(|it| it.reversed().is_none()) {
-        let projects =
-            release.wanted.apps.iter().map(|app| app.submission.project.clone()).collect();
-        let is_own = |last: &&Entry| last.restores.is_none() && last.projects == projects;
-        return Ok(revisions.interrupted().filter(is_own).cloned());
+) -> Result<()> {
+    if !release.touched().is_empty()
+        || release.values.iter().any(|it| it.state == ValueState::Changed)
+    {
+        return revisions.begin(context, release, message).await.map(drop);
     }
-    let entry = revisions.begin(context, release, message).await?;
-    context.note(format!(
-        "deploying revision {}; if this is interrupted, repeat the command to finish it",
-        entry.revision
-    ));
-    Ok(Some(entry))
+    let projects = release.wanted.apps.iter().map(|app| app.submission.project.clone()).collect();
+    let is_own = |last: &&Entry| last.restores.is_none() && last.projects == projects;
+    if let Some(entry) = revisions.interrupted().filter(is_own) {
+        revisions.record(context, entry, Progress::Submitted).await?;
+    }
+    Ok(())
 }
 
 /// Waits for all apps of the files, also for unchanged ones whose rollouts are still under way.
@@ -162,7 +156,7 @@ async fn wait(
             None => submitted.records.push(app.member.record.clone()),
         }
     }
-    outcomes.extend(submitted.wait(context, options).await);
+    outcomes.extend(release.watch(context, submitted, options).await);
     outcomes.sort_by_key(Outcome::name);
     outcomes
 }

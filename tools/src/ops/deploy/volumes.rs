@@ -249,6 +249,23 @@ impl VolumePlan {
         Ok(())
     }
 
+    /// Whether it needs the files of apps at rest.
+    #[must_use]
+    pub fn changes_files(&self) -> bool {
+        self.changes
+            .iter()
+            .any(|it| !matches!(it.action, Action::Create | Action::Grow | Action::Share))
+    }
+
+    /// Why the deployed versions could not use their volumes afterwards.
+    #[must_use]
+    pub fn conversion(&self) -> Option<String> {
+        let converts = |it: &&VolumeChange| {
+            matches!(it.action, Action::Adopt | Action::Replicate | Action::Unreplicate)
+        };
+        self.changes.iter().find(converts).map(|it| format!("volume {} is converted", it.owner()))
+    }
+
     fn action(&self, owner: &Owner) -> Option<Action> {
         self.changes.iter().find(|change| change.owner() == *owner).map(|change| change.action)
     }

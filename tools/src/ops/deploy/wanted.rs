@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use compact::BTreeSet;
+use planner::script::OnFailure;
 use planner::{App, Cause, DesiredState, Removal, SecretChange};
 use records::{Key, Submission, Verb};
 use sched::spec::{Container, Kind};
@@ -89,7 +90,8 @@ pub(super) async fn propose(
         replaced.for_each(|secret| secret.change = SecretChange::Render);
     }
     wanted.secrets.extend(unused.secrets(SecretChange::Prune));
-    let release = Release { volumes, values, ..Release::new(state, wanted) };
+    let mut release = Release { volumes, values, ..Release::new(state, wanted) };
+    release.on_failure = on_failure(&release, change);
     let fate =
         |orphan: Member| match (release.removed().find(|it| *it.0 == orphan.name()), orphan.name())
         {
@@ -101,6 +103,18 @@ pub(super) async fn propose(
         };
     let orphans = orphans.into_iter().map(fate).chain(stack::strays(&members, change)).collect();
     Ok(Proposal { release, unbuilt, unused, orphans })
+}
+
+fn on_failure(release: &Release, change: &Change) -> OnFailure {
+    let touched = release.touched();
+    match change.stack {
+        // There is nothing to go back to, and the operator needs the failed pods to see why.
+        _ if !touched.iter().any(|app| release.state.apps.contains_key(app)) => OnFailure::Ignore,
+        Some(_) => release.volumes.conversion().map_or(OnFailure::Undo, OnFailure::Pause),
+        None if touched.len() == 1 => OnFailure::Ignore,
+        // They may have nothing to do with each other.
+        None => OnFailure::Pause("spec files are rolled back one by one".into()),
+    }
 }
 
 async fn submission(

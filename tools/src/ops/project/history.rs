@@ -1,5 +1,5 @@
 //! The history of a project. The apps that a revision changed carry its number, so their histories
-//! tell what became of it. The stored [revisions](super::revisions) add what no app records.
+//! tell what became of it. The stored [revisions](crate::ops::release::revisions) add what no app records.
 
 use anyhow::Result;
 use compact::{BTreeMap, BTreeSet};
@@ -7,11 +7,11 @@ use gossip::Record;
 use serde::Serialize;
 
 use super::Project;
-use super::revisions::{Entry, Progress, Revisions};
 use crate::ops::app::history::{self, Version};
 use crate::ops::app::stack::Member;
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::failure::missing;
+use crate::ops::release::revisions::{Entry, Progress, Revisions};
 
 /// The results that make a revision a failed one.
 const FAILURES: [&str; 6] = ["undone", "partial", "interrupted", "paused", "failed", "unserved"];

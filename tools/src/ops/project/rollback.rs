@@ -3,12 +3,12 @@
 use anyhow::{Context as _, Result, bail, ensure};
 use compact::BTreeSet;
 use gossip::{Record, Trust as _};
+use planner::script::OnFailure;
 use planner::{App, Cause, DesiredState, Removal};
 use records::{Key, Submission};
 
 use super::Project;
 use super::history::{Revision, previous};
-use super::revisions::{Entry, Progress, Revisions};
 use crate::ops::app::deployment::{restored, rolled_back};
 use crate::ops::app::outcome::{End, Outcome};
 use crate::ops::app::stack::Member;
@@ -17,6 +17,7 @@ use crate::ops::app::{author, history};
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::deploy::volumes::inventory::check_volumes_exist;
 use crate::ops::failure::missing;
+use crate::ops::release::revisions::{Entry, Progress, Revisions};
 use crate::ops::release::{Release, State};
 use crate::ops::values::{self, versions};
 
@@ -30,16 +31,25 @@ impl Project {
         force: &[String],
         options: &WaitOptions,
     ) -> Result<Vec<Outcome>> {
+        let (project, state) = self.between_releases(context, options).await?;
         let (name, stored) = (&self.name, Revisions::read(context, self.namespaces()).await?);
-        let state = State::read(context, self.namespaces()).await?;
         let Revision { revision: target, at_ms, .. } =
-            self.target(context, &stored, revision).await?;
+            project.target(context, &stored, revision).await?;
         let cannot = || format!("cannot roll {name} back to revision {target}");
         let left = state.left();
-        let past =
-            Past { context, project: self, stored: &stored, state: &state, left, target, at_ms };
+        let past = Past {
+            context,
+            project: &project,
+            stored: &stored,
+            state: &state,
+            left,
+            target,
+            at_ms,
+        };
         let wanted = past.wanted().await.with_context(cannot)?;
-        let mut release = Release { restores: Some(target), ..Release::new(state, wanted) };
+        let on_failure = OnFailure::Pause("a rollback is not undone".into());
+        let mut release =
+            Release { restores: Some(target), on_failure, ..Release::new(state, wanted) };
         ensure!(
             !release.touched().is_empty(),
             "{name} has not changed since revision {target}, apart from secrets, which a rollback keeps; \
@@ -74,15 +84,10 @@ impl Project {
             release.removed().any(|(app, how)| *app == it.name() && how != Removal::Stop)
         });
         outcomes.iter_mut().for_each(|outcome| outcome.outcome = End::Stopped);
-        let entry = match submitted.refused.is_empty() {
-            true => Some(stored.record(context, &entry, Progress::Waiting).await?),
-            false => None,
-        };
-        outcomes.extend(submitted.wait(context, options).await);
-        if let Some(entry) = entry {
-            let context = &context.after_failover();
-            stored.store(context, &Entry { progress: Progress::Submitted, ..entry }).await?;
-        }
+        outcomes.extend(release.watch(context, submitted, options).await);
+        let context = &context.after_failover();
+        let stored = Revisions::read(context, self.namespaces()).await?;
+        stored.conclude(context, &entry, Progress::Submitted).await?;
         Ok(outcomes)
     }
 

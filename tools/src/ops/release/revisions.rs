@@ -6,13 +6,13 @@
 use anyhow::Result;
 use compact::{BTreeMap, BTreeSet};
 use gossip::Record;
-use planner::Removal;
+use planner::{App, Removal};
 use records::Key;
 use serde::{Deserialize, Serialize};
 
+use super::{Release, State};
 use crate::ops::app::stack;
 use crate::ops::context::{Context, split_namespace};
-use crate::ops::release::{Release, State};
 use crate::ops::specs::ValueChange;
 use crate::ops::values;
 
@@ -116,7 +116,7 @@ impl Revisions {
         self.last().filter(|last| last.progress == Progress::Begun)
     }
 
-    /// Numbers a release, and stores that it has begun.
+    /// Numbers a release, which then stores its own progress.
     pub async fn begin(
         &self,
         context: &Context,
@@ -139,14 +139,13 @@ impl Revisions {
             let entry = Entry { revision, at_ms, restores, operator, ..base.clone() };
             self.record(context, &entry, Progress::Submitted).await?;
         }
-        release.revision = deployed.max(stored).saturating_add(1);
         let removed = || release.removed().map(|(name, removal)| (name.clone(), removal));
         let running =
             removed().filter(|(name, _)| !release.state.apps[name].version.submission.stopped);
         let earlier = self.interrupted().into_iter().flat_map(|last| last.halted.clone());
         let secrets = release.values.iter().filter_map(ValueChange::replaced_secret);
         let entry = Entry {
-            revision: release.revision,
+            revision: deployed.max(stored).saturating_add(1),
             at_ms: setup::host::wall_ms(),
             operator: context.operator()?.name().to_string(),
             message: message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)]
@@ -157,7 +156,7 @@ impl Revisions {
             changed_secrets: secrets.map(|secret| secret.name).collect(),
             ..base
         };
-        self.store(context, &entry).await?;
+        release.entry = Some(entry.clone());
         Ok(entry)
     }
 
@@ -168,38 +167,69 @@ impl Revisions {
         entry: &Entry,
         progress: Progress,
     ) -> Result<Entry> {
-        let members = stack::members(context, self.namespaces.iter().map(String::as_str).collect());
+        let members = stack::members(context, self.namespaces());
         let state = State::new(members.await?, Vec::new())?;
-        let (left, mut entry) = (state.left(), Entry { progress, ..entry.clone() });
-        (entry.apps, entry.secrets) = Default::default();
-        for (name, app) in state.apps.iter().filter(|(name, _)| !left.contains(*name)) {
-            let version = &app.member.submission;
-            if version.revision > 0 || !version.project.is_empty() {
-                entry.apps.insert(name.clone(), version.revision);
+        let entry = entry.with_apps(context, progress, &state.versions()).await?;
+        entry.store(context, self.namespaces()).await?;
+        Ok(entry)
+    }
+
+    /// Stores how a revision has ended, if its steps were taken and no other has its number.
+    pub async fn conclude(&self, context: &Context, own: &Entry, progress: Progress) -> Result<()> {
+        let stored = self.entries.get(&own.revision);
+        match stored.filter(|it| it.at_ms == own.at_ms && it.progress != Progress::Begun) {
+            Some(entry) => {
+                Entry { progress, ..entry.clone() }.store(context, self.namespaces()).await
             }
-            let secrets = version.own_secrets.iter();
-            entry.secrets.extend(secrets.map(|it| (format!("{}/{it}", version.namespace), 0)));
+            None => Ok(()),
+        }
+    }
+
+    fn namespaces(&self) -> BTreeSet<&str> {
+        self.namespaces.iter().map(String::as_str).collect()
+    }
+}
+
+impl Entry {
+    /// The revision with these apps, and with their secrets as they are now.
+    pub(super) async fn with_apps(
+        &self,
+        context: &Context,
+        progress: Progress,
+        apps: &[App],
+    ) -> Result<Self> {
+        let mut entry = Self { progress, ..self.clone() };
+        (entry.apps, entry.secrets) = Default::default();
+        for App { name, submission, .. } in apps.iter().filter(|app| !planner::has_left(app, apps))
+        {
+            if submission.revision > 0 || !submission.project.is_empty() {
+                entry.apps.insert(name.clone(), submission.revision);
+            }
+            let secrets = submission.own_secrets.iter();
+            entry.secrets.extend(secrets.map(|it| (format!("{}/{it}", submission.namespace), 0)));
         }
         for (name, set_ms) in &mut entry.secrets {
             *set_ms = values::set_ms(context, name).await?;
         }
-        self.store(context, &entry).await?;
         Ok(entry)
     }
 
-    pub async fn store(&self, context: &Context, entry: &Entry) -> Result<()> {
-        for namespace in &self.namespaces {
-            let name = format!("{PREFIX}{}", entry.revision % REVISIONS_MAX);
-            let key = Key::Config(namespace, &name).to_string();
-            let body = serde_json::to_vec(&entry.clone().only(namespace))?;
+    /// The key and body of a namespace's part.
+    pub(super) fn encode(&self, namespace: &str) -> Result<(String, Vec<u8>)> {
+        let name = format!("{PREFIX}{}", self.revision % REVISIONS_MAX);
+        let body = serde_json::to_vec(&self.clone().only(namespace))?;
+        Ok((Key::Config(namespace, &name).to_string(), body))
+    }
+
+    pub(super) async fn store(&self, context: &Context, namespaces: BTreeSet<&str>) -> Result<()> {
+        for namespace in namespaces {
+            let (key, body) = self.encode(namespace)?;
             let last = context.record(&key).await?;
             context.submit(&context.operator()?.record(&key, last.as_ref(), Some(body))).await?;
         }
         Ok(())
     }
-}
 
-impl Entry {
     /// A namespace's operators neither learn of another's objects, nor speak for them.
     fn only(mut self, namespace: &str) -> Self {
         let is_own = |name: &String| split_namespace(name).0 == namespace;

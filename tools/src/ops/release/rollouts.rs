@@ -11,38 +11,12 @@ use records::Submission;
 use tokio::sync::watch;
 
 use crate::ops::app::outcome::{End, Outcome};
-use crate::ops::app::stack::Member;
 use crate::ops::app::wait::{WaitOptions, wait_from};
 use crate::ops::context::Context;
 use crate::ops::failure::Code;
 
-/// What the steps of a release have done.
-#[derive(Default)]
-pub struct Receipt {
-    /// The apps that were stopped first.
-    pub stopped: Vec<Outcome>,
-    pub records: Vec<Record>,
-    pub refused: Vec<(Submission, anyhow::Error)>,
-}
-
-impl Receipt {
-    /// Returns the outcomes of the submitted and the refused versions, by name.
-    pub async fn wait(self, context: &Context, options: &WaitOptions) -> Vec<Outcome> {
-        let is_stopped =
-            |it: &Record| Member::of(it.clone()).is_some_and(|it| it.submission.stopped);
-        let (stopped, running): (Vec<_>, _) = self.records.into_iter().partition(is_stopped);
-        let mut outcomes = wait_for_all(context, options, running).await;
-        outcomes.extend(stopped.iter().map(|record| Outcome::of(record, End::Stopped)));
-        outcomes.extend(self.refused.into_iter().map(|(version, error)| {
-            Outcome::failed(&version.namespace, &version.app, &error.context("not submitted"))
-        }));
-        outcomes.sort_by_key(Outcome::name);
-        outcomes
-    }
-}
-
 /// Waits for the rollouts of submitted records, side by side.
-pub async fn wait_for_all(
+pub(super) async fn wait_for_all(
     context: &Context,
     options: &WaitOptions,
     records: Vec<Record>,

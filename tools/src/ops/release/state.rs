@@ -101,6 +101,15 @@ impl State {
         self.apps.values().map(|app| app.version.clone()).collect()
     }
 
+    /// The apps once these versions are submitted.
+    pub(super) fn with(&self, versions: &BTreeMap<String, Submission>, now_ms: u64) -> Vec<App> {
+        let app = |(name, version): (&String, &Submission)| {
+            let same = self.apps.get(name).filter(|app| app.member.submission == *version);
+            App::deployed(version.clone(), same.map_or(now_ms, |app| app.member.record.at_ms))
+        };
+        versions.iter().map(app).collect()
+    }
+
     /// The newest records.
     #[must_use]
     pub fn members(&self) -> Vec<Member> {
@@ -132,6 +141,7 @@ fn is_same(last: &Submission, submission: &Submission) -> bool {
         revision: last.revision,
         revision_ms: last.revision_ms,
         restores: last.restores,
+        release: last.release,
         co_writers: last.co_writers.clone(),
         ..submission.clone()
     };

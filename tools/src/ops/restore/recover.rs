@@ -35,7 +35,7 @@ use crate::ops::backup::repository::{self, Options, Repository};
 use crate::ops::backup::schedule;
 use crate::ops::context::Context;
 use crate::ops::image::upload::send_missing;
-use crate::ops::project::revisions;
+use crate::ops::release::revisions;
 use crate::ops::values;
 use crate::ops::volumes::{from_backup, named};
 

@@ -6,14 +6,16 @@ use anyhow::Result;
 use compact::BTreeSet;
 use compose::{Conversion, ValueObject};
 use gossip::Record;
+use planner::script::Value;
 use planner::{Secret, SecretChange};
 use records::{ConfigObject, Key, MissingRight, Right, Verb};
+use releases::Stage;
 use sched::Spec;
 
 use super::Source;
 use crate::ops::context::Context;
 use crate::ops::failure::{Code, failure};
-use crate::ops::values::{self, Provenance, versions};
+use crate::ops::values::{self, Provenance, staged, versions};
 
 /// A secret or config of a file, compared with the stored one.
 pub struct ValueChange {
@@ -53,32 +55,50 @@ impl ValueChange {
         values::planned(last, if is_empty { SecretChange::Empty } else { SecretChange::Replace })
     }
 
-    /// The change that brings the replaced value back.
     #[must_use]
-    pub fn reversed(&self) -> Option<Self> {
-        let bytes = self.old.clone().filter(|_| self.state == ValueState::Changed)?;
-        let (value, last, old) =
-            (ValueObject { bytes, ..self.value.clone() }, self.last.clone(), self.old.clone());
-        Some(Self { value, state: ValueState::Changed, refusal: None, last, old })
+    pub fn key(&self) -> String {
+        key(&self.value)
     }
 
-    /// Whether another command has stored a secret of this name since this change did.
-    pub async fn is_overwritten(&self, context: &Context) -> Result<bool> {
-        let key = key(&self.value);
-        let Some(now) = context.record(&key).await?.filter(|_| self.value.is_secret) else {
-            return Ok(false);
-        };
-        let value = values::open(context, &now, &context.records(&format!("{key}/")).await?);
-        Ok(Provenance::of(&now).is_manual || !value.is_ok_and(|it| it[..] == self.value.bytes))
+    /// Whether a release writes it. A config's version has no effect by itself, and comes before.
+    #[must_use]
+    pub fn is_staged(&self) -> bool {
+        self.state != ValueState::Unreadable
+            && (self.value.is_secret || !versions::is_version(&self.value.name))
     }
 
-    fn provenance(&self) -> Provenance {
+    /// Its records in the release with this id. The replaced value is the way back.
+    pub async fn staged(&self, context: &Context, id: u64, now_ms: u64) -> Result<Vec<Value>> {
+        let (new, last) = ((&self.value.bytes, self.provenance(now_ms)), self.last.as_ref());
+        let old = self.old.as_ref().zip(last.map(Provenance::of));
+        let old = old.filter(|_| self.state == ValueState::Changed);
+        let later = old.into_iter().flat_map(|old| [(Stage::Undo, old), (Stage::Confirm, new)]);
+        let (ring, key, mut values) = (context.trust().await?, self.key(), Vec::new());
+        for (stage, (bytes, from)) in later.chain([(Stage::Forward, new)]) {
+            let bodies = match self.value.is_secret {
+                true => staged::sealed(
+                    &ring,
+                    (&key, stage.rev(id)),
+                    bytes,
+                    staged::circle_of(last),
+                    from,
+                )?,
+                false => vec![(key.clone(), ConfigObject { bytes: bytes.clone() }.to_body())],
+            };
+            values.extend(staged::of_stage(stage, bodies));
+        }
+        Ok(values)
+    }
+
+    /// That of its new value.
+    #[must_use]
+    pub fn provenance(&self, now_ms: u64) -> Provenance {
         match self.last.as_ref().map(Provenance::of) {
             Some(stored) if self.state == ValueState::Adopted => {
                 Provenance { is_manual: false, ..stored }
             }
             Some(stored) if self.old.as_ref() == Some(&self.value.bytes) => stored,
-            _ => Provenance::now(false),
+            _ => Provenance { set_ms: now_ms, is_manual: false },
         }
     }
 
@@ -190,29 +210,30 @@ pub fn check_rights(changes: &[ValueChange]) -> Result<()> {
     }
 }
 
-/// Stores the new and changed values.
-///
-/// # Errors
-/// The flock refuses a value.
-pub async fn store_values(context: &Context, changes: &[ValueChange]) -> Result<()> {
-    for change in changes {
-        let (key, ValueObject { is_secret, name, bytes, .. }) = (key(&change.value), &change.value);
-        if change.state == ValueState::Unreadable {
-            context.note(change);
-            continue;
-        }
-        if *is_secret {
-            values::replace(context, &key, bytes, change.provenance()).await?;
-        } else {
-            let (last, body) =
-                (context.record(&key).await?, ConfigObject { bytes: bytes.clone() }.to_body());
-            context.submit(&context.operator()?.record(&key, last.as_ref(), Some(body))).await?;
-        }
-        if !versions::is_version(name) && change.state != ValueState::Adopted {
-            context.note(format!("stored {} ({} bytes)", change.subject(), bytes.len()));
-        }
+/// Stores the new versions of configs.
+pub async fn store_versions(context: &Context, changes: &[ValueChange]) -> Result<()> {
+    for change in changes.iter().filter(|it| !it.is_staged() && !it.value.is_secret) {
+        let (key, body) =
+            (change.key(), ConfigObject { bytes: change.value.bytes.clone() }.to_body());
+        let last = context.record(&key).await?;
+        context.submit(&context.operator()?.record(&key, last.as_ref(), Some(body))).await?;
     }
     Ok(())
+}
+
+/// Names the values that a release has stored, or could not.
+pub fn report_values(context: &Context, changes: &[ValueChange]) {
+    for change in changes {
+        if change.state == ValueState::Unreadable {
+            context.note(change);
+        } else if change.is_staged() && change.state != ValueState::Adopted {
+            context.note(format!(
+                "stored {} ({} bytes)",
+                change.subject(),
+                change.value.bytes.len()
+            ));
+        }
+    }
 }
 
 fn reads_at_start(spec: &Spec, value: &ValueObject) -> bool {

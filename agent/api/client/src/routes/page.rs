@@ -119,6 +119,7 @@ fn json_type(rust: &str, types: &[Type]) -> String {
         "String" | "ErrorCode" | "SocketAddr" | "IpAddr" | "sched::spec::NetworkAccess" => {
             "string".into()
         }
+        "releases::Report" => "object".into(),
         "bool" => "boolean".into(),
         "u16" | "u32" | "u64" | "i32" => "integer".into(),
         pair if pair.starts_with('(') => "pair".into(),

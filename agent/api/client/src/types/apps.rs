@@ -92,6 +92,16 @@ pub struct AppDetail {
     pub images: BTreeMap<String, String>,
 }
 
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Releases {
+    /// Whether all nodes can carry out releases.
+    pub supported: bool,
+    /// Each has `id`, `revision`, `phase` and `reason`. The phase is `applying`, `watching`,
+    /// `complete`, `paused`, `undoing`, `undone` or `superseded`.
+    pub releases: Vec<releases::Report>,
+}
+
 /// The acknowledgement of a signed record.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SubmitResponse {

@@ -216,7 +216,7 @@ pub(super) const ROWS: &[Row] = &[
         names: "App Why AppHistory Pod Logs Lookup EndedPods Exec Copy Attach Forward Volume \
                 DeleteVolume PruneVolume MoveVolume CopyVolume ExportVolume ImportVolume \
                 RestoreVolume CreateVolume ExportTar ImportTar ConvertVolume RepairVolume \
-                ExportVolumeTar ImportVolumeTar VolumeUsage DebugPod Offers \
+                ExportVolumeTar ImportVolumeTar VolumeUsage DebugPod Offers Releases \
                 CreateNetworkFiles DeleteNetworkFiles VolumeSnapshots RestoreBackup",
         rule: "refused by the namespace in the path",
         probes: &[Forbidden],
