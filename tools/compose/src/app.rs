@@ -106,6 +106,7 @@ pub(crate) fn translate(
     if deployed::has_all(&request.flock, &apps) {
         cx.notes.accept_unenforced();
     }
+    let contents = cx.volumes.contents();
     let (shares, copies) = (cx.volumes.shares(), cx.volumes.copies.clone());
     let unpublished = cx.routes.unpublished.iter().map(|it| name(&cx.parts.of[it].pod)).collect();
     let Cx { notes, values, builds, pull_policies, .. } = cx;
@@ -125,6 +126,8 @@ pub(crate) fn translate(
         non_root_images: BTreeSet::new(),
         unmounted: Vec::new(),
         copies,
+        contents,
+        objects: Vec::new(),
         is_chart: false,
         shares,
         notes,

@@ -557,7 +557,7 @@ fn mounts(cx: &mut Cx<'_>, scope: &mut Scope<'_>, table: &mut Table) -> Result<(
     for mount in cx.volumes.mounts[scope.service].clone() {
         let at = &mount.at;
         for (path, target) in &mount.files {
-            cx.file(scope.service, at, path, target, table);
+            cx.file(scope.service, &mount, path, target, table);
         }
         let volume = match &mount.from {
             From::Tmpfs { .. } if mount.read_only => {
@@ -576,14 +576,8 @@ fn mounts(cx: &mut Cx<'_>, scope: &mut Scope<'_>, table: &mut Table) -> Result<(
             From::Volume(source) => {
                 cx.volumes.entry(&cx.parts, scope.service, (&mount, source), &mut cx.notes)?
             }
-            From::Host(path) => {
-                let short = name(&path.display().to_string());
-                let short = if short.is_empty() { "root".to_owned() } else { short };
-                Table::default()
-                    .with("name", short)
-                    .with("kind", "host")
-                    .with("path", path.display().to_string())
-            }
+            From::Host(path) => cx.volumes.host_entry(scope.service, &mount, path),
+            From::Content(path) => cx.volumes.content_entry(path),
         };
         let name = scope.document.add_volume(volume);
         table.push("mounts", mount_entry(name, mount.target, mount.subpath, mount.read_only));

@@ -243,6 +243,9 @@ pub struct Start {
 /// `quelea scale`.
 #[derive(Args, Debug)]
 pub struct Scale {
+    /// Accept a hazard; the error message names the word to pass (repeatable)
+    #[arg(long, value_name = "WORD")]
+    pub force: Vec<String>,
     #[command(flatten)]
     pub app: Start,
     /// New number of replicas
@@ -398,6 +401,9 @@ pub struct RunOnce {
     /// Use this program instead of the entrypoint; an empty value removes the entrypoint
     #[arg(long, value_name = "PROGRAM")]
     pub entrypoint: Option<String>,
+    /// With `writers`, also write exclusive volumes that are in use
+    #[arg(long, value_name = "WORD")]
+    pub force: Vec<String>,
     #[command(flatten)]
     pub process: Process,
     /// Seconds to wait for the pod to start

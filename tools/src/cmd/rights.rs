@@ -250,6 +250,10 @@ pub(super) async fn check(context: &Context, command: &mut Command) -> Result<()
             }
             Access::Logs => require(Right::Logs(namespace))?,
             _ if grants.reads(namespace) || shows_shared_volume(context, command).await? => {}
+            // As in release 0.3, the list is empty.
+            _ if matches!(command, Command::Ps { app: None, .. }) => {
+                require(Right::Read(namespace)).unwrap_or_else(|missing| context.note(missing))
+            }
             _ => require(Right::Read(namespace))?,
         }
     }

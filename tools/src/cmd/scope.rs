@@ -49,6 +49,7 @@ fn volume_names(action: &mut VolumeAction) -> Vec<&mut String> {
         | VolumeAction::Inspect { name }
         | VolumeAction::Resize { name, .. }
         | VolumeAction::Repair { name }
+        | VolumeAction::Unshare { name, .. }
         | VolumeAction::Rm { name, .. }
         | VolumeAction::Prune { name, .. }
         | VolumeAction::Move { name, .. }

@@ -112,6 +112,9 @@ routes! {
         /// Lists the versions of an app that this node has, oldest first.
         AppHistory, app_history(namespace, app): GET "/v1/apps/{namespace}/{app}/history",
             Read, Never, "" => "Records";
+        /// Lists the mounted secrets and configs that an app's pods on this node have changed.
+        ChangedFiles, changed_files(namespace, app): GET "/v1/apps/{namespace}/{app}/changed-files",
+            Read, Never, "" => "[ChangedFile]";
         /// Streams changes of apps, one JSON value per line, from the cursor `since`.
         Watch, watch(): GET "/v1/watch", Operator, Never, "?namespace ?app ?since" => "News";
         /// Lists the service addresses that are in use: all, or those in the /24 of `near`.
@@ -182,6 +185,13 @@ routes! {
         RestoreBlob, restore_blob(kind, digest, size):
             PUT "/v1/images/restore/{kind}/{digest}/{size}",
             Grant(Verb::Image), Never, "the blob" => "RestoreResponse";
+        /// Registers the image with a project's read-only files, or lists its missing blobs.
+        AddContent, add_content(namespace): POST "/v1/content/{namespace}",
+            Grant(Verb::Deploy), ByHandler, "an image record" => "RestoreResponse";
+        /// Uploads one blob of such an image.
+        ContentBlob, content_blob(namespace, kind, digest, size):
+            PUT "/v1/content/{namespace}/{kind}/{digest}/{size}", Grant(Verb::Deploy),
+            Entry("upload", "content/{namespace}/{digest}"), "the blob" => "RestoreResponse";
         /// Downloads a blob. Status 202 names another node to download it from.
         Blob, blob(kind, digest, size): GET "/v1/blobs/{kind}/{digest}/{size}",
             Member, Never, "?next" => "the blob, or BlobProgress";
@@ -254,6 +264,10 @@ routes! {
         /// Measures a named volume, unless it is in use elsewhere or has to be repaired.
         VolumeUsage, volume_usage(namespace, name):
             GET "/v1/named-volumes/{namespace}/{name}/usage", Read, Never, "" => "bytes, or null";
+        /// Lists the apps that write a named volume, and its parts that this node finds exclusive.
+        VolumeWriters, volume_writers(namespace, name):
+            GET "/v1/named-volumes/{namespace}/{name}/writers",
+            Operator, Never, "" => "VolumeWriters";
         /// Streams a consistent copy of a named volume on this node.
         ExportTar, export_tar(namespace, name): POST "/v1/named-volumes/{namespace}/{name}/export",
             Grant(Verb::Deploy), Entry("export", "volume/{namespace}/{name}"), "" => "a tar";
