@@ -125,7 +125,7 @@ async fn attempt(
         let BackupStatus { checked_ms, checks, damage, work, .. } = other;
         status = BackupStatus { checked_ms, checks, damage, work, ..status };
     }
-    // Routine backups and repeated failures would fill the event list.
+    // Repeated failures would fill the event list.
     let (is_requested, had_failed) = (status.request < settings.request, !status.error.is_empty());
     status.dump_in_doubt |= status.running;
     let repository_id = settings.repository_id.clone();
@@ -142,8 +142,7 @@ async fn attempt(
             (status.method, status.added_bytes) = (method.to_owned(), bytes);
             status.error.clear();
             status.dump_in_doubt = false;
-            (item != backup::RETENTION && (is_requested || had_failed))
-                .then_some(Event::BackupCompleted { item, bytes })
+            (item != backup::RETENTION).then_some(Event::BackupCompleted { item, bytes })
         }
         Err(error) => {
             status.dump_in_doubt |=

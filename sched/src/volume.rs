@@ -248,6 +248,30 @@ impl Spec {
         mounts.any(|mount| mount.volume == volume.name && !mount.read_only)
     }
 
+    /// Whether a container can write in or above a directory of a named volume; empty for its root.
+    #[must_use]
+    pub fn writes_at(&self, owner: &Owner, directory: &str) -> bool {
+        let entry =
+            self.volumes.iter().find(|it| it.owner(&self.namespace).as_ref() == Some(owner));
+        let containers = self.containers.peek();
+        containers.iter().flat_map(|container| &container.mounts).any(|mount| {
+            let subpath = mount.subpath.as_deref().unwrap_or_default();
+            entry.is_some_and(|entry| entry.name == mount.volume)
+                && !mount.read_only
+                && subpath
+                    .split_terminator('/')
+                    .zip(directory.split_terminator('/'))
+                    .all(|(a, b)| a == b)
+        })
+    }
+
+    /// What it says in `exclusive` of a named volume. Only the volume's own namespace decides that.
+    #[must_use]
+    pub fn declares_exclusive(&self, owner: &Owner) -> Option<bool> {
+        let (_, entry) = self.named_volumes().find(|(own, _)| own == owner)?;
+        entry.exclusive.filter(|_| owner.namespace == self.namespace)
+    }
+
     /// Whether a container can write to a named volume.
     #[must_use]
     pub fn writes_named_volume(&self) -> bool {

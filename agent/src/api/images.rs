@@ -227,7 +227,7 @@ pub(super) async fn blob(
     Query(next): Query<Next>,
 ) -> Result<Response, ApiError> {
     let blob = blob_ref(&kind, &digest, size)?;
-    check_blob(&shared, &blob, grants).await?;
+    check_blob(&shared, &blob, &caller, grants).await?;
     hand_on(&shared, &blob, &caller, &next).await
 }
 
@@ -235,14 +235,16 @@ pub(super) async fn blob(
 pub(super) async fn check_blob(
     shared: &ServerState,
     blob: &BlobRef,
+    caller: &Caller,
     grants: Grants,
 ) -> Result<(), ApiError> {
     let digest = blob.digest;
-    let shown = grants.reads(None)
+    let shown = matches!(caller, Caller::Node(_))
         || shared
             .core
             .read(move |images: &Images, cluster: &Cluster| {
                 images.is_blob_visible(&digest, &grants, cluster)
+                    && !images.is_closed_content(&digest, &grants)
             })
             .await?;
     let hidden = || {

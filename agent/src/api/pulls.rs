@@ -30,7 +30,7 @@ pub(super) async fn pull(
     Query(next): Query<Next>,
 ) -> Result<Response, ApiError> {
     let wanted = blob_ref(&kind, &digest, 0)?;
-    check_blob(&shared, &wanted, grants).await?;
+    check_blob(&shared, &wanted, &caller, grants).await?;
     let record = shared.core.command(RelayImage { digest: manifest.clone() }).await?;
     let unknown = || {
         ApiError(

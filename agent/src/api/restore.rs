@@ -1,5 +1,6 @@
 //! Restoring images from a backup, blob by blob, under the digests that signed specs name. An OCI
 //! layout would change them: registries compress layers, while the flock stores them uncompressed.
+//! A project's read-only files arrive in the same way, with the right to deploy it.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse as _, Json, Response};
 use client::ErrorCode;
-use client::types::RestoreResponse;
+use client::types::{CONTENT_REPOSITORY, RestoreResponse};
 use hyper::body::Bytes;
 use imagefs::{BlobRef, ImageRecord};
 use storage::reserve;
@@ -19,6 +20,7 @@ use super::images::{blob_ref, room};
 use crate::audit::AuditAction;
 use crate::boxed;
 use crate::error::{Answer, ApiError};
+use crate::node::Images;
 use crate::node::command::AddImage;
 use crate::state::ServerState;
 
@@ -27,23 +29,56 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Chunks of an upload that wait for the disk.
 const CHUNKS_MAX: usize = 4;
 
-/// Where a blob of a backup is sent.
-fn upload_path(blob: &BlobRef) -> String {
-    client::routes::restore_blob(blob.kind, blob.digest, blob.size_bytes)
-}
-
-/// Registers an image if all its blobs are here; otherwise lists the missing ones.
 pub(super) async fn image(
     State(shared): State<ServerState>,
+    body: Body,
+) -> Result<Response, ApiError> {
+    register(shared, None, body).await
+}
+
+pub(super) async fn content(
+    State(shared): State<ServerState>,
+    Path(namespace): Path<String>,
+    body: Body,
+) -> Result<Response, ApiError> {
+    register(shared, Some(namespace), body).await
+}
+
+/// Registers an image if all its blobs are here; otherwise lists where to send the missing ones.
+async fn register(
+    shared: ServerState,
+    content_of: Option<String>,
     body: Body,
 ) -> Result<Response, ApiError> {
     let bytes = small_body(body).await?;
     let record = ImageRecord::decode(&bytes)
         .map_err(|error| ApiError::new(ErrorCode::InvalidRequest, error))?;
+    // The store keeps one image under each name, so another name would displace an image.
+    let name = content_of
+        .as_ref()
+        .map(|it| format!("{CONTENT_REPOSITORY}{it}@{}", record.manifest_digest));
+    if let Some(name) = name.filter(|name| *name != record.reference || !record.origin.is_empty()) {
+        return Err(ApiError(
+            ErrorCode::InvalidRequest,
+            format!("the image must be named {name}, and have no registry"),
+        ));
+    }
+    let upload_path = |&BlobRef { kind, digest, size_bytes }| match &content_of {
+        Some(namespace) => client::routes::content_blob(namespace, kind, digest, size_bytes),
+        None => client::routes::restore_blob(kind, digest, size_bytes),
+    };
     let missing = shared.store.missing(&record);
     if !missing.is_empty() {
         let missing = missing.iter().map(upload_path).collect();
         return Ok(Json(RestoreResponse { missing }).into_response());
+    }
+    let (own, digest) = (record.reference.clone(), record.manifest_digest.to_string());
+    let is_taken = move |images: &Images| images.has_other_name(&digest, &own);
+    if content_of.is_some() && shared.core.read(is_taken).await? {
+        return Err(ApiError(
+            ErrorCode::Conflict,
+            "the flock has this image under another name".into(),
+        ));
     }
     let (store, name) = (shared.store.clone(), record.reference.clone());
     let linked = boxed::spawn_blocking(move || store.link(&record)).await;
@@ -54,7 +89,7 @@ pub(super) async fn image(
     let added = shared.core.command(AddImage { image: image.record }).await?;
     added?;
     let action = AuditAction {
-        verb: "restore".into(),
+        verb: content_of.map_or("restore", |_| "upload").into(),
         what: format!("image/{name}"),
         ..AuditAction::default()
     };
@@ -85,6 +120,14 @@ pub(super) async fn blob(
         ApiError(ErrorCode::InvalidImage, format!("cannot restore blob {name}: {error}"))
     })?;
     Ok(Json(RestoreResponse::default()))
+}
+
+pub(super) async fn content_blob(
+    shared: State<ServerState>,
+    Path((_, kind, digest, size)): Path<(String, String, String, u64)>,
+    body: Body,
+) -> Answer<RestoreResponse> {
+    blob(shared, Path((kind, digest, size)), body).await
 }
 
 fn ingest(

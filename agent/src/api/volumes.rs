@@ -6,6 +6,7 @@ pub(super) mod network;
 pub(super) mod replicated;
 mod steps;
 pub(super) mod tar;
+pub(super) mod writers;
 
 use std::io;
 
@@ -125,6 +126,7 @@ pub(super) async fn list(
                 fault: failed.get(&hash).filter(|_| !kept).cloned().unwrap_or_default(),
                 written_ms: usage.written_ms,
                 fingerprint: usage.fingerprint,
+                portable_fingerprint: usage.fingerprint.and(Some(usage.portable_fingerprint)),
                 bytes: usage.bytes,
                 kept: name.filter(|_| kept),
                 since_ms: data.mark.since_ms,

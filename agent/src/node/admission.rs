@@ -9,6 +9,7 @@ use events::Event;
 use identity::hex;
 use imagefs::ImageRecord;
 use records::{Key, KeyRecord, Submission, Writer, chunks, is_self_describing};
+use sched::spec::demand::CONTENT_LEVEL;
 use sched::spec::{Allow, Demand};
 use sched::volume::VolumeRecord;
 use sched::{Owner, Spec};
@@ -153,13 +154,15 @@ fn check(
 
 /// An older node would skip the keys that it does not know, and might still coordinate the app.
 fn check_pod_features(spec: &Spec, cluster: &Cluster) -> Result<(), Error> {
-    let Some(demand) = spec.demands().into_iter().rfind(|it| matches!(it, Demand::Pods(_))) else {
+    let is_level = |it: &Demand| matches!(it, Demand::Pods(_) | Demand::Volumes(CONTENT_LEVEL..));
+    let is_unmet = |it: &Demand| cluster.nodes.values().any(|node| !it.met(&node.features));
+    let Some(demand) = spec.demands().into_iter().filter(is_level).rfind(is_unmet) else {
         return Ok(());
     };
     let old = cluster.nodes.iter().filter(|(_, record)| !demand.met(&record.features));
     let nodes = Vec::from_iter(old.map(|(name, _)| name.as_str())).join(", ");
     let (app, needs) = (format!("{}/{}", spec.namespace, spec.app), demand.to_string());
-    if nodes.is_empty() { Ok(()) } else { Err(Error::KeysUnsupported { app, needs, nodes }) }
+    Err(Error::KeysUnsupported { app, needs, nodes })
 }
 
 /// Builds that predate spec levels ignore chunked records.

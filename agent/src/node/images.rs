@@ -1,5 +1,6 @@
 //! Images: their records and names, and fetching them to this node.
 
+mod content;
 mod gc;
 mod known;
 pub(super) mod registries;
@@ -37,6 +38,7 @@ pub(crate) struct Images {
     /// Decides which images this node keeps.
     index: wiring::images::Images,
     collector: gc::Collector,
+    content: content::Content,
     /// The debug sessions that wait for an image, with its digest.
     waiters: Vec<(String, oneshot::Sender<Result<(), Failure>>)>,
 }
@@ -50,6 +52,7 @@ impl Images {
             index: Default::default(),
             collector: gc::Collector::default(),
             waiters: Vec::new(),
+            content: content::Content::default(),
         }
     }
 
@@ -96,7 +99,8 @@ impl Images {
         let flock = Flock { me: cluster.name(), nodes: &cluster.nodes, is_live: &is_live };
         let has_registry =
             |digest: &str| self.records.get(digest).is_some_and(|image| !image.origin.is_empty());
-        for digest in self.index.seconds(now_us, &flock, has_registry) {
+        let named = self.index.seconds(now_us, &flock, has_registry);
+        for digest in named.into_iter().chain(self.content.second_copies(now_us, &flock)) {
             self.fetch(digest, cluster, out);
         }
     }
@@ -105,6 +109,7 @@ impl Images {
         for digest in &change.needs {
             self.records.insert_from_app(digest, change.body.clone());
         }
+        self.track_content(&change, cluster);
         if self.index.need(&change.old_needs, &change.needs) {
             out.republish();
         }

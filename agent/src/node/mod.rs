@@ -80,9 +80,11 @@ pub(crate) use self::outbox::Outbox;
 pub(crate) use self::pages::Page;
 pub(crate) use self::pods::LocalPods;
 use self::pods::PodHost;
+pub(crate) use self::pods::changed_files::list as changed_files;
 pub use self::pods::recovery::{SurvivingPod, find_pods};
 pub(crate) use self::pods::sessions::container_pid;
 pub use self::pods::sessions::{AttachSession, ExecEvent, ExecRequest, ExecSession};
+pub(crate) use self::pods::writers::view as volume_writers;
 use self::replicas::Replicas;
 pub(crate) use self::services::{Services, ingress_authority};
 pub(crate) use self::sites::Sites;
@@ -305,6 +307,7 @@ impl Node {
         }
         usage.tick(now_us, pods, cluster, out);
         pods.check_storage(now_us, out);
+        self::pods::changed_files::check(pods, out);
         self::pods::one_off::end_without_client(pods, now_us, cluster, out);
         volumes.check_disk(cluster, out);
         if !machine.in_maintenance() && machine.shutdown.serves() {

@@ -1,6 +1,7 @@
 //! This node's pods. The reconciler ([`pods::Pods`]) decides; this part turns its actions into jobs
 //! and shim requests, and feeds the results back.
 
+pub(super) mod changed_files;
 mod exits;
 mod host;
 pub(super) mod host_network;
@@ -238,6 +239,9 @@ impl LocalPods {
         let Some(mut plan) = self.pods.get_mut(&claim).and_then(|pod| pod.plan.take()) else {
             return;
         };
+        if plan.values.iter().any(|value| value.given.writable) {
+            changed_files::check(self, out);
+        }
         let assigned = host::devices_by_container(&plan.claim, &self.host.devices);
         let failure = denial.map(Failure::retryable).or_else(|| {
             plan.assign_devices(&self.host.devices, &assigned).err().map(Failure::retryable)
@@ -302,6 +306,9 @@ impl LocalPods {
         }
         let network =
             self.get(&claim).map(|pod| (network.overlay().clone(), pod.checkpoint.addr.ip4));
+        if self.get(&claim).is_some_and(|pod| !pod.checkpoint.writable.is_empty()) {
+            changed_files::check(self, out);
+        }
         let dir = self.pod_dir(&claim);
         if out.submit_job(Job::Teardown { claim: claim.clone(), dir, network }).is_err() {
             self.step(Input::QueueFull { claim }, out);

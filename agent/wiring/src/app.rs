@@ -101,15 +101,21 @@ fn decode(
         schedule.times()?;
     }
     let images = submission.image_records()?;
+    for name in spec.volumes.iter_mut().flat_map(|volume| &mut volume.image) {
+        let image = images.get(name).ok_or_else(|| AppError::Unpinned { image: name.clone() })?;
+        *name = pinned(name, &image.manifest_digest.to_string());
+    }
+    let mut programs = Vec::new();
     for container in spec.containers.iter_mut().filter(|c| c.exec.is_none()) {
         let image = images
             .get(&container.image)
             .ok_or_else(|| AppError::Unpinned { image: container.image.clone() })?;
+        programs.push(image);
         container.image = pinned(&container.image, &image.manifest_digest.to_string());
     }
     let runs = |arch: &Arch| {
         let machine = Platform::newest(arch.name());
-        images.values().all(|image| image.for_machine(&machine).is_some())
+        programs.iter().all(|image| image.for_machine(&machine).is_some())
     };
     // If its images fit no architecture, the pods start and name the program that does not run.
     if Arch::ALL.iter().any(runs) {

@@ -56,7 +56,8 @@ impl Flock<'_> {
 
     /// Whether this node should fetch the image: as its second holder, or from its registry if no
     /// node has it.
-    fn is_second(&self, digest: &str, has_registry: bool) -> bool {
+    #[must_use]
+    pub fn is_second(&self, digest: &str, has_registry: bool) -> bool {
         let mut holders = self.live().filter(|(_, record)| record.has_image(digest));
         let holder = match (holders.next(), holders.next()) {
             (holder, None) => holder,

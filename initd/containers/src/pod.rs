@@ -29,7 +29,7 @@ use crate::error::{Error, Result};
 use crate::seccomp::Insn;
 
 /// Version byte of an encoded [`PodSpec`].
-pub const SPEC_VERSION: u8 = 8;
+pub const SPEC_VERSION: u8 = 9;
 /// Largest encoded spec. Larger ones are refused by the encoder and by the decoder.
 pub const SPEC_BYTES_MAX: usize = 1 << 20;
 /// Most containers in a pod.
@@ -126,6 +126,8 @@ pub struct ContainerSpec {
     pub privileged: bool,
     /// The targets of the binds that leave out the mounts below their sources.
     pub non_recursive: Vec<String>,
+    /// The targets in `tmpfs` from which nothing can be executed.
+    pub noexec: Vec<String>,
     /// Bind mounts from the host.
     pub binds: Vec<Bind>,
     /// Host directories that containers can write to. A bind source cannot leave them through a
@@ -346,6 +348,7 @@ impl ContainerSpec {
             seccomp: Seccomp::Default,
             privileged: false,
             non_recursive: Vec::new(),
+            noexec: Vec::new(),
             binds: Vec::new(),
             granted: Vec::new(),
             closed: None,

@@ -29,6 +29,8 @@ pub struct Usage {
     /// Changes with any file or link; 0 without any. Directories and empty files of 1970 do not
     /// count: the runtime creates those as mount points.
     pub fingerprint: u64,
+    /// The same from what a copy keeps: names, sizes, modes, owners and modification times.
+    pub portable_fingerprint: u64,
     /// Why a part is not counted. Code that enforces a size must then assume the worst.
     pub limit: Option<Limit>,
 }
@@ -58,6 +60,12 @@ pub fn measure(dir: &Path, entries_max: u64) -> io::Result<Usage> {
             if stat.st_size > 0 || ms > 0 {
                 let hash = file_hash(walk.path(), stat.st_ctime as i64, stat.st_ctime_nsec as u64);
                 usage.fingerprint = usage.fingerprint.wrapping_add(hash);
+                let access = u64::from(stat.st_uid) << 40
+                    | u64::from(stat.st_gid) << 20
+                    | u64::from(stat.st_mode);
+                let place = file_hash(walk.path(), stat.st_size as i64, access);
+                let hash = file_hash(&name, ms.cast_signed(), place);
+                usage.portable_fingerprint = usage.portable_fingerprint.wrapping_add(hash);
             }
             usage.apparent_bytes = usage.apparent_bytes.saturating_add(stat.st_size as u64 / names);
             continue;

@@ -287,6 +287,8 @@ pub struct Tmpfs {
     pub size_bytes: u64,
     /// Mode of its root.
     pub mode: u32,
+    #[serde(default)]
+    pub noexec: bool,
 }
 
 /// A volume of the pod in a container.
@@ -318,6 +320,9 @@ pub struct ValueMount {
     pub owner: (u32, u32),
     /// Signal that tells the container of a new version, without `SIG`.
     pub reload: Option<String>,
+    /// The container may change its copy at `path`.
+    #[serde(default)]
+    pub writable: bool,
 }
 
 impl ValueMount {
@@ -404,6 +409,15 @@ pub struct Volume {
     /// the text.
     #[serde(default)]
     pub network: Option<NetworkAccess>,
+    /// Named volumes: whether a further writer needs consent. `None` leaves it to the files there.
+    #[serde(default)]
+    pub exclusive: Option<bool>,
+    /// Host volumes: a missing directory is created.
+    #[serde(default)]
+    pub create: bool,
+    /// Image volumes: the reference, as in a container.
+    #[serde(default)]
+    pub image: Option<String>,
 }
 
 /// Which nodes may mount a volume on network storage.
@@ -466,4 +480,6 @@ pub enum VolumeKind {
     Named,
     /// Starts empty, lives on the node's disk, and is deleted with the pod.
     Scratch,
+    /// The files of an image, read-only.
+    Image,
 }

@@ -25,6 +25,9 @@ pub const VOLUMES_LEVEL: u64 = 1;
 /// The level of volume features that adds replicated volumes.
 pub const REPLICATION_LEVEL: u64 = 2;
 
+/// The level that adds image volumes, `exclusive`, `create`, `writable` and `noexec`.
+pub const CONTENT_LEVEL: u64 = 3;
+
 /// The level of pod features of this build. 1: host names, aliases, mapped ports, headless
 /// services, probes with headers or TLS, `standby` and `{{ pod.env.NAME }}`. 2: route options and
 /// `[lan]`. 3: host access, `pool` and `unready`.
@@ -35,7 +38,7 @@ pub const PODS_LEVEL: u64 = 3;
 pub fn built_in_features() -> Features {
     Features::from([
         (Demand::Scheduling(SCHEDULING_LEVEL).feature(), SCHEDULING_LEVEL),
-        (Demand::Volumes(REPLICATION_LEVEL).feature(), REPLICATION_LEVEL),
+        (Demand::Volumes(CONTENT_LEVEL).feature(), CONTENT_LEVEL),
         (Demand::Pods(PODS_LEVEL).feature(), PODS_LEVEL),
     ])
 }
@@ -255,7 +258,11 @@ impl fmt::Display for Demand {
             Self::DiskClass(class) => write!(f, "a disk for volumes of the class {class}"),
             Self::Build(feature) => write!(f, "a build with the feature `{feature}`"),
             Self::Drbd => f.write_str("support for a copy of a replicated volume"),
-            Self::Volumes(REPLICATION_LEVEL..) => {
+            Self::Volumes(CONTENT_LEVEL..) => f.write_str(
+                "a Quelea version that supports image volumes, `exclusive`, `create`, `writable` \
+                 and `noexec`",
+            ),
+            Self::Volumes(REPLICATION_LEVEL) => {
                 f.write_str("a Quelea version that supports replicated volumes")
             }
             Self::Volumes(_) => f.write_str(
@@ -298,6 +305,9 @@ impl Spec {
             }
             if volume.replicas.is_some() || volume.network == Some(NetworkAccess::Replicated) {
                 list.push(Demand::Volumes(REPLICATION_LEVEL));
+            }
+            if volume.image.is_some() || volume.exclusive.is_some() || volume.create {
+                list.push(Demand::Volumes(CONTENT_LEVEL));
             }
             if volume.network.is_some() {
                 continue;
@@ -374,6 +384,11 @@ fn container_demands(c: &Container) -> Vec<Demand> {
     }
     if c.mounts.iter().any(|mount| mount.subpath.is_some()) {
         list.push(Demand::Volumes(1));
+    }
+    if c.tmpfs.iter().any(|it| it.noexec)
+        || c.secrets.iter().chain(&c.configs).any(|it| it.writable)
+    {
+        list.push(Demand::Volumes(CONTENT_LEVEL));
     }
     let has_request = c.probes().any(|probe| matches!(probe.check, Check::Request { .. }));
     if has_request || c.standby || c.inserted_variables().next().is_some() {

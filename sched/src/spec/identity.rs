@@ -12,7 +12,7 @@
 use compact::BTreeMap;
 use serde::Serialize;
 
-use super::{Check, Container, Mount, Probe, Restart, Spec, Stop, Volume};
+use super::{Check, Container, Mount, Probe, Restart, Spec, Stop, Tmpfs, ValueMount, Volume};
 use crate::hash;
 
 /// The original fields of a container. Their order is part of the hash.
@@ -71,6 +71,17 @@ fn split_mount(mount: &Mount) -> ((&str, &str, bool), Option<&str>) {
     ((volume, path, *read_only), subpath.as_deref())
 }
 
+/// Splits a tmpfs into its original fields and `noexec`.
+fn split_tmpfs(Tmpfs { path, size_bytes, mode, noexec }: &Tmpfs) -> ((&str, u64, u32), bool) {
+    ((path, *size_bytes, *mode), *noexec)
+}
+
+/// Splits a secret or config into its original fields and `writable`.
+fn split_value(value: &ValueMount) -> (impl Serialize + PartialEq, bool) {
+    let ValueMount { name, path, env, mode, owner, reload, writable } = value;
+    ((name, path, env, mode, owner, reload), *writable)
+}
+
 /// Returns the original fields and appends the later ones.
 fn split_container<'a>(
     index: usize,
@@ -90,6 +101,10 @@ fn split_container<'a>(
     } = container;
     let (ready, ready_extension) = ready.as_ref().map(split_probe).unzip();
     let (mounts, subpaths): (Vec<_>, Vec<_>) = mounts.iter().map(split_mount).unzip();
+    let (tmpfs, noexec): (Vec<_>, Vec<_>) = tmpfs.iter().map(split_tmpfs).unzip();
+    let [(secrets, writable), (configs, more)]: [(Vec<_>, Vec<_>); 2] =
+        [secrets, configs].map(|values| values.iter().map(split_value).unzip());
+    let writable = [writable, more].concat();
     let later = [
         ("retries", unless_default(retries)),
         ("no_retry", unless_default(no_retry)),
@@ -107,10 +122,10 @@ fn split_container<'a>(
         ("cpuset", unless_default(cpuset)),
         ("hugepages", unless_default(hugepages)),
         ("rlimits", unless_default(rlimits)),
-        ("tmpfs", unless_default(tmpfs)),
+        ("tmpfs", unless_default(&tmpfs)),
         ("mounts", unless_default(&mounts)),
-        ("secrets", unless_default(secrets)),
-        ("configs", unless_default(configs)),
+        ("secrets", unless_default(&secrets)),
+        ("configs", unless_default(&configs)),
         ("devices", unless_default(devices)),
         ("profile", unless_default(profile)),
         ("seccomp", unless_default(seccomp)),
@@ -121,6 +136,8 @@ fn split_container<'a>(
         ("groups", unless_default(groups)),
         ("log", unless_default(log)),
         ("oom_score_adj", unless_default(oom_score_adj)),
+        ("noexec", noexec.contains(&true).then(|| encode(&noexec))),
+        ("writable", writable.contains(&true).then(|| encode(&writable))),
         ("subpaths", subpaths.iter().any(Option::is_some).then(|| encode(&subpaths))),
         ("standby", unless_default(standby)),
         ("host_access", unless_default(host_access)),
@@ -150,11 +167,12 @@ fn split_container<'a>(
 fn add_volume(volume: &Volume, namespace: &str, extensions: &mut Extensions) {
     #[rustfmt::skip]
     let Volume {
-        name, kind, size_bytes, path, network,
+        name, kind, size_bytes, path, network, image,
         // Hashed below as the volume that it resolves to, however it is spelled.
         source: _,
         // These matter when a volume is placed, created, copied or deleted, not to a running pod.
         class: _, retain_ms: _, copy: _, fill: _, external: _, single_node: _, replicas: _,
+        exclusive: _, create: _,
     } = volume;
     if let Some(owner) = volume.owner(namespace) {
         // A named volume is resized under its running pods.
@@ -167,6 +185,7 @@ fn add_volume(volume: &Volume, namespace: &str, extensions: &mut Extensions) {
         return extensions.push((POD, "replicated local volume", encode(name)));
     }
     extensions.push((POD, "volume", encode(&(name, kind, size_bytes))));
+    extensions.extend(unless_default(image).map(|image| (POD, "volume image", image)));
     if let Some(path) = path {
         extensions.push((POD, "volume path", path.clone().into_bytes()));
     }

@@ -85,6 +85,9 @@ impl VolumeRecord {
             single_node: false,
             replicas: None,
             network: None,
+            exclusive: None,
+            create: false,
+            image: None,
         }
     }
 }

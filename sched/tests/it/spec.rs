@@ -298,7 +298,7 @@ fn a_pod_of_several_containers_reads_as_written() {
     assert_eq!(c.rlimits["nofile"], Rlimit { soft: 1024, hard: 65536 });
     assert_eq!(c.rlimits["core"], Rlimit { soft: 0, hard: 0 });
     assert_eq!(c.rlimits["memlock"], Rlimit { soft: u64::MAX, hard: u64::MAX });
-    let tmp = Tmpfs { path: "/tmp".into(), size_bytes: 64 << 20, mode: 0o1777 };
+    let tmp = Tmpfs { path: "/tmp".into(), size_bytes: 64 << 20, mode: 0o1777, noexec: false };
     assert_eq!((&c.tmpfs[0], c.tmpfs[1].mode), (&tmp, 0o700));
     let mount =
         Mount { volume: "data".into(), path: "/srv/data".into(), read_only: true, subpath: None };

@@ -84,6 +84,19 @@ impl<'a> Container<'a> {
         files.filter_map(|file| file.path.as_ref()).any(|path| Path::new(path).starts_with(target))
     }
 
+    /// Whether it has such a file that it may write.
+    pub(crate) fn writes_files(&self, target: &str) -> bool {
+        let files = self.deployed.iter().flat_map(|(_, it)| it.secrets.iter().chain(&it.configs));
+        files
+            .filter(|it| it.writable)
+            .flat_map(|it| &it.path)
+            .any(|path| Path::new(path).starts_with(target))
+    }
+
+    pub(crate) fn volume_at(&self, target: &str) -> Option<&'a spec::Volume> {
+        self.volumes().find(|(path, _)| *path == target).map(|(_, volume)| volume)
+    }
+
     /// Notes that a first deployment would convert `key` in another way.
     pub(crate) fn note_kept(&self, key: &str, effect: &str, at: &At, notes: &mut Notes) {
         let note = format!("kept as it is deployed: {effect}. `--force {FORCE}` converts it anew");

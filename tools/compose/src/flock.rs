@@ -25,6 +25,8 @@ pub struct Flock {
     pub interfaces: Option<BTreeSet<String>>,
     /// What each node grants to the project's namespace.
     pub grants: Vec<sched::spec::Features>,
+    /// A node lacks the spec keys of [`sched::spec::demand::CONTENT_LEVEL`].
+    pub is_outdated: bool,
     /// By namespace, the addresses of the pool that no other namespace has.
     pub pool: BTreeMap<String, Vec<std::net::Ipv4Addr>>,
     /// The open ports of all namespaces, such as `80/tcp` or `70-79/udp`, each with its
@@ -68,8 +70,12 @@ pub struct LocalVolume {
 
 impl Flock {
     pub(crate) fn grants_path(&self, path: &Path) -> bool {
+        self.granting_nodes(path) > 0
+    }
+
+    pub(crate) fn granting_nodes(&self, path: &Path) -> usize {
         let demand = sched::spec::Demand::HostPath(path.display().to_string());
-        self.grants.iter().any(|features| demand.met(features))
+        self.grants.iter().filter(|features| demand.met(features)).count()
     }
 
     /// Whether a named volume has its files on a node's disk, or will adopt some there.

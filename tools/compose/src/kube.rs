@@ -17,6 +17,9 @@ mod projected;
 mod routes;
 mod security;
 mod service;
+pub(crate) mod stored;
+
+use std::path::PathBuf;
 
 use compact::{BTreeMap, BTreeSet};
 
@@ -128,9 +131,15 @@ fn flat<'a>(node: &'a Node, found: &mut Vec<&'a Node>) {
     }
 }
 
-pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Conversion, Error> {
-    let mut nodes = Vec::new();
-    documents.iter().for_each(|document| flat(document, &mut nodes));
+pub(crate) fn translate(
+    request: &Request,
+    documents: &[(PathBuf, Node)],
+) -> Result<Conversion, Error> {
+    let (mut nodes, mut files) = (Vec::new(), Vec::new());
+    for (file, document) in documents {
+        flat(document, &mut nodes);
+        files.resize(nodes.len(), file);
+    }
     if nodes.len() > OBJECTS_MAX {
         return Err(Error::new(format!(
             "the input has {} objects; at most {OBJECTS_MAX} are translated at once: split the \
@@ -152,7 +161,11 @@ pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Convers
         objects.push(Object { kind, name, namespace, node });
     }
     let mut notes = Notes::default();
-    objects.retain(|object| hooks::is_installed(&mut notes, object));
+    let is_installed = |(object, _): &(Object<'_>, _)| hooks::is_installed(&mut notes, object);
+    let (mut objects, files): (Vec<_>, Vec<_>) =
+        objects.into_iter().zip(files).filter(is_installed).unzip();
+    let earlier = stored::parse(request)?;
+    objects.extend(request.stored.iter().zip(&earlier).map(stored::object));
     let mut cx = Cx {
         request,
         notes,
@@ -201,8 +214,13 @@ pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Convers
         );
     }
     let namespace = objects.first().map_or(default, |object| object.namespace.clone());
-    let (notes, refused) = cx.notes.finish(&request.force);
-    if !refused.is_empty() {
+    let sources =
+        objects.iter().zip(&files).filter_map(|(it, file)| stored::of(&cx, it, file)).collect();
+    let (mut notes, mut refused) = cx.notes.finish(&request.force);
+    for list in [&mut notes, &mut refused] {
+        list.retain(|note| !stored::is_known(note, request));
+    }
+    if !refused.is_empty() && !documents.is_empty() {
         return Err(app::refusal(&refused));
     }
     Ok(Conversion {
@@ -211,7 +229,8 @@ pub(crate) fn translate(request: &Request, documents: &[Node]) -> Result<Convers
         values: cx.values,
         unmounted,
         shares: cx.shares,
-        is_chart: objects.iter().any(is_from_helm),
+        is_chart: objects.iter().take(files.len()).any(is_from_helm),
+        objects: sources,
         non_root_images: cx.non_root_images,
         notes,
         ..Conversion::default()
@@ -436,6 +455,9 @@ impl<'a> Cx<'a> {
     /// The value of a key of a ConfigMap or a Secret, as text or bytes.
     fn value(&self, is_secret: bool, namespace: &str, map: &str, key: &str) -> Option<Vec<u8>> {
         let node = self.maps.get(&(is_secret, namespace.to_owned(), map.to_owned()))?;
+        if is_secret && stored::is_stored(&node.at) {
+            return stored::secret(self.request, (namespace, map), key);
+        }
         let plain = if is_secret { "stringData" } else { "data" };
         let text = |section: &str| {
             let value = node.get(section)?.get(key)?;
@@ -457,8 +479,10 @@ impl<'a> Cx<'a> {
     /// Turns one key of a ConfigMap or Secret into a value object and returns its name.
     fn given(&mut self, is_secret: bool, namespace: &str, map: &str, key: &str) -> Option<String> {
         let bytes = self.value(is_secret, namespace, map, key)?;
+        let node = self.maps.get(&(is_secret, namespace.to_owned(), map.to_owned()))?;
+        let source = if stored::is_stored(&node.at) { Source::Stored } else { Source::Inline };
         let (namespace, name) = (namespace.to_owned(), format!("{map}.{key}"));
-        let value = ValueObject { is_secret, namespace, name, bytes, source: Source::Inline };
+        let value = ValueObject { is_secret, namespace, name, bytes, source };
         Some(values::add(&mut self.values, value))
     }
 }

@@ -57,6 +57,7 @@ use compact::{BTreeMap, BTreeSet};
 pub use app::name as project_name;
 pub use encoding::{EncodingError, decode, is_utf16};
 pub use flock::{Flock, HealthCheck, Image, LocalVolume};
+pub use kube::stored::SourceObject;
 pub use load::is_project;
 pub use note::{Note, Weight};
 pub use shares::Share;
@@ -76,7 +77,8 @@ pub trait Files {
     /// It cannot be read; [`std::io::ErrorKind::FileTooLarge`] if it has more than `most` bytes.
     fn read(&self, path: &Path, most: usize) -> std::io::Result<Vec<u8>>;
 
-    /// The type of a path, or `None` if it does not exist.
+    /// The type of a path, or `None` if it does not exist. One that cannot be reached is a
+    /// directory that cannot be read.
     fn stat(&self, path: &Path) -> Option<Entry>;
 
     /// The names in a directory.
@@ -84,6 +86,11 @@ pub trait Files {
     /// # Errors
     /// It cannot be read.
     fn names(&self, path: &Path) -> std::io::Result<Vec<String>>;
+
+    /// Whether a link leads a path of the project out of it.
+    fn leads_outside(&self, _path: &Path) -> bool {
+        false
+    }
 }
 
 /// A file or a directory.
@@ -120,6 +127,10 @@ pub struct Request {
     pub flock: Flock,
     /// No flock is asked, so an external volume cannot be looked up.
     pub is_offline: bool,
+    /// Objects of earlier inputs, which are converted together with this one's.
+    pub stored: Vec<SourceObject>,
+    /// The notes that those had before. They are not given again.
+    pub known_notes: Vec<Note>,
 }
 
 /// The result of a conversion.
@@ -143,6 +154,11 @@ pub struct Conversion {
     pub unmounted: Vec<UnmountedVolume>,
     /// The files and directories of this machine that fill named volumes.
     pub copies: BTreeMap<sched::Owner, PathBuf>,
+    /// The read-only files and directories of this machine, by the image names that stand for them
+    /// in the specs. Each image must have its path below [`content_directory`].
+    pub contents: BTreeMap<String, PathBuf>,
+    /// The input's objects of Kubernetes that a later conversion can need.
+    pub objects: Vec<SourceObject>,
     /// Helm has rendered the input, perhaps with new random passwords.
     pub is_chart: bool,
     /// The servers that the input names. Their classes must exist before their volumes.
@@ -159,6 +175,14 @@ pub struct App {
     /// The position of the service in its file.
     pub at: At,
     pub text: String,
+}
+
+impl App {
+    /// Whether it comes from one of [`Request::stored`].
+    #[must_use]
+    pub fn is_stored(&self) -> bool {
+        kube::stored::is_stored(&self.at)
+    }
 }
 
 /// The named volume of a PersistentVolumeClaim that no workload of the input mounts.
@@ -192,6 +216,8 @@ pub enum Source {
     Variable(String),
     /// Written in the Compose file itself.
     Inline,
+    /// From one of [`Request::stored`].
+    Stored,
 }
 
 impl fmt::Debug for ValueObject {
@@ -301,6 +327,21 @@ pub fn convert(files: &dyn Files, request: &Request) -> Result<Conversion, Error
         host_access::note_grants(&mut converted);
     }
     Ok(converted)
+}
+
+/// Translates [`Request::stored`] alone. No difference is refused.
+///
+/// # Errors
+/// An object is invalid.
+pub fn convert_stored(request: &Request) -> Result<Conversion, Error> {
+    kube::translate(request, &[])
+}
+
+/// The directory of an image of [`Conversion::contents`] that has the files. A node adds some of its
+/// own to the root.
+#[must_use]
+pub fn content_directory(namespace: &str) -> String {
+    format!("{namespace}-files")
 }
 
 #[cfg(test)]

@@ -144,7 +144,7 @@ pub(crate) fn objects(
     files: &dyn Files,
     request: &Request,
     paths: &[PathBuf],
-) -> Result<Option<Vec<Node>>, Error> {
+) -> Result<Option<Vec<(PathBuf, Node)>>, Error> {
     let mut loader = Loader::new(files, request);
     let mut documents = Vec::new();
     for path in paths {
@@ -153,11 +153,19 @@ pub(crate) fn objects(
             return Ok(None);
         }
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        documents
-            .extend(yaml::parse(&name, &text)?.into_iter().filter(|document| !document.is_null()));
+        documents.extend(
+            yaml::parse(&name, &text)?
+                .into_iter()
+                .filter(|document| !document.is_null())
+                .map(|document| (path.clone(), document)),
+        );
     }
-    documents.iter_mut().for_each(kube::keep_dates);
-    Ok(documents.iter().all(kube::is_object).then_some(documents).filter(|all| !all.is_empty()))
+    documents.iter_mut().for_each(|(_, document)| kube::keep_dates(document));
+    Ok(documents
+        .iter()
+        .all(|(_, it)| kube::is_object(it))
+        .then_some(documents)
+        .filter(|all| !all.is_empty()))
 }
 
 /// The project's name as release 5157855 read it, without parsing the file.

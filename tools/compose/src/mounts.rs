@@ -1,7 +1,9 @@
 //! Translates a service's `volumes` into volumes, host directories or config objects.
 
+mod content;
 pub(crate) mod files;
 mod local;
+mod node;
 mod system;
 
 use std::path::{Path, PathBuf};
@@ -119,6 +121,8 @@ pub(crate) struct Mount {
     pub(crate) options: Option<Node>,
     /// Local files that are mounted over it as secrets or configs, each with its target.
     pub(crate) files: Vec<(PathBuf, String)>,
+    /// The container may change those.
+    pub(crate) writes_files: bool,
     /// Only the image asks for it.
     pub(crate) is_implied: bool,
 }
@@ -134,6 +138,7 @@ impl Mount {
             subpath: None,
             options: None,
             files: Vec::new(),
+            writes_files: false,
             is_implied: false,
         }
     }
@@ -144,6 +149,8 @@ pub(crate) enum From {
     Volume(Source),
     /// A directory of the node.
     Host(PathBuf),
+    /// A file or directory that no service writes, as an image.
+    Content(PathBuf),
     /// A file, or the files of a directory, as secrets or config objects.
     Files {
         source: PathBuf,
@@ -233,6 +240,7 @@ impl Reader<'_, '_> {
             Some(From::Volume(Source::File(path))) => {
                 path.file_name().map(|it| it.display().to_string())
             }
+            Some(From::Content(path)) => Some(self.content_subpath(path)),
             _ => subpath,
         };
         let options = item.get("x-quelea").cloned();
@@ -251,7 +259,10 @@ impl Reader<'_, '_> {
             From::Files { source, .. } => self.small_files(source, &target).unwrap_or_default(),
             _ => Vec::new(),
         };
+        let writes_files =
+            !files.is_empty() && !read_only && self.writes_files(service, &target, &at, notes);
         Ok(Some(Mount {
+            writes_files,
             read_only,
             no_copy,
             subpath,
@@ -270,7 +281,7 @@ impl Reader<'_, '_> {
         from: From,
         notes: &mut Notes,
     ) -> From {
-        let From::Files { source, directory } = &from else { return from };
+        let From::Files { source, .. } = &from else { return from };
         let (at, shown) = (&item.at, self.project.shown(source));
         let is_relative = base(item) == Base::Project;
         if system::contains(source, &self.project.dir, is_relative) {
@@ -283,11 +294,6 @@ impl Reader<'_, '_> {
             container.note_kept(&format!("volumes: {shown}"), effect, at, notes);
         } else if !is_relative && !source.starts_with(&self.project.dir) {
             let note = "uploaded from this machine, although it is outside the project";
-            notes.add(Weight::Differs, "volumes", &shown, at, note);
-        }
-        if directory.is_none() && !is_true(item, "read_only") {
-            let note =
-                "a mounted file is read-only; add `:ro`, or if the service writes to it, `:rw`";
             notes.add(Weight::Differs, "volumes", &shown, at, note);
         }
         from
@@ -372,6 +378,12 @@ impl Reader<'_, '_> {
         if SYSTEM.iter().any(|path| source.starts_with(path)) {
             note_host_path(at, source, notes);
             return Some(From::Host(source.to_owned()));
+        }
+        if let Some(path) = self.node_path(service, item, source, target, notes) {
+            return Some(From::Host(path));
+        }
+        if self.is_content(service, item, source, target, notes) {
+            return Some(From::Content(source.to_owned()));
         }
         if let Some(volume) = self.written_file(service, item, source, target) {
             return Some(volume);

@@ -21,9 +21,7 @@ pub(crate) fn entry(path: &str, options: &str, service: &str, at: &At, notes: &m
             ("gid", _) => has_group = value != "0",
             ("" | "defaults" | "rw" | "exec" | "nosuid" | "nodev" | "noatime" | "relatime", _) => {}
             ("ro", _) => notes.unenforced(&key, service, at, "a tmpfs is always writable"),
-            ("noexec", _) => {
-                notes.unenforced(&key, service, at, "programs in a tmpfs can be executed");
-            }
+            ("noexec", _) => table.set("noexec", true),
             _ => {
                 let note = format!("the mount option `{option}` is not supported, and ignored");
                 notes.add(Weight::Lacking, &key, service, at, note);

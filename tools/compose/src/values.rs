@@ -4,9 +4,10 @@ use std::path::{Path, PathBuf};
 
 use crate::app::Cx;
 use crate::load::{INCLUDED_VALUE, is_true};
+use crate::mounts::Mount;
 use crate::note::Weight;
 use crate::write::Table;
-use crate::yaml::{At, Node, Value};
+use crate::yaml::{Node, Value};
 use crate::{Entry, Error, Source, ValueObject};
 
 const NAME_BYTES_MAX: usize = 63;
@@ -63,7 +64,7 @@ impl Cx<'_> {
     pub(crate) fn file(
         &mut self,
         service: &str,
-        at: &At,
+        mount: &Mount,
         path: &Path,
         target: &str,
         table: &mut Table,
@@ -80,7 +81,7 @@ impl Cx<'_> {
                             "missing-files",
                             "volumes",
                             service,
-                            at,
+                            &mount.at,
                             format!("cannot read {}: {e}", path.display()),
                         );
                         return;
@@ -103,6 +104,9 @@ impl Cx<'_> {
         let mut given = Table::default().with("name", value).with("path", target);
         if mode & 0o111 != 0 {
             given.set("mode", "0555");
+        }
+        if mount.writes_files && !mount.read_only {
+            given.set("writable", true);
         }
         table.push(if is_secret { "secrets" } else { "configs" }, given);
     }

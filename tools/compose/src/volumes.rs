@@ -19,6 +19,7 @@ use sched::Owner;
 pub(crate) use self::directories::{Base, Directories};
 use self::entry_names::EntryNames;
 use crate::depends::Parts;
+use crate::deployed::Container;
 use crate::load::Project;
 use crate::mounts::{From, Mount, Reader, files::add_volumes};
 use crate::note::{Notes, Weight};
@@ -164,7 +165,7 @@ impl<'a> Volumes<'a> {
             mounts.insert(key.name.clone(), reader.of(&key.name, service, notes)?);
         }
         share_written_files(&mut mounts, &directories, parts);
-        add_volumes((request, &project.name), &mut mounts, &mut directories, notes);
+        add_volumes((request, &project.name), parts, &mut mounts, &mut directories, notes);
         of_images::add(request, project, parts, &mut mounts, notes);
         let names = EntryNames::new(project, &request.flock, &directories, &mounts);
         let mut volumes =
@@ -217,23 +218,61 @@ impl<'a> Volumes<'a> {
                 (&source, &identity)
                 && directories.copied.iter().any(|copied| copied.starts_with(path))
             {
-                volumes.add_copy(path, &identity.owner, &at, notes);
+                volumes.copies.insert(identity.owner.clone(), path.clone());
             }
             volumes.by_source.insert(source, Volume { entry_name, identity, share, pods });
         }
         Ok(volumes)
     }
 
-    fn add_copy(&mut self, path: &Path, volume: &Owner, at: &At, notes: &mut Notes) {
-        self.copies.insert(volume.clone(), path.to_owned());
-        if self.request.is_offline {
-            let shown = self.project.shown(path);
-            let note = format!(
-                "running the Compose file copies these files into a volume; to run the specs \
-                 instead, fill it first with `quelea volume import {volume}`"
-            );
-            notes.add(Weight::Differs, "volumes", &shown, at, note);
-        }
+    fn content_name(&self, path: &Path) -> String {
+        format!("content/{}:unread", self.content_volume(path))
+    }
+
+    /// It does not depend on where the project is checked out.
+    fn content_volume(&self, path: &Path) -> String {
+        let mut bases = self.project.dir.ancestors().enumerate();
+        let text = bases.find_map(|(up, dir)| {
+            Some(format!("files{up}/{}", path.strip_prefix(dir).ok()?.display()))
+        });
+        volume_name::encode(&text.unwrap_or_default())
+    }
+
+    /// See [`Conversion::contents`](crate::Conversion::contents).
+    pub(crate) fn contents(&self) -> BTreeMap<String, PathBuf> {
+        let content = |mount: &Mount| match &mount.from {
+            From::Content(path) => Some((self.content_name(path), path.clone())),
+            _ => None,
+        };
+        self.mounts.values().flatten().filter_map(content).collect()
+    }
+
+    pub(crate) fn content_entry(&self, path: &Path) -> Table {
+        Table::default()
+            .with("name", self.content_volume(path))
+            .with("kind", "image")
+            .with("image", self.content_name(path))
+    }
+
+    /// As under Docker, a missing directory is created, unless another node might have it.
+    pub(crate) fn host_entry(&self, service: &str, mount: &Mount, path: &Path) -> Table {
+        let (flock, text) = (&self.request.flock, path.display().to_string());
+        let is_created = match Container::of_service(self.request, &self.project.name, service)
+            .volume_at(&mount.target)
+        {
+            Some(deployed) if deployed.path.as_ref() == Some(&text) => deployed.create,
+            _ => {
+                let is_data = !mount.read_only && path.extension().is_none();
+                is_data
+                    && !["/dev", "/run", "/var/run"].iter().any(|it| path.starts_with(it))
+                    && !flock.is_outdated
+                    && flock.granting_nodes(path) == 1
+                    && path.parent().is_some_and(|it| flock.grants_path(it))
+            }
+        };
+        let name = Some(app::name(&text)).filter(|it| !it.is_empty()).unwrap_or("root".into());
+        let table = Table::default().with("name", name).with("kind", "host").with("path", text);
+        if is_created { table.with("create", true) } else { table }
     }
 
     pub(crate) fn shares(&self) -> Vec<Share> {
@@ -275,8 +314,8 @@ impl<'a> Volumes<'a> {
                 let table = named_entry(entry_name, &self.project.name, identity);
                 share.iter().fold(table, |table, share| table.with("class", share.class.as_str()))
             }
-            // A job has no local volumes, and nothing else mounts this one.
-            None if parts.of[pod].is_job => return Ok(of_kind("scratch")),
+            // Jobs and daemons have no local volumes, and nothing else mounts this one.
+            None if parts.of[pod].is_job || parts.is_daemon(pod) => return Ok(of_kind("scratch")),
             None => of_kind("local"),
         };
         // Printed specs copy nothing, and must not start without the data.

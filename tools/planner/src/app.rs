@@ -2,8 +2,8 @@
 
 use compact::BTreeSet;
 use records::Submission;
-use sched::Spec;
 use sched::spec::{Publish, VolumeKind};
+use sched::{Owner, Spec};
 
 /// A deployed or wanted version of an app.
 #[derive(Clone, Debug)]
@@ -68,6 +68,21 @@ impl App {
 
     pub(crate) fn writes(&self, volume: &str) -> bool {
         self.mounts.iter().any(|mount| mount.volume == volume)
+    }
+
+    pub(crate) fn writes_at(&self, volume: &str, directory: &str) -> bool {
+        let (namespace, name) = volume.split_once('/').unwrap_or_default();
+        self.spec.as_ref().is_some_and(|it| it.writes_at(&Owner::named(namespace, name), directory))
+    }
+
+    /// The most pods that it runs at once, and the further ones of a rollout.
+    #[must_use]
+    pub fn pods_and_surge(&self) -> (u32, u32) {
+        let Some(spec) = &self.spec else { return (1, 0) };
+        let most = spec.scale.as_ref().map_or(spec.replicas, |scale| scale.max);
+        let pods = most.min(spec.parallelism.unwrap_or(most)).max(1);
+        let has_surge = !spec.is_exclusive() && !spec.kind.is_work();
+        (pods, if has_surge { spec.update.max_surge.of(pods) } else { 0 })
     }
 
     /// The volumes that both write.

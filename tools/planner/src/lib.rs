@@ -5,6 +5,7 @@
 //! before the first write. Planning again after any of the steps finishes the change.
 
 mod app;
+mod exclusive;
 mod hazard;
 mod order;
 mod routes;
@@ -16,6 +17,7 @@ use compact::{BTreeMap, BTreeSet};
 use records::Submission;
 
 pub use self::app::App;
+pub use self::exclusive::{VolumeState, Writer};
 pub use self::hazard::{Hazard, HazardKind};
 pub use self::order::stop_order;
 pub use self::secrets::{Secret, SecretChange, SecretOrigin};
@@ -57,10 +59,17 @@ pub struct DesiredState {
     pub secrets: Vec<Secret>,
     /// The apps of services in disabled profiles, which are still in the files.
     pub inactive: BTreeSet<String>,
+    /// The apps that their own input has dropped, as far as the stored objects tell.
+    pub dropped: BTreeSet<String>,
     /// The apps whose files have routes that cannot be translated.
     pub unpublished: BTreeSet<String>,
     /// The apps whose images may have upgraded their data, if nobody has asked for other images.
     pub upgraded: BTreeSet<String>,
+    /// The named volumes that may have several writers. If nobody has asked their nodes, the change
+    /// gives no consent that its versions do not have.
+    pub volumes: Option<BTreeMap<String, VolumeState>>,
+    /// The file of each app.
+    pub files: BTreeMap<String, String>,
 }
 
 /// A version to submit.

@@ -1,7 +1,10 @@
 //! The planner's rules, and random commands against a model of the steps.
 
 use compact::{BTreeMap, BTreeSet};
-use planner::{App, Cause, DesiredState, Plan, Removal, Secret, SecretChange, SecretOrigin, Step};
+use planner::{
+    App, Cause, DesiredState, Plan, Removal, Secret, SecretChange, SecretOrigin, Step, VolumeState,
+    Writer,
+};
 use records::Submission;
 
 /// An app of the project `shop`. It mounts the secret `pw`, and `volume` unless that is empty.
@@ -95,6 +98,20 @@ impl Flock {
         self.apply(&wanted(Cause::Files, apps))
     }
 
+    /// These files, while the node finds a database in `data`.
+    fn on_database(&self, apps: &[Submission]) -> DesiredState {
+        let writer = Writer { directories: vec![String::new()], ..Writer::default() };
+        let running = self.apps.iter().filter(|(_, (app, _))| !app.stopped);
+        let state = VolumeState {
+            exclusive: [(String::new(), "it holds a database".into())].into(),
+            writers: running.map(|(name, _)| (name.clone(), writer.clone())).collect(),
+        };
+        DesiredState {
+            volumes: Some([("shop/data".into(), state)].into()),
+            ..wanted(Cause::Files, apps)
+        }
+    }
+
     fn stop_all(&mut self) {
         self.deployed().iter().for_each(|app| self.stop(&app.name));
     }
@@ -147,18 +164,48 @@ fn the_apps_of_an_older_client_are_told_apart_by_their_times() {
 }
 
 #[test]
-fn the_same_service_from_another_file_needs_consent() {
+fn a_database_gets_a_writer_from_another_file_only_with_consent() {
+    for file in ["new.yaml", "-"] {
+        let mut flock = Flock::default();
+        flock.apply(&flock.on_database(&[app("db", "data", "")]));
+        let other = [Submission { project: file.into(), ..app("postgres", "data", "") }];
+        let on_files = flock.plan(&wanted(Cause::Files, &other));
+        assert_eq!((on_files.hazards.len(), refusals(&on_files).len()), (1, 0));
+        let forced = flock.plan(&flock.on_database(&other));
+        assert_eq!(refusals(&forced), ["writers"]);
+        forced.steps.iter().for_each(|step| flock.take(step));
+        flock.apply(&flock.on_database(&other));
+        assert!(flock.get("db").may_join(&flock.get("postgres"), "shop/data"), "the consent lasts");
+    }
+}
+
+#[test]
+fn one_file_may_add_a_service_to_a_database_but_two_files_may_not() {
     let mut flock = Flock::default();
-    flock.run(&[app("db", "data", "")]);
-    let from = |file: &str| {
-        wanted(Cause::Files, &[Submission { project: file.into(), ..app("postgres", "data", "") }])
-    };
-    assert_eq!(refusals(&flock.plan(&from("new.yaml"))), ["writers"]);
-    let by_spec = flock.plan(&from("-"));
-    assert_eq!((by_spec.hazards.len(), refusals(&by_spec).len()), (1, 0));
-    flock.stop("db");
-    flock.apply(&from("new.yaml"));
-    assert!(flock.start_all().apps.is_empty());
+    flock.apply(&flock.on_database(&[app("db", "data", "")]));
+    let mut both = flock.on_database(&[app("db", "data", ""), app("dump", "data", "")]);
+    assert!(flock.plan(&both).hazards.is_empty());
+    both.files.extend(["shop/db", "shop/dump"].map(|app| (app.into(), format!("{app}.toml"))));
+    assert_eq!(refusals(&flock.plan(&both)), ["writers"]);
+}
+
+#[test]
+fn a_replica_or_another_namespace_is_a_further_writer() {
+    let mut flock = Flock::default();
+    let mut guest = flock.on_database(&[app("db", "data", "")]);
+    let state = guest.volumes.as_mut().unwrap().get_mut("shop/data").unwrap();
+    state.writers.entry("staging/db".into()).or_default().directories.push(String::new());
+    assert_eq!(refusals(&flock.plan(&guest)), ["writers"]);
+
+    // An older client has deployed two.
+    flock.store(app("db", "data", "replicas = 2"));
+    for (replicas, is_refused) in [(2, false), (3, true), (3, false), (1, false), (2, true)] {
+        let plan =
+            flock.plan(&flock.on_database(&[app("db", "data", &format!("replicas = {replicas}"))]));
+        assert_eq!(refusals(&plan) == ["writers"], is_refused, "{replicas}");
+        plan.steps.iter().for_each(|step| flock.take(step));
+        assert_eq!(flock.get("db").writing_pods, replicas);
+    }
 }
 
 #[test]
@@ -227,39 +274,12 @@ fn the_only_copy_of_a_secret_is_neither_replaced_nor_deleted() {
 }
 
 #[test]
-fn a_renamed_service_from_a_renamed_file_does_not_join_its_old_name() {
-    for (is_retired, (old, new), expected) in [
-        (false, ("/data", "/srv"), &["writers"][..]),
-        (true, ("'i'", "'j'"), &["writers"]),
-        (false, ("'i'", "'j'"), &[]),
-    ] {
-        let (mut flock, renamed) = (Flock::default(), app("postgres", "data", ""));
-        flock.run(&[app("db", "data", "")]);
-        if is_retired {
-            flock.store(Submission { stopped: true, retired: true, ..renamed.clone() });
-        }
-        let (project, document) = ("production.yaml".into(), renamed.document.replace(old, new));
-        let plan =
-            flock.plan(&wanted(Cause::Files, &[Submission { project, document, ..renamed }]));
-        assert_eq!(refusals(&plan), expected, "{is_retired} {new}");
-    }
-}
-
-#[test]
-fn an_edit_does_not_make_a_co_writer_the_same_service_as_that_of_another_file() {
-    let from_second_file = |keys: &str| {
-        let it = app("postgres", "data", "");
-        let document = format!("{}\n{keys}", it.document);
-        [Submission { project: "production.yaml".into(), document, ..it }]
-    };
-    let mut flock = Flock::default();
+fn a_retired_app_does_not_join_its_successor_from_another_file() {
+    let (mut flock, old) = (Flock::default(), app("postgres", "data", ""));
+    flock.run(std::slice::from_ref(&old));
     flock.run(&[app("db", "data", "")]);
-    flock.run(&from_second_file("args = ['typo']"));
-    flock.run(&from_second_file("args = ['dump']"));
-    let forced = flock.plan(&wanted(Cause::Files, &from_second_file("")));
-    assert_eq!(refusals(&forced), ["writers"]);
-    forced.steps.iter().for_each(|step| flock.take(step));
-    flock.run(&from_second_file("env = { LATER = 'edit' }"));
+    let again = Submission { project: "production.yaml".into(), ..old };
+    assert_eq!(refusals(&flock.plan(&wanted(Cause::Files, &[again]))), ["writers"]);
 }
 
 #[test]

@@ -26,6 +26,14 @@ pub enum VolumeAction {
         /// New limit, such as 20Gi, and not below the current use; 0 for no limit
         size: String,
     },
+    /// Withdraw a named volume from other namespaces; their pods that mount it stop
+    Unshare {
+        /// Named volume, as [NAMESPACE/]NAME
+        name: String,
+        /// The other namespaces
+        #[arg(long, required = true, value_name = "NAMESPACES", value_delimiter = ',')]
+        with: Vec<String>,
+    },
     /// Check and repair the file system of a replicated volume, with e2fsck
     ///
     /// Stop its apps first. Files that have lost their name are put into its directory lost+found.

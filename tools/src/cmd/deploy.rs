@@ -64,6 +64,7 @@ impl From<&cli::Apps> for Input {
             keep: apps.keep.clone(),
             remove_orphans: apps.remove_orphans,
             message: apps.message.clone().unwrap_or_default(),
+            is_preview: false,
         }
     }
 }

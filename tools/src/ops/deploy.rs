@@ -1,15 +1,21 @@
 //! Deploys an image, a spec, or several specs as one change.
 
+mod changed_files;
 mod constraints;
+pub mod content;
 mod grants;
 mod images;
 mod level;
+mod mounts;
 pub mod plan;
 pub mod reach;
 mod resolve;
+pub mod sources;
 pub mod together;
 pub mod volumes;
 mod wanted;
+pub mod withdraw;
+pub mod writers;
 mod zone;
 
 use std::path::Path;
@@ -17,11 +23,13 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use client::types::PlannedApp;
 use client::{Error, ErrorCode, routes};
-use planner::{App, Cause, DesiredState};
+use planner::{App, Cause, DesiredState, Removal};
 use records::Submission;
-use sched::spec::{Kind, NetworkAccess};
+use sched::spec::demand::CONTENT_LEVEL;
+use sched::spec::{Demand, Kind, NetworkAccess};
 
 pub(super) use self::resolve::resolve;
+use self::sources::SourceSet;
 use self::volumes::VolumePlan;
 use self::volumes::inventory::Inventory;
 use crate::ops::app::deployment::{Deployment, newest};
@@ -52,9 +60,20 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
     let submissions = std::slice::from_ref(&submission);
     volumes.place(context, volumes::planned_apps(submissions)).await?;
     let app = App::wanted(submission);
-    let state = State::around(context, &app).await?;
+    let state = match change.set.left().next() {
+        Some(_) => State::read(context, change.namespaces()).await?,
+        None => State::around(context, &app).await?,
+    };
     let (cause, removals) = (Cause::Files, volumes.removals());
     let mut wanted = DesiredState { cause, apps: vec![app], removals, ..DesiredState::default() };
+    for orphan in change.set.left().filter(|it| state.apps.contains_key(*it)) {
+        match args.remove_orphans {
+            true => _ = wanted.removals.insert(orphan.clone(), Removal::Delete),
+            false if wanted.removals.contains_key(orphan) => {}
+            false => context.note(crate::ops::app::stack::orphan_warning(orphan)),
+        }
+    }
+    writers::inspect(context, &state, &mut wanted).await?;
     grants::stop_withdrawn(context, &state, &mut wanted).await?;
     let release = Release { volumes, ..Release::new(state, wanted) };
     // If the submission is the only write, its own refusal is early enough.
@@ -63,12 +82,21 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
     }
     release.check(context, &args.compose.force)?;
     release.volumes.report(context);
+    store_sources(context, &change).await?;
     let ours = release.apply_one(context, options.timeout).await?;
     let outcome = wait(context, &ours, options).await?;
     if outcome.outcome == End::Served {
         reach::report(context, &source.spec).await;
     }
     Ok(outcome)
+}
+
+/// The first writes of a change that has passed all checks. They affect no pod.
+async fn store_sources(context: &Context, change: &Change) -> Result<()> {
+    for upload in &change.uploads {
+        upload.send(context).await.context("nothing was submitted")?;
+    }
+    change.set.store(context).await.context("no app was submitted")
 }
 
 /// A spec as a node needs it before its images are resolved.
@@ -102,14 +130,17 @@ async fn load(context: &Context, args: &Input) -> Result<(Change, VolumePlan)> {
     let (mut change, inventory) = match specs::are_several(&args.all()) {
         true => several(context, args).await?,
         false => {
-            let change = Change { sources: vec![one(context, args).await?], stack: None };
+            let mut change =
+                Change { sources: vec![one(context, args).await?], ..Change::default() };
+            change.set = SourceSet::of_spec(context, args, &change).await?;
             let inventory = Inventory::read(context, &change).await?;
             (change, inventory)
         }
     };
     grants::fit(context, &mut change, &inventory).await?;
+    let conflicts = changed_files::check(context, &mut change, &inventory).await?;
     volumes::network::resolve(&mut change, &inventory);
-    let volumes = VolumePlan::new(context, args, &change, inventory).await?;
+    let volumes = VolumePlan::new(context, args, &change, inventory, conflicts).await?;
     Ok((change, volumes))
 }
 
@@ -117,15 +148,21 @@ async fn load(context: &Context, args: &Input) -> Result<(Change, VolumePlan)> {
 /// on the file. So a draft, for an empty flock, comes first.
 async fn several(context: &Context, args: &Input) -> Result<(Change, Inventory)> {
     let (what, reporter) = (args.all(), context.reporter());
-    let mut lenient = ComposeOptions { force: vec!["all".into()], ..args.compose.clone() };
+    let mut lenient = ComposeOptions { is_removal: false, ..args.compose.lenient() };
     let mut draft = specs::change(&what, &lenient, &Silent)
         // Once more, to report the details.
         .or_else(|_| specs::change(&what, &args.compose, reporter))?;
+    let mut set = SourceSet::merge(context, args, &draft).await?;
+    (lenient.stored, lenient.is_removal) = (set.others(), args.compose.is_removal);
+    if !lenient.stored.is_empty() {
+        draft = specs::change(&what, &lenient, &Silent)?;
+    }
     let images = images::look_up(context, args.pull, &draft).await;
     if images.facts.values().any(|image| !image.volumes.is_empty()) {
         lenient.flock.images.clone_from(&images.facts);
         draft = specs::change(&what, &lenient, &Silent).unwrap_or(draft);
     }
+    draft.set = set.clone();
     let inventory = Inventory::read(context, &draft).await?;
     let mut flock = compose::Flock { images: images.facts, ..inventory.for_converter() };
     if draft.specs().any(|spec| !spec.publish.is_empty()) {
@@ -141,13 +178,25 @@ async fn several(context: &Context, args: &Input) -> Result<(Change, Inventory)>
         flock.grants.extend(offers.nodes.into_values());
         flock.pool.insert(namespace, offers.pool);
     }
-    let options = ComposeOptions { flock, ..args.compose.clone() };
+    flock.is_outdated = flock.grants.is_empty()
+        || flock.grants.iter().any(|it| !Demand::Volumes(CONTENT_LEVEL).met(it));
+    let options =
+        ComposeOptions { flock, stored: lenient.stored, is_final: true, ..args.compose.clone() };
+    let bases = set.bases(&options);
+    let known_notes = bases.first().map(|before| before.notes.clone()).unwrap_or_default();
+    let options = ComposeOptions { known_notes, ..options };
     let mut change = specs::change(&what, &options, reporter)?;
     change.pin_configs(reporter)?;
     change.sources.iter_mut().for_each(|source| source.images.clone_from(&images.records));
-    if let Some(stack) = &change.stack {
+    content::pin(context, &mut change).await?;
+    set.narrow(context, args, &mut change, &bases).await?;
+    if let Some(stack) = &mut change.stack {
+        if !args.is_preview {
+            set.drop_repeated(&mut stack.notes);
+        }
         foreign::report_notes(stack, reporter);
     }
+    change.set = set;
     Ok((change, inventory))
 }
 
@@ -161,6 +210,7 @@ async fn one(context: &Context, args: &Input) -> Result<Source> {
         from_image::reject_image_options(args)?;
         let document = specs::read(Path::new(&name), context.reporter())?;
         let document = sites::for_site(document, args.site.as_deref())?;
+        let document = specs::in_project(document, &name, &args.compose)?;
         let spec = parse(&document).map_err(|error| match from_image::as_image(&name) {
             Some(image) => error.context(format!(
                 "{name} is a local file; to run the image of that name, use {image}"
@@ -169,7 +219,7 @@ async fn one(context: &Context, args: &Input) -> Result<Source> {
         })?;
         return Ok(Source::new(name, document, spec));
     }
-    let document = from_image::spec(args)?;
+    let document = specs::in_project(from_image::spec(args)?, &name, &args.compose)?;
     let spec = parse(&document)?;
     if let Some(now) = newest(context, &spec.namespace, &spec.app).await? {
         let app = format!("{}/{}", spec.namespace, spec.app);

@@ -138,6 +138,7 @@ impl Project {
         if wanted.apps.is_empty() && left.is_empty() {
             context.note(format!("no app of {} is stopped", self.name));
         }
+        crate::ops::deploy::writers::inspect(context, &state, &mut wanted).await?;
         let mut release = Release::new(state, wanted);
         release.check(context, force)?;
         release.refresh_configs(context).await?;

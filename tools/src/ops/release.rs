@@ -51,7 +51,9 @@ impl Release {
     pub async fn of_app(context: &Context, submission: Submission) -> Result<Self> {
         let app = App::wanted(submission);
         let state = State::around(context, &app).await?;
-        Ok(Self::new(state, DesiredState { apps: vec![app], ..DesiredState::default() }))
+        let mut wanted = DesiredState { apps: vec![app], ..DesiredState::default() };
+        crate::ops::deploy::writers::inspect(context, &state, &mut wanted).await?;
+        Ok(Self::new(state, wanted))
     }
 
     /// The versions that it submits.
@@ -91,7 +93,9 @@ impl Release {
 
     /// Fails for a hazard without consent, and reports the others.
     pub fn check(&self, context: &Context, force: &[String]) -> Result<()> {
-        self.accepted_hazards(force)?.iter().for_each(|hazard| context.note(&hazard.effect));
+        self.accepted_hazards(force)?
+            .iter()
+            .for_each(|hazard| context.reporter().warn(&hazard.effect));
         Ok(())
     }
 

@@ -5,6 +5,11 @@ pub trait Reporter: Send + Sync {
     /// Reports one message for the user. It may have several lines, and has no final newline.
     fn note(&self, text: &str);
 
+    /// Reports an effect on data or routes, so that it stands out from progress.
+    fn warn(&self, text: &str) {
+        self.note(&format!("warning: {text}"));
+    }
+
     /// Reports a minor step, which only a terminal shows.
     fn detail(&self, _text: &str) {}
 

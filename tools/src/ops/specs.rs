@@ -1,6 +1,7 @@
 //! Loads the specs of a command line from files, directories, standard input and Compose files.
 
 mod build;
+mod disk;
 pub mod foreign;
 pub mod from_image;
 mod names;
@@ -21,8 +22,11 @@ use sched::spec::Kind;
 use self::foreign::ComposeOptions;
 use self::from_image::ImageOptions;
 pub use self::from_image::is_spec;
+pub use self::names::in_project;
 pub use self::stack::{ValueChange, ValueState, check_rights, reads, store_values};
 use crate::ops::context::Context;
+use crate::ops::deploy::content::Upload;
+use crate::ops::deploy::sources::SourceSet;
 use crate::ops::image::resolve::{Pull, Resolver};
 use crate::ops::image::scan::Gate;
 use crate::ops::input;
@@ -56,6 +60,8 @@ pub struct Input {
     pub remove_orphans: bool,
     /// Describes the revision in the project's history.
     pub message: String,
+    /// It is only planned, so notes that a deployment has shown are shown again.
+    pub is_preview: bool,
 }
 
 impl Input {
@@ -70,6 +76,8 @@ impl Input {
 #[derive(Debug)]
 pub struct Source {
     pub name: String,
+    /// Its file; empty for a Compose project, whose files count as one.
+    pub file: String,
     pub document: String,
     pub spec: Spec,
     /// Whether a secret or config that the app reads only at start has changed.
@@ -89,6 +97,8 @@ pub struct Source {
     pub pull_policies: BTreeMap<String, compose::PullPolicy>,
     /// The encoded records of the images that were resolved for its conversion.
     pub images: BTreeMap<String, Vec<u8>>,
+    /// The records of the images that are not resolved again.
+    pub pinned: BTreeMap<String, Vec<u8>>,
 }
 
 impl Source {
@@ -99,6 +109,8 @@ impl Source {
         let (own_secrets, pull_policies, images) = Default::default();
         let (is_stale, is_converted) = (false, false);
         Self {
+            file: name.clone(),
+            pinned: BTreeMap::new(),
             name,
             document,
             spec,
@@ -121,7 +133,14 @@ impl Source {
         let resolver = Resolver::new(context, &self.spec.namespace, pull);
         let mut images = self.images.clone();
         images.extend(last.unwrap_or_default().images);
-        resolver.with_previous(images, self.pull_policies.clone())
+        let content = self
+            .spec
+            .volumes
+            .iter()
+            .filter_map(|it| it.image.clone())
+            .filter(|it| it.starts_with(client::types::CONTENT_REPOSITORY));
+        let policies = content.map(|name| (name, compose::PullPolicy::Never));
+        resolver.with_previous(images, policies.chain(self.pull_policies.clone()).collect())
     }
 
     /// Its spec without the values that are still to be stored.
@@ -147,6 +166,9 @@ pub struct Change {
     pub sources: Vec<Source>,
     /// The images, secrets and configs that Compose files add.
     pub stack: Option<compose::Conversion>,
+    /// What it makes of its project's stored objects.
+    pub set: SourceSet,
+    pub uploads: Vec<Upload>,
 }
 
 impl Change {
@@ -165,7 +187,11 @@ impl Change {
     #[must_use]
     pub fn namespaces(&self) -> BTreeSet<&str> {
         let volumes = self.unmounted().iter().map(|volume| volume.owner.namespace.as_str());
-        self.specs().map(|spec| spec.namespace.as_str()).chain(volumes).collect()
+        self.specs()
+            .map(|spec| spec.namespace.as_str())
+            .chain(volumes)
+            .chain(self.set.namespaces())
+            .collect()
     }
 
     /// Has the apps mount [versions](crate::ops::values::versions) of their own config files.
@@ -221,13 +247,14 @@ pub fn are_several(what: &[String]) -> bool {
 }
 
 /// Whether an argument is a directory of specs. One without specs may share an image's name.
-fn is_directory(what: &str) -> bool {
+pub fn is_directory(what: &str) -> bool {
     let path = Path::new(what);
     let is_path = what.starts_with(['.', '/']) || what.ends_with('/');
     path.is_dir()
         && (is_path
             || imagefs::reference(what).is_err()
             || foreign::is_project(path, &ComposeOptions::default())
+            || manifests(path).iter().any(|it| text(it).is_ok_and(|it| compose::is_foreign(&it)))
             || {
                 let specs = entries(path).map(|(specs, _)| specs).unwrap_or_default();
                 specs.iter().any(|file| {
@@ -255,6 +282,21 @@ fn entries(dir: &Path) -> Result<(Vec<PathBuf>, Vec<String>)> {
         }
     }
     Ok((specs, others))
+}
+
+/// A directory's YAML files that have content, and its JSON manifests, sorted.
+#[must_use]
+pub fn manifests(dir: &Path) -> Vec<PathBuf> {
+    let is_blank = |text: String| {
+        text.lines().map(str::trim).all(|it| matches!(it, "" | "---") || it.starts_with('#'))
+    };
+    let names = entries(dir).unwrap_or_default().1.into_iter().filter(|it| !it.starts_with('.'));
+    let is_manifest = |name: &String| match name.rsplit_once('.') {
+        Some((_, "yaml" | "yml")) => !text(&dir.join(name)).is_ok_and(is_blank),
+        Some((_, "json")) => text(&dir.join(name)).is_ok_and(|it| it.contains("\"apiVersion\"")),
+        _ => false,
+    };
+    names.filter(is_manifest).map(|name| dir.join(name)).collect()
 }
 
 /// Formats the notice about skipped files.
@@ -296,7 +338,15 @@ fn files(what: &[String], args: &ComposeOptions, reporter: &dyn Reporter) -> Res
             found.push(path.to_owned());
             continue;
         }
-        ensure!(!specs.is_empty(), "{word} contains no *.toml spec");
+        let manifests = if specs.iter().all(is_other) { manifests(path) } else { Vec::new() };
+        if !manifests.is_empty() {
+            found.extend(manifests);
+            continue;
+        }
+        ensure!(
+            !specs.is_empty(),
+            "{word} contains no *.toml spec, Compose file or *.yaml manifest"
+        );
         if !others.is_empty() {
             reporter.note(&note(path, &others));
         }
@@ -332,6 +382,7 @@ pub fn change(what: &[String], args: &ComposeOptions, reporter: &dyn Reporter) -
         };
         for part in parts::split(&text) {
             let document = names::with_dashes(part.text.to_owned(), reporter);
+            let document = in_project(document, &name, args)?;
             match parse_part(&document, &name, part.lines_before, reporter) {
                 Ok(spec) => sources.push(Source::new(name.clone(), document, spec)),
                 Err(error) => errors.push(format!("{error:#}")),
@@ -357,7 +408,19 @@ pub fn change(what: &[String], args: &ComposeOptions, reporter: &dyn Reporter) -
         let (own_secrets, pull_policies) =
             (stack::secrets_of(&spec, stack), stack.pull_policies.clone());
         let source = Source::new(name, document, spec);
-        sources.push(Source { is_converted: true, project, own_secrets, pull_policies, ..source });
+        let object = stack
+            .objects
+            .iter()
+            .find(|it| it.namespace == app.namespace && it.app.as_ref() == Some(&app.name));
+        let file = object.map(|it| it.file.display().to_string()).unwrap_or_default();
+        sources.push(Source {
+            file,
+            is_converted: true,
+            project,
+            own_secrets,
+            pull_policies,
+            ..source
+        });
     }
     let mut apps: BTreeMap<String, &str> = BTreeMap::new();
     for source in &sources {
@@ -372,7 +435,7 @@ pub fn change(what: &[String], args: &ComposeOptions, reporter: &dyn Reporter) -
     if !errors.is_empty() {
         bail!("{}; nothing was submitted", errors.join("\n"));
     }
-    Ok(Change { sources: in_order(sources), stack })
+    Ok(Change { sources: in_order(sources), stack, ..Change::default() })
 }
 
 /// Puts jobs named by `before` first, so that apps wait for the new version and not the old run.

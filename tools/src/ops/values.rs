@@ -80,6 +80,7 @@ pub async fn configs(context: &Context) -> Result<Vec<View>> {
         versions::is_version(name)
             || name.starts_with(revisions::PREFIX)
             || name == losses::CONFIG
+            || name.starts_with(crate::ops::deploy::sources::PREFIX)
             || name.starts_with(crate::ops::deploy::volumes::copies::PREFIX)
     };
     Ok(records.iter().filter_map(view).filter(|view| !is_internal(&view.name)).collect())

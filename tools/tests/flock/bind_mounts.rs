@@ -78,3 +78,27 @@ fn a_granted_directory_ties_its_writer_to_one_node() {
     assert!(flock.line("app spec shop/db").contains("node == n2"));
     assert_eq!(flock.pods("n1", "shop/db")[0]["node"], "n2");
 }
+
+#[test]
+fn content_follows_the_revision_and_a_written_file_is_kept() {
+    let flock = Flock::up("content", 1);
+    flock.file("app.conf", "first\n");
+    std::fs::create_dir_all(flock.path("site/sub")).unwrap();
+    (0..20).for_each(|number| drop(flock.file(&format!("site/sub/{number}"), "")));
+    let file = project(&flock, "./site:/site:ro, ./app.conf:/etc/app.conf");
+    let sh = |script| flock.ok(&["exec", "shop/db", "--", "sh", "-ec", script]);
+    let deploy = |text| {
+        ["site/page", "app.conf"].iter().for_each(|name| drop(flock.file(name, text)));
+        flock.say(&["run", &file]).err
+    };
+    testkit::output(Command::new("chmod").args(["666", &flock.path("app.conf")])).unwrap();
+    flock.ok(&["run", &file]);
+    assert_eq!(flock.line("volume ls -o name"), "");
+    deploy("second\n");
+    assert_eq!(sh("cat /site/page /etc/app.conf"), "second\nsecond\n");
+    flock.line("rollback shop");
+    assert_eq!(sh("cat /site/page /etc/app.conf; echo own >/etc/app.conf"), "1\nfirst\n");
+    let said = deploy("third\n");
+    assert!(said.contains("warning: conflict"), "{said}");
+    assert_eq!(sh("cat /site/page /etc/app.conf"), "third\nown\n");
+}

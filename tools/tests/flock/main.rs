@@ -60,6 +60,7 @@ mod scheduling;
 mod sessions;
 mod several;
 mod sites;
+mod source_objects;
 mod support;
 mod sync;
 mod systemd;

@@ -300,10 +300,22 @@ Event, EventReason, Type;
     /// A volume's files were copied into a replicated volume, or back into a directory.
     VolumeConverted: Normal { volume: String, replicas: u64 }
         = "volume {volume} converted to replicas = {replicas}";
-    /// Two apps of a project write one volume, and no deployment had both: a service was renamed.
+    /// No deployment had both apps on the volume, and it is exclusive or they are of one project.
     PodAwaitsWriter: Warning { volume: String, app: String }
         = "the pod waits because {app} writes volume {volume}; run `quelea stop {app}`, or stop \
            this app";
+    /// More pods of an app would write an exclusive volume than were consented to.
+    PodAwaitsReplica: Warning { volume: String }
+        = "the pod waits because another pod of this app writes the exclusive volume {volume}; \
+           deploy one replica without `max_surge`, or pass --force writers";
+    /// A container has written to a `writable` secret or config.
+    MountedFileChanged: Warning { path: String, copy: String }
+        = "the pod has changed {path}, which is kept only on this node, as {copy}; save it into \
+           the project with `quelea pod cp`";
+    /// Such a file cannot be saved.
+    MountedFileNotKept: Warning { path: String, error: String }
+        = "the pod has changed {path}, which will be lost with it: {error}; save it with `quelea \
+           pod cp`, and mount a volume";
     /// This node's copy of a replicated volume has taken over from the other one.
     VolumePromoted: Normal { volume: String, node: String, from: String }
         = "node {node} is now the primary of volume {volume}, instead of {from}";

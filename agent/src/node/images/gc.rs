@@ -211,7 +211,8 @@ impl Images {
         let is_live = |name: &str| cluster.is_live(name);
         let flock = Flock { me: &cluster.config.name, nodes: &cluster.nodes, is_live: &is_live };
         let found = found.into_values().collect();
-        let is_used = |digest: &str| is_used(digest, cluster, pods);
+        let is_used =
+            |digest: &str| self.content.is_needed(digest) || is_used(digest, cluster, pods);
         let lost =
             |digest: &str| self.records.get(digest).as_deref().map(layers).unwrap_or_default();
         self.index.let_go(now_ms, found, bounds, &flock, is_used, lost)

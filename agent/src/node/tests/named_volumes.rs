@@ -337,3 +337,28 @@ fn a_renamed_app_waits_for_the_pod_of_its_old_name() {
         });
     }
 }
+
+#[test]
+fn a_database_gets_no_further_writer_without_consent() {
+    let run = |rig: &mut Rig, app: &str, keys: &str, others: &[&str]| {
+        let pairs = others.iter().map(|other| ("default/a".into(), format!("default/{other}")));
+        let (co_writers, submission) =
+            (Some(pairs.collect()), rig.submission(&mounting(app, keys, &["a"])));
+        let body = Submission { co_writers, writing_pods: 1, ..submission }.encode();
+        rig.put(&format!("s/default/{app}"), Some(body)).unwrap();
+    };
+    let waits = |rig: &mut Rig, app: &str| {
+        rig.why("default", app).is_some_and(|why| why.text.contains("waits because"))
+    };
+    let mut rig = Rig::new();
+    let dir = rig.add_volume(&volume("a"));
+    run(&mut rig, "db", "", &[]);
+    run(&mut rig, "early", "", &[]);
+    rig.until("plain files are shared", |rig| ready_on(rig, "n1") == 2);
+    std::fs::write(dir.join("PG_VERSION"), "15").unwrap();
+    run(&mut rig, "late", "", &[]);
+    run(&mut rig, "dump", "replicas = 2", &["db", "early"]);
+    rig.until("an app and a replica wait", |rig| {
+        waits(rig, "late") && waits(rig, "dump") && ready_on(rig, "n1") == 3
+    });
+}

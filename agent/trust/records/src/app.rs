@@ -90,6 +90,9 @@ sched::tagged! {
         52 => stopped_for_restore: bool,
         /// When that restore began. Later backups and copies hold what it is to replace.
         53 => restore_sources_ms: u64,
+        /// How many of its pods may write an exclusive volume at once. 0 from an older client, whose
+        /// `co_writers` lack the apps of other namespaces.
+        70 => writing_pods: u32,
         _ => unknown,
     }
 }
@@ -174,6 +177,12 @@ impl Submission {
             && self.co_writers.is_some()
             && other.co_writers.is_some()
             && !self.shares_with(other, volume)
+    }
+
+    /// Whether two apps may write a volume at the same time although it is exclusive.
+    #[must_use]
+    pub fn may_join(&self, other: &Self, volume: &str) -> bool {
+        self.shares_with(other, volume) || (self.writing_pods == 0 && other.writing_pods == 0)
     }
 
     /// Encodes the record's body, checking its limits.

@@ -39,6 +39,9 @@ pub(crate) enum Request {
     Measure {
         name: String,
     },
+    FindDatabases {
+        name: String,
+    },
     Probe {
         name: String,
     },
@@ -53,6 +56,7 @@ pub(crate) struct Answer {
     pub(crate) contents: Contents,
     /// Of the volume, or of what was read.
     pub(crate) usage: VolumeUsage,
+    pub(crate) databases: Vec<(String, String)>,
 }
 
 pub(crate) type Reply = Result<Answer, Cause>;
@@ -111,6 +115,9 @@ impl Helper {
                 done.map_err(Cause::io("write the new files"))?;
             }
             Request::Measure { name } => answer.usage = mount::measure(mounts, &name)?,
+            Request::FindDatabases { name } => {
+                answer.databases.extend(storage::volumes::databases::find(&mounts.path(&name)))
+            }
             Request::Probe { name } => mount::probe(mounts, &name)?,
             Request::Release { cgroups } => release::all(mounts, &cgroups, &mut self.open)?,
         }

@@ -198,6 +198,14 @@ impl Mounts {
         Ok(child::call(self, &helper::Request::Measure { name })?.usage)
     }
 
+    /// The [data directories](storage::volumes::databases) in a pod's mount.
+    ///
+    /// # Errors
+    /// Its server does not answer.
+    pub fn databases(&self, name: String) -> Result<Vec<(String, String)>, Cause> {
+        Ok(child::call(self, &helper::Request::FindDatabases { name })?.databases)
+    }
+
     fn once(
         &self,
         share: Share,

@@ -17,6 +17,7 @@ use crate::disk::{self, QuotaMode};
 use crate::{pools, trash};
 
 pub mod archive;
+pub mod databases;
 mod destination;
 mod directory;
 mod error;
@@ -210,6 +211,8 @@ pub struct DiskUsage {
     pub bytes: u64,
     /// See [`fstree::Usage::fingerprint`]; `None` unless all was read.
     pub fingerprint: Option<u64>,
+    /// Valid with `fingerprint`.
+    pub portable_fingerprint: u64,
 }
 
 /// Measures a slot's volumes.
@@ -220,6 +223,8 @@ pub fn disk_usage(dir: &Path) -> DiskUsage {
         let whole = own.filter(|it| it.limit.is_none()).zip(usage.fingerprint);
         usage.fingerprint = whole.map(|(own, sum)| own.fingerprint.wrapping_add(sum));
         let own = own.unwrap_or_default();
+        usage.portable_fingerprint =
+            usage.portable_fingerprint.wrapping_add(own.portable_fingerprint);
         usage.written_ms = usage.written_ms.max(own.written_ms);
         usage.bytes = usage.bytes.saturating_add(own.bytes);
     }

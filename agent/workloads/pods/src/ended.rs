@@ -166,6 +166,7 @@ pub(crate) mod tests {
         };
         let addr = netshim::ipam::PodAddr { ip4: [10, 0, 0, 1].into(), ip6: [0; 16].into() };
         let kept = PodCheckpoint {
+            writable: Vec::new(),
             has_network_volumes: false,
             host_access: Box::default(),
             writes: None,

@@ -30,6 +30,7 @@ pub mod plan;
 mod space;
 pub mod values;
 pub mod worker;
+pub mod writable;
 
 use std::fmt::Display;
 

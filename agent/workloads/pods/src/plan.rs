@@ -22,6 +22,7 @@ use crate::cdi::{Inventory, UnknownDevice};
 use crate::grants::HOST_TOOLS;
 use crate::network_volumes::NetworkVolume;
 use crate::values::{self, Environment, Value};
+use crate::writable::WritableFile;
 
 /// The directory in a pod where the node publishes `peers.json`.
 pub const INFO_TARGET: &str = "/run/quelea";
@@ -116,6 +117,8 @@ pub struct PodCheckpoint {
     pub writes: Option<Vec<String>>,
     #[serde(default)]
     pub host_access: Box<[String]>,
+    #[serde(default)]
+    pub writable: Vec<WritableFile>,
 }
 
 /// The named volumes that a pod of this spec can write, as `NAMESPACE/NAME`.
@@ -279,10 +282,15 @@ impl Plan {
         self.claim.spec.containers.iter().any(has)
     }
 
-    /// Manifest digests, one for each container that has an image.
+    /// Manifest digests, one for each container and volume that has an image.
     pub fn images(&self) -> Vec<String> {
         let containers = self.claim.spec.containers.iter().filter(|c| c.exec.is_none());
-        containers.map(|c| Self::digest_of(&c.image).to_owned()).collect()
+        let volumes = self.claim.spec.volumes.iter().flat_map(|volume| &volume.image);
+        containers
+            .map(|c| &c.image)
+            .chain(volumes)
+            .map(|it| Self::digest_of(it).to_owned())
+            .collect()
     }
 
     /// The checkpoint for a later agent.
@@ -316,6 +324,11 @@ impl Plan {
             has_network_volumes: self.all_network_volumes().next().is_some(),
             writes: Some(written_volumes(&self.claim.spec)),
             host_access: self.claim.spec.host_access.clone(),
+            writable: self
+                .values
+                .iter()
+                .filter_map(|value| WritableFile::of(self, value))
+                .collect(),
         }
     }
 
@@ -474,7 +487,7 @@ impl Plan {
                     let (device, target) = (bind.source, bind.target);
                     return Err(ContainerError::DeviceOutsideDev { device, target });
                 }
-                None => container.binds.push(bind),
+                None => container.binds.push(self.creating(bind)),
             }
         }
         container.granted.clone_from(&self.grants.directories);
@@ -486,6 +499,19 @@ impl Plan {
         container.files.push(File { target: "/etc/hosts".into(), text: self.hosts() });
         container.binds.extend(values::binds(&self.dir, &from.name, &self.values));
         Ok(container)
+    }
+
+    /// With `create`, a host path becomes a subpath of its granted directory, which a launch makes.
+    fn creating(&self, bind: Bind) -> Bind {
+        let mut created =
+            self.claim.spec.volumes.iter().filter(|it| it.create).flat_map(|it| &it.path);
+        let above = self.grants.directories.iter().filter(|dir| bind.source.starts_with(dir)).max();
+        let above =
+            above.filter(|dir| **dir != bind.source && created.any(|path| bind.source == *path));
+        let Some(source) = above.cloned() else { return bind };
+        let mut rest = bind.source.strip_prefix(&source).unwrap_or(&bind.source).to_owned();
+        rest.extend(&bind.subpath);
+        Bind { source, subpath: Some(rest.display().to_string()), ..bind }
     }
 
     fn env(
@@ -594,6 +620,7 @@ mod tests {
     fn an_older_builds_checkpoint_is_readable() {
         let ip6 = std::net::Ipv6Addr::LOCALHOST;
         let kept = PodCheckpoint {
+            writable: Vec::new(),
             record: sched::ClaimRecord { app: "web".into(), ..Default::default() },
             addr: PodAddr { ip4: [10, 0, 0, 2].into(), ip6 },
             slot: 1,

@@ -71,7 +71,7 @@ pub struct Value {
 }
 
 impl Value {
-    fn is_secret(&self) -> bool {
+    pub(crate) fn is_secret(&self) -> bool {
         matches!(Key::parse(&self.record.key), Some(Key::Sealed(..)))
     }
 
@@ -85,7 +85,7 @@ impl Value {
 
     /// Its file below the pod's directory. A value with its own mount path gets a separate file, as
     /// it has its own owner and mode.
-    fn file(&self, pod: &Path) -> PathBuf {
+    pub(crate) fn file(&self, pod: &Path) -> PathBuf {
         let dir = root(pod).join(&self.container);
         match &self.given.path {
             None => dir.join(self.folder()).join(&self.given.name),
@@ -133,7 +133,10 @@ pub fn binds(pod: &Path, container: &str, values: &[Value]) -> Vec<Bind> {
     }
     for value in values.iter().filter(|value| value.container == container) {
         if let Some(path) = &value.given.path {
-            binds.push(bind(value.file(pod), path.clone()));
+            binds.push(Bind {
+                read_only: !value.given.writable,
+                ..bind(value.file(pod), path.clone())
+            });
         }
     }
     binds
@@ -193,7 +196,9 @@ pub fn write(
 pub fn replace(opener: &Opener, pod: &Path, values: &[Value]) -> Result<(), Error> {
     // The owner is read from the existing directory, so it stays as it was at the start.
     let Ok(there) = fs::metadata(root(pod)) else { return Ok(()) };
-    write(opener, pod, values, there.uid()).map(drop)
+    // A new file would hide the container's writes to the one that it has mounted.
+    let values = Vec::from_iter(values.iter().filter(|value| !value.given.writable).cloned());
+    write(opener, pod, &values, there.uid()).map(drop)
 }
 
 /// Makes the pod's memory file system, if it is not there yet.
@@ -251,8 +256,15 @@ mod tests {
     fn value(container: &str, key: &str, path: Option<&str>) -> Value {
         let name = key.rsplit('/').next().unwrap().to_owned();
         let path = path.map(str::to_owned);
-        let given =
-            spec::ValueMount { name, path, env: None, mode: 0o444, owner: (0, 0), reload: None };
+        let given = spec::ValueMount {
+            name,
+            path,
+            env: None,
+            mode: 0o444,
+            owner: (0, 0),
+            reload: None,
+            writable: false,
+        };
         let record = Record::new(key, 1, 1, "alice".into(), 0, Some(b"x".as_slice().into()));
         Value { container: container.into(), given, record, pages: vec![], holders: vec![] }
     }

@@ -4,6 +4,7 @@
 //! Jobs run one at a time, in order, and answer with a [`JobResult`]. What must wait for a storage
 //! server goes to a thread of its own, and comes back as [`Job::Resume`].
 
+mod image_volumes;
 mod tool;
 
 use std::fs;
@@ -186,6 +187,8 @@ enum PrepareError {
     DiskFull { container: String, shortage: reserve::Shortage },
     #[error("container {container}: cannot mount the root file system: {error}")]
     Root { container: String, error: imagefs::Error },
+    #[error("cannot mount the image of volume {volume}: {error}")]
+    ImageVolume { volume: String, error: imagefs::Error },
     #[error("cannot create the pod's network namespace: {0}")]
     NetworkNamespace(containers::Error),
     #[error("cannot set up the pod network: {0}")]
@@ -388,6 +391,8 @@ impl Worker {
         for bind in spec.containers.iter_mut().flat_map(|container| &mut container.binds) {
             bind.idmap &= mapped || !bind.source.starts_with(&plan.dir);
         }
+        self.add_image_volumes(plan, users, &mut spec)?;
+        crate::writable::prepare(plan, &spec, &paths, owner).map_err(Failure::retryable)?;
         if plan.claim.spec.has_host_access(sched::spec::host_access::ROOTFS) {
             let run = plan.dir.ancestors().nth(2).unwrap_or(&plan.dir);
             crate::host_access::split_root_mounts(&mut spec, &[&plan.disk, run]);

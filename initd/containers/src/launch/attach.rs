@@ -149,6 +149,11 @@ pub(super) fn attachments(
     }
     // Volumes become read-only only now that the mount points in them exist.
     for ((target, what), mount) in sources.iter().zip(list.iter().skip(first)) {
+        if matches!(what, MountSource::Tmpfs(tmpfs) if spec.noexec.contains(&tmpfs.target)) {
+            sys::mount_setattr(mount.tree.as_fd(), false, libc::MOUNT_ATTR_NOEXEC, None).map_err(
+                |e| Failure::new(Step::Mount, e, format!("cannot mount /{target} with noexec")),
+            )?;
+        }
         if what.is_read_only_volume() {
             sys::mount_setattr(mount.tree.as_fd(), true, RDONLY, None).map_err(|e| {
                 Failure::new(Step::Mount, e, format!("cannot make /{target} read-only"))

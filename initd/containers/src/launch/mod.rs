@@ -29,6 +29,7 @@ pub use fault::ExecFault;
 pub(crate) use hooks::Hooks;
 pub(crate) use pause::PauseProcess;
 pub(crate) use plan::{Context, JoinTarget, LaunchErrorContext, Plan, Stdio, own_pids};
+pub use user::ids_of;
 pub(crate) use volumes::Volumes;
 
 use crate::sys;

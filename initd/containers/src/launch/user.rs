@@ -23,6 +23,12 @@ pub(crate) struct User {
     pub(crate) home: Option<String>,
 }
 
+/// The uid and gid of `user[:group]` in a root file system; `None` if it has no such user.
+#[must_use]
+pub fn ids_of(root: BorrowedFd<'_>, user: &str) -> Option<(u32, u32)> {
+    resolve(root, user, &[]).ok().map(|user| (user.uid, user.gid))
+}
+
 /// Resolves `name`, `uid`, `name:group` or `uid:gid` (empty: root) against the files below `root`.
 pub(crate) fn resolve(root: BorrowedFd<'_>, user: &str, extra_groups: &[String]) -> Result<User> {
     let passwd = read(root, "etc/passwd")?;

@@ -428,6 +428,11 @@ pub const TMPFS: Section = Section {
             "Permission bits of the directory, in octal. Default: 1777.",
             "tmpfs = [{ path = \"/run/app\", mode = \"0750\" }]",
         ),
+        key(
+            "noexec",
+            "Programs in it cannot be executed. Default: false.",
+            "tmpfs = [{ path = \"/tmp\", noexec = true }]",
+        ),
     ],
     later: &[],
 };
@@ -495,6 +500,12 @@ const GIVEN: &[Key] = &[
         "reload",
         "The signal sent to the container when the value changes.",
         "secrets = [{ name = \"tls-key\", reload = \"HUP\" }]",
+    ),
+    key(
+        "writable",
+        "The container's user may change the file at `path`. The replica's later pods on that node \
+         then get the changed file. Default: false.",
+        "secrets = [{ name = \"peers\", path = \"/etc/peers\", writable = true }]",
     ),
 ];
 

@@ -39,8 +39,10 @@ impl Section {
             Place::Table("[service]", _) if matches!(key.name, "apps" | "external") => {
                 format!("{top}\n[service]\n{example}\n")
             }
-            // Host and external volumes have no size.
-            Place::Table("[[volume]]", _) if matches!(key.name, "path" | "external") => {
+            // Host, image and external volumes have no size.
+            Place::Table("[[volume]]", _)
+                if matches!(key.name, "path" | "create" | "image" | "external") =>
+            {
                 format!(
                     "{top}\n[[container]]\n{container}\n[[volume]]\nname = \"data\"\n{example}\n"
                 )

@@ -20,7 +20,8 @@ pub const VOLUME: Section = Section {
              Daemons cannot mount one. A `local` volume belongs to one replica of a service and \
              outlives its pods, so the replica stays on that node. A `scratch` volume is on the \
              node's disk and an `empty` one in memory; both are deleted with the pod. A `host` \
-             volume mounts the node's path given in the `path` key. Default: `empty`.",
+             volume mounts the node's path given in the `path` key, and an `image` volume the \
+             files of an image, read-only. Default: `empty`.",
             "kind = \"named\"",
         ),
         key(
@@ -50,6 +51,23 @@ pub const VOLUME: Section = Section {
             "The directory, file, socket or device that a `host` volume mounts. The node must \
              allow it with `host_paths` under [grants] in its node.toml.",
             "kind = \"host\"\npath = \"/srv/media\"",
+        ),
+        key(
+            "create",
+            "Create the directory of a `host` volume if it is missing below a granted one. \
+             Default: false, so the pod fails.",
+            "kind = \"host\"\npath = \"/srv/media/new\"\ncreate = true",
+        ),
+        key(
+            "image",
+            "The image whose files an `image` volume has, on nodes of any architecture.",
+            "kind = \"image\"\nimage = \"pages:3\"",
+        ),
+        key(
+            "exclusive",
+            "Whether a further writer of this `named` volume needs `--force writers`. Default: \
+             only where it holds a database server's data directory.",
+            "kind = \"named\"\nexclusive = true",
         ),
         key(
             "class",

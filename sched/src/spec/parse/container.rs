@@ -349,7 +349,8 @@ fn tmpfs(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Vec<Tmpfs> {
         if required(cx, at, "path").is_some()
             && let Some(path) = at.read(cx, "path", path)
         {
-            list.push(Tmpfs { path, size_bytes, mode: mode.unwrap_or(0o1777) });
+            let noexec = at.boolean(cx, "noexec").unwrap_or(false);
+            list.push(Tmpfs { path, size_bytes, mode: mode.unwrap_or(0o1777), noexec });
         }
     }
     list

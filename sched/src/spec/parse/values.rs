@@ -46,7 +46,11 @@ pub(super) fn value_mounts(
             mode: mode.unwrap_or(0o444),
             owner: at.read(cx, "owner", owner).unwrap_or_default(),
             reload: at.read(cx, "reload", signal),
+            writable: at.boolean(cx, "writable").unwrap_or(false),
         };
+        if mount.writable && at.get("path").is_none() {
+            cx.error(at.span.clone(), format!("`writable` needs a `path` for `{}`", mount.name));
+        }
         if list.iter().any(|other| other.name == mount.name && other.path == mount.path) {
             cx.error(at.span.clone(), format!("`{key}` names `{}` twice", mount.name));
         }

@@ -18,12 +18,13 @@ const KEEP: u32 = 3;
 const KEEP_MAX: u32 = 100;
 const EVERY_MIN_MS: u64 = 10_000;
 
-const KINDS: [(&str, VolumeKind); 5] = [
+const KINDS: [(&str, VolumeKind); 6] = [
     ("named", VolumeKind::Named),
     ("local", VolumeKind::Local),
     ("scratch", VolumeKind::Scratch),
     ("empty", VolumeKind::Empty),
     ("host", VolumeKind::Host),
+    ("image", VolumeKind::Image),
 ];
 
 pub(super) fn volumes(
@@ -109,9 +110,10 @@ fn kind(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> VolumeKind {
 /// Reports keys that belong to another kind of volume.
 fn check_keys(cx: &mut Cx<'_>, table: &Table<'_, '_>, kind: VolumeKind) {
     let is_named = kind == VolumeKind::Named;
-    let groups: [(&[&str], bool, &str); 3] = [
-        (&["path"], kind == VolumeKind::Host, "`kind = \"host\"`"),
-        (&["source", "external", "single_node"], is_named, "`kind = \"named\"`"),
+    let groups: [(&[&str], bool, &str); 4] = [
+        (&["image"], kind == VolumeKind::Image, "`kind = \"image\"`"),
+        (&["path", "create"], kind == VolumeKind::Host, "`kind = \"host\"`"),
+        (&["source", "external", "single_node", "exclusive"], is_named, "`kind = \"named\"`"),
         (
             &["class", "retain", "copy", "fill", "replicas"],
             is_named || kind == VolumeKind::Local,
@@ -153,6 +155,11 @@ fn volume(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Volume> {
             );
         }
         let _ = required(cx, table, "path");
+        0
+    } else if kind == VolumeKind::Image {
+        if let Some(value) = table.get("size") {
+            cx.error(value.span(), "an `image` volume cannot have `size`: it is read-only");
+        }
         0
     } else {
         if table.get("size").is_none() && table.get("kind").is_none() {
@@ -204,6 +211,12 @@ fn volume(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Volume> {
         single_node,
         replicas: replicas(cx, table, size_bytes),
         network: None,
+        exclusive: table.boolean(cx, "exclusive"),
+        create: table.boolean(cx, "create").unwrap_or(false),
+        image: (kind == VolumeKind::Image)
+            .then(|| required(cx, table, "image"))
+            .flatten()
+            .map(|it| it.value),
     })
 }
 

@@ -164,8 +164,14 @@ pub(super) fn entry(
         Some(volume) => network::share(cx, &owner, volume.spec()),
         None => network::class(cx, declared?.spec()),
     });
+    let modes = declared.map(|claim| claim.spec().strings_at("accessModes")).unwrap_or_default();
+    let is_exclusive = modes == ["ReadWriteOncePod"] && !cx.request.flock.is_outdated;
+    let named = |identity| {
+        let table = named_entry(&name, namespace, &identity);
+        if is_exclusive { table.with("exclusive", true) } else { table }
+    };
     if let Some(class) = class.flatten() {
-        let mut table = named_entry(&name, namespace, &Identity { owner, is_external: false });
+        let mut table = named(Identity { owner, is_external: false });
         if declared.is_some_and(|claim| network::is_single_node(claim.spec())) {
             table.set("single_node", true);
         }
@@ -190,7 +196,7 @@ pub(super) fn entry(
     } else {
         let is_external = declared.is_none()
             && (exists || (!has_files && note_missing(cx.request, &owner, at, &mut cx.notes)));
-        named_entry(&name, namespace, &Identity { owner, is_external })
+        named(Identity { owner, is_external })
     };
     if let Some(size) = declared.and_then(|claim| storage(claim.spec())) {
         table.set("size", size);
@@ -264,7 +270,7 @@ pub(super) fn finish(cx: &mut Cx<'_>, objects: &[Object<'_>]) -> Vec<UnmountedVo
         }
         if objects.iter().any(|object| is_from_template(claim, object)) {
             cx.needless("claims of volumeClaimTemplates");
-        } else if !users.contains_key(key) {
+        } else if !users.contains_key(key) && !super::stored::is_stored(&claim.node.at) {
             let (size_bytes, local_name) = (bytes(storage(spec)), app::name(&claim.name));
             let has_local = cx.request.flock.has_local(&claim.namespace, &local_name);
             let class = network::class(cx, spec)

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use sched::spec::{MOUNTS_MAX, VOLUMES_MAX};
 
 use super::{From, is_placeholder, mount_entry};
+use crate::depends::Parts;
 use crate::deployed::Container;
 use crate::note::{Notes, Weight};
 use crate::volumes::{Directories, Mounts};
@@ -48,6 +49,7 @@ pub(crate) fn may_hide(
 /// Puts a volume beneath each directory of files that a service writes to.
 pub(crate) fn add_volumes(
     (request, namespace): (&Request, &str),
+    parts: &Parts,
     mounts: &mut Mounts,
     directories: &mut Directories<'_>,
     notes: &mut Notes,
@@ -68,14 +70,21 @@ pub(crate) fn add_volumes(
             };
             if !may_hide(&container, &mount.target, &mount.at, notes) {
                 mount.from = From::Files { source, directory: None };
+            } else if parts.is_daemon(&parts.of[service].pod) {
+                if !mount.read_only {
+                    let note = "a global service has no volume here: the files are added to the \
+                                image's directory, and new ones are lost with the pod";
+                    notes.add(Weight::Differs, "volumes", &mount.target, &mount.at, note);
+                    mount.from = From::Files { source, directory: None };
+                }
             } else if written.iter().any(|dir| source.starts_with(dir)) {
                 mount.from = directories.add(&source, base);
                 mount.files.retain(|(path, _)| !is_placeholder(path));
                 mount.no_copy = !mount.files.is_empty();
                 if mount.no_copy && !mount.read_only {
-                    let note = "the files from this machine are read-only; new ones are kept in a \
-                                named volume, which ties the service to one node; add `:ro` if it \
-                                writes none, or `:rw` if it changes them";
+                    let note = "new files are kept in a named volume, which ties the service to one \
+                                node; add `:ro` if it writes none, or `:rw` if it replaces those of \
+                                the project";
                     notes.add(Weight::Differs, "volumes", &mount.target, &mount.at, note);
                 }
             }

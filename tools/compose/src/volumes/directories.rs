@@ -154,8 +154,9 @@ impl<'a> Directories<'a> {
                 mount.from = From::Host(path);
                 continue;
             }
-            let note = "the directory is kept in a named volume, not at this path of the node; for \
-                        that, declare a volume with driver_opts: { type: none, device: PATH }";
+            let note = "the directory is kept in a named volume that starts empty, not at this path \
+                        of the node; for that, grant the path first, or \
+                        declare a volume with driver_opts: { type: none, device: PATH }";
             notes.add(Weight::Differs, "volumes", &path.display().to_string(), &mount.at, note);
         }
     }
@@ -214,7 +215,7 @@ impl<'a> Directories<'a> {
     ) -> Vec<Mount> {
         let parent = match &outer.from {
             From::Volume(Source::Directory(path)) | From::Host(path) => path,
-            From::Files { source, .. } => source,
+            From::Files { source, .. } | From::Content(source) => source,
             _ => return Vec::new(),
         };
         let mut inner = Vec::new();

@@ -25,8 +25,9 @@ pub(super) fn add(
     let lenders = Vec::from_iter(services.iter().flat_map(|(_, it)| it.strings_at("volumes_from")));
     for (key, node) in services {
         let (service, pod) = (key.name.as_str(), &parts.of[&key.name].pod);
-        // A job has no local volumes.
-        if parts.of[pod].is_job && !lenders.iter().any(|it| it.split(':').next() == Some(service)) {
+        // Jobs and daemons have no local volumes.
+        let is_lender = lenders.iter().any(|it| it.split(':').next() == Some(service));
+        if (parts.of[pod].is_job && !is_lender) || parts.is_daemon(pod) {
             continue;
         }
         let container = Container::of_service(request, &project.name, service);

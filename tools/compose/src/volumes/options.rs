@@ -28,10 +28,12 @@ pub(super) fn apply(options: &Node, entry: &mut Table, notes: &mut Notes) {
             "size" | "class" | "retain" | "copy" | "replicas" => {
                 entry.set(&key.name, toml(&key.name, value))
             }
-            "single_node" => entry.set(&key.name, crate::load::is_true(options, &key.name)),
+            "single_node" | "exclusive" => {
+                entry.set(&key.name, crate::load::is_true(options, &key.name))
+            }
             _ => {
                 let note = "unknown volume option; the options are size, class, replicas, \
-                            single_node, retain and copy";
+                            single_node, exclusive, retain and copy";
                 notes.change("unknown-keys", &shown, "", &key.at, note);
             }
         }

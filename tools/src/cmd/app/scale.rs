@@ -15,6 +15,7 @@ pub(crate) async fn scale(
     args: &cli::Scale,
 ) -> Result<ExitCode> {
     let options = rollout::show(args.app.detach, args.app.timeout);
-    let outcome = scale::scale(context, &args.app.app, args.replicas, &options).await?;
+    let outcome =
+        scale::scale(context, &args.app.app, args.replicas, &args.force, &options).await?;
     rollout::finish(context, format, &outcome)
 }

@@ -8,6 +8,7 @@ use sched::volume::Operation;
 
 use crate::cli::{Global, VolumeAction, VolumeCopy};
 use crate::ops::context::Context;
+use crate::ops::deploy::volumes::{copies, guests};
 use crate::ops::pod::exec;
 use crate::ops::site::destination::{self, Destination};
 use crate::ops::volumes::lost::{self, Abandonment};
@@ -36,6 +37,12 @@ pub(crate) async fn run(context: &Context, typed: &Global, action: &VolumeAction
             output::watch::repeat(it.watch, format, || list::list(context, format)).await
         }
         VolumeAction::Inspect { name } => list::inspect(context, format, name).await,
+        VolumeAction::Unshare { name, with } => {
+            let owner = target::parse_name(name)?;
+            let volume = guests::unshare(context, &owner, with).await?;
+            let message = format!("volume {owner} is not shared with {}", with.join(", "));
+            print_result(format, &owner.to_string(), &message, &volume)
+        }
         VolumeAction::Resize { name, size } => named::resize(context, format, name, size).await,
         VolumeAction::Repair { name } => anyhow::bail!(
             "{name} is not a replicated volume; see `quelea volume ls`. Other volumes are repaired \
@@ -81,7 +88,11 @@ pub(crate) async fn run(context: &Context, typed: &Global, action: &VolumeAction
         }
         VolumeAction::Import { name, file, volume, replace } => {
             let wanted = OneVolume::resolve(context, name, volume.as_deref()).await?;
-            named::import(context, format, &wanted, file.as_deref(), *replace).await
+            named::import(context, format, &wanted, file.as_deref(), *replace).await?;
+            match file.as_deref().filter(|path| path.is_dir()) {
+                Some(directory) => copies::renew_receipt(context, &wanted.owner, directory).await,
+                None => Ok(()),
+            }
         }
     }
 }

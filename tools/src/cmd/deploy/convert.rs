@@ -14,7 +14,8 @@ use crate::redact;
 
 /// Prints the specs on standard output and the conversion notes on standard error.
 pub(crate) fn convert(format: Format, args: &Convert) -> Result<()> {
-    let options = foreign::ComposeOptions { is_offline: true, ..(&args.translation).into() };
+    let options =
+        foreign::ComposeOptions { is_offline: true, is_final: true, ..(&args.translation).into() };
     let converted = foreign::convert(&args.files, &options)?;
     match format {
         Format::Json => output::json(&to_json(&converted))?,
@@ -22,7 +23,7 @@ pub(crate) fn convert(format: Format, args: &Convert) -> Result<()> {
             converted.apps.iter().for_each(|app| println!("{}/{}", app.namespace, app.name))
         }
         Format::Table | Format::Wide => {
-            print!("{}", text(&args.files, &converted, args.show_secrets))
+            print!("{}", text(&args.files, &converted, &options, args.show_secrets))
         }
     }
     foreign::report_notes(&converted, &output::Stderr);
@@ -44,7 +45,7 @@ fn to_json(converted: &Conversion) -> serde_json::Value {
 }
 
 /// The commands that provide the images, values and volumes of the specs.
-fn prerequisites(converted: &Conversion, shows_secrets: bool) -> Vec<String> {
+fn prerequisites(converted: &Conversion, again: Option<&str>, shows_secrets: bool) -> Vec<String> {
     let builds = converted.builds.iter().map(|build| {
         let words: Vec<String> = build
             .args
@@ -54,7 +55,7 @@ fn prerequisites(converted: &Conversion, shows_secrets: bool) -> Vec<String> {
             .collect();
         format!("docker build {} && quelea image push {}", words.join(" "), quoted(&build.image))
     });
-    let values = converted.values.iter().map(|value| command(value, shows_secrets));
+    let values = converted.values.iter().map(|value| command(value, again, shows_secrets));
     let volumes =
         converted.unmounted.iter().map(|volume| match (&volume.class, volume.size_bytes) {
             (Some(class), _) => {
@@ -67,19 +68,67 @@ fn prerequisites(converted: &Conversion, shows_secrets: bool) -> Vec<String> {
             }
         });
     let classes = converted.shares.iter().map(|share| class_command(share, shows_secrets));
-    builds.chain(values).chain(classes).chain(volumes).collect()
+    let copies = converted.copies.iter().map(|(volume, path)| import_command(volume, path));
+    builds.chain(values).chain(classes).chain(volumes).chain(copies).collect()
+}
+
+/// Returns the command that fills the volume of a bind mount, unless that exists.
+fn import_command(volume: &sched::Owner, path: &Path) -> String {
+    let import = match path.parent().zip(path.file_name()).filter(|_| !path.is_dir()) {
+        Some((dir, name)) => {
+            let (dir, name) =
+                (quoted(&dir.display().to_string()), quoted(&format!("./{}", name.display())));
+            format!("tar -C {dir} -chf - {name} | quelea volume import {volume}")
+        }
+        None => format!("quelea volume import {volume} {}", quoted(&path.display().to_string())),
+    };
+    format!("quelea volume inspect {volume} >/dev/null 2>&1 || {import}")
+}
+
+/// The command that converts the same files with their secrets; `None` for a pipe.
+fn repetition(files: &[PathBuf], options: &foreign::ComposeOptions) -> Option<String> {
+    let path = |file: &PathBuf| {
+        Some(
+            std::path::absolute(file)
+                .ok()
+                .filter(|it| it.is_file() || it.is_dir())?
+                .display()
+                .to_string(),
+        )
+    };
+    let mut words = files.iter().map(path).collect::<Option<Vec<_>>>()?;
+    let env_files = options.env_file.iter().map(path).collect::<Option<Vec<_>>>()?;
+    for (flag, values) in [
+        ("project", options.project.as_slice()),
+        ("profile", &options.profile),
+        ("env-file", &env_files),
+        ("force", &options.force),
+    ] {
+        words.extend(values.iter().map(|value| format!("--{flag}={value}")));
+    }
+    Some(format!(
+        "quelea app convert --show-secrets {}",
+        Vec::from_iter(words.iter().map(|it| quoted(it))).join(" ")
+    ))
 }
 
 /// Formats all specs as one file, headed by the commands to run first.
-fn text(files: &[PathBuf], converted: &Conversion, shows_secrets: bool) -> String {
+fn text(
+    files: &[PathBuf],
+    converted: &Conversion,
+    options: &foreign::ComposeOptions,
+    shows_secrets: bool,
+) -> String {
     let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
     let mut out = format!(
         "# Converted from {}. Deploy all its apps with `quelea run FILE`.\n",
         names.join(" and ")
     );
-    let first = prerequisites(converted, shows_secrets);
-    if first != prerequisites(converted, true) {
-        out.push_str("# The commands below lack their secrets; --show-secrets includes them.\n");
+    let first = prerequisites(converted, repetition(files, options).as_deref(), shows_secrets);
+    if first != prerequisites(converted, None, true) {
+        out.push_str(
+            "# The commands below do not show their secrets; --show-secrets includes them.\n",
+        );
     }
     if !first.is_empty() {
         out.push_str("#\n# Run these commands first:\n");
@@ -117,7 +166,7 @@ fn class_command(share: &compose::Share, shows_secrets: bool) -> String {
 }
 
 /// Returns the command that stores a secret or config.
-fn command(value: &ValueObject, shows_secrets: bool) -> String {
+fn command(value: &ValueObject, again: Option<&str>, shows_secrets: bool) -> String {
     let word = if value.is_secret { "secret" } else { "config" };
     let set = format!("quelea {word} set {}/{}", value.namespace, value.name);
     match &value.source {
@@ -125,9 +174,14 @@ fn command(value: &ValueObject, shows_secrets: bool) -> String {
         Source::Variable(name) => format!("{} | {set}", print_variable(name)),
         Source::Inline if value.is_secret && !shows_secrets => {
             let name = variable_name(&format!("secret/{}/{}", value.namespace, value.name));
-            format!("{} | {set}", print_variable(&name))
+            let from_variable = format!("{} | {set}", print_variable(&name));
+            let Some(again) = again else { return from_variable };
+            let line = format!("{again} 2>/dev/null | grep '^#   .* {}$'", set.replace('.', "[.]"));
+            format!(
+                r#"if [ "${{{name}+set}}" ]; then {from_variable}; else line=$({line}) || exit; eval "${{line#?}}"; fi"#
+            )
         }
-        Source::Inline => format!("{} | {set}", printf(&value.bytes)),
+        Source::Inline | Source::Stored => format!("{} | {set}", printf(&value.bytes)),
     }
 }
 
@@ -232,7 +286,10 @@ app = "shop/web"
 
 app = "shop/db"
 "#;
-        assert_eq!(text(&["compose.yaml".into()], &converted, false), expected);
+        assert_eq!(
+            text(&["compose.yaml".into()], &converted, &Default::default(), false),
+            expected
+        );
     }
 
     #[test]

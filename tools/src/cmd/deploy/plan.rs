@@ -26,6 +26,7 @@ pub(crate) async fn plan(context: &Context, format: Format, args: &Apps) -> Resu
                     view.description,
                     pods(&view.plan)
                 );
+                view.mounts.iter().for_each(|mount| println!("  mount {mount}"));
             }
         }
     }

@@ -42,8 +42,10 @@ pub(crate) async fn run_once(context: &Context, args: &cli::RunOnce) -> Result<E
     let request = request(&args.process, container.clone(), Vec::new())?;
     let wanted =
         run_once::Request { app, container, entrypoint, args: args.argv.clone(), stand_ins: None };
-    let (job, timeout) =
-        (run_once::create(context, &wanted).await?, Duration::from_secs(args.timeout));
+    let (job, timeout) = (
+        run_once::create_with_consent(context, &wanted, &args.force).await?,
+        Duration::from_secs(args.timeout),
+    );
     let code = interruptible(async {
         let (pod, _lease) = run_once::pod(context, &job, timeout).await?;
         let exit = run(context.reach(&pod.node).await?, &pod, &request, args.process.stdin).await?;

@@ -16,7 +16,7 @@ const CHANGES_MAX: usize = 4;
 pub struct Change {
     /// `replicas`, `container.web.env.MODE`.
     key: String,
-    /// The value in TOML syntax, without passwords; `None` if the key is new.
+    /// The value in TOML syntax; `None` if the key is new.
     before: Option<String>,
     after: Option<String>,
 }
@@ -27,20 +27,28 @@ impl Change {
     }
 }
 
-/// Returns the keys that differ; `None` if either text is not TOML.
+/// Returns the keys that differ, without passwords; `None` if either text is not TOML.
 pub fn changes(before: &str, now: &str) -> Option<Vec<Change>> {
+    let hidden = |Change { key, before, after }| {
+        let hide = |value: String| match key.contains(".env.") && redact::is_password_name(&key) {
+            true => format!("{:?}", redact::HIDDEN),
+            false => redact::passwords(&value),
+        };
+        Change { before: before.map(hide), after: after.map(hide), key }
+    };
+    Some(exact_changes(before, now)?.into_iter().map(hidden).collect())
+}
+
+/// As [`changes`], with passwords: for programs that may read both specs anyway.
+pub fn exact_changes(before: &str, now: &str) -> Option<Vec<Change>> {
     let (before, now) = (flat(before)?, flat(now)?);
     let mut keys: Vec<&String> = before.keys().chain(now.keys()).collect();
     keys.sort();
     keys.dedup();
     let change = |key: &String| {
         let (before, after) = (before.get(key).cloned(), now.get(key).cloned());
-        let hide = |value: String| match key.contains(".env.") && redact::is_password_name(key) {
-            true => format!("{:?}", redact::HIDDEN),
-            false => redact::passwords(&value),
-        };
         let key = key.clone();
-        (before != after).then(|| Change { key, before: before.map(hide), after: after.map(hide) })
+        (before != after).then(|| Change { key, before, after })
     };
     Some(keys.into_iter().filter_map(change).collect())
 }

@@ -10,7 +10,7 @@ use records::{Key, Submission};
 use serde::Serialize;
 use tokio::time::timeout;
 
-use super::changes::{Change, changes, summary};
+use super::changes::{Change, changes, exact_changes, summary};
 use super::conflict::differs_only_in_whitespace;
 use super::deployment::{current, serves};
 use crate::ops::context::{Context, split_namespace};
@@ -248,7 +248,7 @@ fn difference(before: &Submission, now: &Submission) -> (String, Vec<Change>, St
     let images = images.filter(|_| !changes.iter().any(Change::is_image));
     let rest = [stopped, paused, restarted, images].into_iter().flatten().map(str::to_owned);
     let description = rest.chain(keys).collect::<Vec<_>>().join(", ");
-    (change, changes, description)
+    (change, exact_changes(&before.document, &now.document).unwrap_or_default(), description)
 }
 
 #[cfg(test)]

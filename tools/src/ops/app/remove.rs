@@ -14,9 +14,11 @@ use super::deployment::no_app;
 use super::stack::{self, Member};
 use super::stop::gone;
 use crate::ops::context::{Context, split_namespace};
+use crate::ops::deploy::{sources, withdraw};
 use crate::ops::failure::{Code, missing};
 use crate::ops::project::revisions;
 use crate::ops::release::{Release, State};
+use crate::ops::specs::Change;
 use crate::ops::specs::foreign::ComposeOptions;
 use crate::ops::values::{self, versions};
 
@@ -47,16 +49,20 @@ impl Selection {
         options: &ComposeOptions,
         with_orphans: bool,
     ) -> Result<Self> {
-        if !stack::is_file(name) {
-            return Self::app(context, name).await;
+        match withdraw::select(context, &[name.to_owned()], options, with_orphans).await? {
+            Some(selection) => Ok(selection),
+            None => Self::app(context, name).await,
         }
-        let change = stack::read(name, options)?;
+    }
+
+    /// Selects the apps and values of some files.
+    pub async fn of_change(context: &Context, change: &Change, with_orphans: bool) -> Result<Self> {
         let members = stack::members(context, change.namespaces()).await?;
-        let mut orphans = stack::orphans(&members, &change);
+        let mut orphans = stack::orphans(&members, change);
         for orphan in orphans.extract_if(.., |_| !with_orphans) {
             context.note(stack::orphan_warning(&orphan.name()));
         }
-        let own = members.iter().filter(|member| member.is_in(&change)).cloned();
+        let own = members.iter().filter(|member| member.is_in(change)).cloned();
         let values = change.stack.iter().flat_map(|stack| &stack.values);
         let values = values.map(|it| (it.is_secret, it.namespace.clone(), it.name.clone()));
         let mut selection =
@@ -69,13 +75,6 @@ impl Selection {
                 }
                 checked => selection.values.push(checked.map(|()| record)?),
             }
-        }
-        if selection.counts() == (0, 0) {
-            let namespaces = Vec::from_iter(change.namespaces()).join(", ");
-            return Err(missing(format!(
-                "nothing from {name} exists in the namespace {namespaces}; see `quelea namespace \
-                 ls`"
-            )));
         }
         Ok(selection)
     }
@@ -218,6 +217,7 @@ pub async fn remove(
     for namespace in BTreeSet::from_iter(namespaces) {
         revisions::prune(context, namespace).await?;
     }
+    sources::forget(context, &selection.apps, selection.namespace.as_deref()).await?;
     waited?;
     if let (Some(namespace), Some(timeout)) = (&selection.namespace, timeout) {
         gone(context, namespace, None, timeout.as_secs()).await?;

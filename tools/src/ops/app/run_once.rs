@@ -62,7 +62,18 @@ pub struct Request {
 
 /// Submits the job, and returns its `NAMESPACE/APP`. The caller must [`delete`] it.
 pub async fn create(context: &Context, request: &Request) -> Result<String> {
+    create_with_consent(context, request, &[]).await
+}
+
+/// As [`create`], with the values of `--force`.
+pub async fn create_with_consent(
+    context: &Context,
+    request: &Request,
+    force: &[String],
+) -> Result<String> {
     let (job, of) = prepare(context, request).await?;
+    let app = Deployment::get(context, &of.namespace, &of.app).await?.in_effect()?;
+    let job = crate::ops::deploy::writers::admit_one_off(context, job, &app, force).await?;
     // The next command tries again.
     let _ = delete_leftovers(context, Some(&of)).await;
     let name = format!("{}/{}", job.namespace, job.app);

@@ -21,6 +21,7 @@ pub async fn scale(
     context: &Context,
     app: &str,
     replicas: u32,
+    force: &[String],
     options: &WaitOptions,
 ) -> Result<Outcome> {
     let (namespace, app) = split_namespace(app);
@@ -34,6 +35,7 @@ pub async fn scale(
     }
     let document = with_replicas(&now.document, replicas)?;
     let scaled = Submission { document, origin: 0, ..now };
+    let scaled = crate::ops::deploy::writers::admit(context, scaled, force).await?;
     let request = |entry: &Volume, slot| {
         let Volume { size_bytes, class, retain_ms, .. } = entry.clone();
         let create = CreateVolume {

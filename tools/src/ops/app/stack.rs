@@ -69,7 +69,8 @@ pub(super) async fn exists(context: &Context, name: &str) -> bool {
 
 /// App names have no dots.
 pub fn is_file(argument: &str) -> bool {
-    argument.contains('.') && Path::new(argument).exists()
+    argument == "-"
+        || ((argument.contains('.') || argument.starts_with('/')) && Path::new(argument).exists())
 }
 
 /// Reads the apps of a file or directory, whatever would be different about them.
@@ -112,7 +113,10 @@ impl Member {
     pub fn is_from(&self, change: &Change) -> bool {
         let Submission { namespace, project, .. } = &self.submission;
         let is_same = |it: &Source| it.spec.namespace == *namespace && it.project == *project;
-        project != NO_PROJECT && change.sources.iter().any(is_same)
+        change
+            .set
+            .has_left(&self.name())
+            .unwrap_or_else(|| project != NO_PROJECT && change.sources.iter().any(is_same))
     }
 
     /// Whether the change has a spec for it.
@@ -157,8 +161,10 @@ pub fn orphan_warning(app: &str) -> String {
 /// file was renamed. They are no orphans, because the file may still be in use. Like Docker
 /// Compose, it names a Compose project's at every deployment.
 pub fn strays(members: &[Member], change: &Change) -> Vec<String> {
-    let (moved, rest): (Vec<_>, Vec<_>) =
-        members.iter().filter(|it| !it.is_from(change)).partition(|it| it.is_in(change));
+    let (moved, rest): (Vec<_>, Vec<_>) = members
+        .iter()
+        .filter(|it| !it.is_from(change) && change.set.has_left(&it.name()).is_none())
+        .partition(|it| it.is_in(change));
     let is_compose = change.stack.as_ref().is_some_and(|stack| stack.is_compose);
     let is_stray = |Member { submission, .. }: &&Member| {
         (is_compose && submission.has_project() && !submission.stopped)
@@ -209,6 +215,9 @@ mod tests {
         let web = Source::new(String::new(), String::new(), members[0].spec.clone().unwrap());
         let stack = compose::Conversion { inactive: ["debug".into()].into(), ..Default::default() };
         let sources = vec![Source { project: "compose.yaml".into(), ..web }];
-        assert_eq!(names(&orphans(&members, &Change { sources, stack: Some(stack) })), "mailer");
+        assert_eq!(
+            names(&orphans(&members, &Change { sources, stack: Some(stack), ..Change::default() })),
+            "mailer"
+        );
     }
 }

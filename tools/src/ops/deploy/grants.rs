@@ -27,11 +27,8 @@ const SYSTEM: [&str; 9] =
 
 /// Returns the offers for each namespace of a change that may depend on them.
 pub(super) async fn read(context: &Context, change: &Change) -> Result<BTreeMap<String, Offers>> {
-    let copies = change.stack.as_ref().is_some_and(|stack| !stack.copies.is_empty());
-    let may_balance = change.stack.as_ref().is_some_and(|stack| !stack.is_compose);
     let depends = |spec: &&Spec| {
-        copies
-            || may_balance
+        change.stack.is_some()
             || !spec.host_access.is_empty()
             || spec.volumes.iter().any(|it| it.path.is_some())
     };
@@ -213,7 +210,14 @@ async fn tie(
         context.endpoint.get(&format!("{}?namespace={}", routes::pods(), spec.namespace)).await?;
     let mut running = others.iter().flat_map(|it| pods.iter().filter(|pod| pod.app == it.app));
     let granting = offers.nodes.iter().filter(|(_, it)| spec.lacking(it).is_none());
-    let granting = Vec::from_iter(granting.map(|(node, _)| node));
+    let mut granting = Vec::from_iter(granting.map(|(node, _)| node));
+    if granting.len() > 1 {
+        // A key that is limited to a namespace may see no node.
+        let nodes = crate::ops::list::nodes(context).await.map(|it| it.nodes).unwrap_or_default();
+        granting.sort_by_key(|name| {
+            nodes.iter().any(|it| it.name == **name && (!it.wish.is_empty() || it.state != "alive"))
+        });
+    }
     // For an app that has run before, a guess could lead away from its files.
     let first = granting.first().copied().filter(|_| others.is_empty() || granting.len() == 1);
     let node = tied.or(running.next().map(|pod| &pod.node)).or(inventory.home_of(spec)).or(first);
@@ -226,8 +230,17 @@ async fn tie(
     if others.is_empty() && granting.len() > 1 {
         context.note(format!("other nodes grant {paths} too; if the files of {app} are on one of those, add such a constraint"));
     }
-    let rules =
-        spec.place.require.iter().map(ToString::to_string).chain([format!("node == {node}")]);
+    require_node(context, source, node)
+}
+
+pub(super) fn require_node(context: &Context, source: &mut Source, node: &str) -> Result<()> {
+    let rules = source
+        .spec
+        .place
+        .require
+        .iter()
+        .map(ToString::to_string)
+        .chain([format!("node == {node}")]);
     let rules = Vec::from_iter(rules);
     edit(context, source, |document| {
         drop(table(document, "place").insert("require".into(), rules.into()))

@@ -8,6 +8,7 @@ use records::Submission;
 use sched::Plan;
 use serde::Serialize;
 
+use super::mounts::{self, MountView};
 use super::volumes::{Action, UnusedVolume, VolumeChange, VolumePlan, planned_apps};
 use super::wanted::{Proposal, propose};
 use super::{check_admission, constraints, load};
@@ -41,6 +42,7 @@ pub struct View {
     /// The secrets and configs of its file that it mounts and that would be stored.
     pub values: Vec<String>,
     pub host_access: Box<[String]>,
+    pub mounts: Vec<MountView>,
 }
 
 /// The effect that a change would have.
@@ -65,7 +67,7 @@ pub async fn plan(context: &Context, args: &Input) -> Result<Preview> {
     if specs::are_several(&args.all()) {
         from_image::reject_image_options(args)?;
     }
-    let (mut change, volumes) = load(context, args).await?;
+    let (mut change, volumes) = load(context, &Input { is_preview: true, ..args.clone() }).await?;
     volumes.check()?;
     match check_admission(context, &change).await {
         // The plan lists the conflicts.
@@ -76,7 +78,8 @@ pub async fn plan(context: &Context, args: &Input) -> Result<Preview> {
     let Proposal { release, unbuilt, orphans, .. } =
         propose(context, args, &mut change, volumes).await?;
     let hazards = release.accepted_hazards(&args.compose.force)?;
-    let hazards = Vec::from_iter(hazards.iter().map(|hazard| hazard.effect.clone()));
+    let hazards =
+        Vec::from_iter(hazards.iter().map(|hazard| format!("warning: {}", hazard.effect)));
     let clashes = release.clashes();
     let Release { wanted, plan, mut volumes, mut values, .. } = release;
     values.retain(|it| !versions::is_version(&it.value.name) && it.state != ValueState::Adopted);
@@ -197,6 +200,7 @@ async fn of(
         volumes,
         unused_volumes: unused.cloned().collect(),
         values: Vec::new(),
+        mounts: mounts::of(spec, volume_plan),
         host_access: spec.host_access.clone(),
     })
 }

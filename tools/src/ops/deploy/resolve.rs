@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::Result;
+use client::types::CONTENT_REPOSITORY;
 use compact::{BTreeMap, BTreeSet};
 use imagefs::oci::Platform;
 use imagefs::{ImageHints, ImageRecord};
@@ -25,9 +26,13 @@ pub(in crate::ops) async fn resolve(
 ) -> Result<Submission> {
     let Source { document, spec, project, .. } = source;
     let mut resolver = source.resolver(context, args.pull).await;
+    let mut find = async |name: &String| match source.pinned.get(name) {
+        Some(record) => Ok(record.clone()),
+        None => resolver.resolve(name).await,
+    };
     let (mut images, mut records) = (BTreeMap::new(), Vec::new());
     for container in spec.containers.iter().filter(|c| c.exec.is_none()) {
-        let record = resolver.resolve(&container.image).await?;
+        let record = find(&container.image).await?;
         let image = ImageRecord::decode(&record)?;
         for warning in ignored_settings(container, &image.says) {
             context.note(format!("{}: {warning}", container.image));
@@ -36,6 +41,13 @@ pub(in crate::ops) async fn resolve(
         scan::enforce(context, &spec.namespace, &image, &args.gate).await?;
         records.push(image);
         images.insert(container.image.clone(), record);
+    }
+    for name in spec.volumes.iter().flat_map(|volume| &volume.image) {
+        let record = find(name).await?;
+        if !name.starts_with(CONTENT_REPOSITORY) {
+            signature::enforce(context, &spec.namespace, &ImageRecord::decode(&record)?).await?;
+        }
+        images.insert(name.clone(), record);
     }
     let mut require = values::requirements(context, &source.with_stored_values()).await?;
     require.extend(architecture_constraint(&architectures(context, &[]).await, &records));

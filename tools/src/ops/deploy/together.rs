@@ -121,6 +121,7 @@ async fn checked(context: &Context, args: &Input) -> Result<(Change, Proposal)> 
     proposal.release.check(context, &args.compose.force)?;
     proposal.release.volumes.report(context);
     proposal.orphans.iter().for_each(|fate| context.note(fate));
+    super::store_sources(context, &change).await?;
     Ok((change, proposal))
 }
 

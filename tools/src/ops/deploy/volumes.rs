@@ -9,6 +9,7 @@ mod adoption;
 pub mod copies;
 mod decide;
 mod guard;
+pub mod guests;
 pub mod inventory;
 pub mod network;
 mod replicas;
@@ -141,6 +142,10 @@ pub struct VolumePlan {
     pub unused: Vec<UnusedVolume>,
     /// The apps to stop first.
     pub predecessors: Vec<Predecessor>,
+    /// The edits that do not arrive, because a pod has changed its copy.
+    pub conflicts: Vec<String>,
+    /// The entries of `[[volume]]` that start empty, each after its app.
+    pub(super) empty: BTreeSet<(String, String)>,
     warnings: Vec<String>,
     /// Why the change must not be made, each with the way out.
     refusals: Vec<String>,
@@ -171,6 +176,7 @@ impl VolumePlan {
         args: &Input,
         change: &Change,
         mut inventory: Inventory,
+        mut conflicts: Vec<String>,
     ) -> Result<Self> {
         let force = &args.compose.force;
         let mut choices = Choices {
@@ -185,16 +191,20 @@ impl VolumePlan {
             let namespaces = spec.named_volumes().map(|(owner, _)| owner.namespace);
             others.extend(namespaces.filter(|namespace| *namespace != spec.namespace));
         }
-        if !others.is_empty() {
+        if args.compose.checkout.is_some() {
+            // The right to push is for one project, however strong the follower's key is.
+            choices.forbidden = others;
+        } else if !others.is_empty() {
             let (trust, operator) = (context.trust().await?, context.operator()?);
             others.retain(|other| !trust.allows(operator.name(), Verb::Deploy, Some(other)));
             choices.forbidden = others;
         }
         inventory.read_deletions(context, change).await?;
-        inventory.copies = copies::due(context, change, &inventory).await?;
+        let due = copies::due(context, change, &inventory, &mut conflicts).await?;
+        inventory.copies = due;
         let plan = decide::plan(&Stack { change, inventory: &inventory }, &choices);
-        plan.warnings.iter().for_each(|warning| context.note(warning));
-        Ok(plan)
+        plan.warnings.iter().chain(&conflicts).for_each(|it| context.reporter().warn(it));
+        Ok(Self { conflicts, ..plan })
     }
 
     /// Fails with all refusals, if there are any.
@@ -274,7 +284,7 @@ impl VolumePlan {
 
     /// Names the data that is left behind, and the apps that stop first.
     pub fn report(&self, context: &Context) {
-        self.unused.iter().for_each(|unused| context.note(unused));
+        self.unused.iter().for_each(|unused| context.reporter().warn(&unused.to_string()));
         self.predecessors.iter().filter(|old| !old.is_stopped).for_each(|old| context.note(old));
     }
 

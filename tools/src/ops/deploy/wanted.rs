@@ -8,7 +8,7 @@ use sched::spec::{Container, Kind};
 
 use super::resolve::resolve;
 use super::volumes::VolumePlan;
-use super::{grants, rerun_if_failed};
+use super::{grants, rerun_if_failed, writers};
 use crate::ops::app::remove::Selection;
 use crate::ops::app::stack::{self, Member};
 use crate::ops::context::Context;
@@ -39,11 +39,7 @@ pub(super) async fn propose(
 ) -> Result<Proposal> {
     let state = State::read(context, change.namespaces()).await?;
     let values = change.plan_values(context).await?;
-    let mut wanted = DesiredState {
-        cause: Cause::Files,
-        removals: volumes.removals(),
-        ..DesiredState::default()
-    };
+    let mut wanted = outline(change, &volumes);
     let (mut unbuilt, mut errors) = (BTreeSet::new(), Vec::new());
     let builds = change.stack.as_ref().map_or(&[][..], |stack| &stack.builds);
     let is_built = |it: &Container| builds.iter().any(|build| build.image == it.image);
@@ -71,11 +67,7 @@ pub(super) async fn propose(
         let lines = errors.iter().map(|(name, error)| format!("{name}: {error:#}\n"));
         return Err(failure(Code::of(first), String::from_iter(lines) + "nothing was submitted"));
     }
-    if let Some(stack) = &change.stack {
-        let in_full = |app: &String| format!("{}/{app}", stack.namespace);
-        wanted.inactive = stack.inactive.iter().map(in_full).collect();
-        wanted.unpublished = stack.unpublished.iter().map(in_full).collect();
-    }
+    writers::inspect(context, &state, &mut wanted).await?;
     grants::stop_withdrawn(context, &state, &mut wanted).await?;
     let members = state.members();
     let (orphans, mut unused) = (stack::orphans(&members, change), Selection::default());
@@ -101,6 +93,25 @@ pub(super) async fn propose(
         };
     let orphans = orphans.into_iter().map(fate).chain(stack::strays(&members, change)).collect();
     Ok(Proposal { release, unbuilt, unused, orphans })
+}
+
+/// What the files ask for, without the apps themselves.
+pub(super) fn outline(change: &Change, volumes: &VolumePlan) -> DesiredState {
+    let mut wanted = DesiredState {
+        cause: Cause::Files,
+        removals: volumes.removals(),
+        ..DesiredState::default()
+    };
+    if let Some(stack) = &change.stack {
+        let in_full = |app: &String| format!("{}/{app}", stack.namespace);
+        wanted.inactive = stack.inactive.iter().map(in_full).collect();
+        wanted.unpublished = stack.unpublished.iter().map(in_full).collect();
+    }
+    wanted.files.extend(change.sources.iter().map(|it| (it.app(), it.file.clone())));
+    wanted.files.extend(wanted.inactive.iter().map(|app| (app.clone(), String::new())));
+    wanted.inactive.extend(change.set.bystanders().cloned());
+    wanted.dropped.extend(change.set.left().cloned());
+    wanted
 }
 
 async fn submission(

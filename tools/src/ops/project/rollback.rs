@@ -38,7 +38,8 @@ impl Project {
         let left = state.left();
         let past =
             Past { context, project: self, stored: &stored, state: &state, left, target, at_ms };
-        let wanted = past.wanted().await.with_context(cannot)?;
+        let mut wanted = past.wanted().await.with_context(cannot)?;
+        crate::ops::deploy::writers::inspect(context, &state, &mut wanted).await?;
         let mut release = Release { restores: Some(target), ..Release::new(state, wanted) };
         ensure!(
             !release.touched().is_empty(),

@@ -133,6 +133,7 @@ fn is_same(last: &Submission, submission: &Submission) -> bool {
         revision_ms: last.revision_ms,
         restores: last.restores,
         co_writers: last.co_writers.clone(),
+        writing_pods: last.writing_pods,
         ..submission.clone()
     };
     again == *last

@@ -2,14 +2,13 @@
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use abi::file::read_whole;
-use anyhow::{Context as _, Result, ensure};
-use compose::{Conversion, Entry, Files, Request, Source, Weight};
+use anyhow::{Context as _, Result, bail, ensure};
+use compose::{Conversion, Note, Request, Source, SourceObject, Weight};
 
 use super::NO_PROJECT;
+use super::disk::Disk;
 use crate::ops::report::Reporter;
 use crate::ops::sync::Checkout;
 use crate::text::hanging;
@@ -35,34 +34,33 @@ pub struct ComposeOptions {
     pub is_offline: bool,
     /// What the files may read, instead of this machine's disk and environment.
     pub checkout: Option<Checkout>,
+    /// The result leaves this machine, so links must stay in the project.
+    pub is_final: bool,
+    /// See [`Request::stored`].
+    pub stored: Vec<SourceObject>,
+    pub known_notes: Vec<Note>,
+    /// The objects of the files leave their project, and only the stored ones are converted.
+    pub is_removal: bool,
 }
 
-struct Disk;
-
-impl Files for Disk {
-    fn read(&self, path: &Path, most: usize) -> std::io::Result<Vec<u8>> {
-        let is_stream = path.file_name().is_some_and(|name| name == "-");
-        if is_stream || !path.metadata()?.is_file() {
-            let path = if is_stream { Path::new("-") } else { path };
-            return read_whole(super::bytes(path)?.as_slice(), most);
-        }
-        read_whole(std::fs::File::open(path)?, most)
+impl ComposeOptions {
+    /// The namespace that the operator has named.
+    #[must_use]
+    pub fn namespace(&self) -> Option<String> {
+        self.project.as_deref().map(compose::project_name)
     }
 
-    fn stat(&self, path: &Path) -> Option<Entry> {
-        let found = path.metadata().ok()?;
-        Some(if found.is_dir() {
-            Entry::Directory
-        } else if found.is_file() {
-            Entry::File { bytes: found.len(), mode: found.mode() & 0o777 }
-        } else {
-            Entry::Other
-        })
+    pub(super) fn check_scope(&self, file: &str, namespace: &str, name: &str) -> Result<()> {
+        let Some(project) = self.namespace().filter(|it| it != namespace) else { return Ok(()) };
+        bail!(
+            "{file} deploys {namespace}/{name}, which is not in the namespace {project}; remove the namespace from the file, or leave out -n and --project"
+        )
     }
 
-    fn names(&self, path: &Path) -> std::io::Result<Vec<String>> {
-        let entries = std::fs::read_dir(path)?;
-        entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+    /// The same for a first look at the files, which refuses no difference.
+    #[must_use]
+    pub fn lenient(&self) -> Self {
+        Self { force: [&self.force[..], &["all".into()]].concat(), ..self.clone() }
     }
 }
 
@@ -71,7 +69,9 @@ pub(crate) fn is_project(dir: &Path, args: &ComposeOptions) -> bool {
     let request = request(&[dir.to_owned()], args);
     request.is_ok_and(|request| match &args.checkout {
         Some(checkout) => checkout.is_project(request),
-        None => request.files.iter().all(|dir| compose::is_project(&Disk, dir, &request)),
+        None => {
+            request.files.iter().all(|dir| compose::is_project(&Disk::default(), dir, &request))
+        }
     })
 }
 
@@ -114,6 +114,8 @@ fn request(files: &[PathBuf], args: &ComposeOptions) -> Result<Request> {
         force: args.force.iter().cloned().collect(),
         flock: args.flock.clone(),
         is_offline: args.is_offline,
+        stored: args.stored.clone(),
+        known_notes: args.known_notes.clone(),
     })
 }
 
@@ -122,10 +124,37 @@ fn request(files: &[PathBuf], args: &ComposeOptions) -> Result<Request> {
 /// # Errors
 /// A file is invalid; the error says where.
 pub fn convert(files: &[PathBuf], args: &ComposeOptions) -> Result<Conversion> {
-    if let Some(checkout) = &args.checkout {
-        return Ok(checkout.convert(request(files, args)?)?);
+    let converted = match &args.checkout {
+        _ if args.is_removal => convert_stored(args.stored.clone(), args)?,
+        Some(checkout) => checkout.convert(request(files, args)?)?,
+        None => from_disk(&request(files, args)?, args)?,
+    };
+    for app in &converted.apps {
+        args.check_scope(&app.at.file, &app.namespace, &app.name)?;
     }
-    let mut converted = compose::convert(&Disk, &request(files, args)?)?;
+    // A chart may bring settings for other namespaces along, which nothing here reads.
+    let has_effect = |it: &&SourceObject| {
+        !it.is_global()
+            && (converted.apps.is_empty()
+                || converted.unmounted.iter().any(|own| own.owner.namespace == it.namespace))
+    };
+    for object in converted.objects.iter().filter(has_effect) {
+        args.check_scope(&object.file.display().to_string(), &object.namespace, &object.name)?;
+    }
+    Ok(converted)
+}
+
+/// Converts objects without any file.
+pub fn convert_stored(stored: Vec<SourceObject>, args: &ComposeOptions) -> Result<Conversion> {
+    Ok(compose::convert_stored(&Request { stored, ..request(&[], args)? })?)
+}
+
+fn from_disk(request: &Request, args: &ComposeOptions) -> Result<Conversion> {
+    let disk = Disk::of(request);
+    let mut converted = compose::convert(&disk, request)?;
+    if args.is_final {
+        disk.check_links(&converted)?;
+    }
     for (name, value) in std::env::vars_os().filter(|(_, value)| value.to_str().is_none()) {
         restore_bytes(&mut converted, &name.to_string_lossy(), value)?;
     }

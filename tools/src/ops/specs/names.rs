@@ -1,7 +1,9 @@
-//! App names with underscores, which Compose allows (`shop_db`).
+//! The name in a spec: underscores, which Compose allows (`shop_db`), and the namespace.
 
+use anyhow::Result;
 use toml::de::DeTable;
 
+use super::foreign::ComposeOptions;
 use crate::ops::report::Reporter;
 
 /// Replaces underscores in the app's name with dashes, because it is part of host names. DNS
@@ -20,6 +22,29 @@ pub(super) fn with_dashes(mut document: String, reporter: &dyn Reporter) -> Stri
     let name = written.replace('_', "-");
     reporter.note(&format!("the app {written} is renamed to {name}, because host names cannot contain `_`; DNS still resolves {written}"));
     document
+}
+
+/// Puts an app without a namespace into that of `--project`.
+///
+/// # Errors
+/// It names another one.
+pub fn in_project(mut document: String, file: &str, args: &ComposeOptions) -> Result<String> {
+    let (Some(project), Ok(table)) = (args.namespace(), DeTable::parse(&document)) else {
+        return Ok(document);
+    };
+    let app = table
+        .get_ref()
+        .get("app")
+        .and_then(|it| Some((it.span(), it.get_ref().as_str()?.to_owned())));
+    let Some((span, app)) = app else { return Ok(document) };
+    match app.split_once('/') {
+        Some((namespace, name)) => args.check_scope(file, namespace, name)?,
+        None if project == "default" => {}
+        None => {
+            document.replace_range(span, &toml::Value::from(format!("{project}/{app}")).to_string())
+        }
+    }
+    Ok(document)
 }
 
 #[cfg(test)]

@@ -159,6 +159,8 @@ pub(super) async fn compare(context: &Context, stack: &Conversion) -> Result<Vec
             }
         };
         let state = match (&last, &old) {
+            // The flock has the newest value of an object that is not in the input.
+            (Some(_), _) if value.source == compose::Source::Stored => ValueState::Unchanged,
             (Some(last), Some(old)) if *old == value.bytes => {
                 match may_store && Provenance::of(last).is_manual {
                     true => ValueState::Adopted,

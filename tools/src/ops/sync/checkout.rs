@@ -14,7 +14,7 @@ use compose::{Conversion, Entry, Files, PullPolicy, Request};
 #[derive(Clone)]
 pub struct Checkout {
     /// Absolute, and without symbolic links.
-    pub(super) root: PathBuf,
+    pub(in crate::ops) root: PathBuf,
     pub(super) variables: BTreeMap<String, String>,
 }
 
@@ -51,7 +51,7 @@ impl Checkout {
     /// As [`compose::convert`]. Nothing is built, because a builder reads and runs what it is told.
     pub(in crate::ops) fn convert(&self, request: Request) -> Result<Conversion, compose::Error> {
         let mut converted = compose::convert(self, &self.confine(request))?;
-        for path in converted.copies.values() {
+        for path in converted.copies.values().chain(converted.contents.values()) {
             let message = |error| format!("cannot copy {}: {error}", path.display());
             self.resolve(path).map_err(|error| compose::Error {
                 at: None,

@@ -141,7 +141,7 @@ impl Follower {
             (Ok(preview), _) => preview,
         };
         let drift = drift::find(context, &preview).await?;
-        match status.step(&digest) {
+        let verdict = match status.step(&digest) {
             _ if !drift.restoring.is_empty() => Ok(restoring(status, &drift.restoring)),
             // A slow rollout has ended after all, or an operator has deployed the commit.
             Step::Hold(_) if drift.differences.is_empty() && drift.is_settled => {
@@ -158,7 +158,13 @@ impl Follower {
                 Ok(()) => self.deploy(context, (release, &digest), status, wait).await,
                 Err(error) => Ok(refused(&status.commit, &error)),
             },
-        }
+        }?;
+        let conflicts = preview.volumes.conflicts.join("\n");
+        Ok(if verdict == SYNCED && !conflicts.is_empty() {
+            (State::Drifted, conflicts)
+        } else {
+            verdict
+        })
     }
 
     fn is_plan_due(&mut self, now: PlanKey, state: State) -> bool {

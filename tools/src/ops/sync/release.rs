@@ -9,6 +9,7 @@ use compose::Files as _;
 use ring::hmac;
 
 use super::{Checkout, Settings, status};
+use crate::ops::deploy::content;
 use crate::ops::input;
 use crate::ops::report::Reporter;
 use crate::ops::specs::foreign::{self, ComposeOptions};
@@ -48,9 +49,10 @@ impl Release {
         };
         let mut files = Vec::new();
         for path in &settings.origin.paths {
-            let found = expand(&checkout, root.join(path).components().collect(), &compose);
-            let found = found.with_context(|| format!("cannot read {path}"))?;
-            files.extend(found.iter().map(|file| file.display().to_string()));
+            let found = PathBuf::from_iter(root.join(path).components());
+            check_links(&checkout, &found, &compose)
+                .with_context(|| format!("cannot read {path}"))?;
+            files.push(found.display().to_string());
         }
         let (lenient, notes) =
             (ComposeOptions { force: vec!["all".into()], ..compose.clone() }, Notes::default());
@@ -79,6 +81,8 @@ impl Release {
         copies
             .flat_map(|path| LocalFiles::scan(path)?.content_digest())
             .for_each(|it| digest.update(it.as_bytes()));
+        let contents = self.draft.stack.iter().flat_map(|stack| stack.contents.values());
+        contents.flat_map(|path| content::tag(path)).for_each(|it| digest.update(it.as_bytes()));
         digest.update(&[u8::from(self.input.remove_orphans)]);
         identity::hex::encode(digest.sign().as_ref())
     }
@@ -96,29 +100,21 @@ fn read_variables(path: &Path) -> Result<BTreeMap<String, String>> {
     lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')).map(variable).collect()
 }
 
-/// The arguments of `quelea run` for a path. That command opens them and a directory's specs by
-/// itself, so their links are checked here.
-fn expand(checkout: &Checkout, path: PathBuf, options: &ComposeOptions) -> Result<Vec<PathBuf>> {
-    if !checkout.resolve(&path)?.is_dir() {
-        return Ok(vec![path]);
+/// `quelea run` opens a path, and a directory's specs and manifests, by itself.
+fn check_links(checkout: &Checkout, path: &Path, options: &ComposeOptions) -> Result<()> {
+    if !checkout.resolve(path)?.is_dir() {
+        return Ok(());
     }
-    let mut names = checkout.names(&path)?;
-    names.retain(|name| !name.starts_with('.'));
-    names.sort();
-    let files = |endings: &[&str]| {
-        let names = names.iter().filter(|name| endings.iter().any(|it| name.ends_with(it)));
-        let checked = |name: &String| {
-            let file = path.join(name);
-            checkout.resolve(&file).context(name.clone()).map(|_| file)
-        };
-        names.map(checked).collect::<Result<Vec<_>>>()
+    let endings: &[&str] = match foreign::is_project(path, options) {
+        true => &[".toml"],
+        false => &[".toml", ".yaml", ".yml", ".json"],
     };
-    if !files(&[".toml"])?.is_empty() || foreign::is_project(&path, options) {
-        return Ok(vec![path]);
+    for name in checkout.names(path)? {
+        if !name.starts_with('.') && endings.iter().any(|it| name.ends_with(it)) {
+            checkout.resolve(&path.join(&name)).context(name)?;
+        }
     }
-    let manifests = files(&[".yaml", ".yml"])?;
-    ensure!(!manifests.is_empty(), "it has no Compose file, *.toml spec or *.yaml manifest");
-    Ok(manifests)
+    Ok(())
 }
 
 /// Refuses what only makes sense on an operator's machine. Returns the namespace.
@@ -126,7 +122,7 @@ fn check(draft: &Change, root: &Path) -> Result<String> {
     for source in &draft.sources {
         ensure!(
             !source.document.contains(&*root.to_string_lossy()),
-            "{} refers to a directory of the checkout, which no node has; mount a small one with \
+            "{} refers to a directory of the checkout, which no node has; mount it with \
              `:ro`, or put its files into the image",
             source.app()
         );

@@ -226,3 +226,26 @@ pub struct VolumeEpoch {
     /// The epoch for the volume's record.
     pub epoch: u64,
 }
+
+/// Who writes a named volume, and where a further writer needs consent.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VolumeWriters {
+    /// The data directories that this node finds in it, each with its server. The root is empty.
+    pub databases: BTreeMap<String, String>,
+    /// The apps that mount it, by `NAMESPACE/APP`.
+    pub apps: BTreeMap<String, VolumeWriter>,
+}
+
+/// One app of [`VolumeWriters`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VolumeWriter {
+    /// Which of the root and the `databases` it can write to.
+    pub directories: Vec<String>,
+    /// What its spec declares, if the volume is of its namespace.
+    pub exclusive: Option<bool>,
+    pub stopped: bool,
+    /// The apps beside which it may write.
+    pub co_writers: Vec<String>,
+}

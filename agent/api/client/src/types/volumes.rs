@@ -48,6 +48,9 @@ pub struct Volume {
     /// Changes whenever a file does; 0 without files, and null if it is unknown.
     #[serde(default)]
     pub fingerprint: Option<u64>,
+    /// The same by modification times, so that a move does not change it.
+    #[serde(default)]
+    pub portable_fingerprint: Option<u64>,
     /// Disk usage.
     #[serde(default)]
     pub bytes: u64,
@@ -144,3 +147,18 @@ pub struct MoveFiles {
     #[serde(default)]
     pub group: Vec<String>,
 }
+
+/// A `writable` secret or config that a pod has changed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ChangedFile {
+    /// `APP.SLOT`.
+    pub pod: String,
+    pub container: String,
+    pub path: String,
+    /// Of its present content; empty for a secret.
+    pub digest: String,
+}
+
+/// Followed by a namespace, the repository of the images with that project's read-only files.
+pub const CONTENT_REPOSITORY: &str = "quelea-content/";

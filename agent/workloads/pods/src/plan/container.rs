@@ -45,6 +45,7 @@ pub(super) fn fill(
     container.seccomp = seccomp(from, grants)?;
     crate::host_access::add_privileges(container, from);
     container.tmpfs = from.tmpfs.iter().map(tmpfs).collect();
+    container.noexec = from.tmpfs.iter().filter(|it| it.noexec).map(|it| it.path.clone()).collect();
     container.volumes = from.mounts.iter().map(volume).collect();
     for name in from.granted_devices() {
         container.devices.extend(grants.devices(name).map_err(ContainerError::Grant)?);

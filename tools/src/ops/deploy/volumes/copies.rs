@@ -28,10 +28,23 @@ struct Receipt {
     /// Their [`LocalFiles::content_digest`]; empty in a receipt of release 0.4.
     #[serde(default)]
     content: String,
+    /// The volume's fingerprint.
     volume: Option<u64>,
+    /// Its epoch, and the fingerprint that a move keeps.
+    #[serde(default)]
+    portable: Option<(u64, u64)>,
 }
 
 impl Receipt {
+    /// Whether the volume, which is like `now`, has the copied files and no others.
+    fn is_unwritten(&self, now: &Self) -> bool {
+        let has_only_moved = self
+            .portable
+            .zip(now.portable)
+            .is_some_and(|(old, new)| old.0 != new.0 && old.1 == new.1);
+        now.volume.is_some() && (self.volume == now.volume || has_only_moved)
+    }
+
     /// Large files are read only if the quick comparison fails.
     fn describes(&self, files: &LocalFiles) -> io::Result<bool> {
         Ok(self.digest == files.digest
@@ -39,12 +52,14 @@ impl Receipt {
     }
 }
 
-/// `None` if a write might not show.
-async fn fingerprint(context: &Context, owner: &Owner) -> Result<Option<u64>> {
+/// The volume's side of a receipt; empty if a write might not show.
+async fn fingerprint(context: &Context, owner: &Owner) -> Result<Receipt> {
     if named::get(context, owner).await?.kind().is_mounted() {
-        return Ok(None);
+        return Ok(Receipt::default());
     }
-    Ok(current(context, owner).await?.1.fingerprint)
+    let (_, volume) = current(context, owner).await?;
+    let portable = volume.portable_fingerprint.map(|it| (volume.epoch, it));
+    Ok(Receipt { volume: volume.fingerprint, portable, ..Receipt::default() })
 }
 
 /// A copy that is due.
@@ -63,18 +78,19 @@ fn key(owner: &Owner) -> String {
 
 fn not_copied(path: &Path, owner: &Owner) -> String {
     format!(
-        "{} is not copied, because volume {owner} may have newer data; to overwrite that, see \
-         `quelea {} --help`",
+        "conflict: {} is not copied, because volume {owner} may have newer data; to overwrite \
+         that, see `quelea {} --help`",
         path.display(),
         if path.is_dir() { "volume import" } else { "pod cp" }
     )
 }
 
-/// Returns the copies that are due, and reports the files that are not used. It changes nothing.
+/// Returns the copies that are due, and adds a conflict for each other edit. It changes nothing.
 pub(super) async fn due(
     context: &Context,
     change: &Change,
     inventory: &Inventory,
+    conflicts: &mut Vec<String>,
 ) -> Result<Vec<LocalCopy>> {
     let mut due = Vec::new();
     for (owner, path) in change.stack.iter().flat_map(|stack| stack.copies.clone()) {
@@ -87,14 +103,19 @@ pub(super) async fn due(
             let is_unfilled = volume.apps.is_empty()
                 && (inventory.empty.contains(&owner)
                     || is_mounted && receipt.as_ref().is_some_and(|it| it.digest.is_empty()));
-            let now = fingerprint(context, &owner).await.ok().flatten();
+            let now = fingerprint(context, &owner).await.unwrap_or_default();
             // It has held only mount points so far.
-            if receipt.is_none() && !is_unfilled && now == Some(0) {
-                receipt = Some(Receipt { volume: now, ..Receipt::default() });
+            if receipt.is_none() && !is_unfilled && now.volume == Some(0) {
+                receipt = Some(Receipt { volume: now.volume, ..Receipt::default() });
             }
-            receipt.take_if(|it| now.is_none() || it.volume != now);
+            let outdated = receipt.take_if(|it| !it.is_unwritten(&now));
+            receipt.iter_mut().for_each(|it| it.volume = now.volume);
             if receipt.is_none() && !is_unfilled {
-                context.note(not_copied(&path, &owner));
+                let is_same =
+                    |it: Receipt| LocalFiles::scan(&path).and_then(|files| it.describes(&files));
+                if !matches!(outdated.map(is_same), Some(Ok(true))) {
+                    conflicts.push(not_copied(&path, &owner));
+                }
                 continue;
             }
         }
@@ -113,7 +134,7 @@ impl LocalCopy {
     /// Voids the receipt of an earlier volume of this name, before a new one is created.
     pub(super) async fn announce(&self, context: &Context) -> Result<()> {
         match self.replaces {
-            None => self.store(context, Receipt::default()).await,
+            None => store(context, &self.owner, Receipt::default()).await,
             Some(_) => Ok(()),
         }
     }
@@ -122,8 +143,8 @@ impl LocalCopy {
     pub(super) async fn run(&self, context: &Context) -> Result<()> {
         let Self { owner, path, files, replaces } = self.clone();
         // An app may write when it stops.
-        if replaces.is_some() && fingerprint(context, &owner).await? != replaces {
-            context.note(not_copied(&path, &owner));
+        if replaces.is_some() && fingerprint(context, &owner).await?.volume != replaces {
+            context.reporter().warn(&not_copied(&path, &owner));
             return Ok(());
         }
         let failure = || format!("cannot copy {} into volume {owner}", path.display());
@@ -134,12 +155,26 @@ impl LocalCopy {
         let imported = archive::import(context, &volume, input, replaces.is_some()).await;
         imported.with_context(failure)?;
         let volume = fingerprint(context, &owner).await?;
-        self.store(context, Receipt { digest, content, volume }).await
+        store(context, &owner, Receipt { digest, content, ..volume }).await
     }
+}
 
-    async fn store(&self, context: &Context, receipt: Receipt) -> Result<()> {
-        let (key, body) = (key(&self.owner), serde_json::to_vec(&receipt)?);
-        let last = context.record(&key).await?;
-        context.submit(&context.operator()?.record(&key, last.as_ref(), Some(body))).await.map(drop)
+async fn store(context: &Context, owner: &Owner, receipt: Receipt) -> Result<()> {
+    let (key, body) = (key(owner), serde_json::to_vec(&receipt)?);
+    let last = context.record(&key).await?;
+    context.submit(&context.operator()?.record(&key, last.as_ref(), Some(body))).await.map(drop)
+}
+
+/// After a directory was imported over the copy of a bind mount, later edits follow again.
+pub async fn renew_receipt(context: &Context, owner: &Owner, directory: &Path) -> Result<()> {
+    if context.record(&key(owner)).await?.is_none() {
+        return Ok(());
     }
+    let (files, volume) = (LocalFiles::scan(directory)?, fingerprint(context, owner).await?);
+    store(
+        context,
+        owner,
+        Receipt { content: files.content_digest()?, digest: files.digest, ..volume },
+    )
+    .await
 }

@@ -99,6 +99,7 @@ pub(super) fn plan(stack: &Stack<'_>, choices: &Choices) -> VolumePlan {
     replicas::check(stack, &mut plan);
     guard::check(stack, choices, &mut plan);
     plan.add_copies(stack);
+    plan.empty = guard::empty_volumes(stack, &plan);
     takeover::find_predecessors(stack, &mut plan);
     plan
 }
@@ -288,7 +289,8 @@ impl VolumePlan {
 fn not_shared(owner: &Owner, guest: &str) -> String {
     format!(
         "volume {owner} does not exist or is not shared with the namespace {guest}, and this \
-         operator may not deploy in {}; an operator who may deploy in both must run this once",
+         deployment has no right in {}; an operator of that namespace shares it with `quelea volume \
+         create {owner} --share-with {guest}`",
         owner.namespace
     )
 }

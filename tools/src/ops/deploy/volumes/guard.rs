@@ -1,5 +1,6 @@
 //! Finds the data that a change leaves behind, and refuses empty volumes in its place.
 
+use compact::BTreeSet;
 use sched::Owner;
 
 use super::inventory::{DeployedApp, ReplicaData, adoption_refusal, local_names};
@@ -28,7 +29,9 @@ pub(super) fn check(stack: &Stack<'_>, choices: &Choices, plan: &mut VolumePlan)
         if !relation.is_own() {
             continue;
         }
-        let new_mounts = stack.converted_mounts(&app.spec.namespace);
+        let new_mounts = Vec::from_iter(
+            stack.change.specs().filter(|it| it.namespace == app.spec.namespace).flat_map(mounts),
+        );
         for old in mounts(&app.spec) {
             let data = match old.named() {
                 Some(owner) => named_data(stack, app, &owner),
@@ -113,7 +116,22 @@ fn is_empty(stack: &Stack<'_>, plan: &VolumePlan, new: &VolumeMount<'_>) -> bool
         return plan.action(&owner) == Some(Action::Create);
     }
     let replicas = replicas_of(stack, &new.spec.namespace, &new.spec.app);
-    replicas.iter().all(|replica| !replica.volumes.contains(&new.volume.name))
+    // Nodes are not asked about a spec that keeps its volumes.
+    let deployed = stack.deployed(&new.spec.namespace, &new.spec.app);
+    let is_kept = deployed.is_some_and(|it| local_names(&it.spec).contains(&new.volume.name));
+    !(is_kept && replicas.is_empty())
+        && replicas.iter().all(|replica| !replica.volumes.contains(&new.volume.name))
+}
+
+/// See [`VolumePlan::empty`].
+pub(super) fn empty_volumes(stack: &Stack<'_>, plan: &VolumePlan) -> BTreeSet<(String, String)> {
+    let starts_empty = |mount: &VolumeMount<'_>| match mount.named() {
+        Some(owner) if plan.copies.iter().any(|copy| copy.owner == owner) => false,
+        Some(owner) if stack.inventory.empty.contains(&owner) => true,
+        _ => is_empty(stack, plan, mount),
+    };
+    let empty = stack.change.specs().flat_map(mounts).filter(starts_empty);
+    empty.map(|mount| (app_name(mount.spec), mount.volume.name.clone())).collect()
 }
 
 /// Why `new` must not follow `old`, if it would hide the data.

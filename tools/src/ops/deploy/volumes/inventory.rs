@@ -272,7 +272,7 @@ pub(super) fn adoption_refusal(spec: &Spec, replicas: &[ReplicaData]) -> Option<
 /// The records of the apps that a change can affect, including tombstones.
 async fn app_records(context: &Context, change: &Change) -> Result<Vec<Record>> {
     let mut records = Vec::new();
-    if change.stack.is_some() {
+    if change.stack.is_some() || change.set.left().next().is_some() {
         for namespace in change.namespaces() {
             records.extend(context.records(&format!("s/{namespace}/")).await?);
         }

@@ -106,6 +106,9 @@ impl<'a> Stack<'a> {
         if self.source(namespace, app).is_some() {
             return Relation::Member;
         }
+        if let Some(has_left) = self.change.set.has_left(&format!("{namespace}/{app}")) {
+            return if has_left { Relation::Orphan } else { Relation::Unrelated };
+        }
         let is_inactive = self.change.stack.as_ref().is_some_and(|s| s.inactive.contains(app));
         let is_compose = self.is_compose(namespace) && !is_inactive;
         match self.deployed(namespace, app) {

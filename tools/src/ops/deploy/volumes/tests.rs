@@ -1,5 +1,7 @@
 //! Plans for flocks that are described by hand.
 
+mod formats;
+
 use client::types::{NamedVolume, VolumeUser};
 use compact::BTreeMap;
 
@@ -90,7 +92,8 @@ impl Case {
             inactive: ["debug".to_owned()].into(),
             ..Default::default()
         });
-        let change = Change { sources: specs.iter().map(source).collect(), stack };
+        let change =
+            Change { sources: specs.iter().map(source).collect(), stack, ..Change::default() };
         decide::plan(&Stack { change: &change, inventory: &self.inventory }, &self.choices)
     }
 
@@ -363,8 +366,10 @@ fn adopted_volumes_draw_new_ones_to_their_node() {
 /// Plans one spec whose only volume has this `replicas`.
 fn with_replicas(case: &Case, mut spec: Spec, replicas: Option<u8>) -> VolumePlan {
     (spec.volumes[0].replicas, spec.volumes[0].size_bytes) = (replicas, 1 << 30);
-    let mut change =
-        Change { sources: vec![Source::new(String::new(), String::new(), spec)], stack: None };
+    let mut change = Change {
+        sources: vec![Source::new(String::new(), String::new(), spec)],
+        ..Change::default()
+    };
     network::resolve(&mut change, &case.inventory);
     case.plan_as(None, &[change.sources.remove(0).spec])
 }

@@ -36,7 +36,7 @@ pub(super) const ROWS: &[Row] = &[
         probes: &[Other(policy_holds)],
     },
     Row {
-        names: "container.image Images ResolveImage",
+        names: "container.image volume.image Images ResolveImage",
         rule: "an image that was pulled with another namespace's login is refused and not \
                listed",
         probes: &[Other(private_image)],
@@ -115,7 +115,7 @@ pub(super) const ROWS: &[Row] = &[
         ],
     },
     Row {
-        names: "volume.path mounts.subpath copy.to",
+        names: "volume.path volume.create mounts.subpath copy.to",
         rule: "needs [a grant](#host-resources) for the namespace; refused for the backup \
                repository",
         probes: &[
@@ -208,6 +208,11 @@ pub(super) const ROWS: &[Row] = &[
         probes: &[ForbiddenBody(r#"{"volumes": [{"namespace": "shop", "name": "db"}]}"#)],
     },
     Row {
+        names: "VolumeWriters",
+        rule: "the same; for a shared volume it names the apps of all namespaces that mount it",
+        probes: &[Forbidden],
+    },
+    Row {
         names: "RestoreBackup",
         rule: "refused for a backup of its volumes",
         probes: &[ForbiddenBody(r#"{"item": "shop/db", "snapshot": "1"}"#)],
@@ -217,6 +222,7 @@ pub(super) const ROWS: &[Row] = &[
                 DeleteVolume PruneVolume MoveVolume CopyVolume ExportVolume ImportVolume \
                 RestoreVolume CreateVolume ExportTar ImportTar ConvertVolume RepairVolume \
                 ExportVolumeTar ImportVolumeTar VolumeUsage DebugPod Offers \
+                ChangedFiles AddContent ContentBlob \
                 CreateNetworkFiles DeleteNetworkFiles VolumeSnapshots RestoreBackup",
         rule: "refused by the namespace in the path",
         probes: &[Forbidden],
@@ -293,10 +299,10 @@ pub(super) const LOCAL_KEYS: &[(&str, &str)] = &[
     ("backoff", "first max reset"),
     ("log", "size files rate"),
     ("io", "read write read_ops write_ops weight"),
-    ("tmpfs", "path size mode"),
+    ("tmpfs", "path size mode noexec"),
     ("mounts", "volume path read_only"),
-    ("secrets", "path env mode owner reload"),
-    ("volume", "name kind external size replicas single_node fill retain"),
+    ("secrets", "path env mode owner reload writable"),
+    ("volume", "name kind external size replicas single_node fill retain exclusive"),
     ("copy", "every run keep"),
     (
         "publish",

@@ -1,0 +1,147 @@
+//! Which input an object comes from, and which objects an input has dropped. A checkout has another
+//! path on each machine, so an input is also recognised by the objects that it still has.
+
+use std::path::Path;
+
+use compact::{BTreeMap, BTreeSet};
+use compose::SourceObject;
+
+use super::store::{Entries, Entry};
+use crate::ops::specs::{Change, Input};
+
+pub(super) const PIPE: &str = "-";
+
+fn directory_id(args: &Input, dir: &Path) -> u64 {
+    let dir = Path::new(".").join(dir).canonicalize().unwrap_or_default();
+    let inner = args.compose.checkout.as_ref().and_then(|it| dir.strip_prefix(&it.root).ok());
+    sched::hash::stable(&[inner.unwrap_or(&dir).as_os_str().as_encoded_bytes()])
+}
+
+/// The directories that the command names as a whole.
+pub(super) fn directories(args: &Input) -> BTreeSet<u64> {
+    args.all()
+        .iter()
+        .map(Path::new)
+        .filter(|it| it.is_dir())
+        .map(|it| directory_id(args, it))
+        .collect()
+}
+
+/// The objects of a command's files.
+pub(super) fn entries(args: &Input, draft: &Change) -> Entries {
+    let specs = draft.sources.iter().filter(|it| !it.is_converted).map(|it| SourceObject {
+        namespace: it.spec.namespace.clone(),
+        app: Some(it.spec.app.clone()),
+        file: (&it.file).into(),
+        ..SourceObject::default()
+    });
+    let objects = Vec::from_iter(specs.chain(draft.stack.iter().flat_map(|it| it.objects.clone())));
+    let namespaces =
+        BTreeSet::from_iter(objects.iter().filter(|it| !it.is_global()).map(|it| &it.namespace));
+    let names = objects.iter().map(|it| it.app.as_ref().unwrap_or(&it.name).as_bytes());
+    let (pipe, mut entries) = (sched::hash::stable(&Vec::from_iter(names)), Entries::new());
+    for object in &objects {
+        let SourceObject { kind, name, app, file, text, secrets: values, .. } = object.clone();
+        let (directory, file) = match file.parent().zip(file.file_name()).filter(|_| file.is_file())
+        {
+            Some((dir, name)) => (directory_id(args, dir), name.display().to_string()),
+            None => (pipe, PIPE.to_owned()),
+        };
+        let secrets = values.iter().map(|(key, it)| (key.clone(), it.name.clone())).collect();
+        let entry =
+            Entry { kind, name, app, directory, file, text, secrets, values, ..Entry::default() };
+        let homes = if object.is_global() && !namespaces.is_empty() {
+            namespaces.clone()
+        } else {
+            [&object.namespace].into()
+        };
+        let copies = homes.into_iter().map(|it| Entry { namespace: it.clone(), ..entry.clone() });
+        entries.extend(copies.map(|it| (it.key(), it)));
+    }
+    entries
+}
+
+/// The keys of the stored objects that their own input no longer has. `prunes`: the operator has
+/// asked to remove what is gone.
+pub(super) fn dropped(
+    stored: &Entries,
+    given: &Entries,
+    whole: &BTreeSet<u64>,
+    prunes: bool,
+) -> BTreeSet<String> {
+    // Projects that share a namespace may each define it.
+    let counts = |it: &Entry| it.kind != "Namespace";
+    let (mut files, mut shared) = (BTreeSet::new(), BTreeMap::<_, usize>::new());
+    for (old, new) in
+        given.iter().filter_map(|(key, new)| Some((stored.get(key).filter(|it| counts(it))?, new)))
+    {
+        if old.file == new.file && (old.file != PIPE || old.app.is_some()) {
+            files.insert((old.directory, &old.file));
+        }
+        if old.file != PIPE && new.file != PIPE {
+            *shared.entry((old.directory, new.directory)).or_default() += 1;
+        }
+    }
+    // Another directory is the same one if it has most of its objects.
+    shared.retain(|(old, _), count| {
+        2 * *count + usize::from(prunes)
+            > stored.values().filter(|it| it.directory == *old && counts(it)).count()
+    });
+    let is_dropped = |old: &Entry| {
+        files.contains(&(old.directory, &old.file))
+            || given.values().any(|new| {
+                let is_same = old.directory == new.directory
+                    || shared.contains_key(&(old.directory, new.directory));
+                // Scripts write unrelated specs to one file, one after the other.
+                let is_same_file =
+                    old.file == new.file && old.file != PIPE && (!old.is_spec() || prunes);
+                is_same
+                    && old.is_spec() == new.is_spec()
+                    && (is_same_file || whole.contains(&new.directory))
+            })
+    };
+    stored
+        .iter()
+        .filter(|(key, old)| !given.contains_key(*key) && is_dropped(old))
+        .map(|(key, _)| key.clone())
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each word is `FILE:OBJECT`. An object with a capital is a workload.
+    fn entries(directory: u64, words: &str) -> Entries {
+        let entry = |(file, name): (&str, &str)| {
+            let app = name.starts_with(char::is_uppercase).then(|| name.to_owned());
+            (
+                name.to_owned(),
+                Entry { directory, file: file.into(), app, text: "{}".into(), ..Entry::default() },
+            )
+        };
+        words.split(' ').filter_map(|it| it.split_once(':')).map(entry).collect()
+    }
+
+    #[test]
+    fn only_its_own_input_drops_an_object() {
+        let mut stored = entries(1, "web:Web web:service route:ingress db:Db");
+        stored.extend(entries(9, "-:Chart -:secret -:policy"));
+        for (directory, is_whole, given, expected) in [
+            (1, false, "db:Db", ""),
+            (2, false, "web:Web", "service"),
+            (2, false, "fix:Web", ""),
+            (1, false, "route:renamed", "ingress"),
+            (2, true, "web:Other route:other", ""),
+            (1, true, "web:Web web:service", "Db ingress"),
+            (2, true, "web:Web web:service db:Db", "ingress"),
+            (2, true, "db:Db", ""),
+            (8, false, "-:Web -:secret", ""),
+            (8, false, "-:Chart -:secret", "policy"),
+        ] {
+            let whole = BTreeSet::from_iter(is_whole.then_some(directory));
+            let found = dropped(&stored, &entries(directory, given), &whole, false);
+            assert_eq!(Vec::from_iter(found).join(" "), expected, "{given}");
+        }
+    }
+}
