@@ -231,13 +231,25 @@ impl Flock {
         self.script.push(format!("#   ({end} after {:.1} s)", reply.took.as_secs_f64()));
     }
 
+    /// Deletes the written files that are not to be kept.
+    pub(crate) fn retain_files(&mut self, keeps: impl Fn(&str) -> bool) -> Result<()> {
+        let gone = Vec::from_iter(self.files.keys().filter(|path| !keeps(path)).cloned());
+        self.files.retain(|path, _| keeps(path));
+        gone.iter().try_for_each(|path| self.shell(&format!("rm {path}")))
+    }
+
+    /// Writes a file, with `${WITNESS}` replaced.
     pub(crate) fn write(&mut self, path: &str, text: &str) -> Result<()> {
+        if let Some((dir, _)) = path.rsplit_once('/').filter(|it| !self.dir.join(it.0).exists()) {
+            self.shell(&format!("mkdir -p {dir}"))?;
+        }
         if self.files.insert(path.into(), text.into()).as_deref() != Some(text) {
             self.script.push(match text.trim().parse::<u32>() {
                 Ok(number) => format!("echo {number} >{path}"),
-                Err(_) => format!("cat >{path} <<'END'\n{text}END"),
+                Err(_) => format!("cat >{path} <<END\n{}END", text.replace('`', "\\`")),
             });
-            fs::write(self.dir.join(path), text)?;
+            let witness = self.dir.join("witness").display().to_string();
+            fs::write(self.dir.join(path), text.replace("${WITNESS}", &witness))?;
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Makes steps from a seed. It never sees the flock, so some commands meet a state that they do
 //! not expect, as an operator's do.
 
-use crate::project::{Defect, LOCAL, Project, Service};
+use crate::project::{Defect, Format, LOCAL, Project, Service, Settings, Staging};
 use crate::setting::SETTINGS;
 use crate::step::{Action, Fault, Interruption, Step, Target, VolumeVerb};
 
@@ -13,10 +13,12 @@ const VOLUMES: [&str; 3] = ["data", "spare", "pg--data"];
 type Theme = fn(&mut Generator);
 
 /// Each with its weight.
-const THEMES: [(usize, Theme); 12] = [
+const THEMES: [(usize, Theme); 14] = [
     (6, Generator::release),
     (3, Generator::broken_release),
     (3, Generator::rename),
+    (2, Generator::staging),
+    (2, Generator::small_release),
     (5, Generator::lifecycle),
     (1, Generator::rotate_secret),
     (1, Generator::one_off),
@@ -39,17 +41,22 @@ pub fn steps_with_backups(seed: u64, count: usize) -> Vec<Step> {
 }
 
 fn generate(seed: u64, count: usize, has_backups: bool) -> Vec<Step> {
-    let project = Project::first();
     let mut generator = Generator {
         random: seed,
         serial: 1,
-        steps: vec![Step::Do(Action::Run { project: project.clone(), remove_orphans: false })],
-        project,
+        steps: Vec::new(),
+        project: Project::first(),
         former_apps: Vec::new(),
         nodes: vec![1, 2, 3],
         last_node: 3,
         is_rough: false,
     };
+    generator.project.format =
+        generator.pick(&[Format::Compose, Format::Compose, Format::Specs, Format::Manifests]);
+    generator.project.settings =
+        generator.pick(&[Settings::Config, Settings::WritableFile, Settings::ReadOnlyDirectory]);
+    let project = generator.project.clone();
+    generator.steps.push(Step::Do(Action::Run { project, remove_orphans: false }));
     // Each seed leaves themes out, so that a frequent fault does not hide the rare ones.
     let mut themes: Vec<Theme> = vec![Generator::release];
     for (weight, theme) in THEMES {
@@ -152,6 +159,7 @@ impl Generator {
     }
 
     fn run_action(&mut self) -> Action {
+        self.project.is_on_laptop = self.one_in(3);
         Action::Run { project: self.project.clone(), remove_orphans: self.one_in(2) }
     }
 
@@ -183,7 +191,9 @@ impl Generator {
             }
             7 => self.project.secret = version,
             8 => self.project.config = version,
-            9 => self.project.migration = (!self.one_in(3)).then_some(version),
+            9 if self.project.format == Format::Compose => {
+                self.project.migration = (!self.one_in(3)).then_some(version)
+            }
             10 => service.has_route = !self.project.has_route(),
             11 => self.project.file = self.pick(&["compose.yaml", "production.yaml"]).into(),
             _ => service.version = version,
@@ -212,6 +222,30 @@ impl Generator {
         }
     }
 
+    /// One thing changes: the config file, or else one of the manifests.
+    fn small_release(&mut self) {
+        let (version, (name, service)) = (self.fresh(), self.service(|it| it.has_route));
+        if self.project.format != Format::Manifests {
+            self.project.config = version;
+            self.deploy();
+            return self.command(Action::Rollback(None));
+        }
+        self.deploy();
+        self.project.services.insert(name, Service { version, ..service });
+        let project = Project { is_partial: true, ..self.project.clone() };
+        self.steps.push(Step::Do(Action::Run { project, remove_orphans: false }));
+    }
+
+    fn staging(&mut self) {
+        let staging = Some(self.pick(&[Staging::OwnVolumes, Staging::SameVolumes]));
+        let mut project = Project { staging, ..self.project.clone() };
+        project.services.values_mut().for_each(|it| it.has_route = false);
+        // The operator may also remove a copy that does not exist.
+        for is_removal in [false, true].into_iter().skip(usize::from(self.one_in(4))) {
+            self.steps.push(Step::Do(Action::Stage { project: project.clone(), is_removal }));
+        }
+    }
+
     /// Edits come with a mistake, and the operator takes them back.
     fn broken_release(&mut self) {
         use Defect::{
@@ -225,14 +259,11 @@ impl Generator {
             1 => self.project.services.values_mut().for_each(|it| it.version = version),
             _ => {}
         }
-        let defect = self.pick(&[
-            MissingImage,
-            BadImage,
-            Crash,
-            FailingMigration,
-            TakenPort,
-            UnknownMiddleware,
-        ]);
+        let defects =
+            [MissingImage, BadImage, Crash, FailingMigration, TakenPort, UnknownMiddleware];
+        // The others are written with keys of Compose.
+        let count = if self.project.format == Format::Compose { defects.len() } else { 2 };
+        let defect = self.pick(&defects[..count]);
         let (name, service) = match defect {
             UnknownMiddleware => self.service(|service| service.has_route),
             FailingMigration => self.service(|service| service.volume.is_none()),
@@ -484,7 +515,8 @@ mod tests {
         let all = format!("{:?}", Vec::from_iter((0..75).map(|seed| steps(seed, 40))));
         let names = "Insist Twice CtrlC Kill PowerCut Race CutOff FollowAdvice PowerOff Blackout \
                      BlankDisk Lose AddNode MissingImage BadImage Crash FailingMigration TakenPort \
-                     UnknownMiddleware production.yaml";
+                     UnknownMiddleware production.yaml Specs Manifests SameVolumes WritableFile \
+                     ReadOnlyDirectory";
         assert_eq!(names.split(' ').find(|name| !all.contains(name)), None);
     }
 }

@@ -12,6 +12,7 @@ use nix::sys::signal::Signal;
 use crate::flock::{Flock, Process, Reply};
 use crate::model::{Model, Violation, check_recovery};
 use crate::observe;
+use crate::project::{Format, Project};
 use crate::setting::Setting;
 use crate::step::{Action, Fault, Interruption, Step, VolumeVerb};
 use crate::view::{End, Occasion, Turn, View};
@@ -55,7 +56,8 @@ pub fn play(setup: &Setup, steps: &[Step]) -> Result<Game> {
     setup.restic.iter().try_for_each(|restic| flock.enable_backups(restic))?;
     let witness = Witness::listen(&flock.dir.join("witness/socket"))?;
     let (model, game) = (Model::ignoring(&setup.ignored), Game::default());
-    let mut operator = Operator { flock, witness, model, game, patience: setup.patience };
+    let mut operator =
+        Operator { flock, witness, model, game, patience: setup.patience, deployed: None };
     operator.settle(&[])?;
     for step in steps {
         if !operator.applies(step)? {
@@ -78,6 +80,8 @@ struct Operator {
     model: Model,
     game: Game,
     patience: Duration,
+    /// The files of the last command, if that has deployed them.
+    deployed: Option<Project>,
 }
 
 impl Operator {
@@ -109,6 +113,10 @@ impl Operator {
             Step::Fault(Fault::PowerOff(node) | Fault::BlankDisk(node) | Fault::Lose(node))
             | Step::Interrupt { by: Interruption::PowerCut(node), .. }
             | Step::CutOff(_, node) => self.can_fail(node),
+            // The other files must be deployed as they are.
+            Step::Do(Action::Run { project, .. }) if project.is_partial => {
+                self.deployed.as_ref().is_some_and(|it| it.files()[1..] == project.files()[1..])
+            }
             Step::Recover => self.model.view().is_calm(),
             Step::Fault(Fault::PowerOn) => !self.flock.off.is_empty(),
             Step::FollowAdvice(_) => !self.model.view().advice().is_empty(),
@@ -154,15 +162,29 @@ impl Operator {
         }
     }
 
+    fn check_out(&mut self, project: &Project, dir: &str) -> Result<()> {
+        let dir = project.checkout(dir);
+        let files = Vec::from_iter(
+            project.files().into_iter().map(|(name, text)| (format!("{dir}/{name}"), text)),
+        );
+        if project.format == Format::Specs {
+            self.flock.retain_files(|path| {
+                !path.starts_with(&dir) || files.iter().any(|it| it.0 == path)
+            })?;
+        }
+        files.iter().try_for_each(|(path, text)| self.flock.write(path, text))
+    }
+
     /// Writes the command's files into `dir`, and returns its arguments.
     fn prepare(&mut self, action: &Action, node: usize, dir: &str) -> Result<String> {
-        let files = match action {
-            Action::Run { project, .. } | Action::RemoveFile(project) => project.files().into(),
-            Action::SetSecret(value) => vec![("rotated", format!("{value}\n"))],
-            _ => Vec::new(),
-        };
-        for (name, text) in files {
-            self.flock.write(&format!("{dir}/{name}"), &text)?;
+        match action {
+            Action::Run { project, .. }
+            | Action::RemoveFile(project)
+            | Action::Stage { project, .. } => self.check_out(project, dir)?,
+            Action::SetSecret(value) => {
+                self.flock.write(&format!("{dir}/rotated"), &format!("{value}\n"))?
+            }
+            _ => {}
         }
         let mut line = action.line(dir);
         if action.has_timeout() {
@@ -331,6 +353,12 @@ impl Operator {
     /// Waits until the flock satisfies the model. The error is a [`Violation`] if it does not.
     fn settle(&mut self, turns: &[Turn]) -> Result<()> {
         self.model.begin(turns);
+        self.deployed = match turns {
+            [Turn { action: Action::Run { project, .. }, end: End::Success, .. }] => {
+                Some(project.clone())
+            }
+            _ => None,
+        };
         let mut agrees = matches!(turns, [turn] if turn.occasion == Occasion::Plain);
         let start = Instant::now();
         let mut agreed = start;

@@ -1,9 +1,12 @@
-//! The Compose project `shop`, which the operator edits.
+//! The project `shop`, which the operator edits.
+
+mod compose;
+mod manifests;
+mod specs;
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 /// The host name of the project's route.
 pub const HOST: &str = "shop.internal";
@@ -16,7 +19,10 @@ pub const TAKEN_PORT: &str = "9000:80";
 
 /// One state of the project's files.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Project {
+    pub format: Format,
+    /// The name of the Compose file.
     pub file: String,
     pub services: BTreeMap<String, Service>,
     /// The value of the secret `pw`, which services with a named volume mount.
@@ -27,6 +33,37 @@ pub struct Project {
     pub migration: Option<u32>,
     /// A mistake, and the service that has it.
     pub defect: Option<(Defect, String)>,
+    pub settings: Settings,
+    /// The files are in a second checkout, with other times.
+    pub is_on_laptop: bool,
+    /// Of the manifests, the command names only the file with the workloads.
+    pub is_partial: bool,
+    /// The command has `--project staging`.
+    pub staging: Option<Staging>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub enum Format {
+    #[default]
+    Compose,
+    Specs,
+    Manifests,
+}
+
+/// How a Compose service gets the config file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub enum Settings {
+    #[default]
+    Config,
+    WritableFile,
+    ReadOnlyDirectory,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Staging {
+    OwnVolumes,
+    /// The Compose file has the full names of production's volumes.
+    SameVolumes,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -81,85 +118,53 @@ impl Project {
         self.services.values().any(|service| service.has_route)
     }
 
+    /// Whether the files set `shop/pw`. A manifest's secret has its key in its name.
     pub fn has_secret(&self) -> bool {
-        self.services.values().any(|service| service.named_volume().is_some())
+        self.format == Format::Compose
+            && self.services.values().any(|service| service.named_volume().is_some())
     }
 
-    /// The names and contents of the files. `$WITNESS` is the directory of the drill's socket.
-    pub fn files(&self) -> [(&str, String); 3] {
-        let mut text = String::from("name: shop\nservices:\n");
-        let host_path = json!({"type": "none", "o": "bind", "device": "${WITNESS}"});
-        let mut volumes = json!({"witness": {"driver_opts": host_path}});
-        for (name, service) in &self.services {
-            text += &format!("  {name}: {}\n", self.service(name, service));
-            if let Some(volume) = service.named_volume() {
-                volumes[compose_name(volume)] = json!({});
-            }
-        }
-        if let Some(version) = self.migration {
-            let fails = matches!(self.defect, Some((Defect::FailingMigration, _)));
-            let mode = if fails { "fail" } else { "succeed" };
-            let command = json!(["/workload", mode, version.to_string()]);
-            let job = json!({"image": "workload", "command": command, "restart": "no"});
-            text += &format!("  {MIGRATION}: {job}\n");
-        }
-        text += &format!("volumes: {volumes}\n");
-        text += "secrets: {pw: {file: ./pw}}\nconfigs: {settings: {file: ./settings}}\n";
-        let [secret, config] = [self.secret, self.config].map(|value| format!("{value}\n"));
-        [(&self.file, text), ("pw", secret), ("settings", config)]
+    /// The directory of the files, for an operator who works in `dir`.
+    pub fn checkout(&self, dir: &str) -> String {
+        if self.is_on_laptop { format!("laptop/{dir}") } else { dir.into() }
     }
 
-    fn service(&self, name: &str, service: &Service) -> Value {
-        let on_failure = if service.version.is_multiple_of(5) { "pause" } else { "rollback" };
-        let mut keys = json!({
-            "image": "workload",
-            "command": "/workload serve",
-            "init": true,
-            "environment": {"VERSION": service.version},
-            "deploy": {"update_config": {"monitor": "300ms", "failure_action": on_failure}},
-        });
-        let mut mounts = vec!["witness:/witness:ro".to_owned()];
+    /// The names and contents of the files. `${WITNESS}` is the directory of the drill's socket.
+    pub fn files(&self) -> Vec<(String, String)> {
+        match self.format {
+            Format::Compose => self.compose_files(),
+            Format::Specs => self.specs(),
+            Format::Manifests => self.manifests(),
+        }
+    }
+
+    /// The arguments by which a command reads the files.
+    pub fn arguments(&self, dir: &str) -> String {
+        let dir = self.checkout(dir);
+        let files = match self.format {
+            Format::Compose => format!("{dir}/{}", self.file),
+            Format::Specs => format!("{dir}/specs"),
+            Format::Manifests if self.is_partial => format!("{dir}/apps.yaml"),
+            Format::Manifests => format!("{dir}/apps.yaml {dir}/network.yaml {dir}/values.yaml"),
+        };
+        files + if self.staging.is_some() { " --project staging" } else { "" }
+    }
+
+    fn image(&self, name: &str) -> &'static str {
+        match &self.defect {
+            Some((Defect::MissingImage, of)) if of == name => "missing",
+            Some((Defect::BadImage, of)) if of == name => "bad",
+            _ => "workload",
+        }
+    }
+
+    fn environment(&self, service: &Service) -> BTreeMap<&'static str, String> {
+        let mut variables = BTreeMap::from([("VERSION", service.version.to_string())]);
         if let Some(volume) = &service.volume {
-            keys["environment"]["VOLUME"] = json!(volume);
-            keys["environment"]["DIRECTORY"] = json!(service.directory);
-            if volume == LOCAL {
-                mounts.push(service.directory.clone());
-            } else {
-                mounts.push(format!("{}:{}", compose_name(volume), service.directory));
-                keys["secrets"] = json!(["pw"]);
-            }
-        } else {
-            keys["configs"] = json!(["settings"]);
-            if self.migration.is_some() {
-                keys["depends_on"][MIGRATION]["condition"] =
-                    json!("service_completed_successfully");
-            }
+            variables
+                .extend([("VOLUME", volume.clone()), ("DIRECTORY", service.directory.clone())]);
         }
-        keys["volumes"] = json!(mounts);
-        if service.has_route {
-            keys["labels"] = json!({
-                "traefik.http.routers.shop.rule": format!("Host(`{HOST}`)"),
-                "traefik.http.services.shop.loadbalancer.server.port": "8080",
-            });
-        }
-        match self.defect.as_ref().filter(|(_, of)| of == name).map(|(defect, _)| defect) {
-            Some(Defect::MissingImage) => keys["image"] = json!("missing"),
-            Some(Defect::BadImage) => keys["image"] = json!("bad"),
-            Some(Defect::Crash) => {
-                keys["command"] = json!("/workload fail");
-                // Even on a busy machine, the program must crash while the update is watched.
-                keys["deploy"]["update_config"]["monitor"] = json!("60s");
-            }
-            Some(Defect::TakenPort) => keys["ports"] = json!([TAKEN_PORT]),
-            Some(Defect::UnknownMiddleware) if service.has_route => {
-                keys["labels"]["traefik.http.routers.shop.middlewares"] = json!("login@file");
-            }
-            _ => {}
-        }
-        keys
+        variables.extend(self.staging.map(|_| ("STAGING", "yes".into())));
+        variables
     }
-}
-
-fn compose_name(volume: &str) -> String {
-    volume.replace("--", "_")
 }

@@ -73,6 +73,11 @@ pub enum Action {
     Restart(Target),
     Remove(String),
     RemoveFile(Project),
+    /// Runs or removes a staging copy, which must leave the project alone.
+    Stage {
+        project: Project,
+        is_removal: bool,
+    },
     Scale(String, usize),
     Pause(String),
     Resume(String),
@@ -158,14 +163,17 @@ impl Action {
         match self {
             Self::Run { project, remove_orphans } => {
                 let flag = if *remove_orphans { " --remove-orphans" } else { "" };
-                format!("run {dir}/{}{flag}", project.file)
+                format!("run {}{flag}", project.arguments(dir))
             }
             Self::Rollback(app) => format!("rollback {}", target(app)),
             Self::Stop(app) => format!("stop {}", target(app)),
             Self::Start(app) => format!("start {}", target(app)),
             Self::Restart(app) => format!("restart {}", target(app)),
             Self::Remove(app) => format!("rm shop/{app}"),
-            Self::RemoveFile(project) => format!("rm {dir}/{}", project.file),
+            Self::RemoveFile(project) => format!("rm {}", project.arguments(dir)),
+            Self::Stage { project, is_removal } => {
+                format!("{} {}", if *is_removal { "rm" } else { "run" }, project.arguments(dir))
+            }
             Self::Scale(app, replicas) => format!("scale shop/{app} {replicas}"),
             Self::Pause(app) => format!("pause shop/{app}"),
             Self::Resume(app) => format!("resume shop/{app}"),

@@ -26,6 +26,12 @@ fn now_ns() -> u128 {
     UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos()
 }
 
+fn idle() -> ! {
+    loop {
+        std::thread::park();
+    }
+}
+
 fn serve(mode: &str) -> io::Result<()> {
     let mut witness: Box<dyn Write> = match UnixStream::connect("/witness/socket") {
         Ok(socket) => Box::new(socket),
@@ -35,15 +41,24 @@ fn serve(mode: &str) -> io::Result<()> {
     let [pod, node, version, volume, dir] =
         ["QUELEA_POD", "QUELEA_NODE", "VERSION", "VOLUME", "DIRECTORY"]
             .map(|name| env::var(name).unwrap_or_else(|_| "-".into()));
-    let config = fs::read_to_string("/settings").unwrap_or_else(|_| "0".into());
+    let config =
+        ["/settings", "/site/pages/settings"].iter().find_map(|it| fs::read_to_string(it).ok());
+    let config = config.or_else(|| env::var("SETTINGS").ok()).unwrap_or_else(|| "0".into());
+    let path = format!("{dir}/writes");
+    // A staging copy is of interest only beside a writer of the project.
+    let pod = match env::var_os("STAGING") {
+        None => pod,
+        Some(_) if File::open(&path).is_ok_and(|it| it.try_lock().is_err()) => {
+            format!("staging-{pod}")
+        }
+        Some(_) => idle(),
+    };
     let (id, config) = (now_ns(), config.trim());
     report(format!("{id} {mode} {pod} {node} {version}/{volume}/{config}"))?;
     if dir == "-" || mode == "one-off" {
-        loop {
-            std::thread::park();
-        }
+        idle();
     }
-    let path = format!("{dir}/writes");
+    fs::write(format!("{dir}/PG_VERSION"), "15\n")?;
     let open = || File::options().create(true).append(true).open(&path);
     // Every writer holds a shared lock, so the exclusive one is free only for the first.
     let lock = open()?;

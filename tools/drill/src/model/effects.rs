@@ -58,6 +58,7 @@ pub(super) fn has_happened(turn: &Turn, before: &View, now: &View) -> bool {
         Action::Start(None)
         | Action::Rollback(None)
         | Action::Backup(_)
+        | Action::Stage { .. }
         | Action::Pause(_)
         | Action::RunOnce { .. }
         | Action::Rebalance
