@@ -124,11 +124,11 @@ services:
 fn drift_and_the_failures_of_git_are_named() {
     let flock = Flock::up("sync-drift", 1);
     let server = repository(&flock);
-    flock.file("work/hello.toml", &hello_spec(1, ""));
+    flock.file("work/hello.toml", &hello_spec(1, "").replacen("hello", "default/hello", 1));
     push(&flock, "Add a spec", "");
     sh(&flock, "cd work; git tag -am tag v1; git push -q ../shop.git v1");
     let once = |more: &str| sync(&flock, &format!("{URL} --token-file token --once{more}"));
-    expect(&once(" --project shop"), 1, &["are in default, not in shop"]);
+    expect(&once(" --project shop"), 1, &["default", "--project"]);
     expect(&once(" --branch v1"), 0, &["default is in sync"]);
     flock.ok(&["scale", "hello", "2"]);
     expect(&once(""), 1, &["has drifted", "replicas 2 → 1"]);

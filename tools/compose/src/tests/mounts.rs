@@ -53,7 +53,22 @@ fn a_writable_directory_of_settings_is_a_volume_that_readers_share() {
     assert_eq!(done.mounts("b"), ["/in shop/dir---etc ro"]);
     assert_eq!(done.container("a").configs[0].path.as_deref(), Some("/etc/app/app.conf"));
     assert!(!done.spec("a").volumes[0].fill);
-    assert!(mounting("./etc/app.conf:/app.conf").notes_text().contains("is read-only"));
+}
+
+#[test]
+fn a_settings_file_is_writable_without_a_volume() {
+    for (mode, is_writable) in [("", true), (":ro", false)] {
+        let done = mounting(&format!("./etc/app.conf:/app.conf{mode}"));
+        assert_eq!(done.container("a").configs[0].writable, is_writable);
+        assert!(done.spec("a").volumes.is_empty());
+    }
+}
+
+#[test]
+fn a_global_service_gets_no_volume_that_it_cannot_start_with() {
+    let done =
+        first("a: { image: db, deploy: { mode: global }, volumes: ['./etc:/etc/app', /tmp] }");
+    assert!(!done.spec("a").has_data() && !done.spec("a").has_named_volumes());
 }
 
 #[test]

@@ -48,7 +48,7 @@ pub fn exact_changes(before: &str, now: &str) -> Option<Vec<Change>> {
     let change = |key: &String| {
         let (before, after) = (before.get(key).cloned(), now.get(key).cloned());
         let key = key.clone();
-        (before != after).then(|| Change { key, before, after })
+        (before != after).then_some(Change { key, before, after })
     };
     Some(keys.into_iter().filter_map(change).collect())
 }

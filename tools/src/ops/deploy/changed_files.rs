@@ -41,7 +41,10 @@ pub(super) async fn check(
                 .find(|(own, it)| **own == container && it.path.as_ref() == Some(&path));
             let save = format!("`quelea pod cp {namespace}/{pod}:{path} FILE`");
             let Some((_, new)) = new else {
-                context.reporter().warn(&format!("{namespace}/{pod} has changed {path}, and no app of this change gets that version; {save} saves it"));
+                context.reporter().warn(&format!(
+                    "{namespace}/{pod} has changed {path}, and no app of this change gets that \
+                     version; {save} saves it"
+                ));
                 continue;
             };
             let mut values = change
@@ -51,7 +54,9 @@ pub(super) async fn check(
                 .filter(|it| versions::belongs_to(&new.name, &it.name));
             if !values.any(|it| Digest::of(&it.bytes).to_string() == digest) {
                 conflicts.push(format!(
-                    "conflict: {namespace}/{pod} has changed {path} and keeps that version on {node}, so edits of its source do not arrive; save it over the source with {save}, and deploy that"
+                    "conflict: {namespace}/{pod} has changed {path} and keeps that version on \
+                     {node}, so edits of its source do not arrive; save it over the source with \
+                     {save}, and deploy that"
                 ));
                 home = Some(node);
             }

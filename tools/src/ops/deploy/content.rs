@@ -92,7 +92,10 @@ impl Upload {
         let config =
             json!({ "architecture": architecture, "os": "linux", "config": {}, "rootfs": rootfs })
                 .to_string();
-        let blob = |kind: &str, digest: Digest, size: u64| json!({ "mediaType": format!("application/vnd.oci.image.{kind}"), "digest": digest.to_string(), "size": size });
+        let blob = |kind: &str, digest: Digest, size: u64| {
+            let kind = format!("application/vnd.oci.image.{kind}");
+            json!({ "mediaType": kind, "digest": digest.to_string(), "size": size })
+        };
         let manifest = json!({
             "schemaVersion": 2,
             "mediaType": "application/vnd.oci.image.manifest.v1+json",

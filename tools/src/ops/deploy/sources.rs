@@ -1,7 +1,7 @@
 //! A project's stored set of source objects (ADR 045).
 //!
-//! A command merges its input into the set, and the whole is converted. [`inputs`] finds the objects
-//! that leave, [`affected`] the apps to deploy, and [`store`] has the records. A Compose project is
+//! A command merges its input into the set, and the whole is converted. [`inputs`] finds what
+//! leaves, [`affected`] the apps to deploy, and [`store`] has the records. A Compose project is
 //! always given whole, so it stores no objects.
 
 mod affected;
@@ -174,7 +174,7 @@ impl SourceSet {
         )
     }
 
-    /// The project as it was stored, and as it is with the opposite of this command. Where the result
+    /// The project as it was stored, and after the opposite of this command. Where the result
     /// differs from either, the command has a say; so it can be repeated after a failure.
     pub(super) fn bases(&self, options: &ComposeOptions) -> Vec<Conversion> {
         let with_input =
@@ -186,7 +186,7 @@ impl SourceSet {
         all.flat_map(|objects| convert_stored(objects, options)).collect()
     }
 
-    /// Whether an app that the command does not deploy has left its input; `None` if that is unknown.
+    /// Whether an app that the command does not deploy has left its input; `None` if unknown.
     #[must_use]
     pub fn has_left(&self, app: &str) -> Option<bool> {
         self.fates.get(app).copied()

@@ -150,7 +150,8 @@ pub async fn admit_one_off(
                 continue;
             };
             context.reporter().warn(&format!(
-                "the command gets volume {volume} read-only, because {other} writes it and {reason}; to write, run `quelea stop {other}` first, or pass --force {word}"
+                "the command gets volume {volume} read-only, because {other} writes it and \
+                 {reason}; to write, run `quelea stop {other}` first, or pass --force {word}"
             ));
             let mounts = tables(&mut document, "container").flat_map(|it| tables(it, "mounts"));
             for mount in mounts.filter(|it| it["volume"].as_str() == Some(&entry.name)) {

@@ -53,7 +53,8 @@ impl ComposeOptions {
     pub(super) fn check_scope(&self, file: &str, namespace: &str, name: &str) -> Result<()> {
         let Some(project) = self.namespace().filter(|it| it != namespace) else { return Ok(()) };
         bail!(
-            "{file} deploys {namespace}/{name}, which is not in the namespace {project}; remove the namespace from the file, or leave out -n and --project"
+            "{file} deploys {namespace}/{name}, which is not in the namespace {project}; remove \
+             the namespace from the file, or leave out -n and --project"
         )
     }
 
@@ -172,7 +173,8 @@ fn restore_bytes(converted: &mut Conversion, name: &str, bytes: OsString) -> Res
     let mut texts = converted.apps.iter().map(|app| app.text.as_str()).chain(inline);
     ensure!(
         !texts.any(|text| text.contains(&lossy)),
-        "the environment variable {name} is not valid UTF-8, so it cannot be interpolated: declare a secret with `environment: {name}`"
+        "the environment variable {name} is not valid UTF-8, so it cannot be interpolated: \
+         declare a secret with `environment: {name}`"
     );
     let (source, bytes) = (Source::Variable(name.to_owned()), bytes.into_vec());
     for value in converted.values.iter_mut().filter(|value| value.source == source) {

@@ -1,7 +1,7 @@
 //! Narrows the conversion of a whole project to what a command changes.
 //!
-//! An app outside the input gets only the keys that the input has a say in. So a new route or secret
-//! undoes no `scale` or `rollback`, and pulls no image.
+//! An app outside the input gets only the keys that the input has a say in. So a new route or
+//! secret undoes no `scale` or `rollback`, and pulls no image.
 
 use std::path::Path;
 
@@ -92,7 +92,8 @@ impl SourceSet {
             };
             ensure!(
                 context.record(&key.to_string()).await?.is_some_and(|it| !it.is_tombstone()),
-                "{namespace}/{name} is made from a Secret that this key cannot read; run the file of that Secret too"
+                "{namespace}/{name} is made from a Secret that this key cannot read; run the \
+                 file of that Secret too"
             );
             value.source = compose::Source::Stored;
         }
@@ -120,7 +121,9 @@ impl SourceSet {
             && specs::manifests(dir).iter().any(is_left_out)
         {
             bail!(
-                "{name} would lose routes or network rules that may come from other files; run all files of the project together once, or pass --force {word}\nnothing was submitted"
+                "{name} would lose routes or network rules that may come from other files; run \
+                 all files of the project together once, or pass --force {word}\nnothing was \
+                 submitted"
             );
         }
         Ok(())

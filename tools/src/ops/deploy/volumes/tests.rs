@@ -163,7 +163,7 @@ fn an_empty_volume_does_not_replace_a_full_one_unless_forced() {
     let other = service("db", &["named:other:/data"]);
     assert_refused(&case.plan(&[other.clone(), service("backup", NAMED)]), &["shop/db would"]);
     let expected = ["volume shop/other: create", "unused shop/data -"];
-    assert_eq!(steps(&case.plan_as(None, std::slice::from_ref(&other))), expected, "a spec file");
+    assert_refused(&case.plan_as(None, std::slice::from_ref(&other)), &["--force new-volumes"]);
     case.choices.accepts_empty = true;
     assert_eq!(steps(&case.plan(&[other])), expected);
 }
@@ -185,7 +185,7 @@ fn local_volumes_that_are_left_behind_are_named() {
     let case = Case::default().with(FILE, spec("db", "replicas = 2", "postgres", LOCAL));
     assert_eq!(steps(&case.plan_as(None, &[service("db", LOCAL)])), ["unused data shop/db.1"]);
     let renamed = [service("db", &["local:other:/data"])];
-    assert_eq!(steps(&case.plan_as(None, &renamed)).len(), 2);
+    assert_refused(&case.plan_as(None, &renamed), &["the local volume data of shop/db"]);
     assert_refused(&case.plan_as(Some(false), &renamed), &["the local volume data of shop/db"]);
     assert_refused(&case.plan_as(Some(false), &[service("new", LOCAL)]), &["shop/new would"]);
 }

@@ -86,8 +86,27 @@ fn nothing_outside_the_checkout_is_read() {
         let confined = output(read(&workspace, path, &compose).map(|release| release.draft));
         assert!(!leaks(&confined), "{path} {compose}: {confined}");
         let what = [workspace.path().join("shop").join(path).display().to_string()];
-        let open = output(specs::change(&what, &ComposeOptions::default(), &Notes::default()));
+        let forced = ComposeOptions { force: vec!["links".into()], ..ComposeOptions::default() };
+        let open = output(specs::change(&what, &forced, &Notes::default()));
         assert!(leaks(&open), "`run` does not read it either: {path} {compose}: {open}");
+    }
+}
+
+#[test]
+fn an_operators_run_follows_no_link_out_of_the_project_either() {
+    let (workspace, options) =
+        (workspace(), ComposeOptions { is_final: true, ..Default::default() });
+    let file = workspace.path().join("shop/compose.yaml");
+    for keys in [
+        "env_file: key.env",
+        "volumes: ['./key.env:/k']",
+        "volumes: ['./out:/k:ro']",
+        "volumes: ['./out:/k']",
+    ] {
+        std::fs::write(&file, web(keys)).unwrap();
+        let said =
+            output(specs::change(&[file.display().to_string()], &options, &Notes::default()));
+        assert!(said.contains("--force links"), "{keys}: {said}");
     }
 }
 
