@@ -18,7 +18,7 @@ const FORCE: &str = "reconvert";
 pub(crate) struct Container<'a> {
     /// Its service or workload, for notes.
     pub(crate) name: &'a str,
-    deployed: Option<(&'a Spec, &'a spec::Container)>,
+    pub(crate) deployed: Option<(&'a Spec, &'a spec::Container)>,
 }
 
 impl<'a> Container<'a> {
@@ -82,6 +82,19 @@ impl<'a> Container<'a> {
     pub(crate) fn has_files(&self, target: &str) -> bool {
         let files = self.deployed.iter().flat_map(|(_, it)| it.secrets.iter().chain(&it.configs));
         files.filter_map(|file| file.path.as_ref()).any(|path| Path::new(path).starts_with(target))
+    }
+
+    /// Whether it has such a file that it may write.
+    pub(crate) fn writes_files(&self, target: &str) -> bool {
+        let files = self.deployed.iter().flat_map(|(_, it)| it.secrets.iter().chain(&it.configs));
+        files
+            .filter(|it| it.writable)
+            .flat_map(|it| &it.path)
+            .any(|path| Path::new(path).starts_with(target))
+    }
+
+    pub(crate) fn volume_at(&self, target: &str) -> Option<&'a spec::Volume> {
+        self.volumes().find(|(path, _)| *path == target).map(|(_, volume)| volume)
     }
 
     /// Notes that a first deployment would convert `key` in another way.

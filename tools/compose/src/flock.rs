@@ -25,8 +25,13 @@ pub struct Flock {
     pub interfaces: Option<BTreeSet<String>>,
     /// What each node grants to the project's namespace.
     pub grants: Vec<sched::spec::Features>,
+    /// A node lacks the spec keys of [`sched::spec::demand::CONTENT_LEVEL`].
+    pub is_outdated: bool,
     /// By namespace, the addresses of the pool that no other namespace has.
     pub pool: BTreeMap<String, Vec<std::net::Ipv4Addr>>,
+    /// The open ports of all namespaces, such as `80/tcp` or `70-79/udp`, each with its
+    /// `NAMESPACE/APP`.
+    pub ports: Vec<(String, String)>,
     /// The images that could be looked up, by their names in the input.
     pub images: BTreeMap<String, Image>,
 }
@@ -38,6 +43,19 @@ pub struct Image {
     pub volumes: Vec<String>,
     /// Its `USER`, which is empty for root; `None` if that is unknown.
     pub user: Option<String>,
+    pub health_check: Option<HealthCheck>,
+}
+
+/// An image's `HEALTHCHECK`. As in Docker, 0 selects a default.
+#[derive(Clone, Debug, Default)]
+pub struct HealthCheck {
+    /// `CMD` and a program with its arguments, or `CMD-SHELL` and a line.
+    pub test: Vec<String>,
+    pub interval_ms: u64,
+    pub timeout_ms: u64,
+    pub start_period_ms: u64,
+    pub start_interval_ms: u64,
+    pub retries: u64,
 }
 
 /// One `kind = "local"` volume of an app, whichever replicas have it.
@@ -52,8 +70,12 @@ pub struct LocalVolume {
 
 impl Flock {
     pub(crate) fn grants_path(&self, path: &Path) -> bool {
+        self.granting_nodes(path) > 0
+    }
+
+    pub(crate) fn granting_nodes(&self, path: &Path) -> usize {
         let demand = sched::spec::Demand::HostPath(path.display().to_string());
-        self.grants.iter().any(|features| demand.met(features))
+        self.grants.iter().filter(|features| demand.met(features)).count()
     }
 
     /// Whether a named volume has its files on a node's disk, or will adopt some there.

@@ -46,7 +46,8 @@ impl Project {
             target,
             at_ms,
         };
-        let wanted = past.wanted().await.with_context(cannot)?;
+        let mut wanted = past.wanted().await.with_context(cannot)?;
+        crate::ops::deploy::writers::inspect(context, &state, &mut wanted).await?;
         let on_failure = OnFailure::Pause("a rollback is not undone".into());
         let mut release =
             Release { restores: Some(target), on_failure, ..Release::new(state, wanted) };

@@ -143,6 +143,7 @@ fn is_same(last: &Submission, submission: &Submission) -> bool {
         restores: last.restores,
         release: last.release,
         co_writers: last.co_writers.clone(),
+        writing_pods: last.writing_pods,
         ..submission.clone()
     };
     again == *last

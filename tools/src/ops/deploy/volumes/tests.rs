@@ -1,5 +1,7 @@
 //! Plans for flocks that are described by hand.
 
+mod formats;
+
 use client::types::{NamedVolume, VolumeUser};
 use compact::BTreeMap;
 
@@ -90,7 +92,8 @@ impl Case {
             inactive: ["debug".to_owned()].into(),
             ..Default::default()
         });
-        let change = Change { sources: specs.iter().map(source).collect(), stack };
+        let change =
+            Change { sources: specs.iter().map(source).collect(), stack, ..Change::default() };
         decide::plan(&Stack { change: &change, inventory: &self.inventory }, &self.choices)
     }
 
@@ -160,7 +163,7 @@ fn an_empty_volume_does_not_replace_a_full_one_unless_forced() {
     let other = service("db", &["named:other:/data"]);
     assert_refused(&case.plan(&[other.clone(), service("backup", NAMED)]), &["shop/db would"]);
     let expected = ["volume shop/other: create", "unused shop/data -"];
-    assert_eq!(steps(&case.plan_as(None, std::slice::from_ref(&other))), expected, "a spec file");
+    assert_refused(&case.plan_as(None, std::slice::from_ref(&other)), &["--force new-volumes"]);
     case.choices.accepts_empty = true;
     assert_eq!(steps(&case.plan(&[other])), expected);
 }
@@ -182,7 +185,7 @@ fn local_volumes_that_are_left_behind_are_named() {
     let case = Case::default().with(FILE, spec("db", "replicas = 2", "postgres", LOCAL));
     assert_eq!(steps(&case.plan_as(None, &[service("db", LOCAL)])), ["unused data shop/db.1"]);
     let renamed = [service("db", &["local:other:/data"])];
-    assert_eq!(steps(&case.plan_as(None, &renamed)).len(), 2);
+    assert_refused(&case.plan_as(None, &renamed), &["the local volume data of shop/db"]);
     assert_refused(&case.plan_as(Some(false), &renamed), &["the local volume data of shop/db"]);
     assert_refused(&case.plan_as(Some(false), &[service("new", LOCAL)]), &["shop/new would"]);
 }
@@ -363,8 +366,10 @@ fn adopted_volumes_draw_new_ones_to_their_node() {
 /// Plans one spec whose only volume has this `replicas`.
 fn with_replicas(case: &Case, mut spec: Spec, replicas: Option<u8>) -> VolumePlan {
     (spec.volumes[0].replicas, spec.volumes[0].size_bytes) = (replicas, 1 << 30);
-    let mut change =
-        Change { sources: vec![Source::new(String::new(), String::new(), spec)], stack: None };
+    let mut change = Change {
+        sources: vec![Source::new(String::new(), String::new(), spec)],
+        ..Change::default()
+    };
     network::resolve(&mut change, &case.inventory);
     case.plan_as(None, &[change.sources.remove(0).spec])
 }
