@@ -208,8 +208,7 @@ routes! {
             POST "/v1/volumes/{namespace}/{app}/{slot}/move",
             Grant(Verb::Deploy), Entry("move", "volume/{namespace}/{app}.{slot}"),
             "MoveFiles" => "MoveFiles";
-        /// Starts copying a replica's volumes to a node or a host directory. With `wait` it
-        /// answers when the copy has ended, and cancels it if the client disconnects.
+        /// Copies a replica's volumes to a node or host directory; `wait` ties it to the request.
         CopyVolume, copy_volume(namespace, app, slot):
             POST "/v1/volumes/{namespace}/{app}/{slot}/copy",
             Grant(Verb::Deploy), Entry("copy", "volume/{namespace}/{app}.{slot}"),
