@@ -4,9 +4,11 @@
 //! mounted volumes of its pods. One node also backs up the [`flock`]'s state and does the
 //! [`upkeep`]; [`handover`] decides which. Each reports in status records.
 
+pub(crate) mod dumps;
 mod error;
 mod flock;
 pub(crate) mod handover;
+mod load;
 mod pod;
 pub(crate) mod restic;
 pub(crate) mod restore;
@@ -111,6 +113,14 @@ fn next(
     (settings, due, outdated)
 }
 
+/// Whether this node has another backup to make.
+fn has_other_due(cluster: &Cluster, volumes: &Volumes) -> bool {
+    let mut items = backups::items(cluster, volumes);
+    items.retain(|it| !it.status.running && it.name != backup::RETENTION);
+    let (settings, now_ms) = (backups::settings(cluster), cluster.clock.wall_ms());
+    schedule::next(&settings, &items, cluster.name(), |_| true, now_ms).is_some()
+}
+
 /// Backs up one item, and records the result.
 async fn attempt(
     shared: &ServerState,
@@ -121,6 +131,13 @@ async fn attempt(
     let write = |status: &BackupStatus| {
         shared.core.command(WriteBackupStatus { key: key.clone(), status: Some(status.clone()) })
     };
+    if let Some((earlier, owner)) = earlier.as_ref().zip(backup::owner_of(&item))
+        && let Some(stay) = volume::time_elsewhere(shared, &owner, &status).await
+        && let Some(status) = schedule::inherit(settings, &status, earlier, stay, began_ms)
+    {
+        return write(&status).await;
+    }
+    let was_cut_off = status.running;
     if let Some(other) = earlier.filter(|other| other.checked_ms > status.checked_ms) {
         let BackupStatus { checked_ms, checks, damage, work, .. } = other;
         status = BackupStatus { checked_ms, checks, damage, work, ..status };
@@ -133,6 +150,14 @@ async fn attempt(
     (status.running, status.attempt_ms) = (true, began_ms);
     write(&status).await?;
     let result = back_up(shared, settings, &mut status).await;
+    if let Err(error @ BackupError::Sparse) = &result {
+        // It stays due, and is now the last in line. Only a repetition is a failure.
+        if was_cut_off {
+            status.error = error.to_string();
+        }
+        status.attempt_ms = host::wall_ms();
+        return write(&status).await;
+    }
     status.is_partial = matches!(result, Err(BackupError::Partial { .. }));
     status.waits_longer = result.as_ref().is_err_and(BackupError::is_costly);
     (status.running, status.request) = (false, settings.request);
@@ -146,8 +171,7 @@ async fn attempt(
                 .then_some(Event::BackupCompleted { item, bytes })
         }
         Err(error) => {
-            status.dump_in_doubt |=
-                matches!(error, BackupError::Dump(_) | BackupError::DumpTimeout { .. });
+            status.dump_in_doubt |= matches!(error, BackupError::Dump(_));
             let mut error = error.to_string();
             error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
             (status.attempt_ms, status.error) = (host::wall_ms(), error.clone());

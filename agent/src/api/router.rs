@@ -89,7 +89,7 @@ fn handler(route: Route) -> Option<BoxHandler> {
         Route::DeleteVolume => boxed(volumes::remove),
         Route::PruneVolume => boxed(volumes::prune),
         Route::MoveVolume => needs(Storage, volumes::move_on),
-        Route::CopyVolume => needs(Storage, volumes::copy),
+        Route::CopyVolume => needs(Storage, volumes::copy::start),
         Route::ExportVolume => needs(Storage, site_copies::export),
         Route::ImportVolume => needs(Storage, site_copies::import),
         Route::RestoreVolume => needs(Storage, volumes::restore),

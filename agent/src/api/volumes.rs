@@ -1,5 +1,6 @@
 //! The persistent volumes on this node: list, move, copy, restore and delete.
 
+pub(super) mod copy;
 pub(super) mod lock;
 pub(super) mod named;
 pub(super) mod network;
@@ -31,7 +32,7 @@ use super::body::json_body;
 use super::files::{Slot, owner};
 use crate::boxed::{self, blocking};
 use crate::error::{Answer, ApiError};
-use crate::node::command::{CopyFiles, MoveFiles, ReleaseFiles, UnlockFiles};
+use crate::node::command::{MoveFiles, ReleaseFiles, UnlockFiles};
 use crate::node::tenancy::host_paths::HostDirectory;
 use crate::node::{Cluster, Error, LocalPods, Volumes, lost_volumes, views};
 use crate::retained;
@@ -174,14 +175,6 @@ pub(super) async fn move_on(
     let ordered = shared.core.command(MoveFiles { owner: owner(slot)?, to, grants }).await?;
     let (to, group) = ordered.map_err(refusal)?;
     Ok(Json(types::MoveFiles { to: Some(to), group: group.iter().map(Owner::to_string).collect() }))
-}
-
-pub(super) async fn copy(State(shared): State<ServerState>, slot: Slot, body: Body) -> Answer<()> {
-    let types::CopyFiles { to, volume, whole } = json_body(body).await?;
-    let (run, keep, by_hand) = (Vec::new(), mark::COPIES, true);
-    let copy = volumes::slots::Copy { to, volume, run, whole, keep, by_hand };
-    let ordered = shared.core.command(CopyFiles { owner: owner(slot)?, copy }).await?;
-    ordered.map(Json).map_err(refusal)
 }
 
 pub(super) async fn files_of(State(shared): State<ServerState>, slot: Slot) -> Answer<FilesOf> {

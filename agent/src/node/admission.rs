@@ -237,5 +237,12 @@ pub(super) fn audit_action(record: &gossip::Record, cluster: &Cluster) -> Option
     }
     let verb = if signed_anew { "sign anew" } else { verb };
     let signer = Some(record.writer.to_string());
-    Some(AuditAction { signer, verb: verb.to_owned(), what, before, after, host_access })
+    let detail = match key {
+        Key::NodeSettings(_) => {
+            let whole = [old.as_ref(), Some(record)].map(|it| cluster.assemble(it?)?.body);
+            crate::audit::changed_settings(whole.each_ref().map(|it| it.as_deref()))
+        }
+        _ => String::new(),
+    };
+    Some(AuditAction { signer, verb: verb.to_owned(), what, before, after, host_access, detail })
 }

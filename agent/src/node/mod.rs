@@ -252,15 +252,15 @@ impl Node {
             self.apply_effects();
         }
         self.network.restore_free_addresses(&self.cluster);
-        if !maintenance {
-            self.pods.fail_lost_claims(&remains, &self.cluster, &mut self.out);
-            self.apply_effects();
+        match maintenance {
+            true => self.pods.delete_ended_claims(&self.cluster, &mut self.out),
+            false => self.pods.fail_lost_claims(&remains, &self.cluster, &mut self.out),
         }
+        self.apply_effects();
         for claim in remains {
             self.pods.step(::pods::Input::Remains { claim, failure: None }, &mut self.out);
         }
-        // A node in maintenance never recovers: it refuses offers, reports no claim as gone, and
-        // has its running pods moved.
+        // A node in maintenance never recovers: it refuses offers, and has its running pods moved.
         let input = if maintenance { sched::Input::Drain(true) } else { sched::Input::Recovered };
         self.cluster.step_sched(input, &mut self.out);
         // Every stored claim is new to this check. In the first turn it would delay probes.

@@ -24,6 +24,22 @@ mod replicated;
 
 /// `quelea volume`.
 pub(crate) async fn run(context: &Context, typed: &Global, action: &VolumeAction) -> Result<()> {
+    let (operation, name) = match action {
+        VolumeAction::Move { name, .. } => ("move", name),
+        VolumeAction::Restore { name, .. } => ("restore", name),
+        VolumeAction::Copy(args) => {
+            // Nothing goes on after Ctrl-C.
+            crate::sys::release_interrupt();
+            ("copy", &args.name)
+        }
+        _ => return dispatch(context, typed, action).await,
+    };
+    dispatch(context, typed, action)
+        .await
+        .map_err(|it| volumes::explain_lost_node(it, operation, name))
+}
+
+async fn dispatch(context: &Context, typed: &Global, action: &VolumeAction) -> Result<()> {
     let format = typed.output;
     if replicated::run(context, format, action).await? {
         return Ok(());
@@ -227,7 +243,7 @@ async fn abandon(context: &Context, format: Format, name: &str, to: Option<&str>
     let mut results = Vec::new();
     for owner in Target::resolve(context, name, None).await?.owners() {
         let abandoned = lost::abandon(context, &owner, to).await;
-        let Abandonment { files, node, copy } =
+        let Abandonment { files, node, hint } =
             abandoned.with_context(|| format!("cannot abandon {}", owner.subject()))?;
         let nodes = files.nodes.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
         let mut message = match (node, nodes.as_str()) {
@@ -245,8 +261,8 @@ async fn abandon(context: &Context, format: Format, name: &str, to: Option<&str>
                  {nodes}"
             ),
         };
-        if let Some(copy) = &copy {
-            message.push_str(&format!(". {}", lost::restore_hint(copy)));
+        if let Some(hint) = hint {
+            message.push_str(&format!(". {hint}"));
         }
         results.push((message, files));
     }
