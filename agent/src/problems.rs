@@ -78,7 +78,14 @@ pub(crate) async fn observe(
     let page =
         |cluster: &Cluster, after: Option<&str>| views::apps_page(cluster, &Only::default(), after);
     let apps = if skips_apps { Vec::new() } else { shared.core.list(page).await? };
-    let mut problems: BTreeMap<_, _> = apps.into_iter().filter_map(|it| app_problem(&it)).collect();
+    let mut problems: BTreeMap<_, _> = apps.iter().filter_map(app_problem).collect();
+    for App { namespace, app, .. } in apps.into_iter().filter(|it| it.kind == "cron") {
+        let subject = format!("{namespace}/{app}");
+        let read = move |it: &Cluster| it.sched.run_problem(&namespace, &app, it.clock.wall_ms());
+        if let Some(problem) = shared.core.read(read).await? {
+            problems.insert(id(APP, &subject), format!("{subject}: {problem}"));
+        }
+    }
     let disk_hours_left = *shared.monitor.disk_trend.lock().unwrap_or_else(PoisonError::into_inner);
     let (node, mut details) = (&*shared.name, Details::new());
     let ends = disk_hours_left.into_iter().zip(["space", "inodes"]);
@@ -100,8 +107,9 @@ pub(crate) async fn observe(
         problems.insert(id(COPY, &subject), summary);
         details.insert(id(COPY, &subject), reasons);
     }
-    let in_use = shared.core.read(Volumes::in_use).await?;
-    for UsedVolume { owner, kind, name, usage } in &in_use {
+
+    for UsedVolume { owner, kind, name, usage } in &shared.core.read(Volumes::last_measured).await?
+    {
         let Some(state) = usage.almost_full() else { continue };
         let remedy = match kind.check(sched::volume::Operation::Grow, owner) {
             Ok(()) => format!("run `quelea volume resize {owner} SIZE`"),
@@ -127,6 +135,21 @@ pub(crate) async fn observe(
     let read =
         move |cluster: &Cluster, services: &Services| view(cluster, services, problems, open);
     Ok((shared.core.read(read).await?, details))
+}
+
+/// Lines for `quelea why` about failed runs, and closed ports of an app's nodes.
+pub(crate) fn of_app(cluster: &Cluster, namespace: &str, app: &str) -> Vec<String> {
+    let pods = || cluster.sched.claims_of(namespace, app, None);
+    let mut lines =
+        Vec::from_iter(cluster.sched.run_problem(namespace, app, cluster.clock.wall_ms()));
+    if !lines.is_empty() {
+        let failed = pods().filter(|pod| pod.state == sched::ClaimState::Broken);
+        lines.extend(failed.map(|pod| format!("  on {}: {}", pod.node, pod.reason)));
+    }
+    let paths = cluster.sched.broken_paths().iter();
+    let paths = paths.filter(|path| pods().any(|pod| path.peer_of(&pod.node).is_some()));
+    lines.extend(paths.take(PATHS_MAX).map(|path| path_condition(path, cluster).to_string()));
+    lines
 }
 
 fn app_problem(app: &App) -> Option<(Id, String)> {
@@ -162,7 +185,9 @@ fn view(
         problems.insert(id(LOSS, &copy_subject(&loss.owner)), summary);
     }
     for (owner, _) in cluster.sched.named_volumes() {
-        let Some(it) = replication(cluster, owner).filter(|it| it.state != "healthy") else {
+        let Some(it) =
+            replication(cluster, owner).filter(|it| it.state != "healthy" || !it.reason.is_empty())
+        else {
             continue;
         };
         let members =

@@ -447,6 +447,8 @@ tagged! {
         16 => done: u32,
         /// The autoscaler's replica count.
         17 => scaled: Option<u32>,
+/// The last run of a cron app that failed, was cut off by the next, or was missed.
+130 => failed: u32,
     }
 }
 

@@ -238,6 +238,7 @@ impl Turn<'_> {
             run: app.runs.last,
             decided: app.runs.decided,
             done: app.runs.done,
+            failed: app.runs.failed,
             scaled: app.wanted().filter(|s| s.scale.is_some()).map(|spec| spec.replicas),
             stop: coordination.unanswered_stops.iter().cloned().collect(),
             ..RolloutRecord::default()

@@ -284,6 +284,13 @@ impl Sched {
         let mut list = Vec::new();
         for slot in app.slots().filter(|slot| !completed.contains(slot)) {
             match best.get(&slot).map(|c| &c.record) {
+                Some(r) if r.holds() && self.is_in_maintenance(&r.node) => {
+                    let (node, state) = (r.node.clone(), r.state.as_str().to_owned());
+                    let reason =
+                        "the pod is unreachable because its node is in maintenance".to_owned();
+                    let fix = format!("`quelea node inspect {node}` shows the cause");
+                    list.push(SlotWhy { slot, state, node, reason, fix, ..SlotWhy::default() });
+                }
                 Some(r) if self.is_drained(&r.node) && r.holds() && spec.is_pinned() => {
                     let node = r.node.clone();
                     let state = format!("{}, moving with its volumes", r.state.as_str());
@@ -304,13 +311,7 @@ impl Sched {
                     list.push(SlotWhy { state, node: r.node.clone(), ..answer });
                 }
                 Some(r) if self.view.is_ready(r) && r.template == app.template => {}
-                Some(r) if r.holds() && self.is_in_maintenance(&r.node) => {
-                    let (node, state) = (r.node.clone(), r.state.as_str().to_owned());
-                    let reason =
-                        "the pod is unreachable because its node is in maintenance".to_owned();
-                    let fix = format!("`quelea node inspect {node}` shows the cause");
-                    list.push(SlotWhy { slot, state, node, reason, fix, ..SlotWhy::default() });
-                }
+
                 Some(r) if r.holds() => {
                     let old = r.template != app.template;
                     let state =

@@ -38,3 +38,11 @@ pub(crate) fn explain_interruption() {
         }
     }
 }
+
+/// Takes [`explain_interruption`] back for SIGINT, for a command that cleans up after it.
+pub(crate) fn release_interrupt() {
+    if !is_ignored(libc::SIGINT) {
+        // SAFETY: the default action runs no code of this program.
+        unsafe { libc::signal(libc::SIGINT, libc::SIG_DFL) };
+    }
+}

@@ -18,7 +18,7 @@ use setup::host;
 
 use super::body::small_body;
 use super::files::parse_slot;
-use crate::audit::AuditAction;
+use crate::audit::{AuditAction, DETAIL_BYTES_MAX};
 use crate::boxed;
 use crate::error::ApiError;
 use crate::node::command::ReportChange;
@@ -36,8 +36,8 @@ pub(super) async fn guard(
             .into_response();
     };
     let path = request.uri().path().to_owned();
-    match authorize(&shared.trust, &caller, route, &path) {
-        Ok(grants) => request.extensions_mut().insert(grants),
+    let grants = match authorize(&shared.trust, &caller, route, &path) {
+        Ok(grants) => grants,
         Err(refused) => {
             if let (ErrorCode::KeyRevoked, Caller::Node(peer)) = (refused.0, &caller) {
                 shared.monitor.reject(peer, false);
@@ -45,6 +45,8 @@ pub(super) async fn guard(
             return refused.into_response();
         }
     };
+    let reads_logs = grants.reads_logs();
+    request.extensions_mut().insert(grants);
     let response = next.run(request).await;
     let status = response.status();
     let content_type = response.headers().get(header::CONTENT_TYPE);
@@ -65,7 +67,7 @@ pub(super) async fn guard(
             boxed::spawn(async move { shared.core.command(ReportChange { change }).await });
         }
     }
-    response
+    if reads_logs { response } else { super::quotes::hide(route, response) }
 }
 
 /// The caller's key record; `None` for root. Refuses keys that are no longer current: evicted
@@ -173,7 +175,7 @@ fn audit_entry(action: AuditAction, caller: &Caller, node: &str) -> Change {
         from,
         before: action.before,
         after: action.after,
-        detail: String::new(),
+        detail: action.detail[..action.detail.floor_char_boundary(DETAIL_BYTES_MAX)].to_owned(),
         host_access: action.host_access,
     }
 }

@@ -63,11 +63,25 @@ pub(super) async fn inspect(
     Query(Inspection { create }): Query<Inspection>,
     body: Body,
 ) -> Answer<RepositoryContent> {
-    let repository = Repository(json_body(body).await?);
+    let mut repository = Repository(json_body(body).await?);
     if let Some(nodes) = shared.core.read(backups::unsupported_nodes).await? {
         return Err(crate::node::Error::BackupsUnsupported { nodes }.into());
     }
-    let inspected = async move { Ok(Restic::inspect(&shared, &repository, create).await?) };
+    let inspected = async move {
+        let mut has_former_password = false;
+        loop {
+            match (
+                Restic::inspect(&shared, &repository, create).await,
+                repository.0.former_password.take(),
+            ) {
+                (Err(BackupError::WrongPassword { .. }), Some(former)) => {
+                    repository.0.credentials.insert(backup::PASSWORD.into(), former);
+                    has_former_password = true;
+                }
+                (content, _) => return Ok(RepositoryContent { has_former_password, ..content? }),
+            }
+        }
+    };
     detached(inspected).await.map(Json)
 }
 

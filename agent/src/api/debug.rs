@@ -24,6 +24,7 @@ use super::body::json_body;
 use super::pods::PodPath;
 use super::programs::{Streams, pump_exec, resize};
 use super::relay::upgraded;
+use crate::audit::AuditAction;
 use crate::boxed;
 use crate::calls::Core;
 use crate::debugger::{LINK_EXTENSION, Tool};
@@ -86,10 +87,17 @@ async fn start(
     pod: Option<(String, String)>,
     mut request: Request,
 ) -> Result<Response, ApiError> {
-    let (answer, upgrade) = (upgraded(&request, exec::PROTOCOL), hyper::upgrade::on(&mut request));
+    let (mut answer, upgrade) =
+        (upgraded(&request, exec::PROTOCOL), hyper::upgrade::on(&mut request));
     let DebugRequest { image, process } = json_body(request.into_body()).await?;
     let image = ImageRecord::decode(&identity::hex::decode(&image).unwrap_or_default());
     let image = image.map_err(|error| ApiError::new(ErrorCode::InvalidRequest, error))?;
+    let mut action = AuditAction::on(&shared.name, "debug");
+    action.detail = format!("{} {}", image.reference, process.argv.join(" "));
+    if let Some((namespace, pod)) = &pod {
+        action.what = format!("pod/{namespace}/{pod}");
+    }
+    answer.extensions_mut().insert(action);
     let ids = parse_user(&process.user).ok_or_else(|| {
         ApiError::new(ErrorCode::InvalidRequest, "--user takes UID or UID:GID here, below 65536")
     })?;

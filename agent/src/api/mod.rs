@@ -25,6 +25,7 @@ mod pod_list;
 mod pods;
 mod programs;
 mod pulls;
+mod quotes;
 mod records;
 mod relay;
 mod restore;

@@ -55,13 +55,16 @@ pub(super) struct LogQuery {
     claim: Option<String>,
 }
 
-/// The ended replicas of this name whose logs this node has, newest first.
+/// The ended replicas of this name or app whose logs this node has, newest first.
 pub(super) async fn ended(
     State(shared): State<ServerState>,
     Path((namespace, pod)): PodPath,
 ) -> Answer<Vec<TerminatedPod>> {
     let name = format!("{namespace}/{pod}");
-    let all = ended_here(&shared).await?.into_iter().filter(|ended| ended.name == name);
+    let is_meant = |own: &str| {
+        own.strip_prefix(&name).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+    };
+    let all = ended_here(&shared).await?.into_iter().filter(|ended| is_meant(&ended.name));
     let view = |e: ended::TerminatedPod| TerminatedPod {
         name: e.name.rsplit('/').next().unwrap_or_default().to_owned(),
         claim: e.claim,

@@ -196,6 +196,10 @@ pub(super) async fn audit(
     let dir = shared.journal.audit();
     let mut changes = from_disk(move || audit::read(&dir, after, audit::LINES_MAX)).await?;
     changes.retain(|change| grants.reads(events::namespace(&change.what)));
+    // A command line may have a password.
+    if !grants.allow(Verb::Node, None) {
+        changes.iter_mut().for_each(|change| change.detail.clear());
+    }
     Ok(Json(changes))
 }
 

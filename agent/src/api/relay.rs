@@ -14,11 +14,12 @@ use axum::response::{IntoResponse as _, Json, Response};
 use client::strangers::{self, Card};
 use client::{API_PORT, ErrorCode, exec, paths};
 use hyper_util::rt::TokioIo;
+use sched::paths::Port;
 use tokio::net::TcpStream;
 
 use crate::boxed;
 use crate::error::{Answer, ApiError};
-use crate::node::Cluster;
+use crate::node::{Cluster, path_condition};
 use crate::state::{RELAYS_MAX, ServerState};
 
 /// How long an unadopted machine stays reachable after it answered a search.
@@ -35,7 +36,16 @@ pub(super) async fn relay(
     let name = node.clone();
     let addr = shared.core.read(move |cluster: &Cluster| cluster.api_of(&name)).await?;
     let addr = addr.map_err(|error| ApiError::new(ErrorCode::NotFound, error))?;
-    tunnel(&shared, &node, addr, &mut request).await
+    let ApiError(code, error) = match tunnel(&shared, &node, addr, &mut request).await {
+        Err(error) => error,
+        opened => return opened,
+    };
+    let cause = shared.core.read(move |cluster: &Cluster| {
+        let mut paths = cluster.sched.broken_paths().iter().filter(|it| it.port == Port::Api);
+        let path = paths.find(|it| it.peer_of(cluster.name()) == Some(&node))?;
+        Some(format!("; {}", path_condition(path, cluster)))
+    });
+    Err(ApiError(code, error + &cause.await?.unwrap_or_default()))
 }
 
 /// Searches this node's links for unadopted machines.

@@ -70,8 +70,17 @@ pub(crate) enum BackupError {
     ServerSilent { problem: String },
     #[error(transparent)]
     Volume(volume::Error),
-    #[error("the dump command of {owner} did not end within {hours} h")]
-    DumpTimeout { owner: Owner, hours: u64 },
+    #[error(
+        "restic reads the holes of the volume's sparse files, and has had to make way for other \
+         backups again; shrink those files, or back up less often"
+    )]
+    Sparse,
+    #[error(
+        "restic has exceeded its memory limit of {} MiB on node {node}, which is half of the \
+         node's; use a node with more, or keep fewer files in a volume",
+        .limit_bytes >> 20
+    )]
+    MemoryLimit { node: String, limit_bytes: u64 },
     #[error(
         "everything else is backed up, but no live node has these images: {}; import them again, \
          or remove them with `quelea image rm`",
@@ -108,7 +117,7 @@ impl BackupError {
             Self::Inconsistent { cause, .. } => {
                 matches!(cause, NoSnapshot::Disk(storage::volumes::SnapshotError::TooBusy))
             }
-            Self::Volume(volume::Error::SnapshotFull { .. }) => true,
+            Self::Volume(volume::Error::SnapshotFull { .. }) | Self::MemoryLimit { .. } => true,
             _ => false,
         }
     }

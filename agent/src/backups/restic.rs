@@ -21,13 +21,14 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 pub(crate) use self::repository::Repository;
+use super::load::{self, Load};
 use super::pod::{Pod, bind};
 use super::retries::{self, Messages};
 use super::{BackupError, cache_dir};
 use crate::calls::Core;
 use crate::moves::tempfile;
 use crate::node::command::{Exec, ExecKill};
-use crate::node::{ExecEvent, ExecRequest, ExecSession};
+use crate::node::{Cluster, ExecEvent, ExecRequest, ExecSession, backups};
 use crate::state::ServerState;
 
 /// The deadline for opening a repository, which shows whether its storage answers.
@@ -38,6 +39,8 @@ const INIT_TIMEOUT: Duration = Duration::from_secs(120);
 const LIST_TIMEOUT: Duration = Duration::from_secs(600);
 /// The deadline for moving data. Restic itself gives up on a request that stalls for 5 minutes.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(48 * 3600);
+/// So much time that restic computes or waits for a CPU is added to a deadline.
+const BUSY_MAX: Duration = Duration::from_secs(300);
 /// How long a command waits for the lock of another one.
 const LOCK_WAIT: &str = "--retry-lock=10m";
 const POLL: Duration = Duration::from_millis(250);
@@ -141,6 +144,8 @@ pub(crate) struct Restic<'a> {
     node: Arc<str>,
     repository: &'a Repository,
     _pod: Arc<Pod>,
+    cgroup: Option<std::path::PathBuf>,
+    memory_limit_bytes: u64,
 }
 
 impl<'a> Restic<'a> {
@@ -164,7 +169,18 @@ impl<'a> Restic<'a> {
             binds.push(repository.mount(shared, false).await?);
         }
         let pod = Pod::with(shared, TaskMounts { binds, network, needs_fixed_ids }).await?;
-        Ok(Self { core: shared.core.patient(), node: shared.name.clone(), repository, _pod: pod })
+        let core = shared.core.patient();
+        let node_bytes = |it: &Cluster| it.nodes.get(it.name()).map_or(0, |own| own.memory_bytes);
+        let memory_limit_bytes = load::memory_limit(core.read(node_bytes).await?);
+        let cgroup = core.read(backups::cgroup).await?;
+        Ok(Self {
+            core,
+            node: shared.name.clone(),
+            repository,
+            _pod: pod,
+            cgroup,
+            memory_limit_bytes,
+        })
     }
 
     /// Lists a repository. With `create`, a missing one is initialised, and one that exists must
@@ -181,7 +197,11 @@ impl<'a> Restic<'a> {
         let id = match restic.id().await {
             Err(BackupError::NoRepository { .. }) if create => {
                 let created: Identity = restic.json(&["init", "--json"], INIT_TIMEOUT).await?;
-                return Ok(RepositoryContent { id: created.id, is_new: true, snapshots: vec![] });
+                return Ok(RepositoryContent {
+                    id: created.id,
+                    is_new: true,
+                    ..Default::default()
+                });
             }
             id => id?,
         };
@@ -192,7 +212,7 @@ impl<'a> Restic<'a> {
                 Err(error) => return Err(error),
             }
         }
-        Ok(RepositoryContent { id, is_new: false, snapshots: restic.snapshots(None).await? })
+        Ok(RepositoryContent { id, snapshots: restic.snapshots(None).await?, ..Default::default() })
     }
 
     async fn id(&self) -> Result<String, BackupError> {
@@ -326,12 +346,17 @@ impl<'a> Restic<'a> {
     ) -> Result<(i32, Messages), BackupError> {
         let errors = new_file()?;
         let argv = ["/bin/sh", "-c", script, "sh"].into_iter().chain(args.iter().copied());
+        let (mut env, limit_bytes) = (self.repository.environment(), self.memory_limit_bytes);
+        // Go collects garbage more often as it nears this.
+        env.push(("GOMEMLIMIT".into(), (limit_bytes / 4 * 3).to_string()));
+        let busy_before = Load::of(self.cgroup.as_deref()).busy;
+        let patience = retries::patience(args.first().unwrap_or(&""));
         let request = ExecRequest {
             pod: format!("{}.{}", backup::APP, self.node),
             namespace: backup::NAMESPACE.into(),
             container: None,
             argv: argv.map(str::to_owned).collect(),
-            env: self.repository.environment(),
+            env,
             stdio: Some([input, output, duplicate(&errors)?]),
             size: None,
             user: String::new(),
@@ -359,12 +384,15 @@ impl<'a> Restic<'a> {
                 self.core.command(ExecKill { claim, exec }).await?;
                 return Ok((NO_REPOSITORY, messages));
             }
-            if let Some(cause) =
-                messages.lasting_failure(began.elapsed(), timeout == TRANSFER_TIMEOUT)
-            {
+            if let Some(cause) = messages.lasting_failure(began.elapsed(), patience) {
                 break cause.to_owned();
             }
-            if began.elapsed() > timeout {
+            let load = Load::of(self.cgroup.as_deref());
+            if load.memory_bytes > limit_bytes {
+                self.core.command(ExecKill { claim, exec }).await?;
+                return Err(BackupError::MemoryLimit { node: self.node.to_string(), limit_bytes });
+            }
+            if began.elapsed() > timeout + load.busy.saturating_sub(busy_before).min(BUSY_MAX) {
                 let late = || format!("{} {} s", retries::NO_RESULT, timeout.as_secs());
                 break Some(messages.summary())
                     .filter(|said| !said.is_empty())

@@ -77,13 +77,13 @@ impl Messages {
         }
     }
 
-    /// The error of a request that keeps failing, or of one that should have ended the program. A
-    /// transfer is worth waiting for a server that is down, for as long as restic does.
-    pub(super) fn lasting_failure(&self, now: Duration, is_transfer: bool) -> Option<&str> {
+    /// The error of a request that keeps failing, or of one that should have ended the program.
+    pub(super) fn lasting_failure(&self, now: Duration, patience: Duration) -> Option<&str> {
         let lasts = |request: &&FailingRequest| {
-            (!is_transfer || [FULL, WRONG_KEY, NO_ACCESS].iter().any(|it| has(&request.cause, it)))
-                && request.failures >= FAILURES_MAX
-                && now.saturating_sub(request.since) >= FAILING_MAX
+            let is_final = [FULL, WRONG_KEY, NO_ACCESS].iter().any(|it| has(&request.cause, it));
+            request.failures >= FAILURES_MAX
+                && now.saturating_sub(request.since)
+                    >= if is_final { FAILING_MAX } else { patience }
         };
         let fatal = self.failed_write.as_ref().filter(|(at, _)| *at + EXIT_TIMEOUT <= now);
         let retried = || self.requests.values().find(lasts).map(|request| &request.cause);
@@ -105,6 +105,16 @@ impl Messages {
             Some(request) => request.cause.clone(),
             None => Vec::from_iter(self.lines.iter().map(String::as_str)).join("; "),
         }
+    }
+}
+
+/// How long a command waits for a server that is down. A transfer is worth as long as restic tries.
+/// The upkeep holds up this node's backups, and another node can do it.
+pub(super) fn patience(command: &str) -> Duration {
+    match command {
+        "backup" | "restore" | "dump" => Duration::MAX,
+        "check" | "forget" | "repair" => 6 * FAILING_MAX,
+        _ => FAILING_MAX,
     }
 }
 
@@ -155,7 +165,9 @@ mod tests {
     fn only_a_request_that_keeps_failing_ends_the_program() {
         let mut messages = Messages::default();
         let lasting = |messages: &Messages, at_s| {
-            messages.lasting_failure(Duration::from_secs(at_s), true).map(str::to_owned)
+            messages
+                .lasting_failure(Duration::from_secs(at_s), patience("backup"))
+                .map(str::to_owned)
         };
         for (request, at_s) in [("Save(<data/1>)", 0), ("Save(<data/2>)", 1), ("Save(<data/3>)", 2)]
         {
@@ -181,8 +193,12 @@ mod tests {
         let mut messages = Messages::default();
         let line = "Save(<data/1>) returned error, retrying after 1s: 503 Service Unavailable";
         (0..5).for_each(|_| messages.push(line, Duration::ZERO));
-        assert_eq!(messages.lasting_failure(60 * FAILING_MAX, true), None);
-        assert_eq!(messages.lasting_failure(FAILING_MAX, false), Some("503 Service Unavailable"));
+        assert_eq!(messages.lasting_failure(60 * FAILING_MAX, patience("backup")), None);
+        assert!(messages.lasting_failure(6 * FAILING_MAX, patience("check")).is_some());
+        assert_eq!(
+            messages.lasting_failure(FAILING_MAX, patience("cat")),
+            Some("503 Service Unavailable")
+        );
     }
 
     #[test]
@@ -203,10 +219,14 @@ mod tests {
         for harmless in ["Save(<lock/1>) failed: no space", "Load(<data/1>, 0, 0) failed: gone"] {
             messages.push(harmless, Duration::ZERO);
         }
-        assert_eq!(messages.lasting_failure(FAILING_MAX, true), None);
+        assert_eq!(messages.lasting_failure(FAILING_MAX, patience("backup")), None);
         messages.push("Save(<data/1>) failed: write /r/1: no space", FAILING_MAX);
-        assert_eq!(messages.lasting_failure(FAILING_MAX, true), None, "it may end by itself");
-        let cause = messages.lasting_failure(FAILING_MAX + EXIT_TIMEOUT, true);
+        assert_eq!(
+            messages.lasting_failure(FAILING_MAX, patience("backup")),
+            None,
+            "it may end by itself"
+        );
+        let cause = messages.lasting_failure(FAILING_MAX + EXIT_TIMEOUT, patience("backup"));
         assert_eq!(cause, Some("write /r/1: no space"));
     }
 

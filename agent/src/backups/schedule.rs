@@ -1,5 +1,7 @@
 //! Which backup is due, and which is late. No IO.
 
+use std::ops::Range;
+
 use records::backup::{BackupSettings, BackupStatus, RETENTION};
 
 use crate::node::backups::Item;
@@ -40,6 +42,21 @@ pub(super) fn next(
         is_elsewhere && waits(other) && (other.status.running || is_coming)
     };
     (!items.iter().any(blocks)).then_some(index)
+}
+
+/// The status with which a node continues the schedule of a volume that has moved to it. Only a
+/// backup from the files' time `elsewhere` counts, so no other node can put backups off for long.
+pub(super) fn inherit(
+    settings: &BackupSettings,
+    own: &BackupStatus,
+    earlier: &BackupStatus,
+    elsewhere: Range<u64>,
+    now_ms: u64,
+) -> Option<BackupStatus> {
+    let is_good = earlier.error.is_empty() && earlier.request == settings.request;
+    let is_last = elsewhere.contains(&earlier.good_ms) && earlier.good_ms > own.attempt_ms;
+    (is_good && is_last && !is_due(settings, earlier, now_ms))
+        .then(|| BackupStatus { attempt_ms: earlier.good_ms, ..earlier.clone() })
 }
 
 fn is_due(settings: &BackupSettings, status: &BackupStatus, now_ms: u64) -> bool {
@@ -181,5 +198,19 @@ mod tests {
         assert_eq!(state(&new, false, START + 11 * DAY), "overdue");
         let moved = Item { earlier: Some(item("", "", START).status), ..item("a/d", "n2", 0) };
         assert_eq!(state(&moved, true, START + HOUR), "ok");
+    }
+
+    #[test]
+    fn a_move_makes_no_backup_due() {
+        let earlier = item("a/b", "n2", START).status;
+        let inherits = |settings: &BackupSettings, elsewhere, now_ms| {
+            inherit(settings, &BackupStatus::default(), &earlier, elsewhere, now_ms).is_some()
+        };
+        let moved = START + HOUR;
+        assert!(inherits(&daily(), 1..moved, moved));
+        assert!(!inherits(&daily(), 1..moved, START + DAY));
+        assert!(!inherits(&daily(), moved..moved, moved), "it was restored");
+        assert!(!inherits(&daily(), 1..START, moved), "the other node no longer had it");
+        assert!(!inherits(&BackupSettings { request: 1, ..daily() }, 1..moved, moved));
     }
 }

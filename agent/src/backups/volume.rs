@@ -1,24 +1,29 @@
 //! Backs up a named volume of any kind, or the local volumes of a replica, from a consistent state.
 
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use client::types::BackupObstacle;
 use pods::plan::TaskMounts;
-use records::backup::{self, BackupSettings};
+use records::backup::{self, BackupSettings, BackupStatus};
 use sched::Owner;
 use storage::volumes::retention::History;
 use storage::volumes::slots::SlotError;
 
-use super::BackupError;
+use super::load::Load;
 use super::pod::bind;
 use super::restic::{Label, Repository, Restic, Summary};
+use super::{BackupError, dumps};
 use crate::boxed::blocking;
 use crate::moves::Mover;
 use crate::node::{self, Cluster, LocalPods, Volumes, Writers, backups};
 use crate::state::ServerState;
 use crate::volume::{Error, Place, View, Volume};
 
-const DUMP_TIMEOUT_HOURS: u64 = 6;
+/// Restic is in the holes of sparse files once it has read this much more than a volume holds.
+const HOLE_BYTES_MIN: u64 = 1 << 30;
+/// A file system that compresses holds up to so many times its used space.
+const COMPRESSION_MAX: u64 = 4;
 /// How long a backup waits for a copy, which may be due at the same time every day.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -90,8 +95,22 @@ pub(super) async fn back_up(
     }
 }
 
-/// A mounted volume has no mark. Its record and the status of its backups take that place.
-async fn history(
+/// When a volume's present files were on other nodes, if it has come here since this node's status.
+pub(super) async fn time_elsewhere(
+    shared: &ServerState,
+    owner: &Owner,
+    own: &BackupStatus,
+) -> Option<Range<u64>> {
+    let volume = Volume::open(&shared.core, &shared.opener, owner).await.ok()?;
+    let arrival_ms = match volume.is_mounted() {
+        true => (own.attempt_ms == 0).then(setup::host::wall_ms)?,
+        false => storage::volumes::find(&shared.state, owner)?.mark.since_ms,
+    };
+    Some(history(shared, &volume, false).await.ok()?.began_ms..arrival_ms)
+}
+
+/// A mounted volume has no mark. Its record and the status of its dumps take that place.
+pub(crate) async fn history(
     shared: &ServerState,
     volume: &Volume,
     dump_in_doubt: bool,
@@ -103,8 +122,14 @@ async fn history(
     }
     let read = move |cluster: &Cluster| {
         let (_, record) = cluster.sched.named_volumes().find(|(own, _)| **own == owner)?;
-        let unfinished_dumps = dump_in_doubt.then_some(owner.app).into_iter().collect();
-        Some(History { unfinished_dumps, ..History::of_record(record) })
+        let history = History::of_record(record);
+        // Earlier releases tell only of the dumps of their own backups.
+        let is_unfinished = dumps::last(cluster, &owner)
+            .map_or(dump_in_doubt, |it| it.running && it.attempt_ms > history.began_ms);
+        Some(History {
+            unfinished_dumps: is_unfinished.then_some(owner.app).into_iter().collect(),
+            ..history
+        })
     };
     Ok(shared.core.read(read).await?.unwrap_or_default())
 }
@@ -170,6 +195,7 @@ async fn upload(
     let summary = tokio::select! {
         summary = restic.back_up(settings, &label, &paths) => summary,
         Err(error) = watch(shared, view) => return Err(error),
+        Ok(()) = until_others_wait_for_holes(shared, volume) => return Err(BackupError::Sparse),
     };
     if let Err(error) = view.check().await {
         if let Ok(summary) = summary {
@@ -178,6 +204,27 @@ async fn upload(
         return Err(error.into());
     }
     summary
+}
+
+/// Holes take no space, so there can be days of them to read.
+async fn until_others_wait_for_holes(
+    shared: &ServerState,
+    volume: &Volume,
+) -> Result<(), BackupError> {
+    let core = shared.core.patient();
+    let (cgroup, mut used_bytes) = (core.read(backups::cgroup).await?, None);
+    loop {
+        tokio::time::sleep(8 * POLL_INTERVAL).await;
+        let beyond = Load::of(cgroup.as_deref()).read_bytes.saturating_sub(HOLE_BYTES_MIN);
+        if beyond / COMPRESSION_MAX > used_bytes.unwrap_or(0)
+            && core.read(super::has_other_due).await?
+        {
+            if used_bytes.is_some() {
+                return Ok(());
+            }
+            used_bytes = Some(volume.usage().await?.used_bytes);
+        }
+    }
 }
 
 /// Ends when the backup cannot go on.
@@ -220,7 +267,9 @@ async fn prepare(
         };
         return Ok(Source { view, volumes, method: "stopped", gap });
     }
-    run_dumps(shared, &volume.owner, &dumps).await?;
+    for (name, run) in &dumps {
+        Mover::run_before(&shared.core, &volume.owner, name, run).await?;
+    }
     let mut dumped = volumes.clone();
     dumped.retain(has_dump);
     let (volumes, method, gap) = match () {
@@ -239,19 +288,6 @@ async fn prepare(
         },
     };
     Ok(Source { view: volume.read_live().await?, volumes, method, gap })
-}
-
-async fn run_dumps(
-    shared: &ServerState,
-    owner: &Owner,
-    dumps: &[(String, Vec<String>)],
-) -> Result<(), BackupError> {
-    for (volume, run) in dumps {
-        let (limit, hours) = (Duration::from_secs(DUMP_TIMEOUT_HOURS * 3600), DUMP_TIMEOUT_HOURS);
-        let dump = tokio::time::timeout(limit, Mover::run_before(&shared.core, owner, volume, run));
-        dump.await.map_err(|_| BackupError::DumpTimeout { owner: owner.clone(), hours })??;
-    }
-    Ok(())
 }
 
 /// The volumes of this node of which no consistent backup could be made now.

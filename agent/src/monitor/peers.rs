@@ -95,9 +95,22 @@ impl PeerCheck {
             conditions
                 .extend(rejection.filter(|_| self.rejected.is_some_and(|at| at.elapsed() >= TICK)));
         }
+        let is_waiting = |it: &Cluster| {
+            !it.has_joined() && !it.config.join.is_empty() && it.gossip().members().next().is_none()
+        };
+        if self.agreed.is_none()
+            && self.started.elapsed() >= PATIENCE
+            && self.shared.core.read(is_waiting).await?
+        {
+            conditions.push(Condition::JoinPending {});
+        }
         if conditions != self.reported {
             self.reported.clone_from(&conditions);
-            let reasons = &[ConditionReason::NodeRejected, ConditionReason::PeerRejected];
+            let reasons = &[
+                ConditionReason::NodeRejected,
+                ConditionReason::PeerRejected,
+                ConditionReason::JoinPending,
+            ];
             self.shared.core.command(SetConditions { reasons, conditions }).await?;
         }
         Ok(if self.verdict.is_none() { Next::After(Duration::from_secs(1)) } else { Next::Period })

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
+use std::time::Duration;
 
 use client::{empty, escape, routes};
 use containers::beneath;
@@ -12,13 +13,13 @@ use storage::reserve;
 use storage::volumes::mark::{self, Mark, Places, Real, State};
 use storage::volumes::retention::{CopySource, History, LastCopy};
 use storage::volumes::slots::Copy;
-use storage::volumes::source::{Source, Stream};
+use storage::volumes::source::{Cancellable, Source, Stream};
 use storage::volumes::{self, Owner, mounted};
 
 use super::{Mover, at, path, read_mark, stopping};
 use crate::boxed::blocking;
 use crate::calls::Core;
-use crate::node::command::{BeginCopy, EndCopy, RunBeforeCopy};
+use crate::node::command::{BeginCopy, EndCopy, ExecKill, RunBeforeCopy};
 use crate::node::tenancy::host_paths::HostDirectory;
 use crate::node::{Cluster, CopyTarget, ExecEvent, ExecSession, LocalPods, TransferError, Volumes};
 use crate::retained;
@@ -26,6 +27,10 @@ use crate::volume::{self, Volume};
 
 /// How much of a failed hook's output is reported.
 const LINE_BYTES: usize = 512;
+
+/// A dump command is killed after two periods of its copies, but within these bounds.
+const DUMP_TIMEOUT_MIN: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 3600 });
+const DUMP_TIMEOUT_MAX: Duration = Duration::from_secs(6 * 3600);
 
 /// A copy whose files are ready to be read.
 struct Job {
@@ -79,7 +84,12 @@ impl Mover {
         };
         let name = Some(only.unwrap_or_default().to_owned());
         let taken = CopySource { volume: name, by_hand: copy.by_hand, bytes: None };
-        let (source, keep) = (view.source(only), copy.keep);
+        let own = owner.clone();
+        let flag = self.core.read(move |it: &Volumes| it.cancellation(&own)).await;
+        let (source, keep) = (
+            Box::new(Cancellable(view.source(only), flag.map_err(stopping)?.unwrap_or_default())),
+            copy.keep,
+        );
         let job = Job { owner: owner.clone(), source, history, taken, keep, bytes };
         let bytes = match api {
             Some(api) => self.copy_to_node(job, (&self.endpoint(to, api), to, epoch)).await?,
@@ -154,13 +164,15 @@ impl Mover {
     ) -> Result<(), TransferError> {
         let state = core.read(|cluster: &Cluster| cluster.config.state.clone()).await;
         let places = Places::of(&state.map_err(stopping)?, owner);
-        let note = |begins| {
+        let note = async |begins| {
+            crate::backups::dumps::note(core, owner, begins).await.map_err(stopping)?;
             let (places, volume) = (places.clone(), volume.to_owned());
-            blocking(move || mark::dumping(&Real, &places, &volume, begins))
+            let marked = blocking(move || mark::dumping(&Real, &places, &volume, begins)).await;
+            marked.map_err(stopping)?.map_err(TransferError::Mark)
         };
-        note(true).await.map_err(stopping)?.map_err(TransferError::Mark)?;
+        note(true).await?;
         Self::run_hook(core, owner, volume, run).await?;
-        note(false).await.map_err(stopping)?.map_err(TransferError::Mark)
+        note(false).await
     }
 
     async fn run_hook(
@@ -181,11 +193,29 @@ impl Mover {
             Ok([null.into(), output.try_clone()?.into(), output.try_clone()?.into()])
         };
         let stdio = stdio().map_err(|error| failed(&error.to_string()))?;
+        let (own, name) = (owner.clone(), volume.to_owned());
+        let every_ms = core.read(move |cluster: &Cluster| {
+            Some(
+                cluster
+                    .sched
+                    .volumes_of(&own)?
+                    .into_iter()
+                    .find(|it| it.name == name)?
+                    .copy?
+                    .every_ms,
+            )
+        });
+        let period = Duration::from_millis(every_ms.await.map_err(stopping)?.unwrap_or(0));
+        let timeout = (2 * period).clamp(DUMP_TIMEOUT_MIN, DUMP_TIMEOUT_MAX);
         let (owner, volume, argv) = (owner.clone(), volume.to_owned(), run.to_vec());
         let started = core.command(RunBeforeCopy { owner, volume, argv, stdio }).await;
-        let ExecSession { mut events, .. } =
+        let ExecSession { claim, exec, mut events } =
             started.map_err(stopping)?.map_err(|e| failed(&e.to_string()))?;
-        match events.recv().await {
+        let Ok(end) = tokio::time::timeout(timeout, events.recv()).await else {
+            core.command(ExecKill { claim, exec }).await.map_err(stopping)?;
+            return Err(failed(&format!("it was killed after {} min", timeout.as_secs() / 60)));
+        };
+        match end {
             Some(ExecEvent::Exited(exit)) if exit.success() => Ok(()),
             Some(ExecEvent::Exited(_)) => {
                 let line = last_line(&output).unwrap_or_default();

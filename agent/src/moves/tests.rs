@@ -109,3 +109,33 @@ fn superseded_volumes_are_set_aside_and_old_copies_removed() {
     assert!(!home.exists() && volumes::list_retained(&state).len() == 1);
     rig.settle();
 }
+
+#[test]
+fn a_hook_that_hangs_is_killed_and_frees_the_volume() {
+    let mut rig = with_files(&Options::default());
+    rig.peer("n2", &[]);
+    let (volume, run) = (Some("data".into()), vec!["dump".into()]);
+    let copy = Copy { to: "n2".into(), volume, run, whole: false, keep: 2, by_hand: false };
+    rig.command(CopyFiles { owner: owner(), copy: copy.clone() }).unwrap();
+    rig.run_orders();
+    let why = rig.why("default", "kv").unwrap().text;
+    assert!(why.contains("`dump` failed in kv.0: it was killed"), "{why}");
+    assert_eq!(rig.pod("kv.0").asked.len(), 2, "its start and its end");
+    rig.command(CopyFiles { owner: owner(), copy }).unwrap();
+}
+
+#[test]
+fn a_failed_move_tries_another_target() {
+    let mut rig = with_files(&Options::default());
+    for name in ["n2", "n3"] {
+        rig.peer(name, &[]);
+    }
+    let mut target = || {
+        let (to, _) = rig
+            .command(MoveFiles { owner: owner(), to: None, grants: Default::default() })
+            .unwrap();
+        rig.run_orders();
+        to
+    };
+    assert_ne!(target(), target());
+}

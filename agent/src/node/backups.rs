@@ -11,7 +11,7 @@ use tasks::Trigger;
 use tasks::duty::{Candidate, Duty};
 
 use super::{Cluster, LocalPods, Outbox, duty};
-use crate::backups::{handover, schedule};
+use crate::backups::{dumps, handover, schedule};
 use crate::features::Storage;
 
 #[derive(Default)]
@@ -84,6 +84,12 @@ pub(crate) fn pod(cluster: &Cluster, pods: &LocalPods) -> BackupPod {
             has_failed: claim.restarts > 0 || !claim.holds(),
         },
     }
+}
+
+/// The cgroup of the backup pod; `None` on a node without cgroups.
+pub(crate) fn cgroup(pods: &LocalPods) -> Option<std::path::PathBuf> {
+    let (claim, _) = pods.iter().find(|(_, pod)| is_backup_pod(pod.record()))?;
+    pods.host.pod_cgroup(claim)
 }
 
 /// Says which server of the backup pod's volume does not answer.
@@ -310,6 +316,7 @@ pub(crate) fn outdated_statuses(cluster: &Cluster, items: &[Item]) -> Vec<String
     let node = cluster.name();
     let is_needed = |item: &&Item| item.needs_status_of(node);
     let needed = items.iter().filter(is_needed).map(|item| backup::status_key(node, &item.name));
+    let needed = needed.chain(items.iter().map(|item| dumps::key(node, &item.name)));
     let (needed, prefix) = (BTreeSet::from_iter(needed), format!("b/{node}/"));
     let keys = cluster.gossip().range(&prefix).map(|record| record.key.to_string());
     keys.filter(|key| !needed.contains(key)).collect()

@@ -165,7 +165,7 @@ commands! { n:
     /// Powers off, reboots or halts the machine.
     RequestPower { power: String } -> Result<InitError, Error>
         = n.machine.power(&power, &n.cluster, &mut n.out);
-    EndMaintenance {} -> Result<(), Error> = n.machine.end_maintenance(&n.cluster, &mut n.out);
+    EndMaintenance {} -> Result<(), Error> = n.machine.retry(&n.cluster, &mut n.out);
     /// Gives a machine in maintenance its own name and credentials.
     AdoptMachine { given: Adopt } -> Result<String, Error>
         = n.machine.adopt(&given, &n.cluster, &mut n.out);

@@ -213,6 +213,11 @@ pub(crate) enum Error {
     ForeignInit { node: String },
     #[error("{node} is not in maintenance")]
     NotInMaintenance { node: String },
+    #[error(
+        "{node} stays in maintenance, because its node.toml has `maintenance = true`; remove that \
+         line, or run `quelea node adopt`"
+    )]
+    MaintenanceByFile { node: String },
     #[error("{node} is already an active node: only a machine in maintenance can be adopted")]
     AlreadyActive { node: String },
     #[error(transparent)]
@@ -371,6 +376,7 @@ impl Error {
             | ShuttingDown { .. }
             | ForeignInit { .. }
             | NotInMaintenance { .. }
+            | MaintenanceByFile { .. }
             | AlreadyActive { .. }
             | PodNotRunning { .. }
             | PodNotMovable { .. }

@@ -11,6 +11,8 @@ mod pools;
 mod quota;
 
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use compact::BTreeMap;
 use crossbeam_channel::Sender;
@@ -71,6 +73,9 @@ impl View for NodeView<'_> {
     }
 }
 
+/// The epoch and the size of volumes. A restore or a resize outdates their measurement.
+type Shape = (u64, u64);
+
 /// Maps are keyed by the hash of an [`Owner`].
 pub(crate) struct Volumes {
     node: String,
@@ -85,8 +90,8 @@ pub(crate) struct Volumes {
     stop_waiters: BTreeMap<u64, StopWaiter>,
     /// Bytes used by volumes without a size limit.
     unlimited_bytes: BTreeMap<u64, u64>,
-    /// The directories of the last disk scan.
-    scanned: Vec<(Owner, String, VolumeUsage)>,
+    /// The last measurement of each directory, with the [`Self::shape`] that it had.
+    scanned: Vec<(Owner, String, VolumeUsage, Option<Shape>)>,
     /// Fires when this node begins or ends to read a mounted volume.
     pub(crate) mounts_changed: tasks::Trigger,
     pub(crate) retained: quota::RetainedData,
@@ -125,8 +130,21 @@ impl Volumes {
         self.disks(cluster).describe(record);
     }
 
+    fn shape(&self, owner: &Owner) -> Option<Shape> {
+        self.files.get(&owner.hash()).filter(|it| !it.has_moved()).map(|it| (it.epoch, it.bytes()))
+    }
+
     pub(super) fn measured(&mut self, scan: &UsageScan) {
-        self.scanned.clone_from(&scan.volumes);
+        let mut all = std::mem::take(&mut self.scanned);
+        all.retain(|(owner, ..)| {
+            self.shape(owner).is_some() && scan.volumes.iter().all(|(own, ..)| own != owner)
+        });
+        all.extend(
+            scan.volumes.iter().map(|(owner, name, usage)| {
+                (owner.clone(), name.clone(), *usage, self.shape(owner))
+            }),
+        );
+        self.scanned = all;
         self.unlimited_bytes.extend(scan.open.iter().copied());
         self.unlimited_bytes.retain(|hash, _| self.files.contains_key(hash));
     }
@@ -264,6 +282,11 @@ impl Volumes {
         out.republish();
         // If the queue is full, an operator has to choose between the two copies.
         let _ = self.orders.try_send(order);
+    }
+
+    /// See [`Moves::cancellation`].
+    pub(crate) fn cancellation(&self, owner: &Owner) -> Option<Arc<AtomicBool>> {
+        self.moves.cancellation(owner)
     }
 
     /// By owner: the current activity or problem, and the reason why the last move failed.

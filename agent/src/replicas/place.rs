@@ -37,6 +37,11 @@ pub(super) fn renew(
     };
     let pool =
         host.runtime.block_on(host.core.read(choose)).map_err(|it| io::Error::other(it.1))??;
+    if drbd::can_hang_in(
+        &pool.as_ref().map_or(dir.clone(), |id| pools::online_path(&host.state, id)),
+    ) {
+        return Err(io::Error::other(sched::volume::replicated::CAN_HANG));
+    }
     remove(&dir)?;
     stack.delete().map_err(io::Error::other)?;
     let Some(id) = pool else { return Ok(()) };
@@ -47,6 +52,12 @@ pub(super) fn renew(
     fs::create_dir(&target)?;
     target.ancestors().skip(1).take(2).try_for_each(|above| File::open(above)?.sync_all())?;
     symlink(target, dir.join(COPY_LINK)).and_then(|()| File::open(dir)?.sync_all())
+}
+
+/// Whether an earlier release may have put the copy on a disk that [`renew`] refuses.
+pub(super) fn can_hang(state: &Path, set: u64) -> bool {
+    let dir = file::dir(state, set);
+    drbd::can_hang_in(&dir.join(COPY_LINK).read_link().unwrap_or(dir))
 }
 
 pub(super) fn is_offline(state: &Path, set: u64) -> bool {

@@ -56,6 +56,8 @@ struct Worker<'a> {
     /// The epoch of the layout that was logged last.
     logged_epoch: u64,
     firewall_checked: Instant,
+    /// Probed once for each set of files.
+    can_hang: Option<bool>,
 }
 
 /// Runs until the membership or the machine ends. Returns the membership that it has become.
@@ -78,6 +80,7 @@ pub(super) fn run(
         refresh: None,
         logged_epoch: file.durable.as_ref()?.votes.layout.epoch,
         firewall_checked: Instant::now(),
+        can_hang: None,
     };
     if worker.stack.observe().is_ok_and(|device| device.resource.is_some()) {
         worker.stack.upgrade().unwrap_or_else(|error| worker.warn(&error));
@@ -229,6 +232,7 @@ impl Machine for Worker<'_> {
                     self.used_blocks(replica).map_err(Error::of("list the primary's blocks"))?;
                 place::renew(self.host, self.set, &self.owner, &mut self.stack)
                     .map_err(Error::of("choose the disk of the copy"))?;
+                self.can_hang = None;
                 self.stack.create(files, bytes, used.as_ref())
             }
             Action::Delete => stack.delete().and_then(|()| {
@@ -285,6 +289,10 @@ impl Machine for Worker<'_> {
         let mut shared = self.verifier.shared();
         shared.peer = self.compared_peer(replica);
         shared.damage.as_ref().map(|text| text.replace("NAME", &self.owner.to_string()))
+    }
+
+    fn can_hang(&mut self) -> bool {
+        *self.can_hang.get_or_insert_with(|| place::can_hang(&self.host.state, self.set))
     }
 
     fn release_space(&mut self) {

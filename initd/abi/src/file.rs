@@ -22,13 +22,12 @@ pub fn read_whole(input: impl Read, bytes_max: usize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Reads a text file.
+/// Reads a text file as [`plain`](crate::text::plain) text.
 ///
 /// # Errors
-/// As [`read_whole`]; or the file is not UTF-8.
+/// As [`read_whole`]; or the file is neither UTF-8 nor UTF-16.
 pub fn read_text(path: &Path, bytes_max: usize) -> io::Result<String> {
-    String::from_utf8(read_whole(File::open(path)?, bytes_max)?)
-        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.utf8_error()))
+    Ok(crate::text::plain(read_whole(File::open(path)?, bytes_max)?)?)
 }
 
 /// What a replaced file has to survive.

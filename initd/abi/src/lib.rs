@@ -16,6 +16,7 @@ pub mod resolv;
 pub mod rlimit;
 pub mod rtnetlink;
 pub mod signal;
+pub mod text;
 
 pub use arch::{Arch, EfiNames};
 pub use crc32c::{crc32c, crc32c_from};

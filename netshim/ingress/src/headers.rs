@@ -180,7 +180,7 @@ pub(crate) fn join_cookies(headers: &mut HeaderMap) {
     }
 }
 
-/// Sets the `X-Forwarded-*` headers, removing any that the client sent.
+/// Sets the `X-Forwarded-*` headers and `X-Real-IP`, removing any that the client sent.
 pub(crate) fn set_forwarded(
     headers: &mut HeaderMap,
     client: IpAddr,
@@ -190,6 +190,7 @@ pub(crate) fn set_forwarded(
     strip_reserved(headers);
     // An address is visible ASCII.
     if let Ok(client) = HeaderValue::from_str(&client.to_canonical().to_string()) {
+        headers.insert(HeaderName::from_static("x-real-ip"), client.clone());
         headers.insert(FORWARDED_FOR, client);
     }
     headers.insert(FORWARDED_HOST, host.clone());
@@ -301,6 +302,7 @@ mod tests {
                 "x-forwarded-host: a.com",
                 "x-forwarded-proto: http",
                 "x-own_header: stays",
+                "x-real-ip: 192.0.2.1",
             ]
         );
     }

@@ -2,6 +2,8 @@
 
 use crate::app::{App, CoordinatorState};
 use crate::hash;
+use crate::record::ClaimState;
+use crate::sched::Sched;
 use crate::spec::{Kind, Overlap, schedule};
 use crate::turn::Turn;
 use crate::view::AppKey;
@@ -22,6 +24,8 @@ pub(crate) struct Runs {
     pub(crate) decided: u32,
     /// The last that ended.
     pub(crate) done: u32,
+    /// The last that failed, was cut off by the next, or was missed.
+    pub(crate) failed: u32,
     /// The minute that was checked last.
     looked: u32,
 }
@@ -71,6 +75,10 @@ impl Turn<'_> {
         let due = schedule.times().ok().and_then(|times| times.last(now));
         let Some(due) = due.filter(|due| *due > runs.decided) else { return };
         let why = if u64::from(now - due) * 60_000 > schedule.catch_up_ms {
+            // A new schedule has not missed the times before it was signed.
+            if u64::from(due) * 60_000 >= app.generation {
+                runs.failed = due;
+            }
             "no node could start the run within `catch_up`"
         } else if runs.last > runs.done && schedule.overlap != Overlap::Replace {
             if schedule.overlap == Overlap::Queue {
@@ -79,6 +87,9 @@ impl Turn<'_> {
             }
             "the previous run was still active (`overlap`)"
         } else {
+            if runs.last > runs.done {
+                runs.failed = runs.failed.max(runs.last);
+            }
             (runs.last, runs.decided) = (due, due);
             return;
         };
@@ -90,15 +101,17 @@ impl Turn<'_> {
     /// Learns of runs from claims and other coordinators, and ignores runs in the future.
     fn learn_runs(&self, key: &AppKey, app: &mut App, now: u32) {
         let mut runs = app.runs;
-        for minute in [&mut runs.last, &mut runs.decided, &mut runs.done, &mut runs.looked] {
+        for minute in
+            [&mut runs.last, &mut runs.decided, &mut runs.done, &mut runs.failed, &mut runs.looked]
+        {
             if *minute > now + CLOCK_STEP_MINUTES_MAX {
                 *minute = 0;
             }
         }
-        let claims: Vec<(u32, bool)> = self
+        let claims: Vec<(u32, ClaimState)> = self
             .view
             .claims_of(key)
-            .map(|claim| (claim.record.slot, claim.record.state.is_over()))
+            .map(|claim| (claim.record.slot, claim.record.state))
             .filter(|(slot, _)| schedule::is_run(*slot))
             .collect();
         for (_, record) in app.rollouts.iter() {
@@ -106,12 +119,37 @@ impl Turn<'_> {
             runs.last = runs.last.max(sane(record.run));
             runs.decided = runs.decided.max(sane(record.decided));
             runs.done = runs.done.max(sane(record.done));
+            runs.failed = runs.failed.max(sane(record.failed));
         }
-        for (slot, over) in claims.into_iter().filter(|(slot, _)| *slot <= now + 1) {
+        for &(slot, state) in claims.iter().filter(|(slot, _)| *slot <= now + 1) {
             runs.last = runs.last.max(slot);
-            runs.done = runs.done.max(if over { slot } else { 0 });
+            runs.done = runs.done.max(if state.is_over() { slot } else { 0 });
+            if state == ClaimState::Broken && !claims.contains(&(slot, ClaimState::Completed)) {
+                runs.failed = runs.failed.max(slot);
+            }
         }
         runs.decided = runs.decided.max(runs.last);
         app.runs = runs;
+    }
+}
+
+impl Sched {
+    /// What is wrong with the runs of a cron app. A failure lasts until a later run has succeeded.
+    #[must_use]
+    pub fn run_problem(&self, namespace: &str, app: &str, wall_ms: u64) -> Option<String> {
+        let app = self.apps.get(&AppKey::new(namespace, app))?;
+        let (schedule, runs) = (app.wanted()?.schedule.as_ref()?, app.rollout()?);
+        let now = schedule::minute(wall_ms.saturating_sub(schedule.splay_ms));
+        let is_next_due = || schedule.times().is_ok_and(|it| it.last(now) > Some(runs.run));
+        let (run, what) = if runs.run > runs.done && is_next_due() {
+            (runs.run, "has not ended in time for the next one")
+        } else if runs.failed > runs.run {
+            (runs.failed, "was missed")
+        } else if runs.failed > runs.done {
+            (runs.failed, "was cut off or missed")
+        } else {
+            (Some(runs.failed).filter(|run| *run > 0 && *run == runs.done)?, "has failed")
+        };
+        Some(format!("the run of {} {what}", schedule::text(run)))
     }
 }

@@ -160,12 +160,29 @@ impl Sched {
             |it: &&Owner| self.spec_of(&it.namespace, &it.app).is_some_and(|it| it.has_data());
         let local = self.bound_replicas().into_iter().filter(has_app);
         // The signed record of a named volume is its binding.
-        let named = self.named_volumes().filter(|(owner, record)| {
-            record.kind() == Kind::Named && self.newest_files(owner) < record.epoch
+        let named = self.named_volumes().filter(|(_, record)| record.kind() == Kind::Named);
+        let named = named.filter_map(|(owner, record)| {
+            let node = match self.newest_files(owner) < record.epoch {
+                true => &record.node,
+                false => self.emptied_target(owner)?,
+            };
+            Some(Loss { owner: owner.clone(), node: node.to_owned() })
         });
-        let named =
-            named.map(|(owner, record)| Loss { owner: owner.clone(), node: record.node.clone() });
-        local.flat_map(|owner| self.losses_of(owner)).chain(named).collect()
+        let local = local.flat_map(|owner| {
+            let mut losses = self.losses_of(owner);
+            let target = self.emptied_target(owner).filter(|_| losses.is_empty());
+            losses.extend(target.map(|node| Loss { owner: owner.clone(), node: node.into() }));
+            losses
+        });
+        local.chain(named).collect()
+    }
+
+    /// The live target of a finished move, if only the old copy of that move is left.
+    fn emptied_target(&self, owner: &Owner) -> Option<&str> {
+        let (node, files) = self.holders(owner).max_by_key(|(_, it)| (it.epoch, !it.old_copy))?;
+        let source = self.record_of(node).filter(|it| !it.frozen.contains(&owner.hash()))?;
+        let to = source.moved_to(owner.hash())?;
+        (files.epoch >= self.signed_epoch(owner) && self.view.nodes.get(to)?.live()).then_some(to)
     }
 
     /// Whether peers may know of data that this node has not heard of since its disk was blank.

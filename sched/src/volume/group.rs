@@ -154,6 +154,14 @@ impl Sched {
         self.new_home_from(self.node(), group, wanted)
     }
 
+    /// The next node by name after `failed` that can take the group, so that retries reach each.
+    #[must_use]
+    pub fn next_home(&self, group: &[Owner], failed: &str) -> Option<String> {
+        let names = || self.view.nodes.keys().map(String::as_str);
+        let mut turn = names().filter(|it| *it > failed).chain(names().filter(|it| *it < failed));
+        turn.find_map(|node| self.new_home(group, Some(node)).ok())
+    }
+
     /// As [`new_home`](Self::new_home), for a group on the node `from`.
     pub(crate) fn new_home_from(
         &self,

@@ -97,6 +97,9 @@ pub enum CopyObstacle {
     NoCgroups = 5,
 }
 
+/// The error of a copy whose files cannot be made synchronous.
+pub const CAN_HANG: &str = "a copy on this file system (as on ZFS) can hang; use ext4 or XFS";
+
 impl NodeRecord {
     /// The value of its [`REPLACE_AFTER_LABEL`].
     #[must_use]

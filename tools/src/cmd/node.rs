@@ -1,5 +1,6 @@
 //! Commands for nodes, from `node` to `forget`, and `strangers` and `adopt`.
 
+use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -14,6 +15,7 @@ use crate::ops::machine::{self, rolling};
 use crate::ops::node::adopt::{self, Adoption, Machine};
 use crate::ops::node::{self, Labels, Power, rebalance};
 use crate::ops::upgrade::{self, BootImage};
+use crate::ops::volumes::lost;
 use crate::output::node::states;
 use crate::output::{self, Column, Format, column, print_result, wide};
 use crate::terminal;
@@ -255,6 +257,20 @@ pub(super) async fn retry(context: &Context, format: Format, name: &str) -> Resu
 
 /// `quelea node forget`.
 pub(super) async fn forget(context: &Context, format: Format, name: &str) -> Result<()> {
+    // Scripts are not asked. The volumes stay on the machine, and their apps wait.
+    if terminal::is_interactive()
+        && std::io::stderr().is_terminal()
+        && node::get(context, name).await.is_ok_and(|it| matches!(&*it.state, "dead" | "left"))
+    {
+        let only = Vec::from_iter(
+            lost::only_on(context, name).await?.iter().map(|(owner, _)| owner.to_string()),
+        );
+        let question =
+            format!("only {name} has the current data of {}; forget it?", only.join(", "));
+        if !only.is_empty() && !terminal::confirm(&question)? {
+            bail!("node {name} is not forgotten");
+        }
+    }
     match node::forget(context, name).await? {
         Some(node) => {
             let message = format!(

@@ -85,9 +85,7 @@ fn password(user: &str, prefix: &str, source: &Source) -> Result<Zeroizing<Strin
     let password = if *source == Source::Stdin && terminal::is_interactive() {
         terminal::prompt_hidden(&format!("password for {user} at {prefix}: "))?
     } else {
-        let bytes = source::read(source, records::sealed::VALUE_BYTES_MAX)?;
-        let text = std::str::from_utf8(&bytes).context("the password is not valid UTF-8")?;
-        Zeroizing::new(text.trim_end_matches(['\r', '\n']).to_owned())
+        source::read_password(source, records::sealed::VALUE_BYTES_MAX)?
     };
     ensure!(!password.is_empty(), "the password is empty; nothing was changed");
     Ok(Zeroizing::new(format!("{user}:{}", password.as_str())))

@@ -18,6 +18,7 @@ pub(super) async fn set(
     target: &str,
     changes: &[String],
 ) -> Result<()> {
+    crate::sys::release_interrupt();
     let nodes = settings::set(context, target, changes).await?;
     let message = match nodes.as_slice() {
         [] => format!("the settings are saved, but no running node takes those of {target} now"),

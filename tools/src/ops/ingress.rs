@@ -82,7 +82,29 @@ pub async fn set(context: &Context, args: &Changes) -> Result<IngressSettings> {
             return Err(error.context("the ingress settings are unchanged"));
         }
     }
-    update(context, |settings, _| apply(settings, args)).await
+    let new = update(context, |settings, _| apply(settings, args)).await?;
+    let removed = Vec::from_iter(old.pool().into_iter().filter(|ip| !new.pool().contains(ip)));
+    if !removed.is_empty() {
+        let apps = context.records("s/").await?;
+        let specs = apps
+            .iter()
+            .filter_map(|it| records::Submission::from_body(it.body.as_deref()?).ok()?.spec().ok());
+        specs.filter_map(|spec| lost_address(&spec, &removed)).for_each(|text| context.note(text));
+    }
+    Ok(new)
+}
+
+/// The warning for an app whose address has left the pool.
+fn lost_address(spec: &sched::Spec, removed: &[std::net::Ipv4Addr]) -> Option<String> {
+    let ip = spec
+        .publish
+        .iter()
+        .filter(|it| it.pool)
+        .find_map(|it| it.address.filter(|ip| removed.contains(ip)))?;
+    Some(format!(
+        "warning: {}/{} is no longer served at {ip}; put that back into --pool, or change the app",
+        spec.namespace, spec.app
+    ))
 }
 
 async fn set_addresses(context: &Context, addresses: Vec<IpAddr>, hook: String) -> Result<()> {
@@ -285,9 +307,9 @@ fn apply(settings: &mut IngressSettings, args: &Changes) -> Result<()> {
         Some(path) if path.as_os_str().is_empty() => settings.roots.clear(),
         Some(path) => {
             let pem = input::SETTINGS
-                .read(path)
+                .read_pem(path)
                 .with_context(|| format!("cannot read {}", path.display()))?;
-            settings.roots = pki::pem::chain(&pem);
+            settings.roots = pki::pem::chain(pem.as_bytes());
             ensure!(!settings.roots.is_empty(), "{} contains no PEM certificate", path.display());
         }
         None => {}
@@ -323,4 +345,18 @@ fn apply(settings: &mut IngressSettings, args: &Changes) -> Result<()> {
 fn ranges(flag: &str, texts: &[String]) -> Result<Vec<IpRange>> {
     let texts = texts.iter().filter(|text| !text.trim().is_empty());
     texts.map(|text| ip_range(text).map_err(|why| anyhow!("{flag}: {why}"))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_app_that_loses_its_address_is_named() {
+        let text = "app = 'db'\ncontainer = [{ name = 'c', image = 'i' }]\n\
+                    publish = [{ port = 5432, address = '192.0.2.7', pool = true }]";
+        let spec = sched::Spec::parse(text, "").unwrap();
+        assert!(lost_address(&spec, &[[192, 0, 2, 7].into()]).unwrap().contains("default/db"));
+        assert_eq!(lost_address(&spec, &[[192, 0, 2, 8].into()]), None);
+    }
 }

@@ -58,6 +58,26 @@ fn is_adopted(volume: &Volume) -> bool {
     volume.volumes.is_empty() && !volume.adopted.is_empty()
 }
 
+/// Whether a node holds this as live, although other data has taken its place.
+pub fn is_diverged(volume: &Volume) -> bool {
+    volume.note.starts_with("diverged:")
+}
+
+/// Says what a lost connection means for an operation on a volume.
+pub fn explain_lost_node(error: Error, operation: &str, name: &str) -> Error {
+    use client::Error::{Request, Unreachable};
+    match error
+        .chain()
+        .any(|it| matches!(it.downcast_ref(), Some(Request { .. } | Unreachable { .. })))
+    {
+        true => error.context(format!(
+            "the {operation} of {name} needs a node that does not answer; `quelea volume ls` shows \
+             where the data is, and the command can be repeated"
+        )),
+        false => error,
+    }
+}
+
 /// Returns the path of one of the volume routes.
 fn path(route: fn(String, String, u32) -> String, owner: &Owner) -> String {
     route(escape(&owner.namespace), escape(&owner.app), owner.slot)
@@ -93,9 +113,13 @@ fn is_up(node: &client::types::Node) -> bool {
 
 /// Returns the volumes of the live nodes. Each dead one would take seconds.
 async fn on_live_nodes(context: &Context) -> Result<Vec<Volume>> {
+    query_live_nodes(context, "").await
+}
+
+async fn query_live_nodes(context: &Context, query: &str) -> Result<Vec<Volume>> {
     let mut nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
     nodes.nodes.retain(is_up);
-    Ok(volumes_on(context, &nodes, "").await.0)
+    Ok(volumes_on(context, &nodes, query).await.0)
 }
 
 async fn volumes_on(context: &Context, nodes: &Nodes, query: &str) -> (Vec<Volume>, Vec<String>) {

@@ -45,6 +45,7 @@ fn a_tool_sees_its_pod_and_nothing_of_the_node() {
     let said = debug("node debug n2", &format!("cat /host{} /proc/net/dev", config.display()));
     assert!(said.out.contains("name = \"n2\"") && said.out.contains("mesh0"), "{}", said.err);
     let audit = flock.line("flock audit");
+    assert!(audit.contains(" stty)"), "{audit}");
     for subject in ["pod/default/hello.0", "node/n2"] {
         assert!(audit.lines().any(|it| it.contains("debug") && it.contains(subject)), "{audit}");
     }

@@ -70,6 +70,14 @@ fn every_node_serves_a_host_by_a_confined_process_that_outlives_the_agent() {
             "{said:?}"
         );
     }
+    for _ in 0..3 {
+        let old = processes(&flock)[0];
+        nix::sys::signal::kill(nix::unistd::Pid::from_raw(old), nix::sys::signal::SIGKILL).unwrap();
+        eventually("another one serves", || !processes(&flock).contains(&old) && serves(1));
+    }
+    eventually("its crashes are an alert", || {
+        flock.line("alert ls -o json").contains("keeps crashing")
+    });
     flock.ok(&["rm", "hello"]);
     eventually("the process ends", || processes(&flock).is_empty());
 }

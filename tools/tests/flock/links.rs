@@ -55,6 +55,11 @@ fn a_port_that_is_closed_in_one_direction_is_an_alert_until_it_opens() {
     });
     assert!(flock.line("--node n1 net peers").contains("UDP 7401"));
     assert_eq!(flock.json(&["--node", "n1", "net", "trace", "web", "db"])["passes"], false);
+    assert!(flock.line("--node n1 why db").contains(words));
+    flock.sh_in("n3", "nft add rule ip test in ip saddr 10.77.0.1 tcp dport 7402 drop").unwrap();
+    eventually("a command names its path", || {
+        flock.say(&["--node", "n1", "logs", "db"]).err.contains("do not reach TCP 7402")
+    });
     flock.sh_in("n3", "nft delete table ip test").unwrap();
     eventually("it is over", || !flock.line("alerts").contains("PortUnreachable"));
 }

@@ -93,6 +93,12 @@ fn replicas_of_a_blank_disk_wait_for_a_decision() {
     // The node's records go with it, but the replica still waits.
     flock.ok(&["dev", "kill", "n3"]);
     eventually("n3 is dead", || flock.ok(&["node", "ls"]).contains(" dead "));
+    let forget =
+        format!("echo n | script -qec '{} node forget n3' /dev/null", flock.program().display());
+    let said = crate::support::CommandOutput::from(
+        flock.of(&mut Command::new("sh")).args(["-c", &forget]).output().unwrap(),
+    );
+    assert!(said.code == 1 && said.out.contains("current data of "), "{said:?}");
     flock.ok(&["node", "forget", "n3"]);
     flock.ok(&["scale", "many", "2", "--detach"]);
     assert_eq!(visit(&flock, "many.0"), 1);
@@ -124,7 +130,9 @@ fn replaced_data_stays_outdated_when_its_replacement_is_lost() {
     eventually("it has moved", || flock.ok(&["ps", "db"]).contains("n2    ready"));
     reboot(&flock, "n2", &["n2"]);
     await_losses(&flock, &["db.0"]);
-    assert!(flock.ok(&["volume", "ls"]).contains("diverged"));
+    assert!(flock.ok(&["volume", "ls"]).contains(" diverged "));
+    flock.refuses("volume rm db.0 --on n1 --now", "its last copy");
+    flock.line("volume rm db.0 --on n1");
     flock.ok(&["volume", "restore", "db.0", "--from", "n1"]);
     assert_eq!(visit(&flock, "db.0"), 2);
 }
@@ -153,8 +161,9 @@ fn creating_a_lost_volume_again_says_that_its_data_is_gone() {
     let flock = Flock::up("recreate", 1);
     let warns = || {
         let said = flock.say(&["volume", "create", "data"]);
-        assert_eq!(said.code, 0, "{said:?}");
-        said.err.contains("quelea volume inspect data")
+        let is_lost = said.err.contains("quelea volume inspect data");
+        assert_eq!(said.code, i32::from(is_lost), "{said:?}");
+        is_lost
     };
     assert!(!warns(), "it is new");
     assert!(!warns(), "it has its data");
@@ -244,4 +253,27 @@ fn a_machine_with_a_new_disk_and_key_rejoins_and_its_replicas_wait() {
     abandon_as_advised(&flock, "db");
     assert_eq!(visit(&flock, "db.0"), 1);
     await_losses(&flock, &[]);
+}
+
+#[test]
+fn a_copy_ends_with_its_command_and_a_loss_after_a_move_is_reported() {
+    let flock = Flock::up("moved-lost", 2);
+    flock.line("volume create data --on n1");
+    let file = flock.state_dir().join("n1/volumes/default/data/named/data/file");
+    std::fs::write(&file, vec![1; 64 << 20]).unwrap();
+    flock.slow("16mbit").unwrap();
+    let mut copy = flock.command(&["volume", "copy", "data", "--to", "n2"]).spawn().unwrap();
+    eventually("it copies", || flock.line("volume ls").contains("copying"));
+    copy.kill().and_then(|()| copy.wait()).unwrap();
+    eventually("it has ended", || flock.line("volume ls").contains("was cancelled"));
+
+    std::fs::write(&file, "dear").unwrap();
+    flock.line("volume move data --to n2");
+    await_losses(&flock, &[]);
+    flock.line("dev kill n2");
+    flock.refuses("volume move data --to n1", "the move of data needs a node");
+    erase(&flock, "n2/volumes/default");
+    flock.line("dev start n2");
+    await_losses(&flock, &["data"]);
+    assert!(flock.say(&["volume", "rm", "data", "--on", "n1"]).err.contains("its last copy"));
 }

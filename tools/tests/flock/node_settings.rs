@@ -1,5 +1,8 @@
 //! `quelea node set` on running nodes.
 
+use nix::sys::signal;
+use nix::unistd::Pid;
+
 use crate::support::{Flock, eventually, hello_spec};
 
 fn await_cpus(flock: &Flock, expected: [u64; 2]) {
@@ -18,7 +21,7 @@ fn settings_follow_labels_and_outlast_a_reboot() {
     await_cpus(&flock, [3, 5]);
     flock.line("node set n2 capacity.cpu=7 grants.devices.sink=/dev/null grants.host_paths+=/usr");
     await_cpus(&flock, [3, 7]);
-    assert!(flock.line("flock audit").contains("settings/node=n2"));
+    assert!(flock.line("flock audit").contains("settings/node=n2 (capacity.cpu=7 "));
 
     let before = flock.line("node settings");
     flock.refuses("node set n2 capacity.cpu=lots", "capacity.cpu");
@@ -27,6 +30,13 @@ fn settings_follow_labels_and_outlast_a_reboot() {
     flock.refuses("node set n1 sysctl.net.ipv4.nothing=1", "no sysctl");
     flock.refuses("node set n1 sysctl.vm.swappiness=1", "dev node");
     flock.refuses("node set n1 sysctl.net.core.somaxconn=many", "is undone");
+    let mut interrupted =
+        flock.command(&["node", "set", "n2", "sysctl.net.core.somaxconn=many"]).spawn().unwrap();
+    while flock.line("node settings") == before && interrupted.try_wait().unwrap().is_none() {}
+    if interrupted.try_wait().unwrap().is_none() {
+        signal::kill(Pid::from_raw(interrupted.id() as i32), signal::SIGINT).unwrap();
+    }
+    assert!(!interrupted.wait().unwrap().success());
     assert_eq!(flock.line("node settings"), before);
 
     assert!(flock.say(&["node", "set", "all", "capacity.cpu=3"]).err.contains("takes precedence"));
@@ -72,4 +82,14 @@ fn a_sysctl_that_cuts_a_node_off_is_reverted() {
     eventually("the earlier one stays", || read("core/somaxconn").trim() == "777");
     flock.line("node set n2 sysctl.net.core.somaxconn-");
     assert_eq!(read("core/somaxconn"), original);
+}
+
+#[test]
+fn a_node_that_reboots_into_maintenance_has_no_pods_and_says_how_to_end_it() {
+    let flock = Flock::up("idle", 1);
+    flock.run_on("web", 1, "");
+    flock.reconfigure("n1", |file| drop(file.insert("maintenance".into(), true.into())));
+    assert_eq!(flock.pods("n1", "web").len(), 0);
+    flock.line("rm web --timeout 20");
+    flock.refuses("node retry n1", "remove that line");
 }

@@ -59,6 +59,8 @@ fn operators_come_go_and_do_what_they_are_granted() {
     flock.ok(&["operator", "grant", "ci", "--verb", "deploy"]);
     flock.ok(&["--flock", ci, "run", &spec("shop/hello")]);
     flock.ok(&["--flock", ci, "rm", "shop/hello"]);
+    flock.line("operator grant ci --verb deploy,node --namespace shop");
+    flock.refuses(&format!("--flock {ci} app spec ci/hello"), "the right to read namespace ci");
     flock.ok(&["operator", "rm", "ci"]);
     let ps = flock.json(&["ps"]);
     assert_eq!(ps["apps"].as_array().unwrap().len(), 1, "{ps}");

@@ -88,4 +88,12 @@ fn both_sides_report_a_rejected_node() {
             });
         }
     }
+    flock.line("dev kill n4");
+    flock.reconfigure("n3", |file| {
+        file.insert("join".into(), vec!["10.77.0.1:7400"].into());
+        fstree::remove(flock.state_dir().join("n3")).unwrap();
+    });
+    eventually("with a blank disk it says why", || {
+        flock.line("--node n3 status").contains("key rotate")
+    });
 }

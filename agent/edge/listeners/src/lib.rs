@@ -94,6 +94,8 @@ pub struct State {
     pub closed: BTreeMap<u16, String>,
     /// Why the process is not running.
     pub failed: Option<String>,
+    /// It has exited several times of late, even if it runs now.
+    pub keeps_crashing: bool,
 }
 
 struct Mailbox {
@@ -254,6 +256,7 @@ impl Worker {
                 state.failed = Some(format!("the ingress process is not running: {error}"))
             }
         }
+        state.keeps_crashing = self.process.keeps_crashing();
         state
     }
 

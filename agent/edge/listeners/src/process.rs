@@ -7,6 +7,7 @@ use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use compact::BTreeMap;
 use containers::sys::{self, Strings};
@@ -18,6 +19,10 @@ use netshim::nft::PortMapping;
 /// The argv: its name in `ps`, and its role.
 const ARGV: [&str; 2] = ["quelea-ingress", "ingress"];
 
+/// So many exits, each within [`CRASH_WINDOW`] of the one before, are a crash loop.
+const CRASHES_MIN: u32 = 3;
+const CRASH_WINDOW: Duration = Duration::from_secs(300);
+
 pub(crate) struct Process {
     /// The path of the control socket.
     path: PathBuf,
@@ -27,11 +32,21 @@ pub(crate) struct Process {
     last_setup: Option<Setup>,
     /// Pidfds of unreaped children, some of which may still be draining.
     children: Vec<OwnedFd>,
+    /// The recent exits that nobody asked for, and the time of the last.
+    crashes: Option<(u32, Instant)>,
 }
 
 impl Process {
     pub(crate) fn new(path: PathBuf, cgroup: Option<PathBuf>) -> Self {
-        Self { path, cgroup, control: None, last_setup: None, children: Vec::new() }
+        Self { path, cgroup, control: None, last_setup: None, children: Vec::new(), crashes: None }
+    }
+
+    fn recent_crashes(&self) -> u32 {
+        self.crashes.filter(|(_, at)| at.elapsed() < CRASH_WINDOW).map_or(0, |(count, _)| count)
+    }
+
+    pub(crate) fn keeps_crashing(&self) -> bool {
+        self.recent_crashes() >= CRASHES_MIN
     }
 
     pub(crate) fn socket(&self) -> Option<BorrowedFd<'_>> {
@@ -70,11 +85,15 @@ impl Process {
         counters: Option<BorrowedFd<'_>>,
     ) -> io::Result<BTreeMap<u16, String>> {
         self.reap();
+        let was_running = self.control.is_some();
         let here =
             self.control.take().and_then(|mut control| control.refresh().ok().map(|()| control));
         let mut control = match here {
             Some(control) => control,
             None => {
+                if was_running {
+                    self.crashes = Some((self.recent_crashes() + 1, Instant::now()));
+                }
                 self.last_setup = None;
                 let mut control = self.find(&setup)?;
                 counters.map_or(Ok(()), |file| control.count(file))?;

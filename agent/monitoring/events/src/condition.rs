@@ -135,6 +135,11 @@ Condition, ConditionReason, Impact;
     DiscoveryUnavailable: Limitation { error: String }
         = "multicast discovery of other nodes is disabled: {error}; the addresses in the `join` \
            setting still work";
+    /// The node has never reached another one. Clears when it joins.
+    JoinPending: Limitation {}
+        = "no node in `join` answers: check that one runs, and that UDP port 7400 is open. If this \
+           node's credentials are older than the last `quelea flock key rotate`, forget it and add \
+           it again";
     /// Almost no space is left on the state disk. Clears when space is freed.
     DiskFull: Limitation { size_bytes: u64, reserve_bytes: u64 }
         = "the node's disk is full: less than {reserve} of {total} is free; see `quelea volume \

@@ -64,6 +64,8 @@ fn a_followed_log_ends_with_its_pod_and_is_kept() {
 
     let ended: Vec<TerminatedPod> = rig.json("/v1/ended/default/web.0");
     assert_eq!((ended.len(), &ended[0].claim), (1, &claim));
+    assert_eq!(rig.json::<Vec<TerminatedPod>>("/v1/ended/default/web")[0].name, "web.0");
+    assert_eq!(rig.json::<Vec<TerminatedPod>>("/v1/ended/default/we"), []);
     for query in [String::new(), format!("?claim={claim}")] {
         let (status, text) = rig.get(&format!("/v1/pods/default/web.0/logs{query}"));
         assert!(status == 200 && text.contains("second"), "{text}");

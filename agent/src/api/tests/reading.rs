@@ -153,3 +153,38 @@ fn planning_needs_the_deploy_grant_in_the_namespace() {
         assert_eq!(answered, status, "{app}: {said}");
     }
 }
+
+#[test]
+fn a_key_without_logs_sees_no_last_line() {
+    use containers::shim::{Exit, fake::Reply};
+    let mut rig = Rig::new();
+    rig.up(&spec("web", ""), 1);
+    let granted =
+        KeyRecord { verbs: vec![KeyRecord::READ.into()], hides_logs: true, ..KeyRecord::default() };
+    let record = rig.bundle.issue_operator("wall", &granted, &rig.dir.join("wall")).unwrap();
+    rig.submit(record).unwrap();
+    rig.pod("web.0").say(Reply::LastLine { container: "main".into(), text: "\"a\" sesame".into() });
+    let exit = Exit { code: Some(3), signal: None, oom: false };
+    rig.pod("web.0").say(Reply::Exited {
+        container: "main".into(),
+        exit,
+        restart_in_ms: Some(9000),
+    });
+    rig.until("it is seen", |rig| rig.pods()[0].reason.contains("sesame"));
+    for (caller, sees) in [(rig.caller("alice"), true), (rig.caller("wall"), false)] {
+        let check = |text: String| {
+            assert!(text.contains("code 3") && text.contains("sesame") == sees, "{text}")
+        };
+        for path in
+            ["/v1/events", &client::routes::timeline(), "/v1/pods", "/v1/apps/default/web/why"]
+        {
+            check(ask::<serde_json::Value>(&mut rig, &caller, path).to_string());
+        }
+        let (watch, mut text) = (rig.follow_as(caller, &client::routes::watch()), String::new());
+        rig.until("the watch has caught up", |_| {
+            text.extend(watch.try_iter());
+            text.contains("cursor")
+        });
+        check(text);
+    }
+}

@@ -94,3 +94,29 @@ fn a_spec_gets_a_network_volume_only_with_the_access_of_its_record() {
         );
     }
 }
+
+#[test]
+fn the_failed_dump_of_a_copy_counts_for_the_backups_of_a_network_volume() {
+    let (mut rig, data) = (Rig::new(), Owner::named("default", "data"));
+    rig.put("y/nas", Some(nas().encode())).unwrap();
+    rig.sign_volume(&data, on_nas).unwrap();
+    let settings = records::backup::BackupSettings {
+        repository: "/backup".into(),
+        repository_id: "1".into(),
+        ..Default::default()
+    };
+    rig.put(&records::Key::Backup.to_string(), Some(settings.encode())).unwrap();
+    let shared = rig.shared.clone();
+    let doubts = rig.meanwhile("both are noted", async move {
+        let volume =
+            crate::volume::Volume::open(&shared.core, &shared.opener, &data).await.unwrap();
+        let history = || crate::backups::volume::history(&shared, &volume, false);
+        crate::moves::Mover::run_before(&shared.core, &data, "data", &["dump".into()])
+            .await
+            .unwrap_err();
+        let failed = history().await;
+        crate::backups::dumps::note(&shared.core, &data, false).await.unwrap();
+        [failed, history().await].map(|it| it.unwrap().unfinished_dumps.len())
+    });
+    assert_eq!(doubts, [1, 0]);
+}

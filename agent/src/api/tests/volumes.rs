@@ -55,6 +55,13 @@ fn deleted_files_are_kept_for_a_while_and_come_back() {
     rig.until("the flock knows", |rig| {
         rig.json::<FilesOf>(SLOT).nodes.get("n1") == Some(&restored.epoch)
     });
+    rig.put("s/default/kv", None).unwrap();
+    assert_eq!(delete(&mut rig, "").0, 200);
+    assert_ne!(
+        rig.json::<Vec<Volume>>("/v1/volumes")[0].kept,
+        kept[0].kept,
+        "a number is used once"
+    );
 }
 
 #[test]

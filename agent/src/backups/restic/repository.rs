@@ -61,7 +61,11 @@ impl Repository {
             let value = blocking(move || opener.open_record(&record, &pages, &holders)).await??;
             credentials.insert(name.clone(), String::from_utf8_lossy(&value).into_owned());
         }
-        Ok(Self(RepositoryAccess { repository: settings.repository.clone(), credentials }))
+        Ok(Self(RepositoryAccess {
+            repository: settings.repository.clone(),
+            credentials,
+            former_password: None,
+        }))
     }
 
     pub(super) fn is_directory(&self) -> bool {

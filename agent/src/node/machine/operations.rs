@@ -115,6 +115,16 @@ impl Machine {
         Ok(())
     }
 
+    /// Ends maintenance, unless the next agent would enter it again.
+    pub(crate) fn retry(&mut self, cluster: &Cluster, out: &mut Outbox) -> Result<(), Error> {
+        if self.in_maintenance()
+            && setup::config::NodeFile::open(&self.file_path).is_ok_and(|it| it.maintenance)
+        {
+            return Err(Error::MaintenanceByFile { node: cluster.name().into() });
+        }
+        self.end_maintenance(cluster, out)
+    }
+
     /// Gives this machine its own name and credentials. The answer says where they were written.
     pub(crate) fn adopt(
         &mut self,

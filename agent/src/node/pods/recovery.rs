@@ -155,6 +155,18 @@ impl LocalPods {
         }
     }
 
+    /// In maintenance no pod is adopted. Those without a directory have ended with a reboot.
+    pub(crate) fn delete_ended_claims(&self, cluster: &Cluster, out: &mut Outbox) {
+        for pod in cluster.sched.claims_on(cluster.name()).filter(|pod| pod.holds()) {
+            if matches!(self.pod_dir(&pod.id).try_exists(), Ok(false)) {
+                out.push(Effect::Write {
+                    key: sched::record::claim_key(cluster.name(), pod.seat),
+                    body: None,
+                });
+            }
+        }
+    }
+
     /// The claim of a pod directory whose record the previous agent had not written yet.
     fn unwritten_claim(&self, id: &str, cluster: &Cluster) -> Option<sched::ClaimRecord> {
         let checkpoint = std::fs::read(self.pod_dir(id).join(CHECKPOINT_NAME)).ok()?;

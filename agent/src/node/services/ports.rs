@@ -145,7 +145,7 @@ impl Services {
     }
 
     /// Lines for `quelea why`: conflicts here, ports that no node publishes, pending certificates,
-    /// and the errors that other nodes report.
+    /// the errors that other nodes report, and the app's other problems.
     pub(crate) fn explain(&self, namespace: &str, app: &str, cluster: &Cluster) -> Vec<String> {
         let (conflicts, name) = (self.port_conflicts(namespace, app), format!("{namespace}/{app}"));
         let mut lines: Vec<String> =
@@ -167,6 +167,7 @@ impl Services {
                 lines.push(format!("{node}: {reason}"));
             }
         }
+        lines.extend(crate::problems::of_app(cluster, namespace, app));
         lines
     }
 }

@@ -106,3 +106,23 @@ fn volume_without_a_size_takes_the_room_that_it_uses() {
         Some(before - (3 << 20))
     );
 }
+
+#[test]
+fn a_full_volume_keeps_its_alert_while_its_app_is_stopped() {
+    let (mut rig, owner) = (Rig::new(), sched::Owner::replica("default", "kv", 0));
+    rig.up(&kv(""), 1);
+    rig.write_local_volume(&owner);
+    let full = storage::disk::VolumeUsage { limit_bytes: 64 << 20, ..Default::default() };
+    measured(
+        &mut rig,
+        UsageScan { volumes: vec![(owner, "data".into(), full)], ..UsageScan::default() },
+    );
+    let stopped = records::Submission { stopped: true, ..rig.submission(&kv("")) };
+    rig.put("s/default/kv", Some(stopped.encode())).unwrap();
+    rig.until("it has ended", |rig| rig.pods().is_empty());
+    measured(&mut rig, UsageScan::default());
+    let fires = |rig: &mut Rig| rig.get(&client::routes::alerts()).1.contains("VolumeFilling");
+    assert!(fires(&mut rig));
+    rig.put("s/default/kv", None).unwrap();
+    assert!(!fires(&mut rig));
+}

@@ -129,9 +129,26 @@ impl Volumes {
 
     /// The volumes of all kinds that are in use, each on one node.
     pub(crate) fn in_use(&self, cluster: &Cluster, pods: &LocalPods) -> Vec<UsedVolume> {
-        let directories = self.scanned.iter().map(|(owner, name, usage)| (owner, &**name, *usage));
-        let directories =
-            directories.filter(|(owner, ..)| super::users(owner, pods).next().is_some());
+        let mut all = self.last_measured(cluster, pods);
+        all.retain(|it| it.kind.is_mounted() || super::users(&it.owner, pods).next().is_some());
+        all
+    }
+
+    /// Also the directories of apps whose pods have stopped, perhaps because they were full.
+    pub(crate) fn last_measured(&self, cluster: &Cluster, pods: &LocalPods) -> Vec<UsedVolume> {
+        let sched = &cluster.sched;
+        let directories = self.scanned.iter().filter(|(owner, .., shape)| {
+            let has_app = match owner.is_named() {
+                true => sched.volume_users(owner).next().is_some(),
+                false => sched
+                    .spec_of(&owner.namespace, &owner.app)
+                    .is_some_and(|it| it.has_data() && owner.slot < it.replicas),
+            };
+            let is_current =
+                || self.shape(owner) == *shape && sched.holder(owner) == Some(cluster.name());
+            super::users(owner, pods).next().is_some() || (has_app && is_current())
+        });
+        let directories = directories.map(|(owner, name, usage, _)| (owner, &**name, *usage));
         let mounted = self.moves.mounted().filter(|own| own.is_read_here());
         let mounted = mounted.filter_map(|own| Some((own.owner(), "", own.usage?.0)));
         let all = directories.chain(mounted).map(|(owner, name, usage)| {

@@ -152,13 +152,11 @@ impl Grants {
         holds(self.verbs.as_ref(), verb.as_str()) && (everywhere || namespace.is_some_and(there))
     }
 
-    /// Whether a namespace may be read, or flock-wide data for `None`. An explicit `node` grant
-    /// reads everything, since a machine shows all that it runs.
+    /// Whether a namespace may be read, or flock-wide data for `None`.
     #[must_use]
     pub fn reads(&self, namespace: Option<&str>) -> bool {
-        let node = || self.verbs.is_some() && holds(self.verbs.as_ref(), Verb::Node.as_str());
         let there = |namespace: &str| holds(self.namespaces.as_ref(), namespace);
-        self.namespaces.is_none() || self.reads_all || node() || namespace.is_some_and(there)
+        self.namespaces.is_none() || self.reads_all || namespace.is_some_and(there)
     }
 
     /// Whether logs may be read where [`Self::reads`] allows the rest.
@@ -251,7 +249,7 @@ mod tests {
         assert_eq!(reads(&bound), [true, false, false]);
         assert_eq!(reads(&KeyRecord { reads_all: true, ..bound.clone() }), [true; 3]);
         let verbs = |verb: &str| KeyRecord { verbs: vec![verb.into()], ..bound.clone() };
-        assert_eq!(reads(&verbs("node")), [true; 3]);
+        assert_eq!(reads(&verbs("node")), reads(&verbs("deploy")));
         assert_eq!(reads(&verbs("deploy")), [true, false, false]);
         assert_eq!(reads(&KeyRecord::default()), [true; 3], "an operator without a bound");
     }

@@ -4,9 +4,10 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 
 use rustix::fs::{
-    FallocateFlags, IFlags, SeekFrom, fallocate, ioctl_getflags, ioctl_setflags, seek,
+    FallocateFlags, IFlags, Mode, OFlags, SeekFrom, fallocate, ioctl_getflags, ioctl_setflags, seek,
 };
 use rustix::io::Errno;
 
@@ -23,6 +24,14 @@ pub(crate) fn make_synchronous(file: &File) -> io::Result<bool> {
         Err(Errno::NOTTY | Errno::OPNOTSUPP | Errno::INVAL) => Ok(false),
         flags => file.sync_all().and(Ok(flags?.contains(IFlags::SYNC))),
     }
+}
+
+/// Whether files in a directory are known to lack that flag, as on ZFS. A copy there stops for good
+/// if it loses its peer during a flush.
+#[must_use]
+pub fn can_hang_in(dir: &Path) -> bool {
+    let file = rustix::fs::open(dir, OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC, Mode::RUSR);
+    file.is_ok_and(|file| matches!(make_synchronous(&file.into()), Ok(false)))
 }
 
 /// Allocates the first `bytes` of a file, where the file system can.
@@ -113,5 +122,11 @@ mod tests {
         release(&file).unwrap();
         assert_eq!((used(3), allocated_mib()), (vec![2..4, 6..8, 40..42], 6));
         std::fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn a_file_system_without_synchronous_files_is_recognised() {
+        assert!(can_hang_in("/dev/shm".as_ref()), "tmpfs lacks the flag, like ZFS");
+        assert!(!can_hang_in("/nonexistent".as_ref()));
     }
 }

@@ -19,6 +19,7 @@ mod stack;
 
 use std::io;
 
+pub use data::can_hang_in;
 pub use host::check_host;
 pub use metadata::UsedBlocks;
 pub use sectors::{Digests, PIECE_BYTES};

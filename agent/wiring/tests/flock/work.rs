@@ -358,3 +358,49 @@ fn an_update_waits_for_its_jobs() {
     f.run(60 * S);
     assert_eq!(images(&f), ["i:2"; 2]);
 }
+
+/// The problem of the app `tick`, on which all nodes agree.
+fn run_problem(f: &Flock, minute: u64) -> String {
+    let of = |name: &String| {
+        f.nodes[name].sched.run_problem("default", "tick", (30_000_000 + minute) * 60_000)
+    };
+    let mut all = Vec::from_iter(f.up().iter().map(of));
+    all.dedup();
+    assert_eq!(all.len(), 1, "{all:?}");
+    all.remove(0).unwrap_or_default()
+}
+
+#[test]
+fn a_failed_or_hung_run_is_a_problem_until_a_later_one_succeeds() {
+    for (overlap, fails, words) in [
+        ("skip", true, "has failed"),
+        ("skip", false, "has not ended"),
+        ("queue", false, "has not ended"),
+        ("replace", false, "cut off"),
+    ] {
+        let mut f = Flock::new(3, 3);
+        f.submit(&app("tick", &format!("{EACH_MINUTE}\noverlap = '{overlap}'"), ""), false);
+        f.run(MINUTE + 10 * S);
+        assert_eq!(run_problem(&f, 1), "");
+        if fails {
+            end(&mut f, "tick", false);
+        }
+        f.run(MINUTE);
+        assert!(run_problem(&f, 2).contains(words), "{overlap}: {}", run_problem(&f, 2));
+        work(&mut f, MINUTE);
+        assert_eq!(run_problem(&f, 3), "", "{overlap}");
+    }
+}
+
+#[test]
+fn a_missed_run_is_a_problem() {
+    let mut f = Flock::new(3, 3);
+    f.submit(&app("tick", "kind = 'cron'\nschedule = '3 * * * *'\ncatch_up = '1m'", ""), false);
+    f.run(MINUTE);
+    let records: Vec<_> = f.nodes.iter().map(|(n, x)| (n.clone(), x.record.clone())).collect();
+    f.up().iter().for_each(|name| f.kill(name));
+    f.run(8 * MINUTE);
+    records.into_iter().for_each(|(name, record)| f.boot(&name, record, &[]));
+    f.run(2 * MINUTE);
+    assert!(run_problem(&f, 11).ends_with("was missed"), "{}", run_problem(&f, 11));
+}

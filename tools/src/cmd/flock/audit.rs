@@ -20,6 +20,9 @@ fn what(change: &Change) -> String {
         return format!("login/{namespace}/{prefix}");
     }
     let what = match (change.before, change.after) {
+        _ if !change.detail.is_empty() => {
+            format!("{} ({})", change.what, change.detail.trim_end().replace(char::is_control, " "))
+        }
         (0, 0) => change.what.clone(),
         (0, after) => format!("{} (generation {after})", change.what),
         (before, 0) => format!("{} (generation {before})", change.what),

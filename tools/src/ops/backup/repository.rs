@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use abi::text::BYTE_ORDER_MARK;
 use anyhow::{Context as _, Result, bail, ensure};
 use client::types::{Node, Nodes, RepositoryAccess, RepositoryContent};
 use client::{ErrorCode, routes};
@@ -14,6 +15,7 @@ use crate::ops::app::deployment::newest;
 use crate::ops::app::submit::submit_with;
 use crate::ops::context::Context;
 use crate::ops::deploy;
+use crate::ops::image::resolve::Pull;
 use crate::ops::report::Silent;
 use crate::ops::specs::{self, Input, Source};
 use crate::ops::values::{self, Kind, source};
@@ -96,7 +98,7 @@ fn needs<'a>(address: &str, options: &'a Options) -> Result<Vec<Credential<'a>>>
     Ok(needs)
 }
 
-/// Reads a credential from its file or variable. Like restic, it drops the space around a file's.
+/// Reads a credential from its file or variable, with the byte order mark of a UTF-8 file.
 fn given(need: &Credential<'_>) -> Result<Option<String>> {
     let Some(path) = need.file else {
         let is_variable = need.secret == backup::PASSWORD || need.secret.starts_with("backup-s3-");
@@ -104,18 +106,23 @@ fn given(need: &Credential<'_>) -> Result<Option<String>> {
         let value = variable.filter(|_| is_variable).and_then(|(_, name)| std::env::var(name).ok());
         return Ok(value.filter(|value| !value.is_empty()));
     };
-    let is_stdin = path.as_os_str() == "-";
-    let from = if is_stdin { source::Source::Stdin } else { source::Source::File(path.clone()) };
-    let bytes = source::read(&from, CREDENTIAL_BYTES_MAX)?;
-    let text = std::str::from_utf8(&bytes).ok().map(str::trim);
-    let text = text.filter(|text| !text.is_empty() && !text.contains('\0'));
+    let bytes = source::read(&source::Source::of_path(path), CREDENTIAL_BYTES_MAX)?.to_vec();
+    // Restic keeps the line ends inside a password, and drops the space around it.
+    let decode = if need.secret == backup::PASSWORD { abi::text::decode } else { abi::text::plain };
+    let text = decode(bytes).ok();
+    let text = text.as_deref().map(str::trim);
+    let text = text.filter(|text| !without_mark(text).is_empty() && !text.contains('\0'));
     Ok(Some(text.with_context(|| format!("{} is empty or is not text", path.display()))?.into()))
+}
+
+fn without_mark(password: &str) -> &str {
+    password.strip_prefix(BYTE_ORDER_MARK).map_or(password, str::trim_start)
 }
 
 /// Reads a password as `--password-file` does.
 pub(super) fn read_password(file: &PathBuf) -> Result<String> {
-    Ok(given(&Credential { secret: backup::PASSWORD, file: Some(file), required: None })?
-        .unwrap_or_default())
+    let text = given(&Credential { secret: backup::PASSWORD, file: Some(file), required: None })?;
+    Ok(without_mark(&text.unwrap_or_default()).to_owned())
 }
 
 pub(super) async fn stored(context: &Context, secret: &str) -> Result<String> {
@@ -130,9 +137,15 @@ pub async fn access(
     options: &Options,
     settings: &BackupSettings,
 ) -> Result<RepositoryAccess> {
-    let mut credentials = BTreeMap::new();
+    let (mut credentials, mut former_password) = (BTreeMap::new(), None);
     for need in needs(address, options)? {
         let value = match (given(&need)?, need.required) {
+            (Some(value), _) if need.secret == backup::PASSWORD => {
+                // Releases up to 0.4 took a file's byte order mark for a part of the password.
+                former_password =
+                    Some(format!("{BYTE_ORDER_MARK}{}", value.trim_start_matches(BYTE_ORDER_MARK)));
+                without_mark(&value).to_owned()
+            }
             (Some(value), _) => value,
             (None, _) if settings.credentials.contains_key(need.secret) => {
                 stored(context, need.secret).await?
@@ -142,7 +155,7 @@ pub async fn access(
         };
         credentials.insert(need.secret.to_owned(), value);
     }
-    Ok(RepositoryAccess { repository: address.to_owned(), credentials })
+    Ok(RepositoryAccess { repository: address.to_owned(), credentials, former_password })
 }
 
 /// Seals credentials for all nodes, and returns their revisions for the settings.
@@ -193,7 +206,7 @@ pub fn or_too_old(error: client::Error) -> anyhow::Error {
 /// anything fails, the app is put back as it was.
 pub async fn open(
     context: &Context,
-    access: RepositoryAccess,
+    mut access: RepositoryAccess,
     options: &Options,
     create: bool,
     check: impl Fn(&RepositoryContent) -> Result<()>,
@@ -208,6 +221,14 @@ pub async fn open(
         let content: RepositoryContent =
             through.endpoint.post(&path, &access).await.map_err(or_too_old)?;
         check(&content)?;
+        if let Some(former) = access.former_password.take().filter(|_| content.has_former_password)
+        {
+            access.credentials.insert(backup::PASSWORD.into(), former);
+            context.note(
+                "the repository's password begins with an invisible byte order mark, so restic \
+                 alone cannot open it; run `quelea backup password --new-password-file FILE`",
+            );
+        }
         check_directory(context, &access, &content.id).await.map(|()| content)
     };
     match opened.await {
@@ -282,7 +303,10 @@ async fn deploy_app(
     }
     let spec = specs::parse(&document, "--image", context.reporter())?;
     let source = Source::new(APP.into(), document.clone(), spec);
-    let submission = deploy::resolve(context, &Input::default(), &source).await.context(
+    let is_offline = std::env::var_os("QUELEA_PULL").is_some_and(|it| it == "never");
+    let input =
+        Input { pull: if is_offline { Pull::Never } else { Pull::Missing }, ..Input::default() };
+    let submission = deploy::resolve(context, &input, &source).await.context(
         "cannot get the image with restic; without access to its registry, import one and name it \
          with --image",
     )?;

@@ -10,6 +10,7 @@ use super::schedule;
 use crate::ops::app::deployment::Deployment;
 use crate::ops::app::run_once;
 use crate::ops::context::Context;
+use crate::ops::volumes::sources::choice::{self, Choice};
 use crate::ops::volumes::{from_backup, named, remove};
 
 pub struct TestRestore {
@@ -46,12 +47,15 @@ impl TestRestore {
         let spec = Deployment::get(context, &owner.namespace, &app).await?.in_effect()?.spec();
         let spec = spec.ok().context("this version of quelea cannot read the app's spec")?;
         let all = from_backup::snapshots(context, Some(owner)).await?;
-        let snapshot = from_backup::by_id(
-            &all,
-            owner,
-            id.or(all.last().map(|it| &*it.id)).unwrap_or_default(),
-        )?
-        .clone();
+        let snapshot = match id {
+            Some(id) => choice::by_id(&all, owner, id)?.clone(),
+            None => {
+                let choice =
+                    Choice::among(&all, None).ok_or_else(|| choice::no_backup(owner, ""))?;
+                choice.note(owner).inspect(|note| context.note(note));
+                choice.backup.clone()
+            }
+        };
         let suffix = setup::host::wall_ms() % 1_000_000;
         let (mut scratch, mut stand_ins) = (BTreeMap::new(), BTreeMap::new());
         for (index, volume) in snapshot.volumes.iter().enumerate() {

@@ -73,9 +73,10 @@ fn check_binary(path: &std::path::Path) -> Result<()> {
 
 /// The certificates of a `--ca` file. A node would skip a damaged one without a word.
 fn authorities(path: &std::path::Path) -> Result<String> {
-    let bytes =
-        input::SETTINGS.read(path).with_context(|| format!("cannot read {}", path.display()))?;
-    let text = String::from_utf8_lossy(&bytes);
+    let text = input::SETTINGS
+        .read_pem(path)
+        .with_context(|| format!("cannot read {}", path.display()))?;
+
     let pem = images::roots::certificates(&text);
     if !pki::roots::are_authorities(&text) || !pki::roots::are_authorities(&pem) {
         bail!(

@@ -62,6 +62,13 @@ fn unknown(name: &str) -> String {
     format!("no operator {name} in this flock; see `quelea flock operator ls`")
 }
 
+fn note_unused_verb(context: &Context, granted: &KeyRecord) {
+    if !granted.namespaces.is_empty() && granted.verbs.iter().any(|it| it == Verb::Node.as_str()) {
+        context
+            .note("the verb `node` allows nothing with --namespace; use a second key for machines");
+    }
+}
+
 /// Adds an operator with the permissions of `granted`, and writes their bundle to `out`.
 pub async fn add(context: &Context, name: &str, out: &Path, granted: &KeyRecord) -> Result<View> {
     let (bundle, current) = lookup(context, name).await?;
@@ -70,6 +77,7 @@ pub async fn add(context: &Context, name: &str, out: &Path, granted: &KeyRecord)
             "the flock has an operator {name} already: replace their permissions with `quelea flock operator grant {name} --verb VERBS`, or revoke their key with `quelea flock operator rm {name}`"
         );
     }
+    note_unused_verb(context, granted);
     let record = bundle.issue_operator(name, granted, out)?;
     if let Err(error) = context.submit(&record).await {
         // Do not leave a bundle behind that the flock does not accept.
@@ -88,6 +96,7 @@ pub async fn add(context: &Context, name: &str, out: &Path, granted: &KeyRecord)
 pub async fn grant(context: &Context, name: &str, granted: &KeyRecord) -> Result<(View, usize)> {
     let (bundle, current) = lookup(context, name).await?;
     let current = current.with_context(|| unknown(name))?;
+    note_unused_verb(context, granted);
     let new = current.with_rights_of(granted);
     let grants = Grants::of(&new);
     let loses = |verb: Verb, namespace: Option<&str>| !grants.allow(verb, namespace);

@@ -43,7 +43,7 @@ impl RecoveryFile {
         let text =
             input::SETTINGS.read_text(path).with_context(|| format!("cannot read {shown}"))?;
         // The parser's error might quote a key.
-        let file = serde_json::from_str::<Self>(text.trim_start_matches('\u{feff}')).ok();
+        let file = serde_json::from_str::<Self>(&text).ok();
         let file = file.filter(|it| FILES.iter().all(|name| it.files.contains_key(*name)));
         let file = file.with_context(|| format!("{shown} is not a whole recovery file"))?;
         ensure!(file.quelea_recovery == VERSION, "{shown} needs a newer version of quelea");

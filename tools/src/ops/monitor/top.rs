@@ -188,6 +188,12 @@ fn compare(
     missing: BTreeMap<String, String>,
     args: &Selection<'_>,
 ) -> Result<Table> {
+    if let Some((node, cause)) = missing.iter().next().filter(|_| now.is_empty()) {
+        return Err(failure::failure(
+            failure::Code::Unreachable,
+            format!("no node has reported its usage; {node}: {cause}"),
+        ));
+    }
     let mut table = Table { nodes: Vec::new(), namespaces: Vec::new(), pods: Vec::new(), missing };
     let wanted = args.app.map(split_namespace);
     for (name, now) in now {
@@ -323,6 +329,8 @@ mod tests {
         assert_eq!(names(&by(SortBy::Memory)), ["web.1", "web.0", "web.2"]);
         let wrong = compare(&before, &now, BTreeMap::new(), &args(SortBy::Cpu, Some("shop/web")));
         assert!(wrong.unwrap_err().to_string().contains("no replica of shop/web"));
+        let silent = [("n1".into(), "no answer".into())].into();
+        assert!(compare(&now, &Readings::new(), silent, &args(SortBy::Cpu, None)).is_err());
         // A restarted agent counts from its own start.
         let again = usage(10, 4_000_000, &[]);
         assert!(

@@ -10,6 +10,7 @@ use gossip::Record;
 use records::{Key, NodeSettings};
 use serde::Serialize;
 use setup::settings;
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::ops::context::Context;
 use crate::ops::failure::missing;
@@ -83,6 +84,8 @@ pub async fn set(context: &Context, target: &str, changes: &[String]) -> Result<
         let body = (!settings.values.is_empty()).then(|| settings.encode());
         anyhow::Ok(context.operator()?.record(&key, after, body))
     };
+    // Ctrl-C must leave no value behind that the nodes have not confirmed.
+    let mut interrupts = signal(SignalKind::interrupt())?;
     let (old, record) = loop {
         let last = context.record(&key).await?;
         let old = decode(last.as_ref())?;
@@ -96,7 +99,11 @@ pub async fn set(context: &Context, target: &str, changes: &[String]) -> Result<
     };
     change.source.rev = record.rev;
     let names = Vec::from_iter(change.nodes.nodes.iter().map(|node| node.name.clone()));
-    let Err(error) = change.await_effect().await else { return Ok(names) };
+    let effect = tokio::select! {
+        effect = change.await_effect() => effect,
+        _ = interrupts.recv() => Err(anyhow::anyhow!("interrupted")),
+    };
+    let Err(error) = effect else { return Ok(names) };
     let not_undone = || format!("{error}; see `quelea node settings` for what is saved now");
     ensure!(!change.is_removal(), not_undone());
     context.submit(&sign(&old, Some(&record))?).await.with_context(not_undone)?;

@@ -77,13 +77,19 @@ async fn find_pods(context: &Context, args: &Query) -> Result<Vec<Pod>> {
 /// Reads logs as their nodes send them.
 pub async fn logs(context: &Context, args: &Query, sink: &mut Sink<'_>) -> Result<()> {
     let mut pods = find_pods(context, args).await?;
-    if !args.follow || args.pod.contains('.') {
+    if !args.follow || args.previous || args.pod.contains('.') {
         one_each(&mut pods);
     }
     if args.previous || pods.is_empty() {
         // The logs of a terminated pod are wanted, not those of the running one.
         let running: Vec<String> = pods.iter().map(|pod| pod.claim.clone()).collect();
-        let left = ended(context, &args.pod, &running).await?;
+        let mut left = Vec::new();
+        for name in
+            [&args.pod].into_iter().chain(&args.more).filter(|it| args.previous || it.contains('.'))
+        {
+            left.extend(ended(context, name, &running).await?);
+        }
+        left.retain(|it| args.container.as_ref().is_none_or(|only| *only == it.container));
         if !left.is_empty() {
             return read(context, args, left, sink).await;
         }
@@ -111,35 +117,37 @@ pub async fn logs(context: &Context, args: &Query, sink: &mut Sink<'_>) -> Resul
     read(context, args, sources, sink).await
 }
 
-/// Returns the logs of a replica's most recently terminated pod, from whichever node ran it.
+/// Returns the logs of the last terminated pod of a replica, or of each replica of an app.
 async fn ended(context: &Context, pod: &str, running: &[String]) -> Result<Vec<Source>> {
     let (namespace, name) = split_namespace(pod);
-    if !name.contains('.') {
-        return Ok(Vec::new());
-    }
+
     let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
-    let mut last: Option<(TerminatedPod, String, Endpoint)> = None;
+    let mut all = Vec::new();
     for node in nodes.nodes.iter().filter(|node| node.state == "alive") {
         let Ok(endpoint) = context.way_to(&nodes.answered_by, &node.name) else { continue };
         // Unreachable nodes, and those too old for this route, are skipped.
         let path = routes::ended_pods(namespace, name);
         let found: Vec<TerminatedPod> = endpoint.get(&path).await.unwrap_or_default();
-        let found = found.into_iter().find(|ended| !running.contains(&ended.claim));
-        if let Some(ended) = found
-            && last.as_ref().is_none_or(|(last, ..)| last.ended_ms < ended.ended_ms)
-        {
-            last = Some((ended, node.name.clone(), endpoint));
-        }
+        let found = found.into_iter().filter(|ended| !running.contains(&ended.claim));
+        all.extend(found.map(|ended| (ended, &node.name, endpoint.clone())));
     }
-    let Some((ended, node, endpoint)) = last else { return Ok(Vec::new()) };
-    context.note(format!(
-        "showing the logs of the pod {namespace}/{name} that terminated at {} on {node}",
-        text::time(ended.ended_ms)
-    ));
-    let (namespace, name, claim) = (namespace.to_owned(), name.to_owned(), ended.claim);
-    let pod = Pod { namespace, name, node, claim, over: true, ..Pod::default() };
-    let source = |container| Source { endpoint: endpoint.clone(), pod: pod.clone(), container };
-    Ok(ended.containers.into_iter().map(source).collect())
+    all.sort_by_key(|(ended, ..)| std::cmp::Reverse(ended.ended_ms));
+    let (mut sources, mut seen) = (Vec::new(), BTreeSet::new());
+    for (ended, node, endpoint) in all {
+        let name = if ended.name.is_empty() { name.to_owned() } else { ended.name };
+        if !seen.insert(name.clone()) {
+            continue;
+        }
+        context.note(format!(
+            "showing the logs of the pod {namespace}/{name} that terminated at {} on {node}",
+            text::time(ended.ended_ms)
+        ));
+        let (namespace, node, claim) = (namespace.to_owned(), node.clone(), ended.claim);
+        let pod = Pod { namespace, name, node, claim, over: true, ..Pod::default() };
+        let source = |container| Source { endpoint: endpoint.clone(), pod: pod.clone(), container };
+        sources.extend(ended.containers.into_iter().map(source));
+    }
+    Ok(sources)
 }
 
 async fn read(

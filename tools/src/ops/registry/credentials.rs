@@ -90,9 +90,7 @@ fn files() -> impl Iterator<Item = PathBuf> {
 
 impl AuthFile {
     fn parse(bytes: &[u8]) -> serde_json::Result<AuthFile> {
-        // Editors on Windows begin a file with a byte order mark.
-        let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
-        serde_json::from_slice(bytes)
+        serde_json::from_str(&abi::text::plain(bytes.into()).map_err(serde::de::Error::custom)?)
     }
 
     fn login(&self, origin: &str) -> Option<Zeroizing<String>> {

@@ -88,6 +88,21 @@ impl Apps {
         Ok(())
     }
 
+    /// Stops the apps of `quelea sync install`, whose keys a flock with a new CA does not know.
+    pub(super) fn stop_followers(&mut self) {
+        for (name, RestoredApp { submission: app, note, .. }) in &mut self.0 {
+            if !app.stopped
+                && app.namespace == records::backup::NAMESPACE
+                && app.app.starts_with("sync-")
+            {
+                app.stopped = true;
+                *note = format!(
+                    "{name} stays stopped: it has a key of the old flock; repeat `quelea sync install`"
+                );
+            }
+        }
+    }
+
     /// A new flock has no earlier versions, so each namespace's history begins with one revision.
     pub(super) fn merge_revisions(&mut self) {
         let mut newest = BTreeMap::<String, (u64, u64)>::new();
@@ -212,5 +227,13 @@ mod tests {
         // The rollback target is cleared too.
         let updated = for_new_flock(plain.clone().or_else(Some(chosen))).unwrap();
         assert_eq!(updated.fallback().unwrap(), Some(plain));
+    }
+
+    #[test]
+    fn a_follower_does_not_start_with_the_key_of_the_old_flock() {
+        let follower = Submission { namespace: "quelea-system".into(), ..submission("sync-a", "") };
+        let mut apps = restored(&[follower, submission("sync-b", "")], &[], &[]);
+        apps.stop_followers();
+        assert_eq!(Vec::from_iter(apps.submissions().map(|it| it.stopped)), [true, false]);
     }
 }

@@ -98,7 +98,13 @@ pub async fn recover(context: &Context, request: &Request) -> Result<Summary> {
     restore_secrets(context, &state, &mut summary).await?;
     let mut pending = pending_apps(context, &apps, &mut summary).await?;
     let snapshots = &repository.content.snapshots;
-    let volumes = Volumes { context, state: &state, snapshots, at: at.map(String::as_str) };
+    let volumes = Volumes {
+        context,
+        state: &state,
+        snapshots,
+        at: at.map(String::as_str),
+        is_time_chosen: request.at.is_some(),
+    };
     let mut failures = volumes.restore(&records, &mut pending, &mut summary).await?;
     let images = restore_images(context, (&repository, &snapshot), &records).await?;
     for (digest, reason) in &images {
@@ -181,6 +187,7 @@ async fn adapt(
         );
         isolation.notes.iter().for_each(|note| context.note(note));
     }
+    apps.stop_followers();
     Ok(apps)
 }
 

@@ -1,7 +1,7 @@
 //! Reads a value from a file, a command or standard input.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use abi::file::read_whole;
@@ -15,6 +15,22 @@ pub enum Source {
     /// The output of a shell command.
     Command(String),
     Stdin,
+}
+
+impl Source {
+    /// The file of an option; `-` is standard input.
+    #[must_use]
+    pub fn of_path(path: &Path) -> Self {
+        if path.as_os_str() == "-" { Self::Stdin } else { Self::File(path.to_owned()) }
+    }
+}
+
+/// Reads a password as an editor shows it, without the end of its line.
+pub fn read_password(source: &Source, bytes_max: usize) -> Result<Zeroizing<String>> {
+    let text = abi::text::plain(read(source, bytes_max)?.to_vec()).map(Zeroizing::new);
+    Ok(Zeroizing::new(
+        text.context("cannot read the password")?.trim_end_matches(['\r', '\n']).to_owned(),
+    ))
 }
 
 /// Whether the value is one line of text with a newline, as `echo` writes. Keys and certificates
@@ -105,5 +121,12 @@ mod tests {
         let error = |command| output_of(command).unwrap_err().to_string();
         assert!(error("yes").starts_with("the output of \"yes\" is larger than 16 bytes"));
         assert!(error("echo half; false").contains("failed"));
+    }
+
+    #[test]
+    fn a_password_loses_its_byte_order_mark_and_a_secret_keeps_it() {
+        let source = Source::Command(r"printf '\357\273\277sesame'".into());
+        assert_eq!(*read_password(&source, 99).unwrap(), "sesame");
+        assert_eq!(*read(&source, 99).unwrap(), "\u{feff}sesame".as_bytes());
     }
 }

@@ -4,23 +4,16 @@ use anyhow::{Context as _, Result, bail, ensure};
 use client::routes;
 use client::types::{BackupItem, BackupSnapshot, CreateVolume, Nodes, PlaceVolumes, RestoreBackup};
 use client::types::{VolumeEpoch, WantedVolume};
-use records::backup::item_of;
 use sched::Owner;
 use sched::volume::VolumeRecord;
 use serde::Serialize;
 
 use super::archive::{discard, refuse_waiting_apps};
+use super::sources::choice::{Choice, by_id, is_in_time, lacking, no_backup};
 use super::{lost, mounted, named, on_live_nodes, owner, path, target};
 use crate::ops::app::deployment::newest as newest_submission;
 use crate::ops::backup::repository::{or_too_old, runner, runners};
 use crate::ops::context::Context;
-use crate::ops::failure::missing;
-use crate::text;
-
-/// After this time, a volume that has replaced another one is taken to be the wanted one.
-const SUCCESSOR_DOUBT_MS: u64 = 7 * 24 * 3_600_000;
-
-const ID_DIGITS: usize = 64;
 
 /// What to restore, and where.
 #[derive(Clone, Debug)]
@@ -102,99 +95,34 @@ pub fn latest<'a>(
     item: &str,
     at: Option<&str>,
 ) -> Option<&'a BackupSnapshot> {
-    // A time with a fraction of a second sorts before the whole second.
-    let second = |time: &str| time.split(['.', 'Z']).next().unwrap_or_default().to_owned();
-    let is_in_time = |own: &BackupSnapshot| at.is_none_or(|at| second(&own.time) <= second(at));
-    all.iter().rfind(|own| own.item == item && is_in_time(own))
+    all.iter().rfind(|own| own.item == item && is_in_time(own, at))
 }
 
-/// The backup of one item whose id begins so.
-pub fn by_id<'a>(
+/// Returns the backup, and a note on that choice.
+fn select<'a>(
     all: &'a [BackupSnapshot],
-    source: &Owner,
-    id: &str,
-) -> Result<&'a BackupSnapshot> {
-    match Vec::from_iter(all.iter().filter(|own| own.id.starts_with(id))).as_slice() {
-        [only] if !id.is_empty() => Ok(only),
-        [_, _, ..] => bail!("several backups of {source} begin with {id:?}; give more of the id"),
-        _ => Err(no_backup(source, &format!(" {id:?}"))),
+    request: &Request,
+) -> Result<(&'a BackupSnapshot, Option<String>)> {
+    let Request { source, at, new_name, .. } = request;
+    if let Some(id) = &request.snapshot {
+        return Ok((by_id(all, source, id)?, None));
     }
-}
-
-fn no_backup(source: &Owner, what: &str) -> anyhow::Error {
-    missing(format!("{source} has no backup{what}; see `quelea backup ls {source}`"))
-}
-
-/// If the volume has lately started again without its data, the last backup from before that.
-/// `all` are those of one item.
-pub fn before_loss(all: &[BackupSnapshot]) -> Option<&BackupSnapshot> {
-    let (newest, mut found) = (all.last()?, None);
-    let mut later = newest;
-    for own in all.iter().rev() {
-        if later.replaces(own) {
-            let is_recent = newest.bytes == 0
-                || newest.time_ms < later.history_ms.saturating_add(SUCCESSOR_DOUBT_MS);
-            // The old node may make a backup before it hears of the successor.
-            let is_successor = later.history_ms >= own.time_ms || later.bytes == 0;
-            if !(later.began_empty && is_recent && is_successor) {
-                break;
-            }
-            found = Some(own).filter(|it| it.bytes > 0).or(found);
-        }
-        later = own;
-    }
-    found
-}
-
-/// The newest backup, unless it is of an empty successor. If that has files, only the operator
-/// knows which of the two is wanted. The advice has `option` before an id, to keep the target.
-pub(super) fn newest_good<'a>(
-    all: &'a [BackupSnapshot],
-    source: &Owner,
-    option: &str,
-) -> Result<Option<&'a BackupSnapshot>> {
-    let Some((old, new)) = before_loss(all).zip(all.last()) else { return Ok(all.last()) };
-    let [before, since] = [old, new].map(|it| {
-        let id = if it.id.len() == ID_DIGITS { &it.id[..8] } else { &it.id };
-        let arguments = format!("{source} {option} {id}");
-        format!(
-            "`quelea backup restore {arguments}` ({}, {} old)",
-            text::bytes(it.bytes),
-            text::age(it.time_ms)
-        )
-    });
-    ensure!(
-        all.iter().all(|it| it.time_ms <= old.time_ms || it.bytes == 0),
-        "{source} started again without its data {} ago, so the newest source may not be the one \
-         that you want. Choose:\n  from before that: {before}\n  the newest: {since}",
-        text::age(new.history_ms)
-    );
-    Ok(Some(old))
-}
-
-fn select<'a>(all: &'a [BackupSnapshot], request: &Request) -> Result<&'a BackupSnapshot> {
-    let Request { source, at, .. } = request;
-    let chosen = match (&request.snapshot, at) {
-        (Some(id), _) => return by_id(all, source, id),
-        (None, Some(at)) => latest(all, &item_of(source), Some(at)),
-        (None, None) => newest_good(
-            all,
-            source,
-            &request
-                .new_name
-                .as_ref()
-                .map_or("--from".into(), |it| format!("--as {it} --snapshot")),
-        )?,
-    };
     let before = at.as_ref().map(|at| format!(" from {at} or earlier")).unwrap_or_default();
-    let chosen = chosen.ok_or_else(|| no_backup(source, &before))?;
+    let choice = Choice::among(all, at.as_deref()).ok_or_else(|| no_backup(source, &before))?;
+    if at.is_none() {
+        choice.check_clear(
+            source,
+            &new_name.as_ref().map_or("--from".into(), |it| format!("--as {it} --snapshot")),
+        )?;
+    }
+    let chosen = choice.backup;
     ensure!(
         !chosen.partial || request.new_name.is_some(),
         "backup {0:.8} of {source} is partial; restore it all the same with --snapshot {0:.8}, or see \
          `quelea backup restore {source} --list`",
         chosen.id
     );
-    Ok(chosen)
+    Ok((chosen, choice.note(source)))
 }
 
 /// Restores volumes and signs that decision.
@@ -210,12 +138,8 @@ pub async fn restore(context: &Context, request: &Request) -> Result<Summary> {
         "volume {target} exists and has files; choose another name for --as"
     );
     let all = snapshots(context, Some(source)).await?;
-    let snapshot = select(&all, request)?;
-    if request.at.is_none() && request.snapshot.is_none() && Some(snapshot) != all.last() {
-        context.note(format!(
-            "the newer backups of {source} are of an empty volume, and are passed over"
-        ));
-    }
+    let (snapshot, note) = select(&all, request)?;
+    note.inspect(|note| context.note(note));
     restore_snapshot(context, request, snapshot).await
 }
 
@@ -272,13 +196,6 @@ pub async fn restore_snapshot(
         lost::choose_local(context, target, epoch, &node).await?;
     }
     Ok(Summary { volume: target.to_string(), node, snapshot: snapshot.clone() })
-}
-
-/// The local volumes of a spec that are not among these.
-#[must_use]
-pub fn lacking(spec: Option<&sched::Spec>, volumes: &[String]) -> Vec<String> {
-    let local = spec.iter().flat_map(|spec| &spec.volumes).filter(|entry| entry.is_local());
-    local.map(|entry| entry.name.clone()).filter(|name| !volumes.contains(name)).collect()
 }
 
 /// The request for a snapshot, or for one volume of it.
@@ -418,7 +335,7 @@ mod tests {
                     ..Default::default()
                 }
             }));
-            select(&all, &Request::of(&Owner::named("shop", "db"))).ok().map(|it| it.id.clone())
+            select(&all, &Request::of(&Owner::named("shop", "db"))).ok().map(|it| it.0.id.clone())
         };
         assert_eq!(chosen(&[(5, 4, true, 0), (99, 6, true, 0)]).unwrap(), "3");
         let overlapping = [(5, 1, true, 9), (6, 4, true, 0)];
@@ -448,7 +365,7 @@ mod tests {
                 node: None,
                 overwrite: false,
             };
-            select(&all, &request).ok().map(|own| own.id.as_str())
+            select(&all, &request).ok().map(|own| own.0.id.as_str())
         };
         assert_eq!(chosen(None, None), Some("bb3"));
         assert_eq!(chosen(Some("2026-01-02T12:00:00.5Z"), None), Some("aa2"));

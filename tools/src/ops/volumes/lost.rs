@@ -11,7 +11,8 @@ use sched::volume::VolumeRecord;
 pub use volume_steps::command::replicated::abandon as abandon_replicated;
 pub(super) use volume_steps::command::{replace, successor};
 
-use super::{age, files_of, from_backup, name, named, on_live_nodes, owner, target};
+use super::sources::choice;
+use super::{age, files_of, from_backup, is_adopted, named, on_live_nodes, owner, target};
 use crate::ops::app::deployment::{Deployment, newest};
 use crate::ops::app::losses;
 use crate::ops::app::submit::submit;
@@ -28,8 +29,8 @@ pub struct Abandonment {
     pub files: FilesOf,
     /// The node of a named volume's empty successor.
     pub node: Option<String>,
-    /// The newest retained copy of the old data.
-    pub copy: Option<Volume>,
+    /// How to restore the newest copy of the old data.
+    pub hint: Option<String>,
 }
 
 /// Gives up a replica's local volumes or a named volume, so that their pods start with new ones.
@@ -58,8 +59,8 @@ pub async fn abandon(context: &Context, owner: &Owner, to: Option<&str>) -> Resu
         choose_local(context, owner, epoch, "").await?;
         None
     };
-    let copy = newest_kept(&on_live_nodes(context).await?, owner).cloned();
-    Ok(Abandonment { files, node, copy })
+    let hint = restore_hint(owner, &on_live_nodes(context).await?);
+    Ok(Abandonment { files, node, hint })
 }
 
 /// Signs which epoch and node hold a replica's local volumes, if its app exists.
@@ -80,21 +81,24 @@ async fn sign_choice(context: &Context, replica: &Owner, epoch: u64, node: &str)
     submit(context, Submission { files, run: 0, ..last }).await.map(drop)
 }
 
+/// The volumes that would be lost with a node, and their epochs.
+pub async fn only_on(context: &Context, node: &str) -> Result<Vec<(Owner, u64)>> {
+    let only: Vec<FilesOf> =
+        match context.endpoint.get(&(routes::node_volumes(escape(node)) + "?unused=true")).await {
+            // An older node lacks this route.
+            Err(client::Error::Refused { code: ErrorCode::NoSuchRoute, .. }) => Vec::new(),
+            only => only?,
+        };
+    Ok(only.iter().map(|it| (Owner::replica(&it.namespace, &it.app, it.slot), it.newest)).collect())
+}
+
 /// Makes the pods whose only volumes are on a revoked node wait for an operator's decision, instead
 /// of starting empty or on an older copy.
 pub async fn keep_waiting(context: &Context, node: &str) -> Result<()> {
-    let response =
-        context.endpoint.get(&(routes::node_volumes(escape(node)) + "?unused=true")).await;
-    let only: Vec<FilesOf> = match response {
-        // An older node lacks this route.
-        Err(client::Error::Refused { code: ErrorCode::NoSuchRoute, .. }) => return Ok(()),
-        only => only?,
-    };
-    for files in only {
-        let owner = Owner::replica(&files.namespace, &files.app, files.slot);
+    for (owner, epoch) in only_on(context, node).await? {
         if !owner.is_named() {
-            sign_choice(context, &owner, files.newest, node).await?;
-            losses::set(context, &owner, Some((files.newest, node.to_owned()))).await?;
+            sign_choice(context, &owner, epoch, node).await?;
+            losses::set(context, &owner, Some((epoch, node.to_owned()))).await?;
             context.note(format!(
                 "{owner} has its volumes on {node}, and will not start until you add that machine \
                  again (`quelea up`), or run one of these: \
@@ -104,8 +108,8 @@ pub async fn keep_waiting(context: &Context, node: &str) -> Result<()> {
             ));
         } else if let Some(record) = named::record(context, &owner).await?.filter(|r| !r.deleted) {
             // After a move, the record would still admit the copies from before it.
-            if files.newest > record.epoch {
-                let record = VolumeRecord { epoch: files.newest, node: node.into(), ..record };
+            if epoch > record.epoch {
+                let record = VolumeRecord { epoch, node: node.into(), ..record };
                 named::sign(context, &owner, &record).await?;
             }
             context.note(format!(
@@ -119,25 +123,25 @@ pub async fn keep_waiting(context: &Context, node: &str) -> Result<()> {
     Ok(())
 }
 
-/// Returns the newest retained copy of an owner's data on any node.
-fn newest_kept<'a>(found: &'a [Volume], wanted: &Owner) -> Option<&'a Volume> {
-    let kept = found.iter().filter(|volume| volume.kept.is_some() && owner(volume) == *wanted);
-    kept.max_by_key(|volume| volume.since_ms)
-}
-
-/// Formats a copy's location and age, and the command that restores it.
-pub fn restore_hint(copy: &Volume) -> String {
-    let Volume { node, volumes, since_ms, .. } = copy;
-    let what = match owner(copy).is_named() {
+/// The place and age of an owner's best copy, and the command that restores it.
+fn restore_hint(wanted: &Owner, found: &[Volume]) -> Option<String> {
+    let data = Vec::from_iter(found.iter().filter(|it| owner(it) == *wanted && !is_adopted(it)));
+    let sources = choice::describe(wanted, None, &[], &data, 0);
+    let best = sources.iter().min_by_key(|it| (!it.is_candidate, !it.note.is_empty()))?;
+    let copy @ Volume { node, volumes, kept, .. } = best.copy.as_ref()?;
+    let what = match wanted.is_named() {
         true => "the volume".to_owned(),
         false => format!("the volumes ({})", volumes.join(", ")),
     };
-    format!(
+    let is_default =
+        choice::last_written(data.into_iter().filter(|it| it.node == *node)) == Some(copy);
+    let number = kept.as_ref().filter(|_| !is_default).map(|it| format!(" --kept {it}"));
+    Some(format!(
         "{node} keeps a copy of {what} from {} ago: restore it with \
-         `quelea volume restore {} --from {node}`",
-        age(*since_ms),
-        name(copy)
-    )
+         `quelea volume restore {wanted} --from {node}{}`",
+        age(best.time_ms),
+        number.unwrap_or_default()
+    ))
 }
 
 /// Returns a restore hint for each volume that, according to `why`, a pod waits for. The client
@@ -179,8 +183,7 @@ fn awaited(why: &Why) -> Vec<&str> {
 
 fn restore_hints(awaited: &[&str], found: &[Volume]) -> Vec<String> {
     let owners: BTreeSet<Owner> = awaited.iter().filter_map(|n| target::parse(n).ok()).collect();
-    let newest = owners.iter().filter_map(|owner| newest_kept(found, owner));
-    newest.map(|copy| format!("{}: {}", name(copy), restore_hint(copy))).collect()
+    owners.iter().filter_map(|it| Some(format!("{it}: {}", restore_hint(it, found)?))).collect()
 }
 
 #[cfg(test)]
@@ -225,5 +228,27 @@ mod tests {
         let named = restore_hints(&["shop/db", "shop/db"], &found);
         assert_eq!(named.len(), 1, "{named:?}");
         assert!(named[0].contains("`quelea volume restore shop/db --from n4`"), "{named:?}");
+    }
+
+    #[test]
+    fn the_hint_has_the_age_of_the_copy_that_its_command_restores() {
+        let copy = |state: &str, kept: Option<&str>, hours: u64| {
+            let since_ms = setup::host::wall_ms() - hours * 3_600_000;
+            Volume {
+                node: "n1".into(),
+                namespace: "a".into(),
+                app: "b".into(),
+                state: state.into(),
+                kept: kept.map(Into::into),
+                since_ms,
+                written_ms: since_ms,
+                ..Volume::default()
+            }
+        };
+        let hint = |other| restore_hints(&["a/b.0"], &[copy("copy", Some("0"), 9), other]).concat();
+        let moved = hint(copy("moved", None, 3));
+        assert!(moved.contains("3h ago") && moved.ends_with("--from n1`"), "{moved}");
+        let replaced = hint(copy("superseded", Some("1"), 3));
+        assert!(replaced.contains("9h ago") && replaced.ends_with("--kept 0`"), "{replaced}");
     }
 }

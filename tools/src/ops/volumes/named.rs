@@ -41,6 +41,19 @@ pub(super) fn node_of(volume: &NamedVolume) -> Result<String> {
     Ok(volume.node.clone().ok_or_else(|| command::Error::NoHolder(owner_of(volume)))?)
 }
 
+/// Fails unless a node has the volume's data. For a moment of each move, none has.
+pub async fn await_holder(context: &Context, owner: &Owner) -> Result<()> {
+    let deadline = std::time::Instant::now() + 30 * super::POLL_INTERVAL;
+    loop {
+        match node_of(&get(context, owner).await?) {
+            Err(_) if std::time::Instant::now() < deadline => {
+                tokio::time::sleep(super::POLL_INTERVAL).await
+            }
+            found => return found.map(drop),
+        }
+    }
+}
+
 /// Returns one volume of [`list`].
 pub async fn find(context: &Context, owner: &Owner) -> Result<Option<NamedVolume>> {
     Ok(list(context).await?.into_iter().find(|volume| owner_of(volume) == *owner))

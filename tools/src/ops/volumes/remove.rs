@@ -39,6 +39,9 @@ pub async fn remove(
 ) -> Result<()> {
     let wanted = if options.named { target::parse_name(text)? } else { target::parse(text)? };
     let (mut found, unreachable) = all_and_lost(context).await?;
+    if let Some(node) = options.on {
+        check_not_last(context, &wanted, &found, node, options.now).await?;
+    }
     found.retain(|v| {
         (&v.namespace, &v.app) == (&wanted.namespace, &wanted.app)
             && (v.slot == wanted.slot || (wanted.is_named() && !options.named))
@@ -104,6 +107,35 @@ pub async fn remove(
     for volume in one_per_node(&local) {
         delete_on(context, &owner(volume), &volume.node, options.now).await?;
         on_removed(volume)?;
+    }
+    Ok(())
+}
+
+/// Guards the outdated data on a node if it is all that is left of a volume that still exists.
+async fn check_not_last(
+    context: &Context,
+    wanted: &Owner,
+    found: &[Volume],
+    node: &str,
+    now: bool,
+) -> Result<()> {
+    let files = files_of(context, wanted).await?;
+    let is_missing = match named::find(context, wanted).await? {
+        Some(volume) => volume.kind() == Kind::Named && volume.node.is_none(),
+        None => !files.lost_on.is_empty(),
+    };
+    if !is_missing {
+        return Ok(());
+    }
+    let has_files = |it: &&Volume| owner(it) == *wanted && it.written_ms > 0;
+    let nodes = BTreeSet::from_iter(found.iter().filter(has_files).map(|it| it.node.as_str()));
+    if nodes.iter().eq([&node]) {
+        let warning = format!(
+            "no node has the current data of {wanted}, and {node} has its last copy; \
+             `quelea volume restore {wanted} --from {node}` uses that"
+        );
+        ensure!(!now, "{warning}. To delete it for good, leave out --on");
+        context.note(format!("warning: {warning}"));
     }
     Ok(())
 }

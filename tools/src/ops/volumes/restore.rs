@@ -80,6 +80,9 @@ pub async fn restore(
 
 /// Restores exactly this data of a node.
 pub(in crate::ops) async fn restore_copy(context: &Context, copy: &Volume) -> Result<()> {
+    if copy.state == Volume::RETIRED {
+        return super::replicated::take_retired(context, &owner(copy), copy).await;
+    }
     let (source, node) = (&Source::default(), copy.node.clone());
     let endpoint = context.reach(&node).await?;
     effects::note_choice(context, copy, &[]).await?;
@@ -124,7 +127,7 @@ impl Restorer<'_> {
         }
         let copies = self.copies(wanted);
         let is_deleted = wanted.is_named() && named::find(self.context, wanted).await?.is_none();
-        let newest = copies.iter().copied().max_by_key(|copy| copy.written_ms);
+        let newest = super::sources::choice::last_written(copies.iter().copied());
         let chosen = last_deleted(&copies).filter(|_| is_deleted).or(newest);
         let chosen = chosen.ok_or_else(|| self.no_copy(wanted))?;
         let age_ms = setup::host::wall_ms().saturating_sub(chosen.since_ms);

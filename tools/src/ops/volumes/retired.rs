@@ -1,18 +1,15 @@
 //! The copies that remain of a replicated volume after it was deleted or replaced.
 
 use anyhow::{Result, ensure};
-use client::routes;
-use client::types::{Nodes, Volume};
+use client::types::Volume;
 use sched::Owner;
 
-use super::{age, is_up, named, owner, replicated, volumes_on};
+use super::{age, named, owner, query_live_nodes, replicated};
 use crate::ops::context::Context;
 
 /// Returns the copies that live nodes keep of a volume's former replica sets.
 pub(super) async fn list(context: &Context, wanted: &Owner) -> Result<Vec<Volume>> {
-    let mut nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
-    nodes.nodes.retain(is_up);
-    let (mut found, _) = volumes_on(context, &nodes, "?retired=true").await;
+    let mut found = query_live_nodes(context, "?retired=true").await?;
     found.retain(|copy| copy.state == Volume::RETIRED && owner(copy) == *wanted);
     Ok(found)
 }

@@ -265,12 +265,13 @@ pub async fn copy(
             super::archive::with_senders_cause(kept.map_err(Into::into), &endpoint, &from).await;
         return kept.with_context(|| format!("{owner} was not copied to {site}"));
     }
-    endpoint.post::<()>(&path(routes::copy_volume, owner), wanted).await?;
+    // An older node answers at once.
+    endpoint.post::<()>(&(path(routes::copy_volume, owner) + "?wait=true"), wanted).await?;
     loop {
         match refresh(&endpoint, &from).await? {
             Some(own) if !own.fault.is_empty() => bail!("{owner} was not copied: {}", own.fault),
             // The only note that lasts.
-            Some(own) if own.note.starts_with("diverged:") => {
+            Some(own) if super::is_diverged(&own) => {
                 bail!("{owner} on {} has {}; copy it again", own.node, own.note)
             }
             Some(own) if !own.note.is_empty() => tokio::time::sleep(POLL_INTERVAL).await,

@@ -144,7 +144,12 @@ fn the_leftover_of_a_move_can_be_the_latest_source_only_if_the_data_is_lost() {
     others("uncordon");
     exec(&flock, "shop/db.0", "echo orders >/data/table");
     store.enable(&flock, 3);
+    let before = item(&flock, "shop/db.0")["snapshot"].clone();
     flock.ok(&["volume", "move", "shop/db.0", "--to", "n2"]);
+    // Time for a backup that is not due.
+    std::thread::sleep(std::time::Duration::from_secs(25));
+    let after = item(&flock, "shop/db.0");
+    assert!(after["state"] == "ok" && after["snapshot"] == before, "{after}");
     let is_candidate = || {
         let sources = flock.json(&["backup", "restore", "shop/db.0", "--list"]);
         let moved = sources.as_array().unwrap().iter().find(|it| it["kind"] == "moved");
@@ -177,6 +182,7 @@ fn damage_is_found_and_repaired_and_backups_are_tested() {
     fails(&flock, "verify", "quelea backup repair");
     assert_eq!(item(&flock, "shop/files")["state"], "damaged");
     assert!(flock.ok(&["alerts"]).contains("quelea backup repair"));
+    assert!(backup_ok(&flock, "restore shop/files --list").out.contains("may be damaged"));
     fails(&flock, "restore shop/files --from latest", "nothing was restored");
     backup_ok(&flock, "repair");
     assert_eq!(
@@ -293,4 +299,59 @@ fn a_repeated_restore_passes_over_the_backups_of_what_it_replaces() {
     backup_ok(&flock, "now");
     assert!(backup_ok(&flock, "restore shop/ --from latest").err.contains("is unfinished"));
     assert_eq!(exec(&flock, "shop/web.0", "cat /files/table"), "good\n");
+}
+
+#[test]
+fn an_empty_successor_and_a_marked_password_keep_no_data_from_a_recovery() {
+    let store = Store::new("successor");
+    let (old, repository) = (store.flock("successor-old", 2), store.path());
+    run_files(&old, "shop", "");
+    exec(&old, "shop/web.0", "echo photos >/files/table");
+    let password = old.file("password", "\u{feff}test-password\r\n");
+    backup_ok(&old, &format!("enable {repository} --image restic --password-file {password}"));
+    super::await_backup(&old);
+    old.line("stop shop/web");
+    old.line("volume abandon shop/files");
+    old.line("start shop/web");
+    backup_ok(&old, "now");
+    backup_ok(&old, "test shop/files -- cat /files/table");
+    backup_ok(&old, "disable");
+    // Restic drops one mark, so the key is as earlier releases made it.
+    old.file("marked", "\u{feff}\u{feff}test-password");
+    sh(&old, &format!("restic -r {repository} key passwd --new-password-file marked"));
+    drop(old);
+
+    let new = store.flock("successor-new", 1);
+    let said = backup_ok(&new, &format!("recover {repository} --image restic")).err;
+    assert!(said.contains("byte order mark") && said.contains("passed over"), "{said}");
+    assert_eq!(exec(&new, "shop/web.0", "cat /files/table"), "photos\n");
+}
+
+#[test]
+fn a_huge_sparse_file_holds_up_no_other_volume() {
+    let store = Store::new("sparse");
+    let flock = store.flock("sparse", 1);
+    for namespace in ["a", "b"] {
+        run_files(&flock, namespace, "");
+    }
+    exec(&flock, "a/web.0", "dd if=/dev/null of=/files/holes bs=1M seek=8000000");
+    backup_ok(&flock, &format!("enable {} --image restic", store.path()));
+    within(RESTIC_TIMEOUT, "the next one is saved", || item(&flock, "b/files")["state"] == "ok");
+    assert_eq!(item(&flock, "a/files")["state"], "running");
+}
+
+#[test]
+fn restic_may_be_slow_but_may_not_take_the_nodes_memory() {
+    let store = Store::new("greedy");
+    let flock = store.flock("greedy", 1);
+    flock.line("node set n1 capacity.memory_mib=512");
+    let script = r#"#!/bin/sh
+[ -e /cache/slow ] || { : >/cache/slow; busybox timeout 22 sh -c 'while :; do :; done' 2>&-; }
+[ "$1" = backup ] && exec dd if=/dev/zero of=/dev/null bs=300M
+exec real "$@""#;
+    flock.file("script", script);
+    sh(&flock, "mv restic/bin/restic restic/bin/real; install script restic/bin/restic");
+    super::import(&flock, "restic", &[]);
+    backup_ok(&flock, &format!("enable {} --image restic", store.path()));
+    fails(&flock, "now", "memory limit of 256 MiB");
 }

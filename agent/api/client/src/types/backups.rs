@@ -108,6 +108,8 @@ pub struct RepositoryAccess {
     pub repository: String,
     /// By the name of their secret, such as `backup-password`.
     pub credentials: BTreeMap<String, String>,
+    /// Tried by an inspection if the password is wrong.
+    pub former_password: Option<String>,
 }
 
 /// What a repository holds.
@@ -117,6 +119,8 @@ pub struct RepositoryContent {
     pub id: String,
     /// This request has created it.
     pub is_new: bool,
+    /// Only the request's `former_password` opens it.
+    pub has_former_password: bool,
     /// Oldest first.
     pub snapshots: Vec<BackupSnapshot>,
 }

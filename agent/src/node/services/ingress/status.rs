@@ -31,6 +31,9 @@ impl Ingress {
         let mut errors: Vec<_> =
             self.state.failed.iter().chain(ports.map(|p| p.1)).cloned().collect();
         errors.extend(self.state.errors.get(&host).map(|error| format!("{host}: {error}")));
+        if self.state.keeps_crashing {
+            errors.push("the ingress process keeps crashing; see `quelea node logs`".into());
+        }
         if route.client_ca.as_deref() == Some("") {
             errors.push(format!(
                 "{host}: all clients are refused: the config named by `client_ca` is missing or \

@@ -12,7 +12,7 @@ pub use drbd::Error;
 use replication::register::{Body, Message};
 use replication::{Action, Device, Input, Layout, Output, Replica, ReplicaReport};
 use sched::volume::VolumeRecord;
-use sched::volume::replicated::{DAMAGED, INCOMPLETE};
+use sched::volume::replicated::{CAN_HANG, DAMAGED, INCOMPLETE};
 
 pub use self::file::{Envelope, MemberFile};
 use super::views::FlockView;
@@ -53,6 +53,11 @@ pub trait Machine {
     fn damage(&self, _replica: &Replica) -> Option<String> {
         None
     }
+    /// See [`drbd::can_hang_in`].
+    fn can_hang(&mut self) -> bool {
+        false
+    }
+
     /// Frees the reserved space of a copy that is out of use.
     fn release_space(&mut self) {}
     /// Replaces the membership's file durably.
@@ -241,7 +246,9 @@ impl Membership {
         }
         self.error.take_if(|(_, at)| machine.elapsed() > *at + ERROR_AGE);
         let damage = machine.damage(&self.replica).map(|text| format!("{DAMAGED}{text}"));
-        let error = damage.or_else(|| Some(self.error.as_ref()?.0.clone())).unwrap_or_default();
+        let error = damage.or_else(|| Some(self.error.as_ref()?.0.clone()));
+        let can_hang = device.files != 0 && machine.can_hang();
+        let error = error.or(can_hang.then(|| CAN_HANG.into())).unwrap_or_default();
         let report = self.replica.report(now_us(machine), &device);
         self.report(machine, report.map(|report| ReplicaReport { error, ..report }));
         let Some(action) = out.action else {

@@ -3,7 +3,7 @@
 use client::types::{FilesOf, NamedVolume, ReplicaMember, Replication, VolumeUser};
 use compact::BTreeSet;
 use replication::{Layout, Peer};
-use sched::volume::replicated::{INCOMPLETE, ReplicaNodes};
+use sched::volume::replicated::{CAN_HANG, INCOMPLETE, ReplicaNodes};
 use sched::volume::{VolumeRecord, volume_key};
 use sched::{Owner, Sched, Spec};
 
@@ -149,7 +149,13 @@ pub fn replication(view: &impl View, owner: &Owner) -> Option<Replication> {
     let damage = members.iter().find(|it| it.error.starts_with(sched::volume::replicated::DAMAGED));
     let (state, reason) = match working {
         _ if serving.is_empty() => ("unavailable", sched.replica_wait(owner)),
-        3 if damage.is_none() => ("healthy", String::new()),
+        3 if damage.is_none() => {
+            let risky = members.iter().find(|it| it.error == CAN_HANG);
+            (
+                "healthy",
+                risky.map(|it| format!("but on {}, {CAN_HANG}", it.node)).unwrap_or_default(),
+            )
+        }
         _ => ("degraded", damage.map(|it| it.error.clone()).unwrap_or_default()),
     };
     Some(Replication { state: state.into(), reason, epoch: newest.epoch, members })

@@ -38,6 +38,9 @@ pub(super) const ARRIVING: &str = ".arriving";
 pub(super) const ADOPTING: &str = ".adopting";
 /// Superseded files and backup copies.
 pub(super) const KEPT: &str = ".kept";
+/// Begins the name of an empty directory among a slot's retained copies. The rest is the next
+/// copy's number.
+const COUNTER_PREFIX: &str = ".next-";
 /// Directories waiting to be deleted.
 pub(super) const REMOVED: &str = ".removed";
 /// Leftovers of completed moves kept per slot; beyond this the oldest is deleted. Diverged files
@@ -459,17 +462,29 @@ pub fn set_aside(disk: &dyn Disk, places: &Places, state: State, since_ms: u64) 
     move_to_kept(disk, places, &home)
 }
 
-/// Moves a directory to the slot's retained copies, under the lowest free number.
+/// Moves a directory to the slot's retained copies, under a number that none has had on this node.
 fn move_to_kept(disk: &dyn Disk, places: &Places, dir: &Path) -> io::Result<()> {
-    let taken = places.all_kept(disk);
-    let free =
-        (0..).map(|n: u32| n.to_string()).find(|name| !taken.iter().any(|it| it.ends_with(name)));
-    rename_synced(disk, dir, &places.kept().join(free.unwrap_or_default()))
+    let next_after = |path: &PathBuf| {
+        let name = path.file_name()?.to_str()?;
+        match name.strip_prefix(COUNTER_PREFIX) {
+            Some(next) => next.parse().ok(),
+            None => name.parse::<u64>().ok()?.checked_add(1),
+        }
+    };
+    let number = places.all_kept(disk).iter().filter_map(next_after).max().unwrap_or(0);
+    let kept = places.kept();
+    let counter = kept.join(format!("{COUNTER_PREFIX}{}", number.saturating_add(1)));
+    match disk.names(&kept).iter().find(|name| name.starts_with(COUNTER_PREFIX)) {
+        Some(old) => disk.rename(&kept.join(old), &counter)?,
+        None => disk.make_dirs(&counter)?,
+    }
+    rename_synced(disk, dir, &kept.join(number.to_string()))
 }
 
 /// Gives new numbers to the retained copies whose numbers are also used on another disk.
 pub(crate) fn renumber(disk: &dyn Disk, places: &Places) -> io::Result<()> {
     let (all, mut names) = (places.all_kept(disk), disk.names(&places.kept()));
+    names.retain(|name| !name.starts_with(COUNTER_PREFIX));
     names.retain(|name| all.iter().filter(|path| path.ends_with(name)).count() > 1);
     names.iter().try_for_each(|name| move_to_kept(disk, places, &places.kept().join(name)))
 }

@@ -4,6 +4,9 @@
 //! others cost one `stat`. A file's blocks are compared by SHA-256 with those already sent. Writes
 //! through mmap update ctime only if the page was clean, so each pass starts with a sync.
 
+mod log;
+mod tree;
+
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd as _, BorrowedFd};
@@ -11,11 +14,11 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use compact::BTreeMap;
 use containers::userns::IdMap;
 use fstree::{Cursor, HardLinks, Step, Walk};
 use rustix::fs::{FileType, Stat};
 
+use self::tree::{Remote, RemoteTree, Stamp, Version, Visit};
 use super::destination::Destination;
 use super::mounted::{STAGING, StoredIds};
 use super::wire::{BLOCK_BYTES, Control, Entry, Frame, Kind, PARENT_BYTES_MAX, put};
@@ -38,24 +41,13 @@ static ZEROS: [u8; 1024] = [0; 1024];
 type Hash = [u8; 16];
 /// The offsets and hashes of a file's blocks, in order. All others hold zeros.
 type Blocks = Vec<(u64, Hash)>;
-/// By the number of the directory and the name, since whole paths can be very long.
-type RemoteTree = BTreeMap<(u64, Vec<u8>), (Stamp, Remote)>;
-/// An inode and its ctime.
-type Stamp = (u64, (i64, i64));
 
-/// The receiver's version of a path.
-#[derive(Debug)]
-enum Remote {
-    Directory {
-        number: u64,
-    },
-    File {
-        blocks: Blocks,
-    },
-    /// A change replaces it as a whole.
-    Whole,
-    /// Each pass sends it anew.
-    Other,
+/// A directory below the root that the walk is in. It is noted in its parent at its end.
+struct Level {
+    parent: Visit,
+    name: Vec<u8>,
+    before: Option<Version>,
+    stamp: Stamp,
 }
 
 /// Remembers what the receiver has, from one pass to the next.
@@ -64,8 +56,6 @@ pub struct Sender {
     /// The volume to send; `None` for all.
     only: Option<String>,
     sent: RemoteTree,
-    /// The last number that a directory got; the root has 0.
-    directories: u64,
     /// The start of the previous pass.
     since: Option<SystemTime>,
     /// No pass follows the next one, which therefore needs no sync.
@@ -92,10 +82,9 @@ pub struct PassSummary {
 
 struct Pass<'a> {
     sender: &'a mut Sender,
-    /// What the receiver has, and this pass has not come to yet.
-    before: RemoteTree,
-    /// The numbers of the directories that the walk is in.
-    parents: Vec<u64>,
+    /// The current directory, and the way to it.
+    visit: Visit,
+    levels: Vec<Level>,
     /// The start of every path.
     prefix: Vec<u8>,
     links: HardLinks,
@@ -162,10 +151,14 @@ impl Sender {
         if !self.is_ending && !matches!(self.root, Some((_, Root::Image(_)))) {
             rustix::fs::syncfs(root.dir()?)?;
         }
+        // The root of an image or of a mount is not the node's to write to.
+        if self.root.is_none() {
+            self.sent.log.keep_in(dir);
+        }
         let pass = Pass {
-            before: std::mem::take(&mut self.sent),
+            visit: self.sent.begin(),
             sender: self,
-            parents: Vec::new(),
+            levels: Vec::new(),
             prefix: Vec::new(),
             links: HardLinks::default(),
             block: vec![0; BLOCK_BYTES],
@@ -176,7 +169,7 @@ impl Sender {
         };
         let done = pass.run(Walk::new(root).at_most(ENTRIES_MAX).strict(quiescent));
         self.since = Some(began);
-        done.inspect_err(|_| self.sent.clear())
+        done.inspect_err(|_| self.sent = RemoteTree::default())
     }
 
     /// Whether an entry of the top directory is sent. A slot's dot files belong to the node.
@@ -224,60 +217,59 @@ impl Pass<'_> {
 
     /// Removes what only the receiver has in this directory, with everything below.
     fn end_directory(&mut self, walk: &Walk) -> io::Result<()> {
-        let number = self.parents.pop().unwrap_or(0);
-        let entries = (number, Vec::new())..(number + 1, Vec::new());
-        let gone: Vec<_> = self.before.extract_if(entries, |_, _| true).collect();
-        gone.into_iter().try_for_each(|((_, name), _)| {
-            let path = walk.archive_path(&self.prefix, &name)?;
+        let (mut tree, visit) = (std::mem::take(&mut self.sender.sent), self.visit);
+        let directory = tree.leave(visit, &mut |name| {
+            let path = walk.archive_path(&self.prefix, name)?;
             match &mut self.clones {
                 Some(clones) => clones.remove(&path),
                 None => self.frame(&Frame::Control(Control::Gone { path })),
             }
-        })
+        })?;
+        match self.levels.pop() {
+            Some(Level { parent, name, before, stamp }) => {
+                self.visit = parent;
+                tree.put(&mut self.visit, &name, before, (stamp, Remote::Directory(directory)))?;
+            }
+            None => tree.root = directory,
+        }
+        self.sender.sent = tree;
+        Ok(())
     }
 
     fn entry(&mut self, walk: &mut Walk, entry: &fstree::Entry) -> io::Result<()> {
         let fstree::Entry { name, kind, stat } = entry;
-        let key = (self.parents.last().copied().unwrap_or(0), name.clone());
+        let before = self.sender.sent.find(&self.visit, name)?;
+        let old = before.as_ref().map(|it| it.remote);
         // A name that is created again during the listing can come twice.
-        if self.sender.sent.contains_key(&key) {
+        if before.as_ref().is_some_and(|it| self.sender.sent.is_seen(it)) {
             return Ok(());
         }
         let path = walk.archive_path(&self.prefix, name)?;
         let mut stamp = stamp_of(stat);
         let is_keepalive = (self.done.entries + 1).is_multiple_of(KEEPALIVE_ENTRIES);
         let is_unchanged = self.is_old(stamp.1)
-            && (self.before.get(&key))
-                .is_some_and(|(at, it)| *at == stamp && !matches!(it, Remote::Other));
+            && before.as_ref().is_some_and(|it| it.stamp == stamp && it.remote != Remote::Other);
         // The last pass must name each volume, and a long path continues the one before it.
         let is_skipped =
             is_unchanged && !is_keepalive && walk.depth() > 0 && path.len() <= PARENT_BYTES_MAX;
         let remote = match kind {
             FileType::Directory => {
                 walk.enter(name)?;
-                self.sender.directories += 1;
-                let number = match self.before.get(&key) {
-                    Some((_, Remote::Directory { number })) => *number,
-                    _ => self.sender.directories,
-                };
-                self.parents.push(number);
-                if !is_skipped {
-                    // Another directory may have taken the name since the walk saw it.
-                    let stat = rustix::fs::fstat(walk.dir()?)?;
-                    self.send_entry(&path, Kind::Dir, &stat, Some(walk.dir()?))?;
-                    stamp = stamp_of(&stat);
-                }
-                Remote::Directory { number }
+                let sent = if is_skipped { Ok(stamp) } else { self.directory(walk, &path) };
+                // Also after a failure, the walk comes to this directory's end.
+                let parent = std::mem::replace(&mut self.visit, self.sender.sent.enter(old));
+                let stamp = sent.as_ref().copied().unwrap_or_default();
+                self.levels.push(Level { parent, name: name.clone(), before, stamp });
+                return sent.and_then(|_| self.count(is_keepalive));
             }
             _ if is_skipped && self.links.earlier(stat, &path)?.is_none() => {
-                self.before.remove(&key).map_or(Remote::Other, |(_, remote)| remote)
+                old.unwrap_or(Remote::Other)
             }
             FileType::RegularFile => {
                 let (file, stat) = walk.open_file(name)?;
                 let is_unchanged = is_unchanged && stamp_of(&stat) == stamp;
-                let before = self.before.remove(&key).map(|(_, remote)| remote);
                 stamp = stamp_of(&stat);
-                self.file(&file, &stat, &path, before, is_unchanged)?
+                self.file(&file, &stat, &path, old, is_unchanged)?
             }
             FileType::Symlink => {
                 self.send_entry(&path, Kind::Symlink { to: walk.read_link(name)? }, stat, None)?;
@@ -290,8 +282,17 @@ impl Pass<'_> {
             // Sockets are recreated by their listeners, and containers have their own device nodes.
             _ => return Ok(()),
         };
-        self.before.remove(&key);
-        self.sender.sent.insert(key, (stamp, remote));
+        self.sender.sent.put(&mut self.visit, name, before, (stamp, remote))?;
+        self.count(is_keepalive)
+    }
+
+    /// Sends the current directory. It may have taken the name of the one that the walk has seen.
+    fn directory(&mut self, walk: &Walk, path: &[u8]) -> io::Result<Stamp> {
+        let stat = rustix::fs::fstat(walk.dir()?)?;
+        self.send_entry(path, Kind::Dir, &stat, Some(walk.dir()?)).map(|()| stamp_of(&stat))
+    }
+
+    fn count(&mut self, is_keepalive: bool) -> io::Result<()> {
         self.done.entries += 1;
         if is_keepalive { self.flush() } else { Ok(()) }
     }
@@ -359,7 +360,9 @@ impl Pass<'_> {
                 let kind = Kind::File { bytes, fresh: false };
                 return self.send_entry(path, kind, stat, Some(file.as_fd())).map(|()| before);
             }
-            Some(Remote::File { blocks }) if !is_linked => Some(blocks),
+            Some(Remote::File { blocks }) if !is_linked => {
+                Some(self.sender.sent.log.get::<Blocks>(blocks)?)
+            }
             _ => None,
         };
         self.send_entry(
@@ -371,7 +374,7 @@ impl Pass<'_> {
         Ok(match self.blocks(file, bytes, &old.unwrap_or_default())? {
             None => Remote::Other,
             Some(_) if is_linked => Remote::Whole,
-            Some(blocks) => Remote::File { blocks },
+            Some(blocks) => Remote::File { blocks: self.sender.sent.log.push(&blocks)? },
         })
     }
 
@@ -415,7 +418,6 @@ impl Pass<'_> {
                 self.send_block(*offset, len_at(*offset))?;
             }
         }
-        new.shrink_to_fit();
         Ok(Some(new))
     }
 

@@ -3,6 +3,8 @@
 //! simulator, carry out its orders.
 
 use std::fmt::Display;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use compact::BTreeMap;
 use sched::Sched;
@@ -118,6 +120,8 @@ pub struct LocalVolume {
     moved: Option<(String, u64)>,
     /// See [`Mark::moved_with`].
     moved_with: Vec<(u64, u64)>,
+    /// The target of their last move, if that has failed.
+    failed_target: Option<String>,
     /// The claim whose pod created them, if that was since this agent started.
     created_by: Option<String>,
     /// Their reserved size.
@@ -138,6 +142,7 @@ impl LocalVolume {
             epoch,
             moved,
             moved_with,
+            failed_target: None,
             created_by,
             bytes,
             retain_ms,
@@ -172,6 +177,8 @@ struct Transfer {
     status: String,
     /// No pod may start on the files.
     is_frozen: bool,
+    /// Ends a copy early.
+    is_cancelled: Arc<AtomicBool>,
     /// Only for the first owner of a move: all owners that move, and the pods that must stop or
     /// have stopped for it.
     group: Vec<Owner>,
@@ -270,6 +277,12 @@ impl Moves {
     #[must_use]
     pub fn frozen(&self) -> Vec<u64> {
         self.leaving.iter().filter(|(_, l)| l.is_frozen).map(|(hash, _)| *hash).collect()
+    }
+
+    /// The flag that ends the owner's present copy. Each operation has its own.
+    #[must_use]
+    pub fn cancellation(&self, owner: &Owner) -> Option<Arc<AtomicBool>> {
+        Some(self.leaving.get(&owner.hash())?.is_cancelled.clone())
     }
 
     /// Whether an operation may be changing the owner's directory.
@@ -384,7 +397,14 @@ impl Slots<'_> {
         }
         // The local volumes that an app left behind for named ones are of no use to it.
         let wants = |spec: &sched::Spec| spec.has_data() || !spec.has_disk_volumes();
-        if sched.spec_of(namespace, app).is_some_and(|spec| *slot < spec.replicas && wants(spec)) {
+        // Only an operator's choice counts here: any node can announce a higher epoch.
+        let local = self.files.get(&owner.hash());
+        let is_replaced = local.is_some_and(|it| it.epoch < sched.signed_epoch(owner));
+        if !is_replaced
+            && sched
+                .spec_of(namespace, app)
+                .is_some_and(|spec| *slot < spec.replicas && wants(spec))
+        {
             return Err(SlotError::StillWanted { owner: owner.clone() });
         }
         self.moves.check_idle(owner)?;

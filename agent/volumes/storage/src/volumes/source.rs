@@ -2,6 +2,8 @@
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +39,18 @@ pub trait Source: Send {
     /// Reading or writing fails.
     fn copy_into(&mut self, pass: Stream, dir: &Path) -> io::Result<u64> {
         pipe(&mut |sink| self.read(pass, sink), &|stream| receive(dir, stream))
+    }
+}
+
+/// A source whose stream breaks off once the flag is set.
+pub struct Cancellable(pub Box<dyn Source>, pub Arc<AtomicBool>);
+
+impl Source for Cancellable {
+    fn read(&mut self, stream: Stream, sink: &mut Sink<'_>) -> io::Result<PassSummary> {
+        self.0.read(stream, &mut |piece| match self.1.load(Ordering::Relaxed) {
+            true => Err(io::Error::other("the copy was cancelled, because its command has ended")),
+            false => sink(piece),
+        })
     }
 }
 

@@ -149,3 +149,33 @@ fn received_paths_cannot_leave_the_directory() {
     assert_eq!(fs::read_dir(&to).unwrap().count(), 1);
     fs::remove_dir_all(&root).unwrap();
 }
+
+#[test]
+fn names_that_come_go_and_change_their_kind_stay_in_step() {
+    let root = scratch::temp_dir("churn");
+    let (from, to, mut sender) = (root.join("from"), root.join("to"), Sender::default());
+    [from.join("data"), to.clone()].iter().for_each(|dir| fs::create_dir_all(dir).unwrap());
+    // A sync of the whole disk for each pass would take long.
+    sender.prepare_last_pass(false);
+    for step in 0..1500_u64 {
+        let [a, b, c, d, verb, ..] = sched::hash::stable(&[&step.to_le_bytes()]).to_le_bytes();
+        let path = |top: u8, sub: u8| {
+            from.join(match sub % 5 {
+                0 => format!("data/{}", top % 4),
+                sub => format!("data/{}/{sub}", top % 4),
+            })
+        };
+        let (one, other) = (path(a, b), path(c, d));
+        // Many steps do not fit what is there.
+        let _ = match verb % 5 {
+            0 => fs::create_dir_all(one),
+            1 | 2 => fs::write(one, step.to_string()),
+            3 => fs::rename(one, other),
+            _ => fs::remove_file(&one).or_else(|_| fs::remove_dir_all(&one)),
+        };
+        if step % 10 == 0 {
+            pass(&mut sender, &from, &to);
+        }
+    }
+    fs::remove_dir_all(&root).unwrap();
+}

@@ -11,7 +11,9 @@ use tokio::runtime::Runtime;
 
 use super::{Client, Fault, IDLE_TIMEOUT, Resource};
 
+/// Interruptions within one step of a download. A step bounds the attempts of a dripping server.
 const RESUMES_MAX: u32 = 10;
+const STEPS: u64 = 64;
 const RESUME_DELAY: Duration = Duration::from_millis(if cfg!(test) { 5 } else { 500 });
 
 /// A blocking reader of a registry blob.
@@ -110,6 +112,10 @@ impl Read for Blob<'_> {
                     // More than was announced is not read: the digest would be wrong anyway.
                     let take = usize::try_from(left).unwrap_or(usize::MAX).min(bytes.len());
                     self.chunk = bytes.slice(..take);
+                    let step_bytes = self.size_bytes.div_ceil(STEPS);
+                    if self.at % step_bytes + take as u64 >= step_bytes {
+                        self.resumes = 0;
+                    }
                     self.at += take as u64;
                 }
                 Ok(_) => {

@@ -288,6 +288,10 @@ fn stalled_truncated_or_corrupt_layers_are_not_stored() {
                 answer("206 Partial Content", "", &whole)[..60].to_vec()
             }
             ("stops", _) => answer("200 OK", "", &whole)[..70_000].to_vec(),
+            ("stutters", _) if asked.has("range: bytes=") => {
+                answer("206 Partial Content", "", &whole)[..9000].to_vec()
+            }
+            ("stutters", _) => answer("200 OK", "", &whole)[..9000].to_vec(),
             ("lies", _) => answer("200 OK", "", &vec![1; whole.len()]),
             ("longer", _) => answer("200 OK", "", &[&whole[..], b"more"].concat()),
             ("forgot", _) => answer("404 Not Found", "", b""),
@@ -323,6 +327,9 @@ fn stalled_truncated_or_corrupt_layers_are_not_stored() {
         }
     }
     get("longer").unwrap();
+    let remote = Remote::at(&format!("{registry}/stutters"), "").unwrap();
+    let mut blob = Blob::new(&client, &runtime, remote, &Digest::of(&layer), layer.len() as u64);
+    assert_eq!(blob.read_to_end(&mut Vec::new()).unwrap(), layer.len(), "progress counts");
     std::fs::remove_dir_all(dir).unwrap();
 }
 

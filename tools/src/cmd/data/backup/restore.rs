@@ -10,7 +10,7 @@ use crate::ops::backup::test_restore::TestRestore;
 use crate::ops::context::Context;
 use crate::ops::failure::interruptible;
 use crate::ops::volumes::sources::{self, Source};
-use crate::ops::volumes::{from_backup, from_source, target};
+use crate::ops::volumes::{explain_lost_node, from_backup, from_source, target};
 use crate::output::{self, Column, Format, column};
 use crate::{cli, text};
 
@@ -23,7 +23,10 @@ const COLUMNS: &[Column<Source>] = &[
     column("KIND", |source| source.kind.clone()),
     column("SIZE", |source| output::bytes(source.bytes)),
     column("LOSES", |source| format!("writes of the last {}", text::age(source.time_ms))),
-    column("NOTE", |source| source.note.clone()),
+    column("NOTE", |source| match source.is_damaged {
+        true => format!("may be damaged; {}", source.note).trim_end_matches("; ").into(),
+        false => source.note.clone(),
+    }),
 ];
 
 pub(super) async fn run(
@@ -32,12 +35,13 @@ pub(super) async fn run(
     args: &cli::RestoreBackup,
 ) -> Result<()> {
     let name = &args.source;
+    let explain = |error| explain_lost_node(error, "restore", name);
     if !args.list && args.from.is_none() && args.into.is_none() {
         ensure!(
             !name.ends_with('/'),
             "to restore all volumes of {name}, add --from latest; --list shows the sources"
         );
-        return restore(context, format, args).await;
+        return restore(context, format, args).await.map_err(explain);
     }
     let found = sources::find(context, name).await?;
     if args.list {
@@ -60,7 +64,12 @@ pub(super) async fn run(
         overwrite: args.overwrite,
         timeout: Duration::from_secs(args.timeout),
     };
-    let restored = from_source::restore(context, &found, &request).await?;
+    let restored = from_source::restore(context, &found, &request).await.map_err(explain)?;
+    if let Some(project) = &request.into {
+        context.note(format!(
+            "a restored database has the passwords of its source, not those of {project}"
+        ));
+    }
     let names = Vec::from_iter(restored.keys().map(String::as_str));
     output::print_result(
         format,

@@ -46,12 +46,10 @@ pub(super) async fn run(context: &Context, format: Format, action: &ClassAction)
         ClassAction::Add(args) => {
             let (name, class) = (&args.name, class_of(args)?);
             crate::ops::machine::pools::check_no_pool(context, name).await?;
-            let file = args.password_file.clone().map(|path| match path.as_os_str() == "-" {
-                true => Source::Stdin,
-                false => Source::File(path),
-            });
-            let password = file.map(|file| source::read(&file, PASSWORD_BYTES_MAX)).transpose()?;
-            classes::add(context, name, &class, password.as_ref().map(|own| own.as_slice()))
+            let file = args.password_file.as_deref().map(Source::of_path);
+            let password =
+                file.map(|file| source::read_password(&file, PASSWORD_BYTES_MAX)).transpose()?;
+            classes::add(context, name, &class, password.as_ref().map(|own| own.as_bytes()))
                 .await?;
             let row = rows(context).await?.into_iter().find(|row| row.name == *name);
             let message = format!(

@@ -7,13 +7,13 @@ use sched::spec::units::{show_duration, show_size};
 
 use crate::ops::context::Context;
 use crate::ops::volumes::list::{self, Detail, Row};
-use crate::ops::volumes::{age, name, target};
+use crate::ops::volumes::{age, is_diverged, name, target};
 use crate::output::{self, Column, Format, column, wide};
 
 const COLUMNS: &[Column<Row>] = &[
     column("OF", |row| name(&row.volume)),
     column("NODE", |row| or_dash(&row.volume.node)),
-    column("STATE", |row| or_dash(&row.volume.state)),
+    column("STATE", |row| state(&row.volume)),
     column("VOLUMES", |row| row.volume.volumes.join(" ")),
     column("SIZE", |row| used(&row.volume)),
     wide("LIMIT", |row| limit(row.volume.size_bytes)),
@@ -28,7 +28,7 @@ const COLUMNS: &[Column<Row>] = &[
 
 const COPY_COLUMNS: &[Column<Volume>] = &[
     column("NODE", |copy| or_dash(&copy.node)),
-    column("STATE", |copy| or_dash(&copy.state)),
+    column("STATE", state),
     column("VOLUMES", |copy| copy.volumes.join(" ")),
     column("SIZE", used),
     column("WRITTEN", written),
@@ -40,6 +40,10 @@ const COPY_COLUMNS: &[Column<Volume>] = &[
 
 fn or_dash(text: &str) -> String {
     if text.is_empty() { "-".into() } else { text.into() }
+}
+
+fn state(volume: &Volume) -> String {
+    if is_diverged(volume) { "diverged".into() } else { or_dash(&volume.state) }
 }
 
 fn used(volume: &Volume) -> String {
@@ -74,7 +78,11 @@ fn backup(BackupItem { good_ms, state, .. }: &BackupItem) -> String {
 }
 
 fn note(volume: &Volume) -> String {
-    if volume.note.is_empty() { volume.fault.clone() } else { volume.note.clone() }
+    if volume.note.is_empty() {
+        volume.fault.clone()
+    } else {
+        volume.note.trim_start_matches("diverged: ").into()
+    }
 }
 
 fn user(user: &VolumeUser) -> String {

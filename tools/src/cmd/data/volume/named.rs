@@ -8,7 +8,6 @@ use anyhow::{Context as _, Result, ensure};
 use client::types::CreateVolume;
 use sched::spec::units::{self, duration_ms, show_size};
 use sched::volume::{Kind, Operation};
-use volume_steps::command;
 
 use crate::cli::VolumeCreate;
 use crate::ops::context::Context;
@@ -60,7 +59,7 @@ pub(super) async fn create(context: &Context, format: Format, args: &VolumeCreat
         ));
     }
     if !outcome.is_new && volume.kind() == Kind::Named && volume.node.is_none() {
-        context.note(command::Error::NoHolder(owner.clone()).to_string());
+        named::await_holder(context, &owner).await?;
     }
     let place = match &volume.network {
         Some(_) if volume.replication.is_some() => "with replicas = 2".to_owned(),

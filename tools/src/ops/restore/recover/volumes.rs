@@ -14,10 +14,9 @@ use super::Summary;
 use crate::ops::backup::{named_volumes, repository, schedule};
 use crate::ops::context::Context;
 use crate::ops::deploy::volumes::planned_apps;
-use crate::ops::volumes::from_backup::{
-    before_loss, lacking, latest, restore_on, restore_on_network, wanted,
-};
+use crate::ops::volumes::from_backup::{restore_on, restore_on_network, wanted};
 use crate::ops::volumes::placement::Capacity;
+use crate::ops::volumes::sources::choice::{Choice, is_in_time, lacking};
 use crate::ops::volumes::{self, named, network};
 use crate::text;
 
@@ -26,6 +25,8 @@ pub(super) struct Volumes<'a> {
     pub(super) state: &'a FlockState,
     pub(super) snapshots: &'a [BackupSnapshot],
     pub(super) at: Option<&'a str>,
+    /// Otherwise `at` only keeps a repeated recovery from taking later backups.
+    pub(super) is_time_chosen: bool,
 }
 
 /// What the steps share.
@@ -110,11 +111,9 @@ impl Volumes<'_> {
     fn doubt(&self, owner: &Owner, spec: Option<&Spec>) -> Option<String> {
         let snapshot = self.snapshot(owner)?;
         let list = format!("`quelea backup restore {owner} --list` shows the earlier backups");
-        let own =
-            self.snapshots.iter().filter(|it| it.item == snapshot.item && it.time <= snapshot.time);
-        if before_loss(&Vec::from_iter(own.cloned())).is_some() {
-            self.context.note(format!("{owner} had lately started again without its data; {list}"));
-        }
+        self.choice(owner)?
+            .note(owner)
+            .inspect(|note| self.context.note(format!("{note}; {list}")));
         let flaw = match lacking(spec, &snapshot.volumes).pop() {
             Some(name) => format!("lacks the volume {name}, which would start empty"),
             None => snapshot.partial.then(|| "is partial".to_owned())?,
@@ -123,7 +122,13 @@ impl Volumes<'_> {
     }
 
     fn snapshot(&self, owner: &Owner) -> Option<&BackupSnapshot> {
-        latest(self.snapshots, &item_of(owner), self.at)
+        self.choice(owner).map(|choice| choice.backup)
+    }
+
+    fn choice(&self, owner: &Owner) -> Option<Choice<'_>> {
+        let item = item_of(owner);
+        let own = self.snapshots.iter().filter(|it| it.item == item && is_in_time(it, self.at));
+        Choice::among(own, self.at.filter(|_| self.is_time_chosen))
     }
 
     /// Returns why the volume's apps must not start.

@@ -57,6 +57,10 @@ impl Machine for Node {
         (self.failing != "view").then(|| FlockView { record, revision, ..FlockView::default() })
     }
 
+    fn can_hang(&mut self) -> bool {
+        self.failing == "sync"
+    }
+
     fn is_wanted(&self) -> bool {
         false
     }
@@ -226,5 +230,14 @@ fn a_later_record_retires_a_copy_even_if_its_epoch_is_lower() {
             node.revision = revision;
             assert_eq!(node.start(SET, Vec::new()), operations);
         }
+    }
+}
+
+#[test]
+fn a_copy_that_can_hang_says_so() {
+    for (failing, error) in [("", ""), ("sync", CAN_HANG)] {
+        let mut node = Node { failing, ..Node::new() };
+        node.start(SET, Vec::new());
+        assert_eq!(node.report.unwrap().error, error);
     }
 }

@@ -67,14 +67,16 @@ impl Slots<'_> {
         to: Option<&str>,
         view: &impl View,
     ) -> Result<String, SlotError> {
-        self.current(owner)?;
+        let failed = self.current(owner)?.failed_target.as_deref().filter(|_| to.is_none());
         self.check_signed(owner, view)?;
         let group = self.group(owner, view);
         group.iter().try_for_each(|member| self.moves.check_idle(member))?;
         if self.moves.leaving.len() >= MOVES_MAX {
             return Err(SlotError::QueueFull { node: self.name.into() });
         }
-        let to = view.sched().new_home(&group, to)?;
+        // A target may lack what placement does not know of, such as enough inodes.
+        let other = failed.and_then(|node| view.sched().next_home(&group, node));
+        let to = view.sched().new_home(&group, to.or(other.as_deref()))?;
         for member in &group {
             let members = if member == owner { group.clone() } else { Vec::new() };
             self.leave(member, "queued for a move".into()).group = members;
@@ -164,7 +166,10 @@ impl Slots<'_> {
         now_us: u64,
     ) -> Option<EndedMove> {
         let group = self.moves.group_of(owner);
-        let claims = self.moves.leaving.remove(&owner.hash())?.claims;
+        let Transfer { claims, to, .. } = self.moves.leaving.remove(&owner.hash())?;
+        if let Some(local) = self.files.get_mut(&owner.hash()).filter(|_| !to.is_empty()) {
+            local.failed_target = failure.is_some().then_some(to);
+        }
         for member in &group {
             self.moves.leaving.remove(&member.hash());
             if let Some(reason) = &failure {
