@@ -449,6 +449,8 @@ tagged! {
         17 => scaled: Option<u32>,
         /// The slots of a job that have completed. Their claims go with their nodes.
         18 => completed: Vec<u32>,
+        /// The last run of a cron app that failed, was cut off by the next, or was missed.
+        130 => failed: u32,
     }
 }
 

@@ -245,6 +245,7 @@ impl Turn<'_> {
             run: app.runs.last,
             decided: app.runs.decided,
             done: app.runs.done,
+            failed: app.runs.failed,
             scaled: app.wanted().filter(|s| s.scale.is_some()).map(|spec| spec.replicas),
             completed: app.completed.iter().copied().take(COMPLETED_MAX).collect(),
             stop: coordination.unanswered_stops.iter().cloned().collect(),
