@@ -173,6 +173,7 @@ fn audit_entry(action: AuditAction, caller: &Caller, node: &str) -> Change {
         from,
         before: action.before,
         after: action.after,
+        detail: String::new(),
         host_access: action.host_access,
     }
 }

@@ -63,6 +63,7 @@ pub(super) async fn ended(
     let name = format!("{namespace}/{pod}");
     let all = ended_here(&shared).await?.into_iter().filter(|ended| ended.name == name);
     let view = |e: ended::TerminatedPod| TerminatedPod {
+        name: e.name.rsplit('/').next().unwrap_or_default().to_owned(),
         claim: e.claim,
         ended_ms: e.ended_ms,
         containers: e.containers,

@@ -139,7 +139,7 @@ routes! {
         /// Resolves a name as a pod of this node would.
         Lookup, lookup(namespace, pod): GET "/v1/pods/{namespace}/{pod}/lookup",
             Read, Never, "?name" => "Lookup";
-        /// Lists the ended pods of this name whose logs this node has, newest first.
+        /// Lists the ended pods of this name or app whose logs this node has, newest first.
         EndedPods, ended_pods(namespace, pod): GET "/v1/ended/{namespace}/{pod}",
             Read, Never, "" => "[TerminatedPod]";
         /// Runs a program in a container of this node, or holds the `lease` of a one-off pod.
@@ -208,11 +208,12 @@ routes! {
             POST "/v1/volumes/{namespace}/{app}/{slot}/move",
             Grant(Verb::Deploy), Entry("move", "volume/{namespace}/{app}.{slot}"),
             "MoveFiles" => "MoveFiles";
-        /// Starts copying a replica's volumes to a node or a host directory.
+        /// Starts copying a replica's volumes to a node or a host directory. With `wait` it
+        /// answers when the copy has ended, and cancels it if the client disconnects.
         CopyVolume, copy_volume(namespace, app, slot):
             POST "/v1/volumes/{namespace}/{app}/{slot}/copy",
             Grant(Verb::Deploy), Entry("copy", "volume/{namespace}/{app}.{slot}"),
-            "CopyFiles" => "";
+            "?wait CopyFiles" => "";
         /// Streams a consistent copy of a replica's volumes, for another site.
         ExportVolume, export_volume(namespace, app, slot):
             POST "/v1/volumes/{namespace}/{app}/{slot}/export",

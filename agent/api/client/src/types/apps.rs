@@ -133,6 +133,9 @@ pub struct Change {
     pub before: u64,
     /// The app's generation after; 0 for none.
     pub after: u64,
+    /// The command of a debug session, or the changed node settings. It needs the grant `node`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub detail: String,
     /// The host access of that generation.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub host_access: Vec<String>,

@@ -77,6 +77,8 @@ pub struct Exec {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TerminatedPod {
+    /// `APP.SLOT`; empty from older nodes.
+    pub name: String,
     /// The id of its claim.
     pub claim: String,
     /// When it ended, milliseconds since 1970.
