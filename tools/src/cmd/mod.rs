@@ -161,6 +161,9 @@ fn run_connected(mut cli: Cli) -> Result<ExitCode> {
             _ => {}
         }
         let mut context = Context::find(&chosen)?;
+        if typed.flock.is_some() {
+            context.drop_root().await?;
+        }
         scope::apply(&mut context, &typed, &mut cli.command).await?;
         rights::check(&context, &mut cli.command).await?;
         if rights::may_stop_half_way(&cli.command) {

@@ -13,6 +13,19 @@ impl Context {
         matches!(self.endpoint, Endpoint::Unix(_))
     }
 
+    /// Has a limited key prove itself also on root's socket, which would show it everything.
+    ///
+    /// # Errors
+    /// The node does not answer, or the key has no certificate.
+    pub async fn drop_root(&mut self) -> Result<()> {
+        // A node that does not answer is reported by the command.
+        if self.is_root() && matches!(self.limits().await, Ok(Some(_))) {
+            let own: client::types::Status = self.endpoint.get(&client::routes::status()).await?;
+            self.endpoint = self.way_to("", &own.name)?;
+        }
+        Ok(())
+    }
+
     /// The operator's name and grants; `None` if they have all rights, or no key that is known.
     ///
     /// # Errors
