@@ -18,7 +18,7 @@ const FORCE: &str = "reconvert";
 pub(crate) struct Container<'a> {
     /// Its service or workload, for notes.
     pub(crate) name: &'a str,
-    deployed: Option<(&'a Spec, &'a spec::Container)>,
+    pub(crate) deployed: Option<(&'a Spec, &'a spec::Container)>,
 }
 
 impl<'a> Container<'a> {

@@ -27,6 +27,9 @@ pub struct Flock {
     pub grants: Vec<sched::spec::Features>,
     /// By namespace, the addresses of the pool that no other namespace has.
     pub pool: BTreeMap<String, Vec<std::net::Ipv4Addr>>,
+    /// The open ports of all namespaces, such as `80/tcp` or `70-79/udp`, each with its
+    /// `NAMESPACE/APP`.
+    pub ports: Vec<(String, String)>,
     /// The images that could be looked up, by their names in the input.
     pub images: BTreeMap<String, Image>,
 }
@@ -38,6 +41,19 @@ pub struct Image {
     pub volumes: Vec<String>,
     /// Its `USER`, which is empty for root; `None` if that is unknown.
     pub user: Option<String>,
+    pub health_check: Option<HealthCheck>,
+}
+
+/// An image's `HEALTHCHECK`. As in Docker, 0 selects a default.
+#[derive(Clone, Debug, Default)]
+pub struct HealthCheck {
+    /// `CMD` and a program with its arguments, or `CMD-SHELL` and a line.
+    pub test: Vec<String>,
+    pub interval_ms: u64,
+    pub timeout_ms: u64,
+    pub start_period_ms: u64,
+    pub start_interval_ms: u64,
+    pub retries: u64,
 }
 
 /// One `kind = "local"` volume of an app, whichever replicas have it.

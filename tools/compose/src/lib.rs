@@ -56,7 +56,7 @@ use compact::{BTreeMap, BTreeSet};
 
 pub use app::name as project_name;
 pub use encoding::{EncodingError, decode, is_utf16};
-pub use flock::{Flock, Image, LocalVolume};
+pub use flock::{Flock, HealthCheck, Image, LocalVolume};
 pub use load::is_project;
 pub use note::{Note, Weight};
 pub use shares::Share;

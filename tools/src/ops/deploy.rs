@@ -128,6 +128,10 @@ async fn several(context: &Context, args: &Input) -> Result<(Change, Inventory)>
     }
     let inventory = Inventory::read(context, &draft).await?;
     let mut flock = compose::Flock { images: images.facts, ..inventory.for_converter() };
+    if draft.specs().any(|spec| !spec.publish.is_empty()) {
+        let status: client::types::Status = context.endpoint.get(&client::routes::status()).await?;
+        flock.ports = status.published.into_iter().map(|it| (it.port, it.app)).collect();
+    }
     if draft.specs().any(|spec| spec.lan.is_some()) {
         let client::types::Nodes { nodes, .. } =
             context.endpoint.get(&client::routes::nodes()).await?;

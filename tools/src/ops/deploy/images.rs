@@ -38,7 +38,7 @@ pub(super) async fn look_up(context: &Context, pull: Pull, draft: &Change) -> Im
                 }
             };
             let Ok(record) = ImageRecord::decode(&bytes) else { continue };
-            let mut facts = compose::Image { volumes: record.says.volumes.clone(), user: None };
+            let mut facts = compose::Image { volumes: record.says.volumes.clone(), ..Default::default() };
             if needs_user {
                 match config(context, &source.spec.namespace, &record).await {
                     Ok(config) => facts.user = Some(config.config.user),
