@@ -12,6 +12,7 @@ use netshim::nft;
 use pods::worker::Job;
 use sched::NodeRecord;
 use sched::spec::Publish;
+use setup::config::{DEV_PORTS_FILE, DevPorts};
 use wiring::ports::{Allocation, Conflicts, FirewallFailure, allocate};
 
 use super::{Edge, Services, ingress};
@@ -89,8 +90,20 @@ impl Services {
             }
             None => out.clear_condition(ConditionReason::PortRulesFailed),
         }
+        if cluster.config.dev
+            && let Err(error) = self.tell_supervisor(&cluster.config.run)
+        {
+            tracing::warn!(%error, "cannot tell `quelea dev` the published ports");
+        }
         out.republish();
         self.schedule_update();
+    }
+
+    /// `quelea dev` opens the ports on localhost. A file spares an idle node its requests.
+    fn tell_supervisor(&self, run: &std::path::Path) -> std::io::Result<()> {
+        let open = self.firewall.open().map(|(it, _)| (it.port, it.end_port, it.tcp, it.address));
+        let json = serde_json::to_vec(&Vec::<DevPorts>::from_iter(open))?;
+        abi::file::replace(&run.join(DEV_PORTS_FILE), &json)
     }
 
     /// Tells other nodes why apps lack ports here, and the state of floating addresses.

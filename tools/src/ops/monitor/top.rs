@@ -116,7 +116,7 @@ async fn add_reservations(
         let node = flock.nodes.iter().find(|node| node.name == line.name);
         line.devices = node.map(node::devices).unwrap_or_default();
     }
-    if args.app.is_some() || !args.on.is_empty() {
+    if args.app.is_some() || !args.among.is_empty() || !args.on.is_empty() {
         return Ok(());
     }
     // An older node does not know the route.
@@ -201,7 +201,9 @@ fn compare(
             let is_selected = |(ns, app): (&str, &str)| {
                 pod.namespace == ns && (pod.app == app || pod.name == app)
             };
-            if wanted.is_none_or(is_selected) {
+            if wanted.is_none_or(is_selected)
+                && args.admits(&format!("{}/{}", pod.namespace, pod.app))
+            {
                 table.pods.push(pod_line(name, olds.get(pod.claim.as_str()), pod, seconds));
             }
         }
@@ -306,7 +308,7 @@ mod tests {
     }
 
     fn args(sort: SortBy, app: Option<&str>) -> Selection<'_> {
-        Selection { app, on: &[], sort }
+        Selection { app, among: Vec::new(), on: &[], sort }
     }
 
     #[test]
