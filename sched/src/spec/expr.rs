@@ -1,6 +1,8 @@
 //! Expressions over a node's labels: `arch == amd64`, `gen >= 3`, `disk in [ssd, nvme]`, `gpu`,
 //! `!gpu`.
 
+pub(super) mod selector;
+
 use std::fmt;
 use std::net::Ipv6Addr;
 

@@ -31,6 +31,7 @@ mod identity;
 pub mod keys;
 mod network;
 mod parse;
+pub use expr::selector::{SOURCE_APP_LABEL, Selector};
 pub use parse::{explained, is_cap_without_effect};
 mod placement;
 mod scale;

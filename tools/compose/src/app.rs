@@ -1,6 +1,9 @@
 //! Translates a Compose project: groups services into pods, and adds aliases and project-wide
 //! notes.
 
+pub(crate) mod labels;
+mod shared_tmpfs;
+
 use std::path::{Path, PathBuf};
 
 use compact::{BTreeMap, BTreeSet};
@@ -11,6 +14,7 @@ use crate::depends::Parts;
 use crate::load::{Project, is_true};
 use crate::networks::Networks;
 use crate::note::{Notes, Weight};
+use crate::ports::free::FreePorts;
 use crate::routes::Routes;
 use crate::service::{self, Scope};
 use crate::volumes::Volumes;
@@ -52,7 +56,10 @@ pub(crate) struct Cx<'a> {
     pub(crate) values: Vec<ValueObject>,
     /// Names of values by the file that they hold.
     pub(crate) named: BTreeMap<PathBuf, String>,
-    request: &'a Request,
+    pub(crate) request: &'a Request,
+    /// The file is written for Docker Swarm.
+    pub(crate) is_stack: bool,
+    pub(crate) ports: FreePorts<'a>,
     isolation: Networks<'a>,
     builds: Vec<Build>,
     pull_policies: BTreeMap<String, PullPolicy>,
@@ -62,7 +69,7 @@ pub(crate) struct Cx<'a> {
 pub(crate) fn translate(
     files: &dyn Files,
     request: &Request,
-    project: Project,
+    mut project: Project,
 ) -> Result<Conversion, Error> {
     let services = project.services();
     if services.len() > SERVICES_MAX {
@@ -73,12 +80,16 @@ pub(crate) fn translate(
     }
     services.iter().try_for_each(|(_, service)| crate::shape::check_lengths(service))?;
     let mut notes = Notes::default();
+    crate::health::of_image::inherit(request, &mut project, &mut notes);
+    shared_tmpfs::rewrite(request, &mut project, &mut notes);
     let parts = Parts::new(&project)?;
     let volumes = Volumes::new(files, request, &project, &parts, &mut notes)?;
     let mut values = Vec::new();
     let routes = Routes::read(&project, &mut notes, &mut values);
     let mut cx = Cx {
         routes,
+        is_stack: crate::deploy::swarm::is_stack(&project),
+        ports: crate::ports::unused(&request.flock, &project),
         isolation: Networks::new(&project, &parts, &request.flock),
         files,
         project: &project,
@@ -94,7 +105,7 @@ pub(crate) fn translate(
         needless: BTreeSet::new(),
     };
     let mut apps: Vec<App> = Vec::new();
-    for (key, _) in services {
+    for (key, _) in project.services() {
         if cx.parts.of[&key.name].pod == key.name {
             apps.push(cx.pod(key)?);
         }
@@ -166,7 +177,14 @@ pub(crate) fn checked(key: &Key, document: &Document) -> Result<App, Error> {
     Ok(App { namespace: namespace.into(), name: name.into(), at: key.at.clone(), text })
 }
 
-impl Cx<'_> {
+impl<'a> Cx<'a> {
+    pub(crate) fn deployed<'s>(&self, service: &'s str) -> deployed::Container<'s>
+    where
+        'a: 's,
+    {
+        deployed::Container::of_service(self.request, &self.project.name, service)
+    }
+
     /// Records a key that can be dropped without loss.
     pub(crate) fn needless(&mut self, key: &str) {
         self.needless.insert(key.to_owned());
@@ -204,6 +222,9 @@ impl Cx<'_> {
                 &mut self.notes,
             );
         }
+        let lead = project.root.get("services").and_then(|services| services.get(&key.name));
+        let maps = ["deploy.labels", "labels"].map(|path| lead?.at_path(path));
+        labels::set(self.request, maps, &mut document);
         self.add_local_hosts(key, &mut document);
         self.add_names(key, &mut document);
         self.isolation.restrict(key, &mut document, &mut self.notes);
@@ -221,8 +242,7 @@ impl Cx<'_> {
     /// a health check and only needs to start is replaced by its own dependencies.
     fn before(&mut self, pod: &Key) -> BTreeSet<String> {
         const KEY: &str = "depends_on: service_started";
-        let container =
-            deployed::Container::of_service(self.request, &self.project.name, &pod.name);
+        let container = self.deployed(&pod.name);
         let (mut before, mut seen) = (BTreeSet::new(), BTreeSet::new());
         let mut next = vec![pod.name.clone()];
         while let Some(from) = next.pop() {

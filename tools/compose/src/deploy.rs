@@ -1,7 +1,9 @@
 //! `deploy`: replicas, placement, resources and update policy.
 
+pub(crate) mod swarm;
+
 use crate::Error;
-use crate::app::Cx;
+use crate::app::{Cx, labels};
 use crate::note::Weight;
 use crate::scalar::truth;
 use crate::service::{Scope, float, number, replicas, size};
@@ -221,7 +223,6 @@ const READERS: [(&str, &str); 3] = [
 /// Notes the labels whose readers do not work here.
 pub(crate) fn labels(cx: &mut Cx<'_>, service: &str, value: &Node) {
     value.consume();
-    let mut others = false;
     for (name, node) in value.entries() {
         let is_off = name.name.ends_with(".enable")
             && node.scalar().and_then(|text| truth(&text)) == Some(false);
@@ -231,10 +232,9 @@ pub(crate) fn labels(cx: &mut Cx<'_>, service: &str, value: &Node) {
                 let key = format!("labels: {}", begin.trim_end_matches('.'));
                 cx.notes.add(Weight::Lacking, &key, service, &name.at, *note);
             }
-            None => others |= !crate::routes::reads(&name.name),
+            None if crate::routes::reads(&name.name) => {}
+            None if labels::fits(&name.name, &node.scalar().unwrap_or_default()) => {}
+            None => cx.needless(&format!("labels: {}", name.name)),
         }
-    }
-    if others {
-        cx.needless("labels");
     }
 }

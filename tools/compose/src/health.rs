@@ -1,9 +1,13 @@
 //! `healthcheck` and `restart`.
 
+pub(crate) mod of_image;
+
+use sched::spec::Restart;
 use sched::spec::units::show_duration;
 
 use crate::Error;
-use crate::app::Cx;
+use crate::app::{Cx, image_name};
+use crate::deploy::swarm;
 use crate::load::is_true;
 use crate::note::Weight;
 use crate::service::{milliseconds, number};
@@ -23,7 +27,7 @@ pub(crate) fn has_check(service: &Node) -> bool {
     check.is_some_and(|check| check.strings_at("test").first().is_some_and(|word| word != "NONE"))
 }
 
-/// A health check as `ready`.
+/// A health check as `ready`, and in a stack of Swarm also as `live`.
 pub(crate) fn ready(
     cx: &mut Cx<'_>,
     service: &str,
@@ -57,15 +61,7 @@ pub(crate) fn ready(
             );
             return Err(error.help("test: [\"CMD\", \"/check\"]"));
         }
-        None => {
-            // `disable: false` alone has no effect.
-            if check.entries().iter().any(|(key, _)| key.name != "disable") {
-                let note =
-                    "the image's HEALTHCHECK is not used; add `test` to the service's healthcheck";
-                cx.notes.add(Weight::Differs, "healthcheck", service, &check.at, note);
-            }
-            return Ok(());
-        }
+        None => return Ok(()),
     };
     let time = |key: &str, default: u64| check.get(key).map_or(Ok(default), milliseconds);
     let (every, timeout) = (time("interval", EVERY_MS)?, time("timeout", TIMEOUT_MS)?);
@@ -84,8 +80,56 @@ pub(crate) fn ready(
     if grace > 0 {
         ready.set("start_grace", show_duration(grace));
     }
-    table.set("ready", ready);
+    table.set("ready", ready.clone());
+    if is_self_healing(cx, service, node) {
+        let image = cx.request.flock.images.get(&image_name(cx.project, service, node));
+        let of_image = image.and_then(|image| image.health_check.as_ref());
+        // Docker's first check comes after one interval, and ours at once.
+        let grace = or(grace, of_image.map_or(0, |check| check.start_period_ms)) + often;
+        table.set("live", ready.with("start_grace", show_duration(grace)));
+    }
     Ok(())
+}
+
+/// Whether a container that fails its health check is restarted.
+fn is_self_healing(cx: &mut Cx<'_>, service: &str, node: &Node) -> bool {
+    const KEY: &str = "healthcheck";
+    if cx.is_job(service) {
+        return false;
+    }
+    let (container, at) = (cx.deployed(service), &node.at);
+    let is_labelled = node.get("labels").is_some_and(|labels| is_true(labels, "autoheal"));
+    if !cx.is_stack && !is_labelled {
+        if ["deploy.replicas", "deploy.restart_policy"].iter().any(|it| node.at_path(it).is_some())
+        {
+            let note = "an unhealthy replica gets no traffic; to restart it as Swarm does, add the \
+                        label `autoheal=true`";
+            cx.notes.add(Weight::Differs, KEY, service, at, note);
+        }
+        return false;
+    }
+    let lacks_it =
+        container.deployed.is_some_and(|(_, it)| it.ready.is_some() && it.live.is_none());
+    if lacks_it && container.runs(&image_name(cx.project, service, node)) {
+        container.note_kept(KEY, "an unhealthy replica is not restarted", at, &mut cx.notes);
+        return false;
+    }
+    true
+}
+
+/// Swarm also restarts programs that succeeded.
+fn restarts_by_default(cx: &mut Cx<'_>, service: &str, node: &Node) -> bool {
+    if swarm::has_keys(node) || !cx.is_stack {
+        return swarm::has_keys(node);
+    }
+    let container = cx.deployed(service);
+    let is_kept = container.runs(&image_name(cx.project, service, node))
+        && container.deployed.is_some_and(|(_, it)| it.restart == Restart::OnFailure);
+    if is_kept {
+        let effect = "a program that exits with code 0 is not restarted";
+        container.note_kept("restart", effect, &node.at, &mut cx.notes);
+    }
+    !is_kept
 }
 
 /// By default Docker restarts nothing. Here a crashed program is restarted, a successful one is
@@ -94,10 +138,6 @@ pub(crate) fn restart(cx: &mut Cx<'_>, service: &str, node: &Node, table: &mut T
     let policy = node.get("deploy").and_then(|deploy| deploy.get("restart_policy"));
     let condition = policy.and_then(|policy| policy.get("condition")?.scalar());
     let note = node.get("restart").and_then(Node::scalar).or(condition);
-    // Swarm also restarts programs that succeeded.
-    let is_swarm = ["placement", "update_config", "labels", "endpoint_mode"]
-        .iter()
-        .any(|key| node.get("deploy").is_some_and(|deploy| deploy.get(key).is_some()));
     let is_bounded = note.as_ref().is_some_and(|note| note.contains(':'))
         || policy.is_some_and(|policy| policy.get("max_attempts").is_some());
     let note = note.as_deref().map(|note| note.split(':').next().unwrap_or_default());
@@ -121,7 +161,7 @@ pub(crate) fn restart(cx: &mut Cx<'_>, service: &str, node: &Node, table: &mut T
     match note {
         Some("always" | "unless-stopped" | "any") => {}
         Some("no" | "none" | "false") => table.set("restart", "never"),
-        None if is_swarm => {}
+        None if restarts_by_default(cx, service, node) => {}
         _ => table.set("restart", "on-failure"),
     }
 }

@@ -1,9 +1,13 @@
 //! `ports`: `127.0.0.1:8000-8010:80-90/udp` and its long form.
 
-use crate::Error;
+pub(crate) mod free;
+
+use self::free::FreePorts;
+use crate::load::Project;
 use crate::note::Notes;
 use crate::write::Table;
 use crate::yaml::{At, Key, Node, Value};
+use crate::{Error, Flock};
 
 /// Expands the short form of each entry. Ranges stay ranges.
 pub(crate) fn canonical(list: &mut Node) -> Result<(), Error> {
@@ -48,6 +52,17 @@ fn split(text: &str) -> Option<Parts<'_>> {
     let address = address.trim_start_matches('[').trim_end_matches(']');
     let fine = range(target).is_some() && (published.is_empty() || range(published).is_some());
     fine.then_some(Parts { address, published, target, protocol })
+}
+
+/// The ports that neither the flock nor a fixed entry of the project has.
+pub(crate) fn unused<'a>(flock: &'a Flock, project: &Project) -> FreePorts<'a> {
+    let mut free = FreePorts::new(flock);
+    for item in project.services().iter().flat_map(|(_, service)| service.items_at("ports")) {
+        if let Some(port) = item.text_at("published").and_then(|port| port.parse().ok()) {
+            free.taken.insert((port, item.text_at("protocol").as_deref() != Some("udp")));
+        }
+    }
+    free
 }
 
 /// Limits a `[[publish]]` entry to one address of the nodes.

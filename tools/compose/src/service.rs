@@ -396,9 +396,16 @@ fn publish(cx: &mut Cx<'_>, service: &str, value: &Node, document: &mut Document
             cx.notes.add(Weight::Lacking, &format!("ports: {protocol}"), service, &item.at, note);
             continue;
         }
-        let mut table = Table::default().with("port", u64::from(port));
-        // For a range that maps to one port, Docker picks any free one; we take the first.
         let is_range = end > port && to_end > to;
+        let mut port = port;
+        // For a range that maps to one port, Docker picks a free one.
+        if end > port && !is_range {
+            let app = document.top.text("app").unwrap_or_default();
+            let target = ports::free::Target { app, port: to, is_tcp: protocol != "udp" };
+            let kept = cx.ports.keep(target, port..=end);
+            port = kept.or_else(|| cx.ports.take(target, port..=end)).unwrap_or(port);
+        }
+        let mut table = Table::default().with("port", u64::from(port));
         if is_range {
             table.set("end_port", u64::from(end));
         }

@@ -80,6 +80,8 @@ pub(super) fn pod(
             document.containers.push(container);
         }
     }
+    let maps = [Some(object.node), object.template()].map(|it| it?.at_path("metadata.labels"));
+    app::labels::set(cx.request, maps, document);
     for (key, value) in spec.entries() {
         let name = key.name.as_str();
         match name {

@@ -1,8 +1,11 @@
 //! Services, as aliases of apps and published ports.
 
+mod node_ports;
+
 use super::{Cx, Object, inline, texts};
 use crate::app::{self, checked};
 use crate::note::Weight;
+use crate::ports::free::{FreePorts, Target};
 use crate::write::{Document, Table, Toml};
 use crate::yaml::{Key, Node};
 use crate::{App, Error, ports};
@@ -13,7 +16,7 @@ pub(super) fn services(
     objects: &[Object<'_>],
     apps: &mut [(&Object<'_>, Document)],
 ) -> Result<Vec<App>, Error> {
-    let mut names = Vec::new();
+    let (mut names, mut free) = (Vec::new(), node_ports::unused(&cx.request.flock, objects));
     for service in objects.iter().filter(|object| object.kind == "Service") {
         let targets = selected(service, apps);
         if targets.is_empty() {
@@ -27,7 +30,7 @@ pub(super) fn services(
         let own = targets.iter().find(|at| app::name(&apps[**at].0.name) == name);
         for at in &targets {
             let address = super::pool::address(cx, service, apps[*at].0, objects);
-            publish(cx, service, address, &mut apps[*at].1);
+            publish(cx, &mut free, service, address, &mut apps[*at].1);
         }
         note_addresses(cx, service);
         let mut route = routing(service, &apps[targets[0]].1);
@@ -157,6 +160,7 @@ pub(super) fn set_protocol(
 
 fn publish(
     cx: &mut Cx<'_>,
+    free: &mut FreePorts<'_>,
     service: &Object<'_>,
     address: Option<std::net::Ipv4Addr>,
     document: &mut Document,
@@ -171,8 +175,12 @@ fn publish(
             cx.notes.add(Weight::Lacking, "targetPort", &service.name, &item.at, note);
             port
         });
+        let app = document.top.text("app").unwrap_or_default();
+        let target = Target { app, port: to, is_tcp: text("protocol") != "UDP" };
         let open = match kind.as_str() {
-            "NodePort" => ports::range(&text("nodePort")).map_or(port, |(port, _)| port),
+            "NodePort" | "LoadBalancer" if address.is_none() => {
+                node_ports::choose(cx, free, (service, item), port, target)
+            }
             _ => port,
         };
         let mut table = inline(&[("port", u64::from(open).into())]);

@@ -1,5 +1,7 @@
 //! Keys that restrict access, and keys whose meaning is easy to miss.
 
+mod at_run_time;
+
 use super::*;
 
 /// A Pod with further keys of its spec and of its container.

@@ -23,7 +23,8 @@ fn run(services: &str, flock: &Flock, force: &str) -> Conversion {
 
 /// A flock whose image `db` has a volume, and which runs these specs.
 fn flock(specs: &[&str]) -> Flock {
-    let image = Image { volumes: vec!["/var/db/".into(), "/sys/fs/cgroup".into()], ..Image::default() };
+    let image =
+        Image { volumes: vec!["/var/db/".into(), "/sys/fs/cgroup".into()], ..Image::default() };
     let specs = specs.iter().map(|text| Spec::parse(text, "").unwrap()).collect();
     Flock { images: [("db".into(), image)].into(), specs, ..Flock::default() }
 }
