@@ -529,7 +529,10 @@ fn start_runtime(name: &str) -> anyhow::Result<Handle> {
 
 fn start_api(shared: ServerState, config: &NodeConfig, listener: Handle) -> anyhow::Result<()> {
     let tls = tls::server(&config.credentials)?;
-    let (socket, addr) = (config.socket_path(), config.api_addr());
+    // `sudo quelea dev` gives this directory to its user.
+    let of_dev = config.dev.then(|| nix::sys::stat::stat(&config.run).ok()).flatten();
+    let (socket, addr) =
+        ((config.socket_path(), of_dev.map_or(0, |it| it.st_uid)), config.api_addr());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (sender, receiver) = oneshot::channel();
     std::thread::Builder::new()

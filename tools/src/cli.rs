@@ -9,6 +9,7 @@ mod boot;
 mod dev;
 mod disks;
 mod flock;
+mod habits;
 mod help;
 mod ingress;
 mod machines;
@@ -21,6 +22,7 @@ mod quota;
 mod reference;
 mod scan;
 pub(crate) mod spellings;
+mod suggestions;
 mod sync;
 mod volumes;
 mod workloads;
@@ -35,6 +37,7 @@ pub use boot::*;
 pub use dev::*;
 pub use disks::*;
 pub use flock::*;
+pub(crate) use habits::split_kind;
 pub use ingress::*;
 pub use machines::*;
 pub use monitor::*;
@@ -67,6 +70,9 @@ pub struct Cli {
     /// fails, this is the error to report.
     #[arg(skip)]
     pub usage_error: Option<clap::Error>,
+    /// The verb was `create`, so an existing secret or config must not be replaced.
+    #[arg(skip)]
+    pub only_creates: bool,
 }
 
 /// Options of every command.
@@ -108,6 +114,14 @@ pub struct Global {
 pub struct ShortScope {
     #[arg(short = 'n', global = true, hide = true, value_name = "NAMESPACE")]
     scope: Option<String>,
+}
+
+/// The option of commands that select apps.
+#[derive(Args, Clone, Debug, Default)]
+pub struct Labels {
+    /// Select apps by their labels (tier=front,env!=test)
+    #[arg(short = 'l', long, value_name = "LABELS", conflicts_with = "app")]
+    pub selector: Option<sched::spec::Selector>,
 }
 
 /// The option of lists.
@@ -159,17 +173,19 @@ pub enum Command {
         /// Watch for changes until interrupted
         #[arg(short, long)]
         watch: bool,
+        #[command(flatten)]
+        labels: Labels,
     },
     /// Set the number of replicas of an app
     ///
     /// The rest of the spec is unchanged. Example: quelea scale web 8
     Scale(Scale),
     /// Stop an app or project and keep its specs
-    Stop(Stop),
+    Stop(Targets),
     /// Start an app that is stopped, has completed or has failed
     Start(Forceable),
     /// Replace an app's pods a few at a time, or rerun a job
-    Restart(Start),
+    Restart(Targets),
     /// Roll an app or project back, with its images and config files
     Rollback(Rollback),
     /// Delete an app, a file's apps or a whole namespace

@@ -10,6 +10,7 @@ use client::ErrorCode;
 use client::types::{Offers, Only, PlannedApp};
 use identity::tls::Caller;
 use records::{Grants, Verb};
+use sched::spec::Selector;
 use serde::Deserialize;
 
 use super::access::check_grant;
@@ -19,14 +20,30 @@ use crate::error::{Answer, ApiError};
 use crate::node::{Cluster, Services, tenancy, views};
 use crate::state::ServerState;
 
+#[derive(Default, Deserialize)]
+pub(super) struct LabelQuery {
+    selector: Option<String>,
+}
+
+impl LabelQuery {
+    pub(super) fn parse(self) -> Result<Option<Selector>, ApiError> {
+        let selector = self.selector.as_deref().map(str::parse::<Selector>).transpose();
+        selector.map_err(|error| ApiError(ErrorCode::InvalidRequest, format!("selector: {error}")))
+    }
+}
+
 pub(super) async fn list(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
     Query(only): Query<Only>,
+    Query(labels): Query<LabelQuery>,
 ) -> Answer<Vec<client::types::App>> {
+    let selector = labels.parse()?;
     let mut apps =
         shared.core.list(move |cluster, after| views::apps_page(cluster, &only, after)).await?;
-    apps.retain(|app| grants.reads(Some(&app.namespace)));
+    apps.retain(|app| {
+        grants.reads(Some(&app.namespace)) && selector.iter().all(|it| it.matches(&app.labels))
+    });
     Ok(Json(apps))
 }
 

@@ -23,9 +23,13 @@ pub(super) async fn scrape(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
 ) -> Result<Response, ApiError> {
-    let Json(mut coordinated) =
-        super::apps::list(State(shared.clone()), Extension(grants.clone()), Query(Only::default()))
-            .await?;
+    let Json(mut coordinated) = super::apps::list(
+        State(shared.clone()),
+        Extension(grants.clone()),
+        Query(Only::default()),
+        Query::default(),
+    )
+    .await?;
     coordinated.retain(|app| *app.coordinator == *shared.name);
     let mut in_use = shared.core.read(Volumes::in_use).await?;
     in_use.retain(|volume| grants.reads(Some(&volume.owner.namespace)));

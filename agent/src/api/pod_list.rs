@@ -8,8 +8,10 @@ use client::ErrorCode;
 use client::types::{Only, Pod};
 use compact::Sort as _;
 use records::Grants;
+use sched::spec::Selector;
 use tokio::sync::mpsc;
 
+use super::apps::LabelQuery;
 use super::body::streamed;
 use crate::boxed;
 use crate::error::ApiError;
@@ -20,8 +22,9 @@ pub(super) async fn list(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
     Query(only): Query<Only>,
+    Query(labels): Query<LabelQuery>,
 ) -> Result<Response, ApiError> {
-    respond(grants, move |after| {
+    respond(grants, labels.parse()?, move |after| {
         // Only the first page may be refused.
         let core = if after.is_some() { shared.core.patient() } else { shared.core.clone() };
         let only = only.clone();
@@ -34,11 +37,14 @@ pub(super) async fn list(
 /// `read` returns the page after a cursor. A single page is sent with its length.
 async fn respond<F: Future<Output = Result<Page<Pod>, ApiError>> + Send>(
     grants: Grants,
+    selector: Option<Selector>,
     read: impl Fn(Option<String>) -> F + Send + 'static,
 ) -> Result<Response, ApiError> {
     let mut array = PodArray::default();
     let mut encode = move |mut pods: Vec<Pod>, is_last| {
-        pods.retain(|pod| grants.reads(Some(&pod.namespace)));
+        pods.retain(|pod| {
+            grants.reads(Some(&pod.namespace)) && selector.iter().all(|it| it.matches(&pod.labels))
+        });
         array.push(pods, is_last)
     };
     let mut page = read(None).await?;
@@ -127,7 +133,9 @@ mod tests {
             std::future::ready(error.map_or(Ok(Page { items, next }), Err))
         };
         tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
-            let Ok(response) = respond(Grants::default(), read).await else { panic!("refused") };
+            let Ok(response) = respond(Grants::default(), None, read).await else {
+                panic!("refused")
+            };
             axum::body::to_bytes(response.into_body(), usize::MAX).await.map(Vec::from)
         })
     }

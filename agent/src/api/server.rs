@@ -85,13 +85,13 @@ pub(crate) fn for_votes(tls: &ClientConfig) -> Arc<ClientConfig> {
 /// A socket that cannot be bound: which, and why.
 pub(crate) async fn serve(
     shared: ServerState,
-    socket: PathBuf,
+    (socket, owner): (PathBuf, u32),
     tcp: SocketAddr,
     tls: Arc<ServerConfig>,
     listener: Handle,
     ready: oneshot::Sender<anyhow::Result<()>>,
 ) {
-    let listeners = bind(&socket, tcp, &listener);
+    let listeners = bind(&socket, owner, tcp, &listener);
     let (unix, tcp) = match listeners {
         Ok(listeners) => listeners,
         Err(error) => {
@@ -103,18 +103,19 @@ pub(crate) async fn serve(
     crate::debugger::kill_leftovers(&shared.machine.run);
     let app = router::members(shared.clone());
     listener.spawn(serve_network(tcp, shared, (Handle::current(), app.clone()), tls));
-    serve_local(unix, app).await;
+    serve_local(unix, owner, app).await;
 }
 
-/// Serves root on the unix socket. It has its own limit, so that the network cannot lock it out.
-async fn serve_local(listener: UnixListener, app: Router) {
+/// Serves root and `owner` on the unix socket. It has its own limit, so that the network cannot
+/// lock it out.
+async fn serve_local(listener: UnixListener, owner: u32, app: Router) {
     let limiter = Limiter::new(LOCAL_CONNECTIONS);
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        if !stream.peer_cred().is_ok_and(|cred| cred.uid() == 0) {
+        if !stream.peer_cred().is_ok_and(|cred| [0, owner].contains(&cred.uid())) {
             continue;
         }
         let permit = limiter.wait(IpAddr::from(Ipv4Addr::UNSPECIFIED)).await;
@@ -355,6 +356,7 @@ impl hyper::body::Body for ResponseBody {
 
 fn bind(
     socket: &std::path::Path,
+    owner: u32,
     tcp: SocketAddr,
     listener: &Handle,
 ) -> anyhow::Result<(UnixListener, TcpListener)> {
@@ -370,6 +372,7 @@ fn bind(
     let unix = UnixListener::bind(socket)
         .with_context(|| format!("cannot listen on {}", socket.display()))?;
     std::fs::set_permissions(socket, std::fs::Permissions::from_mode(0o600))
+        .and_then(|()| std::os::unix::fs::lchown(socket, Some(owner), None))
         .with_context(|| format!("cannot set the permissions of {}", socket.display()))?;
     let _context = listener.enter();
     let tcp = listen(tcp).with_context(|| {

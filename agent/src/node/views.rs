@@ -173,6 +173,7 @@ fn summary(cluster: &Cluster, status: AppStatus) -> Option<App> {
     let stopped = status.stopped && status.running == 0;
     Some(App {
         kind: spec.kind.as_str().into(),
+        labels: spec.selectable_labels(),
         next_run: spec.schedule.as_deref().filter(|_| !status.stopped).and_then(next_run),
         desired: if status.stopped { 0 } else { status.desired },
         ready: status.ready,
@@ -357,6 +358,7 @@ fn claims_page(
         host_access: spec(record).map(|spec| spec.host_access.to_vec()).unwrap_or_default(),
         generation: sched.version_of(record),
         started_ms: record.started_ms,
+        labels: spec(record).map(|spec| spec.selectable_labels()).unwrap_or_default(),
         claim: record.id.clone(),
         devices: record.devices.clone(),
     };

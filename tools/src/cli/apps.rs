@@ -29,7 +29,7 @@ pub struct Apps {
     /// of *.toml specs, or - for standard input
     #[arg(value_name = "IMAGE|SPEC")]
     pub what: String,
-    /// More specs, submitted together with the first
+    /// More specs, submitted together with the first; after an image, its arguments
     #[arg(value_name = "SPEC")]
     pub more: Vec<String>,
     /// Arguments for the image's entrypoint
@@ -59,6 +59,9 @@ pub struct Apps {
     /// The site that this run is for, if the command line or the spec names sites.
     #[arg(skip)]
     pub at_site: Option<String>,
+    /// `args` were typed without `--`.
+    #[arg(skip)]
+    pub has_bare_command: bool,
 }
 
 impl Apps {
@@ -177,6 +180,8 @@ pub enum Pull {
 pub struct Top {
     /// Show only this app or replica, as [NAMESPACE/]APP[.SLOT]
     pub app: Option<String>,
+    #[command(flatten)]
+    pub labels: super::Labels,
     /// Sort order
     #[arg(short, long, value_enum, default_value_t = SortBy::Cpu)]
     pub sort: SortBy,
@@ -214,11 +219,14 @@ pub enum SortBy {
     Name,
 }
 
-/// `quelea stop`.
+/// `quelea stop`, `quelea start` and `quelea restart`.
 #[derive(Args, Debug)]
-pub struct Stop {
-    /// App, as [NAMESPACE/]APP; or a project, as its name or its file
-    pub app: String,
+pub struct Targets {
+    /// App, as [NAMESPACE/]APP; or a project, as its name or its file. Several act as one project
+    #[arg(id = "app", value_name = "APP", required_unless_present = "selector")]
+    pub names: Vec<String>,
+    #[command(flatten)]
+    pub labels: super::Labels,
     /// Return as soon as the change is submitted
     #[arg(short, long)]
     pub detach: bool,
@@ -227,10 +235,10 @@ pub struct Stop {
     pub timeout: u64,
 }
 
-/// `quelea start`, `quelea restart` and `quelea app resume`.
+/// The one app of `quelea scale`, `quelea rollback` and `quelea app resume`.
 #[derive(Args, Debug)]
 pub struct Start {
-    /// App, as [NAMESPACE/]APP; start, restart and rollback also take a project's name or file
+    /// App, as [NAMESPACE/]APP; rollback also takes a project's name or file
     pub app: String,
     /// Return as soon as the change is submitted
     #[arg(short, long)]
@@ -248,6 +256,14 @@ pub struct Scale {
     /// New number of replicas
     #[arg(value_parser = replicas)]
     pub replicas: u32,
+    /// Further apps, which are scaled in turn; the first may be written like this too
+    #[arg(value_name = "APP=REPLICAS", value_parser = app_and_replicas)]
+    pub more: Vec<(String, u32)>,
+}
+
+fn app_and_replicas(text: &str) -> Result<(String, u32), InvalidValue> {
+    let (app, count) = text.split_once('=').ok_or(InvalidValue::Replicas)?;
+    Ok((app.to_owned(), replicas(count)?))
 }
 
 /// `quelea rollback`.
@@ -268,7 +284,7 @@ pub struct Rollback {
 #[derive(Debug, Args)]
 pub struct Forceable {
     #[command(flatten)]
-    pub app: Start,
+    pub app: Targets,
     /// Accept a hazard; the error message names the word to pass (repeatable)
     #[arg(long, value_name = "WORD")]
     pub force: Vec<String>,
@@ -279,11 +295,13 @@ pub struct Forceable {
 pub struct Rm {
     #[command(flatten)]
     pub translation: ComposeOptions,
-    /// App to delete, as [NAMESPACE/]APP, or a Compose or Kubernetes file
-    #[arg(required_unless_present = "namespace", conflicts_with = "namespace")]
-    pub app: Option<String>,
+    /// Apps to delete, as [NAMESPACE/]APP, or Compose or Kubernetes files
+    #[arg(required_unless_present_any = ["namespace", "selector"], conflicts_with = "namespace")]
+    pub app: Vec<String>,
+    #[command(flatten)]
+    pub labels: super::Labels,
     /// Delete all apps and secrets of this namespace; configs and volumes are kept
-    #[arg(long, value_name = "NAMESPACE")]
+    #[arg(long, value_name = "NAMESPACE", conflicts_with = "selector")]
     pub namespace: Option<String>,
     #[command(flatten)]
     pub short_scope: super::ShortScope,
@@ -322,8 +340,10 @@ pub struct Spec {
 #[derive(Args, Debug)]
 pub struct Logs {
     /// Replica, as [NAMESPACE/]APP.SLOT; APP for all replicas; or a project's name or file
-    #[arg(value_name = "REPLICA")]
-    pub pod: String,
+    #[arg(id = "app", value_name = "REPLICA", required_unless_present = "selector")]
+    pub names: Vec<String>,
+    #[command(flatten)]
+    pub labels: super::Labels,
     /// Container name [default: all containers]
     #[arg(short, long)]
     pub container: Option<String>,
@@ -361,7 +381,7 @@ pub struct Exec {
     pub container: Option<String>,
     #[command(flatten)]
     pub process: Process,
-    /// Command and its arguments
+    /// Command and its arguments; the `--` may be left out
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub argv: Vec<String>,
 }

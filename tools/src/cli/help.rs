@@ -11,8 +11,8 @@ pub(super) const GROUPS: [(&str, &str); 4] =
 
 const FOOTER: &str = "\
 Get started:
-  quelea dev --detach          start three nodes on this machine
-  quelea run nginx --port 80   deploy an app
+  sudo quelea dev --detach     start three nodes on this machine
+  quelea run nginx -p 8080:80  deploy an app, at http://localhost:8080
 
 Run `quelea COMMAND --help` for a command's verbs, its options and the global ones.";
 

@@ -45,6 +45,8 @@ pub struct Events {
     /// Show only this app and its replicas, as [NAMESPACE/]APP
     #[arg(long)]
     pub app: Option<String>,
+    #[command(flatten)]
+    pub labels: super::Labels,
     /// Show only this project
     #[arg(long, value_name = "NAMESPACE")]
     pub project: Option<String>,

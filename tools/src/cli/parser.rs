@@ -2,12 +2,13 @@
 
 use std::ffi::OsString;
 
-use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::builder::Resettable;
+use clap::error::ErrorKind;
 use clap::{Arg, Command, CommandFactory as _, Error, FromArgMatches as _};
 
 use super::aliases::{self, DEFAULT_VERBS};
 use super::spellings::with_negative_numbers;
-use super::{Cli, help};
+use super::{Cli, habits, help, suggestions};
 
 /// The commands that take the project of the current directory, each with that argument.
 const PROJECT_ARGUMENTS: [(&str, &str); 8] = [
@@ -18,7 +19,7 @@ const PROJECT_ARGUMENTS: [(&str, &str); 8] = [
     ("restart", "app"),
     ("history", "app"),
     ("rollback", "app"),
-    ("logs", "pod"),
+    ("logs", "app"),
 ];
 
 /// Returns the argument parser of `quelea`, with all spellings.
@@ -34,33 +35,62 @@ pub fn command() -> Command {
 /// The usage is invalid, or the user asked for help.
 pub fn parse(
     args: impl IntoIterator<Item = impl Into<OsString>>,
-    has_project: impl FnOnce() -> bool,
+    has_project: impl Fn() -> bool,
 ) -> Result<Cli, Error> {
-    let args: Vec<OsString> = args.into_iter().map(Into::into).collect();
+    let mut args: Vec<OsString> = args.into_iter().map(Into::into).collect();
     let mut root = command();
+    let typed = args.iter().skip(1).map(|arg| arg.to_str().map(str::to_owned));
+    let typed: Vec<String> = typed.collect::<Option<_>>().unwrap_or_default();
+    let bare_command = habits::bare_command(&root, &typed);
+    if let Some(at) = bare_command {
+        args.insert(at + 1, "--".into());
+    }
+    let mut cli = match parse_own(&mut root, &args, &has_project) {
+        Err(error) if error.use_stderr() => {
+            let translation = habits::translate(&root, &typed).ok_or(error)?;
+            if !translation.may_run() {
+                return Err(Error::raw(ErrorKind::InvalidSubcommand, translation.advice()));
+            }
+            args.splice(1.., translation.args.iter().map(OsString::from));
+            let cli = parse_own(&mut root, &args, &has_project)?;
+            Cli { only_creates: translation.only_creates, ..cli }
+        }
+        result => result?,
+    };
+    if let super::Command::Run(run) = &mut cli.command {
+        run.apps.has_bare_command = bare_command.is_some() && !run.args.is_empty();
+    }
+    Ok(cli)
+}
+
+/// Parses a line in one of our own spellings.
+fn parse_own(
+    root: &mut Command,
+    args: &[OsString],
+    has_project: &dyn Fn() -> bool,
+) -> Result<Cli, Error> {
     let is_missing = |error: &Error| error.kind() == ErrorKind::MissingRequiredArgument;
-    let mut result = parse_with(&mut root, &args);
+    let mut result = parse_with(root, args);
     if result.as_ref().is_err_and(is_missing) && has_project() {
-        result = parse_with(&mut in_project(command()), &args);
+        result = parse_with(&mut in_project(command()), args);
     }
     let error = match result {
         Err(error) if error.use_stderr() => error,
         result => return result,
     };
-    let (positions, words): (Vec<usize>, Vec<&str>) =
-        command_words(&root, &args).into_iter().unzip();
+    let (positions, words): (Vec<usize>, Vec<&str>) = command_words(root, args).into_iter().unzip();
     if let Some((noun, verb)) = DEFAULT_VERBS.iter().find(|(noun, _)| words.first() == Some(noun)) {
-        let is_verb = |word: &&str| aliases::find(&root, &format!("{noun} {word}")).is_some();
+        let is_verb = |word: &&str| aliases::find(root, &format!("{noun} {word}")).is_some();
         let is_guess = words.get(1).is_some_and(is_verb);
-        let mut longer = args.clone();
+        let mut longer = args.to_vec();
         longer.insert(positions[0] + 1, verb.into());
-        match parse_with(&mut root, &longer) {
+        match parse_with(root, &longer) {
             Ok(cli) => return Ok(Cli { usage_error: is_guess.then_some(error), ..cli }),
             Err(help) if !help.use_stderr() && !is_guess => return Err(help),
             Err(_) => {}
         }
     }
-    Err(with_suggestions(error, &root, &words))
+    Err(suggestions::improve(error, root, &words))
 }
 
 /// Checks the line as it was typed, so that help and errors use the user's words. If those are an
@@ -83,24 +113,13 @@ fn parse_with(root: &mut Command, args: &[OsString]) -> Result<Cli, Error> {
 
 /// The arguments that are neither options nor the values of global ones, with their positions.
 fn command_words<'a>(root: &Command, args: &'a [OsString]) -> Vec<(usize, &'a str)> {
-    let options = || root.get_arguments().filter(|option| option.get_action().takes_values());
-    let is_long = |option: &Arg, name: &str| {
-        option.get_long_and_visible_aliases().is_some_and(|names| names.contains(&name))
-    };
-    let is_short = |letter: char| options().any(|option| option.get_short() == Some(letter));
     let mut words = Vec::new();
     let mut rest = args.iter().enumerate().skip(1).take_while(|(_, arg)| *arg != "--");
     while let Some((at, arg)) = rest.next() {
         let Some(arg) = arg.to_str() else { continue };
-        let value_follows = match arg.strip_prefix("--") {
-            Some(name) => options().any(|option| is_long(option, name)),
-            None if arg.starts_with('-') => arg.find(is_short) == Some(arg.len() - 1),
-            None => {
-                words.push((at, arg));
-                false
-            }
-        };
-        if value_follows {
+        if !arg.starts_with('-') {
+            words.push((at, arg));
+        } else if habits::line::takes_value(root, arg) {
             rest.next();
         }
     }
@@ -111,46 +130,10 @@ fn command_words<'a>(root: &Command, args: &'a [OsString]) -> Vec<(usize, &'a st
 fn in_project(command: Command) -> Command {
     let argument = PROJECT_ARGUMENTS.into_iter().find(|(name, _)| *name == command.get_name());
     let optional = |arg: Arg| match argument.is_some_and(|(_, id)| arg.get_id() == id) {
-        true => arg.required(false).default_value("."),
+        true => arg.required(false).required_unless_present(Resettable::Reset).default_value("."),
         false => arg,
     };
     command.mut_args(optional).mut_subcommands(in_project)
-}
-
-/// The command for a plural (`pods`), or for a verb before its noun (`describe node`).
-fn noun_first(root: &Command, words: &[&str]) -> Option<String> {
-    let (verb, noun) = match *words {
-        [noun] | ["get", noun, ..] => ("ls", noun),
-        [verb, noun, ..] => (verb, noun),
-        [] => return None,
-    };
-    let singular = noun.strip_suffix('s').and_then(|noun| root.find_subcommand(noun));
-    let noun = singular.or(root.find_subcommand(noun))?;
-    Some(format!("{noun} {}", noun.find_subcommand(verb)?))
-}
-
-/// Suggests the listed spellings for an unknown first word. clap would suggest hidden ones.
-fn with_suggestions(mut error: Error, root: &Command, words: &[&str]) -> Error {
-    let is_unknown = words.first().is_some_and(|first| root.find_subcommand(first).is_none());
-    if error.kind() != ErrorKind::InvalidSubcommand || !is_unknown {
-        return error;
-    }
-    let similar = match (noun_first(root, words), error.get(ContextKind::SuggestedSubcommand)) {
-        (Some(command), _) => vec![command],
-        (None, Some(ContextValue::Strings(similar))) => similar.clone(),
-        (None, _) => return error,
-    };
-    let listed = |spelling: &String| {
-        let mut path = Vec::from_iter(spelling.split(' '));
-        if let Some((count, target)) = aliases::resolve(&path) {
-            path.splice(..count, [target]);
-        }
-        path.join(" ")
-    };
-    let mut similar = Vec::from_iter(similar.iter().map(listed));
-    similar.dedup();
-    error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(similar));
-    error
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 
 use crate::ops::app::remove::{Selection, remove};
 use crate::ops::app::{lifecycle, spec};
@@ -23,13 +23,21 @@ pub(super) async fn ls(context: &Context, format: Format) -> Result<()> {
     output::lists::print_app_table(format, &crate::ops::list::apps(context, None).await?.apps)
 }
 
+/// `None` if the command names one app.
+pub(super) async fn project(context: &Context, args: &cli::Targets) -> Result<Option<Project>> {
+    match (args.names.as_slice(), &args.labels.selector) {
+        ([name], None) => Project::find(context, name).await,
+        (names, _) => Project::of_names(context, names).await.map(Some),
+    }
+}
+
 /// `quelea start`.
 pub(super) async fn start(
     context: &Context,
     format: Format,
     cli::Forceable { app: args, force }: &cli::Forceable,
 ) -> Result<ExitCode> {
-    if let Some(project) = Project::find(context, &args.app).await? {
+    if let Some(project) = project(context, args).await? {
         let options = rollout::show_lines(args.detach, args.timeout);
         return rollout::summarize(
             context,
@@ -38,21 +46,39 @@ pub(super) async fn start(
         );
     }
     let options = rollout::show(args.detach, args.timeout);
-    rollout::finish(context, format, &lifecycle::start(context, &args.app, force, &options).await?)
+    rollout::finish(
+        context,
+        format,
+        &lifecycle::start(context, &args.names[0], force, &options).await?,
+    )
 }
 
 /// `quelea restart`.
 pub(super) async fn restart(
     context: &Context,
     format: Format,
-    args: &cli::Start,
+    args: &cli::Targets,
 ) -> Result<ExitCode> {
-    if let Some(project) = Project::find(context, &args.app).await? {
+    if let Some(project) = project(context, args).await? {
         let options = rollout::show_lines(args.detach, args.timeout);
         return rollout::summarize(context, format, &project.restart(context, &options).await?);
     }
     let options = rollout::show(args.detach, args.timeout);
-    rollout::finish(context, format, &lifecycle::restart(context, &args.app, &options).await?)
+    rollout::finish(context, format, &lifecycle::restart(context, &args.names[0], &options).await?)
+}
+
+/// `quelea scale`. It ends at the first app that fails.
+pub(super) async fn scale_each(
+    context: &Context,
+    format: Format,
+    mut args: cli::Scale,
+) -> Result<ExitCode> {
+    let mut more = std::mem::take(&mut args.more).into_iter();
+    loop {
+        let code = scale::scale(context, format, &args).await?;
+        let Some(next) = more.next().filter(|_| code == ExitCode::SUCCESS) else { return Ok(code) };
+        (args.app.app, args.replicas) = next;
+    }
 }
 
 /// `quelea rollback`.
@@ -89,19 +115,21 @@ pub(super) async fn resume(
 
 /// `quelea rm`.
 pub(super) async fn rm(context: &Context, format: Format, args: &cli::Rm) -> Result<()> {
-    let selection = match (&args.namespace, &args.app) {
-        (Some(namespace), _) => {
+    let selection = match &args.namespace {
+        Some(namespace) => {
             let selection = Selection::namespace(context, namespace).await?;
             if !args.yes {
                 confirm(namespace, &selection)?;
             }
             selection
         }
-        (None, Some(name)) => {
-            Selection::named(context, name, &(&args.translation).into(), args.remove_orphans)
-                .await?
+        None => {
+            let (mut all, options) = (Selection::default(), (&args.translation).into());
+            for name in &args.app {
+                all.add(Selection::named(context, name, &options, args.remove_orphans).await?);
+            }
+            all
         }
-        (None, None) => bail!("specify an app or --namespace"),
     };
     let timeout = (!args.detach).then_some(Duration::from_secs(args.timeout));
     let removed = remove(context, &selection, timeout).await?;

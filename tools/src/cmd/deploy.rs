@@ -12,7 +12,6 @@ use crate::cli;
 use crate::ops::app::stop;
 use crate::ops::context::Context;
 use crate::ops::deploy::{self, reach, together};
-use crate::ops::project::Project;
 use crate::ops::specs::foreign::ComposeOptions;
 use crate::ops::specs::from_image::{ImageOptions, with_env_files};
 use crate::ops::specs::{self, Input};
@@ -35,12 +34,16 @@ pub(super) async fn run(context: &Context, format: Format, args: &cli::Run) -> R
 }
 
 /// `quelea stop`.
-pub(super) async fn stop(context: &Context, format: Format, args: &cli::Stop) -> Result<ExitCode> {
+pub(super) async fn stop(
+    context: &Context,
+    format: Format,
+    args: &cli::Targets,
+) -> Result<ExitCode> {
     let timeout = (!args.detach).then_some(Duration::from_secs(args.timeout));
-    if let Some(project) = Project::find(context, &args.app).await? {
+    if let Some(project) = super::app::project(context, args).await? {
         return rollout::summarize(context, format, &project.stop(context, timeout).await?);
     }
-    rollout::finish(context, format, &stop::stop(context, &args.app, timeout).await?)
+    rollout::finish(context, format, &stop::stop(context, &args.names[0], timeout).await?)
 }
 
 impl From<&cli::Apps> for Input {

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::Result;
 use sched::record::CORDON;
 
-use super::app::{history, run_now, scale, stack};
+use super::app::{history, run_now, stack};
 use super::data::{backup, restore, value, volume};
 use super::deploy::plan;
 use super::flock::{audit, keys, operator, quota};
@@ -33,8 +33,10 @@ pub(super) async fn run(context: Context, typed: &Global, command: Command) -> R
         Command::Run(args) => return deploy::run(&context, format, &args).await,
         Command::Plan(args) => plan::plan(&context, format, &args).await?,
         Command::Sync(args) => sync::run(&context, typed, &args).await?,
-        Command::Ps { app, watch } => list::ps(&context, format, app.as_deref(), watch).await?,
-        Command::Scale(args) => return scale::scale(&context, format, &args).await,
+        Command::Ps { app, watch, labels } => {
+            list::ps(&context, format, app.as_deref(), labels.selector.as_ref(), watch).await?
+        }
+        Command::Scale(args) => return app::scale_each(&context, format, args).await,
         Command::Stop(args) => return deploy::stop(&context, format, &args).await,
         Command::Start(args) => return app::start(&context, format, &args).await,
         Command::Restart(args) => return app::restart(&context, format, &args).await,

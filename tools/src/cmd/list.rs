@@ -3,11 +3,12 @@
 use anyhow::Result;
 use client::types::{PublishedPort, TaskStatus};
 use sched::Failover;
+use sched::spec::Selector;
 
 use crate::ops::app::watch::AppWatcher;
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::failure::missing;
-use crate::ops::list::{self, AppList, StatusView};
+use crate::ops::list::{self, AppList, StatusView, labels};
 use crate::ops::volumes;
 use crate::output::{self, Format, lists};
 
@@ -24,12 +25,13 @@ pub(super) async fn ps(
     context: &Context,
     format: Format,
     app: Option<&str>,
+    selector: Option<&Selector>,
     watch: bool,
 ) -> Result<()> {
     if watch {
-        return ps_watch(context, format, app).await;
+        return ps_watch(context, format, app, selector).await;
     }
-    let listed = list::apps(context, app).await?;
+    let listed = labels::filter(list::apps(context, app).await?, selector)?;
     if let Some((namespace, name)) = app.map(split_namespace)
         && listed.apps.is_empty()
         && listed.pods.is_empty()
@@ -42,12 +44,17 @@ pub(super) async fn ps(
 }
 
 /// `quelea ps --watch`.
-async fn ps_watch(context: &Context, format: Format, app: Option<&str>) -> Result<()> {
+async fn ps_watch(
+    context: &Context,
+    format: Format,
+    app: Option<&str>,
+    selector: Option<&Selector>,
+) -> Result<()> {
     let (namespace, name) = app.map(split_namespace).unzip();
     let namespace = namespace.or(context.namespace.as_deref());
     let mut watched = AppWatcher::new(&context.endpoint, namespace, name).await?;
     loop {
-        let listed = AppList::of(&watched);
+        let listed = labels::filter(AppList::of(&watched), selector)?;
         if format == Format::Json {
             // One object per line, because the stream has no end.
             println!("{}", serde_json::to_string(&listed)?);

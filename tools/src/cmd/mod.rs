@@ -11,6 +11,7 @@ mod dev;
 mod disks;
 mod dispatch;
 mod flock;
+mod habits;
 mod image;
 mod ingress;
 mod list;
@@ -61,8 +62,9 @@ pub(crate) async fn apps_in_scope(
 ) -> Result<AppList> {
     scope::apply(context, global, command).await?;
     rights::check(context, command).await?;
-    let app = if let Command::Ps { app, .. } = command { app.as_deref() } else { None };
-    crate::ops::list::apps(context, app).await
+    let Command::Ps { app, labels, .. } = command else { anyhow::bail!("this is not `quelea ps`") };
+    let all = crate::ops::list::apps(context, app.as_deref()).await?;
+    crate::ops::list::labels::filter(all, labels.selector.as_ref())
 }
 
 /// The node and flock that the global options name.
@@ -164,8 +166,13 @@ fn run_connected(mut cli: Cli) -> Result<ExitCode> {
         if typed.flock.is_some() {
             context.drop_root().await?;
         }
+        habits::apply(&context, &typed, &mut cli.command).await?;
         scope::apply(&mut context, &typed, &mut cli.command).await?;
+        scope::select(&context, &typed, &mut cli.command).await?;
         rights::check(&context, &mut cli.command).await?;
+        if cli.only_creates {
+            habits::check_is_new(&context, &cli.command).await?;
+        }
         if rights::may_stop_half_way(&cli.command) {
             crate::sys::explain_interruption();
         }

@@ -16,13 +16,14 @@ use crate::ops::dashboard;
 use crate::ops::monitor::{self, Changes, Selection, SortBy};
 use crate::output::{self, Format};
 
-fn selection(args: &cli::Top) -> Selection<'_> {
+async fn selection<'a>(context: &Context, args: &'a cli::Top) -> Result<Selection<'a>> {
+    let among = crate::ops::list::labels::select(context, args.labels.selector.as_ref()).await?;
     let sort = match args.sort {
         cli::SortBy::Cpu => SortBy::Cpu,
         cli::SortBy::Memory => SortBy::Memory,
         cli::SortBy::Name => SortBy::Name,
     };
-    Selection { app: args.app.as_deref(), on: &args.on, sort }
+    Ok(Selection { app: args.app.as_deref(), among, on: &args.on, sort })
 }
 
 /// `quelea dashboard`. `typed` is the target before a node was selected.

@@ -158,8 +158,11 @@ fn namespaces(context: &Context, grants: &Grants, command: &mut Command) -> Vec<
                 false => vec![of(apps.options.name.as_deref().unwrap_or_default())],
             };
         }
-        Command::Rm(cli::Rm { app: Some(file), translation, .. }) if stack::is_file(file) => {
-            return namespaces_in(std::slice::from_ref(file), translation.into());
+        Command::Rm(cli::Rm { app: names, namespace: None, translation, .. }) => {
+            let (files, apps): (Vec<_>, Vec<_>) =
+                names.iter().cloned().partition(|name| stack::is_file(name));
+            let of_files = (!files.is_empty()).then(|| namespaces_in(&files, translation.into()));
+            return apps.iter().map(|app| of(app)).chain(of_files.unwrap_or_default()).collect();
         }
         Command::Rm(cli::Rm { namespace: Some(namespace), .. })
         | Command::Events(cli::Events { project: Some(namespace), .. })
@@ -185,17 +188,20 @@ fn namespaces(context: &Context, grants: &Grants, command: &mut Command) -> Vec<
         _ => {}
     }
     let (object, names) = scope::names(command);
-    let Some(name) = names.first().map(|name| name.to_string()) else {
+    if names.is_empty() {
         return Vec::from_iter(context.namespace.clone());
-    };
-    match object {
+    }
+    // The second name of a volume's command is only looked at.
+    let count = if object == Object::Other { 1 } else { names.len() };
+    let of_name = |name: String| match object {
         Object::AppOrProject if stack::is_file(&name) => {
             namespaces_in(&[name], ComposeOptions::default())
         }
         // An app of `default`, or a project. The node checks the one that it turns out to be.
         Object::AppOrProject if identity::name_is_valid(&name) && reads(&name) => Vec::new(),
         _ => vec![of(&name)],
-    }
+    };
+    names.into_iter().take(count).flat_map(|name| of_name(name.clone())).collect()
 }
 
 /// Whether a command only shows volumes that their namespace shares with the operator's.

@@ -2,13 +2,14 @@
 //! project of the current directory.
 
 use anyhow::{Result, bail};
+use compact::BTreeSet;
 use serde_json::json;
 
 use crate::cli::{
     self, AppAction, Apps, BackupAction, Command, Config, FlockAction, Global, Image, Net,
     PodAction, Registry, Secret, VolumeAction,
 };
-use crate::ops::context::Context;
+use crate::ops::context::{Context, split_namespace};
 use crate::ops::namespace::{self, has_app};
 use crate::ops::report::Silent;
 use crate::ops::specs::foreign::ComposeOptions;
@@ -68,14 +69,18 @@ fn volume_names(action: &mut VolumeAction) -> Vec<&mut String> {
 pub(super) fn names(command: &mut Command) -> (Object, Vec<&mut String>) {
     let is_flock = |name: &&mut String| *name == records::backup::FLOCK;
     match command {
-        Command::Stop(cli::Stop { app, .. })
-        | Command::Start(cli::Forceable { app: cli::Start { app, .. }, .. })
-        | Command::Restart(cli::Start { app, .. })
-        | Command::Rollback(cli::Rollback { app: cli::Start { app, .. }, .. })
-        | Command::App(AppAction::History { app, .. })
-        | Command::Logs(cli::Logs { pod: app, .. }) => (Object::AppOrProject, vec![app]),
-        Command::Scale(cli::Scale { app: cli::Start { app, .. }, .. })
-        | Command::App(AppAction::Resume(cli::Start { app, .. }))
+        Command::Stop(cli::Targets { names, .. })
+        | Command::Start(cli::Forceable { app: cli::Targets { names, .. }, .. })
+        | Command::Restart(cli::Targets { names, .. })
+        | Command::Logs(cli::Logs { names, .. }) => {
+            (Object::AppOrProject, names.iter_mut().collect())
+        }
+        Command::Rollback(cli::Rollback { app: cli::Start { app, .. }, .. })
+        | Command::App(AppAction::History { app, .. }) => (Object::AppOrProject, vec![app]),
+        Command::Scale(cli::Scale { app: cli::Start { app, .. }, more, .. }) => {
+            (Object::App, [app].into_iter().chain(more.iter_mut().map(|(app, _)| app)).collect())
+        }
+        Command::App(AppAction::Resume(cli::Start { app, .. }))
         | Command::App(AppAction::RunNow { app })
         | Command::App(AppAction::Pause { app })
         | Command::Why { app, .. }
@@ -153,7 +158,7 @@ pub(super) async fn apply(
         }
         if let Command::Rm(rm) = command
             && is_typed
-            && rm.app.as_deref().is_some_and(crate::ops::app::stack::is_file)
+            && rm.app.iter().any(|name| crate::ops::app::stack::is_file(name))
         {
             rm.translation.project.get_or_insert_with(|| scope.clone());
         }
@@ -181,6 +186,33 @@ pub(super) async fn apply(
             *name = format!("{namespace}/{name}");
         }
     }
+    Ok(())
+}
+
+/// Gives a command the names that its `-l` selects. Lists filter by themselves.
+pub(super) async fn select(
+    context: &Context,
+    global: &Global,
+    command: &mut Command,
+) -> Result<()> {
+    let may_span = global.all_namespaces || matches!(command, Command::Logs(_));
+    let (Command::Stop(cli::Targets { names, labels, .. })
+    | Command::Start(cli::Forceable { app: cli::Targets { names, labels, .. }, .. })
+    | Command::Restart(cli::Targets { names, labels, .. })
+    | Command::Rm(cli::Rm { app: names, labels, .. })
+    | Command::Logs(cli::Logs { names, labels, .. })) = command
+    else {
+        return Ok(());
+    };
+    let selected = crate::ops::list::labels::select(context, labels.selector.as_ref()).await?;
+    let namespaces = BTreeSet::from_iter(selected.iter().map(|name| split_namespace(name).0));
+    if namespaces.len() > 1 && !may_span {
+        bail!(
+            "the labels select apps in the namespaces {}; choose one with -n, or all with -A",
+            Vec::from_iter(namespaces).join(", ")
+        );
+    }
+    names.extend(selected);
     Ok(())
 }
 

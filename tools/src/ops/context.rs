@@ -89,6 +89,7 @@ impl Context {
                 return Ok(context(https(name, addr, bundle.as_deref())?));
             }
             let Some(found) = dev.as_ref().and_then(|dev| dev.node(node)) else {
+                dev_flocks::check_access()?;
                 bail!(
                     "no node {node:?} on this machine: use NAME@ADDRESS for a remote node or unix:PATH for a socket, or start a local flock with `quelea dev`"
                 );
@@ -102,6 +103,7 @@ impl Context {
         if let Some(node) = dev.as_ref().and_then(|dev| dev.nodes.iter().find(|n| n.is_up())) {
             return Ok(context(Endpoint::Unix(node.socket())));
         }
+        dev_flocks::check_access()?;
         if dev.is_some() {
             return Err(failure(
                 Code::Unreachable,

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use crate::ops::failure::{Code, failure};
 use crate::ops::input;
 
 /// Selects the dev flock if several run on one machine.
@@ -107,6 +108,21 @@ impl DevNode {
 /// The dev flock of this machine, if one is registered.
 pub fn read() -> Option<DevFlock> {
     read_from(&run_dir())
+}
+
+/// # Errors
+/// The dev flock's directory is closed to this user.
+pub fn check_access() -> anyhow::Result<()> {
+    match std::fs::read_dir(run_dir()) {
+        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => Err(failure(
+            Code::Unreachable,
+            format!(
+                "no permission for the dev flock in {}: only root and the user who started it can use it; run the command with sudo",
+                run_dir().display()
+            ),
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// All dev flocks of this machine.

@@ -1,5 +1,7 @@
 //! Read-only views of a flock: its nodes, apps, events and status.
 
+pub mod labels;
+
 use std::time::{Duration, Instant};
 
 use anyhow::Result;

@@ -28,10 +28,19 @@ pub enum SortBy {
 pub struct Selection<'a> {
     /// Only this app or replica, as `[NAMESPACE/]APP[.SLOT]`.
     pub app: Option<&'a str>,
+    /// Only these apps, each as `NAMESPACE/APP`; all if it is empty.
+    pub among: Vec<String>,
     /// Only these nodes; all if it is empty.
     pub on: &'a [String],
     /// The order of the rows.
     pub sort: SortBy,
+}
+
+impl Selection<'_> {
+    /// Whether `among` admits a replica, given as `NAMESPACE/APP[.SLOT]`.
+    fn admits(&self, name: &str) -> bool {
+        self.among.is_empty() || self.among.iter().any(|app| name.split('.').next() == Some(app))
+    }
 }
 
 /// Changes to the monitoring settings. `None` keeps a setting; an empty value turns it off.

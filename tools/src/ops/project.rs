@@ -3,6 +3,7 @@
 pub mod history;
 pub mod revisions;
 mod rollback;
+mod several;
 
 use std::time::Duration;
 

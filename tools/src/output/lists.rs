@@ -64,6 +64,10 @@ const APP_COLUMNS: &[Column<App>] = &[
     wide("ADDRESS", |a| or_dash(&a.address)),
     wide("SIGNED BY", |a| a.operator.clone()),
     wide("UP-TO-DATE", |a| a.ready.to_string()),
+    wide("LABELS", |a| {
+        let own = a.labels.iter().filter(|(key, _)| *key != "namespace");
+        or_dash(&Vec::from_iter(own.map(|(key, value)| format!("{key}={value}"))).join(","))
+    }),
 ];
 
 const POD_COLUMNS: &[Column<Pod>] = &[

@@ -1,6 +1,8 @@
 //! Commands that start, stop or trigger an app do what they report: after a rollback, after the
 //! app has ended, and when given twice.
 
+mod habits;
+
 use serde_json::Value;
 
 use crate::support::{Flock, eventually};

@@ -103,8 +103,8 @@ macro_rules! routes {
 
 routes! {
     "Apps and records" {
-        /// Lists apps.
-        Apps, apps(): GET "/v1/apps", Operator, Never, "?namespace ?app" => "[App]";
+        /// Lists apps. `selector` has conditions on labels, such as `tier=front,env!=test`.
+        Apps, apps(): GET "/v1/apps", Operator, Never, "?namespace ?app ?selector" => "[App]";
         /// Returns an app with its spec.
         App, app(namespace, app): GET "/v1/apps/{namespace}/{app}", Read, Never, "" => "AppDetail";
         /// Explains why an app is not in its desired state.
@@ -130,7 +130,7 @@ routes! {
     }
     "Pods" {
         /// Lists the pods of the flock.
-        Pods, pods(): GET "/v1/pods", Operator, Never, "?namespace ?app" => "[Pod]";
+        Pods, pods(): GET "/v1/pods", Operator, Never, "?namespace ?app ?selector" => "[Pod]";
         /// Returns a pod of this node with its containers.
         Pod, pod(namespace, pod): GET "/v1/pods/{namespace}/{pod}", Read, Never, "" => "PodDetail";
         /// Streams the logs of a pod of this node.
@@ -208,8 +208,7 @@ routes! {
             POST "/v1/volumes/{namespace}/{app}/{slot}/move",
             Grant(Verb::Deploy), Entry("move", "volume/{namespace}/{app}.{slot}"),
             "MoveFiles" => "MoveFiles";
-        /// Starts copying a replica's volumes to a node or a host directory. With `wait` it
-        /// answers when the copy has ended, and cancels it if the client disconnects.
+        /// Copies a replica's volumes to a node or host directory; `wait` ties it to the request.
         CopyVolume, copy_volume(namespace, app, slot):
             POST "/v1/volumes/{namespace}/{app}/{slot}/copy",
             Grant(Verb::Deploy), Entry("copy", "volume/{namespace}/{app}.{slot}"),

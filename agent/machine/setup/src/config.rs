@@ -117,6 +117,11 @@ impl Default for NodeFile {
     }
 }
 
+/// In the run directory of a dev node: its published ports, as a JSON list of [`DevPorts`].
+pub const DEV_PORTS_FILE: &str = "ports.json";
+/// The first and the last port, whether they are for TCP, and their only address.
+pub type DevPorts = (u16, u16, bool, Option<std::net::Ipv4Addr>);
+
 /// The effective configuration: `node.toml`, with gaps filled from what was detected at boot.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {

@@ -123,13 +123,31 @@ fn suggestions_name_listed_commands() {
     for (line, suggestion) in [
         ("drian n1", "'node drain'"),
         ("node drian n1", "'drain'"),
-        ("images", "'image ls'"),
+        ("volumes", "'volume ls'"),
         ("operators", "'flock operator ls'"),
-        ("get pods", "'pod ls'"),
-        ("get nodes", "'node ls'"),
-        ("describe node n1", "'node inspect'"),
+        ("get alerts", "'alert ls'"),
+        ("describe volume v", "'volume inspect'"),
+        ("run web --detech", "'--detach'"),
+        ("up", "`quelea run .`"),
     ] {
         let error = error(line);
         assert!(error.exit_code() == 2 && error.to_string().contains(suggestion), "{error}");
+    }
+}
+
+#[test]
+fn no_likeness_leads_to_something_destructive() {
+    for (line, destructive) in [
+        ("root", "reboot"),
+        ("ports", "poweroff"),
+        ("move", "rm"),
+        ("volume print", "prune"),
+        ("run web --remote", "--remove-orphans"),
+        ("rm --name web", "--namespace"),
+        ("node rm n1 --page", "--purge"),
+    ] {
+        let error = error(line).to_string();
+        assert!(!error.contains(&format!("{destructive}'")), "{error}");
+        assert!(!error.contains(&format!(" {destructive} ")), "{error}");
     }
 }

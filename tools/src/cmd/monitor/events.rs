@@ -50,20 +50,23 @@ pub(crate) async fn events(
     typed: &cli::Global,
     args: cli::Events,
 ) -> Result<()> {
-    let cli::Events { follow, reason, since, app, project, on, warnings, all } = args;
+    let cli::Events { follow, reason, since, app, project, on, warnings, all, labels } = args;
+    let mut apps = list::labels::select(context, labels.selector.as_ref()).await?;
+    apps.extend(app);
     let format = typed.output;
-    let is_selected = [&since, &app, &project, &typed.scope].iter().any(|it| it.is_some());
+    let is_selected =
+        !apps.is_empty() || [&since, &project, &typed.scope].iter().any(|it| it.is_some());
     let is_merged = all || warnings || is_selected || !on.is_empty() || typed.all_namespaces;
     // Scripts written against the releases rely on one node's cursors.
     if !is_merged && (typed.node.is_some() || format == Format::Json) {
         let mut print = |events: &[Event]| print_of_node(format, follow, events);
         return list::events(context, follow, &reason, &mut print).await;
     }
-    let is_elsewhere = app.is_some() || !on.is_empty();
+    let is_elsewhere = !apps.is_empty() || !on.is_empty();
     let mut reader = Reader::new(Filter {
         since_ms: since.as_deref().map(moment).transpose()?.unwrap_or(0) * 1000,
         namespace: project.or(context.namespace.clone().filter(|_| !is_elsewhere)),
-        app,
+        apps,
         nodes: on,
         reasons: reason,
         warnings_only: warnings,

@@ -97,7 +97,7 @@ pub(crate) async fn top(context: &Context, format: Format, args: &cli::Top) -> R
     let is_table = matches!(format, Format::Table | Format::Wide);
     let refresh = is_table && !args.once && std::io::stdout().is_terminal();
     let every = Duration::from_secs_f64(args.every);
-    let mut sampler = Sampler::start(context, super::selection(args)).await?;
+    let mut sampler = Sampler::start(context, super::selection(context, args).await?).await?;
     loop {
         tokio::time::sleep(if refresh { every } else { SAMPLE_INTERVAL }).await;
         let table = sampler.sample().await?;

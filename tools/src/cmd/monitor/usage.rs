@@ -76,7 +76,8 @@ fn print_csv(all: &[Series]) {
 
 /// `quelea top --since`.
 pub(crate) async fn top(context: &Context, format: Format, args: &Top) -> Result<()> {
-    let (selection, since) = (super::selection(args), args.since.as_deref().unwrap_or_default());
+    let (selection, since) =
+        (super::selection(context, args).await?, args.since.as_deref().unwrap_or_default());
     if args.csv {
         print_csv(&usage::series(context, &selection, since, 0).await?);
         return Ok(());

@@ -13,10 +13,14 @@ use crate::ops::project::Project;
 
 pub(crate) async fn logs(context: &Context, args: &cli::Logs) -> Result<()> {
     let since = args.since.as_deref().map(|text| moment(text, setup::host::wall_ms()));
-    let project = Project::find(context, &args.pod).await?;
-    let mut apps = project.map(|project| project.apps()).unwrap_or_default().into_iter();
+    let mut apps = Vec::new();
+    for name in &args.names {
+        let project = Project::find(context, name).await?.map(|project| project.apps());
+        apps.extend(project.filter(|apps| !apps.is_empty()).unwrap_or_else(|| vec![name.clone()]));
+    }
+    let mut apps = apps.into_iter();
     let query = Query {
-        pod: apps.next().unwrap_or_else(|| args.pod.clone()),
+        pod: apps.next().unwrap_or_default(),
         more: apps.collect(),
         container: args.container.clone(),
         follow: args.follow,

@@ -131,7 +131,7 @@ pub fn serves(app: &App, submission: &Submission) -> bool {
 }
 
 /// Returns the "not found" error for an app.
-pub(super) fn no_app(namespace: &str, app: &str) -> anyhow::Error {
+pub(in crate::ops) fn no_app(namespace: &str, app: &str) -> anyhow::Error {
     missing(format!("no app {namespace}/{app} in this flock; see `quelea ps`"))
 }
 

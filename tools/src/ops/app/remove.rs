@@ -124,6 +124,14 @@ impl Selection {
         Ok(Self { apps, values: records, namespace: None })
     }
 
+    /// Adds what another name has selected.
+    pub fn add(&mut self, mut other: Self) {
+        other.apps.retain(|app| self.apps.iter().all(|own| own.name() != app.name()));
+        other.values.retain(|value| self.values.iter().all(|own| own.key != value.key));
+        self.apps.extend(other.apps);
+        self.values.extend(other.values);
+    }
+
     /// Leaves out the values of a file that is being deployed, and secrets if they need a grant.
     pub fn keep_values(&mut self, is_kept: impl Fn(Key<'_>) -> bool) {
         self.values.retain(|record| !Key::parse(&record.key).is_some_and(&is_kept));

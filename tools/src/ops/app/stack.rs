@@ -62,7 +62,7 @@ pub async fn add_contents(context: &Context, stacks: &mut [Stack]) -> Result<()>
     Ok(())
 }
 
-pub(super) async fn exists(context: &Context, name: &str) -> bool {
+pub async fn exists(context: &Context, name: &str) -> bool {
     let apps = context.endpoint.get::<Vec<App>>(&routes::apps()).await;
     apps.is_ok_and(|apps| apps.iter().any(|app| app.namespace == name))
 }

@@ -201,7 +201,7 @@ async fn events(context: &Context, of: &Parameters) -> Result<Value> {
     let mut reader = Reader::new(Filter {
         since_ms: of.since_s.saturating_mul(1000),
         namespace: project.map(str::to_owned),
-        app: present(&of.name).filter(|_| project.is_none()),
+        apps: Vec::from_iter(present(&of.name).filter(|_| project.is_none())),
         nodes: Vec::from_iter(present(&of.node)),
         reasons: Vec::from_iter(present(&of.reason)),
         warnings_only: of.warnings,

@@ -23,7 +23,11 @@ pub async fn report(context: &Context, spec: &Spec) {
     let (Ok(nodes), Ok(why)) = (nodes, why) else { return };
     let of_dev = || dev_flocks::read().is_some_and(|dev| dev.node(&nodes.answered_by).is_some());
     let dev = matches!(context.endpoint, Endpoint::Unix(_)) && of_dev();
-    for way in ways(spec, &nodes.nodes, &why, dev) {
+    #[cfg(target_os = "linux")]
+    let local = dev.then(|| crate::ops::dev::local_ports(None));
+    #[cfg(not(target_os = "linux"))]
+    let local = dev.then(Vec::new);
+    for way in ways(spec, &nodes.nodes, &why, local.as_deref()) {
         context.note(format!("{name}: {way}"));
     }
     if spec.publish.iter().any(|publish| publish.web.is_some()) {
@@ -32,9 +36,8 @@ pub async fn report(context: &Context, spec: &Spec) {
 }
 
 /// Returns one line per way to reach the app: from other apps, from outside and from this machine.
-/// Empty if the spec names no port. `dev` means that the nodes are in their own network on this
-/// machine.
-fn ways(spec: &Spec, nodes: &[Node], why: &Why, dev: bool) -> Vec<String> {
+/// Empty if the spec names no port. `dev` has the ports that a dev flock has open on localhost.
+fn ways(spec: &Spec, nodes: &[Node], why: &Why, dev: Option<&[String]>) -> Vec<String> {
     let Some(port) = port(spec) else { return Vec::new() };
     let Spec { namespace, app, .. } = spec;
     let elsewhere = match namespace.as_str() {
@@ -43,11 +46,14 @@ fn ways(spec: &Spec, nodes: &[Node], why: &Why, dev: bool) -> Vec<String> {
     };
     let mut ways = vec![format!("other apps reach this app at {app}:{port}{elsewhere}")];
     ways.extend(spec.publish.iter().map(|publish| published(publish, nodes, why, dev)));
-    if spec.publish.is_empty() || dev {
+    let is_closed = |open| spec.publish.iter().any(|it| !is_on_localhost(it, open));
+    if spec.publish.is_empty() || dev.is_some_and(is_closed) {
         let name = if namespace == "default" { app.clone() } else { format!("{namespace}/{app}") };
         let local = if port < UNPRIVILEGED_PORT_MIN { 8_000 + port } else { port };
+        // A port that a dev flock could not open is probably in use.
+        let local = if spec.publish.iter().any(|it| it.port == local) { 0 } else { local };
         let more = if spec.publish.is_empty() {
-            "; to open a port on the nodes, add `[[publish]]` to its spec"
+            "; to open a port on the nodes, use -p or `[[publish]]`"
         } else {
             ""
         };
@@ -70,8 +76,25 @@ fn port(spec: &Spec) -> Option<u16> {
     ready.or_else(named).or_else(|| spec.publish.first().map(|publish| publish.to))
 }
 
+fn is_on_localhost(publish: &Publish, open: &[String]) -> bool {
+    let name = format!("{}/{}", publish.port, if publish.tcp { "tcp" } else { "udp" });
+    !publish.pool && open.contains(&name)
+}
+
+/// The URL of a port on this machine, or its address if the usual server there speaks no HTTP.
+fn local_url(&Publish { port, to, tcp, .. }: &Publish) -> String {
+    match to {
+        _ if !tcp => format!("localhost:{port}/udp"),
+        22 | 25 | 53 | 1883 | 3306 | 5432 | 5672 | 6379 | 9092 | 27017 => {
+            format!("localhost:{port}")
+        }
+        443 | 8443 => format!("https://localhost:{port}"),
+        _ => format!("http://localhost:{port}"),
+    }
+}
+
 /// Describes where a port is published. `why` lists the ports that no node publishes.
-fn published(publish: &Publish, nodes: &[Node], why: &Why, dev: bool) -> String {
+fn published(publish: &Publish, nodes: &[Node], why: &Why, dev: Option<&[String]>) -> String {
     let name = publish.name();
     if let Some(line) = unpublished(why, &name) {
         return line.to_owned();
@@ -82,7 +105,7 @@ fn published(publish: &Publish, nodes: &[Node], why: &Why, dev: bool) -> String 
         let urls: Vec<String> =
             web.hosts.iter().map(|host| format!("{scheme}://{host}{}", web.path)).collect();
         let urls = urls.join(", ");
-        if dev {
+        if dev.is_some() {
             return format!(
                 "this machine reaches the app at {urls} if the name resolves to 127.0.0.1, as *.localhost does, and no other program uses ports 80 and 443"
             );
@@ -90,6 +113,17 @@ fn published(publish: &Publish, nodes: &[Node], why: &Why, dev: bool) -> String 
         let (nodes, more) = hosts(publish, nodes);
         let more = if more == 0 { String::new() } else { format!(" or {more} more nodes") };
         return format!("the app is published at {urls} once DNS points to {nodes}{more}");
+    }
+    match dev {
+        Some(open) if is_on_localhost(publish, open) => {
+            return format!("the app is published at {}", local_url(publish));
+        }
+        Some(_) if publish.address.is_none_or(|ip| ip.is_loopback()) => {
+            return format!(
+                "{name} is published only inside the dev flock; another program may have that port on localhost"
+            );
+        }
+        _ => {}
     }
     match publish.address {
         Some(ip) if ip.is_loopback() => {
@@ -148,7 +182,13 @@ mod tests {
         let why = "shop/web: 1 of 1 ready\n8000/tcp is published nowhere: no node has 10.9.9.9";
         let why = if text.contains("10.9.9.9") { why } else { "" };
         let why = Why { text: why.into(), ..Why::default() };
-        ways(&Spec::parse(&text, "web.toml").unwrap(), &nodes, &why, dev).join("\n")
+        ways(
+            &Spec::parse(&text, "web.toml").unwrap(),
+            &nodes,
+            &why,
+            dev.then_some(&["8000/tcp".into()]),
+        )
+        .join("\n")
     }
 
     #[test]
@@ -198,7 +238,9 @@ mod tests {
             assert_eq!(describe.lines().nth(1), Some(way), "{publish}");
             assert!(!describe.contains("port-forward"), "{describe}");
         }
-        let describe = describe("publish = [{ port = 8000, to = 80 }]", true);
+        let open = describe("publish = [{ port = 8000, to = 80 }]", true);
+        assert!(open.ends_with("at http://localhost:8000"), "{open}");
+        let describe = describe("publish = [{ port = 8001, to = 80 }]", true);
         assert!(describe.contains("`quelea pod port-forward shop/web 8080:80`"), "{describe}");
     }
 }

@@ -29,6 +29,10 @@ pub enum Request {
     Start(String),
     /// Create and start a node. The answer is its name.
     Add,
+    /// Remove the flock.
+    Stop,
+    /// See [`local_ports`]. The answer has them separated by spaces.
+    Ports { release: Option<u16> },
 }
 
 /// The supervisor's response: a message for the user, or an error.
@@ -73,7 +77,15 @@ pub fn add() -> Result<String> {
     Ok(name)
 }
 
-fn ask(request: &Request) -> Result<String> {
+/// The ports that the flock has open on localhost, such as `8080/tcp`. It first gives up the TCP
+/// port `release`, for the caller to bind.
+pub fn local_ports(release: Option<u16>) -> Vec<String> {
+    let answer = ask(&Request::Ports { release }).unwrap_or_default();
+    answer.split_whitespace().map(str::to_owned).collect()
+}
+
+pub(super) fn ask(request: &Request) -> Result<String> {
+    dev_flocks::check_access()?;
     let path = path();
     let mut stream = UnixStream::connect(&path).with_context(|| {
         format!("no dev flock is running ({}); start one with `sudo quelea dev`", path.display())

@@ -4,7 +4,7 @@
 //!  supervisor (its own network namespace: a bridge)
 //!    ├─ node thread n1 ── PID, mount, net, IPC, UTS namespaces ── quelead init ── agent ── shims
 //!    ├─ node thread n2 ── ...                         eth0 ─ veth ─ bridge
-//!    └─ control socket: add, kill, start
+//!    └─ control socket: add, kill, start, stop, ports
 //! ```
 //!
 //! The nodes can reach only registries outside the flock, through the supervisor's proxy in the
@@ -18,11 +18,12 @@
 mod control;
 mod gateway;
 mod node;
+mod owner;
 mod preflight;
 mod proxy;
 mod supervisor;
 mod sys;
 
-pub use control::{Request, add, send};
+pub use control::{Request, add, local_ports, send};
 pub use preflight::check;
 pub use supervisor::{Plan, detach, stop, supervise};

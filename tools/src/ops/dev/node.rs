@@ -14,6 +14,7 @@ use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use super::owner;
 use super::sys::die_with_parent;
 use crate::ops::dev_flocks::DevNode;
 
@@ -52,6 +53,7 @@ pub(super) fn start(node: &DevNode, quelead: &Path, config: &Path) -> Result<Nod
     // The kernel destroys network namespaces asynchronously, so the old veth may still exist.
     let _ = ip(&format!("link del {}\n", node.name));
     std::fs::create_dir_all(&run)?;
+    [&run, &node.dir()].into_iter().try_for_each(|dir| owner::give(dir))?;
     std::fs::create_dir_all(node.state())?;
     let log = std::fs::File::options()
         .create(true)
@@ -66,6 +68,7 @@ pub(super) fn start(node: &DevNode, quelead: &Path, config: &Path) -> Result<Nod
             Ok(mut child) => {
                 let pid = Pid::from_raw(i32::try_from(child.id()).unwrap_or(0));
                 let _ = std::fs::write(node.pid_path(), pid.to_string());
+                let _ = owner::give(&node.pid_path());
                 let _ = sender.send(Ok(pid));
                 // The kernel kills the child when this thread exits, so the thread must outlive it.
                 let _ = child.wait();

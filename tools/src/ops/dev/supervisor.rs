@@ -29,10 +29,11 @@ use nix::unistd::Pid;
 use setup::config::{Capacity, NodeFile};
 use setup::grants::GrantsFile;
 use setup::host;
-use tokio::sync::watch;
 
 use super::control::{self, Request};
+use super::gateway::Gateway;
 use super::node::{self, NodeProcess};
+use super::owner;
 use super::proxy::{PROXY_PORT, Proxy};
 use crate::ops::dev_flocks::{self, DevFlock, DevNode, run_dir, state_dir};
 use crate::ops::report::Reporter;
@@ -188,7 +189,7 @@ pub fn supervise(plan: &Plan, background: bool, reporter: Arc<dyn Reporter>) -> 
 /// Stops the running supervisor, or cleans up after a killed one.
 pub fn stop(reporter: &dyn Reporter) -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
-        bail!("removing namespaces and mounts needs root; run\n  sudo quelea dev stop");
+        return stop_as_owner(reporter);
     }
     if let Ok(lock) = lock() {
         let flock = dev_flocks::read();
@@ -221,6 +222,23 @@ pub fn stop(reporter: &dyn Reporter) -> Result<()> {
         std::thread::sleep(POLL_INTERVAL);
     }
     remove_dir(&run_dir())?;
+    reporter.note("stopped");
+    Ok(())
+}
+
+/// Has the supervisor remove the flock, since that needs root.
+fn stop_as_owner(reporter: &dyn Reporter) -> Result<()> {
+    if control::ask(&Request::Stop).is_err() {
+        bail!("no dev flock of yours is running; to remove any other, run\n  sudo quelea dev stop");
+    }
+    let start = Instant::now();
+    while run_dir().exists() {
+        ensure!(
+            start.elapsed() < STOP_TIMEOUT,
+            "the dev flock remains; run `sudo quelea dev stop`"
+        );
+        std::thread::sleep(POLL_INTERVAL);
+    }
     reporter.note("stopped");
     Ok(())
 }
@@ -292,7 +310,7 @@ struct Supervisor {
     bundle: Bundle,
     granted: GrantsFile,
     proxy: SocketAddr,
-    gateway: watch::Sender<Vec<DevNode>>,
+    gateway: Gateway,
     reporter: Arc<dyn Reporter>,
 }
 
@@ -321,12 +339,12 @@ impl Supervisor {
             None => Bundle::create(&bundle_dir, &dev_flocks::name(), "dev")?,
         };
         let nodes = Vec::from_iter((1..=plan.nodes).map(|n| plan.dev_node(n, &bundle.info)));
-        let (gateway, receiver) = watch::channel(Vec::new());
-        super::gateway::start(machine, receiver)?;
+        let gateway = Gateway::start(machine)?;
         let (granted, running) = (plan.granted()?, BTreeMap::new());
         let flock = Self { nodes, running, quelead, reporter, bundle, granted, proxy, gateway };
         flock.nodes.iter().try_for_each(|dev| flock.configure(dev, &flock.nodes, plan))?;
         flock.publish()?;
+        owner::give_flock()?;
         Ok(flock)
     }
 
@@ -344,10 +362,11 @@ impl Supervisor {
 
     /// Gives the list of nodes to commands and to the gateway.
     fn publish(&self) -> Result<()> {
-        self.gateway.send_replace(self.nodes.clone());
+        self.gateway.nodes.send_replace(self.nodes.clone());
         let supervisor = i32::try_from(std::process::id()).unwrap_or(0);
         let bundle = run_dir().join("flock");
-        Ok(DevFlock { supervisor, bundle, nodes: self.nodes.clone() }.write()?)
+        DevFlock { supervisor, bundle, nodes: self.nodes.clone() }.write()?;
+        owner::give(&run_dir().join("flock.json"))
     }
 
     /// Starts one more node, and returns its name.
@@ -386,6 +405,7 @@ impl Supervisor {
         }
         let listener =
             UnixListener::bind(control::path()).context("cannot make the control socket")?;
+        owner::give(&control::path())?;
         listener.set_nonblocking(true)?;
         if !background {
             report_ready(plan, start, &*self.reporter);
@@ -434,7 +454,12 @@ impl Supervisor {
 
     /// Carries out a request and returns the message for the user.
     fn decide(&mut self, request: &Request, plan: &Plan) -> Result<String> {
-        let (Request::Kill(name) | Request::Start(name)) = request else { return self.add(plan) };
+        let name = match request {
+            Request::Kill(name) | Request::Start(name) => name,
+            Request::Add => return self.add(plan),
+            Request::Stop => return Ok(kill(Pid::this(), Signal::SIGTERM).map(|()| String::new())?),
+            Request::Ports { release } => return Ok(self.gateway.ports(*release)?.join(" ")),
+        };
         let names: Vec<&str> = self.nodes.iter().map(|node| node.name.as_str()).collect();
         ensure!(names.contains(&name.as_str()), "no node {name}; there are {}", names.join(", "));
         if let Request::Kill(_) = request {
@@ -576,7 +601,7 @@ fn report_ready(plan: &Plan, start: Instant, reporter: &dyn Reporter) {
         start.elapsed().as_secs_f64()
     ));
     reporter.note(
-        "next: `quelea node ls` lists the nodes, `quelea run nginx --port 80` deploys an app",
+        "next: `quelea node ls` lists the nodes, `quelea run nginx -p 8080:80` deploys an app",
     );
 }
 

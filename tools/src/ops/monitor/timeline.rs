@@ -24,8 +24,8 @@ const KNOWN_MAX: usize = 200_000;
 pub struct Filter {
     pub since_ms: u64,
     pub namespace: Option<String>,
-    /// `[NAMESPACE/]APP`.
-    pub app: Option<String>,
+    /// Each as `[NAMESPACE/]APP`.
+    pub apps: Vec<String>,
     /// Events that these nodes recorded, or that are about them.
     pub nodes: Vec<String>,
     pub reasons: Vec<String>,
@@ -37,7 +37,7 @@ impl Filter {
         let subject = event.about.strip_prefix("node/");
         let is_on =
             |wanted: &String| subject == Some(wanted) || node == wanted && !event.is_observation();
-        let is_of = |app: &str| {
+        let is_of = |app: &String| {
             let (own, app) = split_namespace(app);
             let (kind, name) = event.about.split_once('/').unwrap_or_default();
             let name = name.rsplit('/').next().unwrap_or(name);
@@ -47,7 +47,7 @@ impl Filter {
         };
         event.at_ms >= self.since_ms
             && (self.namespace.is_none() || self.namespace == *namespace)
-            && self.app.as_deref().is_none_or(is_of)
+            && (self.apps.is_empty() || self.apps.iter().any(is_of))
             && (self.nodes.is_empty() || self.nodes.iter().any(is_on))
             && list::is_selected(&event.reason, &self.reasons)
             && (!self.warnings_only || event.kind == "Warning")
@@ -208,8 +208,8 @@ mod tests {
         ];
         let selected = |filter| times(&mut Reader::new(filter), &events);
         let all = Filter::default;
-        assert_eq!(selected(Filter { app: Some("shop/web".into()), ..all() }), [1, 2]);
-        assert!(selected(Filter { app: Some("web".into()), ..all() }).is_empty());
+        assert_eq!(selected(Filter { apps: vec!["shop/web".into()], ..all() }), [1, 2]);
+        assert!(selected(Filter { apps: vec!["web".into()], ..all() }).is_empty());
         assert_eq!(selected(Filter { nodes: vec!["n2".into()], ..all() }), [2, 3, 5]);
         assert_eq!(
             selected(Filter { namespace: Some("shop".into()), since_ms: 3, ..all() }),

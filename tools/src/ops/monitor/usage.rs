@@ -109,7 +109,8 @@ pub async fn series(
     if range.since + DAY_S + 60 < setup::host::wall_ms() / 1000 {
         context.note("nodes keep one day of history: showing the last 24 h");
     }
-    history(context, args.on, args.app, range).await
+    let all = history(context, args.on, args.app, range).await?;
+    Ok(all.into_iter().filter(|series| args.admits(&series.name)).collect())
 }
 
 /// Returns the total usage of each replica and node since a time.

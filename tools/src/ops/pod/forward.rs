@@ -25,6 +25,9 @@ pub async fn forward(
     let (endpoint, pod) = context.find_pod(replica).await?;
     let mut tasks = Vec::new();
     for &(local, remote) in ports {
+        // A dev flock gives way if it has published this port.
+        #[cfg(target_os = "linux")]
+        crate::ops::dev::local_ports(Some(local));
         let listener =
             TcpListener::bind((Ipv4Addr::LOCALHOST, local)).await.with_context(|| {
                 format!(

@@ -60,6 +60,8 @@ pub struct App {
     pub operator: String,
     /// Its service address.
     pub address: String,
+    /// Its labels, with `app` and `namespace`; absent from older nodes.
+    pub labels: BTreeMap<String, String>,
 }
 
 impl App {

@@ -1,5 +1,6 @@
 //! Pods and their containers.
 
+use compact::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 /// One replica.
@@ -36,6 +37,8 @@ pub struct Pod {
     pub devices: Vec<String>,
     /// The host access in its app's spec.
     pub host_access: Vec<String>,
+    /// The labels of its app; empty once that is deleted.
+    pub labels: BTreeMap<String, String>,
 }
 
 /// An entry of a pod's `/run/quelea/peers.json`: a replica of the same app, or the pod itself.
