@@ -30,12 +30,12 @@ pub(super) fn publish(
         admission::submit(record, false, cluster, images, network, out)?;
     }
 
-    let Some(AuditAction { signer, verb, what, before, after, host_access }) = action else {
+    let Some(AuditAction { signer, verb, what, before, after, host_access, detail }) = action else {
         return Ok(());
     };
     let (at_ms, node) = (cluster.clock.wall_ms(), cluster.name().to_owned());
     let (who, from) = (signer.unwrap_or_default(), "a release".to_owned());
-    let change = Change { at_ms, node, who, verb, what, from, before, after, host_access };
+    let change = Change { at_ms, node, who, verb, what, from, before, after, host_access, detail };
     out.audit(change.clone());
     report_change(change, out);
     Ok(())

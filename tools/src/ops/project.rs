@@ -2,6 +2,7 @@
 
 pub mod history;
 mod rollback;
+mod several;
 
 use std::time::Duration;
 
