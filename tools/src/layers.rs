@@ -67,6 +67,15 @@ fn arguments_and_output_know_no_commands() {
     assert_absent("cmd", r"derive\(.*\b(Args|Parser|Subcommand|ValueEnum)\b");
 }
 
+#[test]
+fn a_change_to_apps_passes_its_modules_in_one_direction() {
+    let order = ["app", "volumes", "release", "deploy", "project"];
+    for at in 1..order.len() {
+        let later = order[at..].join("|");
+        assert_absent(&format!("ops/{}", order[at - 1]), &format!(r"\bops::(\{{.*\b)?({later})\b"));
+    }
+}
+
 /// `ops::input` and `abi::file::read_whole` take a limit.
 #[test]
 fn no_file_is_read_without_a_limit() {

@@ -30,7 +30,8 @@ pub(super) fn publish(
         admission::submit(record, false, cluster, images, network, out)?;
     }
 
-    let Some(AuditAction { signer, verb, what, before, after, host_access, detail }) = action else {
+    let Some(AuditAction { signer, verb, what, before, after, host_access, detail }) = action
+    else {
         return Ok(());
     };
     let (at_ms, node) = (cluster.clock.wall_ms(), cluster.name().to_owned());

@@ -10,7 +10,6 @@ use records::{Submission, SubmissionError};
 use releases::{Condition, Gate, Script, Stage, Watch, Write};
 use sched::spec::Kind;
 
-pub use self::back::DOWNGRADE_LABEL;
 use self::back::Obstacles;
 use self::versions::Versions;
 use crate::{App, DesiredState, Fate, Plan, Step};
@@ -209,15 +208,19 @@ impl Draft {
         };
         if !self.back.is_empty() {
             script.back = signing.steps(&self.back, Stage::Undo)?;
-            script.confirm = signing.steps(&self.confirmation(), Stage::Confirm)?;
             script.undo_marker = marker(Stage::Undo, Some(b"undone"));
+        }
+        if !self.back.is_empty() || !self.watches.is_empty() {
+            script.confirm = signing.steps(&self.confirmation(), Stage::Confirm)?;
         }
         Ok(script)
     }
 
-    /// The new version of each app that the way back would change; first those that do not run.
+    /// The new version of each app that could go back, also by itself; first those that do not run.
     fn confirmation(&self) -> Vec<Part> {
-        let names = BTreeSet::from_iter(changes(&self.back).map(|change| &change.name));
+        let watched = self.watches.iter().map(|watch| &watch.app);
+        let names =
+            BTreeSet::from_iter(changes(&self.back).map(|change| &change.name).chain(watched));
         let all = names.into_iter().map(|name| Change {
             name: name.clone(),
             stage: Stage::Confirm,

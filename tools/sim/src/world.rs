@@ -226,6 +226,10 @@ impl World {
         if self.options.has_lasting_fault {
             self.run_lasting_fault();
         }
+        if self.options.releases {
+            // Its projects may look whole at once, while suspicions from the faults still run.
+            self.advance(self.now + WARM_US);
+        }
         let healed = self.now;
         let mut healed_ms = self.options.liveness_s * 1000;
         let mut wrong = Err(String::new());

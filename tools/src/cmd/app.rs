@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use crate::ops::app::remove::{Selection, remove};
-use crate::ops::app::{lifecycle, spec};
+use crate::ops::app::spec;
 use crate::ops::context::Context;
+use crate::ops::deploy::remove::{Selection, remove};
 use crate::ops::project::Project;
+use crate::ops::project::lifecycle;
 use crate::output::{self, Format, rollout};
 use crate::{cli, terminal};
 

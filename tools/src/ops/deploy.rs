@@ -9,13 +9,13 @@ mod level;
 mod mounts;
 pub mod plan;
 pub mod reach;
+pub mod remove;
 mod resolve;
 pub mod sources;
 pub mod together;
 pub mod volumes;
 mod wanted;
 pub mod withdraw;
-pub mod writers;
 mod zone;
 
 use std::path::Path;
@@ -36,7 +36,7 @@ use crate::ops::app::deployment::{Deployment, newest};
 use crate::ops::app::outcome::{End, Outcome};
 use crate::ops::app::wait::{WaitOptions, wait};
 use crate::ops::context::Context;
-use crate::ops::release::{Preparation, Receipt, Release, State};
+use crate::ops::release::{Preparation, Receipt, Release, State, writers};
 use crate::ops::report::Silent;
 use crate::ops::specs::foreign::{self, ComposeOptions};
 use crate::ops::specs::{self, Change, Input, Source, from_image, sites};
@@ -75,15 +75,15 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
     }
     writers::inspect(context, &state, &mut wanted).await?;
     grants::stop_withdrawn(context, &state, &mut wanted).await?;
-    let release = Release { volumes, ..Release::new(state, wanted) };
+    let release = Release::new(state, wanted);
     // If the submission is the only write, its own refusal is early enough.
-    if !release.volumes.changes.is_empty() || !release.plan.removals.is_empty() {
+    if !volumes.changes.is_empty() || !release.plan.removals.is_empty() {
         release.check_conflicts(context).await?;
     }
     release.check(context, &args.compose.force)?;
-    release.volumes.report(context);
+    volumes.report(context);
     store_sources(context, &change).await?;
-    let ours = apply(context, &release, options).await?.into_one()?;
+    let ours = apply(context, &release, &volumes, options).await?.into_one()?;
     let outcome = wait(context, &ours, options).await?;
     if outcome.outcome == End::Served {
         reach::report(context, &source.spec).await;
@@ -92,10 +92,15 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
 }
 
 /// Prepares the volumes of a release, and applies it.
-async fn apply(context: &Context, release: &Release, options: &WaitOptions) -> Result<Receipt> {
+async fn apply(
+    context: &Context,
+    release: &Release,
+    volumes: &VolumePlan,
+    options: &WaitOptions,
+) -> Result<Receipt> {
     let apps = Vec::from_iter(release.wanted.apps.iter().map(|app| app.submission.clone()));
-    let work = release.volumes.apply(context, &apps);
-    let preparation = Preparation { work, needs_stops: release.volumes.changes_files() };
+    let work = volumes.apply(context, &apps);
+    let preparation = Preparation { work, needs_stops: volumes.changes_files() };
     release.apply_after(context, preparation, Some(options.timeout)).await
 }
 

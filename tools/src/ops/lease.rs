@@ -28,6 +28,15 @@ pub struct Operation {
     pub apps: BTreeSet<String>,
 }
 
+impl Operation {
+    /// Two of them at once would take two nodes down.
+    #[must_use]
+    pub fn upgrade() -> Self {
+        let advice = "repeat its `quelea node upgrade --all` to continue".into();
+        Self { name: "the rolling upgrade of the nodes".into(), advice, apps: BTreeSet::new() }
+    }
+}
+
 /// Does `work` under a lease in each namespace of the operation's apps.
 ///
 /// # Errors

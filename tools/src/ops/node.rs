@@ -244,7 +244,7 @@ async fn revoke_key(context: &Context, name: &str) -> Result<()> {
     let secrets = values::readable_by(context, name).await?;
     volumes::lost::keep_waiting(context, name).await?;
     // Only this node's records say that its pods have completed. Nothing here may hold up the rest.
-    let _ = super::app::run_once::delete_leftovers(context, None).await;
+    let _ = super::project::run_once::delete_leftovers(context, None).await;
     context.submit(&bundle.certify(Key::NodeKey(name), None)?).await?;
     values::warn_of(context, name, &secrets);
     Ok(())

@@ -1,7 +1,10 @@
-//! A project as one unit: the apps of a file, or of a namespace.
+//! Commands on what is deployed. A [`Project`] is the apps of a file, or of a namespace.
 
 pub mod history;
+pub mod lifecycle;
 mod rollback;
+pub mod run_once;
+pub mod scale;
 mod several;
 
 use std::time::Duration;
@@ -14,7 +17,6 @@ use planner::{DesiredState, Removal};
 use sched::spec::Kind;
 
 use crate::ops::app::deployment::Deployment;
-use crate::ops::app::lifecycle;
 use crate::ops::app::outcome::{End, Outcome};
 use crate::ops::app::stack::{self, Member};
 use crate::ops::app::wait::WaitOptions;
@@ -137,7 +139,7 @@ impl Project {
         if wanted.apps.is_empty() && left.is_empty() {
             context.note(format!("no app of {} is stopped", self.name));
         }
-        crate::ops::deploy::writers::inspect(context, &state, &mut wanted).await?;
+        crate::ops::release::writers::inspect(context, &state, &mut wanted).await?;
         let mut release = Release::new(state, wanted);
         release.check(context, force)?;
         release.refresh_configs(context).await?;

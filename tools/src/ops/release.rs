@@ -10,6 +10,7 @@ mod rollouts;
 mod stage;
 mod state;
 mod watch;
+pub mod writers;
 
 use anyhow::{Result, ensure};
 use client::{Error, ErrorCode, full, routes};
@@ -26,7 +27,6 @@ use self::revisions::Entry;
 pub use self::state::{AppState, State};
 pub use self::watch::Receipt;
 use crate::ops::context::{Context, split_namespace};
-use crate::ops::deploy::volumes::VolumePlan;
 use crate::ops::specs::ValueChange;
 use crate::ops::values::versions;
 
@@ -35,7 +35,6 @@ pub struct Release {
     pub state: State,
     pub wanted: DesiredState,
     pub plan: Plan,
-    pub volumes: VolumePlan,
     pub values: Vec<ValueChange>,
     /// The project's revision that it makes.
     pub entry: Option<Entry>,
@@ -45,12 +44,12 @@ pub struct Release {
 }
 
 impl Release {
-    /// Plans a change that needs no new volumes or values.
+    /// Plans a change that needs no new values.
     #[must_use]
     pub fn new(state: State, wanted: DesiredState) -> Self {
         let plan = planner::plan(&state.versions(), &wanted);
-        let (volumes, values, on_failure) = Default::default();
-        Self { state, wanted, plan, volumes, values, entry: None, on_failure, restores: None }
+        let (values, on_failure) = Default::default();
+        Self { state, wanted, plan, values, entry: None, on_failure, restores: None }
     }
 
     /// Plans the submission of one stored version.
@@ -58,7 +57,7 @@ impl Release {
         let app = App::wanted(submission);
         let state = State::around(context, &app).await?;
         let mut wanted = DesiredState { apps: vec![app], ..DesiredState::default() };
-        crate::ops::deploy::writers::inspect(context, &state, &mut wanted).await?;
+        writers::inspect(context, &state, &mut wanted).await?;
         Ok(Self::new(state, wanted))
     }
 

@@ -53,6 +53,7 @@ mod pools;
 mod projects;
 mod reboots;
 mod registry;
+mod releases;
 mod repairs;
 mod revisions;
 mod scheduled_backups;

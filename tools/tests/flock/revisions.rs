@@ -3,14 +3,14 @@
 use crate::support::{Flock, eventually};
 
 /// A flock with the project `shop`.
-struct Shop(Flock);
+pub(crate) struct Shop(pub(crate) Flock);
 
-const DATA: &str = "volumes: ['data:/data'], ";
-const PASSWORD: &str = "secrets: [{ source: pw, target: /pw }], ";
-const CRASH: &str = "entrypoint: [/bin/sh, -c, 'exit 1'], ";
+pub(crate) const DATA: &str = "volumes: ['data:/data'], ";
+pub(crate) const PASSWORD: &str = "secrets: [{ source: pw, target: /pw }], ";
+pub(crate) const CRASH: &str = "entrypoint: [/bin/sh, -c, 'exit 1'], ";
 
 impl Shop {
-    fn new(name: &str) -> Self {
+    pub(crate) fn new(name: &str) -> Self {
         let flock = Flock::up(name, 1);
         flock.import_tools();
         flock.file("pw", "first");
@@ -18,7 +18,7 @@ impl Shop {
     }
 
     /// Writes the file, given each service's name and further keys.
-    fn file(&self, services: &[(&str, &str)]) -> String {
+    pub(crate) fn file(&self, services: &[(&str, &str)]) -> String {
         let mut text =
             "name: shop\nvolumes: { data: }\nsecrets: { pw: { file: pw } }\nservices:\n".to_owned();
         for (name, keys) in services {
@@ -36,11 +36,11 @@ impl Shop {
         self.0.ok(&["exec", &format!("shop/{app}.0"), "--", "/bin/sh", "-c", script])
     }
 
-    fn runs(&self, app: &str) -> bool {
+    pub(crate) fn runs(&self, app: &str) -> bool {
         self.0.say(&["exec", &format!("shop/{app}.0"), "--", "/bin/sh", "-c", ":"]).code == 0
     }
 
-    fn results(&self) -> Vec<String> {
+    pub(crate) fn results(&self) -> Vec<String> {
         let history = self.0.json(&["history", "shop"]);
         history.as_array().unwrap().iter().map(|it| it["ended"].as_str().unwrap().into()).collect()
     }

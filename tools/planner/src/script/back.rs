@@ -10,7 +10,7 @@ use super::{Change, OnFailure, Part, Request};
 use crate::{App, Cause, DesiredState, Removal, has_left, is_same_version, restored};
 
 /// With the value `safe`, this label says that the previous image can read what the app writes.
-pub const DOWNGRADE_LABEL: &str = "quelea/downgrade";
+const DOWNGRADE_LABEL: &str = "quelea.downgrade";
 
 /// The reasons not to go back.
 #[derive(Default)]

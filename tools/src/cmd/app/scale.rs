@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use anyhow::Result;
 
 use crate::cli;
-use crate::ops::app::scale;
 use crate::ops::context::Context;
+use crate::ops::project::scale;
 use crate::output::{Format, rollout};
 
 pub(crate) async fn scale(

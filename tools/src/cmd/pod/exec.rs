@@ -15,10 +15,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 use crate::cli;
-use crate::ops::app::run_once;
 use crate::ops::context::Context;
 use crate::ops::failure::interruptible;
 use crate::ops::pod::exec::{Exit, Frame, Session};
+use crate::ops::project::run_once;
 use crate::output::session;
 use crate::terminal::{self, Raw};
 

@@ -1,7 +1,7 @@
 //! An app as it is deployed now: its newest submission, and the version that really runs.
 
 use anyhow::Result;
-use client::types::App;
+use client::types::{App, Pod};
 use client::{PersistentClient, only, routes};
 pub use planner::{is_same_version, original, restored};
 use records::{Key, Submission};
@@ -61,6 +61,18 @@ impl Deployment {
             is_same_version(&old, &self.newest) && old.restarted_ms < self.newest.restarted_ms
         };
         Ok(is_unsettled && self.newest.fallback()?.is_some_and(restarts))
+    }
+
+    /// The version that starts an app which is stopped or has ended.
+    pub async fn started(&self, context: &Context) -> Result<Submission> {
+        let Submission { namespace, app, stopped, .. } = &self.newest;
+        let mut submission = Submission { stopped: false, ..self.in_effect()? };
+        let pods = only(&routes::pods(), namespace, app);
+        // A node that has not seen the stop yet would keep its completed pods.
+        if !stopped || context.endpoint.get::<Vec<Pod>>(&pods).await?.iter().any(|pod| pod.over) {
+            (submission.restarted_ms, submission.paused) = (self.restart_ms(), false);
+        }
+        Ok(submission)
     }
 
     /// A value of `restarted_ms` that replaces all pods, even if another operator's clock is ahead.

@@ -81,3 +81,12 @@ pub async fn spec(
     };
     Ok(view)
 }
+
+/// The entries of an array of tables in a spec.
+pub(in crate::ops) fn tables<'a>(
+    spec: &'a mut toml::Table,
+    key: &str,
+) -> impl Iterator<Item = &'a mut toml::Table> {
+    let list = spec.get_mut(key).and_then(toml::Value::as_array_mut);
+    list.into_iter().flatten().filter_map(toml::Value::as_table_mut)
+}

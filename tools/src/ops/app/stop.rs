@@ -15,7 +15,7 @@ use crate::ops::context::{Context, split_namespace};
 use crate::ops::failure::undecided;
 
 /// How often timeouts are checked while the watch is idle.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Stops an app. Without a `timeout` it does not wait for the replicas to terminate.
 pub async fn stop(context: &Context, app: &str, timeout: Option<Duration>) -> Result<Outcome> {

@@ -8,8 +8,8 @@ use sched::Owner;
 
 use super::schedule;
 use crate::ops::app::deployment::Deployment;
-use crate::ops::app::run_once;
 use crate::ops::context::Context;
+use crate::ops::project::run_once;
 use crate::ops::volumes::sources::choice::{self, Choice};
 use crate::ops::volumes::{from_backup, named, remove};
 

@@ -75,13 +75,13 @@ pub async fn plan(context: &Context, args: &Input) -> Result<Preview> {
         checked => checked?,
     }
     constraints::warn_unmet(context, &change.specs().collect::<Vec<_>>()).await?;
-    let Proposal { release, unbuilt, orphans, .. } =
+    let Proposal { release, mut volumes, unbuilt, orphans, .. } =
         propose(context, args, &mut change, volumes).await?;
     let hazards = release.accepted_hazards(&args.compose.force)?;
     let hazards = hazards.iter().map(|hazard| format!("warning: {}", hazard.effect));
     let hazards = Vec::from_iter(hazards.chain(release.obstacles()));
     let clashes = release.clashes();
-    let Release { wanted, plan, mut volumes, mut values, .. } = release;
+    let Release { wanted, plan, mut values, .. } = release;
     values.retain(|it| !versions::is_version(&it.value.name) && it.state != ValueState::Adopted);
     let built = |app: planner::App| (!unbuilt.contains(&app.name)).then_some(app.submission);
     let submissions = Vec::from_iter(wanted.apps.into_iter().map(built));

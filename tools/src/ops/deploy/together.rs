@@ -34,7 +34,7 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
         let (change, mut proposal) = checked(context, args).await?;
         let revisions = Revisions::read(context, change.namespaces()).await?;
         begin(context, &revisions, &mut proposal.release, &args.message).await?;
-        match apply(context, &proposal.release, options).await {
+        match apply(context, &proposal.release, &proposal.volumes, options).await {
             Err(error) if error.is::<Outdated>() && attempts.next().is_some() => {
                 context.note("another release has changed these apps meanwhile; planning again");
             }
@@ -110,11 +110,11 @@ async fn checked(context: &Context, args: &Input) -> Result<(Change, Proposal)> 
     proposal.release.accepted_hazards(&args.compose.force)?;
     // A build moves its tag in the flock, so it follows all checks that do not need the image.
     if change.build_images(context).await? {
-        proposal = propose(context, args, &mut change, proposal.release.volumes).await?;
+        proposal = propose(context, args, &mut change, proposal.volumes).await?;
     }
     proposal.release.check_conflicts(context).await?;
     proposal.release.check(context, &args.compose.force)?;
-    proposal.release.volumes.report(context);
+    proposal.volumes.report(context);
     proposal.orphans.iter().for_each(|fate| context.note(fate));
     super::store_sources(context, &change).await?;
     Ok((change, proposal))

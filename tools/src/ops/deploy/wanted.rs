@@ -9,17 +9,18 @@ use sched::spec::{Container, Kind};
 
 use super::resolve::resolve;
 use super::volumes::VolumePlan;
-use super::{grants, rerun_if_failed, writers};
-use crate::ops::app::remove::Selection;
+use super::{grants, rerun_if_failed};
 use crate::ops::app::stack::{self, Member};
 use crate::ops::context::Context;
+use crate::ops::deploy::remove::Selection;
 use crate::ops::failure::{Code, failure};
-use crate::ops::release::{Release, State};
+use crate::ops::release::{Release, State, writers};
 use crate::ops::specs::{Change, Input, Source, ValueChange};
 
 /// What some files would change.
 pub(super) struct Proposal {
     pub(super) release: Release,
+    pub(super) volumes: VolumePlan,
     /// The apps whose images have to be built first. Their submissions lack those.
     pub(super) unbuilt: BTreeSet<String>,
     /// The values to delete with orphans, once the release has succeeded.
@@ -82,8 +83,8 @@ pub(super) async fn propose(
         replaced.for_each(|secret| secret.change = SecretChange::Render);
     }
     wanted.secrets.extend(unused.secrets(SecretChange::Prune));
-    let mut release = Release { volumes, values, ..Release::new(state, wanted) };
-    release.on_failure = on_failure(&release, change);
+    let mut release = Release { values, ..Release::new(state, wanted) };
+    release.on_failure = on_failure(&release, change, &volumes);
     let fate =
         |orphan: Member| match (release.removed().find(|it| *it.0 == orphan.name()), orphan.name())
         {
@@ -94,15 +95,15 @@ pub(super) async fn propose(
             (Some(_), app) => format!("{app} is no longer in the file and is stopped"),
         };
     let orphans = orphans.into_iter().map(fate).chain(stack::strays(&members, change)).collect();
-    Ok(Proposal { release, unbuilt, unused, orphans })
+    Ok(Proposal { release, volumes, unbuilt, unused, orphans })
 }
 
-fn on_failure(release: &Release, change: &Change) -> OnFailure {
+fn on_failure(release: &Release, change: &Change, volumes: &VolumePlan) -> OnFailure {
     let touched = release.touched();
     match change.stack {
         // There is nothing to go back to, and the operator needs the failed pods to see why.
         _ if !touched.iter().any(|app| release.state.apps.contains_key(app)) => OnFailure::Ignore,
-        Some(_) => release.volumes.conversion().map_or(OnFailure::Undo, OnFailure::Pause),
+        Some(_) => volumes.conversion().map_or(OnFailure::Undo, OnFailure::Pause),
         None if touched.len() == 1 => OnFailure::Ignore,
         // They may have nothing to do with each other.
         None => OnFailure::Pause("spec files are rolled back one by one".into()),

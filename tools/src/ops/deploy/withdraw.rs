@@ -8,10 +8,10 @@ use records::Key;
 
 use super::sources::SourceSet;
 use super::together;
-use crate::ops::app::remove::Selection;
 use crate::ops::app::stack;
 use crate::ops::app::wait::WaitOptions;
 use crate::ops::context::Context;
+use crate::ops::deploy::remove::Selection;
 use crate::ops::failure::missing;
 use crate::ops::report::Silent;
 use crate::ops::specs::foreign::{ComposeOptions, convert_stored};

@@ -10,6 +10,7 @@ use sched::record::{DRAIN, REBOOT};
 use setup::order::Action;
 
 use crate::ops::context::Context;
+use crate::ops::lease::{self, Operation};
 use crate::ops::list;
 use crate::ops::node::{self, health};
 use crate::ops::upgrade::{self, BootImage};
@@ -130,6 +131,19 @@ async fn evict_and_upgrade(
 /// Upgrades every machine that Quelea boots and that runs another image. Stops at the first that
 /// rolls back.
 pub async fn all(context: &Context, images: &[BootDir], options: &Options) -> Result<Nodes> {
+    lease::hold(context, &Operation::upgrade(), Box::pin(in_turn(context, images, options))).await
+}
+
+async fn in_turn(context: &Context, images: &[BootDir], options: &Options) -> Result<Nodes> {
+    // An interrupted upgrade leaves a node like that, perhaps with the new image already.
+    for node in list::nodes(context)
+        .await?
+        .nodes
+        .iter()
+        .filter(|it| it.wish == REBOOT && it.state == "alive")
+    {
+        node::set_wish(context, &node.name, "").await?;
+    }
     health::check(context, ALONE).await.context("no node was upgraded")?;
     let nodes = list::nodes(context).await?.nodes;
     let is_alone = nodes.iter().filter(|node| !node.tiebreaker).count() == 1;

@@ -47,7 +47,7 @@ impl Project {
             at_ms,
         };
         let mut wanted = past.wanted().await.with_context(cannot)?;
-        crate::ops::deploy::writers::inspect(context, &state, &mut wanted).await?;
+        crate::ops::release::writers::inspect(context, &state, &mut wanted).await?;
         let on_failure = OnFailure::Pause("a rollback is not undone".into());
         let mut release =
             Release { restores: Some(target), on_failure, ..Release::new(state, wanted) };

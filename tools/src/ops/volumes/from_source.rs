@@ -13,10 +13,11 @@ use super::{from_backup, mounted, named, restore};
 use crate::ops::app::deployment::Deployment;
 use crate::ops::app::submit::submit;
 use crate::ops::app::wait::{WaitOptions, wait};
-use crate::ops::app::{lifecycle, stack, stop};
+use crate::ops::app::{stack, stop};
 use crate::ops::backup::schedule;
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::failure::missing;
+use crate::ops::lease::{self, Operation};
 use crate::text;
 
 pub struct Request {
@@ -45,8 +46,30 @@ pub async fn restore(
     if let Some(node) = &request.node {
         context.reach(node).await?;
     }
-    let mut steps = choose(context, found, request, u64::MAX).await?;
+    let steps = choose(context, found, request, u64::MAX).await?;
     let apps = users(context, &steps).await?;
+    let names = BTreeSet::from_iter(apps.iter().map(|it| format!("{}/{}", it.namespace, it.app)));
+    let volume = steps.first().map(|step| step.to.to_string()).unwrap_or_default();
+    let name = format!("the restore of {}", found.project.as_ref().unwrap_or(&volume));
+    let work = Box::pin(replace(context, found, request, steps, apps));
+    if names.is_empty() {
+        return work.await;
+    }
+    let advice = format!(
+        "repeat its `quelea backup restore`, or go on with the present files: `quelea start {}`",
+        Vec::from_iter(names.iter().map(String::as_str)).join(" ")
+    );
+    lease::hold(context, &Operation { name, advice, apps: names }, work).await
+}
+
+/// Stops the apps, takes the steps, and starts the apps again.
+async fn replace<'a>(
+    context: &Context,
+    found: &'a Sources,
+    request: &Request,
+    mut steps: Vec<Step<'a>>,
+    apps: Vec<Submission>,
+) -> Result<BTreeMap<String, Source>> {
     let begun =
         apps.iter().filter(|app| app.stopped_for_restore).map(|app| app.restore_sources_ms).max();
     // The clocks of this machine and of the nodes may differ. Backups have whole seconds.
@@ -271,7 +294,7 @@ async fn start(context: &Context, apps: &[Submission], timeout: Option<Duration>
         let submitted = async {
             let now = Deployment::get(context, namespace, app).await?;
             if now.newest.stopped_for_restore {
-                records.push(submit(context, lifecycle::started(context, &now).await?).await?);
+                records.push(submit(context, now.started(context).await?).await?);
             }
             anyhow::Ok(())
         };

@@ -125,13 +125,13 @@ impl Files {
             let (name, newest) = (version.name.clone(), version.submission.clone());
             match next.apps.get(&newest.app) {
                 Some(image) if *image == self.apps[&newest.app] => {
-                    drop(wanted.unchanged.insert(name.clone()))
+                    _ = wanted.unchanged.insert(name.clone())
                 }
                 Some(_) => {}
                 None if id / 128 % 2 == 1 => {
-                    drop(wanted.removals.insert(name.clone(), Removal::Delete))
+                    _ = wanted.removals.insert(name.clone(), Removal::Delete)
                 }
-                None => drop(wanted.removals.insert(name.clone(), Removal::Retire)),
+                None => _ = wanted.removals.insert(name.clone(), Removal::Retire),
             }
             let fate = Fate { serves: true, ..Fate::default() };
             deployed.insert(

@@ -5,10 +5,10 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use super::scheduled::{moment, short};
-use crate::ops::app::run_once;
 use crate::ops::backup::test_restore::TestRestore;
 use crate::ops::context::Context;
 use crate::ops::failure::interruptible;
+use crate::ops::project::run_once;
 use crate::ops::volumes::sources::{self, Source};
 use crate::ops::volumes::{explain_lost_node, from_backup, from_source, target};
 use crate::output::{self, Column, Format, column};

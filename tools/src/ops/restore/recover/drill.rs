@@ -8,7 +8,7 @@ use records::{IngressSettings, Key, Submission, backup};
 use sched::Owner;
 use sched::volume::{Kind, VolumeRecord};
 
-use crate::ops::app::run_once::tables;
+use crate::ops::app::spec::tables;
 
 /// What differs from the original flock.
 #[derive(Default)]

@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::ops::deploy::sources::SourceSet;
-use crate::ops::deploy::{wanted, writers};
+use crate::ops::deploy::wanted;
+use crate::ops::release::writers;
 use crate::ops::report::Silent;
 use crate::ops::specs;
 

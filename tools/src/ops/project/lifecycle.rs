@@ -1,17 +1,15 @@
 //! Starts, restarts, rolls back, pauses and resumes a deployed app.
 
 use anyhow::{Context as _, Result, bail};
-use client::types::Pod;
-use client::{only, routes};
 use gossip::Record;
 use records::Submission;
 use sched::spec::Kind;
 
-use super::deployment::{Deployment, is_same_version, original, restored};
-use super::history::load_generation;
-use super::outcome::{End, Outcome};
-use super::submit::submit;
-use super::wait::{WaitOptions, wait};
+use crate::ops::app::deployment::{Deployment, is_same_version, original, restored};
+use crate::ops::app::history::load_generation;
+use crate::ops::app::outcome::{End, Outcome};
+use crate::ops::app::submit::submit;
+use crate::ops::app::wait::{WaitOptions, wait};
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::deploy::volumes::inventory::check_volumes_exist;
 use crate::ops::release::Release;
@@ -48,13 +46,8 @@ pub async fn start(
 /// # Errors
 /// One of its volumes is gone.
 pub async fn started(context: &Context, now: &Deployment) -> Result<Submission> {
-    let Submission { namespace, app, stopped, .. } = &now.newest;
-    let mut submission = Submission { stopped: false, ..now.in_effect()? };
-    let pods = only(&routes::pods(), namespace, app);
-    // A node that has not seen the stop yet would keep its completed pods.
-    if !stopped || context.endpoint.get::<Vec<Pod>>(&pods).await?.iter().any(|pod| pod.over) {
-        (submission.restarted_ms, submission.paused) = (now.restart_ms(), false);
-    }
+    let (Submission { namespace, app, .. }, submission) =
+        (&now.newest, now.started(context).await?);
     let cannot = || format!("cannot start {namespace}/{app}");
     check_volumes_exist(context, &submission).await.with_context(cannot)?;
     Ok(submission)

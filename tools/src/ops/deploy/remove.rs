@@ -10,9 +10,9 @@ use records::{Key, Right, Verb};
 use sched::Spec;
 use serde::Serialize;
 
-use super::deployment::no_app;
-use super::stack::{self, Member};
-use super::stop::gone;
+use crate::ops::app::deployment::no_app;
+use crate::ops::app::stack::{self, Member};
+use crate::ops::app::stop::gone;
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::deploy::{sources, withdraw};
 use crate::ops::failure::{Code, missing};

@@ -8,7 +8,7 @@ use planner::{App, DesiredState, HazardKind, VolumeState, Writer};
 use records::Submission;
 use sched::{Owner, Spec};
 
-use crate::ops::app::run_once::tables;
+use crate::ops::app::spec::tables;
 use crate::ops::context::Context;
 use crate::ops::release::{Release, State};
 use crate::ops::volumes::named;
@@ -73,7 +73,7 @@ async fn ask(context: &Context, volume: &NamedVolume) -> Result<Option<(VolumeWr
 }
 
 /// What the wanted versions declare replaces what the deployed ones do.
-pub(super) fn state_of(
+pub fn state_of(
     owner: &Owner,
     answer: VolumeWriters,
     is_unread: bool,

@@ -6,10 +6,10 @@ use sched::Spec;
 use sched::spec::Kind;
 use toml::de::DeTable;
 
-use super::deployment::Deployment;
 use super::lifecycle::submit_and_wait;
-use super::outcome::Outcome;
-use super::wait::WaitOptions;
+use crate::ops::app::deployment::Deployment;
+use crate::ops::app::outcome::Outcome;
+use crate::ops::app::wait::WaitOptions;
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::deploy::volumes::planned_apps;
 use crate::ops::volumes::named::{self, Request};
@@ -35,7 +35,7 @@ pub async fn scale(
     }
     let document = with_replicas(&now.document, replicas)?;
     let scaled = Submission { document, origin: 0, ..now };
-    let scaled = crate::ops::deploy::writers::admit(context, scaled, force).await?;
+    let scaled = crate::ops::release::writers::admit(context, scaled, force).await?;
     let request = |entry: &Volume, slot| {
         let Volume { size_bytes, class, retain_ms, .. } = entry.clone();
         let create = CreateVolume {

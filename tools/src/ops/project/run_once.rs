@@ -15,12 +15,13 @@ use sched::spec::{RUNS_AS_LABEL, Role, VolumeKind, template};
 use tokio::io::AsyncWriteExt as _;
 use toml::{Table, Value};
 
-use super::deployment::Deployment;
-use super::remove::{Selection, remove};
-use super::stop::POLL_INTERVAL;
-use super::submit::submit;
-use super::watch::AppWatcher;
+use crate::ops::app::deployment::Deployment;
+use crate::ops::app::spec::tables;
+use crate::ops::app::stop::POLL_INTERVAL;
+use crate::ops::app::submit::submit;
+use crate::ops::app::watch::AppWatcher;
 use crate::ops::context::{Context, split_namespace};
+use crate::ops::deploy::remove::{Selection, remove};
 use crate::ops::failure::undecided;
 
 /// The top-level keys that the job takes from the app.
@@ -73,7 +74,7 @@ pub async fn create_with_consent(
 ) -> Result<String> {
     let (job, of) = prepare(context, request).await?;
     let app = Deployment::get(context, &of.namespace, &of.app).await?.in_effect()?;
-    let job = crate::ops::deploy::writers::admit_one_off(context, job, &app, force).await?;
+    let job = crate::ops::release::writers::admit_one_off(context, job, &app, force).await?;
     // The next command tries again.
     let _ = delete_leftovers(context, Some(&of)).await;
     let name = format!("{}/{}", job.namespace, job.app);
@@ -196,15 +197,6 @@ fn document(text: &str, spec: &Spec, name: &str, request: &Request) -> Result<St
     }
     job.insert("container".into(), containers.into());
     Ok(job.to_string())
-}
-
-/// The entries of an array of tables in a spec.
-pub(in crate::ops) fn tables<'a>(
-    spec: &'a mut Table,
-    key: &str,
-) -> impl Iterator<Item = &'a mut Table> {
-    let list = spec.get_mut(key).and_then(Value::as_array_mut);
-    list.into_iter().flatten().filter_map(Value::as_table_mut)
 }
 
 fn stand_by(container: &mut Table, Request { entrypoint, args, .. }: &Request) {

@@ -1,0 +1,125 @@
+//! What the flock finishes, undoes or reports after the client has gone.
+
+use std::process::{Child, Stdio};
+
+use crate::revisions::{CRASH, DATA, PASSWORD, Shop};
+use crate::support::{Flock, eventually};
+
+/// Its pods end only when the test lets them.
+const SLOW: &str = "entrypoint: [/bin/sh, -c, 'trap \"echo closing\" TERM; \
+                    until [ -e /data/go ]; do sleep 0.2; done'], ";
+
+impl Shop {
+    fn spawn(&self, args: &[&str]) -> Child {
+        self.0.command(args).stderr(Stdio::null()).spawn().unwrap()
+    }
+
+    fn alerts(&self) -> String {
+        self.0.line("alert ls -o json")
+    }
+
+    /// Runs a database that outlasts its stop.
+    fn run_slow_database(&self) {
+        let text = std::fs::read_to_string(self.file(&[("db", &format!("{DATA}{SLOW}"))])).unwrap();
+        self.0
+            .ok(&["run", &self.0.file("compose.yaml", &text.replace("period: 1s", "period: 5m"))]);
+    }
+
+    fn await_closing(&self) {
+        eventually("it is told to stop", || self.0.line("logs shop/db.0").contains("closing"));
+    }
+
+    fn let_database_end(&self) {
+        let volumes = self.0.json(&["volume", "ls"]);
+        let live = volumes.as_array().unwrap().iter().find(|it| it["state"] == "live").unwrap();
+        std::fs::write(format!("{}/go", live["path"].as_str().unwrap()), "").unwrap();
+    }
+}
+
+fn kill(mut client: Child) {
+    client.kill().unwrap();
+    assert!(!client.wait().unwrap().success());
+}
+
+#[test]
+fn a_rename_ends_without_its_client_and_the_node_that_led_it() {
+    let shop = Shop(Flock::up("unattended", 3));
+    shop.0.import_tools();
+    shop.0.file("pw", "first");
+    shop.0.line("node cordon n3");
+    shop.run_slow_database();
+    let client = shop.spawn(&["--node", "n3", "run", &shop.file(&[("postgres", DATA)])]);
+    shop.await_closing();
+    kill(client);
+    shop.0.line("dev kill n3");
+    assert!(!shop.runs("postgres"));
+    shop.let_database_end();
+    eventually("the new service runs", || shop.runs("postgres"));
+    eventually("the history has it", || shop.results() == ["served", "served"]);
+}
+
+#[test]
+fn a_detached_release_is_undone_whole_or_pauses_as_its_plan_said() {
+    let shop = Shop::new("detached");
+    shop.0.ok(&["run", &shop.file(&[("db", DATA), ("web", ""), ("worker", PASSWORD)])]);
+    shop.0.file("pw", "second");
+    shop.0.ok(&[
+        "run",
+        &shop.file(&[("db", DATA), ("web", CRASH), ("worker", PASSWORD)]),
+        "--detach",
+    ]);
+    let password = || shop.0.say(&["exec", "shop/worker.0", "--", "/bin/sh", "-c", "cat /pw"]).out;
+    eventually("it is undone", || shop.results() == ["served", "undone"] && password() == "first");
+    assert_eq!(shop.0.line("secret get shop/pw"), "first");
+
+    shop.0.file("pw", "first");
+    let upgrade = |labels: &str| {
+        let db = format!("{DATA}{labels}image: hello, ");
+        shop.file(&[("db", &db), ("web", CRASH), ("worker", PASSWORD)])
+    };
+    let warns = |file: &str| shop.0.ok(&["plan", file]).contains("may have upgraded the data");
+    assert!(!warns(&upgrade("labels: { quelea.downgrade: safe }, ")) && warns(&upgrade("")));
+    shop.0.ok(&["run", &upgrade(""), "--detach"]);
+    eventually("an alert names it", || shop.alerts().contains("revision 3 of shop is paused"));
+    assert!(shop.0.line("why shop/db").contains("quelea rollback shop/"));
+    shop.0.line("rollback shop/");
+    assert!(shop.runs("db") && !shop.alerts().contains("ChangeUnfinished"));
+}
+
+#[test]
+fn a_restore_keeps_other_commands_out_and_raises_an_alert_when_its_client_dies() {
+    let shop = Shop(Flock::up("lease", 2));
+    shop.0.import_tools();
+    shop.0.file("pw", "first");
+    shop.0.line("node cordon n2");
+    shop.run_slow_database();
+    shop.0.line("node uncordon n2");
+    shop.0.line("volume copy shop/data --to n2");
+    let client = shop.spawn(&["backup", "restore", "shop/data", "--from", "latest"]);
+    shop.await_closing();
+    shop.0.refuses("start shop/db --detach", "the restore of shop/data");
+    kill(client);
+    eventually("an alert names it", || shop.alerts().contains("shop/data was interrupted"));
+    shop.0.line("start shop/db --detach");
+    assert!(!shop.alerts().contains("ChangeUnfinished"));
+    shop.let_database_end();
+}
+
+#[test]
+fn a_job_stays_completed_when_its_node_is_forgotten() {
+    let flock = Flock::up("job-memory", 3);
+    flock.import_tools();
+    let spec = "app = 'import'\nkind = 'job'\nplace.require = ['node == n3']\n\
+                [[container]]\nname = 'main'\nimage = 'tools'\ncommand = ['/bin/sh', '-c', ':']\n";
+    let file = flock.file("job.toml", spec);
+    flock.ok(&["run", &file]);
+    flock.line("dev kill n3");
+    eventually("another node coordinates it", || {
+        let app = &flock.json(&["ps"])["apps"][0];
+        app["coordinator"] != "n3" && app["phase"] == "completed"
+    });
+    eventually("it is forgotten", || flock.say(&["node", "forget", "n3"]).code == 0);
+    assert_eq!(flock.json(&["run", &file, "--timeout", "20"])["outcome"], "completed");
+    // No node could run it again.
+    assert_ne!(flock.say(&["restart", "import", "--timeout", "2"]).code, 0);
+}
