@@ -125,11 +125,13 @@ pub(super) async fn rm(context: &Context, format: Format, args: &cli::Rm) -> Res
             selection
         }
         None => {
-            let (mut all, options) = (Selection::default(), (&args.translation).into());
-            for name in &args.app {
-                all.add(Selection::named(context, name, &options, args.remove_orphans).await?);
-            }
-            all
+            Selection::of_names(
+                context,
+                &args.app,
+                &(&args.translation).into(),
+                args.remove_orphans,
+            )
+            .await?
         }
     };
     let timeout = (!args.detach).then_some(Duration::from_secs(args.timeout));

@@ -6,7 +6,7 @@ use crate::revisions::{CRASH, DATA, PASSWORD, Shop};
 use crate::support::{Flock, eventually};
 
 /// Its pods end only when the test lets them.
-const SLOW: &str = "entrypoint: [/bin/sh, -c, 'trap \"echo closing\" TERM; \
+const SLOW: &str = "entrypoint: [/bin/sh, -c, 'echo 1 >/data/rows; trap \"echo closing\" TERM; \
                     until [ -e /data/go ]; do sleep 0.2; done'], ";
 
 impl Shop {

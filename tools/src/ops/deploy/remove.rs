@@ -55,6 +55,23 @@ impl Selection {
         }
     }
 
+    /// As [`Selection::named`]. Files are read together, since one may need another.
+    pub async fn of_names(
+        context: &Context,
+        names: &[String],
+        options: &ComposeOptions,
+        with_orphans: bool,
+    ) -> Result<Self> {
+        if let Some(selection) = withdraw::select(context, names, options, with_orphans).await? {
+            return Ok(selection);
+        }
+        let mut all = Self::default();
+        for name in names {
+            all.add(Self::named(context, name, options, with_orphans).await?);
+        }
+        Ok(all)
+    }
+
     /// Selects the apps and values of some files.
     pub async fn of_change(context: &Context, change: &Change, with_orphans: bool) -> Result<Self> {
         let members = stack::members(context, change.namespaces()).await?;
