@@ -1,7 +1,7 @@
 //! Makes steps from a seed. It never sees the flock, so some commands meet a state that they do
 //! not expect, as an operator's do.
 
-use crate::project::{Defect, Format, LOCAL, Project, Service, Settings, Staging};
+use crate::project::{Defect, Format, LOCAL, Project, Service, Settings, StagingCopy};
 use crate::setting::SETTINGS;
 use crate::step::{Action, Fault, Interruption, Step, Target, VolumeVerb};
 
@@ -237,7 +237,7 @@ impl Generator {
     }
 
     fn staging(&mut self) {
-        let staging = Some(self.pick(&[Staging::OwnVolumes, Staging::SameVolumes]));
+        let staging = Some(self.pick(&[StagingCopy::OwnVolumes, StagingCopy::SameVolumes]));
         let mut project = Project { staging, ..self.project.clone() };
         project.services.values_mut().for_each(|it| it.has_route = false);
         // The operator may also remove a copy that does not exist.

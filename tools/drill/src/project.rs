@@ -39,7 +39,7 @@ pub struct Project {
     /// Of the manifests, the command names only the file with the workloads.
     pub is_partial: bool,
     /// The command has `--project staging`.
-    pub staging: Option<Staging>,
+    pub staging: Option<StagingCopy>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -60,7 +60,7 @@ pub enum Settings {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Staging {
+pub enum StagingCopy {
     OwnVolumes,
     /// The Compose file has the full names of production's volumes.
     SameVolumes,

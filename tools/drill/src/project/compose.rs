@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{Defect, HOST, LOCAL, MIGRATION, Project, Service, Settings, Staging, TAKEN_PORT};
+use super::{Defect, HOST, LOCAL, MIGRATION, Project, Service, Settings, StagingCopy, TAKEN_PORT};
 
 impl Project {
     pub(super) fn compose_files(&self) -> Vec<(String, String)> {
@@ -13,7 +13,7 @@ impl Project {
             text += &format!("  {name}: {}\n", self.service(name, service));
             if let Some(volume) = service.named_volume() {
                 volumes[compose_name(volume)] = match self.staging {
-                    Some(Staging::SameVolumes) => {
+                    Some(StagingCopy::SameVolumes) => {
                         json!({"external": true, "name": format!("shop_{}", compose_name(volume))})
                     }
                     _ => json!({}),
