@@ -337,8 +337,8 @@ pub fn convert_stored(request: &Request) -> Result<Conversion, Error> {
     kube::translate(request, &[])
 }
 
-/// The directory of an image of [`Conversion::contents`] that has the files. A node adds some of its
-/// own to the root.
+/// The directory of an image of [`Conversion::contents`] that has the files. A node adds some of
+/// its own to the root.
 #[must_use]
 pub fn content_directory(namespace: &str) -> String {
     format!("{namespace}-files")

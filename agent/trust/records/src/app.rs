@@ -90,8 +90,8 @@ sched::tagged! {
         52 => stopped_for_restore: bool,
         /// When that restore began. Later backups and copies hold what it is to replace.
         53 => restore_sources_ms: u64,
-        /// How many of its pods may write an exclusive volume at once. 0 from an older client, whose
-        /// `co_writers` lack the apps of other namespaces.
+        /// How many of its pods may write an exclusive volume at once. 0 from an older client,
+        /// whose `co_writers` lack the apps of other namespaces.
         70 => writing_pods: u32,
         _ => unknown,
     }
