@@ -92,8 +92,8 @@ sched::tagged! {
         53 => restore_sources_ms: u64,
         /// The id of the last release that has written this app; 0 for none.
         60 => release: u64,
-        /// How many of its pods may write an exclusive volume at once. 0 from an older client, whose
-        /// `co_writers` lack the apps of other namespaces.
+        /// How many of its pods may write an exclusive volume at once. 0 from an older client,
+        /// whose `co_writers` lack the apps of other namespaces.
         70 => writing_pods: u32,
         _ => unknown,
     }
