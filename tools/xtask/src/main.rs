@@ -7,6 +7,7 @@ extern crate skip;
 mod bench;
 mod budgets;
 mod check;
+mod compare;
 mod cross;
 mod demo;
 mod deps;
@@ -109,6 +110,8 @@ enum Task {
         #[arg(default_value = "")]
         only: String,
     },
+    /// Run the same files here and under Docker or Kubernetes, and compare; prints JSON
+    Compare(compare::Options),
     /// Deploy, update, roll back and drain real applications from their files; prints JSON
     Stacks {
         /// The applications [default: all]
@@ -149,6 +152,7 @@ fn perform(task: Task) -> Result<()> {
         Task::Release(options) => release::release(&options),
         Task::Escape(options) => escape::escape(&options),
         Task::Compat { only } => run::compat(&only),
+        Task::Compare(options) => compare::compare(&options),
         Task::Stacks { names } => stacks::run(&names),
         Task::Qemu(asked) => qemu::qemu(&asked),
         Task::Chaos(options) => qemu::chaos(options),

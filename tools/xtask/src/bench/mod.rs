@@ -17,7 +17,7 @@ mod image;
 mod ingress;
 mod map;
 mod net;
-mod peers;
+pub(crate) mod peers;
 mod release;
 mod sched;
 mod sites;

@@ -1,11 +1,11 @@
 //! Quelea beside Nomad and Kubernetes: the same web server on three nodes, one system after the
 //! other. SPECIFICATION.md has the method.
 
-mod kubernetes;
+pub(crate) mod kubernetes;
 mod nomad;
 mod processes;
 mod quelea;
-mod rack;
+pub(crate) mod rack;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -61,7 +61,7 @@ trait Cluster {
     fn inits(&self) -> &[u32];
 }
 
-struct Setup {
+pub(crate) struct Setup {
     /// Has `quelea`, `quelead` and `hello`.
     built: PathBuf,
     /// Keeps the peers' programs between runs.
@@ -69,6 +69,10 @@ struct Setup {
 }
 
 impl Setup {
+    pub(crate) fn new(built: PathBuf) -> Self {
+        Self { built, cache: run::root().join("target/peers") }
+    }
+
     /// Installs conda-forge packages once, and returns their `bin`.
     fn conda(&self, name: &str, packages: &[&str]) -> Result<PathBuf> {
         let prefix = self.cache.join(name);
@@ -87,7 +91,7 @@ type Samples = BTreeMap<(&'static str, &'static str), Vec<f64>>;
 
 pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
     run::install(&[("curl", "curl"), ("ip", "iproute2"), ("openssl", "openssl")])?;
-    let setup = Setup { built: run::build_release()?.dir, cache: run::root().join("target/peers") };
+    let setup = Setup::new(run::build_release()?.dir);
     let wanted = std::env::var("QUELEA_PEERS").ok();
     let is_wanted =
         |name: &str| wanted.as_ref().is_none_or(|all| all.split(',').any(|s| s == name));
@@ -204,7 +208,7 @@ fn wait_for_replicas(
 }
 
 /// Polls at a fiftieth of the time so far, which keeps its own cost low. Errors are retried.
-fn until(what: &str, mut is_done: impl FnMut() -> Result<bool>) -> Result<()> {
+pub(crate) fn until(what: &str, mut is_done: impl FnMut() -> Result<bool>) -> Result<()> {
     let began = Instant::now();
     loop {
         let result = is_done();
@@ -217,7 +221,7 @@ fn until(what: &str, mut is_done: impl FnMut() -> Result<bool>) -> Result<()> {
 }
 
 /// A program in the network namespace of a process.
-fn beside(pid: u32, program: impl AsRef<Path>) -> Command {
+pub(crate) fn beside(pid: u32, program: impl AsRef<Path>) -> Command {
     let mut command = Command::new("nsenter");
     command.args(["-n", "-t", &pid.to_string()]).arg(program.as_ref()).env("no_proxy", "*");
     command

@@ -87,7 +87,13 @@ fn apt_get(config: &Path) -> Command {
 /// Unpacks a package of a release, and returns the root of its files.
 pub(super) fn unpack(suite: &str, package: &str) -> Result<PathBuf> {
     let root = super::dir().join(suite).join(package);
-    super::unpack(apt_get(&lists(suite)?), package, &root).map(|()| root)
+    unpack_all(suite, &[package], &root).map(|()| root)
+}
+
+pub(crate) fn unpack_all(suite: &str, packages: &[&str], root: &Path) -> Result<()> {
+    let config = lists(suite)?;
+    fs::create_dir_all(root)?;
+    packages.iter().try_for_each(|package| super::unpack(apt_get(&config), package, root))
 }
 
 /// The URIs of Debian's two archives, as apt takes them.

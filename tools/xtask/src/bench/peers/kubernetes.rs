@@ -16,8 +16,10 @@ const CONTROL_PLANE: usize = NODES.len();
 /// The only user's. The API server can be reached only from the rack.
 const TOKEN: &str = "benchmark";
 
-struct Kubernetes {
-    rack: Rack,
+pub(crate) struct Kubernetes {
+    pub(crate) rack: Rack,
+    /// The client of containerd.
+    pub(crate) ctr: PathBuf,
     kubectl: PathBuf,
 }
 
@@ -49,6 +51,8 @@ fn prepare(rack: &Rack, built: &Path, tuned: bool) -> Result<()> {
         "authentication": { "webhook": { "enabled": false } },
         "authorization": { "mode": "AlwaysAllow" },
         "cgroupDriver": "cgroupfs", "cgroupsPerQOS": false, "enforceNodeAllocatable": [],
+        // The defaults are percentages, which a large disk falls below with room to spare.
+        "evictionHard": { "nodefs.available": "1Gi" }, "imageGCHighThresholdPercent": 100,
         "failCgroupV1": false, "failSwapOn": false, "makeIPTablesUtilChains": false, "resolvConf": "",
     });
     if tuned {
@@ -76,6 +80,10 @@ fn server() -> String {
 }
 
 pub(super) fn start(setup: &Setup, tuned: bool) -> Result<(Box<dyn Cluster>, Duration)> {
+    boot(setup, tuned).map(|(cluster, time)| (Box::new(cluster) as _, time))
+}
+
+pub(crate) fn boot(setup: &Setup, tuned: bool) -> Result<(Kubernetes, Duration)> {
     let packages = ["etcd", "kubernetes-client", "kubernetes-node", "kubernetes-server"];
     let (bin, usr) = (setup.conda("kubernetes", &packages)?, runtime(setup)?);
     let (kubectl, bin, usr) = (bin.join("kubectl"), text(&bin)?, text(&usr)?);
@@ -90,14 +98,14 @@ pub(super) fn start(setup: &Setup, tuned: bool) -> Result<(Box<dyn Cluster>, Dur
     let tuned = if tuned { "yes" } else { "" };
     let env = [("PATH", &*path), ("ADDRESS", &address(CONTROL_PLANE)), ("TUNED", tuned)];
     rack.power_on(include_str!("control-plane.sh"), &env)?;
-    let cluster = Kubernetes { rack, kubectl };
+    let cluster = Kubernetes { rack, kubectl, ctr: format!("{usr}/bin/ctr").into() };
     until("Kubernetes' nodes are ready", || {
         let nodes = cluster.get("nodes")?;
         // No pod is admitted before its service account exists.
         cluster.get("namespaces/default/serviceaccounts/default")?;
         Ok(items(&nodes["items"]).filter(|node| is_ready(node)).count() == NODES.len())
     })?;
-    Ok((Box::new(cluster), began.elapsed()))
+    Ok((cluster, began.elapsed()))
 }
 
 fn is_ready(object: &Value) -> bool {
@@ -111,7 +119,7 @@ impl Kubernetes {
         super::json(curl.arg(format!("{}/api/v1/{path}?pretty=false", server())))
     }
 
-    fn kubectl(&self, args: &[&str]) -> Result<()> {
+    pub(crate) fn kubectl(&self, args: &[&str]) -> Result<()> {
         let mut kubectl = beside(self.rack.inits[CONTROL_PLANE], &self.kubectl);
         kubectl.env("KUBECONFIG", self.rack.dir.join("kubeconfig")).env("HOME", &self.rack.dir);
         run::output(kubectl.args(args)).map(drop)

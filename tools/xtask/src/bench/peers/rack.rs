@@ -11,26 +11,26 @@ use super::super::idle::children;
 use super::until;
 use crate::run;
 
-pub(super) struct Rack {
+pub(crate) struct Rack {
     /// The bridge's network namespace, and the prefix of the machines' namespaces and cgroups.
-    pub(super) name: String,
-    pub(super) dir: PathBuf,
+    pub(crate) name: String,
+    pub(crate) dir: PathBuf,
     /// PID 1 of each machine.
-    pub(super) inits: Vec<u32>,
+    pub(crate) inits: Vec<u32>,
     machines: Vec<Child>,
 }
 
-pub(super) fn address(machine: usize) -> String {
+pub(crate) fn address(machine: usize) -> String {
     format!("10.78.0.{}", machine + 1)
 }
 
-pub(super) fn shell(script: &str) -> Result<String> {
+pub(crate) fn shell(script: &str) -> Result<String> {
     run::output(Command::new("sh").args(["-ec", script]))
 }
 
 impl Rack {
     /// Cables `count` machines.
-    pub(super) fn new(count: usize) -> Result<Self> {
+    pub(crate) fn new(count: usize) -> Result<Self> {
         let name = format!("peers-{}", std::process::id());
         let dir = std::env::temp_dir().join(&name);
         fs::create_dir_all(&dir)?;
@@ -52,7 +52,7 @@ impl Rack {
     }
 
     /// Starts the next machine, with a shell script as PID 1 and a new directory of its own.
-    pub(super) fn power_on(&mut self, script: &str, env: &[(&str, &str)]) -> Result<()> {
+    pub(crate) fn power_on(&mut self, script: &str, env: &[(&str, &str)]) -> Result<()> {
         let n = self.machines.len();
         let home = self.dir.join(n.to_string());
         fs::create_dir_all(&home)?;
@@ -71,12 +71,12 @@ impl Rack {
         Ok(())
     }
 
-    pub(super) fn cut_power(&self, n: usize) -> Result<()> {
+    pub(crate) fn cut_power(&self, n: usize) -> Result<()> {
         let (switch, init) = (&self.name, self.inits[n]);
         shell(&format!("ip -n {switch} link set port{n} down; kill -KILL {init}")).map(drop)
     }
 
-    pub(super) fn write(&self, name: &str, text: impl ToString) -> Result<PathBuf> {
+    pub(crate) fn write(&self, name: &str, text: impl ToString) -> Result<PathBuf> {
         let path = self.dir.join(name);
         fs::write(&path, text.to_string())?;
         Ok(path)
@@ -102,6 +102,6 @@ impl Drop for Rack {
     }
 }
 
-pub(super) fn text(path: &Path) -> Result<&str> {
+pub(crate) fn text(path: &Path) -> Result<&str> {
     path.to_str().context("the path is not UTF-8")
 }
