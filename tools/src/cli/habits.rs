@@ -62,11 +62,37 @@ pub(crate) fn split_kind(word: &str) -> Option<(&str, &str)> {
     word.split_once('/').filter(|(kind, name)| is_noun_among("KIND|pod", kind) && !name.is_empty())
 }
 
+fn is_input(word: &str) -> bool {
+    word == "-" || [".toml", ".yaml", ".yml", ".json"].iter().any(|end| word.ends_with(end))
+}
+
+/// Keeps `-f FILE` from changing its meaning when it becomes an argument.
+fn guard_files(
+    command: &str,
+    flags: &mut Vec<Flag>,
+    arguments: &mut Vec<String>,
+) -> Option<Answer> {
+    let is_file = |flag: &Flag| is_among("-f|--file|--filename", &flag.name);
+    if is_among("run|plan", command) && flags.iter().any(is_file) {
+        // A missing directory must not be taken for an image.
+        let values = flags.iter_mut().filter(|it| is_file(it)).filter_map(|it| it.value.as_mut());
+        values
+            .filter(|it| !is_input(it) && !it.starts_with(['.', '/', '-']))
+            .for_each(|it| it.insert_str(0, "./"));
+        let has_services = arguments.extract_if(.., |it| !is_input(it)).count() > 0;
+        return has_services.then_some(Answer::Explain("it applies to all services of the file"));
+    }
+    // `-f FILE stop web` stops one service, not the file's apps as well. `rm -f web` has no file.
+    let is_forced = |it: &Flag| {
+        command == "rm" && it.name == "-f" && !it.value.as_deref().is_some_and(is_input)
+    };
+    let count = flags.len();
+    flags.retain(|it| arguments.is_empty() || !is_file(it) || it.value.is_none() || is_forced(it));
+    (flags.len() < count).then_some(table::PROJECT)
+}
+
 /// Whether `next` begins the container's command, after these arguments of one of our commands.
 fn starts_command(command: &Command, arguments: &[String], next: &str) -> bool {
-    let is_input = |word: &str| {
-        word == "-" || [".toml", ".yaml", ".yml", ".json"].iter().any(|end| word.ends_with(end))
-    };
     let is_path = |word: &str| word.starts_with(['.', '/']) || Path::new(word).exists();
     match (command.get_name(), arguments) {
         ("exec" | "run-once", [_]) => true,
@@ -176,6 +202,7 @@ pub(super) fn translate(root: &Command, typed: &[String]) -> Option<Translation>
         (arguments, line.command) = Default::default();
     }
     let (mut options, of_command) = (Vec::new(), answers.len());
+    answers.extend(guard_files(&path, &mut line.flags, &mut arguments));
     for Flag { name, value } in line.flags {
         let Some((_, own, answer)) = find_option(&path, &name) else {
             // After `rm`, the long name would select a namespace to delete.

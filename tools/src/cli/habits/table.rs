@@ -26,6 +26,7 @@ const ONE_OFF: Answer = Explain(
 const BUILD: Answer = Explain(
     "it builds the images of a Compose file; upload one that you built with `quelea image push IMAGE`",
 );
+pub(super) const PROJECT: Answer = Explain("-n PROJECT selects a project");
 const EDIT: Answer = Explain("change this spec or the app's file, and pass it to `quelea run`");
 const IN_FILE: Answer =
     Explain("mounts, networks, limits and users go into a spec or Compose file");
@@ -43,7 +44,8 @@ pub(super) const COMMANDS: &[(&str, &str, Answer)] = &[
         "run - !",
         Explain("pipe `kubectl kustomize DIR` into it"),
     ),
-    ("apply", "run", Run),
+    ("apply -f|--filename", "run", Run),
+    ("apply|deploy", "run FILE !", Suggest),
     ("create|replace -f|--filename", "run", Suggest),
     ("diff -f|--filename", "plan", Suggest),
     ("up -f|--file", "run", Suggest),
@@ -154,8 +156,9 @@ pub(super) const PREFIXED_COMMANDS: &[(&str, &str, Answer)] = &[
 /// Our commands, the foreign spellings of an option, and ours. With a final `=` the option has a
 /// value, which takes the place of `{}`; `{}` alone makes it an argument.
 pub(super) const OPTIONS: &[(&str, &str, &str, Answer)] = &[
+    ("rm", "--file=", "{}", Suggest),
     ("run|plan|rm|stop|start|restart|app convert", "-f|--file|--filename=", "{}", Run),
-    ("ps|logs|exec|app run-once", "--file=", "", Explain("-n PROJECT selects a project")),
+    ("ps|logs|exec|app run-once", "--file=", "", PROJECT),
     ("run", "--wait|--build", "", Run),
     ("run", "--image=", "{}", Suggest),
     ("run", "--rm|-it|-ti|-i|-t", "", Explain("the app stays until `quelea rm`")),

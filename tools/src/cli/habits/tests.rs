@@ -39,7 +39,7 @@ fn common_lines_work_or_name_their_command() {
 }
 
 #[test]
-fn a_command_begins_only_where_nothing_else_can() {
+fn no_argument_changes_its_meaning() {
     let lines = [
         "run a.toml b -d",
         "run src tests",
@@ -47,6 +47,12 @@ fn a_command_begins_only_where_nothing_else_can() {
         "run nginx --port 80 -e A=b -- -g x",
         "run -f a.yaml -f b.yaml = run a.yaml b.yaml",
         "-n exec exec web -itu root sh -- -c --help = -n exec exec web -itu root -- sh -- -c --help",
+        "apply -f nginx = run ./nginx",
+        "-f a.yaml up -d web > run a.yaml -d",
+        "-f a.yaml stop web > stop web",
+        "-f a.yaml rm > rm a.yaml",
+        "rm -f a.yaml web > rm web",
+        "rm -f a b = rm b a",
         "secret create pw - = secret set pw",
     ];
     assert_eq!(String::from_iter(lines.into_iter().filter_map(fault)), "");
