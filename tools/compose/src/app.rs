@@ -185,6 +185,23 @@ impl<'a> Cx<'a> {
         deployed::Container::of_service(self.request, &self.project.name, service)
     }
 
+    /// Whether a service stays as it is deployed, which `is_old` recognises, because the correction
+    /// of `key` would restart it. A new image restarts it anyway.
+    pub(crate) fn keeps(
+        &mut self,
+        (service, node): (&str, &Node),
+        (key, effect): (&str, &str),
+        is_old: impl Fn(&Spec, &sched::spec::Container) -> bool,
+    ) -> bool {
+        let container = self.deployed(service);
+        let is_kept = container.runs(&image_name(self.project, service, node))
+            && container.deployed.is_some_and(|(spec, container)| is_old(spec, container));
+        if is_kept {
+            container.note_kept(key, effect, &node.at, &mut self.notes);
+        }
+        is_kept
+    }
+
     /// Records a key that can be dropped without loss.
     pub(crate) fn needless(&mut self, key: &str) {
         self.needless.insert(key.to_owned());
@@ -225,6 +242,7 @@ impl<'a> Cx<'a> {
         let lead = project.root.get("services").and_then(|services| services.get(&key.name));
         let maps = ["deploy.labels", "labels"].map(|path| lead?.at_path(path));
         labels::set(self.request, maps, &mut document);
+        lead.into_iter().for_each(|node| self.open_low_ports((&key.name, node), &mut document));
         self.add_local_hosts(key, &mut document);
         self.add_names(key, &mut document);
         self.isolation.restrict(key, &mut document, &mut self.notes);
@@ -236,6 +254,24 @@ impl<'a> Cx<'a> {
             document.top.set("before", before.iter().map(|pod| name(pod)).collect::<Vec<_>>());
         }
         checked(key, &document)
+    }
+
+    /// Under Docker, ports below 1024 need no capability in a container's own network.
+    fn open_low_ports(&mut self, lead: (&str, &Node), document: &mut Document) {
+        const SYSCTL: &str = "net.ipv4.ip_unprivileged_port_start";
+        let lacks_it = |container: &crate::write::Container| matches!(container.table.get("caps"), Some(Toml::List(caps)) if !caps.contains(&"NET_BIND_SERVICE".into()));
+        let is_old = |spec: &Spec, container: &sched::spec::Container| {
+            let caps = container.caps.as_ref();
+            caps.is_some_and(|caps| caps.iter().all(|it| it != "NET_BIND_SERVICE"))
+                && !spec.sysctls.contains_key(SYSCTL)
+        };
+        if document.containers.iter().all(lacks_it)
+            && lead.1.text_at("network_mode").as_deref() != Some("host")
+            && lead.1.get("sysctls").is_none_or(|all| all.get(SYSCTL).is_none())
+            && !self.keeps(lead, ("cap_drop", "it cannot listen on ports below 1024"), is_old)
+        {
+            document.table("sysctls").set(SYSCTL, "0");
+        }
     }
 
     /// The pods that a pod waits for. A spec can only wait for readiness, so a dependency that has

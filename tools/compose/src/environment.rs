@@ -38,7 +38,7 @@ pub(crate) fn environment(cx: &mut Cx<'_>, service: &Node) -> Result<Table, Erro
         }
         values.remove(&key.name);
         let note = "the variable is not set in the shell or in .env, so it is not passed to the \
-                    container";
+                    container; a value from the image stays";
         cx.notes.add(Weight::Needless, "environment", &key.name, &key.at, note);
     }
     // Each variable keeps the place of its first definition.

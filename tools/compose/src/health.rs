@@ -97,39 +97,35 @@ fn is_self_healing(cx: &mut Cx<'_>, service: &str, node: &Node) -> bool {
     if cx.is_job(service) {
         return false;
     }
-    let (container, at) = (cx.deployed(service), &node.at);
     let is_labelled = node.get("labels").is_some_and(|labels| is_true(labels, "autoheal"));
     if !cx.is_stack && !is_labelled {
         if ["deploy.replicas", "deploy.restart_policy"].iter().any(|it| node.at_path(it).is_some())
         {
             let note = "an unhealthy replica gets no traffic; to restart it as Swarm does, add the \
                         label `autoheal=true`";
-            cx.notes.add(Weight::Differs, KEY, service, at, note);
+            cx.notes.add(Weight::Differs, KEY, service, &node.at, note);
         }
         return false;
     }
-    let lacks_it =
-        container.deployed.is_some_and(|(_, it)| it.ready.is_some() && it.live.is_none());
-    if lacks_it && container.runs(&image_name(cx.project, service, node)) {
-        container.note_kept(KEY, "an unhealthy replica is not restarted", at, &mut cx.notes);
-        return false;
-    }
-    true
+    let change = (KEY, "an unhealthy replica is not restarted");
+    !cx.keeps((service, node), change, |_, it| it.ready.is_some() && it.live.is_none())
 }
 
 /// Swarm also restarts programs that succeeded.
 fn restarts_by_default(cx: &mut Cx<'_>, service: &str, node: &Node) -> bool {
-    if swarm::has_keys(node) || !cx.is_stack {
-        return swarm::has_keys(node);
+    let change = ("restart", "a program that exits with code 0 is not restarted");
+    swarm::has_keys(node)
+        || (cx.is_stack
+            && !cx.keeps((service, node), change, |_, it| it.restart == Restart::OnFailure))
+}
+
+/// A value of `restart` or of `restart_policy.condition`.
+fn policy_of(word: &str) -> Restart {
+    match word {
+        "always" | "unless-stopped" | "any" => Restart::Always,
+        "no" | "none" | "false" => Restart::Never,
+        _ => Restart::OnFailure,
     }
-    let container = cx.deployed(service);
-    let is_kept = container.runs(&image_name(cx.project, service, node))
-        && container.deployed.is_some_and(|(_, it)| it.restart == Restart::OnFailure);
-    if is_kept {
-        let effect = "a program that exits with code 0 is not restarted";
-        container.note_kept("restart", effect, &node.at, &mut cx.notes);
-    }
-    !is_kept
 }
 
 /// By default Docker restarts nothing. Here a crashed program is restarted, a successful one is
@@ -137,7 +133,7 @@ fn restarts_by_default(cx: &mut Cx<'_>, service: &str, node: &Node) -> bool {
 pub(crate) fn restart(cx: &mut Cx<'_>, service: &str, node: &Node, table: &mut Table) {
     let policy = node.get("deploy").and_then(|deploy| deploy.get("restart_policy"));
     let condition = policy.and_then(|policy| policy.get("condition")?.scalar());
-    let note = node.get("restart").and_then(Node::scalar).or(condition);
+    let note = node.get("restart").and_then(Node::scalar).or(condition.clone());
     let is_bounded = note.as_ref().is_some_and(|note| note.contains(':'))
         || policy.is_some_and(|policy| policy.get("max_attempts").is_some());
     let note = note.as_deref().map(|note| note.split(':').next().unwrap_or_default());
@@ -158,10 +154,20 @@ pub(crate) fn restart(cx: &mut Cx<'_>, service: &str, node: &Node, table: &mut T
         }
         return;
     }
-    match note {
-        Some("always" | "unless-stopped" | "any") => {}
-        Some("no" | "none" | "false") => table.set("restart", "never"),
-        None if restarts_by_default(cx, service, node) => {}
-        _ => table.set("restart", "on-failure"),
+    let change = ("restart", "it overrides `deploy.restart_policy`");
+    let policy = match (note.map(policy_of), condition.as_deref().map(policy_of)) {
+        (Some(own), Some(other))
+            if own != other && !cx.keeps((service, node), change, |_, it| it.restart == own) =>
+        {
+            other
+        }
+        (Some(own), _) => own,
+        (None, _) if restarts_by_default(cx, service, node) => Restart::Always,
+        (None, _) => Restart::OnFailure,
+    };
+    match policy {
+        Restart::Always => {}
+        Restart::Never => table.set("restart", "never"),
+        Restart::OnFailure => table.set("restart", "on-failure"),
     }
 }

@@ -31,6 +31,12 @@ impl Cx<'_> {
             let full = host.as_ref().zip(domain).map(|(host, domain)| format!("{host}.{domain}"));
             names.extend([Some(key.name.clone()), container, host, full].into_iter().flatten());
         }
+        // Swarm's name for the service. It alone is no reason to change a deployed app.
+        let full = format!("{}_{}", self.project.name, pod.name.to_ascii_lowercase());
+        let deployed = self.deployed(&pod.name).deployed;
+        if self.is_stack && deployed.is_none_or(|(spec, _)| spec.serve.aliases.contains(&full)) {
+            names.insert(full);
+        }
         let is_own = |alias: &String| alias.replace('_', "-") == name(&pod.name);
         let is_valid = |alias: &String| {
             invalid("service", Table::default().with("aliases", vec![alias.clone()])).is_none()

@@ -103,7 +103,36 @@ pub(crate) fn container(cx: &mut Cx<'_>, scope: &mut Scope<'_>) -> Result<Contai
     mounts(cx, scope, &mut container.table)?;
     container.env = environment(cx, node)?;
     devices::translate(&mut cx.notes, service, node, &mut container)?;
+    note_differences(cx, service, node, &container);
     Ok(container)
+}
+
+/// Notes the values that are converted, but act otherwise under Docker.
+fn note_differences(cx: &mut Cx<'_>, service: &str, node: &Node, container: &Container) {
+    let mut note = |key, text| cx.notes.add(Weight::Differs, key, service, &node.at, text);
+    let list = |key| match container.table.get(key) {
+        Some(Toml::List(list)) => Some(list),
+        _ => None,
+    };
+    if list("args").is_some_and(Vec::is_empty) && list("command").is_none() {
+        note("command", "an empty one clears the image's CMD; leave the key out to keep that");
+    }
+    let lacks_size = |it: &Toml| matches!(it, Toml::Table(tmpfs) if tmpfs.get("size").is_none());
+    if list("tmpfs").is_some_and(|all| all.iter().any(lacks_size)) {
+        note("tmpfs", "it holds 64 MiB; for more, add an option such as `size=1g`");
+    }
+    let variables = node.get("environment").map(Node::entries).unwrap_or_default();
+    let texts = variables.iter().map(|(_, value)| value).chain(node.get("hostname"));
+    if texts
+        .filter_map(Node::literal)
+        .any(|it| it.contains(".Task.Slot") || it.contains(".Service.Name"))
+    {
+        note(
+            "templates",
+            "`.Service.Name` lacks the stack's name, and `.Task.Slot` is not filled in; \
+                           $QUELEA_SLOT counts the replicas from 0",
+        );
+    }
 }
 
 /// Sets the replica count. Only the service that names the pod decides it.
@@ -179,7 +208,13 @@ fn other(
         "network_mode" => network_mode(cx, service, value),
         "labels" => deploy::labels(cx, service, value),
         "read_only" | "init" if truth(&text) == Some(true) => table.set(name, true),
-        "read_only" | "init" | "privileged" if truth(&text) == Some(false) => {}
+        "init" if truth(&text) == Some(false) => {
+            let change = ("init: false", "the program is not PID 1");
+            if !cx.keeps((service, scope.node), change, |_, it| it.init) {
+                table.set(name, false);
+            }
+        }
+        "read_only" | "privileged" if truth(&text) == Some(false) => {}
         "tty" if truth(&text) == Some(true) => table.set("stdin", "terminal"),
         "stdin_open" if truth(&text) == Some(true) => {
             if table.get("stdin").is_none() {
@@ -553,6 +588,9 @@ fn namespace(cx: &mut Cx<'_>, service: &str, key: &Key, text: &str, document: &m
         let note =
             "only services in one pod share an IPC namespace; add network_mode: service:NAME";
         cx.notes.add(Weight::Lacking, "ipc: service", service, &key.at, note);
+    } else if text.starts_with("service:") {
+        let note = "each container has its own /dev/shm; to share it, mount a volume there";
+        cx.notes.add(Weight::Differs, "ipc: service", service, &key.at, note);
     } else if text == "none" || (text.starts_with("container:") && cx.is_lead(service)) {
         let note = "the pod gets its own IPC namespace, with /dev/shm";
         cx.notes.add(Weight::Differs, &key.name, service, &key.at, note);

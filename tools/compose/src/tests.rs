@@ -465,7 +465,7 @@ fn notes_are_merged_and_sorted_by_weight() {
             .starts_with("volumes: docker.sock (a, b, c, d, e, f and 1 more): the Docker socket"),
         "{message}"
     );
-    assert!(message.ends_with("annotations, labels: ignored; not needed on Quelea\n"), "{message}");
+    assert!(message.ends_with("annotations: ignored; not needed on Quelea\n"), "{message}");
 }
 
 #[test]

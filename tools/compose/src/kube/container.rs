@@ -11,7 +11,7 @@ use crate::load::is_true;
 use crate::note::Weight;
 use crate::write::{Container, Document, Table, Toml};
 use crate::yaml::Node;
-use crate::{Error, devices, ports};
+use crate::{Error, deployed, devices, ports};
 
 pub(super) struct Pod<'a> {
     pub(super) object: &'a Object<'a>,
@@ -111,7 +111,7 @@ pub(super) fn container(
     if let Some(signal) = node.text_at("lifecycle.stopSignal") {
         stop.set("signal", signal.trim_start_matches("SIG"));
     }
-    if let Some(seconds) = pod.spec.text_at("terminationGracePeriodSeconds") {
+    if let Some(seconds) = grace_seconds(cx, pod, table) {
         stop.set("grace", format!("{seconds}s"));
     }
     if !stop.is_empty() {
@@ -119,6 +119,21 @@ pub(super) fn container(
     }
     super::mounts::mounts(cx, pod, node, &mut container, document);
     Ok(container)
+}
+
+/// `None` keeps a deployed container with the shorter default of specs, until its image changes.
+fn grace_seconds(cx: &mut Cx<'_>, pod: &Pod<'_>, table: &Table) -> Option<String> {
+    const KEY: &str = "terminationGracePeriodSeconds";
+    pod.spec.text_at(KEY).or_else(|| {
+        let Object { namespace, name, .. } = pod.object;
+        let old =
+            deployed::Container::of_workload(cx.request, namespace, name, table.text("name")?);
+        if old.runs(table.text("image")?) && old.deployed?.1.stop.grace_ms == 10_000 {
+            old.note_kept(KEY, "it is 10, not 30", &pod.spec.at, &mut cx.notes);
+            return None;
+        }
+        Some("30".into())
+    })
 }
 
 /// The named ports. Unnamed ones need no entry.

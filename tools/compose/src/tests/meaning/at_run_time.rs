@@ -101,6 +101,12 @@ fn an_upgrade_changes_no_deployed_app() {
         ),
         ("a: { image: i, healthcheck: { test: t }, @ }", "", "deploy: { mode: replicated }"),
         ("a: { image: i, volumes: ['v:/v'] }, b: { image: i, volumes: ['@:/v'] }", "w", "v"),
+        ("a: { image: i, @ }", "", "init: false"),
+        (
+            "a: { image: i, restart: always, deploy: { restart_policy: { condition: @ } } }",
+            "any",
+            "none",
+        ),
     ] {
         let [old, new] =
             [old, new].map(|it| format!("services: {{ {} }}\n{TMPFS}", services.replace('@', it)));
@@ -154,4 +160,32 @@ fn labels_reach_the_app_and_run_no_job_again() {
     let has_it =
         images.map(|it| labels(deploy(&mut flock, &job.replace("i,", it))).contains("tier"));
     assert_eq!(has_it, [false, false, true]);
+}
+
+#[test]
+fn small_differences_are_corrected_or_noted() {
+    for (keys, result) in [
+        ("cap_drop: [ALL]", "ip_unprivileged_port_start"),
+        ("cap_drop: [ALL], network_mode: host", "caps = []"),
+        ("init: false", "init = false"),
+        ("restart: always, deploy: { restart_policy: { condition: none } }", "restart = \"never\""),
+        ("deploy: { mode: global }", "shop_a"),
+        ("command: []", "clears the image's CMD"),
+        ("tmpfs: /t", "64 MiB"),
+        ("environment: { ID: '{{.Task.Slot}}' }", "$QUELEA_SLOT"),
+    ] {
+        let done = deploy(&mut flock(), &format!("services: {{ a: {{ image: i, {keys} }} }}"));
+        assert!((done.notes_text() + &done.apps[0].text).contains(result), "{keys}");
+    }
+}
+
+#[test]
+fn a_new_pod_has_the_grace_period_of_kubernetes() {
+    let (mut flock, text) = (flock(), pod("", ""));
+    deploy(&mut flock, &pod("terminationGracePeriodSeconds: 10", ""));
+    let texts = [text.clone(), text.replace("image: i", "image: j")];
+    assert_eq!(
+        texts.map(|it| deploy(&mut flock, &it).container("a").stop.grace_ms),
+        [10_000, 30_000]
+    );
 }
