@@ -183,6 +183,12 @@ impl Coordinator {
             let tick_ms = if is_slow { SLOW_TICK_MS } else { TICK_MS };
             entry.due_ms = (!report.phase.is_over()).then_some(now_ms + tick_ms);
 
+            // If this disk had the only script, its loss would leave the project half changed.
+            let is_start = script.start_marker.as_ref().is_some_and(|it| next.publish == [it.hash]);
+            let me = cores.sched.node();
+            if is_start && me == script.node && cores.gossip.members().any(|it| *it.name != *me) {
+                continue;
+            }
             let (last, at_ms) = &entry.published;
             if next.publish.is_empty() || (*last == next.publish && now_ms < at_ms + SLOW_TICK_MS) {
                 continue;

@@ -192,7 +192,7 @@ impl Machine {
             };
         }
         if let Some(start) = at.mark(&at.script.start_marker, Phase::Applying) {
-            return start;
+            return Decision { reason: "no second node has it yet".into(), ..start };
         }
 
         match at.next(forward, Phase::Applying).map(|next| self.unless_refused(now_ms, next)) {

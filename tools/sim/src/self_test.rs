@@ -22,7 +22,12 @@ fn a_half_undone_release_is_found() {
         |seed| sim::run(&Options { broken: Some(InjectedBug::WayBack), ..Options::releases(seed) });
     assert!((0..20).flat_map(|seed| run(seed).violations).any(|it| it.contains("is a mixture")));
     // A stolen node ended a paused release, and its alert, while one app stayed rolled back.
-    assert!(sim::run(&Options { safety_s: 40, ..Options::releases(232) }).violations.is_empty());
+    // Then: a leader started alone, and lost its disk.
+    for seed in [232, 1283, 1307] {
+        assert!(
+            sim::run(&Options { safety_s: 40, ..Options::releases(seed) }).violations.is_empty()
+        );
+    }
 }
 
 fn a_failover_that_a_flapping_node_blocks_is_found() {

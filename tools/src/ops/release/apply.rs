@@ -86,6 +86,7 @@ impl Release {
             Box::pin(self.commit(context, time)).await?
         };
         self.announce(context, &run);
+        Box::pin(run.ensure_start(context)).await?;
 
         let needs_lease =
             run.is_local() && !self.plan.removals.is_empty() && !self.wanted.apps.is_empty();

@@ -17,6 +17,8 @@ use crate::ops::failure::Code;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a release is followed through a lost connection, at least.
 const FAILOVER_TIME: Duration = Duration::from_secs(10);
+/// How long a second node gets to start a release.
+const START_TIME: Duration = Duration::from_secs(2);
 /// An id is ahead of the clock by less than this, unless another operator's clock is.
 const AHEAD_MS_MAX: u64 = 300;
 
@@ -126,6 +128,20 @@ impl Run {
             }
             sleep(POLL_INTERVAL.min(began.elapsed())).await;
         }
+    }
+
+    /// Starts it if no second node does. The commit has then warned that only one node has it.
+    pub(super) async fn ensure_start(&mut self, context: &Context) -> Result<()> {
+        if self.is_local() {
+            return Ok(());
+        }
+        self.follow(context, Phase::is_busy, START_TIME).await?;
+        let marker = self.script.start_marker.iter().filter(|_| self.report.phase.is_busy());
+        for record in marker.flat_map(releases::Write::decode) {
+            // It is refused as stale if the release has moved on.
+            let _ = context.after_failover().submit_unconfirmed(&record).await;
+        }
+        Ok(())
     }
 
     async fn poll(&mut self, context: &Context) -> Result<()> {
