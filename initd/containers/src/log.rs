@@ -163,6 +163,8 @@ pub(crate) struct Writer {
     budget: u64,
     budget_at_ns: u64,
     dropped_unsaid: u64,
+    /// Bytes that the disk has refused, and that the file does not mention yet.
+    unwritten: u64,
     /// Bytes dropped by policy, or because the disk was full or broken, since the start.
     pub(crate) dropped: u64,
 }
@@ -184,6 +186,7 @@ impl Writer {
             budget: 0,
             budget_at_ns: 0,
             dropped_unsaid: 0,
+            unwritten: 0,
             dropped: 0,
         }
     }
@@ -276,8 +279,7 @@ impl Writer {
         let mut policy = self.space.policy(&self.dir, self.policy, out.len() as u64);
         while !out.is_empty() {
             if self.open().is_err() {
-                self.dropped += out.len() as u64;
-                return;
+                return self.refused(out);
             }
             // As many whole lines as still fit, at least one.
             let room =
@@ -296,14 +298,39 @@ impl Writer {
                 };
             }
             let (now, later) = out.split_at(take);
-            let Some(file) = &self.file else { return };
-            match write_all(file.as_fd(), now) {
-                Ok(()) => self.size += now.len() as u64,
-                // A full or broken disk must not stop the program; the count is in the status.
-                Err(_) => self.dropped += now.len() as u64,
+            if self.mark_gap(now).and_then(|()| self.append(now)).is_err() {
+                self.refused(now);
             }
             out = later;
         }
+    }
+
+    fn append(&mut self, bytes: &[u8]) -> rustix::io::Result<()> {
+        write_all(self.file.as_ref().ok_or(Errno::BADF)?.as_fd(), bytes)?;
+        self.size += bytes.len() as u64;
+        Ok(())
+    }
+
+    /// A full or broken disk must not stop the program.
+    fn refused(&mut self, lines: &[u8]) {
+        self.dropped += lines.len() as u64;
+        self.unwritten += lines.len() as u64;
+        // A part may have been written, so the size must be read again.
+        self.file = None;
+    }
+
+    /// Says what the disk has refused, with the time of the lines that follow.
+    fn mark_gap(&mut self, next: &[u8]) -> rustix::io::Result<()> {
+        let Some(file) = self.file.as_ref().filter(|_| self.unwritten > 0) else { return Ok(()) };
+        let mut last = [0];
+        rustix::io::pread(file, &mut last, self.size.saturating_sub(1))?;
+        let torn_end = if last == *b"\n" { "" } else { "\n" };
+        let (time, bytes) = (parse(next).map_or("", |line| line.time), self.unwritten);
+        let note =
+            format!("{torn_end}{time} stderr F [{bytes} bytes dropped: disk full or broken]\n");
+        self.append(note.as_bytes())?;
+        self.unwritten = 0;
+        Ok(())
     }
 
     fn rotate(&mut self, files: u32) {

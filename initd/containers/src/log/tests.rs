@@ -285,3 +285,19 @@ fn the_last_lines_may_lie_in_several_files() {
     assert!(Tail::oldest(&dir, "../c").is_err());
     std::fs::remove_dir_all(dir).expect("clean up");
 }
+
+#[test]
+fn lines_that_a_full_disk_has_refused_are_marked_once() {
+    let (dir, mut log) =
+        writer(LogPolicy { file_bytes: 1 << 20, files: 2, overflow: Overflow::Wait });
+    log.feed(Stream::Stdout, b"before\n", 1);
+    let file = log.file.take().expect("open");
+    write_all(file.as_fd(), b"1970-01-01T00:00:00.000000002Z stdout F to").expect("a torn line");
+    log.file = Some(rustix::fs::open("/dev/full", OFlags::RDWR, Mode::empty()).expect("device"));
+    for text in ["torn\n", "after\n", "more\n"] {
+        log.feed(Stream::Stdout, text.as_bytes(), 2);
+    }
+    let mark = "e|[45 bytes dropped: disk full or broken]";
+    assert_eq!(texts(&dir.join("c.log")), ["o|before", "o|to", mark, "o|after", "o|more"]);
+    std::fs::remove_dir_all(dir).expect("temporary directory");
+}
