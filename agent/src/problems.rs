@@ -16,7 +16,7 @@ use telemetry::alerts::{
 use crate::error::ApiError;
 use crate::node::cluster::reports::flapping_event;
 use crate::node::replicas::replication;
-use crate::node::{Cluster, Services, UsedVolume, Volumes, duty, metrics, path_condition, views};
+use crate::node::{Cluster, Services, UsedVolume, duty, metrics, path_condition, views};
 use crate::state::ServerState;
 
 const CERTIFICATE_DAYS: u64 = 7;
@@ -108,7 +108,8 @@ pub(crate) async fn observe(
         details.insert(id(COPY, &subject), reasons);
     }
 
-    for UsedVolume { owner, kind, name, usage } in &shared.core.read(Volumes::last_measured).await?
+    for UsedVolume { owner, kind, name, usage } in
+        &shared.core.read(UsedVolume::last_measured).await?
     {
         let Some(state) = usage.almost_full() else { continue };
         let remedy = match kind.check(sched::volume::Operation::Grow, owner) {

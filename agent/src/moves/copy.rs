@@ -85,7 +85,7 @@ impl Mover {
         let name = Some(only.unwrap_or_default().to_owned());
         let taken = CopySource { volume: name, by_hand: copy.by_hand, bytes: None };
         let own = owner.clone();
-        let flag = self.core.read(move |it: &Volumes| it.cancellation(&own)).await;
+        let flag = self.core.read(move |it: &Volumes| it.moves.cancellation(&own)).await;
         let (source, keep) = (
             Box::new(Cancellable(view.source(only), flag.map_err(stopping)?.unwrap_or_default())),
             copy.keep,

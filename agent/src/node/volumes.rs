@@ -11,8 +11,6 @@ mod pools;
 mod quota;
 
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use compact::BTreeMap;
 use crossbeam_channel::Sender;
@@ -76,11 +74,15 @@ impl View for NodeView<'_> {
 /// The epoch and the size of volumes. A restore or a resize outdates their measurement.
 type Shape = (u64, u64);
 
+fn shape(files: &Files, owner: &Owner) -> Option<Shape> {
+    files.get(&owner.hash()).filter(|it| !it.has_moved()).map(|it| (it.epoch, it.bytes()))
+}
+
 /// Maps are keyed by the hash of an [`Owner`].
 pub(crate) struct Volumes {
     node: String,
     pub(super) files: Files,
-    moves: Moves,
+    pub(crate) moves: Moves,
     /// By their ids, as last checked.
     pools: BTreeMap<String, client::types::Pool>,
     /// What each replica's directory had when it was last read, so that an idle node reads none.
@@ -90,7 +92,7 @@ pub(crate) struct Volumes {
     stop_waiters: BTreeMap<u64, StopWaiter>,
     /// Bytes used by volumes without a size limit.
     unlimited_bytes: BTreeMap<u64, u64>,
-    /// The last measurement of each directory, with the [`Self::shape`] that it had.
+    /// The last measurement of each directory, with the [`Shape`] that it had.
     scanned: Vec<(Owner, String, VolumeUsage, Option<Shape>)>,
     /// Fires when this node begins or ends to read a mounted volume.
     pub(crate) mounts_changed: tasks::Trigger,
@@ -130,20 +132,14 @@ impl Volumes {
         self.disks(cluster).describe(record);
     }
 
-    fn shape(&self, owner: &Owner) -> Option<Shape> {
-        self.files.get(&owner.hash()).filter(|it| !it.has_moved()).map(|it| (it.epoch, it.bytes()))
-    }
-
     pub(super) fn measured(&mut self, scan: &UsageScan) {
         let mut all = std::mem::take(&mut self.scanned);
         all.retain(|(owner, ..)| {
-            self.shape(owner).is_some() && scan.volumes.iter().all(|(own, ..)| own != owner)
+            shape(&self.files, owner).is_some() && scan.volumes.iter().all(|(own, ..)| own != owner)
         });
-        all.extend(
-            scan.volumes.iter().map(|(owner, name, usage)| {
-                (owner.clone(), name.clone(), *usage, self.shape(owner))
-            }),
-        );
+        all.extend(scan.volumes.iter().map(|(owner, name, usage)| {
+            (owner.clone(), name.clone(), *usage, shape(&self.files, owner))
+        }));
         self.scanned = all;
         self.unlimited_bytes.extend(scan.open.iter().copied());
         self.unlimited_bytes.retain(|hash, _| self.files.contains_key(hash));
@@ -282,11 +278,6 @@ impl Volumes {
         out.republish();
         // If the queue is full, an operator has to choose between the two copies.
         let _ = self.orders.try_send(order);
-    }
-
-    /// See [`Moves::cancellation`].
-    pub(crate) fn cancellation(&self, owner: &Owner) -> Option<Arc<AtomicBool>> {
-        self.moves.cancellation(owner)
     }
 
     /// By owner: the current activity or problem, and the reason why the last move failed.

@@ -45,7 +45,7 @@ pub(in crate::api) async fn start(
         slots::Copy { to, volume, run: Vec::new(), whole, keep: mark::COPIES, by_hand: true };
     shared.core.command(CopyFiles { owner: owner.clone(), copy }).await?.map_err(super::refusal)?;
     if wait {
-        let flag = move |it: &Volumes| it.cancellation(&owner).as_ref().map(Arc::downgrade);
+        let flag = move |it: &Volumes| it.moves.cancellation(&owner).as_ref().map(Arc::downgrade);
         let guard = CancelOnDrop(shared.core.patient().read(flag).await?.unwrap_or_default());
         // The flag is freed when the copy has ended.
         while guard.0.strong_count() > 0 {

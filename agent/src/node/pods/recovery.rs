@@ -142,7 +142,7 @@ impl LocalPods {
             })
             .collect();
         let unwritten = remains.iter().filter_map(|id| {
-            let record = self.unwritten_claim(id, cluster)?;
+            let record = unwritten_claim(&self.pod_dir(id), cluster)?;
             Some((id.clone(), record, lost_reason(me, ClaimState::Starting, true)?))
         });
         let lost: Vec<_> = lost.into_iter().chain(unwritten).collect();
@@ -166,17 +166,17 @@ impl LocalPods {
             }
         }
     }
+}
 
-    /// The claim of a pod directory whose record the previous agent had not written yet.
-    fn unwritten_claim(&self, id: &str, cluster: &Cluster) -> Option<sched::ClaimRecord> {
-        let checkpoint = std::fs::read(self.pod_dir(id).join(CHECKPOINT_NAME)).ok()?;
-        let record = serde_json::from_slice::<PodCheckpoint>(&checkpoint).ok()?.record;
-        let key = sched::record::claim_key(&cluster.config.name, record.seat);
-        // A later write to its seat, for its end or for another pod, means that it is over.
-        let seat = cluster.gossip().record(&key);
-        let ended = seat.is_some_and(|seat| seat.at_ms > record.created_ms);
-        (!ended).then_some(record)
-    }
+/// The claim of a pod directory whose record the previous agent had not written yet.
+fn unwritten_claim(dir: &Path, cluster: &Cluster) -> Option<sched::ClaimRecord> {
+    let checkpoint = std::fs::read(dir.join(CHECKPOINT_NAME)).ok()?;
+    let record = serde_json::from_slice::<PodCheckpoint>(&checkpoint).ok()?.record;
+    let key = sched::record::claim_key(&cluster.config.name, record.seat);
+    // A later write to its seat, for its end or for another pod, means that it is over.
+    let seat = cluster.gossip().record(&key);
+    let ended = seat.is_some_and(|seat| seat.at_ms > record.created_ms);
+    (!ended).then_some(record)
 }
 
 /// Why a claim has no pod, if that is worth reporting.

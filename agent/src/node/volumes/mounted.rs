@@ -129,32 +129,40 @@ impl Volumes {
 
     /// The volumes of all kinds that are in use, each on one node.
     pub(crate) fn in_use(&self, cluster: &Cluster, pods: &LocalPods) -> Vec<UsedVolume> {
-        let mut all = self.last_measured(cluster, pods);
+        let mut all = UsedVolume::last_measured(self, cluster, pods);
         all.retain(|it| it.kind.is_mounted() || super::users(&it.owner, pods).next().is_some());
         all
     }
+}
 
-    /// Also the directories of apps whose pods have stopped, perhaps because they were full.
-    pub(crate) fn last_measured(&self, cluster: &Cluster, pods: &LocalPods) -> Vec<UsedVolume> {
+impl UsedVolume {
+    /// Those in use, and the directories of apps whose pods have stopped, perhaps for lack of room.
+    pub(crate) fn last_measured(
+        volumes: &Volumes,
+        cluster: &Cluster,
+        pods: &LocalPods,
+    ) -> Vec<Self> {
         let sched = &cluster.sched;
-        let directories = self.scanned.iter().filter(|(owner, .., shape)| {
+        let directories = volumes.scanned.iter().filter(|(owner, .., shape)| {
             let has_app = match owner.is_named() {
                 true => sched.volume_users(owner).next().is_some(),
                 false => sched
                     .spec_of(&owner.namespace, &owner.app)
                     .is_some_and(|it| it.has_data() && owner.slot < it.replicas),
             };
-            let is_current =
-                || self.shape(owner) == *shape && sched.holder(owner) == Some(cluster.name());
+            let is_current = || {
+                super::shape(&volumes.files, owner) == *shape
+                    && sched.holder(owner) == Some(cluster.name())
+            };
             super::users(owner, pods).next().is_some() || (has_app && is_current())
         });
         let directories = directories.map(|(owner, name, usage, _)| (owner, &**name, *usage));
-        let mounted = self.moves.mounted().filter(|own| own.is_read_here());
+        let mounted = volumes.moves.mounted().filter(|own| own.is_read_here());
         let mounted = mounted.filter_map(|own| Some((own.owner(), "", own.usage?.0)));
         let all = directories.chain(mounted).map(|(owner, name, usage)| {
             let Owner { app, slot, .. } = owner;
             let name = if owner.is_named() { app.clone() } else { format!("{app}.{slot}/{name}") };
-            UsedVolume { owner: owner.clone(), kind: cluster.sched.kind_of(owner), name, usage }
+            Self { owner: owner.clone(), kind: cluster.sched.kind_of(owner), name, usage }
         });
         all.collect()
     }

@@ -61,7 +61,8 @@ impl<'a> Choice<'a> {
         let [before, since] = [rival, self.backup].map(|it| {
             let id = if it.id.len() == ID_DIGITS { &it.id[..8] } else { &it.id };
             let (size, age) = (text::bytes(it.bytes), text::age(it.time_ms));
-            format!("`quelea backup restore {owner} {option} {id}` ({size}, {age} old)")
+            let flags = format!("{option} {id}");
+            format!("`quelea backup restore {owner} {flags}` ({size}, {age} old)")
         });
         bail!(
             "{owner} started again without its data {} ago, so the newest source may not be the \
