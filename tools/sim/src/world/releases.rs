@@ -174,8 +174,9 @@ impl World {
         crate::check::agreement(&flock)?;
         for project in &self.releases.projects {
             for seen in &flock {
-                let end =
-                    project.end(seen.node).map_err(|wrong| format!("at {}, {wrong}", seen.name))?;
+                let end = project
+                    .end(seen.node, self.stolen_us > 0)
+                    .map_err(|wrong| format!("at {}, {wrong}", seen.name))?;
                 ends.extend((seen.name == flock[0].name).then_some(end));
             }
         }
@@ -191,7 +192,8 @@ impl World {
 }
 
 impl Project {
-    fn end(&self, node: &Node) -> Result<&'static str, String> {
+    /// With `has_lies`, a stolen node has claimed ready pods, which can get a release confirmed.
+    fn end(&self, node: &Node, has_lies: bool) -> Result<&'static str, String> {
         let namespace = &self.old.namespace;
         let reports =
             Vec::from_iter(node.releases.reports().filter(|it| it.namespace() == namespace));
@@ -225,7 +227,7 @@ impl Project {
             own == *files
         };
         match complete.iter().find(|files| runs(files)) {
-            Some(files) if files.is_bad() && !self.is_robbed => {
+            Some(files) if files.is_bad() && !self.is_robbed && !has_lies => {
                 Err(format!("{namespace} keeps a failed release"))
             }
             Some(_) if self.releases.len() > 1 => Ok("one of two releases won"),

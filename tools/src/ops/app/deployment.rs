@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     fn failed_update() -> Submission {
-        let files = BTreeMap::from([(0, (1, "n1".to_owned()))]);
+        let files = compact::BTreeMap::from([(0, (1, "n1".to_owned()))]);
         let good =
             Submission { generation: 4, document: "good".into(), files, ..Default::default() };
         Submission { generation: 5, document: "bad".into(), ..Default::default() }
