@@ -133,6 +133,7 @@ pub(crate) async fn observe(
         problems.insert(id(BACKUP, &backup.item), summary);
         details.insert(id(BACKUP, &backup.item), backup.error);
     }
+    add_unfinished(shared, &mut problems).await?;
     let read =
         move |cluster: &Cluster, services: &Services| view(cluster, services, problems, open);
     Ok((shared.core.read(read).await?, details))
@@ -165,6 +166,17 @@ fn app_problem(app: &App) -> Option<(Id, String)> {
     is_stuck.then(|| (id(UPDATE, &subject), summary()))
 }
 
+async fn add_unfinished(
+    shared: &ServerState,
+    problems: &mut BTreeMap<Id, String>,
+) -> Result<(), ApiError> {
+    for change in shared.core.read(crate::node::releases::unfinished).await? {
+        let summary = problems.entry(id(CHANGE, &format!("{}/", change.namespace))).or_default();
+        summary.extend([&change.text, "\n"]);
+    }
+    Ok(())
+}
+
 /// Adds the problems of nodes, ports and certificates, and the observer of each alert.
 fn view(
     cluster: &Cluster,
@@ -177,10 +189,6 @@ fn view(
     for (app, reason) in Services::publish_failures(cluster) {
         let summary = format!("a port or host name of {app} is not served\n{reason}");
         problems.insert(id(PUBLISH, &app), summary);
-    }
-    for change in crate::node::releases::unfinished(cluster) {
-        let summary = problems.entry(id(CHANGE, &format!("{}/", change.namespace))).or_default();
-        summary.extend([&change.text, "\n"]);
     }
     // An offline pool has an alert of its own.
     for loss in

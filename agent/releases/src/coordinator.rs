@@ -11,7 +11,7 @@ use sched::{ClaimState, Sched};
 use serde::{Deserialize, Serialize};
 
 use crate::lease::{self, Lease};
-use crate::{AppFacts, Fault, Flock, Held, Machine, Phase, Script, Stage, Write, commit};
+use crate::{AppFacts, Fault, Flock, KeyVersion, Machine, Phase, Script, Stage, Write, commit};
 
 /// Changes of pods that arrive within this time are looked at together.
 const COALESCE_MS: u64 = 50;
@@ -247,11 +247,11 @@ impl Cores<'_> {
 }
 
 impl Flock for Cores<'_> {
-    fn held(&self, key: &str) -> Held {
-        let Some(record) = self.gossip.record(key) else { return Held::default() };
+    fn held(&self, key: &str) -> KeyVersion {
+        let Some(record) = self.gossip.record(key) else { return KeyVersion::default() };
         let whole =
             (!key.starts_with("c/")).then(|| chunks::whole(&record, |it| self.gossip.record(it)));
-        Held::of(whole.flatten().as_deref().unwrap_or(&record))
+        KeyVersion::of(whole.flatten().as_deref().unwrap_or(&record))
     }
 
     fn app(&self, name: &str) -> AppFacts {

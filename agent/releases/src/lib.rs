@@ -17,7 +17,7 @@ mod script;
 
 pub use self::coordinator::{Coordinator, Cores, Output, Report};
 pub use self::health::{AppFacts, Fault};
-pub use self::machine::{Decision, Flock, Held, Machine, Phase, StepId};
+pub use self::machine::{Decision, Flock, KeyVersion, Machine, Phase, StepId};
 pub use self::script::{
     Condition, Gate, Script, Stage, Step, Watch, Write, drop_repetitions, next_id,
 };

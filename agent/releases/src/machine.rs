@@ -50,7 +50,7 @@ impl Phase {
 
 /// The map's version of a key; all zeros for none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Held {
+pub struct KeyVersion {
     pub rev: u64,
     pub hash: u64,
     /// For an app, the last release that has changed it.
@@ -59,7 +59,7 @@ pub struct Held {
     pub is_from_release: bool,
 }
 
-impl Held {
+impl KeyVersion {
     /// `record` has its whole body.
     #[must_use]
     pub fn of(record: &Record) -> Self {
@@ -77,7 +77,7 @@ impl Held {
 
 /// One node's view.
 pub trait Flock {
-    fn held(&self, key: &str) -> Held;
+    fn held(&self, key: &str) -> KeyVersion;
     /// By `NAMESPACE/APP`.
     fn app(&self, name: &str) -> AppFacts;
     fn has_majority(&self) -> bool;
@@ -122,7 +122,7 @@ struct Position<'a> {
     /// The releases that win against it.
     rivals: &'a [&'a Script],
     /// For each key, the map's version and whether that is one of the script's.
-    held: BTreeMap<&'a str, (Held, bool)>,
+    held: BTreeMap<&'a str, (KeyVersion, bool)>,
     ignores_pods: bool,
 }
 
@@ -261,7 +261,7 @@ impl Machine {
 }
 
 impl Position<'_> {
-    fn get(&self, key: &str) -> (Held, bool) {
+    fn get(&self, key: &str) -> (KeyVersion, bool) {
         self.held.get(key).copied().unwrap_or_default()
     }
 

@@ -17,7 +17,7 @@ use super::access::check_grant;
 use super::body::json_within;
 use super::volumes::named::{DEPLOYMENT_BYTES_MAX, parse_all};
 use crate::error::{Answer, ApiError};
-use crate::node::{Cluster, Services, tenancy, views};
+use crate::node::{Cluster, Releases, Services, tenancy, views};
 use crate::state::ServerState;
 
 #[derive(Default, Deserialize)]
@@ -89,8 +89,15 @@ pub(super) async fn why(
     let asked = (namespace.clone(), app.clone());
     let view = shared
         .core
-        .read(move |cluster: &Cluster, services: &Services| {
-            views::why(cluster, services, &asked.0, &asked.1)
+        .read(move |cluster: &Cluster, services: &Services, releases: &Releases| {
+            let mut why = views::why(cluster, services, &asked.0, &asked.1)?;
+            let name = format!("{}/{}", asked.0, asked.1);
+            for change in crate::node::releases::unfinished(releases, cluster) {
+                if change.namespace == asked.0 && change.apps.contains(&name) {
+                    why.text += &format!("\n  {}", change.text.replace('\n', "; "));
+                }
+            }
+            Some(why)
         })
         .await?;
     view.map(Json).ok_or_else(|| no_such_app(&namespace, &app))
@@ -100,8 +107,8 @@ pub(super) async fn releases(
     State(shared): State<ServerState>,
     Path(namespace): Path<String>,
 ) -> Answer<client::types::Releases> {
-    let read = move |cluster: &Cluster| {
-        let own = cluster.releases.reports().filter(|report| report.namespace() == namespace);
+    let read = move |cluster: &Cluster, all: &Releases| {
+        let own = all.reports().filter(|report| report.namespace() == namespace);
         let supported =
             cluster.nodes.values().all(|it| it.features.contains_key(releases::FEATURE));
         client::types::Releases { supported, releases: own.cloned().collect() }

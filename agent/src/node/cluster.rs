@@ -88,7 +88,6 @@ pub(crate) struct Cluster {
     /// Those whose builds predate spec levels.
     outdated: BTreeSet<String>,
     pub(crate) apps: Apps,
-    pub(crate) releases: releases::Coordinator,
     pub(crate) triggers: Triggers,
     driver: Driver,
     pub(crate) keys: identity::rotation::Ring,
@@ -143,7 +142,6 @@ impl Cluster {
             nodes: BTreeMap::new(),
             outdated: BTreeSet::new(),
             apps: Apps::default(),
-            releases: releases::Coordinator::default(),
             triggers: Triggers::default(),
             driver,
             keys,
@@ -266,10 +264,6 @@ impl Cluster {
         };
         queue_gossip(result, events, out);
         answer
-    }
-
-    pub(super) fn releases(&mut self) -> (&mut releases::Coordinator, releases::Cores<'_>) {
-        (&mut self.releases, releases::Cores { gossip: self.driver.gossip(), sched: &self.sched })
     }
 
     /// Writes the gossip log to disk.

@@ -317,7 +317,8 @@ impl Shell for Node {
     }
 
     fn releases(&mut self) -> Option<(&mut releases::Coordinator, releases::Cores<'_>)> {
-        Some(self.cluster.releases())
+        let cores = releases::Cores { gossip: self.cluster.gossip(), sched: &self.cluster.sched };
+        Some((&mut self.releases, cores))
     }
 
     fn admit(&mut self, record: gossip::Record, is_confirmation: bool) -> Option<String> {

@@ -12,6 +12,7 @@
 //! | `Services` | DNS, service addresses, network policy, published ports, ingress |
 //! | `Sites` | the other sites: this node as a gateway, their names and routes |
 //! | `Backups` | the task that needs the pod with restic |
+//! | `Releases` | the releases and leases of the flock |
 //! | [`Machine`] | PID 1 or systemd, cordon and drain, shutdown |
 //!
 //! A part changes only itself. It reads other parts through shared references, and asks for
@@ -54,6 +55,7 @@ use std::time::{Duration, Instant};
 
 use ::pods::cdi::{self, Inventory};
 use ::pods::worker::{Job, JobResult};
+pub(crate) use ::releases::Coordinator as Releases;
 use containers::cgroup::NodeCgroup;
 use crossbeam_channel::Sender;
 use events::{Condition, ConditionReason};
@@ -147,6 +149,7 @@ pub struct Node {
     services: Services,
     sites: Sites,
     backups: Backups,
+    releases: Releases,
     machine: Machine,
     out: Outbox,
 }
@@ -168,6 +171,7 @@ macro_rules! parts {
 
 parts!(cluster: Cluster, network: Network, pods: LocalPods, images: Images, volumes: Volumes);
 parts!(services: Services, sites: Sites, machine: Machine, out: Outbox, backups: Backups);
+parts!(releases: Releases);
 
 /// A read-only function of the parts that its parameters name, such as
 /// `|pods: &LocalPods, cluster: &Cluster| …`.
@@ -221,6 +225,7 @@ impl Node {
             services: Services::default(),
             sites: Sites::default(),
             backups: Backups::default(),
+            releases: Releases::default(),
             replicas,
             cluster,
             machine,
@@ -368,7 +373,7 @@ impl Handler for Node {
     fn next_deadline(&self) -> Option<u64> {
         let deadlines = [
             self.cluster.next_deadline(),
-            self.cluster.releases.next_deadline_ms().map(|at_ms| at_ms * 1000),
+            self.releases.next_deadline_ms().map(|at_ms| at_ms * 1000),
             self.network.next_deadline(),
             self.pods.next_deadline(),
             self.services.next_deadline(self.cluster.clock.now_us()),

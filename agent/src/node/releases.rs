@@ -7,7 +7,7 @@ use gossip::Record;
 use records::Key;
 use releases::{Phase, Report};
 
-use super::{Cluster, Error, Images, Network, Outbox, admission};
+use super::{Cluster, Error, Images, Network, Outbox, Releases, admission};
 use crate::audit::AuditAction;
 use crate::events::About;
 
@@ -61,26 +61,30 @@ pub(super) fn report_phase(report: &Report, out: &mut Outbox) {
 }
 
 /// A release or an operation that nobody will finish.
-pub(crate) struct Unfinished {
+pub(crate) struct UnfinishedChange {
     pub(crate) namespace: String,
     /// As `NAMESPACE/APP`.
     pub(crate) apps: Vec<String>,
     pub(crate) text: String,
 }
 
-pub(crate) fn unfinished(cluster: &Cluster) -> Vec<Unfinished> {
-    let releases = cluster.releases.reports().filter_map(|report| {
+pub(crate) fn unfinished(all: &Releases, cluster: &Cluster) -> Vec<UnfinishedChange> {
+    let releases = all.reports().filter_map(|report| {
         let text = report.problem()?;
         let apps = report.keys.iter().filter_map(|key| Some(key.strip_prefix("s/")?.to_owned()));
-        Some(Unfinished { namespace: report.namespace().to_owned(), apps: apps.collect(), text })
+        Some(UnfinishedChange {
+            namespace: report.namespace().to_owned(),
+            apps: apps.collect(),
+            text,
+        })
     });
-    let leases = cluster.releases.interrupted(cluster.clock.now_us() / 1000);
+    let leases = all.interrupted(cluster.clock.now_us() / 1000);
     let leases = leases.filter(|(namespace, lease)| {
         let names = lease.apps.iter().filter_map(|app| app.split_once('/'));
         let mut apps = names.filter_map(|(_, app)| cluster.sched.status(namespace, app));
         lease.apps.is_empty() || apps.any(|app| app.stopped)
     });
-    let leases = leases.map(|(namespace, lease)| Unfinished {
+    let leases = leases.map(|(namespace, lease)| UnfinishedChange {
         namespace: namespace.to_owned(),
         apps: lease.apps.clone(),
         text: format!("{} was interrupted\n{}", lease.operation, lease.advice),

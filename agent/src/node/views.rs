@@ -224,11 +224,7 @@ pub(crate) fn why(
     }
     let mut text = why.to_string();
     let access = cluster.sched.spec_of(namespace, app).and_then(|spec| spec.host_access_advice());
-    let mut changes = super::releases::unfinished(cluster);
-    changes
-        .retain(|it| it.namespace == namespace && it.apps.contains(&format!("{namespace}/{app}")));
-    let changes = changes.iter().map(|change| format!("  {}", change.text.replace('\n', "; ")));
-    for line in services.explain(namespace, app, cluster).into_iter().chain(access).chain(changes) {
+    for line in services.explain(namespace, app, cluster).into_iter().chain(access) {
         text.push_str(&format!("\n{line}"));
     }
     let pod = |slot| Owner { namespace: namespace.into(), app: app.into(), slot }.to_string();

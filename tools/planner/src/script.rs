@@ -19,7 +19,7 @@ const DEADLINE_MS: u64 = 15 * 60 * 1000;
 
 /// An app before the release.
 #[derive(Clone, Debug)]
-pub struct Deployed {
+pub struct DeployedApp {
     /// The version in effect, which a failed release brings back.
     pub version: App,
     /// The version in its record, and what has become of that.
@@ -72,7 +72,7 @@ pub struct Stamp {
 
 /// All names are `NAMESPACE/APP`.
 pub struct Request<'a> {
-    pub deployed: &'a BTreeMap<String, Deployed>,
+    pub deployed: &'a BTreeMap<String, DeployedApp>,
     pub wanted: &'a DesiredState,
     /// Its updates have their addresses and the owners of their host names.
     pub plan: &'a Plan,
@@ -117,7 +117,7 @@ pub struct Draft {
 }
 
 /// What signing needs to know.
-pub struct Signing<'a> {
+pub struct Signer<'a> {
     pub id: u64,
     pub node: &'a str,
     /// The key of the commit.
@@ -182,36 +182,36 @@ impl Draft {
     ///
     /// # Errors
     /// An app is too large.
-    pub fn sign(&self, signing: &Signing<'_>) -> Result<Script, SubmissionError> {
-        let mut forward = Vec::from_iter(signing.values(Stage::Stop, true));
-        forward.extend(signing.steps(&self.forward, Stage::Forward)?);
+    pub fn sign(&self, signer: &Signer<'_>) -> Result<Script, SubmissionError> {
+        let mut forward = Vec::from_iter(signer.values(Stage::Stop, true));
+        forward.extend(signer.steps(&self.forward, Stage::Forward)?);
         let marker = |stage, body: Option<&[u8]>| {
-            let key = releases::commit::marker_key(signing.key);
-            Some(signing.write(&key, stage, body.map(<[u8]>::to_vec), Condition::Always))
+            let key = releases::commit::marker_key(signer.key);
+            Some(signer.write(&key, stage, body.map(<[u8]>::to_vec), Condition::Always))
         };
-        let deadline_ms = signing.timeout_ms.max(DEADLINE_MS)
+        let deadline_ms = signer.timeout_ms.max(DEADLINE_MS)
             + self.watches.iter().map(|watch| watch.watch_ms).max().unwrap_or(0);
         let mut script = Script {
-            id: signing.id,
+            id: signer.id,
             revision: self.revision,
-            node: signing.node.to_owned(),
+            node: signer.node.to_owned(),
             forward,
             start_marker: marker(Stage::Stop, Some(b"started")),
             confirm_marker: marker(Stage::Confirm, None),
             watches: self.watches.clone(),
             obstacle: self.obstacles.any(),
-            stop_timeout_ms: (!self.starts).then_some(signing.timeout_ms),
+            stop_timeout_ms: (!self.starts).then_some(signer.timeout_ms),
             // The app that it replaces is down meanwhile.
-            crash_timeout_ms: if self.removes { signing.timeout_ms } else { deadline_ms },
+            crash_timeout_ms: if self.removes { signer.timeout_ms } else { deadline_ms },
             deadline_ms,
             ..Script::default()
         };
         if !self.back.is_empty() {
-            script.back = signing.steps(&self.back, Stage::Undo)?;
+            script.back = signer.steps(&self.back, Stage::Undo)?;
             script.undo_marker = marker(Stage::Undo, Some(b"undone"));
         }
         if !self.back.is_empty() || !self.watches.is_empty() {
-            script.confirm = signing.steps(&self.confirmation(), Stage::Confirm)?;
+            script.confirm = signer.steps(&self.confirmation(), Stage::Confirm)?;
         }
         Ok(script)
     }
@@ -247,7 +247,7 @@ fn watch(change: &Change, obstacles: &Obstacles) -> Option<Watch> {
     Some(Watch { app: change.name.clone(), watch_ms: spec.update.watch_ms, is_first, obstacle })
 }
 
-impl Signing<'_> {
+impl Signer<'_> {
     fn write(&self, key: &str, stage: Stage, body: Option<Vec<u8>>, condition: Condition) -> Write {
         let rev = stage.rev(self.id);
         let records = (self.sign)(key, rev, body);

@@ -21,7 +21,7 @@ use planner::{App, DesiredState, Hazard, Plan, Removal, Step};
 use records::Submission;
 use releases::Report;
 
-pub use self::apply::{Outdated, Preparation};
+pub use self::apply::{OutdatedPlan, Preparation};
 pub use self::commit::await_turn;
 use self::revisions::Entry;
 pub use self::state::{AppState, State};

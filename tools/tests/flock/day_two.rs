@@ -153,7 +153,8 @@ fn names_take_the_namespace_of_the_option_the_default_or_the_directory() {
     assert_eq!((apps("ps"), apps("ps hello")), ("shop/hello".into(), "shop/hello".into()));
     assert_eq!((apps("ps -A").split(' ').count(), ok("ls -o name")), (3, "shop\n".into()));
     assert!(say("plan").err.contains("does not apply to files"));
-    let spec = flock.file("web.toml", "app = 'web'\n[[container]]\nname = 'c'\nimage = 'hello'\n");
+    let spec =
+        flock.file("web.toml", "app = 'default/web'\n[[container]]\nname = 'c'\nimage = 'hello'\n");
     assert!(say(&format!("run {spec} -n shop")).err.contains("deploys default/web"));
     assert!(say("operator add x --out x -n shop").err.contains("--namespace"));
 

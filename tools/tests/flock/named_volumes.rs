@@ -201,7 +201,7 @@ fn a_volume_of_another_namespace_needs_the_right() {
     let reader = app(&flock, "ci/reader", &["shop/data"]);
     refused(&flock, &format!("--flock {ci} run {reader}"), "shop/data");
     refused(&flock, &format!("--flock {ci} volume create shop/data --share-with ci"), "shop");
-    refused(&flock, &format!("--flock {ci} volume rm shop/data"), "shop/data");
+    refused(&flock, &format!("--flock {ci} volume rm shop/data"), "`deploy` in shop");
     let volume = inspect(&flock, "shop/data");
     assert_eq!((&volume["apps"][0], &volume["shared_with"][0]), (&Value::Null, &Value::Null));
 

@@ -98,7 +98,7 @@ const REFUSED: &[(&str, &str)] = &[
     ),
     (
         "the right to read namespace shop",
-        "ps shop/hello; -n shop ps; -n shop ls; why shop/hello; spec shop/hello; \
+        "ps shop/hello; -n shop ls; why shop/hello; spec shop/hello; \
          history shop/hello; pod shop/hello.0; top shop/hello; events --project shop; \
          config get shop/a; -n shop secret ls; volume inspect shop/a; -n shop volume ls; \
          backup ls shop/a; net lookup shop/hello.0 x; net trace shop/hello shop/hello:80",
@@ -162,6 +162,8 @@ fn a_refusal_names_the_missing_right_and_the_command_that_grants_it() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    let hidden = say("ci", "-n shop ps");
+    assert!(hidden.code == 0 && !hidden.out.contains("hello") && hidden.err.contains("--read-all"));
     flock.ok(&["run", &flock.file("ci.toml", &spec.replace("shop/", "ci/"))]);
     for line in ["history ci/hello", "logs ci/hello", "plan ci.toml", "stop ci.toml", "rm ci/hello"]
     {

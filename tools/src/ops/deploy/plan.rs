@@ -67,8 +67,21 @@ pub async fn plan(context: &Context, args: &Input) -> Result<Preview> {
     if specs::are_several(&args.all()) {
         from_image::reject_image_options(args)?;
     }
-    let (mut change, volumes) = load(context, &Input { is_preview: true, ..args.clone() }).await?;
-    volumes.check()?;
+    let (change, volumes) = load(context, &Input { is_preview: true, ..args.clone() }).await?;
+    // Scripts of release 0.3 read the plan of a spec that replaces a volume; `check` refuses it.
+    let refusal = match volumes.check() {
+        Err(refusal) if change.stack.is_some() => return Err(refusal),
+        checked => checked.err(),
+    };
+    preview(context, args, change, volumes).await.map_err(|error| refusal.unwrap_or(error))
+}
+
+async fn preview(
+    context: &Context,
+    args: &Input,
+    mut change: specs::Change,
+    volumes: VolumePlan,
+) -> Result<Preview> {
     match check_admission(context, &change).await {
         // The plan lists the conflicts.
         Err(error) if code_of(&error) == Some(ErrorCode::Conflict) => {}
@@ -117,8 +130,9 @@ pub async fn plan(context: &Context, args: &Input) -> Result<Preview> {
     Ok(Preview { apps, volumes, notes: notes.collect(), unreadable_secrets, deletions, clashes })
 }
 
-/// Fails if a planned app cannot be placed, exceeds a quota or conflicts with another app.
-pub fn check(Preview { apps: views, deletions, clashes, .. }: &Preview) -> Result<()> {
+/// Fails if an app would lose a volume, cannot be placed, exceeds a quota or has a conflict.
+pub fn check(Preview { apps: views, volumes, deletions, clashes, .. }: &Preview) -> Result<()> {
+    volumes.check()?;
     let unplaced = views.iter().filter(|view| view.plan.pending > 0).map(|view| {
         let View { plan, namespace, app, .. } = view;
         let why = plan.why.as_ref().map(ToString::to_string).unwrap_or_default();

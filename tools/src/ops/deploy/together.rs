@@ -11,7 +11,7 @@ use crate::ops::app::outcome::{End, Outcome};
 use crate::ops::app::wait::WaitOptions;
 use crate::ops::context::Context;
 use crate::ops::release::revisions::{Entry, Progress, Revisions};
-use crate::ops::release::{Outdated, Receipt, Release, State};
+use crate::ops::release::{OutdatedPlan, Receipt, Release, State};
 use crate::ops::specs::{self, Change, Input, ValueState};
 use crate::ops::values::versions;
 
@@ -35,7 +35,7 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
         let revisions = Revisions::read(context, change.namespaces()).await?;
         begin(context, &revisions, &mut proposal.release, &args.message).await?;
         match apply(context, &proposal.release, &proposal.volumes, options).await {
-            Err(error) if error.is::<Outdated>() && attempts.next().is_some() => {
+            Err(error) if error.is::<OutdatedPlan>() && attempts.next().is_some() => {
                 context.note("another release has changed these apps meanwhile; planning again");
             }
             submitted => break (change, proposal, revisions, submitted?),

@@ -1,5 +1,5 @@
 //! The history of a project. The apps that a revision changed carry its number, so their histories
-//! tell what became of it. The stored [revisions](crate::ops::release::revisions) add what no app records.
+//! tell what became of it. The stored [`Revisions`] add what no app records.
 
 use anyhow::Result;
 use compact::{BTreeMap, BTreeSet};
@@ -117,6 +117,10 @@ impl Project {
                     (&member.submission, stored.entries.get(&member.submission.revision));
                 // A project that was deleted and deployed again counts from 1 again.
                 if Some(at) < deletion && entry.is_none_or(|it| version.revision_ms < it.at_ms) {
+                    continue;
+                }
+                // It is of a simultaneous release, which has lost.
+                if entry.is_some_and(|it| (1..it.release).contains(&version.release)) {
                     continue;
                 }
                 if version.revision == 0 {

@@ -29,7 +29,7 @@ const COMMITS_MAX: usize = 20;
 /// Another release has changed this app since the plan was made.
 #[derive(Debug, thiserror::Error)]
 #[error("another command has changed {0} meanwhile; nothing was submitted, so repeat this one")]
-pub struct Outdated(String);
+pub struct OutdatedPlan(String);
 
 /// What the client has to do about volumes before a release.
 pub struct Preparation<F> {
@@ -151,7 +151,7 @@ impl Release {
                 && new.is_none_or(|it| Stage::of(&it.submission, it.record.rev).is_some())
         };
         match self.apps().find(is_rival).filter(|_| !self.wanted.apps.is_empty()) {
-            Some(name) => Err(Outdated(name.clone()).into()),
+            Some(name) => Err(OutdatedPlan(name.clone()).into()),
             None => Ok(now),
         }
     }

@@ -10,7 +10,7 @@ use releases::{Phase, Report, Script, Stage, commit};
 use tokio::time::sleep;
 
 use super::local::LocalRun;
-use super::stage::Staged;
+use super::stage::StagedRelease;
 use crate::ops::context::Context;
 use crate::ops::failure::Code;
 
@@ -76,10 +76,10 @@ impl Run {
     /// From its last write on, the release needs no client, unless it [is local](Self::is_local).
     pub(super) async fn commit(
         context: &Context,
-        staged: Staged,
+        staged: StagedRelease,
         known: &Releases,
     ) -> Result<Self> {
-        let Staged { key, script } = staged;
+        let StagedRelease { key, script } = staged;
         // The next command takes its revisions from the clock.
         let ahead_ms = (Stage::Confirm.rev(script.id) + 1).saturating_sub(setup::host::wall_ms());
         sleep(Duration::from_millis(ahead_ms.min(AHEAD_MS_MAX))).await;

@@ -7,7 +7,7 @@ use anyhow::Result;
 use client::types::{App, Pod};
 use client::{escape, routes};
 use compact::{BTreeMap, BTreeSet};
-use releases::{AppFacts, Fault, Flock, Held, Machine, Phase, Script, Write, commit};
+use releases::{AppFacts, Fault, Flock, KeyVersion, Machine, Phase, Script, Write, commit};
 
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::failure::Code;
@@ -16,12 +16,12 @@ pub(super) struct LocalRun {
     machine: Machine,
     began: Instant,
     /// The markers and confirmations. No node has seen the way back, so none needs them.
-    unsent: BTreeMap<String, Held>,
+    unsent: BTreeMap<String, KeyVersion>,
 }
 
 #[derive(Default)]
 struct Snapshot {
-    held: BTreeMap<String, Held>,
+    held: BTreeMap<String, KeyVersion>,
     apps: BTreeMap<String, AppFacts>,
 }
 
@@ -68,7 +68,7 @@ impl LocalRun {
                 submitted => return submitted.map(drop),
             }
         }
-        let held = Held { rev: write.rev, hash: write.hash, ..Held::default() };
+        let held = KeyVersion { rev: write.rev, hash: write.hash, ..KeyVersion::default() };
         self.unsent.insert(write.key.clone(), held);
         Ok(())
     }
@@ -84,7 +84,7 @@ impl Snapshot {
             BTreeSet::from_iter(namespaces.iter().map(|it| format!("s/{it}/")).chain(values))
         {
             let records = context.records(&prefix).await?;
-            snapshot.held.extend(records.iter().map(|it| (it.key.to_string(), Held::of(it))));
+            snapshot.held.extend(records.iter().map(|it| (it.key.to_string(), KeyVersion::of(it))));
         }
         for namespace in namespaces {
             let query = format!("?namespace={}", escape(namespace));
@@ -129,7 +129,7 @@ fn facts(app: &App, pods: &[Pod]) -> AppFacts {
 }
 
 impl Flock for Snapshot {
-    fn held(&self, key: &str) -> Held {
+    fn held(&self, key: &str) -> KeyVersion {
         self.held.get(key).copied().unwrap_or_default()
     }
 

@@ -46,6 +46,8 @@ pub enum Progress {
 #[serde(default)]
 pub struct Entry {
     pub revision: u64,
+    /// The id of its release; 0 from an older client. A simultaneous one has the same revision.
+    pub release: u64,
     pub at_ms: u64,
     pub operator: String,
     pub message: String,

@@ -7,12 +7,12 @@ use client::routes;
 use client::types::Nodes;
 use compact::{BTreeMap, BTreeSet};
 use gossip::Record;
-use planner::script::{Deployed, Draft, OnFailure, Request, Signing, Stamp, Value};
+use planner::script::{DeployedApp, Draft, OnFailure, Request, Signer, Stamp, Value};
 use planner::{App, Plan, Step};
 use records::{Key, Submission};
 use releases::{Phase, Report, Script, Stage, commit};
 
-use super::revisions::{PREFIX, Progress};
+use super::revisions::{Entry, PREFIX, Progress};
 use super::{AppState, Release, State};
 use crate::ops::app::{author, submit};
 use crate::ops::context::Context;
@@ -20,16 +20,16 @@ use crate::ops::specs;
 use crate::ops::values;
 
 /// A signed release that no node has seen.
-pub(super) struct Staged {
+pub(super) struct StagedRelease {
     /// The key of its commit.
     pub(super) key: String,
     pub(super) script: Script,
 }
 
 impl AppState {
-    pub(super) fn deployed(&self) -> Deployed {
+    pub(super) fn deployed(&self) -> DeployedApp {
         let newest = self.member.submission.clone();
-        Deployed {
+        DeployedApp {
             version: self.version.clone(),
             fate: submit::fate(&newest, self.status.as_ref()),
             is_healthy: self.is_healthy(),
@@ -42,7 +42,7 @@ impl AppState {
 impl Release {
     pub(super) fn request<'a>(
         &'a self,
-        deployed: &'a BTreeMap<String, Deployed>,
+        deployed: &'a BTreeMap<String, DeployedApp>,
         plan: &'a Plan,
     ) -> Request<'a> {
         let reads = |app: &&App| app.spec.as_ref().is_some_and(|it| specs::reads(it, &self.values));
@@ -66,7 +66,7 @@ impl Release {
         now: &State,
         known: &[Report],
         timeout: Duration,
-    ) -> Result<Staged> {
+    ) -> Result<StagedRelease> {
         let earlier = known.iter().filter(|it| it.phase != Phase::Complete && self.overlaps(it));
         let earlier = Vec::from_iter(earlier);
         let inherited = BTreeSet::from_iter(earlier.iter().flat_map(|it| it.keys.iter().cloned()));
@@ -99,7 +99,7 @@ impl Release {
         let now_ms = request.stamp.now_ms;
         let id = releases::next_id(now_ms, last_rev, lane);
 
-        let mut values = self.history(context, &draft, now_ms).await?;
+        let mut values = self.history(context, &draft, id, now_ms).await?;
         for change in self.values.iter().filter(|change| change.is_staged()) {
             values.extend(change.staged(context, id, now_ms).await?);
         }
@@ -117,14 +117,19 @@ impl Release {
 
         let operator = context.operator()?;
         let base = &|key: &str| stored.get(key).map_or(0, |record| record.hash);
-        let sign = &|key: &str, rev, body| {
-            operator.split_into_chunks(operator.record_at(rev, key, stored.get(key), body))
+        let sign = &|key: &str, rev, body: Option<Vec<u8>>| {
+            // A config that is newer than an app's revision counts as set by hand.
+            let same = stored
+                .get(key)
+                .filter(|it| body.is_some() && it.body.as_deref() == body.as_deref());
+            let at_ms = same.map_or(now_ms, |record| record.at_ms);
+            let record = Record::new(key, rev, at_ms, "".into(), base(key), body.map(Into::into));
+            operator.split_into_chunks(operator.sign(record))
         };
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX / 2);
-        let signing =
-            Signing { id, node: &node, key: &key, timeout_ms, values: &values, base, sign };
+        let signer = Signer { id, node: &node, key: &key, timeout_ms, values: &values, base, sign };
         let follows = earlier.iter().map(|report| report.id).collect();
-        Ok(Staged { script: Script { follows, ..draft.sign(&signing)? }, key })
+        Ok(StagedRelease { script: Script { follows, ..draft.sign(&signer)? }, key })
     }
 
     /// The deployed apps and the plan, with what only the flock can tell about their versions.
@@ -132,7 +137,7 @@ impl Release {
         &self,
         context: &Context,
         now: &State,
-    ) -> Result<(BTreeMap<String, Deployed>, Plan)> {
+    ) -> Result<(BTreeMap<String, DeployedApp>, Plan)> {
         let mut deployed = BTreeMap::new();
         for (name, app) in &now.apps {
             let mut own = app.deployed();
@@ -181,8 +186,15 @@ impl Release {
     }
 
     /// The project's revision, as it is in each stage.
-    async fn history(&self, context: &Context, draft: &Draft, now_ms: u64) -> Result<Vec<Value>> {
+    async fn history(
+        &self,
+        context: &Context,
+        draft: &Draft,
+        release: u64,
+        now_ms: u64,
+    ) -> Result<Vec<Value>> {
         let Some(begun) = &self.entry else { return Ok(Vec::new()) };
+        let begun = &Entry { release, ..begun.clone() };
         let progress =
             if self.restores.is_some() { Progress::Waiting } else { Progress::Submitted };
         let mut done =

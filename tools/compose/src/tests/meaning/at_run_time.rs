@@ -92,7 +92,7 @@ fn a_tmpfs_volume_is_shared_by_its_containers() {
 
 #[test]
 fn an_upgrade_changes_no_deployed_app() {
-    // With the first text in place of `@`, a file has the result that release 0.4 had for the second.
+    // With the first text in place of `@`, a file has the result that 0.4 had for the second.
     for (services, old, new) in [
         (
             "db: { image: checked }, web: { image: i, depends_on: { db: { condition: @ } } }",

@@ -2,7 +2,7 @@
 
 use compact::BTreeMap;
 use gossip::Record;
-use planner::script::{Deployed, Draft, OnFailure, Request, Signing, Stamp, Value};
+use planner::script::{DeployedApp, Draft, OnFailure, Request, Signer, Stamp, Value};
 use planner::{App, Cause, DesiredState, Fate, Removal};
 use rand::RngExt;
 use rand::rngs::Xoshiro256PlusPlus;
@@ -136,7 +136,7 @@ impl Files {
             let fate = Fate { serves: true, ..Fate::default() };
             deployed.insert(
                 name,
-                Deployed { version, newest, fate, is_healthy: true, is_on_trial: false },
+                DeployedApp { version, newest, fate, is_healthy: true, is_on_trial: false },
             );
         }
         let pause = OnFailure::Pause("the data may be upgraded".into());
@@ -163,8 +163,7 @@ impl Files {
         let stored = Vec::from_iter(self.records());
         let base = &|key: &str| stored.iter().find(|it| *it.key == *key).map_or(0, |it| it.hash);
         let sign = &|key: &str, rev, body| vec![signed(key, rev, body)];
-        let signing =
-            Signing { id, node, key, timeout_ms: TIMEOUT_MS, values: &values, base, sign };
-        draft.sign(&signing).expect("the apps are small")
+        let signer = Signer { id, node, key, timeout_ms: TIMEOUT_MS, values: &values, base, sign };
+        draft.sign(&signer).expect("the apps are small")
     }
 }
