@@ -4,7 +4,9 @@
 //! because names, reasons and labels come from images, containers and nodes. Only the raw output of
 //! `logs`, `exec` and `config get` is written unchanged.
 
+pub(crate) mod capture;
 pub mod lists;
+pub(crate) mod live;
 pub mod node;
 pub mod quota;
 pub mod rollout;
@@ -90,7 +92,7 @@ pub fn list<T: Serialize>(
         Format::Name => rows.iter().map(|row| name(row) + "\n").collect(),
         Format::Table | Format::Wide => table(rows, columns, format == Format::Wide) + "\n",
     };
-    if !watch::capture(false, &text) {
+    if !capture::keep(false, &text) {
         std::io::stdout().write_all(printable(&text).as_bytes())?;
     }
     Ok(())
@@ -162,15 +164,15 @@ pub fn eprint(text: std::fmt::Arguments<'_>) {
     use std::io::Write as _;
 
     let text = crate::redact::passwords(&text.to_string());
-    if !watch::capture(true, &text) {
-        let _ = std::io::stderr().write_all(printable(&text).as_bytes());
+    if !capture::keep(true, &text) {
+        live::above(|| drop(std::io::stderr().write_all(printable(&text).as_bytes())));
     }
 }
 
 /// Writes to standard output. On a closed pipe, as after `head`, the process exits quietly.
 pub fn print(text: std::fmt::Arguments<'_>) {
     let text = text.to_string();
-    if !watch::capture(false, &text) {
+    if !capture::keep(false, &text) {
         write(&printable(&text));
     }
 }
@@ -211,7 +213,9 @@ pub fn is_stdout_closed(error: &std::io::Error) -> bool {
 
 /// Whether standard error is a terminal and `NO_COLOR` is unset (<https://no-color.org>).
 pub fn fancy() -> bool {
-    std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none()
+    std::io::stderr().is_terminal()
+        && !capture::is_active()
+        && std::env::var_os("NO_COLOR").is_none()
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::os::fd::AsRawFd as _;
 use std::path::Path;
 use std::time::Duration;
 
-use client::types::{App, Only};
+use client::types::{App, AppPhase, Only};
 use client::{Endpoint, empty, paths};
 use compact::BTreeMap;
 use gossip::Record;
@@ -122,9 +122,9 @@ async fn describe(shared: &ServerState, records: &[Record]) -> Result<FlockState
         quelea: env!("CARGO_PKG_VERSION").into(),
         flock,
         records: records.iter().map(|record| hex::encode(&record.encode())).collect(),
-        completed: versions(|app| app.phase == "completed" && !app.stopped),
+        completed: versions(|app| app.phase == AppPhase::Completed && !app.stopped),
         undone: versions(|app| app.undone || serves_previous_version(app)),
-        failed: versions(|app| app.phase == "failed" && !app.stopped),
+        failed: versions(|app| app.phase == AppPhase::Failed && !app.stopped),
         volumes: volumes.map(|item| (item.name, item.node.unwrap_or_default())).collect(),
         ..FlockState::default()
     })

@@ -184,11 +184,11 @@ fn summary(cluster: &Cluster, status: AppStatus) -> Option<App> {
         on_trial: status.on_trial,
         fault: status.fault,
         undone: status.undone,
-        phase: match status.rollout {
+        phase: client::types::AppPhase::from(match status.rollout {
             _ if stopped => "stopped".into(),
             Some(rollout) => rollout.phase,
             None => String::new(),
-        },
+        }),
         coordinator: status.coordinator,
         operator: stored.map(|s| s.operator.to_string()).unwrap_or_default(),
         address: stored

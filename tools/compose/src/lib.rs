@@ -15,6 +15,7 @@
 mod allow;
 mod app;
 mod canonical;
+mod defaults;
 mod depends;
 mod deploy;
 mod deployed;

@@ -38,15 +38,14 @@ pub(super) async fn start(
     format: Format,
     cli::Forceable { app: args, force }: &cli::Forceable,
 ) -> Result<ExitCode> {
+    let options = rollout::show(args.detach, args.timeout);
     if let Some(project) = project(context, args).await? {
-        let options = rollout::show_lines(args.detach, args.timeout);
         return rollout::summarize(
             context,
             format,
             &project.start(context, force, &options).await?,
         );
     }
-    let options = rollout::show(args.detach, args.timeout);
     rollout::finish(
         context,
         format,
@@ -60,11 +59,10 @@ pub(super) async fn restart(
     format: Format,
     args: &cli::Targets,
 ) -> Result<ExitCode> {
+    let options = rollout::show(args.detach, args.timeout);
     if let Some(project) = project(context, args).await? {
-        let options = rollout::show_lines(args.detach, args.timeout);
         return rollout::summarize(context, format, &project.restart(context, &options).await?);
     }
-    let options = rollout::show(args.detach, args.timeout);
     rollout::finish(context, format, &lifecycle::restart(context, &args.names[0], &options).await?)
 }
 
@@ -88,12 +86,11 @@ pub(super) async fn rollback(
     format: Format,
     args: &cli::Rollback,
 ) -> Result<ExitCode> {
+    let options = rollout::show(args.app.detach, args.app.timeout);
     if let Some(project) = Project::find(context, &args.app.app).await? {
-        let options = rollout::show_lines(args.app.detach, args.app.timeout);
         let outcomes = project.rollback(context, args.generation, &args.force, &options).await?;
         return rollout::summarize(context, format, &outcomes);
     }
-    let options = rollout::show(args.app.detach, args.app.timeout);
     let outcome =
         lifecycle::rollback(context, &args.app.app, args.generation, &args.force, &options).await?;
     rollout::finish(context, format, &outcome)

@@ -20,11 +20,10 @@ use crate::output::{Format, rollout};
 /// `quelea run`.
 pub(super) async fn run(context: &Context, format: Format, args: &cli::Run) -> Result<ExitCode> {
     let input = with_env_files(Input::from(&args.apps))?;
+    let options = rollout::show(args.detach, args.timeout);
     if !specs::are_several(&input.all()) {
-        let options = rollout::show(args.detach, args.timeout);
         return rollout::finish(context, format, &deploy::run(context, &input, &options).await?);
     }
-    let options = rollout::show_lines(args.detach, args.timeout);
     let rollouts = together::run(context, &input, &options).await?;
     rollout::print_summary(&rollouts.outcomes);
     for spec in &rollouts.published {

@@ -10,6 +10,7 @@ mod deploy;
 mod dev;
 mod disks;
 mod dispatch;
+mod embedded;
 mod flock;
 mod habits;
 mod image;
@@ -178,6 +179,7 @@ fn run_connected(mut cli: Cli) -> Result<ExitCode> {
         }
         dispatch::run(context, &typed, cli.command).await
     });
+    crate::output::live::end();
     // A thread may be blocked on standard input, and cannot be interrupted.
     runtime.shutdown_background();
     code

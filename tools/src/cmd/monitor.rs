@@ -43,7 +43,7 @@ pub(super) async fn dashboard(
         }
         println!("read-only  {}", links.viewer);
     };
-    dashboard::serve(context, typed, args.listen, ready).await
+    dashboard::serve(context, typed, args.listen, super::embedded::run, ready).await
 }
 
 /// Opens the link through a private file: a command line would show the token to all local users.

@@ -25,7 +25,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail};
 use client::paths;
 use client::routes;
-use client::types::{App, Image, Nodes};
+use client::types::{App, AppPhase, Image, Nodes};
 use client::{Endpoint, empty};
 use compact::BTreeSet;
 use gossip::{Record, Trust as _};
@@ -197,7 +197,7 @@ pub async fn backup(context: &Context, dir: &Path) -> Result<Summary> {
     let lines: String =
         records.iter().map(|record| identity::hex::encode(&record.encode()) + "\n").collect();
     let apps: Vec<App> = context.endpoint.get(&routes::apps()).await?;
-    let completed = app_list(&apps, |app| app.phase == "completed" && !app.stopped);
+    let completed = app_list(&apps, |app| app.phase == AppPhase::Completed && !app.stopped);
     replace(&dir.join(COMPLETED), completed.as_bytes())?;
     replace(&dir.join(UNDONE), app_list(&apps, |app| app.undone).as_bytes())?;
     let manifest = Manifest::new(&bundle.info, text::time(wall_ms()), OPERATOR_KINDS);

@@ -20,6 +20,7 @@ use client::routes::{self, Route};
 use imagefs::Digest;
 use tokio::sync::Mutex;
 
+pub use self::actions::Interpreter;
 use super::context::{Context, Target};
 use super::flocks;
 
@@ -80,6 +81,7 @@ struct Server {
     /// The target before a node was selected.
     target: Target,
     context: Mutex<Arc<Context>>,
+    interpret: Interpreter,
     /// The tokens' hashes, so that comparing them leaks no timing information.
     operator: Option<Digest>,
     viewer: Digest,
@@ -131,6 +133,7 @@ pub async fn serve(
     context: Context,
     target: Target,
     listen: SocketAddr,
+    interpret: Interpreter,
     ready: impl FnOnce(&Links),
 ) -> Result<()> {
     context.endpoint.get::<serde_json::Value>(&routes::status()).await?;
@@ -145,6 +148,7 @@ pub async fn serve(
     let server = Arc::new(Server {
         context: Mutex::new(Arc::new(context)),
         target,
+        interpret,
         operator: operator.map(hash),
         viewer: hash(viewer),
     });

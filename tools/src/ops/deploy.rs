@@ -21,7 +21,7 @@ mod zone;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
-use client::types::PlannedApp;
+use client::types::{AppPhase, PlannedApp};
 use client::{Error, ErrorCode, routes};
 use planner::{App, Cause, DesiredState, Removal};
 use records::Submission;
@@ -204,6 +204,7 @@ async fn several(context: &Context, args: &Input) -> Result<(Change, Inventory)>
     content::pin(context, &mut change).await?;
     set.narrow(context, args, &mut change, &bases).await?;
     if let Some(stack) = &mut change.stack {
+        stack.note_defaults(&options.flock);
         if !args.is_preview {
             set.drop_repeated(&mut stack.notes);
         }
@@ -256,11 +257,11 @@ async fn rerun_if_failed(context: &Context, submission: Submission) -> Result<Su
         return Ok(submission);
     }
     match last.phase() {
-        "failed" => {
+        AppPhase::Failed => {
             context.note(format!("{namespace}/{app} has failed: running it again"));
             Ok(Submission { restarted_ms: last.restart_ms(), ..submission })
         }
-        "completed" => {
+        AppPhase::Completed => {
             context.note(format!(
                 "{namespace}/{app} has completed; `quelea restart {namespace}/{app}` runs it again"
             ));

@@ -9,6 +9,7 @@ use compact::BTreeSet;
 use gossip::Record;
 use records::{Key, Submission};
 use releases::lease::{self, EXPIRY_MS, Lease, RENEW_MS};
+use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::context::{Context, split_namespace};
@@ -68,7 +69,7 @@ pub async fn hold<T>(
             let _ = write(context, operation, namespace, is_held).await;
         }
     };
-    let (end, mut ended) = tokio::sync::oneshot::channel::<()>();
+    let (end, mut ended) = oneshot::channel::<()>();
     let renew = async {
         while tokio::time::timeout(Duration::from_millis(RENEW_MS), &mut ended).await.is_err() {
             write_all(true).await;
@@ -80,6 +81,34 @@ pub async fn hold<T>(
         work.await
     };
     tokio::join!(Box::pin(work), Box::pin(renew)).0
+}
+
+/// As [`hold`], for work that blocks its thread.
+pub fn hold_blocking(
+    context: Context,
+    operation: &Operation,
+    work: impl FnOnce() -> Result<()>,
+) -> Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let ((grant, granted), (end, ended)) = (oneshot::channel(), oneshot::channel());
+    let holder = move || {
+        runtime.block_on(hold(&context, operation, async {
+            let _ = grant.send(());
+            ended.await?
+        }))
+    };
+    std::thread::scope(|scope| {
+        let holder = scope.spawn(holder);
+        if granted.blocking_recv().is_ok() {
+            let _ = end.send(work());
+        }
+        holder.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
+/// Leaves a lease that nobody renews, so that an alert lasts until its apps are deployed again.
+pub async fn abandon(context: &Context, operation: &Operation, namespace: &str) -> Result<()> {
+    write(context, operation, namespace, true).await
 }
 
 async fn write(context: &Context, of: &Operation, namespace: &str, is_held: bool) -> Result<()> {

@@ -112,6 +112,15 @@ impl Project {
         for outcome in outcomes.iter_mut().filter(|_| timeout.is_some()) {
             outcome.outcome = End::Stopped;
         }
+        for (name, job) in State::read(&context.after_failover(), self.namespaces()).await?.apps {
+            let of = job.member.spec.as_ref().and_then(|it| Some((&it.namespace, it.runs_as()?)));
+            let is_own = |(namespace, app)| self.apps().contains(&format!("{namespace}/{app}"));
+            if of.is_some_and(is_own) && !job.has_completed() {
+                context.reporter().warn(&format!(
+                    "{name} is a command of `run-once`, and still runs; `quelea rm {name}` ends it"
+                ));
+            }
+        }
         Ok(outcomes)
     }
 

@@ -22,7 +22,7 @@ use records::Submission;
 use releases::Report;
 
 pub use self::apply::{OutdatedPlan, Preparation};
-pub use self::commit::await_turn;
+pub use self::commit::{abandon, await_turn};
 use self::revisions::Entry;
 pub use self::state::{AppState, State};
 pub use self::watch::Receipt;

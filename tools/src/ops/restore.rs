@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use bundle::Bundle;
 use client::routes;
-use client::types::App;
+use client::types::{App, AppPhase};
 use compact::BTreeMap;
 use gossip::Record;
 use imagefs::{BlobRef, ImageRecord};
@@ -206,12 +206,12 @@ async fn send(context: &Context, backup: &Backup, image: &ImageRecord) -> Result
 /// scheduled job. `late` means that all nodes have been counted.
 fn is_up(app: &App, late: bool) -> bool {
     let work = matches!(app.kind.as_str(), "job" | "cron");
-    match app.phase.as_str() {
+    match app.phase {
         _ if app.stopped => true,
-        "completed" | "failed" | "scheduled" => true,
-        "running" if work => true,
+        AppPhase::Completed | AppPhase::Failed | AppPhase::Scheduled => true,
+        AppPhase::Running if work => true,
         // A service with zero replicas, or a daemon that matches no node.
-        "steady" if app.desired == 0 => late || app.kind == "service",
+        AppPhase::Steady if app.desired == 0 => late || app.kind == "service",
         _ => app.ready >= app.desired && app.desired > 0,
     }
 }
@@ -230,7 +230,7 @@ fn obstacle(name: &str, restored: &Apps, apps: &BTreeMap<String, &App>) -> Optio
             Some(app) if app.stopped => format!(
                 "{name} waits for {dependency}, which is stopped: run `quelea start {dependency}`"
             ),
-            Some(app) if app.phase == "failed" => format!(
+            Some(app) if app.phase == AppPhase::Failed => format!(
                 "{name} waits for {dependency}, which has failed: see `quelea why {dependency}`"
             ),
             _ => return None,
@@ -250,7 +250,7 @@ async fn all_ready(context: &Context, restored: &Apps, timeout: Duration) -> Res
         let by_name = apps.iter().map(|app| (name(app), app)).collect();
         let (mut waiting, mut blocked) = (Vec::new(), Vec::new());
         for app in apps.iter().filter(|app| !is_up(app, late)) {
-            match obstacle(&name(app), restored, &by_name).filter(|_| app.phase == "held") {
+            match obstacle(&name(app), restored, &by_name).filter(|_| app.phase == AppPhase::Held) {
                 Some(obstacle) => blocked.push(obstacle),
                 None => waiting.push(format!("{} ({} of {})", name(app), app.ready, app.desired)),
             }
@@ -260,7 +260,7 @@ async fn all_ready(context: &Context, restored: &Apps, timeout: Duration) -> Res
         }
         if waiting.is_empty() {
             let failed: Vec<_> =
-                apps.iter().filter(|app| app.phase == "failed").map(name).collect();
+                apps.iter().filter(|app| app.phase == AppPhase::Failed).map(name).collect();
             if !failed.is_empty() {
                 context.note(format!(
                     "all apps are up except {}, which failed; see `quelea why`",
@@ -290,7 +290,7 @@ mod tests {
     use super::*;
 
     fn app(kind: &str, phase: &str, ready: u32, desired: u32) -> App {
-        App { kind: kind.into(), phase: phase.into(), ready, desired, ..App::default() }
+        App { kind: kind.into(), phase: phase.to_owned().into(), ready, desired, ..App::default() }
     }
 
     #[test]

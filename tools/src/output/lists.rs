@@ -1,7 +1,7 @@
 //! The tables of nodes, apps and replicas.
 
 use anyhow::Result;
-use client::types::{App, Node, Nodes, Pod};
+use client::types::{App, AppPhase, Node, Nodes, Pod};
 use compact::BTreeMap;
 
 use crate::ops::list::AppList;
@@ -56,8 +56,8 @@ const APP_COLUMNS: &[Column<App>] = &[
     column("KIND", |a| a.kind.clone()),
     column("READY", |a| format!("{}/{}", a.serving(), a.desired)),
     column("PHASE", |a| match &a.next_run {
-        Some(next) if a.phase == "scheduled" => format!("next {next}"),
-        _ => a.phase.clone(),
+        Some(next) if a.phase == AppPhase::Scheduled => format!("next {next}"),
+        _ => a.phase.to_string(),
     }),
     column("GENERATION", |a| a.generation.to_string()),
     column("COORDINATOR", |a| a.coordinator.clone()),

@@ -1,63 +1,35 @@
-//! Shows a rollout: a progress bar on a terminal and one line per change otherwise, then the
+//! Shows a rollout: live lines on a terminal and one line per change otherwise, then the
 //! outcome as text, as JSON and as an exit code.
 
-use std::cell::OnceCell;
 use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use client::printable::printable;
 use compact::BTreeSet;
-use indicatif::{ProgressBar, ProgressStyle};
 
-use super::{Format, fancy, json};
+use super::{Format, fancy, json, live};
 use crate::ops::app::outcome::{End, Outcome};
 use crate::ops::app::wait::{Progress, WaitOptions};
 use crate::ops::context::Context;
 use crate::ops::failure::Code;
 
-/// Returns options that show the rollout of one app.
+/// Returns options that show the rollouts of a command.
 #[must_use]
 pub fn show(detach: bool, timeout_s: u64) -> WaitOptions {
-    let mut options = show_lines(detach, timeout_s);
-    if fancy() {
-        let bar = OnceCell::new();
-        options.progress =
-            Box::new(move |progress: Progress<'_>| draw(bar.get_or_init(new_bar), progress));
-    }
-    options
+    let options = show_lines(detach, timeout_s);
+    if fancy() { WaitOptions { progress: Box::new(live::draw), ..options } } else { options }
 }
 
-/// Like [`show`], but never with a bar, which concurrent rollouts cannot share.
+/// Like [`show`], but as a log also on a terminal.
 #[must_use]
 pub fn show_lines(detach: bool, timeout_s: u64) -> WaitOptions {
     WaitOptions { detach, timeout: Duration::from_secs(timeout_s), progress: Box::new(print_line) }
 }
 
-fn new_bar() -> ProgressBar {
-    let style = ProgressStyle::with_template("{bar:30} {pos}/{len} ready  {wide_msg}");
-    ProgressBar::new(1).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
-}
-
-fn draw(bar: &ProgressBar, progress: Progress<'_>) {
+fn print_line(app: &str, progress: Progress<'_>) {
     match progress {
-        // Failures stay visible instead of being overwritten by the next message.
-        Progress::Replica { text, has_problem: true, .. } | Progress::NoReplica { why: text } => {
-            bar.println(printable(text));
-        }
-        Progress::Replica { text, .. } => bar.set_message(printable(text).into_owned()),
-        Progress::Counts { ready, desired } => {
-            bar.set_length(u64::from(desired));
-            bar.set_position(u64::from(ready));
-        }
-        Progress::End(End::Served | End::Completed) => bar.finish_and_clear(),
-        Progress::End(_) => bar.abandon(),
-    }
-}
-
-fn print_line(progress: Progress<'_>) {
-    match progress {
+        Progress::Ready { text } => eprintln!("{app}: {text}"),
         Progress::Replica { elapsed, text, .. } => {
             eprintln!("{:7.3} s  {}", elapsed.as_secs_f64(), text.trim_end());
         }
@@ -71,6 +43,10 @@ fn print_line(progress: Progress<'_>) {
 /// # Errors
 /// Standard output cannot be written.
 pub fn finish(context: &Context, format: Format, outcome: &Outcome) -> Result<ExitCode> {
+    let last = live::end().filter(|_| matches!(outcome.outcome, End::Served | End::Completed));
+    if let Some(text) = last {
+        eprintln!("{}: {text}", outcome.name());
+    }
     print_failure(outcome);
     match format {
         Format::Json => json(outcome)?,
@@ -116,6 +92,7 @@ fn print_failure(outcome: &Outcome) {
 
 /// Prints each app's outcome, and how to continue after a failure.
 pub fn print_summary(outcomes: &[Outcome]) {
+    live::end();
     outcomes.iter().for_each(print_failure);
     let width = outcomes.iter().map(|outcome| outcome.name().len()).max().unwrap_or(0);
     for outcome in outcomes {

@@ -1,27 +1,15 @@
 //! `--watch`: prints a list again whenever it has changed.
 
-use std::cell::RefCell;
 use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
 use super::Format;
+use super::capture::{Capture, capture};
 
 /// The list is read at most this often, and for at most a quarter of the time.
 const EVERY: Duration = Duration::from_secs(1);
-
-/// The standard output and the standard error of one reading.
-type Capture = [String; 2];
-
-thread_local! {
-    static CAPTURE: RefCell<Option<Capture>> = const { RefCell::new(None) };
-}
-
-/// Keeps a text instead of printing it, if a list is being read. Returns whether it did.
-pub(super) fn capture(is_error: bool, text: &str) -> bool {
-    CAPTURE.with_borrow_mut(|it| it.as_mut().map(|it| it[usize::from(is_error)] += text).is_some())
-}
 
 /// Runs a command that prints a list: once, or with `is_watched` until it is interrupted.
 ///
@@ -37,9 +25,7 @@ where
     let mut last = None;
     loop {
         let began = Instant::now();
-        CAPTURE.set(Some(Capture::default()));
-        let result = print().await;
-        let mut now = CAPTURE.take().unwrap_or_default();
+        let (result, mut now) = capture(print()).await;
         match result {
             Err(error) if last.is_none() => return Err(error),
             Err(error) => now = [String::new(), format!("quelea: {error:#}; trying again\n")],

@@ -69,3 +69,18 @@ fn an_interrupted_change_says_that_it_goes_on() {
     assert_eq!(output.status.signal(), Some(15));
     assert!(String::from_utf8_lossy(&output.stderr).contains("Repeat the command"));
 }
+
+#[test]
+fn a_one_off_command_is_named_by_stop_and_its_job_blocks_no_deletion() {
+    let flock = Flock::up("leftover", 2);
+    let more = "mounts = [{ volume = 'data', path = '/data' }]\n\
+                [[volume]]\nname = 'data'\nkind = 'named'\n";
+    flock.ok(&["run", "--detach", &flock.file("hello.toml", &hello_spec(1, more))]);
+    let mut client = start(&flock);
+    assert!(flock.say(&["stop", "default/"]).err.contains("`run-once`, and still runs"));
+    client.kill().unwrap();
+    client.wait().unwrap();
+    eventually("its pod ends", || job_phases(&flock) == ["completed"]);
+    flock.line("rm hello");
+    flock.line("volume rm data");
+}

@@ -1,9 +1,9 @@
 //! What the flock finishes, undoes or reports after the client has gone.
 
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use crate::revisions::{CRASH, DATA, PASSWORD, Shop};
-use crate::support::{Flock, eventually};
+use crate::support::{Flock, QUELEA, eventually};
 
 /// Its pods end only when the test lets them.
 const SLOW: &str = "entrypoint: [/bin/sh, -c, 'echo 1 >/data/rows; trap \"echo closing\" TERM; \
@@ -122,4 +122,60 @@ fn a_job_stays_completed_when_its_node_is_forgotten() {
     assert_eq!(flock.json(&["run", &file, "--timeout", "20"])["outcome"], "completed");
     // No node could run it again.
     assert_ne!(flock.say(&["restart", "import", "--timeout", "2"]).code, 0);
+}
+
+#[test]
+fn a_release_whose_key_is_revoked_raises_an_alert_until_it_is_repeated() {
+    let shop = Shop::new("revoked");
+    let key = shop.0.path("ci");
+    shop.0.line(&format!("flock operator add ci --verb deploy --namespace shop --out {key}"));
+    shop.run_slow_database();
+    let file = shop.file(&[("postgres", DATA)]);
+    let client = shop.spawn(&["--flock", &key, "run", &file]);
+    shop.await_closing();
+    kill(client);
+    shop.0.line("flock operator rm ci");
+    shop.let_database_end();
+    eventually("an alert names it", || shop.alerts().contains("ci has lost its rights"));
+    shop.0.ok(&["run", &file]);
+    assert!(shop.runs("postgres") && !shop.alerts().contains("ChangeUnfinished"));
+}
+
+#[test]
+fn a_release_starts_although_no_second_node_answers() {
+    let shop = Shop(Flock::up("alone", 2));
+    shop.0.import_tools();
+    shop.0.file("pw", "first");
+    shop.0.line("dev kill n2");
+    shop.0.ok(&["run", &shop.file(&[("web", ""), ("worker", "")]), "--detach"]);
+    assert_eq!(shop.0.line("app ls -o name"), "shop/web\nshop/worker\n");
+}
+
+#[test]
+fn after_an_undone_release_differences_are_from_the_version_that_runs() {
+    let shop = Shop::new("differences");
+    shop.0.ok(&["run", &shop.file(&[("web", "")])]);
+    assert_eq!(shop.0.say(&["run", &shop.file(&[("web", CRASH)])]).code, 3);
+    let file = shop.file(&[("web", "environment: [V=2], ")]);
+    let planned = shop.0.json(&["plan", &file])[0]["changes"].clone();
+    assert_eq!(planned.as_array().unwrap().len(), 1, "{planned}");
+    shop.0.ok(&["run", &file]);
+    let history = shop.0.json(&["history", "shop/web"]);
+    assert_eq!(history.as_array().unwrap().last().unwrap()["changes"], planned);
+}
+
+#[test]
+fn a_terminal_gets_one_live_line_for_each_service_and_the_defaults_are_noted_once() {
+    let shop = Shop::new("live");
+    let run = |services: &[(&str, &str)]| {
+        let line = format!("stty cols 100 rows 30; {QUELEA} run {}", shop.file(services));
+        let mut script = Command::new("script");
+        script.args(["-qec", &line, "/dev/null"]).env("TERM", "xterm").env_remove("NO_COLOR");
+        testkit::output(shop.0.of(&mut script)).unwrap()
+    };
+    let screen = run(&[("db", ""), ("web", "depends_on: [db], ")]);
+    for part in ["✔ shop/db   1/1", "shop/web  0/1", "shop/web  1 of 1 ready", "under an init"] {
+        assert!(screen.contains(part), "{part}: {screen}");
+    }
+    assert!(!run(&[("db", ""), ("worker", "")]).contains("under an init"));
 }

@@ -59,8 +59,6 @@ struct Report {
     facts: usize,
     /// The kinds of difference for which `quelea run` has printed a note.
     with_note: BTreeSet<String>,
-    /// Those that only the manual names, because they apply to every container.
-    in_manual: BTreeSet<String>,
     /// By project, all other differences and errors.
     unexplained: BTreeMap<String, Vec<String>>,
 }
@@ -154,12 +152,7 @@ impl Report {
             let line = format!("{fact}: {theirs} there, {ours} here");
             match rules.iter().find(|it| it.covers(&line) && own.output.contains(&it.note)) {
                 Some(rule) => {
-                    let kinds = if rule.note.is_empty() {
-                        &mut self.in_manual
-                    } else {
-                        &mut self.with_note
-                    };
-                    kinds.insert(rule.text.clone());
+                    self.with_note.insert(rule.text.clone());
                     used.insert(&rule.text);
                 }
                 None => faults.push(line),

@@ -56,7 +56,7 @@ fn command(program: PathBuf) -> Command {
 }
 
 /// Returns a directory with the latest release's programs. `quelea dev` needs them side by side.
-fn release() -> Result<PathBuf> {
+pub(crate) fn release() -> Result<PathBuf> {
     let mut dir = PathBuf::new();
     for name in ["quelead", "quelea"] {
         let built = previous::program(previous::COMMIT, name, Profile::Fast)?;

@@ -1,6 +1,7 @@
 //! The JSON types of the API, shared by server and clients. Both ignore unknown fields, so that
 //! versions can mix. The doc comments are printed into `docs/reference/api.md`.
 
+mod app_phase;
 mod apps;
 mod backups;
 mod images;
@@ -16,6 +17,7 @@ mod volumes;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::app_phase::AppPhase;
 pub use self::apps::*;
 pub use self::backups::*;
 pub use self::images::*;

@@ -1,7 +1,7 @@
 //! An app as it is deployed now: its newest submission, and the version that really runs.
 
 use anyhow::Result;
-use client::types::{App, Pod};
+use client::types::{App, AppPhase, Pod};
 use client::{PersistentClient, only, routes};
 pub use planner::{is_same_version, original, restored};
 use records::{Key, Submission};
@@ -31,8 +31,8 @@ impl Deployment {
     }
 
     /// The app's phase; empty until the connected node reports it.
-    pub fn phase(&self) -> &str {
-        self.status.as_ref().map_or("", |status| &status.phase)
+    pub fn phase(&self) -> AppPhase {
+        self.status.as_ref().map(|status| status.phase.clone()).unwrap_or_default()
     }
 
     /// Whether the flock has rolled the newest version back. Builds up to 5157855 stop such an app

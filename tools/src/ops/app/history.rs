@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use client::routes;
-use client::types::{App, Nodes, Records};
+use client::types::{App, AppPhase, Nodes, Records};
 use gossip::{Record, Trust};
 use records::{Key, Submission};
 use serde::Serialize;
@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::changes::{Change, changes, exact_changes, summary};
 use super::conflict::differs_only_in_whitespace;
-use super::deployment::{current, serves};
+use super::deployment::{current, is_same_version, rolled_back, serves};
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::failure::missing;
 
@@ -136,15 +136,15 @@ fn ended(version: &Submission, app: &App) -> String {
     let whole = app.ready >= app.desired && app.desired > 0;
     // An update that passed its watch period has served, whatever happened to its replicas later.
     let is_settled = !app.on_trial && (whole || !version.fallback.is_empty());
-    let word = match app.phase.as_str() {
+    let word = match &app.phase {
         _ if app.undone => "undone",
         _ if version.paused || !app.fault.is_empty() => "paused",
         _ if version.stopped => "stopped",
-        phase @ ("completed" | "failed" | "scheduled") => phase,
+        phase @ (AppPhase::Completed | AppPhase::Failed | AppPhase::Scheduled) => phase.as_str(),
         _ if is_settled => "served",
         // This includes an update that is still in its watch period.
-        "steady" => "starting",
-        phase => phase,
+        AppPhase::Steady => "starting",
+        phase => phase.as_str(),
     };
     word.to_owned()
 }
@@ -171,6 +171,11 @@ fn lines(versions: &[Record], trust: Option<&dyn Trust>) -> Vec<Version> {
                 entry("the oldest that is remembered")
             }
             (None, Some(_)) => entry("made"),
+            // The version that failed was no longer in effect.
+            (Some(before), Some(now)) if now.ended == "undone" && !now.stopped => {
+                let running = rolled_back(before).ok().filter(|it| !is_same_version(it, now));
+                difference(running.as_ref().unwrap_or(before), now)
+            }
             (Some(before), Some(now)) => difference(before, now),
         };
         match (lines.last_mut(), &now, &before) {
@@ -336,7 +341,7 @@ mod tests {
     #[test]
     fn replaced_version_records_its_last_state() {
         let app = |phase: &str, ready, generation| App {
-            phase: phase.into(),
+            phase: phase.to_owned().into(),
             ready,
             generation,
             desired: 2,
@@ -354,8 +359,12 @@ mod tests {
 
     #[test]
     fn the_newest_version_is_shown_as_it_is_now() {
-        let app =
-            |phase: &str, ready| App { phase: phase.into(), ready, desired: 2, ..App::default() };
+        let app = |phase: &str, ready| App {
+            phase: phase.to_owned().into(),
+            ready,
+            desired: 2,
+            ..App::default()
+        };
         let first = submission(1, "a", false);
         let second = submission(2, "b", false).or_else(Some(first.clone()));
         assert_eq!(ended(&first, &app("steady", 2)), "served");

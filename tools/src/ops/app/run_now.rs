@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use client::types::AppPhase;
 use records::Submission;
 use sched::spec::{Kind, schedule};
 
@@ -30,11 +31,11 @@ impl Runs {
         let state = watcher.apps.values().next();
         let pods = || state.into_iter().flat_map(|state| &state.pods);
         let runs = pods().filter_map(|pod| pod.name.rsplit_once('.')?.1.parse().ok());
-        let phase = state.and_then(|state| state.app.as_ref()).map_or("", |app| &app.phase);
+        let phase = state.and_then(|state| state.app.as_ref()).map(|app| &app.phase);
         let is_running = pods().any(|pod| pod.node_alive && !pod.over);
         Self {
             last: runs.max().unwrap_or(0),
-            is_in_progress: is_running || matches!(phase, "placing" | "held"),
+            is_in_progress: is_running || matches!(phase, Some(AppPhase::Placing | AppPhase::Held)),
         }
     }
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::Result;
 use client::routes;
-use client::types::App;
+use client::types::{App, AppPhase};
 use compact::{BTreeMap, BTreeSet};
 use gossip::Record;
 use records::{Key, Submission};
@@ -37,13 +37,13 @@ pub async fn list(context: &Context) -> Result<Vec<Stack>> {
     let mut stacks: BTreeMap<String, Stack> = BTreeMap::new();
     for app in context.endpoint.get::<Vec<App>>(&routes::apps()).await? {
         let stack = stacks.entry(app.namespace.clone()).or_default();
-        if matches!(app.kind.as_str(), "service" | "daemon") && app.phase != "completed" {
+        if matches!(app.kind.as_str(), "service" | "daemon") && app.phase != AppPhase::Completed {
             stack.ready += app.serving();
             stack.desired += app.desired;
         }
         stack.name = app.namespace;
         stack.apps.push(app.app);
-        *stack.phases.entry(app.phase).or_default() += 1;
+        *stack.phases.entry(app.phase.into()).or_default() += 1;
     }
     Ok(stacks.into_values().collect())
 }

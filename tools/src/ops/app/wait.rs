@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use client::types::{App, Container, Pod, PodDetail, Why};
+use client::types::{App, AppPhase, Container, Pod, PodDetail, Why};
 use client::{Error, routes};
 use compact::BTreeMap;
 use gossip::Record;
@@ -42,12 +42,14 @@ pub enum Progress<'a> {
     Counts { ready: u32, desired: u32 },
     /// No replica has been placed for a while; `why` is the scheduler's explanation.
     NoReplica { why: &'a str },
+    /// All replicas are ready or have completed. `text` says since when, or what is left.
+    Ready { text: &'a str },
     /// The rollout has an outcome.
     End(End),
 }
 
-/// Receives the steps of rollouts. It is not `FnMut`, because concurrent rollouts share it.
-pub type Observer = dyn Fn(Progress<'_>);
+/// Receives each step with its `NAMESPACE/APP`. Concurrent rollouts share it.
+pub type Observer = dyn Fn(&str, Progress<'_>);
 
 /// How to wait for a rollout.
 pub struct WaitOptions {
@@ -104,7 +106,7 @@ pub async fn wait_from(
     loop {
         match wait.follow(&context.after_failover()).await {
             Ok(Some(outcome)) => {
-                (options.progress)(Progress::End(outcome.outcome));
+                (options.progress)(&wait.name, Progress::End(outcome.outcome));
                 return Ok(outcome);
             }
             Err(error) if Code::of(&error) != Code::Unreachable => return Err(error),
@@ -174,7 +176,10 @@ impl Wait<'_> {
                 }
                 None => self.fault.clone_from(&status.fault),
             }
-            (self.progress)(Progress::Counts { ready: status.ready, desired: status.desired });
+            (self.progress)(
+                &self.name,
+                Progress::Counts { ready: status.ready, desired: status.desired },
+            );
             if (status.rev == self.ours.rev || stage.is_some())
                 && let Some(outcome) = self.decide(context, status, pods).await?
             {
@@ -220,7 +225,7 @@ impl Wait<'_> {
         }
         // No node has room or is allowed to run it: say so without waiting for the timeout.
         self.reported_why = true;
-        (self.progress)(Progress::NoReplica { why });
+        (self.progress)(&self.name, Progress::NoReplica { why });
         Ok(None)
     }
 
@@ -240,7 +245,7 @@ impl Wait<'_> {
             return;
         }
         let elapsed = self.start.elapsed();
-        (self.progress)(Progress::Replica { elapsed, text: &text, has_problem });
+        (self.progress)(&self.name, Progress::Replica { elapsed, text: &text, has_problem });
     }
 
     /// Decides the outcome once the connected node has our submission.
@@ -263,7 +268,7 @@ impl Wait<'_> {
                 ),
             ));
         }
-        if status.phase == "scheduled"
+        if status.phase == AppPhase::Scheduled
             && let Some(next) = &status.next_run
         {
             context.note(format!("{name}: runs next at {next}"));
@@ -301,18 +306,20 @@ impl Wait<'_> {
                         format!("for {} s (the `watch` period)", self.first.watch.as_secs_f64())
                     }
                 };
-                context.note(format!("{name}: all replicas are ready; watching them {watch}"));
+                let text = &format!("all replicas are ready; watching them {watch}");
+                (self.progress)(&name, Progress::Ready { text });
             }
             return Ok(None);
         }
         conflict::check(context, self.ours, self.start).await?;
         // A completed pod goes with its node.
         let completed = pods.iter().any(|pod| pod.over && pod.state == "completed")
-            || (pods.is_empty() && status.phase == "completed");
+            || (pods.is_empty() && status.phase == AppPhase::Completed);
         let since = self.first.ready_since.unwrap_or_else(|| self.start.elapsed()).as_secs_f64();
         let (ready, desired) = (status.ready, status.desired);
         let word = if completed { "completed" } else { "ready" };
-        context.note(format!("{name}: {ready} of {desired} {word} after {since:.2} s"));
+        let text = &format!("{ready} of {desired} {word} after {since:.2} s");
+        (self.progress)(&name, Progress::Ready { text });
         Ok(ended(if completed { End::Completed } else { End::Served }, String::new()))
     }
 

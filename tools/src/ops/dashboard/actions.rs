@@ -1,12 +1,17 @@
 //! The page's actions. Each runs exactly the command that the page has displayed.
 
-use std::process::{Command, Stdio};
-
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 
 use super::{Reply, Role, ServerState, failed};
+use crate::ops::context::Target;
+
+/// Reads the words of a command, and calls its operation. Both results are the messages.
+pub type Interpreter = fn(Target, Vec<String>) -> Result<String, String>;
+
+/// As a main thread's.
+const STACK_BYTES: usize = 8 << 20;
 
 const COMMANDS: [&str; 18] = [
     "scale",
@@ -48,20 +53,12 @@ pub(super) async fn run(
     if !is_allowed(&words) {
         return Err((StatusCode::FORBIDDEN, "The dashboard has no such command.".into()));
     }
-    // Linux's link still works after an upgrade has replaced the file.
-    let mut command = Command::new(match cfg!(target_os = "linux") {
-        true => "/proc/self/exe".into(),
-        false => std::env::current_exe().map_err(failed)?,
-    });
-    command.envs(server.target.node.iter().map(|node| ("QUELEA_NODE", node)));
-    command.envs(server.target.flock.iter().map(|dir| ("QUELEA_FLOCK", dir)));
-    command.env(crate::ops::namespace::VARIABLE, "").args(&words).stdin(Stdio::null());
-    let output = tokio::task::spawn_blocking(move || command.output())
-        .await
-        .map_err(failed)?
-        .map_err(failed)?;
-    let text = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
-    if output.status.success() { Ok(text) } else { Err((StatusCode::CONFLICT, text)) }
+    let (target, interpret) = (server.target.clone(), server.interpret);
+    let (sender, result) = tokio::sync::oneshot::channel();
+    // It goes on if the page is closed.
+    let work = move || drop(sender.send(interpret(target, words)));
+    std::thread::Builder::new().stack_size(STACK_BYTES).spawn(work).map_err(failed)?;
+    result.await.map_err(failed)?.map_err(|text| (StatusCode::CONFLICT, text))
 }
 
 #[cfg(test)]

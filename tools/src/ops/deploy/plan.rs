@@ -14,7 +14,7 @@ use super::wanted::{Proposal, propose};
 use super::{check_admission, constraints, load};
 use crate::ops::app::changes::{Change, changes};
 use crate::ops::app::conflict::difference;
-use crate::ops::app::deployment::newest;
+use crate::ops::app::deployment::Deployment;
 use crate::ops::context::Context;
 use crate::ops::failure::Code;
 use crate::ops::release::Release;
@@ -170,7 +170,8 @@ async fn of(
     let unbuilt = || Submission { document: source.document.clone(), ..Submission::default() };
     let mut submission = submission.unwrap_or_else(unbuilt);
     submission.require.extend(home.map(|change| format!("node == {}", change.node)));
-    let now = newest(context, &spec.namespace, &spec.app).await?;
+    let now = Deployment::find(context, &spec.namespace, &spec.app).await?;
+    let now = now.map(|it| it.in_effect()).transpose()?;
     let restarts = submission.restarted_ms > 0;
     let mut plan = Plan::default();
     if is_resolved {

@@ -109,6 +109,13 @@ impl SourceSet {
                         && draft.sources.iter().any(|it| {
                             it.project == now.project && it.spec.namespace == now.namespace
                         });
+                    if entry.is_orphan && !has_left && !has_label && !now.stopped {
+                        warnings.push(format!(
+                            "{app} is no longer in {}, and still runs; `quelea rm {app}` deletes \
+                             it and keeps its volumes",
+                            entry.file
+                        ));
+                    }
                     self.fates.insert(app, has_left || has_label);
                     self.after.insert(
                         key.clone(),

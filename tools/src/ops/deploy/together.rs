@@ -1,6 +1,8 @@
 //! Deploys several apps as one revision: everything is checked before the first write.
 
-use anyhow::Result;
+use std::sync::Arc;
+
+use anyhow::{Result, bail};
 use planner::script::OnFailure;
 use sched::Spec;
 
@@ -12,6 +14,7 @@ use crate::ops::app::wait::WaitOptions;
 use crate::ops::context::Context;
 use crate::ops::release::revisions::{Entry, Progress, Revisions};
 use crate::ops::release::{OutdatedPlan, Receipt, Release, State};
+use crate::ops::report::Repetition;
 use crate::ops::specs::{self, Change, Input, ValueState};
 use crate::ops::values::versions;
 
@@ -97,20 +100,34 @@ fn earlier_remains(revisions: &Revisions, release: &Release) -> Option<String> {
     })
 }
 
-/// Plans the change, and fails if any part of it would be refused.
-async fn checked(context: &Context, args: &Input) -> Result<(Change, Proposal)> {
+/// Converts and plans the files, with the checks that need no built image.
+async fn proposed(context: &Context, args: &Input) -> Result<(Change, Proposal)> {
     let (mut change, mut volumes) = load(context, args).await?;
     volumes.check()?;
     check_admission(context, &change).await?;
     let mounting = change.sources.iter().filter(|source| source.spec.has_named_volumes());
     volumes.place(context, mounting.map(draft).collect()).await?;
     constraints::warn_unmet(context, &change.specs().collect::<Vec<_>>()).await?;
-    let mut proposal = propose(context, args, &mut change, volumes).await?;
+    let proposal = propose(context, args, &mut change, volumes).await?;
     specs::check_rights(&proposal.release.values)?;
     proposal.release.accepted_hazards(&args.compose.force)?;
+    Ok((change, proposal))
+}
+
+/// Plans the change, and fails if any part of it would be refused.
+async fn checked(context: &Context, args: &Input) -> Result<(Change, Proposal)> {
+    let mut planning = context.at(context.endpoint.clone());
+    let reporter = Arc::new(Repetition::new(context.reporter.clone()));
+    planning.reporter = reporter.clone();
+    let (mut change, mut proposal) = Box::pin(proposed(&planning, args)).await?;
     // A build moves its tag in the flock, so it follows all checks that do not need the image.
     if change.build_images(context).await? {
-        proposal = propose(context, args, &mut change, proposal.volumes).await?;
+        // The image's volumes and health check decide how its service is converted.
+        reporter.repeat();
+        (change, proposal) = Box::pin(proposed(&planning, args)).await?;
+        if let Some(app) = proposal.unbuilt.first() {
+            bail!("the flock lacks the image that was built for {app}; repeat the command");
+        }
     }
     proposal.release.check_conflicts(context).await?;
     proposal.release.check(context, &args.compose.force)?;

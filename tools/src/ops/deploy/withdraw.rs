@@ -83,7 +83,7 @@ pub async fn select(
     }
     if affects_others {
         // Routes, names and rules apply to the pods that run.
-        let wait = WaitOptions { detach: true, timeout: TIMEOUT, progress: Box::new(|_| {}) };
+        let wait = WaitOptions { detach: true, timeout: TIMEOUT, progress: Box::new(|_, _| {}) };
         let rollouts = together::run(context, &args, &wait).await?;
         if let Some(failed) = rollouts.outcomes.iter().find(|it| !it.is_success()) {
             bail!("cannot update {}: {}; no app was deleted", failed.name(), failed.reason);

@@ -129,6 +129,17 @@ async fn take_over(
     loses: impl Fn(Verb, Option<&str>) -> bool,
 ) -> Result<usize> {
     let me = context.operator()?;
+    for record in context.all_records("c/").await? {
+        if let Some((namespace, commit)) = releases::commit::parse(&record.key)
+            && (commit, name) == (&*record.key, &*record.writer)
+            && !record.is_tombstone()
+            && me.name() != name
+            && loses(Verb::Deploy, Some(namespace))
+        {
+            crate::ops::release::abandon(context, &record).await?;
+        }
+    }
+
     let mut taken = 0;
     for kind in records::OPERATOR_KINDS.iter().filter(|kind| **kind != "k/") {
         for last in context.all_records(kind).await? {

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use client::routes;
-use client::types::{App, NamedVolume, Nodes};
+use client::types::{App, AppPhase, NamedVolume, Nodes};
 
 use crate::ops::context::Context;
 
@@ -25,8 +25,9 @@ pub(crate) async fn check(context: &Context, advice: &str) -> Result<()> {
         );
     }
     let apps: Vec<App> = context.endpoint.get(&routes::apps()).await?;
-    let lacks =
-        |app: &&App| !app.stopped && app.serving() < app.desired && app.phase != "completed";
+    let lacks = |app: &&App| {
+        !app.stopped && app.serving() < app.desired && app.phase != AppPhase::Completed
+    };
     if let Some(app) = apps.iter().find(lacks) {
         let name = crate::text::name(&app.namespace, &app.app);
         bail!(

@@ -1,6 +1,7 @@
 //! Starts, restarts, rolls back, pauses and resumes a deployed app.
 
 use anyhow::{Context as _, Result, bail};
+use client::types::AppPhase;
 use gossip::Record;
 use records::Submission;
 use sched::spec::Kind;
@@ -24,7 +25,7 @@ pub async fn start(
 ) -> Result<Outcome> {
     let (namespace, app) = split_namespace(app);
     let now = Deployment::get(context, namespace, app).await?;
-    if !now.newest.stopped && !matches!(now.phase(), "completed" | "failed") {
+    if !now.newest.stopped && !matches!(now.phase(), AppPhase::Completed | AppPhase::Failed) {
         let state = now.status.as_ref().filter(|status| status.serving() < status.desired);
         let state = state.map_or_else(String::new, |status| {
             let (ready, desired) = (status.serving(), status.desired);
@@ -205,8 +206,14 @@ pub async fn pause(context: &Context, app: &str) -> Result<Outcome> {
         context.note(format!("{name} has no rollout to pause: its last update was rolled back"));
         return Ok(Outcome::unchanged(&now.newest));
     }
-    let is_idle =
-        matches!(now.phase(), "steady" | "stopped" | "completed" | "failed" | "scheduled");
+    let is_idle = matches!(
+        now.phase(),
+        AppPhase::Steady
+            | AppPhase::Stopped
+            | AppPhase::Completed
+            | AppPhase::Failed
+            | AppPhase::Scheduled
+    );
     let outcome = match now.newest.paused {
         true => Outcome::unchanged(&now.newest),
         false => {

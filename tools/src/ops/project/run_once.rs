@@ -5,7 +5,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use client::types::{App, Pod, Why};
+use client::types::{App, AppPhase, Pod, Why};
 use client::{exec, routes};
 use compact::{BTreeMap, btree_map::Entry};
 use hyper_util::rt::TokioIo;
@@ -76,7 +76,7 @@ pub async fn create_with_consent(
     let app = Deployment::get(context, &of.namespace, &of.app).await?.in_effect()?;
     let job = crate::ops::release::writers::admit_one_off(context, job, &app, force).await?;
     // The next command tries again.
-    let _ = delete_leftovers(context, Some(&of)).await;
+    let _ = delete_leftovers(context, Some(&of.namespace)).await;
     let name = format!("{}/{}", job.namespace, job.app);
     submit(context, job).await.map(|_| name)
 }
@@ -107,16 +107,17 @@ pub async fn prepare(context: &Context, request: &Request) -> Result<(Submission
 }
 
 /// Deletes the completed jobs of killed clients, which no node can do: an operator signed them.
-/// Without an app, those of all apps.
-pub(in crate::ops) async fn delete_leftovers(context: &Context, of: Option<&Spec>) -> Result<()> {
-    let query = of.map(|it| format!("?namespace={}", it.namespace)).unwrap_or_default();
-    let apps: Vec<App> = context.endpoint.get(&(routes::apps() + &query)).await?;
-    for App { namespace, app, .. } in apps.iter().filter(|it| it.phase == "completed") {
+pub async fn delete_leftovers(context: &Context, namespace: Option<&str>) -> Result<()> {
+    let query = namespace.map(|it| format!("?namespace={}", client::escape(it)));
+    let apps: Vec<App> =
+        context.endpoint.get(&(routes::apps() + &query.unwrap_or_default())).await?;
+    let is_meant = |it: &&App| {
+        it.phase == AppPhase::Completed && namespace.is_none_or(|own| own == it.namespace)
+    };
+    for App { namespace, app, .. } in apps.iter().filter(is_meant) {
         let job = Deployment::get(context, namespace, app).await?.in_effect()?.spec();
-        let is_meant = |app: &str| of.is_none_or(|it| it.namespace == *namespace && it.app == app);
-        let is_leftover = |job: Spec| {
-            job.runs_as().is_some_and(is_meant) && job.containers.iter().any(|it| it.standby)
-        };
+        let is_leftover =
+            |job: Spec| job.runs_as().is_some() && job.containers.iter().any(|it| it.standby);
         if job.is_ok_and(is_leftover) {
             let selection = Selection::app(context, &format!("{namespace}/{app}")).await?;
             remove(context, &selection, None).await?;

@@ -56,6 +56,9 @@ impl Release {
         let time = timeout.unwrap_or_default();
         if self.updates().next().is_some() || self.removed().any(|it| it.1 == Removal::Delete) {
             lease::respect(context, &self.touched()).await?;
+        } else if self.removed().next().is_none() {
+            // The apps are as wanted, which ends an interrupted operation. A live one goes on.
+            let _ = lease::respect(context, &self.apps().cloned().collect()).await;
         }
         let work = async { work.await.context("no app was submitted") };
         if self.entry.is_none()

@@ -6,6 +6,7 @@ use anyhow::{Result, anyhow};
 use client::types::Releases;
 use client::{Error, ErrorCode, routes};
 use compact::BTreeSet;
+use gossip::Record;
 use releases::{Phase, Report, Script, Stage, commit};
 use tokio::time::sleep;
 
@@ -13,6 +14,7 @@ use super::local::LocalRun;
 use super::stage::StagedRelease;
 use crate::ops::context::Context;
 use crate::ops::failure::Code;
+use crate::ops::lease::{self, Operation};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a release is followed through a lost connection, at least.
@@ -61,6 +63,24 @@ async fn delete(context: &Context, report: &Report) -> Result<()> {
     let stored = context.record(&report.key).await?.filter(|record| record.rev == report.id);
     let Some(stored) = stored else { return Ok(()) };
     context.submit_unconfirmed(&context.operator()?.record(&report.key, Some(&stored), None)).await
+}
+
+/// Ends the release with this commit, whose records are about to become void with their key.
+pub async fn abandon(context: &Context, commit: &Record) -> Result<()> {
+    let namespaces = commit::parse(&commit.key).map(|(namespace, _)| namespace);
+    let all = list(context, &namespaces.into_iter().collect()).await?.releases;
+    for report in all.iter().filter(|it| *it.key == *commit.key && !it.phase.is_over()) {
+        let (name, namespace, key) = (report.subject(), report.namespace(), &commit.writer);
+        let advice = format!(
+            "its key {key} has lost its rights; run its files again, or go back with `quelea \
+             rollback {namespace}/`"
+        );
+        context.reporter().warn(&format!("{name} stays unfinished: {advice}"));
+        let apps = report.keys.iter().filter_map(|key| key.strip_prefix("s/"));
+        let operation = Operation { name, advice, apps: apps.map(str::to_owned).collect() };
+        lease::abandon(context, &operation, namespace).await?;
+    }
+    context.submit(&context.operator()?.record(&commit.key, Some(commit), None)).await.map(drop)
 }
 
 /// A release under way.

@@ -4,7 +4,7 @@
 use std::time::Instant;
 
 use anyhow::Result;
-use client::types::{App, Pod};
+use client::types::{App, AppPhase, Pod};
 use client::{escape, routes};
 use compact::{BTreeMap, BTreeSet};
 use releases::{AppFacts, Fault, Flock, KeyVersion, Machine, Phase, Script, Write, commit};
@@ -121,7 +121,7 @@ fn facts(app: &App, pods: &[Pod]) -> AppFacts {
         rev: app.rev,
         has_pods: false,
         is_ready,
-        is_completed: is_ready && app.phase == "completed",
+        is_completed: is_ready && app.phase == AppPhase::Completed,
         is_on_trial: app.on_trial,
         fault,
         restarts: own().map(|pod| pod.restarts).max().unwrap_or(0),

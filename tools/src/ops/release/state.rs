@@ -1,6 +1,7 @@
 //! The deployed apps, as the planner needs them.
 
 use anyhow::Result;
+use client::types::AppPhase;
 use client::{routes, types};
 use compact::{BTreeMap, BTreeSet};
 use planner::App;
@@ -25,15 +26,12 @@ impl AppState {
     /// Its status, if its rollout has ended well.
     #[must_use]
     pub fn settled(&self) -> Option<&types::App> {
-        self.status.as_ref().filter(|status| {
-            matches!(status.phase.as_str(), "steady" | "completed" | "scheduled")
-                && !status.on_trial
-        })
+        self.status.as_ref().filter(|status| status.phase.is_settled() && !status.on_trial)
     }
 
     #[must_use]
     pub fn has_completed(&self) -> bool {
-        self.status.as_ref().is_some_and(|status| status.phase == "completed")
+        self.status.as_ref().is_some_and(|status| status.phase == AppPhase::Completed)
     }
 
     /// Whether it does what its version in effect asks for.
@@ -43,7 +41,7 @@ impl AppState {
         self.version.submission.stopped
             || !self.version.has_pods()
             || self.status.as_ref().is_some_and(|status| {
-                matches!(status.phase.as_str(), "completed" | "scheduled") || serves(status)
+                matches!(status.phase, AppPhase::Completed | AppPhase::Scheduled) || serves(status)
             })
     }
 

@@ -37,7 +37,7 @@ pub(super) async fn find(context: &Context, preview: &Preview) -> Result<Drift> 
             add(&format!("has another value of {}", view.values.join(", ")));
         }
         is_settled &= app.status.is_some_and(|it| {
-            let is_done = matches!(it.phase.as_str(), "steady" | "completed" | "scheduled");
+            let is_done = it.phase.is_settled();
             (is_done || it.desired == 0) && it.fault.is_empty() && !it.on_trial && !it.is_degraded()
         });
     }

@@ -16,6 +16,7 @@ use super::ready::wait;
 use super::{Files, Machine, inspect_hosts};
 use crate::ops::context::{Context, Target};
 use crate::ops::flocks::{self, Hosts};
+use crate::ops::lease::{self, Operation};
 use crate::ops::node::health;
 use crate::ops::ssh::Sockets;
 
@@ -86,20 +87,24 @@ pub fn all(target: &Target) -> Result<Nodes> {
     };
     let list = |names: &[String]| if names.is_empty() { "none".into() } else { names.join(", ") };
     let mut upgraded = names(&done);
-    for (at, machine) in due.iter().enumerate() {
-        let name = machine.host.name.as_str();
-        let result = one(&runtime, &dir, machine, &hosts, &files).and_then(|()| {
-            runtime.block_on(health::wait(&context()?, HEALTHY_TIMEOUT, ALONE)).with_context(|| {
-                format!("the flock has been unhealthy since node {name} was upgraded")
-            })
-        });
-        if let Err(error) = result {
-            let (upgraded, rest) = (list(&upgraded), list(&names(&due[at + 1..])));
-            bail!("{error:#}\n  already upgraded: {upgraded}\n  not upgraded: {rest}");
+    let in_turn = || {
+        for (at, machine) in due.iter().enumerate() {
+            let name = machine.host.name.as_str();
+            let result = one(&runtime, &dir, machine, &hosts, &files).and_then(|()| {
+                runtime.block_on(health::wait(&context()?, HEALTHY_TIMEOUT, ALONE)).with_context(
+                    || format!("the flock has been unhealthy since node {name} was upgraded"),
+                )
+            });
+            if let Err(error) = result {
+                let (upgraded, rest) = (list(&upgraded), list(&names(&due[at + 1..])));
+                bail!("{error:#}\n  already upgraded: {upgraded}\n  not upgraded: {rest}");
+            }
+            reporter.note(&format!("{name}: upgraded"));
+            upgraded.push(name.to_owned());
         }
-        reporter.note(&format!("{name}: upgraded"));
-        upgraded.push(name.to_owned());
-    }
+        Ok(())
+    };
+    lease::hold_blocking(context()?, &Operation::upgrade(), in_turn)?;
     runtime.block_on(async {
         let context = context()?;
         report_skipped_nodes(&context, &nodes).await?;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use client::types::AppPhase;
 use compact::{BTreeMap, BTreeSet};
 use records::Submission;
 use records::backup::item_of;
@@ -257,7 +258,7 @@ async fn users(context: &Context, steps: &[Step<'_>]) -> Result<Vec<Submission>>
         let mounts =
             version.spec().is_ok_and(|it| it.named_volumes().any(|(own, _)| is_restored(own)));
         // A start would run a completed job again.
-        let runs = !version.stopped && now.phase() != "completed";
+        let runs = !version.stopped && now.phase() != AppPhase::Completed;
         if (has_replica || mounts) && (runs || version.stopped_for_restore) {
             apps.push(version);
         }
@@ -305,7 +306,7 @@ async fn start(context: &Context, apps: &[Submission], timeout: Option<Duration>
     let options = WaitOptions {
         detach: timeout.is_none(),
         timeout: timeout.unwrap_or_default(),
-        progress: Box::new(|_| {}),
+        progress: Box::new(|_, _| {}),
     };
     for record in &records {
         let outcome = wait(context, record, &options).await?;

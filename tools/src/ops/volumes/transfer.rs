@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
-use client::types::{App, CopyFiles, MoveFiles, Pod, Volume};
+use client::types::{App, AppPhase, CopyFiles, MoveFiles, Pod, Volume};
 use client::{Endpoint, escape, routes};
 use compact::BTreeSet;
 use http_body_util::BodyExt as _;
@@ -168,7 +168,9 @@ async fn await_pods(context: &Context, moved: &Move, mut awaited: BTreeSet<Strin
             awaited.remove(&text::name(&pod.namespace, &pod.name));
         }
         let status = deployment::current(&mut node, &namespace, &app).await?;
-        if status.is_none_or(|it| it.stopped || slot >= it.desired || it.phase == "completed") {
+        if status
+            .is_none_or(|it| it.stopped || slot >= it.desired || it.phase == AppPhase::Completed)
+        {
             awaited.remove(&replica);
         }
         if !awaited.contains(&replica) {

@@ -1,6 +1,7 @@
 //! This build's `quelead` beside the latest release's. They take turns under the same `quelea`, and
 //! a figure is the median of the rounds' ratios.
 
+mod chain;
 mod links;
 
 use std::fs::{self, File};
@@ -23,7 +24,7 @@ use crate::run;
 
 /// The prefixes of the metric names.
 pub(crate) const NAMES: &[&str] =
-    &["agents_", "mixed_", "start_", "overlay_", "failover_", "links_"];
+    &["agents_", "mixed_", "start_", "overlay_", "failover_", "links_", "chain_"];
 /// Each metric with its unit, and the goal for its ratio.
 const METRICS: &[(&str, &str, Option<f64>)] = &[
     ("agents_join", "s", None),
@@ -35,6 +36,8 @@ const METRICS: &[(&str, &str, Option<f64>)] = &[
     ("overlay_cpu", "CPU-s per GB", Some(1.05)),
     ("failover_wall", "s", Some(1.1)),
     ("failover_idle_traffic", "bytes/s per node", Some(1.5)),
+    ("chain_first", "s", Some(0.4)),
+    ("chain_update", "s", Some(0.4)),
 ];
 const PODS: u32 = 100;
 const MEGABYTES: usize = 1_000;
@@ -77,6 +80,9 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
             eprintln!("{round:.2?}");
         }
         compare(&rounds, report)?;
+    }
+    if is_wanted("chain_") {
+        compare(&chain::rounds([&dirs[0], &crate::drill::release()?])?, report)?;
     }
     if is_wanted("mixed_") {
         let mut samples = Samples::new();

@@ -36,10 +36,11 @@ impl Case {
 }
 
 /// A difference by design.
-#[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(super) struct Rule {
     /// The cases that show it; empty if any may.
+    #[serde(default)]
     pub(super) cases: Vec<String>,
     /// Parts of the lines that report it.
     facts: Vec<String>,

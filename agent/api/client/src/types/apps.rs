@@ -3,7 +3,7 @@
 use compact::BTreeMap;
 use serde::{Deserialize, Serialize};
 
-use super::Pod;
+use super::{AppPhase, Pod};
 
 /// A filter for lists of apps and pods.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -44,10 +44,7 @@ pub struct App {
     /// The next run of a cron app, such as `2026-12-19 03:00 UTC`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_run: Option<String>,
-    /// `placing`, `starting`, `rolling`, `steady`, `held`, `stopping` or `stopped`; after a failed
-    /// update `paused`, `undoing` or `undone`; `completed` or `failed` when all replicas have ended
-    /// for good.
-    pub phase: String,
+    pub phase: AppPhase,
     /// An update is under way, and a failure would roll it back.
     pub on_trial: bool,
     /// How the newest generation failed; otherwise empty.
@@ -69,8 +66,8 @@ impl App {
     #[must_use]
     pub fn is_degraded(&self) -> bool {
         let serves =
-            matches!(self.kind.as_str(), "service" | "daemon") && self.phase != "completed";
-        !self.stopped && (self.phase == "failed" || serves && self.available < self.desired)
+            matches!(self.kind.as_str(), "service" | "daemon") && self.phase != AppPhase::Completed;
+        !self.stopped && (self.phase == AppPhase::Failed || serves && self.available < self.desired)
     }
 }
 

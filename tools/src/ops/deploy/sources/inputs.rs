@@ -10,6 +10,8 @@ use super::store::{Entries, Entry};
 use crate::ops::specs::{Change, Input};
 
 pub(super) const PIPE: &str = "-";
+/// See [`Entry::peers`].
+const PEERS_MAX: usize = 8;
 
 fn directory_id(args: &Input, dir: &Path) -> u64 {
     let dir = Path::new(".").join(dir).canonicalize().unwrap_or_default();
@@ -58,7 +60,38 @@ pub(super) fn entries(args: &Input, draft: &Change) -> Entries {
         let copies = homes.into_iter().map(|it| Entry { namespace: it.clone(), ..entry.clone() });
         entries.extend(copies.map(|it| (it.key(), it)));
     }
+    add_peers(&mut entries, &directories(args));
     entries
+}
+
+/// The apps of the input that `entry` came with: its whole directory, or else its file.
+fn apps_beside<'a>(
+    entry: &'a Entry,
+    given: &'a Entries,
+    whole: &'a BTreeSet<u64>,
+) -> impl Iterator<Item = &'a String> {
+    let is_beside = move |it: &&Entry| {
+        (&it.namespace, it.directory) == (&entry.namespace, entry.directory)
+            && it.file != PIPE
+            && (it.file == entry.file || whole.contains(&it.directory))
+    };
+    given.values().filter(is_beside).filter_map(|it| it.app.as_ref())
+}
+
+fn add_peers(given: &mut Entries, whole: &BTreeSet<u64>) {
+    let all = given.clone();
+    for entry in given.values_mut().filter(|it| it.app.is_some()) {
+        let others = apps_beside(entry, &all, whole).filter(|it| Some(*it) != entry.app.as_ref());
+        entry.peers = others.take(PEERS_MAX).cloned().collect();
+    }
+}
+
+/// Whether `new` comes with most of the apps that the input of `old` had.
+fn has_peers(old: &Entry, new: &Entry, given: &Entries, whole: &BTreeSet<u64>) -> bool {
+    let is_peer = |app: &String| old.peers.contains(app);
+    old.namespace == new.namespace
+        && new.app.as_ref().is_some_and(is_peer)
+        && 2 * apps_beside(new, given, whole).filter(|it| is_peer(it)).count() > old.peers.len() + 1
 }
 
 /// The keys of the stored objects that their own input no longer has. `prunes`: the operator has
@@ -91,7 +124,8 @@ pub(super) fn dropped(
         files.contains(&(old.directory, &old.file))
             || given.values().any(|new| {
                 let is_same = old.directory == new.directory
-                    || shared.contains_key(&(old.directory, new.directory));
+                    || shared.contains_key(&(old.directory, new.directory))
+                    || has_peers(old, new, given, whole);
                 // Scripts write unrelated specs to one file, one after the other.
                 let is_same_file =
                     old.file == new.file && old.file != PIPE && (!old.is_spec() || prunes);
@@ -121,6 +155,15 @@ mod tests {
             )
         };
         words.split(' ').filter_map(|it| it.split_once(':')).map(entry).collect()
+    }
+
+    #[test]
+    fn any_checkout_finds_an_orphan_after_the_other_apps_were_deleted() {
+        let mut stored = entries(1, "web:Web db:Db old:Old");
+        add_peers(&mut stored, &[1].into());
+        stored.retain(|name, _| name == "Old");
+        let found = |given| dropped(&stored, &entries(2, given), &[2].into(), false).len();
+        assert_eq!([found("web:Web db:Db"), found("web:Web blog:Blog")], [1, 0]);
     }
 
     #[test]

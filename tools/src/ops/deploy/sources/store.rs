@@ -37,6 +37,9 @@ pub(super) struct Entry {
     pub(super) directory: u64,
     /// The file's name; `-` for a pipe.
     pub(super) file: String,
+    /// Some of the other apps of that input. By them, any checkout of it is recognised.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) peers: Vec<String>,
     /// Its input has dropped it, but its app is not deleted.
     pub(super) is_orphan: bool,
     /// Empty for a spec, which its app has.

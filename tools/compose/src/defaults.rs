@@ -1,0 +1,63 @@
+//! Notes on the differences that no key of the input causes. `cargo xtask compare` finds them.
+
+use sched::Spec;
+use sched::spec::VolumeKind;
+
+use crate::note::{Notes, Weight};
+use crate::{Conversion, Flock};
+
+/// A note's key, whether it concerns an app, and its text.
+type Difference = (&'static str, fn(&Spec) -> bool, &'static str);
+
+const COMMON: &[Difference] = &[
+    (
+        "containers",
+        |_| true,
+        "by default they run under an init and a seccomp filter, lack NET_RAW, MKNOD, AUDIT_WRITE \
+         and setuid, are restarted with their files, and are killed first without a memory limit",
+    ),
+    (
+        "mounted files",
+        |spec| spec.containers.iter().any(|it| it.secrets.len() + it.configs.len() > 0),
+        "secrets, configs and read-only files have the mode 0444 by default",
+    ),
+];
+const COMPOSE: &[Difference] = &[
+    ("names", |_| true, "each name of a service resolves in the whole project"),
+    (
+        "volumes",
+        |spec| {
+            spec.volumes.iter().any(|it| matches!(it.kind, VolumeKind::Local | VolumeKind::Named))
+        },
+        "an empty one is writable for all users, and `quelea rm` keeps anonymous ones too",
+    ),
+];
+const KUBERNETES: &[Difference] = &[
+    ("/dev/shm", |spec| spec.containers.len() > 1, "each container of a pod has its own"),
+    (
+        "secrets",
+        |spec| spec.containers.iter().flat_map(|it| &it.secrets).any(|it| it.env.is_some()),
+        "one in a variable is also a file in /run/secrets",
+    ),
+];
+
+impl Conversion {
+    /// Adds these notes for the apps that the flock does not have yet.
+    pub fn note_defaults(&mut self, flock: &Flock) {
+        let (mut notes, own) =
+            (Notes::default(), if self.is_compose { COMPOSE } else { KUBERNETES });
+        for app in &self.apps {
+            if flock.specs.iter().any(|it| it.namespace == app.namespace && it.app == app.name) {
+                continue;
+            }
+            let spec = Spec::parse(&app.text, "").ok().filter(|it| !it.containers.is_empty());
+            for (key, applies, text) in COMMON.iter().chain(own) {
+                if spec.as_ref().is_some_and(applies) {
+                    notes.add(Weight::Differs, key, "", &app.at, *text);
+                }
+            }
+        }
+        self.notes.extend(notes.finish(&Default::default()).0);
+        self.notes.sort_by_key(|note| note.weight);
+    }
+}
