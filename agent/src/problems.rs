@@ -9,7 +9,7 @@ use gossip::State;
 use records::Grants;
 use storage::volumes::Owner;
 use telemetry::alerts::{
-    APP, BACKUP, CERTIFICATE, CHANGE, CONDITION, COPY, DISK, Id, LOSS, NODE, PATH, PUBLISH,
+    APP, BACKUP, CERTIFICATE, CHANGE, CONDITION, COPY, DISK, FILE, Id, LOSS, NODE, PATH, PUBLISH,
     REPLICATION, TASK, UPDATE, VOLUME, View,
 };
 
@@ -133,6 +133,8 @@ pub(crate) async fn observe(
         problems.insert(id(BACKUP, &backup.item), summary);
         details.insert(id(BACKUP, &backup.item), backup.error);
     }
+    let files = shared.core.read(crate::node::endangered_files).await?;
+    problems.extend(files.into_iter().map(|(pod, summary)| (id(FILE, &pod), summary)));
     add_unfinished(shared, &mut problems).await?;
     let read =
         move |cluster: &Cluster, services: &Services| view(cluster, services, problems, open);
@@ -228,7 +230,7 @@ fn view(
     ids.extend(published.iter().map(|(_, sent)| sent.id()).chain(problems.keys().cloned()));
     let observers = ids.into_iter().filter_map(|id| {
         // A failure here is this node's to report, whoever else claims the volume.
-        let is_own = matches!(id.name.as_str(), COPY | VOLUME) && problems.contains_key(&id);
+        let is_own = matches!(id.name.as_str(), COPY | VOLUME | FILE) && problems.contains_key(&id);
         let node = if is_own { cluster.name() } else { observer(&id, &hosts, cluster)? }.to_owned();
         Some((id, node))
     });
@@ -301,6 +303,11 @@ fn observer<'a>(
         CONDITION if is_reported_by_peers(cluster, &id.subject) => None,
         CONDITION | DISK => Some(&id.subject),
         VOLUME => cluster.reader_of(&copy_owner(&id.subject)?),
+        FILE => {
+            let Owner { namespace, app, slot } = copy_owner(&id.subject)?;
+            let pod = cluster.sched.claims_of(&namespace, &app, None).find(|it| it.slot == slot)?;
+            cluster.nodes.keys().find(|node| **node == pod.node).map(String::as_str)
+        }
         COPY => metrics::copying_node(cluster, &copy_owner(&id.subject)?),
         _ => None,
     }

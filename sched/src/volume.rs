@@ -17,6 +17,7 @@ use crate::tags::tagged;
 pub(crate) mod attachment;
 mod binding;
 pub(crate) mod creation;
+pub mod databases;
 mod error;
 mod group;
 mod holders;

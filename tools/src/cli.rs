@@ -120,7 +120,7 @@ pub struct ShortScope {
 #[derive(Args, Clone, Debug, Default)]
 pub struct Labels {
     /// Select apps by their labels (tier=front,env!=test)
-    #[arg(short = 'l', long, value_name = "LABELS", conflicts_with = "app")]
+    #[arg(short = 'l', long, value_name = "LABELS", conflicts_with = "app", value_parser = selector)]
     pub selector: Option<sched::spec::Selector>,
 }
 
@@ -281,6 +281,14 @@ pub enum Command {
         /// Shell to complete for
         shell: clap_complete::Shell,
     },
+}
+
+/// With a value that no label can have, `!=` would select every app.
+fn selector(text: &str) -> Result<sched::spec::Selector, String> {
+    match text.chars().find(|c| !c.is_ascii_alphanumeric() && !"-_./ ,=!<>()[]".contains(*c)) {
+        Some(other) => Err(format!("a label cannot contain {other:?}; select by its key alone")),
+        None => text.parse().map_err(|error| format!("{error}")),
+    }
 }
 
 #[cfg(test)]

@@ -219,7 +219,9 @@ impl Coordinator {
 
     /// The leases whose clients are gone, each with its namespace.
     pub fn interrupted(&self, now_ms: u64) -> impl Iterator<Item = (&str, &Lease)> {
-        let expired = self.leases.iter().filter(move |(_, it)| now_ms >= it.1 + lease::ALERT_MS);
+        let expired = self.leases.iter().filter(move |(_, (lease, at_ms))| {
+            lease.is_abandoned || now_ms >= at_ms + lease::ALERT_MS
+        });
         expired.filter_map(|(key, (lease, _))| Some((lease::parse(key)?, lease)))
     }
 }

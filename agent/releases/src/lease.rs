@@ -21,6 +21,8 @@ sched::tagged! {
         3 => apps: Vec<String>,
         /// A random number that identifies the client's process.
         4 => holder: u64,
+        /// Nobody works on it. It only raises the alert, until files or a revision are deployed.
+        5 => is_abandoned: bool,
     }
 }
 

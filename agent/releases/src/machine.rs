@@ -57,6 +57,7 @@ pub struct KeyVersion {
     pub release: u64,
     /// A release may have written this very record.
     pub is_from_release: bool,
+    pub is_stopped: bool,
 }
 
 impl KeyVersion {
@@ -70,8 +71,8 @@ impl KeyVersion {
         let is_manual =
             secret.is_some_and(|body| SealedValue::decode(body).is_ok_and(|it| it.is_manual));
         let is_from_release = is_from_release && !is_manual;
-        let release = app.map_or(0, |app| app.release);
-        Self { rev: record.rev, hash: record.hash, release, is_from_release }
+        let (release, is_stopped) = app.map_or((0, false), |app| (app.release, app.stopped));
+        Self { rev: record.rev, hash: record.hash, release, is_from_release, is_stopped }
     }
 }
 
@@ -217,9 +218,12 @@ impl Machine {
         let is_late = now_ms - self.since_ms >= at.script.crash_timeout_ms;
         let (mut pending, mut failed, mut paused) = (None, None::<&Watch>, None);
         for watch in &at.script.watches {
-            // An app that a later command has changed is that command's concern.
-            let (held, true) = at.get(&format!("s/{}", watch.app)) else { continue };
+            // After a `scale` or `restart`, the app still runs what this release has brought.
+            let (held, is_own) = at.get(&format!("s/{}", watch.app));
             let facts = Some(at.flock.app(&watch.app)).filter(|facts| facts.rev == held.rev);
+            if !is_own && (held.release != at.script.id || held.is_stopped) {
+                continue;
+            }
             let (facts, observer) =
                 (facts.unwrap_or_default(), self.observers.entry(watch.app.clone()));
             match observer.or_default().observe(now_ms, watch, &facts, is_late) {

@@ -85,6 +85,7 @@ fn handler(route: Route) -> Option<BoxHandler> {
         Route::RestoreBlob => boxed(restore::blob),
         Route::AddContent => boxed(restore::content),
         Route::ContentBlob => boxed(restore::content_blob),
+        Route::HostDatabases => boxed(volumes::writers::of_host_path),
         Route::ChangedFiles => boxed(volumes::writers::changed_files),
         Route::Blob => boxed(images::blob),
         Route::Pull => boxed(pulls::pull),

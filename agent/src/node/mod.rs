@@ -83,7 +83,7 @@ pub(crate) use self::outbox::Outbox;
 pub(crate) use self::pages::Page;
 pub(crate) use self::pods::LocalPods;
 use self::pods::PodHost;
-pub(crate) use self::pods::changed_files::list as changed_files;
+pub(crate) use self::pods::changed_files::{endangered as endangered_files, list as changed_files};
 pub use self::pods::recovery::{SurvivingPod, find_pods};
 pub(crate) use self::pods::sessions::container_pid;
 pub use self::pods::sessions::{AttachSession, ExecEvent, ExecRequest, ExecSession};

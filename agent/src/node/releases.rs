@@ -82,7 +82,7 @@ pub(crate) fn unfinished(all: &Releases, cluster: &Cluster) -> Vec<UnfinishedCha
     let leases = leases.filter(|(namespace, lease)| {
         let names = lease.apps.iter().filter_map(|app| app.split_once('/'));
         let mut apps = names.filter_map(|(_, app)| cluster.sched.status(namespace, app));
-        lease.apps.is_empty() || apps.any(|app| app.stopped)
+        lease.apps.is_empty() || apps.any(|app| app.stopped || lease.is_abandoned)
     });
     let leases = leases.map(|(namespace, lease)| UnfinishedChange {
         namespace: namespace.to_owned(),

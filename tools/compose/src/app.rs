@@ -119,7 +119,11 @@ pub(crate) fn translate(
     }
     let contents = cx.volumes.contents();
     let (shares, copies) = (cx.volumes.shares(), cx.volumes.copies.clone());
-    let unpublished = cx.routes.unpublished.iter().map(|it| name(&cx.parts.of[it].pod)).collect();
+    let unpublished =
+        project.services().iter().filter(|it| cx.routes.unpublished.contains(&it.0.name));
+    let unpublished = unpublished
+        .map(|(key, it)| (name(&cx.parts.of[&key.name].pod), crate::routes::host_names(it)))
+        .collect();
     let Cx { notes, values, builds, pull_policies, .. } = cx;
     let (notes, refused) = notes.finish(&request.force);
     if !refused.is_empty() {

@@ -14,7 +14,12 @@ const COMMON: &[Difference] = &[
         "containers",
         |_| true,
         "by default they run under an init and a seccomp filter, lack NET_RAW, MKNOD, AUDIT_WRITE \
-         and setuid, are restarted with their files, and are killed first without a memory limit",
+         and setuid, and are killed first without a memory limit",
+    ),
+    (
+        "restarts",
+        |_| true,
+        "failed containers are restarted with their files, but `stop`, `restart` and updates keep only volumes",
     ),
     (
         "mounted files",
@@ -56,6 +61,12 @@ impl Conversion {
                     notes.add(Weight::Differs, key, "", &app.at, *text);
                 }
             }
+        }
+        if let Some(app) =
+            self.apps.first().filter(|_| self.copies.keys().any(|it| !flock.named.contains(it)))
+        {
+            let text = "writes go to a copy in the flock, not to this machine; `quelea volume export` fetches them";
+            notes.add(Weight::Differs, "bind mounts", "", &app.at, text);
         }
         self.notes.extend(notes.finish(&Default::default()).0);
         self.notes.sort_by_key(|note| note.weight);

@@ -233,7 +233,7 @@ pub(crate) fn labels(cx: &mut Cx<'_>, service: &str, value: &Node) {
                 cx.notes.add(Weight::Lacking, &key, service, &name.at, *note);
             }
             None if crate::routes::reads(&name.name) => {}
-            None if labels::fits(&name.name, &node.scalar().unwrap_or_default()) => {}
+            None if labels::has_key(&name.name) => {}
             None => cx.needless(&format!("labels: {}", name.name)),
         }
     }

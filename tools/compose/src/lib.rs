@@ -142,8 +142,8 @@ pub struct Conversion {
     pub is_compose: bool,
     /// The apps of the services in disabled profiles.
     pub inactive: BTreeSet<String>,
-    /// The apps of the services whose routes cannot be translated.
-    pub unpublished: BTreeSet<String>,
+    /// The apps of the services whose routes cannot be translated, each with their host names.
+    pub unpublished: BTreeMap<String, Vec<String>>,
     pub apps: Vec<App>,
     pub values: Vec<ValueObject>,
     pub builds: Vec<Build>,

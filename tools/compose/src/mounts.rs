@@ -420,7 +420,17 @@ impl Reader<'_, '_> {
                 notes.change("missing-files", "volumes", &shown, at, note);
                 None
             }
-            None => Some(self.directories.add(source, base(item))),
+            None => {
+                let container = Container::of_service(self.request, &self.project.name, service);
+                if is_true(item, "read_only")
+                    && container.has_files(target)
+                    && !self.has_volume(source)
+                {
+                    let note = "the directory does not exist here, so an empty volume would replace the deployed files";
+                    notes.change("missing-files", "volumes", &shown, at, note);
+                }
+                Some(self.directories.add(source, base(item)))
+            }
         }
     }
 

@@ -182,3 +182,13 @@ fn x_port(item: &Node) -> Result<Route, RouteError> {
     });
     route.ok_or(RouteError::XPort { entry: text })
 }
+
+/// The words in a service's labels and `x-ports` that may be host names, whatever their syntax.
+pub(crate) fn host_names(service: &Node) -> Vec<String> {
+    let maps = ["labels", "deploy.labels"].into_iter().filter_map(|path| service.at_path(path));
+    let values =
+        maps.flat_map(Node::entries).map(|(_, value)| value).chain(service.items_at("x-ports"));
+    let text = Vec::from_iter(values.filter_map(Node::literal)).join(" ").to_ascii_lowercase();
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !".-*".contains(c));
+    words.filter(|word| word.contains('.')).map(str::to_owned).collect()
+}

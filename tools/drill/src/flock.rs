@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -16,6 +18,7 @@ use crate::project::TAKEN_PORT;
 
 /// A command that takes longer is killed.
 const COMMAND_TIME_MAX: Duration = Duration::from_secs(240);
+const STEPS_TIME_MAX: Duration = Duration::from_secs(10);
 /// How many of its last lines of output a command gets as comments in the script.
 const OUTPUT_LINES_MAX: usize = 14;
 /// A restic repository with the password `x`. Its key has a low scrypt cost (N = 128): with the
@@ -282,6 +285,24 @@ impl Flock {
         let name = self.must("dev add")?;
         self.on.push(name.trim().into());
         Ok(())
+    }
+
+    /// Gives a release whose client has gone the time for its steps. Until the first, the project
+    /// looks as if it were at rest.
+    pub(crate) fn await_steps(&self) {
+        let socket = format!("/run/quelea-dev/{}/nodes/{}/run/api.sock", self.name, self.on[0]);
+        let releases = || {
+            let mut stream = UnixStream::connect(&socket)?;
+            stream.set_read_timeout(Some(STEPS_TIME_MAX))?;
+            stream.write_all(b"GET /v1/releases/shop HTTP/1.0\r\n\r\n")?;
+            io::read_to_string(stream)
+        };
+        let start = Instant::now();
+        while start.elapsed() < STEPS_TIME_MAX
+            && releases().is_ok_and(|it| it.contains("\"applying\""))
+        {
+            sleep(Duration::from_millis(100));
+        }
     }
 
     /// Whether these binaries have a command.

@@ -287,6 +287,7 @@ impl Operator {
             }
             turn
         };
+        self.flock.await_steps();
         let is_over = is_one_off || has_ended || turn.end == End::Success;
         self.settle(&[turn])?;
         match self.model.view().change_since(&before) {

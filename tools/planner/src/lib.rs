@@ -64,8 +64,8 @@ pub struct DesiredState {
     pub inactive: BTreeSet<String>,
     /// The apps that their own input has dropped, as far as the stored objects tell.
     pub dropped: BTreeSet<String>,
-    /// The apps whose files have routes that cannot be translated.
-    pub unpublished: BTreeSet<String>,
+    /// The apps whose files have routes that cannot be translated, each with their host names.
+    pub unpublished: BTreeMap<String, Vec<String>>,
     /// The apps whose images may have upgraded their data, if nobody has asked for other images.
     pub upgraded: BTreeSet<String>,
     /// The named volumes that may have several writers. If nobody has asked their nodes, the change

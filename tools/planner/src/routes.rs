@@ -15,14 +15,18 @@ pub(crate) fn check(transition: &Transition<'_>, hazards: &mut Vec<Hazard>) {
     let wanted = transition.wanted;
     let served = BTreeSet::from_iter(wanted.apps.iter().flat_map(routes));
     // Such an app may be a renamed one.
-    let has_new_unpublished = wanted.unpublished.iter().any(|it| transition.deployed(it).is_none());
+    let has_new_unpublished = wanted.unpublished.keys().any(|it| transition.deployed(it).is_none());
     for old in transition.outgoing().filter(|old| old.runs()) {
         let lost = BTreeSet::from_iter(routes(old).filter(|route| !served.contains(route)));
         if lost.is_empty() {
             continue;
         }
+        // The host name may have moved to an app that had none.
+        let heirs = wanted.unpublished.iter().filter(|(app, _)| !wanted.inactive.contains(*app));
+        let is_still_meant = heirs.flat_map(|(_, hosts)| hosts).any(|host| lost.contains(host));
         let (name, lost) = (&old.name, Vec::from_iter(lost).join(", "));
-        let is_accident = wanted.unpublished.contains(name)
+        let is_accident = is_still_meant
+            || wanted.unpublished.contains_key(name)
             || (has_new_unpublished && transition.wanted(name).is_none());
         let effect = match is_accident {
             true => format!(

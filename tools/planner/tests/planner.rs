@@ -234,7 +234,7 @@ fn a_rollback_to_other_data_needs_consent() {
 fn a_route_is_lost_only_on_purpose_and_its_holder_makes_room() {
     let (mut flock, route) = (Flock::default(), "publish = [{ host = 'shop.test', to = 80 }]");
     let unpublished = |name: &str| DesiredState {
-        unpublished: [format!("shop/{name}")].into(),
+        unpublished: [(format!("shop/{name}"), Vec::new())].into(),
         ..wanted(Cause::Files, &[app(name, "data", "")])
     };
     assert!(flock.plan(&unpublished("web")).hazards.is_empty(), "nothing is served yet");
@@ -242,6 +242,11 @@ fn a_route_is_lost_only_on_purpose_and_its_holder_makes_room() {
     for name in ["web", "renamed"] {
         assert_eq!(refusals(&flock.plan(&unpublished(name))), ["routes"]);
     }
+    let both = |more| [app("web", "data", more), app("api", "other", "")];
+    flock.run(&both(route));
+    let unpublished = [("shop/api".into(), vec!["shop.test".into()])].into();
+    let moved = DesiredState { unpublished, ..wanted(Cause::Files, &both("")) };
+    assert_eq!(refusals(&flock.plan(&moved)), ["routes"]);
     let renamed = flock.run(&[app("site", "data", route)]);
     assert_eq!((renamed.removals["shop/web"], renamed.hazards.len()), (Removal::Delete, 0));
     assert!(flock.run(&[app("site", "data", "")]).hazards[0].effect.contains("shop.test"));

@@ -3,16 +3,16 @@
 # Runs the stored flock on the agent of 6caf57c, upgrades it node by node, and takes it back, while clients make requests.
 # No pod may restart, and no request may fail.
 #
-#   ./upgrade.sh BIN_DIR RELEASED  BIN_DIR holds quelea and quelead; RELEASED is the quelead of 6caf57c
+#   ./upgrade.sh BIN_DIR AGENT CLIENT  BIN_DIR holds quelea and quelead; AGENT and CLIENT are those of 6caf57c
 #
 # Prints a line for each loss and ends with 0 if there is none, 1 if there is one, 2 if it could not look.
 here=$(cd "$(dirname "$0")" && pwd)
 # shellcheck source=lab.sh
 . "$here/lab.sh"
-[ $# = 2 ] || { sed -n '3,/^here/s/^# \{0,1\}//p' "$0" | sed '$d'; exit 2; }
-released=$(realpath -e "$2") || exit 2
+[ $# = 3 ] || { sed -n '3,/^here/s/^# \{0,1\}//p' "$0" | sed '$d'; exit 2; }
+released=$(realpath -e "$2") && released_client=$(realpath -e "$3") || exit 2
 bin_dir "$1"
-alone "$BIN" "$released"
+alone "$BIN" "$released" "$released_client"
 
 zstd -dc --long=27 "$here/data/stored.tar.zst" | tar --numeric-owner --xattrs --warning=no-timestamp -xf - || exit 2
 surroundings
@@ -86,6 +86,38 @@ done
 [ ! -s losses ] || { verdict; exit; }
 part "$(grep -c ' is still ' before) pods run on the release"
 
+# The clients of both builds take turns at one project.
+project() { # project CLIENT VERSION
+    local keys='image: "tool:1", command: [serve, "8080"], deploy: { update_config: { monitor: 200ms, failure_action: rollback } }'
+    echo "$2" >turns.conf
+    cat >turns.yaml <<END
+name: turns
+volumes: { data: }
+configs: { settings: { file: turns.conf } }
+services:
+  db: { $keys, volumes: [data:/data] }
+  web: { $keys, depends_on: [db], environment: [V=$2], configs: [settings] }
+  worker: { $keys, environment: [V=$2] }
+END
+    does "$1 deploys version $2 of a project" "$1" run turns.yaml --timeout "$PATIENCE"
+}
+claims() { q ps | jq -r --arg app "$1" '[.pods[] | select(.namespace == "turns" and (.app | test($app))) | .claim] | sort | join(" ")'; }
+has_three_pods() { [ "$(claims . | wc -w)" = 3 ]; }
+take_turns() { # take_turns CLIENT OTHER VERSION
+    local before
+    project "$1" "$3"
+    soon does "the old pods of the project end" has_three_pods
+    before=$(claims .)
+    project "$2" "$3"
+    prints "$before" "the same files from $2 replace no pod" claims .
+    project "$1" "$3.1"
+    does "$2 rolls back a revision of $1" "$2" rollback turns/ --timeout "$PATIENCE"
+    for app in web worker; do soon prints "$3" "$app is back at version $3" in_pod "turns/$app.0" env V; done
+    prints "$database" "the project's database has kept its pod" claims db
+}
+project "$released_client" 1
+database=$(claims db)
+
 touch serving
 client https '^front /x$' https &
 clients=($!)
@@ -103,8 +135,13 @@ mixed() {
 mixed n1 1
 mixed n2 2
 does "it is deleted" quelea rm mixed
+take_turns "$released_client" quelea 2
+take_turns quelea "$released_client" 3
 
 for name in n1 n3; do switch new $name; done
+take_turns "$released_client" quelea 4
+take_turns quelea "$released_client" 5
+does "the project is deleted" "$released_client" rm turns.yaml
 is_intact ", after the upgrade"
 # With a receipt that this build misread, the directories would be copied again and their apps restarted.
 does "the project with bind mounts, unchanged" quelea run $files/site --detach

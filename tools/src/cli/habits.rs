@@ -19,6 +19,8 @@ pub(super) struct Translation {
     pub(super) only_creates: bool,
     /// Of each row that applied.
     answers: Vec<Answer>,
+    /// The typed words that our line has nothing for.
+    left_out: Vec<String>,
 }
 
 impl Translation {
@@ -41,6 +43,9 @@ impl Translation {
             if let Answer::Explain(remark) = answer {
                 text += &format!("\nnote: {remark}\n");
             }
+        }
+        if !self.left_out.is_empty() {
+            text += &format!("\nnote: this line leaves out {}\n", self.left_out.join(" "));
         }
         text
     }
@@ -194,12 +199,24 @@ pub(super) fn translate(root: &Command, typed: &[String]) -> Option<Translation>
     });
     let mut arguments = line.words.get(count..)?.to_vec();
     let ending = done.pop_if(|last| last == "." || last == "!");
+    let mut left_out = Vec::new();
     if ending.as_deref() == Some("!") {
         // What is left selects the flock and the project.
-        line.flags.retain(|flag| {
-            is_shared(&flag.name) && !is_among("-o|--output|--replicas|--file", &flag.name)
+        let flags = line.flags.extract_if(.., |flag| {
+            !is_shared(&flag.name) || is_among("-o|--output|--replicas|--file", &flag.name)
         });
-        (arguments, line.command) = Default::default();
+        let names =
+            flags.map(|it| it.name).filter(|it| !is_among("-d|--detach|--build|--wait", it));
+        left_out = names.chain(std::mem::take(&mut arguments)).collect();
+        // A line with placeholders cannot be run by mistake.
+        left_out.retain(|_| done.iter().any(|word| word == "."));
+        line.command.clear();
+    }
+    // `rm` does not look for a name in the project of the directory.
+    let is_of_compose =
+        line.words[..count].iter().any(|it| is_among("compose|docker-compose|down", it));
+    if path == "rm" && is_of_compose && line.flags.iter().all(|flag| flag.name != "-n") {
+        arguments.iter_mut().for_each(|service| service.insert_str(0, "PROJECT/"));
     }
     let (mut options, of_command) = (Vec::new(), answers.len());
     answers.extend(guard_files(&path, &mut line.flags, &mut arguments));
@@ -230,7 +247,7 @@ pub(super) fn translate(root: &Command, typed: &[String]) -> Option<Translation>
     done.extend(arguments.into_iter().chain(options));
     done.extend((!line.command.is_empty()).then(|| "--".to_owned()));
     done.extend(line.command);
-    Some(Translation { args: done, only_creates, answers })
+    Some(Translation { args: done, only_creates, answers, left_out })
 }
 
 /// Rewrites `scale web=2` and `secret create NAME FILE`. Returns whether it did.

@@ -5,9 +5,11 @@ use anyhow::{Result, bail, ensure};
 use records::Key;
 
 use crate::cli::{self, Command, Config, Global, PodAction, Secret};
+use crate::ops::app::deployment::newest;
 use crate::ops::app::stack;
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::namespace;
+use crate::ops::specs::from_image;
 
 pub(super) async fn apply(context: &Context, global: &Global, command: &mut Command) -> Result<()> {
     match command {
@@ -44,9 +46,29 @@ pub(super) async fn apply(context: &Context, global: &Global, command: &mut Comm
                     "{name} is a service of this directory: use `quelea app run-once {name} -- {command}`; for an image of that name, put -- before the command"
                 );
             }
+            check_replaces_nothing(context, global, apps).await?;
         }
         _ => {}
     }
+    Ok(())
+}
+
+/// `docker run redis redis-cli` leaves the server of that image alone.
+async fn check_replaces_nothing(
+    context: &Context,
+    global: &Global,
+    apps: &cli::Apps,
+) -> Result<()> {
+    let scope = global.scope.clone().or_else(namespace::default);
+    let name = apps.options.name.clone().unwrap_or_else(|| from_image::name_of(&apps.what));
+    let (namespace, app) =
+        name.split_once('/').unwrap_or((scope.as_deref().unwrap_or("default"), &name));
+    ensure!(
+        newest(context, namespace, app).await?.is_none_or(|now| now.stopped),
+        "the app {namespace}/{app} runs already: use `quelea app run-once {namespace}/{app} -- {}`, or \
+         another --name; to replace the app, put -- before the command",
+        apps.args.join(" ")
+    );
     Ok(())
 }
 

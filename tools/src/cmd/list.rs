@@ -36,9 +36,19 @@ pub(super) async fn ps(
         && listed.apps.is_empty()
         && listed.pods.is_empty()
     {
-        return Err(missing(format!(
-            "no app {namespace}/{name} in this flock; `quelea ps` lists them all"
-        )));
+        let project = if name.is_empty() { namespace } else { name };
+        let advice = match crate::ops::app::stack::exists(context, project).await {
+            true => format!("`quelea ps -n {project}` lists the project"),
+            false => "`quelea ps` lists them all".to_owned(),
+        };
+        return Err(missing(format!("no app {namespace}/{name} in this flock; {advice}")));
+    }
+    if selector.is_some()
+        && listed.apps.is_empty()
+        && matches!(format, Format::Table | Format::Wide)
+    {
+        println!("no app has these labels");
+        return Ok(());
     }
     lists::print_apps(format, &listed)
 }

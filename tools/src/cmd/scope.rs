@@ -219,11 +219,18 @@ pub(super) async fn select(
 
 /// The project of the current directory, if it has this app and the namespace `default` has not.
 async fn local_project_with(context: &Context, app: &str) -> Result<Option<String>> {
-    if !namespace::has_local_project() || has_app(context, "default", app).await? {
+    let Some(project) = namespace::local_project().filter(|it| it != "default") else {
+        return Ok(None);
+    };
+    if !has_app(context, &project, app).await? {
         return Ok(None);
     }
-    let Some(project) = namespace::local_project() else { return Ok(None) };
-    Ok(has_app(context, &project, app).await?.then_some(project))
+    if has_app(context, "default", app).await? {
+        let text = format!("{app} means default/{app}; this directory's is {project}/{app}");
+        context.reporter().warn(&text);
+        return Ok(None);
+    }
+    Ok(Some(project))
 }
 
 /// An image runs in the namespace. A file names its own, which only `-n` overrides.

@@ -4,6 +4,7 @@ mod changed_files;
 mod constraints;
 pub mod content;
 mod grants;
+pub mod host_writers;
 mod images;
 mod level;
 mod mounts;
@@ -16,6 +17,7 @@ pub mod together;
 pub mod volumes;
 mod wanted;
 pub mod withdraw;
+mod work_tree;
 mod zone;
 
 use std::path::Path;
@@ -35,7 +37,7 @@ use self::volumes::inventory::Inventory;
 use crate::ops::app::deployment::{Deployment, newest};
 use crate::ops::app::outcome::{End, Outcome};
 use crate::ops::app::wait::{WaitOptions, wait};
-use crate::ops::context::Context;
+use crate::ops::context::{Context, split_namespace};
 use crate::ops::release::{Preparation, Receipt, Release, State, writers};
 use crate::ops::report::Silent;
 use crate::ops::specs::foreign::{self, ComposeOptions};
@@ -151,6 +153,15 @@ async fn load(context: &Context, args: &Input) -> Result<(Change, VolumePlan)> {
         }
     };
     grants::fit(context, &mut change, &inventory).await?;
+    for new in change.specs() {
+        let old =
+            inventory.specs().find(|it| (&it.namespace, &it.app) == (&new.namespace, &new.app));
+        let is_beside = |app: &str| {
+            change.sources.iter().any(|it| it.app() == app)
+                || args.remove_orphans && split_namespace(app).0 == new.namespace
+        };
+        host_writers::check(context, (old, new), is_beside, &args.compose.force).await?;
+    }
     let conflicts = changed_files::check(context, &mut change, &inventory).await?;
     volumes::network::resolve(&mut change, &inventory);
     let volumes = VolumePlan::new(context, args, &change, inventory, conflicts).await?;

@@ -5,10 +5,13 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use client::routes;
+use client::types::Releases;
 use compact::BTreeSet;
 use gossip::Record;
 use records::{Key, Submission};
 use releases::lease::{self, EXPIRY_MS, Lease, RENEW_MS};
+use releases::{Phase, Report};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
@@ -106,23 +109,64 @@ pub fn hold_blocking(
     })
 }
 
-/// Leaves a lease that nobody renews, so that an alert lasts until its apps are deployed again.
-pub async fn abandon(context: &Context, operation: &Operation, namespace: &str) -> Result<()> {
-    write(context, operation, namespace, true).await
+/// Leaves an alert in place of a release that ends half done.
+pub async fn abandon(context: &Context, release: &Report, reason: &str) -> Result<()> {
+    let (operation, namespace) = (release.subject(), release.namespace());
+    let advice = format!("{reason}; run its files, or go back with `quelea rollback {namespace}/`");
+    context.reporter().warn(&format!("{operation} stays unfinished: {advice}"));
+    let apps = release.keys.iter().filter_map(|key| Some(key.strip_prefix("s/")?.to_owned()));
+    let key = lease::key(namespace, &operation);
+    let lease = Lease { operation, advice, apps: apps.collect(), holder: 0, is_abandoned: true };
+    store(context, &key, Some(lease)).await
+}
+
+/// For an app that has failed, before it is submitted again in its old version. Its release would
+/// take that for a success.
+pub async fn keep_alert(context: &Context, app: &str) -> Result<()> {
+    let path = routes::releases(split_namespace(app).0);
+    // An older node has no releases.
+    let Releases { releases, .. } = context.endpoint.get(&path).await.unwrap_or_default();
+    let is_open = |it: &&Report| matches!(it.phase, Phase::Paused | Phase::Watching);
+    for release in
+        releases.iter().filter(is_open).filter(|it| it.keys.contains(&format!("s/{app}")))
+    {
+        abandon(context, release, &format!("{app} has failed")).await?;
+    }
+    Ok(())
+}
+
+/// Ends the alerts that [`abandon`] has left for these apps.
+pub async fn resolve(context: &Context, apps: &BTreeSet<String>) -> Result<()> {
+    for namespace in BTreeSet::from_iter(apps.iter().map(|app| split_namespace(app).0)) {
+        for record in context.records(&lease::prefix(namespace)).await? {
+            let lease = record.body.as_deref().and_then(|body| Lease::decode(body).ok());
+            if lease
+                .is_some_and(|it| it.is_abandoned && it.apps.iter().any(|app| apps.contains(app)))
+            {
+                store(context, &record.key, None).await?;
+            }
+        }
+    }
+    Ok(())
 }
 
 async fn write(context: &Context, of: &Operation, namespace: &str, is_held: bool) -> Result<()> {
     let apps = of.apps.iter().filter(|app| split_namespace(app).0 == namespace).cloned().collect();
-    let lease =
-        Lease { operation: of.name.clone(), advice: of.advice.clone(), apps, holder: *HOLDER };
-    let key = lease::key(namespace, &of.name);
-    let last = context.record(&key).await?;
-    let record = context.operator()?.record(&key, last.as_ref(), is_held.then(|| lease.encode()));
+    let (operation, advice) = (of.name.clone(), of.advice.clone());
+    let lease = Lease { operation, advice, apps, holder: *HOLDER, is_abandoned: false };
+    store(context, &lease::key(namespace, &of.name), is_held.then_some(lease)).await
+}
+
+async fn store(context: &Context, key: &str, lease: Option<Lease>) -> Result<()> {
+    let last = context.record(key).await?;
+    let record = context.operator()?.record(key, last.as_ref(), lease.map(|it| it.encode()));
     context.submit_unconfirmed(&record).await
 }
 
 fn foreign(record: &Record) -> Option<Lease> {
-    Lease::decode(record.body.as_deref()?).ok().filter(|lease| lease.holder != *HOLDER)
+    Lease::decode(record.body.as_deref()?)
+        .ok()
+        .filter(|it| it.holder != *HOLDER && !it.is_abandoned)
 }
 
 /// Fails if another client is at work on one of these apps. The lease of one that has died ends

@@ -165,7 +165,9 @@ impl Release {
         let deployed = self.state.apps.iter().map(|(name, app)| (name.clone(), app.deployed()));
         let draft = Draft::new(&self.request(&deployed.collect(), &self.plan));
         let note = |reason| {
-            format!("if this release fails, it may pause instead of being undone: {reason}")
+            format!(
+                "if an app fails, this release may pause, with only that app rolled back: {reason}"
+            )
         };
         draft.obstacles().into_iter().map(note).collect()
     }
@@ -175,12 +177,12 @@ impl Release {
         self.wanted.apps.iter().map(|app| &app.name).chain(self.plan.removals.keys())
     }
 
-    fn namespaces(&self) -> BTreeSet<&str> {
+    pub(super) fn namespaces(&self) -> BTreeSet<&str> {
         let values = self.values.iter().map(|change| change.value.namespace.as_str());
         self.apps().map(|app| split_namespace(app).0).chain(values).collect()
     }
 
-    fn overlaps(&self, other: &Report) -> bool {
+    pub(super) fn overlaps(&self, other: &Report) -> bool {
         self.apps().any(|app| other.keys.contains(&format!("s/{app}")))
     }
 }

@@ -347,7 +347,8 @@ fn files(what: &[String], args: &ComposeOptions, reporter: &dyn Reporter) -> Res
         }
         ensure!(
             !specs.is_empty(),
-            "{word} contains no *.toml spec, Compose file or *.yaml manifest"
+            "{word} contains no *.toml spec, Compose file or *.yaml manifest; for an image of that name, \
+             add its tag, such as :latest"
         );
         if !others.is_empty() {
             reporter.note(&note(path, &others));

@@ -102,3 +102,56 @@ fn content_follows_the_revision_and_a_written_file_is_kept() {
     assert!(said.contains("warning: conflict"), "{said}");
     assert_eq!(sh("cat /site/page /etc/app.conf"), "third\nown\n");
 }
+
+#[test]
+fn neither_an_import_nor_files_outside_git_are_overwritten_by_a_deployment() {
+    let flock = Flock::up("origins", 1);
+    let file = project(&flock, "./site:/site");
+    let local = |script| {
+        testkit::output(Command::new("sh").args(["-ec", script]).current_dir(&flock.dir)).unwrap()
+    };
+    let page = || flock.line("exec shop/db -- cat /site/upload");
+    local(
+        "mkdir clone saved; cp -r site compose.yaml clone; echo photo >site/upload
+           echo live >saved/upload; cd clone; git init -q; git add .",
+    );
+    flock.ok(&["run", &file]);
+    assert!(flock.say(&["run", &flock.path("clone/compose.yaml")]).err.contains("conflict"));
+    assert_eq!(page(), "photo\n");
+
+    flock.line("stop shop");
+    flock.ok(&["volume", "import", "shop/dir---site", &flock.path("saved"), "--replace"]);
+    flock.ok(&["run", &file]);
+    assert_eq!(page(), "live\n");
+}
+
+#[test]
+fn a_database_gets_no_second_writer_from_a_copy_or_in_a_host_path() {
+    let flock = Flock::up("host-db", 1);
+    let file = project(&flock, "./site:/pg");
+    flock.file("site/PG_VERSION", "17");
+    let two = std::fs::read_to_string(&file).unwrap().replace("user:", "scale: 2, user:");
+    flock.refuses(&format!("run {}", flock.file("two.yaml", &two)), "--force writers");
+
+    flock.line(&format!("node set n1 grants.host_paths+={}", flock.path("site")));
+    eventually("it is a host path", || flock.say(&["plan", &file]).err.contains("tied to node"));
+    flock.ok(&["run", &file]);
+    flock.refuses(&format!("run {file} --project staging"), "beside shop/db");
+    flock.refuses("scale shop/db 2", "PostgreSQL");
+    flock.line(&format!("plan {file} --project staging --force writers"));
+}
+
+#[test]
+fn missing_content_and_a_changed_file_do_not_go_in_silence() {
+    let flock = Flock::up("unsaved", 2);
+    flock.file("app.conf", "first\n");
+    let file = project(&flock, "./site:/site:ro, ./app.conf:/etc/app.conf");
+    flock.ok(&["run", &file]);
+    std::fs::remove_dir_all(flock.path("site")).unwrap();
+    flock.refuses(&format!("run {file}"), "would replace the deployed files");
+
+    flock.ok(&["exec", "shop/db", "--", "sh", "-c", "echo own >/etc/app.conf"]);
+    eventually("an alert names it", || flock.line("alert ls").contains("MountedFileChanged"));
+    let node = flock.pods("n1", "shop/db")[0]["node"].as_str().unwrap().to_owned();
+    assert!(flock.say(&["node", "drain", &node]).err.contains("has changed /etc/app.conf"));
+}

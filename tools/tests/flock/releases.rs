@@ -179,3 +179,44 @@ fn a_terminal_gets_one_live_line_for_each_service_and_the_defaults_are_noted_onc
     }
     assert!(!run(&[("db", ""), ("worker", "")]).contains("under an init"));
 }
+
+/// Leaves revision 2 in its watch period, with a `web` that crashes once it is told to.
+fn begin_doomed_release(name: &str) -> (Shop, String) {
+    let shop = Shop::new(name);
+    shop.0.ok(&["run", &shop.file(&[("api", ""), ("web", ""), ("worker", "")])]);
+    let doomed = "entrypoint: [/bin/sh, -c, 'until [ -e /fail ]; do sleep 0.3; done; exit 1'], ";
+    let file = shop.file(&[("api", "environment: [V=2], "), ("web", doomed), ("worker", "")]);
+    let text = std::fs::read_to_string(file).unwrap();
+    let text = text.replacen("monitor: 2s", "monitor: 10m", 2);
+    shop.0.ok(&["run", &shop.0.file("compose.yaml", &text), "--detach"]);
+    eventually("it is ready", || shop.0.json(&["ps", "shop/web"])["apps"][0]["ready"] == 1);
+    (shop, text)
+}
+
+fn fail_doomed_release(shop: &Shop) {
+    shop.0.ok(&["exec", "shop/web.0", "--", "/bin/sh", "-c", ": >/fail"]);
+    eventually("it is rolled back", || {
+        shop.0.json(&["ps", "shop/web"])["apps"][0]["undone"] == true
+    });
+    eventually("an alert names it", || shop.alerts().contains("is paused"));
+}
+
+#[test]
+fn a_scale_ends_no_watch_period_and_a_restart_no_alert() {
+    let (shop, _) = begin_doomed_release("scaled");
+    shop.0.line("scale shop/web 2 --detach");
+    fail_doomed_release(&shop);
+    assert_ne!(shop.results()[1], "served");
+    shop.0.line("restart shop --detach");
+    assert!(shop.alerts().contains("shop/web has failed; run its files"));
+    shop.0.line("rollback shop");
+    assert!(!shop.alerts().contains("ChangeUnfinished"));
+}
+
+#[test]
+fn a_release_on_top_of_a_failing_one_pauses_with_an_alert() {
+    let (shop, text) = begin_doomed_release("stacked");
+    let text = text.replace("worker: { ", "worker: { environment: [V=3], ");
+    shop.0.ok(&["run", &shop.0.file("compose.yaml", &text), "--detach"]);
+    fail_doomed_release(&shop);
+}

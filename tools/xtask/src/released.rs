@@ -48,7 +48,8 @@ pub(crate) fn stage(run: &mut Run) -> Result<()> {
 /// Upgrades a running flock from the latest release, which it builds, and takes it back.
 pub(crate) fn upgrade() -> Result<()> {
     let built = &run::build_tests()?.dir;
-    script(&latest()?.join("upgrade.sh"), &[built, &previous::quelead(previous::Profile::Test)?])
+    let program = |name| previous::program(previous::COMMIT, name, previous::Profile::Test);
+    script(&latest()?.join("upgrade.sh"), &[built, &program("quelead")?, &program("quelea")?])
 }
 
 /// Runs a script, which succeeds if nothing is broken and otherwise prints what is.

@@ -29,13 +29,15 @@ pub const CERTIFICATE: &str = "CertificateExpiring";
 pub const CONDITION: &str = "NodeUnhealthy";
 pub const COPY: &str = "VolumeCopyFailing";
 pub const DISK: &str = "DiskFilling";
+pub const FILE: &str = "MountedFileChanged";
 pub const VOLUME: &str = "VolumeFilling";
-pub const NAMES: [&str; 15] = [
+pub const NAMES: [&str; 16] = [
     APP,
     BACKUP,
     CERTIFICATE,
     CHANGE,
     DISK,
+    FILE,
     NODE,
     CONDITION,
     PATH,

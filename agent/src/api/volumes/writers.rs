@@ -1,18 +1,22 @@
 //! What a deployment asks before it replaces pods: who writes a volume, and what pods have changed.
 
 use axum::Extension;
+use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::response::Json;
 use client::ErrorCode;
-use client::types::{ChangedFile, VolumeWriters};
+use client::types::{ChangedFile, HostDatabase, VolumeWriters};
+use containers::beneath;
 use mounter::Mounts;
 use records::Grants;
 use storage::volumes::databases;
 use storage::volumes::mark::Places;
 
+use crate::api::body::json_body;
 use crate::api::files::named;
 use crate::boxed::blocking;
 use crate::error::{Answer, ApiError};
+use crate::node::tenancy::host_paths::{self, HostDirectory};
 use crate::node::{self, Cluster, LocalPods, Volumes};
 use crate::state::ServerState;
 
@@ -58,4 +62,30 @@ pub(in crate::api) async fn changed_files(
         .read(move |pods: &LocalPods| node::changed_files(pods, &namespace, &app))
         .await
         .map(Json)
+}
+
+pub(in crate::api) async fn of_host_path(
+    State(shared): State<ServerState>,
+    Extension(grants): Extension<Grants>,
+    Path(namespace): Path<String>,
+    body: Body,
+) -> Answer<Vec<HostDatabase>> {
+    let path: String = json_body(body).await?;
+    let root = std::path::PathBuf::from(&path);
+    let read = move |cluster: &Cluster, pods: &LocalPods| {
+        let dir = HostDirectory::new(&path, &namespace, cluster, pods);
+        dir.map(|dir| (dir, host_paths::writers(cluster, pods, &grants)))
+    };
+    let (dir, writers) = shared.core.read(read).await??;
+    // A directory that cannot be opened starts no pod either.
+    let found = blocking(move || {
+        dir.open(false).map(|it| databases::find(&beneath::path_of(&it).join(".")))
+    });
+    let describe = |(dir, server): (String, String)| {
+        let path = root.join(dir);
+        let own = writers.iter().filter(|(written, _)| path.starts_with(written));
+        let writers = own.map(|(_, app)| app.clone()).collect();
+        HostDatabase { path: path.display().to_string(), server, writers }
+    };
+    Ok(Json(found.await?.into_iter().flatten().map(describe).collect()))
 }

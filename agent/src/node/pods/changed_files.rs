@@ -8,7 +8,7 @@ use events::Event;
 use pods::worker::Job;
 
 use super::LocalPods;
-use crate::node::Outbox;
+use crate::node::{Cluster, Outbox};
 
 /// Reports new writes, and has the worker save them before any later job.
 pub(in crate::node) fn check(pods: &mut LocalPods, out: &mut Outbox) {
@@ -26,7 +26,7 @@ pub(in crate::node) fn check(pods: &mut LocalPods, out: &mut Outbox) {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 Err(error) => Some(Event::MountedFileNotKept { path, error: error.to_string() }),
             };
-            notes.push((claim.clone(), format!("file {} {}", file.container, file.path), note));
+            notes.push((claim.clone(), topic(file), note));
             let save = Job::Call(Box::new(move |_| {
                 if let Err(error) = own.save() {
                     tracing::warn!(path = %own.copy.display(), %error, "cannot save a pod's changed file");
@@ -56,4 +56,29 @@ pub(crate) fn list(pods: &LocalPods, namespace: &str, app: &str) -> Vec<ChangedF
         }
     }
     changed
+}
+
+/// The replicas that would lose a changed file by starting on another node, each with its alert.
+pub(crate) fn endangered(pods: &LocalPods, cluster: &Cluster) -> Vec<(String, String)> {
+    let may_move = |spec: &sched::Spec| {
+        spec.kind == sched::spec::Kind::Service
+            && !spec.is_bound_to_node()
+            && spec.place.require.iter().all(|it| it.key != "node")
+    };
+    let alerts = pods.iter().filter_map(|(_, pod)| {
+        let mut files = pod.checkpoint.writable.iter();
+        let (path, record) = (&files.find(|it| pod.notes.contains_key(&topic(it)))?.path, pod.record());
+        cluster.sched.spec_of(&record.namespace, &record.app).filter(|it| may_move(it))?;
+        let name = format!("{}/{}", record.namespace, record.pod_name());
+        let summary = format!(
+            "{name} has changed {path}, and would lose that on another node\nsave it over its source \
+             with `quelea pod cp`, and deploy that; with `:rw`, it gets a volume"
+        );
+        Some((name, summary))
+    });
+    alerts.collect()
+}
+
+fn topic(file: &pods::writable::WritableFile) -> String {
+    format!("file {} {}", file.container, file.path)
 }

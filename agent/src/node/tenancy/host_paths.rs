@@ -30,6 +30,24 @@ fn mounts(spec: &Spec) -> Vec<(PathBuf, bool)> {
     mounts.collect()
 }
 
+/// Each host path that a pod here can write, with its app if `grants` may read that.
+pub(crate) fn writers(
+    cluster: &Cluster,
+    pods: &LocalPods,
+    grants: &records::Grants,
+) -> Vec<(PathBuf, String)> {
+    let mut found = Vec::new();
+    for pod in pods.iter().map(|(_, pod)| pod.record()) {
+        let name =
+            grants.reads(Some(&pod.namespace)).then(|| format!("{}/{}", pod.namespace, pod.app));
+        let all = cluster.sched.spec_of(&pod.namespace, &pod.app).into_iter().flat_map(mounts);
+        found.extend(
+            all.filter(|it| it.1).map(|(path, _)| (path, name.clone().unwrap_or_default())),
+        );
+    }
+    found
+}
+
 /// Checks the paths as a spec spells them. `is_trusted`: its operator can open the repository
 /// anyway, and so may mount it read-only, or a directory above it.
 pub(super) fn check(spec: &Spec, is_trusted: bool, cluster: &Cluster) -> Result<(), Refusal> {

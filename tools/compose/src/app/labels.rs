@@ -6,14 +6,17 @@ use crate::Request;
 use crate::write::{Document, Table};
 use crate::yaml::Node;
 
+/// Stands for a value that a spec cannot hold, so that `-l KEY` and `-l !KEY` still see the label.
+const OTHER_VALUE: &str = "_";
+
 /// Whether a spec can have this label, and gives it no meaning of its own.
-pub(crate) fn fits(key: &str, value: &str) -> bool {
-    let is_word = |text: &str| {
-        (1..=63).contains(&text.len())
-            && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c))
-    };
-    let is_reserved = ["namespace", SITE_LABEL].contains(&key) || key.starts_with("quelea/");
-    is_word(key) && is_word(value) && !is_reserved
+pub(crate) fn has_key(key: &str) -> bool {
+    is_word(key) && !["namespace", SITE_LABEL].contains(&key) && !key.starts_with("quelea/")
+}
+
+fn is_word(text: &str) -> bool {
+    (1..=63).contains(&text.len())
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c))
 }
 
 /// Gives a document with its containers the labels of two maps. The second overrides the first.
@@ -23,7 +26,9 @@ pub(crate) fn set(request: &Request, maps: [Option<&Node>; 2], document: &mut Do
     let mut labels = Table::default();
     for (key, value) in maps.into_iter().flatten().flat_map(Node::entries) {
         match (key.name.as_str(), value.scalar().unwrap_or_default()) {
-            (key, value) if !fits(key, &value) || crate::routes::reads(key) => {}
+            (key, _) if !has_key(key) || crate::routes::reads(key) => {}
+            (key, value) if key != "app" && !is_word(&value) => labels.set(key, OTHER_VALUE),
+            (_, value) if !is_word(&value) => {}
             ("app", value) if value == app => {}
             ("app", value) => labels.set(SOURCE_APP_LABEL, value),
             (key, value) => labels.set(key, value),

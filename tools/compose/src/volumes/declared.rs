@@ -79,6 +79,23 @@ fn candidates(project: &Project, flock: &Flock, name: &str) -> Vec<Owner> {
     flock.named.iter().filter(fits).filter(|owner| Some(rank(owner)) == best).cloned().collect()
 }
 
+/// Swarm gives each replica its own volume by `{{.Task.Slot}}` in the name.
+fn note_template(project: &Project, key: &str, exists: bool, at: &At, notes: &mut Notes) {
+    let has_replicas = project.services().iter().any(|(_, service)| {
+        service.text_at("deploy.replicas").is_some_and(|count| count != "1" && count != "0")
+            && service
+                .items_at("volumes")
+                .iter()
+                .any(|it| it.text_at("source").as_deref() == Some(key))
+    });
+    let note = "the template is not filled in, so all replicas share one volume; a mount without a \
+                name, as in `volumes: [/data]`, gives each its own";
+    match has_replicas && !exists {
+        true => notes.change("shares", "volumes: name", key, at, note),
+        false => notes.add(Weight::Lacking, "volumes: name", key, at, note),
+    }
+}
+
 /// `has_data`: a local volume of the project has files for this key.
 pub(super) fn identity(
     project: &Project,
@@ -92,6 +109,9 @@ pub(super) fn identity(
     let Some(name) = global_name(project, key) else {
         return Ok(Identity { owner, is_external: false });
     };
+    if name.contains("{{") {
+        note_template(project, key, flock.named.contains(&owner), at, notes);
+    }
     let is_foreign = |owner: &Owner| owner.namespace != project.name;
     let must_exist = project.volume(key).is_some_and(is_external) || is_foreign(&owner);
     if flock.named.contains(&owner) {

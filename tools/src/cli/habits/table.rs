@@ -27,6 +27,10 @@ const BUILD: Answer = Explain(
     "it builds the images of a Compose file; upload one that you built with `quelea image push IMAGE`",
 );
 pub(super) const PROJECT: Answer = Explain("-n PROJECT selects a project");
+const DOWN: Answer = Explain("volumes are kept; `quelea volume rm` deletes one");
+const NO_FREEZE: Answer =
+    Explain("containers cannot be frozen; a stop loses their files outside volumes");
+const ANY_KIND: Answer = Explain("it selects apps of all kinds");
 const EDIT: Answer = Explain("change this spec or the app's file, and pass it to `quelea run`");
 const IN_FILE: Answer =
     Explain("mounts, networks, limits and users go into a spec or Compose file");
@@ -44,6 +48,7 @@ pub(super) const COMMANDS: &[(&str, &str, Answer)] = &[
         "run - !",
         Explain("pipe `kubectl kustomize DIR` into it"),
     ),
+    ("apply|create|replace|up --dry-run|--no-start", "plan .", Suggest),
     ("apply -f|--filename", "run", Run),
     ("apply|deploy", "run FILE !", Suggest),
     ("create|replace -f|--filename", "run", Suggest),
@@ -54,7 +59,7 @@ pub(super) const COMMANDS: &[(&str, &str, Answer)] = &[
         "run . !",
         Suggest,
     ),
-    ("down", "rm .", Explain("volumes are kept; `quelea volume rm` deletes one")),
+    ("down", "rm .", DOWN),
     ("stack deploy", "run FILE --project NAME !", Suggest),
     ("stack ls", "namespace ls", Run),
     ("stack ps|service", "ps -n", Run),
@@ -74,8 +79,9 @@ pub(super) const COMMANDS: &[(&str, &str, Answer)] = &[
     ("run -d|--detach|-p|--publish|--name", "run", Run),
     ("run --rm|-it|-ti|-i|-t", "app run-once", ONE_OFF),
     ("build|buildx", "run . !", BUILD),
+    ("kill -s|--signal", "exec APP -- kill -SIGNAL PID !", Suggest),
     ("kill", "stop .", Suggest),
-    ("unpause", "start .", Suggest),
+    ("unpause", "start .", NO_FREEZE),
     ("scale KIND --replicas", "scale", Run),
     ("rollout undo KIND", "rollback", Suggest),
     ("rollout undo", "rollback", Suggest),
@@ -90,6 +96,7 @@ pub(super) const COMMANDS: &[(&str, &str, Answer)] = &[
     ("edit KIND", "app spec", EDIT),
     ("set|patch|edit|update|expose|autoscale|annotate", "app spec APP !", EDIT),
     ("explain", "app spec --help !", Suggest),
+    ("get job|cronjob|cj|statefulset|sts|daemonset|ds", "ps", ANY_KIND),
     ("get pod|po|all|KIND -l|--selector", "ps", Run),
     ("get pod|po", "pod ls", Run),
     ("get all|KIND", "ps", Run),
@@ -105,6 +112,16 @@ pub(super) const COMMANDS: &[(&str, &str, Answer)] = &[
     ("describe KIND", "why", Run),
     ("inspect", "app spec", Run),
     ("delete pod|po", "restart APP !", Explain("it replaces all pods of the app")),
+    (
+        "delete service|svc|ingress|ing",
+        "rm FILE !",
+        Explain("FILE is a manifest with only that object"),
+    ),
+    (
+        "delete KIND -l|--selector",
+        "ps",
+        Explain("this lists the apps of all kinds that `quelea rm -l` would delete"),
+    ),
     ("delete KIND", "rm", Suggest),
     ("delete namespace|ns", "rm --namespace", Suggest),
     ("delete configmap|cm", "config rm", Suggest),
@@ -145,11 +162,15 @@ pub(super) const COMMANDS: &[(&str, &str, Answer)] = &[
 /// Rows that go first after one of [`PREFIXES`]; without it, these lines have their own meaning.
 pub(super) const PREFIXED_COMMANDS: &[(&str, &str, Answer)] = &[
     ("compose|docker-compose config", "app convert .", Suggest),
+    ("compose|docker-compose up --dry-run|--no-start", "plan .", Suggest),
+    ("compose|docker-compose exec -T|--no-tty", "exec", Suggest),
+    ("compose|docker-compose exec", "exec -it", Explain("without a terminal, use -i alone")),
+    ("docker|compose|docker-compose|container pause", "stop .", NO_FREEZE),
     ("compose|docker-compose up --file", "run", Suggest),
     ("compose|docker-compose up", "run . !", Suggest),
     ("compose|docker-compose run", "app run-once", Suggest),
     ("compose|docker-compose pull", "run . --pull always !", Explain("it also deploys the images")),
-    ("compose|docker-compose rm", "rm .", Suggest),
+    ("compose|docker-compose rm", "rm .", Explain("it also deletes running apps, without asking")),
     ("container ls", "ps", Run),
 ];
 
@@ -159,6 +180,8 @@ pub(super) const OPTIONS: &[(&str, &str, &str, Answer)] = &[
     ("rm", "--file=", "{}", Suggest),
     ("run|plan|rm|stop|start|restart|app convert", "-f|--file|--filename=", "{}", Run),
     ("ps|logs|exec|app run-once", "--file=", "", PROJECT),
+    ("plan", "--dry-run|--no-start|-d|--detach", "", Suggest),
+    ("exec", "--index=", "", Explain("APP.1 names the second replica")),
     ("run", "--wait|--build", "", Run),
     ("run", "--image=", "{}", Suggest),
     ("run", "--rm|-it|-ti|-i|-t", "", Explain("the app stays until `quelea rm`")),
@@ -181,6 +204,6 @@ pub(super) const OPTIONS: &[(&str, &str, &str, Answer)] = &[
     ("scale", "--replicas=", "{}", Run),
     ("stop|restart", "-t|--time=", "", Explain("the app's file sets its grace period")),
     ("rollback", "--to-revision=", "--revision {}", Run),
-    ("rm", "-v|--volumes", "", Explain("volumes are kept; `quelea volume rm` deletes one")),
+    ("rm", "-v|--volumes", "", DOWN),
     ("drain|node drain", "--ignore-daemonsets|--delete-emptydir-data", "", Suggest),
 ];

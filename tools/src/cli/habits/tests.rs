@@ -54,10 +54,27 @@ fn no_argument_changes_its_meaning() {
         "rm -f a.yaml web > rm web",
         "rm -f a b = rm b a",
         "secret create pw - = secret set pw",
+        "compose exec db sh > exec -it db -- sh",
+        "compose exec -T --index 2 db ls > exec db -i -- ls",
+        "compose up -d --dry-run > plan .",
+        "apply -f a.yaml --dry-run=client > plan a.yaml",
+        "delete job -l a=b > ps -l a=b",
+        "delete svc web > rm FILE",
+        "compose down web > rm PROJECT/web",
+        "compose -p shop down web > rm web -n shop",
+        "compose pause db > stop db",
+        "kill -s HUP web > exec APP -- kill -SIGNAL PID",
     ];
     assert_eq!(String::from_iter(lines.into_iter().filter_map(fault)), "");
-    for line in ["rm -f", "rm -f --namespace shop", "rm -l a=b --namespace shop", "stop -l a=b web"]
-    {
+    let hint = meaning(parse(words("compose up -d --force-recreate web"), || true));
+    assert!(hint.ends_with("leaves out --force-recreate web\n"), "{hint}");
+    for line in [
+        "rm -f",
+        "rm -l owner!=a@b",
+        "rm -f --namespace shop",
+        "rm -l a=b --namespace shop",
+        "stop -l a=b web",
+    ] {
         assert!(parse(words(line), || true).is_err(), "{line}");
     }
 }

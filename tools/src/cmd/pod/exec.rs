@@ -30,6 +30,11 @@ const INPUT_MAX: usize = 8;
 /// Runs a command and returns its exit code.
 pub(crate) async fn exec(context: &Context, args: &cli::Exec) -> Result<ExitCode> {
     let (endpoint, pod) = context.find_pod(&args.pod).await?;
+    // `docker compose exec` passes its input on without being asked.
+    let is_file = std::fs::metadata("/dev/stdin").is_ok_and(|it| it.is_file() && it.len() > 0);
+    if is_file && !args.process.stdin {
+        context.reporter().warn("the command gets no standard input; pass -i for that");
+    }
     let request = request(&args.process, args.container.clone(), args.argv.clone())?;
     let exit = run(endpoint, &pod, &request, args.process.stdin).await?;
     Ok(session::finish(exit, &args.argv, &pod).into())

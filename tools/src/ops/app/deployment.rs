@@ -1,5 +1,7 @@
 //! An app as it is deployed now: its newest submission, and the version that really runs.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use client::types::{App, AppPhase, Pod};
 use client::{PersistentClient, only, routes};
@@ -8,6 +10,8 @@ use records::{Key, Submission};
 
 use crate::ops::context::Context;
 use crate::ops::failure::missing;
+
+const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A deployed app.
 pub struct Deployment {
@@ -96,6 +100,25 @@ pub async fn current(
     Ok(apps.into_iter().find(|a| a.namespace == namespace && a.app == app))
 }
 
+/// Asks the coordinator about an update that seems to be in its watch period. Other nodes learn a
+/// moment later that it has passed.
+pub async fn verified(context: &Context, status: Option<App>) -> Option<App> {
+    let status = status?;
+    if !status.on_trial || status.ready < status.desired {
+        return Some(status);
+    }
+    let ask = async {
+        let node = context.reach(&status.coordinator).await.ok()?;
+        current(&mut node.kept(), &status.namespace, &status.app).await.ok()?
+    };
+    let theirs = tokio::time::timeout(COORDINATOR_TIMEOUT, ask).await.ok().flatten();
+    Some(
+        theirs
+            .filter(|it| it.rev >= status.rev && it.generation == status.generation)
+            .unwrap_or(status),
+    )
+}
+
 /// Returns an app's newest submission; `None` if it is deleted or never existed.
 pub async fn newest(context: &Context, namespace: &str, app: &str) -> Result<Option<Submission>> {
     let record = context.record(&Key::App(namespace, app).to_string()).await?;
@@ -103,9 +126,10 @@ pub async fn newest(context: &Context, namespace: &str, app: &str) -> Result<Opt
     Ok(body.map(|body| Submission::from_body(&body)).transpose()?)
 }
 
-/// Whether all replicas of this submission are ready, which makes it the rollback target.
+/// Whether all replicas of this submission are ready and have passed `watch`, which makes
+/// it the rollback target.
 pub fn serves(app: &App, submission: &Submission) -> bool {
-    let whole = app.ready >= app.desired && app.desired > 0;
+    let whole = app.ready >= app.desired && app.desired > 0 && !app.on_trial;
     whole && app.fault.is_empty() && !app.stopped && app.generation == submission.generation
 }
 

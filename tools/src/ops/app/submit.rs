@@ -12,7 +12,7 @@ use planner::Fate;
 use records::{Key, Submission};
 
 use super::author;
-use super::deployment::{current, serves};
+use super::deployment::{current, serves, verified};
 use super::history::replaced;
 use crate::ops::context::Context;
 use crate::ops::ingress::hosts;
@@ -68,10 +68,15 @@ pub async fn submit_with(
     let before = last.as_ref().and_then(read);
     let fate = match &before {
         Some(before) => {
-            fate(before, current(&mut context.endpoint.kept(), &namespace, &app).await?.as_ref())
+            let status = current(&mut context.endpoint.kept(), &namespace, &app).await?;
+            fate(before, verified(context, status).await.as_ref())
         }
         None => Fate::default(),
     };
+    // Only a spec from a file has no generation yet.
+    if fate.ended == "undone" && submission.generation > 0 {
+        lease::keep_alert(context, &format!("{namespace}/{app}")).await?;
+    }
     let submission = planner::successor(submission, before.as_ref(), fate, may_fall_back);
     let (operator, generation) = (context.operator()?, submission.generation);
     let record = operator.record(&key, last.as_ref(), Some(submission.to_body()?));

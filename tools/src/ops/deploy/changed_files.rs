@@ -67,7 +67,7 @@ pub(super) async fn check(
             && source.spec.place.require.iter().all(|it| it.key == "arch")
         {
             context.note(format!(
-                "{app} is tied to node {node} until its changed files are in the project"
+                "this deployment ties {app} to node {node}, until its changed files are in the project"
             ));
             require_node(context, source, &node)?;
         }

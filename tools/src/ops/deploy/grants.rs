@@ -39,7 +39,7 @@ pub(super) async fn read(context: &Context, change: &Change) -> Result<BTreeMap<
     Ok(all)
 }
 
-async fn offers_for(context: &Context, namespace: &str) -> Result<Option<Offers>> {
+pub(super) async fn offers_for(context: &Context, namespace: &str) -> Result<Option<Offers>> {
     match context.endpoint.get(&routes::offers(namespace)).await {
         // An older node does not list its grants. Admission explains a missing right.
         Err(Error::Refused { code: ErrorCode::NoSuchRoute | ErrorCode::Forbidden, .. }) => Ok(None),
@@ -177,7 +177,7 @@ fn withhold(document: &mut Table, missing: &[String]) {
 }
 
 /// The host paths in which an app keeps data.
-fn data_paths(spec: &Spec) -> Vec<&str> {
+pub(super) fn data_paths(spec: &Spec) -> Vec<&str> {
     let written = spec.volumes.iter().filter(|volume| spec.writes(volume));
     let is_data = |path: &&str| {
         !["/", "/tmp"].contains(path) && !SYSTEM.iter().any(|dir| Path::new(path).starts_with(dir))

@@ -4,16 +4,18 @@ use std::sync::Arc;
 
 use anyhow::{Result, bail};
 use planner::script::OnFailure;
+use releases::{Phase, Report};
 use sched::Spec;
 
 use super::wanted::{Proposal, propose};
 use super::{apply, check_admission, constraints, draft, load};
 use crate::ops::app::deployment::is_same_version;
 use crate::ops::app::outcome::{End, Outcome};
+use crate::ops::app::stack::Member;
 use crate::ops::app::wait::WaitOptions;
 use crate::ops::context::Context;
 use crate::ops::release::revisions::{Entry, Progress, Revisions};
-use crate::ops::release::{OutdatedPlan, Receipt, Release, State};
+use crate::ops::release::{OutdatedPlan, Receipt, Release, State, await_turn};
 use crate::ops::report::Repetition;
 use crate::ops::specs::{self, Change, Input, ValueState};
 use crate::ops::values::versions;
@@ -49,7 +51,9 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
     let concluded = async {
         fail_overtaken(&release, &State::read(context, change.namespaces()).await?, &mut outcomes);
         let has_failed = outcomes.iter().any(|it| matches!(it.outcome, End::Undone | End::Failed));
-        if let Some(note) = earlier_remains(&revisions, &release).filter(|_| has_failed) {
+        if has_failed && release.entry.is_none() {
+            report_earlier(context, &release, options).await?;
+        } else if let Some(note) = earlier_remains(&revisions, &release).filter(|_| has_failed) {
             context.note(note);
         }
         // The way back needs the values of the removed apps.
@@ -77,6 +81,22 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
     let served = release.wanted.apps.into_iter().filter(|app| is_served(&app.name));
     let published = served.filter_map(|app| app.spec).filter(|it| !it.publish.is_empty()).collect();
     Ok(Rollouts { outcomes, published })
+}
+
+/// Says how the release has ended that a repeated command has only watched.
+async fn report_earlier(context: &Context, release: &Release, options: &WaitOptions) -> Result<()> {
+    let (namespaces, is_own) = (release.namespaces(), |it: &Report| release.overlaps(it));
+    let all = await_turn(context, &namespaces, is_own, options.timeout).await?;
+    for report in all.releases.into_iter().filter(is_own) {
+        let undone =
+            || format!("{} has failed, and is undone; data stays as it is", report.subject());
+        if let Some(text) =
+            report.problem().or_else(|| (report.phase == Phase::Undone).then(undone))
+        {
+            context.note(text);
+        }
+    }
+    Ok(())
 }
 
 /// Says what stays of the previous revision, if its command ended before it had served or was
@@ -171,7 +191,14 @@ async fn wait(
             Some(status) => {
                 outcomes.push(Outcome::unchanged(&app.member.submission).with_status(status))
             }
-            None => submitted.records.push(app.member.record.clone()),
+            None => {
+                // This release may have repeated the record, to take over from an earlier one.
+                let now = context.after_failover().record(&app.member.record.key).await;
+                let now = now.ok().flatten().and_then(Member::of);
+                let now =
+                    now.filter(|it| it.submission.generation == app.member.submission.generation);
+                submitted.records.push(now.unwrap_or_else(|| app.member.clone()).record);
+            }
         }
     }
     outcomes.extend(release.watch(context, submitted, options).await);

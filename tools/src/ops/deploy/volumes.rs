@@ -200,11 +200,16 @@ impl VolumePlan {
             choices.forbidden = others;
         }
         inventory.read_deletions(context, change).await?;
-        let due = copies::due(context, change, &inventory, &mut conflicts).await?;
+        let due = copies::due(context, &args.compose, change, &inventory, &mut conflicts).await?;
         inventory.copies = due;
         let plan = decide::plan(&Stack { change, inventory: &inventory }, &choices);
         plan.warnings.iter().chain(&conflicts).for_each(|it| context.reporter().warn(it));
         Ok(Self { conflicts, ..plan })
+    }
+
+    /// The volumes that get files of this machine, each with their path.
+    pub(super) fn copied(&self) -> compact::BTreeMap<Owner, std::path::PathBuf> {
+        self.copies.iter().map(|it| (it.owner.clone(), it.path.clone())).collect()
     }
 
     /// Fails with all refusals, if there are any.

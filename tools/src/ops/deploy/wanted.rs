@@ -69,7 +69,7 @@ pub(super) async fn propose(
         let lines = errors.iter().map(|(name, error)| format!("{name}: {error:#}\n"));
         return Err(failure(Code::of(first), String::from_iter(lines) + "nothing was submitted"));
     }
-    writers::inspect(context, &state, &mut wanted).await?;
+    writers::inspect_with_copies(context, &state, &mut wanted, &volumes.copied()).await?;
     grants::stop_withdrawn(context, &state, &mut wanted).await?;
     let members = state.members();
     let (orphans, mut unused) = (stack::orphans(&members, change), Selection::default());
@@ -120,7 +120,8 @@ pub(super) fn outline(change: &Change, volumes: &VolumePlan) -> DesiredState {
     if let Some(stack) = &change.stack {
         let in_full = |app: &String| format!("{}/{app}", stack.namespace);
         wanted.inactive = stack.inactive.iter().map(in_full).collect();
-        wanted.unpublished = stack.unpublished.iter().map(in_full).collect();
+        wanted.unpublished =
+            stack.unpublished.iter().map(|(app, hosts)| (in_full(app), hosts.clone())).collect();
     }
     wanted.files.extend(change.sources.iter().map(|it| (it.app(), it.file.clone())));
     wanted.files.extend(wanted.inactive.iter().map(|app| (app.clone(), String::new())));

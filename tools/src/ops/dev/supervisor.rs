@@ -158,7 +158,7 @@ pub fn detach(plan: &Plan, reporter: &dyn Reporter) -> Result<()> {
         std::thread::sleep(POLL_INTERVAL);
     }
     report_ready(plan, start, reporter);
-    reporter.note("stop the dev flock with: quelea dev stop");
+    reporter.note("stop the dev flock, and delete its volumes, with: quelea dev stop");
     Ok(())
 }
 
@@ -409,7 +409,7 @@ impl Supervisor {
         listener.set_nonblocking(true)?;
         if !background {
             report_ready(plan, start, &*self.reporter);
-            self.reporter.note("stop the dev flock with Ctrl-C");
+            self.reporter.note("stop the dev flock, and delete its volumes, with Ctrl-C");
         }
         loop {
             let mut fds = [

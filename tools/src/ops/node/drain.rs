@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use client::routes;
-use client::types::{Availability, Pod, Why};
+use client::types::{Availability, ChangedFile, Pod, Why};
 use compact::BTreeSet;
 use sched::record::DRAIN;
 
@@ -26,6 +26,7 @@ const READY_WITHIN: Duration = Duration::from_secs(60);
 /// Pods remain after the timeout.
 pub async fn drain(context: &Context, target: &str, timeout_s: u64) -> Result<Availability> {
     let mut serving = left_on(context, target).await?;
+    warn_of_changed_files(context, target, &serving).await;
     serving.retain(|pod| pod.ready);
     let answer = set_wish(context, target, DRAIN).await?;
     let (start, timeout) = (Instant::now(), Duration::from_secs(timeout_s));
@@ -62,6 +63,22 @@ pub async fn drain(context: &Context, target: &str, timeout_s: u64) -> Result<Av
             );
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// An older or silent node names none.
+async fn warn_of_changed_files(context: &Context, target: &str, pods: &[Pod]) {
+    let Ok(node) = context.reach(target).await else { return };
+    for (namespace, app) in BTreeSet::from_iter(pods.iter().map(|it| (&it.namespace, &it.app))) {
+        let Ok(files) = node.get::<Vec<_>>(&routes::changed_files(namespace, app)).await else {
+            return;
+        };
+        for ChangedFile { pod, path, .. } in files {
+            context.reporter().warn(&format!(
+                "{namespace}/{pod} has changed {path}; that version stays on {target}, and the \
+                 replica has it only there"
+            ));
+        }
     }
 }
 

@@ -105,7 +105,7 @@ impl Project {
         let members = self.members.iter().filter(|member| member.submission.revision > 0);
         let mut names = BTreeSet::from_iter(members.map(Member::name));
         names.extend(revisions.values().flat_map(|revision| revision.deleted.clone()));
-        let mut has_zero = false;
+        let (mut has_zero, mut addresses) = (false, BTreeSet::new());
         for name in &names {
             let (namespace, app) = split_namespace(name);
             let records = history::versions_of_all(context, namespace, app).await?;
@@ -139,17 +139,25 @@ impl Project {
                         ..Entry::default()
                     }))
                 });
-                if revision.apps.contains_key(name) {
-                    continue;
+                let ended = line.ended.clone();
+                let first = revision.apps.entry(name.clone()).or_insert(line);
+                // A `scale`, a `restart` or a new signature has taken over its watch period.
+                let goes_on = first.ended == "unserved" && !version.stopped && version.origin == 0;
+                if goes_on || first.generation == version.generation {
+                    first.ended = ended;
                 }
-                let is_fine = SUCCESSES.contains(&&*line.ended) || !member.has_pods();
-                if !is_fine && !FAILURES.contains(&&*revision.ended) {
-                    revision.ended.clone_from(&line.ended);
+                if !member.has_pods() {
+                    addresses.insert(name);
                 }
-                revision.apps.insert(name.clone(), line);
             }
         }
         for (number, revision) in &mut revisions {
+            for (name, line) in &revision.apps {
+                let is_fine = SUCCESSES.contains(&&*line.ended) || addresses.contains(name);
+                if !is_fine && !FAILURES.contains(&&*revision.ended) {
+                    revision.ended.clone_from(&line.ended);
+                }
+            }
             revision.conclude(stored.entries.get(number).map(|entry| entry.progress));
         }
         Ok((revisions.into_values().collect(), has_zero))

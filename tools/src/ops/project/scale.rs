@@ -35,6 +35,10 @@ pub async fn scale(
     }
     let document = with_replicas(&now.document, replicas)?;
     let scaled = Submission { document, origin: 0, ..now };
+    if let Ok(new) = scaled.spec() {
+        crate::ops::deploy::host_writers::check(context, (Some(&spec), &new), |_| true, force)
+            .await?;
+    }
     let scaled = crate::ops::release::writers::admit(context, scaled, force).await?;
     let request = |entry: &Volume, slot| {
         let Volume { size_bytes, class, retain_ms, .. } = entry.clone();

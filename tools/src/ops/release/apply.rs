@@ -5,9 +5,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow};
 use client::ErrorCode;
 use gossip::Record;
-use planner::{Removal, Step};
+use planner::{Cause, Removal, Step};
 use records::chunks;
-use releases::{Phase, Stage};
+use releases::{Phase, Report, Stage};
 
 use super::commit::{Run, await_turn, list};
 use super::watch::Receipt;
@@ -56,9 +56,9 @@ impl Release {
         let time = timeout.unwrap_or_default();
         if self.updates().next().is_some() || self.removed().any(|it| it.1 == Removal::Delete) {
             lease::respect(context, &self.touched()).await?;
-        } else if self.removed().next().is_none() {
-            // The apps are as wanted, which ends an interrupted operation. A live one goes on.
-            let _ = lease::respect(context, &self.apps().cloned().collect()).await;
+        }
+        if self.wanted.cause != Cause::Command {
+            lease::resolve(context, &self.apps().cloned().collect()).await?;
         }
         let work = async { work.await.context("no app was submitted") };
         if self.entry.is_none()
@@ -166,6 +166,16 @@ impl Release {
             // A release that appears after this list loses, or wins, as a simultaneous one.
             let known = list(context, &self.namespaces()).await?;
             let now = self.current_state(context).await?;
+            let failed = now.apps.iter().filter(|(name, app)| {
+                let has_it =
+                    |it: &Report| it.keys.contains(&format!("s/{name}")) && self.overlaps(it);
+                app.status.as_ref().is_some_and(|it| it.undone)
+                    && self.plan.removals.get(*name) != Some(&Removal::Delete)
+                    && known.releases.iter().any(has_it)
+            });
+            for (name, _) in failed.filter(|_| self.wanted.cause == Cause::Command).take(1) {
+                lease::keep_alert(context, name).await?;
+            }
             let staged = self.stage(context, &now, &known.releases, timeout).await?;
             match Run::commit(context, staged, &known).await {
                 Err(error)

@@ -14,7 +14,7 @@ use super::local::LocalRun;
 use super::stage::StagedRelease;
 use crate::ops::context::Context;
 use crate::ops::failure::Code;
-use crate::ops::lease::{self, Operation};
+use crate::ops::lease;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a release is followed through a lost connection, at least.
@@ -70,15 +70,8 @@ pub async fn abandon(context: &Context, commit: &Record) -> Result<()> {
     let namespaces = commit::parse(&commit.key).map(|(namespace, _)| namespace);
     let all = list(context, &namespaces.into_iter().collect()).await?.releases;
     for report in all.iter().filter(|it| *it.key == *commit.key && !it.phase.is_over()) {
-        let (name, namespace, key) = (report.subject(), report.namespace(), &commit.writer);
-        let advice = format!(
-            "its key {key} has lost its rights; run its files again, or go back with `quelea \
-             rollback {namespace}/`"
-        );
-        context.reporter().warn(&format!("{name} stays unfinished: {advice}"));
-        let apps = report.keys.iter().filter_map(|key| key.strip_prefix("s/"));
-        let operation = Operation { name, advice, apps: apps.map(str::to_owned).collect() };
-        lease::abandon(context, &operation, namespace).await?;
+        lease::abandon(context, report, &format!("its key {} has lost its rights", commit.writer))
+            .await?;
     }
     context.submit(&context.operator()?.record(&commit.key, Some(commit), None)).await.map(drop)
 }

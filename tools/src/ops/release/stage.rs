@@ -6,6 +6,7 @@ use anyhow::Result;
 use client::routes;
 use client::types::Nodes;
 use compact::{BTreeMap, BTreeSet};
+use futures_util::future::join_all;
 use gossip::Record;
 use planner::script::{DeployedApp, Draft, OnFailure, Request, Signer, Stamp, Value};
 use planner::{App, Plan, Step};
@@ -14,6 +15,7 @@ use releases::{Phase, Report, Script, Stage, commit};
 
 use super::revisions::{Entry, PREFIX, Progress};
 use super::{AppState, Release, State};
+use crate::ops::app::deployment::verified;
 use crate::ops::app::{author, submit};
 use crate::ops::context::Context;
 use crate::ops::specs;
@@ -75,7 +77,10 @@ impl Release {
         request.inherited =
             inherited.iter().filter_map(|it| Some(it.strip_prefix("s/")?.into())).collect();
         let pause = OnFailure::Pause("the release before it was unfinished".into());
-        if self.on_failure == OnFailure::Ignore && earlier.iter().any(|it| !it.phase.is_over()) {
+        // Its way back would lead to the half of that one, which nothing watches any more.
+        if !matches!(self.on_failure, OnFailure::Pause(_))
+            && earlier.iter().any(|it| !it.phase.is_over())
+        {
             request.on_failure = &pause;
         }
         let draft = Draft::new(&request);
@@ -139,8 +144,9 @@ impl Release {
         now: &State,
     ) -> Result<(BTreeMap<String, DeployedApp>, Plan)> {
         let mut deployed = BTreeMap::new();
-        for (name, app) in &now.apps {
-            let mut own = app.deployed();
+        let statuses = now.apps.values().map(|app| verified(context, app.status.clone()));
+        for ((name, app), status) in now.apps.iter().zip(join_all(statuses).await) {
+            let mut own = AppState { status, ..app.clone() }.deployed();
             // This command may have stopped it already, to prepare its volumes.
             let planned =
                 self.state.apps.get(name).filter(|_| self.plan.removals.contains_key(name));

@@ -1,11 +1,14 @@
 //! Asks the nodes of named volumes who writes them, for the planner's rules (ADR 045).
 
+use std::path::{Path, PathBuf};
+
 use anyhow::Result;
 use client::types::{NamedVolume, VolumeWriters};
 use client::{ErrorCode, routes};
 use compact::{BTreeMap, BTreeSet};
 use planner::{App, DesiredState, HazardKind, VolumeState, Writer};
 use records::Submission;
+use sched::volume::databases::{DIRECTORIES_MAX, ENTRIES_MAX, MARKERS};
 use sched::{Owner, Spec};
 
 use crate::ops::app::spec::tables;
@@ -15,6 +18,16 @@ use crate::ops::volumes::named;
 
 /// Fills in [`DesiredState::volumes`]. A volume that has only one pod costs no request of its own.
 pub async fn inspect(context: &Context, state: &State, wanted: &mut DesiredState) -> Result<()> {
+    inspect_with_copies(context, state, wanted, &BTreeMap::new()).await
+}
+
+/// As [`inspect`], if volumes are about to get these directories of this machine.
+pub async fn inspect_with_copies(
+    context: &Context,
+    state: &State,
+    wanted: &mut DesiredState,
+    copies: &BTreeMap<Owner, PathBuf>,
+) -> Result<()> {
     let written = |spec: &Spec| {
         Vec::from_iter(spec.named_volumes().map(|it| it.0).filter(|it| spec.writes_at(it, "")))
     };
@@ -44,13 +57,31 @@ pub async fn inspect(context: &Context, state: &State, wanted: &mut DesiredState
                 None => Some(Default::default()),
             };
         // Without all writers, the submission must not claim to know them.
-        let Some((answer, is_unread)) = answer else { return Ok(()) };
+        let Some((mut answer, is_unread)) = answer else { return Ok(()) };
+        answer.databases.extend(copies.get(&owner).into_iter().flat_map(|it| local_databases(it)));
         let mut volume = state_of(&owner, answer, is_unread, &wanted.apps);
         volume.writers.retain(|name, _| !state.apps.get(name).is_some_and(|it| it.has_completed()));
         volumes.insert(format!("{}/{}", owner.namespace, owner.app), volume);
     }
     wanted.volumes = Some(volumes);
     Ok(())
+}
+
+/// What a node will find in a copy of this directory.
+fn local_databases(root: &Path) -> Vec<(String, String)> {
+    let (mut found, mut dirs) = (Vec::new(), vec![PathBuf::new()]);
+    for next in 0..DIRECTORIES_MAX {
+        let Some(dir) = dirs.get(next).cloned() else { break };
+        let has = |name| root.join(&dir).join(name).exists();
+        if let Some((server, _)) = MARKERS.iter().find(|(_, names)| names.split(' ').any(has)) {
+            found.push((dir.display().to_string(), (*server).to_owned()));
+            continue;
+        }
+        let entries = root.join(&dir).read_dir().into_iter().flatten().take(ENTRIES_MAX).flatten();
+        let inner = entries.filter(|it| it.file_type().is_ok_and(|it| it.is_dir()));
+        dirs.extend(inner.map(|it| dir.join(it.file_name())));
+    }
+    found
 }
 
 /// Also returns whether the volume's own node has failed to answer. `None` from an older node.

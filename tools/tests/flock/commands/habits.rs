@@ -56,6 +56,11 @@ fn labels_and_several_names_select_apps() {
     }
     flock.refuses("rm shop/c shop/d", "no app shop/d");
     flock.line("run -d --name db hello");
+    flock.refuses("run --name db hello echo", "default/db runs already");
+    flock.refuses("ps shop", "ps -n shop");
+    let stack = "services: { a: { image: hello, volumes: [v:/v], deploy: { replicas: 2 } } }\n\
+                 volumes: { v: { name: 'v-{{.Task.Slot}}' } }";
+    flock.refuses(&format!("run {}", flock.file("stack.yaml", stack)), "share one volume");
     flock.refuses("rm -l app=db", "namespaces default, shop");
     assert_eq!(flock.line("rm -A -l app=db -o name").lines().count(), 2);
     assert_eq!([apps("stop -l tier"), apps("start -d -l app!=a")], ["ab", "b"]);

@@ -160,5 +160,15 @@ pub struct ChangedFile {
     pub digest: String,
 }
 
+/// The data directory of a database server in a host path.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct HostDatabase {
+    pub path: String,
+    pub server: String,
+    /// The apps whose pods on this node can write it, as `NAMESPACE/APP`. The name is empty if the
+    /// caller may not read it.
+    pub writers: Vec<String>,
+}
+
 /// Followed by a namespace, the repository of the images with that project's read-only files.
 pub const CONTENT_REPOSITORY: &str = "quelea-content/";

@@ -6,30 +6,7 @@ use compact::BTreeMap;
 use containers::beneath;
 use fstree::Cursor;
 use rustix::fs::{AtFlags, statat};
-
-/// Each server with the names of which one is in its data directory.
-const MARKERS: [(&str, &str); 16] = [
-    ("PostgreSQL", "PG_VERSION"),
-    ("MySQL or MariaDB", "ibdata1 mysql.ibd aria_log_control"),
-    ("MongoDB", "WiredTiger mongod.lock"),
-    ("Redis or Valkey", "dump.rdb appendonly.aof appendonlydir"),
-    ("SQL Server", "master.mdf"),
-    ("CockroachDB", "COCKROACHDB_VERSION"),
-    ("ClickHouse", "format_schemas"),
-    ("Cassandra", "saved_caches"),
-    ("CouchDB", "_dbs.couch"),
-    ("Elasticsearch or OpenSearch", "node.lock"),
-    ("etcd", "member/wal"),
-    ("InfluxDB", "influxd.bolt"),
-    ("Kafka", "recovery-point-offset-checkpoint"),
-    ("Neo4j", "store_lock"),
-    ("Prometheus", "chunks_head"),
-    ("RabbitMQ", "msg_stores"),
-];
-/// The search goes level by level, and ends after this many directories.
-const DIRECTORIES_MAX: usize = 200;
-/// Further entries of a directory are not searched.
-const ENTRIES_MAX: usize = 200;
+use sched::volume::databases::{DIRECTORIES_MAX, ENTRIES_MAX, MARKERS};
 
 /// Returns each data directory with its server. The volume's root is the empty path.
 #[must_use]

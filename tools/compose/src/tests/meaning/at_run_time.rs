@@ -171,6 +171,7 @@ fn small_differences_are_corrected_or_noted() {
         ("restart: always, deploy: { restart_policy: { condition: none } }", "restart = \"never\""),
         ("deploy: { mode: global }", "shop_a"),
         ("command: []", "clears the image's CMD"),
+        ("labels: [keep]", "keep = \"_\""),
         ("tmpfs: /t", "64 MiB"),
         ("environment: { ID: '{{.Task.Slot}}' }", "$QUELEA_SLOT"),
     ] {

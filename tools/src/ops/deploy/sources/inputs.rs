@@ -7,6 +7,7 @@ use compact::{BTreeMap, BTreeSet};
 use compose::SourceObject;
 
 use super::store::{Entries, Entry};
+use crate::ops::deploy::work_tree;
 use crate::ops::specs::{Change, Input};
 
 pub(super) const PIPE: &str = "-";
@@ -44,14 +45,33 @@ pub(super) fn entries(args: &Input, draft: &Change) -> Entries {
     let (pipe, mut entries) = (sched::hash::stable(&Vec::from_iter(names)), Entries::new());
     for object in &objects {
         let SourceObject { kind, name, app, file, text, secrets: values, .. } = object.clone();
+        let dir = Path::new(".")
+            .join(file.with_file_name(""))
+            .canonicalize()
+            .ok()
+            .filter(|_| file.is_file());
+        let place = dir.and_then(|dir| {
+            work_tree::place(&args.compose, &dir).or_else(|| dir.file_name().map(Into::into))
+        });
+        let place = place.unwrap_or_default().display().to_string();
         let (directory, file) = match file.parent().zip(file.file_name()).filter(|_| file.is_file())
         {
             Some((dir, name)) => (directory_id(args, dir), name.display().to_string()),
             None => (pipe, PIPE.to_owned()),
         };
         let secrets = values.iter().map(|(key, it)| (key.clone(), it.name.clone())).collect();
-        let entry =
-            Entry { kind, name, app, directory, file, text, secrets, values, ..Entry::default() };
+        let entry = Entry {
+            kind,
+            name,
+            app,
+            directory,
+            place,
+            file,
+            text,
+            secrets,
+            values,
+            ..Entry::default()
+        };
         let homes = if object.is_global() && !namespaces.is_empty() {
             namespaces.clone()
         } else {
@@ -94,6 +114,41 @@ fn has_peers(old: &Entry, new: &Entry, given: &Entries, whole: &BTreeSet<u64>) -
         && 2 * apps_beside(new, given, whole).filter(|it| is_peer(it)).count() > old.peers.len() + 1
 }
 
+/// Stored files, and pairs of a stored and a given directory.
+type Matches<'a> = (BTreeSet<(u64, &'a String)>, BTreeSet<(u64, u64)>);
+
+/// The stored inputs that are among the given ones. Unrelated inputs may each define a Namespace or
+/// a common ConfigMap, so one with apps is recognised only by an app.
+fn recognise<'a>(stored: &'a Entries, given: &Entries, prunes: bool) -> Matches<'a> {
+    let counts = |it: &&Entry| it.kind != "Namespace";
+    let beside =
+        |directory| stored.values().filter(counts).filter(move |it| it.directory == directory);
+    let (mut files, mut pairs) = (BTreeSet::new(), BTreeMap::<_, Vec<_>>::new());
+    for (key, new) in given {
+        let Some(old) = stored.get(key).filter(counts) else { continue };
+        let has_only_settings =
+            || beside(old.directory).all(|it| it.file != old.file || it.app.is_none());
+        if old.file == new.file
+            && (old.app.is_some()
+                || old.file != PIPE && old.place == new.place && has_only_settings())
+        {
+            files.insert((old.directory, &old.file));
+        }
+        if old.file != PIPE && new.file != PIPE {
+            pairs.entry((old.directory, new.directory)).or_default().push((old, new));
+        }
+    }
+
+    pairs.retain(|(directory, _), common| {
+        let has_most = 2 * common.len() + usize::from(prunes) > beside(*directory).count();
+        match common.iter().find(|(old, _)| old.app.is_some()) {
+            Some((old, new)) => has_most || old.place.starts_with('/') && old.place == new.place,
+            None => has_most && beside(*directory).all(|it| it.app.is_none()),
+        }
+    });
+    (files, pairs.into_keys().collect())
+}
+
 /// The keys of the stored objects that their own input no longer has. `prunes`: the operator has
 /// asked to remove what is gone.
 pub(super) fn dropped(
@@ -102,29 +157,12 @@ pub(super) fn dropped(
     whole: &BTreeSet<u64>,
     prunes: bool,
 ) -> BTreeSet<String> {
-    // Projects that share a namespace may each define it.
-    let counts = |it: &Entry| it.kind != "Namespace";
-    let (mut files, mut shared) = (BTreeSet::new(), BTreeMap::<_, usize>::new());
-    for (old, new) in
-        given.iter().filter_map(|(key, new)| Some((stored.get(key).filter(|it| counts(it))?, new)))
-    {
-        if old.file == new.file && (old.file != PIPE || old.app.is_some()) {
-            files.insert((old.directory, &old.file));
-        }
-        if old.file != PIPE && new.file != PIPE {
-            *shared.entry((old.directory, new.directory)).or_default() += 1;
-        }
-    }
-    // Another directory is the same one if it has most of its objects.
-    shared.retain(|(old, _), count| {
-        2 * *count + usize::from(prunes)
-            > stored.values().filter(|it| it.directory == *old && counts(it)).count()
-    });
+    let (files, shared) = recognise(stored, given, prunes);
     let is_dropped = |old: &Entry| {
         files.contains(&(old.directory, &old.file))
             || given.values().any(|new| {
                 let is_same = old.directory == new.directory
-                    || shared.contains_key(&(old.directory, new.directory))
+                    || shared.contains(&(old.directory, new.directory))
                     || has_peers(old, new, given, whole);
                 // Scripts write unrelated specs to one file, one after the other.
                 let is_same_file =
@@ -164,6 +202,23 @@ mod tests {
         stored.retain(|name, _| name == "Old");
         let found = |given| dropped(&stored, &entries(2, given), &[2].into(), false).len();
         assert_eq!([found("web:Web db:Db"), found("web:Web blog:Blog")], [1, 0]);
+    }
+
+    #[test]
+    fn a_common_object_joins_no_inputs_and_a_clone_is_known_by_its_place() {
+        let at = |directory, place: &str, words| {
+            let mut all = entries(directory, words);
+            all.values_mut().for_each(|it| it.place = place.into());
+            all
+        };
+        let count = |old, new| dropped(&old, &new, &[2].into(), true).len();
+        assert_eq!(count(at(1, "k8s", "f:Web f:common"), at(2, "k8s", "f:Api f:common")), 0);
+        for (place, expected) in [("/k8s", 2), ("/hotfix", 0)] {
+            assert_eq!(
+                count(at(1, "/k8s", "a:Web b:Old c:policy"), at(2, place, "a:Web")),
+                expected
+            );
+        }
     }
 
     #[test]

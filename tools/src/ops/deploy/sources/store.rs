@@ -35,6 +35,8 @@ pub(super) struct Entry {
     pub(super) app: Option<String>,
     /// A hash of the directory's path.
     pub(super) directory: u64,
+    /// The directory's path in its Git work tree, which begins with `/`, or else its name.
+    pub(super) place: String,
     /// The file's name; `-` for a pipe.
     pub(super) file: String,
     /// Some of the other apps of that input. By them, any checkout of it is recognised.

@@ -13,7 +13,9 @@ use serde::{Deserialize, Serialize};
 
 use super::inventory::Inventory;
 use crate::ops::context::Context;
+use crate::ops::deploy::work_tree;
 use crate::ops::specs::Change;
+use crate::ops::specs::foreign::ComposeOptions;
 use crate::ops::volumes::archive::{self, Input, LocalFiles};
 use crate::ops::volumes::target::OneVolume;
 use crate::ops::volumes::{current, named};
@@ -33,6 +35,41 @@ struct Receipt {
     /// Its epoch, and the fingerprint that a move keeps.
     #[serde(default)]
     portable: Option<(u64, u64)>,
+    /// `None` in a receipt of release 0.4.
+    #[serde(default)]
+    origin: Option<Origin>,
+}
+
+/// Where copied files came from.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct Origin {
+    /// Hashes of the path on that machine, and of the path in its work tree or else the same.
+    path: u64,
+    place: u64,
+    entries: u64,
+    is_tracked: bool,
+    is_import: bool,
+}
+
+impl Origin {
+    fn of(options: &ComposeOptions, path: &Path, files: &LocalFiles) -> Self {
+        let hash = |path: &Path| sched::hash::stable(&[path.as_os_str().as_encoded_bytes()]);
+        let own = path.canonicalize().unwrap_or_default();
+        Self {
+            path: hash(&own),
+            place: hash(&work_tree::place(options, path).unwrap_or(own)),
+            entries: files.entries,
+            is_tracked: work_tree::is_tracked(options, path),
+            is_import: false,
+        }
+    }
+
+    /// Whether `new` may be an edit of the same files. It is none if those were imported from
+    /// elsewhere, or if a clone lacks the ones that are not in Git.
+    fn is_edited_as(&self, new: &Self) -> bool {
+        let is_clone = new.is_tracked && !self.is_tracked && new.entries < self.entries;
+        self.path == new.path || !is_clone && (!self.is_import || self.place == new.place)
+    }
 }
 
 impl Receipt {
@@ -68,6 +105,7 @@ pub(super) struct LocalCopy {
     pub(super) owner: Owner,
     pub(super) path: PathBuf,
     files: LocalFiles,
+    origin: Origin,
     /// Set if the volume has files, which are replaced.
     replaces: Option<u64>,
 }
@@ -88,6 +126,7 @@ fn not_copied(path: &Path, owner: &Owner) -> String {
 /// Returns the copies that are due, and adds a conflict for each other edit. It changes nothing.
 pub(super) async fn due(
     context: &Context,
+    options: &ComposeOptions,
     change: &Change,
     inventory: &Inventory,
     conflicts: &mut Vec<String>,
@@ -103,7 +142,8 @@ pub(super) async fn due(
             let is_unfilled = volume.apps.is_empty()
                 && (inventory.empty.contains(&owner)
                     || is_mounted && receipt.as_ref().is_some_and(|it| it.digest.is_empty()));
-            let now = fingerprint(context, &owner).await.unwrap_or_default();
+            let now = fingerprint(context, &owner).await.ok();
+            let (is_silent, now) = (now.is_none(), now.unwrap_or_default());
             // It has held only mount points so far.
             if receipt.is_none() && !is_unfilled && now.volume == Some(0) {
                 receipt = Some(Receipt { volume: now.volume, ..Receipt::default() });
@@ -114,7 +154,13 @@ pub(super) async fn due(
                 let is_same =
                     |it: Receipt| LocalFiles::scan(&path).and_then(|files| it.describes(&files));
                 if !matches!(outdated.map(is_same), Some(Ok(true))) {
-                    conflicts.push(not_copied(&path, &owner));
+                    conflicts.push(match is_silent {
+                        true => format!(
+                            "{} is not copied, because the node of volume {owner} does not answer",
+                            path.display()
+                        ),
+                        false => not_copied(&path, &owner),
+                    });
                 }
                 continue;
             }
@@ -123,9 +169,30 @@ pub(super) async fn due(
             || format!("nothing was submitted: cannot read the files for volume {owner}");
         let files = LocalFiles::scan(&path).with_context(unreadable)?;
         let is_current = receipt.as_ref().map_or(Ok(false), |it| it.describes(&files));
-        if !is_current.with_context(unreadable)? {
-            due.push(LocalCopy { owner, path, files, replaces: receipt.and_then(|it| it.volume) });
+        if is_current.with_context(unreadable)? {
+            continue;
         }
+        let origin = Origin::of(options, &path, &files);
+        match receipt.as_ref().and_then(|it| it.origin.as_ref()) {
+            Some(old) if !old.is_edited_as(&origin) => {
+                conflicts.push(not_copied(&path, &owner));
+                continue;
+            }
+            Some(old) if origin.entries < old.entries => context.reporter().warn(&format!(
+                "{} has {} files fewer than volume {owner}, which loses them; `quelea backup \
+                 restore {owner} --list` shows the copy that keeps them",
+                path.display(),
+                old.entries - origin.entries
+            )),
+            _ => {}
+        }
+        due.push(LocalCopy {
+            owner,
+            path,
+            files,
+            origin,
+            replaces: receipt.and_then(|it| it.volume),
+        });
     }
     Ok(due)
 }
@@ -141,7 +208,7 @@ impl LocalCopy {
 
     /// The volume exists, and its apps are stopped.
     pub(super) async fn run(&self, context: &Context) -> Result<()> {
-        let Self { owner, path, files, replaces } = self.clone();
+        let Self { owner, path, files, origin, replaces } = self.clone();
         // An app may write when it stops.
         if replaces.is_some() && fingerprint(context, &owner).await?.volume != replaces {
             context.reporter().warn(&not_copied(&path, &owner));
@@ -155,7 +222,7 @@ impl LocalCopy {
         let imported = archive::import(context, &volume, input, replaces.is_some()).await;
         imported.with_context(failure)?;
         let volume = fingerprint(context, &owner).await?;
-        store(context, &owner, Receipt { digest, content, ..volume }).await
+        store(context, &owner, Receipt { digest, content, origin: Some(origin), ..volume }).await
     }
 }
 
@@ -165,16 +232,20 @@ async fn store(context: &Context, owner: &Owner, receipt: Receipt) -> Result<()>
     context.submit(&context.operator()?.record(&key, last.as_ref(), Some(body))).await.map(drop)
 }
 
-/// After a directory was imported over the copy of a bind mount, later edits follow again.
+/// After a directory was imported over the copy of a bind mount, its later edits follow.
 pub async fn renew_receipt(context: &Context, owner: &Owner, directory: &Path) -> Result<()> {
     if context.record(&key(owner)).await?.is_none() {
         return Ok(());
     }
     let (files, volume) = (LocalFiles::scan(directory)?, fingerprint(context, owner).await?);
+    let origin = Some(Origin {
+        is_import: true,
+        ..Origin::of(&ComposeOptions::default(), directory, &files)
+    });
     store(
         context,
         owner,
-        Receipt { content: files.content_digest()?, digest: files.digest, ..volume },
+        Receipt { content: files.content_digest()?, digest: files.digest, origin, ..volume },
     )
     .await
 }

@@ -20,6 +20,8 @@ const CHUNK_BYTES: u64 = 1 << 20;
 pub struct LocalFiles {
     path: PathBuf,
     pub bytes: u64,
+    /// Its files and links.
+    pub entries: u64,
     /// Changes with any name, mode or content, and with the time of a large file.
     pub digest: String,
     /// Covers all but the contents of `large_files`, and no time.
@@ -36,13 +38,14 @@ impl LocalFiles {
         let (mut hash, mut bytes, mut modified) =
             (Context::new(&SHA256), 0, SystemTime::UNIX_EPOCH);
         // The two hashes are the same up to the first large file.
-        let (mut undated, mut large_files) = (None::<Context>, Vec::new());
+        let (mut undated, mut large_files, mut entries) = (None::<Context>, Vec::new(), 0);
         walk(path, &mut |path, name, seen| {
             if seen.uid().max(seen.gid()) > u16::MAX.into() {
                 return Err(io::Error::other(
                     "containers have only the ids 0 to 65535; change its owner",
                 ));
             }
+            entries += u64::from(!seen.is_dir());
             modified = modified.max(seen.modified()?);
             let mut entry = format!("{name:?} {}", seen.mode()).into_bytes();
             let mut time = None;
@@ -70,7 +73,7 @@ impl LocalFiles {
         })?;
         let undated_digest = hex(undated.unwrap_or_else(|| hash.clone()));
         let (path, digest) = (path.into(), hex(hash));
-        Ok(Self { path, bytes, digest, undated_digest, large_files, modified })
+        Ok(Self { path, bytes, entries, digest, undated_digest, large_files, modified })
     }
 
     /// Changes with any name, mode or content, but with no time, so each checkout of a commit has
