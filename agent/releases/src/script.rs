@@ -29,6 +29,13 @@ impl Stage {
         id.saturating_add(self as u64)
     }
 
+    /// Whether `new` is a later stage of the release of `old`. It then names the same predecessor,
+    /// as a concurrent write does.
+    #[must_use]
+    pub fn follows(old: &Record, new: &Record) -> bool {
+        old.writer == new.writer && old.rev < new.rev && old.rev / SPAN == new.rev / SPAN
+    }
+
     /// The stage of an app's record; `None` if no release has written it.
     #[must_use]
     pub fn of(submission: &Submission, rev: u64) -> Option<Self> {

@@ -135,9 +135,11 @@ pub(crate) fn note_daemon(volume: &str, is_shared: bool, app: &str, at: &At, not
         );
         notes.change("separate-volumes", "volumes", app, at, note);
     } else {
-        let note =
-            format!("the app runs on every node, and has a separate volume {volume} on each");
-        notes.add(Weight::Differs, "volumes", app, at, note);
+        let note = format!(
+            "the app runs on every node and needs a separate volume {volume} on each, with which it \
+             cannot start; mount a host path, or give it a replica count"
+        );
+        notes.add(Weight::Blocker, "volumes", app, at, note);
     }
 }
 

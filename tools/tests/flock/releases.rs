@@ -162,6 +162,7 @@ fn after_an_undone_release_differences_are_from_the_version_that_runs() {
     shop.0.ok(&["run", &file]);
     let history = shop.0.json(&["history", "shop/web"]);
     assert_eq!(history.as_array().unwrap().last().unwrap()["changes"], planned);
+    assert!(!shop.0.line("events -o json").contains("RecordOverwritten"));
 }
 
 #[test]

@@ -22,7 +22,7 @@ pub(in crate::node) fn report_gossip(event: &gossip::Event, cluster: &Cluster, o
             (of_node(name), Event::NodeForgotten { node: name.to_string() })
         }
         // An uncertain loss may be a race between this node's own writes.
-        Gossip::Superseded { mine, by, sure: true } => {
+        Gossip::Superseded { mine, by, sure: true } if !releases::Stage::follows(mine, by) => {
             let key = mine.key.to_string();
             (key.clone(), Event::RecordOverwritten { key, writer: by.writer.to_string() })
         }

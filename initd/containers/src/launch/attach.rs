@@ -147,6 +147,10 @@ pub(super) fn attachments(
         let target = cstring(OsStr::new(target))?;
         list.push(Attach { tree, target, step: Step::Mount, follow: true });
     }
+    if spec.read_only && !spec.workdir.is_empty() {
+        // The child cannot create it any more, and reports it if it is still missing.
+        let _ = mounts::ensure(root.as_fd(), &place(&spec.workdir), true);
+    }
     // Volumes become read-only only now that the mount points in them exist.
     for ((target, what), mount) in sources.iter().zip(list.iter().skip(first)) {
         if matches!(what, MountSource::Tmpfs(tmpfs) if spec.noexec.contains(&tmpfs.target)) {

@@ -164,3 +164,13 @@ fn mount_points_are_created_in_a_read_only_volume_but_not_in_a_host_path() {
     assert!(why.contains("cannot create the mount point /data/db"), "{why}");
     assert_eq!(bed.run(nested(true)).1, "beside\nwrite /data/x: 30\nwrite /data/db/x: ok\n");
 }
+
+#[test]
+fn a_working_directory_is_created_in_a_read_only_root() {
+    if !root_or_skip("read_only_workdir") {
+        return;
+    }
+    let bed = bed("read-only-workdir");
+    let (workdir, plain) = ("/new/work".into(), bed.container(&["sh", "write x"]));
+    assert_eq!(bed.run(ContainerSpec { read_only: true, workdir, ..plain }).1, "write x: 30\n");
+}
