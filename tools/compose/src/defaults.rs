@@ -47,14 +47,15 @@ const KUBERNETES: &[Difference] = &[
 ];
 
 impl Conversion {
-    /// Adds these notes for the apps that the flock does not have yet.
+    /// Adds these notes if the flock has none of the input's apps yet.
     pub fn note_defaults(&mut self, flock: &Flock) {
         let (mut notes, own) =
             (Notes::default(), if self.is_compose { COMPOSE } else { KUBERNETES });
-        for app in &self.apps {
-            if flock.specs.iter().any(|it| it.namespace == app.namespace && it.app == app.name) {
-                continue;
-            }
+        let given = || self.apps.iter().filter(|app| !app.is_stored());
+        let is_first = given().all(|app| {
+            flock.specs.iter().all(|it| it.namespace != app.namespace || it.app != app.name)
+        });
+        for app in given().filter(|_| is_first) {
             let spec = Spec::parse(&app.text, "").ok().filter(|it| !it.containers.is_empty());
             for (key, applies, text) in COMMON.iter().chain(own) {
                 if spec.as_ref().is_some_and(applies) {

@@ -215,10 +215,10 @@ async fn several(context: &Context, args: &Input) -> Result<(Change, Inventory)>
     content::pin(context, &mut change).await?;
     set.narrow(context, args, &mut change, &bases).await?;
     if let Some(stack) = &mut change.stack {
-        stack.note_defaults(&options.flock);
         if !args.is_preview {
             set.drop_repeated(&mut stack.notes);
         }
+        stack.note_defaults(&options.flock);
         foreign::report_notes(stack, reporter);
     }
     change.set = set;

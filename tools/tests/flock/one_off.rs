@@ -81,6 +81,8 @@ fn a_one_off_command_is_named_by_stop_and_its_job_blocks_no_deletion() {
     client.kill().unwrap();
     client.wait().unwrap();
     eventually("its pod ends", || job_phases(&flock) == ["completed"]);
+    flock.refuses("volume rm data", "mounted by");
+    assert_eq!(job_phases(&flock), ["completed"], "a refusal changes nothing");
     flock.line("rm hello");
     flock.line("volume rm data");
 }

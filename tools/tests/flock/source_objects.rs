@@ -38,3 +38,19 @@ fn one_file_is_merged_into_its_project_and_taken_out_again() {
     flock.ok(&["rm", &flock.path("shop")]);
     assert_eq!(flock.line("secret ls -o name") + &flock.line("app ls -o name"), "");
 }
+
+#[test]
+fn an_orphan_that_a_rollback_has_brought_back_is_named() {
+    let flock = Flock::up("returned", 1);
+    let dir = flock.path("shop");
+    std::fs::create_dir(&dir).unwrap();
+    for app in ["db", "web", "old"] {
+        let spec = "update.watch = '100ms'\ncontainer = [{ name = 'c', image = 'hello' }]";
+        flock.file(&format!("shop/{app}.toml"), &format!("app = 'shop/{app}'\n{spec}"));
+    }
+    flock.ok(&["run", &dir]);
+    std::fs::remove_file(flock.path("shop/old.toml")).unwrap();
+    (0..2).for_each(|_| drop(flock.ok(&["run", &dir, "--remove-orphans"])));
+    flock.line("rollback shop");
+    assert!(flock.say(&["run", &dir]).err.contains("left running: shop/old;"));
+}

@@ -67,8 +67,9 @@ async fn dispatch(context: &Context, typed: &Global, action: &VolumeAction) -> R
         VolumeAction::Rm { name, now, on, named } => {
             let options = remove::Options { now: *now, on: on.as_deref(), named: *named };
             // If this fails, the refusal names the job.
-            let namespace = crate::ops::context::split_namespace(name).0;
-            let _ = crate::ops::project::run_once::delete_leftovers(context, Some(namespace)).await;
+            if on.is_none() {
+                let _ = crate::ops::project::run_once::release_volume(context, name).await;
+            }
             remove(context, format, name, options).await
         }
         VolumeAction::Prune { name, on, kept } => {

@@ -78,7 +78,37 @@ impl SourceSet {
                 .extend(state.apps.into_iter().map(|(name, it)| (name, it.version.submission)));
         }
         set.apply(args, draft).iter().for_each(|warning| context.reporter().warn(warning));
+        set.note_strays(context, args, draft);
         Ok(set)
+    }
+
+    /// Names the running apps that the operator may take for part of this input. After many edits
+    /// in other checkouts, or a rollback, nothing proves that they were.
+    fn note_strays(&self, context: &Context, args: &Input, draft: &Change) {
+        let is_whole = !args.more.is_empty() || !inputs::directories(args).is_empty();
+        let entries =
+            BTreeMap::from_iter(self.before.values().filter_map(|it| Some((it.app()?, it))));
+        let strays = self.deployed.iter().filter(|(app, now)| {
+            let is_in_doubt = match entries.get(*app) {
+                Some(entry) if entry.is_orphan => true,
+                _ if now.namespace == "default" || now.revision == 0 => false,
+                Some(_) => is_whole || args.remove_orphans,
+                None => now.spec().is_ok_and(|it| !it.containers.is_empty()),
+            };
+            let is_own = |it: &specs::Source| {
+                it.app() == **app || now.has_project() && it.project == now.project
+            };
+            is_in_doubt
+                && !now.stopped
+                && self.has_left(app) != Some(true)
+                && !draft.sources.iter().any(is_own)
+        });
+        let names = Vec::from_iter(strays.map(|(app, _)| app.as_str())).join(", ");
+        if !names.is_empty() && !self.is_removal {
+            context.note(format!(
+                "not in these files, and left running: {names}; `quelea rm APP` deletes one"
+            ));
+        }
     }
 
     /// As [`Self::merge`], on a flock that has deployed `old` as these apps.
@@ -109,13 +139,6 @@ impl SourceSet {
                         && draft.sources.iter().any(|it| {
                             it.project == now.project && it.spec.namespace == now.namespace
                         });
-                    if entry.is_orphan && !has_left && !has_label && !now.stopped {
-                        warnings.push(format!(
-                            "{app} is no longer in {}, and still runs; `quelea rm {app}` deletes \
-                             it and keeps its volumes",
-                            entry.file
-                        ));
-                    }
                     self.fates.insert(app, has_left || has_label);
                     self.after.insert(
                         key.clone(),

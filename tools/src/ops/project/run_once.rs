@@ -23,6 +23,7 @@ use crate::ops::app::watch::AppWatcher;
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::deploy::remove::{Selection, remove};
 use crate::ops::failure::undecided;
+use crate::ops::volumes::{named, target};
 
 /// The top-level keys that the job takes from the app.
 const KEPT: [&str; 11] = [
@@ -108,20 +109,41 @@ pub async fn prepare(context: &Context, request: &Request) -> Result<(Submission
 
 /// Deletes the completed jobs of killed clients, which no node can do: an operator signed them.
 pub async fn delete_leftovers(context: &Context, namespace: Option<&str>) -> Result<()> {
+    delete_all(context, &leftovers(context, namespace).await?).await
+}
+
+/// Deletes such jobs if only they keep a named volume from being deleted.
+pub async fn release_volume(context: &Context, name: &str) -> Result<()> {
+    let owner = target::parse_name(name)?;
+    let users = named::find(context, &owner).await?.into_iter().flat_map(|volume| volume.apps);
+    let users = Vec::from_iter(users.map(|it| format!("{}/{}", it.namespace, it.app)));
+    let all = leftovers(context, Some(&owner.namespace)).await?;
+    if users.iter().all(|app| all.contains(app)) {
+        delete_all(context, &users).await?;
+    }
+    Ok(())
+}
+
+async fn leftovers(context: &Context, namespace: Option<&str>) -> Result<Vec<String>> {
     let query = namespace.map(|it| format!("?namespace={}", client::escape(it)));
-    let apps: Vec<App> =
+    let mut apps: Vec<App> =
         context.endpoint.get(&(routes::apps() + &query.unwrap_or_default())).await?;
-    let is_meant = |it: &&App| {
+    apps.retain(|it| {
         it.phase == AppPhase::Completed && namespace.is_none_or(|own| own == it.namespace)
-    };
-    for App { namespace, app, .. } in apps.iter().filter(is_meant) {
+    });
+    let mut found = Vec::new();
+    for App { namespace, app, .. } in &apps {
         let job = Deployment::get(context, namespace, app).await?.in_effect()?.spec();
-        let is_leftover =
-            |job: Spec| job.runs_as().is_some() && job.containers.iter().any(|it| it.standby);
-        if job.is_ok_and(is_leftover) {
-            let selection = Selection::app(context, &format!("{namespace}/{app}")).await?;
-            remove(context, &selection, None).await?;
+        if job.is_ok_and(|it| it.runs_as().is_some() && it.containers.iter().any(|it| it.standby)) {
+            found.push(format!("{namespace}/{app}"));
         }
+    }
+    Ok(found)
+}
+
+async fn delete_all(context: &Context, jobs: &[String]) -> Result<()> {
+    for job in jobs {
+        remove(context, &Selection::app(context, job).await?, None).await?;
     }
     Ok(())
 }
