@@ -284,10 +284,10 @@ pub enum Command {
 }
 
 /// With a value that no label can have, `!=` would select every app.
-fn selector(text: &str) -> Result<sched::spec::Selector, String> {
+fn selector(text: &str) -> anyhow::Result<sched::spec::Selector> {
     match text.chars().find(|c| !c.is_ascii_alphanumeric() && !"-_./ ,=!<>()[]".contains(*c)) {
-        Some(other) => Err(format!("a label cannot contain {other:?}; select by its key alone")),
-        None => text.parse().map_err(|error| format!("{error}")),
+        Some(other) => anyhow::bail!("a label cannot contain {other:?}; select by its key alone"),
+        None => Ok(text.parse()?),
     }
 }
 

@@ -3,15 +3,17 @@
 
 use std::process::ExitCode;
 
+use anyhow::{Context as _, Result, anyhow};
+
 use super::{dispatch, rights};
 use crate::ops::context::{Context, Target};
 use crate::ops::flocks;
 use crate::output::capture::capture;
 
 /// Returns the messages of a success or a failure.
-pub(super) fn run(target: Target, words: Vec<String>) -> Result<String, String> {
+pub(super) fn run(target: Target, words: Vec<String>) -> Result<String> {
     let line = ["quelea".to_owned()].into_iter().chain(words);
-    let mut cli = crate::cli::parse(line, || false).map_err(|error| error.to_string())?;
+    let mut cli = crate::cli::parse(line, || false)?;
     let has_own_key = target.flock.is_some();
     let chosen = flocks::choose(target);
     let command = async {
@@ -28,7 +30,7 @@ pub(super) fn run(target: Target, words: Vec<String>) -> Result<String, String> 
     };
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| format!("cannot start the async runtime: {error}"))?;
+    let runtime = runtime.context("cannot start the async runtime")?;
     let (is_success, [output, notes]) = runtime.block_on(capture(reported));
-    if is_success { Ok(notes + &output) } else { Err(notes + &output) }
+    if is_success { Ok(notes + &output) } else { Err(anyhow!(notes + &output)) }
 }

@@ -8,7 +8,7 @@ use super::{Reply, Role, ServerState, failed};
 use crate::ops::context::Target;
 
 /// Reads the words of a command, and calls its operation. Both results are the messages.
-pub type Interpreter = fn(Target, Vec<String>) -> Result<String, String>;
+pub type Interpreter = fn(Target, Vec<String>) -> anyhow::Result<String>;
 
 /// As a main thread's.
 const STACK_BYTES: usize = 8 << 20;
@@ -58,7 +58,7 @@ pub(super) async fn run(
     // It goes on if the page is closed.
     let work = move || drop(sender.send(interpret(target, words)));
     std::thread::Builder::new().stack_size(STACK_BYTES).spawn(work).map_err(failed)?;
-    result.await.map_err(failed)?.map_err(|text| (StatusCode::CONFLICT, text))
+    result.await.map_err(failed)?.map_err(|error| (StatusCode::CONFLICT, format!("{error:#}")))
 }
 
 #[cfg(test)]
