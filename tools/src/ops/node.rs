@@ -247,6 +247,10 @@ async fn revoke_key(context: &Context, name: &str) -> Result<()> {
     let _ = super::project::run_once::delete_leftovers(context, None).await;
     context.submit(&bundle.certify(Key::NodeKey(name), None)?).await?;
     values::warn_of(context, name, &secrets);
+    // The connected node may be the one that has just been shut out.
+    if let Err(error) = values::succession::seal_for_newer_nodes(context).await {
+        context.reporter().warn(&format!("secrets were not sealed for newer nodes: {error:#}"));
+    }
     Ok(())
 }
 

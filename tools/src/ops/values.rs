@@ -3,6 +3,7 @@
 mod provenance;
 pub mod source;
 pub mod staged;
+pub mod succession;
 pub mod versions;
 
 use std::fmt;

@@ -99,7 +99,7 @@ fn outcomes_are_reported_as_json_and_exit_codes() {
     let expected =
         ["served", "undone", "served", "paused", "served", "served", "stopped", "served"];
     assert_eq!(ended, expected, "{history:#}");
-    assert_eq!(history[2]["changes"][0]["key"], "container.hello.command");
+    assert_eq!(history[2]["changes"][0]["key"], "container.hello.env.C", "against what ran");
     assert_eq!(flock.ok(&["history", "hello", "1"]), hello_spec(1, ""));
 
     let code = |args: &[&str]| flock.say(&[&["--detailed-exitcode"], args].concat()).code;

@@ -237,3 +237,18 @@ fn files_of_a_local_volume_outlive_pods() {
     flock.ok(&["volume", "rm", "db", "--now"]);
     assert!(!flock.ok(&["volume", "ls"]).contains("db"));
 }
+
+#[test]
+fn a_secret_outlives_all_nodes_that_it_was_sealed_for() {
+    let flock = Flock::up("succession", 1);
+    flock.ok(&["secret", "set", "pw", "--from-file", &flock.file("pw", "first")]);
+    flock.line("dev add");
+    eventually("n2 has it", || flock.line("--node n2 secret ls").contains("pw"));
+    flock.line("dev kill n1");
+    eventually("it is forgotten", || flock.say(&["node", "forget", "n1"]).code == 0);
+    flock.ok(&["image", "import", &flock.pack_tools()]);
+    let spec = "app = 'db'\nupdate.watch = '100ms'\n[[container]]\nname = 'c'\nimage = 'tools'\n\
+                command = ['/bin/sleep', '999']\nsecrets = [{ name = 'pw', path = '/pw' }]";
+    flock.ok(&["run", &flock.file("db.toml", spec)]);
+    assert_eq!(flock.line("exec db -- cat /pw"), "first");
+}

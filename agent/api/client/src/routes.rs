@@ -131,8 +131,8 @@ routes! {
         /// Lists what the nodes grant to a namespace, and the addresses that it can take.
         Offers, offers(namespace): GET "/v1/plan/offers/{namespace}", Read, Never, "" => "Offers";
         /// Lists the data directories of database servers below a host path that this node grants.
-        HostDatabases, host_databases(namespace): POST "/v1/plan/databases/{namespace}",
-            Read, Never, "string" => "[HostDatabase]";
+        HostDatabases, host_databases(namespace): GET "/v1/plan/databases/{namespace}",
+            Read, Never, "?path" => "[HostDatabase]";
         /// Refuses specs that reach beyond the caller's rights or a disk quota. It changes nothing.
         CheckSpecs, check_specs(): POST "/v1/plan/check", Operator, Never, "[PlannedApp]" => "null";
     }

@@ -1,8 +1,7 @@
 //! What a deployment asks before it replaces pods: who writes a volume, and what pods have changed.
 
 use axum::Extension;
-use axum::body::Body;
-use axum::extract::{Path, State};
+use axum::extract::{Path, Query, State};
 use axum::response::Json;
 use client::ErrorCode;
 use client::types::{ChangedFile, HostDatabase, VolumeWriters};
@@ -12,13 +11,17 @@ use records::Grants;
 use storage::volumes::databases;
 use storage::volumes::mark::Places;
 
-use crate::api::body::json_body;
 use crate::api::files::named;
 use crate::boxed::blocking;
 use crate::error::{Answer, ApiError};
 use crate::node::tenancy::host_paths::{self, HostDirectory};
 use crate::node::{self, Cluster, LocalPods, Volumes};
 use crate::state::ServerState;
+
+#[derive(serde::Deserialize)]
+pub(in crate::api) struct HostPath {
+    path: String,
+}
 
 pub(in crate::api) async fn of_volume(
     State(shared): State<ServerState>,
@@ -68,9 +71,8 @@ pub(in crate::api) async fn of_host_path(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
     Path(namespace): Path<String>,
-    body: Body,
+    Query(HostPath { path }): Query<HostPath>,
 ) -> Answer<Vec<HostDatabase>> {
-    let path: String = json_body(body).await?;
     let root = std::path::PathBuf::from(&path);
     let read = move |cluster: &Cluster, pods: &LocalPods| {
         let dir = HostDirectory::new(&path, &namespace, cluster, pods);

@@ -87,7 +87,7 @@ fn each_row_leads_to_a_command_and_none_runs_a_deletion() {
             let line = format!("{}{more}", own.trim_end_matches(" !"));
             !root.try_get_matches_from_mut(words(&line)).is_err_and(|error| error.use_stderr())
         };
-        assert!(["", " 1", " 1 1", " 1 --image 1"].into_iter().any(accepts), "{own}");
+        assert!(["", " 1", " 1 1", " 1 -- 1", " 1 --image 1"].into_iter().any(accepts), "{own}");
         assert!(*answer != Answer::Run || !own.contains("rm"), "{own}");
     }
 }

@@ -129,7 +129,12 @@ pub async fn newest(context: &Context, namespace: &str, app: &str) -> Result<Opt
 /// Whether all replicas of this submission are ready and have passed `watch`, which makes
 /// it the rollback target.
 pub fn serves(app: &App, submission: &Submission) -> bool {
-    let whole = app.ready >= app.desired && app.desired > 0 && !app.on_trial;
+    is_ready(app, submission) && !app.on_trial
+}
+
+/// The same, also during `watch`.
+pub fn is_ready(app: &App, submission: &Submission) -> bool {
+    let whole = app.ready >= app.desired && app.desired > 0;
     whole && app.fault.is_empty() && !app.stopped && app.generation == submission.generation
 }
 

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::changes::{Change, changes, exact_changes, summary};
 use super::conflict::differs_only_in_whitespace;
-use super::deployment::{current, is_same_version, rolled_back, serves};
+use super::deployment::{current, is_ready, is_same_version, rolled_back};
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::failure::missing;
 
@@ -153,7 +153,7 @@ fn ended(version: &Submission, app: &App) -> String {
 pub fn replaced(version: &Submission, app: &App) -> String {
     match ended(version, app).as_str() {
         word @ ("undone" | "paused" | "stopped" | "completed" | "failed" | "scheduled") => word,
-        _ if serves(app, version) => "served",
+        _ if is_ready(app, version) => "served",
         _ => "unserved",
     }
     .to_owned()

@@ -41,8 +41,8 @@ pub async fn check(
     for (node, mounted) in
         nodes.iter().take(NODES_MAX).flat_map(|it| paths.iter().map(move |path| (it, path)))
     {
-        let route = routes::host_databases(&new.namespace);
-        let ask = async { context.reach(node).await.ok()?.post(&route, mounted).await.ok() };
+        let route = routes::host_databases(&new.namespace) + "?path=" + &client::escape(mounted);
+        let ask = async { context.reach(node).await.ok()?.get(&route).await.ok() };
         // An older or silent node cannot tell.
         let found: Vec<HostDatabase> = ask.await.unwrap_or_default();
         for HostDatabase { path, server, writers } in found {

@@ -152,7 +152,7 @@ fn labels_reach_the_app_and_run_no_job_again() {
     let labels = |done: Conversion| format!("{:?}", done.spec("a").selectable_labels());
     let done =
         of("  a: { image: i, labels: [tier=x, app=b, site=s, quelea/runs-as=c, 'text=a b'] }");
-    assert_eq!(labels(done), r#"{"app": "b", "namespace": "shop", "tier": "x"}"#);
+    assert_eq!(labels(done), r#"{"app": "b", "namespace": "shop", "text": "_", "tier": "x"}"#);
     assert!(labels(fresh(&pod("", "").replace("app: a", "tier: x"))).contains("tier"));
     let (mut flock, job) =
         (flock(), "services: { a: { image: i, deploy: { mode: replicated-job } } }");

@@ -222,7 +222,7 @@ pub(super) const ROWS: &[Row] = &[
                 DeleteVolume PruneVolume MoveVolume CopyVolume ExportVolume ImportVolume \
                 RestoreVolume CreateVolume ExportTar ImportTar ConvertVolume RepairVolume \
                 ExportVolumeTar ImportVolumeTar VolumeUsage DebugPod Offers Releases \
-                ChangedFiles AddContent ContentBlob \
+                ChangedFiles AddContent ContentBlob HostDatabases \
                 CreateNetworkFiles DeleteNetworkFiles VolumeSnapshots RestoreBackup",
         rule: "refused by the namespace in the path",
         probes: &[Forbidden],
