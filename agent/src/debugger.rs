@@ -22,6 +22,7 @@ pub(crate) struct Tool {
     pub(crate) root: PathBuf,
     pub(crate) container: Option<u32>,
     pub(crate) ids: (u32, u32),
+    pub(crate) devpts: Option<i32>,
     /// It is created, and has all processes of the session.
     pub(crate) cgroup: Option<PathBuf>,
     pub(crate) argv: Vec<String>,
@@ -36,6 +37,17 @@ impl Tool {
         let mut command = Command::new("/proc/self/exe");
         command.arg(ROLE).env_clear().env(VARIABLE, identity::hex::encode(&encoded));
         command.stdin(stdin).stdout(stdout).stderr(stderr).spawn()
+    }
+}
+
+/// Sends SIGINT to the process group of the program that this `quelead debug` has started.
+pub(crate) fn interrupt(parent: u32) {
+    use rustix::process::{Pid, Signal, kill_process_group};
+
+    let child = std::fs::read_to_string(format!("/proc/{parent}/task/{parent}/children"));
+    // Otherwise the client gives up, which kills it.
+    if let Some(child) = child.ok().and_then(|it| Pid::from_raw(it.trim().parse().ok()?)) {
+        let _ = kill_process_group(child, Signal::INT);
     }
 }
 
@@ -57,7 +69,7 @@ pub(crate) fn kill_leftovers(run: &Path) {
 pub fn main() -> i32 {
     let run = || {
         let encoded = std::env::var(VARIABLE).ok().and_then(|it| identity::hex::decode(&it));
-        let Tool { root, container, ids, cgroup, argv, env, workdir } =
+        let Tool { root, container, ids, devpts, cgroup, argv, env, workdir } =
             postcard::from_bytes(&encoded.unwrap_or_default()).map_err(io::Error::other)?;
         if let Some(cgroup) = cgroup {
             std::fs::create_dir(&cgroup)?;
@@ -69,7 +81,7 @@ pub fn main() -> i32 {
         let mut command = Command::new(argv.first().map_or("sh", String::as_str));
         command.args(argv.iter().skip(1)).env_clear().envs(env);
         command.current_dir(Path::new("/").join(workdir));
-        containers::debug::run(&Target { root, container, ids }, &mut command)
+        containers::debug::run(&Target { root, container, ids, devpts }, &mut command)
     };
     run().inspect_err(|error| eprintln!("cannot start the tool: {error}")).unwrap_or(125)
 }

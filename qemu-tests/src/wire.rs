@@ -65,3 +65,13 @@ pub struct Answer {
     /// Why the request could not be carried out.
     pub error: Option<String>,
 }
+
+/// The files of the workload `pages`.
+pub(crate) const FILES: usize = 5;
+pub(crate) const FILE_PAGES: usize = 1 << 18;
+pub(crate) const PAGE_BYTES: usize = 4096;
+
+/// The page that its write with this number goes to, counted through all files.
+pub(crate) fn page_of(count: u64) -> usize {
+    (count.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) as usize % (FILES * FILE_PAGES)
+}

@@ -162,7 +162,12 @@ impl Sched {
                 .retain(|entry| entry.network != Some(crate::spec::NetworkAccess::Replicated));
         }
         rest.volumes.retain(|volume| !volume.owner(&spec.namespace).is_some_and(is_placed));
-        (rest, placed.into_iter().next().map(|placement| placement.node))
+        // A conversion leaves the data on its node.
+        let mut converted = spec.named_volumes().filter(|(_, it)| it.network.is_some());
+        let home = converted.find_map(|(owner, _)| {
+            self.holder(&owner).filter(|_| !self.kind_of(&owner).is_mounted()).map(str::to_owned)
+        });
+        (rest, home.or(placed.into_iter().next().map(|placement| placement.node)))
     }
 
     /// Whether a daemon's pod has to leave a node. A taint only keeps new pods away.

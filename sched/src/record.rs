@@ -162,6 +162,8 @@ tagged! {
         85 => probes: Option<Vec<crate::paths::FailedProbe>>,
         /// The ports on which its ingress listens.
         86 => ingress_ports: Vec<u16>,
+        /// By replica set, when it last compared its copy with the other one.
+        87 => compared_ms: BTreeMap<u64, u64>,
     }
 }
 

@@ -110,12 +110,16 @@ async fn start(
     let mut session = Session { core, pod, process, ids, name, dir, cgroup: None, pidfd: None };
     session.find_target().await?;
     let fetch = shared.core.command(FetchTool { image, namespace }).await??;
-    let (ours, theirs) = (!session.process.terminal).then(Streams::pipes).transpose()?.unzip();
+    let (mut ours, theirs) = (!session.process.terminal).then(Streams::pipes).transpose()?.unzip();
+    let (interrupt, interrupted) = oneshot::channel();
+    if let Some(ours) = &mut ours {
+        ours.interrupt = Some(interrupt);
+    }
     boxed::spawn(async move {
         let Ok(upgraded) = upgrade.await else { return };
         let (sender, events) = mpsc::channel(2);
         let run = async {
-            let ended = match session.run(fetch, theirs, &sender).await {
+            let ended = match session.run(fetch, theirs, &sender, interrupted).await {
                 Ok(code) => ExecEvent::Exited(Exit { code: Some(code), signal: None, oom: false }),
                 Err(error) => ExecEvent::Failed { reason: error.to_string(), code: 125 },
             };
@@ -173,6 +177,7 @@ impl Session {
         (digest, arrival): (String, Arrival),
         pipes: Option<[OwnedFd; 3]>,
         events: &mpsc::Sender<ExecEvent>,
+        interrupted: oneshot::Receiver<()>,
     ) -> Result<i32, tasks::Error> {
         arrival.await?.map_err(|failure| io::Error::other(failure.reason))?;
         let (container, cgroup) = self.find_target().await?;
@@ -186,13 +191,13 @@ impl Session {
         if self.find_target().await?.0 != container {
             return Err(io::Error::other("the container has restarted; try again").into());
         }
-        let stdio = match pipes {
-            Some(pipes) => pipes,
+        let (stdio, mount) = match pipes {
+            Some(pipes) => (pipes, None),
             None => {
-                let (ours, theirs) = containers::debug::terminal()?;
+                let [mount, ours, theirs] = containers::debug::terminal()?;
                 self.process.size.inspect(|(columns, rows)| resize(&ours, *columns, *rows));
                 events.send(ExecEvent::Terminal(ours)).await?;
-                [theirs.try_clone()?, theirs.try_clone()?, theirs]
+                ([theirs.try_clone()?, theirs.try_clone()?, theirs], Some(mount))
             }
         };
         let (Exec { mut argv, env, workdir, .. }, config) = (self.process.clone(), image.config);
@@ -208,9 +213,18 @@ impl Session {
             std::os::unix::fs::symlink(cgroup, self.dir.with_extension(LINK_EXTENSION))?;
         }
         self.cgroup.clone_from(&cgroup);
-        let mut child = Tool { root, container, ids, cgroup, argv, env, workdir }.spawn(stdio)?;
+        let devpts = mount.as_ref().map(std::os::fd::AsRawFd::as_raw_fd);
+        let mut child =
+            Tool { root, container, ids, devpts, cgroup, argv, env, workdir }.spawn(stdio)?;
         self.pidfd = pidfd_open(Pid::from_child(&child), PidfdFlags::empty()).ok();
-        let status = boxed::spawn_blocking(move || child.wait()).await??;
+        let (parent, mut ended) = (child.id(), boxed::spawn_blocking(move || child.wait()));
+        let status = tokio::select! {
+            status = &mut ended => status,
+            Ok(()) = interrupted => {
+                crate::debugger::interrupt(parent);
+                ended.await
+            }
+        }??;
         // What it has left in the background would keep the output open.
         let _ = self.cgroup.as_deref().map(containers::cgroup::kill);
         Ok(status.code().unwrap_or(137))

@@ -40,6 +40,8 @@ pub(super) struct Streams {
     errors: Option<OwnedFd>,
     /// The terminal to resize.
     terminal: Option<OwnedFd>,
+    /// Told of the first [`Kind::Interrupt`].
+    pub(super) interrupt: Option<oneshot::Sender<()>>,
 }
 
 impl Streams {
@@ -51,7 +53,7 @@ impl Streams {
         let (stdout, stdout_write) = std::io::pipe().map_err(failed)?;
         let (stderr, stderr_write) = std::io::pipe().map_err(failed)?;
         let (input, errors) = (Some(stdin.into()), Some(stderr.into()));
-        let ours = Self { input, output: stdout.into(), errors, terminal: None };
+        let ours = Self { input, output: stdout.into(), errors, terminal: None, interrupt: None };
         Ok((ours, [stdin_read.into(), stdout_write.into(), stderr_write.into()]))
     }
 }
@@ -185,6 +187,7 @@ pub(super) async fn pump_exec(
                 output: fd.try_clone()?,
                 errors: None,
                 terminal: Some(fd),
+                interrupt: None,
             },
             ended => {
                 finish(&mut to, ended).await?;
@@ -234,7 +237,13 @@ pub(super) async fn attach(
         ApiError(ErrorCode::Internal, format!("cannot attach to the container: {e}"))
     };
     let size = if terminal { input.as_ref().map(OwnedFd::try_clone) } else { None };
-    let streams = Streams { input, output, errors, terminal: size.transpose().map_err(failed)? };
+    let streams = Streams {
+        input,
+        output,
+        errors,
+        terminal: size.transpose().map_err(failed)?,
+        interrupt: None,
+    };
     let (ended, over) = oneshot::channel();
     boxed::spawn(async move {
         if over.await.is_ok() {
@@ -318,7 +327,7 @@ async fn pump_input(
     mut from: impl AsyncRead + Unpin,
     input: Option<OwnedFd>,
     terminal: Option<OwnedFd>,
-    mut ended: Option<oneshot::Sender<()>>,
+    [mut ended, mut interrupt]: [Option<oneshot::Sender<()>>; 2],
 ) -> std::io::Result<()> {
     let keys = input.map(nonblocking).transpose()?;
     let mut keys = keys.map(pipe::Sender::from_owned_fd_unchecked).transpose()?;
@@ -329,6 +338,7 @@ async fn pump_input(
                     resize(terminal, columns, rows);
                 }
             }
+            Kind::Interrupt => _ = interrupt.take().map(|it| it.send(())),
             // A terminal is not closed: its EOF is a key press.
             Kind::Stdin if bytes.is_empty() && terminal.is_none() => {
                 keys = None;
@@ -365,12 +375,12 @@ async fn pump(
     mut events: Option<mpsc::Receiver<ExecEvent>>,
     stdin_ended: Option<oneshot::Sender<()>>,
 ) -> std::io::Result<()> {
-    let Streams { input, output, errors, terminal } = streams;
+    let Streams { input, output, errors, terminal, interrupt } = streams;
     let own_terminal = terminal.is_some() && events.is_some();
     let mut output = reader(output)?;
     let mut errors = errors.map(reader).transpose()?;
     // Input has its own task, because reading a frame must not be cancelled half-way.
-    let mut input = boxed::spawn(pump_input(from, input, terminal, stdin_ended));
+    let mut input = boxed::spawn(pump_input(from, input, terminal, [stdin_ended, interrupt]));
     let (mut out, mut err) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
     let mut open = true;
     let mut ended = None;

@@ -50,8 +50,11 @@ const BACKLOG: u32 = 4096;
 /// The TCP MSS in both directions: it fits the minimum MTU of 1,280 with IPv6. Images and volumes
 /// must also cross paths that silently drop larger packets.
 const SEGMENT_MAX_BYTES: u32 = 1_220;
-/// A TLS handshake that takes longer is given up.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A client that sends nothing for this long is disconnected.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+/// Much longer than a client's own limit. A client is done first, and would lose its request if a
+/// busy node gave up after that.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
 /// An authenticated caller that gets no slot by then is refused.
 const SLOT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A connection without a request is closed after this time.
@@ -181,7 +184,7 @@ async fn hand_over(
     };
     let choice = tokio::select! {
         _ = &mut permit.evicted => return,
-        choice = timeout_at(deadline, choice) => choice,
+        choice = tokio::time::timeout(HELLO_TIMEOUT, choice) => choice,
     };
     let (Ok(Some((server, handover))), Ok(stream)) = (choice, stream.into_std()) else { return };
     server.runtime.clone().spawn(async move {
@@ -218,7 +221,7 @@ impl Server {
             }
             Err(_) => {
                 let refused = connection(stream, Router::new().fallback(overloaded));
-                let _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, refused).await;
+                let _ = tokio::time::timeout(HELLO_TIMEOUT, refused).await;
             }
         }
     }

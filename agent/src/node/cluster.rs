@@ -2,6 +2,7 @@
 //! other part reads this one.
 
 mod apps;
+mod conversions;
 mod invites;
 mod keys;
 mod open;
@@ -88,6 +89,7 @@ pub(crate) struct Cluster {
     /// Those whose builds predate spec levels.
     outdated: BTreeSet<String>,
     pub(crate) apps: Apps,
+    pub(crate) conversions: conversions::Conversions,
     pub(crate) triggers: Triggers,
     driver: Driver,
     pub(crate) keys: identity::rotation::Ring,
@@ -142,6 +144,7 @@ impl Cluster {
             nodes: BTreeMap::new(),
             outdated: BTreeSet::new(),
             apps: Apps::default(),
+            conversions: conversions::Conversions::default(),
             triggers: Triggers::default(),
             driver,
             keys,
@@ -360,6 +363,9 @@ impl Cluster {
                 return None;
             }
         };
+        if !submission.stopped {
+            self.conversions.app_started(&spec);
+        }
         let mut specs = fallback.iter().map(|(spec, _)| spec).chain([&spec]);
         let hosts = specs.any(|spec| spec.webs().next().is_some()).then(|| {
             let old = submission.fallback().ok().flatten().unwrap_or_default();

@@ -137,6 +137,8 @@ commands! { n:
     /// Announces a membership in a replicated volume, or its end.
     ReportReplica { set: u64, owner: Owner, report: Option<ReplicaReport> } -> ()
         = n.replicas.report(set, &owner, report, &n.cluster, &mut n.out);
+    /// Announces when the copies of a replica set were last compared.
+    ReportComparison { set: u64, at_ms: u64 } -> () = n.replicas.compared(set, at_ms, &mut n.out);
     /// Adds an event.
     Report { about: &'static str, event: Event } -> () = n.out.event(about, event);
     /// Adds an event for an entry of the audit log.
@@ -221,7 +223,11 @@ commands! { n:
     /// Keeps pods away from volumes until [`UnlockFiles`], and returns the epoch for new files.
     LockFiles { owner: Owner, status: &'static str } -> Result<u64, Error>
         = n.volumes.disks(&n.cluster).assign_again(&owner).map_err(Error::from)
-            .and_then(|()| n.volumes.lock(&owner, status, &n.cluster, &n.pods, &mut n.out));
+            .and_then(|()| n.volumes.lock(&owner, status, &n.cluster, &n.pods, &mut n.out))
+            .inspect(|_| n.cluster.conversions.forget(&owner));
+    /// From now on, the start of one of its apps voids the copy of a volume.
+    BeginConversion { owner: Owner, epoch: u64, replicates: bool } -> ()
+        = n.cluster.conversions.begin(owner, epoch, replicates);
     /// Puts a pool online. Returns the owners whose volumes there are outdated.
     AttachPool { pool: Pool, contents: storage::pools::Contents } -> Result<Vec<Owner>, PoolError>
         = attach_pool(&mut n.volumes, pool, contents, &n.cluster, &mut n.out);
@@ -258,6 +264,7 @@ commands! { n:
     BeginCreation { owner: Owner, request: CreateVolume } -> Result<(), Error> = {
         let Node { volumes, machine, cluster, pods, out, .. } = n;
         volumes.begin_creation(&owner, &request, machine, cluster, pods, out)
+            .inspect(|()| cluster.conversions.forget(&owner))
     };
     EndCreation { owner: Owner, result: CreationResult } -> () = {
         n.volumes.end_creation(&owner, result, &mut n.cluster, &mut n.out);

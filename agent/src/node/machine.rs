@@ -108,6 +108,8 @@ pub struct Machine {
     maintenance: Option<String>,
     /// Cordon, drain, or empty for neither; `None` until restored from the map or set.
     availability: Option<String>,
+    /// Its pods move away for a reboot. A cordon stays meanwhile, so that it outlives the reboot.
+    is_due_to_reboot: bool,
     kernel_confirmed: bool,
     healthy_since_us: Option<u64>,
     name_conflict_until_us: u64,
@@ -152,6 +154,7 @@ impl Machine {
             file_path,
             maintenance: maintenance.map(str::to_owned),
             availability: None,
+            is_due_to_reboot: false,
             kernel_confirmed: false,
             healthy_since_us: None,
             name_conflict_until_us: 0,
@@ -175,7 +178,7 @@ impl Machine {
 
     /// Whether its pods move away, with or without their volumes.
     pub(super) fn is_evicting(&self) -> bool {
-        self.is_draining() || self.availability.as_deref() == Some(sched::record::REBOOT)
+        self.is_draining() || self.is_due_to_reboot
     }
 
     pub(crate) fn is_kernel_confirmed(&self) -> bool {

@@ -210,7 +210,7 @@ impl Node {
         let mut cluster = Cluster::open(config, credentials, trust, clock, maintenance, &mut out)?;
         cluster.register(&registry, GOSSIP)?;
         let grants = (granted.grants, granted.namespaces, granted.features);
-        let replicas = Replicas::new(resources.cgroup.is_some());
+        let replicas = Replicas::new(&cluster.config.state, resources.cgroup.is_some());
         let mut host = PodHost::new(&cluster.config, resources.cgroup, grants, resources.layering);
         if settings::restore(&mut cluster, &machine) {
             let granted = ::pods::grants::HostGrants::open(&cluster.config.grants, None);

@@ -20,17 +20,35 @@ use crate::features::{Storage, has};
 /// The TCP ports of copies, which are also their DRBD minors. Former memberships keep theirs.
 pub(crate) const PORTS: Range<u16> = *REPLICA_PORTS.start()..*REPLICA_PORTS.end() + 1;
 
+#[derive(Default)]
 pub(crate) struct Replicas {
     obstacle: Option<CopyObstacle>,
+    /// Only a pool can take new copies.
+    state_can_hang: bool,
     /// By replica set.
     reports: BTreeMap<u64, ReplicaReport>,
+    compared_ms: BTreeMap<u64, u64>,
 }
 
 impl Replicas {
-    pub(super) fn new(has_cgroups: bool) -> Self {
+    pub(super) fn new(state: &std::path::Path, has_cgroups: bool) -> Self {
         let obstacle = drbd::check_host("/".as_ref(), PORTS).err();
         let obstacle = obstacle.or((!has_cgroups).then_some(CopyObstacle::NoCgroups));
-        Self { obstacle, reports: BTreeMap::new() }
+        let state_can_hang = has(Storage) && obstacle.is_none() && drbd::can_hang_in(state);
+        Self { obstacle, state_can_hang, ..Self::default() }
+    }
+
+    fn obstacle(&self, cluster: &Cluster, record: &NodeRecord) -> Option<CopyObstacle> {
+        let can_hang =
+            self.state_can_hang && storage::pools::list(&cluster.config.state).is_empty();
+        let no_disk = (record.state == "memory").then_some(CopyObstacle::NoDisk);
+        self.obstacle.or(no_disk).or(can_hang.then_some(CopyObstacle::CanHang))
+    }
+
+    pub(super) fn compared(&mut self, set: u64, at_ms: u64, out: &mut Outbox) {
+        self.compared_ms.retain(|set, _| self.reports.contains_key(set));
+        self.compared_ms.insert(set, at_ms);
+        out.republish();
     }
 
     /// Needs the record's `state` and `features`. An obstacle is a condition only in a flock that
@@ -40,8 +58,9 @@ impl Replicas {
             return;
         }
         record.replicas.clone_from(&self.reports);
-        let obstacle = self.obstacle.or((record.state == "memory").then_some(CopyObstacle::NoDisk));
-        let Some(obstacle) = obstacle else {
+        record.compared_ms.clone_from(&self.compared_ms);
+        let Some(obstacle) = self.obstacle(cluster, record) else {
+            out.clear_condition(ConditionReason::ReplicationUnavailable);
             std::sync::Arc::make_mut(&mut record.features).insert(Demand::Drbd.feature(), 1);
             return;
         };
@@ -112,4 +131,19 @@ pub(crate) fn own_volumes(cluster: &Cluster, grants: &Grants) -> Vec<(Owner, boo
         Some((owner.clone(), state == "healthy", own))
     };
     volumes.filter_map(copy).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_on_zfs_takes_copies_only_once_it_has_a_pool() {
+        let (rig, zfs) =
+            (crate::rig::Rig::new(), Replicas { state_can_hang: true, ..Replicas::default() });
+        let obstacle = || zfs.obstacle(rig.cluster(), &NodeRecord::default());
+        assert_eq!(obstacle(), Some(CopyObstacle::CanHang));
+        storage::pools::Record::default().write(&rig.cluster().config.state, "0000000a").unwrap();
+        assert_eq!(obstacle(), None);
+    }
 }

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::{Host, STACK_BYTES, file};
 use crate::calls::Core;
 use crate::node::Cluster;
+use crate::node::command::ReportComparison;
 
 const INTERVAL_MS: u64 = 30 * 24 * 3_600_000;
 const IDLE_PAUSE: Duration = Duration::from_secs(10);
@@ -55,6 +56,9 @@ pub(super) struct Verifier {
 struct Progress {
     pair: u64,
     ended_ms: u64,
+    /// That was the end of a pass, and not the creation of a copy.
+    #[serde(default)]
+    is_compared: bool,
     /// The position of a pass that is under way.
     at: u64,
     finding: Option<String>,
@@ -106,7 +110,7 @@ impl Thread {
     fn run(mut self, shared: &Mutex<Exchange>) {
         let stored = fs::read(&self.path).unwrap_or_default();
         let mut progress: Progress = serde_json::from_slice(&stored).unwrap_or_default();
-        let mut pause = IDLE_PAUSE;
+        let (mut pause, mut reported_ms) = (IDLE_PAUSE, 0);
         while self.sleep(pause).is_some() {
             let peer = lock(shared).peer.clone();
             let advanced = peer.as_ref().and_then(|peer| self.advance(peer, &mut progress));
@@ -114,6 +118,12 @@ impl Thread {
             // A repair would spread the damage of one copy to the other, so that comes first.
             let damage = peer.and(progress.finding.clone()).or_else(|| self.own_damage());
             lock(shared).damage = damage;
+            let (set, at_ms) = (self.set, if progress.is_compared { progress.ended_ms } else { 0 });
+            if at_ms != reported_ms
+                && self.runtime.block_on(self.core.command(ReportComparison { set, at_ms })).is_ok()
+            {
+                reported_ms = at_ms;
+            }
         }
     }
 
@@ -150,8 +160,12 @@ impl Thread {
 
     /// Compares one part; `None` if that is not due or not possible. A finding ends the pass.
     fn advance(&mut self, peer: &Peer, progress: &mut Progress) -> Option<()> {
-        let ended =
-            |finding| Progress { pair: peer.pair, ended_ms: identity::wall_ms(), at: 0, finding };
+        let ended = |finding| Progress {
+            pair: peer.pair,
+            ended_ms: identity::wall_ms(),
+            finding,
+            ..Progress::default()
+        };
         if progress.pair != peer.pair {
             *progress = ended(None);
             self.store(progress);
@@ -181,7 +195,7 @@ impl Thread {
             Some(next) if finding.is_none() => progress.at = next,
             _ => {
                 tracing::info!(set = self.set, ?finding, "compared the copies of a volume");
-                *progress = ended(finding);
+                *progress = Progress { is_compared: true, ..ended(finding) };
             }
         }
         if progress.at == 0 || progress.at / CHECKPOINT_BYTES != at / CHECKPOINT_BYTES {

@@ -260,7 +260,11 @@ impl Machine for Worker<'_> {
             Action::Demote => stack.demote(),
             Action::Resume => stack.resume(),
             Action::Open => stack.open(bytes),
-            Action::Close => stack.close(),
+            Action::Close => {
+                let device = device_path(&self.host.run, self.set);
+                Mounts::unless_requested(&self.host.run, &device, || stack.close())
+                    .unwrap_or(Ok(()))
+            }
             Action::Grow { bytes } => stack.grow(bytes),
             Action::Resize => stack.resize(),
         }

@@ -6,6 +6,7 @@ pub mod snapshot;
 mod stall;
 mod store;
 mod sys;
+pub mod writes;
 
 use std::path::{Path, PathBuf};
 

@@ -148,10 +148,16 @@ pub struct Extent {
 
 /// Where the first extents of a file lie on its disk.
 pub fn extents(file: &File) -> io::Result<Vec<Extent>> {
+    extents_from(file, 0, false)
+}
+
+/// The same from an offset on. With `flush`, its cached changes are written first.
+pub(crate) fn extents_from(file: &File, offset: u64, flush: bool) -> io::Result<Vec<Extent>> {
     // struct fiemap, and then each struct fiemap_extent.
     let start_of = |index: usize| 32 + 56 * index;
     let mut map = Buffer(vec![0; start_of(EXTENTS_MAX)]);
-    map.put(8, &u64::MAX.to_ne_bytes());
+    map.put(0, [offset, u64::MAX].map(u64::to_ne_bytes).as_flattened());
+    map.put(16, &u32::from(flush).to_ne_bytes());
     map.put(24, &(EXTENTS_MAX as u32).to_ne_bytes());
     ioctl(file, FS_IOC_FIEMAP, &mut map)?;
     let extent = |at: usize| {

@@ -30,15 +30,19 @@ pub struct Target {
     pub container: Option<u32>,
     /// The user and group, as ids of the host.
     pub ids: (u32, u32),
+    /// The parent's descriptor of the mount from [`terminal`].
+    pub devpts: Option<i32>,
 }
 
-/// A terminal that belongs to no mounted devpts. The program gets the second end.
-pub fn terminal() -> io::Result<(OwnedFd, OwnedFd)> {
+/// A new devpts, and both ends of a terminal in it. The program gets the second end.
+pub fn terminal() -> io::Result<[OwnedFd; 3]> {
     let context = mount::fsopen("devpts", mount::FsOpenFlags::FSOPEN_CLOEXEC)?;
+    mount::fsconfig_set_string(&context, "ptmxmode", "666")?;
     mount::fsconfig_create(&context)?;
     let flags = mount::FsMountFlags::FSMOUNT_CLOEXEC;
     let pts = mount::fsmount(&context, flags, mount::MountAttrFlags::empty())?;
-    Ok(sys::terminal(pts.as_fd())?)
+    let (ours, theirs) = sys::terminal(pts.as_fd())?;
+    Ok([pts, ours, theirs])
 }
 
 /// Runs the command, and returns its exit code as a shell would. The process must have one thread,
@@ -51,6 +55,8 @@ pub fn run(target: &Target, command: &mut Command) -> io::Result<i32> {
     let root = clone_tree(&target.root.canonicalize()?)?;
     let agent = std::os::unix::process::parent_id();
     let mut mounts = Vec::new();
+    let devpts =
+        target.devpts.map(|fd| File::open(format!("/proc/{agent}/fd/{fd}"))).transpose()?;
     if let Some(pid) = target.container {
         // If this fails, it has failed for the pod too, whose shim has logged it.
         let _ = apparmor::enter_namespace();
@@ -71,8 +77,18 @@ pub fn run(target: &Target, command: &mut Command) -> io::Result<i32> {
     }
     for (path, tree) in mounts {
         mount::move_mount(tree, "", CWD, path, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
+        if let Some(own) = devpts.as_ref().filter(|_| path == "/dev") {
+            // Without it, the terminal only lacks a name.
+            let _ = mount::move_mount(
+                own,
+                "",
+                CWD,
+                "/dev/pts",
+                MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH,
+            );
+        }
     }
-    drop(root);
+    drop((root, devpts));
     switch_user(target)?;
     if let Some(dir) = command.get_current_dir().filter(|dir| !dir.is_dir()) {
         return Err(io::Error::other(format!("there is no directory {}", dir.display())));

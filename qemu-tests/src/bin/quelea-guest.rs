@@ -10,12 +10,15 @@
 //! - `show PATH`: prints a file.
 //! - `term MS`: a workload that takes MS milliseconds to exit cleanly after SIGTERM.
 //! - `spoil FILE BYTE`: makes that block of a file on the state disk unreadable.
+//! - `pages`: keeps changing large files on `/data`.
 //! - `commit ADDRESS`, `judge`: writers on `/data`, and the record of what they have acknowledged.
 
 #[path = "../guest/bad_sector.rs"]
 mod bad_sector;
 #[path = "../guest/commits.rs"]
 mod commits;
+#[path = "../guest/pages.rs"]
+mod pages;
 #[path = "../wire.rs"]
 #[allow(dead_code, unreachable_pub)]
 mod wire;
@@ -53,6 +56,7 @@ fn main() -> ExitCode {
             commits::exit(commits::write(args.get(2).and_then(|it| it.to_str())))
         }
         (_, Some("judge"), _) => commits::exit(commits::judge()),
+        (_, Some("pages"), _) => commits::exit(pages::write()),
         (_, Some("spoil"), _) => commits::exit(bad_sector::add(&args[2..])),
         (_, Some("eat"), _) => eat(number(args.get(2))),
         (_, Some("fork"), _) => fork(number(args.get(2))),

@@ -1,5 +1,6 @@
 //! Three Debian 13 servers with systemd, from `quelea up` to `apt purge`.
 
+mod backup;
 mod chaos;
 mod lived_in;
 mod load;
@@ -16,6 +17,7 @@ use abi::Arch;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use serde_json::Value;
 
+pub(super) use self::backup::run as backup;
 pub(super) use self::chaos::run as chaos;
 pub(super) use self::lived_in::run as lived_in;
 use self::servers::{ALL, Image, OPERATOR, Servers, login, output};

@@ -532,6 +532,11 @@ pub const ALL: &[Scenario] = &[
         "three Debian 13 servers: up, upgrades, reboots, faults, small MTUs, Docker, purge",
     ),
     full(
+        "debian_backup",
+        debian::backup,
+        "5 GiB of files that keep changing on plain ext4 get a consistent backup, with a short pause",
+    ),
+    full(
         "debian_lived_in",
         debian::lived_in,
         "a server with needrestart, AppArmor, ufw, iscsid, multipathd, resolved and Docker: their upgrades and restarts disturb no pod",

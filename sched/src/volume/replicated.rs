@@ -95,6 +95,8 @@ pub enum CopyObstacle {
     NoDisk = 4,
     #[error("it has no cgroup v2, which is needed to kill pods at once; mount it")]
     NoCgroups = 5,
+    #[error("a copy on its file system (as on ZFS) can hang; add a pool with ext4 or XFS")]
+    CanHang = 6,
 }
 
 /// The error of a copy whose files cannot be made synchronous.
@@ -116,8 +118,8 @@ impl NodeRecord {
     /// Why the node holds no copies of replicated volumes, if it says so.
     #[must_use]
     pub fn copy_obstacle(&self) -> Option<CopyObstacle> {
-        use CopyObstacle::{InUse, NoCgroups, NoDisk, NoModule, OtherVersion};
-        let mut all = [NoModule, InUse, OtherVersion, NoDisk, NoCgroups].into_iter();
+        use CopyObstacle::{CanHang, InUse, NoCgroups, NoDisk, NoModule, OtherVersion};
+        let mut all = [NoModule, InUse, OtherVersion, NoDisk, NoCgroups, CanHang].into_iter();
         all.find(|obstacle| *obstacle as u8 == self.no_copies)
     }
 }

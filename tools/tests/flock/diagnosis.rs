@@ -35,7 +35,10 @@ fn a_tool_sees_its_pod_and_nothing_of_the_node() {
         "{}",
         said.out
     );
-    let line = format!("{} pod debug hello.0 -t --image tools -- stty", flock.program().display());
+    let line = format!(
+        "{} pod debug hello.0 -t --image tools -- sh -c 'test /dev/pts/0 -ef /proc/self/fd/0 && stty'",
+        flock.program().display()
+    );
     let mut with_terminal = std::process::Command::new("script");
     let said = testkit::output(flock.of(&mut with_terminal).args(["-qec", &line, "/dev/null"]));
     assert!(said.unwrap().contains("baud"));
@@ -51,7 +54,7 @@ fn a_tool_sees_its_pod_and_nothing_of_the_node() {
     }
 
     let seconds = format!("86400.{}", std::process::id());
-    let script = format!("sleep {seconds} & echo; wait");
+    let script = format!("trap 'echo flushed; exit' INT; sleep {seconds} & echo; wait");
     let start = |target: &str| {
         let mut client = flock.command(&Vec::from_iter(target.split(' ')));
         client.args(["--image", "tools", "--", "sh", "-c", &script]).stdout(Stdio::piped());
@@ -59,6 +62,9 @@ fn a_tool_sees_its_pod_and_nothing_of_the_node() {
         client.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
         client
     };
+    let client = start("pod debug hello.0");
+    kill(Pid::from_raw(client.id().cast_signed()), Signal::SIGINT).unwrap();
+    assert_eq!(client.wait_with_output().unwrap().stdout, b"flushed\n");
     let mut client = start("node debug n2");
     client.kill().unwrap();
     client.wait().unwrap();

@@ -162,4 +162,7 @@ fn each_path_is_open_or_closed_as_documented_and_trace_agrees() {
         |pid| in_netns(pid, || get((addresses[0], 80).into(), "own.test")).unwrap().is_ok();
     eventually("the ingress sees a pod as its node", || is_admitted(&clients[0].1));
     assert!(!is_admitted(&clients[1].1));
+    let is_named =
+        |pod| flock.line(&format!("net trace {pod} 10.77.0.1:80")).contains("default/own refuses");
+    assert_eq!(["near", "far"].map(is_named), [false, true]);
 }

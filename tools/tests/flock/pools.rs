@@ -38,6 +38,8 @@ fn volumes_follow_their_pool_and_never_start_empty() {
              [[container]]\nname = 'c'\nimage = 'hello'\nenv = {{ DATA = '/data' }}\n\
              mounts = [{{ volume = 'data', path = '/data' }}]\n"
         );
+        let daemon = flock.file("daemon.toml", &format!("kind = 'daemon'\n{spec}"));
+        flock.refuses(&format!("run {daemon} --detach"), "runs on every node");
         flock.ok(&["run", &flock.file("app.toml", &spec), "--timeout", "60"]);
     }
     assert_eq!((visits(), ok("volume ls -o wide").matches(&one).count()), ([1, 1], 2));
@@ -74,4 +76,42 @@ fn volumes_follow_their_pool_and_never_start_empty() {
     ok(&format!("node pool import n3 --path {away}"));
     assert_eq!(visits(), [5, 5]);
     assert!(!flock.state_dir().join("n1/volumes/default/local").exists());
+}
+
+/// Every write to the file system waits until this is dropped.
+struct Frozen<'a>(&'a SmallDisk);
+
+impl Frozen<'_> {
+    fn set(&self, option: &str) {
+        testkit::output(std::process::Command::new("fsfreeze").arg(option).arg(&self.0.0)).unwrap();
+    }
+}
+
+impl Drop for Frozen<'_> {
+    fn drop(&mut self) {
+        self.set("--unfreeze");
+    }
+}
+
+#[test]
+fn a_pool_that_hangs_holds_up_only_its_own_pods() {
+    let storage = Flock::named("hung-disk");
+    let disk = SmallDisk::mount(&storage.dir);
+    let flock = Flock::up("hung-pool", 1);
+    flock.line(&format!("node pool add n1 ssd --path {}", disk.0.display()));
+    let run = |app: &str, keys: &str, option: &str| {
+        let spec = format!(
+            "app = '{app}'\nupdate.watch = '10ms'\nvolume = [{{ name = 'v', kind = 'local'{keys} }}]\n\
+             [[container]]\nname = 'c'\nimage = 'hello'\nenv = {{ DATA = '/v' }}\n\
+             mounts = [{{ volume = 'v', path = '/v' }}]\n"
+        );
+        flock.ok(&["run", &flock.file("app.toml", &spec), option]);
+    };
+    let frozen = Frozen(&disk);
+    frozen.set("--freeze");
+    run("stuck", ", class = 'ssd'", "--detach");
+    await_text(&flock, "ps stuck", "starting");
+    run("other", "", "--timeout=30");
+    drop(frozen);
+    assert_eq!(visit(&flock, "stuck.0"), 1);
 }

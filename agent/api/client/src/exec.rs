@@ -52,10 +52,19 @@ pub enum Kind {
     Failed,
     /// A new terminal size.
     Resize,
+    /// Ctrl-C in a debug session without a terminal.
+    Interrupt,
 }
 
-const KINDS: [Kind; 6] =
-    [Kind::Stdin, Kind::Stdout, Kind::Stderr, Kind::Exit, Kind::Failed, Kind::Resize];
+const KINDS: [Kind; 7] = [
+    Kind::Stdin,
+    Kind::Stdout,
+    Kind::Stderr,
+    Kind::Exit,
+    Kind::Failed,
+    Kind::Resize,
+    Kind::Interrupt,
+];
 
 /// Encodes a [`Kind::Failed`] frame.
 #[must_use]

@@ -23,7 +23,7 @@ use crate::api::files::named;
 use crate::boxed::blocking;
 use crate::error::{Answer, ApiError};
 use crate::node::Cluster;
-use crate::node::command::Report;
+use crate::node::command::{BeginConversion, Report};
 use crate::replicas::Envelope;
 use crate::state::ServerState;
 use crate::volume::{self, Volume};
@@ -159,6 +159,9 @@ impl Converter for ServerState {
     }
 
     async fn replicate(&self, owner: &Owner, epoch: u64, bytes: u64) -> Result<u64, ApiError> {
+        self.core
+            .command(BeginConversion { owner: owner.clone(), epoch, replicates: true })
+            .await?;
         let from = Places::of(&self.state, owner).home().join(&owner.app);
         let (all, own) = (self.replicas.clone(), owner.clone());
         let set = blocking(move || all.replicate((&own, epoch), &from, bytes)).await?;
@@ -166,6 +169,9 @@ impl Converter for ServerState {
     }
 
     async fn unreplicate(&self, owner: &Owner, epoch: u64) -> Result<Mark, ApiError> {
+        self.core
+            .command(BeginConversion { owner: owner.clone(), epoch, replicates: false })
+            .await?;
         let own = owner.clone();
         let from_epoch = self.core.read(move |it: &Cluster| it.sched.signed_epoch(&own)).await?;
         let conversion = retention::Conversion { from_epoch, epoch, node: self.name.to_string() };

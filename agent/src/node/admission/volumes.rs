@@ -77,6 +77,9 @@ pub(super) fn check_record(
     if record.deleted {
         return Ok(());
     }
+    if record.epoch > sched.signed_epoch(owner) && cluster.conversions.is_spoilt(owner, &record) {
+        return Err(StorageError::StartedInConversion { owner: owner.clone() }.into());
+    }
     cluster.check_volume_support(&owner.subject())?;
     let before = sched.volume_record(owner).filter(|before| !before.deleted);
     if record.is_replicated() {

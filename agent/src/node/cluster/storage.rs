@@ -42,6 +42,11 @@ pub(crate) enum StorageError {
     )]
     Exists { owner: Owner },
     #[error(
+        "volume {owner} was not converted, because one of its apps was started meanwhile; stop them \
+         and repeat the command"
+    )]
+    StartedInConversion { owner: Owner },
+    #[error(
         "cannot use {what}: the older build on {nodes} does not support replicated volumes; run \
          `quelea node upgrade --all` first, or `quelea node forget` nodes that are gone"
     )]

@@ -22,7 +22,10 @@ const WAITERS_MAX: usize = 8;
 
 impl Machine {
     fn apply_availability(&mut self, wish: &str, out: &mut Outbox) {
-        self.availability = Some(wish.to_owned());
+        self.is_due_to_reboot = wish == REBOOT;
+        if !self.is_due_to_reboot || self.availability.as_deref() != Some(CORDON) {
+            self.availability = Some(wish.to_owned());
+        }
         out.push(Effect::Drain(
             self.is_evicting() || self.in_maintenance() || self.shutdown.moves_away(),
         ));

@@ -82,8 +82,11 @@ fn exclusive_directories(owner: &Owner, cluster: &Cluster) -> Vec<String> {
     match cluster.sched.volume_users(owner).filter_map(|it| it.declares_exclusive(owner)).max() {
         Some(true) => vec![String::new()],
         None if !cluster.sched.kind_of(owner).is_mounted() => {
-            let home = Places::of(&cluster.config.state, owner).home();
-            databases::find(&home.join(&owner.app)).into_keys().collect()
+            let found = storage::pools::read(&cluster.config.state, owner, |state, owner| {
+                databases::find(&Places::of(state, owner).home().join(&owner.app))
+            });
+            // The pod waits until the pool answers.
+            found.map_or(vec![String::new()], |all| all.into_keys().collect())
         }
         _ => Vec::new(),
     }

@@ -155,6 +155,9 @@ impl Services {
         match if to.pod.is_some() { Way::Outside } else { self.way(&from, to.ip, via, cluster) } {
             Way::Outside => {}
             Way::Final(step) => steps.push(step),
+            Way::Ingress { node, client } => {
+                steps.push(self.ingress_step(node, client, grants, cluster))
+            }
             Way::Published { step, app, port, is_direct } => {
                 let own = cluster.nodes.get(node).and_then(|record| flock_address(record));
                 let masquerade = own

@@ -203,3 +203,15 @@ fn conditions_are_classified_and_cleared_by_their_reason() {
         rig.cluster().nodes["n1"].condition_reasons == ["CgroupsUnavailable"]
     });
 }
+
+#[test]
+fn a_cordon_outlives_the_reboot_of_an_upgrade() {
+    let mut rig = Rig::new();
+    for wish in ["cordon", "reboot"] {
+        rig.command(SetAvailability { wish: wish.into() }).unwrap();
+    }
+    rig.until("its pods leave", |rig| rig.node_view("n1").unwrap().draining);
+    rig.restart(|_| {}).until("it is only cordoned", |rig| {
+        rig.node_view("n1").is_some_and(|it| it.wish == "cordon" && !it.draining)
+    });
+}

@@ -28,7 +28,9 @@ impl Volumes {
             return Ok(true);
         };
         let owner = Owner::of(&planned.record);
-        self.read_disk(&owner, cluster);
+        if !self.read_disk(&owner, cluster) {
+            return Ok(false);
+        }
         self.drop_if_lost(&owner, cluster);
         if !self.files.contains_key(&owner.hash()) {
             return Err(Error::VolumesMissing { owner });
@@ -84,18 +86,22 @@ impl Volumes {
 
     /// Stops announcing volumes that are gone. Those of a pod are checked at its next start.
     pub(super) fn verify(&mut self, owner: &Owner, cluster: &Cluster, pods: &LocalPods) {
-        if !self.moves.is_busy(owner) {
-            self.read_disk(owner, cluster);
-            if users(owner, pods).next().is_none() {
-                self.drop_if_lost(owner, cluster);
-            }
+        if !self.moves.is_busy(owner)
+            && self.read_disk(owner, cluster)
+            && users(owner, pods).next().is_none()
+        {
+            self.drop_if_lost(owner, cluster);
         }
     }
 
-    fn read_disk(&mut self, owner: &Owner, cluster: &Cluster) {
+    /// Returns false if its pool does not answer.
+    fn read_disk(&mut self, owner: &Owner, cluster: &Cluster) -> bool {
         self.on_disk.remove(&owner.hash());
-        if let Some(epoch) = live_epoch(&self.files, owner)
-            && let Some(data) = volumes::find(&cluster.config.state, owner)
+        let Some(epoch) = live_epoch(&self.files, owner) else { return true };
+        let Some(found) = storage::pools::read(&cluster.config.state, owner, volumes::find) else {
+            return false;
+        };
+        if let Some(data) = found
             && data.mark.epoch >= epoch
         {
             // An adopted volume lives on as a named one.
@@ -105,6 +111,7 @@ impl Volumes {
                 Binding { epoch, volumes: volumes.collect(), ..Binding::default() },
             );
         }
+        true
     }
 
     fn drop_if_lost(&mut self, owner: &Owner, cluster: &Cluster) {

@@ -55,6 +55,13 @@ impl Volumes {
             }
         }
         own.retain(|owner, _| cluster.reader_of(owner) == Some(cluster.name()));
+        let idle = self.moves.mounted().filter(|it| it.measured_as.is_some() && !it.is_read_here());
+        for owner in Vec::from_iter(idle.map(|it| it.owner().clone())) {
+            let users = cluster.network_usage(&owner).unwrap_or_default().users;
+            if users.iter().any(|node| node != cluster.name()) {
+                self.moves.mounted_mut(&owner).measured_as = None;
+            }
+        }
         let before = self.read_here();
         self.slots().read_mounted(&own, &NodeView::new(cluster, pods));
         if self.read_here() != before {
@@ -88,7 +95,9 @@ impl Volumes {
         out: &mut Outbox,
     ) {
         if let Some(usage) = usage {
-            self.moves.mounted_mut(owner).usage = Some((usage, cluster.clock.wall_ms()));
+            let own = self.moves.mounted_mut(owner);
+            own.usage = Some((usage, cluster.clock.wall_ms()));
+            own.measured_as = cluster.sched.volume_record(owner).cloned();
         }
         if let Some(event) = event {
             out.event(about(owner), event);
@@ -130,13 +139,16 @@ impl Volumes {
     /// The volumes of all kinds that are in use, each on one node.
     pub(crate) fn in_use(&self, cluster: &Cluster, pods: &LocalPods) -> Vec<UsedVolume> {
         let mut all = UsedVolume::last_measured(self, cluster, pods);
-        all.retain(|it| it.kind.is_mounted() || super::users(&it.owner, pods).next().is_some());
+        let read_here = self.read_here();
+        all.retain(|it| {
+            read_here.contains(&it.owner) || super::users(&it.owner, pods).next().is_some()
+        });
         all
     }
 }
 
 impl UsedVolume {
-    /// Those in use, and the directories of apps whose pods have stopped, perhaps for lack of room.
+    /// Those in use, and those of apps whose pods have stopped, perhaps for lack of room.
     pub(crate) fn last_measured(
         volumes: &Volumes,
         cluster: &Cluster,
@@ -157,7 +169,10 @@ impl UsedVolume {
             super::users(owner, pods).next().is_some() || (has_app && is_current())
         });
         let directories = directories.map(|(owner, name, usage, _)| (owner, &**name, *usage));
-        let mounted = volumes.moves.mounted().filter(|own| own.is_read_here());
+        let mounted = volumes.moves.mounted().filter(|own| {
+            let is_current = own.measured_as.as_ref() == sched.volume_record(own.owner());
+            own.is_read_here() || (is_current && sched.volume_users(own.owner()).next().is_some())
+        });
         let mounted = mounted.filter_map(|own| Some((own.owner(), "", own.usage?.0)));
         let all = directories.chain(mounted).map(|(owner, name, usage)| {
             let Owner { app, slot, .. } = owner;

@@ -165,7 +165,8 @@ impl Disks<'_> {
         self.volumes.files.contains_key(&owner.hash())
             || self.volumes.moves.is_busy(owner)
             || self.pool_of(owner).is_some_and(|it| it.state == Pool::STALLED)
-            || Places::of(self.state, owner).home().is_dir()
+            || pools::read(self.state, owner, |state, it| Places::of(state, it).home().is_dir())
+                != Some(false)
     }
 
     pub(super) fn check_pool(&self, owner: &Owner) -> Result<(), PoolError> {

@@ -3,6 +3,9 @@
 //! A node that wants a reserved LUN registers its key and waits. A holder that is alive removes
 //! that key; one that does not is preempted. The wait only spares a live holder: it is the target
 //! that rejects the writes of all others.
+//!
+//! A LUN that was found reserved stays so between its users, under [`IDLE`]. Its former holder may be
+//! a suspended machine, which would write to a free LUN when it resumes.
 
 use crate::{Error, Result};
 
@@ -10,6 +13,8 @@ use crate::{Error, Result};
 const CHALLENGE_PAUSES: usize = 30;
 /// "QU", in the highest bits of each key.
 const PREFIX: u64 = 0x5155;
+/// The key of a holder that has left. Any node preempts it at once.
+const IDLE: u64 = PREFIX << 48;
 
 /// The service actions of PERSISTENT RESERVE IN.
 #[derive(Clone, Copy)]
@@ -64,33 +69,38 @@ pub fn test(lun: &dyn Lun, own: u64) -> Result<()> {
     register(lun, own).map(|()| unregister(lun, own))
 }
 
-/// Reserves the LUN for a new attachment.
-pub fn acquire(lun: &dyn Lun, own: u64) -> Result<()> {
+/// Reserves the LUN for a new attachment. Returns whether it was reserved before.
+pub fn acquire(lun: &dyn Lun, own: u64) -> Result<bool> {
     register(lun, own)?;
-    challenge(lun, own).and_then(|()| defend(lun, own)).inspect_err(|_| release(lun, own))
+    let taken = challenge(lun, own).and_then(|fences| defend(lun, own).map(|()| fences));
+    taken.inspect_err(|_| release(lun, own, true))
 }
 
-fn challenge(lun: &dyn Lun, own: u64) -> Result<()> {
+fn challenge(lun: &dyn Lun, own: u64) -> Result<bool> {
+    let reserve = || lun.write(Action::Reserve, own, 0).map(|()| false);
     let holder = match lun.read(Query::Holder)?.pop() {
-        None => return lun.write(Action::Reserve, own, 0),
+        None => return reserve(),
         // The target has kept the reservation for this session's id.
-        Some(holder) if holder == own => return Ok(()),
+        Some(holder) if holder == own => return Ok(true),
         Some(holder) => holder,
     };
     let is_open = || -> Result<bool> {
         Ok(lun.read(Query::Holder)? == [holder] && lun.read(Query::Keys)?.contains(&own))
     };
-    // This node has ended its earlier session, or has rebooted since.
-    for _ in (0..CHALLENGE_PAUSES).filter(|_| holder >> 24 != own >> 24) {
+    // With its own key, this node has ended its earlier session, or has rebooted since.
+    for _ in (0..CHALLENGE_PAUSES).filter(|_| holder >> 24 != own >> 24 && holder != IDLE) {
         lun.pause();
         if !is_open()? {
-            // That succeeds only if the holder has left.
-            return lun.write(Action::Reserve, own, 0);
+            // Either succeeds only if the holder has left.
+            return match lun.read(Query::Holder)? == [IDLE] {
+                true => preempt(lun, own, IDLE).map(|()| true),
+                false => reserve(),
+            };
         }
     }
     match preempt(lun, own, holder) {
         Err(Error::Reserved) if is_open()? => Err(Error::NotPreempted),
-        result => result,
+        result => result.map(|()| true),
     }
 }
 
@@ -139,8 +149,12 @@ pub fn defend(lun: &dyn Lun, own: u64) -> Result<()> {
     Ok(())
 }
 
-/// If this fails, the next node has to wait before it takes the LUN.
-pub fn release(lun: &dyn Lun, own: u64) {
+/// `fences` is the result of [`acquire`]. If this fails, the next node has to wait for the LUN.
+pub fn release(lun: &dyn Lun, own: u64, fences: bool) {
+    if fences && !lun.read(Query::Holder).is_ok_and(|holder| holder != [own]) {
+        let _ = lun.write(Action::RegisterAndIgnore, 0, IDLE);
+        return;
+    }
     let _ = lun.write(Action::Release, own, 0);
     unregister(lun, own);
 }
@@ -245,18 +259,34 @@ mod tests {
         let defended = Session { on_pause: &|| defend(&a, A).unwrap(), ..b };
         assert!(matches!(acquire(&defended, B), Err(Error::Reserved)));
         // Of two challengers, the faster one wins.
-        let slower = Session { on_pause: &|| acquire(&c, C).unwrap(), ..b };
+        let slower = Session { on_pause: &|| _ = acquire(&c, C).unwrap(), ..b };
         assert!(matches!(acquire(&slower, B), Err(Error::Reserved)));
         assert!(matches!(defend(&a, A), Err(Error::Fenced)));
-        release(&a, A);
+        release(&a, A, true);
         test(&a, A).unwrap();
         assert_eq!(
             (lun.holder.get(), lun.keys.borrow().clone()),
             (Some(c.port), vec![(c.port, C)])
         );
-        acquire(&Session { on_pause: &|| release(&c, C), ..b }, B).unwrap();
+        acquire(&Session { on_pause: &|| release(&c, C, false), ..b }, B).unwrap();
         acquire(&Session { on_pause: &never, ..lun.session(2, 1) }, B + 2).unwrap();
         assert!(defend(&b, B).is_err());
+    }
+
+    #[test]
+    fn a_lun_that_was_taken_from_a_silent_holder_is_never_free_for_its_writes() {
+        let lun = Target::default();
+        let [a, b, c] = [1, 2, 3].map(|name| lun.session(name, 0));
+        let visit = |it: &Session, key| release(it, key, acquire(it, key).unwrap());
+        visit(&a, A);
+        assert_eq!(lun.holder.get(), None, "nobody is fenced");
+        acquire(&a, A + 2).unwrap();
+        visit(&b, B);
+        assert_eq!(lun.holder.get(), Some(b.port));
+        assert!(acquire(&Session { on_pause: &|| panic!("it is idle"), ..c }, C).unwrap());
+        visit(&Session { on_pause: &|| release(&c, C, true), ..b }, B + 2);
+        release(&a, A + 2, false);
+        assert_eq!((lun.holder.get(), lun.keys.take()), (Some(b.port), vec![(b.port, IDLE)]));
     }
 
     #[test]
@@ -294,9 +324,13 @@ mod tests {
     #[test]
     fn nothing_resumes_once_the_reservation_was_lost() {
         let events: [fn(&Target); 3] = [
-            |lun| acquire(&lun.session(2, 0), B).unwrap(),
+            |lun| _ = acquire(&lun.session(2, 0), B).unwrap(),
             // The other node has written and left.
-            |lun| acquire(&lun.session(2, 0), B).map(|()| release(&lun.session(2, 0), B)).unwrap(),
+            |lun| {
+                acquire(&lun.session(2, 0), B)
+                    .map(|_| release(&lun.session(2, 0), B, false))
+                    .unwrap()
+            },
             // The target has restarted.
             |lun| drop((lun.keys.take(), lun.holder.take())),
         ];

@@ -30,6 +30,9 @@ struct Attachment {
     key: u64,
     /// `None` for a session of release 0.4, which gets no second connection.
     login: Option<Login>,
+    /// The reservation keeps an earlier holder out.
+    #[serde(default)]
+    fences: bool,
 }
 
 fn file(mounts: &Mounts, path: &str) -> PathBuf {
@@ -95,8 +98,8 @@ fn connect(login: &Login) -> Result<Connection, Error> {
     commands(&connection).inquire().map(|()| connection)
 }
 
-/// Returns a connection that holds the reservation.
-fn reserve(login: &mut Login, key: u64) -> Result<Connection, Error> {
+/// Returns a connection that holds the reservation, and whether that fences another node.
+fn reserve(login: &mut Login, key: u64) -> Result<(Connection, bool), Error> {
     let mut connection = connect(login)?;
     let mut result = reservation::acquire(&commands(&connection), key);
     // The holder had this node's name and another id: release 0.4, or the previous mainboard.
@@ -107,7 +110,7 @@ fn reserve(login: &mut Login, key: u64) -> Result<Connection, Error> {
         connection = connect(login)?;
         result = reservation::acquire(&commands(&connection), key);
     }
-    result.map(|()| connection)
+    result.map(|fences| (connection, fences))
 }
 
 impl Attachment {
@@ -193,9 +196,9 @@ fn attach(share: &Share, portal: SocketAddr, mounts: &Mounts) -> Result<Attachme
         }
     }
     let (mut login, key) = credentials(share, portal)?;
-    let connection = reserve(&mut login, key)?;
+    let (connection, fences) = reserve(&mut login, key)?;
     let session = Session::create(&connection)?;
-    let new = Attachment { session, key, login: Some(login.clone()) };
+    let new = Attachment { session, key, login: Some(login.clone()), fences };
     let recorded = new.record(mounts, &share.path).map_err(Cause::io("record the session"));
     helper::report_progress();
     let opened = recorded.and_then(|()| Ok(session.open(&connection, &login)?));
@@ -247,7 +250,7 @@ pub(crate) fn detach(path: &str, own: &Mounts) -> Result<(), Cause> {
     let _lock = mounts::lock(own, path)?;
     let unused =
         Attachment::find(own, path).filter(|_| !block::is_mounted(own, Protocol::Iscsi, path));
-    let Some(Attachment { session, key, .. }) = unused else { return Ok(()) };
+    let Some(Attachment { session, key, fences, .. }) = unused else { return Ok(()) };
     if let Some(device) = session.device().ok().filter(|_| !session.is_interrupted()) {
         let is_free = || {
             remove_multipath_maps(&device);
@@ -259,7 +262,7 @@ pub(crate) fn detach(path: &str, own: &Mounts) -> Result<(), Cause> {
             return Err(Cause::InUse);
         }
         if let Ok(transport) = &File::open(&device) {
-            reservation::release(&Commands { transport, pause: &pause }, key);
+            reservation::release(&Commands { transport, pause: &pause }, key, fences);
         }
     }
     session.close();

@@ -47,9 +47,8 @@ pub(crate) fn mount(share: &Share, target: &Path) -> Result<(), Cause> {
 pub(crate) fn request(own: &Mounts, device: &Path) -> Result<(), Cause> {
     let path = device.display().to_string();
     let info = MountInfo { protocol: Protocol::Drbd, subject: path.clone(), path };
-    mounts::add(own, crate::mount::TEMPORARY, &info)?;
-    // The agent may have decided just now to remove the device of the previous user.
-    std::thread::sleep(Duration::from_secs(1));
+    mounts::lock(own, &info.path)
+        .and_then(|_turn| mounts::add(own, crate::mount::TEMPORARY, &info))?;
     if !release::wait(PROMOTION_TIMEOUT, || Mounts::users_of(own.run(), device).len() == 1) {
         return Err(Cause::InUse);
     }
@@ -76,5 +75,41 @@ pub(crate) fn watch(device: &Path, on_stall: impl FnOnce()) {
     {
         on_stall();
         activity.wait_for_progress();
+    }
+}
+
+impl Mounts {
+    /// Runs `close` unless anyone asks for the device. No request can begin meanwhile, and so find
+    /// a device that is about to go.
+    pub fn unless_requested<T>(run: &Path, device: &Path, close: impl FnOnce() -> T) -> Option<T> {
+        // A request cannot get the lock either if this fails.
+        let _turn = mounts::lock(&Self::temporary(run), &device.display().to_string());
+        Self::users_of(run, device).is_empty().then(close)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, thread};
+
+    use super::*;
+
+    #[test]
+    fn a_request_never_gets_a_device_that_is_being_closed() {
+        let run = scratch::temp_dir("device-request");
+        let device = run.join("device");
+        fs::write(&device, "old").unwrap();
+        let work = || (fs::read(&device).unwrap(), Mounts::unless_requested(&run, &device, || ()));
+        let seen = thread::scope(|scope| {
+            let request = Mounts::unless_requested(&run, &device, || {
+                let request = scope.spawn(|| Mounts::temporary(&run).hold(&device, work));
+                thread::sleep(Duration::from_millis(1200));
+                fs::write(&device, "new").unwrap();
+                request
+            });
+            request.unwrap().join().unwrap().unwrap()
+        });
+        assert_eq!(seen, (b"new".to_vec(), None));
+        fs::remove_dir_all(run).unwrap();
     }
 }

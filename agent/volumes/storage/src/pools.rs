@@ -14,6 +14,8 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::os::unix::fs::{DirBuilderExt as _, symlink};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::time::Duration;
 
 use sched::Owner;
 use serde::{Deserialize, Serialize};
@@ -24,6 +26,10 @@ use crate::volumes::{self, Data};
 
 const DIR: &str = "pools";
 const MARKER: &str = "quelea-pool.json";
+const READ_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// The pools on which a [`read`] is under way.
+static READING: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 /// What a pool says of itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -195,6 +201,41 @@ pub fn base_of(state: &Path, owner: &Owner) -> PathBuf {
     root.unwrap_or_else(|| record_path(state, &id))
 }
 
+/// Reads an owner's files for a thread that must not hang with a pool. `None` if the pool is slow,
+/// and then at once until that read has ended.
+pub fn read<T: Send + 'static>(
+    state: &Path,
+    owner: &Owner,
+    work: fn(&Path, &Owner) -> T,
+) -> Option<T> {
+    let Some(id) = pool_of(state, owner) else { return Some(work(state, owner)) };
+    let (state, owner, result) = (state.to_owned(), owner.clone(), Arc::new(Mutex::new(None)));
+    let own = result.clone();
+    run_briefly(
+        id,
+        Box::new(move || {
+            let value = work(&state, &owner);
+            *own.lock().unwrap_or_else(PoisonError::into_inner) = Some(value);
+        }),
+    )?;
+    result.lock().ok()?.take()
+}
+
+fn run_briefly(id: String, work: Box<dyn FnOnce() + Send>) -> Option<()> {
+    let reading = || READING.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut all = Some(reading()).filter(|all| !all.contains(&id))?;
+    let ((done, ended), own) = (mpsc::channel(), id.clone());
+    let run = move || {
+        work();
+        reading().retain(|it| *it != own);
+        let _ = done.send(());
+    };
+    std::thread::Builder::new().name("pool".into()).spawn(run).ok()?;
+    all.push(id);
+    drop(all);
+    ended.recv_timeout(READ_TIMEOUT).ok()
+}
+
 /// How an owner's volumes are limited. `of_state` is the state disk's way.
 #[must_use]
 pub fn quota_mode(state: &Path, owner: &Owner, of_state: &QuotaMode) -> QuotaMode {
@@ -240,4 +281,19 @@ pub fn prepare(state: &Path, record: &mut Record) -> io::Result<Contents> {
 pub fn set_aside(state: &Path, root: &Path, owner: &Owner, reason: &str) -> io::Result<()> {
     let (places, reason) = (Places::on(state, root, owner), reason.to_owned());
     mark::set_aside(&Real, &places, State::Superseded { reason }, identity::wall_ms())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pool_that_hangs_holds_up_one_thread_and_no_other_disk() {
+        let state = scratch::temp_dir("pool-read");
+        let [hung, plain] = ["a", "b"].map(|name| Owner::named("default", name));
+        assign(&state, &hung, Some("0000000a")).unwrap();
+        assert_eq!(read(&state, &hung, |_, _| std::thread::sleep(Duration::from_secs(99))), None);
+        assert_eq!([&hung, &plain].map(|it| read(&state, it, |_, _| 7)), [None, Some(7)]);
+        fs::remove_dir_all(state).unwrap();
+    }
 }

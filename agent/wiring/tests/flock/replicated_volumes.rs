@@ -209,3 +209,16 @@ fn a_flock_that_cannot_replicate_says_what_it_lacks() {
         assert!(error.contains(words), "{error}");
     }
 }
+
+#[test]
+fn the_plan_of_a_conversion_names_the_node_with_the_data() {
+    for home in ["n1", "n2"] {
+        let mut f = Flock::new(3, 1);
+        let record = VolumeRecord { epoch: 1, ..Default::default() };
+        f.write(&volume_key(&owner()), Some(record.encode()), "operator");
+        f.edit(home, |record| (record.data, record.epochs) = (vec![owner().hash()], vec![1]));
+        f.run(S);
+        let plan = f.nodes.get_mut("n0").unwrap().sched.plan(&database(""));
+        assert_eq!(Vec::from_iter(plan.start.into_keys()), [home]);
+    }
+}

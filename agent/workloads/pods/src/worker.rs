@@ -6,6 +6,7 @@
 
 mod image_volumes;
 mod tool;
+mod volumes;
 
 use std::fs;
 use std::io;
@@ -99,7 +100,24 @@ pub enum Job {
 pub type Call = Box<dyn FnOnce(&mut Worker) + Send>;
 
 /// The rest of a job.
-pub type Continuation = Box<dyn FnOnce(&mut Worker) -> JobResult + Send>;
+pub type Continuation = Box<dyn FnOnce(&mut Worker) -> Option<JobResult> + Send>;
+
+/// A pod's user namespace and root file systems.
+struct Sandbox {
+    space: Space,
+    map: IdMap,
+    userns: Option<OwnedFd>,
+    /// Whether its directory can be idmapped, and the host's id of the files in it.
+    mapped: bool,
+    owner: u32,
+    roots: Vec<Option<(Image, PathBuf)>>,
+}
+
+impl Sandbox {
+    fn paths(&self) -> Vec<Option<PathBuf>> {
+        self.roots.iter().map(|root| root.as_ref().map(|(_, path)| path.clone())).collect()
+    }
+}
 
 /// A pod that lacks only its shim.
 struct Launch {
@@ -258,17 +276,19 @@ impl Worker {
     pub fn run(&mut self, job: Job) -> Option<JobResult> {
         match job {
             Job::Prepare { mut plan, overlay, peers } => {
-                let claim = plan.claim.id.clone();
-                let mut conditions = Vec::new();
-                let result = match self.prepare((&mut plan, &peers), &overlay, &mut conditions) {
-                    Ok((launch, volumes)) if volumes.is_empty() => self.launch(&launch),
-                    Ok((launch, volumes)) => {
-                        self.mount_and_launch(&plan, launch, volumes, conditions);
-                        return None;
-                    }
-                    Err(failure) => Err(failure),
+                let (sandbox, bounding) = (self.sandbox(&mut plan, &peers), self.bounding.clone());
+                let add_volumes = move |plan: &Plan| {
+                    sandbox.and_then(|it| Ok((volumes::prepare(plan, &it, &bounding)?, it)))
                 };
-                Some(JobResult::Prepared { claim, result, conditions })
+                if !volumes::may_hang(&plan) {
+                    return self.start(&plan, add_volumes(&plan), &overlay);
+                }
+                self.background.run(move |background| {
+                    let prepared = add_volumes(&plan);
+                    let rest = move |worker: &mut Self| worker.start(&plan, prepared, &overlay);
+                    (background.submit)(Job::Resume(Box::new(rest)));
+                });
+                None
             }
             Job::Teardown { claim, dir, network } => {
                 let mounts = network_volumes::mounts_of(&dir, &claim);
@@ -276,10 +296,10 @@ impl Worker {
                 let cgroups: Vec<PathBuf> = cgroups.collect();
                 let rest = move |worker: &mut Self| {
                     let left = worker.teardown(&claim, &dir, network);
-                    JobResult::TornDown { claim, left }
+                    Some(JobResult::TornDown { claim, left })
                 };
                 if !mounts.exist() {
-                    return Some(rest(self));
+                    return rest(self);
                 }
                 self.background.run(move |background| {
                     network_volumes::release(&mounts, &cgroups);
@@ -300,7 +320,7 @@ impl Worker {
                 call(self);
                 None
             }
-            Job::Resume(rest) => Some(rest(self)),
+            Job::Resume(rest) => rest(self),
             Job::WriteValues { claim, dir, values } => {
                 let signals = self.update_values(&dir, &values);
                 Some(JobResult::ValuesWritten { claim, signals })
@@ -329,12 +349,30 @@ impl Worker {
         }
     }
 
-    fn prepare(
+    /// Continues [`Job::Prepare`] once the volumes on the node's disks are ready.
+    fn start(
         &mut self,
-        (plan, peers): (&mut Plan, &[u8]),
+        plan: &Plan,
+        prepared: Result<(Option<Condition>, Sandbox), Failure>,
         overlay: &Overlay,
-        conditions: &mut Vec<Condition>,
-    ) -> Result<(Launch, Vec<mounter::PodVolume>), Failure> {
+    ) -> Option<JobResult> {
+        let mut conditions = Vec::new();
+        let completed = prepared.and_then(|(condition, sandbox)| {
+            conditions.extend(condition);
+            self.complete(plan, sandbox, overlay, &mut conditions)
+        });
+        let result = match completed {
+            Ok((launch, volumes)) if volumes.is_empty() => self.launch(&launch),
+            Ok((launch, volumes)) => {
+                self.mount_and_launch(plan, launch, volumes, conditions);
+                return None;
+            }
+            Err(failure) => Err(failure),
+        };
+        Some(JobResult::Prepared { claim: plan.claim.id.clone(), result, conditions })
+    }
+
+    fn sandbox(&mut self, plan: &mut Plan, peers: &[u8]) -> Result<Sandbox, Failure> {
         plan.check_host_access().map_err(Failure::retryable)?;
         let space = Space::of(plan, &self.upper)
             .map_err(PrepareError::file("read the size of the disk at", &self.upper))?;
@@ -372,17 +410,20 @@ impl Worker {
             roots.push(Some((image, root.path)));
             failpoint::hit("root");
         }
-        let paths: Vec<Option<PathBuf>> =
-            roots.iter().map(|root| root.as_ref().map(|(_, path)| path.clone())).collect();
-        let images = Roots { paths: &paths, ids: map };
-        let made = plan.volumes().prepare(plan.epoch, images, &self.bounding);
-        if !made.map_err(Failure::retryable)? {
-            let cause = match &self.bounding {
-                QuotaMode::Quota => "a pool has no project quotas".into(),
-                mode => mode.to_string(),
-            };
-            conditions.push(Condition::VolumeSizeNotEnforced { cause });
-        }
+        Ok(Sandbox { space, map, userns, mapped, owner, roots })
+    }
+
+    fn complete(
+        &mut self,
+        plan: &Plan,
+        sandbox: Sandbox,
+        overlay: &Overlay,
+        conditions: &mut Vec<Condition>,
+    ) -> Result<(Launch, Vec<mounter::PodVolume>), Failure> {
+        let (paths, Sandbox { space, map, userns, mapped, owner, roots }) =
+            (sandbox.paths(), sandbox);
+        let (images, users) =
+            (Roots { paths: &paths, ids: map }, userns.as_ref().map(OwnedFd::as_fd));
         let given = values::write(&self.opener, &plan.dir, &plan.values, owner)
             .map_err(Failure::retryable)?;
         failpoint::hit("values");
@@ -423,7 +464,7 @@ impl Worker {
             (background.submit)(Job::Resume(Box::new(move |worker| {
                 let result =
                     mounted.map_err(Failure::retryable).and_then(|()| worker.launch(&launch));
-                JobResult::Prepared { claim, result, conditions }
+                Some(JobResult::Prepared { claim, result, conditions })
             })));
         });
     }

@@ -36,6 +36,8 @@ pub(super) struct Image {
     dir: PathBuf,
     /// They override those of every test machine.
     kernel_args: &'static str,
+    /// Larger than the image's own size.
+    disk_gib: Option<u32>,
 }
 
 impl Image {
@@ -50,6 +52,10 @@ impl Image {
 
     pub(super) fn with_apparmor(self) -> Self {
         Self { kernel_args: "lsm=capability,apparmor", ..self }
+    }
+
+    pub(super) fn with_disk_gib(self, gib: u32) -> Self {
+        Self { disk_gib: Some(gib), ..self }
     }
 
     /// Builds the image once per recipe.
@@ -72,7 +78,7 @@ impl Image {
             ensure!(script.wait()?.success(), "image.sh has failed");
             fs::write(dir.join("recipe"), recipe)?;
         }
-        Ok(Self { arch, dir, kernel_args: "" })
+        Ok(Self { arch, dir, kernel_args: "", disk_gib: None })
     }
 }
 
@@ -99,11 +105,14 @@ impl Servers {
         fs::write(dir.join("bin/ssh"), ssh)?;
         fs::set_permissions(dir.join("bin/ssh"), fs::Permissions::from_mode(0o755))?;
         servers.local(&format!("ip link set lo up; ip link add lan up address 52:54:00:71:01:00 type bridge; ip addr add {OPERATOR}/24 dev lan"))?;
-        for (n, Image { dir: image, .. }) in images.iter().enumerate() {
+        for (n, Image { dir: image, disk_gib, .. }) in images.iter().enumerate() {
             servers.local(&format!(
                 "ip tuntap add tap{n} mode tap; ip link set tap{n} master lan up"
             ))?;
             output(Command::new("cp").arg(image.join("disk")).arg(dir.join(format!("disk{n}"))))?;
+            if let Some(gib) = disk_gib {
+                servers.local(&format!("resize2fs -f disk{n} {gib}G"))?;
+            }
             servers.machines.push(servers.power_on(n)?.into());
         }
         for n in 0..images.len() {
@@ -113,7 +122,7 @@ impl Servers {
     }
 
     fn power_on(&self, n: usize) -> Result<Child> {
-        let Image { arch, dir: image, kernel_args } = &self.images[n];
+        let Image { arch, dir: image, kernel_args, .. } = &self.images[n];
         let hardware = format!(
             "-m 1024 -nodefaults -display none -serial stdio \
                  -no-reboot -drive file=disk{n},format=raw,if=virtio,cache=unsafe -device virtio-rng-pci \

@@ -38,6 +38,10 @@ fn endure(rack: &mut Rack, test: &str, server: &str, neighbour: rbd::Fault) -> R
     let home = rack.home_of("db", seconds(60))?;
     stays(rack, |rack| neighbour(rack, home).and_then(|()| reset(rack)))?;
     eprintln!("     reset: {} rows", rbd::verify(rack, home)?);
+    // After the takeovers it stays reserved while no pod has it, and another node takes it at once.
+    rack.run(&format!("drain {}", crate::cluster::name(home)))?;
+    eprintln!("     idle reservation: {} rows", rbd::verify(rack, 3 - home)?);
+    rack.run(&format!("uncordon {}", crate::cluster::name(home)))?;
     lose_target(rack, server)?;
     rack.run("stop db")?;
     (0..3).try_for_each(|machine| lets_go(rack, machine))?;

@@ -56,6 +56,7 @@ pub(super) type Fault = fn(&mut Rack, usize) -> Result<()>;
 pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
     with_database(env, test, Archive::new(), |rack, test| {
         add_class(rack)?;
+        rack.run("node set all log_level=debug")?;
         let figures = endure(rack, test, [resume, return_late])?;
         check_image(rack).map(|()| figures)
     })

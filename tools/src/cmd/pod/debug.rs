@@ -6,7 +6,7 @@ use anyhow::Result;
 use client::types::DebugRequest;
 use client::{Endpoint, routes};
 
-use super::exec::{relay, request};
+use super::exec::{relay, relay_interrupt, request};
 use crate::cli::DebugTool;
 use crate::ops::context::Context;
 use crate::ops::image::resolve::Resolver;
@@ -40,7 +40,10 @@ async fn run(
     let request = DebugRequest { image: identity::hex::encode(&image), process };
     let session = Session::debug(endpoint, path, &request).await?;
     let raw = tool.process.tty.then(Raw::enter).transpose()?;
-    let exit = relay(session, tool.process.tty, tool.process.stdin).await?;
+    let exit = match tool.process.tty {
+        true => relay(session, true, tool.process.stdin).await?,
+        false => relay_interrupt(session, tool.process.stdin).await?,
+    };
     drop(raw);
     if let Some(cause) = exit.failure {
         eprintln!("quelea: cannot run {}: {cause}", tool.image);

@@ -26,6 +26,8 @@ use crate::terminal::{self, Raw};
 const INPUT_BYTES: usize = 16 * 1024;
 /// The number of queued input chunks; beyond it, reading from standard input pauses.
 const INPUT_MAX: usize = 8;
+/// A program is killed this long after Ctrl-C, or by a second one.
+const INTERRUPT_GRACE: Duration = Duration::from_secs(5);
 
 /// Runs a command and returns its exit code.
 pub(crate) async fn exec(context: &Context, args: &cli::Exec) -> Result<ExitCode> {
@@ -154,7 +156,35 @@ pub(crate) async fn attach(context: &Context, args: &cli::Attach) -> Result<Exit
 
 /// Connects a session to this process's standard streams and terminal.
 pub(super) async fn relay(with: Session, terminal: bool, stdin: bool) -> Result<Exit> {
+    relay_frames(with, mpsc::channel(INPUT_MAX), terminal, stdin).await
+}
+
+/// The same without a terminal. Ctrl-C goes to the program, so that it can write its last output.
+pub(super) async fn relay_interrupt(with: Session, stdin: bool) -> Result<Exit> {
     let (sender, frames) = mpsc::channel(INPUT_MAX);
+    let interrupt = async {
+        terminated(SignalKind::interrupt()).await?;
+        let again = async {
+            let _ = sender.send((Kind::Interrupt, Vec::new())).await;
+            terminated(SignalKind::interrupt()).await
+        };
+        let _ = tokio::time::timeout(INTERRUPT_GRACE, again).await;
+        Some(Exit { code: 130, failure: None })
+    };
+    crate::sys::release_interrupt();
+    tokio::select! {
+        biased;
+        Some(exit) = interrupt => Ok(exit),
+        exit = relay_frames(with, (sender.clone(), frames), false, stdin) => exit,
+    }
+}
+
+async fn relay_frames(
+    with: Session,
+    (sender, frames): (mpsc::Sender<Frame>, mpsc::Receiver<Frame>),
+    terminal: bool,
+    stdin: bool,
+) -> Result<Exit> {
     if terminal {
         tokio::spawn(sizes(sender.clone()));
     }

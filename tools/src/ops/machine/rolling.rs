@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, bail};
 use client::routes;
 use client::types::{FilesOf, Node, Nodes};
 use netboot::BootDir;
-use sched::record::{DRAIN, REBOOT};
+use sched::record::{CORDON, DRAIN, REBOOT};
 use setup::order::Action;
 
 use crate::ops::context::Context;
@@ -136,13 +136,12 @@ pub async fn all(context: &Context, images: &[BootDir], options: &Options) -> Re
 
 async fn in_turn(context: &Context, images: &[BootDir], options: &Options) -> Result<Nodes> {
     // An interrupted upgrade leaves a node like that, perhaps with the new image already.
-    for node in list::nodes(context)
-        .await?
-        .nodes
-        .iter()
-        .filter(|it| it.wish == REBOOT && it.state == "alive")
-    {
-        node::set_wish(context, &node.name, "").await?;
+    for node in list::nodes(context).await?.nodes.iter().filter(|it| it.state == "alive") {
+        match &*node.wish {
+            REBOOT => node::set_wish(context, &node.name, "").await?,
+            CORDON if node.draining => node::set_wish(context, &node.name, CORDON).await?,
+            _ => continue,
+        };
     }
     health::check(context, ALONE).await.context("no node was upgraded")?;
     let nodes = list::nodes(context).await?.nodes;

@@ -114,7 +114,7 @@ impl Session {
                     let (code, reason) = exec::failure(&bytes);
                     return Ok(Exit { code, failure: Some(reason) });
                 }
-                Some((Kind::Stdin | Kind::Resize, _)) => {}
+                Some((Kind::Stdin | Kind::Resize | Kind::Interrupt, _)) => {}
                 None => bail!("{endpoint} disconnected before the command ended"),
             }
         }

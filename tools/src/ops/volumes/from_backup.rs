@@ -341,6 +341,7 @@ mod tests {
         let overlapping = [(5, 1, true, 9), (6, 4, true, 0)];
         assert_eq!(chosen(&overlapping).unwrap(), "5", "the old node has made one more backup");
         assert_eq!(chosen(&[(5, 4, true, 1)]), None, "a database initialises itself");
+        assert_eq!(chosen(&[(5, 1, true, 9), (6, 4, true, 1)]), None, "both at once");
         assert_eq!(chosen(&[(5, 4, true, 1), (11, 4, true, 1)]).unwrap(), "11");
         assert_eq!(chosen(&[(5, 4, true, 1), (7, 6, false, 9)]).unwrap(), "7", "it was restored");
     }

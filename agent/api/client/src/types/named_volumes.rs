@@ -56,6 +56,8 @@ pub struct Replication {
     /// Rises with each change of its members or their roles.
     pub epoch: u64,
     pub members: Vec<ReplicaMember>,
+    /// When its copies were last compared, in milliseconds since 1970; 0 for never.
+    pub compared_ms: u64,
 }
 
 /// A copy or the witness of a replicated volume.

@@ -15,6 +15,8 @@ pub(super) enum Way {
     Outside,
     /// The connection ends here, or a rule other than a policy refuses it.
     Final(Step),
+    /// The ingress of this node takes it, and sees this address.
+    Ingress { node: String, client: IpAddr },
     /// It continues to a port of an app. With `is_direct` a pod stays the client; otherwise it
     /// leaves the pod network first, and counts as an outside client.
     Published { step: Step, app: AppKey, port: u16, is_direct: bool },
@@ -71,9 +73,11 @@ impl Services {
                     return Way::Published { step, app, port: to, is_direct };
                 }
                 None if via.is_tcp && record.ingress_ports.contains(&port) => {
-                    return Way::Final(step(
-                        "the ingress accepts it; each app's `from` then decides".into(),
-                    ));
+                    let own =
+                        sender.filter(|own| *own != node).and_then(|own| cluster.nodes.get(own));
+                    let client = own.and_then(|it| flock_address(it)).filter(|_| ip.is_ipv4());
+                    let client = sender.map_or(from.ip, |_| client.unwrap_or(ip));
+                    return Way::Ingress { node: node.clone(), client };
                 }
                 None if is_direct || is_closed_ipv6 || sender == Some(node) => {
                     return refusal(
@@ -87,6 +91,39 @@ impl Services {
             true => refusal("the ports of the flock's storage servers are closed to pods"),
             false => Way::Outside,
         }
+    }
+
+    /// It passes unless every app behind the ingress refuses the client.
+    pub(super) fn ingress_step(
+        &self,
+        node: String,
+        client: IpAddr,
+        grants: &records::Grants,
+        cluster: &Cluster,
+    ) -> Step {
+        let (mut rule, mut passes) = ("the ingress accepts it".to_owned(), None);
+        for app in self.publishing.keys() {
+            for entry in
+                cluster.sched.spec_of(&app.0, &app.1).into_iter().flat_map(|it| &it.publish)
+            {
+                let Some(web) = &entry.web else { continue };
+                let lists = [
+                    &self.policy.as_ref().and_then(|it| it.clients(app, entry.to, cluster)),
+                    &web.options.from,
+                ];
+                let admits =
+                    lists.into_iter().flatten().all(|it| ingress::options::contains(it, client));
+                passes = passes.max(Some(admits));
+                if !admits && grants.reads(Some(&app.0)) {
+                    let (hosts, (namespace, name)) = (web.hosts.join(", "), app);
+                    rule += &format!(
+                        "; `from` of {namespace}/{name} refuses {client} for {hosts}{}",
+                        web.path
+                    );
+                }
+            }
+        }
+        Step { node, passes: passes.unwrap_or(true), rule }
     }
 
     /// The app that has a port at an address of a node, and its replicas' port.

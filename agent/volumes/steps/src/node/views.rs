@@ -102,11 +102,13 @@ pub fn replication(view: &impl View, owner: &Owner) -> Option<Replication> {
         let report = sched.record_of(node).and_then(|record| record.replicas.get(&set));
         let own = report.cloned().unwrap_or_default();
         let is_named = role == "primary" || newest.is_redundant;
+        let has_failed =
+            report.is_none() || own.is_broken || !["", CAN_HANG].contains(&&*own.error);
         let state = match role {
             _ if !view.is_live(node) => "unreachable",
             "witness" if report.is_some() => "voting",
             "replaced" => "outdated",
-            _ if !own.is_attached => "failed",
+            _ if !own.is_attached && has_failed => "failed",
             _ if own.is_current && is_named => "current",
             _ if own.synced_percent.is_some() && !own.is_consistent => "syncing",
             _ if is_named => "unverified",
@@ -158,5 +160,8 @@ pub fn replication(view: &impl View, owner: &Owner) -> Option<Replication> {
         }
         _ => ("degraded", damage.map(|it| it.error.clone()).unwrap_or_default()),
     };
-    Some(Replication { state: state.into(), reason, epoch: newest.epoch, members })
+    let times =
+        roles[..2].iter().filter_map(|(_, node)| sched.record_of(node)?.compared_ms.get(&set));
+    let compared_ms = times.max().copied().unwrap_or(0);
+    Some(Replication { state: state.into(), reason, epoch: newest.epoch, members, compared_ms })
 }

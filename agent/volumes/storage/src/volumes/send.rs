@@ -5,6 +5,7 @@
 //! through mmap update ctime only if the page was clean, so each pass starts with a sync.
 
 mod log;
+mod placement;
 mod tree;
 
 use std::fs::File;
@@ -14,6 +15,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use blockdev::writes::WriteLog;
 use containers::userns::IdMap;
 use fstree::{Cursor, HardLinks, Step, Walk};
 use rustix::fs::{FileType, Stat};
@@ -29,6 +31,9 @@ pub(super) const ENTRIES_MAX: u64 = 1 << 21;
 const CTIME_MARGIN: Duration = Duration::from_secs(2);
 /// Frames are flushed in batches of this size.
 const BATCH_BYTES: usize = 256 << 10;
+
+/// A smaller file is read faster than it is flushed.
+const TRACED_BYTES_MIN: u64 = 1 << 20;
 
 /// One of this many entries is sent even if it is unchanged, so that no receiver times out.
 const KEEPALIVE_ENTRIES: u64 = 4096;
@@ -62,6 +67,8 @@ pub struct Sender {
     is_ending: bool,
     /// Set if the directory is sent as one volume, with that name.
     root: Option<(Vec<u8>, Root)>,
+    /// Spares it the reading of unchanged blocks; see [`placement`].
+    pub(super) writes: Option<WriteLog>,
 }
 
 /// What a directory is that is sent as a volume. Volumes store ids as a pod sees them.
@@ -150,6 +157,9 @@ impl Sender {
         let began = SystemTime::now();
         if !self.is_ending && !matches!(self.root, Some((_, Root::Image(_)))) {
             rustix::fs::syncfs(root.dir()?)?;
+        }
+        if let Some(writes) = &self.writes {
+            writes.begin_round(self.is_ending);
         }
         // The root of an image or of a mount is not the node's to write to.
         if self.root.is_none() {
@@ -373,7 +383,7 @@ impl Pass<'_> {
         )?;
         Ok(match self.blocks(file, bytes, &old.unwrap_or_default())? {
             None => Remote::Other,
-            Some(_) if is_linked => Remote::Whole,
+            Some(_) if is_linked || self.sender.is_ending => Remote::Whole,
             Some(blocks) => Remote::File { blocks: self.sender.sent.log.push(&blocks)? },
         })
     }
@@ -393,23 +403,40 @@ impl Pass<'_> {
     fn blocks(&mut self, file: &File, bytes: u64, old: &Blocks) -> io::Result<Option<Blocks>> {
         const BLOCK: u64 = BLOCK_BYTES as u64;
         let len_at = |offset: u64| (bytes - offset).min(BLOCK) as usize;
-        let (mut new, mut offset) = (Blocks::new(), 0);
-        while let Some(data) = fstree::next_data(file, offset..bytes)? {
-            offset = data.start - data.start % BLOCK;
-            while offset < data.end {
+        let writes = self.sender.writes.as_ref().filter(|_| bytes >= TRACED_BYTES_MIN);
+        let extents = writes.map_or(Ok(Vec::new()), |writes| writes.extents(file))?;
+        let (mut new, mut end) = (Blocks::new(), 0);
+        while let Some(data) = fstree::next_data(file, end..bytes)? {
+            end = data.end.next_multiple_of(BLOCK);
+            for offset in (data.start - data.start % BLOCK..data.end).step_by(BLOCK_BYTES) {
                 let len = len_at(offset);
+                let before = old.binary_search_by_key(&offset, |it| it.0).ok().map(|at| old[at].1);
+                let writes = self.sender.writes.as_ref();
+                let place = writes.and_then(|it| placement::of(it, &extents, offset, len as u64));
+                if let Some(same) =
+                    place.as_ref().filter(|it| !it.is_written && before == Some(it.id))
+                {
+                    new.push((offset, same.id));
+                    continue;
+                }
                 match file.read_exact_at(&mut self.block[..len], offset) {
                     Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
                     read => read?,
                 }
-                if self.block[..len].chunks(ZEROS.len()).any(|part| !ZEROS.starts_with(part)) {
-                    let block = (offset, hash(&self.block[..len]));
-                    if old.binary_search(&block).is_err() {
-                        self.send_block(offset, len)?;
+                let block = &self.block[..len];
+                let has_data = block.chunks(ZEROS.len()).any(|part| !ZEROS.starts_with(part));
+                let (id, is_new) = match place {
+                    Some(place) => (place.id, has_data || before.is_some()),
+                    None if has_data => {
+                        let id = hash(block);
+                        (id, before != Some(id))
                     }
-                    new.push(block);
+                    None => continue,
+                };
+                if is_new {
+                    self.send_block(offset, len)?;
                 }
-                offset += BLOCK;
+                new.push((offset, id));
             }
         }
         for (offset, _) in old.iter().filter(|(offset, _)| *offset < bytes) {

@@ -65,7 +65,11 @@ fn can_share(dir: &Path) -> io::Result<()> {
 /// Removes the snapshots of an earlier agent.
 pub(super) fn forget_all(state: &Path) {
     block::DiskSnapshot::discard_all(state);
-    discard(state, &state.join(DIR).join(SNAPSHOTS));
+    let all = state.join(DIR).join(SNAPSHOTS);
+    if all.exists() {
+        blockdev::writes::remove_unused();
+    }
+    discard(state, &all);
 }
 
 #[cfg(test)]

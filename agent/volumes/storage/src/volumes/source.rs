@@ -79,6 +79,12 @@ impl Directory {
         Self { dir: dir.to_owned(), volume: Some(dir.to_owned()), ids: Some(ids), sender }
     }
 
+    /// Has each pass read only the blocks that were written. `beside` is on the same disk.
+    pub(super) fn follow_writes(&mut self, beside: &Path) -> io::Result<()> {
+        self.sender.writes = Some(blockdev::writes::WriteLog::start(beside)?);
+        Ok(())
+    }
+
     /// Reads a mounted volume from another mount point.
     pub fn relocate(&mut self, dir: &Path) {
         (self.dir, self.volume) = (dir.to_owned(), Some(dir.to_owned()));

@@ -125,10 +125,10 @@ pub(super) async fn inspect(context: &Context, format: Format, name: &str) -> Re
         ("apps", apps.iter().map(user).collect::<Vec<_>>().join(", ")),
     ];
     let lines: String = lines.map(|(key, value)| format!("{key:13}{}\n", or_dash(&value))).concat();
-    let replication = volume
-        .replication
-        .iter()
-        .map(|it| format!("{:13}{} {}", "replication", it.state, it.reason));
+    let replication = volume.replication.iter().flat_map(|it| {
+        let compared = if it.compared_ms > 0 { output::time(it.compared_ms) } else { "-".into() };
+        [format!("replication  {} {}", it.state, it.reason), format!("compared     {compared}")]
+    });
     let lines = replication.fold(lines, |lines, line| lines + line.trim_end() + "\n");
     let table = output::table(copies, COPY_COLUMNS, format == Format::Wide);
     output::print_result(format, &owner.to_string(), &format!("{lines}\n{table}"), &detail)

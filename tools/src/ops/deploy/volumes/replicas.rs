@@ -96,6 +96,18 @@ pub(super) fn bystanders(stack: &Stack<'_>, volume: &NamedVolume) -> Vec<String>
 /// Refuses the settings that cannot be applied.
 pub(super) fn check(stack: &Stack<'_>, plan: &mut VolumePlan) {
     for spec in stack.change.specs() {
+        let mounts = spec.containers.iter().flat_map(|it| &it.mounts);
+        let is_local =
+            |name: &&String| spec.volumes.iter().any(|it| it.is_local() && it.name == **name);
+        if spec.kind == sched::spec::Kind::Daemon
+            && let Some(name) = mounts.map(|it| &it.volume).find(is_local)
+        {
+            plan.refusals.push(format!(
+                "{} runs on every node, and cannot have the local volume {name}; mount a host path, or \
+                 give it a replica count",
+                spec.app
+            ));
+        }
         for entry in spec.volumes.iter().filter(|entry| entry.network.is_some()) {
             let (app, name) = (&spec.app, &entry.name);
             let is_local = entry.kind == VolumeKind::Local;

@@ -104,7 +104,9 @@ fn before_loss<'a>(all: &[&'a BackupSnapshot]) -> Option<&'a BackupSnapshot> {
             let is_recent = newest.bytes == 0
                 || newest.time_ms < later.history_ms.saturating_add(SUCCESSOR_DOUBT_MS);
             // The old node may make a backup before it hears of the successor.
-            let is_successor = later.history_ms >= own.time_ms || later.bytes == 0;
+            let is_first =
+                all.iter().all(|it| it.time_ms > own.time_ms || it.history_ms != later.history_ms);
+            let is_successor = later.history_ms >= own.time_ms || later.bytes == 0 || is_first;
             if !(later.began_empty && is_recent && is_successor) {
                 break;
             }

@@ -18,6 +18,8 @@ pub struct MountedVolume {
     pub(super) is_ready: Option<bool>,
     /// The last measurement, and its time in milliseconds since 1970.
     pub usage: Option<(VolumeUsage, u64)>,
+    /// Its record at the last measurement here, until another node has used it.
+    pub measured_as: Option<sched::volume::VolumeRecord>,
 }
 
 impl MountedVolume {
@@ -66,7 +68,7 @@ impl Moves {
             let mark =
                 Mark { history: History { copied, ..History::default() }, ..Mark::default() };
             let copies = LocalVolume::live(owner.clone(), mark);
-            MountedVolume { copies, is_ready: None, usage: None }
+            MountedVolume { copies, is_ready: None, usage: None, measured_as: None }
         })
     }
 }

@@ -15,8 +15,11 @@ use crate::reserve;
 
 /// Pods resume after this time, and the snapshot fails. Three failed liveness probes take longer.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Passes while the pods run.
-const PASSES_MAX: usize = 4;
+/// Passes while the pods run. Beyond the usual ones, each must be a quarter shorter than the last.
+const PASSES_MAX: usize = 12;
+const USUAL_PASSES: usize = 4;
+/// Less than this is read again in a fraction of the longest pause.
+const TRACED_BYTES_MIN: u64 = 64 << 20;
 /// After a pass this short, another one would not shorten the pause.
 const SHORT_PASS: Duration = Duration::from_millis(500);
 
@@ -47,17 +50,21 @@ pub struct Draft {
 type CopyPass = Box<dyn FnMut(Stream, &Path) -> io::Result<()> + Send>;
 
 impl Draft {
-    /// Checks that a snapshot of one or all volumes in `home` is possible now. Returns whether it
-    /// can use reflinks.
+    /// Checks that a snapshot of one or all volumes in `home` is possible now. Returns the bytes
+    /// to copy, or `None` if it can use reflinks.
     ///
     /// # Errors
     /// [`SnapshotError::NoRoom`], or the disk fails.
-    pub fn check(state: &Path, home: &Path, only: Option<&str>) -> Result<bool, SnapshotError> {
+    pub fn check(
+        state: &Path,
+        home: &Path,
+        only: Option<&str>,
+    ) -> Result<Option<u64>, SnapshotError> {
         let all = state.join(DIR).join(SNAPSHOTS);
         fs::create_dir_all(&all)?;
         let turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
         if can_share(&all).is_ok() {
-            return Ok(true);
+            return Ok(None);
         }
         drop(turn);
         let bytes = match only {
@@ -65,7 +72,7 @@ impl Draft {
             None => disk_usage(home).bytes,
         };
         reserve::check(state, bytes).map_err(SnapshotError::NoRoom)?;
-        Ok(false)
+        Ok(Some(bytes))
     }
 
     /// Does what can be done while the pods run.
@@ -73,8 +80,14 @@ impl Draft {
     /// # Errors
     /// As [`Self::check`].
     pub fn prepare(state: &Path, home: &Path, only: Option<&str>) -> Result<Self, SnapshotError> {
-        if !Self::check(state, home, only)? {
-            return Self::of(state, Box::new(Directory::new(home, only)), true);
+        if let Some(bytes) = Self::check(state, home, only)? {
+            let mut source = Directory::new(home, only);
+            if bytes >= TRACED_BYTES_MIN
+                && let Err(error) = source.follow_writes(home)
+            {
+                tracing::info!(%error, "cannot trace the disk's writes; changed files are read whole");
+            }
+            return Self::of(state, Box::new(source), true);
         }
         let (home, mut sender) = (home.to_owned(), Sender::of(only.map(Into::into)));
         let clone = move |pass, to: &Path| {
@@ -104,12 +117,14 @@ impl Draft {
         let turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
         let snapshot = Snapshot::empty(state)?;
         drop(turn);
-        let mut passes = Vec::new();
+        let mut passes = Vec::<Duration>::new();
         for _ in 0..passes_max {
             let began = Instant::now();
             copy(Stream::EarlyPass, &snapshot.dir)?;
-            passes.push(began.elapsed());
-            if began.elapsed() < SHORT_PASS {
+            let took = began.elapsed();
+            let is_level = passes.last().is_some_and(|last| took * 4 > *last * 3);
+            passes.push(took);
+            if took < SHORT_PASS || (is_level && passes.len() >= USUAL_PASSES) {
                 break;
             }
         }
