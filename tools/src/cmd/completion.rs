@@ -106,6 +106,7 @@ async fn fetch(names: Names) -> Result<Vec<String>> {
         node: setting("--node", "QUELEA_NODE"),
         flock: setting("--flock", "QUELEA_FLOCK").map(|it| flocks::resolve(it.into())),
         detailed_exitcode: false,
+        person: None,
         reporter: Arc::new(Silent),
     })?)?;
     let scope = typed(&["-n", "--namespace"]).or_else(namespace::default);

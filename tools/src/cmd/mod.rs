@@ -74,6 +74,7 @@ pub(crate) fn target(global: &Global) -> Target {
         node: global.node.clone(),
         flock: global.flock.clone(),
         detailed_exitcode: global.detailed_exitcode,
+        person: None,
         reporter: Arc::new(Stderr),
     }
 }

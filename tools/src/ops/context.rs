@@ -39,6 +39,8 @@ pub struct Target {
     pub detailed_exitcode: bool,
     /// Receives the notes of every operation on this target.
     pub reporter: Arc<dyn Reporter>,
+    /// The person or job that a service acts for, with a key that several of them share.
+    pub person: Option<String>,
 }
 
 /// The connected node, and the credentials for reaching other nodes through it.
@@ -53,6 +55,8 @@ pub struct Context {
     pub namespace: Option<String>,
     /// Its records come from a backup, and are submitted as they were admitted then.
     pub is_restoring: bool,
+    /// See [`Target::person`].
+    pub person: Option<String>,
     bundle: Option<PathBuf>,
     last_peer: second_copy::LastPeer,
     failover: failover::Failover,
@@ -76,6 +80,7 @@ impl Context {
             reporter: target.reporter.clone(),
             namespace: None,
             is_restoring: false,
+            person: target.person.clone(),
             bundle: bundle.clone(),
             last_peer: second_copy::LastPeer::default(),
             failover: failover::Failover::default(),
@@ -131,6 +136,7 @@ impl Context {
             reporter,
             namespace: None,
             is_restoring: false,
+            person: self.person.clone(),
             bundle,
             last_peer: second_copy::LastPeer::default(),
             failover: failover::Failover::default(),

@@ -139,6 +139,7 @@ pub(crate) fn resubmit(
         node: Some(format!("unix:{}/nodes/n1/run/api.sock", flock.run_dir().display())),
         flock: dev["bundle"].as_str().map(PathBuf::from),
         detailed_exitcode: false,
+        person: None,
         reporter: Arc::new(Silent),
     };
     let context = Context::find(&target).unwrap();
