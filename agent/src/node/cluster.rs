@@ -86,8 +86,6 @@ pub(crate) struct Cluster {
     pub(crate) trust: Arc<Keyring>,
     pub(crate) sched: Sched,
     pub(crate) nodes: BTreeMap<String, Arc<NodeRecord>>,
-    /// Those whose builds predate spec levels.
-    outdated: BTreeSet<String>,
     pub(crate) apps: Apps,
     pub(crate) conversions: conversions::Conversions,
     pub(crate) triggers: Triggers,
@@ -142,7 +140,6 @@ impl Cluster {
             trust,
             sched,
             nodes: BTreeMap::new(),
-            outdated: BTreeSet::new(),
             apps: Apps::default(),
             conversions: conversions::Conversions::default(),
             triggers: Triggers::default(),
@@ -310,13 +307,8 @@ impl Cluster {
             }
             None => {
                 self.nodes.remove(name);
-                self.outdated.remove(name);
                 return None;
             }
-        };
-        match defaults::level_of(&record.labels) {
-            0 => self.outdated.insert(name.to_owned()),
-            _ => self.outdated.remove(name),
         };
         let old = self.nodes.get(name);
         let maintenance = old.is_some_and(|old| old.in_maintenance() != record.in_maintenance());
@@ -537,7 +529,8 @@ impl Cluster {
 
     /// Nodes whose builds predate spec levels, as a list for a message; `None` if there are none.
     pub(super) fn outdated_nodes(&self) -> Option<String> {
-        let old = Vec::from_iter(self.outdated.iter().map(String::as_str));
+        let old = self.nodes.iter().filter(|(_, record)| defaults::level_of(&record.labels) == 0);
+        let old = Vec::from_iter(old.map(|(name, _)| name.as_str()));
         (!old.is_empty()).then(|| old.join(", "))
     }
 

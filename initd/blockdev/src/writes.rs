@@ -185,7 +185,8 @@ impl WriteLog {
     }
 
     /// Forgets the writes of the round before the last. The caller then reads all that
-    /// [is written](Self::is_written); a write that is still under way counts in the next round too.
+    /// [is written](Self::is_written); a write that is still under way counts in the next round
+    /// too.
     pub fn begin_round(&self, is_last: bool) {
         let mut trace = lock(&self.trace);
         trace.catch_up();

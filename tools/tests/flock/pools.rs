@@ -79,15 +79,15 @@ fn volumes_follow_their_pool_and_never_start_empty() {
 }
 
 /// Every write to the file system waits until this is dropped.
-struct Frozen<'a>(&'a SmallDisk);
+struct Freeze<'a>(&'a SmallDisk);
 
-impl Frozen<'_> {
+impl Freeze<'_> {
     fn set(&self, option: &str) {
         testkit::output(std::process::Command::new("fsfreeze").arg(option).arg(&self.0.0)).unwrap();
     }
 }
 
-impl Drop for Frozen<'_> {
+impl Drop for Freeze<'_> {
     fn drop(&mut self) {
         self.set("--unfreeze");
     }
@@ -107,7 +107,7 @@ fn a_pool_that_hangs_holds_up_only_its_own_pods() {
         );
         flock.ok(&["run", &flock.file("app.toml", &spec), option]);
     };
-    let frozen = Frozen(&disk);
+    let frozen = Freeze(&disk);
     frozen.set("--freeze");
     run("stuck", ", class = 'ssd'", "--detach");
     await_text(&flock, "ps stuck", "starting");

@@ -1,5 +1,5 @@
-//! The conversions of volumes that this node has copied, and that no operator has signed yet. One is
-//! spoilt once an app may have written to the old form.
+//! The conversions of volumes that this node has copied, and that no operator has signed yet. One
+//! is spoilt once an app may have written to the old form.
 
 use sched::volume::VolumeRecord;
 use sched::{Owner, Spec};

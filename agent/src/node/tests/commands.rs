@@ -246,6 +246,10 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
                 report: rng.random::<bool>().then_some(report),
             });
         }
+        "ReportComparison" => rig.command(ReportComparison { set: epoch, at_ms: epoch }),
+        "BeginConversion" => {
+            rig.command(BeginConversion { owner, epoch, replicates: rng.random() });
+        }
         "ReportRetained" => rig.command(ReportRetained { bytes: [(owner.namespace, 1)].into() }),
         "AttachPool" => {
             drop(rig.command(AttachPool { pool: pool(Pool::ONLINE), contents: Default::default() }))

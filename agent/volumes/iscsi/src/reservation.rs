@@ -4,8 +4,8 @@
 //! that key; one that does not is preempted. The wait only spares a live holder: it is the target
 //! that rejects the writes of all others.
 //!
-//! A LUN that was found reserved stays so between its users, under [`IDLE`]. Its former holder may be
-//! a suspended machine, which would write to a free LUN when it resumes.
+//! A LUN that was found reserved stays so between its users, under [`IDLE`]. Its former holder may
+//! be a suspended machine, which would write to a free LUN when it resumes.
 
 use crate::{Error, Result};
 

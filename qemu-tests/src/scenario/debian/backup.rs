@@ -1,5 +1,5 @@
-//! A server with plain ext4 backs up 5 GiB of files that keep changing. Restic on the host reads the
-//! backup, which must have all writes up to one moment and none after it.
+//! A server with plain ext4 backs up 5 GiB of files that keep changing. Restic on the host reads
+//! the backup, which must have all writes up to one moment and none after it.
 
 use std::io::{BufReader, Read as _};
 use std::path::Path;
