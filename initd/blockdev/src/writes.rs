@@ -18,6 +18,8 @@ use rustix::mount::{self, FsMountFlags, FsOpenFlags, MountAttrFlags};
 use crate::sys::{self, Extent};
 
 const INSTANCE_PREFIX: &str = "quelea-writes-";
+/// Tracing is on while both files read 1. Tools like `trace-cmd reset` clear them in every buffer.
+const SWITCHES: [&str; 2] = ["tracing_on", "events/block/block_bio_queue/enable"];
 const SECTOR_BYTES: u64 = 512;
 const CHUNK_BYTES: u64 = 16 << 10;
 /// With this buffer for each CPU, that keeps up with 200,000 writes a second on one of them.
@@ -57,6 +59,10 @@ impl Chunks {
             self.is_unknown = true;
             return;
         };
+        // A flush has no sectors, and its position means nothing.
+        if count == 0 {
+            return;
+        }
         for chunk in chunks(&(sector * SECTOR_BYTES..(sector + count) * SECTOR_BYTES)) {
             *self.bits.entry(chunk / 64).or_default() |= 1 << (chunk % 64);
         }
@@ -112,23 +118,28 @@ struct Trace {
     /// Those of this round, and those of this one and the one before.
     new: Chunks,
     recent: Chunks,
-    _instance: Instance,
+    instance: Instance,
 }
 
 impl Trace {
     fn catch_up(&mut self) {
+        let is_on = |dir: &Path, file| read(dir.join(file)).is_ok_and(|text| text == "1");
+        if !self.read_events() || !SWITCHES.iter().all(|file| is_on(&self.instance.dir, file)) {
+            (self.new.is_unknown, self.recent.is_unknown) = (true, true);
+        }
+    }
+
+    /// Returns whether it has read all that are waiting.
+    fn read_events(&mut self) -> bool {
         let mut line = Vec::new();
         loop {
             match self.pipe.read_until(b'\n', &mut line) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock && line.is_empty() => {
-                    return;
-                }
                 Ok(1..) => [&mut self.new, &mut self.recent].map(|set| set.add(&line)),
-                _ => break,
+                Ok(0) => return false,
+                Err(error) => return error.kind() == io::ErrorKind::WouldBlock && line.is_empty(),
             };
             line.clear();
         }
-        (self.new.is_unknown, self.recent.is_unknown) = (true, true);
     }
 }
 
@@ -247,13 +258,15 @@ fn open(name: &str, disk: u64) -> io::Result<Arc<Mutex<Trace>>> {
     for (file, text) in [
         ("buffer_size_kb", BUFFER_KIB),
         ("options/context-info", "0"),
+        // A new buffer inherits the host's options. Without this one, it drops events in silence.
+        ("options/overwrite", "1"),
         ("events/block/block_bio_queue/filter", &filter),
         ("events/block/block_bio_queue/enable", "1"),
     ] {
         fs::write(dir.join(file), text)?;
     }
     let (pipe, (new, recent)) = (BufReader::new(pipe), Default::default());
-    let trace = Arc::new(Mutex::new(Trace { pipe, new, recent, _instance: instance }));
+    let trace = Arc::new(Mutex::new(Trace { pipe, new, recent, instance }));
     let own = Arc::downgrade(&trace);
     thread::Builder::new().name("disk-writes".into()).spawn(move || {
         while own.upgrade().map(|trace| lock(&trace).catch_up()).is_some() {
@@ -272,6 +285,7 @@ mod tests {
         let mut set = Chunks::default();
         set.add(b"block_bio_queue: 254,0 WS 2040 + 16 [a 7 b 9\n");
         set.add(b"c]\n");
+        set.add(b"block_bio_queue: 254,0 FWS 18446744073709551615 + 0 [jbd2/vda-8]\n");
         let marked = |set: &Chunks| {
             Vec::from_iter(
                 (0..99).filter(|it| set.overlaps(&(it * CHUNK_BYTES..it * CHUNK_BYTES + 1))),
@@ -280,5 +294,54 @@ mod tests {
         assert_eq!(marked(&set), [63, 64]);
         set.add(b"CPU:1 [LOST 12 EVENTS]\n");
         assert_eq!(marked(&set).len(), 99);
+    }
+
+    /// An ext4 of its own, on which nothing else writes.
+    struct Disk(PathBuf);
+
+    impl Disk {
+        fn sh(&self, script: &str) {
+            let mut sh = std::process::Command::new("sh");
+            let output = sh.args(["-ec", script]).current_dir(&self.0).output().unwrap();
+            assert!(output.status.success(), "{script}: {output:?}");
+        }
+    }
+
+    impl Drop for Disk {
+        fn drop(&mut self) {
+            self.sh("umount -l disk; rm -r \"$PWD\"");
+        }
+    }
+
+    #[test]
+    fn every_block_counts_as_written_once_tracing_was_stopped_or_has_lost_events() {
+        skip::unless_root();
+        skip::unless_installed(&["mkfs.ext4"]);
+        let disk = Disk(scratch::temp_dir("write-log"));
+        disk.sh("mkfs.ext4 -qb 4096 image 200M; mkdir disk; mount -o loop image disk");
+        let beyond_the_disk = 1 << 40..(1 << 40) + 1;
+        for switch in SWITCHES.map(Some).into_iter().chain([None]) {
+            let log = WriteLog::start(&disk.0.join("disk")).unwrap();
+            assert!(!log.is_written(&beyond_the_disk));
+            let trace = lock(&log.trace);
+            match switch {
+                Some(file) => fs::write(trace.instance.dir.join(file), "0").unwrap(),
+                // The lock keeps the reader out, so the buffer overflows.
+                None => {
+                    fs::write(trace.instance.dir.join("buffer_size_kb"), "8").unwrap();
+                    disk.sh("dd if=/dev/zero of=disk/file bs=4k count=9999 oflag=direct");
+                }
+            }
+            drop(trace);
+            log.begin_round(true);
+            assert!(log.is_written(&beyond_the_disk), "{switch:?}");
+            // Its thread may still have the buffer, whose name the next one needs.
+            let dir = lock(&log.trace).instance.dir.file_name().unwrap().to_owned();
+            drop(log);
+            let (_mount, all) = instances().unwrap();
+            while all.join(&dir).exists() {
+                thread::sleep(READ_INTERVAL);
+            }
+        }
     }
 }
