@@ -471,7 +471,7 @@ fn of_volume((name, mut value): (Vec<u8>, Vec<u8>)) -> Option<(Vec<u8>, Vec<u8>)
 }
 
 fn stamp_of(stat: &Stat) -> Stamp {
-    (stat.st_ino, (stat.st_ctime, stat.st_ctime_nsec as i64))
+    (stat.st_ino, (stat.st_ctime, stat.st_ctime_nsec as i64), stat.st_size)
 }
 
 fn hash(bytes: &[u8]) -> Hash {

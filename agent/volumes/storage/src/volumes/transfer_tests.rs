@@ -3,6 +3,8 @@
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
 use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
 
 use super::receive::receive;
 use super::send::{PassSummary, Sender};
@@ -177,5 +179,47 @@ fn names_that_come_go_and_change_their_kind_stay_in_step() {
             pass(&mut sender, &from, &to);
         }
     }
+    fs::remove_dir_all(&root).unwrap();
+}
+
+/// Writes 8 MiB with one call, which stalls at a missing page of its buffer for four seconds.
+const SLOW_WRITER: &str = "import ctypes, fcntl, mmap, os, platform, struct, sys, threading
+USERFAULTFD = {'x86_64': 323, 'aarch64': 282}[platform.machine()]
+UFFDIO_API, UFFDIO_REGISTER = 0xc018aa3f, 0xc020aa00
+pages = mmap.mmap(-1, 8 << 20, mmap.MAP_PRIVATE)
+pages[:4 << 20] = b'x' * (4 << 20)
+start = ctypes.addressof(ctypes.c_char.from_buffer(pages))
+faults = ctypes.CDLL(None).syscall(USERFAULTFD, 0)
+fcntl.ioctl(faults, UFFDIO_API, struct.pack('3Q', 0xaa, 0, 0))
+fcntl.ioctl(faults, UFFDIO_REGISTER, struct.pack('4Q', start + (6 << 20), 2 << 20, 1, 0))
+threading.Timer(4, os.close, [faults]).start()
+os.write(os.open(sys.argv[1], os.O_WRONLY), pages)";
+
+#[test]
+fn a_write_that_outlasts_a_pass_arrives_whole() {
+    skip::unless_root();
+    skip::unless_installed(&["python3"]);
+    let root = scratch::temp_dir("long-write");
+    let (from, to, mut sender) = (root.join("from"), root.join("to"), Sender::default());
+    [from.join("data"), to.clone()].iter().for_each(|dir| fs::create_dir_all(dir).unwrap());
+    let file = from.join("data/dump");
+    fs::write(&file, "").unwrap();
+    let mut writer = Command::new("python3").args(["-c", SLOW_WRITER]).arg(&file).spawn().unwrap();
+    while fs::metadata(&file).unwrap().len() == 0 && writer.try_wait().unwrap().is_none() {
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    // Files that changed within the last two seconds are read again in any case.
+    std::thread::sleep(Duration::from_millis(2100));
+    // A sync of the whole disk could outlast the write.
+    sender.prepare_last_pass(false);
+    let mut bytes = Vec::new();
+    let mut keep = |piece: Vec<u8>| {
+        bytes.extend(piece);
+        Ok(())
+    };
+    sender.pass(&from, false, &mut keep).unwrap();
+    receive(&to, bytes.as_slice()).unwrap();
+    assert!(writer.wait().unwrap().success());
+    pass(&mut sender, &from, &to);
     fs::remove_dir_all(&root).unwrap();
 }

@@ -11,8 +11,9 @@ use super::log::{Log, Position};
 /// They take 2 MiB, and a million files make chains of two.
 const BUCKETS: usize = if cfg!(test) { 1 << 12 } else { 1 << 19 };
 
-/// An inode and its ctime.
-pub(super) type Stamp = (u64, (i64, i64));
+/// An inode, its ctime and its size. A `write` sets the ctime only when it begins, and a long one
+/// goes on to extend the file after a pass has seen that.
+pub(super) type Stamp = (u64, (i64, i64), i64);
 
 /// The receiver's version of a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
