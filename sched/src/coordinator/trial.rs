@@ -68,7 +68,10 @@ impl Turn<'_> {
         newest: &Revision,
         coordination: &CoordinatorState,
     ) -> Option<UpdateFault> {
-        let within_us = newest.spec.update.ready_within_ms * 1000;
+        // A long start that the probe allows, such as a migration, must not be cut short.
+        let probes = newest.spec.containers.iter().filter_map(|it| it.ready.as_ref());
+        let grace_ms = probes.map(|probe| probe.start_grace_ms).max().unwrap_or(0);
+        let within_us = (newest.spec.update.ready_within_ms + grace_ms) * 1000;
         for claim in self.view.claims_of(key) {
             let r = &claim.record;
             let proven = coordination.slots.get(&r.slot).is_some_and(|history| history.proven);

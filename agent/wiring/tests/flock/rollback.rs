@@ -33,6 +33,21 @@ fn images(f: &Flock) -> Vec<String> {
 }
 
 #[test]
+fn the_grace_of_a_readiness_probe_extends_the_time_to_become_ready() {
+    let mut f = settled(1);
+    f.never_ready.push("slow:1".into());
+    f.update(&spec(&format!(
+        "app = '{APP}'\nupdate.ready_within = '5s'\n[[container]]\nname = 'c'\nimage = 'slow:1'\n\
+         ready = {{ tcp = ':80', start_grace = '1m' }}"
+    )));
+    for (time, is_undone) in [(60 * S, false), (20 * S, true)] {
+        f.run(time);
+        let status = f.nodes[&f.up()[0]].sched.status("default", APP).unwrap();
+        assert_eq!(status.undone, is_undone, "{status:?}");
+    }
+}
+
+#[test]
 fn an_update_that_never_gets_ready_is_undone_and_something_always_serves() {
     for (replicas, dies, lowest_min) in [(1, false, 1), (2, true, 1), (8, true, 6)] {
         let mut f = settled(replicas);

@@ -215,7 +215,8 @@ pub const UPDATE: Section = Section {
         ),
         key(
             "ready_within",
-            "How long a new pod may take to become ready, including the image pull. Default: 5m.",
+            "How long a new pod may take to become ready, including the image pull. The \
+             `start_grace` of `ready` is added. Default: 5m.",
             "ready_within = \"30m\"",
         ),
         key(
