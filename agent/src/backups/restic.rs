@@ -212,7 +212,8 @@ impl<'a> Restic<'a> {
                 Err(error) => return Err(error),
             }
         }
-        Ok(RepositoryContent { id, snapshots: restic.snapshots(None).await?, ..Default::default() })
+        let (snapshots, unreadable) = restic.list(None).await?;
+        Ok(RepositoryContent { id, snapshots, unreadable, ..Default::default() })
     }
 
     async fn id(&self) -> Result<String, BackupError> {
@@ -231,9 +232,18 @@ impl<'a> Restic<'a> {
         &self,
         item: Option<&str>,
     ) -> Result<Vec<BackupSnapshot>, BackupError> {
+        Ok(self.list(item).await?.0)
+    }
+
+    /// The same, and the number of unreadable snapshots of any item.
+    async fn list(&self, item: Option<&str>) -> Result<(Vec<BackupSnapshot>, u64), BackupError> {
         let mut args = vec!["snapshots", "--json", "--no-lock", "--tag", backup::TAG];
         args.extend(item.into_iter().flat_map(|item| ["--host", item]));
-        self.json(&args, LIST_TIMEOUT).await.map(oldest_first)
+        let output = new_file()?;
+        let stdio = [new_file()?.into(), duplicate(&output)?];
+        let (code, messages) = self.exec((WRAPPER, &args), stdio, LIST_TIMEOUT).await?;
+        self.check("snapshots", code, &messages)?;
+        Ok((oldest_first(parse("snapshots", &output)?), messages.unreadable_snapshots))
     }
 
     /// Makes a snapshot of these paths of the pod.

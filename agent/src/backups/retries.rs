@@ -27,6 +27,8 @@ const NO_ACCESS: &[&str] = &["permission denied", "read-only file system"];
 /// Words in the error for a file that was deleted or replaced after restic had listed it.
 const VANISHED: &[&str] =
     &["no such file or directory", "changed type", "not a directory", "stale"];
+/// Words in the error for a damaged file in `snapshots`.
+pub(super) const UNREADABLE_SNAPSHOT: &str = "failed to load snapshot";
 
 struct FailingRequest {
     since: Duration,
@@ -43,6 +45,8 @@ pub(super) struct Messages {
     /// The first error that is about a part of the work, other than a vanished file.
     pub(super) first_error: Option<String>,
     has_vanished_files: bool,
+    /// A listing leaves these out, and succeeds.
+    pub(super) unreadable_snapshots: u64,
 }
 
 impl Messages {
@@ -50,6 +54,7 @@ impl Messages {
     pub(super) fn push(&mut self, line: &str, now: Duration) {
         let is_error = line.contains(r#""message_type":"error""#);
         let line = text_of(line);
+        self.unreadable_snapshots += u64::from(line.contains(UNREADABLE_SNAPSHOT));
         // A file's name comes before the cause, and must not pass for it.
         let cause = line.rsplit([':', '"']).next().unwrap_or_default();
         if is_error && has(cause, VANISHED) {

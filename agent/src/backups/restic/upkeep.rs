@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::{LIST_TIMEOUT, OPEN_TIMEOUT, REPAIRED_TAG, TRANSFER_TIMEOUT, WRAPPER};
 use super::{Restic, Snapshot, duplicate, new_file, oldest_first, parse};
-use crate::backups::BackupError;
+use crate::backups::{BackupError, retries};
 
 /// The ids in one command line. More take several commands.
 const IDS_MAX: usize = 200;
@@ -61,7 +61,7 @@ impl Restic<'_> {
         }
         let packs = summary["broken_packs"].as_array().into_iter().flatten();
         let mut first_error = messages.first_error.clone().unwrap_or_else(|| messages.summary());
-        if first_error.contains("failed to load snapshot") {
+        if first_error.contains(retries::UNREADABLE_SNAPSHOT) {
             first_error +=
                 "; no repair removes that file, so delete it from `snapshots` in the repository";
         }

@@ -220,6 +220,13 @@ pub async fn open(
         let path = format!("{}?create={create}", routes::inspect_repository());
         let content: RepositoryContent =
             through.endpoint.post(&path, &access).await.map_err(or_too_old)?;
+        if content.unreadable > 0 {
+            context.reporter().warn(&format!(
+                "{} of the repository's backups cannot be read, and may be the newest; \
+                 `restic check` names the damaged files",
+                content.unreadable
+            ));
+        }
         check(&content)?;
         if let Some(former) = access.former_password.take().filter(|_| content.has_former_password)
         {

@@ -122,6 +122,12 @@ async fn replace<'a>(
         if request.into.is_none() && steps.iter().any(has_newer) {
             context.note("the newest backup is still of the replaced data; once you have checked the result, run `quelea backup now`");
         }
+        if let Some(project) = &request.into {
+            context.note(format!(
+                "the secrets of {project} are unchanged, but a restored database has the passwords \
+                 of its source; if the apps cannot log in, change them in the database"
+            ));
+        }
         return start(context, &apps, Some(request.timeout))
             .await
             .map(|()| restored)

@@ -206,7 +206,8 @@ fn damage_is_found_and_repaired_and_backups_are_tested() {
 
     run_files(&flock, "staging", "");
     fails(&flock, "restore shop --into staging --at 24h", "of that time or earlier");
-    backup_ok(&flock, "restore shop --into staging");
+    let said = backup_ok(&flock, "restore shop --into staging").err;
+    assert!(said.contains("has the passwords of its source"), "{said}");
     for pod in ["shop/web.0", "staging/web.0"] {
         assert_eq!(exec(&flock, pod, "cd /files; sha256sum photo"), sum);
     }
@@ -319,11 +320,13 @@ fn an_empty_successor_and_a_marked_password_keep_no_data_from_a_recovery() {
     // Restic drops one mark, so the key is as earlier releases made it.
     old.file("marked", "\u{feff}\u{feff}test-password");
     sh(&old, &format!("restic -r {repository} key passwd --new-password-file marked"));
+    sh(&old, &format!("echo rot >{repository}/snapshots/{}", "a".repeat(64)));
     drop(old);
 
     let new = store.flock("successor-new", 1);
     let said = backup_ok(&new, &format!("recover {repository} --image restic")).err;
     assert!(said.contains("byte order mark") && said.contains("passed over"), "{said}");
+    assert!(said.contains("1 of the repository's backups cannot be read"), "{said}");
     assert_eq!(exec(&new, "shop/web.0", "cat /files/table"), "photos\n");
 }
 

@@ -123,6 +123,8 @@ pub struct RepositoryContent {
     pub has_former_password: bool,
     /// Oldest first.
     pub snapshots: Vec<BackupSnapshot>,
+    /// How many more there are whose files cannot be read.
+    pub unreadable: u64,
 }
 
 /// Asks for a restore from the repository.
