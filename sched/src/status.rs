@@ -334,10 +334,15 @@ impl Sched {
     /// template counts as running.
     #[must_use]
     pub fn version_of(&self, record: &crate::ClaimRecord) -> u64 {
-        let app = self.apps.get(&AppKey::new(&record.namespace, &record.app));
-        let known = app.into_iter().flat_map(|app| app.newest.iter().chain(&app.fallback));
-        let same = known.into_iter().find(|revision| revision.template == record.template);
-        same.map_or(record.version, |revision| revision.spec.version)
+        self.spec_of_pod(record).map_or(record.version, |spec| spec.version)
+    }
+
+    /// The spec that a pod runs, if that is its app's newest one or the fallback.
+    #[must_use]
+    pub fn spec_of_pod(&self, record: &crate::ClaimRecord) -> Option<&Spec> {
+        let app = self.apps.get(&AppKey::new(&record.namespace, &record.app))?;
+        let mut known = app.newest.iter().chain(&app.fallback);
+        known.find(|revision| revision.template == record.template).map(|it| &*it.spec)
     }
 
     fn status_of(&self, key: &AppKey, app: &App) -> Option<AppStatus> {

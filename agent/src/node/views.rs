@@ -355,7 +355,11 @@ fn claims_page(
         ip: record.ip.clone(),
         restarts: record.restarts,
         reason: reason(record),
-        host_access: spec(record).map(|spec| spec.host_access.to_vec()).unwrap_or_default(),
+        host_access: sched
+            .spec_of_pod(record)
+            .or_else(|| spec(record))
+            .map(|spec| spec.host_access.to_vec())
+            .unwrap_or_default(),
         generation: sched.version_of(record),
         started_ms: record.started_ms,
         labels: spec(record).map(|spec| spec.selectable_labels()).unwrap_or_default(),

@@ -253,8 +253,30 @@ fn no_pod_keeps_a_withdrawn_grant_although_its_successor_fails() {
     shop.sh("vpn", is_root);
     shop.0.line("node set n1 grants.namespace.shop.host_access-=privileged");
     eventually("it is withdrawn", || plan_says("n1 no longer grants `privileged`"));
+    shop.0.refuses("run-once shop/vpn --timeout 8 -- x", "waiting for a node for the command");
     shop.ends(1, &["run", &file, "--timeout", "15"], "shop/vpn is stopped");
     assert_ne!(shop.0.say(&["exec", "shop/vpn.0", "--", "/bin/sh", "-c", is_root]).code, 0);
+}
+
+#[test]
+fn each_pod_of_an_update_shows_its_own_host_access() {
+    let flock = Flock::up("own-access", 1);
+    flock.line("node set n1 grants.namespace.shop.host_access+=privileged");
+    let spec = |keys: &str| {
+        let head = "app = 'shop/vpn'\nupdate = { max_surge = 1, watch = '10ms' }";
+        flock.file(
+            "app.toml",
+            &format!("{head}\n[[container]]\nname = 'c'\nimage = 'hello'\n{keys}"),
+        )
+    };
+    let first = spec("host_access = ['privileged']");
+    eventually("it is granted", || flock.say(&["run", &first]).code == 0);
+    flock.ok(&["run", &spec("ready = { tcp = ':1' }"), "--detach"]);
+    eventually("only the old pod is privileged", || {
+        let pods = flock.pods("n1", "shop/vpn");
+        pods.len() == 2
+            && pods.iter().filter(|it| it["host_access"][0] == "privileged").count() == 1
+    });
 }
 
 #[test]

@@ -41,6 +41,8 @@ const KEPT: [&str; 11] = [
 ];
 /// It ends the pod of a killed `quelea` on a node that knows no leases.
 const DEADLINE: &str = "24h";
+/// If the job has no pod after this time, the user is told why.
+const PLACEMENT_TIME: Duration = Duration::from_secs(3);
 
 /// An idle connection to the pod's node. That of the command cannot serve: while its buffers are
 /// full, the node would not notice its end.
@@ -240,8 +242,13 @@ fn stand_by(container: &mut Table, Request { entrypoint, args, .. }: &Request) {
 pub async fn pod(context: &Context, job: &str, timeout: Duration) -> Result<(Pod, Option<Lease>)> {
     let ((namespace, app), start) = (split_namespace(job), Instant::now());
     let mut watched = AppWatcher::new(&context.endpoint, Some(namespace), Some(app)).await?;
-    let mut leases = BTreeMap::new();
+    let (mut leases, mut is_told) = (BTreeMap::new(), false);
     while start.elapsed() < timeout {
+        let is_unplaced = leases.is_empty() && start.elapsed() > PLACEMENT_TIME;
+        if is_unplaced && !std::mem::replace(&mut is_told, true) {
+            context
+                .note(format!("waiting for a node for the command\n{}", why(context, job).await));
+        }
         for pod in watched.apps.values().flat_map(|app| &app.pods) {
             if pod.over {
                 bail!("the pod for the command did not start: {}", pod.reason);
@@ -255,9 +262,14 @@ pub async fn pod(context: &Context, job: &str, timeout: Duration) -> Result<(Pod
         }
         watched.next(POLL_INTERVAL).await?;
     }
-    let why: Why = context.endpoint.get(&routes::why(namespace, app)).await.unwrap_or_default();
-    let (seconds, why) = (timeout.as_secs(), why.text.trim_end());
+    let (seconds, why) = (timeout.as_secs(), why(context, job).await);
     Err(undecided(format!("the pod for the command has not started after {seconds} s\n{why}")))
+}
+
+async fn why(context: &Context, job: &str) -> String {
+    let (namespace, app) = split_namespace(job);
+    let why: Why = context.endpoint.get(&routes::why(namespace, app)).await.unwrap_or_default();
+    why.text.trim_end().to_owned()
 }
 
 async fn lease(context: &Context, pod: &Pod) -> Result<Lease> {
