@@ -184,7 +184,9 @@ pub(super) async fn room(shared: &ServerState, wanted_bytes: u64) -> Result<(), 
     Err(ApiError(
         ErrorCode::InsufficientStorage,
         format!(
-            "not enough disk space for the image, even after removing unused images: {lacks}; you can also import the image on another node"
+            "not enough disk space for the image, even after removing unused images: {lacks}; images \
+             whose tag has moved stay for ten more minutes, so try again then, or import the image \
+             on another node"
         ),
     ))
 }
