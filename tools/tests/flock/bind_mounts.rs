@@ -71,8 +71,11 @@ fn a_granted_directory_ties_its_writer_to_one_node() {
         |node| flock.line(&format!("node set {node} grants.host_paths+={}", flock.path("data")));
     grant("n2");
     eventually("it is a host path", || flock.say(&["plan", &file]).err.contains("tied to node n2"));
-    flock.ok(&["run", &file]);
     grant("n1");
+    eventually("both grant it", || flock.say(&["plan", &file]).err.contains("tied to node n1"));
+    flock.line("node drain n1");
+    flock.ok(&["run", &file]);
+    flock.line("node uncordon n1");
     flock.line("stop shop");
     flock.ok(&["run", &file]);
     assert!(flock.line("app spec shop/db").contains("node == n2"));

@@ -208,6 +208,9 @@ fn a_volume_of_another_namespace_needs_the_right() {
     ok(&flock, "volume create shop/data --share-with ci");
     ok(&flock, &format!("--flock {ci} run {reader} --timeout 30"));
     assert_eq!(shell(&flock, "n1", "ci/reader", "cat /data/one"), "first");
+    refused(&flock, &format!("--flock {ci} volume unshare shop/data --with ci"), "shop");
+    ok(&flock, "volume unshare shop/data --with ci");
+    eventually("the reader has no pod", || flock.pods("n1", "ci/reader").is_empty());
 
     // The volumes that an operator signed outlast the operator.
     ok(&flock, &format!("--flock {ci} volume create ci/own"));

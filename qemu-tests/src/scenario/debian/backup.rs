@@ -41,7 +41,7 @@ fn back_up(servers: &Servers) -> Result<Vec<Figure>> {
         "quelea up {}; quelea node set n1 grants.host_paths+=/srv/backups
          mkdir -p image/bin; cp guest bin/restic /bin/busybox image/bin; echo secret >password
          for it in sh cat sleep; do ln -s busybox image/bin/$it; done
-         cp --parents /lib64/ld-linux-x86-64.so.2 image
+         ldd bin/restic | grep -o '/lib[^ ]*' | xargs cp -L --parents -t image
          quelea image push ./image --tag restic; quelea run app.toml --detach",
         login(0)
     ))?;

@@ -181,7 +181,9 @@ impl Soak {
         let (start, mut sent, mut answered) = (Instant::now(), 0, 0);
         while !done.load(Ordering::Relaxed) {
             let mut curl = self.pebble.browser(HOST, 1 + (sent % 3) as u8);
-            curl.args(["--fail", "--request-target", "/visits"]);
+            // `hello` answers 503 too if its next hop fails, and only the body tells that from the
+            // ingress's own.
+            curl.args(["--fail-with-body", "--request-target", "/visits"]);
             match run::output(&mut curl) {
                 Ok(_) => answered += 1,
                 Err(error) => eprintln!("after {:.0?}: {error}", start.elapsed()),
