@@ -37,6 +37,7 @@ pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
 
 fn back_up(servers: &Servers) -> Result<Vec<Figure>> {
     servers.on(0, "mkdir /srv/backups; findmnt / | grep 'vda *ext4'")?;
+    servers.on(0, "test -d /sys/kernel/tracing/instances").context("the kernel has no tracing")?;
     servers.local(&format!(
         "quelea up {}; quelea node set n1 grants.host_paths+=/srv/backups
          mkdir -p image/bin; cp guest bin/restic /bin/busybox image/bin; echo secret >password

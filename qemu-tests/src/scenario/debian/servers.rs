@@ -129,9 +129,10 @@ impl Servers {
                  -netdev tap,id=lan,ifname=tap{n},script=no,downscript=no,vnet_hdr=off \
                  -device virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:71:00:0{n}"
         );
+        // Backups on ext4 need tracefs, which a real server has.
+        let common = vm::kernel_args(*arch).replace(",trace_eval_init,tracer_init_tracefs", "");
         let args = format!(
-            "{} {kernel_args} root=/dev/vda rw systemd.hostname={} systemd.journald.forward_to_console",
-            vm::kernel_args(*arch),
+            "{common} {kernel_args} root=/dev/vda rw systemd.hostname={} systemd.journald.forward_to_console",
             name(n)
         );
         let mut qemu = vm::emulator(*arch, "tb-size=512");
