@@ -23,7 +23,7 @@ use comfy_table::{Table, presets};
 use serde::Serialize;
 
 use crate::ops::report::Reporter;
-pub use crate::text::{age, bytes, generation, hanging, name, time};
+pub use crate::text::{actor, age, bytes, generation, hanging, name, time};
 
 /// The output format.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]

@@ -58,6 +58,11 @@ pub fn age(at_ms: u64) -> String {
     }
 }
 
+/// An operator, with the person that it acted for: `devs for ann@example.com`.
+pub fn actor(operator: &str, person: &str) -> String {
+    if person.is_empty() { operator.to_owned() } else { format!("{operator} for {person}") }
+}
+
 /// `2025-11-20T17:03:11Z`, UTC.
 pub fn time(at_ms: u64) -> String {
     // Civil date from days since 1970, proleptic Gregorian (Howard Hinnant, "chrono-compatible

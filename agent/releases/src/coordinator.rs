@@ -217,6 +217,13 @@ impl Coordinator {
         self.entries.values().map(|entry| &entry.report)
     }
 
+    /// The person of the release that has this record; empty if it names none.
+    #[must_use]
+    pub fn person_of(&self, record: &Record) -> &str {
+        let has_it = |script: &&Script| script.writes().any(|write| write.hash == record.hash);
+        self.scripts.values().find(has_it).map_or("", |script| &script.person)
+    }
+
     /// The leases whose clients are gone, each with its namespace.
     pub fn interrupted(&self, now_ms: u64) -> impl Iterator<Item = (&str, &Lease)> {
         let expired = self.leases.iter().filter(move |(_, (lease, at_ms))| {

@@ -52,7 +52,7 @@ pub fn drop_repetitions(history: &mut Vec<Record>) {
         Some((new, old)) => {
             Stage::of(&new, later.rev).is_some()
                 && later.writer == earlier.writer
-                && Submission { release: old.release, ..new } == old
+                && Submission { release: old.release, person: old.person.clone(), ..new } == old
         }
         None => later.is_tombstone() && earlier.is_tombstone(),
     });
@@ -166,6 +166,8 @@ sched::tagged! {
         14 => follows: Vec<u64>,
         /// Published first, by a second node: the release then outlives the one that leads it.
         15 => start_marker: Option<Write>,
+        /// The person that its signer acted for, for the audit log.
+        16 => person: String,
     }
 }
 

@@ -5,7 +5,7 @@
 //! Submitting a record needs the rights of its signer, not those of the caller.
 
 use axum::extract::{Request, State};
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use client::ErrorCode;
@@ -46,6 +46,7 @@ pub(super) async fn guard(
         }
     };
     let reads_logs = grants.reads_logs();
+    let person = person(request.headers());
     request.extensions_mut().insert(grants);
     let response = next.run(request).await;
     let status = response.status();
@@ -60,7 +61,7 @@ pub(super) async fn guard(
     if (status.is_success() || status == StatusCode::SWITCHING_PROTOCOLS)
         && let Some(action) = by_handler.or_else(|| audit_action(route, &path, &shared.name))
     {
-        let change = audit_entry(action, &caller, &shared.name);
+        let change = audit_entry(action, (&caller, person), &shared.name);
         shared.journal.change(change.clone());
         // Sessions in pods change nothing, and a script's would displace all other events.
         if status.is_success() {
@@ -157,19 +158,31 @@ fn audit_action(route: Route, path: &str, node: &str) -> Option<AuditAction> {
     Some(AuditAction { verb: verb.to_owned(), what, ..AuditAction::default() })
 }
 
-fn audit_entry(action: AuditAction, caller: &Caller, node: &str) -> Change {
+/// The person that a request names, as one short line.
+fn person(headers: &HeaderMap) -> String {
+    let bytes = headers.get(client::PERSON_HEADER).map(|it| it.as_bytes()).unwrap_or_default();
+    let text = String::from_utf8_lossy(bytes).replace(char::is_control, " ");
+    text[..text.floor_char_boundary(client::PERSON_BYTES_MAX)].to_owned()
+}
+
+fn audit_entry(action: AuditAction, (caller, person): (&Caller, String), node: &str) -> Change {
     let (name, from) = match caller {
         Caller::Root => ("root", "unix socket".to_owned()),
         Caller::Operator(peer) | Caller::Node(peer) => (peer.name.as_str(), peer.from.to_string()),
     };
-    let from = match &action.signer {
-        Some(signer) if signer != name => format!("{from} ({name})"),
-        _ => from,
+    let (from, person) = match &action.signer {
+        Some(signer) if signer != name => {
+            // A caller that passes on another operator's record cannot speak for that one.
+            let is_heard = *caller == Caller::Root || signer == records::AUTHORITY;
+            (format!("{from} ({name})"), if is_heard { person } else { String::new() })
+        }
+        _ => (from, person),
     };
     Change {
         at_ms: host::wall_ms(),
         node: node.to_owned(),
         who: action.signer.unwrap_or_else(|| name.to_owned()),
+        person,
         verb: action.verb,
         what: action.what,
         from,
@@ -301,9 +314,23 @@ mod tests {
         assert_eq!(by_path("/v1/relay/n2"), None);
         assert_eq!(audit_action(Route::Nodes, "/v1/nodes", "n1"), None);
         let signed = AuditAction { signer: Some("alice".into()), ..AuditAction::default() };
-        let by_root = audit_entry(signed.clone(), &Caller::Root, "n1");
+        let by_root = audit_entry(signed.clone(), (&Caller::Root, String::new()), "n1");
         assert_eq!((by_root.who.as_str(), by_root.from.as_str()), ("alice", "unix socket (root)"));
-        let by_herself = audit_entry(signed, &Caller::Operator(peer("alice", 1)), "n1");
-        assert_eq!(by_herself.from, "10.0.0.9:1");
+        let by = |name| {
+            audit_entry(signed.clone(), (&Caller::Operator(peer(name, 1)), "ann".into()), "n1")
+        };
+        assert_eq!((&*by("alice").from, &*by("alice").person), ("10.0.0.9:1", "ann"));
+        assert_eq!((&*by("ci").who, &*by("ci").person), ("alice", ""));
+    }
+
+    #[test]
+    fn a_person_is_one_line_of_bounded_length() {
+        let named = |text: &str| {
+            let value = header::HeaderValue::from_bytes(text.as_bytes()).unwrap();
+            person(&HeaderMap::from_iter([(client::PERSON_HEADER.parse().unwrap(), value)]))
+        };
+        assert_eq!(named("zoë\tb"), "zoë b");
+        assert_eq!(named(&format!("a{}", "ë".repeat(100))).len(), 127);
+        assert_eq!(person(&HeaderMap::new()), "");
     }
 }

@@ -322,10 +322,11 @@ impl Shell for Node {
     }
 
     fn admit(&mut self, record: gossip::Record, is_confirmation: bool) -> Option<String> {
-        let Self { cluster, images, network, out, .. } = self;
+        let Self { cluster, images, network, releases, out, .. } = self;
+        let person = releases.person_of(&record);
         let name = record.key.split_once('/').map_or("", |(_, name)| name).to_owned();
         let result =
-            super::releases::publish(record, is_confirmation, cluster, images, network, out);
+            super::releases::publish(record, is_confirmation, person, cluster, images, network, out);
         // The next record may need a port that this one frees.
         self.pump();
         result.err().map(|error| format!("{name} was refused: {error}"))

@@ -15,6 +15,7 @@ use crate::events::About;
 pub(super) fn publish(
     record: Record,
     is_confirmation: bool,
+    person: &str,
     cluster: &mut Cluster,
     images: &Images,
     network: &Network,
@@ -36,7 +37,9 @@ pub(super) fn publish(
     };
     let (at_ms, node) = (cluster.clock.wall_ms(), cluster.name().to_owned());
     let (who, from) = (signer.unwrap_or_default(), "a release".to_owned());
-    let change = Change { at_ms, node, who, verb, what, from, before, after, host_access, detail };
+    let person = person.to_owned();
+    let change =
+        Change { at_ms, node, who, person, verb, what, from, before, after, host_access, detail };
     out.audit(change.clone());
     report_change(change, out);
     Ok(())

@@ -120,6 +120,8 @@ pub struct Draft {
 pub struct Signer<'a> {
     pub id: u64,
     pub node: &'a str,
+    /// The signing operator and the person that it acts for, if it names one.
+    pub person: Option<(&'a str, &'a str)>,
     /// The key of the commit.
     pub key: &'a str,
     /// How long the operator would wait.
@@ -195,6 +197,7 @@ impl Draft {
             id: signer.id,
             revision: self.revision,
             node: signer.node.to_owned(),
+            person: signer.person.unwrap_or_default().1.to_owned(),
             forward,
             start_marker: marker(Stage::Stop, Some(b"started")),
             confirm_marker: marker(Stage::Confirm, None),
@@ -282,6 +285,8 @@ impl Signer<'_> {
             };
             let mut writes = Vec::new();
             for Change { name, stage, version, condition } in changes.iter().cloned() {
+                let (operator, person) = self.person.unzip();
+                let version = version.map(|it| it.signed_for(operator.unwrap_or_default(), person));
                 let body = version.map(|it| Submission { release: self.id, ..it }.to_body());
                 writes.push(self.write(&format!("s/{name}"), stage, body.transpose()?, condition));
             }

@@ -3,6 +3,7 @@
 pub mod author;
 pub mod changes;
 pub mod conflict;
+pub mod deleters;
 pub mod deployment;
 pub mod history;
 pub mod losses;

@@ -74,8 +74,8 @@ impl Context {
             (None, Some(dev)) if !Path::new(LOCAL_SOCKET).exists() => Some(dev.bundle.clone()),
             (None, _) => Some(PathBuf::from(LOCAL_BUNDLE)).filter(|dir| dir.exists()),
         };
-        let context = |endpoint| Self {
-            endpoint,
+        let context = |endpoint: Endpoint| Self {
+            endpoint: endpoint.acting_for(target.person.as_deref()),
             detailed_exitcode: target.detailed_exitcode,
             reporter: target.reporter.clone(),
             namespace: None,
@@ -131,7 +131,7 @@ impl Context {
     pub fn at(&self, endpoint: Endpoint) -> Self {
         let (reporter, bundle) = (self.reporter.clone(), self.bundle.clone());
         Self {
-            endpoint,
+            endpoint: self.for_person(&endpoint),
             detailed_exitcode: self.detailed_exitcode,
             reporter,
             namespace: None,
@@ -141,6 +141,10 @@ impl Context {
             last_peer: second_copy::LastPeer::default(),
             failover: failover::Failover::default(),
         }
+    }
+
+    fn for_person(&self, endpoint: &Endpoint) -> Endpoint {
+        endpoint.acting_for(self.person.as_deref())
     }
 
     /// The same connection, for the records of a backup.
@@ -260,14 +264,15 @@ impl Context {
     /// The request must be proxied and there is no bundle.
     pub fn way_to(&self, asked: &str, name: &str) -> Result<Endpoint> {
         if asked == name {
-            return Ok(self.endpoint.clone());
+            return Ok(self.for_person(&self.endpoint));
         }
         let dir = self.bundle.as_deref().with_context(|| {
             format!("reaching {name} through {asked} needs operator credentials: pass the flock's bundle with --flock DIR or $QUELEA_FLOCK")
         })?;
         let tls = identity::tls::client(dir, "operator")?;
         // Proxy through the connected node: the others may not be reachable from here.
-        Ok(Endpoint::Via { through: Box::new(self.endpoint.clone()), node: name.to_owned(), tls })
+        let through = Box::new(self.endpoint.clone());
+        Ok(self.for_person(&Endpoint::Via { through, node: name.to_owned(), tls }))
     }
 
     /// Returns the matching replicas on live nodes, sorted by name. During a rollout a slot can

@@ -44,10 +44,11 @@ where
     let relayed = nodes.iter().find(|it| it.name != *answered_by);
     let relayed = relayed.map(|it| context.way_to(answered_by, &it.name));
     for Node { name, state, .. } in nodes {
-        let endpoint = match &relayed {
+        let endpoint = match relayed.as_ref().map(|it| it.as_ref().map(Endpoint::transport)) {
             _ if !matches!(state.as_str(), "alive" | "suspect") => Err(format!("it is {state}")),
             Some(Ok(Endpoint::Via { through, tls, .. })) if name != answered_by => {
-                Ok(Endpoint::Via { through: through.clone(), node: name.clone(), tls: tls.clone() })
+                let (through, node, tls) = (through.clone(), name.clone(), tls.clone());
+                Ok(Endpoint::Via { through, node, tls }.acting_for(context.person.as_deref()))
             }
             Some(Err(error)) if name != answered_by => Err(format!("{error:#}")),
             _ => Ok(context.endpoint.clone()),

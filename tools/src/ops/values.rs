@@ -21,7 +21,7 @@ use zeroize::Zeroizing;
 
 pub use self::provenance::{Provenance, planned, set_ms};
 use self::source::is_ended_line;
-use crate::ops::app::losses;
+use crate::ops::app::{deleters, losses};
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::cosign;
 use crate::ops::release::revisions;
@@ -82,6 +82,7 @@ pub async fn configs(context: &Context) -> Result<Vec<View>> {
         versions::is_version(name)
             || name.starts_with(revisions::PREFIX)
             || name == losses::CONFIG
+            || name.starts_with(deleters::PREFIX)
             || name.starts_with(crate::ops::deploy::sources::PREFIX)
             || name.starts_with(crate::ops::deploy::volumes::copies::PREFIX)
     };

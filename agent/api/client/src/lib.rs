@@ -49,6 +49,10 @@ pub const API_PORT: u16 = 7402;
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest JSON answer that is read, in bytes.
 pub const ANSWER_BYTES_MAX: usize = 64 << 20;
+/// The request header with the person that the caller acts for, in UTF-8.
+pub const PERSON_HEADER: &str = "quelea-person";
+/// The audit log cuts a longer name.
+pub const PERSON_BYTES_MAX: usize = 128;
 
 pub type Body = BoxBody<Bytes, std::io::Error>;
 
@@ -82,11 +86,14 @@ pub enum Endpoint {
         /// A relay on its link, if it cannot be reached directly.
         through: Option<Box<Endpoint>>,
     },
+    /// Another endpoint, whose requests name a person; see [`Endpoint::acting_for`].
+    ActingFor { person: Arc<str>, endpoint: Box<Endpoint> },
 }
 
 impl std::fmt::Display for Endpoint {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
+            Self::ActingFor { endpoint, .. } => write!(f, "{endpoint}"),
             Self::Unix(path) => write!(f, "unix:{}", path.display()),
             Self::Https { addr, node, .. } => write!(f, "https://{addr} ({node})"),
             Self::Via { through, node, .. } => write!(f, "{node} through {through}"),
@@ -130,6 +137,25 @@ pub fn escape(text: &str) -> String {
 }
 
 impl Endpoint {
+    /// The same way to the node, whose audit log will name this person beside the caller.
+    #[must_use]
+    pub fn acting_for(&self, person: Option<&str>) -> Self {
+        let endpoint = self.transport().clone();
+        match person {
+            Some(person) => Self::ActingFor { person: person.into(), endpoint: endpoint.into() },
+            None => endpoint,
+        }
+    }
+
+    /// The way to the node, without a person.
+    #[must_use]
+    pub fn transport(&self) -> &Self {
+        match self {
+            Self::ActingFor { endpoint, .. } => endpoint,
+            other => other,
+        }
+    }
+
     /// Sends one request on a new connection, and returns the response with a streaming body. An
     /// error response becomes [`Error::Refused`] with the node's message.
     pub async fn send(
@@ -194,6 +220,9 @@ impl Endpoint {
             request = request
                 .header(hyper::header::CONNECTION, "upgrade")
                 .header(hyper::header::UPGRADE, protocol);
+        }
+        if let Self::ActingFor { person, .. } = self {
+            request = request.header(PERSON_HEADER, person.as_bytes());
         }
         let request = request.body(body).map_err(|error| fail(error.to_string()))?;
         let response =
@@ -264,6 +293,7 @@ impl Endpoint {
     fn connect(&self) -> BoxFuture<'_, std::io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
             match self {
+                Self::ActingFor { endpoint, .. } => endpoint.connect().await,
                 Self::Unix(path) => {
                     Ok(Box::new(UnixStream::connect(path).await?) as Box<dyn Stream>)
                 }

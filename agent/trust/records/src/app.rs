@@ -95,6 +95,9 @@ sched::tagged! {
         /// How many of its pods may write an exclusive volume at once. 0 from an older client,
         /// whose `co_writers` lack the apps of other namespaces.
         70 => writing_pods: u32,
+        /// The generation, the operator and the person that this operator acted for. Older clients
+        /// copy the field into their own versions, where the first two no longer match.
+        80 => person: Option<(u64, String, String)>,
         _ => unknown,
     }
 }
@@ -146,6 +149,26 @@ impl Submission {
     pub fn envelope(&self) -> Envelope {
         let Self { generation, since_ms, stopped, .. } = *self;
         Envelope { generation, since_ms, address: self.address.parse().ok(), stopped }
+    }
+
+    /// Names the person that `operator` signs this generation for, or nobody.
+    #[must_use]
+    pub fn signed_for(self, operator: &str, person: Option<&str>) -> Self {
+        let person = person.map(|person| (self.generation, operator.into(), person.into()));
+        Self { person, ..self }
+    }
+
+    /// The person that the record's writer acted for; empty if it named none.
+    #[must_use]
+    pub fn person_of(&self, writer: &str) -> &str {
+        match &self.person {
+            Some((generation, operator, person))
+                if *generation == self.generation && operator == writer =>
+            {
+                person
+            }
+            _ => "",
+        }
     }
 
     /// Whether both come from the same Compose project or Kubernetes manifest.
@@ -307,5 +330,16 @@ mod tests {
         assert_eq!(many.to_body(), Err(SubmissionError::Images(33)));
         assert!(many.image_records().unwrap_err().to_string().contains("the image 0"));
         assert!(Submission::from_body(&[1, 2, 3]).is_err());
+    }
+
+    #[test]
+    fn a_person_is_not_inherited_by_a_later_generation_or_another_signer() {
+        let first = Submission { generation: 1, ..Submission::default() };
+        let signed = first.clone().signed_for("devs", Some("ann@example.com"));
+        let signed = Submission::from_body(&signed.to_body().unwrap()).unwrap();
+        assert_eq!(signed.person_of("devs"), "ann@example.com");
+        assert_eq!(signed.person_of("owner"), "");
+        assert_eq!(Submission { generation: 2, ..signed.clone() }.person_of("devs"), "");
+        assert_eq!(signed.signed_for("devs", None).encode(), first.encode());
     }
 }

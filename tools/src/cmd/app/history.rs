@@ -12,8 +12,8 @@ const COLUMNS: &[Column<Version>] = &[
     column("GENERATION", |v| output::generation(v.generation)),
     column("TIME", |v| output::time(v.at_ms)),
     column("BY", |v| match v.verified {
-        Some(false) => format!("{} (former operator)", v.operator),
-        _ => v.operator.clone(),
+        Some(false) => format!("{} (former operator)", output::actor(&v.operator, &v.person)),
+        _ => output::actor(&v.operator, &v.person),
     }),
     column("ENDED", |v| if v.ended.is_empty() { "-".into() } else { v.ended.clone() }),
     column("WHAT CHANGED", |v| v.description.clone()),
@@ -24,7 +24,7 @@ const COLUMNS: &[Column<Version>] = &[
 const PROJECT_COLUMNS: &[Column<Revision>] = &[
     column("REVISION", |it| it.revision.to_string()),
     column("TIME", |it| output::time(it.at_ms)),
-    column("BY", |it| it.operator.clone()),
+    column("BY", |it| output::actor(&it.operator, &it.person)),
     column("ENDED", |it| it.ended.clone()),
     column("WHAT CHANGED", |it| match it.restores {
         Some(revision) => format!("rollback to revision {revision}"),

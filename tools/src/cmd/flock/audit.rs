@@ -36,7 +36,7 @@ fn what(change: &Change) -> String {
 
 const COLUMNS: &[Column<Change>] = &[
     column("TIME", |c| output::time(c.at_ms)),
-    column("WHO", |c| c.who.clone()),
+    column("WHO", |c| output::actor(&c.who, &c.person)),
     column("DID", |c| c.verb.clone()),
     column("TO", what),
     column("NODE", |c| c.node.clone()),
@@ -59,7 +59,7 @@ pub(crate) async fn audit(context: &Context, format: Format, follow: bool) -> Re
                 _ => println!(
                     "{}  {} {} {}  through {} from {}",
                     output::time(change.at_ms),
-                    change.who,
+                    output::actor(&change.who, &change.person),
                     change.verb,
                     what(change),
                     change.node,

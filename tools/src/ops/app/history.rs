@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use super::changes::{Change, changes, exact_changes, summary};
 use super::conflict::differs_only_in_whitespace;
+use super::deleters;
 use super::deployment::{current, is_ready, is_same_version, rolled_back};
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::failure::missing;
@@ -80,6 +81,9 @@ pub struct Version {
     pub generation: u64,
     pub at_ms: u64,
     pub operator: String,
+    /// The person or job that the operator acted for.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub person: String,
     /// The kinds of change, such as `spec, images`.
     pub change: String,
     /// Whether a current operator signed it; `None` without a bundle to verify it with.
@@ -120,6 +124,13 @@ pub async fn describe(
 ) -> Result<Vec<Version>> {
     let trust = if context.has_bundle() { Some(context.trust().await?) } else { None };
     let mut lines = lines(versions, trust.as_ref().map(|trust| trust as &dyn Trust));
+    if trust.is_some() && versions.iter().any(Record::is_tombstone) {
+        let persons = deleters::read(context, namespace).await?;
+        for (line, _) in lines.iter_mut().zip(versions).filter(|(_, it)| it.is_tombstone()) {
+            let person = persons.get(&(line.operator.clone(), line.at_ms));
+            line.person = person.cloned().unwrap_or_default();
+        }
+    }
     let state = current(&mut context.endpoint.kept(), namespace, app).await?;
     if let (Some(newest), Some(record), Some(state)) = (lines.last_mut(), versions.last(), state)
         && let Some(submission) = read(record)
@@ -190,6 +201,7 @@ fn lines(versions: &[Record], trust: Option<&dyn Trust>) -> Vec<Version> {
             generation: now.as_ref().map_or(0, |now| now.generation),
             at_ms: record.at_ms,
             operator: record.writer.to_string(),
+            person: now.as_ref().map_or("", |now| now.person_of(&record.writer)).to_owned(),
             change,
             verified: trust.map(|trust| trust.admits(record)),
             signed_by: record.writer.to_string(),

@@ -79,6 +79,7 @@ pub async fn submit_with(
     }
     let submission = planner::successor(submission, before.as_ref(), fate, may_fall_back);
     let (operator, generation) = (context.operator()?, submission.generation);
+    let submission = submission.signed_for(operator.name(), context.person.as_deref());
     let record = operator.record(&key, last.as_ref(), Some(submission.to_body()?));
     let (accepted, record) = match context.submit_and_return(&record).await {
         Err(error) if is_for_later_builds(&error) => {

@@ -41,7 +41,7 @@ impl Context {
     }
 
     async fn candidates(&self) -> Vec<Endpoint> {
-        if let Endpoint::Unix(path) = &self.endpoint
+        if let Endpoint::Unix(path) = self.endpoint.transport()
             && path != Path::new(LOCAL_SOCKET)
         {
             // The addresses of a dev flock exist only in its own namespaces.

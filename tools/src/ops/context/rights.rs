@@ -10,7 +10,7 @@ impl Context {
     /// Whether the node takes requests as root's. The operator's key then only signs and decrypts.
     #[must_use]
     pub fn is_root(&self) -> bool {
-        matches!(self.endpoint, Endpoint::Unix(_))
+        matches!(self.endpoint.transport(), Endpoint::Unix(_))
     }
 
     /// Has a limited key prove itself also on root's socket, which would show it everything.

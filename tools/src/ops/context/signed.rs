@@ -146,12 +146,12 @@ impl Context {
 
     /// Submits a small record whose loss would do no harm.
     pub async fn submit_unconfirmed(&self, record: &Record) -> Result<()> {
-        send(&self.endpoint, std::slice::from_ref(record), false).await.map(drop)
+        send(&self.for_person(&self.endpoint), std::slice::from_ref(record), false).await.map(drop)
     }
 
     /// Like [`Context::submit`], for signed chunks that are followed by their record.
     pub async fn submit_all(&self, records: &[Record]) -> Result<SubmitResponse> {
-        let accepted = send(&self.endpoint, records, self.is_restoring).await;
+        let accepted = send(&self.for_person(&self.endpoint), records, self.is_restoring).await;
         // An older node reports a missing right as an invalid signature.
         if accepted.as_ref().is_err_and(|error| Code::of(error) == Code::Forbidden)
             && let Some(record) = records.last()

@@ -22,7 +22,7 @@ pub async fn report(context: &Context, spec: &Spec) {
     let why = context.endpoint.get::<Why>(&routes::why(&spec.namespace, &spec.app)).await;
     let (Ok(nodes), Ok(why)) = (nodes, why) else { return };
     let of_dev = || dev_flocks::read().is_some_and(|dev| dev.node(&nodes.answered_by).is_some());
-    let dev = matches!(context.endpoint, Endpoint::Unix(_)) && of_dev();
+    let dev = matches!(context.endpoint.transport(), Endpoint::Unix(_)) && of_dev();
     #[cfg(target_os = "linux")]
     let local = dev.then(|| crate::ops::dev::local_ports(None));
     #[cfg(not(target_os = "linux"))]

@@ -24,6 +24,9 @@ pub struct Revision {
     pub revision: u64,
     pub at_ms: u64,
     pub operator: String,
+    /// The person or job that the operator acted for.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub person: String,
     /// `served`, `interrupted`, `partial`, or the result of an app that has not served.
     pub ended: String,
     /// For a rollback, the revision that it restored.
@@ -41,10 +44,18 @@ pub struct Revision {
 impl Revision {
     fn of(entry: &Entry) -> Self {
         let Entry {
-            revision, at_ms, operator, message, restores, deleted, changed_secrets, ..
+            revision,
+            at_ms,
+            operator,
+            person,
+            message,
+            restores,
+            deleted,
+            changed_secrets,
+            ..
         } = entry.clone();
         let (ended, apps, secrets) = ("served".into(), BTreeMap::new(), changed_secrets);
-        Self { revision, at_ms, operator, ended, restores, apps, message, deleted, secrets }
+        Self { revision, at_ms, operator, person, ended, restores, apps, message, deleted, secrets }
     }
 
     /// Corrects the result that its apps suggest. It is undone only if no app runs it.
@@ -130,11 +141,12 @@ impl Project {
                 let revision = revisions.entry(version.revision).or_insert_with(|| {
                     let (revision, at_ms, restores) =
                         (version.revision, version.revision_ms, version.restores);
-                    let operator = line.operator.clone();
+                    let (operator, person) = (line.operator.clone(), line.person.clone());
                     Revision::of(entry.unwrap_or(&Entry {
                         revision,
                         at_ms,
                         operator,
+                        person,
                         restores,
                         ..Entry::default()
                     }))

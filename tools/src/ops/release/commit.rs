@@ -7,11 +7,13 @@ use client::types::Releases;
 use client::{Error, ErrorCode, routes};
 use compact::BTreeSet;
 use gossip::Record;
+use records::Key;
 use releases::{Phase, Report, Script, Stage, commit};
 use tokio::time::sleep;
 
 use super::local::LocalRun;
 use super::stage::StagedRelease;
+use crate::ops::app::deleters;
 use crate::ops::context::Context;
 use crate::ops::failure::Code;
 use crate::ops::lease;
@@ -76,6 +78,20 @@ pub async fn abandon(context: &Context, commit: &Record) -> Result<()> {
     context.submit(&context.operator()?.record(&commit.key, Some(commit), None)).await.map(drop)
 }
 
+/// Stores the context's person for the apps that a release deletes.
+async fn name_deleter(context: &Context, script: &Script) -> Result<()> {
+    let writes = script.forward.iter().chain(&script.confirm).flat_map(|step| &step.writes);
+    let records = writes.filter(|_| context.person.is_some()).flat_map(releases::Write::decode);
+    let deletion = |record: Record| match Key::parse(&record.key)? {
+        Key::App(namespace, _) if record.is_tombstone() => Some((namespace.into(), record.at_ms)),
+        _ => None,
+    };
+    for (namespace, at_ms) in BTreeSet::<(String, u64)>::from_iter(records.filter_map(deletion)) {
+        deleters::record(context, &namespace, at_ms).await?;
+    }
+    Ok(())
+}
+
 /// A release under way.
 pub(super) struct Run {
     pub(super) script: Script,
@@ -93,6 +109,7 @@ impl Run {
         known: &Releases,
     ) -> Result<Self> {
         let StagedRelease { key, script } = staged;
+        name_deleter(context, &script).await?;
         // The next command takes its revisions from the clock.
         let ahead_ms = (Stage::Confirm.rev(script.id) + 1).saturating_sub(setup::host::wall_ms());
         sleep(Duration::from_millis(ahead_ms.min(AHEAD_MS_MAX))).await;

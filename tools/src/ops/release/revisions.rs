@@ -50,6 +50,9 @@ pub struct Entry {
     pub release: u64,
     pub at_ms: u64,
     pub operator: String,
+    /// The person or job that the operator acted for.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub person: String,
     pub message: String,
     pub restores: Option<u64>,
     pub progress: Progress,
@@ -150,6 +153,7 @@ impl Revisions {
             revision: deployed.max(stored).saturating_add(1),
             at_ms: setup::host::wall_ms(),
             operator: context.operator()?.name().to_string(),
+            person: context.person.clone().unwrap_or_default(),
             message: message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)]
                 .replace(char::is_control, " "),
             restores: release.restores,

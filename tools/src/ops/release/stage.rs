@@ -132,7 +132,9 @@ impl Release {
             operator.split_into_chunks(operator.sign(record))
         };
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX / 2);
-        let signer = Signer { id, node: &node, key: &key, timeout_ms, values: &values, base, sign };
+        let person = context.person.as_deref().map(|person| (operator.name(), person));
+        let signer =
+            Signer { id, node: &node, person, key: &key, timeout_ms, values: &values, base, sign };
         let follows = earlier.iter().map(|report| report.id).collect();
         Ok(StagedRelease { script: Script { follows, ..draft.sign(&signer)? }, key })
     }

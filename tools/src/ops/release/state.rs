@@ -140,6 +140,7 @@ fn is_same(last: &Submission, submission: &Submission) -> bool {
         revision_ms: last.revision_ms,
         restores: last.restores,
         release: last.release,
+        person: last.person.clone(),
         co_writers: last.co_writers.clone(),
         writing_pods: last.writing_pods,
         ..submission.clone()

@@ -132,6 +132,9 @@ pub struct Change {
     pub node: String,
     /// The signer, or the caller if nothing was signed.
     pub who: String,
+    /// The person or job that `who` acted for, as `who` has stated it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub person: String,
     /// `run`, `stop`, `delete`, `exec`, `drain`, ...
     pub verb: String,
     /// `app/default/web`, `image/web:1`, `pod/default/web.0`, `node/n1`.

@@ -163,7 +163,16 @@ impl Files {
         let stored = Vec::from_iter(self.records());
         let base = &|key: &str| stored.iter().find(|it| *it.key == *key).map_or(0, |it| it.hash);
         let sign = &|key: &str, rev, body| vec![signed(key, rev, body)];
-        let signer = Signer { id, node, key, timeout_ms: TIMEOUT_MS, values: &values, base, sign };
+        let signer = Signer {
+            id,
+            node,
+            person: None,
+            key,
+            timeout_ms: TIMEOUT_MS,
+            values: &values,
+            base,
+            sign,
+        };
         draft.sign(&signer).expect("the apps are small")
     }
 }
