@@ -6,7 +6,7 @@
 //! without rules may talk to any other, and replicas of one app can always reach each other.
 
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use compact::BTreeSet;
@@ -75,6 +75,8 @@ pub struct Rules {
     pub ipv6_egress: Option<BTreeSet<Ipv6Addr>>,
     /// The local pods that may connect to their node's servers.
     pub host_clients: Vec<Ipv4Addr>,
+    /// The local pods that may connect to their node's API, each with the address of that.
+    pub api_clients: Vec<(IpAddr, SocketAddr)>,
     /// Where an ingress listens, of the addresses of machines that pods otherwise may not reach.
     pub ingress: Arc<BTreeSet<(IpAddr, u16)>>,
 }
@@ -166,6 +168,14 @@ impl Policy {
 
     pub(crate) fn is_host_client(&self, pod: IpAddr) -> bool {
         self.rules.host_clients.iter().any(|client| *client == pod)
+    }
+
+    pub(crate) fn is_for_api(&self, inner: &Inner) -> bool {
+        let is_open = |(_, port)| {
+            let flow = (inner.source, SocketAddr::new(inner.destination, port));
+            self.rules.api_clients.contains(&flow)
+        };
+        inner.protocol == PROTOCOL_TCP && inner.ports.is_some_and(is_open)
     }
 
     pub(crate) fn is_for_ingress(&self, inner: &Inner) -> bool {

@@ -134,12 +134,15 @@ pub struct Watch {
 
 impl Global {
     /// Ignores `$QUELEA_NODE` inside a pod, where it names the pod's node and not a node to connect
-    /// to.
+    /// to. A pod with the host access `api` connects to `$QUELEA_API` by default.
     pub fn ignore_pod_node(&mut self, variable: impl Fn(&str) -> Option<String>) {
         let is_own = self.node.is_some() && self.node == variable("QUELEA_NODE");
         let is_address = |node: &String| node.contains('@') || node.starts_with("unix:");
         if is_own && variable("QUELEA_POD").is_some() {
             self.node = self.node.take().filter(is_address);
+        }
+        if self.node.is_none() && variable("QUELEA_POD").is_some() {
+            self.node = variable("QUELEA_API");
         }
     }
 }
@@ -301,7 +304,8 @@ mod tests {
             let mut cli = Cli::parse_from(["quelea", "ps", "--node", node]);
             cli.global.ignore_pod_node(|name| match name {
                 "QUELEA_NODE" => Some(node.to_owned()),
-                _ => pod.map(str::to_owned),
+                "QUELEA_POD" => pod.map(str::to_owned),
+                _ => None,
             });
             cli.global.node
         };

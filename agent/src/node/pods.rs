@@ -211,6 +211,7 @@ impl LocalPods {
             place: Place {
                 node: self.node.clone(),
                 address: cluster.config.address,
+                api_port: cluster.config.ports.api,
                 labels: cluster.config.labels.clone(),
             },
             cgroups: self.host.cgroup.as_ref().map(|cgroup| (cgroup.pod(&id), cgroup.shim(&id))),

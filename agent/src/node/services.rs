@@ -114,6 +114,8 @@ struct Edge {
     ipv6: Ipv6,
     /// As last given to the firewall: the pods that reach the host, and the ingress's ports.
     admitted: (Vec<Ipv4Addr>, Vec<u16>),
+    /// The pods that the firewall lets reach the API.
+    api_clients: Vec<(std::net::IpAddr, std::net::SocketAddr)>,
 }
 
 impl Services {
@@ -272,11 +274,15 @@ impl Services {
         super::pods::host_network::update_relays(pods, cluster);
         // The worker does this before it prepares a pod that reuses one of the addresses.
         let admitted = (self.rules.host_clients.clone(), self.ingress.ports());
-        let (pods_with_access, ingress_ports) = admitted.clone();
-        if admitted != self.edge.admitted
-            && out.submit_job(Job::AdmitToHost { pods: pods_with_access, ingress_ports }).is_ok()
+        let (clients, ingress_ports) = admitted.clone();
+        let api_clients = self.rules.api_clients.clone();
+        if (admitted != self.edge.admitted || api_clients != self.edge.api_clients)
+            && out
+                .submit_job(Job::AdmitToHost { pods: clients, api_clients, ingress_ports })
+                .is_ok()
         {
             self.edge.admitted = admitted;
+            self.edge.api_clients.clone_from(&self.rules.api_clients);
             out.republish();
         }
         self.paused_until_us = cluster.clock.now_us().saturating_add(pause_us);
@@ -331,6 +337,7 @@ impl Services {
         // Rules must not be built from a new policy and old entries.
         let rules = is_last.then(|| Rules {
             host_clients: super::pods::host_network::host_clients(pods),
+            api_clients: super::pods::host_network::api_clients(pods, cluster),
             ingress: self.ingress.endpoints(cluster),
             ..policy.rules(&self.shelf.get(), cluster, network)
         });

@@ -1,7 +1,7 @@
 //! The firewall's rules for the machine's further addresses and uplinks, the pods' IPv6, and what
 //! pods may reach on the host.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::message::Batch;
 use super::rule::Step::{
@@ -32,6 +32,8 @@ pub struct Edge {
     pub ipv6: bool,
     /// The pods that reach the machine's servers at their gateway.
     pub host_clients: Vec<Ipv4Addr>,
+    /// The pods that reach the node's API, each with the address of that.
+    pub api_clients: Vec<(IpAddr, SocketAddr)>,
     /// The ports on which the ingress listens, for all pods.
     pub ingress_ports: Vec<u16>,
     /// The pods' gateway.
@@ -64,6 +66,10 @@ impl Edge {
                 (Source((*pod).into()), Ipv4Addr::from(pod.to_bits() & !0xff | 1));
             add(&INPUT, &[from_pods, from, Destination(gateway.into()), Accept]);
             add(&POSTROUTING, &[from, to_pods, OriginalDestination(gateway), Masquerade]);
+        }
+        for (pod, api) in &self.api_clients {
+            let (to, port) = (Destination(api.ip()), Port(api.port()));
+            add(&INPUT, &[from_pods, Source(*pod), to, Protocol(TCP), port, Accept]);
         }
         if let Some(gateway) = self.gateway {
             // As a source, the gateway would pass every policy.

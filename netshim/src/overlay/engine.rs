@@ -268,8 +268,8 @@ impl<R: Rng> Engine<R> {
         }
     }
 
-    /// Routes a packet from a TUN. A pod may reach the ingress of any node, and has a share of the
-    /// name server.
+    /// Routes a packet from a TUN. A pod may reach the ingress of any node and, with a grant, the
+    /// API of its own. It has a share of the name server.
     fn decide(
         &mut self,
         now_us: u64,
@@ -279,7 +279,9 @@ impl<R: Rng> Engine<R> {
         is_large: bool,
     ) -> Verdict {
         match self.path.decide(from, inner, len, is_large) {
-            Verdict::Refuse(DropReason::Machine, _) if self.policy.is_for_ingress(inner) => {
+            Verdict::Refuse(DropReason::Machine, _)
+                if self.policy.is_for_ingress(inner) || self.policy.is_for_api(inner) =>
+            {
                 self.path.pass(from, End::Host, inner, len, is_large)
             }
             verdict @ Verdict::Forward(End::Names) => {
@@ -301,6 +303,9 @@ impl<R: Rng> Engine<R> {
         packet: &[u8],
     ) -> Verdict {
         let Verdict::Forward(to) = verdict else { return verdict };
+        if to == End::Host && self.policy.is_for_api(inner) {
+            return verdict;
+        }
         let gateway = |addr| self.path.routes.gateway(addr) == Some(addr);
         if to == End::Host && gateway(inner.destination) && self.connects_to_host(inner, packet) {
             return Verdict::Refuse(DropReason::Machine, icmp::Reason::Prohibited);

@@ -10,7 +10,7 @@
 //! Reloading Debian's nftables deletes all tables (`flush ruleset`), `sysctl --system` may disable
 //! forwarding, and systemd-networkd removes addresses from every link that it manages.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -149,9 +149,12 @@ impl HostNetwork {
         self.change_edge(|edge| edge.floating = floating);
     }
 
-    /// The same for the pods that may reach the host's servers, and the ports that all may reach.
-    pub fn admit(&self, pods: Vec<Ipv4Addr>, ingress_ports: Vec<u16>) {
-        self.change_edge(|edge| (edge.host_clients, edge.ingress_ports) = (pods, ingress_ports));
+    /// The same for the pods that may reach the host's servers or the API, and the ports that all
+    /// may reach.
+    pub fn admit(&self, pods: Vec<Ipv4Addr>, api: Vec<(IpAddr, SocketAddr)>, ingress: Vec<u16>) {
+        self.change_edge(|edge| {
+            (edge.host_clients, edge.api_clients, edge.ingress_ports) = (pods, api, ingress);
+        });
     }
 
     fn change_edge(&self, change: impl FnOnce(&mut nft::Edge)) {

@@ -30,8 +30,8 @@ pub const CONTENT_LEVEL: u64 = 3;
 
 /// The level of pod features of this build. 1: host names, aliases, mapped ports, headless
 /// services, probes with headers or TLS, `standby` and `{{ pod.env.NAME }}`. 2: route options and
-/// `[lan]`. 3: host access, `pool` and `unready`.
-pub const PODS_LEVEL: u64 = 3;
+/// `[lan]`. 3: host access, `pool` and `unready`. 4: the host access `api`.
+pub const PODS_LEVEL: u64 = 4;
 
 /// The features that every node of this build has, whatever its machine and configuration.
 #[must_use]
@@ -271,7 +271,8 @@ impl fmt::Display for Demand {
             ),
             Self::Interface(name) => write!(f, "a network interface granted as {name}"),
             Self::HostAccess { word, .. } => write!(f, "a grant of the host access `{word}`"),
-            Self::Pods(3..) => {
+            Self::Pods(4..) => f.write_str("a Quelea version that supports the host access `api`"),
+            Self::Pods(3) => {
                 f.write_str("a Quelea version that supports host access, `pool` and `unready`")
             }
             Self::Pods(2) => f.write_str(
@@ -338,6 +339,9 @@ impl Spec {
             || self.publish.iter().any(|it| it.pool)
         {
             list.push(Demand::Pods(3));
+        }
+        if self.has_host_access(host_access::API) {
+            list.push(Demand::Pods(4));
         }
         for word in self.host_access.iter().cloned() {
             list.push(Demand::HostAccess { namespace: self.namespace.clone(), word });

@@ -9,6 +9,8 @@ use super::{Container, Spec, node_set};
 pub const NETWORK: &str = "network";
 /// The node's servers, at the pod's gateway address.
 pub const GATEWAY: &str = "gateway";
+/// The API of the pod's own node, which still asks for a client certificate.
+pub const API: &str = "api";
 /// The node's PID namespace.
 pub const PID: &str = "pid";
 /// A mount of the node's `/`.
@@ -16,8 +18,9 @@ pub const ROOTFS: &str = "rootfs";
 /// All capabilities and devices, without a seccomp filter.
 pub const PRIVILEGED: &str = "privileged";
 /// The valid words, for messages.
-pub const CHOICES: &str = "network, gateway, pid, rootfs, privileged, a capability of the whole \
-                           node such as SYS_ADMIN, or a device kind to share such as nvidia.com/gpu";
+pub const CHOICES: &str = "network, gateway, api, pid, rootfs, privileged, a capability of the \
+                           whole node such as SYS_ADMIN, or a device kind to share such as \
+                           nvidia.com/gpu";
 
 /// The gateway's name in `hosts`.
 pub const GATEWAY_NAME: &str = "host-gateway";
@@ -28,7 +31,7 @@ pub const LACKS_LABEL: &str = "quelea/lacks-";
 
 #[must_use]
 pub fn is_valid(word: &str) -> bool {
-    word == GATEWAY || is_root(word) || is_cdi_kind(word)
+    [GATEWAY, API].contains(&word) || is_root(word) || is_cdi_kind(word)
 }
 
 /// Whether it amounts to root on the node. The kernel honours none of these in a user namespace, so

@@ -133,27 +133,7 @@ async fn list(context: &Context, format: Format) -> Result<()> {
     output::list(format, &status::list(context).await?, COLUMNS, |it| it.project.clone())
 }
 
-/// Explains the ways to a node's API, each as a change to the command that was typed.
-fn ways_to_nodes() -> String {
-    let typed = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
-    let mut words = Vec::from_iter(typed);
-    let install = words.join(" ");
-    if let Some(at) = words.iter().position(|word| word == "install") {
-        words.remove(at);
-    }
-    format!(
-        "pods cannot reach the API of nodes, so the app needs a way there; nothing was changed\n\
-         from a free address of the nodes' subnet, on an interface that their node.toml grants:\n  \
-         {install} --lan INTERFACE=ADDRESS/24\n\
-         through a TCP proxy outside the flock, which forwards to port 7402 of a node:\n  \
-         {install} --api NODE@ADDRESS:PORT\n\
-         or without an app, on any machine (docs/reference/sync.md has a systemd unit):\n  {}",
-        words.join(" ")
-    )
-}
-
 async fn run_install(context: &Context, global: &Global, args: &InstallSync) -> Result<()> {
-    ensure!(args.lan.is_some() || !args.follow.api.is_empty(), ways_to_nodes());
     let lan =
         args.lan.as_ref().map(|it| it.split_once('=').context("write --lan INTERFACE=ADDRESS"));
     let placement = Placement {

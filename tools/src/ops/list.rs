@@ -130,6 +130,22 @@ pub async fn status(context: &Context) -> Result<StatusView> {
     Ok(StatusView { status, failover, cold_start })
 }
 
+/// The nodes, also those that are down, whose builds lack a feature.
+pub async fn outdated_nodes(
+    context: &Context,
+    has_feature: impl Fn(&sched::spec::Features) -> bool,
+) -> Result<Vec<String>> {
+    match context.endpoint.get::<client::types::Offers>(&routes::offers("default")).await {
+        Err(error) if error.code() == Some(client::ErrorCode::NoSuchRoute) => {
+            Ok(vec![nodes(context).await?.answered_by])
+        }
+        offers => {
+            let outdated = offers?.nodes.into_iter().filter(|(_, features)| !has_feature(features));
+            Ok(outdated.map(|(node, _)| node).collect())
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

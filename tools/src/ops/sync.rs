@@ -15,7 +15,6 @@ mod manifest;
 pub mod nodes;
 mod release;
 pub mod status;
-mod workspace;
 
 use std::fmt;
 use std::path::{Component, Path, PathBuf};

@@ -135,3 +135,42 @@ fn node_exporter_avahi_and_mount_work_only_with_the_grant() {
     flock.ok(&["run", &file, "--project", "ops"]);
     assert_eq!(observe("ops"), [true; 3]);
 }
+
+#[test]
+fn api_opens_one_port_of_the_own_node_whatever_the_rules_of_the_app_say() {
+    let flock = Flock::up("api-access", 2);
+    flock.import_tools();
+    let run = |app: &str, access: &str| {
+        let spec = format!(
+            "app = '{app}'\nallow = {{ from = [], to = [] }}\nplace.require = ['node == n1']\n\
+             [[container]]\nname = 'c'\nimage = 'tools'\ncommand = ['/bin/sleep', '999']\n{access}"
+        );
+        flock.ok(&["run", &flock.file("app.toml", &spec)]);
+    };
+    flock.line("node set all grants.namespace.ops.host_access+=api");
+    eventually("the grant is known", || {
+        run("ops/granted", "host_access = ['api']");
+        succeeds(&flock, "ops/granted", "test \"$QUELEA_API\" = n1@10.77.0.1:7402")
+    });
+    run("ops/plain", "");
+    run("shop/asking", "host_access = ['api']");
+
+    // The API speaks TLS, so a request in plain HTTP fails, but only after it has connected.
+    let is_refused = |app: &str, address: &str| {
+        let url = format!("http://{address}/");
+        let said = flock.say(&["exec", app, "--", "hello", "get", &url]);
+        assert!(!said.err.contains("no replica"), "{}", said.err);
+        said.err.contains("cannot connect to")
+    };
+    let server = crate::trust::beside_n1(&flock, |_| std::net::TcpListener::bind("0.0.0.0:8099"));
+    assert!(!is_refused("ops/granted", "10.77.0.1:7402"));
+    for (app, address) in [
+        ("ops/granted", "10.77.0.1:8099"),
+        ("ops/granted", "10.77.0.2:7402"),
+        ("ops/plain", "10.77.0.1:7402"),
+        ("shop/asking", "10.77.0.1:7402"),
+    ] {
+        assert!(is_refused(app, address), "{app} reaches {address}");
+    }
+    drop(server.unwrap());
+}

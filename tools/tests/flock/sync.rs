@@ -151,7 +151,7 @@ fn drift_and_the_failures_of_git_are_named() {
     expect(&sync(&flock, "--once status"), 1, &["neither a repository's URL"]);
     let with_token = URL.replace("//", &format!("//git:{TOKEN}@"));
     expect(&sync(&flock, &with_token), 1, &["--token-file"]);
-    expect(&sync(&flock, &format!("install {with_token}")), 1, &["--lan INTERFACE"]);
+    expect(&sync(&flock, &format!("install {with_token}")), 1, &["--token-file"]);
     let hanging = URL.replace("shop", &format!("hang-{}", std::process::id()));
     expect(&sync(&flock, &format!("{hanging} --once --git-timeout 1")), 1, &["after 1s"]);
     eventually("git and its helper have ended", || pids_with(&hanging).is_empty());
@@ -188,7 +188,7 @@ fn recovers(flock: &Flock, commit: &str) {
 }
 
 fn install(flock: &Flock, options: &str) -> CommandOutput {
-    let app = "--image git --program quelea --lan nodes=10.77.0.200/24 --interval 2";
+    let app = "--image git --program quelea --interval 2";
     sync(flock, &format!("install {URL} {options} {app}"))
 }
 
@@ -232,7 +232,9 @@ fn the_app_serves_through_every_failure_and_each_raises_an_alert() {
     let by_hand = generations(&flock);
     // The node that will be lost must not be that of the database.
     flock.ok(&["node", "cordon", "n1"]);
-    expect(&install(&flock, &format!("{OPTIONS} --branch typo")), 1, &["no branch or tag typo"]);
+    let on_lan = format!("{OPTIONS} --branch typo --lan nodes=10.77.0.200/24");
+    expect(&install(&flock, &on_lan), 1, &["no branch or tag typo"]);
+    assert!(!flock.line("node settings").contains("host_access"));
     expect(&install(&flock, "deploy --project shop"), 1, &["installed with --token-file"]);
     expect(&install(&flock, OPTIONS), 0, &[APP]);
     flock.ok(&["node", "uncordon", "n1"]);

@@ -3,12 +3,12 @@
 //! A pod on the node's network keeps an address in the overlay, so that names, policies and the
 //! ingress treat it like any other. A relay leads from there to the ports that its spec names.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::os::fd::OwnedFd;
 
 use events::Event;
 use listeners::relay::{Plan, Relay};
-use sched::spec::host_access::GATEWAY;
+use sched::spec::host_access::{API, GATEWAY};
 
 use super::{LocalPods, about_claim};
 use crate::node::outbox::Effect;
@@ -51,4 +51,15 @@ pub(in crate::node) fn update_relays(pods: &LocalPods, cluster: &Cluster) {
 pub(in crate::node) fn host_clients(pods: &LocalPods) -> Vec<Ipv4Addr> {
     let all = pods.pods.values().map(|pod| &pod.checkpoint);
     all.filter(|pod| pod.has_host_access(GATEWAY)).map(|pod| pod.addr.ip4).collect()
+}
+
+/// The addresses of the pods that may connect to the node's API, each with the address of that.
+pub(in crate::node) fn api_clients(
+    pods: &LocalPods,
+    cluster: &Cluster,
+) -> Vec<(IpAddr, SocketAddr)> {
+    let api = cluster.config.api_addr();
+    let all = pods.pods.values().map(|pod| &pod.checkpoint);
+    let granted = all.filter(|pod| pod.has_host_access(API)).map(|pod| pod.addr);
+    granted.map(|it| (if api.is_ipv4() { it.ip4.into() } else { it.ip6.into() }, api)).collect()
 }

@@ -78,6 +78,7 @@ impl Bed {
             place: Place {
                 node: "n1".into(),
                 address: [127, 0, 0, 1].into(),
+                api_port: 7402,
                 labels: Default::default(),
             },
             cgroups: None,

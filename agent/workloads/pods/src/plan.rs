@@ -144,6 +144,7 @@ impl PodCheckpoint {
 pub struct Place {
     pub node: String,
     pub address: IpAddr,
+    pub api_port: u16,
     pub labels: BTreeMap<String, String>,
 }
 
@@ -541,6 +542,10 @@ impl Plan {
             ("QUELEA_RACK", self.label("rack")),
         ];
         env.extend(ours.map(|(name, value)| (name.to_owned(), value)));
+        if self.claim.spec.has_host_access(host_access::API) {
+            let api = std::net::SocketAddr::new(self.place.address, self.place.api_port);
+            env.insert("QUELEA_API".to_owned(), format!("{}@{api}", self.place.node));
+        }
         if from.stdin == spec::Stdin::Terminal {
             env.entry("TERM".to_owned()).or_insert_with(|| "xterm".to_owned());
         }

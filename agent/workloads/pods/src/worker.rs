@@ -93,7 +93,11 @@ pub enum Job {
     /// answer with [`JobResult::Published`].
     Publish(Vec<nft::PortMapping>),
     /// Let exactly these pods reach the host's servers, and all pods these ports.
-    AdmitToHost { pods: Vec<std::net::Ipv4Addr>, ingress_ports: Vec<u16> },
+    AdmitToHost {
+        pods: Vec<std::net::Ipv4Addr>,
+        api_clients: Vec<(std::net::IpAddr, std::net::SocketAddr)>,
+        ingress_ports: Vec<u16>,
+    },
 }
 
 /// See [`Job::Call`].
@@ -341,8 +345,8 @@ impl Worker {
             Job::WritePeerFiles { files } => {
                 Some(JobResult::PeerFilesWritten { failed: write_peer_files(&files) })
             }
-            Job::AdmitToHost { pods, ingress_ports } => {
-                self.host.admit(pods, ingress_ports);
+            Job::AdmitToHost { pods, api_clients, ingress_ports } => {
+                self.host.admit(pods, api_clients, ingress_ports);
                 None
             }
             Job::Publish(ports) => Some(JobResult::Published(self.host.publish(&ports))),

@@ -133,7 +133,12 @@ fn plan(dir: &Path, containers: &[&str]) -> Plan {
         dir: dir.join("pod"),
         addr: PodAddr { ip4: [127, 0, 0, 1].into(), ip6: std::net::Ipv6Addr::LOCALHOST },
         slot: std::process::id() % IdMap::SLOTS_MAX + 1,
-        place: Place { node: "n1".into(), address: [127, 0, 0, 1].into(), labels: BTreeMap::new() },
+        place: Place {
+            node: "n1".into(),
+            address: [127, 0, 0, 1].into(),
+            api_port: 7402,
+            labels: BTreeMap::new(),
+        },
         cgroups: None,
         grants: Arc::new(Grants { host_paths, ..Grants::default() }),
         disk: dir.into(),

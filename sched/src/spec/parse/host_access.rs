@@ -65,6 +65,7 @@ mod tests {
         let root = "volume = [{ name = 'r', kind = 'host', path = '/' }]";
         for (top, container, word, is_root) in [
             ("", "host_access = ['network']", "network", true),
+            ("", "host_access = ['api']", "api", false),
             ("", "host_access = ['SYS_TIME']", "SYS_TIME", true),
             ("hosts.h = 'host-gateway'", "", "gateway", false),
             (root, "mounts = [{ volume = 'r', path = '/host' }]", "rootfs", true),

@@ -13,8 +13,8 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
 use super::Settings;
-use super::workspace::Workspace;
 use crate::ops::input;
+use crate::ops::workspace::Workspace;
 use crate::redact;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -8,19 +8,17 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
-pub(super) use records::backup::NAMESPACE;
 use toml::Value;
 
 use super::install::Placement;
 use super::{LocalFiles, Settings, health};
 use crate::ops::image::resolve::Pull;
+use crate::ops::system_app::{self, NAMESPACE};
 
 /// The image that holds only `/quelea`.
 pub(super) const PROGRAM_IMAGE: &str = "quelea-sync";
 /// The first line of the spec.
 pub(super) const HEADER: &str = "# Written by `quelea sync install`.";
-/// The files of an operator's bundle.
-pub(super) const BUNDLE_FILES: [&str; 4] = ["operator.key", "operator.pem", "ca.pem", "flock.json"];
 const PREFIX: &str = "sync-";
 /// The volume that both containers mount.
 const SHARED: &str = "/sync";
@@ -37,8 +35,8 @@ pub(super) fn project_of(app: &str) -> Option<&str> {
 }
 
 /// The name of the secret with one of the follower's files.
-pub(super) fn secret(project: &str, file: &str) -> String {
-    format!("{}.{file}", name(project))
+fn secret(project: &str, file: &str) -> String {
+    system_app::secret(&name(project), file)
 }
 
 /// Each local file with its option, which also names its secret.
@@ -100,19 +98,20 @@ fn command(project: &str, settings: &Settings, nodes: &[String]) -> Vec<String> 
     words
 }
 
-/// `nodes` are the addresses of the API, each as `NAME@ADDRESS`.
+/// `nodes` are the addresses of the API, each as `NAME@ADDRESS`. Without any, the pod reaches
+/// its own node.
 pub(super) fn document(
     project: &str,
     settings: &Settings,
     placement: &Placement,
     nodes: &[String],
 ) -> String {
-    let entry = |file: &str, more: &str| {
-        format!("    {{ name = \"{}\", mode = \"0400\"{more} }},\n", secret(project, file))
-    };
-    let bundle = BUNDLE_FILES.map(|file| entry(file, &format!(", path = \"{BUNDLE}/{file}\"")));
-    let given = options(&settings.files).map(|(option, path)| path.map(|_| entry(option, "")));
-    let secrets = String::from_iter(bundle.into_iter().chain(given.into_iter().flatten()));
+    let given = options(&settings.files).into_iter().filter(|(_, path)| path.is_some());
+    let given = given.map(|(option, _)| {
+        format!("    {{ name = \"{}\", mode = \"0400\" }},\n", secret(project, option))
+    });
+    let secrets = system_app::bundle_mounts(&name(project), BUNDLE) + &String::from_iter(given);
+    let access = if nodes.is_empty() { "host_access = [\"api\"]\n" } else { "" };
     let lan = String::from_iter(placement.lan.iter().map(|(interface, address)| {
         let (interface, address) = (Value::from(&**interface), Value::from(&**address));
         format!("lan = {{ interface = {interface}, address = {address} }}\n")
@@ -140,7 +139,7 @@ mounts = [{{ volume = "sync", path = "{SHARED}" }}]
 name = "sync"
 image = {image}
 command = {command}
-user = "0:0"
+{access}user = "0:0"
 cpu = 0.05
 env = {{ TMPDIR = "{SHARED}" }}
 ready = {{ exec = ["{SHARED}/check"], timeout = "10s", fail = 1 }}

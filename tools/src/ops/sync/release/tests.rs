@@ -3,7 +3,7 @@
 use std::os::unix::fs::symlink;
 
 use super::*;
-use crate::ops::sync::workspace::Workspace;
+use crate::ops::workspace::Workspace;
 
 const CANARY: &str = "canary-value";
 

@@ -8,10 +8,10 @@ use anyhow::{Context as _, Result, anyhow};
 use ring::rand::{SystemRandom, generate};
 
 /// Only its owner can enter it. It is removed on drop.
-pub(super) struct Workspace(PathBuf);
+pub(crate) struct Workspace(PathBuf);
 
 impl Workspace {
-    pub(super) fn create() -> Result<Self> {
+    pub(crate) fn create() -> Result<Self> {
         let random = generate::<[u8; 8]>(&SystemRandom::new());
         let random = random.map_err(|_| anyhow!("the system provides no random numbers"))?;
         let name = format!("quelea-sync-{}", identity::hex::encode(&random.expose()));
@@ -21,7 +21,7 @@ impl Workspace {
     }
 
     /// An absolute path without symbolic links.
-    pub(super) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.0
     }
 }
